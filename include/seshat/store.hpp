@@ -1,14 +1,16 @@
 // seshat/store.hpp - a node's disk: the logs, votes and state machines of its groups in one
 // RocksDB.
 //
-//              append            ┌─────────┐ SyncWAL ── on_synced, on_log_cut, durable mark
-//    loop ───> apply ──────────> │ storage │ ── on_applied
-//      │       cut_log           └─────────┘ ── on_installed
-//      │       set_cluster_id         │ begins due writes
-//      │       install_snapshot       v
-//      │                         ┌────────┐
-//      └─────> apply_now: buffer │ writer │ ── buffer to RocksDB
-//                                └────────┘
+//              append, cut_log   ┌─────────┐ SyncWAL ── on_synced, on_log_cut, durable mark
+//    loop ───> set_cluster_id ─> │ storage │ ── on_installed
+//      │       install_snapshot  └─────────┘
+//      │                              │ begins due writes
+//      │                              v
+//      │       apply_now ──> buffer ┌────────┐
+//      │                       ^ ─> │ writer │ ── buffer to RocksDB
+//      │               ┌───────┴─┐  └────────┘
+//      └─────> apply ─>│ applier │ ── on_applied
+//                      └─────────┘
 //              fetch ──────────> ┌──────┐ ── on_fetched
 //              read_from_disk ─> │ pool │ ── the caller's work
 //                                └──────┘
@@ -22,7 +24,8 @@
 // three seconds they are written to RocksDB in one batch, with the index they belong to
 // (store/writer.hpp). No sync is needed: after a crash, entries are applied again from the durable
 // log. The event loop applies entries itself if that needs no disk access (apply_now); otherwise
-// the storage thread does.
+// the group's applier does. That is a thread of its own, so a slow entry delays neither the log nor
+// another group.
 //
 // Log compaction: a record says where the log now begins. It is written after the applied state up
 // to there, so a power failure never keeps the record and loses the state. Once it is durable, the
@@ -161,7 +164,9 @@ class Store final : public Storage {
   void apply(GroupId id, std::vector<raft::Entry> entries, AwaitedEntries awaited) override {
     Group& group = find(id);
     raft::require(group.machine != nullptr, "apply() was called before restore()");
-    queue_.add(Apply{&group, std::move(entries), std::move(awaited)});
+    group.applier.post([this, &group, entries = std::move(entries), awaited = std::move(awaited)] {
+      if (!failed()) apply_to_machine(group, entries, awaited);
+    });
   }
   [[nodiscard]] std::optional<std::vector<Outcome>> apply_now(
       GroupId group, const std::vector<raft::Entry>& entries,
@@ -204,7 +209,7 @@ class Store final : public Storage {
 
   using Group = StoreGroup;
   using LogWrite = StoreQueue::LogWrite;
-  using Apply = StoreQueue::Apply;
+  using Install = StoreQueue::Install;
   using Cut = StoreQueue::Cut;
   using Round = StoreQueue::Round;
 
@@ -275,19 +280,22 @@ class Store final : public Storage {
     waiting_cuts_.erase(ready, waiting_cuts_.end());
     return cuts;
   }
+  void install(Install& work);
+
+  // The applier of a group
   // After the report, the event loop may apply the next entries at once. So neither the machine nor
   // the memory of a batch may be used after it.
-  void apply_to_machine(Apply& work) {
-    Group& group = *work.group;
+  void apply_to_machine(Group& group, const std::vector<raft::Entry>& entries,
+                        const AwaitedEntries& awaited) {
     const Stopwatch watch;
-    Result<std::vector<Outcome>> outcomes = group.apply_from_disk(work.entries, work.awaited);
+    Result<std::vector<Outcome>> outcomes = group.apply_from_disk(entries, awaited);
     if (!outcomes) return fail(outcomes.error().text);
     was_applied(group, watch);
-    const Index last = work.entries[outcomes->size() - 1].index;
+    const Index last = entries[outcomes->size() - 1].index;
     reports_.report(
         [&](StoreEvents& events) { events.on_applied(group.id, last, std::move(*outcomes)); });
-    if (writer_.is_full(group)) reports_.end_batch(false);  // report now instead of after the wait
-    writer_.make_room(database_, group);
+    reports_.end_batch(true);
+    writer_.wait_for_room(group);
   }
   void was_applied(Group& group, const Stopwatch& watch) {
     counters_.update([&](StoreStats& stats) {
@@ -296,7 +304,6 @@ class Store final : public Storage {
     });
     writer_.note_applied(group);
   }
-  void install(Apply& work);
 
   // Syncing: the storage thread, and the housekeeping thread for data that the writer wrote
   // Returns the sequence number up to which everything is durable; 0: it failed.
@@ -352,9 +359,11 @@ class Store final : public Storage {
     }
     if (!failed()) sync_mark();
     if (!failed()) note_databases();
+    if (!failed() && !disk_low()) merge_small_data();
     meter_->measure();
   }
   void note_databases();
+  void merge_small_data();
   void sync_mark() {
     const std::lock_guard one_at_a_time(sync_call_mutex_);
     if (Result<void> synced = database_.mark().sync(); !synced) fail(synced.error().text);
@@ -463,6 +472,7 @@ inline void Store::start(StoreEvents& events) {
          fail_write("applied changes could not be written: " + status.ToString());
        }});
   storage_thread_ = std::thread([this] { run_storage(); });
+  for (Group& group : groups_) group.applier.start(1, "seshat-apply");
   housekeeping_.start("seshat-periodic", kHousekeepingInterval, [this] { keep_house(); });
   pool_.start(kPoolThreads, "seshat-pool");
   slow_pool_.start(1, "seshat-slow");
@@ -471,7 +481,7 @@ inline void Store::start(StoreEvents& events) {
 inline Store::~Store() {
   stop();
   if (database_.is_open() && !failed() && reports_.has_started()) flush();
-  queue_.forget_applies();  // an uninstalled snapshot is dropped at the next start
+  queue_.forget_installs();  // an uninstalled snapshot is dropped at the next start
   groups_.clear();
   database_.close();  // its threads may report failures until here
 }
@@ -479,6 +489,7 @@ inline Store::~Store() {
 // In the order of the data flow, so that each thread can finish its queue.
 inline void Store::stop() {
   stopping_ = true;
+  for (Group& group : groups_) group.applier.stop();
   queue_.stop();
   if (storage_thread_.joinable()) storage_thread_.join();
   writer_.give_up();
@@ -497,7 +508,7 @@ inline const Store::Group& Store::find(GroupId id) const {
   raft::broken_invariant("the store was not opened with this group");
 }
 
-// Entries of the system group always go to the storage thread.
+// Entries of the system group always go to its applier.
 inline std::optional<std::vector<Outcome>> Store::apply_now(GroupId id,
                                                             const std::vector<raft::Entry>& entries,
                                                             const AwaitedEntries& awaited) {
@@ -542,17 +553,10 @@ inline void Store::do_round(Round& round) {
   round.cuts = take_cuts(std::move(round.cuts));
   if (!round.writes.empty() || !round.cuts.empty() || round.identity) {
     const std::uint64_t synced = write_log(round) ? sync(round) : 0;
-    if (!round.writes.empty()) reports_.end_batch(!round.apply && queue_.has_time());
+    if (!round.writes.empty()) reports_.end_batch(!round.install && queue_.has_time());
     advance_mark(synced);
   }
-  if (round.apply && !failed()) {
-    if (round.apply->generation != nullptr) {
-      install(*round.apply);
-    } else {
-      apply_to_machine(*round.apply);
-      reports_.end_batch(queue_.has_time());
-    }
-  }
+  if (round.install && !failed()) install(*round.install);
   if (!failed()) write_due_ = writer_.begin_due(database_, groups_);
 }
 
@@ -587,7 +591,7 @@ inline bool Store::write_log(Round& round) {
 
 // A single synced write: after a crash, either the old state and its log exist, or the new state
 // and an empty log.
-inline void Store::install(Apply& work) {
+inline void Store::install(Install& work) {
   Group& group = *work.group;
   writer_.finish(group);
   if (failed()) return;
@@ -657,6 +661,19 @@ inline void Store::note_databases() {
   }
 }
 
+inline void Store::merge_small_data() {
+  for (const Group& group : groups_) {
+    const std::shared_ptr<const StoreGeneration> generation = group.data.now();
+    const auto is_due = [this, generation] {
+      return !failed() && !stopping_ && store_detail::is_worth_merging(db(), generation->family());
+    };
+    if (group.id == kSystemGroup || !is_due()) continue;
+    slow_pool_.post([this, generation, is_due] {
+      if (is_due()) store_detail::merge_tables(db(), generation->family());
+    });
+  }
+}
+
 // ---- The pool -----------------------------------------------------------------------------------
 
 // Fetched entries are already applied, so they are neither changed nor waiting to be written.
@@ -721,7 +738,8 @@ inline void Store::install_snapshot(GroupId id, std::shared_ptr<SnapshotWriter> 
     if (!sync_wal()) return;
     const rocksdb::Status status = incoming->ingest(db(), (*next)->family());
     if (!status.ok()) return fail("a snapshot could not be installed: " + status.ToString());
-    queue_.add(Apply{&group, {}, {}, std::move(*next)});
+    // The switch comes after the entries that are being applied.
+    group.applier.post([this, work = Install{&group, std::move(*next)}] { queue_.add(work); });
   });
 }
 

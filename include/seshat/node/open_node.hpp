@@ -51,7 +51,7 @@ Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSec
                                              const Logger& logger, LocalNode::Callbacks callbacks,
                                              std::string http_addr) {
   static const SystemClock clock;
-  constexpr std::size_t kThreadsWithScripts = 4;  // the loop, storage, two of the pool
+  constexpr std::size_t kThreadsWithScripts = 4;  // the loop, the applier, two of the pool
   if (!script::reserve_threads(kThreadsWithScripts)) return Error{node_detail::kNoRoomForScripts};
   Result<std::unique_ptr<Storage>> storage = open_storage(config);
   if (!storage) return storage.error();

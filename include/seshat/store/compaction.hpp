@@ -22,8 +22,8 @@
 // Guarantees: A row is removed only after the state in which its number is dead is durable.
 //             Otherwise a crash could bring back an older state that needs the row. A frozen state
 //             (frozen_map()) keeps its rows, although RocksDB ignores snapshots here.
-// Threads:    any. RocksDB calls the filters on its own threads. reclaim() and remove_dead_rows()
-//             block on the disk.
+// Threads:    any. RocksDB calls the filters on its own threads. reclaim(), remove_dead_rows()
+//             and merge_tables() block on the disk.
 // Limits:     Of a log, up to that quarter, and old rows in the newest tables, may remain. No
 //             compaction is started for fewer than 10,000 dead keys, however large their
 //             collections are, nor for rows that were dead before a restart. Other compactions
@@ -34,6 +34,7 @@
 #include <rocksdb/compaction_filter.h>
 #include <rocksdb/convenience.h>
 #include <rocksdb/db.h>
+#include <rocksdb/metadata.h>
 #include <rocksdb/options.h>
 #include <rocksdb/slice.h>
 
@@ -272,6 +273,22 @@ inline void remove_dead_rows(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& data)
     const rocksdb::Slice end(to);
     db.CompactRange(options, &data, &begin, &end).PermitUncheckedError();
   }
+}
+
+// A lookup of a missing key asks every table of level 0, and RocksDB lets 16 of them gather
+// (store/options.hpp). While the data is small, it costs little to merge them sooner.
+[[nodiscard]] inline bool is_worth_merging(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& data) {
+  constexpr std::size_t kLeastTables = 4;
+  constexpr std::uint64_t kSmallBytes = 256 << 20;
+  rocksdb::ColumnFamilyMetaData tables;
+  db.GetColumnFamilyMetaData(&data, &tables);
+  return tables.levels.front().files.size() >= kLeastTables && tables.size <= kSmallBytes;
+}
+
+inline void merge_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& data) {
+  rocksdb::CompactRangeOptions options;
+  options.exclusive_manual_compaction = false;
+  db.CompactRange(options, &data, nullptr, nullptr).PermitUncheckedError();
 }
 
 }  // namespace store_detail

@@ -20,6 +20,7 @@
 #include <vector>
 
 #include "seshat/base/result.hpp"
+#include "seshat/base/work_pool.hpp"
 #include "seshat/cluster/snapshot_io.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/apply.hpp"
@@ -56,7 +57,7 @@ class StoreGroup {
   // apply_from_disk() repeats and reports it.
   [[nodiscard]] std::optional<std::vector<Outcome>> apply_in_memory(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited);
-  // On the storage thread: everything else. Applies all entries, or the first ones if the rest
+  // On the applier: everything else. Applies all entries, or the first ones if the rest
   // would produce too much. An error: the store can't continue.
   [[nodiscard]] Result<std::vector<Outcome>> apply_from_disk(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited);
@@ -94,6 +95,8 @@ class StoreGroup {
   std::atomic<std::int64_t> unwritten_since_ns{0};  // steady clock; 0: everything is written
   std::atomic<bool> write_asked{false};
   bool writing = false;
+
+  WorkPool applier;  // one thread, for the entries that the event loop does not apply
 
  private:
   [[nodiscard]] static store_detail::Family log_family(GroupId group) {

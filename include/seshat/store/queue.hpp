@@ -1,6 +1,6 @@
 // seshat/store/queue.hpp - the work queue of the storage thread.
 //
-//   loop, pool ── add() ──> [ log writes, applies, log cuts ] ── take() ──> the storage thread
+//   loop, pool ── add() ──> [ log writes, log cuts, snapshots ] ── take() ──> the storage thread
 //
 // Everything that is added while the storage thread writes and syncs becomes its next round, so one
 // fsync carries many writes (group commit).
@@ -38,11 +38,9 @@ class StoreQueue {
     StoreGroup* group;
     raft::Write write;
   };
-  struct Apply {
+  struct Install {
     StoreGroup* group;
-    std::vector<raft::Entry> entries;
-    AwaitedEntries awaited = {};
-    std::shared_ptr<const StoreGeneration> generation = nullptr;  // a snapshot to install instead
+    std::shared_ptr<const StoreGeneration> generation;  // the state of a snapshot
   };
   struct Cut {
     StoreGroup* group;
@@ -53,7 +51,7 @@ class StoreQueue {
     std::vector<LogWrite> writes;
     std::vector<Cut> cuts;
     std::optional<NodeIdentity> identity;
-    std::optional<Apply> apply;
+    std::optional<Install> install;
 
     // The last write of each group, which includes the earlier ones.
     [[nodiscard]] std::map<GroupId, std::uint64_t> last_writes() const {
@@ -66,8 +64,8 @@ class StoreQueue {
   void add(LogWrite write) {
     update([&] { writes_.push_back(std::move(write)); });
   }
-  void add(Apply apply) {
-    update([&] { applies_.push_back(std::move(apply)); });
+  void add(Install install) {
+    update([&] { installs_.push_back(std::move(install)); });
   }
   void add(Cut cut) {
     update([&] { cuts_.push_back(cut); });
@@ -84,7 +82,7 @@ class StoreQueue {
     update([&] { stopping_ = true; });
   }
   // After the storage thread has ended: releases the snapshots that still wait here.
-  void forget_applies() { applies_.clear(); }
+  void forget_installs() { installs_.clear(); }
 
   // Waits for work, but not longer than until `due`; then `round` may be empty. False: the queue
   // was stopped and is empty.
@@ -98,13 +96,12 @@ class StoreQueue {
     round.identity = std::exchange(identity_, std::nullopt);
     round.cuts.swap(cuts_);
     // A snapshot is installed only after everything that was appended before it.
-    const bool later = !applies_.empty() && applies_.front().generation != nullptr &&
-                       std::ranges::any_of(writes_, [this](const LogWrite& write) {
-                         return write.group == applies_.front().group;
-                       });
-    if (!applies_.empty() && !later) {
-      round.apply = std::move(applies_.front());
-      applies_.pop_front();
+    const auto is_earlier = [this](const LogWrite& write) {
+      return write.group == installs_.front().group;
+    };
+    if (!installs_.empty() && std::ranges::none_of(writes_, is_earlier)) {
+      round.install = std::move(installs_.front());
+      installs_.pop_front();
     }
     return true;
   }
@@ -133,7 +130,7 @@ class StoreQueue {
   }
   // With the mutex
   [[nodiscard]] bool is_empty() const {
-    return writes_.empty() && applies_.empty() && cuts_.empty() && !identity_;
+    return writes_.empty() && installs_.empty() && cuts_.empty() && !identity_;
   }
   void take_writes(Round& round) {
     std::size_t taken_bytes = 0;
@@ -147,7 +144,7 @@ class StoreQueue {
   std::mutex mutex_;
   std::condition_variable changed_;
   std::deque<LogWrite> writes_;
-  std::deque<Apply> applies_;
+  std::deque<Install> installs_;
   std::vector<Cut> cuts_;
   std::optional<NodeIdentity> identity_;
   bool look_again_ = false;

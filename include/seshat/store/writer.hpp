@@ -7,8 +7,8 @@
 // is always consistent. A separate thread writes it, in parallel with the log writes of the storage
 // thread.
 //
-// Threads: note_applied(): the thread that applies. begin_due(), make_room(), finish(): the storage
-//          thread. write_out(): any other thread. give_up(): any. start(), stop(): the owner.
+// Threads: note_applied(): the thread that applies. begin_due(), finish(): the storage thread.
+//          write_out(), wait_for_room(): any other thread. give_up(): any. start(), stop(): the owner.
 //          write_now(): after finish(), when nothing is applied any more. The callbacks run on any
 //          of these threads.
 #ifndef SESHAT_STORE_WRITER_HPP
@@ -136,11 +136,12 @@ class StoreWriter {
   [[nodiscard]] bool is_full(const StoreGroup& group) const {
     return group.data.now()->buffer().size_bytes() >= kMaxFillFactor * options_.limit_bytes;
   }
-  // If the buffer is full, waits for the write in progress and starts the next one.
-  void make_room(StoreDatabase& database, StoreGroup& group) {
+  // If the buffer is full, waits until its changes are being written. note_applied() has asked for
+  // that.
+  void wait_for_room(const StoreGroup& group) {
     if (!is_full(group)) return;
-    finish(group);
-    begin(database, group);
+    std::unique_lock lock(mutex_);
+    changed_.wait(lock, [&] { return !is_full(group) || gave_up_; });
   }
   // Starts to write the changes that are due. Returns the time at which to call it again.
   [[nodiscard]] Clock::time_point begin_due(StoreDatabase& database,
@@ -157,7 +158,7 @@ class StoreWriter {
   [[nodiscard]] bool write_out(StoreGroup& group, const std::function<void()>& look);
   // After installing a snapshot: nothing up to `index` needs to be written.
   void set_written(StoreGroup& group, Index index);
-  // Ends all waits in finish() and write_out(), because the store has failed or is stopping.
+  // Ends all waits, because the store has failed or is stopping.
   void give_up() {
     {
       const std::lock_guard lock(mutex_);
@@ -260,11 +261,12 @@ inline void StoreWriter::begin(StoreDatabase& database, StoreGroup& group) {
   group.write_asked = false;
   const std::shared_ptr<const StoreGeneration> generation = group.data.now();
   const auto frozen = generation->buffer().freeze();
-  if (!frozen) {  // an earlier freeze already took these changes
+  {
     const std::lock_guard lock(mutex_);
-    group.writing = false;
-    return;
+    group.writing = frozen.has_value();  // an earlier freeze may have taken these changes
   }
+  changed_.notify_all();
+  if (!frozen) return;
   pool_.post([this, &database, &group, generation, frozen] {
     write(database, group, generation, *frozen);
   });

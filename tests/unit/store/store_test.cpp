@@ -408,6 +408,50 @@ TEST_CASE("nothing waits for a disk that stands still", "[store]") {
   CHECK(node.listener.wait_synced(kData, 100));
 }
 
+TEST_CASE("a slow entry delays neither the log nor another group", "[store]") {
+  MemoryDisk disk;
+  Gate gate;
+  Node node(disk);
+  node.data_machine.set_event_classes(KeyEventClasses{~0U});
+  node.data_machine.set_on_events([&](const auto&) { gate.pass(); });
+  const raft::Entry slow = entry(1, 1, set_operation("k", "v"));
+  node.append(kData, write(1, {slow}));
+  gate.close();
+  node->apply(kData, {slow}, {});
+  CHECK(gate.wait_until_blocked());
+  const raft::Entry other = entry(1, 1, "", raft::EntryType::kNoOp);
+  node->append(kData, write(2, entries(1, 2, 3)));
+  node->append(kSystem, write(1, {other}));
+  node->apply(kSystem, {other}, {});
+  CHECK(node.listener.wait_synced(kData, 2));
+  CHECK(node.listener.wait_applied(kSystem, Index{1}));
+  gate.open();
+  CHECK(node.listener.wait_applied(kData, Index{1}));
+}
+
+TEST_CASE("the tables of small data are merged before lookups have to ask many", "[store]") {
+  MemoryDisk disk;
+  const auto tables_of_level_0 = [&] {
+    std::string count;
+    with_database(*disk.env(), [&](rocksdb::DB& db, const auto& handles) {
+      db.GetProperty(handles[store_detail::kDataKv], "rocksdb.num-files-at-level0", &count);
+    });
+    return std::stoi(count);
+  };
+  for (std::uint64_t i = 1; i <= 4; ++i) {
+    Node node(disk);  // it writes a table when it stops
+    const raft::Entry set = entry(1, i, set_operation("k", std::to_string(i)));
+    node.append(kData, write(1, {set}));
+    node.apply(kData, {set});
+  }
+  REQUIRE(tables_of_level_0() == 4);
+  {
+    Node node(disk);
+    CHECK(eventually([&] { return node->stats().compactions > 0; }));
+  }
+  CHECK(tables_of_level_0() == 0);
+}
+
 TEST_CASE("a report of a sync comes after the sync", "[store]") {
   MemoryDisk disk;
   Node node(disk);

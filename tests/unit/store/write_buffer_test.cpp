@@ -238,7 +238,7 @@ TEST_CASE("entries whose keys are in memory are applied at once, others not at a
   CHECK(value_of(node->cached(kData), "key77") == "3");
 }
 
-TEST_CASE("entries that are applied at once follow those of the storage thread in their own batch",
+TEST_CASE("entries that are applied at once follow those of the applier in their own batch",
           "[store][buffer]") {
   MemoryDisk disk;
   Node node(disk);
@@ -253,7 +253,7 @@ TEST_CASE("entries that are applied at once follow those of the storage thread i
   }
 }
 
-TEST_CASE("the system group's entries, very many and large ones are left to the storage thread",
+TEST_CASE("the system group's entries, very many and large ones are left to the applier",
           "[store][buffer]") {
   MemoryDisk disk;
   Node node(disk);
