@@ -336,7 +336,7 @@ SAN_ENV_tsan := TSAN_OPTIONS=ignore_noninstrumented_modules=1:second_deadlock_st
 SAN_ENV      := $(SAN_ENV_$(VARIANT))
 TEST_ARG      = $(if $(TEST),'$(TEST)')
 
-.PHONY: test unit-test cluster-test clients-test apps-test redis-test backup-test readme-test monitoring-test header-test check asan tsan
+.PHONY: test unit-test cluster-test clients-test apps-test redis-test slow-test backup-test readme-test monitoring-test header-test check asan tsan
 test: unit-test ## unit tests and the simulator
 
 # Four processes run in parallel: the simulator, the tests of the store, those that wait for timeouts, and all
@@ -421,6 +421,9 @@ redis-test: all ## compare replies with Redis; ARGS='random --seed 7 --count 100
 apps-test: $(if $(SESHAT_BIN),,all) ## run 25 applications that use Redis; ARGS='--list', ARGS=--against-redis
 	@scripts/deps.sh --with-apps
 	@SESHAT_BIN=$(or $(SESHAT_BIN),$(CURDIR)/seshat) /usr/bin/python3 -B tests/apps/run $(ARGS)
+
+slow-test: all ## check that slow scripts and commands hurt no other client; ARGS='--seconds 60'
+	@SESHAT_BIN=$(CURDIR)/seshat $(PYTHON) -B tests/slow/run $(ARGS)
 
 backup-test: all ## back up and restore 10 GB; ARGS='--gb 1 --nodes 1'
 	@SESHAT_BIN=$(CURDIR)/seshat $(PYTHON) -B tests/backup/run $(ARGS)

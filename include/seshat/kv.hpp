@@ -64,14 +64,19 @@ void reply_resp3(std::string_view resp3, const Command* command, resp::Writer& r
 // Writes the reply to a write that was applied, or to a transaction.
 void reply_outcome(const Outcome& outcome, const Command* command, resp::Writer& reply);
 inline constexpr std::string_view kTransactionTooLarge =
-    "ERR transaction too large: its replies and what it writes exceed the limit; nothing was done";
+    "ERR transaction too large: it takes too long (limits.max_steps_per_write), or writes and "
+    "replies too much; nothing was done";
 inline constexpr std::string_view kCommandTooLarge =
-    "ERR command too large: it reads or changes too much at once; nothing was done";
+    "ERR command too large: it takes too long (limits.max_steps_per_write), or changes too much at "
+    "once; nothing was done";
+inline constexpr std::string_view kReadTooLarge =
+    "ERR command too large: it reads too much at once; ask for fewer elements";
 
 // Returns the error reply if the arguments of a write are wrong; otherwise it is empty.
 // `database`: the selected one.
 [[nodiscard]] std::string check_write(const Command& command, Args args, const Limits& limits,
                                       std::uint32_t database = 0);
+inline constexpr std::size_t kMaxPlainArguments = 20'000;
 // Returns the operation for the log, of the lowest version that can express it.
 [[nodiscard]] Operation operation_of(const Command& command, Args args, const Limits& limits,
                                      std::uint32_t database = 0);
@@ -332,7 +337,10 @@ inline Operation operation_of(const Command& command, Args args, const Limits& l
                               std::uint32_t database) {
   Operation operation;
   const bool has_options = command.plain == OperationType::kSet && args.size() > 3;
-  if (command.plain != OperationType::kCommand && database == 0 && !has_options) {
+  // Plain operations have no limit for their work.
+  const bool is_plain = command.plain != OperationType::kCommand && database == 0 && !has_options &&
+                        args.size() <= kMaxPlainArguments;
+  if (is_plain) {
     operation.type = command.plain;
     operation.arguments.assign(args.begin() + 1, args.end());
     return operation;
@@ -361,6 +369,9 @@ inline bool apply_command(const CommandToApply& to_apply) {
   const Command* command = find(args);
   if (command == nullptr || !arity_fits(*command, args.size())) return false;
   Keyspace& keys = to_apply.keys;
+  constexpr std::uint64_t kWorkPerCommand = 500;
+  constexpr std::uint64_t kWorkPerArgument = 250;
+  if (!keys.rows().count_work(kWorkPerCommand + kWorkPerArgument * args.size())) return true;
   resp::Writer reply(to_apply.reply, to_apply.protocol);
   if (command->write != nullptr) {
     keys.begin_command(args);

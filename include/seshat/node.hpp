@@ -574,7 +574,7 @@ inline Node::Node(const Config& config, NodeEnvironment environment, const Logge
                 }},
                logger_) {
   shards_[kFirstDataGroup] = std::make_unique<Shard>(
-      kFirstDataGroup,
+      kFirstDataGroup, config_.limits.max_steps_per_write,
       Shard::Environment{*storage_, clock_, post_,
                          [this](bool is_sharded, std::string_view channel, std::string_view text) {
                            publishing_.publish_here(is_sharded, channel, text);

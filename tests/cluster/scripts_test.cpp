@@ -1,8 +1,6 @@
 // Scripts with real processes: on every node, across failovers, restarts and snapshots.
-#include <atomic>
 #include <cstdint>
 #include <string>
-#include <thread>
 #include <vector>
 
 #include "bulk.hpp"
@@ -74,27 +72,26 @@ TEST_CASE("a node that gets a snapshot has the scripts, and what they wrote", "[
   CHECK(cluster.client(node).ask("EVALSHA", sha1, "1", "n") == ":2");
 }
 
-// Each endless script takes about a quarter of a second on every node.
-TEST_CASE("endless scripts are stopped, and cause no election", "[scripts][alone]") {
+// Together, these scripts keep every node busy for longer than an election timeout.
+TEST_CASE("slow scripts are stopped, cause no election, and let other clients write in between",
+          "[scripts][alone]") {
+  constexpr int kScripts = 10;
   Cluster cluster;
   const int leader = cluster.leader();
   const std::uint64_t term = cluster.figure(leader, "raft", "raft_group_1_term");
-  std::atomic<int> stopped{0};
-  std::vector<std::thread> clients;
-  for (int i = 0; i < 4; ++i) {
-    clients.emplace_back([&] {
-      Client client(cluster.port(leader), 60s);
-      for (int script = 0; script < 5; ++script) {
-        const std::string reply =
-            client.ask("EVAL", "redis.call('set', 'k', 1) while true do end", "0");
-        stopped +=
-            reply.starts_with("-ERR the script was stopped, and nothing was changed") ? 1 : 0;
-      }
-    });
+  Client slow(cluster.port(leader), 60s);
+  Client other(cluster.port(leader), 60s);
+  for (int i = 0; i < kScripts; ++i) {
+    slow.send({"EVAL",
+               "redis.call('set', 'k', 1) local t = {} "
+               "while true do t[#t + 1] = string.format('%99.99f', 1e300) .. #t end",
+               "0"});
   }
-  for (std::thread& client : clients) client.join();
-  CHECK(stopped == 20);
-  CHECK(cluster.client(leader).ask("EXISTS", "k") == ":0");
+  slow.send({"INCR", "turn"});
+  CHECK(slow.receive().starts_with("-ERR the script was stopped, and nothing was changed"));
+  CHECK(other.ask("INCR", "turn") == ":1");  // before the pipeline has ended
+  for (int i = 1; i < kScripts; ++i) CHECK(slow.receive().starts_with("-ERR the script was"));
+  CHECK(other.ask("EXISTS", "k") == ":0");
   CHECK(cluster.figure(leader, "raft", "raft_group_1_term") == term);
 }
 

@@ -47,9 +47,9 @@ class Connection:
         except (EOFError, ConnectionResetError):
             return CLOSED
 
-    def read_all(self, commands):
-        """Sends commands, and returns the bytes of their replies."""
-        self.send_bytes(b"".join(map(encode, commands)) + encode(["ECHO", END]))
+    def read_all(self, commands, after=b""):
+        """Sends commands, and returns the bytes of their replies. `after`: encoded commands to send first."""
+        self.send_bytes(after + b"".join(map(encode, commands)) + encode(["ECHO", END]))
         last, data = b"$%d\r\n%s\r\n" % (len(END), END), bytearray()
         while not data.endswith(last):
             part = self._reader.read1(1 << 16)

@@ -23,20 +23,24 @@ namespace seshat::tests {
 
 class MachineStore final : public ReplicatedStore {
  public:
-  // Commits and applies everything that was proposed, as one batch. Returns the number of entries.
+  // Commits and applies everything that was proposed, in as few batches as possible. Returns the number of entries.
   std::size_t commit() {
     if (entries_.empty()) return 0;
     const std::vector<raft::Entry> entries = std::exchange(entries_, {});
     const std::vector<Waiter*> waiters = std::exchange(waiters_, {});
-    fuzz::DirectBatch batch(map);
-    const auto outcomes = machine.apply(batch, entries);
-    REQUIRE(outcomes);
-    REQUIRE(outcomes->size() == entries.size());
-    machine.committed();
+    std::vector<Outcome> outcomes;
+    while (outcomes.size() < entries.size()) {
+      fuzz::DirectBatch batch(map);
+      const auto next = entries.begin() + static_cast<std::ptrdiff_t>(outcomes.size());
+      const auto applied = machine.apply(batch, {next, entries.end()});
+      REQUIRE(applied);
+      outcomes.insert(outcomes.end(), applied->begin(), applied->end());
+      machine.committed();
+    }
     applied_ = entries.back().index;
     for (std::size_t i = 0; i < waiters.size(); ++i) {
       if (refuses_outcomes) waiters[i]->failed(Refusal::kUnknown);
-      if (!refuses_outcomes) waiters[i]->done((*outcomes)[i]);
+      if (!refuses_outcomes) waiters[i]->done(outcomes[i]);
     }
     return entries.size();
   }

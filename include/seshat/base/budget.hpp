@@ -6,10 +6,15 @@
 //
 // Beyond it, lookups return kNotInMemory.
 //
+// Work is counted, not measured by a clock, so that every replica stops an entry at the same point.
+// Its unit is the time to read a byte, about a nanosecond. `make slow-test` compares the counts with
+// the time that the work really takes.
+//
 // Threads: none inside; one owner.
 #ifndef SESHAT_BASE_BUDGET_HPP
 #define SESHAT_BASE_BUDGET_HPP
 
+#include <algorithm>
 #include <cstddef>
 #include <cstdint>
 #include <span>
@@ -25,6 +30,15 @@ namespace seshat {
 // What a lookup costs besides the size of its result, and what it costs to store, sort or find an
 // element. To read a byte takes about a nanosecond.
 inline constexpr std::uint64_t kLookupBytes = 256;
+// What it costs a log entry to read a row that it has not changed. Only RocksDB may have that row,
+// and it asks all its tables for one that does not exist.
+[[nodiscard]] constexpr std::uint64_t cost_of_first_read(Lookup lookup) {
+  return lookup == Lookup::kFound ? 2500 : 6000;
+}
+// What it costs a log entry to write or remove a row, in addition to its size.
+inline constexpr std::uint64_t kFirstChangeBytes = 1000;
+// Scripts and settings count in steps: the time of a simple instruction of Lua.
+inline constexpr std::uint64_t kWorkPerStep = 4;
 
 struct Budget {
   static constexpr std::uint64_t kUnlimited = ~std::uint64_t{0};
@@ -49,16 +63,24 @@ class LimitedRows : public Rows {
   [[nodiscard]] bool is_exceeded() const { return is_exceeded_; }
   [[nodiscard]] std::uint64_t work_bytes() const { return work_bytes_; }
 
+  [[nodiscard]] std::uint64_t work_left_bytes() const {
+    return budget_.work_bytes - std::min(work_bytes_, budget_.work_bytes);
+  }
+
   // The value that exceeds the budget is still returned.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const final {
     if (!spend(kLookupBytes)) return Lookup::kNotInMemory;
     const Lookup lookup = rows_.get(key, value);
-    if (lookup == Lookup::kFound) work_bytes_ += value.size();
+    work_bytes_ += extra_cost(key, lookup) + (lookup == Lookup::kFound ? value.size() : 0);
     return lookup;
   }
   [[nodiscard]] bool count_work(std::uint64_t bytes) const final { return spend(bytes); }
 
  protected:
+  [[nodiscard]] virtual std::uint64_t extra_cost(std::string_view /*key*/,
+                                                 Lookup /*lookup*/) const {
+    return 0;
+  }
   bool spend(std::uint64_t bytes) const {
     work_bytes_ += bytes;
     if (work_bytes_ > budget_.work_bytes) is_exceeded_ = true;
@@ -109,7 +131,9 @@ class LimitedBatch final : public LimitedRows<Batch> {
   [[nodiscard]] std::uint64_t changed_bytes() const { return changed_bytes_; }
 
   void put(std::string_view key, std::string_view value) override {
-    std::size_t& size_bytes = sizes_[fnv1a(key)];
+    const auto [changed, is_first] = sizes_.try_emplace(fnv1a(key));
+    std::size_t& size_bytes = changed->second;
+    (void)spend(is_first ? kFirstChangeBytes + value.size() : kLookupBytes + value.size() / 4);
     changed_bytes_ += value.size();
     changed_bytes_ -= size_bytes;
     size_bytes = value.size();
@@ -121,6 +145,7 @@ class LimitedBatch final : public LimitedRows<Batch> {
       changed_bytes_ -= changed->second;
       sizes_.erase(changed);
     }
+    (void)spend(kFirstChangeBytes);
     rows_.erase(key);
   }
   void undo() override {
@@ -130,6 +155,9 @@ class LimitedBatch final : public LimitedRows<Batch> {
   }
 
  private:
+  [[nodiscard]] std::uint64_t extra_cost(std::string_view key, Lookup lookup) const override {
+    return sizes_.contains(fnv1a(key)) ? 0 : cost_of_first_read(lookup);
+  }
   bool check() {
     is_exceeded_ = is_exceeded_ || changed_bytes_ + needed_bytes_ > budget_.memory_bytes;
     return !is_exceeded_;

@@ -99,6 +99,10 @@ class WriteRequests {
   }
 
  private:
+  // Each element may go to another page of a large collection. So many of them stay far below
+  // limits.max_steps_per_write. A list only grows at its end.
+  static constexpr std::size_t kElementsAtOnce = 500;
+
   void select(std::uint32_t database) {
     if (database == database_) return;
     database_ = database;
@@ -119,7 +123,15 @@ class WriteRequests {
     std::vector<std::string_view> words = {kCommands.at(static_cast<std::size_t>(record.type)),
                                            record.key};
     std::deque<std::string> scores;
+    std::size_t count = 0;
     for (backup::Element element; elements.next(element);) {
+      if (record.type != backup::Type::kList && count++ == kElementsAtOnce) {
+        append(words);
+        end_transaction(record);
+        append({"MULTI"});
+        words.resize(2);
+        count = 1;
+      }
       if (record.type == backup::Type::kSortedSet) {
         words.push_back(scores.emplace_back(resp::number_text(element.score)));
       }

@@ -251,6 +251,7 @@ class Forwarding {
     reply.outcome = static_cast<std::uint32_t>(outcome.kind);
     reply.integer = outcome.integer;
     reply.reply = outcome.reply;
+    reply.was_slow = outcome.was_slow;
     send_answer(asked, std::move(reply));
   }
   void answer(Asked& asked, Refusal refusal) {
@@ -373,7 +374,7 @@ inline void Forwarding::finish(SentRequest& request, ForwardedReply& reply) {
     Index& answered = answered_index_[request.group];
     answered = std::max(answered, reply.index);
     const auto kind = static_cast<Outcome::Kind>(reply.outcome);
-    return request.writer->done({kind, reply.integer, std::move(reply.reply)});
+    return request.writer->done({kind, reply.integer, std::move(reply.reply), reply.was_slow});
   }
   if (request.term == raft(request.group).current_term()) {
     std::uint64_t& heard_ms = heard_time_ms_[request.group];

@@ -78,6 +78,7 @@ struct Outcome {
   Kind kind = Kind::kOk;
   std::int64_t integer = 0;
   std::string reply = {};
+  bool was_slow = false;  // other entries had to wait for this one
 
   friend bool operator==(const Outcome&, const Outcome&) = default;
 };

@@ -64,8 +64,8 @@ inline constexpr char kTreeForm = '\x01';
 inline constexpr char kHeadForm = '\x02';
 inline constexpr std::size_t kScoreBytes = 8;
 inline constexpr std::size_t kHashBytes = 6;
-// What a search in a packed collection costs, in addition to a byte for each element that it
-// compares; see OrderedMap::count_work().
+// What a search in a packed collection costs, in addition to the elements that it compares one
+// by one; see OrderedMap::count_work().
 inline constexpr std::uint64_t kSearchBytes = 64;
 
 // nullopt: the collection is packed, or the data is damaged.
@@ -99,6 +99,11 @@ class Collection {
     return damaged_ ? Lookup::kFailed : rows_ ? rows_->problem() : Lookup::kFound;
   }
 
+  // See OrderedMap::count_work(). False: the collection has failed.
+  bool count_work(std::uint64_t bytes) {
+    is_refused_ = is_refused_ || !map_.count_work(bytes);
+    return !is_refused_;
+  }
   [[nodiscard]] std::uint64_t read_bytes() const { return rows_ ? rows_->read_bytes() : 0; }
   [[nodiscard]] std::uint64_t written_bytes() const { return rows_ ? rows_->written_bytes() : 0; }
 
@@ -264,6 +269,7 @@ inline Collection::Collection(const OrderedMap& map, Batch* batch, std::string_v
     damaged_ = !decode(elements, page_) || !page_.is_leaf();
     if (damaged_) page_ = {};
     page_bytes_ = elements.size();
+    count_work(page_.entries.size() * kDecodeBytes);
   }
 }
 
@@ -281,6 +287,7 @@ inline std::string Collection::encoded() {
   if (tree_ && has_shrunk_) pack_if_small();
   if (tree_) return write_header(header_, order_);
   std::string elements;
+  count_work(page_.entries.size() * kDecodeBytes);
   encode(page_, elements);
   if (header_.head.empty()) return elements;
   std::string data;
@@ -350,7 +357,7 @@ inline Tree::Place Collection::find(std::string_view key) {
   const bool found = at != end && at->key == key;
   value_ = found ? at->value : std::string_view();
   const auto rank = static_cast<std::uint64_t>(at - begin);
-  is_refused_ = is_refused_ || !map_.count_work(kSearchBytes + rank);
+  count_work(kSearchBytes + (order_ == Order::kHash ? 4 * rank : 0));
   return {rank, found};
 }
 
@@ -365,6 +372,7 @@ bool Collection::visit(std::uint64_t first, std::uint64_t count, Direction direc
   }
   if (first >= size()) return !failed();
   count = std::min(count, size() - first);
+  if (!count_work(count * kVisitBytes)) return false;
   for (std::uint64_t i = 0; i < count; ++i) {
     const std::uint64_t at = direction == Direction::kForward ? first + i : first + count - 1 - i;
     const Entry& entry = page_.entries[static_cast<std::size_t>(at)];
@@ -465,6 +473,7 @@ inline std::uint64_t Collection::put_all(std::span<const Element> elements) {
   }
   if (elements.empty()) return added;
   if (order_ != Order::kHash) return added + tree_->put_all(elements);
+  if (!count_work(elements.size() * kSortBytes)) return added;
   std::vector<std::string> keys;
   keys.reserve(elements.size());  // so that no key moves
   std::vector<Element> sorted;
@@ -489,6 +498,7 @@ inline std::uint64_t Collection::erase_all(std::span<const std::string_view> key
     return erased;
   }
   if (order_ != Order::kHash) return tree_->erase_all(keys);
+  if (!count_work(keys.size() * kSortBytes)) return erased;
   std::vector<std::string> sorted;
   sorted.reserve(keys.size());
   for (const std::string_view key : keys) sorted.push_back(hashed(key));

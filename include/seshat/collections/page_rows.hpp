@@ -59,6 +59,11 @@ struct PageNumbers {
   friend bool operator==(const PageNumbers&, const PageNumbers&) = default;
 };
 
+// What an element costs besides its size (OrderedMap::count_work()).
+inline constexpr std::uint64_t kDecodeBytes = 10;  // when its page is read or written
+inline constexpr std::uint64_t kVisitBytes = 50;   // when it is visited
+inline constexpr std::uint64_t kSortBytes = 600;   // when it is hashed, and sorted with many others
+
 class PageRows {
  public:
   PageRows(const OrderedMap& map, const CollectionId& id)
@@ -84,9 +89,9 @@ class PageRows {
   // Returns false if the row can't be read.
   [[nodiscard]] bool read(std::uint64_t page, std::string& bytes);
   // Counts searches in pages that were read before (OrderedMap::count_work()).
-  bool search(std::uint64_t elements = 1) {
-    const bool may_continue = map_.count_work(elements * kLookupBytes);
-    return may_continue || fail(Lookup::kNotInMemory);
+  bool search(std::uint64_t elements = 1) { return count_work(elements * kLookupBytes); }
+  bool count_work(std::uint64_t bytes) {
+    return map_.count_work(bytes) || fail(Lookup::kNotInMemory);
   }
   void write(std::uint64_t page, std::string_view bytes) {
     written_bytes_ += bytes.size();

@@ -193,7 +193,7 @@ inline void SortedSet::add_all(std::span<const Scored> members) {
   for (; elements_.is_packed() && !members.empty(); members = members.subspan(1)) {
     put(members.front().member, members.front().score, std::nullopt);
   }
-  if (members.empty()) return;
+  if (members.empty() || !elements_.count_work(members.size() * kSortBytes)) return;
   std::vector<std::string> keys;
   std::vector<std::pair<std::string, std::string>> by_name;
   keys.reserve(members.size());
@@ -211,6 +211,7 @@ inline void SortedSet::add_all(std::span<const Scored> members) {
 }
 
 inline void SortedSet::forget_members(std::uint64_t first, std::uint64_t count) {
+  if (!elements_.count_work(count * kSortBytes)) return;
   std::vector<std::string> gone;
   (void)visit(first, count, Direction::kForward, [&](std::string_view member, double) {
     gone.push_back(Collection::hashed(member));
@@ -221,6 +222,7 @@ inline void SortedSet::forget_members(std::uint64_t first, std::uint64_t count) 
 }
 
 inline void SortedSet::remember_members(std::uint64_t first, std::uint64_t count) {
+  if (!elements_.count_work(count * kSortBytes)) return;
   std::vector<std::pair<std::string, std::string>> by_name;
   (void)visit(first, count, Direction::kForward, [&](std::string_view member, double score) {
     by_name.emplace_back(Collection::hashed(member), score_key(score, {}));

@@ -167,10 +167,11 @@ inline bool Tree::read(std::uint64_t number, Node& node) {
   node.number = number;
   if (!rows_.read(number, node.bytes)) return false;
   if (!decode(node.bytes, node.page) || node.page.entries.empty()) return rows_.fail();
-  return true;
+  return rows_.count_work(node.page.entries.size() * kDecodeBytes);
 }
 
 inline void Tree::write(Node& node) {
+  (void)rows_.count_work(node.page.entries.size() * kDecodeBytes);
   if (!node.page.is_leaf()) node.page.entries.front().key = {};
   encode(node.page, encoded_);
   rows_.write(node.number, encoded_);
@@ -300,6 +301,7 @@ bool Tree::visit_page(std::uint64_t number, std::uint64_t first, std::uint64_t c
   if (!read(number, node)) return false;
   const std::vector<Entry>& entries = node.page.entries;
   const bool is_leaf = node.page.is_leaf();
+  if (is_leaf && !rows_.count_work(count * kVisitBytes)) return false;
   const bool forward = direction == Direction::kForward;
   const std::uint64_t end = first + count;
   std::uint64_t before = forward ? 0 : node.page.count();  // elements before the next entry

@@ -167,6 +167,7 @@ struct Config {
     std::uint64_t max_key_size_bytes = 256;
     std::uint64_t max_value_size_bytes = 65536;
     std::uint64_t max_request_size_bytes = 8388608;
+    std::uint64_t max_steps_per_write = 50'000'000;
     std::uint64_t max_concurrent_client_connections = 10000;
     std::string maxmemory_clients;  // empty: an eighth of storage.memory_mb
     std::string client_output_buffer_limit = "normal 256mb 0 0 pubsub 32mb 8mb 60";
@@ -548,6 +549,9 @@ inline constexpr auto kKeys = std::to_array<Key>({
     integer<&Config::Limits::max_request_size_bytes>(
         "limits.max_request_size_bytes", 1024, 1024 * kMebi, "bytes",
         "the longest request, and the largest MULTI queue"),
+    integer<&Config::Limits::max_steps_per_write>("limits.max_steps_per_write", 10'000'000,
+                                                  5'000'000'000, "steps",
+                                                  "the work of one write, transaction or script"),
     integer<&Config::Limits::max_concurrent_client_connections>(
         "limits.max_concurrent_client_connections", 1, 1'000'000, "connections",
         "the number of connected clients"),

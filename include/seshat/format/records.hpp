@@ -215,6 +215,10 @@ struct Operation {
   // What scripts may do (Permissions::text()); empty: everything.
   std::string_view permissions = {};
   std::uint32_t database = 0;  // of a kCommand
+  // The leader's limits.max_steps_per_write; 0: kDefaultMaxSteps.
+  std::uint64_t max_steps = 0;
+
+  static constexpr std::uint64_t kDefaultMaxSteps = 50'000'000;
 };
 
 // ---- The cluster, as the system group keeps it --------------------------------------------------
@@ -425,6 +429,7 @@ struct ForwardedReply {
   std::int64_t integer = 0;
   std::string reply = {};
   std::vector<TraceStep> steps = {};  // if they were asked for; parents come first
+  bool was_slow = false;              // of its Outcome
 
   friend bool operator==(const ForwardedReply&, const ForwardedReply&) = default;
 };

@@ -105,10 +105,11 @@ class CollectionReader {
     const std::uint64_t most_bytes = call_.budget.memory_bytes;
     return kept_bytes_ <= most_bytes && reply_.size() - begin_ <= most_bytes;
   }
-  // Counts an element of this size that is kept in addition to the reply. Returns has_room().
+  // Counts an element of this size that is kept in addition to the reply, and perhaps sorted.
+  // Returns has_room().
   [[nodiscard]] bool keep(std::size_t size_bytes) {
     kept_bytes_ += size_bytes + kElementBytes;
-    return compare() && has_room();
+    return spend(collections::kSortBytes) && has_room();
   }
   // Counts an element that is stored, compared with others, or searched for among them. Returns
   // false if that takes too long: the reply will not be used, and the command should end.

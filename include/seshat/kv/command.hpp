@@ -168,8 +168,8 @@ inline void refuse_expire_time(const WriteCall& call) {
 inline constexpr std::string_view kNullArrayReply = "*-1\r\n";
 
 inline constexpr std::string_view kScriptStopped =
-    "ERR the script was stopped, and nothing was changed: it ran too long, needed too much memory, "
-    "or wrote too much";
+    "ERR the script was stopped, and nothing was changed: it ran too long "
+    "(limits.max_steps_per_write), needed too much memory, or wrote too much";
 
 using LocalFunction = void (*)(const LocalCall& call);
 // Appends the reply and returns kFound. If it returns anything else, it has appended nothing.

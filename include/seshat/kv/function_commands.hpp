@@ -60,6 +60,9 @@ inline std::string_view without_quotes(std::string_view text) {
 
 inline Header read_header(std::string_view code) {
   constexpr std::string_view kName = "name=";
+  if (code.size() > script_commands::kMaxScriptBytes) {
+    return {{}, {}, "ERR the library is larger than 1 MB; load it as several libraries"};
+  }
   if (!code.starts_with("#!")) return {{}, {}, "ERR Missing library metadata"};
   const std::size_t end = code.find('\n');
   if (end == code.npos) return {{}, {}, "ERR Invalid library metadata"};
@@ -97,13 +100,9 @@ struct NewLibrary {
 
 #ifdef SESHAT_WITH_LUA
 
-// About 25 ms for all libraries of a request, because this runs on the event loop.
-inline constexpr std::uint64_t kMaxSteps = 5'000'000;
-
-// Runs the code, and adds to `steps`. nullopt: an error was written, or this node can't apply the
-// entry.
-inline std::optional<NewLibrary> examine(WriteCall& call, std::string_view code,
-                                         std::uint64_t& steps) {
+// Runs the code. nullopt: an error was written, or this node can't apply the entry now. The event
+// loop checks only the header, and also gets nullopt.
+inline std::optional<NewLibrary> examine(WriteCall& call, std::string_view code) {
   script::Interpreter& lua = script_commands::interpreter();
   if (!lua.problem().empty()) {
     if (!call.checking()) call.keys->fail();
@@ -115,25 +114,22 @@ inline std::optional<NewLibrary> examine(WriteCall& call, std::string_view code,
     call.reply.error(header.problem);
     return std::nullopt;
   }
+  if (call.checking() || !script_commands::may_compile(*call.keys)) return std::nullopt;
   const std::string sha1 = *sha1_from_hex(sha1_hex(code));
   const script::Interpreter::Library* const loaded = lua.load(sha1, header.source, call.reply);
-  if (!call.checking()) script_commands::count_steps(*call.keys);
+  (void)call.keys->rows().count_work(code.size() * script_commands::kWorkPerHashedByte +
+                                     lua.compilation().steps * kWorkPerStep);
   if (loaded == nullptr) return std::nullopt;
-  steps += loaded->steps;
-  if (loaded->functions.empty()) {
-    call.reply.error("ERR No functions registered");
-  } else if (steps > kMaxSteps) {
-    call.reply.error("ERR the code is too large: load it as several libraries, one after another");
-  } else {
+  if (!loaded->functions.empty()) {
     return NewLibrary{{std::string(header.name), sha1, loaded->functions}, code};
   }
+  call.reply.error("ERR No functions registered");
   return std::nullopt;
 }
 
 #else
 
-inline std::optional<NewLibrary> examine(WriteCall& call, std::string_view /*code*/,
-                                         std::uint64_t& /*steps*/) {
+inline std::optional<NewLibrary> examine(WriteCall& call, std::string_view /*code*/) {
   if (!call.checking()) call.keys->fail();
   call.reply.error(script::kNotAvailable);
   return std::nullopt;
@@ -199,9 +195,8 @@ inline void load(WriteCall& call) {
     if (equals_ignoring_case(option, "replace")) continue;
     return call.reply.error("ERR Unknown option given: " + std::string(option));
   }
-  std::uint64_t steps = 0;
-  auto added = examine(call, call.args.back(), steps);
-  if (!added || call.checking()) return;
+  auto added = examine(call, call.args.back());
+  if (!added) return;
   const std::string name = added->library.name;
   FunctionStore store(call.keys->rows());
   if (store.failed()) return call.keys->fail();
@@ -245,9 +240,8 @@ inline void restore(WriteCall& call) {
   const auto codes = codes_in(call.args[2], call.reply);
   if (!codes) return;
   std::vector<NewLibrary> added;
-  std::uint64_t steps = 0;
   for (const std::string& code : *codes) {
-    auto next = examine(call, code, steps);
+    auto next = examine(call, code);
     if (!next) return;
     const std::string& name = next->library.name;
     if (std::ranges::any_of(added, [&](const auto& other) { return other.library.name == name; })) {

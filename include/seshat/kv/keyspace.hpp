@@ -145,6 +145,25 @@ struct ReadScratch {
 
 // ---- Applying -----------------------------------------------------------------------------------
 
+// Which scripts count as work of an entry because they have to be compiled. That must not depend on
+// what a replica has compiled before. The first script has a limit of its own, and the last few
+// are certainly still compiled.
+class CompiledScripts {
+ public:
+  // Returns whether this script counts.
+  [[nodiscard]] bool add(std::uint64_t id) {
+    if (std::ranges::find(last_, id) != last_.end()) return false;
+    last_[count_ % last_.size()] = id;
+    return count_++ > 0;
+  }
+
+  std::uint64_t uncounted_work_bytes = 0;  // what this replica has needed for the other ones
+
+ private:
+  std::array<std::uint64_t, 4> last_{};
+  std::size_t count_ = 0;
+};
+
 class Keyspace {
  public:
   static constexpr std::uint64_t kNever = ~std::uint64_t{0};
@@ -249,6 +268,9 @@ class Keyspace {
   // The same on every replica, and different for each call.
   [[nodiscard]] std::uint64_t next_random();
 
+  // ---- For scripts
+  [[nodiscard]] CompiledScripts& scripts() { return scripts_; }
+
   // ---- For clients that cache values (kv/applied_reports.hpp)
   void report_to(ChangeReports& reports) {
     if (reports.is_listening()) changes_ = &reports.batch();
@@ -284,6 +306,8 @@ class Keyspace {
   [[nodiscard]] bool failed() const { return failed_; }
 
  private:
+  static constexpr std::uint64_t kWorkPerKeyByte = 10;  // a key is hashed several times
+
   // Reads the row of a key, expired or not, unless it is loaded already.
   void load(std::string_view key);
   [[nodiscard]] bool is_expired() const {
@@ -350,6 +374,7 @@ class Keyspace {
   KeyUses* uses_ = nullptr;  // null: no OBJECT IDLETIME yet
   bool has_exceeded_budget_ = false;
   bool adds_nothing_ = false;
+  CompiledScripts scripts_;
 };
 
 // What WATCH remembers about a key. EXEC compares it with the state when its entry is applied.
@@ -516,6 +541,9 @@ inline void Keyspace::load(std::string_view key) {
                             : keyspace_detail::read_at(batch_, map_key_, record_, value_);
   found_ = lookup == Lookup::kFound;
   if (!found_ && lookup != Lookup::kAbsent) failed_ = true;
+  const bool is_changed = found_ && value_.mod_index == index_;
+  (void)rows_.count_work((is_changed ? kLookupBytes : cost_of_first_read(lookup)) +
+                         kWorkPerKeyByte * key.size());
   if (found_) copy(value_.data.size());
   loaded_ = true;
 }
@@ -557,11 +585,13 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
     if (expires_at_ms) {
       expiry_key(*expires_at_ms, map_key_, expiry_key_);
       batch_.put(expiry_key_, {});
+      (void)rows_.count_work(kFirstChangeBytes);
       earliest_new_expiry_ms_ = std::min(earliest_new_expiry_ms_, *expires_at_ms);
       count_expiring(1);
     }
   }
   batch_.put(map_key_, encoded_);
+  (void)rows_.count_work(kFirstChangeBytes);
   copy(data.size());
   kept_bytes_ += data.size();
   forget_kept();
@@ -580,6 +610,7 @@ inline void Keyspace::report_write(std::optional<std::uint64_t> expires_at_ms) {
 
 inline void Keyspace::publish(bool is_sharded, std::string_view channel, std::string_view text) {
   count_written(channel.size() + text.size());
+  (void)rows_.count_work(kFirstChangeBytes);
   if (events_ != nullptr) events_->published(is_sharded, channel, text);
 }
 
@@ -595,6 +626,7 @@ inline bool Keyspace::erase(std::string_view key, Pages pages) {
   }
   drop_expiry();
   batch_.erase(map_key_);
+  (void)rows_.count_work(kFirstChangeBytes);
   forget_kept();
   count_key(-1);
   // An expired key has been absent since it expired, so WATCH must notice only the entry that wrote

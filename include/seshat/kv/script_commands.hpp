@@ -1,6 +1,6 @@
 // seshat/kv/script_commands.hpp - EVAL, EVALSHA and SCRIPT.
 //
-//   EVAL ──> check: it compiles ──> answer(): it only reads ──────> reply
+//   EVAL ──> check the arguments ─> answer(): it only reads ──────> reply
 //                               └─> log entry (kScripts) ──> eval() on every replica ──> reply
 //   EVAL_RO ──────────────────────> answer() ─────────────────────> reply
 //
@@ -74,36 +74,61 @@ inline ScriptsOfReads& scripts_of_reads() {
   return scripts;
 }
 
-// Finds the script of EVALSHA, or stores that of EVAL. Returns false if the call has ended.
-inline bool take_script(WriteCall& call, std::string& sha1, std::string& body) {
-  ScriptStore scripts(call.keys->rows());
+inline constexpr std::uint64_t kWorkPerHashedByte = 8;
+
+// Finds the script of EVALSHA, or takes that of EVAL. Returns false if the call has ended.
+inline bool find_script(WriteCall& call, std::string& sha1, std::string& body) {
   if (!is_by_sha1(call.name)) {
-    body = call.args[1];
-    sha1 = sha1_hex(body);
-    scripts.add(*sha1_from_hex(sha1), body, ScriptStore::Source::kEval);
-  } else {
-    sha1 = to_lower(call.args[1]);
-    const std::optional<std::string> bytes = sha1_from_hex(sha1);
-    const bool is_known = bytes && scripts.find(*bytes, body) == Lookup::kFound;
-    if (!is_known && !scripts.failed()) {
-      call.reply.error(kUnknownScript);
+    if (call.args[1].size() > kMaxScriptBytes) {
+      call.reply.error(kScriptTooLarge);
       return false;
     }
+    if (!call.keys->rows().count_work(call.args[1].size() * kWorkPerHashedByte)) return false;
+    body = call.args[1];
+    sha1 = sha1_hex(body);
+    return true;
   }
-  if (scripts.failed()) call.keys->fail();
-  return !scripts.failed();
+  ScriptStore scripts(call.keys->rows());
+  sha1 = to_lower(call.args[1]);
+  const std::optional<std::string> bytes = sha1_from_hex(sha1);
+  if (bytes && scripts.find(*bytes, body) == Lookup::kFound) return true;
+  scripts.failed() ? call.keys->fail() : call.reply.error(kUnknownScript);
+  return false;
 }
 
 inline void apply(WriteCall& call) {
   std::string body;
   std::string sha1;
-  if (!take_script(call, sha1, body)) return;
+  if (!find_script(call, sha1, body)) return;
   const Header header = read_header(body);
   if (!header.problem.empty()) return call.reply.error(header.problem);
   const std::string_view count_error = key_count_error(call.args);
   if (!count_error.empty()) return call.reply.error(count_error);
-  run_script(*call.entry, script_of(call.args, sha1, header.source),
-             header.is_read_only || is_read_form(call.name));
+  const bool is_compiled = run_script(*call.entry, script_of(call.args, sha1, header.source),
+                                      header.is_read_only || is_read_form(call.name));
+  if (!is_compiled || is_by_sha1(call.name)) return;
+  ScriptStore scripts(call.keys->rows());
+  scripts.add(*sha1_from_hex(sha1), body, ScriptStore::Source::kEval);
+  if (scripts.failed()) call.keys->fail();
+}
+
+// For SCRIPT LOAD. Returns false if the call has ended.
+inline bool compile(WriteCall& call, std::string_view body, std::string& sha1) {
+  if (!may_compile(*call.keys)) return false;
+  if (!interpreter().problem().empty()) {
+    call.keys->fail();
+    return false;
+  }
+  const Header header = read_header(body);
+  if (!header.problem.empty()) {
+    call.reply.error(header.problem);
+    return false;
+  }
+  sha1 = sha1_hex(body);
+  const bool is_compiled = interpreter().compile({sha1, header.source}, call.reply);
+  const std::uint64_t work_bytes =
+      body.size() * kWorkPerHashedByte + interpreter().compilation().steps * kWorkPerStep;
+  return call.keys->rows().count_work(work_bytes) && is_compiled;
 }
 
 // A script without writes needs no log entry, except to be stored at its first EVAL. Returns
@@ -111,6 +136,7 @@ inline void apply(WriteCall& call) {
 inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
   const bool only_reads = is_read_form(call.args[0]);
   const bool has_sha1 = is_by_sha1(call.args[0]);
+  if (call.args[1].size() > kMaxScriptBytes) return refuse(reply, kScriptTooLarge);
   std::string body;
   std::string sha1 = has_sha1 ? to_lower(call.args[1]) : sha1_hex(call.args[1]);
   const std::optional<std::string> bytes = sha1_from_hex(sha1);
@@ -139,6 +165,10 @@ inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
 
 // Never called: a node without Lua does not tell the others that it knows scripts.
 inline void apply(WriteCall& call) { call.keys->fail(); }
+inline bool compile(WriteCall& call, std::string_view /*body*/, std::string& /*sha1*/) {
+  call.keys->fail();
+  return false;
+}
 
 inline Lookup answer(const ReadCall& /*call*/, resp::Writer& reply) {
   reply.error(script::kNotAvailable);
@@ -163,7 +193,8 @@ inline void eval(WriteCall& call) {
 inline void load(WriteCall& call) {
   const std::string_view body = call.args[2];
   if (call.checking()) return call.reply.raw(why_not(body));
-  const std::string sha1 = sha1_hex(body);
+  std::string sha1;
+  if (!compile(call, body, sha1)) return;
   ScriptStore scripts(call.keys->rows());
   const bool fits = scripts.add(*sha1_from_hex(sha1), body, ScriptStore::Source::kLoad);
   if (scripts.failed()) return call.keys->fail();

@@ -69,8 +69,14 @@ inline void read_flags(std::string_view flags, Header& header) {
   }
 }
 
+// The event loop computes the SHA-1 of a script.
+inline constexpr std::size_t kMaxScriptBytes = 1 << 20;
+inline constexpr std::string_view kScriptTooLarge =
+    "ERR the script is larger than 1 MB; pass data as arguments instead";
+
 inline Header read_header(std::string_view body) {
   Header header{body};
+  if (body.size() > kMaxScriptBytes) return {body, false, std::string(kScriptTooLarge)};
   if (!body.starts_with("#!")) return header;
   const std::size_t end = body.find('\n');
   if (end == body.npos) return {body, false, "ERR Invalid script shebang"};
@@ -131,14 +137,16 @@ inline Lookup refuse(resp::Writer& reply, std::string_view text) {
 
 #ifdef SESHAT_WITH_LUA
 
-inline constexpr std::int64_t kUrgentSteps = 200'000;  // about a millisecond
+inline constexpr std::int64_t kUrgentSteps = 500'000;  // of a read on the event loop: about 2 ms
+inline constexpr std::int64_t kStepsOfRead = 250'000'000;  // on a thread for which no write waits
 
 inline script::Interpreter& interpreter() {
   thread_local script::Interpreter lua;
   return lua;
 }
 
-// The complete error reply for a script that can't run; empty: it can.
+// The complete error reply for a script that can't run; empty: it may. It is not compiled, because
+// that can take too long for the event loop.
 inline std::string why_not(std::string_view body) {
   std::string error;
   resp::Writer reply(error, resp::Protocol::kResp3);
@@ -148,8 +156,6 @@ inline std::string why_not(std::string_view body) {
     reply.error("ERR scripts can't run here: " + std::string(lua.problem()));
   } else if (!header.problem.empty()) {
     reply.error(header.problem);
-  } else if (const auto problem = lua.compile_error(header.source)) {
-    reply.raw(*problem);
   }
   return error;
 }
@@ -222,13 +228,37 @@ inline void reply_time(std::uint64_t now_ms, resp::Writer& reply) {
   return {sha1, source, args.subspan(kFirstKey, keys), args.subspan(kFirstKey + keys)};
 }
 
+// Counts the steps of a script as work on its rows, so that it shares one limit with its commands.
+template <class Rows>
+class CommandsWithLimit : public script::Commands {
+ public:
+  // The steps that a script may use now; less than 0: the limit is exceeded.
+  [[nodiscard]] std::int64_t steps_left() const {
+    if (rows_.is_exceeded()) return -1;
+    constexpr std::uint64_t kMost = std::uint64_t{1} << 60;
+    return static_cast<std::int64_t>(std::min(rows_.work_left_bytes(), kMost) / kWorkPerStep);
+  }
+  std::int64_t share_steps(std::int64_t left) final {
+    (void)rows_.count_work(static_cast<std::uint64_t>(given_ - left) * kWorkPerStep);
+    return given_ = steps_left();
+  }
+
+ protected:
+  explicit CommandsWithLimit(const LimitedRows<Rows>& rows) : rows_(rows), given_(steps_left()) {}
+
+ private:
+  const LimitedRows<Rows>& rows_;
+  std::int64_t given_;  // to the script, by the last call
+};
+
 // ---- Log entries --------------------------------------------------------------------------------
 
 // redis.call() of a script whose entry is being applied.
-class CommandsOfEntry final : public script::Commands {
+class CommandsOfEntry final : public CommandsWithLimit<Batch> {
  public:
   CommandsOfEntry(const CommandToApply& to_apply, bool is_read_only)
-      : to_apply_(to_apply),
+      : CommandsWithLimit(to_apply.keys.rows()),
+        to_apply_(to_apply),
         is_read_only_(is_read_only),
         user_(script_user(to_apply.permissions, kv::commands())) {}
 
@@ -285,34 +315,44 @@ class CommandsOfEntry final : public script::Commands {
   const ScriptUser* const user_;  // null: it may do everything
 };
 
-// Different for each entry, and for the scripts of one entry.
-inline std::uint32_t seed_of(const Keyspace& keys) {
-  const std::string text = std::to_string(keys.index().value) + " " +
-                           std::to_string(keys.now_ms()) + " " + std::to_string(keys.cost_bytes());
-  return static_cast<std::uint32_t>(fnv1a(text) >> 16);
+// Counts what the interpreter has needed to compile this script (CompiledScripts).
+inline void count_compilation(Keyspace& keys, const script::Script& script) {
+  const script::Interpreter::Compilation& compilation = interpreter().compilation();
+  const std::uint64_t work_bytes = compilation.steps * kWorkPerStep;
+  const std::uint64_t id = compilation.is_kept ? fnv1a(script.sha1) : keys.next_random();
+  if (keys.scripts().add(id)) {
+    (void)keys.rows().count_work(work_bytes);
+  } else if (compilation.was_needed) {
+    keys.scripts().uncounted_work_bytes += work_bytes;
+  }
 }
 
-// All scripts of a transaction together take a second or two at most.
-inline void count_steps(Keyspace& keys) {
-  constexpr std::uint64_t kStepsPerByte = 8;
-  keys.count_written(interpreter().used_steps() / kStepsPerByte);
-}
-
-// Appends the reply of a script or function.
-inline void run_script(const CommandToApply& to_apply, const script::Script& script,
+// Appends the reply of a script or function. Returns false if it could not be compiled.
+inline bool run_script(const CommandToApply& to_apply, const script::Script& script,
                        bool is_read_only) {
-  const bool can_run = interpreter().problem().empty() && to_apply.budget != nullptr;
-  if (!can_run) return to_apply.keys.fail();
+  Keyspace& keys = to_apply.keys;
+  if (!interpreter().problem().empty() || to_apply.budget == nullptr) {
+    keys.fail();
+    return false;
+  }
   CommandsOfEntry of_entry(to_apply, is_read_only);
   script::Limits limits;
-  if (to_apply.keys.rows().budget().is_urgent) limits.steps = kUrgentSteps;
+  limits.steps = of_entry.steps_left();
+  limits.is_urgent = keys.rows().budget().is_urgent;
   limits.max_reply_bytes =
       std::min<std::uint64_t>(limits.max_reply_bytes, to_apply.budget->memory_bytes);
-  limits.seed = seed_of(to_apply.keys);
+  limits.seed = static_cast<std::uint32_t>(keys.next_random());
   resp::Writer reply(to_apply.reply, resp::Protocol::kResp3);
   const script::Stop stopped = interpreter().run(script, limits, of_entry, reply);
-  if (stopped != script::Stop::kNone) to_apply.keys.exceed_budget();
-  count_steps(to_apply.keys);
+  if (stopped != script::Stop::kNone) keys.exceed_budget();
+  count_compilation(keys, script);
+  return interpreter().compilation().succeeded;
+}
+
+// For commands that always compile. False: this thread must not take that long.
+[[nodiscard]] inline bool may_compile(Keyspace& keys) {
+  if (keys.rows().budget().is_urgent) keys.rows().exceed();
+  return !keys.is_too_large();
 }
 
 // ---- Reads --------------------------------------------------------------------------------------
@@ -372,10 +412,11 @@ class RecordingMap final : public OrderedMap {
 };
 
 // redis.call() of a script that runs as a read.
-class CommandsOfRead final : public script::Commands {
+class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
  public:
-  CommandsOfRead(const ReadCall& read, const RecordingMap& map, bool is_read_only)
-      : read_(read),
+  CommandsOfRead(const ReadCall& read, const LimitedMap& map, bool is_read_only)
+      : CommandsWithLimit(map),
+        read_(read),
         map_(map),
         is_read_only_(is_read_only),
         user_(script_user(read.permissions, kv::commands())),
@@ -409,6 +450,7 @@ class CommandsOfRead final : public script::Commands {
     call.number = number;
     call.budget = {read_.budget.memory_bytes, Budget::kUnlimited, read_.budget.is_urgent};
     const Lookup lookup = command->read(call, writer);
+    if (map_.is_exceeded()) return false;
     if (lookup != Lookup::kFound) return stop(lookup);
     // On the event loop, this means that the script has to run on another thread. There, it is
     // stopped.
@@ -425,7 +467,7 @@ class CommandsOfRead final : public script::Commands {
 
   const ReadCall& read_;
   const ReadTimes times_ = read_.times();
-  const RecordingMap& map_;
+  const LimitedMap& map_;
   const bool is_read_only_;
   const ScriptUser* const user_;  // null: it may do everything
   std::uint32_t database_;
@@ -440,9 +482,11 @@ inline Lookup answer(const ReadCall& call, const RecordingMap& map, const script
     return refuse(reply, "ERR scripts can't run here: " + std::string(lua.problem()));
   }
   if (!is_read_only && lua.is_known_to_write(script)) return Lookup::kAbsent;
-  CommandsOfRead of_read(call, map, is_read_only);
   script::Limits limits;
-  if (call.budget.is_urgent) limits.steps = kUrgentSteps;
+  limits.is_urgent = call.budget.is_urgent;
+  limits.steps = limits.is_urgent ? kUrgentSteps : kStepsOfRead;
+  const LimitedMap limited(map, static_cast<std::uint64_t>(limits.steps) * kWorkPerStep);
+  CommandsOfRead of_read(call, limited, is_read_only);
   limits.max_reply_bytes =
       std::min<std::uint64_t>(limits.max_reply_bytes, call.budget.memory_bytes);
   limits.seed = static_cast<std::uint32_t>(call.times().latest_ms());

@@ -47,6 +47,14 @@
 
 namespace seshat {
 
+// What the entries of a batch have needed so far.
+struct BatchCost {
+  bool is_first = true;          // no entry was applied yet
+  std::uint64_t size_bytes = 0;  // of replies and rows
+  std::uint64_t work_bytes = 0;
+  bool is_full = false;  // no further entry may follow
+};
+
 // A data group: keys and values.
 class KeyValueMachine final : public StateMachine {
  public:
@@ -89,6 +97,8 @@ class KeyValueMachine final : public StateMachine {
   // The earliest expiry time that was set since the last forget_new_expiries().
   [[nodiscard]] std::uint64_t earliest_new_expiry_ms() const { return earliest_new_expiry_ms_; }
   void forget_new_expiries() { earliest_new_expiry_ms_ = Keyspace::kNever; }
+  // The work of all entries since the start, including those that were undone. Any thread.
+  [[nodiscard]] std::uint64_t applied_steps() const { return work_bytes_ / kWorkPerStep; }
 
  private:
   // The entry that is being applied.
@@ -98,11 +108,13 @@ class KeyValueMachine final : public StateMachine {
     const ApplyOptions& options;
     bool is_awaited;
   };
-  // Adds to `batch_bytes`.
+  // Adds to `cost`.
   [[nodiscard]] Result<Outcome> apply_one(Batch& batch, const raft::Entry& entry,
-                                          const ApplyOptions& options, std::uint64_t& batch_bytes);
+                                          const ApplyOptions& options, BatchCost& cost);
   // What the current operation may do.
-  [[nodiscard]] Budget budget_of(const raft::Entry& entry, bool is_urgent) const;
+  [[nodiscard]] Budget budget_of(const raft::Entry& entry, bool is_urgent, bool is_first) const;
+  static void add_cost(Keyspace& keys, Outcome& outcome, const ApplyOptions& options,
+                       BatchCost& cost);
   [[nodiscard]] Result<Outcome> apply_operation(const Work& work);
   [[nodiscard]] Outcome set(const Operation& operation, Keyspace& keys);
   [[nodiscard]] Outcome del(const Operation& operation, Keyspace& keys);
@@ -122,12 +134,15 @@ class KeyValueMachine final : public StateMachine {
   // arguments. The same on every replica.
   static constexpr std::uint64_t kMaxMemoryBytes = 64ULL << 20;
   static constexpr std::uint64_t kUrgentMemoryBytes = 4ULL << 20;
-  // What an entry may read (OrderedMap::count_work()). This takes from one to a few seconds. The
-  // thread that applies entries also writes the log, so after more than
-  // raft.election_timeout_max_ms, the leader hands over leadership.
-  static constexpr std::uint64_t kMaxWorkBytes = 1ULL << 30;
-  static constexpr std::uint64_t kWorkPerByte = 64;  // of the entry: it may have many elements
+  // Limits for work (base/budget.hpp). The clients of a batch get their replies together, so a slow
+  // entry is a batch of its own: only the first entry may be slow, and a long one ends its batch.
+  static constexpr std::uint64_t kSlowWorkBytes = 8ULL << 20;
+  static constexpr std::uint64_t kLongWorkBytes = 2ULL << 20;
+  static constexpr std::uint64_t kBatchWorkBytes = 32ULL << 20;
   static constexpr std::uint64_t kUrgentWorkBytes = 4ULL << 20;
+  static constexpr std::uint64_t kUrgentBatchWorkBytes = 16ULL << 20;
+  // The event loop parses the replies of a transaction once more.
+  static constexpr std::uint64_t kWorkPerReplyValue = 200;
   MachineState state_;
   // Kept to reuse their memory
   Operation operation_;
@@ -135,6 +150,7 @@ class KeyValueMachine final : public StateMachine {
   Keyspace::Scratch scratch_;
   KeyEvents events_;
   std::function<void(std::vector<KeyEvent>)> on_events_;
+  std::atomic<std::uint64_t> work_bytes_{0};
   std::atomic<std::uint64_t> time_ms_{0};
   std::atomic<std::uint64_t> expiring_count_{0};
   DatabaseNumbers databases_;
@@ -197,7 +213,7 @@ inline Result<Outcome> configure(const raft::Entry& entry, MachineState& state) 
 }
 
 // The part that both machines share: it checks the order of entries, skips no-ops, records changes
-// of the Raft configuration, and writes the state into the same batch. `apply_one` adds to the size
+// of the Raft configuration, and writes the state into the same batch. `apply_one` adds to the cost
 // of the batch.
 template <class ApplyOne>
 Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry> entries,
@@ -206,7 +222,7 @@ Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry
                                        ApplyOne apply_one) {
   digests.begin_batch();
   MachineState before = state;
-  std::uint64_t batch_bytes = 0;
+  BatchCost cost;
   std::vector<Outcome> outcomes;
   outcomes.reserve(entries.size());
   for (const raft::Entry& entry : entries) {
@@ -216,7 +232,7 @@ Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry
                    std::to_string(at.applied_index.value) + " was applied: out of order"};
     }
     Result<Outcome> outcome = Outcome{};
-    if (entry.type == raft::EntryType::kNormal) outcome = apply_one(entry, batch_bytes);
+    if (entry.type == raft::EntryType::kNormal) outcome = apply_one(entry, cost);
     if (entry.type == raft::EntryType::kConfigChange) outcome = configure(entry, state);
     if (!outcome) {
       state = std::move(before);
@@ -237,7 +253,8 @@ Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry
     state.applied_index = entry.index;
     state.applied_term = entry.term;
     digests.end_entry(state);
-    if (is_undone || batch_bytes > options.max_batch_bytes) break;
+    cost.is_first = false;
+    if (is_undone || cost.is_full) break;
   }
   batch.put(state_key, codec::encode(state));
   return outcomes;
@@ -277,8 +294,12 @@ inline void KeyValueMachine::publish() {
 inline Result<std::vector<Outcome>> KeyValueMachine::apply(Batch& batch,
                                                            const std::vector<raft::Entry>& entries,
                                                            const ApplyOptions& options) {
-  const auto apply = [&](const raft::Entry& entry, std::uint64_t& batch_bytes) {
-    return apply_one(batch, entry, options, batch_bytes);
+  std::uint64_t work_bytes = 0;
+  const auto apply = [&](const raft::Entry& entry, BatchCost& cost) {
+    const std::uint64_t before_bytes = cost.work_bytes;
+    Result<Outcome> outcome = apply_one(batch, entry, options, cost);
+    work_bytes += cost.work_bytes - before_bytes;
+    return outcome;
   };
   gains_.begin_batch();
   changes_.begin_batch();
@@ -286,6 +307,7 @@ inline Result<std::vector<Outcome>> KeyValueMachine::apply(Batch& batch,
   auto outcomes =
       detail::apply_all(batch, entries, state_, digests_, kDataStateKey, options, apply);
   if (outcomes) databases_.begin_change(state_.databases);
+  work_bytes_ += work_bytes;
   release_excess();
   return outcomes;
 }
@@ -301,12 +323,12 @@ inline void KeyValueMachine::release_excess() {
 }
 
 inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entry& entry,
-                                                  const ApplyOptions& options,
-                                                  std::uint64_t& batch_bytes) {
+                                                  const ApplyOptions& options, BatchCost& cost) {
   const auto decoded = codec::decode_operation_into(operation_, detail::payload(entry));
   if (!decoded) return decoded.error();
   state_.time_ms = std::max(state_.time_ms, operation_.time_ms);
-  Keyspace keys(batch, state_, entry.index, scratch_, budget_of(entry, options.is_urgent));
+  Keyspace keys(batch, state_, entry.index, scratch_,
+                budget_of(entry, options.is_urgent, cost.is_first));
   keys.report_to(gains_);
   keys.report_to(changes_);
   keys.report_to(uses_);
@@ -331,20 +353,42 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
   } else {
     digests_.written(keys.changes_hash());
   }
-  batch_bytes += outcome->reply.size() + keys.cost_bytes() +
-                 keys.rows().work_bytes() / Keyspace::kCopiesPerByte;
-  if (options.is_urgent && batch_bytes > options.max_batch_bytes) return detail::not_now();
+  add_cost(keys, *outcome, options, cost);
+  if (options.is_urgent && cost.is_full) return detail::not_now();
   batch_expiry_ms_ = std::min(batch_expiry_ms_, keys.earliest_new_expiry_ms());
   return outcome;
 }
 
-inline Budget KeyValueMachine::budget_of(const raft::Entry& entry, bool is_urgent) const {
+inline void KeyValueMachine::add_cost(Keyspace& keys, Outcome& outcome, const ApplyOptions& options,
+                                      BatchCost& cost) {
+  const LimitedBatch& rows = keys.rows();
+  const std::uint64_t counted_bytes = std::min(rows.work_bytes(), rows.budget().work_bytes);
+  const std::uint64_t work_bytes = counted_bytes + keys.scripts().uncounted_work_bytes;
+  outcome.was_slow = counted_bytes > kSlowWorkBytes;
+  cost.size_bytes += outcome.reply.size() + keys.cost_bytes();
+  cost.work_bytes += work_bytes;
+  const bool is_long = options.is_urgent
+                           ? cost.work_bytes > kUrgentBatchWorkBytes
+                           : cost.work_bytes > kBatchWorkBytes || work_bytes > kLongWorkBytes;
+  cost.is_full = is_long || cost.size_bytes > options.max_batch_bytes;
+}
+
+// Only the limits of a first entry decide its outcome. Any other entry that exceeds its limits is
+// applied again as the first one.
+inline Budget KeyValueMachine::budget_of(const raft::Entry& entry, bool is_urgent,
+                                         bool is_first) const {
   if (is_urgent) return {kUrgentMemoryBytes, kUrgentWorkBytes, true};
   const std::uint64_t entry_bytes = detail::payload(entry).size();
   Budget budget{kMaxMemoryBytes + 4 * (entry_bytes + operation_.max_value_size_bytes)};
-  // 0.2.0 applies the operations that it knows without this limit.
-  if (operation_version_of(operation_.type) != 1) {
-    budget.work_bytes = kMaxWorkBytes + kWorkPerByte * entry_bytes;
+  if (!is_first) {
+    budget.work_bytes = kSlowWorkBytes;
+  } else if (operation_version_of(operation_.type) !=
+             1) {                                // 0.2.0 applies the others without limit
+    constexpr std::uint64_t kCopiesOfValue = 8;  // one value of the largest size can always be used
+    const std::uint64_t steps =
+        operation_.max_steps != 0 ? operation_.max_steps : Operation::kDefaultMaxSteps;
+    budget.work_bytes =
+        std::max(steps * kWorkPerStep, kCopiesOfValue * operation_.max_value_size_bytes);
   }
   return budget;
 }
@@ -389,6 +433,7 @@ inline Outcome KeyValueMachine::set(const Operation& operation, Keyspace& keys) 
 inline Outcome KeyValueMachine::del(const Operation& operation, Keyspace& keys) {
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
   for (const std::string_view key : operation.arguments) {
+    if (keys.is_too_large()) break;
     outcome.integer += keys.erase(key) ? 1 : 0;
   }
   return outcome;
@@ -444,6 +489,8 @@ inline Result<Outcome> KeyValueMachine::run_all(const Work& work,
     const Result<void> done = run(work, args, reply, &budget);
     if (!done) return done.error();
     if (reply.size() > begin && reply[begin] != '-') reply_bytes += reply.size() - begin;
+    (void)work.keys.rows().count_work(kWorkPerReplyValue *
+                                      count_values(std::string_view(reply).substr(begin)));
     const bool is_exceeded = work.keys.has_exceeded_budget() || work.keys.is_too_large();
     if (!is_exceeded && reply_bytes + work.keys.cost_bytes() <= max_bytes) continue;
     if (work.options.is_urgent) return detail::not_now();
@@ -494,7 +541,7 @@ inline Result<MachineState> SystemMachine::restore(const OrderedMap& map) {
 inline Result<std::vector<Outcome>> SystemMachine::apply(Batch& batch,
                                                          const std::vector<raft::Entry>& entries,
                                                          const ApplyOptions& options) {
-  const auto apply = [&](const raft::Entry& entry, std::uint64_t&) {
+  const auto apply = [&](const raft::Entry& entry, BatchCost&) {
     HashedBatch hashed(batch);
     Result<Outcome> outcome = apply_one(hashed, entry);
     digests_.written(hashed.changes_hash());

@@ -267,6 +267,18 @@ class ArgumentReader {
   return first;
 }
 
+// The number of values in replies that this node has written, including arrays and maps.
+[[nodiscard]] inline std::uint64_t count_values(std::string_view replies) {
+  std::uint64_t count = 0;
+  for (std::size_t at = 0; at < replies.size(); ++count) {
+    const std::size_t end = std::min(replies.find('\r', at), replies.size());
+    const bool has_text = replies[at] == '$' || replies[at] == '=';
+    const auto size = has_text ? resp::parse_integer(replies.substr(at + 1, end - at - 1)) : -1;
+    at = end + 2 + (size >= 0 ? static_cast<std::size_t>(*size) + 2 : 0);
+  }
+  return count;
+}
+
 }  // namespace seshat
 
 #endif  // SESHAT_KV_TRANSACTION_HPP

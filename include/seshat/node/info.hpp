@@ -211,6 +211,7 @@ inline void append_raft(std::string& out, const NodeParts& node) {
     line(out, "raft_group_" + std::to_string(group.value) + "_confirmed_index",
          node.state_check.confirmed(group).value);
   }
+  line(out, "applied_steps", node.data.applied_steps());
 }
 
 inline void append_persistence(std::string& out, const NodeParts& node) {

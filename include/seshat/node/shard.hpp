@@ -49,10 +49,11 @@ class Shard {
         {};
   };
 
-  Shard(GroupId id, Environment environment)
+  // `max_steps`: the limit for the entries that this node appends as the leader.
+  Shard(GroupId id, std::uint64_t max_steps, Environment environment)
       : id_(id),
+        max_steps_(max_steps == Operation::kDefaultMaxSteps ? 0 : max_steps),
         environment_(std::move(environment)),
-
         leader_clock_([&clock = environment_.clock] { return clock.wall_ms(); }) {
     machine_.set_on_events([this](std::vector<KeyEvent> events) {
       environment_.post([this, events = std::move(events)] { report(events); });
@@ -108,6 +109,7 @@ class Shard {
     return leader_clock_.stamp_ms(raft().current_term(), environment_.clock.now_ms(),
                                   machine_.time_ms());
   }
+  [[nodiscard]] std::uint64_t applied_steps() const { return machine_.applied_steps(); }
   // What entries have written here, for comparison with other nodes.
   [[nodiscard]] std::vector<StateDigest> digests() const { return machine_.digests().read(); }
   // What clients of this node wait for.
@@ -196,6 +198,7 @@ class Shard {
   }
 
   const GroupId id_;
+  const std::uint64_t max_steps_;  // as in Operation
   Environment environment_;
   KeyValueMachine machine_;
   std::unique_ptr<Replica> replica_;
@@ -219,6 +222,7 @@ inline Index Shard::propose(Operation operation, Waiter& waiter) {
     return {};
   }
   if (raft().is_leader()) operation.time_ms = leader_time_ms();  // else it is refused
+  if (operation_version_of(operation.type) != 1) operation.max_steps = max_steps_;
   return replica_->propose(codec::encode(operation), waiter);
 }
 

@@ -130,6 +130,7 @@ void describe(auto& field, Is<ForwardedReply> auto& reply) {
   field(6, reply.integer);
   field(7, reply.reply);
   field(8, reply.steps, kMaxSteps);
+  field(9, reply.was_slow);
 }
 
 void describe(auto& field, Is<PublishedPart> auto& published) {

@@ -42,7 +42,7 @@ inline void push_as_text(lua_State* lua, int index) {
   if (luaL_callmeta(lua, index, "__tostring") != 0) return;
   switch (lua_type(lua, index)) {
     case LUA_TNUMBER:
-      return push_text(lua, number_text(lua_tonumber(lua, index)));
+      return push_text(lua, number_text(lua, lua_tonumber(lua, index)));
     case LUA_TSTRING:
       return lua_pushvalue(lua, index);
     case LUA_TBOOLEAN:
@@ -112,19 +112,21 @@ inline int protected_call_with_handler(lua_State* lua) {
 // that they all collide. Then 1 MB of source takes a minute. So Lua gets the source in pieces, and
 // before each piece, next_piece() looks at the longest chain of these tables.
 
+inline constexpr std::size_t kStepsPerSourceByte = 6;
+
 // Gives Lua the next piece. The larger the tables are, the longer it takes to look at them, and the
 // larger is the piece.
 inline const char* next_piece(lua_State* lua, void* data, std::size_t* size) {
   constexpr std::size_t kSmallestPiece = 1024;
   constexpr std::size_t kBytesPerName = 2;  // at least, with what separates it from the next one
-  constexpr std::size_t kPlacesPerStep = 4;
+  constexpr std::size_t kPlacesPerStep = 1;
   std::string_view& rest = *static_cast<std::string_view*>(data);
   *size = 0;
   if (rest.empty()) return nullptr;
   const vm::Chains chains = vm::chains_of_compiler(lua);
   if (chains.longest == vm::Chains::kMaxLength) stop(lua, Stop::kSteps);
   const std::size_t taken = std::min(rest.size(), std::max(kSmallestPiece, chains.places / 4));
-  charge(lua, chains.places / kPlacesPerStep + 2 * taken +
+  charge(lua, chains.places / kPlacesPerStep + kStepsPerSourceByte * taken +
                   taken / kBytesPerName * steps_of_collisions(chains.longest));
   const char* const piece = rest.data();
   rest.remove_prefix(taken);
@@ -283,10 +285,9 @@ inline bool push_integer(lua_State* lua, std::string_view text, int base) {
 }
 
 inline int to_number(lua_State* lua) {
-  constexpr std::size_t kDigitsPerStep = 8;
   const std::int64_t base = integer_argument(lua, 2, 10);
   luaL_checkany(lua, 1);
-  if (lua_type(lua, 1) == LUA_TSTRING) charge(lua, lua_objlen(lua, 1) / kDigitsPerStep);
+  if (lua_type(lua, 1) == LUA_TSTRING) charge(lua, lua_objlen(lua, 1) / kCharactersPerStep);
   if (base == 10) {
     if (lua_isnumber(lua, 1) != 0) {
       lua_pushnumber(lua, lua_tonumber(lua, 1));

@@ -67,6 +67,8 @@ struct Limits {
   std::int64_t steps = 50'000'000;  // about a quarter of a second
   std::size_t max_reply_bytes = kMaxTextBytes;
   std::uint32_t seed = 0;  // of math.random()
+  // The calling thread must not take long: a large script that is not compiled yet is stopped.
+  bool is_urgent = false;
 };
 
 class Interpreter {
@@ -82,11 +84,21 @@ class Interpreter {
   // appended.
   [[nodiscard]] Stop run(const Script& script, const Limits& limits, Commands& commands,
                          resp::Writer& reply);
-  // The steps of the last run() or load(). They are the same on every node, even if the library was
-  // loaded before.
+  // The steps of the last run(), without those to compile the script.
   [[nodiscard]] std::uint64_t used_steps() const { return used_steps_; }
-  // The error reply for a script that can't be compiled; nullopt: it can.
-  [[nodiscard]] std::optional<std::string> compile_error(std::string_view body);
+  // Returns false if an error was appended.
+  [[nodiscard]] bool compile(const Script& script, resp::Writer& reply) {
+    return prepare(script, false, reply) != nullptr;
+  }
+  // What the last run(), compile() or load() needed before the script could run. Only `was_needed`
+  // differs between nodes.
+  struct Compilation {
+    std::uint64_t steps = 0;  // to compile it, and to load a library
+    bool succeeded = false;
+    bool is_kept = false;     // the next run does not need these steps
+    bool was_needed = false;  // false: it was kept from an earlier call
+  };
+  [[nodiscard]] const Compilation& compilation() const { return compilation_; }
 
   struct Library {
     std::vector<LibraryFunction> functions;
@@ -136,18 +148,22 @@ class Interpreter {
   void collect();
   // Leaves the function of a script, or those of a library, in the registry. Null: an error was
   // appended. The result is valid until the next call.
-  [[nodiscard]] const Library* prepare(const Script& script, resp::Writer& reply);
-  [[nodiscard]] bool compile_body(const Script& script, resp::Writer& reply);
+  [[nodiscard]] const Library* prepare(const Script& script, bool is_urgent, resp::Writer& reply);
+  [[nodiscard]] bool compile_body(const Script& script, std::int64_t steps, resp::Writer& reply);
   [[nodiscard]] bool load_functions(resp::Writer& reply);
-  void remember(const std::string& id);
+  // Returns false if the image is too large.
+  bool remember(const std::string& id);
 
   static constexpr std::size_t kMaxCompiled = 64;
   // A larger script is compiled again for each run. A larger library is refused.
   static constexpr std::size_t kMaxImageBytes = 2 << 20;
   static constexpr std::size_t kMaxCompiledBytes = 16 << 20;  // of all images
-  static constexpr std::int64_t kStepsToCompile = 100'000'000;
-  static constexpr std::int64_t kStepsToLoad = 200'000;  // about a millisecond, on the event loop
-  static constexpr std::uint64_t kStepsToBegin = 2000;   // what the smallest library costs
+  static constexpr std::int64_t kStepsToCompile = 10'000'000;
+  static constexpr std::int64_t kUrgentStepsToCompile = 1'000'000;
+  static constexpr std::int64_t kStepsToLoad = 1'000'000;  // this may run on the event loop
+  // For every run, and for every script that is compiled, because the memory is copied.
+  static constexpr std::uint64_t kStepsToBegin = 1500;
+  static constexpr std::uint64_t kStepsToSave = 20'000;
 
   Runtime runtime_;
   lua_State* lua_ = nullptr;
@@ -157,6 +173,7 @@ class Interpreter {
   std::size_t compiled_bytes_ = 0;
   std::uint64_t runs_ = 0;
   std::uint64_t used_steps_ = 0;
+  Compilation compilation_;
   Library library_;  // that was loaded last
 };
 
@@ -340,34 +357,40 @@ inline void Interpreter::collect() {
 
 // ---- Compiling ----------------------------------------------------------------------------------
 
-inline const Interpreter::Library* Interpreter::prepare(const Script& script, resp::Writer& reply) {
+inline const Interpreter::Library* Interpreter::prepare(const Script& script, bool is_urgent,
+                                                        resp::Writer& reply) {
   const std::string id = id_of(script);
   const auto known = compiled_.find(id);
   if (known != compiled_.end()) {
     known->second.used_at = ++runs_;
     runtime_.arena.restore(known->second.image);
+    compilation_ = {known->second.library.steps, true, true, false};
     return &known->second.library;
   }
   library_ = {};
   runtime_.arena.restore(empty_);
-  if (!compile_body(script, reply)) return nullptr;
+  bool succeeded = compile_body(script, is_urgent ? kUrgentStepsToCompile : kStepsToCompile, reply);
   library_.has_large_text = runtime_.has_large_text();
-  if (script.function) {
-    if (!load_functions(reply)) return nullptr;
+  if (succeeded && script.function) {
+    succeeded = load_functions(reply);
     library_.has_large_text = library_.has_large_text || runtime_.counts_each_instruction();
   }
+  compilation_ = {library_.steps, false, false, true};
+  if (!succeeded) return nullptr;
   collect();
   if (script.function && runtime_.arena.used_bytes() > kMaxImageBytes) {
     reply.error("ERR Error registering functions: ERR the library needs too much memory");
     return nullptr;
   }
-  remember(id);
+  compilation_.succeeded = true;
+  compilation_.is_kept = remember(id);
   return &library_;
 }
 
 // Leaves the function in the registry.
-inline bool Interpreter::compile_body(const Script& script, resp::Writer& reply) {
-  runtime_.begin(lua_, kStepsToCompile, 0);
+inline bool Interpreter::compile_body(const Script& script, std::int64_t steps,
+                                      resp::Writer& reply) {
+  runtime_.begin(lua_, steps, 0);
   struct Source {
     std::string_view body;
     const char* name;
@@ -375,6 +398,8 @@ inline bool Interpreter::compile_body(const Script& script, resp::Writer& reply)
   } source{script.body, script.function ? kLibraryName : kScriptName};
   const auto compile_source = [](lua_State* lua) {
     Source& to_compile = *static_cast<Source*>(lua_touserdata(lua, 1));
+    const std::size_t least_steps = to_compile.body.size() * base_library::kStepsPerSourceByte;
+    if (std::cmp_greater(least_steps, Runtime::of(lua).steps_left())) stop(lua, Stop::kSteps);
     to_compile.status = base_library::compile(lua, to_compile.body, to_compile.name);
     stop_again(lua);
     lua_rawseti(lua, LUA_REGISTRYINDEX, interpreter_detail::kScriptSlot);
@@ -383,7 +408,7 @@ inline bool Interpreter::compile_body(const Script& script, resp::Writer& reply)
   const bool is_stopped = lua_cpcall(lua_, compile_source, &source) != 0;
   lua_settop(lua_, 0);
   runtime_.end();
-  library_.steps = steps_of(kStepsToCompile);
+  library_.steps = kStepsToSave + steps_of(steps);
   if (!is_stopped && source.status == 0) return true;
   lua_rawgeti(lua_, LUA_REGISTRYINDEX, interpreter_detail::kScriptSlot);
   const std::string_view why = is_stopped ? "it is too large" : text_at(lua_, -1);
@@ -393,10 +418,10 @@ inline bool Interpreter::compile_body(const Script& script, resp::Writer& reply)
   return false;
 }
 
-inline void Interpreter::remember(const std::string& id) {
+inline bool Interpreter::remember(const std::string& id) {
   Compiled compiled{runtime_.arena.save(), ++runs_, library_};
   const std::size_t size_bytes = compiled.image.size_bytes();
-  if (size_bytes > kMaxImageBytes) return;
+  if (size_bytes > kMaxImageBytes) return false;
   compiled_bytes_ += size_bytes;
   while (!compiled_.empty() &&
          (compiled_.size() >= kMaxCompiled || compiled_bytes_ > kMaxCompiledBytes)) {
@@ -406,16 +431,7 @@ inline void Interpreter::remember(const std::string& id) {
     compiled_.erase(oldest);
   }
   compiled_.emplace(id, std::move(compiled));
-}
-
-inline std::optional<std::string> Interpreter::compile_error(std::string_view body) {
-  const std::string sha1 = sha1_hex(body);
-  const Script script{sha1, body};
-  if (compiled_.contains(id_of(script))) return std::nullopt;
-  std::string error;
-  resp::Writer reply(error, resp::Protocol::kResp3);
-  const bool compiles = prepare(script, reply) != nullptr;
-  return compiles ? std::nullopt : std::optional(std::move(error));
+  return true;
 }
 
 // ---- Libraries ----------------------------------------------------------------------------------
@@ -423,9 +439,7 @@ inline std::optional<std::string> Interpreter::compile_error(std::string_view bo
 inline const Interpreter::Library* Interpreter::load(std::string_view sha1, std::string_view body,
                                                      resp::Writer& reply) {
   const Script script{.sha1 = sha1, .body = body, .keys = {}, .args = {}, .function = ""};
-  const Library* const loaded = prepare(script, reply);
-  used_steps_ = (loaded != nullptr ? *loaded : library_).steps;
-  return loaded;
+  return prepare(script, false, reply);
 }
 
 // Runs the compiled library. Its functions stay in the registry.
@@ -438,7 +452,7 @@ inline bool Interpreter::load_functions(resp::Writer& reply) {
   lua_settop(lua_, 0);
   runtime_.end();
   runtime_.registered = nullptr;
-  library_.steps += kStepsToBegin + steps_of(kStepsToLoad);
+  library_.steps += steps_of(kStepsToLoad);
   if (is_stopped) {
     const bool took_long = runtime_.stopped() == Stop::kSteps;
     problem = took_long ? "ERR FUNCTION LOAD timeout" : "ERR the library needs too much memory";
@@ -454,15 +468,22 @@ inline Stop Interpreter::run(const Script& script, const Limits& limits, Command
                              resp::Writer& reply) {
   const std::size_t begin = reply.size();
   used_steps_ = 0;
-  const Library* const prepared = prepare(script, reply);
-  if (prepared == nullptr) return Stop::kNone;
+  const Library* const prepared = prepare(script, limits.is_urgent, reply);
+  if (prepared == nullptr) {
+    if (!limits.is_urgent || runtime_.stopped() == Stop::kNone) return Stop::kNone;
+    reply.cut_back(begin);
+    return runtime_.stopped();
+  }
   runtime_.commands = &commands;
   runtime_.script_sha1 = script.function.value_or(script.sha1);
   runtime_.begin(lua_, limits.steps, limits.seed);
   if (prepared->has_large_text) runtime_.count_each_instruction();
+  const std::size_t given_bytes = runtime_.arena.used_bytes() - Arena::kScriptStart;
+  (void)runtime_.spend(kStepsToBegin + given_bytes / kBytesPerStep);
   interpreter_detail::Run run{script, limits, reply};
   const int status = lua_cpcall(lua_, &interpreter_detail::run_protected, &run);
   runtime_.end();
+  if (!runtime_.share_steps()) runtime_.set_stopped(Stop::kSteps);
   used_steps_ = steps_of(limits.steps);
   if (runtime_.stopped() != Stop::kNone) {
     reply.cut_back(begin);

@@ -31,6 +31,8 @@ namespace json_library {
 // The recursion in both directions must fit on the stack of a thread.
 inline constexpr int kMaxDepth = 2000;
 
+inline constexpr std::uint64_t kStepsOfEscape = 8;
+
 // "\n" stands for a line feed, and so on.
 inline constexpr std::string_view kEscaped = "\"\\/\b\t\n\f\r";
 inline constexpr std::string_view kNamesOfEscaped = "\"\\/btnfr";
@@ -71,11 +73,13 @@ class Encoder {
   }
 
   void append_text(std::string_view text) {
+    charge(lua_, text.size() / kCharactersPerStep);
     out_.append('"');
     std::size_t plain = 0;  // where the part begins that is not written yet
     for (std::size_t i = 0; i < text.size(); ++i) {
       const std::string_view escaped = escape(text[i]);
       if (escaped.empty()) continue;
+      charge(lua_, kStepsOfEscape);
       out_.append(text.substr(plain, i - plain));
       out_.append(escaped);
       plain = i + 1;
@@ -105,7 +109,7 @@ class Encoder {
       if (settings_.encodes_invalid == JsonSettings::Invalid::kNull) return out_.append("null");
       refuse("must not be NaN or Inf");
     }
-    out_.append(number_text(number, settings_.precision));
+    out_.append(number_text(lua_, number, settings_.precision));
   }
 
   // The greatest index of an array; nullopt: the table is an object.
@@ -271,6 +275,7 @@ class Decoder {
     ++position_;
     while (at(position_) != '"') {
       const std::size_t end = std::min(text_.find_first_of(kStops, position_), text_.size());
+      charge(lua_, kStepsOfEscape + end - position_);
       text.append(text_.substr(position_, end - position_));
       position_ = end;
       if (at(position_) == '\0') return fail("unexpected end of string");
@@ -377,7 +382,7 @@ class Decoder {
                            digits.starts_with("0.");
       number = is_tiny ? 0 : std::numeric_limits<double>::infinity();
     }
-    charge(lua_, digits.size() / 4);
+    charge(lua_, 10 + digits.size());
     position_ = static_cast<std::size_t>(stopped - text_.data());
     token_ = '0';
     lua_pushnumber(lua_, is_negative ? -number : number);

@@ -122,7 +122,7 @@ inline void append_table(lua_State* lua, Text& out, int depth) {
 }
 
 inline void append_value(lua_State* lua, Text& out, int depth) {
-  charge(lua, 4);
+  charge(lua, 10);
   const int type = lua_type(lua, -1);
   if (type == LUA_TSTRING) {
     append_text(out, text_at(lua, -1));
@@ -168,7 +168,7 @@ class Reader {
 
  private:
   void read_value() {
-    charge(lua_, 4);
+    charge(lua_, 10);
     const auto type = static_cast<std::uint8_t>(take(1)[0]);
     if (type <= 0x7f || type >= 0xe0) return lua_pushnumber(lua_, static_cast<std::int8_t>(type));
     if (type <= 0x8f) return read_map(type & 0xf);

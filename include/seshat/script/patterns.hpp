@@ -291,7 +291,7 @@ class Matcher {
   void tick(std::size_t count = 1) {
     ticks_ += count;
     if (ticks_ < kTicksPerCharge) return;
-    charge(lua_, ticks_);
+    charge(lua_, ticks_ * 3 / 2);
     ticks_ = 0;
   }
 

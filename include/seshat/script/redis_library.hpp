@@ -59,7 +59,7 @@ struct Arguments {
     numbers.reserve(static_cast<std::size_t>(count));  // so that no text moves
     for (int i = 1; i <= count; ++i) {
       if (lua_type(lua, i) == LUA_TNUMBER) {
-        words.push_back(numbers.emplace_back(number_text(lua_tonumber(lua, i), 17)));
+        words.push_back(numbers.emplace_back(number_text(lua, lua_tonumber(lua, i), 17)));
       } else if (lua_type(lua, i) == LUA_TSTRING) {
         words.push_back(text_at(lua, i));
       } else {
@@ -82,12 +82,14 @@ inline bool push_reply_of_command(lua_State* lua) {
     push_error(lua, problem);
     return true;
   }
-  charge(lua, kStepsPerCommand + arguments.size_bytes / (kBytesPerStep / 4));
+  charge(lua, kStepsPerCommand + arguments.size_bytes / kBytesPerStep);
   Runtime& runtime = Runtime::of(lua);
   std::string reply;
+  if (!runtime.share_steps()) stop(lua, Stop::kSteps);
   if (!runtime.commands->call(arguments.words, runtime.protocol, reply)) {
     stop(lua, Stop::kAbandoned);
   }
+  if (!runtime.share_steps()) stop(lua, Stop::kSteps);
   charge(lua, reply.size() / kBytesPerStep);
   push_reply(lua, reply);
   return reply.starts_with('-');
@@ -145,7 +147,7 @@ inline int set_protocol(lua_State* lua) {
 inline int sha1_of(lua_State* lua) {
   if (lua_gettop(lua) != 1) refuse(lua, "wrong number of arguments");
   const std::string_view text = text_argument(lua, 1);
-  charge(lua, 100 + text.size() / 2);
+  charge(lua, 200 + 2 * text.size());
   push_text(lua, sha1_hex(text));
   return 1;
 }

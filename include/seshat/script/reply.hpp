@@ -38,7 +38,7 @@ class ReplyReader {
   // Pushes the next value.
   void read() {
     luaL_checkstack(lua_, 4, "the reply is nested too deep");
-    charge(lua_, 4);
+    charge(lua_, 12);
     const char type = rest_.at(0);
     const std::string_view line = take_line().substr(1);
     switch (type) {
@@ -152,7 +152,7 @@ class ReplyBuilder {
     lua_pop(lua_, 1);
     const std::size_t size = reply_.size() - begin_;
     if (size > max_bytes_) stop(lua_, Stop::kMemory);
-    charge(lua_, 2 + (size - counted_) / kBytesPerStep);
+    charge(lua_, 12 + (size - counted_) / kBytesPerStep);
     counted_ = size;
   }
 
@@ -190,6 +190,7 @@ class ReplyBuilder {
   }
 
   void append_table(int depth) {
+    charge(lua_, 80);  // for the fields that it looks for
     if (push_field("err", LUA_TSTRING)) {
       reply_.error(text_at(lua_, -1));
     } else if (push_field("ok", LUA_TSTRING)) {

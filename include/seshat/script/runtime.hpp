@@ -4,7 +4,7 @@
 //   allocations  ───────────>     │
 //                                 └── nothing left: stop() ──> the script ends, whatever it catches
 //
-// A step is the time of a simple instruction, about 5 ns. Work that takes longer costs more: a
+// A step is the time of a simple instruction, about 4 ns. Work that takes longer costs more: a
 // function of a library charges for what it does, an allocation for its size, and vm_costs.hpp
 // finds the few instructions that can take long by themselves. The count is the same on every node,
 // and so is the instruction at which a script is stopped.
@@ -21,10 +21,10 @@
 
 #include <algorithm>
 #include <array>
+#include <charconv>
 #include <cmath>
 #include <cstddef>
 #include <cstdint>
-#include <cstdio>
 #include <cstdlib>
 #include <initializer_list>
 #include <limits>
@@ -43,7 +43,9 @@ namespace seshat::script {
 
 // The largest text in a script. Larger ones could not be stored anyway.
 inline constexpr std::size_t kMaxTextBytes = 64 << 20;
-inline constexpr std::size_t kBytesPerStep = 64;
+inline constexpr std::size_t kBytesPerStep = 32;          // that are copied or compared
+inline constexpr std::size_t kCharactersPerStep = 2;      // that are looked at one by one
+inline constexpr std::uint64_t kStepsOfNumberText = 150;  // Lua converts a number to a text
 
 // Why a script was stopped.
 enum class Stop : std::uint8_t {
@@ -61,6 +63,9 @@ class Commands {
   // if the script must stop at once; its result is not used then.
   [[nodiscard]] virtual bool call(std::span<const std::string_view> args, resp::Protocol protocol,
                                   std::string& reply) = 0;
+  // Commands and the script share one limit. This is called before and after each command with the
+  // steps that the script has left. It returns how many it may really use.
+  [[nodiscard]] virtual std::int64_t share_steps(std::int64_t left) { return left; }
   // redis.log(): levels 0 (debug) to 3 (warning).
   virtual void log(int /*level*/, std::string_view /*text*/) {}
 };
@@ -118,7 +123,7 @@ class Traversals {
 
 class Runtime {
  public:
-  // The hook is called after about this many instructions, or after each one; see vm_costs.hpp.
+  // The hook is called after at most this many instructions, or after each one; see vm_costs.hpp.
   static constexpr int kInterval = 1024;
   static constexpr std::uint64_t kSampleEvery = 8;
 
@@ -140,6 +145,7 @@ class Runtime {
     stopped_ = Stop::kNone;
     counts_each_ = false;
     has_large_text_ = false;
+    touched_bytes_ = arena.used_bytes();
     is_running_ = true;
     thread_ = lua;
     set_interval(lua);
@@ -155,6 +161,17 @@ class Runtime {
     return steps_left_ >= 0;
   }
   [[nodiscard]] std::int64_t steps_left() const { return steps_left_; }
+  // See Commands::share_steps(). Returns false if nothing is left.
+  [[nodiscard]] bool share_steps() {
+    steps_left_ = commands->share_steps(steps_left_);
+    return steps_left_ >= 0;
+  }
+  // What it costs to reach an object. In a large heap, it is rarely in the processor's cache.
+  [[nodiscard]] std::uint64_t steps_to_reach() const {
+    constexpr std::size_t kCachedBytes = 4 << 20;
+    constexpr std::uint64_t kStepsOfMiss = 30;
+    return touched_bytes_ > kCachedBytes ? kStepsOfMiss : 0;
+  }
   [[nodiscard]] Stop stopped() const { return stopped_; }
   // Only the first reason counts.
   void set_stopped(Stop reason) {
@@ -170,7 +187,7 @@ class Runtime {
   // Decides when the hook is called next.
   void set_interval(lua_State* thread) {
     const auto drawn = static_cast<int>(sampler_.next() % kInterval);
-    lua_sethook(thread, hook, LUA_MASKCOUNT, counts_each_ ? 1 : kInterval / 2 + drawn);
+    lua_sethook(thread, hook, LUA_MASKCOUNT, counts_each_ ? 1 : 2 + drawn);
   }
   // True in one of kSampleEvery cases, which scripts can't foresee.
   [[nodiscard]] bool draw_sample() { return sampler_.next() % kSampleEvery == 0; }
@@ -188,7 +205,7 @@ class Runtime {
     Runtime& runtime = *static_cast<Runtime*>(self);
     if (size > old_size && runtime.is_running_) {
       if (runtime.stopped_ != Stop::kNone) return nullptr;
-      if (!runtime.spend(1 + size / kBytesPerStep)) {
+      if (!runtime.spend(runtime.steps_to_allocate(size))) {
         runtime.set_stopped(Stop::kSteps);
         return nullptr;
       }
@@ -213,6 +230,16 @@ class Runtime {
   lua_Hook hook = nullptr;
 
  private:
+  // This includes the work of the garbage collector, and of the system for memory that is used for
+  // the first time.
+  [[nodiscard]] std::uint64_t steps_to_allocate(std::size_t size) {
+    constexpr std::uint64_t kStepsPerBlock = 16;
+    constexpr std::size_t kNewBytesPerStep = 4;
+    const std::size_t before = touched_bytes_;
+    touched_bytes_ = std::max(before, arena.used_bytes());
+    return kStepsPerBlock + 2 * steps_to_reach() + size / kBytesPerStep +
+           (touched_bytes_ - before) / kNewBytesPerStep;
+  }
   // Nodes of a table take 40 bytes, and are allocated at once in powers of two. They are not copied
   // by any instruction.
   [[nodiscard]] static bool is_large(std::size_t old_size, std::size_t size) {
@@ -229,6 +256,7 @@ class Runtime {
   bool counts_each_ = false;
   Random sampler_;
   bool has_large_text_ = false;
+  std::size_t touched_bytes_ = 0;  // the most that the arena has used since begin()
 };
 
 // Ends the script.
@@ -261,6 +289,23 @@ inline void stop_or_charge(lua_State* lua, bool has_caught) {
 [[nodiscard]] inline std::uint64_t steps_of_collisions(std::size_t count) {
   constexpr std::size_t kUsual = 16;
   return count <= kUsual ? 0 : count;
+}
+
+// What it costs to create a text that collides with others, and is compared with them.
+[[nodiscard]] inline std::uint64_t steps_of_text_collisions(lua_State* lua, const vm::Value& text) {
+  constexpr std::size_t kUsual = 4;
+  const std::size_t count = vm::texts_at_place_of(lua, text);
+  const std::uint64_t each =
+      2 + Runtime::of(lua).steps_to_reach() + vm::text_size(text) / kBytesPerStep;
+  return count <= kUsual ? 0 : count * each;
+}
+
+// What `a < b` costs. Lua compares the parts between zero bytes one by one.
+[[nodiscard]] inline std::uint64_t steps_to_compare(std::string_view a, std::string_view b) {
+  constexpr std::uint64_t kStepsPerPart = 6;
+  const std::string_view shorter = a.size() < b.size() ? a : b;
+  const auto parts = static_cast<std::uint64_t>(std::ranges::count(shorter, '\0'));
+  return kStepsPerPart * (1 + parts) + shorter.size() / kCharactersPerStep / 4;
 }
 
 // What `a ^ b` costs.
@@ -296,32 +341,40 @@ template <class... Values>
   return lua_isnoneornil(lua, index) ? otherwise : integer_argument(lua, index);
 }
 
-// Valid while the value is on the stack, as that of text_at().
+// Valid while the value is on the stack, as that of text_at(). A number is converted.
 [[nodiscard]] inline std::string_view text_argument(lua_State* lua, int index) {
+  if (lua_type(lua, index) == LUA_TNUMBER) charge(lua, kStepsOfNumberText);
   std::size_t size = 0;
   const char* const text = luaL_checklstring(lua, index, &size);
   return {text, size};
 }
 [[nodiscard]] inline std::string_view text_at(lua_State* lua, int index) {
+  if (lua_type(lua, index) == LUA_TNUMBER) charge(lua, kStepsOfNumberText);
   std::size_t size = 0;
   const char* const text = lua_tolstring(lua, index, &size);
   return {text, size};
 }
 
 // With this many significant digits, as "%.14g". NaN has no sign, which differs between machines.
-[[nodiscard]] inline std::string number_text(double number, int digits = 14) {
+[[nodiscard]] inline std::string number_text(lua_State* lua, double number, int digits = 14) {
+  constexpr std::uint64_t kSteps = 40;
+  charge(lua, kSteps);
   if (std::isnan(number)) return "-nan";
   std::array<char, 40> text{};
-  const int size = std::snprintf(text.data(), text.size(), "%.*g", digits, number);
-  return {text.data(), static_cast<std::size_t>(size)};
+  const auto written =
+      std::to_chars(text.begin(), text.end(), number, std::chars_format::general, digits);
+  return {text.data(), written.ptr};
 }
 
 inline void push_text(lua_State* lua, std::string_view text) {
   if (text.size() > Runtime::kLargeBytes) Runtime::of(lua).count_each_instruction();
   lua_pushlstring(lua, text.data(), text.size());
   if (Runtime::of(lua).draw_sample()) {
-    const std::size_t count = vm::texts_at_place_of(lua, vm::value_at(lua, -1));
-    charge(lua, Runtime::kSampleEvery * steps_of_collisions(count));
+    constexpr std::uint64_t kStepsToFind = 6;
+    const std::uint64_t steps = kStepsToFind + Runtime::of(lua).steps_to_reach() +
+                                text.size() / kBytesPerStep +
+                                steps_of_text_collisions(lua, vm::value_at(lua, -1));
+    charge(lua, Runtime::kSampleEvery * steps);
   }
 }
 
@@ -347,18 +400,14 @@ class Text {
 
  private:
   void count(std::size_t size) {
-    uncounted_ += size;
-    if (uncounted_ < kBytesPerStep) return;
-    if (uncounted_ > kMaxTextBytes || bytes_.size() > kMaxTextBytes - uncounted_) {
-      stop(lua_, Stop::kMemory);
-    }
-    charge(lua_, uncounted_ / kBytesPerStep);
-    uncounted_ %= kBytesPerStep;
+    constexpr std::size_t kNewBytesPerStep = 8;  // its memory may be used for the first time
+    if (size > kMaxTextBytes - bytes_.size()) stop(lua_, Stop::kMemory);
+    if (!runtime_.spend(2 + size / kNewBytesPerStep)) stop(lua_, Stop::kSteps);
   }
 
   lua_State* lua_;
+  Runtime& runtime_ = Runtime::of(lua_);
   std::string bytes_;
-  std::size_t uncounted_ = 0;
 };
 
 // ---- Tables -------------------------------------------------------------------------------------
@@ -380,7 +429,9 @@ inline void count_key(lua_State* lua, int index, int key_index) {
   lua_pushvalue(lua, key_index);
   const std::size_t count = vm::keys_at_place_of(table, vm::value_at(lua, -1));
   lua_pop(lua, 1);
-  charge(lua, Runtime::kSampleEvery * steps_of_collisions(count));
+  constexpr std::uint64_t kStepsToFind = 8;
+  charge(lua, Runtime::kSampleEvery *
+                  (kStepsToFind + Runtime::of(lua).steps_to_reach() + steps_of_collisions(count)));
 }
 
 // As lua_next().

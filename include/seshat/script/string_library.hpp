@@ -9,6 +9,7 @@
 
 #include <algorithm>
 #include <array>
+#include <charconv>
 #include <cmath>
 #include <cstddef>
 #include <cstdint>
@@ -82,6 +83,7 @@ template <class Change>
 int changed(lua_State* lua, Change change) {
   Text text(lua);
   text.append(text_argument(lua, 1));
+  charge(lua, text.bytes().size() / kCharactersPerStep);
   change(text.bytes());
   return text.push();
 }
@@ -119,7 +121,7 @@ inline int repeat(lua_State* lua) {
 // Searches a text without a pattern, in linear time.
 [[nodiscard]] inline std::size_t find_plain(lua_State* lua, std::string_view text,
                                             std::string_view wanted) {
-  charge(lua, (text.size() + wanted.size()) / 16);
+  charge(lua, (text.size() + wanted.size()) / 8);
   if (wanted.empty()) return 0;
   const void* const found = memmem(text.data(), text.size(), wanted.data(), wanted.size());
   if (found == nullptr) return text.npos;
@@ -285,6 +287,7 @@ struct Conversion {
   std::array<char, 24> format{};  // for printf(), with the size of the argument
   char type = '\0';
   bool has_precision = false;
+  unsigned digits = 0;  // the precision
 };
 
 [[nodiscard]] inline bool is_digit(char c) { return c >= '0' && c <= '9'; }
@@ -302,8 +305,9 @@ inline Conversion parse_conversion(lua_State* lua, std::string_view& rest) {
   skip_number();
   if (at(end) == '.') {
     conversion.has_precision = true;
-    ++end;
+    const std::size_t first = ++end;
     skip_number();
+    (void)std::from_chars(rest.data() + first, rest.data() + end, conversion.digits);
   }
   if (is_digit(at(end))) raise(lua, "invalid format (width or precision too long)");
   conversion.type = at(end);
@@ -352,6 +356,10 @@ inline void append_conversion(lua_State* lua, const Conversion& conversion, int 
     append_printed<unsigned long long>(conversion, to_unsigned(luaL_checknumber(lua, index)), out);
   } else if (is_one_of("eEfgG")) {
     const double number = luaL_checknumber(lua, index);
+    // The C library computes with all digits of a number.
+    constexpr std::uint64_t kStepsPerDigit = 4;
+    const int exponent = std::isnormal(number) ? std::ilogb(number) : 1000;
+    charge(lua, kStepsOfNumberText + kStepsPerDigit * (conversion.digits + std::abs(exponent) / 3));
     const double nan = std::copysign(std::numeric_limits<double>::quiet_NaN(), -1.0);
     append_printed(conversion, std::isnan(number) ? nan : number, out);
   } else if (type == 'q') {
@@ -375,7 +383,7 @@ inline int format(lua_State* lua) {
     rest.remove_prefix(plain);
     if (rest.empty()) break;
     rest.remove_prefix(1);
-    charge(lua, 16);
+    charge(lua, 60);
     if (rest.starts_with('%')) {
       out.append('%');
       rest.remove_prefix(1);

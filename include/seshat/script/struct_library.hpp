@@ -49,7 +49,7 @@ class Format {
       const std::size_t alignment = std::min(size_, alignment_);
       padding_ = (alignment - (position & (alignment - 1))) & (alignment - 1);
     }
-    charge(lua_, 4 + size_ / kBytesPerStep);
+    charge(lua_, 12 + size_ / kBytesPerStep);
     return true;
   }
   [[nodiscard]] char option() const { return option_; }

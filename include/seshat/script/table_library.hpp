@@ -18,6 +18,8 @@ namespace seshat::script {
 
 namespace table_library {
 
+inline constexpr std::uint64_t kStepsToMove = 4;  // one element
+
 // The size of the table in the first argument.
 inline int size(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
@@ -38,7 +40,7 @@ inline int concat(lua_State* lua) {
   const int last = int_argument(lua, 4, count);
   Text text(lua);
   for (int i = first; i <= last; ++i) {
-    charge(lua, 1);
+    charge(lua, 6);
     lua_rawgeti(lua, 1, i);
     if (lua_isstring(lua, -1) == 0) {
       raise(lua, "invalid value (%s) at index %d in table for 'concat'", luaL_typename(lua, -1), i);
@@ -52,7 +54,7 @@ inline int concat(lua_State* lua) {
 
 // Moves the elements `from` to `to - 1` up by one place. Element `to` is overwritten.
 inline void move_up(lua_State* lua, int from, int to) {
-  if (to > from) charge(lua, static_cast<std::uint64_t>(to - from));
+  if (to > from) charge(lua, kStepsToMove * static_cast<std::uint64_t>(to - from));
   for (int i = to; i > from; --i) {
     lua_rawgeti(lua, 1, i - 1);
     lua_rawseti(lua, 1, i);
@@ -77,7 +79,7 @@ inline int remove(lua_State* lua) {
   const int last = size(lua);
   const int at = int_argument(lua, 2, last);
   if (at < 1 || at > last) return 0;
-  charge(lua, static_cast<std::uint64_t>(last - at));
+  charge(lua, kStepsToMove * static_cast<std::uint64_t>(last - at));
   lua_rawgeti(lua, 1, at);
   for (int i = at; i < last; ++i) {
     lua_rawgeti(lua, 1, i + 1);
@@ -120,9 +122,19 @@ inline int for_each(lua_State* lua) {
 // The order of table.sort() without a function.
 inline int is_less(lua_State* lua) {
   const bool are_texts = lua_type(lua, 1) == LUA_TSTRING && lua_type(lua, 2) == LUA_TSTRING;
-  const std::size_t compared = are_texts ? std::min(lua_objlen(lua, 1), lua_objlen(lua, 2)) : 0;
-  charge(lua, 8 + compared / kBytesPerStep);
+  if (are_texts) charge(lua, steps_to_compare(text_at(lua, 1), text_at(lua, 2)));
   lua_pushboolean(lua, lua_lessthan(lua, 1, 2));
+  return 1;
+}
+
+// Counts a comparison of table.sort(), whose order is the upvalue. That may be a function of a
+// library, which runs no instruction.
+inline int compare(lua_State* lua) {
+  constexpr std::uint64_t kSteps = 30;
+  charge(lua, kSteps + Runtime::of(lua).steps_to_reach());
+  lua_pushvalue(lua, lua_upvalueindex(1));
+  lua_insert(lua, 1);
+  lua_call(lua, 2, 1);
   return 1;
 }
 
@@ -135,6 +147,7 @@ inline int sort(lua_State* lua) {
     lua_pushcfunction(lua, &is_less);
     lua_replace(lua, 2);
   }
+  lua_pushcclosure(lua, &compare, 1);
   lua_pushvalue(lua, lua_upvalueindex(1));
   lua_insert(lua, 1);
   lua_call(lua, 2, 0);

@@ -15,6 +15,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <lua.hpp>
+#include <string_view>
 
 namespace seshat::script::vm {
 
@@ -101,6 +102,7 @@ enum Opcode : std::uint8_t {
   kTailCall = 29,
   kReturn = 30,
   kForPrepare = 32,
+  kForIn = 33,
   kSetList = 34,
   kVarArg = 37,
 };
@@ -158,6 +160,12 @@ class Frame {
 // 0: the value is no text.
 [[nodiscard]] inline std::size_t text_size(const Value& value) {
   return value.type == LUA_TSTRING ? reinterpret_cast<const String*>(value.object)->size : 0;
+}
+
+// Empty: the value is no text.
+[[nodiscard]] inline std::string_view text_of(const Value& value) {
+  if (value.type != LUA_TSTRING) return {};
+  return {reinterpret_cast<const char*>(value.object) + sizeof(String), text_size(value)};
 }
 
 // How many keys the table has room for. A traversal looks at all these places.

@@ -1,16 +1,15 @@
 // seshat/script/vm_costs.hpp - what the instructions of Lua's virtual machine cost.
 //
-// Nearly every instruction takes a few nanoseconds, and counts as one step. There are three
-// exceptions:
+// A simple instruction takes a few nanoseconds, and counts as one step. Others cost more: calls,
+// powers, conversions between numbers and texts, copies and comparisons of texts and lists, and
+// accesses to tables whose keys collide.
 //
-//   large values   Some instructions copy or compare texts and lists, without allocating anything:
-//                  `a .. b` with 10 MB takes 2 ms if the result exists already. Once a script has a
-//                  large value, the hook looks at every instruction
-//                  (Runtime::count_each_instruction).
-//   collisions     A script can choose keys that collide in Lua's hash tables. The hook looks at
-//                  one instruction in about 1,000. If that one has to go through many keys, all
-//                  1,000 are charged as if they did. Scripts can't foresee which one it is.
-//   powers         `a ^ b` takes a microsecond or two. It is charged in the same way.
+// The hook looks at one instruction in about 500. If that one is slow, all 500 are charged as if
+// they were. Scripts can't foresee which one it is.
+//
+// That is too inexact if a single instruction can take long: `a .. b` with 10 MB takes 2 ms. So once
+// a script has a large value, the hook looks at every instruction
+// (Runtime::count_each_instruction).
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_VM_COSTS_HPP
@@ -19,6 +18,7 @@
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
+#include <cstring>
 #include <lua.hpp>
 #include <string>
 
@@ -27,56 +27,87 @@
 
 namespace seshat::script {
 
-// How many steps the current instruction takes in addition to the first, because of large values.
+// What it costs if this value is a text that is converted to a number.
+[[nodiscard]] inline std::uint64_t steps_to_convert(const vm::Value& value) {
+  constexpr std::uint64_t kStepsOfShortNumber = 20;
+  if (value.type != LUA_TSTRING) return 0;
+  const char* const text = vm::text_of(value).data();  // it ends with a zero byte
+  const bool is_hexadecimal = text[0] != '\0' && (text[1] == 'x' || text[1] == 'X');
+  const std::size_t digits =
+      std::strspn(text, is_hexadecimal ? "0123456789abcdefABCDEFxX.+- \t\n\v\f\r"
+                                       : "0123456789eE.+- \t\n\v\f\r");
+  return digits == 0 ? 0 : kStepsOfShortNumber + digits;
+}
+
+// Any function of a library may convert its arguments to numbers.
+[[nodiscard]] inline std::uint64_t steps_of_call(const vm::Frame& frame, vm::Instruction call) {
+  constexpr std::uint64_t kStepsOfCall = 10;
+  const std::uint64_t values = call.b() == 0 ? frame.open_values(call.a()) : call.b();
+  std::uint64_t steps = kStepsOfCall + values;
+  for (unsigned i = 1; i < values; ++i) steps += steps_to_convert(frame.in_register(call.a() + i));
+  return steps;
+}
+
+// How many steps the current instruction takes in addition to the first, because of its operands.
 // For hooks.
 [[nodiscard]] inline std::uint64_t extra_steps(lua_State* lua) {
-  constexpr std::size_t kDigitsPerStep = 8;    // where a text is converted to a number
-  constexpr std::uint64_t kValuesPerStep = 4;  // of lists that are copied
+  constexpr std::uint64_t kStepsOfIterator = 20;
+  constexpr std::uint64_t kStepsOfConcat = 12;
   const vm::Frame frame(lua);
   const vm::Instruction now = frame.now();
-  const auto size_of = [&](unsigned operand) { return vm::text_size(frame.operand(operand)); };
   const unsigned opcode = now.opcode();
   if (opcode >= vm::kAdd && opcode <= vm::kPower) {
-    return (size_of(now.b()) + size_of(now.c())) / kDigitsPerStep;
+    return (opcode == vm::kPower ? kStepsOfPower : 1) + steps_to_convert(frame.operand(now.b())) +
+           steps_to_convert(frame.operand(now.c()));
   }
-  std::size_t size = 0;
+  std::uint64_t steps = 0;
   switch (opcode) {
     case vm::kMinus:
-      return size_of(now.b()) / kDigitsPerStep;
+      return steps_to_convert(frame.operand(now.b()));
     case vm::kForPrepare:
-      for (unsigned i = 0; i < 3; ++i) size += vm::text_size(frame.in_register(now.a() + i));
-      return size / kDigitsPerStep;
+      for (unsigned i = 0; i < 3; ++i) steps += steps_to_convert(frame.in_register(now.a() + i));
+      return steps;
+    case vm::kForIn:
+      return kStepsOfIterator;
     case vm::kConcat:
-      for (unsigned i = now.b(); i <= now.c(); ++i) size += vm::text_size(frame.in_register(i));
-      return size / kBytesPerStep;
+      for (unsigned i = now.b(); i <= now.c(); ++i) {
+        const vm::Value& part = frame.in_register(i);
+        steps +=
+            part.type == LUA_TNUMBER ? kStepsOfNumberText : 2 + vm::text_size(part) / kBytesPerStep;
+      }
+      return kStepsOfConcat + steps;
     case vm::kLess:
     case vm::kLessOrEqual:
-      return std::min(size_of(now.b()), size_of(now.c())) / kBytesPerStep;
+      if (frame.operand(now.b()).type != LUA_TSTRING) return 0;
+      return steps_to_compare(vm::text_of(frame.operand(now.b())),
+                              vm::text_of(frame.operand(now.c())));
     case vm::kCall:
     case vm::kTailCall:
+      return steps_of_call(frame, now);
     case vm::kReturn:
     case vm::kSetList:
-      return now.b() == 0 ? frame.open_values(now.a()) / kValuesPerStep : 0;
+      return now.b() == 0 ? frame.open_values(now.a()) : now.b();
     case vm::kVarArg:
-      return now.b() == 0 ? frame.arguments() / kValuesPerStep : 0;
+      return now.b() == 0 ? frame.arguments() : now.b();
     default:
       return 0;
   }
 }
 
-// The same because of keys that collide, and for a power.
+// The same because it looks for a key or a text, which may collide with others.
 [[nodiscard]] inline std::uint64_t sampled_steps(lua_State* lua) {
   const vm::Frame frame(lua);
   const vm::Instruction now = frame.now();
   const vm::Instruction before = frame.before();
-  if (now.opcode() == vm::kPower) return kStepsOfPower;
   std::size_t count = 0;
+  std::uint64_t steps = 0;
   if (before.opcode() == vm::kConcat) {
     const vm::Value& made = frame.in_register(before.a());
-    if (made.type == LUA_TSTRING) count = vm::texts_at_place_of(lua, made);
+    if (made.type == LUA_TSTRING) steps = steps_of_text_collisions(lua, made);
   }
   const auto look_up = [&](const vm::Value& table, const vm::Value& key) {
     if (table.type != LUA_TTABLE) return;
+    steps += 2 + Runtime::of(lua).steps_to_reach();
     count += vm::keys_at_place_of(*reinterpret_cast<const vm::Table*>(table.object), key);
   };
   switch (now.opcode()) {
@@ -94,7 +125,7 @@ namespace seshat::script {
     default:
       break;
   }
-  return steps_of_collisions(count);
+  return steps + steps_of_collisions(count);
 }
 
 // The hook that counts instructions.
@@ -104,29 +135,30 @@ inline void count_instructions(lua_State* lua, lua_Debug* /*where*/) {
   if (instructions == 1) {
     const std::uint64_t collisions =
         runtime.draw_sample() ? Runtime::kSampleEvery * sampled_steps(lua) : 0;
-    return charge(lua, 1 + extra_steps(lua) + collisions);
+    constexpr std::uint64_t kStepsWithHook = 8;
+    return charge(lua, kStepsWithHook + extra_steps(lua) + collisions);
   }
-  charge(lua, instructions * (1 + sampled_steps(lua)));
+  charge(lua, instructions + Runtime::kInterval / 2 * (extra_steps(lua) + sampled_steps(lua)));
   runtime.set_interval(lua);
 }
 
 // Runs a comparison, which allocates nothing, so that its cost is known exactly. Nothing may be
 // running in `lua`.
 [[nodiscard]] inline bool knows_this_lua(lua_State* lua) {
-  constexpr std::int64_t kSteps = 1000;
-  const std::string text(kSteps * kBytesPerStep, 'a');
+  const std::string text(10'000, 'a');
+  const auto steps = static_cast<std::int64_t>(steps_to_compare(text, text));
   if (luaL_loadstring(lua, "local a, b = ... return a < b") != 0) return false;
   push_text(lua, text);
   push_text(lua, text + 'b');
   Runtime& runtime = Runtime::of(lua);
-  runtime.begin(lua, 100 * kSteps, 0);
+  runtime.begin(lua, 100 * steps, 0);
   runtime.count_each_instruction();
   const std::int64_t before = runtime.steps_left();
   const bool is_less = lua_pcall(lua, 2, 1, 0) == 0 && lua_toboolean(lua, -1) != 0;
   const std::int64_t spent = before - runtime.steps_left();
   runtime.end();
   lua_settop(lua, 0);
-  return is_less && spent >= kSteps && spent < kSteps + 20;
+  return is_less && spent >= steps && spent < steps + 200;
 }
 
 }  // namespace seshat::script

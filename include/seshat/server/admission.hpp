@@ -5,7 +5,7 @@
 //                    └─> kWait     until must_wait() is false
 //
 // A write waits until earlier reads are served, so that they don't see it. Some commands wait for
-// all earlier replies. CLIENT PAUSE, a full Raft log or an election delays requests, too. So does
+// all earlier replies, and writes that may be slow wait for each other. CLIENT PAUSE, a full Raft log or an election delays requests, too. So does
 // the first subscription of a node, until the other nodes send their messages to it.
 //
 // Threads: the event loop.
@@ -71,6 +71,8 @@ class Admission {
         return requests_.reads_under_way > 0;
       case WaitsFor::kReplies:
         return !requests_.replies.empty();
+      case WaitsFor::kSlowWrites:
+        return !requests_.slow_writes.has_room();
       case WaitsFor::kPause:
         return true;
     }
@@ -82,7 +84,7 @@ class Admission {
   }
 
  private:
-  enum class WaitsFor : std::uint8_t { kNothing, kReads, kReplies, kPause };
+  enum class WaitsFor : std::uint8_t { kNothing, kReads, kReplies, kSlowWrites, kPause };
 
   [[nodiscard]] WaitsFor why_delayed(const Command& command) const {
     const bool depends_on_reply =
@@ -95,6 +97,10 @@ class Admission {
       if (may_write || command.has(kForgetsWatches) || follows_watch) return WaitsFor::kReads;
     }
     if (command.has(kWaitsForReplies) && !requests_.replies.empty()) return WaitsFor::kReplies;
+    if (!requests_.slow_writes.has_room() && SlowWrites::may_be_slow(command) &&
+        !session_.queues(command)) {
+      return WaitsFor::kSlowWrites;
+    }
     const bool is_delayed = access_.delays(may_write) || (may_write && store_.pause_if_full()) ||
                             (access_.awaits_leader && needs_leader(command)) ||
                             (command.has(kSubscribes) && !server_.hear_other_nodes()) ||

@@ -62,10 +62,11 @@ class Connection {
     std::size_t used = 0;
     needs_input_ = false;
     std::uint64_t now_us = server_.now_us();
+    const std::uint64_t turn_ends_us = now_us + kTurnUs;
     while (may_consume()) {
       // After a full block, other clients are served, and the server checks how much memory this
       // one takes.
-      if (replies_.end_full_block()) break;
+      if (replies_.end_full_block() || now_us > turn_ends_us) break;
       parser_.set_trusted(session_.authenticated);
       const resp::Status status = parser_.parse(input.substr(used));
       if (status == resp::Status::kError) reject(explained(parser_.error()));
@@ -193,6 +194,9 @@ class Connection {
   }
 
  private:
+  // How long a client may keep the event loop busy with a pipeline before others get their turn.
+  static constexpr std::uint64_t kTurnUs = 5000;
+
   [[nodiscard]] bool must_wait() const {
     return executor_.is_syncing() ? !replies_.empty() : admission_.must_wait();
   }
@@ -241,6 +245,8 @@ class Connection {
       replies_.back().timer.emplace(command, args, began_us);
       ++server_.stats.in_flight;
       replies_.back().timer->traced = std::exchange(session_.traced, {});
+      // It may have used its time on the event loop before it went to another thread.
+      if (command.is_read() || command.has(kScripting)) now_us = server_.now_us();
       return;
     }
     now_us = server_.now_us();

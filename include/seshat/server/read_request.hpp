@@ -130,8 +130,8 @@ namespace read_detail {
 // What a request may read and reply on the event loop: a few milliseconds. Larger ones are done on
 // the pool.
 inline constexpr std::size_t kMaxBytesAtOnce = 1 << 20;
-// This takes a few seconds, in which other reads may have to wait.
-inline constexpr std::uint64_t kMaxBytesOnPool = 4ULL << 30;
+// This takes a second or two, in which other reads may have to wait.
+inline constexpr std::uint64_t kMaxBytesOnPool = 2ULL << 30;
 
 // Frees a large buffer, so that a connection does not keep it forever after reading one large
 // value.
@@ -339,7 +339,7 @@ inline void ReadRequest::read_from_disk(View view) {
       return store.post([this] { read_from_disk(View::kSnapshot); });
     }
     if (lookup != Lookup::kFound) {
-      to.error(limited.is_exceeded() ? kv::kCommandTooLarge : "ERR storage failure");
+      to.error(limited.is_exceeded() ? kv::kReadTooLarge : "ERR storage failure");
     }
     store.post([this, hits = scratch.hits, misses = scratch.misses] {
       requests.host.control().stats.keyspace_hits += hits;

@@ -215,6 +215,25 @@ class ValueRoom {
   std::size_t room_bytes_;
 };
 
+// How many writes that may be slow a connection may have in the log. The writes of other clients wait
+// for all of them. The number grows while they turn out to be quick, and is 1 after a slow one.
+class SlowWrites {
+ public:
+  [[nodiscard]] static bool may_be_slow(const Command& command) {
+    const bool is_simple = command.has(kFast) || command.plain != OperationType::kCommand;
+    return command.kind == CommandKind::kExec || (command.is_write() && !is_simple);
+  }
+  [[nodiscard]] bool has_room() const { return under_way_ < most_; }
+  void begin() { ++under_way_; }
+  void end() { --under_way_; }
+  void learn(bool was_slow) { most_ = was_slow ? 1 : std::min(most_ + 1, kMost); }
+
+ private:
+  static constexpr std::size_t kMost = 256;
+  std::size_t under_way_ = 0;
+  std::size_t most_ = 1;
+};
+
 class Requests {
  public:
   using Replies = ReplyQueue<Request>;
@@ -336,6 +355,7 @@ class Requests {
   std::size_t watches_under_way = 0;  // included in reads_under_way
   // Transactions that may select another database for later requests, and changes of users.
   std::size_t selects_under_way = 0;
+  SlowWrites slow_writes;
   Request* blocked = nullptr;  // waits for keys, or may begin to
   bool has_input_ended = false;
   bool is_disconnected = false;

@@ -38,7 +38,10 @@ inline constexpr std::string_view kDiskFull =
 // A request with a log entry.
 class LoggedRequest : public Request {
  public:
-  using Request::Request;
+  LoggedRequest(Requests& of_connection, const Command* its_command)
+      : Request(of_connection, its_command), may_be_slow_(SlowWrites::may_be_slow(*command)) {
+    if (may_be_slow_) requests.slow_writes.begin();
+  }
 
   // The request may be deleted when this returns.
   void propose(Operation operation) {
@@ -53,6 +56,7 @@ class LoggedRequest : public Request {
 
   // ---- Request
   void done(const Outcome& outcome) override {
+    if (may_be_slow_) requests.slow_writes.learn(outcome.was_slow);
     const bool is_reply = outcome.kind == Outcome::Kind::kReply;
     const bool was_undone =
         outcome.kind == Outcome::Kind::kNone || outcome.kind == Outcome::Kind::kTooLarge;
@@ -82,7 +86,10 @@ class LoggedRequest : public Request {
     raft::require(static_cast<bool>(operation), "a write that is repeated can't be decoded");
     propose(*std::move(operation));
   }
-  void ending() override { std::string().swap(to_repeat_); }
+  void ending() override {
+    if (may_be_slow_) requests.slow_writes.end();
+    std::string().swap(to_repeat_);
+  }
 
  protected:
   // Writes the reply and finishes the request.
@@ -107,6 +114,7 @@ class LoggedRequest : public Request {
     requests.replies.set_memory(*this, other_bytes + to_repeat_.size());
   }
 
+  const bool may_be_slow_;
   std::string to_repeat_;  // the operation
 };
 

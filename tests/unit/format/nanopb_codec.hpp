@@ -827,6 +827,7 @@ inline std::string encoded(const Operation& operation) {
   record.max_key_size_bytes = operation.max_key_size_bytes;
   record.permissions = detail::encoder(&detail::encode_view, operation.permissions);
   record.database = operation.database;
+  record.max_steps = operation.max_steps;
   std::string out;
   detail::append_message(out, seshat_proto_Operation_fields, &record);
   return out;
@@ -852,6 +853,7 @@ inline Result<Operation> decode_operation(std::string_view bytes) {
   operation.max_transaction_size_bytes = record.max_transaction_size_bytes;
   operation.max_key_size_bytes = record.max_key_size_bytes;
   operation.database = record.database;
+  operation.max_steps = record.max_steps;
   return operation;
 }
 
@@ -984,6 +986,7 @@ inline bool encode_forwarded_replies(pb_ostream_t* stream, const pb_field_t* fie
     out.index = reply.index.value;
     out.time_ms = reply.time_ms;
     out.outcome = reply.outcome;
+    out.was_slow = reply.was_slow;
     out.integer = static_cast<std::uint64_t>(reply.integer);
     out.reply = detail::encoder(&encode_text, reply.reply);
     out.steps = detail::encoder(&encode_steps, reply.steps);
@@ -1007,6 +1010,7 @@ inline bool decode_forwarded_replies(pb_istream_t* stream, const pb_field_t*, vo
   reply.index = Index{in.index};
   reply.time_ms = in.time_ms;
   reply.outcome = in.outcome;
+  reply.was_slow = in.was_slow;
   reply.integer = static_cast<std::int64_t>(in.integer);
   if (reply.id == 0) return false;
   target.into.push_back(std::move(reply));

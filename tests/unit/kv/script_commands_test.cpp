@@ -159,11 +159,21 @@ TEST_CASE("scripts may not call some commands, nor exceed the limits of others",
   CHECK(r.run({"eval", "return redis.call('time')", "0"}) == "*2\r\n$4\r\n1000\r\n$1\r\n0\r\n");
 }
 
-TEST_CASE("wrong scripts and numbers of keys are refused before anything is logged", "[scripts]") {
-  CHECK(problem_of({"eval", "return 1", "0"}).empty());
-  CHECK(problem_of({"eval", "return (", "0"}) ==
+TEST_CASE("a script is compiled when its entry is applied, and stored only if that succeeds",
+          "[scripts]") {
+  Replica r;
+  const Words words = GENERATE(Words{"eval", "return (", "0"}, Words{"script", "load", "return ("});
+  CHECK(problem_of(words).empty());
+  CHECK(r.run(words) ==
         "-ERR Error compiling script (new function): user_script:1: unexpected symbol near "
         "'<eof>'\r\n");
+  CHECK(r.run({"script", "exists", sha1_hex("return (")}) == "*1\r\n:0\r\n");
+}
+
+TEST_CASE("wrong headers and numbers of keys are refused before anything is logged", "[scripts]") {
+  CHECK(problem_of({"eval", "return 1", "0"}).empty());
+  CHECK_THAT(problem_of({"eval", std::string(2 << 20, ' '), "0"}),
+             ContainsSubstring("larger than 1 MB"));
   CHECK(problem_of({"eval", "return 1", "1"}) ==
         "-ERR Number of keys can't be greater than number of args\r\n");
   CHECK(problem_of({"eval", "return 1", "-1"}) == "-ERR Number of keys can't be negative\r\n");

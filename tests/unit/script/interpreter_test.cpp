@@ -112,6 +112,36 @@ TEST_CASE("a script that runs too long is stopped, whatever it catches", "[scrip
   CHECK(reply_of(lua, "return 1") == ":1\r\n");
 }
 
+// The least that each of these takes on a fast processor, in steps of 4 ns.
+TEST_CASE("an instruction or a function that takes long counts as many steps", "[script]") {
+  const auto [before, body, least_steps] = GENERATE(table<std::string, std::string, std::uint64_t>({
+      {"", "x = i / 7 .. ''", 50},
+      {"", "x = ('%99.99f'):format(1e300)", 500},
+      {"local t = {1 / 7, 2 / 7}", "x = table.concat(t)", 100},
+      {"local t = {1, 2, 3, 4}", "for k in pairs(t) do end", 50},
+      {"local a = ('\\0'):rep(1000) local b = a .. 'b'", "x = a < b", 2000},
+      {"local a = ('1'):rep(1000)", "x = math.floor(a)", 200},
+      {"local a = ('\\1'):rep(100)", "x = cjson.encode(a)", 300},
+      {"local a = ('ab'):rep(500)", "x = a:upper()", 200},
+      {"local t = {}", "t[i] = ('y'):rep(1000) .. i", 1000},  // Lua hashes few of their characters
+      {"", "coroutine.wrap(function() for j = 1, 100 do x = j ^ 0.5 end end)()", 10'000},
+  }));
+  constexpr std::uint64_t kTimes = 1000;
+  Interpreter lua;
+  INFO(body);
+  (void)run(lua, "local x " + before + " for i = 1, 1000 do " + body + " end");
+  CHECK(lua.used_steps() >= kTimes * least_steps);
+}
+
+TEST_CASE("a large script is not compiled where others wait, unless that was done before",
+          "[script]") {
+  Interpreter lua;
+  const std::string body = "return 1" + std::string(500'000, ' ');
+  CHECK(run(lua, body, {.is_urgent = true}).stopped == Stop::kSteps);
+  CHECK(run(lua, body).reply == ":1\r\n");
+  CHECK(run(lua, body, {.is_urgent = true}).reply == ":1\r\n");
+}
+
 TEST_CASE("a script that needs too much memory is stopped, whatever it catches", "[script]") {
   Interpreter lua;
   const auto body = GENERATE(values<std::string_view>({
@@ -125,7 +155,7 @@ TEST_CASE("a script that needs too much memory is stopped, whatever it catches",
       "table.concat(t)",
   }));
   INFO(body);
-  CHECK(run(lua, body).stopped == Stop::kMemory);
+  CHECK(run(lua, body, {.steps = 500'000'000}).stopped == Stop::kMemory);
   CHECK(reply_of(lua, "return 1") == ":1\r\n");
 }
 
@@ -135,7 +165,7 @@ TEST_CASE("source whose texts or numbers all collide is refused soon", "[script]
   Interpreter lua;
   std::string texts = "return {";
   std::string numbers = "return {";
-  for (std::uint32_t i = 0; i < 100'000; ++i) {
+  for (std::uint32_t i = 0; i < 20'000; ++i) {
     std::string text(64, 'a');  // Lua's hash uses one of three characters
     const std::string digits = std::to_string(100'000 + i);
     for (std::size_t digit = 0; digit < digits.size(); ++digit) {
@@ -143,11 +173,11 @@ TEST_CASE("source whose texts or numbers all collide is refused soon", "[script]
     }
     texts += "'" + text + "',";
     const std::uint64_t upper = 0x43300000 - i;  // the hash is the sum of both halves
-    numbers += script::number_text(std::bit_cast<double>(upper << 32 | (0x50000000 - upper)), 17);
+    numbers += resp::number_text(std::bit_cast<double>(upper << 32 | (0x50000000 - upper)));
     numbers += ',';
   }
   for (const std::string& body : {texts + "}", numbers + "}"}) {
-    CHECK(lua.compile_error(body) ==
+    CHECK(run(lua, body).reply ==
           "-ERR Error compiling script (new function): it is too large\r\n");
     const std::string in_script = "return loadstring(ARGV[1]) and 1";
     CHECK(run(lua, in_script, {}, {body}).stopped == Stop::kSteps);
@@ -216,14 +246,14 @@ TEST_CASE("a function gives the same result, whether its library was just loaded
   const Interpreter::Library* loaded = second.load("id", kBody, writer);
   REQUIRE(loaded != nullptr);
   REQUIRE(loaded->functions.size() == 1);
-  const std::uint64_t steps = second.used_steps();
+  const std::uint64_t steps = second.compilation().steps;
   CHECK(steps > 100);
   const std::string expected = call(first);
   CHECK_THAT(expected, ContainsSubstring("argument "));
   CHECK(call(first) == expected);
   CHECK(call(second) == expected);
   REQUIRE(first.load("id", kBody, writer) != nullptr);
-  CHECK(first.used_steps() == steps);
+  CHECK(first.compilation().steps == steps);
 }
 
 TEST_CASE("a library can't register more text than it has steps", "[script]") {

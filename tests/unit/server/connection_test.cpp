@@ -96,6 +96,33 @@ TEST_CASE("local commands and reads from memory are answered immediately", "[con
   CHECK(client.connection.idle());
 }
 
+TEST_CASE("a pipeline that keeps the event loop busy lets other clients have a turn",
+          "[connection]") {
+  Client client;
+  client.host.fixed_server.tick_us = 1000;  // for each command
+  std::string pipeline;
+  for (int i = 0; i < 100; ++i) pipeline += "PING\r\n";
+  CHECK(client.connection.consume(pipeline) < pipeline.size() / 10);
+  CHECK((client.connection.may_consume() && !client.connection.needs_input()));
+}
+
+TEST_CASE("writes that may be slow are pipelined only while they turn out to be quick",
+          "[connection]") {
+  Client client;
+  const auto answer = [&](bool was_slow) {
+    client.db.apply_next({Outcome::Kind::kReply, 0, ":0\r\n", was_slow});
+    client.turn();
+    return client.connection.begun() - client.connection.answered();
+  };
+  for (int i = 0; i < 10; ++i) client.send("SUNIONSTORE a b c\r\n");
+  CHECK(client.connection.begun() == 1);
+  CHECK(answer(false) == 2);
+  CHECK(answer(false) == 3);
+  CHECK(answer(true) == 2);
+  CHECK(answer(true) == 1);
+  CHECK(answer(true) == 1);
+}
+
 TEST_CASE("keys that reads look for are counted once each, in memory or on disk", "[connection]") {
   Client client;
   client.db.memory.set("k", "v");
