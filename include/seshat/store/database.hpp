@@ -2,7 +2,7 @@
 // that no data is missing.
 //
 //   lock the directory ──> read the durable mark ──> check the WAL ──> open ──> identity
-//        ──> current generations; delete orphaned ones
+//        ──> current generations; delete orphaned ones ──> remove what earlier starts have left
 //
 // If open() returns an Error, the directory is unchanged.
 //
@@ -43,6 +43,7 @@
 #include "seshat/store/compaction.hpp"
 #include "seshat/store/data_dir.hpp"
 #include "seshat/store/generation.hpp"
+#include "seshat/store/leftovers.hpp"
 #include "seshat/store/options.hpp"
 #include "seshat/store/storage.hpp"
 #include "seshat/store/wal.hpp"
@@ -280,8 +281,12 @@ inline Result<void> StoreDatabase::open(OnFailure on_failure) {
   db_options_.listeners.push_back(listener_);
   if (options_.read_only) db_options_.sst_file_manager.reset();  // it would delete files
   if (Result<void> whole = check_synced_data(); !whole) return whole;
+  const std::vector<std::string> empty_wals = find_empty_wals(*options_.env, dir_->database());
   if (Result<void> opened = open_rocksdb(); !opened) return opened;
-  return open_identity();
+  if (Result<void> ours = open_identity(); !ours || options_.read_only) return ours;
+  for (const std::string& wal : empty_wals) options_.env->DeleteFile(wal).PermitUncheckedError();
+  for (rocksdb::ColumnFamilyHandle* family : families_) merge_small_tables(*db_, *family);
+  return {};
 }
 
 inline void StoreDatabase::close() {

@@ -1,0 +1,70 @@
+// seshat/store/leftovers.hpp - keeps restarts from adding files for ever.
+//
+// At each start, RocksDB begins a new write-ahead log, and writes what the old one contains to one
+// table for each column family. It leaves two kinds of files behind:
+//
+//   small tables   The keys of a Raft log only grow, so its tables never overlap. RocksDB moves
+//                  such tables to the last level without merging them.
+//   empty logs     RocksDB deletes old logs after a flush. A node that has written nothing has
+//                  nothing to flush.
+//
+// Threads: the one that opens the database. Both functions block on the disk.
+#ifndef SESHAT_STORE_LEFTOVERS_HPP
+#define SESHAT_STORE_LEFTOVERS_HPP
+
+#include <rocksdb/db.h>
+#include <rocksdb/env.h>
+#include <rocksdb/metadata.h>
+#include <rocksdb/options.h>
+
+#include <cstddef>
+#include <cstdint>
+#include <string>
+#include <vector>
+
+namespace seshat {
+
+// The paths of the empty write-ahead logs of a closed database. Delete them after it was opened.
+[[nodiscard]] inline std::vector<std::string> find_empty_wals(rocksdb::Env& env,
+                                                              const std::string& database) {
+  std::vector<std::string> names;
+  env.GetChildren(database, &names).PermitUncheckedError();
+  std::vector<std::string> empty;
+  for (const std::string& name : names) {
+    if (!name.ends_with(".log")) continue;
+    const std::string path = std::string(database).append("/").append(name);
+    std::uint64_t size_bytes = 0;
+    if (env.GetFileSize(path, &size_bytes).ok() && size_bytes == 0) empty.push_back(path);
+  }
+  return empty;
+}
+
+// Merges small tables that are next to each other in a level. Large tables are not rewritten, so
+// this is quick. If RocksDB is compacting these tables right now, the next start merges them.
+inline void merge_small_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family) {
+  constexpr std::uint64_t kSmallBytes = 1 << 20;
+  constexpr std::size_t kWorthMerging = 4;
+  rocksdb::CompactionOptions options;
+  options.compression = rocksdb::kDisableCompressionOption;  // as the family says
+  rocksdb::ColumnFamilyMetaData tables;
+  db.GetColumnFamilyMetaData(&family, &tables);
+  for (const rocksdb::LevelMetaData& level : tables.levels) {
+    if (level.level == 0) continue;  // RocksDB limits the number of its tables
+    std::vector<std::vector<std::string>> runs(1);
+    for (const rocksdb::SstFileMetaData& table : level.files) {
+      if (table.size < kSmallBytes) {
+        runs.back().push_back(table.name);
+      } else {
+        runs.emplace_back();
+      }
+    }
+    for (const std::vector<std::string>& run : runs) {
+      if (run.size() < kWorthMerging) continue;
+      db.CompactFiles(options, &family, run, level.level).PermitUncheckedError();
+    }
+  }
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_STORE_LEFTOVERS_HPP
