@@ -154,12 +154,6 @@ class Permissions {
     }
     return closest;
   }
-  // `is_pattern`: of PSUBSCRIBE
-  [[nodiscard]] bool allow_channel(std::string_view channel, bool is_pattern) const {
-    return std::ranges::any_of(selectors_, [&](const Allowed& selector) {
-      return selector.may_use_channel(channel, is_pattern);
-    });
-  }
   [[nodiscard]] bool allow_everything() const {
     return std::ranges::any_of(selectors_, &Allowed::allows_everything);
   }

@@ -17,6 +17,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <initializer_list>
 #include <memory>
 #include <string>
 #include <string_view>
@@ -138,23 +139,14 @@ class Connection {
   }
   // Call it when users have changed, or whether they need a password.
   // A connection is closed, after the replies that are under way, if its user was deleted or may no
-  // longer receive some of the messages that it has subscribed to.
+  // longer receive something that it has asked for earlier.
   void renew_permissions() {
     if (!access_.needs_password()) session_.authenticated = true;
     if (!connection_commands::renew_permissions(session_, access_)) {
       connection_commands::begin_as_default(session_, access_);
       session_.close_after_reply = true;
     }
-    if (session_.permissions == nullptr || !session_.subscriber.has_any()) return;
-    for (const SubscriptionKind kind : {SubscriptionKind::kChannel, SubscriptionKind::kPattern,
-                                        SubscriptionKind::kShardChannel}) {
-      for (const std::string& name : session_.subscriber.names(kind)) {
-        const bool is_pattern = kind == SubscriptionKind::kPattern;
-        if (!session_.permissions->allow_channel(name, is_pattern)) {
-          session_.close_after_reply = true;
-        }
-      }
-    }
+    if (session_.permissions != nullptr && !may_keep_listening()) session_.close_after_reply = true;
   }
   // Call it after Users::end_waiting().
   void users_known() { connection_commands::users_known(session_, access_); }
@@ -199,6 +191,25 @@ class Connection {
 
   [[nodiscard]] bool must_wait() const {
     return executor_.is_syncing() ? !replies_.empty() : admission_.must_wait();
+  }
+  // Whether the user could repeat the commands whose effect lasts.
+  [[nodiscard]] bool may_keep_listening() const {
+    if (session_.is_monitor && !may_run({"monitor"})) return false;
+    if (session_.tracking.is_on() && !may_run({"client", "tracking", "on"})) return false;
+    if (executor_.is_syncing() && !may_run({"sync"})) return false;
+    if (!session_.subscriber.has_any()) return true;
+    for (const auto& [kind, command] : {std::pair(SubscriptionKind::kChannel, "subscribe"),
+                                        std::pair(SubscriptionKind::kPattern, "psubscribe"),
+                                        std::pair(SubscriptionKind::kShardChannel, "ssubscribe")}) {
+      for (const std::string& name : session_.subscriber.names(kind)) {
+        if (!may_run({command, name})) return false;
+      }
+    }
+    return true;
+  }
+  [[nodiscard]] bool may_run(std::initializer_list<std::string_view> words) const {
+    const Args args(words.begin(), words.size());
+    return session_.permissions->check(*named_command(args), args).is_allowed();
   }
   // Returns false if the request has to wait.
   [[nodiscard]] bool take(Args args, std::uint64_t& now_us) {

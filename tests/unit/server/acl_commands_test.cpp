@@ -406,6 +406,24 @@ TEST_CASE("a subscriber is disconnected when it loses one of its channels", "[ac
   CHECK(client.connection.closing());
 }
 
+TEST_CASE("a client is disconnected when it loses a command whose effect lasts", "[acl]") {
+  using Case = std::pair<std::string, std::string>;
+  const auto [request, rule] =
+      GENERATE(Case{"MONITOR", "-monitor"}, Case{"MONITOR", "-@admin"},
+               Case{"SUBSCRIBE a", "-subscribe"}, Case{"PSUBSCRIBE a*", "-@pubsub"},
+               Case{"SSUBSCRIBE a", "-ssubscribe"}, Case{"CLIENT TRACKING ON", "-client|tracking"});
+  INFO(request);
+  Node node;
+  Client admin(node);
+  Client client(node);
+  admin.ask("ACL SETUSER u on nopass +@all &* ~*");
+  client.ask("AUTH u x\r\n" + request);
+  admin.ask("ACL SETUSER u -get");
+  CHECK_FALSE(client.connection.closing());
+  admin.ask("ACL SETUSER u " + rule);
+  CHECK(client.connection.closing());
+}
+
 TEST_CASE("CLIENT LIST and KILL know the users of connections", "[acl]") {
   Node node;
   Client admin(node);
