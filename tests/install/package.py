@@ -113,13 +113,13 @@ class Cluster:
         return False
 
 
-def newer(package, folder):
-    """The same package with a higher version, and with one more line in the settings that it brings."""
+def older(package, folder):
+    """The same package with a lower version and other settings. As in earlier releases, they are a conffile."""
     run("dpkg-deb", "--raw-extract", package, folder)
     control = folder / "DEBIAN/control"
-    control.write_text(control.read_text().replace("\nVersion: ", "\nVersion: 1:"))
-    with open(folder / "etc/seshat/seshat.toml", "a", encoding="utf-8") as settings:
-        settings.write("# a new setting\n")
+    control.write_text(control.read_text().replace("\nVersion: ", "\nVersion: 0~"))
+    (folder / "etc/seshat/seshat.toml").write_text("# the settings of an earlier release\n")
+    (folder / "DEBIAN/conffiles").write_text("/etc/seshat/seshat.toml\n")
     run("dpkg-deb", "--build", folder, f"{folder}.deb")
     return f"{folder}.deb"
 
@@ -133,10 +133,12 @@ def debian_package_in_a_cluster(prefix, folder):
     run(*shlex.split(os.environ.get("MAKE", "make")), "-C", ROOT, "deb")
     package, = (ROOT / "build/deb").glob("*.deb")
     with Machine(folder) as machine:
-        shutil.copy(package, machine.path("/old.deb"))
-        shutil.copy(newer(package, folder / "newer"), machine.path("/new.deb"))
+        shutil.copy(older(package, folder / "older"), machine.path("/old.deb"))
+        shutil.copy(package, machine.path("/new.deb"))
         machine.run("dpkg", "--purge", "seshat")  # this system may have it
         installing_protects_settings_and_data(machine)
+        purging_leaves_nothing(machine)
+        machine.run("dpkg", "--no-triggers", "--install", "/old.deb")
         upgrading_loses_no_write(machine, Cluster(machine, prefix / "bin/seshat", folder))
         a_crash_restarts_the_node(machine)
         removing_keeps_settings_and_data(machine)
@@ -144,9 +146,10 @@ def debian_package_in_a_cluster(prefix, folder):
 
 
 def installing_protects_settings_and_data(machine):
-    machine.run("dpkg", "--no-triggers", "--install", "/old.deb")
+    machine.run("dpkg", "--no-triggers", "--install", "/new.deb")
+    assert 'data_dir = "/var/lib/seshat"' in machine.path("/etc/seshat/seshat.toml").read_text()
     owners = machine.run("stat", "--format=%U:%G %a", "/etc/seshat/seshat.toml", "/var/lib/seshat")
-    assert owners == "root:seshat 640\nseshat:seshat 750\n", owners
+    assert owners == "root:seshat 640\nseshat:seshat 700\n", owners
     assert machine.service("ActiveState") == "inactive", "the first start creates a cluster"
 
 
@@ -157,7 +160,10 @@ def upgrading_loses_no_write(machine, cluster):
         load.continues()
         cluster.transfer_leader(1)
         process = machine.service("MainPID")
-        machine.run("dpkg", "--no-triggers", "--force-confold", "--install", "/new.deb")
+        settings = cluster.files[1].read_text()
+        # A question fails without a terminal, unless the settings of dpkg answer it.
+        machine.run("dpkg", "--no-triggers", "--refuse-confold,confnew,confdef", "--install", "/new.deb")
+        assert cluster.files[1].read_text() == settings
         assert machine.service("MainPID") not in ("0", process), "the old program still runs"
         assert machine.service("NRestarts") == "0", "the old program has failed"
         wait_until(cluster.is_ready, "the upgraded node is ready")
