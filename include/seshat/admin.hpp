@@ -19,6 +19,7 @@
 #define SESHAT_ADMIN_HPP
 
 #include <chrono>
+#include <cstddef>
 #include <cstdint>
 #include <functional>
 #include <memory>
@@ -46,6 +47,7 @@ class HttpEndpoint {
     std::function<void(bool)> listen = [](bool) {};
     // From accept to close, except for event streams. A client that is slower is disconnected.
     std::chrono::milliseconds max_time{10'000};
+    std::size_t max_connections = 256;  // at least 4
   };
 
   virtual ~HttpEndpoint() = default;
@@ -54,6 +56,7 @@ class HttpEndpoint {
   virtual void publish(std::shared_ptr<const ServerMetrics> metrics) = 0;
   // The event loop has done something at this time (BootClock).
   virtual void worked(std::uint64_t now_ms) = 0;
+  // Another password ends the event streams, so that their readers have to know it.
   virtual void set_password(std::string password) = 0;
   // The HTTP addresses of all nodes. Their pages may read events from this one.
   virtual void set_members(std::vector<std::string> addresses) = 0;

@@ -24,7 +24,8 @@
 // Security: mutual TLS and a shared secret if PeerOptions::security has them
 //           (peer/credentials.hpp); they protect streams, calls and snapshots. Input is untrusted:
 //           a malformed or oversized frame ends its stream, at most 16 streams may wait for their
-//           handshake, and log lines about such faults are limited to one a second.
+//           handshake, and log lines about such faults are limited to one a second. The number of
+//           connections is limited, too (peer/port.hpp).
 // Threads:  the owner thread calls send, send_status, set_peers and flush; other functions may be
 //           called from any thread. Only start() and the destructor block, and neither may be
 //           called from PeerEvents or a `done` callback. flush() encodes frames and may write to
@@ -41,16 +42,10 @@
 #ifndef SESHAT_PEER_HPP
 #define SESHAT_PEER_HPP
 
-#include <netdb.h>
-#include <sys/socket.h>
-#include <unistd.h>
-
 #include <algorithm>
-#include <cerrno>
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
-#include <cstring>
 #include <functional>
 #include <future>
 #include <map>
@@ -67,6 +62,7 @@
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
 #include "seshat/base/work_pool.hpp"
+#include "seshat/config/file_shares.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
@@ -200,41 +196,6 @@ class Peers final : public Network {
 
 namespace peer_detail {
 
-// ---- The address --------------------------------------------------------------------------------
-
-// nullopt: binding works; the socket is closed again.
-[[nodiscard]] inline std::optional<std::string> why_not_bound(const addrinfo& address) {
-  const int fd = ::socket(address.ai_family, address.ai_socktype, address.ai_protocol);
-  if (fd < 0) return std::strerror(errno);
-  const int yes = 1;
-  ::setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &yes, sizeof yes);
-  std::optional<std::string> why;
-  if (::bind(fd, address.ai_addr, address.ai_addrlen) != 0) why = std::strerror(errno);
-  ::close(fd);
-  return why;
-}
-
-// Why no address of host:port can be bound; nullopt if one can. gRPC would only write the reason to
-// stderr.
-[[nodiscard]] inline std::optional<std::string> why_not_bound(const std::string& addr) {
-  const std::size_t colon = addr.rfind(':');
-  if (colon == std::string::npos) return "it is not host:port";
-  std::string host = addr.substr(0, colon);
-  if (host.size() > 2 && host.front() == '[') host = host.substr(1, host.size() - 2);
-  addrinfo wanted{};
-  wanted.ai_socktype = SOCK_STREAM;
-  wanted.ai_flags = AI_PASSIVE;
-  addrinfo* found = nullptr;
-  const int fault = ::getaddrinfo(host.c_str(), addr.substr(colon + 1).c_str(), &wanted, &found);
-  if (fault != 0) return ::gai_strerror(fault);
-  std::optional<std::string> why = "it has no address";
-  for (const addrinfo* each = found; each != nullptr && why; each = each->ai_next) {
-    why = why_not_bound(*each);
-  }
-  ::freeaddrinfo(found);
-  return why;
-}
-
 // ---- The timer's thread: ticks and dials --------------------------------------------------------
 
 inline void dial(Core& core, const std::shared_ptr<Peer>& peer, const Hello& hello) {
@@ -334,13 +295,13 @@ inline void run_callbacks(Core& core) {
 
 inline Result<std::unique_ptr<Peers>> Peers::start(PeerOptions options, PeerEvents& events,
                                                    const Logger& log) {
-  const std::string failure = "can't listen on " + options.listen_addr + " for peers: ";
-  if (const auto why = peer_detail::why_not_bound(options.listen_addr)) {
-    return Error{failure + *why + "; choose another address, or stop the program that uses it"};
-  }
   std::unique_ptr<Peers> peers(
       new Peers(std::make_shared<peer_detail::Core>(std::move(options), events, log)));
-  if (!peers->listener_->start()) return Error{failure + "gRPC gives no reason"};
+  if (const Result<void> started = peers->listener_->start(); !started) {
+    return Error{"can't listen on " + peers->core_->options.listen_addr +
+                 " for peers: " + started.error().text +
+                 "; choose another address, or stop the program that uses it"};
+  }
   peers->callbacks_ = std::thread([core = peers->core_] { peer_detail::run_callbacks(*core); });
   peers->core_->slow->start(peer_detail::kSlowThreads, "peer-slow");
   peers->timer_ = std::thread([core = peers->core_] { peer_detail::run_timer(*core); });
@@ -512,6 +473,7 @@ inline PeerOptions peer_options(const Config& config, const PeerSecurity& securi
       options.limits.max_message_size_bytes, settings.max_operation_size_bytes + (1U << 16));
   options.repeats_heartbeats = config.limits.max_value_size_bytes > kLargeValueBytes;
   options.dial = settings.dial;
+  options.max_connections = file_shares(config).peers / 4 * 3;  // the others are dialed
   return options;
 }
 

@@ -85,6 +85,7 @@
 #include "seshat/base/work_pool.hpp"
 #include "seshat/cluster/founding.hpp"
 #include "seshat/cluster/replica.hpp"
+#include "seshat/config/file_shares.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/config/memory_shares.hpp"
 #include "seshat/format/codec.hpp"
@@ -759,6 +760,7 @@ inline StoreOptions store_options(const Config& config) {
   const MemoryShares shares = memory_shares(config.storage.memory_mb);
   options.write_buffer_size_bytes = (shares.write_buffers_mb << 20) / 3 * 2;
   options.write_behind_size_bytes = shares.write_behind_mb << 20;
+  options.max_open_files = file_shares(config).store;
   options.min_free_disk_mb = config.limits.min_free_disk_mb;
   options.ends_on_damage = config.joins() || config.cluster.initial_members.size() > 1;
   return options;

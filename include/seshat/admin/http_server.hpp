@@ -5,8 +5,10 @@
 //                                        v         │ publish(), or kPatienceMs have passed
 //                                   wait for metrics
 //
-// Bounds:  the number of connections, also of each address, and of event streams; the size of a
-//          request; the time from accept to close. A client that exceeds one is disconnected.
+// Bounds:  the size of a request, and the time from accept to close: a client that exceeds one is
+//          disconnected. The number of connections: a new one replaces an older one
+//          (base/strangers.hpp), so probes always get through. Event streams are not replaced, and
+//          may be half of the connections.
 // Threads: one, which makes all calls to libmicrohttpd. Functions of HttpEndpoint only store values
 //          and wake it.
 // Needs:   admin.hpp, base/clock.hpp; libmicrohttpd 0.9.73 or newer, with GnuTLS.
@@ -18,6 +20,7 @@
 #ifdef SESHAT_WITH_HTTP
 #include <gnutls/gnutls.h>
 #include <microhttpd.h>
+#include <netinet/in.h>
 #include <sys/socket.h>
 #include <unistd.h>
 #include <seshat/admin/page.hpp>
@@ -49,6 +52,7 @@
 #include "seshat/admin/browser_access.hpp"
 #include "seshat/admin/event_feed.hpp"
 #include "seshat/base/clock.hpp"
+#include "seshat/base/strangers.hpp"
 #include "seshat/base/thread.hpp"
 #endif
 
@@ -78,7 +82,7 @@ class EventStreams {
 
   [[nodiscard]] EventFeed& feed() { return feed_; }
 
-  [[nodiscard]] bool is_full() const { return streams_.size() >= kMaxStreams; }
+  [[nodiscard]] std::size_t count() const { return streams_.size(); }
 
   // A response that never ends. `due`: when to disconnect the browser. It changes while the browser
   // reads, and must live as long as the connection. Null: libmicrohttpd has no memory.
@@ -121,6 +125,12 @@ class EventStreams {
   [[nodiscard]] std::optional<Clock::time_point> next_serve() const {
     if (!is_listening_) return std::nullopt;
     return served_at_ + kInterval;
+  }
+
+  // Makes all streams due now.
+  void end_all() {
+    resume_all();
+    for (Stream& stream : streams_) stream.due = Clock::now();
   }
 
   // Call it before the daemon of libmicrohttpd stops.
@@ -189,6 +199,7 @@ class HttpServer final : public HttpEndpoint {
       : listener_(options.listener),
         request_metrics_(std::move(options.request_metrics)),
         max_time_(options.max_time),
+        max_connections_(options.max_connections),
         access_(std::move(options.access)),
         tls_(std::move(options.tls)),
         streams_(std::move(options.listen)) {
@@ -237,7 +248,9 @@ class HttpServer final : public HttpEndpoint {
 
   void set_password(std::string password) override {
     const std::lock_guard lock(mutex_);
+    if (!password.empty() && password != access_.password) has_new_password_ = true;
     access_.password = std::move(password);
+    wake();
   }
 
   void set_members(std::vector<std::string> addresses) override {
@@ -258,11 +271,10 @@ class HttpServer final : public HttpEndpoint {
  private:
   using Clock = std::chrono::steady_clock;
 
-  static constexpr unsigned kMaxConnections = 256;
-  static constexpr unsigned kMaxConnectionsOfAddress = 128;
   static constexpr std::size_t kMaxRequestBytes = 16 * 1024;
 
   struct Client {
+    Strangers::Id id;
     MHD_Connection* connection;
     MHD_socket socket;
     Clock::time_point due;                           // it is disconnected then
@@ -299,8 +311,7 @@ class HttpServer final : public HttpEndpoint {
     daemon_ = MHD_start_daemon(flags, 0, nullptr, nullptr, &HttpServer::notify_request, this,  //
                                MHD_OPTION_LISTEN_SOCKET, listener_,                            //
                                MHD_OPTION_NOTIFY_CONNECTION, &HttpServer::notify_connection, this,
-                               MHD_OPTION_CONNECTION_LIMIT, kMaxConnections,  //
-                               MHD_OPTION_PER_IP_CONNECTION_LIMIT, kMaxConnectionsOfAddress,
+                               MHD_OPTION_CONNECTION_LIMIT, static_cast<unsigned>(max_connections_),
                                MHD_OPTION_CONNECTION_MEMORY_LIMIT, kMaxRequestBytes,
                                MHD_OPTION_ARRAY, files.data(), MHD_OPTION_END);
     if (daemon_ != nullptr) return {};
@@ -335,11 +346,13 @@ class HttpServer final : public HttpEndpoint {
       if (is_stopping_) return;
       take_published();
       resume_waiting();
+      if (has_new_password_.exchange(false)) end_streams();
       streams_.serve();
       // After resuming, so that resumed connections are served at once.
       const unsigned wait_ms = has_waited ? 0 : std::min(max_wait_ms(), 20U);
       (void)MHD_run_wait(daemon_, static_cast<std::int32_t>(wait_ms));
       end_overdue();
+      make_room();
     }
   }
 
@@ -400,14 +413,33 @@ class HttpServer final : public HttpEndpoint {
     });
   }
 
-  // libmicrohttpd then reads the end of the stream, and closes the connection.
   void end_overdue() {
     const Clock::time_point now = Clock::now();
     for (Client& client : clients_) {
-      if (client.due > now) continue;
-      (void)::shutdown(client.socket, SHUT_RDWR);
-      client.due = now + max_time_;
+      if (client.due <= now) disconnect(client);
     }
+  }
+
+  void end_streams() {
+    streams_.end_all();
+    end_overdue();
+  }
+
+  // Keeps a quarter of the connections free, because libmicrohttpd accepts none while it is full.
+  void make_room() {
+    while (strangers_.size() + streams_.count() > max_connections_ - max_connections_ / 4) {
+      const std::optional<Strangers::Id> id = strangers_.next_to_close();
+      if (!id) return;
+      disconnect(*std::ranges::find(clients_, *id, &Client::id));
+    }
+  }
+
+  // libmicrohttpd then reads the end of the stream, and closes the connection.
+  void disconnect(Client& client) {
+    (void)::shutdown(client.socket, SHUT_RDWR);
+    client.due = Clock::now() + max_time_;
+    strangers_.remove(client.id);
+    if (std::erase(waiting_, &client) != 0) MHD_resume_connection(client.connection);
   }
 
   // ---- Requests
@@ -417,13 +449,35 @@ class HttpServer final : public HttpEndpoint {
                                 MHD_ConnectionNotificationCode code) {
     auto& server = *static_cast<HttpServer*>(self);
     if (code == MHD_CONNECTION_NOTIFY_STARTED) {
-      const MHD_ConnectionInfo* info =
-          MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD);
-      server.clients_.push_back({connection, info->connect_fd, Clock::now() + server.max_time_});
-      *context = &server.clients_.back();
-      return;
+      *context = &server.add_client(connection);
+    } else if (*context != nullptr) {
+      server.remove_client(static_cast<const Client*>(*context)->id);
     }
-    server.clients_.remove_if([&](const Client& client) { return &client == *context; });
+  }
+
+  [[nodiscard]] Client& add_client(MHD_Connection* connection) {
+    const MHD_socket socket =
+        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
+    const sockaddr* from =
+        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
+    strangers_.add(++last_id_, host_bytes(from));
+    return clients_.emplace_back(Client{last_id_, connection, socket, Clock::now() + max_time_});
+  }
+
+  void remove_client(Strangers::Id id) {
+    // A full libmicrohttpd waits for new connections only after it has run again.
+    if (clients_.size() >= max_connections_) wake();
+    strangers_.remove(id);
+    clients_.remove_if([&](const Client& client) { return client.id == id; });
+  }
+
+  [[nodiscard]] static std::string_view host_bytes(const sockaddr* address) {
+    const auto bytes = [](const auto& host) {
+      return std::string_view(reinterpret_cast<const char*>(&host), sizeof(host));
+    };
+    return address->sa_family == AF_INET6
+               ? bytes(reinterpret_cast<const sockaddr_in6*>(address)->sin6_addr)
+               : bytes(reinterpret_cast<const sockaddr_in*>(address)->sin_addr);
   }
 
   // Called first with the headers, then with each part of a body, and then to get the answer. A
@@ -498,9 +552,10 @@ class HttpServer final : public HttpEndpoint {
   }
 
   [[nodiscard]] Response open_stream(Client& client) {
-    if (streams_.is_full()) {
+    if (streams_.count() >= std::min(EventStreams::kMaxStreams, max_connections_ / 2)) {
       return make_response({503, "too many event streams are open\n"}, pages::kText);
     }
+    strangers_.remove(client.id);
     Response response{200, {}};
     response.response.reset(streams_.open(client.connection, client.socket, client.due));
     if (response.response != nullptr) add_headers(response, pages::kEvents);
@@ -581,10 +636,12 @@ class HttpServer final : public HttpEndpoint {
   int listener_;
   const std::function<void()> request_metrics_;
   const std::chrono::milliseconds max_time_;
+  const std::size_t max_connections_;
   MHD_Daemon* daemon_ = nullptr;
   int wake_ = -1;
   std::thread thread_;
   std::atomic<bool> is_stopping_{false};
+  std::atomic<bool> has_new_password_{false};
   std::atomic<std::uint64_t> worked_ms_{0};  // 0: the event loop does not run yet
 
   std::mutex mutex_;  // guards the next three
@@ -596,6 +653,8 @@ class HttpServer final : public HttpEndpoint {
   HttpsFiles tls_;
   BootClock clock_;
   std::list<Client> clients_;
+  Strangers strangers_;  // all clients except event streams and disconnected ones
+  Strangers::Id last_id_ = 0;
   std::vector<Client*> waiting_;  // for metrics; oldest first
   Published latest_;
   bool has_asked_ = false;                     // the event loop has not answered yet

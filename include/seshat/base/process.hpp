@@ -17,6 +17,7 @@
 #ifndef SESHAT_BASE_PROCESS_HPP
 #define SESHAT_BASE_PROCESS_HPP
 
+#include <sys/stat.h>
 #include <unistd.h>
 
 #if __has_include(<malloc.h>)
@@ -45,30 +46,36 @@
 
 namespace seshat {
 
-// File descriptors for anything but clients: RocksDB, other nodes, the log.
-inline constexpr std::size_t kOtherFiles = 1024;
+// ---- Files --------------------------------------------------------------------------------------
 
-// Raises the soft limit, and the hard limit if permitted, for `clients` connections. Returns how
-// many connections the resulting limit allows, at most `clients`.
-[[nodiscard]] inline std::size_t raise_file_limit(std::size_t clients) {
+// How many files this process may have open (the soft limit).
+[[nodiscard]] inline std::size_t open_file_limit() {
+  constexpr std::size_t kPlenty = std::numeric_limits<int>::max();
 #if __has_include(<sys/resource.h>)
   rlimit limit{};
-  if (getrlimit(RLIMIT_NOFILE, &limit) != 0) return clients;
-  const rlim_t wanted = clients + kOtherFiles;
-  if (limit.rlim_cur >= wanted) return clients;
-  rlimit raised = limit;
-  raised.rlim_max = std::max(limit.rlim_max, wanted);
-  raised.rlim_cur = wanted;
-  if (setrlimit(RLIMIT_NOFILE, &raised) == 0) return clients;
-  raised = limit;
-  raised.rlim_cur = std::min(limit.rlim_max, wanted);
-  (void)setrlimit(RLIMIT_NOFILE, &raised);
-  if (raised.rlim_cur >= wanted) return clients;
-  const rlim_t others = std::min<rlim_t>(kOtherFiles, raised.rlim_cur / 2);
-  return raised.rlim_cur - others;
-#else
-  return clients;
+  if (getrlimit(RLIMIT_NOFILE, &limit) == 0) return std::min<rlim_t>(limit.rlim_cur, kPlenty);
 #endif
+  return kPlenty;
+}
+
+// Raises the soft limit towards `wanted`, and the hard limit if that is permitted.
+inline void raise_file_limit([[maybe_unused]] std::size_t wanted) {
+#if __has_include(<sys/resource.h>)
+  rlimit limit{};
+  if (getrlimit(RLIMIT_NOFILE, &limit) != 0 || limit.rlim_cur >= wanted) return;
+  const rlimit raised{wanted, std::max<rlim_t>(limit.rlim_max, wanted)};
+  if (setrlimit(RLIMIT_NOFILE, &raised) == 0) return;
+  limit.rlim_cur = std::min<rlim_t>(limit.rlim_max, wanted);
+  (void)setrlimit(RLIMIT_NOFILE, &limit);
+#endif
+}
+
+// Removes all permissions of the group and of other users. Does nothing if `path` is missing or
+// belongs to another user, or if its file system has no permissions.
+inline void keep_private(const std::string& path) {
+  struct stat status {};
+  if (::stat(path.c_str(), &status) != 0 || (status.st_mode & (S_IRWXG | S_IRWXO)) == 0) return;
+  (void)::chmod(path.c_str(), status.st_mode & (S_IRWXU | S_ISGID));
 }
 
 // ---- Memory -------------------------------------------------------------------------------------

@@ -46,6 +46,7 @@
 #include "seshat/cli/subcommands.hpp"
 #include "seshat/cli/table.hpp"
 #include "seshat/config/credentials.hpp"
+#include "seshat/config/file_shares.hpp"
 #include "seshat/kv/leader_clock.hpp"
 #include "seshat/peer/network.hpp"
 #include "seshat/resp.hpp"
@@ -179,7 +180,7 @@ class Doctor {
 
   void check_machine() {
     if (!is_forbidden_) add(check(measure_disk(config_.node.data_dir), config_));
-    add(check_file_limit(raise_file_limit(config_.limits.max_concurrent_client_connections),
+    add(check_file_limit(reserve_files(config_, config_.limits.max_concurrent_client_connections),
                          config_));
 #if __has_include(<sys/timex.h>)
     timex clock{};

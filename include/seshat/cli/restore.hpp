@@ -27,6 +27,7 @@
 #include "seshat/backup/disk_file.hpp"
 #include "seshat/backup/record.hpp"
 #include "seshat/base/log.hpp"
+#include "seshat/base/process.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
 #include "seshat/cli/backup.hpp"
@@ -254,6 +255,7 @@ inline Result<void> NewCluster::create_place() {
     return Error{std::move(text)};
   }
   if (error) return Error{name + " can't be read: " + error.message()};
+  keep_private(data_dir_.string());
   std::filesystem::create_directory(place(), error);
   if (error) return Error{place().string() + " can't be created: " + error.message()};
   has_place_ = true;

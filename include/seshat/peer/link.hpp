@@ -155,6 +155,7 @@ struct PeerOptions {
   // repeats the last one, for 5 s at most, so that the leader keeps its followers.
   bool repeats_heartbeats = false;
   PeerSecurity security = {};
+  std::size_t max_connections = 192;  // to the port of this node (peer/port.hpp)
 };
 
 // Callbacks to the owner, made on threads of the channel and on the thread that calls flush(), from

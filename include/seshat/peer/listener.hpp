@@ -3,7 +3,7 @@
 // Limits:  at most kMaxPendingHandshakes streams may wait for their handshake. A peer has one
 //          accepted stream: a newer one replaces the older, whose connection is probably dead.
 // Threads: see peer.hpp. peer/stream.hpp has the rules that apply to all streams.
-// Needs:   peer/incoming.hpp, peer/call.hpp, peer/snapshot_receiver.hpp; libgrpc++.
+// Needs:   peer/incoming.hpp, peer/call.hpp, peer/port.hpp, peer/snapshot_receiver.hpp; libgrpc++.
 #ifndef SESHAT_PEER_LISTENER_HPP
 #define SESHAT_PEER_LISTENER_HPP
 
@@ -31,6 +31,7 @@
 #include "seshat/peer/credentials.hpp"
 #include "seshat/peer/incoming.hpp"
 #include "seshat/peer/link.hpp"
+#include "seshat/peer/port.hpp"
 #include "seshat/peer/reactor.hpp"
 #include "seshat/peer/snapshot_receiver.hpp"
 #include "seshat/peer/stream.hpp"
@@ -284,12 +285,12 @@ class Listener final {
  public:
   explicit Listener(std::shared_ptr<Core> core) : core_(std::move(core)) {}
 
-  // Creates Core::callbacks. False: the address can't be used.
-  [[nodiscard]] bool start();
+  // Creates Core::callbacks. An error says why the address can't be used.
+  [[nodiscard]] Result<void> start();
   // Ends all streams and connections, and returns when no new ones can arrive. Callbacks that still
   // run use nothing but Core.
   void stop();
-  [[nodiscard]] int port() const { return port_; }
+  [[nodiscard]] int port() const { return port_.number(); }
 
  private:
   struct Room {
@@ -297,6 +298,8 @@ class Listener final {
     const char* full;  // the error text when it is full
   };
 
+  void build_server();
+  void start_port();
   // The caller has entered the callback queue for the next call, which leaves it when it ends.
   void accept() {
     next_ = std::make_unique<ServerCall>([this](bool ok) { take_next(ok); });
@@ -324,7 +327,8 @@ class Listener final {
   const std::shared_ptr<Core> core_;
   grpc::AsyncGenericService service_;
   std::unique_ptr<ServerCall> next_;  // used by the peers' thread only, once it runs
-  int port_ = 0;
+  std::unique_ptr<grpc::experimental::ExternalConnectionAcceptor> acceptor_;
+  PeerPort port_;
 };
 
 // gRPC shuts down when its last object is destroyed. That can take 10 s, and the next start would
@@ -341,15 +345,31 @@ inline void initialize_grpc() {
   }();
 }
 
-inline bool Listener::start() {
+inline Result<void> Listener::start() {
+  if (Result<void> listens = port_.listen(core_->options.listen_addr); !listens) return listens;
   initialize_grpc();
+  collect_grpc_log(core_->options.security);
+  build_server();
+  if (core_->server == nullptr) {
+    core_->callbacks->close();
+    core_->callbacks->run();
+    return Error{"gRPC gives no reason"};
+  }
+  core_->accepting = true;
+  core_->callbacks->enter();
+  accept();
+  start_port();
+  return {};
+}
+
+inline void Listener::build_server() {
   const PeerOptions& options = core_->options;
-  collect_grpc_log(options.security);
   grpc::ServerBuilder builder;
-  builder.AddListeningPort(options.listen_addr, server_credentials(core_->security), &port_);
+  acceptor_ = builder.experimental().AddExternalConnectionAcceptor(
+      grpc::ServerBuilder::experimental_type::ExternalConnectionType::FROM_FD,
+      server_credentials(core_->security));
   builder.RegisterAsyncGenericService(&service_);
   core_->callbacks = std::make_shared<CallbackQueue>(builder.AddCompletionQueue());
-  builder.AddChannelArgument(GRPC_ARG_ALLOW_REUSEPORT, 0);  // two nodes can't share it
   // Closes connections whose other end is gone. Streams have a faster check of their own.
   builder.AddChannelArgument(GRPC_ARG_KEEPALIVE_TIME_MS, kKeepaliveTimeMs);
   builder.AddChannelArgument(GRPC_ARG_KEEPALIVE_TIMEOUT_MS, kKeepaliveTimeoutMs);
@@ -360,18 +380,23 @@ inline bool Listener::start() {
   builder.SetMaxReceiveMessageSize(static_cast<int>(
       std::max(max_frame_size_bytes(options.limits), max_chunk_size_bytes(options.limits))));
   core_->server = builder.BuildAndStart();
-  if (core_->server == nullptr || port_ == 0) {
-    core_->callbacks->close();
-    core_->callbacks->run();
-    return false;
-  }
-  core_->accepting = true;
-  core_->callbacks->enter();
-  accept();
-  return true;
+}
+
+inline void Listener::start_port() {
+  const auto hand_over = [this](int listener, int connection) {
+    grpc::experimental::ExternalConnectionAcceptor::NewConnectionParameters parameters;
+    parameters.listener_fd = listener;
+    parameters.fd = connection;
+    acceptor_->HandleNewConnection(&parameters);
+  };
+  const auto report = [this](std::string_view what, const std::string& from) {
+    core_->log_repeated_fault(what, from);
+  };
+  port_.start({core_->options.max_connections, kKeepaliveTimeoutMs, hand_over, report});
 }
 
 inline void Listener::stop() {
+  port_.stop();
   if (!core_->server) return;
   core_->server->Shutdown(std::chrono::system_clock::now() +
                           std::chrono::milliseconds(kShutdownMs));
@@ -387,8 +412,10 @@ inline void Listener::take_next(bool ok) {
   const grpc::GenericServerContext& context = arrival->context;
   if (const auto why = why_rejected(context.client_metadata(), *core_->security.get())) {
     core_->log_repeated_fault("refused a node: " + *why, context.peer());
-    reject(std::move(arrival), {grpc::StatusCode::UNAUTHENTICATED, *why});
-  } else if (context.method() == kMethod) {
+    return reject(std::move(arrival), {grpc::StatusCode::UNAUTHENTICATED, *why});
+  }
+  port_.trust(context.peer());
+  if (context.method() == kMethod) {
     take(std::move(arrival), core_->incoming,
          {accepted() + kMaxPendingHandshakes, "too many streams wait for a handshake"});
   } else if (context.method() == kCallMethod) {

@@ -56,6 +56,11 @@ struct Client final : ClientSocket {
   [[nodiscard]] std::uint64_t id() const { return connection.session().id; }
   [[nodiscard]] bool is_sending() const { return writing || !connection.output().empty(); }
 
+  // Whether it has logged in or need not do so. With TLS, it must also have sent something.
+  [[nodiscard]] bool is_admitted() const {
+    return !in_first_read && !is_refused && connection.session().authenticated;
+  }
+
   // Updates `memory`.
   void count_memory() {
     if (!reading) input_bytes = input.size();
@@ -118,6 +123,7 @@ struct Client final : ClientSocket {
   bool is_queued = false;      // to be served at the end of this iteration
   bool is_delayed = false;     // see has_too_much_output()
   bool is_refused = false;     // gets an error in place of its first reply
+  bool is_stranger = false;    // it is in Clients::strangers_
   bool has_ended = false;      // sends nothing more, but may still read
   bool is_lingering = false;   // see Clients::linger()
   bool closed = false;

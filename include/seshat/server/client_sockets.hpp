@@ -22,6 +22,7 @@
 #include <asio/io_context.hpp>
 #include <asio/ip/tcp.hpp>
 #include <atomic>
+#include <cerrno>
 #include <cstddef>
 #include <cstdint>
 #include <iterator>
@@ -42,7 +43,7 @@ namespace seshat {
 
 // A port that clients connect to.
 struct ClientListener {
-  explicit ClientListener(asio::io_context& io) : acceptor(io) {}
+  explicit ClientListener(asio::io_context& io) : acceptor(io), spare_(io) {}
 
   // Reserves the address. Clients can connect after open(). `key`: the name of the setting that has
   // the address, for the error text.
@@ -50,7 +51,9 @@ struct ClientListener {
                                   const std::string& key);
   [[nodiscard]] Result<void> open() {
     asio::error_code error;
-    if (acceptor.is_open()) acceptor.listen(asio::socket_base::max_listen_connections, error);
+    if (!acceptor.is_open()) return {};
+    keep_spare();
+    acceptor.listen(asio::socket_base::max_listen_connections, error);
     return result(error);
   }
 
@@ -64,6 +67,22 @@ struct ClientListener {
   [[nodiscard]] static bool is_gone(const asio::error_code& error) {
     return error == asio::error::would_block || error == asio::error::connection_aborted;
   }
+  [[nodiscard]] static bool lacks_files(const asio::error_code& error) {
+    return error == asio::error::no_descriptors ||
+           error == asio::error_code(ENFILE, asio::system_category());
+  }
+  // Sends `text` to the next client and disconnects it, even if the process has no file descriptor
+  // left. Otherwise the client would wait for ever. Returns false if it could not.
+  [[nodiscard]] bool refuse_next(std::string_view text) {
+    asio::error_code error;
+    spare_.close(error);
+    acceptor.accept(spare_, error);
+    const bool is_accepted = !error;
+    if (is_accepted) spare_.write_some(asio::buffer(text), error);
+    spare_.close(error);
+    keep_spare();
+    return is_accepted;
+  }
 
   asio::ip::tcp::acceptor acceptor;
   bool is_accepting = false;
@@ -75,6 +94,12 @@ struct ClientListener {
     return Error{"can't listen on " + setting + ": " + error.message() +
                  "; choose another address, or stop the program that uses it"};
   }
+  void keep_spare() {
+    asio::error_code ignored;
+    spare_.open(asio::ip::tcp::v4(), ignored);
+  }
+
+  asio::ip::tcp::socket spare_;  // reserves a file descriptor for refuse_next()
 };
 
 class IoThread;  // server/io_threads.hpp

@@ -9,7 +9,8 @@
 //
 // Bounds:  the number of clients, their memory, the replies that wait for one client, and the time
 //          for a TLS handshake. Clients that exceed a bound are refused or disconnected, and INFO
-//          counts them.
+//          counts them. If there are too many, a new client replaces one that has not logged in
+//          (base/strangers.hpp).
 // Threads: the event loop, except memory_bytes().
 #ifndef SESHAT_SERVER_CLIENTS_HPP
 #define SESHAT_SERVER_CLIENTS_HPP
@@ -35,8 +36,10 @@
 #include <vector>
 
 #include "seshat/base/log.hpp"
+#include "seshat/base/strangers.hpp"
 #include "seshat/config/client_limits.hpp"
 #include "seshat/config/credentials.hpp"
+#include "seshat/config/file_shares.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/config/live_settings.hpp"
 #include "seshat/kv.hpp"
@@ -84,11 +87,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
 
   // ---- Iterations of the event loop
   // Accepts the next client, if one is waiting.
-  void accept(ClientListener& listener, bool by_tls, asio::error_code& error) {
-    IoThread* thread = threads_.thread_for_next(clients_.size());
-    Tcp::socket socket = listener.accept(threads_.context(thread), error);
-    if (!error) add(std::move(socket), thread, by_tls);
-  }
+  void accept(ClientListener& listener, bool by_tls, asio::error_code& error);
   // Requests of the program that embeds the server.
   void execute(std::string requests, InProcessClients::Answer answer) {
     in_process_.execute(std::move(requests), resp_limits_, std::move(answer));
@@ -178,13 +177,22 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   // Refused clients use resources during their TLS handshake, so their number is limited.
   static constexpr std::size_t kMaxHandshakesOfRefused = 64;
   static constexpr std::uint64_t kLingerTimeoutMs = 10'000;
-  static constexpr std::size_t kMaxLingering = 512;  // each has a file descriptor
+  static constexpr std::string_view kTooManyText = "ERR max number of clients reached";
   static constexpr std::size_t kMaxReplyBytes = 256U << 20;
   static constexpr std::uint64_t kMaxWaitForUsersMs = 3000;  // after the first election
 
   // Accepting
   void add(Tcp::socket socket, IoThread* thread, bool by_tls);
   void refuse(Tcp::socket socket, IoThread* thread, Session session, std::string_view why);
+  void close_stranger() {
+    const std::optional<Strangers::Id> id = strangers_.next_to_close();
+    if (!id) return;
+    ++environment_.control.stats.connections_rejected;
+    close(ClientPtr(clients_.at(*id)));
+  }
+  void forget_stranger(Client& client) {
+    if (std::exchange(client.is_stranger, false)) strangers_.remove(client.id());
+  }
   // The first read includes the handshake. A client that is refused has the same time to send a
   // request and read the error.
   void start_handshake(const ClientPtr& client) {
@@ -215,6 +223,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     if (!client->is_delayed) {
       client->input_begin += client->connection.consume(client->unconsumed());
     }
+    if (client->is_stranger && client->is_admitted()) forget_stranger(*client);
     check_memory(client);
   }
   void serve(const ClientPtr& client);
@@ -280,6 +289,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   kv::Limits limits_;
   resp::Limits resp_limits_;
   bool ends_when_unknown_ = false;
+  const std::size_t max_lingering_;
 
   std::uint64_t users_awaited_until_ms_ = 0;  // see AccessControl::awaits_users; 0: not set yet
 
@@ -294,6 +304,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   IoThreads threads_;
   std::unordered_map<std::uint64_t, ClientPtr> clients_;  // by the id of the session
   std::uint64_t next_id_ = 1;
+  Strangers strangers_;              // clients that are not admitted yet
   std::vector<ClientPtr> queue_;     // to be served at the end of this iteration
   std::vector<ClientPtr> serving_;   // swapped with queue_, to reuse its memory
   std::deque<ClientPtr> lingering_;  // not in clients_ any more; by lingers_until_ms
@@ -319,6 +330,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
 inline Clients::Clients(Environment environment, const Config& config)
     : environment_(environment),
       access_(environment.control.access),
+      max_lingering_(file_shares(config).closing),
       threads_(environment.loop, [this](SocketEvent& event) { handle(event); }),
       handshake_timer_(environment.loop),
       pause_timer_(environment.loop),
@@ -384,6 +396,7 @@ inline void Clients::renew_users() {
 inline void Clients::renew_permissions() {
   for (const ClientPtr& client : open_clients()) {
     client->connection.renew_permissions();
+    if (client->is_admitted()) forget_stranger(*client);
     if (!client->connection.closing()) continue;
     (void)blocked_.unblock(client->id(), WaitEnd::kUnblocked);
     enqueue(client);
@@ -391,6 +404,20 @@ inline void Clients::renew_permissions() {
 }
 
 // ---- Accepting ----------------------------------------------------------------------------------
+
+// The process may lack files although there is room for clients: its limit was lowered, or a program
+// that embeds the node has opened many.
+inline void Clients::accept(ClientListener& listener, bool by_tls, asio::error_code& error) {
+  IoThread* thread = threads_.thread_for_next(clients_.size());
+  Tcp::socket socket = listener.accept(threads_.context(thread), error);
+  if (!error) return add(std::move(socket), thread, by_tls);
+  if (!ClientListener::lacks_files(error)) return;
+  const std::string text = by_tls ? "" : "-" + std::string(kTooManyText) + "\r\n";
+  if (!listener.refuse_next(text)) return;
+  ++environment_.control.stats.connections_rejected;
+  environment_.logger.warn("refused a client", {{"reason", error.message()}});
+  error.clear();
+}
 
 inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
   ++environment_.control.stats.connections_received;
@@ -407,13 +434,15 @@ inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
   session.databases = limits_.databases;
   session.ends_when_unknown = ends_when_unknown_;
   session.connected_at_ms = session.last_active_ms = now_ms();
+  const bool is_denied = access_.refuses(session.address, session.local_address);
+  if (clients_.size() >= max_clients_ && !is_denied) close_stranger();
   // Between iterations, only requests of clients that have disconnected can exceed the memory.
   const bool too_many = clients_.size() >= max_clients_ || !has_memory();
-  const bool refused = too_many || access_.refuses(session.address, session.local_address);
+  const bool refused = too_many || is_denied;
   if (refused) ++environment_.control.stats.connections_rejected;
   if (refused && !by_tls) {
     return refuse(std::move(socket), thread, std::move(session),
-                  too_many ? "ERR max number of clients reached" : kDeniedText);
+                  too_many ? kTooManyText : kDeniedText);
   }
   // An error can be sent by TLS only after the handshake. Redis too just closes the connection if
   // there are too many clients.
@@ -427,6 +456,10 @@ inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
   clients_.emplace(client->id(), client);
   if (thread != nullptr) thread->add_client();
   if (by_tls) start_handshake(client);
+  client->is_stranger = !client->is_admitted();
+  if (client->is_stranger) {
+    strangers_.add(client->id(), peer_host(client->connection.session().address));
+  }
   read_next(client);
 }
 
@@ -658,8 +691,9 @@ inline void Clients::send_monitored() {
 // sends is read and discarded: if a connection is closed with unread bytes, the system resets it,
 // and the client may lose its last replies.
 inline void Clients::linger(const ClientPtr& client) {
+  forget_stranger(*client);
   clients_.erase(client->id());
-  if (lingering_.size() >= kMaxLingering) close(ClientPtr(lingering_.front()));
+  if (lingering_.size() >= max_lingering_) close(ClientPtr(lingering_.front()));
   client->is_lingering = true;
   client->lingers_until_ms = now_ms() + kLingerTimeoutMs;
   lingering_.push_back(client);
@@ -671,6 +705,7 @@ inline void Clients::linger(const ClientPtr& client) {
 inline void Clients::close(const ClientPtr& client) {
   if (client->closed) return;
   client->closed = true;
+  forget_stranger(*client);
   client->connection.disconnected();
   if (threads_.close(client)) client->free_buffers();
   client->count_memory();

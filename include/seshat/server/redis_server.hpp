@@ -49,6 +49,7 @@
 #include "seshat/cluster/publishing.hpp"
 #include "seshat/config.hpp"
 #include "seshat/config/credentials.hpp"
+#include "seshat/config/file_shares.hpp"
 #include "seshat/config/key_event_classes.hpp"
 #include "seshat/config/live_settings.hpp"
 #include "seshat/node/local_node.hpp"
@@ -317,6 +318,12 @@ inline RedisServer::RedisServer(const Config& config, const Credentials& credent
       reload_(std::move(reload)),
       credentials_(credentials) {
   allow_clients(config.limits.max_concurrent_client_connections);
+  if (file_shares(config).store < FileShares::kSafeForStore) {
+    logger_.warn(
+        "the limit of open files is too low for the store, which may fail when it has more data: "
+        "raise it (ulimit -n, or LimitNOFILE= of the service)",
+        {{"limit", std::uint64_t{open_file_limit()}}});
+  }
 #ifdef SIGHUP
   asio::error_code ignored;
   if (reload_) signals_.add(SIGHUP, ignored);  // a signal before run() is kept until then
@@ -362,6 +369,7 @@ inline Result<void> RedisServer::open_http_at(const HostPort& address) {
   options.listener = listener.acceptor.release();
   options.access = {own_host_names(config_), config_.client.requirepass};
   options.tls = credentials_.http;
+  options.max_connections = file_shares(config_).http;
   options.request_metrics = [this] { loop_.post([this] { http_->publish(metrics()); }); };
   options.listen = [this](bool listens) {
     loop_.post([this, listens] { live_events_->listen(listens, now_ms()); });
@@ -484,7 +492,7 @@ inline void RedisServer::await_client(ClientListener& listener) {
     if (!listener.acceptor.is_open()) return;
     if (!error) clients_->accept(listener, &listener == &tls_listener_, error);
     if (!error || ClientListener::is_gone(error)) return await_client(listener);
-    // Usually the process has no file descriptor left. The next tick tries again.
+    // Usually the system lacks memory. The next tick tries again.
     logger_.warn("could not accept a client", {{"reason", error.message()}});
     listener.is_accepting = false;
   };
@@ -548,7 +556,7 @@ inline void RedisServer::use_settings() {
 // Each client needs a file descriptor.
 inline void RedisServer::allow_clients(std::size_t wanted) {
   const std::size_t allowed = clients_ ? clients_->max_clients() : 0;
-  const std::size_t possible = wanted > allowed ? raise_file_limit(wanted) : wanted;
+  const std::size_t possible = wanted > allowed ? reserve_files(config_, wanted) : wanted;
   if (possible < wanted) {
     logger_.warn("the limit of open files is too low for max_concurrent_client_connections",
                  {{"clients", std::uint64_t{possible}}});
@@ -639,7 +647,7 @@ inline std::optional<std::string> RedisServer::change_settings(
   if (auto problem = change_live(changed, names_and_values)) return problem;
   const std::size_t clients = changed.limits.max_concurrent_client_connections;
   if (clients > clients_->max_clients()) {
-    const std::size_t possible = raise_file_limit(clients);
+    const std::size_t possible = reserve_files(config_, clients);
     if (possible < clients) {
       return config_set_error("maxclients",
                               "The operating system is not able to handle the specified number of "

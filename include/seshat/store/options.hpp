@@ -47,6 +47,8 @@ struct StoreOptions {
   std::size_t row_cache_size_bytes = 16u << 20;  // for the state of each group
   std::size_t block_cache_size_bytes = 256u << 20;
   std::uint64_t min_free_disk_mb = 512;  // disk_low() below this
+  // Half of them are tables that stay open. The others are for logs, compactions and snapshots.
+  std::size_t max_open_files = 1024;
   // End the node if data is damaged, because other nodes have the same data and can serve it.
   bool ends_on_damage = true;
 
@@ -149,9 +151,10 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, bool disk_low) {
   db.unordered_write = true;
   // Flushes write continuously, so that their final fsync does not delay SyncWAL.
   db.bytes_per_sync = 1 << 20;
-  // Enough for 32 GB of data without reopening files. Limited, because running out of file
-  // descriptors would make writes fail.
-  db.max_open_files = 512;
+  // By default enough for 32 GB of data without reopening files. Limited, because running out of
+  // file descriptors would make writes fail. Each shard of the cache keeps at least one file open.
+  db.max_open_files = static_cast<int>(options.max_open_files / 2);
+  db.table_cache_numshardbits = db.max_open_files >= 256 ? 4 : 0;
   // Obsolete files are deleted in the background, not by a reading thread.
   db.avoid_unnecessary_blocking_io = true;
 

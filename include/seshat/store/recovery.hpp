@@ -27,6 +27,7 @@
 
 #include "seshat/base/random.hpp"
 #include "seshat/base/result.hpp"
+#include "seshat/config/file_shares.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/leader_clock.hpp"
@@ -291,6 +292,7 @@ template <class>
 Result<StoppedNode> examine_stopped_node(const std::string& data_dir) {
   StoreOptions options;
   options.data_dir = data_dir;
+  options.max_open_files = file_shares(Config()).store;
   return Recovery::examine(std::move(options));
 }
 
@@ -298,6 +300,7 @@ template <class>
 Result<StoppedNode> recover_stopped_node(const std::string& data_dir) {
   StoreOptions options;
   options.data_dir = data_dir;
+  options.max_open_files = file_shares(Config()).store;
   return Recovery::recover(options);
 }
 

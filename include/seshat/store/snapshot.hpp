@@ -391,7 +391,8 @@ inline Result<std::unique_ptr<OpenCheckpoint>> OpenCheckpoint::open(rocksdb::Env
   rocksdb::DBOptions options;
   options.env = &env;
   options.info_log = std::make_shared<Silence>();
-  options.max_open_files = 64;
+  options.max_open_files = 20;  // the minimum
+  options.table_cache_numshardbits = 0;
   options.stats_dump_period_sec = 0;
   options.stats_persist_period_sec = 0;
   rocksdb::BlockBasedTableOptions table;

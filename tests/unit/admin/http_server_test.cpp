@@ -212,7 +212,7 @@ TEST_CASE("other methods, hosts and origins are refused", "[admin]") {
 TEST_CASE("slow clients are disconnected and do not keep others away", "[admin][waits]") {
   Endpoint endpoint(Endpoint::Loop::kAnswers, 1s);
   std::vector<Browser> idle;
-  for (int i = 0; i < 150; ++i) idle.push_back(endpoint.connect());  // more than one may have
+  for (int i = 0; i < 150; ++i) idle.push_back(endpoint.connect());
   CHECK_THAT(endpoint.connect("127.0.0.2").get("/live"), StartsWith("HTTP/1.1 200 OK\r\n"));
   const Clock::time_point began = Clock::now();
   const Browser slow = endpoint.connect("127.0.0.3");
@@ -222,6 +222,28 @@ TEST_CASE("slow clients are disconnected and do not keep others away", "[admin][
   CHECK(Clock::now() - began < 10s);
   for (const Browser& browser : idle) CHECK(browser.receive().empty());
   CHECK_THAT(endpoint.connect().get("/live"), StartsWith("HTTP/1.1 200 OK\r\n"));
+}
+
+TEST_CASE("probes get through while more slow clients connect than fit", "[admin]") {
+  const Endpoint endpoint(Endpoint::Loop::kAnswers, 1h);
+  const Browser early = endpoint.connect("127.0.0.9");
+  std::vector<Browser> slow;
+  for (int i = 0; i < 300; ++i) {
+    slow.push_back(endpoint.connect(i % 2 == 0 ? "127.0.0.2" : "127.0.0.3"));
+    slow.back().send("GET / HTTP/1.1\r\nX: ");
+  }
+  CHECK_THAT(endpoint.connect("127.0.0.2").get("/live"), StartsWith("HTTP/1.1 200 OK\r\n"));
+  CHECK_THAT(early.get("/live"), StartsWith("HTTP/1.1 200 OK\r\n"));
+  CHECK(slow.front().is_disconnected_within(20s));
+}
+
+TEST_CASE("another password ends the streams", "[admin]") {
+  Endpoint endpoint;
+  const Browser browser = endpoint.connect();
+  browser.ask("/events");
+  (void)browser.receive_until("retry: 1000\n\n");
+  endpoint.server().set_password("s3cret");
+  CHECK(eventually([&] { return !browser.send(" "); }));
 }
 
 TEST_CASE("a stream continues until the browser leaves", "[admin][waits]") {

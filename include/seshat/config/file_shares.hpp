@@ -1,0 +1,77 @@
+// seshat/config/file_shares.hpp - divides the limit of open files among the parts of a node.
+//
+// A store that can't open a file ends the node. So each part that accepts connections stays within
+// its share, and clients get what is left:
+//
+//   limit of the process    64    256   1,024   12,068 (the default, for 10,000 clients)
+//   program                 20     20      20       20
+//   store                   26    128     375    1,024
+//   HTTP                     4     14      62      256
+//   closing clients          4     14      62      512
+//   clients                 10     80     505   10,256
+//
+// This is a node with one thread for sockets and no peer port. Peers get an eighth, at most 256.
+//
+// Threads: any.
+#ifndef SESHAT_CONFIG_FILE_SHARES_HPP
+#define SESHAT_CONFIG_FILE_SHARES_HPP
+
+#include <algorithm>
+#include <cstddef>
+
+#include "seshat/base/process.hpp"
+#include "seshat/config/keys.hpp"
+
+namespace seshat {
+
+struct FileShares {
+  // With fewer files, a large compaction or a snapshot may fail.
+  static constexpr std::size_t kSafeForStore = 128;
+
+  std::size_t store = 0;
+  std::size_t peers = 0;    // connections from and to other nodes
+  std::size_t http = 0;     // connections
+  std::size_t closing = 0;  // clients that were refused or have quit, but are still connected
+  std::size_t clients = 0;
+
+  [[nodiscard]] std::size_t without_clients() const { return store + peers + http + closing; }
+};
+
+namespace file_shares_detail {
+
+inline constexpr FileShares kLargest{.store = 1024, .peers = 256, .http = 256, .closing = 512};
+
+// The standard streams, listening sockets, and what event loops and gRPC need to wait for sockets.
+[[nodiscard]] inline std::size_t program_files(const Config& config) {
+  return 16 + 4 * config.node.threads + (config.listens_for_peers() ? 10 : 0);
+}
+
+}  // namespace file_shares_detail
+
+// Every part gets a few files, even if their sum exceeds a very low `limit`.
+[[nodiscard]] inline FileShares file_shares(const Config& config,
+                                            std::size_t limit = open_file_limit()) {
+  using file_shares_detail::kLargest;
+  constexpr std::size_t kFew = 4;
+  const std::size_t all = limit - std::min(limit, file_shares_detail::program_files(config));
+  FileShares shares;
+  const std::size_t least_for_store = std::min(FileShares::kSafeForStore, all / 5 * 3 + 2);
+  shares.store = std::clamp(all / 8 * 3, least_for_store, kLargest.store);
+  if (config.listens_for_peers()) shares.peers = std::clamp(all / 8, 3 * kFew, kLargest.peers);
+  shares.http = std::clamp(all / 16, kFew, kLargest.http);
+  shares.closing = std::clamp(all / 16, kFew, kLargest.closing);
+  shares.clients = std::max(all - std::min(all, shares.without_clients()), kFew);
+  return shares;
+}
+
+// Raises the limit of this process as far as `clients` need it and the system allows. Returns how
+// many of these clients fit.
+[[nodiscard]] inline std::size_t reserve_files(const Config& config, std::size_t clients) {
+  raise_file_limit(file_shares_detail::program_files(config) +
+                   file_shares_detail::kLargest.without_clients() + clients);
+  return std::min(clients, file_shares(config).clients);
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_CONFIG_FILE_SHARES_HPP

@@ -1,0 +1,32 @@
+// How the limit of open files is divided.
+#include "seshat/config/file_shares.hpp"
+
+#include <cstddef>
+
+#include "support/catch.hpp"
+
+namespace seshat::file_shares_test {
+
+TEST_CASE("the shares of files never exceed the limit, and the store is served first", "[config]") {
+  Config config;
+  config.node.threads = 1;
+  config.node.internal_addr = GENERATE("", "127.0.0.1:7379");
+  const std::size_t program = file_shares_detail::program_files(config);
+  for (std::size_t limit = program + 66; limit < 20'000; limit += 1 + limit / 100) {
+    INFO(limit);
+    const FileShares shares = file_shares(config, limit);
+    REQUIRE(program + shares.without_clients() + shares.clients == limit);
+    REQUIRE((limit < 256 || shares.store >= FileShares::kSafeForStore));
+  }
+}
+
+TEST_CASE("the shares of files are those of the documented table", "[config]") {
+  Config config;
+  config.node.threads = 1;
+  CHECK(file_shares(config, 64).clients == 10);
+  CHECK(file_shares(config, 256).clients == 80);
+  CHECK(file_shares(config, 1024).clients == 505);
+  CHECK(file_shares(config, 12'068).clients == 10'256);
+}
+
+}  // namespace seshat::file_shares_test
