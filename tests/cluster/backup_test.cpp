@@ -168,6 +168,18 @@ TEST_CASE("a damaged or truncated backup is refused before anything is written",
   }
 }
 
+TEST_CASE("only their owner can read a backup and the data restored from it", "[backup][files]") {
+  namespace fs = std::filesystem;
+  const TemporaryDir dir;
+  const Cluster cluster({.nodes = 1});
+  REQUIRE(cluster.cluster_client().ask("SET", "k", "v") == "+OK");
+  fs::permissions(dir.write("file.partial", "left by another program"), fs::perms::all);
+  REQUIRE(cluster.admin(1, {"backup", dir / "file"}).done());
+  CHECK(fs::status(dir / "file").permissions() == (fs::perms::owner_read | fs::perms::owner_write));
+  REQUIRE(run_seshat({"restore", dir / "file", "--data-dir", dir / "data"}, 60s).done());
+  CHECK(fs::status(dir / "data").permissions() == fs::perms::owner_all);
+}
+
 TEST_CASE("a restore after one that was killed says what to delete", "[backup]") {
   const TemporaryDir dir;
   const Cluster cluster({.nodes = 1});

@@ -136,7 +136,8 @@ class NewFile {
     }
     NewFile created(path);
     if (partial.empty()) partial = path + ".partial";
-    created.file_ = FileHandle(::open(partial.c_str(), O_WRONLY | O_CREAT | O_CLOEXEC, 0600));
+    created.file_ =
+        FileHandle(::open(partial.c_str(), O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600));
     const int fd = created.file_.fd();
     if (fd < 0) return detail::file_error(partial, "can't be created");
     // Between open() and flock(), another program may have completed the file and given it its
@@ -149,6 +150,7 @@ class NewFile {
       return Error{partial + " is in use: another backup to the same file is under way"};
     }
     created.partial_ = std::move(partial);
+    (void)::fchmod(fd, 0600);  // the file may have existed
     if (::ftruncate(fd, 0) != 0) return detail::file_error(created.partial_, "can't be written");
     return created;
   }

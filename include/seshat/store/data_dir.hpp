@@ -10,6 +10,8 @@
 // A directory that contains only other files is refused before anything is created: with a mistyped
 // data_dir, a database must not appear among other files.
 //
+// Only the owner may enter the directory, because it contains all values and the password hashes.
+//
 // Threads: one owner.
 #ifndef SESHAT_STORE_DATA_DIR_HPP
 #define SESHAT_STORE_DATA_DIR_HPP
@@ -25,6 +27,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/base/process.hpp"
 #include "seshat/base/result.hpp"
 
 namespace seshat {
@@ -38,6 +41,11 @@ inline rocksdb::Status sync_directory(rocksdb::Env& env, const std::string& path
   return status.ok() ? directory->Fsync() : status;
 }
 
+// RocksDB's Env knows no permissions, and a simulated disk has none.
+inline void keep_private(const rocksdb::Env& env, const std::string& path) {
+  if (&env == rocksdb::Env::Default()) seshat::keep_private(path);
+}
+
 }  // namespace store_detail
 
 class DataDir {
@@ -49,6 +57,10 @@ class DataDir {
     for (const auto step :
          {&DataDir::make, &DataDir::check, &DataDir::lock, &DataDir::make_database}) {
       if (Result<void> done = ((*dir).*step)(); !done) return done.error();
+    }
+    // The root of a volume may belong to another user, but the directories in it are ours.
+    for (const std::string& each : {dir->path(), dir->database(), dir->snapshots()}) {
+      store_detail::keep_private(env, each);
     }
     return dir;
   }

@@ -464,6 +464,7 @@ inline Result<void> SnapshotDirectory::open() {
 inline Result<std::string> SnapshotDirectory::make_directory(const char* purpose) {
   const std::string path = path_ + "/" + purpose + "-" + std::to_string(next_number_.fetch_add(1));
   rocksdb::Status status = env_.CreateDirIfMissing(path_);
+  store_detail::keep_private(env_, path_);
   if (status.ok()) status = store_detail::sync_directory(env_, path_.substr(0, path_.rfind('/')));
   if (status.ok()) status = env_.CreateDir(path);
   if (!status.ok()) return failed("begun", status);
