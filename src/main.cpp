@@ -81,6 +81,34 @@ void ignore_lost_output() {
   std::signal(SIGTTOU, SIG_IGN);  // NOLINT(cert-err33-c)
 }
 
+// Process 1 of a container gets only signals for which it has a handler. This handler does what the
+// system does for other processes. A node replaces it as soon as it can stop in an orderly way.
+void end_process_1_on(int signal) {
+  struct sigaction action {};
+  if (getpid() != 1 || sigaction(signal, nullptr, &action) != 0) return;
+  if (action.sa_handler != SIG_DFL) return;
+  action.sa_handler = [](int received) { _exit(128 + received); };
+  sigaction(signal, &action, nullptr);
+}
+
+// Loading the libraries takes some 15 ms, in which no code of this program runs. So containers start
+// it with these signals blocked, and one that has arrived by now is delivered here.
+void handle_early_signals(int /*argc*/, char** /*argv*/, char** /*environment*/) {
+  sigset_t signals{};
+  sigemptyset(&signals);
+  for (const int signal : {SIGTERM, SIGINT, SIGQUIT}) {
+    end_process_1_on(signal);
+    sigaddset(&signals, signal);
+  }
+  pthread_sigmask(SIG_UNBLOCK, &signals, nullptr);
+}
+
+// glibc calls this before the constructors of the libraries.
+#ifdef __GLIBC__
+[[gnu::used, gnu::section(".preinit_array")]] constexpr auto kBeforeLibraries =
+    &handle_early_signals;
+#endif
+
 bool all_was_printed() {
   std::cout.flush();
   return std::fflush(stdout) == 0 && std::ferror(stdout) == 0 && std::cout.good();
@@ -121,6 +149,8 @@ int run(int argc, char** argv) {
 }  // namespace
 
 int main(int argc, char** argv) {
+  handle_early_signals(argc, argv, environ);
+  end_process_1_on(SIGHUP);  // for subcommands
   ignore_lost_output();
   const int exit_code = run(argc, argv);
   return exit_code == 0 && !all_was_printed() ? seshat::cli::kOutputLost : exit_code;

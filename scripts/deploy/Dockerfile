@@ -21,5 +21,6 @@ EXPOSE 6379 7379 9090
 # Also succeeds while the node starts, and when a majority is lost: a restart would not help then.
 HEALTHCHECK --interval=10s --timeout=5s \
   CMD ["bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/9090; printf 'GET /live HTTP/1.0\\r\\n\\r\\n' >&3; grep -q ' 200 ' <&3"]
-ENTRYPOINT ["seshat"]
+# Process 1 loses a signal that arrives while its libraries are loaded, unless the signal is blocked.
+ENTRYPOINT ["env", "--block-signal=TERM,INT", "seshat"]
 CMD ["--config", "/etc/seshat/seshat.toml"]

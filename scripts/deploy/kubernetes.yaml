@@ -81,11 +81,11 @@ spec:
       containers:
         - name: seshat
           image: seshat
-          # Pod seshat-0 is node 1. `$@` are the args.
+          # Pod seshat-0 is node 1. `$@` are the args. The Dockerfile explains `env`.
           command:
             - sh
             - -c
-            - exec seshat --id $((${HOSTNAME##*-} + 1)) --advertise-client-addr $HOSTNAME.seshat:6379 "$@"
+            - exec env --block-signal=TERM seshat --id $((${HOSTNAME##*-} + 1)) --advertise-client-addr $HOSTNAME.seshat:6379 "$@"
             - seshat
           args: ["--config", "/etc/seshat/seshat.toml"]
           env:
