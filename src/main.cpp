@@ -122,7 +122,9 @@ int run(int argc, char** argv) {
     return *exit_code;
   }
   std::signal(SIGHUP, SIG_IGN);  // NOLINT(cert-err33-c): until the server handles it
-  const seshat::ReloadSettings load = [&] { return seshat::load_settings(arguments, environment); };
+  const seshat::ReloadSettings load = [&] {
+    return seshat::load_server_settings(arguments, environment);
+  };
   const seshat::Settings settings = load();
   const seshat::CommandLine& line = settings.line;
   switch (line.action) {

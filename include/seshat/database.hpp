@@ -78,7 +78,8 @@ class Database {
 
     // A member of a cluster needs its own id and an address for the other nodes. It starts a
     // cluster with `members` (id and address of each, the same on all of them), or joins one at
-    // `join_addr`, the address of any member.
+    // `join_addr`, the address of any member. If other machines can reach that address, `settings`
+    // must have cluster.secret, cluster.secret_file, peer_tls.* or cluster.private_network.
     std::uint64_t id = 1;
     std::string internal_addr = {};
     std::map<std::uint64_t, std::string> members = {};

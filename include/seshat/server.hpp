@@ -40,6 +40,11 @@ class Server {
   virtual void stop() = 0;
 };
 
+// As load_settings(), and also checks client.acl_file, which needs the server's table of commands.
+template <class = void>
+[[nodiscard]] Settings load_server_settings(const Arguments& arguments,
+                                            const Environment& environment);
+
 // Opens the data directory, the peer port and the ports for clients. After an error, no thread is
 // left running. `credentials` are the files that `config` names; `config` must outlive the server.
 // `reload` reads both again; without it, no signals are handled. If node.client_addr is empty, no

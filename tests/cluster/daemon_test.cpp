@@ -40,6 +40,56 @@ TEST_CASE("an invalid configuration is refused with exit code 2, file, line and 
   CHECK(seshat({"--config", data}).status == ExitStatus{2, 0});
 }
 
+// After exit code 1, systemd would start the node again and again.
+TEST_CASE("an unusable file that a setting names causes exit code 2", "[files]") {
+  const TemporaryDir dir;
+  const std::string file = dir.write("file", "user ann on +nosuch\n");
+  for (const std::string& flag :
+       {"--client.acl_file=" + file, "--client.acl_file=" + dir / "missing",
+        "--cluster.secret_file=" + file, "--data-dir=" + file, "--data-dir=" + file + "/data"}) {
+    INFO(flag);
+    const Finished check = seshat({"--data-dir", dir / "data", flag, "--check-config"});
+    REQUIRE(check.status == ExitStatus{2, 0});
+    CHECK_THAT(check.output, ContainsSubstring(flag.substr(flag.find('=') + 1)));
+    CHECK(seshat({"--data-dir", dir / "data", flag}).status == ExitStatus{2, 0});
+  }
+}
+
+TEST_CASE("a new node neither starts nor joins with an unprotected peer port", "[files]") {
+  const TemporaryDir dir;
+  Arguments flags = GENERATE(Arguments{}, Arguments{"join", "127.0.0.1:1"});
+  flags.insert(flags.end(), {"--internal-addr=0.0.0.0:7379", "--data-dir", dir / "data"});
+  const Finished finished = seshat(flags);
+  CHECK(finished.status == ExitStatus{2, 0});
+  CHECK_THAT(finished.output, ContainsSubstring("cluster.private_network"));
+}
+
+// The program waits for its configuration, which is a pipe. It must also unblock SIGINT.
+TEST_CASE("process 1 of a container ends by a signal while it starts", "[files]") {
+  if (!run({"/bin/sh", "-c", "unshare --pid --fork true"}, 10s).done()) {
+    if (skips("it needs a namespace for processes, and so root")) return;
+  }
+  using Case = std::pair<std::string, int>;
+  const auto [first, signal] =
+      GENERATE(Case{"--id=1", SIGTERM}, Case{"--id=1", SIGINT}, Case{"doctor", SIGHUP});
+  const TemporaryDir dir;
+  const std::string pipe = dir / "pipe";
+  REQUIRE(::mkfifo(pipe.c_str(), 0600) == 0);
+  Process outside(
+      {"/usr/bin/env", "--default-signal", "unshare", "--pid", "--fork", "--kill-child", "env",
+       "--block-signal=INT", required_variable("SESHAT_BIN"), first, "--config", pipe},
+      dir / "log");
+  Socket writer;
+  REQUIRE(eventually(30s, [&] {
+    writer = Socket(::open(pipe.c_str(), O_WRONLY | O_NONBLOCK | O_CLOEXEC));
+    return writer.fd() >= 0;
+  }));
+  const std::string parent = std::to_string(outside.pid());
+  REQUIRE(::kill(std::stoi(read_text("/proc/" + parent + "/task/" + parent + "/children")),
+                 signal) == 0);
+  CHECK(outside.wait(10s) == ExitStatus{128 + signal, 0});
+}
+
 TEST_CASE("a second daemon on the same data directory is refused with exit code 1") {
   const Cluster cluster({.nodes = 1});
   REQUIRE(cluster.cluster_client().ask("PING") == "+PONG");

@@ -86,6 +86,7 @@ export class SplitCluster {
       data_dir = "${join(this.folder, `node-${id}`)}"
       [cluster]
       bootstrap = true
+      private_network = true
       initial_members = [${members}]
       [client]
       protected_mode = false

@@ -17,6 +17,7 @@
 #include <variant>
 #include <vector>
 
+#include "seshat/config/credentials.hpp"
 #include "support/catch.hpp"
 #include "support/temporary_dir.hpp"
 
@@ -637,17 +638,25 @@ TEST_CASE("an address for peers without a peer port is refused") {
         "other nodes; set node.internal_addr\n");
 }
 
-TEST_CASE("a peer port beyond loopback warns, unless nodes know each other by something") {
-  const std::string wide = "--internal-addr=0.0.0.0:7379";
-  CHECK_THAT(warnings_of_flags({wide}),
-             StartsWith("--internal-addr: node.internal_addr = \"0.0.0.0:7379\": anyone who "
-                        "can reach this port can read and write all data"));
-  CHECK(warnings_of_flags({"--internal-addr=[::1]:7379"}).empty());
-  CHECK(warnings_of_flags({wide, "--cluster.secret=0123456789abcdef"}).empty());
-  CHECK(warnings_of_flags({wide, "--cluster.secret_file=f"}).empty());
-  CHECK(warnings_of_flags(
-            {wide, "--peer_tls.cert_file=c", "--peer_tls.key_file=k", "--peer_tls.ca_file=a"})
-            .empty());
+TEST_CASE("a new node refuses an open peer port, and one that has data warns") {
+  const TemporaryDir dir;
+  const auto load_with = [&](const std::string& flag) {
+    return load_settings({"--data-dir", dir / "data", "--internal-addr=0.0.0.0:7379", flag}, {})
+        .line;
+  };
+  CHECK_THAT(lines_of(load_with("--id=1").problems),
+             StartsWith("--internal-addr: node.internal_addr = \"0.0.0.0:7379\": anyone who can "
+                        "reach this port can read and write all data") &&
+                 ContainsSubstring("openssl rand -hex 32"));
+  for (const char* flag : {"--internal-addr=[::1]:7379", "--cluster.secret=0123456789abcdef",
+                           "--cluster.private_network=true"}) {
+    const CommandLine line = load_with(flag);
+    CHECK(lines_of(line.problems) + lines_of(line.warnings) == "");
+  }
+  std::filesystem::create_directories(dir / "data/rocksdb");
+  (void)dir.write("data/rocksdb/CURRENT", "");
+  CHECK(load_with("--id=1").action == Action::kRun);
+  CHECK_THAT(lines_of(load_with("--id=1").warnings), ContainsSubstring("anyone who can reach"));
 }
 
 // ---- TLS and secrets ---------------------------------------------------------------------------

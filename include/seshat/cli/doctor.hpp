@@ -50,6 +50,7 @@
 #include "seshat/kv/leader_clock.hpp"
 #include "seshat/peer/network.hpp"
 #include "seshat/resp.hpp"
+#include "seshat/server.hpp"
 #include "seshat/store/stopped_node.hpp"
 
 namespace seshat::cli {
@@ -370,7 +371,7 @@ class Doctor {
 // `arguments`: the flags with which the node is started.
 [[nodiscard]] inline int doctor(const Arguments& arguments, const Environment& environment,
                                 std::ostream& out) {
-  const Settings settings = load_settings(arguments, environment);
+  const Settings settings = load_server_settings(arguments, environment);
   const Findings findings = Doctor(settings).examine();
   out << text_of(findings);
   const bool has_problem = std::ranges::any_of(

@@ -160,7 +160,8 @@ inline std::optional<int> show(const std::string& data_dir, std::ostream& out, s
   out << "Done: node " << node->identity.id.value << " is the only member of a new cluster.\n"
       << "The cluster's id is " << node->identity.cluster_id << ". Start the node as before.\n"
       << "Then start new nodes, each with an empty data directory:\n\n"
-         "  seshat join HOST:PORT --id ID --internal-addr HOST:PORT --data-dir DIR\n";
+         "  seshat join HOST:PORT --id ID --internal-addr HOST:PORT --data-dir DIR\n\n"
+         "Give them the same cluster.secret or [peer_tls] as this node.\n";
   return kDone;
 }
 

@@ -77,6 +77,9 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "\n"
          "  seshat join HOST:PORT --id 4 --internal-addr HOST:PORT --data-dir DIR\n"
          "\n"
+         "It also needs the secret of the cluster (--cluster.secret_file FILE), or [peer_tls], or\n"
+         "--cluster.private_network true, unless all nodes are on this machine.\n"
+         "\n"
          "The new node first receives the data, and becomes a voter when it has caught up\n"
          "(cluster.auto_promote). When it is started again, it is already a member."},
     {.name = "leave",

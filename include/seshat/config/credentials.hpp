@@ -26,6 +26,7 @@
 #include <vector>
 
 #include "seshat/base/hash.hpp"
+#include "seshat/base/result.hpp"
 #include "seshat/config.hpp"
 #include "seshat/config/peer_security.hpp"
 #include "seshat/tls.hpp"
@@ -45,7 +46,10 @@ struct Settings {
   CommandLine line;  // includes problems with credentials
   Credentials credentials;
 };
-[[nodiscard]] Settings load_settings(const Arguments& arguments, const Environment& environment);
+// Returns what is wrong with the file at `path`.
+using CheckFile = std::function<Result<void>(const std::string& path)>;
+[[nodiscard]] Settings load_settings(const Arguments& arguments, const Environment& environment,
+                                     const CheckFile& check_acl_file = nullptr);
 using ReloadSettings = std::function<Settings()>;
 
 // =================================================================================================
@@ -59,13 +63,47 @@ class Loader {
   explicit Loader(Settings& settings)
       : line_(settings.line), config_(line_.config), credentials_(settings.credentials) {}
 
-  void load() {
+  void load(const CheckFile& check_acl_file) {
     if (config_.client.tls_port != 0 || config_.admin.tls) load_client_tls();
     if (config_.has_peer_tls()) load_peer_tls();
     load_secret();
+    check_peer_port();
+    check_data_dir();
+    const std::string& acl_file = config_.client.acl_file;
+    if (acl_file.empty() || !check_acl_file) return;
+    if (const Result<void> valid = check_acl_file(acl_file); !valid) {
+      refuse("client.acl_file", acl_file, valid.error().text);
+    }
   }
 
  private:
+  // A node that has data only warns, so that an upgrade does not stop its cluster.
+  void check_peer_port() {
+    const auto port = split_address(config_.node.internal_addr);
+    const bool is_protected =
+        config_.has_secret() || config_.has_peer_tls() || config_.cluster.private_network;
+    if (!port || is_loopback_host(port->host) || is_protected) return;
+    (may_have_data() ? line_.warnings : line_.problems)
+        .push_back(problem(
+            "node.internal_addr", config::show(config_.node.internal_addr),
+            "anyone who can reach this port can read and write all data. Make a secret with "
+            "`openssl rand -hex 32`, and set it as cluster.secret on every node, or set "
+            "[peer_tls]. If only nodes can reach this port, set cluster.private_network = true"));
+  }
+  // Also true if this user may not look into the directory. See store/data_dir.hpp for the name.
+  [[nodiscard]] bool may_have_data() const {
+    std::error_code error;
+    return std::filesystem::exists(config_.node.data_dir + "/rocksdb/CURRENT", error) || error;
+  }
+
+  // Other problems of the directory may pass, for example when a disk is mounted.
+  void check_data_dir() {
+    std::error_code error;
+    static_cast<void>(std::filesystem::status(config_.node.data_dir + "/.", error));
+    if (error != std::errc::not_a_directory) return;
+    refuse("node.data_dir", config_.node.data_dir, "is not a directory, or is inside a file");
+  }
+
   void load_client_tls() {
     const Config::Client& client = config_.client;
     if (!tls::kIsAvailable) {
@@ -199,13 +237,14 @@ class Loader {
 
 }  // namespace credentials_detail
 
-inline Settings load_settings(const Arguments& arguments, const Environment& environment) {
+inline Settings load_settings(const Arguments& arguments, const Environment& environment,
+                              const CheckFile& check_acl_file) {
   Settings settings{parse_command_line(arguments, environment), {}};
   CommandLine& line = settings.line;
   const bool is_for_node =
       line.action == CommandLine::Action::kRun || line.action == CommandLine::Action::kCheckConfig;
   if (!is_for_node) return settings;
-  credentials_detail::Loader(settings).load();
+  credentials_detail::Loader(settings).load(check_acl_file);
   if (!line.problems.empty()) line.action = CommandLine::Action::kRefuse;
   return settings;
 }

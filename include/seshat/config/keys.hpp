@@ -87,6 +87,7 @@ struct Config {
     std::map<std::uint64_t, std::string> dial;  // wins over a member's replicated address
     std::string secret;                         // empty: see secret_file
     std::string secret_file;                    // see config/peer_security.hpp
+    bool private_network = false;
     friend bool operator==(const Cluster&, const Cluster&) = default;
   } cluster;
 
@@ -439,6 +440,8 @@ inline constexpr auto kKeys = std::to_array<Key>({
                                 "other addresses for members, used only by this node"),
     secret<&Config::Cluster::secret>("cluster.secret", "a secret that all nodes share"),
     text<&Config::Cluster::secret_file>("cluster.secret_file", "a file that contains the secret"),
+    row<&Config::Cluster::private_network>(
+        "cluster.private_network", "only nodes can reach the peer port: it needs no secret"),
     text<&Config::PeerTls::cert_file>("peer_tls.cert_file",
                                       "this node's certificate for other nodes (PEM)"),
     text<&Config::PeerTls::key_file>("peer_tls.key_file", "its private key (PEM)"),

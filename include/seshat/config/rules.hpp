@@ -249,11 +249,6 @@ class RuleCheck {
       error("node.internal_addr", "node.client_addr",
             "must differ from the port of node.client_addr (" + config_.node.client_addr + ")");
     }
-    if (!is_loopback_host(peers->host) && !config_.has_peer_tls() && !config_.has_secret()) {
-      warn("node.internal_addr", "",
-           "anyone who can reach this port can read and write all data: set cluster.secret or "
-           "[peer_tls], or keep the port in a private network");
-    }
   }
 
   // Warns if other machines can connect without a password.

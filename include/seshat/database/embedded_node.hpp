@@ -61,7 +61,7 @@ inline Settings settings_of(const Database::Options& options) {
     set("limits.max_concurrent_client_connections", "1");
   }
   for (const auto& [key, value] : options.settings) arguments.push_back("--" + key + "=" + value);
-  Settings settings = load_settings(arguments, {});
+  Settings settings = load_server_settings(arguments, {});
   for (std::vector<Problem>* problems : {&settings.line.problems, &settings.line.warnings}) {
     for (Problem& problem : *problems) {
       if (!problem.key.empty()) problem.source.clear();  // a flag, which the program did not use

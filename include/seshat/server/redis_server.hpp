@@ -716,6 +716,15 @@ Result<std::unique_ptr<Server>> open_server(const Config& config, const Credenti
   return std::unique_ptr<Server>(*std::move(server));
 }
 
+template <class>
+Settings load_server_settings(const Arguments& arguments, const Environment& environment) {
+  return load_settings(arguments, environment, [](const std::string& path) -> Result<void> {
+    const Result<OwnUsers> users = read_users(path, all_commands());
+    if (!users) return users.error();
+    return {};
+  });
+}
+
 }  // namespace seshat
 
 #endif  // SESHAT_SERVER_REDIS_SERVER_HPP

@@ -185,17 +185,21 @@ inline Result<std::pair<std::string, acl::User>> read_line(std::string_view line
   return users;
 }
 
-[[nodiscard]] inline Result<OwnUsers> read_acl_file(const std::string& path,
-                                                    CommandTable commands) {
-  const std::string place = "client.acl_file " + path;
+// An error does not name the file.
+[[nodiscard]] inline Result<OwnUsers> read_users(const std::string& path, CommandTable commands) {
   errno = 0;
   std::ifstream stream(path, std::ios::binary);
   std::ostringstream text;
   stream >> std::noskipws >> text.rdbuf();
   // An error while reading must not look like a file with fewer users.
-  if (!stream.eof()) return Error{place + " can't be read: " + std::strerror(errno)};
-  Result<OwnUsers> users = parse_acl_file(text.str(), commands);
-  if (!users) return Error{place + ", " + users.error().text};
+  if (!stream.eof()) return Error{"can't be read: " + std::string(std::strerror(errno))};
+  return parse_acl_file(text.str(), commands);
+}
+
+[[nodiscard]] inline Result<OwnUsers> read_acl_file(const std::string& path,
+                                                    CommandTable commands) {
+  Result<OwnUsers> users = read_users(path, commands);
+  if (!users) return Error{"client.acl_file " + path + ": " + users.error().text};
   return users;
 }
 

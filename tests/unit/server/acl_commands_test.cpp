@@ -469,7 +469,7 @@ TEST_CASE("a client.acl_file that can't be read is an error, and not a file with
   CHECK(read_acl_file("/dev/null", all_commands()));
   const auto directory = read_acl_file("/", all_commands());
   REQUIRE_FALSE(directory);
-  CHECK_THAT(directory.error().text, StartsWith("client.acl_file / can't be read: "));
+  CHECK_THAT(directory.error().text, StartsWith("client.acl_file /: can't be read: "));
 }
 
 }  // namespace seshat::acl_commands_test
