@@ -377,6 +377,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
     keys.begin_command(args);
     WriteCall call{&keys, command->name,   args,       to_apply.max_value_size_bytes,
                    reply, keys.database(), kDatabases, &to_apply};
+    call.has_waited = to_apply.has_waited;
     command->write(call);
     return true;
   }

@@ -115,7 +115,7 @@ class Both:
 
     def __init__(self, ports, protocol):
         self._queued = []  # modes of what is in the transaction
-        self._sides = []
+        self._sides, self._ids = [], None
         try:
             for port in ports:
                 self._sides.append(Connection(port, protocol))
@@ -126,6 +126,11 @@ class Both:
     def close(self):
         for side in self._sides:
             side.close()
+
+    def ids(self):
+        """CLIENT ID on each server. They are asked once: later, the connection may only listen."""
+        self._ids = self._ids or [side.call("CLIENT", "ID")[1] for side in self._sides]
+        return self._ids
 
     def call(self, args, mode="exact", redis_args=None):
         """`redis_args` is what says the same to Redis, if it is not the same command."""

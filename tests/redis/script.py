@@ -5,12 +5,14 @@
     ~set @2 KEYS *        how to compare the replies (comparison.py), and on which connection; 1 if none
     !send @2 GET a        sends a command and reads no reply
     !read @2              reads a reply or a message without sending anything
+    !wait @2 BLPOP q 0    sends a command, and continues when the connection waits on both servers
     !inline PING          sends the text as it stands, as a line
     !bytes "*1\\r\\n"       sends these bytes, and reads one reply
     !sleep 0.05           both servers get that much older
     !close @2             hangs up; who next uses the connection opens it again
 
 {x*300} is 300 times x; {now+100} and {now_ms+100} are the time as Unix has it, in 100 s and in 100 ms.
+{id@2} is the CLIENT ID of connection 2, which each server has chosen for itself.
 Lines that begin with # are comments. Where one server alone is asked (newer.txt), the line after a
 command has the reply that is expected, as `-> OK`; * stands for anything.
 
@@ -27,7 +29,7 @@ import re
 import sys
 import time
 
-from comparison import Both
+from comparison import SOON_S, Both
 from resp import CLOSED, Connection, show
 
 HERE = os.path.dirname(os.path.abspath(__file__))
@@ -40,7 +42,7 @@ class Line:
         rest = text
         if rest.startswith("!"):
             self.directive, _, rest = rest[1:].partition(" ")
-            if self.directive not in ("send", "read", "inline", "bytes", "sleep", "close"):
+            if self.directive not in ("send", "wait", "read", "inline", "bytes", "sleep", "close"):
                 raise ValueError(f"{where}: there is no !{self.directive}")
         if rest.startswith("~"):
             self.mode, _, rest = rest[1:].partition(" ")
@@ -61,6 +63,7 @@ _ESCAPES = {"n": b"\n", "r": b"\r", "t": b"\t", "b": b"\b", "a": b"\a"}
 _TOKEN = re.compile(r'"(?:\\x[0-9a-fA-F]{2}|\\.|[^"\\])*"|\'(?:\\\'|[^\'])*\'|[^\s"\']\S*')
 _REPEATED = re.compile(r"\{(.)\*(\d+)\}")
 _TIME = re.compile(r"\{now(_ms)?([+-]\d+)\}")
+_CLIENT = re.compile(rb"\{id@(\d+)\}")
 
 
 def split(text):
@@ -206,11 +209,26 @@ class Comparison:
             connections.close(line.connection)
         elif line.directive == "send":
             connections[line.connection].send(line.args())
+        elif line.directive == "wait":
+            self._begin_waiting(line, connections)
         else:
             self._compare(line, self._call(line, connections))
             return
         self.lines += line.directive == "send"
         self.agreed += line.directive == "send"
+
+    def _begin_waiting(self, line, connections):
+        both = connections[line.connection]
+        ids = both.ids()
+        both.send(line.args())
+        for port, client in zip(self._ports, ids):
+            observer, deadline = Connection(port), time.monotonic() + SOON_S
+            while b" flags=b" not in observer.call("CLIENT", "LIST", "ID", client)[1]:
+                if time.monotonic() > deadline:
+                    self.wrong.append(f"{line.where} [{line.family}] does not wait on port {port}: {line.text}")
+                    break
+                time.sleep(0.002)
+            observer.close()
 
     def _call(self, line, connections):
         both = connections[line.connection]
@@ -221,7 +239,8 @@ class Comparison:
         elif line.directive == "read":
             result = both.receive(line.mode)
         else:
-            result = both.call(line.args(), line.mode)
+            left, right = (_with_ids(line.args(), connections, side) for side in (0, 1))
+            result = both.call(right, line.mode, left)
         if CLOSED in (result.left, result.right):
             connections.close(line.connection)
         return result
@@ -246,6 +265,11 @@ class Comparison:
             f"{line.where} [{line.family}] RESP{self._protocol} {what}: {line.text[:200]}\n"
             f"    redis:  {show(result.left)}\n    seshat: {show(result.right)}"
         )
+
+
+def _with_ids(args, connections, side):
+    named = [_CLIENT.fullmatch(arg) for arg in args]
+    return [b"%d" % connections[int(name[1])].ids()[side] if name else arg for arg, name in zip(args, named)]
 
 
 def compare_script(ports, protocol, differences, families):

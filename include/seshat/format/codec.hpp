@@ -124,6 +124,7 @@ void describe(auto& field, Is<Operation> auto& operation) {
   field(7, operation.max_key_size_bytes);
   field(8, operation.permissions);
   field(9, operation.database);
+  field(10, operation.has_waited);
   field(11, operation.max_steps);
 }
 

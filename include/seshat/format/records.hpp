@@ -215,6 +215,8 @@ struct Operation {
   // What scripts may do (Permissions::text()); empty: everything.
   std::string_view permissions = {};
   std::uint32_t database = 0;  // of a kCommand
+  // A blocking kCommand, such as BLPOP, has found nothing before, and its client is waiting.
+  bool has_waited = false;
   // The leader's limits.max_steps_per_write; 0: kDefaultMaxSteps.
   std::uint64_t max_steps = 0;
 

@@ -20,6 +20,7 @@
 #ifndef SESHAT_KV_APPLIED_REPORTS_HPP
 #define SESHAT_KV_APPLIED_REPORTS_HPP
 
+#include <algorithm>
 #include <array>
 #include <atomic>
 #include <cstddef>
@@ -30,6 +31,7 @@
 #include <string>
 #include <string_view>
 #include <utility>
+#include <vector>
 
 #include "seshat/format/records.hpp"
 
@@ -159,29 +161,39 @@ struct KeyGain {
   static constexpr std::uint64_t kEverybody = ~std::uint64_t{0};
   std::uint64_t elements = 0;  // how many clients can get one
   bool is_more = false;        // true: in addition to earlier reports; false: all that the key has
+  std::uint64_t turn = 0;      // set by GainedKeys: lower for keys that were filled earlier
 };
 
 struct GainedKeys {
-  // By the database that clients select, and the name
-  std::map<std::pair<std::uint32_t, std::string>, KeyGain> keys;
+  using Key = std::pair<std::uint32_t, std::string>;  // the database that clients select, the name
+
+  std::map<Key, KeyGain> keys;
   // Any key may have changed: databases were exchanged, or a snapshot was installed.
   bool has_all = false;
+  std::uint64_t turns = 0;
 
   [[nodiscard]] bool empty() const { return keys.empty() && !has_all; }
-  void add(std::pair<std::uint32_t, std::string> key, const KeyGain& gain) {
-    const auto [at, is_new] = keys.try_emplace(std::move(key), gain);
-    if (is_new) return;
-    std::uint64_t& elements = at->second.elements;
-    if (!gain.is_more) {
-      at->second = gain;
-    } else {
-      const bool is_over = gain.elements > KeyGain::kEverybody - elements;
-      elements = is_over ? KeyGain::kEverybody : elements + gain.elements;
-    }
+  // In the order in which they were filled.
+  [[nodiscard]] std::vector<const std::pair<const Key, KeyGain>*> in_turn() const {
+    std::vector<const std::pair<const Key, KeyGain>*> sorted;
+    sorted.reserve(keys.size());
+    for (const auto& entry : keys) sorted.push_back(&entry);
+    std::ranges::sort(sorted, {}, [](const auto* entry) { return entry->second.turn; });
+    return sorted;
+  }
+  // kEverybody stays, so that clients hear of a removed stream whatever its key holds afterwards.
+  void add(Key key, const KeyGain& gain) {
+    const auto [at, is_new] = keys.try_emplace(std::move(key));
+    KeyGain& known = at->second;
+    if (known.elements == 0) known.turn = ++turns;
+    if (known.elements == KeyGain::kEverybody) return;
+    const std::uint64_t kept = gain.is_more ? known.elements : 0;
+    known.elements = kept + std::min(gain.elements, KeyGain::kEverybody - kept);
+    known.is_more = gain.is_more && (is_new || known.is_more);
   }
   void add(GainedKeys&& later) {
     has_all = has_all || later.has_all;
-    for (const auto& [key, gain] : later.keys) add(key, gain);
+    for (const auto* entry : later.in_turn()) add(entry->first, entry->second);
   }
 };
 

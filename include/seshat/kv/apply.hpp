@@ -74,6 +74,7 @@ struct CommandToApply {
   std::uint64_t max_key_size_bytes = 0;
   resp::Protocol protocol = resp::Protocol::kResp3;
   std::string_view permissions = {};  // as in Operation
+  bool has_waited = false;            // the same
 };
 
 namespace kv {

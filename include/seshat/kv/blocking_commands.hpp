@@ -51,6 +51,7 @@ inline bool check_timeout(WriteCall& call, std::string_view text) {
 inline void pop_any(WriteCall& call, list_commands::End end) {
   if (!check_timeout(call, call.args.back()) || call.checking()) return;
   for (const std::string_view key : call.args.subspan(1, call.args.size() - 2)) {
+    if (call.waits_past(key, ValueType::kList)) continue;
     list_commands::ChangedList list(call, key);
     if (list.is_refused()) return;
     if (!list.existed()) continue;
@@ -67,6 +68,7 @@ inline void pop_any(WriteCall& call, list_commands::End end) {
 inline void pop_scored(WriteCall& call, bool is_lowest) {
   if (!check_timeout(call, call.args.back()) || call.checking()) return;
   for (const std::string_view key : call.args.subspan(1, call.args.size() - 2)) {
+    if (call.waits_past(key, ValueType::kSortedSet)) continue;
     sorted_set_commands::ChangedSortedSet set(call, key);
     if (set.is_refused()) return;
     if (!set.existed()) continue;

@@ -70,6 +70,7 @@ struct ReadCall {
   // Not null if the request can wait and run again. The command may put here the arguments with
   // which it runs then.
   std::vector<std::string>* next_args = nullptr;
+  bool has_waited = false;  // an earlier attempt has found nothing
   // Null in log entries, where all replicas must reply the same.
   KeyUses* uses = nullptr;
   // For scripts, which may select databases. Null in log entries.
@@ -102,8 +103,14 @@ struct WriteCall {
   std::uint32_t database = 0;             // that the client has selected
   std::uint32_t databases = kDatabases;   // how many it may name
   const CommandToApply* entry = nullptr;  // for scripts; null: check the arguments only
+  bool has_waited = false;                // as in Operation
 
   [[nodiscard]] bool checking() const { return keys == nullptr; }
+  // As in Redis, a client that waits for a key keeps waiting if the key gets another type.
+  [[nodiscard]] bool waits_past(std::string_view key, ValueType type) const {
+    const StoredValue* const value = has_waited ? keys->get(key) : nullptr;
+    return value != nullptr && value->type != type;
+  }
 };
 
 // When a key expires, as the client wrote it: EX 10, PXAT 1700000000000.
@@ -445,11 +452,14 @@ inline void note_uses(KeyUses* uses, const Command& command, Args args, std::uin
   for_each_key(command, args, [&](std::string_view key) { uses->note(number, key); });
 }
 
+// Whether a blocking command puts what it takes into its second key: BLMOVE and BRPOPLPUSH.
+[[nodiscard]] inline bool moves_element(const Command& command) { return command.has(kDenyOom); }
+
 // The keys that a blocking command waits for: all of them, but not the destination of BLMOVE.
 [[nodiscard]] inline std::vector<std::string> awaited_keys(const Command& command, Args args) {
   std::vector<std::string> keys;
   for_each_key(command, args, [&](std::string_view key) {
-    const bool has_source = command.has(kDenyOom) && !keys.empty();
+    const bool has_source = moves_element(command) && !keys.empty();
     if (!has_source) keys.emplace_back(key);
   });
   return keys;

@@ -89,6 +89,7 @@ inline void pop(WriteCall& call, End end) {
 
 inline void move(WriteCall& call, End from_end, End to_end) {
   if (call.checking()) return;
+  if (call.waits_past(call.args[1], ValueType::kList)) return call.reply.null();
   ChangedList from(call, call.args[1]);
   if (from.is_refused()) return;
   if (!from.existed()) return call.reply.null();
@@ -118,6 +119,7 @@ inline void pop_first(WriteCall& call, Args args) {
   if (!counted || call.checking()) return;
   const End end = counted->is_first ? End::kLeft : End::kRight;
   for (const std::string_view key : counted->keys) {
+    if (call.waits_past(key, ValueType::kList)) continue;
     ChangedList list(call, key);
     if (list.is_refused()) return;
     if (!list.existed()) continue;

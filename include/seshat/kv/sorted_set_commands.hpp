@@ -455,6 +455,7 @@ inline void pop_first(WriteCall& call, Args args) {
   const auto counted = pop_arguments(args, "min", "max", call.reply);
   if (!counted || call.checking()) return;
   for (const std::string_view key : counted->keys) {
+    if (call.waits_past(key, ValueType::kSortedSet)) continue;
     ChangedSortedSet set(call, key);
     if (set.is_refused()) return;
     if (!set.existed()) continue;

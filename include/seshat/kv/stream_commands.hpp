@@ -482,7 +482,9 @@ inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
     std::vector<StreamId> ids;
     for (std::size_t i = 0; i < reading->keys.size(); ++i) {
       const std::string_view key = reading->keys[i];
-      Stream* stream = in.open<ValueType::kStream>(key);
+      // As in Redis, a client keeps waiting if its stream is replaced by another type.
+      const bool is_gone = call.has_waited && in.type_of(key) != ValueType::kStream;
+      Stream* stream = is_gone ? nullptr : in.open<ValueType::kStream>(key);
       if (in.has_wrong_type()) return;
       const auto from = read_from(reading->ids[i], stream, reply);
       if (!from) return;

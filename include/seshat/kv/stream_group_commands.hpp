@@ -251,8 +251,10 @@ inline std::optional<ConsumerGroup> group_to_read_for(const WriteCall& call, Cha
   std::optional<ConsumerGroup> group;
   if (stream.existed()) group.emplace(*stream, *reading.group);
   if (!group || !group->exists()) {
-    call.reply.error(no_key_or_group(reading.keys[i], *reading.group) +
-                     " in XREADGROUP with GROUP option");
+    call.reply.error(call.has_waited
+                         ? "NOGROUP the consumer group this client was blocked on no longer exists"
+                         : no_key_or_group(reading.keys[i], *reading.group) +
+                               " in XREADGROUP with GROUP option");
     return std::nullopt;
   }
   const std::string_view id = reading.ids[i];
@@ -329,9 +331,19 @@ inline void deliver_again(WriteCall& call, const stream_arguments::Reading& read
   }
 }
 
+inline bool are_streams(Keyspace& keys, Args names) {
+  return std::ranges::all_of(names, [&](std::string_view name) {
+    const StoredValue* const value = keys.get(name);
+    return value != nullptr && value->type == ValueType::kStream;
+  });
+}
+
 inline void xreadgroup(WriteCall& call) {
   const auto reading = stream_arguments::reading(call.args, true, call.reply);
   if (!reading || call.checking()) return;
+  if (call.has_waited && !are_streams(*call.keys, reading->keys)) {
+    return call.reply.error("UNBLOCKED the stream key no longer exists");
+  }
   const std::size_t streams = reading->keys.size();
   for (std::size_t i = 0; i < streams && streams > 1; ++i) {  // nothing may change before an error
     ChangedStream stream(call, reading->keys[i]);

@@ -9,7 +9,8 @@
 // So no element goes to two clients, even if the leader or a connection fails.
 //
 // Order:   of the clients of this node that wait for a key, the one that has waited longest tries
-//          first. It keeps its place if another client takes the element first.
+//          first. It keeps its place if another client takes the element first. A client that
+//          waits for several keys tries the one first that was filled first.
 // Wake-up: as many requests try as the key has elements, less those that are trying for it already.
 //          If one of these ends without an element of this key, the next one tries.
 // Threads: the event loop.
@@ -47,7 +48,8 @@ enum class WaitEnd : std::uint8_t {
 class BlockedRequest {
  public:
   // Runs the request again. found_nothing() or remove() follows, perhaps before this returns.
-  virtual void try_again() = 0;
+  // `first_key`: it looks at this one of its keys first; null: at any.
+  virtual void try_again(const std::string* first_key) = 0;
   // Answers the request. remove() follows before this returns.
   virtual void give_up(WaitEnd why) = 0;
   [[nodiscard]] virtual std::uint64_t client_id() const = 0;
@@ -64,8 +66,10 @@ struct AwaitedKeys {
   std::vector<std::string> keys;
   std::optional<std::uint64_t> until_ms = {};  // nullopt: forever
   bool takes = true;                           // it removes what it gets; false: a read
-  // Requests with different texts do not compete: a consumer group of streams.
+  // Requests with different texts do not compete: they wait for different types, or in different
+  // consumer groups.
   std::string shares_with = {};
+  std::optional<std::string> destination = {};  // of BLMOVE: the key that gets the element
 };
 
 class BlockedClients {
@@ -87,9 +91,12 @@ class BlockedClients {
 
   // ---- Events
   // A command that may add elements to this key was proposed. So the next request for the key is
-  // proposed directly after it, and both are committed together.
+  // proposed directly after it, and both are committed together. If that request moves the element
+  // to another key, the next request for that key follows, and so on.
   void expect(std::uint32_t database, std::string_view key) {
-    if (!waiting_.empty()) wake_one({database, std::string(key)});
+    if (waiting_.empty()) return;
+    wake_one({database, std::string(key)});
+    follow_moves();
   }
   // Ends the request of this client, if it has one. Returns whether it was waiting.
   bool unblock(std::uint64_t client_id, WaitEnd why);
@@ -139,6 +146,12 @@ class BlockedClients {
   void wake(const Key& key, std::uint64_t elements);
   void wake_one(const Key& key);
   void wake_all(GroupId group);
+  // This ends, because a request that is trying is not woken again.
+  void follow_moves() {
+    while (!destinations_.empty()) {
+      for (const Key& key : std::exchange(destinations_, {})) wake_one(key);
+    }
+  }
   void redirect(GroupId group);
   void expire(std::uint64_t now_ms);
 
@@ -152,6 +165,7 @@ class BlockedClients {
   // Left for serve(), because requests may end while this object calls them
   std::vector<Id> again_;
   std::vector<Key> left_over_;
+  std::vector<Key> destinations_;  // of attempts that were just proposed; see follow_moves()
   Id last_id_ = 0;
   bool has_tried_ = false;
   bool is_stopping_ = false;
@@ -264,7 +278,11 @@ inline void BlockedClients::start(Id id, const std::optional<Key>& wanted) {
   before = wanted;
   found->second.has_news = false;
   has_tried_ = true;
-  found->second.request->try_again();
+  found->second.request->try_again(wanted ? &wanted->second : nullptr);
+  const auto still = waiting_.find(id);
+  if (still == waiting_.end() || !still->second.is_trying) return;
+  const AwaitedKeys& awaited = still->second.awaited;
+  if (awaited.destination) destinations_.emplace_back(awaited.database, *awaited.destination);
 }
 
 inline void BlockedClients::wake(const Key& key, std::uint64_t elements) {
@@ -356,11 +374,12 @@ inline bool BlockedClients::serve(ReplicatedStore& store, std::uint64_t now_ms) 
     if (is_new) redirect(group);
     const GainedKeys gained = store.take_gained_keys(group);
     if (gained.has_all) wake_all(group);
-    for (const auto& [key, gain] : gained.keys) wake(key, gain.elements);
+    for (const auto* entry : gained.in_turn()) wake(entry->first, entry->second.elements);
   }
   for (const Id id : std::exchange(again_, {})) start_again(id);
   for (const Key& key : std::exchange(left_over_, {})) wake_one(key);
   expire(now_ms);
+  follow_moves();
   return std::exchange(has_tried_, false);
 }
 

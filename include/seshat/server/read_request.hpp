@@ -41,10 +41,11 @@ class Reads {
 
   void run(const Command& command, Args args);
   // Returns kFound if `reply` is complete. A large read would delay heartbeats, so it counts as
-  // kNotInMemory. `next_args` as in ReadCall.
+  // kNotInMemory. `next_args` and `has_waited` as in ReadCall.
   [[nodiscard]] Lookup look_up_cached(const Command& command, const Route& route, Args args,
                                       resp::Writer& reply,
-                                      std::vector<std::string>* next_args = nullptr);
+                                      std::vector<std::string>* next_args = nullptr,
+                                      bool has_waited = false);
   // Whether these keys are certainly absent, so that a log entry would change nothing. False: they
   // may exist.
   [[nodiscard]] bool are_absent(const Route& route, const std::vector<std::string>& keys);
@@ -217,7 +218,8 @@ inline bool Reads::check_watch(std::size_t keys) {
 }
 
 inline Lookup Reads::look_up_cached(const Command& command, const Route& route, Args args,
-                                    resp::Writer& reply, std::vector<std::string>* next_args) {
+                                    resp::Writer& reply, std::vector<std::string>* next_args,
+                                    bool has_waited) {
   ConnectionHost& host = requests_.host;
   const GroupTimes times{host.store(), route.group, requests_.session.read_only};
   scratch_.hits = scratch_.misses = scratch_.read_bytes = 0;
@@ -236,6 +238,7 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
   call.database = route.database;
   call.number = number;
   call.next_args = next_args;
+  call.has_waited = has_waited;
   call.uses = key_uses_;
   call.numbers = &numbers;
   if (command.has(kScripting)) call.permissions = requests_.permissions();
@@ -285,7 +288,8 @@ inline void ReadRequest::readable() {
   requests.note(*this, RequestEvent::Kind::kReadMemory);
   const std::vector<std::string_view> words(args.begin(), args.end());
   resp::Writer to = writer();
-  switch (reads_.look_up_cached(*command, route, words, to, may_wait() ? &next_args_ : nullptr)) {
+  switch (reads_.look_up_cached(*command, route, words, to, may_wait() ? &next_args_ : nullptr,
+                                has_waited())) {
     case Lookup::kNotInMemory:
       return read_from_disk();
     case Lookup::kDue:
@@ -324,6 +328,7 @@ inline void ReadRequest::read_from_disk(View view) {
     call.database = route.database;
     call.number = numbers.number(route.database);
     call.next_args = may_wait() ? &next_args_ : nullptr;
+    call.has_waited = has_waited();
     call.uses = uses;
     call.numbers = &numbers;
     call.permissions = permissions;

@@ -171,6 +171,8 @@ class Request : public Waiter, public QueuedReply {
 
   // ---- For requests that may wait for keys, see WaitingRequest
   [[nodiscard]] virtual bool may_wait() const { return false; }
+  // Whether an attempt has found nothing.
+  [[nodiscard]] virtual bool has_waited() const { return false; }
   // It has found nothing. It may be deleted when this returns.
   virtual void begin_waiting() {}
   // It was refused, and nothing was done. Returns whether it keeps waiting.
@@ -403,7 +405,9 @@ class WaitingRequest final : public Type, private BlockedRequest {
     AwaitedKeys awaited{route.group, route.database, awaited_keys(*command, words)};
     if (wait_ms != 0) awaited.until_ms = requests.host.control().now_ms() + wait_ms;
     awaited.takes = !this->is_read();
-    if (command->shares_with != nullptr) awaited.shares_with = command->shares_with(words);
+    awaited.shares_with = command->group;
+    if (command->shares_with != nullptr) awaited.shares_with += command->shares_with(words);
+    if (moves_element(*command)) awaited.destination = words[2];
     id_ = clients().add(*this, std::move(awaited));
     requests.blocked = this;
     if (requests.has_input_ended) stop_waiting();
@@ -418,6 +422,7 @@ class WaitingRequest final : public Type, private BlockedRequest {
     Type::ending();
   }
   [[nodiscard]] bool may_wait() const override { return true; }
+  [[nodiscard]] bool has_waited() const override { return has_waited_; }
   void begin_waiting() override {
     has_waited_ = requests.session.is_blocked = true;
     clients().found_nothing(id_, may_have_missed());
@@ -434,7 +439,8 @@ class WaitingRequest final : public Type, private BlockedRequest {
 
  private:
   // ---- BlockedRequest
-  void try_again() override {
+  void try_again(const std::string* first_key) override {
+    if (first_key != nullptr) put_first(*first_key);
     if (this->timer) this->timer->restart(requests.host.control().now_us());
     this->mark = {};
     this->repeats = this->waits_for_time = 0;
@@ -481,6 +487,7 @@ class WaitingRequest final : public Type, private BlockedRequest {
     return this->is_read() || this->mark.forwarded_id != 0;
   }
   void keep_from_caches();
+  void put_first(const std::string& key);
 
   BlockedClients::Id id_ = 0;
   bool has_waited_ = false;
@@ -615,6 +622,18 @@ inline void Requests::remember_keys(const Command& command, Args args) {
 }
 
 // ---- WaitingRequest -----------------------------------------------------------------------------
+
+// A pop takes from the first of its keys that has an element. Commands for streams read all keys.
+template <class Type>
+void WaitingRequest<Type>::put_first(const std::string& key) {
+  if (command->keys.streams_at != 0 || moves_element(*command)) return;
+  const std::vector<std::string_view> words(args.begin(), args.end());
+  std::vector<std::size_t> positions;
+  for_each_key_position(*command, words, [&](std::size_t at) { positions.push_back(at); });
+  const auto found =
+      std::ranges::find_if(positions, [&](std::size_t at) { return args[at] == key; });
+  if (found != positions.end()) std::swap(args[positions.front()], args[*found]);
+}
 
 // For a read that may wait (XREAD). Messages do not wait for its reply, because it may never come.
 // So the client may already have been told about a change that the reply does not show.

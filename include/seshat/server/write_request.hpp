@@ -126,7 +126,9 @@ class WriteRequest : public LoggedRequest {
   void run_again() override {
     if (!may_wait() || requests.is_disconnected) return LoggedRequest::run_again();
     const std::vector<std::string_view> words(args.begin(), args.end());
-    propose(kv::operation_of(*command, words, requests.host.limits(), route.database));
+    Operation operation = kv::operation_of(*command, words, requests.host.limits(), route.database);
+    operation.has_waited = has_waited();
+    propose(std::move(operation));
   }
   void ending() override {
     std::vector<std::string>().swap(args);

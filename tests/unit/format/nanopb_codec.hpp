@@ -827,6 +827,7 @@ inline std::string encoded(const Operation& operation) {
   record.max_key_size_bytes = operation.max_key_size_bytes;
   record.permissions = detail::encoder(&detail::encode_view, operation.permissions);
   record.database = operation.database;
+  record.has_waited = operation.has_waited;
   record.max_steps = operation.max_steps;
   std::string out;
   detail::append_message(out, seshat_proto_Operation_fields, &record);
@@ -853,6 +854,7 @@ inline Result<Operation> decode_operation(std::string_view bytes) {
   operation.max_transaction_size_bytes = record.max_transaction_size_bytes;
   operation.max_key_size_bytes = record.max_key_size_bytes;
   operation.database = record.database;
+  operation.has_waited = record.has_waited;
   operation.max_steps = record.max_steps;
   return operation;
 }

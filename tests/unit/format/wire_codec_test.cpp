@@ -272,8 +272,11 @@ const Fields kState = {{1, Field::kSmall},
                        {7, Field::kMessage, &kConfiguration},
                        {11, Field::kMessage, &kDatabase},
                        {12, Field::kNumber32}};
-const Fields kOperation = {
-    {1, Field::kSmall}, {2, Field::kSmall}, {3, Field::kNumber}, {4, Field::kBytes}};
+const Fields kOperation = {{1, Field::kSmall},
+                           {2, Field::kSmall},
+                           {3, Field::kNumber},
+                           {4, Field::kBytes},
+                           {10, Field::kBool}};
 const Fields kMessage = {{1, Field::kSmall},
                          {2, Field::kNumber},
                          {3, Field::kNumber},
@@ -368,6 +371,7 @@ auto with_operation(Random& random, Then then) {
   const std::string permissions = random.one_in(3) ? random.text() : "";
   operation.permissions = permissions;
   operation.database = random.number_32();
+  operation.has_waited = random.one_in(3);
   return then(operation);
 }
 
@@ -487,7 +491,8 @@ bool has_strange_field(std::string_view message, const Fields& fields) {
 // number, says the protocol; nanopb wants 32 bits. See also has_strange_field().
 bool same(const Kind& kind, std::string_view bytes, const Verdict& hand, const Verdict& nanopb) {
   if (hand == nanopb) return true;
-  if (hand.taken) return hand == kind.by_nanopb(with_narrow_bools(bytes, *kind.fields));
+  if (hand == kind.by_nanopb(with_narrow_bools(bytes, *kind.fields))) return true;
+  if (hand.taken) return false;
   if (has_strange_field(bytes, *kind.fields)) return true;
   const auto says = [&](const char* text) { return nanopb.text.find(text) != std::string::npos; };
   return !nanopb.taken && (says("has version") || says("has no version") || says("two releases"));

@@ -165,11 +165,11 @@ TEST_CASE("a client keeps its place if another one takes the element first", "[b
 
 TEST_CASE("an element is offered to the next client if the first one took another", "[blocking]") {
   Node node;
-  CHECK(node.ask(1, "BLPOP p q 0").empty());
+  CHECK(node.ask(1, "BLPOP q p 0").empty());
   CHECK(node.ask(2, "BLPOP q 0").empty());
   CHECK(node.ask(0, "MULTI") == "+OK");
-  node.send(0, "RPUSH q a");
   node.send(0, "RPUSH p b");
+  node.send(0, "RPUSH q a");
   (void)node.settle();
   (void)node.got(0);
   CHECK(node.ask(0, "EXEC") == "*2 :1 :1");
@@ -234,17 +234,45 @@ TEST_CASE("each entry goes to one of the consumers that wait in a group", "[bloc
 }
 
 TEST_CASE("waiting consumers get an error if their group or stream is gone", "[blocking]") {
-  Node node;
-  for (const char* end : {"XGROUP DESTROY s g", "DEL s", "RENAME s other"}) {
+  for (const std::string_view end :
+       {"XGROUP DESTROY s g", "DEL s", "RENAME s other", "SET s v", "FLUSHALL", "SWAPDB 0 1",
+        "MULTI\r\nDEL s\r\nRPUSH s a\r\nDEL s\r\nEXEC"}) {
     INFO(end);
+    Node node;
     CHECK(node.ask(0, "XGROUP CREATE s g $ MKSTREAM") == "+OK");
     CHECK(node.ask(1, "XREADGROUP GROUP g ann BLOCK 0 STREAMS s >").empty());
     CHECK(node.ask(2, "XREADGROUP GROUP g bob BLOCK 0 STREAMS s >").empty());
     CHECK_FALSE(node.ask(0, end).starts_with("-"));
-    CHECK(node.got(1).starts_with("-NOGROUP No such key 's' or consumer group 'g'"));
-    CHECK(node.got(2).starts_with("-NOGROUP No such key 's' or consumer group 'g'"));
+    const std::string error =
+        end.starts_with("XGROUP")
+            ? "-NOGROUP the consumer group this client was blocked on no longer exists"
+            : "-UNBLOCKED the stream key no longer exists";
+    CHECK(node.got(1) == error);
+    CHECK(node.got(2) == error);
+    CHECK(node.ask(1, "XREADGROUP GROUP g ann BLOCK 0 STREAMS none >").starts_with("-NOGROUP No"));
   }
-  CHECK(node.ask(1, "XREADGROUP GROUP g ann BLOCK 0 STREAMS none >").starts_with("-NOGROUP"));
+}
+
+TEST_CASE("clients that wait for each other's element are served together with the push",
+          "[blocking]") {
+  Node node;
+  CHECK(node.ask(1, "BRPOPLPUSH p q 0").empty());
+  CHECK(node.ask(2, "BRPOPLPUSH q p 0").empty());
+  node.send(0, "RPUSH p a");
+  CHECK(node.host.db.commit() == 3);
+  CHECK(node.got(1) == "$1 a");
+  CHECK(node.got(2) == "$1 a");
+  CHECK(node.ask(3, "LRANGE p 0 -1") == "*1 $1 a");
+}
+
+TEST_CASE("clients that wait for each other's element keep waiting during an election",
+          "[blocking]") {
+  Node node;
+  CHECK(node.ask(1, "BRPOPLPUSH p q 0").empty());
+  CHECK(node.ask(2, "BRPOPLPUSH q p 0").empty());
+  node.host.db.refusal = Refusal::kNoQuorum;
+  node.host.blocked.expect(0, "p");
+  CHECK(node.host.blocked.count() == 2);
 }
 
 TEST_CASE("a waiting client gets null when its timeout has passed", "[blocking]") {

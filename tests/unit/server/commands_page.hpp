@@ -49,8 +49,8 @@ nodes. `SUBSCRIBE` and the like are not allowed inside `MULTI`; `PUBLISH` is.
     return R"(
 `BLPOP`, `BRPOP`, `BLMOVE`, `BRPOPLPUSH`, `BLMPOP` and, for sorted sets, `BZPOPMIN`, `BZPOPMAX` and `BZMPOP` wait until
 there is an element, or until their timeout in seconds is over; 0 means forever. Of the clients of one node, the one
-that has waited longest gets the first element. [consistency.md](consistency.md#queues) says what a client gets when
-the leader changes.
+that has waited longest gets the first element. Clients of the leader come before those of followers.
+[consistency.md](consistency.md#queues) says why, and what a client gets when the leader changes.
 )";
   }
   if (group == "scripting") {
@@ -84,7 +84,8 @@ entries in steps of 100.
 
 With `BLOCK`, `XREAD` and `XREADGROUP` wait until there is an entry. If several clients of one node wait in the same
 consumer group, the one that has waited longest is served first. `XREADGROUP`, `XCLAIM` and `XAUTOCLAIM` stop when
-their reply reaches 8 MB; a further call returns the other entries.
+their reply reaches 8 MB; a further call returns the other entries. If a stream is removed or replaced, `XREAD` keeps
+waiting, and `XREADGROUP` ends with `UNBLOCKED`.
 )";
   }
   if (group != "transactions") return {};
