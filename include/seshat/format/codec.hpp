@@ -441,11 +441,14 @@ void describe(auto& field, const MachineState& state) {
   if (is_configured) field(7, state.configuration);
   field(8, state.expiring_count);
   field(10, state.removals_since);
-  if (!has_databases(state)) return;
-  for (std::uint32_t i = 0; i < kDatabases; ++i) {
-    if (state.databases[i] != DatabaseState{i}) field(11, PlacedDatabase{i, state.databases[i]});
+  if (has_databases(state)) {
+    for (std::uint32_t i = 0; i < kDatabases; ++i) {
+      if (state.databases[i] != DatabaseState{i}) field(11, PlacedDatabase{i, state.databases[i]});
+    }
+    field(12, state.next_database_number);
   }
-  field(12, state.next_database_number);
+  field(13, state.last_creation);
+  field(14, state.creation_before_flush);
 }
 
 struct MachineStateFields {
@@ -466,6 +469,8 @@ void describe(auto& field, MachineStateFields& fields) {
   field(10, state.removals_since);
   field(11, fields.databases);
   field(12, state.next_database_number);
+  field(13, state.last_creation);
+  field(14, state.creation_before_flush);
 }
 
 inline std::string encode(const MachineState& state) { return detail::encoded(state); }

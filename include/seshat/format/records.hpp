@@ -128,6 +128,10 @@ struct MachineState {
   std::uint64_t expiring_count = 0;  // number of keys with a time to live, in all databases
   // Since this entry, removals are recorded by key (kv/keyspace.hpp). 0: they are not.
   Index removals_since = {};
+  // Also since then: the last entry that created a key, and what this was when a database was last
+  // emptied or exchanged. For WATCH of absent keys.
+  Index last_creation = {};
+  Index creation_before_flush = {};
   DatabaseStates databases = new_databases();
   std::uint32_t next_database_number = kDatabases;
 

@@ -345,6 +345,9 @@ class Keyspace {
   [[nodiscard]] std::string removal_key() const;
   [[nodiscard]] Index last_removal();
   void note_removal(Index index);
+  void note_creation() {
+    if (state_.removals_since != Index{}) state_.last_creation = index_;
+  }
 
   HashedBatch batch_;
   LimitedBatch rows_;
@@ -512,7 +515,11 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, cons
   StoredValue value;
   token = {};
   token.number = number;
-  Lookup lookup = read_value(map, key, storage, value, number);
+  // The state comes first: an entry that creates the key between both reads must be after seen_at.
+  MachineState state;
+  Lookup lookup = read_data_state(map, storage, state);
+  if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
+  lookup = read_value(map, key, storage, value, number);
   if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
   if (lookup == Lookup::kFound) {
     token.mod_index = value.mod_index;
@@ -521,10 +528,6 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, cons
     token.there = lookup == Lookup::kFound;
   }
   if (token.there) return Lookup::kFound;
-  MachineState state;
-  lookup = read_data_state(map, storage, state);
-  if (lookup == Lookup::kAbsent) return Lookup::kFound;
-  if (lookup != Lookup::kFound) return lookup;
   if (state.removals_since != Index{}) token.seen_at = state.applied_index;
   return Lookup::kFound;
 }
@@ -564,10 +567,12 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
                           std::optional<std::uint64_t> expires_at_ms, ValueType type) {
   if (expires_at_ms && *expires_at_ms <= state_.time_ms) {
     (void)erase(key);
+    note_creation();
     note_removal(index_);  // the key existed for a moment, which WATCH of an absent key must notice
     return;
   }
   load(key);
+  if (!found_ || is_expired()) note_creation();
   if (reports_changes()) report_write(expires_at_ms);
   if (changes_ != nullptr) changes_->add(key, index_);
   if (gains_ != nullptr) report(type, data);
@@ -713,8 +718,7 @@ inline bool Keyspace::select_number(std::uint32_t number) {
   return false;
 }
 
-// A database without keys has no rows, so it keeps its number. Otherwise, watched keys of the old
-// number count as changed (is_unchanged()).
+// A database without keys has no rows, so it keeps its number.
 inline void Keyspace::flush() {
   const DatabaseState counts = counts_of(state_, database_);
   if (counts.key_count == 0) return;
@@ -722,6 +726,7 @@ inline void Keyspace::flush() {
   state_.expiring_count -= counts.expiring_count;
   if (gains_ != nullptr) gains_->changed_all();
   if (changes_ != nullptr) changes_->add_all();
+  state_.creation_before_flush = state_.last_creation;
   state_.databases[database_] = {state_.next_database_number++, 0, 0};
   select(database_);
 }
@@ -743,6 +748,8 @@ inline void Keyspace::swap(std::uint32_t first, std::uint32_t second) {
   if (second == 0) first_counts.key_count = first_counts.expiring_count = 0;
   if (gains_ != nullptr) gains_->changed_all();
   if (changes_ != nullptr) changes_->add_all();
+  note_creation();  // of all keys that come from the other database
+  state_.creation_before_flush = state_.last_creation;
   state_.databases[first] = second_counts;
   state_.databases[second] = first_counts;
   select(database_);
@@ -777,9 +784,12 @@ inline void Keyspace::note_removal(Index index) {
   batch_.put(removal_key(), encoded_);
 }
 
+// The rows of a database that was emptied can't be read any more. A key that was absent has stayed
+// absent until then if no key at all was created in that time.
 inline bool Keyspace::is_unchanged(std::string_view key, const WatchToken& token) {
   select(token.database);
-  if (number_ != token.number) return false;
+  const bool was_emptied = number_ != token.number;
+  if (was_emptied && (token.there || state_.creation_before_flush > token.seen_at)) return false;
   const bool there = get(key) != nullptr;
   const Index mod_index = found_ ? value_.mod_index : Index{};
   if (there != token.there) return false;

@@ -786,6 +786,8 @@ inline std::string encoded(const MachineState& state) {
   if (configured) record.configuration = detail::to_proto(state.configuration);
   record.expiring_count = state.expiring_count;
   record.removals_since = state.removals_since.value;
+  record.last_creation = state.last_creation.value;
+  record.creation_before_flush = state.creation_before_flush.value;
   if (has_databases(state)) {
     record.databases = detail::encoder(&encode_databases, state.databases);
     record.next_database_number = state.next_database_number;
@@ -812,6 +814,8 @@ inline Result<MachineState> decode_machine_state(std::string_view bytes) {
   state.configuration_index = Index{record.configuration_index};
   state.expiring_count = record.expiring_count;
   state.removals_since = Index{record.removals_since};
+  state.last_creation = Index{record.last_creation};
+  state.creation_before_flush = Index{record.creation_before_flush};
   state.is_extended = record.version == 6;
   return state;
 }

@@ -109,6 +109,8 @@ class Random {
       state.databases[below(kDatabases)] = {static_cast<std::uint32_t>(number()), number(),
                                             number()};
       state.next_database_number = 1 + static_cast<std::uint32_t>(below(1000));
+      state.last_creation = Index{number()};
+      state.creation_before_flush = Index{number()};
       state.is_extended = true;
     }
     return state;

@@ -345,6 +345,27 @@ TEST_CASE("a watched key belongs to its database", "[databases][transaction]") {
   CHECK_FALSE(changed(2, 0, "del k"));
 }
 
+TEST_CASE("emptying a database changes an absent key only if it may have existed in between",
+          "[databases][transaction]") {
+  const auto changed = [](std::initializer_list<std::string_view> lines) {
+    Replica1 r;
+    r.apply({OperationType::kKeepRemovals, 0, {}});
+    r.run(0, "set other 0");
+    r.run(1, "set k 1");
+    const WatchedKey watched = r.watch(0, "k");
+    for (const std::string_view line : lines) r.run(0, line);
+    return r.exec({watched}, {{0, "set done 1"}}).kind == Outcome::Kind::kNone;
+  };
+  CHECK_FALSE(changed({"flushall"}));
+  CHECK_FALSE(changed({"set other 1", "flushdb", "set another 1"}));
+  CHECK(changed({"set k 1", "flushall"}));
+  CHECK(changed({"set k 1", "del k", "flushall"}));
+  CHECK(changed({"set k 1 pxat 1", "flushall"}));
+  CHECK(changed({"flushall", "set k 1", "del k"}));
+  CHECK(changed({"flushall", "set k 1", "flushall"}));
+  CHECK(changed({"swapdb 0 1", "flushall"}));
+}
+
 // ---- All keys -----------------------------------------------------------------------------------
 
 TEST_CASE("SCAN, KEYS and RANDOMKEY see one database", "[databases]") {

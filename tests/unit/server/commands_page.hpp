@@ -90,7 +90,8 @@ waiting, and `XREADGROUP` ends with `UNBLOCKED`.
   }
   if (group != "transactions") return {};
   return R"(
-`EXEC` does nothing and answers null if a watched key has changed, or if its database was emptied or exchanged.
+`EXEC` does nothing and answers null if a watched key has changed, or if its database was exchanged. `FLUSHDB` and
+`FLUSHALL` change a key that does not exist only if any key was created between `WATCH` and them.
 
 If a watched key does not exist, `EXEC` sometimes also answers null because another key was removed. The reason is
 that nodes remember only 16 bits of the hash of each removed key. Each removal between `WATCH` and `EXEC` causes this
