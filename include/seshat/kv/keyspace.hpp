@@ -720,12 +720,12 @@ inline bool Keyspace::select_number(std::uint32_t number) {
 
 // A database without keys has no rows, so it keeps its number.
 inline void Keyspace::flush() {
+  if (changes_ != nullptr) changes_->add_all();  // as in Redis, even if there are no keys
   const DatabaseState counts = counts_of(state_, database_);
   if (counts.key_count == 0) return;
   state_.key_count -= counts.key_count;
   state_.expiring_count -= counts.expiring_count;
   if (gains_ != nullptr) gains_->changed_all();
-  if (changes_ != nullptr) changes_->add_all();
   state_.creation_before_flush = state_.last_creation;
   state_.databases[database_] = {state_.next_database_number++, 0, 0};
   select(database_);
