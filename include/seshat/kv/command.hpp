@@ -254,7 +254,7 @@ enum CommandFlag : std::uint32_t {
   kHearsChanges = 1U << 27,     // CLIENT TRACKING: needs the reports of changed keys
   kForListeners = 1U << 28,     // allowed while a RESP2 client has subscriptions
   // Its replies are pushes in RESP3: they stay in order with messages, and CLIENT REPLY OFF does
-  // not suppress them. Not inside a transaction.
+  // not suppress them.
   kNotice = 1U << 29,
   kPublishes = 1U << 30,  // PUBLISH and SPUBLISH
 };

@@ -12,6 +12,7 @@
 #ifndef SESHAT_SERVER_ADMISSION_HPP
 #define SESHAT_SERVER_ADMISSION_HPP
 
+#include <algorithm>
 #include <cstdint>
 #include <optional>
 #include <string>
@@ -103,9 +104,14 @@ class Admission {
     }
     const bool is_delayed = access_.delays(may_write) || (may_write && store_.pause_if_full()) ||
                             (access_.awaits_leader && needs_leader(command)) ||
-                            (command.has(kSubscribes) && !server_.hear_other_nodes()) ||
+                            (subscribes(command) && !server_.hear_other_nodes()) ||
                             (command.has(kHearsChanges) && !hear_changes());
     return is_delayed ? WaitsFor::kPause : WaitsFor::kNothing;
+  }
+  [[nodiscard]] bool subscribes(const Command& command) const {
+    if (command.kind != CommandKind::kExec) return command.has(kSubscribes);
+    return std::ranges::any_of(session_.transaction.commands(),
+                               [](const auto& queued) { return queued.command->has(kSubscribes); });
   }
   // Whether the request must wait during an election. A client that can be redirected repeats its
   // requests itself. Clients of Redis Sentinel want to know the new leader, not the last one.

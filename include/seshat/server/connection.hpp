@@ -234,7 +234,8 @@ class Connection {
       session_.next_trace = 0;
       executor_.refuse(args, admission_.reply());
     }
-    const bool is_notice = command != nullptr && command->has(kNotice);
+    const bool is_notice =
+        command != nullptr && command->has(kNotice) && !session_.queues(*command);
     if (is_direct && session_.is_muted() && !is_notice) {
       replies_.direct_output().resize(output_size);
     }

@@ -355,7 +355,7 @@ class Requests {
   // Connection delays some requests while these are not 0.
   std::size_t reads_under_way = 0;
   std::size_t watches_under_way = 0;  // included in reads_under_way
-  // Transactions that may select another database for later requests, and changes of users.
+  // Transactions that change the session for later requests, as SELECT does, and changes of users.
   std::size_t selects_under_way = 0;
   SlowWrites slow_writes;
   Request* blocked = nullptr;  // waits for keys, or may begin to

@@ -43,14 +43,16 @@ class TransactionRequest final : public LoggedRequest {
   TransactionRequest(Requests& of_connection, const Command* exec, Commands commands)
       : LoggedRequest(of_connection, exec),
         commands_(std::move(commands)),
-        may_select_(std::ranges::any_of(
-            commands_, [](const auto& queued) { return queued.command->has(kSelects); })) {
-    if (may_select_) ++requests.selects_under_way;
+        changes_session_(std::ranges::any_of(commands_, [](const auto& queued) {
+          // kNoAuth: AUTH and HELLO
+          return (queued.command->flags & (kSelects | kNoAuth | kNotice)) != 0;
+        })) {
+    if (changes_session_) ++requests.selects_under_way;
   }
 
   [[nodiscard]] const Commands& commands() const { return commands_; }
   void ending() override {
-    if (may_select_) --requests.selects_under_way;
+    if (changes_session_) --requests.selects_under_way;
     Commands().swap(commands_);
     LoggedRequest::ending();
   }
@@ -86,25 +88,41 @@ class TransactionRequest final : public LoggedRequest {
     constexpr std::size_t kMaxLocalBytes = 8 << 20;
     constexpr std::size_t kArrayHeaderBytes = 32;
     reply.reserve(replies.size() + kArrayHeaderBytes);
-    resp::Writer to = writer();
-    to.array(commands_.size());
+    writer().array(commands_.size());
     std::size_t local_bytes = 0;
     for (const auto& [queued, words] : commands_) {
+      const std::size_t begin = reply.size();
+      resp::Writer to = writer();
       if (queued->is_about_keys()) {
         kv::reply_resp3(take_first_reply(replies), queued, to);
       } else if (local_bytes > kMaxLocalBytes) {
         to.error("ERR transaction too large: this command was not run");
       } else {
-        const std::vector<std::string_view> arguments(words.begin(), words.end());
-        const std::size_t begin = reply.size();
-        queued->local({*queued, arguments, requests.session, requests.host.control(), reply});
+        run_local(*queued, words);
         local_bytes += reply.size() - begin;
       }
+      const std::string_view own = std::string_view(reply).substr(begin);
+      if (own.starts_with('-')) requests.host.control().stats.count_error(own.substr(1));
     }
+  }
+  void run_local(const Command& queued, const TransactionQueue::Words& words) {
+    Session& session = requests.session;
+    const std::vector<std::string_view> arguments(words.begin(), words.end());
+    // A subscription lasts, so the user must still have the permission now.
+    if (queued.has(kSubscribes) && session.permissions) {
+      const Verdict verdict = session.permissions->check(queued, arguments);
+      if (!verdict.is_allowed()) {
+        return writer().error(acl_commands::no_permission_text(verdict, queued.name));
+      }
+    }
+    if (queued.has(kNotice)) requests.replies.precedes_messages(*this);
+    queued.local({queued, arguments, session, requests.host.control(), reply});
+    if (queued.name == "hello") protocol = session.protocol;  // also for the replies that follow
   }
 
   Commands commands_;
-  const bool may_select_;  // another database for later requests
+  // Later requests may get another database, user or protocol, or find the client subscribed.
+  const bool changes_session_;
 };
 
 // Executes the transactions and scripts of one connection.
@@ -117,10 +135,8 @@ class Transactions {
     TransactionQueue& transaction = requests_.session.transaction;
     const std::size_t max_bytes = requests_.host.limits().max_request_size_bytes;
     std::string problem;
-    // These would change the format of the replies of EXEC, or turn them off.
-    const bool changes_replies = command.name == "hello" || command.name == "client|reply";
-    if (command.kind == CommandKind::kAdmin || (command.flags & (kNoMulti | kNotice)) != 0 ||
-        changes_replies) {
+    const bool mutes = command.name == "client|reply";  // it would leave gaps in the reply of EXEC
+    if (command.kind == CommandKind::kAdmin || command.has(kNoMulti) || mutes) {
       problem = "ERR Command not allowed inside a transaction";
     } else if (command.has(kDenyOom) && requests_.host.store().disk_is_full()) {
       problem = kDiskFull;

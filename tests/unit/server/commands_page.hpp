@@ -42,7 +42,7 @@ A message reaches the clients that have subscribed and read fast enough, on all 
 [consistency.md](consistency.md#publishsubscribe) says what is promised. `PUBLISH` counts the clients of its own
 node, as in Redis Cluster. So does `PUBSUB`, except for
 [applications that know one server](guide.md#applications-that-were-written-for-redis): they get the counts of all
-nodes. `SUBSCRIBE` and the like are not allowed inside `MULTI`; `PUBLISH` is.
+nodes. Inside `MULTI`, `SUBSCRIBE` and `PUBLISH` take effect when the transaction has been applied.
 )";
   }
   if (group == "list") {
@@ -113,7 +113,7 @@ These commands do not do all that they do in Redis 7.0. `tests/redis/differences
 | command | difference |
 |---|---|
 | `KEYS`, `SCAN`, `RANDOMKEY` | not allowed inside `MULTI` and scripts |
-| `SUBSCRIBE`, `PSUBSCRIBE`, `SSUBSCRIBE`, `CLIENT TRACKING` | not allowed inside `MULTI` |
+| `CLIENT TRACKING`, `CLIENT REPLY` | not allowed inside `MULTI` |
 | `EVAL`, `EVALSHA`, `FCALL` | run on every node, so their time is limited; [scripts.md](scripts.md) |
 | `PUBLISH`, `SPUBLISH` | return 0 inside a script, because every node sends the message to its own clients |
 | `INCRBYFLOAT`, `HINCRBYFLOAT` | add decimals exactly, up to the largest double; Redis rounds as its processor does |

@@ -243,11 +243,29 @@ TEST_CASE("a message is sent although the client of its transaction has gone", "
   CHECK(node.server.published == std::vector<std::string>{"a: hi"});
 }
 
-TEST_CASE("subscriptions can't change inside a transaction", "[pubsub]") {
+TEST_CASE("a transaction subscribes after its entry, and before later requests and messages",
+          "[pubsub]") {
   Node node;
   Client& client = node.client(1);
-  CHECK_THAT(client.send("MULTI\r\nSUBSCRIBE a\r\nEXEC\r\n"),
-             ContainsSubstring("-ERR Command not allowed inside a transaction\r\n-EXECABORT"));
+  (void)client.send("MULTI\r\nSET k v\r\nSUBSCRIBE a\r\nPUBLISH a hi\r\n");
+  CHECK(client.send("EXEC\r\nPING\r\n").empty());
+  CHECK(node.client(2).send("PUBLISH a early\r\n") == ":0\r\n");
+  node.db.apply_next({Outcome::Kind::kReply, 0, "+OK\r\n"});
+  CHECK(client.receive() ==
+        "*3\r\n+OK\r\n*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n:1\r\n"
+        "*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$2\r\nhi\r\n*2\r\n$4\r\npong\r\n$0\r\n\r\n");
+}
+
+TEST_CASE("a transaction that subscribes waits until the other nodes send their messages",
+          "[pubsub]") {
+  Node node;
+  Client& client = node.client(1);
+  CHECK(client.send("MULTI\r\nSUBSCRIBE a\r\n") == "+OK\r\n+QUEUED\r\n");
+  node.server.hears_others = false;
+  CHECK(client.send("EXEC\r\n").empty());
+  node.server.hears_others = true;
+  client.connection().pause_changed();
+  CHECK(client.receive().starts_with("*1\r\n"));
 }
 
 // ---- What others see ----------------------------------------------------------------------------
