@@ -316,7 +316,7 @@ TEST_CASE("INFO, the slow log and the statistics describe the executed commands"
   const resp::Value log = client.receive_value();
   REQUIRE(log.elements.size() == 5);  // INFO, GET, SET, RESETSTAT, CONFIG SET, but not NOSUCH
   const std::vector<resp::Value>& set = log.elements[2].elements;
-  CHECK(text_of(set[3]) == "set key ... (1 more arguments)");
+  CHECK(text_of(set[3]) == "SET key value");
   CHECK(set[2].integer > 0);
   CHECK(std::abs(set[1].integer - std::time(nullptr)) < 60);
 }

@@ -15,6 +15,7 @@ A mode says how two replies are compared. Everything is exact but for:
                removed, with Redis, too; in a transaction the same as kind
     times      everything but when entries of streams were delivered, when consumers were seen, and how many
                nodes the tree of a stream has
+    slowlog    the arguments in the entries of SLOWLOG GET
     scan       SCAN runs to its end; the keys that it returned, each once, as a set
 
 Between MULTI and EXEC modes wait for the reply of EXEC.
@@ -54,6 +55,8 @@ def same(mode, left, right):
         return False
     if mode == "times":
         return _without_times(left) == _without_times(right)
+    if mode == "slowlog":
+        return [entry[1][3] for entry in left[1]] == [entry[1][3] for entry in right[1]]
     if mode == "set":
         return left[0] in "*~%" and _sorted(left[1]) == _sorted(right[1])
     if mode == "float":

@@ -17,7 +17,6 @@
 #define SESHAT_SERVER_REQUESTS_HPP
 
 #include <algorithm>
-#include <array>
 #include <cstddef>
 #include <cstdint>
 #include <map>
@@ -95,23 +94,18 @@ void count_command(ServerControl& server, const Session& session, const Command&
   }
 }
 
-// Measures a command whose reply comes later. Of its arguments it keeps only the beginning of the
-// first.
+// Measures a command whose reply comes later.
 class CommandTimer {
  public:
   CommandTimer(const Command& command, Args args, std::uint64_t began_us)
-      : command_(&command), began_us_(began_us), argument_count_(args.size()) {
-    if (args.size() < 2) return;
-    first_argument_size_ = args[1].size();
-    args[1].copy(first_argument_.data(), first_argument_.size());
-  }
+      : command_(&command), began_us_(began_us), arguments_(args) {}
 
   // The time so far does not count: the request has waited for a key.
   void restart(std::uint64_t now_us) { began_us_ = now_us; }
   void stop(ServerControl& server, const Session& session, std::string_view reply) const {
     --server.stats.in_flight;
     count_command(server, session, *command_, server.now_us() - began_us_, reply,
-                  [this] { return arguments(); });
+                  [this] { return arguments_.logged(); });
   }
   // Makes a trace of the request. `request`: without the command and its times.
   void trace(ServerControl& server, AnsweredRequest request) const {
@@ -124,23 +118,9 @@ class CommandTimer {
   Traced traced;  // whether to call trace() after stop()
 
  private:
-  [[nodiscard]] std::vector<std::string> arguments() const {
-    std::vector<std::string> shown = {std::string(command_->name)};
-    if (argument_count_ > 1) {
-      shown.push_back(shortened_argument({first_argument_.data(), first_argument_.size()},
-                                         first_argument_size_));
-    }
-    if (argument_count_ > 2) {
-      shown.push_back("... (" + std::to_string(argument_count_ - 2) + " more arguments)");
-    }
-    return shown;
-  }
-
   const Command* command_;
   std::uint64_t began_us_;
-  std::size_t argument_count_;  // with the name
-  std::size_t first_argument_size_ = 0;
-  std::array<char, 64> first_argument_{};
+  KeptArguments arguments_;
 };
 
 class Requests;

@@ -13,8 +13,10 @@
 #define SESHAT_SERVER_SLOW_LOG_HPP
 
 #include <algorithm>
+#include <array>
 #include <cstddef>
 #include <cstdint>
+#include <cstring>
 #include <deque>
 #include <functional>
 #include <map>
@@ -31,8 +33,21 @@ namespace seshat {
 
 // The arguments that the log keeps: at most 32, at most 128 bytes of each, and without secrets.
 [[nodiscard]] std::vector<std::string> logged_arguments(std::span<const std::string_view> args);
-// The beginning of an argument of `size_bytes` bytes, followed by how many bytes are missing.
-[[nodiscard]] std::string shortened_argument(std::string_view beginning, std::size_t size_bytes);
+
+// What the log needs of a request whose reply comes later. Few requests are slow, so this only
+// copies bytes, and needs no allocation for a short request.
+class KeptArguments {
+ public:
+  explicit KeptArguments(std::span<const std::string_view> args);
+  // As logged_arguments().
+  [[nodiscard]] std::vector<std::string> logged() const;
+
+ private:
+  // For each argument its size, then its beginning. They are in `few_` if they fit.
+  std::array<char, 256> few_;
+  std::string many_;
+  std::size_t count_;
+};
 
 class SlowLog {
  public:
@@ -208,29 +223,58 @@ inline bool is_secret(std::span<const std::string_view> args, std::size_t index)
          is_named(args, index - 1, "client.requirepass");
 }
 
-}  // namespace slow_log_detail
-
-inline std::string shortened_argument(std::string_view beginning, std::size_t size_bytes) {
-  beginning = beginning.substr(0, slow_log_detail::kMaxArgumentSizeBytes);
-  if (size_bytes <= beginning.size()) return std::string(beginning.substr(0, size_bytes));
-  return std::string(beginning) + "... (" + std::to_string(size_bytes - beginning.size()) +
-         " more bytes)";
+// `args`: at least the beginnings of the first kMaxArguments of `count` arguments. `size_of(i)`
+// returns the whole size of one.
+template <class SizeOf>
+std::vector<std::string> logged(std::span<const std::string_view> args, std::size_t count,
+                                SizeOf size_of) {
+  // The last place is needed to say how many arguments are missing.
+  const std::size_t shown = count > kMaxArguments ? kMaxArguments - 1 : count;
+  std::vector<std::string> texts;
+  for (std::size_t i = 0; i < shown; ++i) {
+    const bool is_hidden = is_secret(args, i);
+    texts.emplace_back(is_hidden ? kRedacted : args[i].substr(0, kMaxArgumentSizeBytes));
+    if (is_hidden || size_of(i) <= kMaxArgumentSizeBytes) continue;
+    texts.back() += "... (" + std::to_string(size_of(i) - kMaxArgumentSizeBytes) + " more bytes)";
+  }
+  if (count > shown) texts.push_back("... (" + std::to_string(count - shown) + " more arguments)");
+  return texts;
 }
 
+}  // namespace slow_log_detail
+
 inline std::vector<std::string> logged_arguments(std::span<const std::string_view> args) {
+  return slow_log_detail::logged(args, args.size(), [&](std::size_t i) { return args[i].size(); });
+}
+
+inline KeptArguments::KeptArguments(std::span<const std::string_view> args) : count_(args.size()) {
   namespace detail = slow_log_detail;
-  // The last place is needed to say how many arguments are missing.
-  const std::size_t shown =
-      args.size() > detail::kMaxArguments ? detail::kMaxArguments - 1 : args.size();
-  std::vector<std::string> logged;
-  for (std::size_t i = 0; i < shown; ++i) {
-    logged.push_back(detail::is_secret(args, i) ? std::string(detail::kRedacted)
-                                                : shortened_argument(args[i], args[i].size()));
+  args = args.first(std::min(count_, detail::kMaxArguments));
+  std::size_t kept_bytes = 0;
+  for (const std::string_view arg : args) {
+    kept_bytes += sizeof(std::size_t) + std::min(arg.size(), detail::kMaxArgumentSizeBytes);
   }
-  if (args.size() > shown) {
-    logged.push_back("... (" + std::to_string(args.size() - shown) + " more arguments)");
+  if (kept_bytes > few_.size()) many_.resize(kept_bytes);
+  char* next = many_.empty() ? few_.data() : many_.data();
+  for (const std::string_view arg : args) {
+    const std::size_t size_bytes = arg.size();
+    std::memcpy(next, &size_bytes, sizeof(size_bytes));
+    next += sizeof(size_bytes);
+    next += arg.copy(next, detail::kMaxArgumentSizeBytes);
   }
-  return logged;
+}
+
+inline std::vector<std::string> KeptArguments::logged() const {
+  namespace detail = slow_log_detail;
+  std::vector<std::size_t> sizes(std::min(count_, detail::kMaxArguments));
+  std::vector<std::string_view> args;
+  const char* next = many_.empty() ? few_.data() : many_.data();
+  for (std::size_t& size_bytes : sizes) {
+    std::memcpy(&size_bytes, next, sizeof(size_bytes));
+    next += sizeof(size_bytes);
+    next += args.emplace_back(next, std::min(size_bytes, detail::kMaxArgumentSizeBytes)).size();
+  }
+  return detail::logged(args, count_, [&](std::size_t i) { return sizes[i]; });
 }
 
 }  // namespace seshat

@@ -506,10 +506,10 @@ TEST_CASE("a write's time ends when it is applied, a read's when it is served", 
   REQUIRE(entries.size() == 2);
   using Logged = std::vector<std::string>;
   CHECK(entries[1].took_us == 5000);
-  CHECK(entries[1].arguments == Logged{"set", "key", "... (1 more arguments)"});
+  CHECK(entries[1].arguments == Logged{"SET", "key", "value"});
   CHECK(entries[0].took_us == 7000);
   CHECK(entries[0].arguments ==
-        Logged{"exists", std::string(64, 'k') + "... (136 more bytes)", "... (2 more arguments)"});
+        Logged{"EXISTS", std::string(128, 'k') + "... (72 more bytes)", "b", "c"});
 }
 
 TEST_CASE("passwords in requests are not in the slow log", "[access]") {

@@ -403,4 +403,13 @@ TEST_CASE("a wrong CONFIG SET gets the error of Redis and changes nothing", "[ac
   CHECK(refusal({huge, "1"}).size() < 300);
 }
 
+TEST_CASE("a request that is answered later is logged as one that is answered at once",
+          "[access]") {
+  const std::string longer(129, 'x');
+  for (const Words& args : {Words{"ping"}, Words{"set", "", longer}, Words(32, "k"),
+                            Words(40, longer), Words{"acl", "setuser", "ann", ">secret"}}) {
+    CHECK(KeptArguments(args).logged() == logged_arguments(args));
+  }
+}
+
 }  // namespace seshat::access_test
