@@ -21,7 +21,6 @@ async function start(address) {
     if (!response.ok) throw new Error(`${path}: ${response.status} ${text.slice(0, 300)}`);
     return text.startsWith('{') ? JSON.parse(text) : text;
   };
-  // Its name for the connection changes when it finds that the server is a cluster.
   return async (path, form) => {
     const { connections: [connection] } = await call('connections');
     return call(`apiv2/${path.replace('@', connection.conId)}`, form);

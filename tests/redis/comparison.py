@@ -8,7 +8,8 @@ A mode says how two replies are compared. Everything is exact but for:
                given as that point, not as a time from now
     kind       only the type, and whether it is nil; of errors also the first word
     keys       a map: the same keys in the same order, whatever the values (RESP2: a flat array)
-    match:RE   both texts match the regular expression (Python's, searched in the bytes)
+    match:RE   both texts match the regular expression (Python's, searched in the bytes, or in how an array is
+               shown)
     float      numbers that are the same but for the rounding of a long double, without needless digits;
                or a number beyond what a double holds, which Seshat refuses (differences.txt)
     soon       asked again for up to 5 s, until both say the same: an expired key counts until it is
@@ -25,7 +26,7 @@ import math
 import re
 import time
 
-from resp import CLOSED, QUEUED, Connection, encode, is_error, is_nil
+from resp import CLOSED, QUEUED, Connection, encode, is_error, is_nil, show
 
 FAR_S = 3_000_000_000
 SCAN_CALLS = 10_000
@@ -103,7 +104,8 @@ def _keys(reply):
 
 
 def _matches(pattern, reply):
-    return isinstance(reply[1], bytes) and re.search(pattern, reply[1]) is not None
+    text = reply[1] if isinstance(reply[1], bytes) else show(reply).encode()
+    return re.search(pattern, text) is not None
 
 
 class Result:

@@ -231,7 +231,7 @@ inline void hello(const LocalCall& call) {
   reply.field("version", kRedisVersion);
   reply.field("proto", options.protocol == resp::Protocol::kResp3 ? 3 : 2);
   reply.field("id", call.session.id);
-  reply.field("mode", "cluster");
+  reply.field("mode", call.server.seems_standalone(call.session) ? "standalone" : "cluster");
   reply.field("role", leads ? "master" : "replica");
   reply.bulk("modules");
   reply.array(0);

@@ -102,6 +102,13 @@ class ServerControl {
   MasterChanges master_changes;  // for clients of Redis Sentinel
   // The names of the one master, for SENTINEL MASTERS; separated by commas.
   std::string master_names = "mymaster";
+  // client.on_follower = "auto"
+  bool hides_cluster = false;
+  // Whether a client is told that this is a standalone server. Tools that find a cluster use only
+  // database 0.
+  [[nodiscard]] bool seems_standalone(const Session& session) const {
+    return hides_cluster && !session.follows_moved;
+  }
   // This node stops after the requests under way have been answered.
   bool is_shutting_down = false;
 

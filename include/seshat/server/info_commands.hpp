@@ -20,8 +20,10 @@
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/scan_commands.hpp"
 #include "seshat/node/metrics.hpp"
+#include "seshat/server/connection_commands.hpp"
 #include "seshat/server/control.hpp"
 #include "seshat/slots.hpp"
+#include "seshat/version.hpp"
 
 namespace seshat::info_commands {
 
@@ -41,6 +43,20 @@ inline bool section_is_wanted(Args wanted, std::string_view section) {
            equals_ignoring_case(name, "everything") ||
            (by_default && equals_ignoring_case(name, "default"));
   });
+}
+
+// The lines that say what kind of server this is. The cluster client of redis-py 4 begins with INFO
+// without a section, and gives up unless that has cluster_enabled:1. Tools that only want to know
+// whether there is a cluster ask for the section.
+inline void append_identity(const LocalCall& call, std::string_view section, std::string& out) {
+  const bool is_standalone = call.server.seems_standalone(call.session);
+  if (section == "server") {
+    node_info::line(out, "redis_version", connection_commands::kRedisVersion);
+    node_info::line(out, "seshat_version", kVersion);
+    node_info::line(out, "redis_mode", is_standalone ? "standalone" : "cluster");
+  } else if (section == "cluster") {
+    node_info::line(out, "cluster_enabled", is_standalone && call.args.size() > 1 ? "0" : "1");
+  }
 }
 
 }  // namespace detail
@@ -99,6 +115,7 @@ inline void info(const LocalCall& call) {
     std::string title = section == "cpu" ? "CPU" : std::string(section);
     title[0] = to_upper(title.substr(0, 1))[0];
     text += "# " + title + "\r\n";
+    detail::append_identity(call, section, text);
     call.server.append_info(section, text);
   }
   call.reply().verbatim("txt", text);

@@ -28,6 +28,8 @@ namespace seshat::operator_commands {
 inline void config_get(const LocalCall& call) {
   std::vector<std::pair<std::string, std::string>> found;
   for (auto& setting : call.server.settings()) {
+    const bool is_standalone = call.server.seems_standalone(call.session);
+    if (is_standalone && setting.first == "cluster-enabled") setting.second = "no";
     for (const std::string_view pattern : call.args.subspan(2)) {
       if (!glob_matches(pattern, setting.first, Case::kInsensitive)) continue;
       found.push_back(std::move(setting));

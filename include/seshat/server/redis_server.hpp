@@ -71,7 +71,6 @@
 #include "seshat/server/subscriptions.hpp"
 #include "seshat/server/trace_exporter.hpp"
 #include "seshat/server/users.hpp"
-#include "seshat/version.hpp"
 
 namespace seshat {
 
@@ -388,6 +387,7 @@ inline Result<void> RedisServer::open() {
   use_settings();
   node_->publishing().set_subscribers(this);
   master_names = config_.client.master_names;
+  hides_cluster = config_.client.on_follower == Config::OnFollower::kAuto;
   for (const std::string_view name : split(master_names, ", ")) {
     master_changes.add_name(name);
   }
@@ -679,15 +679,11 @@ inline void RedisServer::append_info(std::string_view section, std::string& out)
   if (section == "commandstats") return stats.append_command_stats(out);
   if (section == "errorstats") return stats.append_error_stats(out);
   if (section == "latencystats") return stats.append_latency_stats(out);
-  if (section == "cluster") return node_info::line(out, "cluster_enabled", std::uint64_t{1});
   node_->append_info(section, out);
 }
 
 inline void RedisServer::append_server_info(std::string& out) const {
   using node_info::line;
-  line(out, "redis_version", connection_commands::kRedisVersion);
-  line(out, "seshat_version", kVersion);
-  line(out, "redis_mode", "cluster");
   process_info::append_os(out);
   line(out, "arch_bits", sizeof(void*) * 8);
   line(out, "multiplexing_api", "asio");

@@ -521,12 +521,13 @@ TEST_CASE("COMMAND GETKEYS finds keys or says why not, in Redis' words", "[comma
 TEST_CASE("INFO shows all sections, or those asked for, as Redis lays them out", "[commands]") {
   Client client;
   CHECK(client.ask("INFO nosuch") == "$0\r\n\r\n");
-  CHECK(client.ask("INFO cluster") == bulk("# Cluster\r\nabout:cluster\r\n"));
+  CHECK(client.ask("INFO cluster") == bulk("# Cluster\r\ncluster_enabled:1\r\nabout:cluster\r\n"));
   CHECK(client.ask("INFO RAFT cluster") ==
-        bulk("# Raft\r\nabout:raft\r\n\r\n# Cluster\r\nabout:cluster\r\n"));
+        bulk("# Raft\r\nabout:raft\r\n\r\n# Cluster\r\ncluster_enabled:1\r\nabout:cluster\r\n"));
   for (const char* line : {"INFO", "INFO everything", "INFO ALL", "INFO default"}) {
     const std::string text = client.reply(line).text;
-    CHECK_THAT(text, StartsWith("# Server\r\nabout:server\r\n\r\n# Clients\r\n"));
+    CHECK_THAT(text, StartsWith("# Server\r\nredis_version:7.0.15\r\n"));
+    CHECK(text.find("redis_mode:cluster\r\nabout:server\r\n\r\n# Clients\r\n") != text.npos);
     CHECK_THAT(text, EndsWith("# Keyspace\r\nabout:keyspace\r\n"));
   }
   CHECK(client.resp3().ask("INFO nosuch") == "=4\r\ntxt:\r\n");
