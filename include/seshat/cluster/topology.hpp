@@ -80,6 +80,18 @@ struct ClusterStatus {
   std::vector<MemberStatus> members;
 };
 
+// What a node has applied, as it last reported. Redis calls the position in its stream of writes
+// the replication offset; here it is an index of the log.
+[[nodiscard]] inline std::uint64_t replication_offset(const ClusterStatus& cluster, NodeId node) {
+  for (const MemberStatus& member : cluster.members) {
+    if (member.info.id != node || !member.status) continue;
+    for (const GroupStatus& group : member.status->groups) {
+      if (group.group == kFirstDataGroup) return group.applied_index.value;
+    }
+  }
+  return 0;
+}
+
 // ---- What a node has heard from its peers -------------------------------------------------------
 
 // The last status report of each peer, and the refusals that were logged.

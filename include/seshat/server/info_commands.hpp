@@ -232,7 +232,8 @@ inline std::vector<const ClusterNode*> reachable(const Topology& topology,
   return nodes;
 }
 
-inline void shards_node(const ClusterNode& node, bool leads, bool up, resp::Writer& reply) {
+inline void shards_node(const ClusterNode& node, bool leads, bool up, std::uint64_t offset,
+                        resp::Writer& reply) {
   reply.map(node.tls_port != 0 ? 8 : 7);
   reply.field("id", cluster_node_name(node.id));
   reply.field("port", node.port);
@@ -242,7 +243,7 @@ inline void shards_node(const ClusterNode& node, bool leads, bool up, resp::Writ
   reply.field("ip", node.host);
   reply.field("endpoint", node.host);
   reply.field("role", leads ? "master" : "replica");
-  reply.field("replication-offset", 0);
+  reply.field("replication-offset", offset);
   reply.field("health", up ? "online" : "fail");
 }
 
@@ -282,6 +283,7 @@ inline void cluster_slots(const LocalCall& call) {
 inline void cluster_shards(const LocalCall& call) {
   call.session.follows_moved = true;
   const Topology topology = call.server.topology();
+  const ClusterStatus status = call.server.cluster_status();
   resp::Writer reply = call.reply();
   reply.array(topology.shards.size());
   for (const ClusterShard& shard : topology.shards) {
@@ -297,7 +299,8 @@ inline void cluster_shards(const LocalCall& call) {
     reply.array(nodes.size());
     for (const ClusterNode* node : nodes) {
       const bool up = node->connected || node->id == topology.self;
-      detail::shards_node(*node, node->id == shard.leader, up, reply);
+      detail::shards_node(*node, node->id == shard.leader, up, replication_offset(status, node->id),
+                          reply);
     }
   }
 }

@@ -65,18 +65,6 @@ inline std::vector<const ClusterNode*> others(const Topology& topology, NodeId e
   return nodes;
 }
 
-// What a node has applied, as it last reported. Redis calls the position in its stream of writes
-// the replication offset; here it is an index of the log.
-inline std::uint64_t offset_of(const ClusterStatus& cluster, NodeId node) {
-  for (const MemberStatus& member : cluster.members) {
-    if (member.info.id != node || !member.status) continue;
-    for (const GroupStatus& group : member.status->groups) {
-      if (group.group == kFirstDataGroup) return group.applied_index.value;
-    }
-  }
-  return 0;
-}
-
 inline void reply_fields(const Fields& fields, resp::Writer& reply) {
   reply.map(fields.size());
   for (const auto& [name, value] : fields) {
@@ -134,7 +122,7 @@ inline void role(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const ClusterStatus status = call.server.cluster_status();
   const ClusterNode* leader = detail::leader(topology);
-  const auto offset = static_cast<std::int64_t>(detail::offset_of(status, topology.self));
+  const auto offset = static_cast<std::int64_t>(replication_offset(status, topology.self));
   resp::Writer reply = call.reply();
   if (leader == nullptr || leader->id != topology.self) {
     reply.array(5);
@@ -154,7 +142,7 @@ inline void role(const LocalCall& call) {
     reply.array(3);
     reply.bulk(follower->host);
     reply.bulk(std::to_string(follower->port_for(call.session.by_tls)));
-    reply.bulk(std::to_string(detail::offset_of(status, follower->id)));
+    reply.bulk(std::to_string(replication_offset(status, follower->id)));
   }
 }
 
@@ -198,16 +186,17 @@ inline void replicas(const LocalCall& call) {
     const std::string port = std::to_string(node->port_for(call.session.by_tls));
     detail::Fields fields = detail::describe(call, node, node->host + ":" + port,
                                              is_up ? "slave" : "s_down,slave,disconnected");
-    detail::add(fields, {{"info-refresh", "0"},
-                         {"role-reported", "slave"},
-                         {"role-reported-time", "0"},
-                         {"master-link-down-time", "0"},
-                         {"master-link-status", is_up && leader != nullptr ? "ok" : "err"},
-                         {"master-host", leader == nullptr ? "?" : leader->host},
-                         {"master-port", master_port},
-                         {"slave-priority", "100"},
-                         {"slave-repl-offset", std::to_string(detail::offset_of(status, node->id))},
-                         {"replica-announced", "1"}});
+    detail::add(fields,
+                {{"info-refresh", "0"},
+                 {"role-reported", "slave"},
+                 {"role-reported-time", "0"},
+                 {"master-link-down-time", "0"},
+                 {"master-link-status", is_up && leader != nullptr ? "ok" : "err"},
+                 {"master-host", leader == nullptr ? "?" : leader->host},
+                 {"master-port", master_port},
+                 {"slave-priority", "100"},
+                 {"slave-repl-offset", std::to_string(replication_offset(status, node->id))},
+                 {"replica-announced", "1"}});
     detail::reply_fields(fields, reply);
   }
 }
