@@ -449,6 +449,9 @@ inline std::optional<std::string> ClusterChanges::why_not_promote(NodeId node, b
 // Two requests with different targets could move the leadership back and forth until they time out.
 // So a request leaves a group alone once `to` has led it, and after kMaxTransfers attempts.
 inline void ClusterChanges::transfer(NodeId to, bool everywhere, Answer answer) {
+  if (!membership_.record()) {
+    return answer({CallStatus::kNotReady, "the cluster is still being founded"});
+  }
   if (const auto why = why_not_lead(to)) return answer({CallStatus::kRefused, *why});
   const auto transfers = std::make_shared<std::map<GroupId, Transfer>>();
   const auto progress = [this, to, everywhere, transfers] {

@@ -803,6 +803,11 @@ TEST_CASE("a transfer that a group has no leader for is answered in time", "[cha
              Catch::Matchers::StartsWith("it did not become leader in time"));
 }
 
+TEST_CASE("a transfer is to be tried again while the cluster is being founded", "[changes]") {
+  Town town(3);
+  CHECK(town.ask(1, AdminAction::kTransferLeader, 2).only().status == CallStatus::kNotReady);
+}
+
 TEST_CASE("leadership goes to nobody who can't lead", "[changes]") {
   const auto town = Town::founded(3, 4, {false, Town::kAnswerTimeoutMs});
   town->lead_all(1);
