@@ -125,18 +125,14 @@ inline std::uint64_t room_for_a_request(const Config& config, std::uint64_t limi
     const Config& at_start, const Config& live) {
   const auto address = split_address(at_start.node.client_addr);
   std::vector<std::pair<std::string, std::string>> settings = {
-      {"appendfsync", "always"},
-      {"appendonly", "yes"},
       {"bind", address ? address->host : ""},
       {"cluster-enabled", "yes"},
       {"databases", std::to_string(at_start.client.databases)},
       {"dir", at_start.node.data_dir},
       {"io-threads", std::to_string(at_start.node.threads)},
       {"maxmemory", std::to_string(at_start.storage.memory_mb << 20)},
-      {"maxmemory-policy", "noeviction"},
       {"port", address && !at_start.client.tls_only ? std::to_string(address->port) : "0"},
       {"proto-max-bulk-len", std::to_string(at_start.limits.max_request_size_bytes)},
-      {"save", ""},
       {"tls-auth-clients",
        std::get<std::string>(config::find_key("client.tls_auth_clients")->get(live))},
       {"tls-ca-cert-file", live.client.tls_ca_file},

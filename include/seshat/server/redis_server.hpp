@@ -50,6 +50,7 @@
 #include "seshat/config.hpp"
 #include "seshat/config/credentials.hpp"
 #include "seshat/config/file_shares.hpp"
+#include "seshat/config/ignored_settings.hpp"
 #include "seshat/config/key_event_classes.hpp"
 #include "seshat/config/live_settings.hpp"
 #include "seshat/node/local_node.hpp"
@@ -198,7 +199,9 @@ class RedisServer final : public Server,
   }
   [[nodiscard]] std::uint64_t wall_us() const override { return wall_clock_us(); }
   [[nodiscard]] std::vector<std::pair<std::string, std::string>> settings() const override {
-    return all_settings(config_, live_);
+    auto all = all_settings(config_, live_);
+    ignored_.append_to(all);
+    return all;
   }
   [[nodiscard]] std::optional<std::string> change_settings(
       std::span<const std::string_view> names_and_values) override;
@@ -260,6 +263,7 @@ class RedisServer final : public Server,
   const Config& config_;  // at the start
   Config last_read_;      // as last read from its file
   Config live_;           // in effect, including changes by CONFIG SET and SIGHUP
+  IgnoredSettings ignored_;
   Logger logger_;
   const ReloadSettings reload_;
   Credentials credentials_;  // for new connections
@@ -643,8 +647,11 @@ inline std::size_t RedisServer::use_credentials(Credentials now) {
 
 inline std::optional<std::string> RedisServer::change_settings(
     std::span<const std::string_view> names_and_values) {
+  IgnoredSettings ignored = ignored_;
+  std::vector<std::string_view> others;
+  if (auto problem = ignored.change(names_and_values, others)) return problem;
   Config changed = live_;
-  if (auto problem = change_live(changed, names_and_values)) return problem;
+  if (auto problem = change_live(changed, others)) return problem;
   const std::size_t clients = changed.limits.max_concurrent_client_connections;
   if (clients > clients_->max_clients()) {
     const std::size_t possible = reserve_files(config_, clients);
@@ -656,6 +663,7 @@ inline std::optional<std::string> RedisServer::change_settings(
     }
   }
   live_ = std::move(changed);
+  ignored_ = std::move(ignored);
   use_settings();
   logger_.set_levels(log_levels(live_));
   return std::nullopt;

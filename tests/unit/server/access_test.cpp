@@ -4,12 +4,16 @@
 #include <algorithm>
 #include <array>
 #include <cstdint>
+#include <filesystem>
+#include <fstream>
+#include <iterator>
 #include <set>
 #include <string>
 #include <string_view>
 #include <utility>
 #include <vector>
 
+#include "seshat/config/ignored_settings.hpp"
 #include "seshat/config/live_settings.hpp"
 #include "seshat/server/slow_log.hpp"
 #include "seshat/server/stats.hpp"
@@ -396,7 +400,7 @@ TEST_CASE("a wrong CONFIG SET gets the error of Redis and changes nothing", "[ac
         failed("timeout", "argument couldn't be parsed into an integer"));
   CHECK(refusal({"protected-mode", "maybe"}) ==
         failed("protected-mode", "argument must be 'yes' or 'no'"));
-  for (const char* name : {"port", "databases", "appendonly", "raft.lease_ms", "node.id"}) {
+  for (const char* name : {"port", "databases", "maxmemory", "raft.lease_ms", "node.id"}) {
     CHECK(refusal({name, "1"}) == failed(name, "can't set immutable config"));
   }
   const std::string huge(100'000, 'x');
@@ -410,6 +414,27 @@ TEST_CASE("a request that is answered later is logged as one that is answered at
                             Words(40, longer), Words{"acl", "setuser", "ann", ">secret"}}) {
     CHECK(KeptArguments(args).logged() == logged_arguments(args));
   }
+}
+
+TEST_CASE("every ignored setting accepts its own value, and is in the documentation", "[access]") {
+  std::ifstream file(std::filesystem::path(__FILE__).parent_path() / "../../../docs/operations.md");
+  const std::string page(std::istreambuf_iterator<char>(file), {});
+  IgnoredSettings ignored;
+  std::vector<std::pair<std::string, std::string>> settings;
+  ignored.append_to(settings);
+  for (const auto& [name, value] : settings) {
+    INFO(name);
+    std::vector<std::string_view> others;
+    CHECK_FALSE(ignored.change(Words{name, value}, others));
+    CHECK(others.empty());
+    CHECK(find_live_setting(name) == nullptr);
+    CHECK(page.find('`' + name + '`') != std::string::npos);
+  }
+}
+
+TEST_CASE("a policy that evicts keys is refused, because no key is ever evicted", "[access]") {
+  std::vector<std::string_view> others;
+  CHECK(IgnoredSettings().change(Words{"maxmemory-policy", "allkeys-lru"}, others));
 }
 
 }  // namespace seshat::access_test

@@ -1,0 +1,192 @@
+// seshat/config/ignored_settings.hpp - settings of Redis that CONFIG SET accepts without effect.
+//
+//   CONFIG SET hz 100 timeout 60 ──> change() remembers hz, and leaves timeout to live_settings.hpp
+//
+// Deployment scripts set them to tune Redis: how it stores small values, writes its files and feeds
+// its replicas. Seshat does these things in other ways. Values are checked as in Redis 7.0, and
+// CONFIG GET shows them. A setting that promises something to clients, such as maxmemory, does not
+// belong here. docs/operations.md lists them.
+//
+// Threads: one owner.
+#ifndef SESHAT_CONFIG_IGNORED_SETTINGS_HPP
+#define SESHAT_CONFIG_IGNORED_SETTINGS_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <limits>
+#include <map>
+#include <optional>
+#include <span>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/glob.hpp"
+#include "seshat/base/text.hpp"
+#include "seshat/config/client_limits.hpp"
+#include "seshat/config/live_settings.hpp"
+#include "seshat/resp.hpp"
+
+namespace seshat {
+
+class IgnoredSettings {
+ public:
+  // Remembers the values of ignored settings, and appends the other names and values to `others`.
+  // Returns an error text if a value is invalid; then nothing was changed.
+  [[nodiscard]] std::optional<std::string> change(
+      std::span<const std::string_view> names_and_values, std::vector<std::string_view>& others);
+  // Appends all names with their values, for CONFIG GET.
+  void append_to(std::vector<std::pair<std::string, std::string>>& settings) const;
+
+ private:
+  std::map<std::string_view, std::string> values_;  // of those that were set, by Setting::name
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+namespace ignored_settings_detail {
+
+inline constexpr std::int64_t kMaxInt = std::numeric_limits<std::int32_t>::max();
+inline constexpr std::int64_t kMaxLong = std::numeric_limits<std::int64_t>::max();
+inline constexpr std::size_t kMaxTextBytes = 1024;
+
+enum Type : std::uint8_t { kInteger, kMemory, kYesOrNo, kChoice, kText };
+
+struct Setting {
+  std::string_view name;
+  std::string_view old_name;  // empty: it has none
+  Type type;
+  std::string_view at_start;
+  std::int64_t min = 0;
+  std::int64_t max = kMaxLong;
+  std::string_view choices = {};
+};
+
+inline constexpr auto kSettings = std::to_array<Setting>({
+    {"active-expire-effort", "", kInteger, "1", 1, 10},
+    {"activedefrag", "", kYesOrNo, "no"},
+    {"activerehashing", "", kYesOrNo, "yes"},
+    {"aof-load-truncated", "", kYesOrNo, "yes"},
+    {"aof-rewrite-incremental-fsync", "", kYesOrNo, "yes"},
+    {"aof-use-rdb-preamble", "", kYesOrNo, "yes"},
+    {"appendfsync", "", kChoice, "always", 0, 0, "everysec, always, no"},
+    {"appendonly", "", kYesOrNo, "yes"},
+    {"auto-aof-rewrite-min-size", "", kMemory, "67108864"},
+    {"auto-aof-rewrite-percentage", "", kInteger, "100", 0, kMaxInt},
+    {"busy-reply-threshold", "lua-time-limit", kInteger, "5000"},
+    {"cluster-node-timeout", "", kInteger, "15000"},
+    {"dynamic-hz", "", kYesOrNo, "yes"},
+    {"hash-max-listpack-entries", "hash-max-ziplist-entries", kInteger, "512"},
+    {"hash-max-listpack-value", "hash-max-ziplist-value", kMemory, "64"},
+    {"hll-sparse-max-bytes", "", kMemory, "3000"},
+    {"hz", "", kInteger, "10", 0, kMaxInt},
+    {"lazyfree-lazy-eviction", "", kYesOrNo, "no"},
+    {"lazyfree-lazy-expire", "", kYesOrNo, "no"},
+    {"lazyfree-lazy-server-del", "", kYesOrNo, "no"},
+    {"lazyfree-lazy-user-del", "", kYesOrNo, "no"},
+    {"lazyfree-lazy-user-flush", "", kYesOrNo, "no"},
+    {"lfu-decay-time", "", kInteger, "1", 0, kMaxInt},
+    {"lfu-log-factor", "", kInteger, "10", 0, kMaxInt},
+    {"list-compress-depth", "", kInteger, "0", 0, kMaxInt},
+    {"list-max-listpack-size", "list-max-ziplist-size", kInteger, "-2", -kMaxInt - 1, kMaxInt},
+    {"maxmemory-eviction-tenacity", "", kInteger, "10", 0, 100},
+    {"maxmemory-policy", "", kChoice, "noeviction", 0, 0, "noeviction"},
+    {"maxmemory-samples", "", kInteger, "5", 1, kMaxInt},
+    {"no-appendfsync-on-rewrite", "", kYesOrNo, "no"},
+    {"rdb-save-incremental-fsync", "", kYesOrNo, "yes"},
+    {"rdbcompression", "", kYesOrNo, "yes"},
+    {"repl-backlog-size", "", kMemory, "1048576", 1, kMaxLong},
+    {"repl-backlog-ttl", "", kInteger, "3600"},
+    {"repl-disable-tcp-nodelay", "", kYesOrNo, "no"},
+    {"repl-diskless-sync", "", kYesOrNo, "yes"},
+    {"repl-diskless-sync-delay", "", kInteger, "5", 0, kMaxInt},
+    {"repl-ping-replica-period", "repl-ping-slave-period", kInteger, "10", 1, kMaxInt},
+    {"repl-timeout", "", kInteger, "60", 1, kMaxInt},
+    {"replica-lazy-flush", "slave-lazy-flush", kYesOrNo, "no"},
+    {"save", "", kText, ""},
+    {"set-max-intset-entries", "", kInteger, "512"},
+    {"stop-writes-on-bgsave-error", "", kYesOrNo, "yes"},
+    {"stream-node-max-bytes", "", kMemory, "4096"},
+    {"stream-node-max-entries", "", kInteger, "100"},
+    {"tcp-keepalive", "", kInteger, "300", 0, kMaxInt},
+    {"tracking-table-max-keys", "", kInteger, "1000000"},
+    {"zset-max-listpack-entries", "zset-max-ziplist-entries", kInteger, "128"},
+    {"zset-max-listpack-value", "zset-max-ziplist-value", kMemory, "64"},
+});
+
+// Null: it is no ignored setting.
+inline const Setting* find(std::string_view name) {
+  const auto* const found = std::ranges::find_if(kSettings, [&](const Setting& setting) {
+    return equals_ignoring_case(setting.name, name) ||
+           (!name.empty() && equals_ignoring_case(setting.old_name, name));
+  });
+  return found == kSettings.end() ? nullptr : found;
+}
+
+// These return what is wrong with `value`. If nothing is, they change it to what CONFIG GET shows.
+inline std::string check_number(const Setting& setting, std::string& value) {
+  std::optional<std::int64_t> number = resp::parse_integer(value);
+  if (setting.type == kMemory) {
+    const std::optional<std::uint64_t> bytes = parse_memory_size(value);
+    if (!bytes) return "argument must be a memory value";
+    number = static_cast<std::int64_t>(*bytes);
+  }
+  if (!number) return "argument couldn't be parsed into an integer";
+  value = std::to_string(*number);
+  if (*number >= setting.min && *number <= setting.max) return {};
+  return "argument must be between " + std::to_string(setting.min) + " and " +
+         std::to_string(setting.max) + " inclusive";
+}
+
+inline std::string check(const Setting& setting, std::string& value) {
+  if (setting.type == kInteger || setting.type == kMemory) return check_number(setting, value);
+  if (setting.type == kText) return value.size() > kMaxTextBytes ? "argument is too long" : "";
+  value = to_lower(value);
+  if (setting.type == kYesOrNo) {
+    return value == "yes" || value == "no" ? "" : "argument must be 'yes' or 'no'";
+  }
+  for (const std::string_view choice : split(setting.choices, ", ")) {
+    if (choice == value) return {};
+  }
+  return "argument(s) must be one of the following: " + std::string(setting.choices);
+}
+
+}  // namespace ignored_settings_detail
+
+inline std::optional<std::string> IgnoredSettings::change(
+    std::span<const std::string_view> names_and_values, std::vector<std::string_view>& others) {
+  namespace detail = ignored_settings_detail;
+  std::map<std::string_view, std::string> changed;
+  for (std::size_t i = 0; i + 1 < names_and_values.size(); i += 2) {
+    const std::string_view name = names_and_values[i];
+    const detail::Setting* const setting = detail::find(name);
+    if (setting == nullptr) {
+      others.insert(others.end(), {name, names_and_values[i + 1]});
+      continue;
+    }
+    const auto [at, is_new] = changed.emplace(setting->name, names_and_values[i + 1]);
+    const std::string why = is_new ? detail::check(*setting, at->second) : "duplicate parameter";
+    if (!why.empty()) return config_set_error(name, why);
+  }
+  for (auto& [name, value] : changed) values_[name] = std::move(value);
+  return std::nullopt;
+}
+
+inline void IgnoredSettings::append_to(
+    std::vector<std::pair<std::string, std::string>>& settings) const {
+  for (const ignored_settings_detail::Setting& setting : ignored_settings_detail::kSettings) {
+    const auto set = values_.find(setting.name);
+    const std::string_view value = set == values_.end() ? setting.at_start : set->second;
+    settings.emplace_back(setting.name, value);
+    if (!setting.old_name.empty()) settings.emplace_back(setting.old_name, value);
+  }
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_CONFIG_IGNORED_SETTINGS_HPP
