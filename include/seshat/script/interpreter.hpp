@@ -44,6 +44,7 @@
 #include "seshat/script/library_function.hpp"
 #include "seshat/script/math_library.hpp"
 #include "seshat/script/msgpack_library.hpp"
+#include "seshat/script/read_only.hpp"
 #include "seshat/script/redis_library.hpp"
 #include "seshat/script/reply.hpp"
 #include "seshat/script/runtime.hpp"
@@ -186,10 +187,6 @@ namespace interpreter_detail {
 // Where the registry keeps the compiled script.
 inline constexpr int kScriptSlot = 1;
 
-inline int refuse_global(lua_State* lua) {
-  return luaL_error(lua, "Attempt to modify a readonly table");
-}
-
 inline int miss_global(lua_State* lua) {
   const char* const name = lua_isstring(lua, 2) != 0 ? lua_tostring(lua, 2) : luaL_typename(lua, 2);
   return luaL_error(lua, "Script attempted to access nonexistent global variable '%s'", name);
@@ -241,9 +238,10 @@ inline void push_list(lua_State* lua, std::span<const std::string_view> texts) {
 }
 
 inline void set_list(lua_State* lua, const char* name, std::span<const std::string_view> texts) {
+  push_contents(lua, LUA_GLOBALSINDEX);
   lua_pushstring(lua, name);
   push_list(lua, texts);
-  lua_rawset(lua, LUA_GLOBALSINDEX);
+  lua_rawset(lua, -3);
 }
 
 // Pushes a function that redis.register_function() was given.
@@ -267,8 +265,9 @@ inline int open_libraries(lua_State* lua) {
   disable_weak_tables(lua);
   lua_pushvalue(lua, LUA_GLOBALSINDEX);
   lua_newtable(lua);
-  add_functions(lua, {{"__index", &miss_global}, {"__newindex", &refuse_global}});
+  add_functions(lua, {{"__index", &miss_global}});
   lua_setmetatable(lua, -2);
+  protect_globals(lua);
   return 0;
 }
 
@@ -279,6 +278,8 @@ inline int load_protected(lua_State* lua) {
   lua_newtable(lua);
   lua_rawseti(lua, LUA_REGISTRYINDEX, kFunctionsSlot);
   lua_getglobal(lua, "redis");
+  push_contents(lua, 1);
+  lua_replace(lua, 1);
   allow_registering(lua, 1, true);
   lua_rawgeti(lua, LUA_REGISTRYINDEX, kScriptSlot);
   const int status = lua_pcall(lua, 0, 0, 0);

@@ -528,14 +528,8 @@ inline int encode_invalid_numbers(lua_State* lua) {
 
 // All instances share their settings.
 inline int another(lua_State* lua) {
-  lua_getglobal(lua, "cjson");
-  return 1;
-}
-
-}  // namespace json_library
-
-inline void open_json_library(lua_State* lua) {
   namespace lib = json_library;
+  charge(lua, 200);
   lua_newtable(lua);
   add_functions(lua, {{"decode", &lib::decode},
                       {"decode_invalid_numbers", &lib::setting<&JsonSettings::decodes_invalid>},
@@ -553,6 +547,13 @@ inline void open_json_library(lua_State* lua) {
   lua_setfield(lua, -2, "_NAME");
   lua_pushliteral(lua, "2.1.0");
   lua_setfield(lua, -2, "_VERSION");
+  return 1;
+}
+
+}  // namespace json_library
+
+inline void open_json_library(lua_State* lua) {
+  json_library::another(lua);
   lua_setglobal(lua, "cjson");
 }
 

@@ -45,11 +45,11 @@ std::string reply_of(Interpreter& lua, std::string_view body) {
 TEST_CASE("a script cannot leave anything for the next one", "[script]") {
   Interpreter lua;
   REQUIRE(lua.problem().empty());
-  CHECK(reply_of(lua,
-                 "string.format = nil; rawset(_G, 'left', 1); redis.left = 1; "
-                 "getmetatable('').__index = nil; return 1") == ":1\r\n");
-  CHECK(reply_of(lua, "return {rawget(_G, 'left') or 0, redis.left or 0, ('x'):len()}") ==
-        "*3\r\n:0\r\n:0\r\n:1\r\n");
+  const std::string changes =
+      "local before = {getmetatable(KEYS) or 0, cjson.encode(1 / 3)} "
+      "setmetatable(KEYS, {}) cjson.encode_number_precision(2) return before";
+  CHECK(reply_of(lua, changes) == "*2\r\n:0\r\n$16\r\n0.33333333333333\r\n");
+  CHECK(reply_of(lua, changes) == "*2\r\n:0\r\n$16\r\n0.33333333333333\r\n");
 }
 
 TEST_CASE("the same script gives the same result in every interpreter", "[script]") {
