@@ -409,15 +409,15 @@ class ScriptUser {
  public:
   // `permissions`: see Permissions::text(). If it is damaged, the user may do nothing.
   ScriptUser(std::string_view permissions, CommandTable commands)
-      : permissions_(parse(permissions, commands)), others_(parse(permissions, kOthers)) {}
+      : permissions_(parse(permissions, commands)), commands_(commands) {}
 
   // The error for a command that the user may not run with these arguments; empty: it may.
   [[nodiscard]] std::string_view refusal(const Command& command, Args args) const {
     return text_of(permissions_.check(command, args).denial);
   }
-  // The same for SELECT, PUBLISH and SPUBLISH, which are not in the table of commands about keys.
+  // The same for a request whose command is in the table.
   [[nodiscard]] std::string_view refusal(Args args) const {
-    return text_of(others_.check(*find_command(kOthers, args[0]), args).denial);
+    return refusal(*find_command(commands_, args[0]), args);
   }
 
   // The texts of Redis. Empty for kNothing.
@@ -438,18 +438,12 @@ class ScriptUser {
   }
 
  private:
-  static constexpr auto kOthers = std::to_array<Command>({
-      {.name = "publish", .arity = 3, .flags = kPubSub | kFast, .group = "pubsub"},
-      {.name = "select", .arity = 2, .flags = kFast | kAboutConnection, .group = "connection"},
-      {.name = "spublish", .arity = 3, .flags = kPubSub | kFast, .group = "pubsub"},
-  });
-
   [[nodiscard]] static Permissions parse(std::string_view permissions, CommandTable commands) {
     std::optional<Permissions> parsed = Permissions::from_text(permissions, commands);
     return parsed ? *std::move(parsed) : Permissions({acl::Selector{}}, commands);
   }
   Permissions permissions_;
-  Permissions others_;
+  CommandTable commands_;
 };
 
 // What a script was refused, if it has ended with this error.

@@ -41,6 +41,7 @@
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/permissions.hpp"
+#include "seshat/kv/script_calls.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/script.hpp"
 
@@ -160,10 +161,6 @@ inline std::string why_not(std::string_view body) {
   return error;
 }
 
-[[nodiscard]] inline bool is_time(Args args) {
-  return args.size() == 1 && equals_ignoring_case(args[0], "time");
-}
-
 [[nodiscard]] inline bool is_select(Args args) {
   return args.size() == 2 && equals_ignoring_case(args[0], "select");
 }
@@ -200,24 +197,21 @@ inline std::string why_not(std::string_view body) {
   return std::nullopt;
 }
 
-inline void reply_time(std::uint64_t now_ms, resp::Writer& reply) {
-  reply.array(2);
-  reply.bulk(std::to_string(now_ms / 1000));
-  reply.bulk(std::to_string(now_ms % 1000 * 1000));
-}
-
 // Why a script may not call this; empty: it may.
-[[nodiscard]] inline std::string_view refusal_of(const Command* command, Args args,
-                                                 bool is_read_only, const ScriptUser* user) {
-  if (command == nullptr) return "ERR Unknown Redis command called from script";
+[[nodiscard]] inline std::string refusal_of(const Command* command, Args args, bool is_read_only,
+                                            const ScriptUser* user) {
+  if (command == nullptr) return std::string(why_unknown(args));
   if (!arity_fits(*command, args.size())) {
     return "ERR Wrong number of args calling Redis command from script";
   }
-  if (!command->is_about_keys() || (command->flags & (kNoScript | kNoMulti)) != 0) {
+  if ((command->flags & (kNoScript | kNoMulti)) != 0) {
     return "ERR This Redis command is not allowed from script";
   }
   const std::string_view denial = user == nullptr ? "" : user->refusal(*command, args);
-  if (!denial.empty()) return denial;
+  if (!denial.empty()) return std::string(denial);
+  if (asks_to_block(*command, args)) {
+    return "ERR " + std::string(args[0]) + " command is not allowed with BLOCK option from scripts";
+  }
   const bool may_write = !is_read_only || !command->is_write();
   return may_write ? "" : "ERR Write commands are not allowed from read-only scripts.";
 }
@@ -260,15 +254,11 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
       : CommandsWithLimit(to_apply.keys.rows()),
         to_apply_(to_apply),
         is_read_only_(is_read_only),
-        user_(script_user(to_apply.permissions, kv::commands())) {}
+        user_(script_user(to_apply.permissions, known_commands().all())) {}
 
   // Returns false if the entry can't be applied now, or writes or reads too much.
   bool call(Args args, resp::Protocol protocol, std::string& reply) override {
     resp::Writer writer(reply, protocol);
-    if (is_time(args)) {
-      reply_time(to_apply_.keys.now_ms(), writer);  // the same on every replica
-      return true;
-    }
     if (is_select(args)) {
       if (const auto database = selected(args, user_, writer)) to_apply_.keys.select(*database);
       return true;
@@ -277,11 +267,15 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
       publish(args, writer);
       return has_room();
     }
-    const Command* const command = kv::find(args);
-    std::string_view refusal = refusal_of(command, args, is_read_only_, user_);
+    const Command* const command = known_commands().find(args);
+    std::string refusal = refusal_of(command, args, is_read_only_, user_);
     if (refusal.empty()) refusal = kv::size_error(*command, args, to_apply_);
     if (!refusal.empty()) {
       writer.error(refusal);
+      return true;
+    }
+    if (!command->is_about_keys()) {
+      answer_without_keys(*command, args, to_apply_.keys.now_ms(), writer);
       return true;
     }
     if (command->is_write()) {
@@ -295,6 +289,12 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
     (void)kv::apply_command({to_apply_.keys, args, to_apply_.max_value_size_bytes, reply,
                              to_apply_.budget, true, to_apply_.max_key_size_bytes, protocol});
     return !keys.failed() && !keys.is_too_large() && !keys.has_exceeded_budget() && has_room();
+  }
+  [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
+    return steps_to_describe(args);
+  }
+  [[nodiscard]] std::optional<bool> may_call(Args args) const override {
+    return is_permitted(args, user_);
   }
 
  private:
@@ -419,28 +419,28 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
         read_(read),
         map_(map),
         is_read_only_(is_read_only),
-        user_(script_user(read.permissions, kv::commands())),
+        user_(script_user(read.permissions, known_commands().all())),
         database_(read.database) {}
 
   bool call(Args args, resp::Protocol protocol, std::string& reply) override {
     resp::Writer writer(reply, protocol);
-    if (is_time(args)) {
-      reply_time(times_.latest_ms(), writer);
-      return true;
-    }
     if (is_select(args)) {
       database_ = selected(args, user_, writer).value_or(database_);
       return true;
     }
     const bool publishes = is_publish(args);
-    const Command* const command = publishes ? nullptr : kv::find(args);
-    const std::string_view refusal = publishes ? why_not_publish(args, is_read_only_, user_)
-                                               : refusal_of(command, args, is_read_only_, user_);
+    const Command* const command = known_commands().find(args);
+    const std::string refusal = publishes ? std::string(why_not_publish(args, is_read_only_, user_))
+                                          : refusal_of(command, args, is_read_only_, user_);
     if (!refusal.empty()) {
       writer.error(refusal);
       return true;
     }
     if (publishes || command->is_write()) return stop(Lookup::kAbsent);
+    if (!command->is_about_keys()) {
+      answer_without_keys(*command, args, times_.latest_ms(), writer);
+      return true;
+    }
     const std::uint32_t number = read_.numbers->number(database_);
     note_uses(read_.uses, *command, args, number);
     ReadScratch scratch;
@@ -455,6 +455,12 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
     // On the event loop, this means that the script has to run on another thread. There, it is
     // stopped.
     return !scratch.is_exceeded || (read_.budget.is_urgent && stop(Lookup::kNotInMemory));
+  }
+  [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
+    return steps_to_describe(args);
+  }
+  [[nodiscard]] std::optional<bool> may_call(Args args) const override {
+    return is_permitted(args, user_);
   }
   // Why a command has stopped the script; kFound: none has. kAbsent: it wants to write.
   [[nodiscard]] Lookup stopped_by() const { return stopped_by_; }

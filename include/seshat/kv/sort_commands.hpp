@@ -158,8 +158,8 @@ inline std::optional<std::vector<std::optional<std::string>>> results(Collection
                                                                       std::string_view key,
                                                                       SortQuery query,
                                                                       resp::Writer& reply) {
-  // The order of a set is not defined, so a stored result is always sorted.
-  if (query.keeps_order() && query.store && in.type_of(key) == ValueType::kSet) {
+  // A set has no order to keep. Redis sorts it for scripts and for STORE, and promises nothing else.
+  if (query.keeps_order() && in.type_of(key) == ValueType::kSet) {
     query.by.reset();
     query.is_alphabetic = true;
   }

@@ -15,6 +15,7 @@
 #include <cstdint>
 #include <cstdlib>
 #include <lua.hpp>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -84,6 +85,7 @@ inline bool push_reply_of_command(lua_State* lua) {
   }
   charge(lua, kStepsPerCommand + arguments.size_bytes / kBytesPerStep);
   Runtime& runtime = Runtime::of(lua);
+  charge(lua, runtime.commands->extra_steps(arguments.words));
   std::string reply;
   if (!runtime.share_steps()) stop(lua, Stop::kSteps);
   if (!runtime.commands->call(arguments.words, runtime.protocol, reply)) {
@@ -91,6 +93,7 @@ inline bool push_reply_of_command(lua_State* lua) {
   }
   if (!runtime.share_steps()) stop(lua, Stop::kSteps);
   charge(lua, reply.size() / kBytesPerStep);
+  lua_settop(lua, 0);  // the arguments may have filled the stack
   push_reply(lua, reply);
   return reply.starts_with('-');
 }
@@ -102,6 +105,22 @@ inline int call(lua_State* lua) {
 
 inline int protected_call(lua_State* lua) {
   (void)push_reply_of_command(lua);
+  return 1;
+}
+
+inline int may_call(lua_State* lua) {
+  constexpr std::uint64_t kStepsPerCheck = 200;
+  const Commands* const commands = Runtime::of(lua).commands;
+  if (commands == nullptr) raise(lua, "commands can't be checked while a library is loaded");
+  Arguments arguments;
+  if (const char* const problem = arguments.read(lua)) {
+    push_error(lua, problem);
+    return lua_error(lua);
+  }
+  charge(lua, kStepsPerCheck + 16 * arguments.words.size() + arguments.size_bytes);
+  const std::optional<bool> is_allowed = commands->may_call(arguments.words);
+  if (!is_allowed) refuse(lua, "Invalid command passed to redis.acl_check_cmd()");
+  lua_pushboolean(lua, *is_allowed ? 1 : 0);
   return 1;
 }
 
@@ -324,7 +343,8 @@ inline void allow_registering(lua_State* lua, int index, bool is_allowed) {
 inline void open_redis_library(lua_State* lua) {
   namespace lib = redis_library;
   lua_newtable(lua);
-  add_functions(lua, {{"breakpoint", &lib::breakpoint},
+  add_functions(lua, {{"acl_check_cmd", &lib::may_call},
+                      {"breakpoint", &lib::breakpoint},
                       {"call", &lib::call},
                       {"debug", &lib::nothing},
                       {"error_reply", &lib::error_reply},

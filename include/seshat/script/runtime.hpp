@@ -29,6 +29,7 @@
 #include <initializer_list>
 #include <limits>
 #include <lua.hpp>
+#include <optional>
 #include <span>
 #include <string>
 #include <string_view>
@@ -63,6 +64,16 @@ class Commands {
   // if the script must stop at once; its result is not used then.
   [[nodiscard]] virtual bool call(std::span<const std::string_view> args, resp::Protocol protocol,
                                   std::string& reply) = 0;
+  // The steps that call() will take for this command, if they are more than usual.
+  [[nodiscard]] virtual std::uint64_t extra_steps(
+      std::span<const std::string_view> /*args*/) const {
+    return 0;
+  }
+  // redis.acl_check_cmd(): whether the user may run this command; nullopt: there is no such command.
+  [[nodiscard]] virtual std::optional<bool> may_call(
+      std::span<const std::string_view> /*args*/) const {
+    return true;
+  }
   // Commands and the script share one limit. This is called before and after each command with the
   // steps that the script has left. It returns how many it may really use.
   [[nodiscard]] virtual std::int64_t share_steps(std::int64_t left) { return left; }

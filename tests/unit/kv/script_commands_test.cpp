@@ -264,6 +264,18 @@ TEST_CASE("a script that reads sees one moment, or a log entry is made", "[scrip
   CHECK(r.answer(words, map) == "*2\r\n$1\r\n2\r\n$1\r\n2\r\n");
 }
 
+TEST_CASE("COMMAND counts steps for the commands that it looks at", "[scripts]") {
+  Replica r;
+  const auto lists = [&](const std::string& times) {
+    const std::string body =
+        "for i = 1, ARGV[1] do redis.call('command', 'list', 'filterby', 'module', 'x') end return "
+        "1";
+    return r.answer({"eval_ro", body, "0", times});
+  };
+  CHECK(lists("1") == ":1\r\n");
+  CHECK(lists("10").empty());  // too long for the event loop
+}
+
 }  // namespace seshat::script_commands_test
 
 #endif  // SESHAT_WITH_LUA

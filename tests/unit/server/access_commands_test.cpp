@@ -676,7 +676,7 @@ TEST_CASE("flags and categories of the commands of operators are those of Redis"
   const auto words = [](std::string_view name) {
     const Command* command = find_full_name(all_commands(), name);
     std::string text;
-    for (const auto flag : command_docs::detail::flag_names(*command))
+    for (const auto flag : command_info::detail::flag_names(*command))
       text += std::string(flag) + " ";
     for (const auto category : categories(*command)) {
       text += std::string(category) + " ";

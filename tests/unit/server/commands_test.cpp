@@ -14,6 +14,7 @@
 #include <string_view>
 #include <vector>
 
+#include "seshat/kv/script_calls.hpp"
 #include "seshat/resp.hpp"
 #include "support/catch.hpp"
 #include "support/fixed_server.hpp"
@@ -424,7 +425,7 @@ TEST_CASE("flags and categories are those of Redis 7.0.15", "[commands]") {
   const auto words = [](std::string_view name) {
     const Command* command = find_full_name(all_commands(), name);
     std::string text;
-    for (const auto flag : command_docs::detail::flag_names(*command))
+    for (const auto flag : command_info::detail::flag_names(*command))
       text += std::string(flag) + " ";
     for (const auto category : categories(*command)) {
       text += std::string(category) + " ";
@@ -719,6 +720,22 @@ TEST_CASE("docs/commands.md matches the tables", "[commands]") {
   std::ifstream file("docs/commands.md");
   const std::string written((std::istreambuf_iterator<char>(file)), {});
   CHECK(written == page);
+}
+
+TEST_CASE("scripts describe their commands as the server does", "[commands]") {
+  const auto described = [](Command command) {
+    command.subcommands = {};  // scripts know fewer
+    command.kind = CommandKind::kLocal;
+    std::string out;
+    resp::Writer reply(out, resp::Protocol::kResp3);
+    command_info::describe(command, reply);
+    return out;
+  };
+  permissions_detail::for_each_command(script_commands::kOtherCommands, [&](const Command& own) {
+    const Command* const of_server = find_full_name(all_commands(), own.name);
+    REQUIRE(of_server != nullptr);
+    CHECK(described(own) == described(*of_server));
+  });
 }
 
 }  // namespace seshat::commands_test

@@ -1,0 +1,123 @@
+// seshat/kv/script_calls.hpp - the commands that scripts know, and those of them that need no keys.
+//
+//   kv::commands()   GET, SET, ...                          ─┬─> known_commands()
+//   kOtherCommands   PING, ECHO, COMMAND, TIME, SELECT, ... ─┘
+//
+// Every replica runs a script, so a command may only return what is the same on all of them. The
+// server has its own entries for kOtherCommands; a test compares them.
+//
+// Threads: any.
+#ifndef SESHAT_KV_SCRIPT_CALLS_HPP
+#define SESHAT_KV_SCRIPT_CALLS_HPP
+
+#include <array>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+
+#include "seshat/base/glob.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/command_info.hpp"
+#include "seshat/kv/permissions.hpp"
+#include "seshat/resp.hpp"
+#include "seshat/slots.hpp"
+
+namespace seshat::script_commands {
+
+inline constexpr std::uint32_t kAboutServer = kLoading | kStale | kAboutConnection;
+inline constexpr std::uint32_t kSendsMessage = kPubSub | kLoading | kStale | kFast;
+
+// clang-format off
+inline constexpr auto kClusterCommands = in_group("cluster", std::to_array<Command>({
+    {.name = "cluster|keyslot", .arity = 3, .flags = kStale},
+}));
+inline constexpr auto kCommandCommands = in_group("server", std::to_array<Command>({
+    {.name = "command|count", .arity = 2, .flags = kAboutServer},
+    {.name = "command|getkeys", .arity = -4, .flags = kAboutServer},
+    {.name = "command|getkeysandflags", .arity = -4, .flags = kAboutServer},
+    {.name = "command|info", .arity = -2, .flags = kAboutServer},
+    {.name = "command|list", .arity = -2, .flags = kAboutServer},
+}));
+inline constexpr auto kOtherCommands = std::to_array<Command>({
+    {.name = "cluster", .arity = -2, .group = "cluster", .subcommands = kClusterCommands},
+    {.name = "command", .arity = -1, .flags = kAboutServer, .group = "server",
+     .kind = CommandKind::kLocal, .subcommands = kCommandCommands},
+    {.name = "echo", .arity = 2, .flags = kAboutServer | kFast, .group = "connection"},
+    {.name = "ping", .arity = -1, .flags = kAboutConnection | kFast, .group = "connection"},
+    {.name = "publish", .arity = 3, .flags = kSendsMessage, .group = "pubsub"},
+    {.name = "select", .arity = 2, .flags = kAboutServer | kFast, .group = "connection"},
+    {.name = "spublish", .arity = 3, .flags = kSendsMessage, .keys = {1, 1, 1, "not_key"},
+     .group = "pubsub"},
+    {.name = "time", .arity = 1, .flags = kLoading | kStale | kFast, .group = "server"},
+});
+// clang-format on
+
+[[nodiscard]] inline const CommandIndex& known_commands() {
+  static const CommandIndex kIndex({kv::commands(), kOtherCommands});
+  return kIndex;
+}
+
+// The error for a request that names none of known_commands().
+[[nodiscard]] inline std::string_view why_unknown(Args args) {
+  if (equals_ignoring_case(args[0], "info") || equals_ignoring_case(args[0], "cluster")) {
+    return "ERR This Redis command is not allowed from script: every node runs the script, and "
+           "would get another reply";
+  }
+  if (equals_ignoring_case(args[0], "command") && equals_ignoring_case(args[1], "docs")) {
+    return "ERR This Redis command is not allowed from script: every node runs the script, and "
+           "releases have different texts";
+  }
+  return "ERR Unknown Redis command called from script";
+}
+
+// XREAD and XREADGROUP with BLOCK. Redis refuses them, although BLMPOP is allowed.
+[[nodiscard]] inline bool asks_to_block(const Command& command, Args args) {
+  return command.keys.streams_at != 0 && command.waits(args).has_value();
+}
+
+// For redis.acl_check_cmd(); nullopt: the command is unknown. A null `user` may do everything.
+[[nodiscard]] inline std::optional<bool> is_permitted(Args args, const ScriptUser* user) {
+  const Command* const command = known_commands().find(args);
+  if (command == nullptr) return std::nullopt;
+  return user == nullptr || user->refusal(*command, args).empty();
+}
+
+// What COMMAND costs in addition to its reply: it looks at each command that it is asked about.
+[[nodiscard]] inline std::uint64_t steps_to_describe(Args args) {
+  constexpr std::uint64_t kStepsPerCommand = 400;
+  constexpr std::uint64_t kStepsPerByteOfPattern = 4;
+  if (!equals_ignoring_case(args[0], "command")) return 0;
+  const std::uint64_t all = known_commands().all().size();
+  if (args.size() > 1 && equals_ignoring_case(args[1], "list")) {
+    return all * (kStepsPerCommand + kStepsPerByteOfPattern * args.back().size());
+  }
+  return (args.size() > 2 ? args.size() - 2 : all) * kStepsPerCommand;
+}
+
+// Answers one of kOtherCommands, except SELECT, PUBLISH and SPUBLISH. `now_ms`: for TIME.
+inline void answer_without_keys(const Command& command, Args args, std::uint64_t now_ms,
+                                resp::Writer& reply) {
+  const CommandTable all = known_commands().all();
+  const std::string_view name = command.short_name;
+  if (name == "time") {
+    reply.array(2);
+    reply.bulk(std::to_string(now_ms / 1000));
+    return reply.bulk(std::to_string(now_ms % 1000 * 1000));
+  }
+  if (name == "ping" && args.size() == 1) return reply.simple_string("PONG");
+  if (name == "ping" || name == "echo") {
+    return args.size() == 2 ? reply.bulk(args[1]) : reply.error(wrong_arity_text(name));
+  }
+  if (name == "keyslot") return reply.integer(slot_of(args[2]));
+  if (name == "count") return command_info::count(all, args, reply);
+  if (name == "getkeys") return command_info::get_keys(all, args, reply);
+  if (name == "getkeysandflags") return command_info::get_keys_and_flags(all, args, reply);
+  if (name == "info") return command_info::info(all, args, reply);
+  if (name == "list") return command_info::list(all, args, reply);
+  command_info::all(all, args, reply);
+}
+
+}  // namespace seshat::script_commands
+
+#endif  // SESHAT_KV_SCRIPT_CALLS_HPP
