@@ -272,6 +272,7 @@ inline void echo(const LocalCall& call) { call.reply().bulk(call.args[1]); }
 
 inline void quit(const LocalCall& call) {
   call.server.subscriptions.remove_all(call.session.id, call.session.subscriber);
+  call.server.tracked_keys.stop(call.session.id, call.session.tracking);
   call.session.close_after_reply = true;
   call.reply().simple_string("OK");
 }
