@@ -353,6 +353,8 @@ inline int create(lua_State* lua) {
   luaL_argcheck(lua, lua_isfunction(lua, 1) && lua_iscfunction(lua, 1) == 0, 1,
                 "Lua function expected");
   lua_State* const thread = lua_newthread(lua);
+  Runtime::of(lua).set_interval(
+      thread);  // its own: otherwise all would look at the same instruction
   lua_pushvalue(lua, 1);
   lua_xmove(lua, thread, 1);
   return 1;

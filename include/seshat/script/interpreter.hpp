@@ -161,7 +161,7 @@ class Interpreter {
   static constexpr std::size_t kMaxCompiledBytes = 16 << 20;  // of all images
   static constexpr std::int64_t kStepsToCompile = 10'000'000;
   static constexpr std::int64_t kUrgentStepsToCompile = 1'000'000;
-  static constexpr std::int64_t kStepsToLoad = 1'000'000;  // this may run on the event loop
+  static constexpr std::int64_t kStepsToLoad = 2'000'000;  // this may run on the event loop
   // For every run, and for every script that is compiled, because the memory is copied.
   static constexpr std::uint64_t kStepsToBegin = 1500;
   static constexpr std::uint64_t kStepsToSave = 20'000;

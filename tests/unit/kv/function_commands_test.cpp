@@ -78,7 +78,7 @@ TEST_CASE("a function says what is wrong, and where", "[functions]") {
         "-ERR Number of keys can't be greater than number of args\r\n");
 }
 
-TEST_CASE("a library that can't be loaded is refused before it is logged", "[functions]") {
+TEST_CASE("a library that can't be loaded is refused, and changes nothing", "[functions]") {
   const auto [code, problem] = GENERATE(table<std::string, std::string>({
       {"return 1", "Missing library metadata"},
       {"#!lua name=a", "Invalid library metadata"},
@@ -106,7 +106,9 @@ TEST_CASE("a library that can't be loaded is refused before it is logged", "[fun
        "Error registering functions: ERR Function already exists in the library"},
       {"#!lua name=a\nwhile true do end", "Error registering functions: ERR FUNCTION LOAD timeout"},
   }));
-  CHECK(problem_of({"function", "load", code}) == "-ERR " + problem + "\r\n");
+  // The event loop checks only the header.
+  const bool needs_lua = problem.starts_with("Error ") || problem == "No functions registered";
+  CHECK(problem_of({"function", "load", code}) == (needs_lua ? "" : "-ERR " + problem + "\r\n"));
   Replica r;
   CHECK(r.run({"function", "load", code}) == "-ERR " + problem + "\r\n");
   CHECK(r.run({"function", "list"}) == "*0\r\n");

@@ -904,6 +904,9 @@ TEST_CASE("room for the old values that writes return is taken before they are u
   const std::string write = GENERATE("GETEX k PERSIST", "GETDEL k", "GETSET k v", "SET k v GET",
                                      "MULTI\r\nGETDEL k\r\nEXEC");
   Client client;
+  for (int i = 0; i < 100; ++i) {  // so that it may pipeline transactions
+    client.send("SUNIONSTORE a b\r\n").db.apply_next({Outcome::Kind::kReply, 0, ":0\r\n"});
+  }
   std::string lines;
   for (int i = 0; i < 1000; ++i) lines += write + "\r\n";
   client.send(lines);
