@@ -20,9 +20,8 @@
 #include <span>
 #include <string>
 #include <string_view>
-#include <unordered_map>
 
-#include "seshat/base/hash.hpp"
+#include "seshat/base/keyed_hash.hpp"
 #include "seshat/base/ordered_map.hpp"
 
 namespace seshat {
@@ -131,7 +130,7 @@ class LimitedBatch final : public LimitedRows<Batch> {
   [[nodiscard]] std::uint64_t changed_bytes() const { return changed_bytes_; }
 
   void put(std::string_view key, std::string_view value) override {
-    const auto [changed, is_first] = sizes_.try_emplace(fnv1a(key));
+    const auto [changed, is_first] = sizes_.try_emplace(id_of(key));
     std::size_t& size_bytes = changed->second;
     (void)spend(is_first ? kFirstChangeBytes + value.size() : kLookupBytes + value.size() / 4);
     changed_bytes_ += value.size();
@@ -141,7 +140,7 @@ class LimitedBatch final : public LimitedRows<Batch> {
     if (check()) rows_.put(key, value);
   }
   void erase(std::string_view key) override {
-    if (const auto changed = sizes_.find(fnv1a(key)); changed != sizes_.end()) {
+    if (const auto changed = sizes_.find(id_of(key)); changed != sizes_.end()) {
       changed_bytes_ -= changed->second;
       sizes_.erase(changed);
     }
@@ -156,15 +155,18 @@ class LimitedBatch final : public LimitedRows<Batch> {
 
  private:
   [[nodiscard]] std::uint64_t extra_cost(std::string_view key, Lookup lookup) const override {
-    return sizes_.contains(fnv1a(key)) ? 0 : cost_of_first_read(lookup);
+    return sizes_.contains(id_of(key)) ? 0 : cost_of_first_read(lookup);
   }
+  // Rows with the same id count as one, so it is the same on every replica. With FNV-1a, a client
+  // could give thousands of rows the same id.
+  [[nodiscard]] static std::uint64_t id_of(std::string_view key) { return sip_hash(key, {}); }
   bool check() {
     is_exceeded_ = is_exceeded_ || changed_bytes_ + needed_bytes_ > budget_.memory_bytes;
     return !is_exceeded_;
   }
 
-  // Of changed rows, by the hash of their keys.
-  std::unordered_map<std::uint64_t, std::size_t> sizes_;
+  // Of changed rows, by their ids.
+  HashMap<std::uint64_t, std::size_t> sizes_;
   std::uint64_t changed_bytes_ = 0;
   std::uint64_t needed_bytes_ = 0;
 };

@@ -16,10 +16,10 @@
 #include <string>
 #include <string_view>
 #include <system_error>
-#include <unordered_set>
 #include <vector>
 
 #include "seshat/base/glob.hpp"
+#include "seshat/base/keyed_hash.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/resp.hpp"
 
@@ -177,7 +177,7 @@ struct ElementScan {
 // The keys without repetitions, in the order in which they first appear: SUNION k k k reads k once.
 [[nodiscard]] inline std::vector<std::string_view> different(Args keys) {
   std::vector<std::string_view> found;
-  std::unordered_set<std::string_view> seen;  // its order is not used
+  HashSet<std::string_view> seen;  // its order is not used
   for (const std::string_view key : keys) {
     if (seen.insert(key).second) found.push_back(key);
   }

@@ -16,12 +16,12 @@
 #include <optional>
 #include <string>
 #include <string_view>
-#include <unordered_set>
 #include <utility>
 #include <vector>
 
 #include "seshat/backup/rdb_codec.hpp"
 #include "seshat/base/glob.hpp"
+#include "seshat/base/keyed_hash.hpp"
 #include "seshat/kv/apply.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/dumps.hpp"
@@ -150,7 +150,7 @@ inline bool add_libraries(WriteCall& call, FunctionStore& store, std::vector<New
       return false;
     }
   }
-  std::unordered_set<std::string> names = store.function_names();
+  HashSet<std::string> names = store.function_names();
   for (NewLibrary& next : added) {
     for (const script::LibraryFunction& function : next.library.functions) {
       if (names.insert(to_upper(function.name)).second) continue;

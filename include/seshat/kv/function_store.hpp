@@ -19,12 +19,12 @@
 #include <optional>
 #include <string>
 #include <string_view>
-#include <unordered_set>
 #include <utility>
 #include <vector>
 
 #include "seshat/backup/record.hpp"
 #include "seshat/base/glob.hpp"
+#include "seshat/base/keyed_hash.hpp"
 #include "seshat/base/ordered_map.hpp"
 #include "seshat/script.hpp"
 
@@ -164,8 +164,8 @@ class FunctionStore {
   // A row could not be read, so that the changes of this entry must not be used.
   [[nodiscard]] bool failed() const { return failed_; }
   // The names of the functions of all libraries, in upper case.
-  [[nodiscard]] std::unordered_set<std::string> function_names() const {
-    std::unordered_set<std::string> names;
+  [[nodiscard]] HashSet<std::string> function_names() const {
+    HashSet<std::string> names;
     for (const FunctionLibrary& library : libraries_) {
       for (const script::LibraryFunction& function : library.functions) {
         names.insert(to_upper(function.name));

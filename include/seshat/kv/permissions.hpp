@@ -23,11 +23,11 @@
 #include <optional>
 #include <string>
 #include <string_view>
-#include <unordered_set>
 #include <utility>
 #include <vector>
 
 #include "seshat/base/glob.hpp"
+#include "seshat/base/keyed_hash.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/users.hpp"
 
@@ -192,7 +192,7 @@ class Permissions {
     void set(const Command& command, bool is_allowed);
 
     acl::Selector selector_;
-    std::unordered_set<std::string_view> commands_;  // that may run with any arguments
+    HashSet<std::string_view> commands_;  // that may run with any arguments
     std::map<std::string_view, std::vector<std::string>> first_arguments_;  // "+select|0"
   };
 

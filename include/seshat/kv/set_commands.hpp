@@ -14,11 +14,11 @@
 #include <optional>
 #include <string>
 #include <string_view>
-#include <unordered_set>
 #include <utility>
 #include <vector>
 
 #include "seshat/base/glob.hpp"
+#include "seshat/base/keyed_hash.hpp"
 #include "seshat/kv/collection_calls.hpp"
 #include "seshat/kv/command.hpp"
 
@@ -64,7 +64,7 @@ inline Members difference(CollectionReader& in, const std::vector<Collection*>& 
 inline Members all_members(CollectionReader& in, std::vector<Collection*> sets) {
   Members found;
   std::erase(sets, nullptr);
-  std::unordered_set<std::string> seen;  // not needed for a single set; its order is not used
+  HashSet<std::string> seen;  // not needed for a single set; its order is not used
   for (Collection* set : sets) {
     if (!in.has_room()) break;
     collect(in, *set, arguments::kMost, found, [&](std::string_view member) {

@@ -18,10 +18,10 @@
 #include <string>
 #include <string_view>
 #include <tuple>
-#include <unordered_map>
 #include <utility>
 #include <vector>
 
+#include "seshat/base/keyed_hash.hpp"
 #include "seshat/kv/collection_calls.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/sorted_set_commands.hpp"
@@ -171,7 +171,7 @@ inline std::vector<Source> open_sources(CollectionReader& in, const CombineQuery
 inline std::vector<Scored> union_of(CollectionReader& in, const std::vector<Source>& sources,
                                     Aggregate how) {
   std::vector<Scored> members;
-  std::unordered_map<std::string, std::size_t> places;  // in `members`; its order is not used
+  HashMap<std::string, std::size_t> places;  // in `members`; its order is not used
   for (const Source& source : sources) {
     if (!in.has_room()) break;
     source.visit([&](std::string_view member, double score) {

@@ -31,10 +31,10 @@
 #include <optional>
 #include <string>
 #include <string_view>
-#include <unordered_map>
 #include <utility>
 #include <vector>
 
+#include "seshat/base/keyed_hash.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/strangers.hpp"
 #include "seshat/config/client_limits.hpp"
@@ -302,7 +302,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
 
   std::atomic<std::uint64_t> memory_bytes_{0};
   IoThreads threads_;
-  std::unordered_map<std::uint64_t, ClientPtr> clients_;  // by the id of the session
+  HashMap<std::uint64_t, ClientPtr> clients_;  // by the id of the session
   std::uint64_t next_id_ = 1;
   Strangers strangers_;              // clients that are not admitted yet
   std::vector<ClientPtr> queue_;     // to be served at the end of this iteration

@@ -7,21 +7,22 @@
 // clear() keeps the memory of small rows, so a table that is filled repeatedly allocates nothing.
 //
 // Threads: none inside. Concurrent reads are allowed while nothing changes.
-// Limits:  4,294,967,294 rows; keys below 4 GB. The hash has no secret, so clients can choose keys
-//          that collide.
-// Copy:    this file alone; it needs only the standard library.
+// Limits:  4,294,967,294 rows; keys below 4 GB.
+// Order:   rows are visited in the order in which they were added, whatever their hashes are.
+// Copy:    with base/keyed_hash.hpp.
 #ifndef SESHAT_STORE_ROW_TABLE_HPP
 #define SESHAT_STORE_ROW_TABLE_HPP
 
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
-#include <functional>
 #include <optional>
 #include <string>
 #include <string_view>
 #include <utility>
 #include <vector>
+
+#include "seshat/base/keyed_hash.hpp"
 
 namespace seshat {
 
@@ -64,9 +65,7 @@ class RowTable {
   [[nodiscard]] const Row* begin() const { return rows_.data(); }
   [[nodiscard]] const Row* end() const { return rows_.data() + size_; }
 
-  [[nodiscard]] static std::uint64_t hash_of(std::string_view key) {
-    return std::hash<std::string_view>{}(key);
-  }
+  [[nodiscard]] static std::uint64_t hash_of(std::string_view key) { return KeyedHash()(key); }
   // Null: no row for this key. Valid until the table changes.
   [[nodiscard]] const Row* find(std::string_view key) const { return find(hash_of(key), key); }
   [[nodiscard]] const Row* find(std::uint64_t hash, std::string_view key) const {

@@ -1,0 +1,84 @@
+// seshat/base/keyed_hash.hpp - hash tables for keys that clients choose.
+//
+//   HashSet<std::string_view> seen;          HashMap<std::uint64_t, std::size_t> sizes;
+//
+// With a hash that everybody can compute, such as std::hash, a client can send 100,000 keys that
+// collide. A table then needs minutes for them. The hashes here depend on a secret that each process
+// draws once. scripts/check-layers allows no other hash tables.
+//
+// The order of a table differs between nodes and between runs, so no result may depend on it.
+//
+// Threads: any. Copy: with base/bytes.hpp and base/random.hpp.
+#ifndef SESHAT_BASE_KEYED_HASH_HPP
+#define SESHAT_BASE_KEYED_HASH_HPP
+
+#include <array>
+#include <bit>
+#include <cstddef>
+#include <cstdint>
+#include <string_view>
+#include <unordered_map>
+#include <unordered_set>
+
+#include "seshat/base/bytes.hpp"
+#include "seshat/base/random.hpp"
+
+namespace seshat {
+
+using SipKey = std::array<std::uint64_t, 2>;
+
+// SipHash-1-3, by Aumasson and Bernstein. Rust and Python use it for the same purpose.
+[[nodiscard]] inline std::uint64_t sip_hash(std::string_view bytes, const SipKey& key) {
+  std::uint64_t v0 = key[0] ^ 0x736f6d6570736575;
+  std::uint64_t v1 = key[1] ^ 0x646f72616e646f6d;
+  std::uint64_t v2 = key[0] ^ 0x6c7967656e657261;
+  std::uint64_t v3 = key[1] ^ 0x7465646279746573;
+  const auto round = [&] {
+    v0 += v1, v1 = std::rotl(v1, 13) ^ v0, v0 = std::rotl(v0, 32);
+    v2 += v3, v3 = std::rotl(v3, 16) ^ v2;
+    v0 += v3, v3 = std::rotl(v3, 21) ^ v0;
+    v2 += v1, v1 = std::rotl(v1, 17) ^ v2, v2 = std::rotl(v2, 32);
+  };
+  const auto add = [&](std::uint64_t word) { v3 ^= word, round(), v0 ^= word; };
+  const std::uint64_t size = bytes.size();
+  for (; bytes.size() >= 8; bytes.remove_prefix(8)) {
+    add(load_little_endian<std::uint64_t>(bytes.data()));
+  }
+  add(size << 56 | read_little_endian(bytes));
+  v2 ^= 0xff;
+  for (int i = 0; i < 3; ++i) round();
+  return v0 ^ v1 ^ v2 ^ v3;
+}
+
+struct KeyedHash {
+  [[nodiscard]] std::size_t operator()(std::string_view text) const {
+    return sip_hash(text, secret().of_texts);
+  }
+  // Multiply, add and shift (Dietzfelbinger): the hashes of any two numbers are independent.
+  [[nodiscard]] std::size_t operator()(std::uint64_t number) const noexcept {
+    const Secret& known = secret();
+    return static_cast<std::size_t>((known.factor * number + known.summand) >> 64);
+  }
+
+ private:
+  __extension__ using Wide = unsigned __int128;
+  struct Secret {
+    [[nodiscard]] static Wide draw() { return Wide{system_random()} << 64 | system_random(); }
+    SipKey of_texts = {system_random(), system_random()};
+    Wide factor = draw();
+    Wide summand = draw();
+  };
+  [[nodiscard]] static const Secret& secret() {
+    static const Secret kSecret;
+    return kSecret;
+  }
+};
+
+template <class Key>
+using HashSet = std::unordered_set<Key, KeyedHash>;
+template <class Key, class Value>
+using HashMap = std::unordered_map<Key, Value, KeyedHash>;
+
+}  // namespace seshat
+
+#endif  // SESHAT_BASE_KEYED_HASH_HPP
