@@ -499,7 +499,7 @@ inline void append_rdb_library(std::string_view code, std::string& out) {
 
 // The number that stands before a key or a value of this type.
 [[nodiscard]] inline char rdb_type_number(Type type) {
-  constexpr std::array<char, 8> kNumbers = {0, 0, 4, 1, 2, 5, 15, 0};  // by Type
+  constexpr std::array<char, 8> kNumbers = {0, 0, 4, 1, 2, 5, 19, 0};  // by Type
   return kNumbers.at(static_cast<std::size_t>(type));
 }
 

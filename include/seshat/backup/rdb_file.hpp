@@ -13,9 +13,9 @@
 // Data that modules store outside of keys, and hints for the size of tables and for eviction are
 // skipped.
 //
-// RdbWriter makes a file that redis-server loads when it starts, since Redis 5, or since Redis 7 if
-// there are functions. Strings are written as they are: Redis compresses its own dumps, but reads
-// both.
+// RdbWriter makes a file that redis-server loads when it starts, since Redis 7.0. Older formats have
+// neither functions nor the counters of streams. Strings are written as they are: Redis compresses
+// its own dumps, but reads both.
 //
 // Memory:  to read: as backup/rdb_codec.hpp, with one key and one value, or one packed part of it;
 //          to write: 64 kB, and the largest record; of a stream also 100 entries, and the pending
@@ -296,7 +296,7 @@ class RdbWriter final : public Sink {
   using Write = std::function<Result<void>(std::string_view bytes)>;
 
   RdbWriter(const Info& info, Write write)
-      : write_(std::move(write)), buffer_("REDIS0009"), taken_at_ms_(info.taken_at_ms) {
+      : write_(std::move(write)), buffer_("REDIS0010"), taken_at_ms_(info.taken_at_ms) {
     append_fact("seshat-ver", info.version);
     append_fact("ctime", std::to_string(info.taken_at_ms / 1000));
   }
@@ -364,7 +364,7 @@ class RdbWriter final : public Sink {
     ElementReader parts(record);
     if (!record.continues()) {
       begin_key(record);
-      stream_.emplace(kStreamOfRedis5, parts.total(), taken_at_ms_, buffer_);
+      stream_.emplace(kStreamOfRedis7, parts.total(), taken_at_ms_, buffer_);
     }
     for (Element part; parts.next(part);) {
       if (!stream_ || !stream_->add(part.name, buffer_))

@@ -312,4 +312,21 @@ TEST_CASE("a large collection is written in parts, and their number of elements 
   CHECK_FALSE(writer.finish());
 }
 
+TEST_CASE("an RDB file keeps the counters of a stream and of its groups", "[rdb]") {
+  backup::StreamPart entry = backup::entry_part("7-1");
+  entry.insert(entry.end(), {"field", "value"});
+  const std::vector<std::string> parts = {write_part(entry),
+                                          write_part(backup::head_part("9-0", "300", "8-5")),
+                                          write_part(backup::group_part("readers", "7-1", "2"))};
+  std::string value;
+  backup::begin_elements(0, 1, value);
+  for (const std::string& part : parts) backup::append_element(Type::kStream, {part}, value);
+  const std::string file = written({{0, Type::kStream, "s", value}});
+  CHECK(file.starts_with("REDIS0010"));
+  std::vector<std::string> found;
+  const std::string keys = file.substr(9, file.size() - 18);  // without both ends
+  for (const OwnedElement& part : elements_of(keys)) found.push_back(part.name);
+  CHECK(found == parts);
+}
+
 }  // namespace seshat::rdb_test

@@ -1081,7 +1081,7 @@ TEST_CASE("SYNC sends an RDB file between two marks, and ends the connection", "
   REQUIRE(got.size() > 100);
   CHECK(got.starts_with("$EOF:"));
   const std::string mark = got.substr(5, 40);
-  CHECK(got.substr(45, 11) == "\r\nREDIS0009");
+  CHECK(got.substr(45, 11) == "\r\nREDIS0010");
   CHECK_THAT(got, ContainsSubstring(std::string("\0\1a\5value\0\1b\5value\xff", 19)));
   CHECK(got.ends_with(mark));
   CHECK(client.db.ended_backups == std::vector<std::uint64_t>{5});
