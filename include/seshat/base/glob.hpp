@@ -4,7 +4,8 @@
 //   glob_matches("h[ae]llo", "HELLO", Case::kInsensitive)      true
 //
 // Cost:    O(pattern * text) in the worst case, also for hostile patterns such as "a*a*a*a*b":
-//          after a mismatch, only the last star is tried again.
+//          after a mismatch, only the last star is tried again. That can still take hours, so what
+//          clients send needs a GlobMatcher with a limit, or is_quick_pattern().
 // Threads: any. Copy: with base/text.hpp.
 #ifndef SESHAT_BASE_GLOB_HPP
 #define SESHAT_BASE_GLOB_HPP
@@ -20,8 +21,46 @@ namespace seshat {
 
 enum class Case : std::uint8_t { kSensitive, kInsensitive };
 
+// Compares texts with patterns until a number of steps is used up. A step looks at one byte of a
+// pattern, and takes about 2 ns.
+class GlobMatcher {
+ public:
+  static constexpr std::uint64_t kUnlimited = ~std::uint64_t{0};
+  // For the event loop.
+  static constexpr std::uint64_t kFewSteps = 1'000'000;
+
+  constexpr explicit GlobMatcher(std::uint64_t max_steps = kUnlimited) : max_steps_(max_steps) {}
+
+  // Always false once is_exhausted().
+  [[nodiscard]] constexpr bool matches(std::string_view pattern, std::string_view text,
+                                       Case letter_case = Case::kSensitive);
+  // Raises the limit, unless it was reached.
+  constexpr void allow(std::uint64_t steps) { max_steps_ += is_exhausted() ? 0 : steps; }
+  [[nodiscard]] constexpr bool is_exhausted() const { return steps_ > max_steps_; }
+  [[nodiscard]] constexpr std::uint64_t steps() const { return steps_; }
+
+ private:
+  static constexpr std::uint64_t kStepsToBegin = 4;
+
+  std::uint64_t max_steps_;
+  std::uint64_t steps_ = 0;
+};
+
+inline constexpr std::string_view kPatternTooSlow =
+    "ERR pattern too slow: comparing it would take too long; use a shorter or simpler one";
+
 [[nodiscard]] constexpr bool glob_matches(std::string_view pattern, std::string_view text,
-                                          Case letter_case = Case::kSensitive);
+                                          Case letter_case = Case::kSensitive) {
+  return GlobMatcher().matches(pattern, text, letter_case);
+}
+
+// Only what follows the first star is tried repeatedly. So a quick pattern takes at most this many
+// steps for each byte of a text, in addition to its own size.
+inline constexpr std::size_t kMaxBytesAfterStar = 256;
+[[nodiscard]] constexpr bool is_quick_pattern(std::string_view pattern) {
+  const std::size_t star = pattern.find('*');
+  return star == pattern.npos || pattern.size() - star - 1 <= kMaxBytesAfterStar;
+}
 
 // =================================================================================================
 // Bodies
@@ -74,28 +113,37 @@ constexpr bool element_matches(std::string_view pattern, std::size_t& at, char c
 
 }  // namespace glob_detail
 
-constexpr bool glob_matches(std::string_view pattern, std::string_view text, Case letter_case) {
+constexpr bool GlobMatcher::matches(std::string_view pattern, std::string_view text,
+                                    Case letter_case) {
   constexpr std::size_t kNone = std::string_view::npos;
   std::size_t at = 0;
   std::size_t i = 0;
   std::size_t star = kNone;  // position behind the last star seen
   std::size_t star_i = 0;    // where the text that this star matches ends
-  while (i < text.size()) {
+  steps_ += kStepsToBegin;
+  while (!is_exhausted()) {
     if (at < pattern.size() && pattern[at] == '*') {
       star = ++at;
       star_i = i;
+      if (at == pattern.size()) return true;
+      ++steps_;
       continue;
     }
-    if (at < pattern.size() && glob_detail::element_matches(pattern, at, text[i], letter_case)) {
+    if (i == text.size()) return at == pattern.size();
+    const std::size_t from = at;
+    const bool is_same =
+        at < pattern.size() && glob_detail::element_matches(pattern, at, text[i], letter_case);
+    steps_ += at - from;
+    if (is_same) {
       ++i;
-      continue;
+    } else if (star == kNone) {
+      return false;
+    } else {
+      at = star;
+      i = ++star_i;
     }
-    if (star == kNone) return false;
-    at = star;
-    i = ++star_i;
   }
-  while (at < pattern.size() && pattern[at] == '*') ++at;
-  return at == pattern.size();
+  return false;
 }
 
 }  // namespace seshat

@@ -135,6 +135,9 @@ struct ElementScan {
   std::uint64_t cursor = 0;
   std::uint64_t count = 10;
   std::string_view pattern = "*";
+  GlobMatcher glob = GlobMatcher();
+
+  [[nodiscard]] bool matches(std::string_view element) { return glob.matches(pattern, element); }
 };
 
 // Redis uses strtoul(), for which "" is 0.

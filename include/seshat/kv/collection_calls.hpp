@@ -31,6 +31,7 @@
 #include <vector>
 
 #include "seshat/base/budget.hpp"
+#include "seshat/base/glob.hpp"
 #include "seshat/base/random.hpp"
 #include "seshat/collections/collection.hpp"
 #include "seshat/collections/sorted_set.hpp"
@@ -502,7 +503,13 @@ Lookup answer_scan(const ReadCall& call, resp::Writer& reply, Next next) {
     if (contents != nullptr) {
       arguments::ElementScan scan{*cursor};
       if (!arguments::scan_options(reply, call.args.subspan(3), scan)) return;
+      scan.glob = GlobMatcher((call.budget.is_urgent ? 1 : 64) * GlobMatcher::kFewSteps);
       next_cursor = next(*contents, scan, found);
+      if (!in.count_work(2 * scan.glob.steps())) return;
+      if (scan.glob.is_exhausted()) {
+        if (in.begin_long_work()) reply.error(kPatternTooSlow);
+        return;
+      }
     }
     reply.array(2);
     reply.bulk(std::to_string(next_cursor));

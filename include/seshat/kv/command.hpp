@@ -174,6 +174,11 @@ inline void refuse_expire_time(const WriteCall& call) {
 // speaks RESP2 gets a null array.
 inline constexpr std::string_view kNullArrayReply = "*-1\r\n";
 
+// For channels, and for the patterns that clients subscribe to.
+inline constexpr std::size_t kMaxChannelBytes = 16'384;
+inline constexpr std::string_view kChannelTooLarge =
+    "ERR channel too large: a name or pattern may have at most 16384 bytes";
+
 inline constexpr std::string_view kScriptStopped =
     "ERR the script was stopped, and nothing was changed: it ran too long "
     "(limits.max_steps_per_write), needed too much memory, or wrote too much";

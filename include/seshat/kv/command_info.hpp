@@ -180,10 +180,11 @@ namespace detail {
 
 // FILTERBY MODULE name: no command belongs to a module. ACLCAT category, without the @. PATTERN
 // glob.
-inline bool passes(const Command& command, std::string_view kind, std::string_view value) {
+inline bool passes(const Command& command, std::string_view kind, std::string_view value,
+                   GlobMatcher& glob) {
   if (equals_ignoring_case(kind, "module")) return false;
   if (equals_ignoring_case(kind, "pattern")) {
-    return glob_matches(value, command.name, Case::kInsensitive);
+    return glob.matches(value, command.name, Case::kInsensitive);
   }
   const std::vector<std::string_view> names = categories(command);
   return std::any_of(names.begin(), names.end(), [&](std::string_view category) {
@@ -206,13 +207,15 @@ inline void list(CommandTable commands, Args request, resp::Writer& reply) {
         (equals_ignoring_case(filters[1], "module") || equals_ignoring_case(filters[1], "aclcat") ||
          equals_ignoring_case(filters[1], "pattern"));
     if (!known) return reply.error("ERR syntax error");
+    GlobMatcher glob(GlobMatcher::kFewSteps);
     const auto add_if_passes = [&](const Command& command) {
-      if (detail::passes(command, filters[1], filters[2])) names.push_back(command.name);
+      if (detail::passes(command, filters[1], filters[2], glob)) names.push_back(command.name);
     };
     for (const Command& command : commands) {
       add_if_passes(command);
       for (const Command& subcommand : command.subcommands) add_if_passes(subcommand);
     }
+    if (glob.is_exhausted()) return reply.error(kPatternTooSlow);
   }
   reply.array(names.size());
   for (const std::string_view name : names) reply.bulk(name);

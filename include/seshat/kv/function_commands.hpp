@@ -336,9 +336,12 @@ inline Lookup list(const ReadCall& call, resp::Writer& reply) {
   Lookup lookup = read_all(call, libraries);
   if (lookup != Lookup::kFound) return lookup;
   if (options->pattern) {
+    GlobMatcher glob(GlobMatcher::kFewSteps);
     std::erase_if(libraries, [&](const FunctionLibrary& library) {
-      return !glob_matches(*options->pattern, library.name, Case::kInsensitive);
+      return !glob.matches(*options->pattern, library.name, Case::kInsensitive);
     });
+    if (!call.map.count_work(glob.steps())) return Lookup::kNotInMemory;
+    if (glob.is_exhausted()) return script_commands::refuse(reply, kPatternTooSlow);
   }
   std::vector<std::string> codes;
   std::size_t size_bytes = 0;

@@ -106,9 +106,9 @@ inline Lookup hrandfield(const ReadCall& call, resp::Writer& reply) {
 
 inline Lookup hscan(const ReadCall& call, resp::Writer& reply) {
   return answer_scan<ValueType::kHash>(
-      call, reply, [](Collection& hash, const auto& scan, std::vector<std::string>& found) {
+      call, reply, [](Collection& hash, auto& scan, std::vector<std::string>& found) {
         return hash.scan(scan.cursor, scan.count, [&](const Element& element) {
-          if (!glob_matches(scan.pattern, element.key)) return;
+          if (!scan.matches(element.key)) return;
           found.emplace_back(element.key);
           found.emplace_back(element.value);
         });

@@ -142,10 +142,12 @@ class Permissions {
 
   // One selector must allow all of the request: the command, its keys and its channels.
   // Like Redis, returns the denial of the selector that came closest to allowing the request.
+  // A request is denied if its keys or channels take too long to compare with the patterns.
   [[nodiscard]] Verdict check(const Command& command, Args args) const {
     Verdict closest{Denial::kCommand, 0};
+    GlobMatcher glob(kMaxSteps);
     for (const Allowed& selector : selectors_) {
-      const Verdict verdict = selector.check(command, args);
+      const Verdict verdict = selector.check(command, args, glob);
       if (verdict.is_allowed()) return verdict;
       const bool is_closer =
           verdict.denial > closest.denial ||
@@ -173,11 +175,14 @@ class Permissions {
   }
 
  private:
+  static constexpr std::uint64_t kMaxSteps = 32 * GlobMatcher::kFewSteps;
+
   class Allowed {
    public:
     Allowed(acl::Selector selector, CommandTable commands);
-    [[nodiscard]] Verdict check(const Command& command, Args args) const;
-    [[nodiscard]] bool may_use_channel(std::string_view channel, bool is_pattern) const;
+    [[nodiscard]] Verdict check(const Command& command, Args args, GlobMatcher& glob) const;
+    [[nodiscard]] bool may_use_channel(std::string_view channel, bool is_pattern,
+                                       GlobMatcher& glob) const;
     [[nodiscard]] bool allows_everything() const {
       return selector_.has_all_keys && selector_.has_all_channels && runs_all();
     }
@@ -187,7 +192,8 @@ class Permissions {
       return selector_.begins_with_all && selector_.commands.empty();
     }
     [[nodiscard]] bool may_run(const Command& command, Args args) const;
-    [[nodiscard]] bool may_use_key(std::string_view key, const KeyAccess& access) const;
+    [[nodiscard]] bool may_use_key(std::string_view key, const KeyAccess& access,
+                                   GlobMatcher& glob) const;
     void apply(std::string_view rule, CommandTable commands);
     void set(const Command& command, bool is_allowed);
 
@@ -366,28 +372,31 @@ inline bool Permissions::Allowed::may_run(const Command& command, Args args) con
          });
 }
 
-inline bool Permissions::Allowed::may_use_key(std::string_view key, const KeyAccess& access) const {
+inline bool Permissions::Allowed::may_use_key(std::string_view key, const KeyAccess& access,
+                                              GlobMatcher& glob) const {
   return std::ranges::any_of(selector_.keys, [&](const acl::KeyPattern& allowed) {
     const bool has_access = (allowed.reads || !access.reads) && (allowed.writes || !access.writes);
     if (!has_access) return false;
-    return access.is_pattern ? allowed.pattern == "*" : glob_matches(allowed.pattern, key);
+    return access.is_pattern ? allowed.pattern == "*" : glob.matches(allowed.pattern, key);
   });
 }
 
 // A pattern of PSUBSCRIBE must be allowed as it is written.
-inline bool Permissions::Allowed::may_use_channel(std::string_view channel, bool is_pattern) const {
+inline bool Permissions::Allowed::may_use_channel(std::string_view channel, bool is_pattern,
+                                                  GlobMatcher& glob) const {
   if (selector_.has_all_channels) return true;
   return std::ranges::any_of(selector_.channels, [&](const std::string& allowed) {
-    return is_pattern ? allowed == channel : glob_matches(allowed, channel);
+    return is_pattern ? allowed == channel : glob.matches(allowed, channel);
   });
 }
 
-inline Verdict Permissions::Allowed::check(const Command& command, Args args) const {
+inline Verdict Permissions::Allowed::check(const Command& command, Args args,
+                                           GlobMatcher& glob) const {
   if (!may_run(command, args)) return {Denial::kCommand, 0};
   Verdict verdict;
   if (!selector_.has_all_keys) {
     for_each_key_access(command, args, [&](std::size_t position, const KeyAccess& access) {
-      if (may_use_key(args[position], access)) return true;
+      if (may_use_key(args[position], access, glob)) return true;
       verdict = {Denial::kKey, position};
       return false;
     });
@@ -395,7 +404,7 @@ inline Verdict Permissions::Allowed::check(const Command& command, Args args) co
   if (selector_.has_all_channels || !verdict.is_allowed()) return verdict;
   const permissions_detail::Channels channels = permissions_detail::channels_of(command, args);
   for (std::size_t i = channels.first; i < std::min(channels.end, args.size()); ++i) {
-    if (!may_use_channel(args[i], channels.are_patterns)) return {Denial::kChannel, i};
+    if (!may_use_channel(args[i], channels.are_patterns, glob)) return {Denial::kChannel, i};
   }
   return verdict;
 }

@@ -168,18 +168,37 @@ inline void reply_keys(const std::vector<std::string>& keys, resp::Writer& reply
   for (const std::string& key : keys) reply.bulk(key);
 }
 
+// The pattern of KEYS or SCAN. It may take about as long as it takes to read the keys.
+class KeyFilter {
+ public:
+  explicit KeyFilter(std::string_view pattern) : pattern_(pattern) {}
+
+  [[nodiscard]] bool matches(std::string_view key) {
+    glob_.allow(kStepsPerKey + kStepsPerByte * key.size());
+    return glob_.matches(pattern_, key);
+  }
+  [[nodiscard]] bool is_too_slow() const { return glob_.is_exhausted(); }
+
+ private:
+  static constexpr std::uint64_t kStepsPerKey = 256;
+  static constexpr std::uint64_t kStepsPerByte = 32;
+
+  std::string_view pattern_;
+  GlobMatcher glob_{16 * GlobMatcher::kFewSteps};
+};
+
 // COUNT is a hint. If it is larger, a page still has this size.
 inline constexpr std::uint64_t kMaxScanCount = 100'000;
 
 struct ScanOptions {
   std::uint64_t cursor = 0;
   std::uint64_t count = 10;
-  std::string_view pattern = "*";
+  KeyFilter filter{"*"};
   std::optional<ValueType> type = {};
   bool only_other_types = false;  // TYPE names a type that Seshat does not have
 
-  [[nodiscard]] bool match(std::string_view key) const {
-    return !only_other_types && glob_matches(pattern, key);
+  [[nodiscard]] bool match(std::string_view key) {
+    return !only_other_types && filter.matches(key);
   }
 };
 
@@ -198,7 +217,7 @@ inline bool parse_scan(const ReadCall& call, resp::Writer& reply, ScanOptions& o
       }
       options.count = std::min(static_cast<std::uint64_t>(*count), kMaxScanCount);
     } else if (has_next && equals_ignoring_case(call.args[i], "match")) {
-      options.pattern = call.args[i + 1];
+      options.filter = KeyFilter(call.args[i + 1]);
     } else if (has_next && equals_ignoring_case(call.args[i], "type")) {
       options.type = type_called(call.args[i + 1]);
       options.only_other_types = !options.type;
@@ -218,7 +237,7 @@ struct ScanPage {
 
 // Reads whole sections until there are enough rows. Returns true in `crowded` if the first section
 // has too many rows; nothing was read then.
-inline Lookup scan_sections(const ReadCall& call, const ScanOptions& options, ScanPage& page,
+inline Lookup scan_sections(const ReadCall& call, ScanOptions& options, ScanPage& page,
                             bool& crowded) {
   std::uint64_t section = kSections;  // the current one
   std::uint64_t rows = 0;             // in this section
@@ -248,7 +267,7 @@ inline Lookup scan_sections(const ReadCall& call, const ScanOptions& options, Sc
 
 // Reads one part of a crowded section. This has to look at all rows of the section, so a complete
 // scan reads each of them once for each part.
-inline Lookup scan_part(const ReadCall& call, const ScanOptions& options, ScanPage& page) {
+inline Lookup scan_part(const ReadCall& call, ScanOptions& options, ScanPage& page) {
   const ScanPlace place = place_of(page.cursor);
   const std::uint64_t section = place.section();
   const bool is_last = place.part + 1 == kParts;
@@ -275,15 +294,18 @@ inline std::optional<std::uint64_t> parse_slot(std::string_view text, resp::Writ
 inline Lookup keys(const ReadCall& call, resp::Writer& reply) {
   std::vector<std::string> found;
   std::size_t found_bytes = 0;
+  KeyFilter filter(call.args[1]);
   const auto take = [&](std::uint64_t, std::string_view key, bool there) {
-    if (!there || !glob_matches(call.args[1], key)) return true;
+    if (!there || !filter.matches(key)) return !filter.is_too_slow();
     found.emplace_back(key);
     found_bytes += key.size() + sizeof(std::string);
     return found_bytes <= call.budget.memory_bytes;
   };
   const Lookup lookup = for_each_key_from(call, 0, kPositionsEnd, take);
   if (lookup != Lookup::kFound) return lookup;
-  if (found_bytes > call.budget.memory_bytes) {
+  if (filter.is_too_slow()) {
+    reply.error(kPatternTooSlow);
+  } else if (found_bytes > call.budget.memory_bytes) {
     reply.error("ERR reply too large: ask for fewer keys, or use SCAN");
   } else {
     reply_keys(found, reply);
@@ -302,6 +324,10 @@ inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
   if (!crowded) lookup = scan_sections(call, options, page, crowded);
   if (crowded && lookup == Lookup::kFound) lookup = scan_part(call, options, page);
   if (lookup != Lookup::kFound) return lookup;
+  if (options.filter.is_too_slow()) {
+    reply.error(kPatternTooSlow);
+    return lookup;
+  }
   reply.array(2);
   reply.bulk(std::to_string(page.cursor));
   reply_keys(page.keys, reply);

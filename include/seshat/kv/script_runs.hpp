@@ -173,6 +173,7 @@ inline std::string why_not(std::string_view body) {
 [[nodiscard]] inline std::string_view why_not_publish(Args args, bool is_read_only,
                                                       const ScriptUser* user) {
   if (args.size() != 3) return "ERR Wrong number of args calling Redis command from script";
+  if (args[1].size() > kMaxChannelBytes) return kChannelTooLarge;
   const std::string_view denial = user == nullptr ? "" : user->refusal(args);
   if (!denial.empty()) return denial;
   return is_read_only ? "ERR Write commands are not allowed from read-only scripts." : "";

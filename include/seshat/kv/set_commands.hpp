@@ -195,9 +195,9 @@ inline Lookup srandmember(const ReadCall& call, resp::Writer& reply) {
 
 inline Lookup sscan(const ReadCall& call, resp::Writer& reply) {
   return answer_scan<ValueType::kSet>(
-      call, reply, [](Collection& set, const auto& scan, std::vector<std::string>& found) {
+      call, reply, [](Collection& set, auto& scan, std::vector<std::string>& found) {
         return set.scan(scan.cursor, scan.count, [&](const Element& element) {
-          if (glob_matches(scan.pattern, element.key)) found.emplace_back(element.key);
+          if (scan.matches(element.key)) found.emplace_back(element.key);
         });
       });
 }

@@ -74,8 +74,10 @@ inline bool parse(Args options, bool may_store, SortQuery& query, resp::Writer& 
 inline std::optional<std::string> look_up(CollectionReader& in, std::string_view pattern,
                                           std::string_view element) {
   if (pattern == "#") return std::string(element);
+  // The reader keeps the name of each key that it was asked for.
+  if (!in.keep(pattern.size() + element.size())) return std::nullopt;
   const std::size_t star = pattern.find('*');
-  if (star == pattern.npos) return std::nullopt;
+  if (star == pattern.npos || !in.count_work(pattern.size())) return std::nullopt;
   std::string_view end = pattern.substr(star + 1);
   const std::size_t arrow = end.find("->");
   const bool has_field = arrow != end.npos && arrow + 2 < end.size();

@@ -514,9 +514,9 @@ inline Lookup zrandmember(const ReadCall& call, resp::Writer& reply) {
 
 inline Lookup zscan(const ReadCall& call, resp::Writer& reply) {
   return answer_scan<ValueType::kSortedSet>(
-      call, reply, [](SortedSet& set, const auto& scan, std::vector<std::string>& found) {
+      call, reply, [](SortedSet& set, auto& scan, std::vector<std::string>& found) {
         return set.scan(scan.cursor, scan.count, [&](std::string_view member, double score) {
-          if (!glob_matches(scan.pattern, member)) return;
+          if (!scan.matches(member)) return;
           found.emplace_back(member);
           found.push_back(resp::number_text(score));
         });

@@ -160,6 +160,13 @@ inline void add_command_rule(Selector& selector, char sign, const std::string& n
 
 // ---- Rules about keys and channels --------------------------------------------------------------
 
+// Every request of the user is compared with these patterns. `count`: how many the list has.
+inline std::string_view pattern_error(std::string_view pattern, std::size_t count) {
+  constexpr std::size_t kMaxPatterns = 4096;
+  if (count >= kMaxPatterns) return "A selector may have at most 4096 patterns of each kind";
+  return is_quick_pattern(pattern) ? "" : "A pattern may have at most 256 bytes after its first *";
+}
+
 // ~pattern, %R~pattern, %W~pattern or %RW~pattern
 inline std::string_view add_keys(Selector& selector, std::string_view rule) {
   if (selector.has_all_keys) {
@@ -179,6 +186,8 @@ inline std::string_view add_keys(Selector& selector, std::string_view rule) {
   if (has_spaces(added.pattern) || (!added.reads && !added.writes)) return kSyntaxError;
   const auto same = std::ranges::find(selector.keys, added.pattern, &KeyPattern::pattern);
   if (same == selector.keys.end()) {
+    const std::string_view why = pattern_error(added.pattern, selector.keys.size());
+    if (!why.empty()) return why;
     selector.keys.push_back(added);
   } else {
     same->reads = same->reads || added.reads;
@@ -194,6 +203,8 @@ inline std::string_view add_channels(Selector& selector, std::string_view patter
   }
   if (has_spaces(pattern)) return kSyntaxError;
   if (std::ranges::find(selector.channels, pattern) == selector.channels.end()) {
+    const std::string_view why = pattern_error(pattern, selector.channels.size());
+    if (!why.empty()) return why;
     selector.channels.emplace_back(pattern);
   }
   return {};

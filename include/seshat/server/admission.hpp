@@ -104,6 +104,7 @@ class Admission {
     }
     const bool is_delayed = access_.delays(may_write) || (may_write && store_.pause_if_full()) ||
                             (access_.awaits_leader && needs_leader(command)) ||
+                            (command.has(kPublishes) && !server_.may_publish()) ||
                             (subscribes(command) && !server_.hear_other_nodes()) ||
                             (command.has(kHearsChanges) && !hear_changes());
     return is_delayed ? WaitsFor::kPause : WaitsFor::kNothing;

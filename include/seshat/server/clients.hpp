@@ -106,9 +106,9 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   // Tries requests again that wait for the end of a pause, for room in the Raft log, or for
   // messages of other nodes.
   void resume_paused();
-  // Sends a message to its subscribers, and returns how many there are. Their limits are checked at
-  // the end of the iteration.
-  std::size_t deliver(const PublishedMessage& message);
+  // See MessageBacklog::Send.
+  std::size_t send_message(const PublishedMessage& message, const std::string* pattern,
+                           const Subscriptions::ClientIds& ids);
 
   // ---- For commands; see ServerControl
   void for_each_session(const std::function<void(const Session&)>& visit) const {
@@ -631,25 +631,24 @@ inline void Clients::write_output(const ClientPtr& client) {
 
 // ---- Messages
 
-inline std::size_t Clients::deliver(const PublishedMessage& message) {
+inline std::size_t Clients::send_message(const PublishedMessage& message,
+                                         const std::string* pattern,
+                                         const Subscriptions::ClientIds& ids) {
   std::size_t receivers = 0;
-  environment_.control.subscriptions.match(
-      message, [&](const std::string* pattern, const auto& ids) {
-        std::array<SharedText, 2> texts;  // for RESP2 and RESP3
-        for (const std::uint64_t id : ids) {
-          const auto found = clients_.find(id);
-          if (found == clients_.end() || found->second->connection.closing()) continue;
-          Connection& connection = found->second->connection;
-          const Session& session = connection.session();
-          if (message.by_tls && *message.by_tls != session.by_tls) continue;
-          const resp::Protocol protocol = session.protocol;
-          SharedText& text = texts[protocol == resp::Protocol::kResp3 ? 1 : 0];
-          if (!text) text = shared(encode_message(message, pattern, protocol));
-          connection.send_message(text);
-          enqueue(found->second);
-          ++receivers;
-        }
-      });
+  std::array<SharedText, 2> texts;  // for RESP2 and RESP3
+  for (const std::uint64_t id : ids) {
+    const auto found = clients_.find(id);
+    if (found == clients_.end() || found->second->connection.closing()) continue;
+    Connection& connection = found->second->connection;
+    const Session& session = connection.session();
+    if (message.by_tls && *message.by_tls != session.by_tls) continue;
+    const resp::Protocol protocol = session.protocol;
+    SharedText& text = texts[protocol == resp::Protocol::kResp3 ? 1 : 0];
+    if (!text) text = shared(encode_message(message, pattern, protocol));
+    connection.send_message(text);
+    enqueue(found->second);
+    ++receivers;
+  }
   environment_.control.stats.messages_delivered += receivers;
   return receivers;
 }
@@ -800,11 +799,18 @@ inline void Clients::pause_changed() {
   });
 }
 
-// A request that still has to wait is paused again.
+// A request that still has to wait is paused again. The first client may use up what all have waited
+// for, so the one that has waited longest comes first.
 inline void Clients::resume_paused() {
   in_process_.pause_changed();
+  std::vector<ClientPtr> paused;
   for (const auto& [id, client] : clients_) {
-    if (!client->connection.is_paused()) continue;
+    if (client->connection.is_paused()) paused.push_back(client);
+  }
+  std::ranges::sort(paused, {}, [](const ClientPtr& client) {
+    return std::pair(client->connection.session().last_active_ms, client->id());
+  });
+  for (const ClientPtr& client : paused) {
     client->connection.pause_changed();
     enqueue(client);
   }

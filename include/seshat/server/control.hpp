@@ -160,6 +160,9 @@ class ServerControl {
   // ---- Publish/subscribe
   // Sends a message to the subscribers of all nodes. Returns how many clients of this node get it.
   virtual std::size_t publish(const PublishedMessage& message) = 0;
+  // False: earlier messages still wait (server/message_backlog.hpp). Requests that wait for this
+  // are tried again later.
+  [[nodiscard]] virtual bool may_publish() const { return true; }
   // Whether the other nodes send their messages to this one. If not, they are asked to, and
   // requests that wait are tried again when they do.
   [[nodiscard]] virtual bool hear_other_nodes() = 0;

@@ -17,6 +17,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/base/glob.hpp"
 #include "seshat/base/histogram.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/server/control.hpp"
@@ -27,14 +28,16 @@ namespace seshat::operator_commands {
 
 inline void config_get(const LocalCall& call) {
   std::vector<std::pair<std::string, std::string>> found;
+  GlobMatcher glob(GlobMatcher::kFewSteps);
   for (auto& setting : call.server.settings()) {
     const bool is_standalone = call.server.seems_standalone(call.session);
     if (is_standalone && setting.first == "cluster-enabled") setting.second = "no";
     for (const std::string_view pattern : call.args.subspan(2)) {
-      if (!glob_matches(pattern, setting.first, Case::kInsensitive)) continue;
+      if (!glob.matches(pattern, setting.first, Case::kInsensitive)) continue;
       found.push_back(std::move(setting));
       break;
     }
+    if (glob.is_exhausted()) return call.reply().error(kPatternTooSlow);
   }
   resp::Writer reply = call.reply();
   reply.map(found.size());

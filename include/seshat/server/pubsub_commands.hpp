@@ -25,6 +25,7 @@
 #include <string_view>
 #include <vector>
 
+#include "seshat/base/glob.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/server/control.hpp"
 #include "seshat/server/subscriptions.hpp"
@@ -64,11 +65,22 @@ inline bool have_one_slot(Args names) {
   return true;
 }
 
+// Why nobody may subscribe to this name; empty: it is allowed.
+inline std::string_view name_error(SubscriptionKind kind, std::string_view name) {
+  if (name.size() > kMaxChannelBytes) return kChannelTooLarge;
+  const bool is_slow = kind == SubscriptionKind::kPattern && !is_quick_pattern(name);
+  return is_slow ? "ERR pattern too slow: it may have at most 256 bytes after its first *" : "";
+}
+
 inline void subscribe(const LocalCall& call, SubscriptionKind kind) {
   if (!call.session.may_subscribe) {
     return call.reply().error("ERR messages can't be received here; connect to the node instead");
   }
   const Args names = call.args.subspan(1);
+  for (const std::string_view name : names) {
+    const std::string_view problem = name_error(kind, name);
+    if (!problem.empty()) return call.reply().error(problem);
+  }
   if (kind == SubscriptionKind::kShardChannel && !have_one_slot(names)) {
     return call.reply().error("CROSSSLOT Keys in request don't hash to the same slot");
   }
@@ -94,6 +106,7 @@ inline void unsubscribe(const LocalCall& call, SubscriptionKind kind) {
 }
 
 inline void publish(const LocalCall& call, bool is_sharded) {
+  if (call.args[1].size() > kMaxChannelBytes) return call.reply().error(kChannelTooLarge);
   const std::size_t receivers = call.server.publish({call.args[1], call.args[2], is_sharded});
   call.reply().integer(receivers);
 }
@@ -165,7 +178,8 @@ inline bool counts_subscribers(Args args) {
   return asked != nullptr && !(asked->by_pattern && args.size() > 3);
 }
 
-inline SubscriberCounts count(const Subscriptions& subscriptions, Args args) {
+// nullopt: the pattern takes too long.
+inline std::optional<SubscriberCounts> count(const Subscriptions& subscriptions, Args args) {
   SubscriberCounts counts;
   const detail::Asked* asked = detail::find_asked(args);
   if (asked == nullptr) return counts;
@@ -174,7 +188,11 @@ inline SubscriberCounts count(const Subscriptions& subscriptions, Args args) {
   };
   if (asked->by_pattern) {
     const auto pattern = args.size() > 2 ? std::optional(args[2]) : std::nullopt;
-    std::ranges::for_each(subscriptions.names(asked->kind, pattern), add);
+    constexpr std::uint64_t kStepsPerName = 128;  // it takes as long to list one
+    GlobMatcher glob(GlobMatcher::kFewSteps + kStepsPerName * subscriptions.count(asked->kind));
+    const std::vector<std::string_view> names = subscriptions.names(asked->kind, pattern, glob);
+    if (glob.is_exhausted()) return std::nullopt;
+    std::ranges::for_each(names, add);
   } else {
     std::ranges::for_each(args.subspan(2), add);
   }
@@ -182,8 +200,10 @@ inline SubscriberCounts count(const Subscriptions& subscriptions, Args args) {
 }
 
 // Writes the reply of PUBSUB. `answers`: of the other nodes.
-inline void reply_counts(Args args, SubscriberCounts counts, std::span<const std::string> answers,
-                         resp::Writer reply) {
+inline void reply_counts(Args args, std::optional<SubscriberCounts> own,
+                         std::span<const std::string> answers, resp::Writer reply) {
+  if (!own) return reply.error(kPatternTooSlow);
+  SubscriberCounts& counts = *own;
   for (const std::string& text : answers) detail::add_answer(text, counts);
   const detail::Asked& asked = *detail::find_asked(args);
   if (asked.kind == SubscriptionKind::kPattern) {
@@ -215,7 +235,7 @@ inline std::string answer(const Subscriptions& subscriptions, std::string_view q
   const resp::Value request = parser.take();
   std::vector<std::string_view> args;
   for (const resp::Value& word : request.elements) args.push_back(word.text);
-  const SubscriberCounts counts = count(subscriptions, args);
+  const SubscriberCounts counts = count(subscriptions, args).value_or(SubscriberCounts());
   std::string text;
   resp::Writer writer(text, resp::Protocol::kResp2);
   writer.array(2 * counts.size());

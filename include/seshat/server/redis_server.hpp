@@ -67,6 +67,7 @@
 #include "seshat/server/in_process.hpp"
 #include "seshat/server/info_commands.hpp"
 #include "seshat/server/live_events.hpp"
+#include "seshat/server/message_backlog.hpp"
 #include "seshat/server/pubsub_commands.hpp"
 #include "seshat/server/stats.hpp"
 #include "seshat/server/subscriptions.hpp"
@@ -225,8 +226,9 @@ class RedisServer final : public Server,
   void pause_changed() override { clients_->pause_changed(); }
   std::size_t publish(const PublishedMessage& message) override {
     node_->publishing().publish(message.is_sharded, message.channel, message.text);
-    return clients_->deliver(message);
+    return backlog_.deliver(message);
   }
+  [[nodiscard]] bool may_publish() const override { return !backlog_.is_busy(); }
   [[nodiscard]] bool hear_other_nodes() override { return node_->publishing().ask_for_all(); }
   void ask_other_nodes(const std::string& question,
                        const std::function<void(const Answers&)>& done) override {
@@ -235,7 +237,7 @@ class RedisServer final : public Server,
 
   // ---- LocalSubscribers
   void deliver(bool is_sharded, std::string_view channel, std::string_view text) override {
-    (void)clients_->deliver({channel, text, is_sharded});
+    (void)backlog_.deliver({channel, text, is_sharded});
   }
   [[nodiscard]] bool has_subscribers() const override { return !subscriptions.empty(); }
   [[nodiscard]] std::string answer(std::string_view question) const override {
@@ -276,7 +278,11 @@ class RedisServer final : public Server,
   ClientListener tls_listener_{loop_.context()};
   std::optional<TraceExporter> trace_exporter_;  // nullopt: traces are not exported
   std::unique_ptr<LocalNode> node_;
-  std::optional<Clients> clients_;         // set when the node has started
+  std::optional<Clients> clients_;  // set when the node has started
+  MessageBacklog backlog_{subscriptions,
+                          [this](const auto& message, const auto* pattern, const auto& ids) {
+                            return clients_->send_message(message, pattern, ids);
+                          }};
   std::unique_ptr<HttpEndpoint> http_;     // null: there is none
   std::optional<LiveEvents> live_events_;  // set when the node has started, if there is http_
 
@@ -431,10 +437,21 @@ inline void RedisServer::flush() {
   node_->end_iteration();
   note_election();
   const bool may_write = node_->end_write_pause();
-  if (node_->publishing().take_change() || may_write) clients_->resume_paused();
+  const bool was_busy = backlog_.is_busy();
+  backlog_.next_turn();
+  const bool has_caught_up = was_busy && !backlog_.is_busy();
+  if (node_->publishing().take_change() || may_write || has_caught_up) clients_->resume_paused();
   clients_->serve();
   node_->end_iteration();  // sent replies may have made room for further requests
   clients_->end_iteration();
+  if (backlog_.is_busy()) {
+    loop_.run_again();
+  } else if (const std::uint64_t lost = backlog_.take_lost(); lost != 0) {
+    logger_.warn(
+        "messages were lost, because comparing them with the patterns of subscribers took "
+        "too long; find these clients with CLIENT LIST TYPE pubsub",
+        {{"messages", lost}});
+  }
   if (traces.has_pending()) traces.complete(now_us());
   if (const auto until = node_->batch_deadline()) await_batch(*until);
 }
@@ -446,10 +463,10 @@ inline void RedisServer::announce(NodeId leader) {
   if (node == nullptr || node->host.empty()) return;
   const MasterChanges::Texts texts = master_changes.new_leader(*node);
   for (const std::string& text : texts.plain) {
-    (void)clients_->deliver({kMasterChannel, text, false, false});
+    (void)backlog_.deliver({kMasterChannel, text, false, false});
   }
   for (const std::string& text : texts.tls) {
-    (void)clients_->deliver({kMasterChannel, text, false, true});
+    (void)backlog_.deliver({kMasterChannel, text, false, true});
   }
 }
 

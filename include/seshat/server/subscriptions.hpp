@@ -7,8 +7,8 @@
 // The caller sends the messages. It encodes a message once for each protocol and pattern, and all
 // clients share that text.
 //
-// Cost:    a message is compared with every pattern, as in Redis. Leaving a channel takes time in
-//          proportion to the number of its subscribers.
+// Cost:    a message is compared with every pattern, as in Redis (see message_backlog.hpp).
+//          Leaving a channel takes time in proportion to the number of its subscribers.
 // Threads: one at a time (the event loop).
 // Needs:   base/glob.hpp, cluster/topology.hpp, resp.hpp. No other part of the server.
 #ifndef SESHAT_SERVER_SUBSCRIPTIONS_HPP
@@ -49,6 +49,10 @@ struct PublishedMessage {
   std::string_view text;
   bool is_sharded = false;          // SPUBLISH
   std::optional<bool> by_tls = {};  // set: only for clients with TLS, or without
+
+  [[nodiscard]] SubscriptionKind kind() const {
+    return is_sharded ? SubscriptionKind::kShardChannel : SubscriptionKind::kChannel;
+  }
 };
 
 // The message as a subscriber receives it: an array in RESP2, a push in RESP3. `pattern`: the one
@@ -131,19 +135,43 @@ class Subscriptions {
     subscriber = Subscriber();
   }
 
+  // How far match() has come with a message.
+  struct Search {
+    std::optional<std::string> next_pattern;  // nullopt: it has not begun
+    bool has_ended = false;
+  };
+  // What it costs to give a message to a client, in the steps of GlobMatcher.
+  static constexpr std::uint64_t kStepsToSend = 100;
+
   // Calls visit(pattern, clients) for the subscribers of the channel, with a null pattern, and for
   // those of each pattern that matches. A client may be visited several times, and gets the message
-  // as often. `visit` must not change subscriptions.
+  // as often. `visit` must not change subscriptions. Pauses when the patterns have taken
+  // `max_steps`, and returns how many they took.
+  template <class Visit>
+  std::uint64_t match(const PublishedMessage& message, Search& search, std::uint64_t max_steps,
+                      Visit visit) const {
+    if (!search.next_pattern) {
+      const auto found = names_of(message.kind()).find(message.channel);
+      if (found != names_of(message.kind()).end()) {
+        visit(static_cast<const std::string*>(nullptr), found->second);
+      }
+    }
+    const Names& patterns = names_of(SubscriptionKind::kPattern);
+    auto next = search.next_pattern ? patterns.lower_bound(*search.next_pattern) : patterns.begin();
+    if (message.is_sharded) next = patterns.end();  // patterns match no shard channels
+    std::uint64_t steps = 0;
+    for (; next != patterns.end() && steps < max_steps; ++next) {
+      steps += try_pattern(message, *next, visit);
+    }
+    search.has_ended = next == patterns.end();
+    if (!search.has_ended) search.next_pattern = next->first;
+    return steps;
+  }
+  // The same without a pause.
   template <class Visit>
   void match(const PublishedMessage& message, Visit visit) const {
-    const Names& channels =
-        names_of(message.is_sharded ? SubscriptionKind::kShardChannel : SubscriptionKind::kChannel);
-    const auto found = channels.find(message.channel);
-    if (found != channels.end()) visit(static_cast<const std::string*>(nullptr), found->second);
-    if (message.is_sharded) return;  // patterns match no shard channels
-    for (const auto& [pattern, clients] : names_of(SubscriptionKind::kPattern)) {
-      if (glob_matches(pattern, message.channel)) visit(&pattern, clients);
-    }
+    Search search;
+    (void)match(message, search, GlobMatcher::kUnlimited, visit);
   }
 
   [[nodiscard]] bool empty() const {
@@ -158,10 +186,11 @@ class Subscriptions {
   }
   // The names that match the pattern; nullopt: all names. They are valid until the next change.
   [[nodiscard]] std::vector<std::string_view> names(SubscriptionKind kind,
-                                                    std::optional<std::string_view> pattern) const {
+                                                    std::optional<std::string_view> pattern,
+                                                    GlobMatcher& glob) const {
     std::vector<std::string_view> names;
     for (const auto& [name, clients] : names_of(kind)) {
-      if (!pattern || glob_matches(*pattern, name)) names.emplace_back(name);
+      if (!pattern || glob.matches(*pattern, name)) names.emplace_back(name);
     }
     return names;
   }
@@ -173,6 +202,20 @@ class Subscriptions {
   // An estimate for one subscription, in addition to its name.
   static constexpr std::size_t kOverheadBytes = 200;
 
+  // Returns the steps that it took. A message is copied for each pattern that matches.
+  template <class Visit>
+  static std::uint64_t try_pattern(const PublishedMessage& message, const Names::value_type& entry,
+                                   Visit& visit) {
+    constexpr std::uint64_t kStepsToFind = 8;
+    constexpr std::uint64_t kBytesPerStep = 8;
+    const auto& [pattern, clients] = entry;
+    GlobMatcher glob;
+    if (!glob.matches(pattern, message.channel)) return kStepsToFind + glob.steps();
+    visit(&pattern, clients);
+    const std::uint64_t copied_bytes =
+        pattern.size() + message.channel.size() + message.text.size();
+    return glob.steps() + copied_bytes / kBytesPerStep + clients.size() * kStepsToSend;
+  }
   [[nodiscard]] const Names& names_of(SubscriptionKind kind) const {
     return names_[static_cast<std::size_t>(kind)];
   }

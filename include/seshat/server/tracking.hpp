@@ -38,6 +38,8 @@ namespace seshat {
 
 // What one client has asked for. Its session owns this object.
 struct ClientTracking {
+  static constexpr std::size_t kMaxPrefixes = 1024;
+
   enum class Mode : std::uint8_t {
     kOff,
     kReads,      // keys that it reads
@@ -261,8 +263,21 @@ void TrackedKeys::forget(const ChangedKeys& changed, Visit visit) {
   if (!prefixes_.empty()) visit_prefixes(changed, visit);
 }
 
+// Searches the changed keys for each prefix, or the prefixes for each beginning of a key, whichever
+// takes fewer searches.
 template <class Visit>
 void TrackedKeys::visit_prefixes(const ChangedKeys& changed, Visit& visit) const {
+  if (prefixes_.size() <= changed.keys().size() * prefix_sizes_.size()) {
+    for (const auto& [prefix, clients] : prefixes_) {
+      StaleKeys found{{}, true};
+      auto key = changed.keys().lower_bound(prefix);
+      for (; key != changed.keys().end() && key->first.starts_with(prefix); ++key) {
+        found.keys.emplace_back(key->first, key->second);
+      }
+      if (!found.keys.empty()) visit(std::as_const(found), clients);
+    }
+    return;
+  }
   std::map<const Names::value_type*, StaleKeys> stale;
   for (const auto& [key, index] : changed.keys()) {
     for (const auto& [size, count] : prefix_sizes_) {
@@ -319,6 +334,10 @@ inline std::string add_prefixes(std::span<const std::string_view> prefixes,
                                 ClientTracking& tracking) {
   constexpr std::size_t kOverheadBytes = 200;  // here and in TrackedKeys
   std::set<std::string, std::less<>>& known = tracking.prefixes;
+  if (known.size() + prefixes.size() > ClientTracking::kMaxPrefixes) {
+    return "ERR too many prefixes: a client may have at most " +
+           std::to_string(ClientTracking::kMaxPrefixes);
+  }
   std::set<std::string, std::less<>> added;
   for (const std::string_view prefix : prefixes) {
     if (const std::string* other = tracking_detail::overlapping(prefix, known)) {

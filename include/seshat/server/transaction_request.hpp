@@ -86,6 +86,8 @@ class TransactionRequest final : public LoggedRequest {
   void reply_all(std::string_view replies) {
     // The limit of the entry does not include local replies, such as that of COMMAND.
     constexpr std::size_t kMaxLocalBytes = 8 << 20;
+    // Commands such as CONFIG GET can take a millisecond, and reply little.
+    constexpr std::size_t kBytesOfSlowCommand = 32 << 10;
     constexpr std::size_t kArrayHeaderBytes = 32;
     reply.reserve(replies.size() + kArrayHeaderBytes);
     writer().array(commands_.size());
@@ -100,6 +102,7 @@ class TransactionRequest final : public LoggedRequest {
       } else {
         run_local(*queued, words);
         local_bytes += reply.size() - begin;
+        if (!queued->has(kFast) && !queued->has(kNotice)) local_bytes += kBytesOfSlowCommand;
       }
       const std::string_view own = std::string_view(reply).substr(begin);
       if (own.starts_with('-')) requests.host.control().stats.count_error(own.substr(1));

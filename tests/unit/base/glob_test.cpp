@@ -98,4 +98,19 @@ TEST_CASE("ASCII letters fold, no others", "[glob]") {
   CHECK_FALSE(seshat::equals_ignoring_case("\xc4", "\xe4"));
 }
 
+TEST_CASE("a matcher gives up when its steps are used up", "[glob]") {
+  const std::string text(10'000, 'a');
+  const std::string pattern =
+      GENERATE("*" + std::string(1000, 'a'), "*[" + std::string(1000, 'b') + "]*a",
+               std::string(200'000, '*') + "a");
+  GlobMatcher glob(100'000);
+  CHECK(glob.matches("a*", text));
+  CHECK(glob.steps() < 10);
+  CHECK_FALSE(glob.matches(pattern, text));
+  CHECK(glob.is_exhausted());
+  CHECK(glob.steps() < 102'000);
+  glob.allow(1'000'000);
+  CHECK_FALSE(glob.matches("*", text));
+}
+
 }  // namespace seshat::glob_test

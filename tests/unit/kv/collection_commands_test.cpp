@@ -397,4 +397,33 @@ TEST_CASE("a page that is only on disk is passed up, and nothing counts",
   CHECK(r.failed);
 }
 
+TEST_CASE("scans refuse a pattern that takes too long", "[collections][commands]") {
+  Replica r;
+  const std::string name(60'000, 'a');
+  const std::string pattern = "*[" + std::string(30'000, 'b') + "]";
+  r.run({"hset", "h", name, "v"});
+  r.run({"sadd", "s", name});
+  r.run({"zadd", "z", "1", name});
+  r.run({"set", name, "v"});
+  const auto is_refused = [&](const tests::Words& args) {
+    return r.run(args).starts_with("-ERR pattern too slow");
+  };
+  CHECK(is_refused({"hscan", "h", "0", "match", pattern}));
+  CHECK(is_refused({"sscan", "s", "0", "match", pattern}));
+  CHECK(is_refused({"zscan", "z", "0", "match", pattern}));
+  for (const char* command : {"scan 0 match ", "keys "}) {
+    CHECK(r.read_from(tests::ScannedMap(r.map), command + pattern)
+              .starts_with("-ERR pattern too slow"));
+  }
+  CHECK(r.run({"sscan", "s", "0", "match", "*a?[a-z]"}).size() > name.size());
+}
+
+TEST_CASE("SORT counts the names that it makes from a pattern", "[collections][commands]") {
+  Replica r;
+  fill(r, "rpush", "l", 2000);
+  const std::string line = "sort_ro l alpha get " + std::string(10'000, 'p') + "*";
+  (void)r.read_from(LimitedMap(r.map, 10 << 20), line);
+  CHECK(r.lookup == Lookup::kNotInMemory);
+}
+
 }  // namespace seshat::collection_commands_test

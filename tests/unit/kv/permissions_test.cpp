@@ -208,4 +208,17 @@ TEST_CASE("only a user without any limit may do everything", "[permissions]") {
   CHECK_FALSE(permissions_of({"~a", "&*", "+@all"}).allow_everything());
 }
 
+TEST_CASE("patterns have limits, and keys that take too long are denied", "[permissions]") {
+  acl::Selector selector;
+  CHECK_FALSE(acl::change_selector(selector, "~*" + std::string(257, 'a')).empty());
+  CHECK_FALSE(acl::change_selector(selector, "&*" + std::string(257, 'a')).empty());
+  const std::string rule = "~*" + std::string(255, 'a') + "b";
+  const Permissions permissions = permissions_of({"+@all", rule});
+  const std::string key = std::string(8000, 'a') + "b";
+  std::string line = "mget " + key;
+  CHECK(answer(permissions, line) == "ok");
+  for (int i = 0; i < 20; ++i) line += " " + key;
+  CHECK(answer(permissions, line).size() == key.size());
+}
+
 }  // namespace seshat::permissions_test

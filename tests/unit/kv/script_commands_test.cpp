@@ -56,6 +56,8 @@ TEST_CASE("a script publishes messages when its entry has taken effect", "[scrip
   r.machine.committed();
   CHECK(published == std::vector<std::string>{"news: hi"});
   CHECK(r.run({"eval_ro", "return redis.call('publish', 'news', 'hi')", "0"}).starts_with("-ERR"));
+  CHECK(r.run({"eval", "return redis.call('publish', ('x'):rep(16385), '')", "0"})
+            .starts_with("-ERR channel too large"));
   // One that is stopped publishes nothing.
   const std::string endless =
       "while true do redis.call('publish', 'news', string.rep('x', 10000)) end";

@@ -100,12 +100,32 @@ one transaction in 6,500. Clients try again, as they do when a watched key has c
 
 The replies and writes of a transaction may take 32 MB plus `limits.max_value_size_bytes`. If they need more, the
 whole transaction is undone, and `EXEC` answers `ERR transaction too large`. Values that are only read or copied count
-for a 32nd of their size.
+for a 32nd of their size. A transaction runs at most 256 slow commands about the server, such as `INFO` or `CONFIG GET`.
 )";
 }
 
 // tests/redis/docs.py checks that no command of Redis 7.0 is forgotten here.
 constexpr std::string_view kOtherCommands = R"(
+## Patterns
+
+A long pattern with stars can take hours to compare with a long name. So patterns have limits, which Redis does not
+have. Usual patterns stay far below them.
+
+| where | limit | when it is exceeded |
+|---|---|---|
+| names of channels, patterns of `PSUBSCRIBE` | 16,384 bytes | `ERR channel too large` |
+| patterns of `PSUBSCRIBE` and of users | 256 bytes after the first `*` | an error |
+| patterns of a user | 4,096 for keys and as many for channels, in each selector | an error |
+| comparing one request with the patterns of its user | 32 million steps | `NOPERM` |
+| `KEYS`, `SCAN` | 16 million steps, and 256 for each key and 32 for each of its bytes | `ERR pattern too slow` |
+| `HSCAN`, `SSCAN`, `ZSCAN` | 64 million steps | the same |
+| `CONFIG GET`, `COMMAND LIST`, `FUNCTION LIST` | a million steps | the same |
+| `PUBSUB CHANNELS` | a million steps, and 128 for each channel | the same; other nodes leave their channels out |
+| prefixes of `CLIENT TRACKING` | 1,024 for each client | an error |
+
+A step looks at one byte of a pattern. The number of subscriptions has no limit; see
+[consistency.md](consistency.md#publishsubscribe) for what happens if they take long.
+
 ## Different
 
 These commands do not do all that they do in Redis 7.0. `tests/redis/differences.txt` has the details of replies.

@@ -345,4 +345,24 @@ TEST_CASE("the names of one SSUBSCRIBE have the same slot", "[pubsub]") {
   CHECK_THAT(node.client(1).send("SSUBSCRIBE {a}1 {a}2\r\n"), StartsWith("*3\r\n"));
 }
 
+TEST_CASE("channels and patterns have limits", "[pubsub]") {
+  Node node;
+  const auto ask = [&](std::uint64_t client, const std::vector<std::string_view>& args) {
+    std::string request;
+    resp::append_command(request, args);
+    return node.client(client).send(request).substr(0, 21);
+  };
+  const std::string longest(kMaxChannelBytes, 'a');
+  const std::string slow = "*[" + std::string(60'000, 'b') + "]";
+  CHECK(ask(1, {"SUBSCRIBE", "a", longest + "a"}) == "-ERR channel too larg");
+  CHECK(ask(1, {"PUBLISH", longest + "a", "hi"}) == "-ERR channel too larg");
+  CHECK(ask(1, {"PSUBSCRIBE", "*" + std::string(257, 'a')}) == "-ERR pattern too slow");
+  CHECK(node.server.subscriptions.empty());
+  CHECK(ask(2, {"SUBSCRIBE", longest}).starts_with("*3"));
+  CHECK(ask(2, {"PSUBSCRIBE", std::string(1000, 'a') + "*"}).starts_with("*3"));
+  CHECK(ask(1, {"PUBLISH", longest, "hi"}) == ":2\r\n");
+  CHECK(ask(1, {"PUBSUB", "CHANNELS", slow}) == "-ERR pattern too slow");
+  CHECK(ask(1, {"COMMAND", "LIST", "FILTERBY", "PATTERN", slow}) == "-ERR pattern too slow");
+}
+
 }  // namespace seshat::pubsub_commands_test

@@ -84,7 +84,8 @@ TEST_CASE("a client that leaves costs the others nothing, and leaves no name beh
   CHECK(one.memory_bytes() == 0);
   CHECK(receivers(subscriptions, "ours") == std::vector<Receiver>{{2, ""}, {2, "ours"}});
   for (const Kind kind : {Kind::kChannel, Kind::kPattern, Kind::kShardChannel}) {
-    CHECK(subscriptions.names(kind, std::nullopt) == std::vector<std::string_view>{"ours"});
+    GlobMatcher glob;
+    CHECK(subscriptions.names(kind, std::nullopt, glob) == std::vector<std::string_view>{"ours"});
     CHECK(subscriptions.subscribers(kind, "ours") == 1);
     CHECK(subscriptions.subscribers(kind, "mine") == 0);
   }
@@ -104,7 +105,8 @@ TEST_CASE("the names of one kind are listed in order, also if they are removed i
   for (const std::string& name : names) subscriptions.remove(1, one, Kind::kChannel, name);
   CHECK(one.names(Kind::kChannel).empty());
   CHECK(one.count(Kind::kShardChannel) == 4);
-  CHECK(subscriptions.names(Kind::kShardChannel, "[ab]") ==
+  GlobMatcher glob;
+  CHECK(subscriptions.names(Kind::kShardChannel, "[ab]", glob) ==
         std::vector<std::string_view>{"a", "b"});
 }
 

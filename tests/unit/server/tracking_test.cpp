@@ -195,4 +195,13 @@ TEST_CASE("the prefixes of a client must not overlap", "[tracking]") {
   CHECK_THAT(add({"c"}), ContainsSubstring("'c' overlaps with an existing prefix ''."));
 }
 
+TEST_CASE("a client may have only so many prefixes", "[tracking]") {
+  ClientTracking tracking;
+  for (std::size_t i = 0; i < ClientTracking::kMaxPrefixes; ++i) {
+    const std::string prefix = std::to_string(i) + ":";
+    REQUIRE(add_prefixes(std::vector<std::string_view>{prefix}, tracking).empty());
+  }
+  CHECK(add_prefixes(std::vector<std::string_view>{"a"}, tracking).starts_with("ERR too many"));
+}
+
 }  // namespace seshat::tracking_test

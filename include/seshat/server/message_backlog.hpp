@@ -1,0 +1,123 @@
+// seshat/server/message_backlog.hpp - spreads the search for subscribers over iterations of the
+// event loop.
+//
+//   deliver(message) ──> Subscriptions::match() ──> send(message, pattern, clients)
+//        │                        ^
+//        └── is_busy() ──> backlog ── next_turn()
+//
+// Every message is compared with every pattern. With many or slow patterns, or many messages at
+// once, that can take minutes. So each iteration does about 10 ms of this work, and the remaining
+// messages wait in their order. PUBLISH waits while is_busy(), which slows publishers down. Messages
+// of transactions, scripts and other nodes, and keyspace notifications can't be slowed down.
+//
+// Bounds:  kMaxBytes wait. Further messages are lost.
+// Threads: one at a time (the event loop).
+#ifndef SESHAT_SERVER_MESSAGE_BACKLOG_HPP
+#define SESHAT_SERVER_MESSAGE_BACKLOG_HPP
+
+#include <cstddef>
+#include <cstdint>
+#include <deque>
+#include <functional>
+#include <optional>
+#include <string>
+#include <utility>
+
+#include "seshat/server/subscriptions.hpp"
+
+namespace seshat {
+
+class MessageBacklog {
+ public:
+  static constexpr std::uint64_t kStepsPerTurn = 4'000'000;
+  static constexpr std::size_t kMaxBytes = 32 << 20;
+
+  // Returns how many clients get the message. It must not change subscriptions.
+  using Send = std::function<std::size_t(const PublishedMessage&, const std::string* pattern,
+                                         const Subscriptions::ClientIds&)>;
+
+  MessageBacklog(const Subscriptions& subscriptions, Send send)
+      : subscriptions_(subscriptions), send_(std::move(send)) {}
+
+  // Whether new messages have to wait for next_turn().
+  [[nodiscard]] bool is_busy() const { return steps_ >= kStepsPerTurn || !waiting_.empty(); }
+
+  // Returns how many clients get the message now. If it has to wait, these are the subscribers of
+  // its channel, without patterns.
+  std::size_t deliver(const PublishedMessage& message) {
+    Subscriptions::Search search;
+    const std::size_t receivers = is_busy() ? direct_subscribers(message) : send(message, search);
+    if (!search.has_ended) keep(message, std::move(search));
+    return receivers;
+  }
+  // The result of deliver(), for a message that is not delivered yet.
+  [[nodiscard]] std::size_t count(const PublishedMessage& message) {
+    if (is_busy()) return direct_subscribers(message);
+    Subscriptions::Search search;
+    std::size_t receivers = 0;
+    steps_ += subscriptions_.match(message, search, kStepsPerTurn,
+                                   [&](const auto*, const auto& ids) { receivers += ids.size(); });
+    return receivers;
+  }
+
+  // Call it once in each iteration.
+  void next_turn() {
+    steps_ = 0;
+    while (!waiting_.empty() && steps_ < kStepsPerTurn) {
+      Waiting& next = waiting_.front();
+      const PublishedMessage message{next.channel, next.text, next.is_sharded, next.by_tls};
+      steps_ += Subscriptions::kStepsToSend;
+      (void)send(message, next.search);
+      if (!next.search.has_ended) return;
+      size_bytes_ -= size_of(message);
+      waiting_.pop_front();
+    }
+  }
+  // How many messages were lost since the last call.
+  [[nodiscard]] std::uint64_t take_lost() { return std::exchange(lost_, 0); }
+
+ private:
+  struct Waiting {
+    std::string channel;
+    std::string text;
+    bool is_sharded;
+    std::optional<bool> by_tls;
+    Subscriptions::Search search;
+  };
+
+  [[nodiscard]] static std::size_t size_of(const PublishedMessage& message) {
+    return sizeof(Waiting) + message.channel.size() + message.text.size();
+  }
+  [[nodiscard]] std::size_t direct_subscribers(const PublishedMessage& message) const {
+    return subscriptions_.subscribers(message.kind(), message.channel);
+  }
+  // A message gets a whole turn, so that PUBLISH nearly always counts all of its receivers.
+  [[nodiscard]] std::size_t send(const PublishedMessage& message, Subscriptions::Search& search) {
+    std::size_t receivers = 0;
+    const auto visit = [&](const std::string* pattern, const Subscriptions::ClientIds& ids) {
+      receivers += send_(message, pattern, ids);
+    };
+    steps_ += subscriptions_.match(message, search, kStepsPerTurn, visit);
+    return receivers;
+  }
+  void keep(const PublishedMessage& message, Subscriptions::Search search) {
+    if (size_bytes_ >= kMaxBytes) {
+      ++lost_;
+      return;
+    }
+    size_bytes_ += size_of(message);
+    waiting_.push_back({std::string(message.channel), std::string(message.text), message.is_sharded,
+                        message.by_tls, std::move(search)});
+  }
+
+  const Subscriptions& subscriptions_;
+  const Send send_;
+  std::deque<Waiting> waiting_;
+  std::size_t size_bytes_ = 0;
+  std::uint64_t steps_ = 0;  // of this iteration
+  std::uint64_t lost_ = 0;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_SERVER_MESSAGE_BACKLOG_HPP
