@@ -103,6 +103,8 @@ class Node final : public LocalNode,
   }
   // Operations that a read needs are always forwarded (Executor::wait_for_time).
   WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
+    if (operation.type == OperationType::kScripts)
+      operation.after_message = publishing_.last_sent();
     const bool is_for_read =
         operation.type == OperationType::kTime || operation.type == OperationType::kKeepRemovals;
     if (!stopping_ && (forwards(waiter.follows_moved()) || is_for_read) && may_forward(group)) {
@@ -528,7 +530,7 @@ class Node final : public LocalNode,
   std::unique_ptr<Network> network_;  // null: no peer port
   std::unique_ptr<SnapshotExchange> exchange_;
   std::unique_ptr<Forwarding> forwarding_;
-  Publishing publishing_{clock_, max_operation_size_bytes(), *this};
+  Publishing publishing_{NodeId{config_.node.id}, clock_, max_operation_size_bytes(), *this};
   std::unique_ptr<Backups> backups_;
   std::unique_ptr<BackgroundSave> save_;
 
@@ -576,8 +578,10 @@ inline Node::Node(const Config& config, NodeEnvironment environment, const Logge
   shards_[kFirstDataGroup] = std::make_unique<Shard>(
       kFirstDataGroup, config_.limits.max_steps_per_write,
       Shard::Environment{*storage_, clock_, post_,
-                         [this](bool is_sharded, std::string_view channel, std::string_view text) {
-                           publishing_.publish_here(is_sharded, channel, text);
+                         [this](const KeyEvent& event, bool is_sharded, std::string_view channel,
+                                std::string_view text) {
+                           publishing_.publish_here(event.index, event.after, is_sharded, channel,
+                                                    text);
                          }});
 }
 

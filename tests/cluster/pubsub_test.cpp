@@ -166,6 +166,30 @@ TEST_CASE("a message of a script is sent once by each node, after what the scrip
   }
 }
 
+TEST_CASE("messages of scripts, transactions and PUBLISH arrive in the order of their requests") {
+  Cluster cluster({.settings = {{"client.on_follower", "\"auto\""}}});
+  (void)cluster.leader();
+  std::vector<Client> subscribers;
+  for (const int node : cluster.nodes()) {
+    subscribers.push_back(cluster.client(node));
+    REQUIRE(subscribers.back().ask("SUBSCRIBE", "a") == subscribed("a"));
+  }
+  const std::string body = "return redis.call('publish', 'a', ARGV[1])";
+  for (const int node : cluster.nodes()) {
+    std::string pipeline;
+    for (int i = 0; i < 30; i += 3) {
+      pipeline += Client::encoded({"EVAL", body, "0", std::to_string(i)});
+      pipeline += "PUBLISH a " + std::to_string(i + 1) + "\r\n";
+      pipeline += "MULTI\r\nINCR n\r\nPUBLISH a " + std::to_string(i + 2) + "\r\nEXEC\r\n";
+    }
+    Client publisher = cluster.client(node);
+    publisher.send_raw(pipeline);
+    for (Client& subscriber : subscribers) {
+      for (int i = 0; i < 30; ++i) REQUIRE(subscriber.receive() == message("a", std::to_string(i)));
+    }
+  }
+}
+
 TEST_CASE("clients of Redis Sentinel hear of a new leader on every node") {
   Cluster cluster;
   const int leader = cluster.leader();

@@ -14,12 +14,14 @@
 // Guarantees: A node receives the messages of another one in order, each at most once. When
 // ask_for_all() was true, it receives all that are published from then on, except those that are
 // lost: because a connection breaks, because this node is too slow, or because another node did
-// not answer within kResumeTimeoutMs. Nothing is logged or repeated.
+// not answer within kResumeTimeoutMs. Nothing is logged or repeated. Messages also keep their
+// order with those of scripts (cluster/message_order.hpp).
 // Cost:    a node without subscribers receives at most kManyMessages in a second.
 // Bounds:  one incomplete message for each node, of up to `max_size_bytes`. The queues are those of
 //          peer/link.hpp.
 // Threads: the loop.
-// Needs:   base/clock.hpp, format/records.hpp. The owner sends the messages (Host).
+// Needs:   base/clock.hpp, cluster/message_order.hpp, format/records.hpp. The owner sends the
+//          messages (Host).
 #ifndef SESHAT_CLUSTER_PUBLISHING_HPP
 #define SESHAT_CLUSTER_PUBLISHING_HPP
 
@@ -37,6 +39,7 @@
 #include <vector>
 
 #include "seshat/base/clock.hpp"
+#include "seshat/cluster/message_order.hpp"
 #include "seshat/format/records.hpp"
 
 namespace seshat {
@@ -86,20 +89,35 @@ class Publishing {
   };
 
   // `max_size_bytes`: of a channel's name and a text together.
-  Publishing(const Clock& clock, std::size_t max_size_bytes, Host& host)
-      : clock_(clock), max_size_bytes_(max_size_bytes), host_(host) {}
+  Publishing(NodeId self, const Clock& clock, std::size_t max_size_bytes, Host& host)
+      : self_(self), clock_(clock), max_size_bytes_(max_size_bytes), host_(host) {}
   Publishing(const Publishing&) = delete;
   Publishing& operator=(const Publishing&) = delete;
 
   // They must outlive this object. Until this is called, there are none.
   void set_subscribers(LocalSubscribers* subscribers) { subscribers_ = subscribers; }
-  // Gives a message only to the subscribers of this node.
-  void publish_here(bool is_sharded, std::string_view channel, std::string_view text) {
-    if (has_subscribers()) subscribers_->deliver(is_sharded, channel, text);
+  // Gives a message of a log entry to the subscribers of this node. `after`: see last_sent().
+  void publish_here(Index entry, MessageId after, bool is_sharded, std::string_view channel,
+                    std::string_view text) {
+    const MessageId id{kFromLog, entry.value};
+    if (!has_subscribers()) return order_.pass(id);
+    if (after.source != self_ && !host_.is_connected(after.source)) after = {};
+    if (order_.admit(id, after, is_sharded, channel, text)) {
+      subscribers_->deliver(is_sharded, channel, text);
+    }
   }
 
-  // Sends the message to the other nodes that want messages.
-  void publish(bool is_sharded, std::string_view channel, std::string_view text);
+  // Sends the message to the other nodes that want messages. True: the caller gives it to the
+  // subscribers of this node. False: it follows the message of a script, and is delivered later.
+  bool publish(bool is_sharded, std::string_view channel, std::string_view text);
+
+  // The message that those of a script must follow, if the script is proposed now.
+  [[nodiscard]] MessageId last_sent() const { return if_recent(last_sent_); }
+  // A client of this node gets the reply of a script that has published in this entry.
+  void published_in(Index entry) {
+    last_of_script_ = {{kFromLog, std::max(entry.value, last_of_script_.id.number)},
+                       clock_.now_ms()};
+  }
 
   // Asks the other nodes that are connected. `done` gets the answers that come within
   // kAnswerTimeoutMs, perhaps before this returns.
@@ -121,9 +139,10 @@ class Publishing {
   // sent SUBSCRIBE to this one.
   void deliver() {
     for (auto& [from, part] : std::exchange(received_, {})) take(from, part);
+    order_.release();
   }
   // Whether messages wait for deliver().
-  [[nodiscard]] bool has_messages() const { return !received_.empty(); }
+  [[nodiscard]] bool has_messages() const { return !received_.empty() || order_.may_release(); }
 
   // ---- events
   void receive(NodeId from, PublishedPart part) {
@@ -142,6 +161,11 @@ class Publishing {
     std::uint64_t resumed_ms = 0;  // when the first kResume was sent
   };
 
+  struct Sent {
+    MessageId id;
+    std::uint64_t at_ms = 0;
+  };
+
   // Until `awaited` is empty or the time is up.
   struct Question {
     std::set<NodeId> awaited;
@@ -152,6 +176,10 @@ class Publishing {
 
   [[nodiscard]] bool has_subscribers() const {
     return subscribers_ != nullptr && subscribers_->has_subscribers();
+  }
+  // An older message has arrived, or is lost. A node that has just started would wait for it in vain.
+  [[nodiscard]] MessageId if_recent(const Sent& sent) const {
+    return clock_.now_ms() < sent.at_ms + MessageOrder::kMaxWaitMs ? sent.id : MessageId{};
   }
   [[nodiscard]] bool is_awaited(NodeId node, const Paused& paused) const {
     if (!host_.is_connected(node)) return false;
@@ -192,10 +220,13 @@ class Publishing {
     if (head.kind == PublishedKind::kAnswer) {
       return take_answer(from, head.number, std::move(body));
     }
-    const std::string_view text = body;
-    subscribers_->deliver(head.kind == PublishedKind::kShardMessage,
-                          text.substr(0, head.channel_size_bytes),
-                          text.substr(head.channel_size_bytes));
+    const bool is_sharded = head.kind == PublishedKind::kShardMessage;
+    const std::string_view channel = std::string_view(body).substr(0, head.channel_size_bytes);
+    const std::string_view text = std::string_view(body).substr(head.channel_size_bytes);
+    const MessageId after{kFromLog, head.after_entry.value};
+    if (order_.admit({from, head.number}, after, is_sharded, channel, text)) {
+      subscribers_->deliver(is_sharded, channel, text);
+    }
   }
   void take_answer(NodeId node, std::uint64_t number, std::string answer) {
     const auto question = questions_.find(number);
@@ -217,10 +248,15 @@ class Publishing {
     }
   }
 
+  const NodeId self_;
   const Clock& clock_;
   const std::size_t max_size_bytes_;
   Host& host_;
   LocalSubscribers* subscribers_ = nullptr;
+  MessageOrder order_{clock_,
+                      [this](const auto&... message) { subscribers_->deliver(message...); }};
+  Sent last_sent_;
+  Sent last_of_script_;
   std::vector<std::pair<NodeId, PublishedPart>> received_;  // for deliver()
   std::set<NodeId> unwanted_by_;                            // they have asked this node to pause
   std::map<NodeId, Paused> paused_;
@@ -239,14 +275,20 @@ class Publishing {
 
 // ---- Sending ------------------------------------------------------------------------------------
 
-inline void Publishing::publish(bool is_sharded, std::string_view channel, std::string_view text) {
+inline bool Publishing::publish(bool is_sharded, std::string_view channel, std::string_view text) {
+  const MessageId id{self_, last_sent_.id.number + 1};
+  const MessageId after = if_recent(last_of_script_);
+  last_sent_ = {id, clock_.now_ms()};
   std::shared_ptr<const std::string> body;  // made when the first node needs it
   for (const auto& [node, addr] : host_.other_nodes()) {
     if (unwanted_by_.contains(node)) continue;
     if (!body) body = std::make_shared<const std::string>(std::string(channel).append(text));
     const PublishedKind kind = is_sharded ? PublishedKind::kShardMessage : PublishedKind::kMessage;
-    host_.send_published(node, {kind, 0, channel.size(), body});
+    host_.send_published(node, {kind, id.number, channel.size(), body, Index{after.number}});
   }
+  if (has_subscribers()) return order_.admit(id, after, is_sharded, channel, text);
+  order_.pass(id);
+  return true;
 }
 
 // ---- Questions ----------------------------------------------------------------------------------
@@ -284,6 +326,7 @@ inline void Publishing::take(NodeId from, PublishedPart& part) {
     case PublishedKind::kShardMessage:
       if (has_subscribers()) break;
       incomplete_.erase(from);
+      order_.pass({from, part.number});
       return ask_to_pause(from);
     case PublishedKind::kQuestion:
     case PublishedKind::kAnswer:
@@ -337,6 +380,7 @@ inline bool Publishing::ask_for_all() {
 inline void Publishing::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
   end_questions();
+  order_.release();
   if (has_subscribers()) wanted_ms_ = now_ms;
   for (auto& [node, paused] : paused_) {
     const bool is_due = paused.number != 0 && now_ms >= paused.asked_ms + kRepeatMs;
@@ -347,6 +391,7 @@ inline void Publishing::tick() {
 // paused_ is kept: the other node may not have noticed that a stream broke.
 inline void Publishing::peer_down(NodeId peer) {
   deliver();  // what this peer has sent belongs to the stream that has ended
+  order_.forget(peer);
   unwanted_by_.erase(peer);
   incomplete_.erase(peer);
   for (auto& [number, question] : questions_) question.awaited.erase(peer);

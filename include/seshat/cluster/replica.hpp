@@ -76,7 +76,7 @@ struct Outcome {
     kTooLarge = 4,  // a transaction was not executed, because it would have exceeded its limit
   };
   Kind kind = Kind::kOk;
-  std::int64_t integer = 0;
+  std::int64_t integer = 0;  // with kReply: the index of the entry, if a script has published
   std::string reply = {};
   bool was_slow = false;  // other entries had to wait for this one
 

@@ -126,6 +126,8 @@ void describe(auto& field, Is<Operation> auto& operation) {
   field(9, operation.database);
   field(10, operation.has_waited);
   field(11, operation.max_steps);
+  field(12, operation.after_message.source);
+  field(13, operation.after_message.number);
 }
 
 void describe(auto& field, Is<NodeInfo> auto& info) {

@@ -202,6 +202,15 @@ enum class OperationType : std::uint8_t {
   return 0;
 }
 
+// Identifies a published message (cluster/message_order.hpp).
+struct MessageId {
+  NodeId source = {};        // the node that has published it; kFromLog: a script has
+  std::uint64_t number = 0;  // counted by that node, or the index of the entry; 0: no message
+
+  friend bool operator==(const MessageId&, const MessageId&) = default;
+};
+inline constexpr NodeId kFromLog{0};
+
 // The arguments are views, as in StoredValue. An operation contains everything that its result
 // depends on: applying it uses no clock and no setting of the node.
 struct Operation {
@@ -223,6 +232,8 @@ struct Operation {
   bool has_waited = false;
   // The leader's limits.max_steps_per_write; 0: kDefaultMaxSteps.
   std::uint64_t max_steps = 0;
+  // Subscribers get the messages of scripts after this one.
+  MessageId after_message = {};
 
   static constexpr std::uint64_t kDefaultMaxSteps = 50'000'000;
 };
@@ -458,9 +469,10 @@ enum class PublishedKind : std::uint8_t {
 // What a node sends to another one. Several nodes share the body.
 struct Published {
   PublishedKind kind = PublishedKind::kMessage;
-  std::uint64_t number = 0;            // of a kResume or kQuestion; its answer has the same
+  std::uint64_t number = 0;            // of a message; of a kResume or kQuestion, and of its answer
   std::size_t channel_size_bytes = 0;  // the body begins with the channel's name
   std::shared_ptr<const std::string> body = nullptr;  // null: it has none
+  Index after_entry = {};  // subscribers get it after the messages of this log entry
 };
 
 // A Published as it travels. A long body is cut, so that heartbeats do not wait behind it.
@@ -471,6 +483,7 @@ struct PublishedPart {
   std::uint64_t size_bytes = 0;  // of the whole body
   std::uint64_t offset = 0;      // where `part` begins in it
   std::string part = {};
+  Index after_entry = {};
 
   friend bool operator==(const PublishedPart&, const PublishedPart&) = default;
 };

@@ -27,6 +27,7 @@
 
 #include "seshat/base/glob.hpp"
 #include "seshat/config/key_event_classes.hpp"
+#include "seshat/format/records.hpp"
 #include "seshat/raft.hpp"
 
 namespace seshat {
@@ -41,6 +42,7 @@ struct KeyEvent {
   std::string key;
   std::uint32_t database = 0;  // as clients select it
   Kind kind = Kind::kChange;
+  MessageId after = {};  // Operation::after_message
 
   friend bool operator==(const KeyEvent&, const KeyEvent&) = default;
 };
@@ -177,9 +179,11 @@ class KeyEvents {
   // ---- While entries are applied
   // The events of this entry follow. An entry may be applied again if its batch was discarded: this
   // removes its earlier events and those of later entries.
-  void begin_entry(raft::Index index) {
+  void begin_entry(raft::Index index, MessageId after = {}) {
     drop_from(index);
     index_ = index;
+    after_ = after;
+    has_published_ = false;
     wants_changes_ = (classes_ & (kKeyspaceEvents | kKeyeventEvents)) != 0;
     if (wants_changes_) names_ = source_ = {};
   }
@@ -204,13 +208,17 @@ class KeyEvents {
   void add(KeyEventClass event_class, std::string_view name, std::uint32_t database,
            std::string_view key) {
     if ((classes_ & event_class) == 0 || name.empty()) return;
-    events_.push_back({index_, std::string(name), std::string(key), database});
+    events_.push_back(
+        {index_, std::string(name), std::string(key), database, KeyEvent::Kind::kChange, after_});
   }
   // A script has published a message.
   void published(bool is_sharded, std::string_view channel, std::string_view text) {
     const auto kind = is_sharded ? KeyEvent::Kind::kShardMessage : KeyEvent::Kind::kMessage;
-    events_.push_back({index_, std::string(channel), std::string(text), 0, kind});
+    events_.push_back({index_, std::string(channel), std::string(text), 0, kind, after_});
+    has_published_ = true;
   }
+  // In this entry.
+  [[nodiscard]] bool has_published() const { return has_published_; }
 
   // ---- When the changes are visible
   [[nodiscard]] bool empty() const { return events_.empty(); }
@@ -231,6 +239,8 @@ class KeyEvents {
   std::atomic<KeyEventClasses> classes_{0};
   bool wants_changes_ = false;
   raft::Index index_;
+  MessageId after_;
+  bool has_published_ = false;
   // Of the command that is running
   Names names_{};
   std::string own_name_;  // if it is not in the table

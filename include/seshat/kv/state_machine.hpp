@@ -332,7 +332,7 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
   keys.report_to(gains_);
   keys.report_to(changes_);
   keys.report_to(uses_);
-  events_.begin_entry(entry.index);
+  events_.begin_entry(entry.index, operation_.after_message);
   keys.report_to(events_);
   if (operation_version_of(operation_.type) != 1) state_.is_extended = true;
   Result<Outcome> outcome =
@@ -496,6 +496,7 @@ inline Result<Outcome> KeyValueMachine::run_all(const Work& work,
     if (work.options.is_urgent) return detail::not_now();
     return Outcome{Outcome::Kind::kTooLarge, 0, {}};
   }
+  if (events_.has_published()) replies.integer = static_cast<std::int64_t>(work.keys.index().value);
   return replies;
 }
 

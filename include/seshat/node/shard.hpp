@@ -45,8 +45,9 @@ class Shard {
     // Runs `work` on the loop. Any thread.
     std::function<void(std::function<void()>)> post;
     // A keyspace notification, or the message of a script, for the subscribers of this node.
-    std::function<void(bool is_sharded, std::string_view channel, std::string_view text)> notify =
-        {};
+    std::function<void(const KeyEvent& event, bool is_sharded, std::string_view channel,
+                       std::string_view text)>
+        notify = {};
   };
 
   // `max_steps`: the limit for the entries that this node appends as the leader.
@@ -165,7 +166,8 @@ class Shard {
     if (!environment_.notify) return;
     for (const KeyEvent& event : events) {
       if (event.index <= last_restored_) continue;
-      visit_notifications(event, machine_.event_classes(), environment_.notify);
+      visit_notifications(event, machine_.event_classes(),
+                          [&](const auto&... message) { environment_.notify(event, message...); });
     }
   }
   [[nodiscard]] bool delays_proposals() {

@@ -140,6 +140,7 @@ void describe(auto& field, Is<PublishedPart> auto& published) {
   field(4, published.size_bytes);
   field(5, published.offset);
   field(6, published.part);
+  field(7, published.after_entry);
 }
 
 void describe(auto& field, Is<JoinRequest> auto& request) { field(1, request.hello); }

@@ -55,6 +55,9 @@ class Admission {
     }
     if (command_ != nullptr && waits_for_ == WaitsFor::kNothing) {
       waits_for_ = why_delayed(*command_);
+      const bool may_publish = command_->has(kPublishes) || command_->has(kScripting) ||
+                               command_->kind == CommandKind::kExec;
+      if (may_publish && waits_for_ == WaitsFor::kNothing) waits_for_ = order_messages(*command_);
     }
     if (waits_for_ != WaitsFor::kNothing) return Answer::kWait;
     return command_ != nullptr ? Answer::kRun : Answer::kRefuse;
@@ -114,6 +117,38 @@ class Admission {
     return std::ranges::any_of(session_.transaction.commands(),
                                [](const auto& queued) { return queued.command->has(kSubscribes); });
   }
+  // When the messages of a request are sent
+  struct Messages {
+    bool with_entry = false;  // by a script
+    bool with_reply = false;  // by a transaction
+    bool at_once = false;
+  };
+  [[nodiscard]] Messages messages_of(const Command& command) const {
+    if (session_.queues(command)) return {};
+    if (command.kind != CommandKind::kExec) {
+      return {command.has(kScripting) && command.is_write(), false, command.has(kPublishes)};
+    }
+    bool has_script = false;
+    bool publishes = false;
+    bool has_entry = false;
+    for (const auto& [queued, words] : session_.transaction.commands()) {
+      has_script = has_script || queued->has(kScripting);
+      publishes = publishes || queued->has(kPublishes);
+      has_entry = has_entry || queued->is_about_keys();
+    }
+    return {has_script, publishes, publishes && !has_entry};
+  }
+  // In a pipeline, a request waits if its messages could overtake those of an earlier one.
+  [[nodiscard]] WaitsFor order_messages(const Command& command) {
+    if (requests_.replies.empty()) unsent_ = {};
+    const Messages next = messages_of(command);
+    const bool overtakes = (next.at_once && (unsent_.with_entry || unsent_.with_reply)) ||
+                           (next.with_entry && unsent_.with_reply);
+    if (overtakes) return WaitsFor::kReplies;
+    unsent_.with_entry = unsent_.with_entry || next.with_entry;
+    unsent_.with_reply = unsent_.with_reply || next.with_reply;
+    return WaitsFor::kNothing;
+  }
   // Whether the request must wait during an election. A client that can be redirected repeats its
   // requests itself. Clients of Redis Sentinel want to know the new leader, not the last one.
   [[nodiscard]] bool needs_leader(const Command& command) const {
@@ -164,6 +199,7 @@ class Admission {
   const Command* command_ = nullptr;
   std::string reply_;  // kept for its memory
   WaitsFor waits_for_ = WaitsFor::kNothing;
+  Messages unsent_;  // of the requests that may still be under way
 };
 
 }  // namespace seshat

@@ -160,6 +160,8 @@ class ServerControl {
   // ---- Publish/subscribe
   // Sends a message to the subscribers of all nodes. Returns how many clients of this node get it.
   virtual std::size_t publish(const PublishedMessage& message) = 0;
+  // A script of a client has published in this entry. Later messages follow those.
+  virtual void published_in(Index /*entry*/) {}
   // False: earlier messages still wait (server/message_backlog.hpp). Requests that wait for this
   // are tried again later.
   [[nodiscard]] virtual bool may_publish() const { return true; }

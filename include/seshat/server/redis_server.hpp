@@ -225,9 +225,11 @@ class RedisServer final : public Server,
   }
   void pause_changed() override { clients_->pause_changed(); }
   std::size_t publish(const PublishedMessage& message) override {
-    node_->publishing().publish(message.is_sharded, message.channel, message.text);
-    return backlog_.deliver(message);
+    const bool is_next =
+        node_->publishing().publish(message.is_sharded, message.channel, message.text);
+    return is_next ? backlog_.deliver(message) : backlog_.count(message);
   }
+  void published_in(Index entry) override { node_->publishing().published_in(entry); }
   [[nodiscard]] bool may_publish() const override { return !backlog_.is_busy(); }
   [[nodiscard]] bool hear_other_nodes() override { return node_->publishing().ask_for_all(); }
   void ask_other_nodes(const std::string& question,

@@ -60,6 +60,9 @@ class LoggedRequest : public Request {
     const bool is_reply = outcome.kind == Outcome::Kind::kReply;
     const bool was_undone =
         outcome.kind == Outcome::Kind::kNone || outcome.kind == Outcome::Kind::kTooLarge;
+    if (is_reply && outcome.integer > 0) {
+      requests.host.control().published_in(Index{static_cast<std::uint64_t>(outcome.integer)});
+    }
     if (!was_undone && (requests.is_disconnected || !is_reply)) lost_replies();
     if (requests.is_disconnected) return requests.finish(*this);
     if (requests.session.tracking.skips_own && mark.forwarded_id == 0) {

@@ -109,6 +109,7 @@ class Cluster {
   // As PeerLink cuts them.
   [[nodiscard]] std::vector<PublishedPart> parts_of(const Published& published) const {
     PublishedPart head{published.kind, published.number, published.channel_size_bytes};
+    head.after_entry = published.after_entry;
     if (!published.body) return {head};
     head.size_bytes = published.body->size();
     std::vector<PublishedPart> parts;
@@ -124,7 +125,7 @@ class Cluster {
 };
 
 Node::Node(Cluster& owner, std::uint64_t number)
-    : cluster(owner), id{number}, publishing(owner.clock, Cluster::kMaxSizeBytes, *this) {
+    : cluster(owner), id{number}, publishing(id, owner.clock, Cluster::kMaxSizeBytes, *this) {
   publishing.set_subscribers(this);
   for (const std::uint64_t other : {1, 2, 3}) {
     if (other != number) others[NodeId{other}] = "";
@@ -315,6 +316,59 @@ TEST_CASE("parts with wrong sizes are ignored", "[publishing]") {
   CHECK(cluster.node(2).take().empty());
   receive(1, 3, 0, "abc");
   CHECK(cluster.node(2).take() == Texts{"a: bc"});
+}
+
+TEST_CASE("a message waits for that of an earlier script, on every node", "[publishing]") {
+  Cluster cluster;
+  cluster.node(1).listens = cluster.node(2).listens = true;
+  cluster.node(1).publishing.published_in(Index{40});
+  CHECK_FALSE(cluster.node(1).publishing.publish(false, "a", "plain"));
+  cluster.settle();
+  for (Node* node : {&cluster.node(1), &cluster.node(2)}) {
+    node->publishing.publish_here(Index{39}, {}, false, "a", "other");
+    CHECK(node->take() == Texts{"a: other"});
+    node->publishing.publish_here(Index{40}, {}, false, "a", "script");
+    CHECK(node->publishing.has_messages());
+    CHECK(node->take() == Texts{"a: script", "a: plain"});
+  }
+}
+
+TEST_CASE("the message of a script waits for an earlier one of its node", "[publishing]") {
+  Cluster cluster;
+  Node& second = cluster.node(2);
+  second.listens = true;
+  cluster.publish(1, "a", "plain");
+  const MessageId sent = cluster.node(1).publishing.last_sent();
+  second.publishing.publish_here(Index{40}, sent, false, "a", "script");
+  second.publishing.publish_here(Index{41}, {}, false, "a", "next");
+  CHECK(second.take().empty());
+  cluster.settle();
+  CHECK(second.take() == Texts{"a: plain", "a: script", "a: next"});
+}
+
+TEST_CASE("a lost message delays others only once, and not for long", "[publishing]") {
+  Cluster cluster;
+  Node& second = cluster.node(2);
+  second.listens = true;
+  cluster.publish(1, "a", "lost");
+  cluster.wire.clear();
+  const MessageId sent = cluster.node(1).publishing.last_sent();
+  second.publishing.publish_here(Index{40}, sent, false, "a", "script");
+  cluster.run_for(MessageOrder::kMaxWaitMs + 50);
+  second.publishing.publish_here(Index{41}, sent, false, "a", "next");
+  CHECK(second.received == Texts{"a: script", "a: next"});
+  CHECK(cluster.node(1).publishing.last_sent() == MessageId{});
+}
+
+TEST_CASE("messages stop waiting when they need too much memory", "[publishing]") {
+  Cluster cluster;
+  Node& second = cluster.node(2);
+  second.listens = true;
+  const std::string half(MessageOrder::kMaxBytes / 2, 'x');
+  second.publishing.publish_here(Index{40}, {NodeId{1}, 1}, false, "a", half);
+  CHECK(second.take().empty());
+  second.publishing.publish_here(Index{41}, {NodeId{1}, 2}, false, "a", half);
+  CHECK(second.take().size() == 1);
 }
 
 }  // namespace seshat::publishing_test

@@ -833,6 +833,8 @@ inline std::string encoded(const Operation& operation) {
   record.database = operation.database;
   record.has_waited = operation.has_waited;
   record.max_steps = operation.max_steps;
+  record.after_message_source = operation.after_message.source.value;
+  record.after_message_number = operation.after_message.number;
   std::string out;
   detail::append_message(out, seshat_proto_Operation_fields, &record);
   return out;
@@ -860,6 +862,7 @@ inline Result<Operation> decode_operation(std::string_view bytes) {
   operation.database = record.database;
   operation.has_waited = record.has_waited;
   operation.max_steps = record.max_steps;
+  operation.after_message = {NodeId{record.after_message_source}, record.after_message_number};
   return operation;
 }
 
@@ -1031,6 +1034,7 @@ inline bool encode_published(pb_ostream_t* stream, const pb_field_t* field, void
     out.channel_size_bytes = published.channel_size_bytes;
     out.size_bytes = published.size_bytes;
     out.offset = published.offset;
+    out.after_entry = published.after_entry.value;
     out.part = detail::encoder(&encode_text, published.part);
     if (!pb_encode_tag_for_field(stream, field)) return false;
     if (!pb_encode_submessage(stream, seshat_proto_PublishedPart_fields, &out)) return false;
@@ -1051,6 +1055,7 @@ inline bool decode_published(pb_istream_t* stream, const pb_field_t*, void** arg
   published.channel_size_bytes = in.channel_size_bytes;
   published.size_bytes = in.size_bytes;
   published.offset = in.offset;
+  published.after_entry = Index{in.after_entry};
   target.into.push_back(std::move(published));
   return true;
 }

@@ -1,0 +1,146 @@
+// seshat/cluster/message_order.hpp - keeps the order of messages that reach a node on different ways.
+//
+//   a client of node 1:   PUBLISH a   ── from node 1, number 7 ───────────────────> ┐
+//                         EVAL ... b  ── in the log, entry 40, after (node 1, 7) ─> ├─> a, b, c
+//                         PUBLISH c   ── from node 1, number 8, after (log, 40) ──> ┘
+//
+// The message of a script comes with the log, and all others directly from their node. Either way
+// may be faster. So a message names the last one that its node has sent on the other way, and waits
+// for it. That one was sent earlier, so messages never wait for each other.
+//
+// Guarantees: The messages of each source keep their order.
+// Bounds:     A message waits for kMaxWaitMs at most, because the other one may be lost. If more
+//             than kMaxBytes wait, the oldest ones stop waiting.
+// Threads:    the loop.
+#ifndef SESHAT_CLUSTER_MESSAGE_ORDER_HPP
+#define SESHAT_CLUSTER_MESSAGE_ORDER_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <deque>
+#include <functional>
+#include <map>
+#include <string>
+#include <string_view>
+#include <utility>
+
+#include "seshat/base/clock.hpp"
+#include "seshat/format/records.hpp"
+
+namespace seshat {
+
+class MessageOrder {
+ public:
+  static constexpr std::uint64_t kMaxWaitMs = 2'000;
+  static constexpr std::size_t kMaxBytes = 16 << 20;
+
+  using Deliver =
+      std::function<void(bool is_sharded, std::string_view channel, std::string_view text)>;
+
+  MessageOrder(const Clock& clock, Deliver deliver) : clock_(clock), deliver_(std::move(deliver)) {}
+
+  // Returns true if the caller must deliver the message now. Otherwise release() delivers it.
+  [[nodiscard]] bool admit(MessageId id, MessageId after, bool is_sharded, std::string_view channel,
+                           std::string_view text) {
+    Source& source = sources_[id.source];
+    if (source.waiting.empty() && has_passed(after)) {
+      pass(id);
+      return true;
+    }
+    source.waiting.push_back({id.number, after, clock_.now_ms() + kMaxWaitMs, is_sharded,
+                              std::string(channel), std::string(text)});
+    size_bytes_ += source.waiting.back().size_bytes();
+    may_release_ = may_release_ || size_bytes_ > kMaxBytes;
+    return false;
+  }
+  // Nobody has to wait for this message, or for earlier ones of its source.
+  void pass(MessageId id) {
+    std::uint64_t& passed = sources_[id.source].passed;
+    passed = std::max(passed, id.number);
+    may_release_ = size_bytes_ != 0;
+  }
+
+  // Whether release() should be called soon. Call it regularly, too.
+  [[nodiscard]] bool may_release() const { return may_release_; }
+  // Delivers the messages that need not wait any more.
+  void release() {
+    while (size_bytes_ != 0 && (release_passed() || give_up_oldest())) {
+    }
+    may_release_ = false;
+  }
+  // The node may restart, and then numbers its messages from 1 again.
+  void forget(NodeId node) {
+    Source& source = sources_[node];
+    while (!source.waiting.empty()) deliver_first(node, source);
+    sources_.erase(node);
+  }
+
+ private:
+  struct Waiting {
+    std::uint64_t number;
+    MessageId after;
+    std::uint64_t until_ms;
+    bool is_sharded;
+    std::string channel;
+    std::string text;
+
+    [[nodiscard]] std::size_t size_bytes() const {
+      return sizeof(Waiting) + channel.size() + text.size();
+    }
+  };
+  struct Source {
+    std::deque<Waiting> waiting;
+    std::uint64_t passed = 0;
+    // A message that did not come. Its number may be from before a restart of the source, so it
+    // says nothing about other numbers.
+    std::uint64_t given_up = 0;
+  };
+
+  [[nodiscard]] bool has_passed(MessageId id) const {
+    if (id.number == 0) return true;
+    const auto found = sources_.find(id.source);
+    return found != sources_.end() &&
+           (id.number <= found->second.passed || id.number == found->second.given_up);
+  }
+  void deliver_first(NodeId node, Source& source) {
+    const Waiting first = std::move(source.waiting.front());
+    source.waiting.pop_front();
+    size_bytes_ -= first.size_bytes();
+    pass({node, first.number});
+    deliver_(first.is_sharded, first.channel, first.text);
+  }
+  // Returns whether it has delivered a message.
+  bool release_passed() {
+    const std::size_t before_bytes = size_bytes_;
+    for (auto& [node, source] : sources_) {
+      while (!source.waiting.empty() && has_passed(source.waiting.front().after)) {
+        deliver_first(node, source);
+      }
+    }
+    return size_bytes_ != before_bytes;
+  }
+  // Returns false if the oldest message may still wait.
+  bool give_up_oldest() {
+    const Waiting* oldest = nullptr;
+    for (const auto& [node, source] : sources_) {
+      if (source.waiting.empty()) continue;
+      const Waiting& first = source.waiting.front();
+      if (oldest == nullptr || first.until_ms < oldest->until_ms) oldest = &first;
+    }
+    if (oldest == nullptr) return false;
+    if (clock_.now_ms() < oldest->until_ms && size_bytes_ <= kMaxBytes) return false;
+    sources_[oldest->after.source].given_up = oldest->after.number;
+    return true;
+  }
+
+  const Clock& clock_;
+  const Deliver deliver_;
+  std::map<NodeId, Source> sources_;
+  std::size_t size_bytes_ = 0;
+  bool may_release_ = false;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_CLUSTER_MESSAGE_ORDER_HPP
