@@ -43,7 +43,8 @@ struct Limits {
   std::size_t max_request_size_bytes = 1 << 20;  // also of all commands that a transaction queues
   // The bound for what a transaction replies and writes.
   std::uint64_t max_transaction_size_bytes = max_transaction_size(65'536);
-  std::uint32_t databases = kDatabases;  // how many clients may use
+  std::uint32_t databases = kDatabases;       // how many clients may use
+  std::uint64_t max_script_memory_bytes = 0;  // of scripts that run as reads; 0: 256 MB
 };
 
 // SORT, GEORADIUS, GEORADIUSBYMEMBER and BITFIELD are writes, but often change nothing. Then this

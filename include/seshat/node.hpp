@@ -110,6 +110,7 @@ class Node final : public LocalNode,
     if (!stopping_ && (forwards(waiter.follows_moved()) || is_for_read) && may_forward(group)) {
       return {{}, forwarding_->propose(group, codec::encode(operation), waiter)};
     }
+    limit_scripts(operation);
     return {shard(group).propose(std::move(operation), waiter)};
   }
   [[nodiscard]] bool readable(GroupId group, WriteMark after, bool read_only) override {
@@ -434,6 +435,7 @@ class Node final : public LocalNode,
     publishing_.peer_down(peer);
   }
 
+  void limit_scripts(Operation& operation) const;
   void leadership_changed(GroupId group) override;
   void fail(std::string what, std::string_view headline) {
     if (failure_) return;
@@ -677,6 +679,7 @@ inline void Node::tick() {
   if (network_ && now_ms >= next_status_ms_) {
     next_status_ms_ = now_ms + ClusterMember::kStatusIntervalMs;
     NodeStatus status = node_info::status_of(parts());
+    status.max_script_memory_bytes = script_memory_bytes(config_.storage.memory_mb);
     // A node whose data is wrong must neither answer reads nor lead.
     const auto why = state_check_.check(status, cluster_, replicas_, now_ms);
     if (why) fail(storage_->reject_data(*why), ClusterMember::kBrokenPromise);
@@ -767,7 +770,20 @@ inline Index Node::propose_forwarded(GroupId group, const std::string& bytes, Wa
     waiter.failed(Refusal::kNotLeader);
     return {};
   }
+  limit_scripts(*operation);
   return shard(group).propose(*std::move(operation), waiter);
+}
+
+// Every node runs the script, so the one with the least memory sets the limit.
+inline void Node::limit_scripts(Operation& operation) const {
+  if (operation.type != OperationType::kScripts) return;
+  std::uint64_t limit_bytes = script_memory_bytes(config_.storage.memory_mb);
+  for (const auto& [node, addr] : other_nodes()) {
+    const auto* heard = cluster_.peer_statuses().last_heard(node);
+    const std::uint64_t other_bytes = heard != nullptr ? heard->status.max_script_memory_bytes : 0;
+    if (other_bytes != 0) limit_bytes = std::min(limit_bytes, other_bytes);
+  }
+  operation.max_script_memory_bytes = limit_bytes;
 }
 
 inline Forwarding::Sent Node::send_forwarded(NodeId to, Forwarded forwarded) {

@@ -72,6 +72,24 @@ TEST_CASE("a node that gets a snapshot has the scripts, and what they wrote", "[
   CHECK(cluster.client(node).ask("EVALSHA", sha1, "1", "n") == ":2");
 }
 
+TEST_CASE("the node with the least memory sets the limit of scripts that write", "[scripts]") {
+  Cluster cluster({.settings = {{"client.on_follower", "\"forward\""}}});
+  const int leader = cluster.leader();
+  const int small = cluster.others(leader).at(0);
+  const std::string hungry = "local t = {} for i = 1, 12 do t[i] = ('x'):rep(1e6 + i) end ";
+  const std::string write = hungry + "return redis.call('incr', 'n')";
+  const auto is_stopped = [&](int node, const char* command, const std::string& body) {
+    return cluster.client(node).ask(command, body, "0").starts_with("-ERR the script was stopped");
+  };
+  CHECK(cluster.client(leader).ask("EVAL", write, "0") == ":1");
+  cluster.kill(small);
+  cluster.set_settings(small, {{"storage.memory_mb", "64"}});
+  cluster.start(small);
+  REQUIRE(eventually(20s, [&] { return is_stopped(leader, "EVAL", write); }));
+  CHECK(eventually(20s, [&] { return is_stopped(small, "EVAL_RO", hungry); }));
+  CHECK_FALSE(is_stopped(leader, "EVAL_RO", hungry));
+}
+
 // Together, these scripts keep every node busy for longer than an election timeout.
 TEST_CASE("slow scripts are stopped, cause no election, and let other clients write in between",
           "[scripts][alone]") {

@@ -119,6 +119,7 @@ inline FoundingSettings other_settings(const Scenario& scenario, const Machine& 
 
 inline Config node_config(const Scenario& scenario, const FoundingSettings& founding) {
   Config config;
+  config.storage.memory_mb = 4096;  // entries with scripts must not depend on this machine
   config.node.id = founding.id.value;
   config.node.client_addr = "client" + std::to_string(founding.id.value) + ":6379";
   config.node.advertise_client_addr = config.node.client_addr;

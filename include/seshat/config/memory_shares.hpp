@@ -51,6 +51,11 @@ struct MemoryShares {
   return shares;
 }
 
+// What one script may use while it runs, in addition to the shares.
+[[nodiscard]] constexpr std::uint64_t script_memory_bytes(std::uint64_t memory_mb) {
+  return std::min<std::uint64_t>(memory_mb / 8, 256) << 20;
+}
+
 // The default of storage.memory_mb: half of the available memory. The other half is left to other
 // programs and to the file cache, from which RocksDB reads its tables.
 [[nodiscard]] inline std::uint64_t default_memory_mb() {

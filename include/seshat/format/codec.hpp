@@ -128,6 +128,7 @@ void describe(auto& field, Is<Operation> auto& operation) {
   field(11, operation.max_steps);
   field(12, operation.after_message.source);
   field(13, operation.after_message.number);
+  field(14, operation.max_script_memory_bytes);
 }
 
 void describe(auto& field, Is<NodeInfo> auto& info) {

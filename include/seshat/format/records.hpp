@@ -234,6 +234,8 @@ struct Operation {
   std::uint64_t max_steps = 0;
   // Subscribers get the messages of scripts after this one.
   MessageId after_message = {};
+  // The memory of each script: the smallest limit of all nodes that the leader knew. 0: 256 MB.
+  std::uint64_t max_script_memory_bytes = 0;
 
   static constexpr std::uint64_t kDefaultMaxSteps = 50'000'000;
 };
@@ -408,6 +410,7 @@ struct NodeStatus {
   bool disk_low = false;     // less than min_free_disk_mb is free
   std::string version = {};  // of its program
   std::vector<GroupStatus> groups = {};
+  std::uint64_t max_script_memory_bytes = 0;  // that it can afford; 0: unknown
 
   friend bool operator==(const NodeStatus&, const NodeStatus&) = default;
 };

@@ -75,8 +75,9 @@ struct ReadCall {
   KeyUses* uses = nullptr;
   // For scripts, which may select databases. Null in log entries.
   const DatabaseNumbers* numbers = nullptr;
-  std::string_view permissions = {};  // of a script, as in Operation
-  bool is_frozen = false;             // the map is a snapshot, which nobody changes
+  std::string_view permissions = {};          // of a script, as in Operation
+  std::uint64_t max_script_memory_bytes = 0;  // the same
+  bool is_frozen = false;                     // the map is a snapshot, which nobody changes
 
   [[nodiscard]] ReadTimes times() const;
 

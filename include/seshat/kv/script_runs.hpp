@@ -342,6 +342,7 @@ inline bool run_script(const CommandToApply& to_apply, const script::Script& scr
   limits.is_urgent = keys.rows().budget().is_urgent;
   limits.max_reply_bytes =
       std::min<std::uint64_t>(limits.max_reply_bytes, to_apply.budget->memory_bytes);
+  if (to_apply.max_script_memory_bytes != 0) limits.memory_bytes = to_apply.max_script_memory_bytes;
   limits.seed = static_cast<std::uint32_t>(keys.next_random());
   resp::Writer reply(to_apply.reply, resp::Protocol::kResp3);
   const script::Stop stopped = interpreter().run(script, limits, of_entry, reply);
@@ -496,6 +497,7 @@ inline Lookup answer(const ReadCall& call, const RecordingMap& map, const script
   CommandsOfRead of_read(call, limited, is_read_only);
   limits.max_reply_bytes =
       std::min<std::uint64_t>(limits.max_reply_bytes, call.budget.memory_bytes);
+  if (call.max_script_memory_bytes != 0) limits.memory_bytes = call.max_script_memory_bytes;
   limits.seed = static_cast<std::uint32_t>(call.times().latest_ms());
   const std::size_t begin = reply.size();
   const std::uint64_t version = call.numbers->version();

@@ -443,10 +443,11 @@ inline Result<void> KeyValueMachine::run(const Work& work, std::span<const std::
                                          std::string& reply, const Budget* budget) {
   const std::uint64_t max_value_size_bytes = work.operation.max_value_size_bytes;
   const bool known =
-      !args.empty() && kv::apply_command({work.keys, args, max_value_size_bytes, reply, budget,
-                                          work.is_awaited || budget != nullptr,
-                                          work.operation.max_key_size_bytes, resp::Protocol::kResp3,
-                                          work.operation.permissions, work.operation.has_waited});
+      !args.empty() &&
+      kv::apply_command({work.keys, args, max_value_size_bytes, reply, budget,
+                         work.is_awaited || budget != nullptr, work.operation.max_key_size_bytes,
+                         resp::Protocol::kResp3, work.operation.permissions,
+                         work.operation.has_waited, work.operation.max_script_memory_bytes});
   if (known) return {};
   return Error{"this version of seshat does not know the command '" +
                std::string(args.empty() ? std::string_view() : args[0]) +

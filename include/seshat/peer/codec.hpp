@@ -102,6 +102,7 @@ void describe(auto& field, Is<NodeStatus> auto& status) {
   field(1, status.disk_low);
   field(2, status.version, kMaxVersionText);
   field(3, status.groups, kMaxIds);
+  field(4, status.max_script_memory_bytes);
 }
 
 void describe(auto& field, Is<ForwardedRequest> auto& request) {

@@ -30,6 +30,7 @@
 #include <cstring>
 #include <mutex>
 #include <string>
+#include <utility>
 #include <vector>
 
 namespace seshat::script {
@@ -58,6 +59,22 @@ class Arena {
   // Later blocks come from kScriptStart on. Returns false if the interpreter has grown beyond it.
   [[nodiscard]] bool begin_scripts();
   [[nodiscard]] std::size_t used_bytes() const { return head().end; }
+  // The arena and the memory that is counted with hold() may take this much together.
+  void set_limit(std::size_t bytes) { limit_bytes_ = std::min(bytes, kMaxBytes); }
+  [[nodiscard]] std::size_t limit_bytes() const { return limit_bytes_; }
+  // Counts memory that a script needs outside of the arena, until let_go(). Returns false, and
+  // counts nothing, if there is no room.
+  [[nodiscard]] bool hold(std::size_t bytes) {
+    if (!has_room(bytes)) return false;
+    held_bytes_ += bytes;
+    return true;
+  }
+  void let_go(std::size_t bytes) { held_bytes_ -= bytes; }
+  // Returns the memory of a large run to the system. Call restore() before the next use.
+  void give_back() {
+    if (std::exchange(peak_bytes_, 0) <= kKeptBytes) return;
+    (void)madvise(base_ + kKeptBytes, kMaxBytes - kKeptBytes, MADV_DONTNEED);
+  }
 
   struct Image {
     std::string interpreter;
@@ -122,6 +139,9 @@ class Arena {
   [[nodiscard]] Offset offset_of(const void* block) const {
     return static_cast<Offset>(static_cast<const char*>(block) - base_);
   }
+  [[nodiscard]] bool has_room(std::size_t size) const {
+    return size <= limit_bytes_ && head().end + held_bytes_ <= limit_bytes_ - size;
+  }
   [[nodiscard]] Offset take(std::size_t size) {
     if (size > kMaxBytes) return 0;
     return size <= kMaxSmall ? take_small(size) : take_large(real_size(size));
@@ -163,7 +183,7 @@ class Arena {
       return block;
     }
     const Offset block = head().end;
-    if (size > kMaxBytes - block) return 0;
+    if (!has_room(size)) return 0;
     head().end += static_cast<Offset>(size);
     peak_bytes_ = std::max<std::size_t>(peak_bytes_, head().end);
     return block;
@@ -210,6 +230,8 @@ class Arena {
 
   char* base_ = nullptr;
   std::size_t peak_bytes_ = 0;
+  std::size_t limit_bytes_ = kMaxBytes;
+  std::size_t held_bytes_ = 0;
 };
 
 // =================================================================================================
@@ -311,9 +333,7 @@ inline Arena::Image Arena::save() const {
 }
 
 inline void Arena::restore(const Image& image) {
-  if (peak_bytes_ > kKeptBytes) {
-    (void)madvise(base_ + kKeptBytes, kMaxBytes - kKeptBytes, MADV_DONTNEED);
-  }
+  give_back();
   std::memcpy(base_, image.interpreter.data(), image.interpreter.size());
   std::memcpy(base_ + kScriptStart, image.script.data(), image.script.size());
   peak_bytes_ = head().end;

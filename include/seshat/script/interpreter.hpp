@@ -70,6 +70,7 @@ struct Limits {
   std::uint32_t seed = 0;  // of math.random()
   // The calling thread must not take long: a large script that is not compiled yet is stopped.
   bool is_urgent = false;
+  std::size_t memory_bytes = Arena::kMaxBytes;
 };
 
 class Interpreter {
@@ -89,7 +90,9 @@ class Interpreter {
   [[nodiscard]] std::uint64_t used_steps() const { return used_steps_; }
   // Returns false if an error was appended.
   [[nodiscard]] bool compile(const Script& script, resp::Writer& reply) {
-    return prepare(script, false, reply) != nullptr;
+    const bool compiles = prepare(script, false, reply) != nullptr;
+    runtime_.arena.give_back();
+    return compiles;
   }
   // What the last run(), compile() or load() needed before the script could run. Only `was_needed`
   // differs between nodes.
@@ -159,6 +162,8 @@ class Interpreter {
   // A larger script is compiled again for each run. A larger library is refused.
   static constexpr std::size_t kMaxImageBytes = 2 << 20;
   static constexpr std::size_t kMaxCompiledBytes = 16 << 20;  // of all images
+  // It does not depend on Limits, because only some nodes have to compile the script of an entry.
+  static constexpr std::size_t kBytesToCompile = 16 << 20;
   static constexpr std::int64_t kStepsToCompile = 10'000'000;
   static constexpr std::int64_t kUrgentStepsToCompile = 1'000'000;
   static constexpr std::int64_t kStepsToLoad = 2'000'000;  // this may run on the event loop
@@ -172,6 +177,7 @@ class Interpreter {
   Arena::Image empty_;  // no script was compiled yet
   std::map<std::string, Compiled, std::less<>> compiled_;
   std::size_t compiled_bytes_ = 0;
+  std::size_t max_compiled_bytes_ = 2 * kMaxImageBytes;  // follows the limit of the last run
   std::uint64_t runs_ = 0;
   std::uint64_t used_steps_ = 0;
   Compilation compilation_;
@@ -320,7 +326,7 @@ inline int run_protected(lua_State* lua) {
   const int status = lua_pcall(lua, script.function ? 2 : 0, 1, 1);
   stop_again(lua);
   if (status == 0) {
-    append_reply(lua, run.reply, run.limits.max_reply_bytes);
+    append_reply(lua, run.reply, std::min(run.limits.max_reply_bytes, run.limits.memory_bytes));
   } else {
     run.reply.error(lua_isstring(lua, -1) != 0 ? text_at(lua, -1) : "ERR unknown error");
   }
@@ -370,6 +376,7 @@ inline const Interpreter::Library* Interpreter::prepare(const Script& script, bo
   }
   library_ = {};
   runtime_.arena.restore(empty_);
+  runtime_.arena.set_limit(kBytesToCompile);
   bool succeeded = compile_body(script, is_urgent ? kUrgentStepsToCompile : kStepsToCompile, reply);
   library_.has_large_text = runtime_.has_large_text();
   if (succeeded && script.function) {
@@ -425,7 +432,7 @@ inline bool Interpreter::remember(const std::string& id) {
   if (size_bytes > kMaxImageBytes) return false;
   compiled_bytes_ += size_bytes;
   while (!compiled_.empty() &&
-         (compiled_.size() >= kMaxCompiled || compiled_bytes_ > kMaxCompiledBytes)) {
+         (compiled_.size() >= kMaxCompiled || compiled_bytes_ > max_compiled_bytes_)) {
     const auto oldest = std::ranges::min_element(
         compiled_, {}, [](const auto& entry) { return entry.second.used_at; });
     compiled_bytes_ -= oldest->second.image.size_bytes();
@@ -469,12 +476,14 @@ inline Stop Interpreter::run(const Script& script, const Limits& limits, Command
                              resp::Writer& reply) {
   const std::size_t begin = reply.size();
   used_steps_ = 0;
+  max_compiled_bytes_ = std::min(kMaxCompiledBytes, limits.memory_bytes / 2);
   const Library* const prepared = prepare(script, limits.is_urgent, reply);
   if (prepared == nullptr) {
     if (!limits.is_urgent || runtime_.stopped() == Stop::kNone) return Stop::kNone;
     reply.cut_back(begin);
     return runtime_.stopped();
   }
+  runtime_.arena.set_limit(limits.memory_bytes);
   runtime_.commands = &commands;
   runtime_.script_sha1 = script.function.value_or(script.sha1);
   runtime_.begin(lua_, limits.steps, limits.seed);
@@ -488,13 +497,12 @@ inline Stop Interpreter::run(const Script& script, const Limits& limits, Command
   used_steps_ = steps_of(limits.steps);
   if (runtime_.stopped() != Stop::kNone) {
     reply.cut_back(begin);
-    return runtime_.stopped();
-  }
-  if (status != 0) {
+  } else if (status != 0) {
     reply.cut_back(begin);
     reply.error("ERR " + (lua_isstring(lua_, -1) != 0 ? std::string(text_at(lua_, -1)) : "error"));
   }
-  return Stop::kNone;
+  runtime_.arena.give_back();
+  return runtime_.stopped();
 }
 
 // ---- Fingerprint --------------------------------------------------------------------------------

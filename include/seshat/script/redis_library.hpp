@@ -86,6 +86,8 @@ inline bool push_reply_of_command(lua_State* lua) {
   charge(lua, kStepsPerCommand + arguments.size_bytes / kBytesPerStep);
   Runtime& runtime = Runtime::of(lua);
   charge(lua, runtime.commands->extra_steps(arguments.words));
+  // The same text may be passed many times, and the command copies each.
+  if (arguments.size_bytes > runtime.arena.limit_bytes()) stop(lua, Stop::kMemory);
   std::string reply;
   if (!runtime.share_steps()) stop(lua, Stop::kSteps);
   if (!runtime.commands->call(arguments.words, runtime.protocol, reply)) {

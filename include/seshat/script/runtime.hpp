@@ -389,10 +389,13 @@ inline void push_text(lua_State* lua, std::string_view text) {
   }
 }
 
-// A text that a library function builds. Its size is charged for, and bounded.
+// A text that a library function builds. Its size is charged for, and counts as memory of the script.
 class Text {
  public:
   explicit Text(lua_State* lua) : lua_(lua) {}
+  ~Text() { runtime_.arena.let_go(held_bytes_); }
+  Text(const Text&) = delete;
+  Text& operator=(const Text&) = delete;
   void append(std::string_view text) {
     count(text.size());
     bytes_.append(text);
@@ -412,13 +415,16 @@ class Text {
  private:
   void count(std::size_t size) {
     constexpr std::size_t kNewBytesPerStep = 8;  // its memory may be used for the first time
-    if (size > kMaxTextBytes - bytes_.size()) stop(lua_, Stop::kMemory);
+    if (size > kMaxTextBytes - bytes_.size() || !runtime_.arena.hold(size))
+      stop(lua_, Stop::kMemory);
+    held_bytes_ += size;
     if (!runtime_.spend(2 + size / kNewBytesPerStep)) stop(lua_, Stop::kSteps);
   }
 
   lua_State* lua_;
   Runtime& runtime_ = Runtime::of(lua_);
   std::string bytes_;
+  std::size_t held_bytes_ = 0;
 };
 
 // ---- Tables -------------------------------------------------------------------------------------

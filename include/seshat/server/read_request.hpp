@@ -241,7 +241,10 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
   call.has_waited = has_waited;
   call.uses = key_uses_;
   call.numbers = &numbers;
-  if (command.has(kScripting)) call.permissions = requests_.permissions();
+  if (command.has(kScripting)) {
+    call.permissions = requests_.permissions();
+    call.max_script_memory_bytes = host.limits().max_script_memory_bytes;
+  }
   Lookup lookup = command.read(call, reply);
   if (scratch_.is_exceeded || (lookup == Lookup::kFound && !numbers.is_unchanged(version))) {
     reply.cut_back(begin);
@@ -315,6 +318,7 @@ inline void ReadRequest::read_from_disk(View view) {
   auto work = [this, &store, view, is_scan, &numbers, version = numbers.version(),
                times = store.times(route.group, requests.session.read_only),
                uses = reads_.key_uses(), max_reply_bytes = requests.host.max_reply_bytes(),
+               script_bytes = requests.host.limits().max_script_memory_bytes,
                permissions = std::string(command->has(kScripting) ? requests.permissions() : "")](
                   const OrderedMap& map) {
     resp::Writer to = writer();
@@ -332,6 +336,7 @@ inline void ReadRequest::read_from_disk(View view) {
     call.uses = uses;
     call.numbers = &numbers;
     call.permissions = permissions;
+    call.max_script_memory_bytes = script_bytes;
     call.is_frozen = view == View::kSnapshot;
     const Lookup lookup = command->read(call, to);
     if (!is_scan && !numbers.is_unchanged(version)) {

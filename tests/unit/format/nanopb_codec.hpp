@@ -578,6 +578,7 @@ inline bool decode_group_statuses(pb_istream_t* stream, const pb_field_t*, void*
 inline seshat_proto_NodeStatus to_proto(const NodeStatus& status) {
   seshat_proto_NodeStatus out = seshat_proto_NodeStatus_init_zero;
   out.disk_low = status.disk_low;
+  out.max_script_memory_bytes = status.max_script_memory_bytes;
   copy_text(status.version, out.version);
   out.groups = encoder(&encode_group_statuses, status.groups);
   return out;
@@ -832,6 +833,7 @@ inline std::string encoded(const Operation& operation) {
   record.permissions = detail::encoder(&detail::encode_view, operation.permissions);
   record.database = operation.database;
   record.has_waited = operation.has_waited;
+  record.max_script_memory_bytes = operation.max_script_memory_bytes;
   record.max_steps = operation.max_steps;
   record.after_message_source = operation.after_message.source.value;
   record.after_message_number = operation.after_message.number;
@@ -861,6 +863,7 @@ inline Result<Operation> decode_operation(std::string_view bytes) {
   operation.max_key_size_bytes = record.max_key_size_bytes;
   operation.database = record.database;
   operation.has_waited = record.has_waited;
+  operation.max_script_memory_bytes = record.max_script_memory_bytes;
   operation.max_steps = record.max_steps;
   operation.after_message = {NodeId{record.after_message_source}, record.after_message_number};
   return operation;
@@ -1111,6 +1114,7 @@ inline Result<Frame> decode_frame(std::string_view bytes) {
   }
   if (record.has_status) {
     status.disk_low = record.status.disk_low;
+    status.max_script_memory_bytes = record.status.max_script_memory_bytes;
     status.version = record.status.version;
     frame.status = std::move(status);
   }

@@ -159,6 +159,23 @@ TEST_CASE("a script that needs too much memory is stopped, whatever it catches",
   CHECK(reply_of(lua, "return 1") == ":1\r\n");
 }
 
+TEST_CASE("the limit of memory includes what libraries and commands need", "[script]") {
+  Interpreter lua;
+  const auto body = GENERATE(values<std::string_view>({
+      "local t = {} for i = 1, 20 do t[i] = ('x'):rep(1e6 + i) end",
+      "local s = ('x'):rep(1e6) local function nest(n) local calls = 0; ('ab'):gsub('.', "
+      "function() "
+      "calls = calls + 1 if calls == 1 then return s elseif n > 0 then nest(n - 1) end end) end "
+      "nest(20)",
+      "local s, t = ('x'):rep(1e6), {} for i = 1, 20 do t[i] = s end return t",
+      "local s, t = ('x'):rep(1e6), {} for i = 1, 20 do t[i] = s end redis.pcall('del', unpack(t))",
+  }));
+  INFO(body);
+  CHECK(run(lua, body, {.memory_bytes = 8 << 20}).stopped == Stop::kMemory);
+  CHECK(run(lua, "return #('x'):rep(3e6)", {.memory_bytes = 8 << 20}).reply == ":3000000\r\n");
+  CHECK(run(lua, body).stopped == Stop::kNone);
+}
+
 // Lua finds names and numbers of the source in hash tables. Without a limit, these two need
 // minutes.
 TEST_CASE("source whose texts or numbers all collide is refused soon", "[script]") {
