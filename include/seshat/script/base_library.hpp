@@ -245,16 +245,34 @@ inline int pairs(lua_State* lua) {
   return 3;
 }
 
+inline int next_item(lua_State* lua) {
+  const int index = static_cast<int>(integer_argument(lua, 2) + 1);
+  luaL_checktype(lua, 1, LUA_TTABLE);
+  count_items(lua, 1, index, index);
+  lua_pushinteger(lua, index);
+  lua_rawgeti(lua, 1, index);
+  return lua_isnil(lua, -1) ? 0 : 2;
+}
+
+inline int item_pairs(lua_State* lua) {
+  luaL_checktype(lua, 1, LUA_TTABLE);
+  lua_pushvalue(lua, lua_upvalueindex(1));  // next_item
+  lua_pushvalue(lua, 1);
+  lua_pushinteger(lua, 0);
+  return 3;
+}
+
 inline int unpack(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
   const std::int64_t first = integer_argument(lua, 2, 1);
-  const std::int64_t last = integer_argument(lua, 3, static_cast<std::int64_t>(lua_objlen(lua, 1)));
+  const std::int64_t last = integer_argument(lua, 3, list_size(lua, 1));
   if (first > last) return 0;
   constexpr std::int64_t kMaxIndex = std::numeric_limits<int>::max();
   const bool fits = first >= -kMaxIndex && last <= kMaxIndex && last - first < kMaxIndex;
   const auto count = static_cast<int>(fits ? last - first + 1 : 0);
   if (!fits || lua_checkstack(lua, count) == 0) raise(lua, "too many results to unpack");
   charge(lua, static_cast<std::uint64_t>(count));
+  count_items(lua, 1, first, last);
   for (std::int64_t i = first; i <= last; ++i) lua_rawgeti(lua, 1, static_cast<int>(i));
   return count;
 }
@@ -416,6 +434,9 @@ inline void open_base_library(lua_State* lua) {
   lua_getfield(lua, -1, "next");
   lua_pushcclosure(lua, &lib::pairs, 1);
   lua_setfield(lua, -2, "pairs");
+  lua_pushcfunction(lua, &lib::next_item);
+  lua_pushcclosure(lua, &lib::item_pairs, 1);
+  lua_setfield(lua, -2, "ipairs");
   for (const char* name : {"print", "dofile", "loadfile", "newproxy", "getfenv", "setfenv"}) {
     lua_pushnil(lua);
     lua_setfield(lua, -2, name);

@@ -183,6 +183,7 @@ class ReplyBuilder {
   // Pushes a field if it has this type.
   [[nodiscard]] bool push_field(const char* name, int type) {
     lua_pushstring(lua_, name);
+    count_key(lua_, -2, -1);
     lua_rawget(lua_, -2);
     if (lua_type(lua_, -1) == type) return true;
     lua_pop(lua_, 1);
@@ -258,6 +259,7 @@ class ReplyBuilder {
       count += is_end ? 0 : 1;
       lua_pop(lua_, 1);
     }
+    count_items(lua_, -1, 1, count + 1, 2);
     reply_.array(static_cast<std::size_t>(count));
     for (int i = 1; i <= count; ++i) {
       lua_rawgeti(lua_, -1, i);

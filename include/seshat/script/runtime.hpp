@@ -21,6 +21,7 @@
 
 #include <algorithm>
 #include <array>
+#include <bit>
 #include <charconv>
 #include <cmath>
 #include <cstddef>
@@ -39,6 +40,7 @@
 #include "seshat/script/arena.hpp"
 #include "seshat/script/library_function.hpp"
 #include "seshat/script/vm.hpp"
+#include "seshat/script/vm_tables.hpp"
 
 namespace seshat::script {
 
@@ -220,6 +222,11 @@ class Runtime {
         runtime.set_stopped(Stop::kSteps);
         return nullptr;
       }
+      if (is_nodes(old_size, size) &&
+          !runtime.spend(runtime.steps_to_grow(size / sizeof(vm::Node)))) {
+        runtime.set_stopped(Stop::kSteps);
+        return nullptr;
+      }
       if (is_large(old_size, size)) {
         runtime.has_large_text_ = runtime.has_large_text_ || old_size == 0;  // lists grow
         runtime.count_each_instruction();
@@ -253,11 +260,16 @@ class Runtime {
   }
   // Nodes of a table take 40 bytes, and are allocated at once in powers of two. They are not copied
   // by any instruction.
+  [[nodiscard]] static bool is_nodes(std::size_t old_size, std::size_t size) {
+    constexpr std::size_t kNodeBytes = sizeof(vm::Node);
+    return old_size == 0 && size % kNodeBytes == 0 && std::has_single_bit(size / kNodeBytes);
+  }
   [[nodiscard]] static bool is_large(std::size_t old_size, std::size_t size) {
-    constexpr std::size_t kNodeBytes = 40;
-    const bool is_nodes =
-        old_size == 0 && size % kNodeBytes == 0 && std::has_single_bit(size / kNodeBytes);
-    return size > kLargeBytes && !is_nodes;
+    return size > kLargeBytes && !is_nodes(old_size, size);
+  }
+  [[nodiscard]] std::uint64_t steps_to_grow(std::size_t nodes) const {
+    const vm::Table* const table = nodes > vm::kUsualChain ? vm::growing_table(thread_) : nullptr;
+    return table != nullptr ? vm::steps_to_grow(*table, nodes) : 0;
   }
 
   bool is_running_ = false;
@@ -298,8 +310,7 @@ inline void stop_or_charge(lua_State* lua, bool has_caught) {
 
 // What it costs to find one of `count` keys that collide. A few always do.
 [[nodiscard]] inline std::uint64_t steps_of_collisions(std::size_t count) {
-  constexpr std::size_t kUsual = 16;
-  return count <= kUsual ? 0 : count;
+  return count <= vm::kUsualChain ? 0 : count;
 }
 
 // What it costs to create a text that collides with others, and is compared with them.
@@ -461,6 +472,26 @@ inline void count_key(lua_State* lua, int index, int key_index) {
 inline void set_field_at(lua_State* lua, int index) {
   count_key(lua, index, -2);
   lua_rawset(lua, index);
+}
+
+// Call it before the items from `first` to `last` are read or written, `times` times each.
+inline void count_items(lua_State* lua, int index, std::int64_t first, std::int64_t last,
+                        std::uint64_t times = 1) {
+  const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
+  if (std::size_t{1} << table.header.log2_nodes <= vm::kUsualChain) return;
+  for (std::int64_t i = first; i <= last; ++i) {
+    vm::Lookups lookups(lua);
+    (void)lookups.has_item(table, i);
+    charge(lua, 1 + times * lookups.steps());
+  }
+}
+
+// As lua_objlen().
+[[nodiscard]] inline int list_size(lua_State* lua, int index) {
+  vm::Lookups lookups(lua);
+  lookups.find_end(*static_cast<const vm::Table*>(lua_topointer(lua, index)));
+  charge(lua, lookups.steps());
+  return static_cast<int>(lua_objlen(lua, index));
 }
 
 struct Function {

@@ -232,6 +232,7 @@ inline void append_value(lua_State* lua, const Match& match, Text& out) {
     lua_call(lua, match.matcher.push_captures(match.from, match.end), 1);
   } else {
     match.matcher.push_capture(0, match.from, match.end);
+    count_key(lua, 3, -1);
     lua_gettable(lua, 3);
   }
   if (lua_toboolean(lua, -1) == 0) {

@@ -7,6 +7,7 @@
 #define SESHAT_SCRIPT_TABLE_LIBRARY_HPP
 
 #include <algorithm>
+#include <bit>
 #include <cstddef>
 #include <cstdint>
 #include <limits>
@@ -23,7 +24,7 @@ inline constexpr std::uint64_t kStepsToMove = 4;  // one element
 // The size of the table in the first argument.
 inline int size(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
-  return static_cast<int>(lua_objlen(lua, 1));
+  return list_size(lua, 1);
 }
 
 inline int int_argument(lua_State* lua, int index, int otherwise) {
@@ -38,6 +39,7 @@ inline int concat(lua_State* lua) {
   const int count = size(lua);
   const int first = int_argument(lua, 3, 1);
   const int last = int_argument(lua, 4, count);
+  count_items(lua, 1, first, last);
   Text text(lua);
   for (int i = first; i <= last; ++i) {
     charge(lua, 6);
@@ -67,10 +69,12 @@ inline int insert(lua_State* lua) {
   if (lua_gettop(lua) == 3) {
     (void)luaL_checknumber(lua, 2);
     at = int_argument(lua, 2, end);
+    count_items(lua, 1, at, end, 2);
     move_up(lua, at, std::max(at, end));
   } else if (lua_gettop(lua) != 2) {
     raise(lua, "wrong number of arguments to 'insert'");
   }
+  count_items(lua, 1, at, at);
   lua_rawseti(lua, 1, at);
   return 0;
 }
@@ -78,6 +82,7 @@ inline int insert(lua_State* lua) {
 inline int remove(lua_State* lua) {
   const int last = size(lua);
   const int at = int_argument(lua, 2, last);
+  if (at >= 1) count_items(lua, 1, at, last, 2);
   if (at < 1 || at > last) return 0;
   charge(lua, kStepsToMove * static_cast<std::uint64_t>(last - at));
   lua_rawgeti(lua, 1, at);
@@ -119,6 +124,29 @@ inline int for_each(lua_State* lua) {
   return 0;
 }
 
+inline int get_size(lua_State* lua) {
+  lua_pushinteger(lua, size(lua));
+  return 1;
+}
+
+// As for_each(), for the items of a list.
+inline int for_each_item(lua_State* lua) {
+  const int count = size(lua);
+  luaL_checktype(lua, 2, LUA_TFUNCTION);
+  for (int i = 1; i <= count; ++i) {
+    constexpr std::uint64_t kStepsOfCall = 10;
+    charge(lua, kStepsOfCall);
+    count_items(lua, 1, i, i);
+    lua_pushvalue(lua, 2);
+    lua_pushinteger(lua, i);
+    lua_rawgeti(lua, 1, i);
+    lua_call(lua, 2, 1);
+    if (!lua_isnil(lua, -1)) return 1;
+    lua_pop(lua, 1);
+  }
+  return 0;
+}
+
 // The order of table.sort() without a function.
 inline int is_less(lua_State* lua) {
   const bool are_texts = lua_type(lua, 1) == LUA_TSTRING && lua_type(lua, 2) == LUA_TSTRING;
@@ -140,7 +168,8 @@ inline int compare(lua_State* lua) {
 
 // Its upvalue is Lua's function.
 inline int sort(lua_State* lua) {
-  (void)size(lua);
+  const int count = size(lua);
+  count_items(lua, 1, 1, count, 2 * std::bit_width(static_cast<unsigned>(count)));
   if (!lua_isnoneornil(lua, 2)) luaL_checktype(lua, 2, LUA_TFUNCTION);
   lua_settop(lua, 2);
   if (lua_isnil(lua, 2)) {
@@ -161,6 +190,8 @@ inline void open_table_library(lua_State* lua) {
   open_lua_library(lua, &luaopen_table, "table");
   add_functions(lua, {{"concat", &lib::concat},
                       {"foreach", &lib::for_each},
+                      {"foreachi", &lib::for_each_item},
+                      {"getn", &lib::get_size},
                       {"insert", &lib::insert},
                       {"maxn", &lib::greatest_index},
                       {"remove", &lib::remove}});

@@ -74,6 +74,9 @@ struct Global {
   const Header* const* strings;  // all texts, by their hash
   std::uint32_t string_count;
   int string_places;
+  std::uint64_t unused[26];
+  const Table* metatables[9];          // by type
+  const Header* metamethod_names[17];  // __index, __newindex, ...
 };
 struct Thread {
   Header header;
@@ -85,6 +88,7 @@ struct Thread {
 };
 static_assert(sizeof(void*) == 8 && sizeof(Header) == 16 && sizeof(Value) == 16);
 static_assert(sizeof(String) == 24 && sizeof(Node) == 40 && offsetof(Table, list_size) == 56);
+static_assert(offsetof(Global, metatables) == 224);
 
 enum Opcode : std::uint8_t {
   kGetGlobal = 5,
@@ -95,7 +99,9 @@ enum Opcode : std::uint8_t {
   kAdd = 12,
   kPower = 17,
   kMinus = 18,
+  kLength = 20,
   kConcat = 21,
+  kEqual = 23,
   kLess = 24,
   kLessOrEqual = 25,
   kCall = 28,
@@ -122,6 +128,12 @@ class Frame {
  public:
   explicit Frame(lua_State* lua) : thread_(*reinterpret_cast<const Thread*>(lua)) {}
 
+  // Whether a function in Lua runs, and has begun. This is always true in a hook.
+  [[nodiscard]] bool has_instruction() const {
+    const Value& function = *thread_.call->function;
+    const bool is_in_lua = function.type == LUA_TFUNCTION && function.object->flags == 0;
+    return is_in_lua && thread_.next_instruction != closure().prototype->code;
+  }
   [[nodiscard]] Instruction now() const { return {thread_.next_instruction[-1]}; }
   // The previous instruction in the code, which usually ran just before. For the first one,
   // this is an instruction that does nothing.
@@ -139,6 +151,7 @@ class Frame {
     return number < kConstant ? in_register(number) : constant(number - kConstant);
   }
   [[nodiscard]] const Table& globals() const { return *closure().environment; }
+  [[nodiscard]] Value globals_value() const { return {{.object = &globals().header}, LUA_TTABLE}; }
   // How many values there are from a register to the top.
   [[nodiscard]] std::uint64_t open_values(unsigned from) const {
     return distance(thread_.base + from, thread_.top);
@@ -186,9 +199,8 @@ template <class Link>
   return length;
 }
 
-// The length of the hash chain in which Lua looks for this key.
-[[nodiscard]] inline std::size_t keys_at_place_of(const Table& table, const Value& key) {
-  const std::size_t size = std::size_t{1} << table.header.log2_nodes;
+// Where the hash chain of this key begins, in a table with `size` nodes.
+[[nodiscard]] inline std::size_t place_of(const Value& key, std::size_t size) {
   std::uint32_t hash = 0;
   std::size_t place = 0;
   if (key.type == LUA_TSTRING) {
@@ -200,7 +212,13 @@ template <class Link>
     if (key.type == LUA_TNUMBER) hash += static_cast<std::uint32_t>(key.bits >> 32);
     place = key.type == LUA_TNUMBER && key.number == 0 ? 0 : hash % ((size - 1) | 1);
   }
-  return length_of(table.nodes + place);
+  return place;
+}
+
+// The length of the hash chain in which Lua looks for this key.
+[[nodiscard]] inline std::size_t keys_at_place_of(const Table& table, const Value& key) {
+  if (key.type == LUA_TNIL) return 0;  // its bits are arbitrary
+  return length_of(table.nodes + place_of(key, std::size_t{1} << table.header.log2_nodes));
 }
 
 // The length of the hash chain in which Lua looks for this text before it creates it.

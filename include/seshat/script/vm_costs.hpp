@@ -24,6 +24,7 @@
 
 #include "seshat/script/runtime.hpp"
 #include "seshat/script/vm.hpp"
+#include "seshat/script/vm_tables.hpp"
 
 namespace seshat::script {
 
@@ -125,7 +126,7 @@ namespace seshat::script {
     default:
       break;
   }
-  return steps + steps_of_collisions(count);
+  return steps + steps_of_collisions(count) + vm::steps_of_tables(lua);
 }
 
 // The hook that counts instructions.

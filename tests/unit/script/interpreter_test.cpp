@@ -201,6 +201,47 @@ TEST_CASE("source whose texts or numbers all collide is refused soon", "[script]
   }
 }
 
+// Lua's hash of a number is the sum of both halves of its bits, modulo the size of the table less 1.
+constexpr std::string_view kCollidingKeys = R"lua(
+  local function with_hash(hash, i)
+    local upper = 0x43300000 + i
+    return (struct.unpack('<d', struct.pack('<I4I4', (hash - upper) % 2^32, upper)))
+  end
+  local t = {}
+)lua";
+
+TEST_CASE("a script pays for keys that collide only when their table has grown", "[script]") {
+  Interpreter lua;
+  const auto fill = [&](const std::string& factor, const std::string& store) {
+    const std::string body =
+        std::string(kCollidingKeys) +
+        "local proxy = setmetatable({}, {__newindex = t}) for i = 1, 16385 do " +
+        "local key = with_hash(i * " + factor + ", i) " + store + " end";
+    return run(lua, body, {.steps = 40'000'000}).stopped;
+  };
+  const std::string store = GENERATE("t[key] = 1", "rawset(t, key, 1)", "proxy[key] = 1");
+  INFO(store);
+  CHECK(fill("32768", store) == Stop::kNone);
+  CHECK(fill("32767", store) == Stop::kSteps);
+}
+
+TEST_CASE("a script pays for every kind of lookup among keys that collide", "[script]") {
+  Interpreter lua;
+  const auto steps_of = [&](const std::string& hash, const std::string& use) {
+    const std::string body =
+        std::string(kCollidingKeys) + "for i = 1, 300 do t[with_hash(" + hash +
+        ", i)] = 1 end local heir = setmetatable({}, {__index = t}) for i = 1, 50000 do " + use +
+        " end";
+    REQUIRE(run(lua, body, {.steps = 1'000'000'000}).reply == "$-1\r\n");
+    return lua.used_steps();
+  };
+  const std::string use = GENERATE("local n = #t", "local x = heir[1]", "unpack(t, 1, 1)",
+                                   "for _ in ipairs(t) do end", "table.getn(t)", "table.concat(t)");
+  INFO(use);
+  // 0x3ff00000 is the hash of 1.
+  CHECK(steps_of("0x3ff00000", use) > steps_of("i", use) + 50'000 * 100);
+}
+
 TEST_CASE("scripts cannot load bytecode or change basic functions of Lua for others", "[script]") {
   Interpreter lua;
   CHECK(reply_of(lua, "return {loadstring('\\27Lua') == nil, string.dump == nil}") ==

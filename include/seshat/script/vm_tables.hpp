@@ -1,0 +1,184 @@
+// seshat/script/vm_tables.hpp - what Lua 5.1 does with a table in addition to looking up one key.
+//
+//   #t                 searches for the end of the list, with many lookups
+//   t.x, t + 1, t()    may look up a metamethod, and then the key in up to 100 other tables
+//   t[k] = v           moves all keys to new nodes if the table is full
+//
+// A script can choose keys that collide in each of these. The hashes can't have a secret, because
+// the order of pairs() must be the same on every node. So these functions compute the work in
+// steps, and the script pays for it. As vm.hpp, they never change anything.
+//
+// Threads: those of the interpreter.
+#ifndef SESHAT_SCRIPT_VM_TABLES_HPP
+#define SESHAT_SCRIPT_VM_TABLES_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <limits>
+#include <lua.hpp>
+#include <vector>
+
+#include "seshat/script/vm.hpp"
+
+namespace seshat::script::vm {
+
+// So many keys may collide without a charge.
+inline constexpr std::size_t kUsualChain = 16;
+// Lua follows __index and __newindex through this many tables.
+inline constexpr int kMaxMetatables = 100;
+
+[[nodiscard]] inline const Table* table_of(const Value& value) {
+  return value.type == LUA_TTABLE ? reinterpret_cast<const Table*>(value.object) : nullptr;
+}
+
+// Looks keys up as Lua does, and adds up the steps of long chains.
+class Lookups {
+ public:
+  explicit Lookups(lua_State* lua) : global_(*reinterpret_cast<const Thread*>(lua)->global) {}
+
+  [[nodiscard]] std::uint64_t steps() const { return steps_; }
+
+  // Whether table[index] is not nil.
+  bool has_item(const Table& table, std::int64_t index) {
+    if (index >= 1 && index <= table.list_size) return table.list[index - 1].type != LUA_TNIL;
+    return find(table, {{.number = static_cast<double>(index)}, LUA_TNUMBER}) != nullptr;
+  }
+  // As luaH_getn().
+  void find_end(const Table& table) {
+    std::int64_t last = table.list_size;
+    if (last > 0 && !has_item(table, last)) return;  // it searches only the list
+    std::int64_t after = last + 1;
+    for (; has_item(table, after); after *= 2) {
+      last = after;
+      if (2 * after <= std::numeric_limits<int>::max()) continue;
+      for (std::int64_t i = 1; has_item(table, i); ++i) ++steps_;
+      return;
+    }
+    while (after - last > 1) {
+      const std::int64_t middle = (last + after) / 2;
+      (has_item(table, middle) ? last : after) = middle;
+    }
+  }
+  // For an instruction that may call any metamethod of this value.
+  void find_metamethods(const Value& value) {
+    for (const Header* name : global_.metamethod_names) (void)metamethod(value, name);
+  }
+  // Calls visit(table) for the tables in which value[key] is looked for, or stored.
+  template <class Visit>
+  void follow(const Value& value, bool stores, Visit visit) {
+    const Value* next = &value;
+    for (int i = 0; i < kMaxMetatables && next != nullptr; ++i) {
+      if (const Table* table = table_of(*next)) visit(*table);
+      if (next->type == LUA_TFUNCTION) return;
+      next = metamethod(*next, global_.metamethod_names[stores ? 1 : 0]);
+    }
+  }
+  // For value[key], after the first table.
+  void find_inherited(const Value& value, const Value& key, bool stores) {
+    constexpr std::uint64_t kStepsPerTable = 4;
+    int tables = 0;
+    follow(value, stores, [&](const Table& table) {
+      if (tables++ == 0 && value.type == LUA_TTABLE) return;
+      steps_ += kStepsPerTable;
+      count(keys_at_place_of(table, key));
+    });
+  }
+
+ private:
+  void count(std::size_t keys) { steps_ += keys > kUsualChain ? keys : 0; }
+  // Null: it is nil. `key` is a text, or a number other than 0.
+  const Value* find(const Table& table, const Value& key) {
+    const Node* node = table.nodes + place_of(key, std::size_t{1} << table.header.log2_nodes);
+    std::size_t keys = 0;
+    for (; node != nullptr && !(node->key.type == key.type && node->key.bits == key.bits); ++keys) {
+      node = node->next;
+    }
+    count(keys);
+    return node != nullptr && node->value.type != LUA_TNIL ? &node->value : nullptr;
+  }
+  const Value* metamethod(const Value& value, const Header* name) {
+    if (value.type != LUA_TTABLE && value.type != LUA_TSTRING) return nullptr;
+    const void* const metatable =
+        value.type == LUA_TTABLE ? table_of(value)->metatable : global_.metatables[LUA_TSTRING];
+    if (metatable == nullptr) return nullptr;
+    return find(*static_cast<const Table*>(metatable), {{.object = name}, LUA_TSTRING});
+  }
+
+  const Global& global_;
+  std::uint64_t steps_ = 0;
+};
+
+// The steps of the current instruction for the end of a list and for metatables. For hooks.
+[[nodiscard]] inline std::uint64_t steps_of_tables(lua_State* lua) {
+  const Frame frame(lua);
+  const Instruction now = frame.now();
+  const unsigned opcode = now.opcode();
+  Lookups lookups(lua);
+  const auto find_metamethods = [&](const Value& value) {
+    if (value.type == LUA_TTABLE) lookups.find_metamethods(value);
+  };
+  if (opcode == kGetTable || opcode == kSelf) {
+    lookups.find_inherited(frame.in_register(now.b()), frame.operand(now.c()), false);
+  } else if (opcode == kSetTable) {
+    lookups.find_inherited(frame.in_register(now.a()), frame.operand(now.b()), true);
+  } else if (opcode == kGetGlobal || opcode == kSetGlobal) {
+    lookups.find_inherited(frame.globals_value(), frame.constant(now.bx()), opcode == kSetGlobal);
+  } else if (opcode == kLength) {
+    if (const Table* table = table_of(frame.in_register(now.b()))) lookups.find_end(*table);
+  } else if (opcode == kCall || opcode == kTailCall) {
+    find_metamethods(frame.in_register(now.a()));
+  } else if ((opcode >= kAdd && opcode <= kMinus) || opcode == kConcat ||
+             (opcode >= kEqual && opcode <= kLessOrEqual)) {
+    find_metamethods(frame.operand(now.b()));
+    if (opcode != kMinus) find_metamethods(frame.operand(now.c()));
+  }
+  return lookups.steps();
+}
+
+// ---- Tables that grow ---------------------------------------------------------------------------
+
+// The table for which Lua allocates new nodes now; null: there is none. Its search for a free node
+// has just passed the first one.
+[[nodiscard]] inline const Table* growing_table(lua_State* lua) {
+  const Table* found = nullptr;
+  const auto look_at = [&](const Table& table) {
+    if (table.last_free < static_cast<const void*>(table.nodes)) found = &table;
+  };
+  const Frame frame(lua);
+  if (!frame.has_instruction()) {
+    // Libraries and the compiler have the table near the top of the stack.
+    constexpr std::ptrdiff_t kNear = 8;
+    const Thread& thread = *reinterpret_cast<const Thread*>(lua);
+    for (std::ptrdiff_t i = 1; i <= std::min(kNear, thread.top - thread.base); ++i) {
+      if (const Table* table = table_of(thread.top[-i])) look_at(*table);
+    }
+  } else if (frame.now().opcode() == kSetTable) {
+    Lookups(lua).follow(frame.in_register(frame.now().a()), true, look_at);
+  } else if (frame.now().opcode() == kSetGlobal) {
+    Lookups(lua).follow(frame.globals_value(), true, look_at);
+  }
+  return found;
+}
+
+// The steps of collisions if a table moves its keys to this many nodes. Keys that were spread over
+// the old nodes may all collide in the new ones, so this must be known before Lua begins.
+[[nodiscard]] inline std::uint64_t steps_to_grow(const Table& table, std::size_t nodes) {
+  std::vector<std::uint32_t> lengths(nodes);
+  std::uint64_t steps = 0;
+  for (std::size_t i = 0; i < std::size_t{1} << table.header.log2_nodes; ++i) {
+    const Node& node = table.nodes[i];
+    if (node.value.type == LUA_TNIL) continue;
+    const double number = node.key.type == LUA_TNUMBER ? node.key.number : 0;
+    const bool moves_to_list =
+        number >= 1 && number <= table.list_size && number == static_cast<int>(number);
+    if (moves_to_list) continue;
+    const std::uint32_t length = ++lengths[place_of(node.key, nodes)];
+    steps += length > kUsualChain ? length : 0;
+  }
+  return steps;
+}
+
+}  // namespace seshat::script::vm
+
+#endif  // SESHAT_SCRIPT_VM_TABLES_HPP
