@@ -693,6 +693,7 @@ inline void Node::end_iteration() {
   for (const auto& [id, shard] : shards_) shard->end_iteration();
   forwarding_->end_iteration();
   cluster_.refresh_self();
+  cluster_.log_forgetting();
   if (network_) network_->flush();
   for (const auto& [id, replica] : replicas_) {
     const raft::Raft& raft = replica->raft();
@@ -816,7 +817,7 @@ inline bool Node::await_leader() {
   if (stopping_ || failure_) return false;
   const std::uint64_t now_ms = clock_.now_ms();
   if (!leaderless_since_ms_) leaderless_since_ms_ = now_ms;
-  const bool has_majority = !data.lacks_quorum() || cluster_.reaches_majority(data.raft());
+  const bool has_majority = !data.lacks_quorum() || cluster_.reaches_majority(data);
   return has_majority && now_ms - *leaderless_since_ms_ <
                              kMaxAwaitedElections * config_.raft.election_timeout_max_ms;
 }

@@ -41,6 +41,10 @@
 // calls compacted(). A peer that needs deleted entries is listed in Ready::snapshots. The owner
 // transfers the snapshot itself. It reports the progress with sending_snapshot() and
 // snapshot_ended() on the leader, and with begin_install() and installed() on the follower.
+//
+// Old disks (not in the paper): a member that starts from an old copy of its disk has forgotten
+// entries that it acknowledged. If its leader notices this, the member neither votes nor counts
+// for a commit until it has caught up. See "Members that have forgotten entries" below.
 #ifndef SESHAT_RAFT_HPP
 #define SESHAT_RAFT_HPP
 
@@ -135,12 +139,21 @@ struct Snapshot {
   friend bool operator==(const Snapshot&, const Snapshot&) = default;
 };
 
+// The end of a log. A greater position is more up to date (§5.4.1).
+struct Position {
+  Term term;
+  Index index;
+
+  friend constexpr auto operator<=>(const Position&, const Position&) = default;
+};
+
 // Figure 2, "persistent state": on disk before any message that depends on it is sent. The commit
 // index may be lost; it only makes a restart faster.
 struct HardState {
   Term term;
   NodeId vote;
   Index commit;
+  Position catch_up_to = {};  // set while this node has forgotten entries; see has_forgotten()
 
   friend bool operator==(const HardState&, const HardState&) = default;
 };
@@ -168,6 +181,8 @@ struct AppendEntries {
   Index compactable_index;
   std::vector<Entry> entries;
   bool asks_for_times = false;  // for tracing; the core does not use it
+  // Not 0: the receiver has forgotten entries, and must not vote until it has this one.
+  Index catch_up_index = {};
 };
 
 // How long a follower needed, measured by its own clock. For tracing: the core only passes it on.
@@ -470,7 +485,12 @@ class Raft {
   // Of the log on disk.
   [[nodiscard]] Index first_index() const { return first_index_; }
   [[nodiscard]] const Log& log() const { return log_; }
-  [[nodiscard]] bool may_vote() const { return may_vote_; }
+  [[nodiscard]] bool may_vote() const { return may_vote_ && !has_forgotten(); }
+  // A leader has found that this node lacks entries that it had acknowledged, and the node has not
+  // caught up yet. A restart does not change this.
+  [[nodiscard]] bool has_forgotten() const { return catch_up_to_ != Position{}; }
+  // The members that are in this state, as far as this node knows. Only a leader knows of others.
+  [[nodiscard]] std::vector<NodeId> members_that_forgot() const;
   // Whether commit_index() covers everything that was committed before this term, and everything
   // that the leader has reported committed since. False until the leader has committed an entry of
   // its term.
@@ -526,6 +546,11 @@ class Raft {
     std::uint64_t heard_ms = 0;  // in ticked_ms_
     bool needs_snapshot = false;
     Index snapshot_index;  // the minimum index of the snapshot it needs
+    // For the case that it forgets entries
+    Term match_term;                // of the entry at match_index; 0: not known
+    std::uint64_t match_round = 0;  // the latest round sent when match_index last rose
+    std::uint64_t first_round = 0;  // replies to earlier rounds may come from the lost disk
+    Index catch_up_index;           // it counts for no commit until it has this entry; 0: it counts
   };
   struct ConfigurationAt {
     Index index;
@@ -638,6 +663,15 @@ class Raft {
                                                      std::uint64_t own, Reached reached);
   void probe(Peer& peer, Index next_index);
 
+  // Members that have forgotten entries
+  [[nodiscard]] static bool shows_forgetting(const Peer& peer, const AppendEntriesReply& reply);
+  void start_over(std::uint64_t now_ms, Peer& peer, const AppendEntriesReply& reply);
+  void begin_catch_up(Position to);
+  void end_catch_up_if_done();
+  [[nodiscard]] Position durable_position() const {
+    return {log_.term_at(durable_index_), durable_index_};
+  }
+
   // Leases and reads (thesis 6.4)
   void count_round(std::uint64_t now_ms);
   void start_read_round(std::uint64_t now_ms);
@@ -686,6 +720,7 @@ class Raft {
   Term current_term_;
   NodeId voted_for_;
   Log log_;
+  Position catch_up_to_;  // see HardState
 
   // The configuration in force at the first entry in memory, then each later one in the log. The
   // last one is current; the others are needed if it is truncated.
@@ -857,6 +892,7 @@ inline Raft::Raft(Config config, Restored restored, std::uint64_t now_ms)
       current_term_(restored.hard_state.term),
       voted_for_(restored.hard_state.vote),
       log_(restored.base_index, restored.base_term, std::move(restored.entries)),
+      catch_up_to_(restored.hard_state.catch_up_to),
       first_index_(restored.first_index),
       commit_index_(restored.applied_index),
       last_applied_(restored.applied_index),
@@ -879,6 +915,7 @@ inline Raft::Raft(Config config, Restored restored, std::uint64_t now_ms)
     }
   }
   follow_configuration();
+  end_catch_up_if_done();
   reset_election_timer(now_ms);
 }
 
@@ -904,7 +941,7 @@ inline Ready Raft::take_ready(std::uint64_t now_ms) {
   if (hard_state_pending() || write_from_ <= released_index()) {
     Write& write = ready.write.emplace();
     write.id = next_write_id_++;
-    write.hard_state = HardState{current_term_, voted_for_, commit_index_};
+    write.hard_state = HardState{current_term_, voted_for_, commit_index_, catch_up_to_};
     if (write_from_ <= log_.last_index()) {
       write.entries = log_.slice(write_from_, log_.last_index(), SIZE_MAX);
     }
@@ -1214,7 +1251,7 @@ inline bool Raft::may_campaign(std::uint64_t now_ms) const {
 
 // A node whose disk is stuck could never save its own vote, so it does not stand for election.
 inline bool Raft::could_lead() const {
-  return may_vote_ && may_be_voter() && !disk_stalled() && !installing_;
+  return may_vote() && may_be_voter() && !disk_stalled() && !installing_;
 }
 
 // A removed node still stands for election while the entry that removed it may be uncommitted: its
@@ -1243,11 +1280,11 @@ inline void Raft::request_votes(bool pre_vote, bool transfer) {
 inline void Raft::handle(std::uint64_t now_ms, const Message& message, const RequestVote& request) {
   RequestVoteReply reply{false, request.pre_vote};
   if (request.pre_vote) {
-    reply.granted = message.term > current_term_ && may_vote_ && !withholds_votes(now_ms) &&
+    reply.granted = message.term > current_term_ && may_vote() && !withholds_votes(now_ms) &&
                     log_is_up_to_date(request);
     return send(message.from, reply.granted ? message.term : current_term_, reply);
   }
-  reply.granted = may_vote_ && (voted_for_ == NodeId{} || voted_for_ == message.from) &&
+  reply.granted = may_vote() && (voted_for_ == NodeId{} || voted_for_ == message.from) &&
                   log_is_up_to_date(request);
   if (reply.granted) {
     role_ = Role::kFollower;  // a pre-candidate stops campaigning
@@ -1293,6 +1330,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   hear_leader(now_ms, message.from, request.round);
   leader_compactable_index_ = std::max(leader_compactable_index_, request.compactable_index);
   leader_commit_index_ = std::max(leader_commit_index_, request.commit_index);
+  if (request.catch_up_index != Index{}) begin_catch_up({current_term_, request.catch_up_index});
   if (installing_) return acknowledge();  // the log is about to be replaced
 
   // Committed entries are in every later leader's log and need no comparison. Their terms may not
@@ -1457,6 +1495,7 @@ inline void Raft::send_heartbeat(Peer& peer) {
   request.commit_index = peer.commit_index_sent = commit_index_;
   request.round = round_;
   request.compactable_index = compactable_index();
+  request.catch_up_index = peer.catch_up_index;
   const Index prev = peer.next_index - 1;
   if (log_.knows(prev)) {
     request.prev_log_index = prev;
@@ -1464,6 +1503,9 @@ inline void Raft::send_heartbeat(Peer& peer) {
   } else if (peer.prev_term != Term{}) {
     request.prev_log_index = prev;
     request.prev_log_term = peer.prev_term;
+  } else if (peer.match_term != Term{}) {  // shows whether it still has what it acknowledged
+    request.prev_log_index = peer.match_index;
+    request.prev_log_term = peer.match_term;
   }  // otherwise index 0, which matches every log: the heartbeat only carries the round
   send(peer.id, current_term_, std::move(request));
 }
@@ -1530,6 +1572,7 @@ inline Index Raft::compactable_index() const {
 inline void Raft::send_entries(Peer& peer, Index prev, Term prev_term, std::vector<Entry> entries) {
   AppendEntries request{prev,   prev_term,           commit_index_,
                         round_, compactable_index(), std::move(entries)};
+  request.catch_up_index = peer.catch_up_index;
   peer.commit_index_sent = commit_index_;
   if (peer.replicating) {
     std::size_t size_bytes = 0;
@@ -1563,6 +1606,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
                          const AppendEntriesReply& reply) {
   if (role_ != Role::kLeader) return;
   Peer& peer = *find_peer(message.from);
+  if (reply.round < peer.first_round) return;
   // Ignore the rounds of old replies, and rounds that were never sent.
   if (reply.round >= peer.acked_round && reply.round <= round_) {
     peer.acked_round = reply.round;
@@ -1571,6 +1615,8 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   count_round(now_ms);
   if (reply.success) {
     advance_match(peer, reply);
+  } else if (shows_forgetting(peer, reply)) {
+    start_over(now_ms, peer, reply);
   } else {
     back_up(peer, reply);
   }
@@ -1597,6 +1643,9 @@ inline void Raft::advance_match(Peer& peer, const AppendEntriesReply& reply) {
   }
   if (match_index <= peer.match_index) return;
   peer.match_index = match_index;
+  peer.match_term = log_.knows(match_index) ? log_.term_at(match_index) : Term{};
+  peer.match_round = round_;
+  if (match_index >= peer.catch_up_index) peer.catch_up_index = {};
   if (peer.next_index <= match_index) {
     peer.next_index = match_index + 1;
     peer.prev_term = {};
@@ -1658,8 +1707,9 @@ std::uint64_t Raft::reached_by_majority_of(const std::vector<NodeId>& voters, st
 // §5.3, §5.4.2: an entry of this term that is on a majority of disks is committed, with all entries
 // before it.
 inline void Raft::advance_commit() {
-  const Index majority{reached_by_majority(
-      durable_index_.value, [](const Peer& peer) { return peer.match_index.value; })};
+  const Index majority{reached_by_majority(durable_index_.value, [](const Peer& peer) {
+    return peer.catch_up_index == Index{} ? peer.match_index.value : 0;
+  })};
   if (majority <= commit_index_ || majority < term_start_index_) return;
   commit_index_ = majority;
 }
@@ -1795,7 +1845,62 @@ inline void Raft::installed(std::uint64_t) {
   if (snapshot.configuration == Configuration{}) snapshot.configuration.voters = config_.voters;
   configurations_.assign(1, {snapshot.configuration_index, std::move(snapshot.configuration)});
   follow_configuration();
+  end_catch_up_if_done();
   if (leader_ != NodeId{}) acknowledge();
+}
+
+// ---- Members that have forgotten entries --------------------------------------------------------
+
+// The paper assumes that a disk never goes back. If one does, its node could help to elect a leader
+// that lacks committed entries. The node can't tell this from a normal restart, but its leader can:
+//
+//   leader                                     member
+//   match_index is 90      ── heartbeat ──>    its log ends at 40
+//   shows_forgetting()     <── refusal ──
+//   start_over()           ── catch_up_index ──>  begin_catch_up(): it does not vote
+//                          ── entries, or a snapshot ──>  end_catch_up_if_done()
+//
+// Its answers still count for leases and for check quorum. They promise only that it will not vote
+// in the near future, and they keep the leader in office that it needs to catch up.
+
+// A refusal of acknowledged entries is usually just older than the acknowledgement. It is newer if
+// it answers a round that was sent after the acknowledgement had arrived.
+inline bool Raft::shows_forgetting(const Peer& peer, const AppendEntriesReply& reply) {
+  return reply.rejected_index != Index{} && reply.rejected_index <= peer.match_index &&
+         reply.round > peer.match_round;
+}
+
+// Our log contains everything that is committed, and everything that the peer acknowledged to us.
+inline void Raft::start_over(std::uint64_t now_ms, Peer& peer, const AppendEntriesReply& reply) {
+  peer.catch_up_index = log_.last_index();
+  peer.match_index = {};
+  peer.match_term = {};
+  peer.first_round = round_ + 1;
+  probe(peer, reply.rejected_index + 1);
+  back_up(peer, reply);
+  heartbeat(now_ms);
+}
+
+inline void Raft::begin_catch_up(Position to) {
+  if (to <= std::max(catch_up_to_, durable_position())) return;  // a repeated or late message
+  catch_up_to_ = to;
+  save_hard_state();
+}
+
+// An entry of a later term ends it, too: a later leader has sent all committed entries before its
+// own. That leader need not know of this state, because only its own entries commit by counting.
+inline void Raft::end_catch_up_if_done() {
+  if (has_forgotten() && durable_position() >= catch_up_to_) catch_up_to_ = {};
+}
+
+inline std::vector<NodeId> Raft::members_that_forgot() const {
+  std::vector<NodeId> members;
+  if (has_forgotten()) members.push_back(config_.id);
+  if (role_ != Role::kLeader) return members;
+  for (const Peer& peer : peers_) {
+    if (peer.catch_up_index != Index{}) members.push_back(peer.id);
+  }
+  return members;
 }
 
 // ---- Disk ---------------------------------------------------------------------------------------
@@ -1818,6 +1923,7 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
   });
   if (role_ == Role::kCandidate) count_votes(now_ms);
   if (!log_moved) return;
+  end_catch_up_if_done();
   if (role_ == Role::kLeader) {
     advance_commit();
   } else if (leader_ != NodeId{} && leader_ != config_.id) {

@@ -56,6 +56,7 @@ namespace seshat {
     if (raft.leader() == NodeId{}) return "a leader's lease may still rely on it";
     return "it has just heard from the leader, node " + std::to_string(raft.leader().value);
   }
+  if (raft.has_forgotten()) return "it has forgotten entries, and has not caught up yet";
   if (!raft.may_vote()) return "it may not vote until a leader has admitted it";
   const NodeId vote = message.term == term ? raft.voted_for() : NodeId{};
   if (!request.pre_vote && vote != NodeId{} && vote != message.from) {

@@ -103,6 +103,8 @@ void describe(auto& field, Is<raft::HardState> auto& state) {
   field(2, state.term);
   field(3, state.vote);
   field(4, state.commit);
+  field(5, state.catch_up_to.term);
+  field(6, state.catch_up_to.index);
 }
 
 void describe(auto& field, Is<StoredValue> auto& value) {

@@ -401,6 +401,7 @@ struct GroupStatus {
   Index snapshot_index;                   // of the newest snapshot on disk; 0: none
   bool restoring = false;                 // a snapshot is being received or installed
   std::vector<StateDigest> digests = {};  // the oldest first
+  bool has_forgotten = false;             // see raft::Raft::has_forgotten
 
   friend bool operator==(const GroupStatus&, const GroupStatus&) = default;
 };

@@ -84,6 +84,8 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   void read_records();
   // Updates the Hello for new connections, and whether this node may vote.
   void refresh_self();
+  // Logs which members have forgotten entries since the last call, and which have caught up.
+  void log_forgetting();
   void begin_stop() { is_stopping_ = true; }
 
   // See PeerEvents.
@@ -126,8 +128,12 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
     return is_connected(node) &&
            (heard == nullptr || now_ms - heard->at_ms <= 2 * kStatusIntervalMs);
   }
-  // Whether this node seems to be connected to a majority of the group's voters.
-  [[nodiscard]] bool reaches_majority(const raft::Raft& raft) const;
+  // Whether `node` has forgotten entries of the group and has not caught up yet, as far as this
+  // node knows.
+  [[nodiscard]] bool has_forgotten(NodeId node, const Replica& replica) const;
+  // Whether this node seems to be connected to a majority of the group's voters. Those that have
+  // forgotten entries do not count.
+  [[nodiscard]] bool reaches_majority(const Replica& replica) const;
   // The error for clients while may_vote() is false.
   [[nodiscard]] std::string not_voting_text() const;
   [[nodiscard]] bool is_joining() const { return joining_ != nullptr; }
@@ -242,6 +248,7 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
     if (!peer_statuses_.refused(peer, problem)) return;
     logger_.warn("refused a peer", {{"peer", peer}, {"reason", problem}});
   }
+  void log_forgotten(GroupId group, NodeId member, const raft::Raft& raft);
   void check_cluster();
   void continue_joining() {
     if (!joining_) return;
@@ -324,6 +331,7 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   std::uint64_t last_stamp_ms_ = 0;
 
   PeerStatuses peer_statuses_;
+  std::map<GroupId, std::vector<NodeId>> logged_forgetting_;
   std::uint64_t next_forget_ms_ = 0;
   std::optional<HelloState> hello_state_;  // of the last Hello
   bool has_voted_ = false;
@@ -496,6 +504,54 @@ inline void ClusterMember::refresh_self() {
   network_->set_hello(own_hello());
 }
 
+// ---- Members that have forgotten entries --------------------------------------------------------
+
+inline void ClusterMember::log_forgetting() {
+  for (const auto& [group, replica] : replicas_) {
+    const raft::Raft& raft = replica->raft();
+    const std::vector<NodeId> now = raft.members_that_forgot();
+    if (now.empty() && logged_forgetting_.empty()) continue;
+    const std::vector<NodeId> before = std::exchange(logged_forgetting_[group], now);
+    if (now.empty()) logged_forgetting_.erase(group);
+    for (const NodeId member : now) {
+      if (std::ranges::count(before, member) == 0) log_forgotten(group, member, raft);
+    }
+    for (const NodeId member : before) {
+      if (std::ranges::count(now, member) != 0) continue;
+      if (member == id()) {
+        logger_.info("this node has caught up, and votes again", {{"group", group}});
+      } else if (raft.is_leader() && raft.configuration().has(member)) {
+        logger_.info("a member has caught up, and counts again",
+                     {{"group", group}, {"peer", member}});
+      }
+    }
+  }
+}
+
+inline void ClusterMember::log_forgotten(GroupId group, NodeId member, const raft::Raft& raft) {
+  if (member == id()) {
+    logger_.warn(
+        "this node has forgotten entries that it had acknowledged, and does not vote until a "
+        "leader has sent them again. Unless it was started from an old copy of its data, check "
+        "its disk",
+        {{"group", group}, {"data_dir", environment_.config.node.data_dir}});
+  } else {
+    logger_.warn(
+        "a member has forgotten entries that it had acknowledged, and counts for no commit until "
+        "it has them again. Keep the other nodes running until then",
+        {{"group", group}, {"peer", member}, {"last_index", raft.log().last_index()}});
+  }
+}
+
+// A leader knows it sooner than the member's next status report could tell.
+inline bool ClusterMember::has_forgotten(NodeId node, const Replica& replica) const {
+  if (std::ranges::count(replica.raft().members_that_forgot(), node) != 0) return true;
+  const PeerStatuses::Heard* heard = peer_statuses_.last_heard(node);
+  return heard != nullptr && std::ranges::any_of(heard->status.groups, [&](const auto& status) {
+           return status.group == replica.group() && status.has_forgotten;
+         });
+}
+
 // ---- Peers --------------------------------------------------------------------------------------
 
 inline std::map<NodeId, std::string> ClusterMember::dialed() const {
@@ -607,12 +663,14 @@ inline std::optional<GroupId> ClusterMember::group_of(Slot slot) const {
 }
 
 // A leader that lost its quorum needs no check.
-inline bool ClusterMember::reaches_majority(const raft::Raft& raft) const {
+inline bool ClusterMember::reaches_majority(const Replica& replica) const {
+  const raft::Raft& raft = replica.raft();
   if (raft.lost_quorum()) return false;
   const raft::Configuration& members = raft.configuration();
   for (const std::vector<NodeId>* voters : {&members.voters, &members.outgoing}) {
-    const auto reached =
-        std::count_if(voters->begin(), voters->end(), [&](NodeId voter) { return reaches(voter); });
+    const auto reached = std::count_if(voters->begin(), voters->end(), [&](NodeId voter) {
+      return reaches(voter) && !has_forgotten(voter, replica);
+    });
     if (static_cast<std::size_t>(reached) < raft::majority_of(voters->size()) && !voters->empty())
       return false;
   }

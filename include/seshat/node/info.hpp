@@ -89,6 +89,7 @@ inline void append_group(std::string& out, const Replica& replica, const LogStat
   line(out, prefix + "voters", numbers(raft.configuration().voters));
   line(out, prefix + "outgoing", numbers(raft.configuration().outgoing));
   line(out, prefix + "learners", numbers(raft.configuration().learners));
+  line(out, prefix + "members_that_forgot", numbers(raft.members_that_forgot()));
   add("configuration_index", raft.configuration_index().value);
   add("first_index", log.first_index.value);
   add("last_index", raft.log().last_index().value);
@@ -260,6 +261,7 @@ inline NodeStatus status_of(const NodeParts& node) {
     group.last_index = raft.log().last_index();
     group.log_size_bytes = log.size_bytes;
     if (snapshot) group.snapshot_index = snapshot->snapshot.last_included_index;
+    group.has_forgotten = raft.has_forgotten();
     group.restoring = node.exchange.is_restoring(id);
     group.digests = id == kSystemGroup ? node.cluster.digests() : node.data.digests();
   }
@@ -295,7 +297,7 @@ inline GroupMetrics group_metrics(const NodeParts& node, const Replica& replica)
 // "no majority of group 1 answers; missing nodes: 2, 3"
 inline std::string why_no_majority(const ClusterMember& cluster, const Replica& replica) {
   const raft::Configuration& members = replica.raft().configuration();
-  if (cluster.reaches_majority(replica.raft())) return {};
+  if (cluster.reaches_majority(replica)) return {};
   std::string text = "no majority of group " + std::to_string(replica.group().value) + " answers";
   std::vector<NodeId> voters = members.voters;
   voters.insert(voters.end(), members.outgoing.begin(), members.outgoing.end());
@@ -304,6 +306,10 @@ inline std::string why_no_majority(const ClusterMember& cluster, const Replica& 
     if (cluster.reaches(voter)) continue;
     text.append(separator).append(std::to_string(voter.value));
     separator = ", ";
+  }
+  for (const NodeId voter : voters) {
+    if (!cluster.reaches(voter) || !cluster.has_forgotten(voter, replica)) continue;
+    text += "; node " + std::to_string(voter.value) + " has forgotten entries and must catch up";
   }
   return text;
 }
@@ -314,7 +320,12 @@ inline std::string why_not_serving(const NodeParts& node, const Replica& replica
   if (node.exchange.is_restoring(replica.group())) {
     return "this node is restoring a snapshot of " + name;
   }
+  if (replica.raft().has_forgotten()) {
+    return "this node has forgotten entries of " + name + " and must catch up";
+  }
   if (replica.raft().leader() == NodeId{}) return name + " has no leader";
+  // Members that catch up keep their leader in office, even if it can't commit without them.
+  if (!replica.raft().members_that_forgot().empty()) return why_no_majority(node.cluster, replica);
   return {};
 }
 
@@ -383,7 +394,7 @@ inline std::string refusal_text(const NodeParts& node, Slot slot, Refusal refusa
     case Refusal::kRequestTooLarge:
       return "ERR request too large to be forwarded to the leader; nothing was done";
     case Refusal::kNoQuorum:
-      if (!node.cluster.reaches_majority(node.data.raft())) {
+      if (!node.cluster.reaches_majority(*node.replicas.at(kFirstDataGroup))) {
         return "NOQUORUM a majority of the nodes can't be reached; nothing was done";
       }
       if (!node.cluster.may_vote()) return node.cluster.not_voting_text();

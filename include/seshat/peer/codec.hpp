@@ -96,6 +96,7 @@ void describe(auto& field, Is<GroupStatus> auto& status) {
   field(10, status.snapshot_index);
   field(11, status.restoring);
   field(12, status.digests, kMaxIds);
+  field(13, status.has_forgotten);
 }
 
 void describe(auto& field, Is<NodeStatus> auto& status) {
@@ -235,6 +236,7 @@ struct MessageNumbers {
   bool asks_for_times = false;
   std::uint32_t held_us = 0;
   std::uint32_t sync_us = 0;
+  Index catch_up_index;
 };
 
 // Written: std::span<const raft::Entry> and a pointer. Read: a vector and a configuration.
@@ -272,6 +274,7 @@ void describe(auto& field, Message& message) {
   field(19, numbers.asks_for_times);
   field(20, numbers.held_us);
   field(21, numbers.sync_us);
+  field(22, numbers.catch_up_index);
 }
 
 namespace detail {
@@ -304,6 +307,7 @@ inline void fill(WrittenMessage& out, const raft::AppendEntries& body) {
   out.entries = body.entries;
   out.numbers.compactable_index = body.compactable_index;
   out.numbers.asks_for_times = body.asks_for_times;
+  out.numbers.catch_up_index = body.catch_up_index;
 }
 
 inline void fill(WrittenMessage& out, const raft::AppendEntriesReply& body) {
@@ -364,9 +368,9 @@ inline bool set_body(ReadMessage& message, raft::Message& out) {
       return true;
     case MessageType::kAppendEntries:
       out.body =
-          raft::AppendEntries{in.log_index,     in.log_term,          in.commit_index,
-                              in.round,         in.compactable_index, std::move(message.entries),
-                              in.asks_for_times};
+          raft::AppendEntries{in.log_index,      in.log_term,          in.commit_index,
+                              in.round,          in.compactable_index, std::move(message.entries),
+                              in.asks_for_times, in.catch_up_index};
       return true;
     case MessageType::kAppendEntriesReply:
       out.body = append_reply_of(in);

@@ -368,6 +368,7 @@ inline void fill(seshat_proto_RaftMessage& out, const raft::AppendEntries& body)
   out.round = body.round;
   out.compactable_index = body.compactable_index.value;
   out.asks_for_times = body.asks_for_times;
+  out.catch_up_index = body.catch_up_index.value;
 }
 
 inline void fill(seshat_proto_RaftMessage& out, const raft::AppendEntriesReply& body) {
@@ -447,9 +448,10 @@ inline bool from_proto(const seshat_proto_RaftMessage& in, RaftMessageParts part
       out.message.body = raft::RequestVoteReply{in.success, in.pre_vote};
       return true;
     case seshat_proto_RaftMessageType_RAFT_APPEND_ENTRIES:
-      out.message.body = raft::AppendEntries{
-          Index{in.log_index},         Term{in.log_term},        Index{in.commit_index}, in.round,
-          Index{in.compactable_index}, std::move(parts.entries), in.asks_for_times};
+      out.message.body = raft::AppendEntries{Index{in.log_index},         Term{in.log_term},
+                                             Index{in.commit_index},      in.round,
+                                             Index{in.compactable_index}, std::move(parts.entries),
+                                             in.asks_for_times,           Index{in.catch_up_index}};
       return true;
     case seshat_proto_RaftMessageType_RAFT_APPEND_ENTRIES_REPLY:
       out.message.body = to_append_reply(in);
@@ -546,6 +548,7 @@ inline bool encode_group_statuses(pb_ostream_t* stream, const pb_field_t* field,
     out.log_size_bytes = status.log_size_bytes;
     out.snapshot_index = status.snapshot_index.value;
     out.restoring = status.restoring;
+    out.has_forgotten = status.has_forgotten;
     out.digests = encoder(&encode_digests, status.digests);
     if (!pb_encode_tag_for_field(stream, field)) return false;
     if (!pb_encode_submessage(stream, seshat_proto_GroupStatus_fields, &out)) return false;
@@ -570,6 +573,7 @@ inline bool decode_group_statuses(pb_istream_t* stream, const pb_field_t*, void*
   status.log_size_bytes = in.log_size_bytes;
   status.snapshot_index = Index{in.snapshot_index};
   status.restoring = in.restoring;
+  status.has_forgotten = in.has_forgotten;
   auto& statuses = *static_cast<std::vector<GroupStatus>*>(*arg);
   statuses.push_back(std::move(status));
   return statuses.size() <= kMaxIds;
@@ -704,6 +708,8 @@ inline std::string encoded(const raft::HardState& state) {
   record.term = state.term.value;
   record.vote = state.vote.value;
   record.commit = state.commit.value;
+  record.catch_up_term = state.catch_up_to.term.value;
+  record.catch_up_index = state.catch_up_to.index.value;
   std::string out;
   detail::append_message(out, seshat_proto_RaftHardState_fields, &record);
   return out;
@@ -715,7 +721,10 @@ inline Result<raft::HardState> decode_hard_state(std::string_view bytes) {
           decode_record("RaftHardState", bytes, seshat_proto_RaftHardState_fields, record)) {
     return *error;
   }
-  return raft::HardState{Term{record.term}, NodeId{record.vote}, Index{record.commit}};
+  return raft::HardState{Term{record.term},
+                         NodeId{record.vote},
+                         Index{record.commit},
+                         {Term{record.catch_up_term}, Index{record.catch_up_index}}};
 }
 
 inline std::string encoded(const StoredValue& value) {

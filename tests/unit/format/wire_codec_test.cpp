@@ -177,6 +177,7 @@ class Random {
                                number(),        Index{number()}, {}};
     for (std::uint64_t i = below(4); i > 0; --i) append.entries.push_back(entry());
     append.asks_for_times = one_in(4);
+    if (one_in(4)) append.catch_up_index = Index{number()};
     return append;
   }
 
@@ -259,8 +260,8 @@ const Fields kEntries = {{1, Field::kSmall},
                          {4, Field::kSmall},
                          {5, Field::kMessage, &kConfiguration},
                          {6, Field::kMessage, &kEntry}};
-const Fields kHardState = {
-    {1, Field::kSmall}, {2, Field::kNumber}, {3, Field::kNumber}, {4, Field::kNumber}};
+const Fields kHardState = {{1, Field::kSmall},  {2, Field::kNumber}, {3, Field::kNumber},
+                           {4, Field::kNumber}, {5, Field::kNumber}, {6, Field::kNumber}};
 const Fields kValue = {{1, Field::kSmall},  {2, Field::kSmall},  {3, Field::kBytes},
                        {4, Field::kNumber}, {5, Field::kNumber}, {6, Field::kNumber}};
 const Fields kDatabase = {
@@ -297,7 +298,8 @@ const Fields kMessage = {{1, Field::kSmall},
                          {16, Field::kNumber},
                          {17, Field::kMessage, &kConfiguration},
                          {18, Field::kNumber},
-                         {19, Field::kBool}};
+                         {19, Field::kBool},
+                         {22, Field::kNumber}};
 const Fields kHello = {{1, Field::kNumber32}, {2, Field::kBytes},    {3, Field::kFixed},
                        {4, Field::kNumber},   {5, Field::kNumber},   {6, Field::kBool},
                        {7, Field::kBytes},    {8, Field::kNumber32}, {12, Field::kNumber},
@@ -306,7 +308,8 @@ const Fields kHelloReply = {
     {1, Field::kBool}, {2, Field::kBytes}, {3, Field::kMessage, &kHello}, {4, Field::kBool}};
 const Fields kDigest = {{1, Field::kNumber}, {2, Field::kNumber}, {3, Field::kFixed}};
 const Fields kGroup = {{1, Field::kNumber}, {2, Field::kSmall}, {3, Field::kNumber},
-                       {9, Field::kNumber}, {11, Field::kBool}, {12, Field::kMessage, &kDigest}};
+                       {9, Field::kNumber}, {11, Field::kBool}, {12, Field::kMessage, &kDigest},
+                       {13, Field::kBool}};
 const Fields kStatus = {{1, Field::kBool}, {2, Field::kBytes}, {3, Field::kMessage, &kGroup}};
 const Fields kForwarded = {{1, Field::kNumber}, {2, Field::kNumber}, {3, Field::kBytes},
                            {4, Field::kNumber}, {5, Field::kNumber}, {6, Field::kNumber32}};
@@ -378,7 +381,10 @@ auto with_operation(Random& random, Then then) {
 }
 
 raft::HardState hard_state(Random& random) {
-  return {Term{random.number()}, NodeId{random.number()}, Index{random.number()}};
+  return {Term{random.number()},
+          NodeId{random.number()},
+          Index{random.number()},
+          {Term{random.number()}, Index{random.number()}}};
 }
 
 constexpr auto kByNanopb = [](const auto& record) { return reference::encoded(record); };

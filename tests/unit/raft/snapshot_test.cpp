@@ -289,7 +289,7 @@ TEST_CASE("a node that was away while the log was cut comes back by a snapshot, 
   cluster.heal();
   cluster.advance(1'000);
   CHECK(cluster.snapshots > 1);
-  CHECK(cluster[3].last_applied() == Index{});
+  CHECK(cluster[3].last_applied() == Index{1});  // the no-op, which it had before
   cluster.snapshots_arrive = true;
   cluster.advance(1'000);
   CHECK(cluster[3].last_applied() == cluster[1].last_applied());
