@@ -467,8 +467,9 @@ sim-show: $(B)/sim ## write a page that shows one simulated run: SEED=7
 	@SIM_BIN=$(CURDIR)/$(B)/sim scripts/sim --show "$(or $(SEED),7)" $(if $(FROM),--from $(FROM)) \
 	  $(if $(SECONDS),--seconds $(SECONDS)) $(if $(ALL_GROUPS),--all-groups)
 
-sim-mutants: $(B)/sim ## check that the simulator finds deliberate bugs
-	@scripts/sim-mutants
+sim-mutants: $(GEN_HDRS) ## check that the simulator finds deliberate bugs; ARGS='NAME --repeat 10'
+	@scripts/sim-mutants --cxx='$(CXX)' --cxxflags='$(DEFINES) $(LUA_CFLAGS) $(CPPFLAGS) $(CXXFLAGS)' \
+	  --ldflags='$(LDFLAGS) $(LUA_LINK) $(LDLIBS)' $(ARGS)
 
 # The objects of VARIANT=fuzz are in build/fuzz-clang; what the runs find and keep is in build/fuzz.
 define FUZZ_PROBE

@@ -239,12 +239,13 @@ inline void Administrator::ask(AdminAction action, NodeId node) {
   Process* any = cluster_.process(NodeId{1 + random_.below(scenario_.nodes)});
   Process* asked = any != nullptr && random_.chance(300) ? any : system;
   next_us = world_.now_us() + random_.between(1000, 4000) * kMillisecond;
+  if (scenario_.forces_changes) next_us = world_.now_us();
   if (world_.tracing()) {
     world_.trace("admin", std::string(action == AdminAction::kLeave ? "leave n" : "promote n") +
                               std::to_string(node.value) + " > n" +
                               std::to_string(asked->id().value));
   }
-  asked->administer({action, node, false}, [this, node](const CallReply& reply) {
+  asked->administer({action, node, scenario_.forces_changes}, [this, node](const CallReply& reply) {
     if (world_.tracing())
       world_.trace("admin", "n" + std::to_string(node.value) + ": " + reply.reason);
     next_ask_us_[node] = world_.now_us() + 100 * kMillisecond;

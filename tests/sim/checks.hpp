@@ -8,7 +8,8 @@
 //   + terms and commit indexes never decrease; one vote in each term, also after restarts
 //   + a client whose request was acknowledged gets the reply to its own entry
 //   + members: majorities are those of the current configuration(s); one change at a time, and none
-//     before the leader's no-op; only voters ask for votes or lead
+//     before the leader's no-op; only voters ask for votes or lead; a voter leaves only if another
+//     one votes in every group
 //   + one cluster, whatever settings its nodes are started with
 //   + a snapshot equals the state and the members that the log gives at its index
 //   + time: within a term, the leader's clock never goes back, jumps or stops; every key that
@@ -50,6 +51,11 @@ class Checks {
   void know_disk(NodeId node, const Disk& disk) { disks_[node] = &disk; }
   // Its disk is about to be lost. Entries on it still count as evidence for earlier commits.
   void wiped(NodeId node);
+  // The same, and it gets an old copy, which lacks its last votes.
+  void set_back(NodeId node);
+
+  // The administrator may change a single group, so its voters may differ from the record's.
+  void allow_direct_changes() { has_direct_changes_ = true; }
 
   // A process starts with this.
   void started(NodeId node, GroupId group, const raft::Raft& raft);
@@ -171,6 +177,7 @@ class Checks {
   void look_at_members(const Group& group, NodeId node, const raft::Raft& raft) const;
   void check_change(const View& view, NodeId node, const raft::Raft& raft) const;
   void check_candidate(const Group& group, NodeId node, const char* what) const;
+  void check_successor(const Records& system);
   void check_majority(GroupId id, const raft::Entry& entry, NodeId node,
                       const raft::Configuration& members) const;
   void check_image(NodeId node, GroupId id, const SnapshotImage& image) const;
@@ -202,6 +209,8 @@ class Checks {
   std::map<GroupId, Group> groups_;
   std::map<NodeId, Stamp> stamps_;  // the last of each
   NodeId left_to_others_;           // 0: none
+  std::vector<NodeId> active_;      // in the last committed record of the members
+  bool has_direct_changes_ = false;
 };
 
 inline bool Checks::same(const raft::Entry& a, const raft::Entry& b) {
@@ -223,6 +232,13 @@ inline void Checks::fill(const Group& group, View& view, Index to) {
 inline void Checks::wiped(NodeId node) {
   lost_[node].push_back(disks_.at(node)->written());
   for (auto& [id, group] : groups_) group.promised_terms.erase(node);
+}
+
+inline void Checks::set_back(NodeId node) {
+  wiped(node);
+  for (auto& [id, group] : groups_) {
+    std::erase_if(group.votes, [node](const auto& vote) { return vote.first.first == node; });
+  }
 }
 
 inline void Checks::started(NodeId node, GroupId id, const raft::Raft& raft) {
@@ -348,6 +364,23 @@ inline void Checks::check_candidate(const Group& group, NodeId node, const char*
   must(voter, what, [&] { return name(node) + " is no voter, nor may it be one"; });
 }
 
+// A leaving node changes no members. A group in which no remaining node votes would keep it for ever.
+inline void Checks::check_successor(const Records& system) {
+  const auto record = read_membership(RecordMap(system));
+  if (!record || !*record) return;
+  const std::vector<NodeId> before = std::exchange(active_, {});
+  for (const auto& [node, info] : (*record)->members) {
+    if (info.state == MemberState::kActive) active_.push_back(node);
+  }
+  if (std::ranges::includes(active_, before)) return;
+  const auto votes_everywhere = [this](NodeId node) {
+    return std::ranges::count(members(kSystemGroup).voters, node) != 0 &&
+           std::ranges::count(members(kFirstDataGroup).voters, node) != 0;
+  };
+  must(std::ranges::any_of(active_, votes_everywhere), "no successor",
+       "a voter leaves, and no remaining node is a voter in every group");
+}
+
 // By induction: the same index and term mean the same entry, and the same term before it.
 inline void Checks::know_entry(Group& group, const raft::Entry& entry,
                                const std::vector<raft::Entry>& log) {
@@ -425,6 +458,7 @@ inline void Checks::look_at_commit(Group& group, GroupId id, NodeId node, const 
            });
     }
     apply(group, id, entry);
+    if (id == kSystemGroup && !has_direct_changes_) check_successor(group.records);
     ++world_.counters().entries;
   }
 }

@@ -1,4 +1,4 @@
-// All machines of a run and their processes: starts, crashes, power cuts, lost disks.
+// All machines of a run and their processes: starts, crashes, power cuts, lost and old disks.
 //
 //   PacketNetwork ── packets ──> Cluster ──> the process on that machine, if it runs
 //   a process fails ──> it ends, and is started again
@@ -18,6 +18,7 @@
 #include "sim/checks.hpp"
 #include "sim/machine.hpp"
 #include "sim/network.hpp"
+#include "sim/old_disks.hpp"
 #include "sim/process.hpp"
 #include "sim/scenario.hpp"
 #include "sim/trace.hpp"
@@ -83,6 +84,13 @@ class Cluster final : private ProcessHost, private PacketReceiver {
   // Starts a node that is no member. It joins with an empty disk.
   void let_in(NodeId id);
   void jump_wall(NodeId id, std::int64_t ms);
+  void copy_disks() {
+    for (const auto& place : places_) old_disks_.copy(place->machine);
+  }
+  // Whether Seshat promises to survive set_back(id) now; see old_disks.hpp.
+  [[nodiscard]] bool may_set_back(NodeId id) const;
+  // The process ends, and the machine gets the last copy of its disk.
+  void set_back(NodeId id);
 
  private:
   void start(NodeId id);
@@ -113,6 +121,7 @@ class Cluster final : private ProcessHost, private PacketReceiver {
   std::vector<std::unique_ptr<Place>> places_;
   std::vector<std::unique_ptr<Process>>
       remains_;  // ended processes, until the current event is over
+  OldDisks old_disks_;
   test::LeaderTime leader_time_;
   bool is_calm_ = false;
 };
@@ -224,6 +233,10 @@ inline bool Cluster::deliver(Packet packet) {
     if (!packet.reliable) packets_.lose(packet, "crash");
     return false;
   }
+  if (old_disks_.holds_back(packet)) {
+    packets_.lose(packet, "partition");
+    return true;
+  }
   process->deliver(std::move(packet));
   return true;
 }
@@ -250,6 +263,7 @@ inline void Cluster::serve(NodeId id, SessionRequest request) {
 }
 
 inline void Cluster::turn_ended() {
+  old_disks_.look(world_.counters());
   for (const GroupId group : kGroups) {
     std::vector<Checks::Lease> held;
     for (const auto& place : places_) {
@@ -421,6 +435,32 @@ inline void Cluster::let_in(NodeId id) {
   empty_disk(id);
   at(id).is_out = false;
   try_start(id);
+}
+
+// ---- Old disks
+
+inline bool Cluster::may_set_back(NodeId id) const {
+  if (!old_disks_.has_copy(id) || old_disks_.is_catching_up()) return false;
+  const DiskImage& disk = places_.at(id.value - 1)->machine.disk.written();
+  return std::ranges::all_of(places_, [&](const auto& place) {
+    return std::ranges::all_of(kGroups, [&](GroupId group) {
+      if (place->machine.id == id) return true;
+      if (!place->process) return old_disks_.has_copy(place->machine.id);  // it will have a vote
+      const raft::Raft& raft = place->process->raft(group);
+      const bool is_replaced =
+          raft.is_leader() && raft.current_term() < disk.groups.at(group).hard_state.term;
+      return raft.may_vote() && !is_replaced && raft.role() != raft::Role::kCandidate;
+    });
+  });
+}
+
+inline void Cluster::set_back(NodeId id) {
+  trace(id, "is set back to an old copy of its disk");
+  ++world_.counters().old_disks;
+  end_process(id);
+  checks_.set_back(id);
+  old_disks_.set_back(machine(id));
+  reset_connections(id);
 }
 
 }  // namespace seshat::sim

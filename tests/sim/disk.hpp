@@ -261,9 +261,12 @@ class Disk {
   void wipe() {
     DiskImage empty;
     for (const auto& [group, image] : durable_.groups) empty.groups[group] = {};
+    replace(std::move(empty));
+  }
+  void replace(DiskImage image) {
     unsynced_.clear();
     applied_.clear();
-    written_ = durable_ = std::move(empty);
+    written_ = durable_ = std::move(image);
     pages_lost = false;
   }
 

@@ -47,7 +47,10 @@ inline constexpr std::array<std::string_view, kFaultKinds> kFaultTexts = {
     "the leader is asked to hand over",
     "the time of day of node # jumps",
     "clients can't reach node #",
-    "the next candidate is paused"};
+    "the next candidate is paused",
+    "all nodes take a snapshot",
+    "the disks of all nodes are copied",
+    "node # is set back to an old copy of its disk"};
 
 class Faults {
  public:
@@ -89,6 +92,8 @@ class Faults {
   [[nodiscard]] Undo daze();
   void transfer_leadership(const Fault& fault);
   [[nodiscard]] Undo break_disk(const Fault& fault, NodeId victim);
+  [[nodiscard]] Undo set_back(NodeId victim);
+  void take_snapshots();
 
   World& world_;
   const Scenario& scenario_;
@@ -191,6 +196,14 @@ inline Faults::Undo Faults::inflict(const Fault& fault) {
     case FaultKind::kTransfer:
       transfer_leadership(fault);
       return {};
+    case FaultKind::kSnapshot:
+      take_snapshots();
+      return {};
+    case FaultKind::kCopyDisks:
+      cluster_.copy_disks();
+      return {};
+    case FaultKind::kOldDisk:
+      return set_back(victim);
     case FaultKind::kWallClock:
       cluster_.jump_wall(
           victim, static_cast<std::int64_t>(fault.raw >> 8) % (2 * scenario_.max_wall_jump_ms) -
@@ -379,6 +392,22 @@ inline Faults::Undo Faults::break_disk(const Fault& fault, NodeId victim) {
     default:
       disk.write_fails = true;
       return {};
+  }
+}
+
+inline Faults::Undo Faults::set_back(NodeId victim) {
+  if (!cluster_.may_set_back(victim)) return {};
+  ++cluster_.at(victim).held_down;
+  cluster_.set_back(victim);
+  return [this, victim] {
+    if (--cluster_.at(victim).held_down == 0) cluster_.try_start(victim);
+  };
+}
+
+inline void Faults::take_snapshots() {
+  for (const auto& place : cluster_.places()) {
+    if (!place->process) continue;
+    place->process->administer({AdminAction::kSnapshot, {}, false}, [](const CallReply&) {});
   }
 }
 

@@ -90,6 +90,7 @@ TEST_CASE("seeds that once found something break no promise", "[sim][found]") {
       Found{1078071904686, "a snapshot was sent in the term of the next leader"},
       Found{1171, "not recorded; members changed"}, Found{1234, "not recorded; members changed"},
       Found{117996598536, "two leaders sent the same snapshot, and it was finished twice"},
+      Found{1278, "the simulator expected a leader to step down after its disk had failed"},
       Found{561381042590, "a read waited for a time, and its node had just lost the leadership"});
   const sim::Result result = sim::run(found.seed, {});
   INFO("replay: scripts/sim --seed " << found.seed << " --trace");

@@ -48,9 +48,13 @@ enum class FaultKind : std::uint8_t {
   kWallClock,    // the time of day jumps
   kClientsCut,   // clients lose sight of a node; replies are lost
   kDazed,        // the next node that asks for votes stands still; see draw_dazes
+  kSnapshot,     // every node takes a snapshot and keeps it
+  kCopyDisks,    // the disks of all machines are copied
+  kOldDisk,      // a machine is set back to the last copy of its disk; see old_disks.hpp
 };
-inline constexpr std::size_t kFaultKinds = 24;
-inline constexpr std::size_t kDrawnFaultKinds = kFaultKinds - 1;  // by draw_kinds
+inline constexpr std::size_t kFaultKinds = 27;
+// By draw_kinds
+inline constexpr auto kDrawnFaultKinds = static_cast<std::size_t>(FaultKind::kDazed);
 
 inline constexpr std::array<std::string_view, kFaultKinds> kFaultNames = {
     "isolate",          "deaf",         "mute",        "cut pair",
@@ -58,7 +62,8 @@ inline constexpr std::array<std::string_view, kFaultKinds> kFaultNames = {
     "slow net",         "break stream", "kill",        "power cut",
     "power cut of all", "restart",      "pause",       "slow disk",
     "frozen disk",      "fsync fails",  "write fails", "full disk",
-    "transfer",         "wall clock",   "clients cut", "dazed candidate"};
+    "transfer",         "wall clock",   "clients cut", "dazed candidate",
+    "snapshot",         "copy disks",   "old disk"};
 
 // Whom it meets is found when it comes.
 enum class Aim : std::uint8_t { kAnyone, kLeader, kFollower };
@@ -157,6 +162,7 @@ struct ClockWeather {
 
 struct Scenario {
   std::uint64_t seed = 0;
+  std::string_view plot;  // see plots.hpp; empty: none
   std::size_t nodes = 3;
   raft::Config raft;  // but for id, voters, seed
   std::uint64_t request_timeout_secs = 3;
@@ -177,6 +183,7 @@ struct Scenario {
   std::optional<Fault> lasting;        // of a minority, after the others: writes must go on
   std::size_t founders = 3;            // nodes 1, 2, ...; the others wait to be let in
   bool auto_promote = true;            // learners that have caught up become voters
+  bool forces_changes = false;         // the administrator says FORCE, and awaits no answer
   std::vector<MemberChange> changes;
   Compaction compaction;
   std::uint64_t families = 0;  // of keys, for the next; the last one is a collection
@@ -534,7 +541,7 @@ inline void draw_changes(Random random, Scenario& scenario) {
 // Half of the seeds have members that change, logs that are cut, or both; nearly half, transactions and
 // keys that expire; one in ten or so, dazed candidates; half, too little CPU time; a quarter, starts
 // with other settings. What they add is drawn from streams of their own: in the others nothing else is.
-inline Scenario draw_scenario(std::uint64_t seed) {
+inline Scenario draw_without_plot(std::uint64_t seed) {
   Scenario scenario;
   scenario.seed = seed;
   Random random = Random(seed).fork(0x5ce);
@@ -588,6 +595,7 @@ inline std::string describe(const Scenario& scenario) {
                      n(raft.election_timeout_min_ms) + " .. " + n(raft.election_timeout_max_ms) +
                      ", withholding " + n(raft.vote_withhold_ms) + ", lease " +
                      (raft.lease_reads ? n(raft.lease_ms) : "off") + " ms\n";
+  if (!scenario.plot.empty()) text += "plot: " + std::string(scenario.plot) + "\n";
   const NetworkWeather& network = scenario.network;
   text += "network: up to " + n(network.max_delay_us) + " us, lost " + n(network.loss_permille) +
           ", doubled " + n(network.duplicate_permille) + ", late " + n(network.straggler_permille) +

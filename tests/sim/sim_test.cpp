@@ -55,6 +55,9 @@ void run_seeds(std::uint64_t from, std::uint64_t to) {
   CHECK(sum.snapshots > (to - from) / 2);
   CHECK(sum.cuts > 5 * (to - from));
   CHECK(sum.wipes > (to - from) / 10);
+  // In one of sixteen, machines are set back to old copies of their disks.
+  CHECK(sum.old_disks > (to - from) / 10);
+  CHECK(sum.noticed > (to - from) / 20);
   // In nearly half, there are transactions and keys that expire.
   CHECK(sum.transactions > 10 * (to - from));
   CHECK(sum.watches_refused > (to - from));

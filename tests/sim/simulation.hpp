@@ -38,6 +38,7 @@
 #include "sim/cluster.hpp"
 #include "sim/consumer_groups.hpp"
 #include "sim/faults.hpp"
+#include "sim/plots.hpp"
 #include "sim/queues.hpp"
 #include "sim/retrying_clients.hpp"
 #include "sim/scenario.hpp"
@@ -272,6 +273,9 @@ inline void Simulation::schedule_decisions() {
     world_.at(scenario_.faults[i].at_us, [this, i] { faults_.begin(i, scenario_.faults[i]); });
   }
   if (!scenario_.members_change()) return;
+  if (std::ranges::count(scenario_.changes, ChangeKind::kDirect, &MemberChange::kind) != 0) {
+    checks_.allow_direct_changes();
+  }
   administrator_.start();
   for (std::size_t i = 0; i < scenario_.changes.size(); ++i) {
     if (without_.contains(scenario_.first_change() + i)) continue;

@@ -165,7 +165,7 @@ inline void NodeWatch::look() {
 inline void NodeWatch::turn_ended() {
   look();
   for (const GroupId group : kGroups) {
-    checks_.pumped(machine_.id, raft(group));
+    if (!node_->failure()) checks_.pumped(machine_.id, raft(group));  // else it does nothing more
     checks_.may_be_cut(machine_.id, raft(group));
   }
   const std::uint64_t expired = node_->keys_expired();

@@ -135,6 +135,8 @@ struct Counters {
   std::uint64_t snapshots = 0;   // installed
   std::uint64_t cuts = 0;        // of logs
   std::uint64_t wipes = 0;
+  std::uint64_t old_disks = 0;        // machines that were set back
+  std::uint64_t noticed = 0;          // groups in which a leader told such a machine so
   std::uint64_t transactions = 0;     // done
   std::uint64_t watches_refused = 0;  // EXEC answered that a watched key had changed
   std::uint64_t too_large = 0;        // ... that the transaction exceeds its limit
@@ -161,6 +163,8 @@ struct Counters {
     snapshots += other.snapshots;
     cuts += other.cuts;
     wipes += other.wipes;
+    old_disks += other.old_disks;
+    noticed += other.noticed;
     transactions += other.transactions;
     watches_refused += other.watches_refused;
     too_large += other.too_large;

@@ -34,7 +34,9 @@ inline constexpr const char* kHelp =
   sim --shrink N                            the fewest decisions with which seed N still fails
   sim --seeds N --from M [--seconds S]      runs seeds M, M+1, ..., at most N of them (0: no end),
                                             for at most S seconds; ends at the first violation
-  sim ... --members                         ... of those seeds only in which members change
+  sim ... --only KIND                       ... of those seeds only that are of this kind: members,
+                                            snapshots, leases, transactions, queues, or a plot of
+                                            tests/sim/plots.hpp, such as old-disk
   sim ... --steps N                         gives up on a history after N steps of the search for an
                                             order of its operations; it is undecided then
 
@@ -50,10 +52,10 @@ struct Arguments {
   std::uint64_t other_seed = 0;
   std::string page;    // a file
   std::string events;  // a file
+  std::string only;    // a kind of seeds; empty: all
   std::uint64_t steps = kMaxCheckerSteps;
   std::set<std::size_t> without;
   bool all_groups = false;
-  bool members = false;
   bool one = false;
   bool many = false;
   bool shrink = false;
@@ -99,8 +101,9 @@ inline Arguments parse(const std::vector<std::string>& args) {
       parsed.page = args[++i];
     } else if (args[i] == "--all-groups") {
       parsed.all_groups = true;
-    } else if (args[i] == "--members") {
-      parsed.members = true;
+    } else if (args[i] == "--only" && i + 1 < args.size()) {
+      parsed.only = args[++i];
+      if (!is_of_kind({}, parsed.only).has_value()) parsed.wrong = "unknown kind " + parsed.only;
     } else if (args[i] == "--trace") {
       parsed.trace = true;
     } else if (args[i] == "--describe") {
@@ -116,6 +119,7 @@ inline Arguments parse(const std::vector<std::string>& args) {
 
 // A broken invariant of the product aborts the process: say which run it was.
 inline std::uint64_t running_seed = 0;
+inline std::uint64_t running_count = 0;  // of many seeds, including this one
 inline const char* running_replay = "";
 inline PageWriter* running_page = nullptr;  // if the run is to be shown
 
@@ -124,6 +128,10 @@ extern "C" inline void on_abort(int) {
                static_cast<unsigned long long>(running_seed));
   std::fprintf(stdout, "replay: scripts/sim --seed %llu%s --trace\n",
                static_cast<unsigned long long>(running_seed), running_replay);
+  if (running_count != 0) {
+    std::printf("%llu seeds, the last one unfinished\n",
+                static_cast<unsigned long long>(running_count));
+  }
   if (running_page != nullptr) {
     running_page->broke_invariant();
     if (running_page->write()) std::printf("page: %s\n", running_page->path().c_str());
@@ -142,7 +150,7 @@ inline void print(const Counters& counters, std::uint64_t seeds, double wall_sec
       "%llu operations acknowledged, %llu of unknown outcome, %llu refused to the end, %llu "
       "histories undecided\n"
       "%llu seeds with %llu changes of members, %llu snapshots installed, %llu cuts of logs, %llu "
-      "disks lost\n"
+      "disks lost\n%llu disks set back, %llu times noticed by a leader\n"
       "%llu transactions, %llu not done for a watched key, %llu too large, %llu removals of what "
       "expired\n%llu elements received from queues and streams, %llu starts refused for their "
       "settings\n",
@@ -151,8 +159,9 @@ inline void print(const Counters& counters, std::uint64_t seeds, double wall_sec
       n(counters.messages), n(counters.lost_messages), n(counters.entries), n(counters.operations),
       n(counters.unknown), n(counters.refused), n(counters.undecided), n(counters.changing),
       n(counters.changes), n(counters.snapshots), n(counters.cuts), n(counters.wipes),
-      n(counters.transactions), n(counters.watches_refused), n(counters.too_large),
-      n(counters.removals), n(counters.received), n(counters.refused_starts));
+      n(counters.old_disks), n(counters.noticed), n(counters.transactions),
+      n(counters.watches_refused), n(counters.too_large), n(counters.removals),
+      n(counters.received), n(counters.refused_starts));
 }
 
 inline int report(std::uint64_t seed, const Result& result, const std::string& without) {
@@ -249,8 +258,8 @@ inline int run_many(const Arguments& args) {
   while (code == 0 && (args.count == 0 || seeds < args.count) &&
          (args.seconds == 0 || elapsed() < static_cast<double>(args.seconds))) {
     const std::uint64_t seed = next++;
-    if (args.members && !draw_scenario(seed).members_change()) continue;
-    ++seeds;
+    if (!args.only.empty() && is_of_kind(draw_scenario(seed), args.only) != true) continue;
+    running_count = ++seeds;
     running_seed = seed;
     Options options;
     options.max_checker_steps = args.steps;

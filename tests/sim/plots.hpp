@@ -1,0 +1,250 @@
+// Plots: scenarios that lead to a situation that independent random faults reach too rarely. A plot
+// sets the order of a few events; their times, the weather and the victims are still drawn.
+//
+// Ten seeds of 64 have a plot. `scripts/sim --seeds N --only PLOT` runs only those.
+#ifndef SESHAT_TESTS_SIM_PLOTS_HPP
+#define SESHAT_TESTS_SIM_PLOTS_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <optional>
+#include <string_view>
+#include <vector>
+
+#include "sim/scenario.hpp"
+#include "sim/world.hpp"
+
+namespace seshat::sim {
+
+namespace plot_detail {
+
+inline std::uint64_t ms(Random& random, std::uint64_t low, std::uint64_t high) {
+  return random.between(low, high) * kMillisecond;
+}
+
+// A cluster without faults, whose clients write all the time.
+inline Scenario stage(Random& random, std::uint64_t seed, std::size_t nodes,
+                      std::uint64_t faults_end_us) {
+  Scenario scenario;
+  scenario.seed = seed;
+  scenario.nodes = scenario.founders = nodes;
+  scenario.faults_end_us = faults_end_us;
+  scenario_detail::draw_raft(random.fork(1), scenario);
+  scenario_detail::draw_weather(random.fork(2), scenario);
+  scenario_detail::draw_clocks(random.fork(3), scenario);
+  scenario.keys = 6;
+  scenario.client_timeout_us = ms(random, 200, 1000);
+  scenario.clients.resize(3);
+  for (std::vector<ClientOperation>& client : scenario.clients) {
+    for (std::uint64_t thought_us = 0; thought_us < faults_end_us;) {
+      const ClientAction action = random.chance(200) ? ClientAction::kGet : ClientAction::kSet;
+      client.push_back({action, random.below(scenario.keys), ms(random, 10, 120), random.next()});
+      thought_us += client.back().think_us;
+    }
+  }
+  return scenario;
+}
+
+// Few entries are under way at a time, so a node needs a while to catch up.
+inline void slow_down_replication(Random& random, Scenario& scenario) {
+  scenario.raft.max_append_size_bytes = random.between(64, 300);
+  scenario.raft.max_inflight_size_bytes = random.between(200, 500);
+  scenario.network.max_delay_us = ms(random, 4, 15);
+}
+
+// One follower is cut off, so that entries commit with the other one, which then forgets them. While
+// it catches up, it may restart, and the leader is lost. Its vote would now elect the first follower.
+// Half of the runs have random faults, too.
+inline Scenario old_disk(Random random, std::uint64_t seed) {
+  Scenario scenario = stage(random, seed, random.chance(750) ? 3 : 5, 14 * kSecond);
+  slow_down_replication(random, scenario);
+  if (random.chance(500)) scenario_detail::draw_faults(random.fork(4), scenario);
+  if (random.chance(400)) scenario_detail::draw_compaction(random.fork(5), scenario);
+  scenario.ends_without_power = random.chance(400);
+  std::vector<Fault>& faults = scenario.faults;
+  for (std::uint64_t at_us = 2 * kSecond; at_us < scenario.faults_end_us;) {
+    if (at_us == 2 * kSecond || random.chance(500)) {
+      faults.push_back({FaultKind::kCopyDisks, Aim::kAnyone, at_us});
+    }
+    const std::uint64_t victim = random.below(1000);
+    const std::uint64_t cut_us = at_us + ms(random, 100, 1000);
+    const std::uint64_t set_back_us = cut_us + ms(random, 100, 400);
+    const std::uint64_t down_us =
+        random.scattered(5, random.chance(800) ? 50 : 2000) * kMillisecond;
+    const std::uint64_t told_us = set_back_us + down_us + ms(random, 80, 250);
+    const Aim aim = random.chance(850) ? Aim::kFollower : Aim::kLeader;
+    faults.push_back({FaultKind::kIsolate, Aim::kFollower, cut_us, told_us - cut_us, victim + 1});
+    faults.push_back({FaultKind::kOldDisk, aim, set_back_us, down_us, victim});
+    if (random.chance(500)) {
+      faults.push_back({FaultKind::kKill, Aim::kFollower, told_us, ms(random, 5, 100), victim});
+    }
+    if (random.chance(700)) {
+      const FaultKind kind = random.chance(500) ? FaultKind::kKill : FaultKind::kIsolate;
+      faults.push_back({kind, Aim::kLeader, told_us + 1, ms(random, 1000, 2000), 0, true});
+    }
+    at_us = told_us + ms(random, 2000, 3500);
+  }
+  return scenario;
+}
+
+// A founder that was alone is replaced by another node. Later it joins again with an empty disk, and
+// reads in the old log that it is the only voter. The administrator forces each step at once.
+inline Scenario new_founder(Random random, std::uint64_t seed) {
+  Scenario scenario = stage(random, seed, 2, 11 * kSecond);
+  slow_down_replication(random, scenario);
+  scenario.founders = 1;
+  scenario.auto_promote = false;
+  scenario.forces_changes = true;
+  scenario.changes = {{ChangeKind::kSwap, ms(random, 2500, 4000), 0},
+                      {ChangeKind::kAdd, ms(random, 9000, 10'500), 0}};
+  return scenario;
+}
+
+// Groups shrink to one voter again and again. Disks are much faster than the network, so the last
+// voter could elect itself before the leader hears from it.
+inline Scenario last_voter(Random random, std::uint64_t seed) {
+  Scenario scenario = stage(random, seed, random.between(2, 3), 12 * kSecond);
+  scenario.raft.lease_reads = true;
+  scenario.network.max_delay_us = ms(random, 20, 50);
+  scenario.disk.max_sync_us = random.between(300, 1000);
+  for (std::uint64_t at_us = 2 * kSecond; at_us < scenario.faults_end_us;
+       at_us += ms(random, 100, 500)) {
+    scenario.changes.push_back({ChangeKind::kDirect, at_us, random.next()});
+  }
+  return scenario;
+}
+
+// A new leader loses its connection to a node before it knows how far that node is. So it offers a
+// snapshot that an administrator took earlier, although the node is further.
+inline Scenario old_snapshot(Random random, std::uint64_t seed) {
+  Scenario scenario = stage(random, seed, random.chance(500) ? 3 : 5, 12 * kSecond);
+  scenario_detail::draw_compaction(random.fork(4), scenario);
+  scenario.compaction.interval_entries = random.between(20, 60);
+  scenario.compaction.max_log_size_bytes = 500'000'000;
+  scenario.raft.applied_tail_size_bytes = scenario.restored_tail_size_bytes = 1;
+  std::vector<Fault>& faults = scenario.faults;
+  for (std::uint64_t at_us = 3 * kSecond; at_us < scenario.faults_end_us;
+       at_us += ms(random, 1200, 2000)) {
+    const std::uint64_t victim = random.next();
+    const std::uint64_t cut_us = at_us + ms(random, 150, 400);
+    const std::uint64_t broken_us = cut_us + ms(random, 100, 250);
+    faults.push_back({FaultKind::kSnapshot, Aim::kAnyone, at_us});
+    faults.push_back({FaultKind::kIsolate, Aim::kAnyone, cut_us, broken_us - cut_us, victim});
+    faults.push_back({FaultKind::kTransfer, Aim::kLeader, cut_us, 0, random.next()});
+    faults.push_back({FaultKind::kIsolate, Aim::kAnyone, broken_us, kMillisecond, victim, true});
+  }
+  return scenario;
+}
+
+// A leader is replaced while it may still trust its lease. Either it hands over and hears nothing
+// afterwards, or nobody hears it any more while late answers still arrive.
+inline Scenario old_lease(Random random, std::uint64_t seed) {
+  Scenario scenario = stage(random, seed, 3, 12 * kSecond);
+  scenario_detail::draw_hunt(random.fork(4), scenario);
+  std::vector<Fault>& faults = scenario.faults;
+  faults.clear();
+  for (std::uint64_t at_us = 2 * kSecond; at_us < scenario.faults_end_us;
+       at_us += ms(random, 1200, 1800)) {
+    if (random.chance(300)) {
+      faults.push_back({FaultKind::kTransfer, Aim::kLeader, at_us, 0, random.next()});
+      faults.push_back({FaultKind::kDeaf, Aim::kLeader, at_us, ms(random, 100, 400)});
+    } else {
+      faults.push_back({FaultKind::kSlowNetwork, Aim::kLeader, at_us, 600 * kMillisecond});
+      faults.push_back(
+          {FaultKind::kMute, Aim::kLeader, at_us + ms(random, 100, 400), 600 * kMillisecond});
+    }
+  }
+  return scenario;
+}
+
+// The leader stays, but the disks of its followers hold it up. With two of them, writes time out and
+// commit later. With one, that follower gets a snapshot while it still writes older entries.
+inline Scenario slow_followers(Random random, std::uint64_t seed) {
+  Scenario scenario = stage(random, seed, 3, 12 * kSecond);
+  slow_down_replication(random, scenario);
+  scenario.request_timeout_secs = 1;
+  scenario.client_timeout_us = 4 * kSecond;
+  scenario.queue_clients = 3;
+  scenario.compaction = {random.between(1, 10), random.between(200, 2000), 1000};
+  scenario.raft.applied_tail_size_bytes = scenario.restored_tail_size_bytes = 1;
+  std::vector<Fault>& faults = scenario.faults;
+  for (std::uint64_t at_us = 2 * kSecond; at_us < scenario.faults_end_us;
+       at_us += ms(random, 2000, 3000)) {
+    const std::uint64_t victim = random.below(1000);
+    const std::uint64_t lasts_us = ms(random, 1200, 2000);
+    const FaultKind kind = random.chance(300) ? FaultKind::kFrozenDisk : FaultKind::kSlowDisk;
+    faults.push_back({kind, Aim::kFollower, at_us, lasts_us, victim});
+    if (kind == FaultKind::kSlowDisk) continue;
+    faults.push_back({kind, Aim::kFollower, at_us, lasts_us, victim + 1});
+  }
+  return scenario;
+}
+
+// Clients keep using a few keys that expire, while one leader after the other is cut off. The next
+// leader's clock may be behind.
+inline Scenario expiring_keys(Random random, std::uint64_t seed) {
+  Scenario scenario = stage(random, seed, 3, 10 * kSecond);
+  scenario.raft.lease_reads = true;
+  scenario.clients.clear();
+  scenario.families = 2;
+  scenario.transactors.resize(4);
+  for (std::vector<ClientScript>& scripts : scenario.transactors) {
+    while (scripts.size() < 200) {
+      const ScriptKind kind = random.chance(700) ? ScriptKind::kCommand : ScriptKind::kWatch;
+      scripts.push_back({kind, 0, ms(random, 5, 60), random.next()});
+    }
+  }
+  for (std::uint64_t at_us = 2 * kSecond; at_us < scenario.faults_end_us;
+       at_us += ms(random, 1000, 1600)) {
+    scenario.faults.push_back(
+        {FaultKind::kIsolate, Aim::kLeader, at_us, ms(random, 500, 900), 0, true});
+  }
+  return scenario;
+}
+
+struct Plot {
+  std::string_view name;
+  std::uint64_t remainder;  // of its seeds, modulo kPlotPeriod
+  Scenario (*draw)(Random, std::uint64_t);
+};
+inline constexpr std::uint64_t kPlotPeriod = 64;
+// No seed of found_test.cpp has one of these remainders.
+inline constexpr Plot kPlots[] = {{"old-disk", 13, old_disk},
+                                  {"old-disk", 29, old_disk},
+                                  {"old-disk", 45, old_disk},
+                                  {"old-disk", 61, old_disk},
+                                  {"new-founder", 23, new_founder},
+                                  {"last-voter", 25, last_voter},
+                                  {"old-snapshot", 27, old_snapshot},
+                                  {"old-lease", 55, old_lease},
+                                  {"slow-followers", 57, slow_followers},
+                                  {"expiring-keys", 59, expiring_keys}};
+
+}  // namespace plot_detail
+
+inline Scenario draw_scenario(std::uint64_t seed) {
+  for (const plot_detail::Plot& plot : plot_detail::kPlots) {
+    if (seed % plot_detail::kPlotPeriod != plot.remainder) continue;
+    Scenario scenario = plot.draw(Random(seed).fork(0x9107), seed);
+    scenario.plot = plot.name;
+    return scenario;
+  }
+  return draw_without_plot(seed);
+}
+
+// `kind`: the name of a plot, or of something that other scenarios contain. nullopt: it is neither.
+inline std::optional<bool> is_of_kind(const Scenario& scenario, std::string_view kind) {
+  if (kind == "members") return scenario.members_change();
+  if (kind == "snapshots") return scenario.compaction.interval_entries > 0;
+  if (kind == "leases") return scenario.hunts_leases;
+  if (kind == "transactions") return !scenario.transactors.empty();
+  if (kind == "queues") return scenario.queue_clients > 0;
+  if (std::ranges::count(plot_detail::kPlots, kind, &plot_detail::Plot::name) == 0) {
+    return std::nullopt;
+  }
+  return scenario.plot == kind;
+}
+
+}  // namespace seshat::sim
+
+#endif  // SESHAT_TESTS_SIM_PLOTS_HPP
