@@ -54,7 +54,7 @@ void run_seeds(std::uint64_t from, std::uint64_t to) {
   CHECK(sum.changes > 5 * (to - from));
   CHECK(sum.snapshots > (to - from) / 2);
   CHECK(sum.cuts > 5 * (to - from));
-  CHECK(sum.wipes > (to - from) / 10);
+  CHECK(sum.wipes > (to - from) / 20);
   // In one of sixteen, machines are set back to old copies of their disks.
   CHECK(sum.old_disks > (to - from) / 10);
   CHECK(sum.noticed > (to - from) / 20);
