@@ -177,6 +177,7 @@ TEST_CASE("after READONLY, reads on followers see all acknowledged writes") {
     CHECK_THAT(reader.ask("SET", "k", "x"), StartsWith("-MOVED "));
     CHECK(reader.ask("READWRITE") == "+OK");
     CHECK_THAT(reader.ask("GET", "k"), StartsWith("-MOVED "));
+    CHECK(reader.ask("DBSIZE") == ":1");  // needs no READONLY
   }
 }
 

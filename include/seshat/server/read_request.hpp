@@ -70,9 +70,11 @@ class ReadRequest : public Request {
   ReadRequest(Requests& of_connection, const Command* its_command, Reads& reads)
       : Request(of_connection, its_command), reads_(reads) {}
 
+  // As in Redis, a follower answers DBSIZE without READONLY. It asks the leader how far it must be.
   void wait_until_readable() {
-    requests.host.store().read(route.group, requests.last_write(route.group),
-                               requests.session.read_only, *this);
+    const bool reads_here =
+        requests.session.read_only || (command != nullptr && command->name == "dbsize");
+    requests.host.store().read(route.group, requests.last_write(route.group), reads_here, *this);
   }
   enum class View : std::uint8_t { kLive, kSnapshot };
   // On the pool, so that the event loop does not wait for the disk.
