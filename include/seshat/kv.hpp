@@ -65,11 +65,15 @@ void reply_resp3(std::string_view resp3, const Command* command, resp::Writer& r
 // Writes the reply to a write that was applied, or to a transaction.
 void reply_outcome(const Outcome& outcome, const Command* command, resp::Writer& reply);
 inline constexpr std::string_view kTransactionTooLarge =
-    "ERR transaction too large: it takes too long (limits.max_steps_per_write), or writes and "
-    "replies too much; nothing was done";
+    "ERR transaction too large: its replies and what it writes exceed the limit; nothing was done";
+inline constexpr std::string_view kTransactionTooSlow =
+    "ERR transaction too large: it needs more steps than limits.max_steps_per_write allows; "
+    "nothing was done";
 inline constexpr std::string_view kCommandTooLarge =
-    "ERR command too large: it takes too long (limits.max_steps_per_write), or changes too much at "
-    "once; nothing was done";
+    "ERR command too large: it changes too much at once; nothing was done";
+inline constexpr std::string_view kCommandTooSlow =
+    "ERR command too large: it needs more steps than limits.max_steps_per_write allows; nothing "
+    "was done";
 inline constexpr std::string_view kReadTooLarge =
     "ERR command too large: it reads too much at once; ask for fewer elements";
 
@@ -77,10 +81,12 @@ inline constexpr std::string_view kReadTooLarge =
 // `database`: the selected one.
 [[nodiscard]] std::string check_write(const Command& command, Args args, const Limits& limits,
                                       std::uint32_t database = 0);
-inline constexpr std::size_t kMaxPlainArguments = 20'000;
+// The operations of 0.2.0 have no limit for their work. So a DEL of more keys than this is an
+// ordinary command, unless `has_old_nodes`.
+inline constexpr std::size_t kMaxPlainKeys = 16;
 // Returns the operation for the log, of the lowest version that can express it.
 [[nodiscard]] Operation operation_of(const Command& command, Args args, const Limits& limits,
-                                     std::uint32_t database = 0);
+                                     std::uint32_t database = 0, bool has_old_nodes = false);
 // Whether a connection could have made this operation within these limits. This checks operations
 // that another node has forwarded.
 [[nodiscard]] bool is_proposable(const Operation& operation, const Limits& limits);
@@ -226,7 +232,8 @@ inline void reply_outcome(const Outcome& outcome, const Command* command, resp::
     case Outcome::Kind::kNone:
       return reply.null_array();
     case Outcome::Kind::kTooLarge:
-      return reply.error(kTransactionTooLarge);
+      return reply.error(outcome.integer == Outcome::kOutOfSteps ? kTransactionTooSlow
+                                                                 : kTransactionTooLarge);
     case Outcome::Kind::kOk:
       break;
   }
@@ -335,12 +342,11 @@ inline bool is_outcome(const Outcome& outcome, bool of_transaction, std::size_t 
 }
 
 inline Operation operation_of(const Command& command, Args args, const Limits& limits,
-                              std::uint32_t database) {
+                              std::uint32_t database, bool has_old_nodes) {
   Operation operation;
   const bool has_options = command.plain == OperationType::kSet && args.size() > 3;
-  // Plain operations have no limit for their work.
   const bool is_plain = command.plain != OperationType::kCommand && database == 0 && !has_options &&
-                        args.size() <= kMaxPlainArguments;
+                        (args.size() - 1 <= kMaxPlainKeys || has_old_nodes);
   if (is_plain) {
     operation.type = command.plain;
     operation.arguments.assign(args.begin() + 1, args.end());

@@ -295,7 +295,7 @@ class Store final : public Storage {
     const Index last = entries[outcomes->size() - 1].index;
     reports_.report(
         [&](StoreEvents& events) { events.on_applied(group.id, last, std::move(*outcomes)); });
-    reports_.end_batch(true);
+    reports_.end_batch(false);
     writer_.wait_for_room(group);
   }
   void was_applied(Group& group, const Stopwatch& watch) {

@@ -129,7 +129,7 @@ TEST_CASE("a node whose limit of address space is too low for scripts does not s
                                 10s);
   CHECK(finished.status == ExitStatus{1, 0});
   CHECK_THAT(finished.output,
-             ContainsSubstring("1 GB of address space") && ContainsSubstring("ulimit -v"));
+             ContainsSubstring("1.5 GB of address space") && ContainsSubstring("ulimit -v"));
 }
 
 TEST_CASE("the data of another node is refused with exit code 1") {

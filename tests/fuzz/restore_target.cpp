@@ -47,7 +47,9 @@ bool change(Replica& replica, const Words& command) {
   const std::string reply = replica.run(command);
   if (reply.empty()) return false;  // it needed more than an entry may
   const bool is_done = !reply.starts_with('-');
-  check(is_done == is_accepted(command), "the check and the replica disagree");
+  // Only the replica runs the code of a library, so it may refuse more.
+  const bool may_refuse = !is_done && command[0] == "function";
+  check(may_refuse || is_done == is_accepted(command), "the check and the replica disagree");
   return is_done;
 }
 

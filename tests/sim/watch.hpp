@@ -309,12 +309,15 @@ inline void NodeWatch::check_read_round(const Asked& asked) const {
 
 // ---- Writes
 
-// The entry is the client's operation, stamped with what the leader's clock shows.
+// The entry is the client's operation, with the leader's time and its limit for scripts.
 inline raft::Payload NodeWatch::proposed(Index index, Operation operation) {
   if (index == Index{}) return nullptr;
   check_clock();
   operation.time_ms = node_->times(kFirstDataGroup, false).now_ms;
   const raft::Payload data = raft(kFirstDataGroup).log().at(index).data;
+  if (data && operation.type == OperationType::kScripts) {
+    operation.max_script_memory_bytes = codec::decode_operation(*data)->max_script_memory_bytes;
+  }
   must(data && *data == codec::encode(operation), "another entry than proposed", name());
   return data;
 }

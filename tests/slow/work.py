@@ -113,6 +113,9 @@ WORK = {
     "BITCOUNT": call("'BITCOUNT'", "'medium'"),
     "PFADD and PFCOUNT": loop("redis.call('PFADD', 'counter', i) redis.call('PFCOUNT', 'counter', 'other')"),
     "DUMP": call("'DUMP'", "'medium'"),
+    "long members": loop("redis.call('ZSCORE', 'zset', x)", "local x = string.rep('a', 1000000)"),
+    "long keys": loop("redis.call('EXISTS', x)", "local x = string.rep('a', 8000)"),
+    "RESTORE": loop("redis.pcall('RESTORE', 'restored', 0, x)", "local x = string.rep('\\1', 1000000) .. '\\9\\0abcdefgh'"),
     "LCS": call("'LCS'", "'text'", "'text'", "'LEN'"),
     # Large commands
     "most arguments": [("DEL", *names(1_000_000, b"missing:"))],

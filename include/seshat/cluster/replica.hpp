@@ -75,6 +75,8 @@ struct Outcome {
     kNone = 3,      // a transaction was not executed, because a watched key has changed
     kTooLarge = 4,  // a transaction was not executed, because it would have exceeded its limit
   };
+  static constexpr std::int64_t kOutOfSteps = 1;  // `integer` of kTooLarge; 0: another limit
+
   Kind kind = Kind::kOk;
   std::int64_t integer = 0;  // with kReply: the index of the entry, if a script has published
   std::string reply = {};

@@ -181,8 +181,13 @@ inline constexpr std::string_view kChannelTooLarge =
     "ERR channel too large: a name or pattern may have at most 16384 bytes";
 
 inline constexpr std::string_view kScriptStopped =
-    "ERR the script was stopped, and nothing was changed: it ran too long "
-    "(limits.max_steps_per_write), needed too much memory, or wrote too much";
+    "ERR the script was stopped, and nothing was changed: it needed too much memory (see "
+    "storage.memory_mb), or wrote or replied too much";
+inline constexpr std::string_view kScriptTooSlow =
+    "ERR the script was stopped, and nothing was changed: it ran longer than "
+    "limits.max_steps_per_write allows";
+inline constexpr std::string_view kReadingScriptTooSlow =
+    "ERR the script was stopped, and nothing was changed: it ran longer than a read may";
 
 using LocalFunction = void (*)(const LocalCall& call);
 // Appends the reply and returns kFound. If it returns anything else, it has appended nothing.

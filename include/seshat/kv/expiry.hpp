@@ -77,7 +77,11 @@ class Expiry final : public Waiter {
   // The entry was applied, or was refused.
   void done(const Outcome& outcome) override {
     removed_ += static_cast<std::uint64_t>(outcome.integer);
-    from_ms_ = found_until_ms_;
+    if (outcome.was_slow) {
+      known_next_ms_ = 0;  // it may have left some of the keys
+    } else {
+      from_ms_ = found_until_ms_;
+    }
     end();
   }
   void readable() override {}

@@ -332,10 +332,6 @@ class Keyspace {
     if (database_ == 0) return;
     state_.databases[database_].expiring_count += static_cast<std::uint64_t>(change);
   }
-  void copy(std::uint64_t value_bytes) {
-    copied_bytes_ += value_bytes;
-    (void)rows_.count_work(value_bytes);
-  }
   // Subtracts the loaded value from the cost if this entry has written it.
   void forget_kept() {
     if (found_ && value_.mod_index == index_) kept_bytes_ -= value_.data.size();
@@ -547,7 +543,10 @@ inline void Keyspace::load(std::string_view key) {
   const bool is_changed = found_ && value_.mod_index == index_;
   (void)rows_.count_work((is_changed ? kLookupBytes : cost_of_first_read(lookup)) +
                          kWorkPerKeyByte * key.size());
-  if (found_) copy(value_.data.size());
+  if (found_) {
+    count_copied(value_.data.size());
+    (void)rows_.count_work(value_.data.size() / 2);  // a write copies it more often
+  }
   loaded_ = true;
 }
 
@@ -597,7 +596,8 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   }
   batch_.put(map_key_, encoded_);
   (void)rows_.count_work(kFirstChangeBytes);
-  copy(data.size());
+  count_copied(data.size());
+  (void)rows_.count_work(data.size());
   kept_bytes_ += data.size();
   forget_kept();
   loaded_ = false;

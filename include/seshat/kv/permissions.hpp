@@ -144,17 +144,17 @@ class Permissions {
   // Like Redis, returns the denial of the selector that came closest to allowing the request.
   // A request is denied if its keys or channels take too long to compare with the patterns.
   [[nodiscard]] Verdict check(const Command& command, Args args) const {
-    Verdict closest{Denial::kCommand, 0};
     GlobMatcher glob(kMaxSteps);
-    for (const Allowed& selector : selectors_) {
-      const Verdict verdict = selector.check(command, args, glob);
-      if (verdict.is_allowed()) return verdict;
-      const bool is_closer =
-          verdict.denial > closest.denial ||
-          (verdict.denial == closest.denial && verdict.argument > closest.argument);
-      if (is_closer) closest = verdict;
-    }
-    return closest;
+    return check(command, args, glob);
+  }
+  // The same, and adds to `work_bytes` (base/budget.hpp).
+  [[nodiscard]] Verdict check(const Command& command, Args args, std::uint64_t& work_bytes) const {
+    constexpr std::uint64_t kWorkPerSelector = 50;
+    constexpr std::uint64_t kWorkPerGlobStep = 4;
+    GlobMatcher glob(kMaxSteps);
+    const Verdict verdict = check(command, args, glob);
+    work_bytes += kWorkPerSelector * selectors_.size() + kWorkPerGlobStep * glob.steps();
+    return verdict;
   }
   [[nodiscard]] bool allow_everything() const {
     return std::ranges::any_of(selectors_, &Allowed::allows_everything);
@@ -176,6 +176,19 @@ class Permissions {
 
  private:
   static constexpr std::uint64_t kMaxSteps = 32 * GlobMatcher::kFewSteps;
+
+  [[nodiscard]] Verdict check(const Command& command, Args args, GlobMatcher& glob) const {
+    Verdict closest{Denial::kCommand, 0};
+    for (const Allowed& selector : selectors_) {
+      const Verdict verdict = selector.check(command, args, glob);
+      if (verdict.is_allowed()) return verdict;
+      const bool is_closer =
+          verdict.denial > closest.denial ||
+          (verdict.denial == closest.denial && verdict.argument > closest.argument);
+      if (is_closer) closest = verdict;
+    }
+    return closest;
+  }
 
   class Allowed {
    public:
@@ -422,8 +435,10 @@ class ScriptUser {
 
   // The error for a command that the user may not run with these arguments; empty: it may.
   [[nodiscard]] std::string_view refusal(const Command& command, Args args) const {
-    return text_of(permissions_.check(command, args).denial);
+    return text_of(permissions_.check(command, args, work_bytes_).denial);
   }
+  // The work of refusal() since the last call.
+  [[nodiscard]] std::uint64_t take_work_bytes() const { return std::exchange(work_bytes_, 0); }
   // The same for a request whose command is in the table.
   [[nodiscard]] std::string_view refusal(Args args) const {
     return refusal(*find_command(commands_, args[0]), args);
@@ -453,6 +468,7 @@ class ScriptUser {
   }
   Permissions permissions_;
   CommandTable commands_;
+  mutable std::uint64_t work_bytes_ = 0;
 };
 
 // What a script was refused, if it has ended with this error.

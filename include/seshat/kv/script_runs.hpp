@@ -234,12 +234,18 @@ class CommandsWithLimit : public script::Commands {
     return static_cast<std::int64_t>(std::min(rows_.work_left_bytes(), kMost) / kWorkPerStep);
   }
   std::int64_t share_steps(std::int64_t left) final {
-    (void)rows_.count_work(static_cast<std::uint64_t>(given_ - left) * kWorkPerStep);
+    const std::uint64_t checks_bytes = user_ != nullptr ? user_->take_work_bytes() : 0;
+    (void)rows_.count_work(static_cast<std::uint64_t>(given_ - left) * kWorkPerStep + checks_bytes);
     return given_ = steps_left();
   }
 
  protected:
-  explicit CommandsWithLimit(const LimitedRows<Rows>& rows) : rows_(rows), given_(steps_left()) {}
+  CommandsWithLimit(const LimitedRows<Rows>& rows, std::string_view permissions)
+      : user_(script_user(permissions, known_commands().all())),
+        rows_(rows),
+        given_(steps_left()) {}
+
+  const ScriptUser* const user_;  // null: it may do everything
 
  private:
   const LimitedRows<Rows>& rows_;
@@ -252,10 +258,9 @@ class CommandsWithLimit : public script::Commands {
 class CommandsOfEntry final : public CommandsWithLimit<Batch> {
  public:
   CommandsOfEntry(const CommandToApply& to_apply, bool is_read_only)
-      : CommandsWithLimit(to_apply.keys.rows()),
+      : CommandsWithLimit(to_apply.keys.rows(), to_apply.permissions),
         to_apply_(to_apply),
-        is_read_only_(is_read_only),
-        user_(script_user(to_apply.permissions, known_commands().all())) {}
+        is_read_only_(is_read_only) {}
 
   // Returns false if the entry can't be applied now, or writes or reads too much.
   bool call(Args args, resp::Protocol protocol, std::string& reply) override {
@@ -313,7 +318,6 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
 
   const CommandToApply& to_apply_;
   const bool is_read_only_;
-  const ScriptUser* const user_;  // null: it may do everything
 };
 
 // Counts what the interpreter has needed to compile this script (CompiledScripts).
@@ -417,11 +421,10 @@ class RecordingMap final : public OrderedMap {
 class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
  public:
   CommandsOfRead(const ReadCall& read, const LimitedMap& map, bool is_read_only)
-      : CommandsWithLimit(map),
+      : CommandsWithLimit(map, read.permissions),
         read_(read),
         map_(map),
         is_read_only_(is_read_only),
-        user_(script_user(read.permissions, known_commands().all())),
         database_(read.database) {}
 
   bool call(Args args, resp::Protocol protocol, std::string& reply) override {
@@ -477,7 +480,6 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
   const ReadTimes times_ = read_.times();
   const LimitedMap& map_;
   const bool is_read_only_;
-  const ScriptUser* const user_;  // null: it may do everything
   std::uint32_t database_;
   Lookup stopped_by_ = Lookup::kFound;
 };
@@ -505,7 +507,8 @@ inline Lookup answer(const ReadCall& call, const RecordingMap& map, const script
   if (of_read.stopped_by() == Lookup::kAbsent) lua.note_write(script);
   if (of_read.stopped_by() != Lookup::kFound) return of_read.stopped_by();
   if (stopped != script::Stop::kNone) {
-    return call.budget.is_urgent ? Lookup::kNotInMemory : refuse(reply, kScriptStopped);
+    if (call.budget.is_urgent) return Lookup::kNotInMemory;
+    return refuse(reply, limited.is_exceeded() ? kReadingScriptTooSlow : kScriptStopped);
   }
   if (map.is_one_moment() && call.numbers->is_unchanged(version)) return Lookup::kFound;
   reply.cut_back(begin);

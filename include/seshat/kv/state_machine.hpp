@@ -345,6 +345,7 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
   }
   if (!outcome) return outcome;
   if (outcome->kind == Outcome::Kind::kTooLarge) {
+    if (keys.rows().work_left_bytes() == 0) outcome->integer = Outcome::kOutOfSteps;
     // apply_all() applies the entries before this one again.
     events_.drop_from(entry.index);
     gains_.undo();
@@ -380,10 +381,12 @@ inline Budget KeyValueMachine::budget_of(const raft::Entry& entry, bool is_urgen
   if (is_urgent) return {kUrgentMemoryBytes, kUrgentWorkBytes, true};
   const std::uint64_t entry_bytes = detail::payload(entry).size();
   Budget budget{kMaxMemoryBytes + 4 * (entry_bytes + operation_.max_value_size_bytes)};
+  // 0.2.0 applies the operations that it knows without a limit. remove_expired() ends by itself.
+  const bool has_limit = operation_version_of(operation_.type) != 1 &&
+                         operation_.type != OperationType::kRemoveExpired;
   if (!is_first) {
     budget.work_bytes = kSlowWorkBytes;
-  } else if (operation_version_of(operation_.type) !=
-             1) {                                // 0.2.0 applies the others without limit
+  } else if (has_limit) {
     constexpr std::uint64_t kCopiesOfValue = 8;  // one value of the largest size can always be used
     const std::uint64_t steps =
         operation_.max_steps != 0 ? operation_.max_steps : Operation::kDefaultMaxSteps;
@@ -502,11 +505,12 @@ inline Result<Outcome> KeyValueMachine::run_all(const Work& work,
 }
 
 // Removes the keys that have expired by the state's time, which this entry has advanced. A database
-// that was emptied since the keys were listed has another number.
+// that was emptied since the keys were listed has another number. If that takes long, because the
+// values are large, the other keys are left to a later entry (Expiry::done).
 inline Result<Outcome> KeyValueMachine::remove_expired(const Operation& operation, Keyspace& keys) {
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
   ArgumentReader in(operation.arguments);
-  while (!in.at_end()) {
+  while (!in.at_end() && keys.rows().work_bytes() <= kBatchWorkBytes) {
     const auto number = in.number<std::uint32_t>();
     const auto key = in.take(1);
     if (in.failed()) return Error{"an expired key has no database"};

@@ -24,7 +24,7 @@ namespace seshat {
 namespace node_detail {
 
 inline constexpr const char* kNoRoomForScripts =
-    "scripts need 1 GB of address space, and the system refuses it: raise the limit of this "
+    "scripts need 1.5 GB of address space, and the system refuses it: raise the limit of this "
     "process (`ulimit -v`, or LimitAS= in its systemd unit); if there is none, set "
     "vm.overcommit_memory to 0";
 
@@ -51,7 +51,9 @@ Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSec
                                              const Logger& logger, LocalNode::Callbacks callbacks,
                                              std::string http_addr) {
   static const SystemClock clock;
-  constexpr std::size_t kThreadsWithScripts = 4;  // the loop, the applier, two of the pool
+  // The applier, two of the pool, and three that run iterations of the loop: its own, that of the
+  // storage and that of the peers.
+  constexpr std::size_t kThreadsWithScripts = 6;
   if (!script::reserve_threads(kThreadsWithScripts)) return Error{node_detail::kNoRoomForScripts};
   Result<std::unique_ptr<Storage>> storage = open_storage(config);
   if (!storage) return storage.error();

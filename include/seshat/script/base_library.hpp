@@ -112,7 +112,7 @@ inline int protected_call_with_handler(lua_State* lua) {
 // that they all collide. Then 1 MB of source takes a minute. So Lua gets the source in pieces, and
 // before each piece, next_piece() looks at the longest chain of these tables.
 
-inline constexpr std::size_t kStepsPerSourceByte = 6;
+inline constexpr std::size_t kStepsPerSourceByte = 8;
 
 // Gives Lua the next piece. The larger the tables are, the longer it takes to look at them, and the
 // larger is the piece.

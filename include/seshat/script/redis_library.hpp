@@ -83,7 +83,7 @@ inline bool push_reply_of_command(lua_State* lua) {
     push_error(lua, problem);
     return true;
   }
-  charge(lua, kStepsPerCommand + arguments.size_bytes / kBytesPerStep);
+  charge(lua, kStepsPerCommand + arguments.size_bytes / kCharactersPerStep);
   Runtime& runtime = Runtime::of(lua);
   charge(lua, runtime.commands->extra_steps(arguments.words));
   // The same text may be passed many times, and the command copies each.
@@ -121,6 +121,7 @@ inline int may_call(lua_State* lua) {
   }
   charge(lua, kStepsPerCheck + 16 * arguments.words.size() + arguments.size_bytes);
   const std::optional<bool> is_allowed = commands->may_call(arguments.words);
+  if (!Runtime::of(lua).share_steps()) stop(lua, Stop::kSteps);
   if (!is_allowed) refuse(lua, "Invalid command passed to redis.acl_check_cmd()");
   lua_pushboolean(lua, *is_allowed ? 1 : 0);
   return 1;

@@ -202,7 +202,7 @@ class Runtime {
     const auto drawn = static_cast<int>(sampler_.next() % kInterval);
     lua_sethook(thread, hook, LUA_MASKCOUNT, counts_each_ ? 1 : 2 + drawn);
   }
-  // True in one of kSampleEvery cases, which scripts can't foresee.
+  // True in one of kSampleEvery cases, by the seed of the script.
   [[nodiscard]] bool draw_sample() { return sampler_.next() % kSampleEvery == 0; }
   // From now on, each instruction is looked at, because there are texts or lists so large that a
   // single one can take long. This is allowed at any time, also during an allocation.
@@ -429,7 +429,7 @@ class Text {
     if (size > kMaxTextBytes - bytes_.size() || !runtime_.arena.hold(size))
       stop(lua_, Stop::kMemory);
     held_bytes_ += size;
-    if (!runtime_.spend(2 + size / kNewBytesPerStep)) stop(lua_, Stop::kSteps);
+    if (!runtime_.spend(4 + size / kNewBytesPerStep)) stop(lua_, Stop::kSteps);
   }
 
   lua_State* lua_;

@@ -358,7 +358,7 @@ inline void append_conversion(lua_State* lua, const Conversion& conversion, int 
   } else if (is_one_of("eEfgG")) {
     const double number = luaL_checknumber(lua, index);
     // The C library computes with all digits of a number.
-    constexpr std::uint64_t kStepsPerDigit = 4;
+    constexpr std::uint64_t kStepsPerDigit = 6;
     const int exponent = std::isnormal(number) ? std::ilogb(number) : 1000;
     charge(lua, kStepsOfNumberText + kStepsPerDigit * (conversion.digits + std::abs(exponent) / 3));
     const double nan = std::copysign(std::numeric_limits<double>::quiet_NaN(), -1.0);
@@ -384,7 +384,7 @@ inline int format(lua_State* lua) {
     rest.remove_prefix(plain);
     if (rest.empty()) break;
     rest.remove_prefix(1);
-    charge(lua, 60);
+    charge(lua, 100);
     if (rest.starts_with('%')) {
       out.append('%');
       rest.remove_prefix(1);

@@ -5,7 +5,8 @@
 // accesses to tables whose keys collide.
 //
 // The hook looks at one instruction in about 500. If that one is slow, all 500 are charged as if
-// they were. Scripts can't foresee which one it is.
+// they were. Which one it is follows from the seed of the script. So this stops mistakes, but a
+// script that computes the samples in advance could run longer than its limit should allow.
 //
 // That is too inexact if a single instruction can take long: `a .. b` with 10 MB takes 2 ms. So once
 // a script has a large value, the hook looks at every instruction

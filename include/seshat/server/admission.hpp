@@ -5,8 +5,9 @@
 //                    └─> kWait     until must_wait() is false
 //
 // A write waits until earlier reads are served, so that they don't see it. Some commands wait for
-// all earlier replies, and writes that may be slow wait for each other. CLIENT PAUSE, a full Raft log or an election delays requests, too. So does
-// the first subscription of a node, until the other nodes send their messages to it.
+// all earlier replies, and writes that may be slow wait for each other. CLIENT PAUSE, a full Raft
+// log or an election delays requests, too. So does the first subscription of a node, until the other
+// nodes send their messages to it.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_ADMISSION_HPP
@@ -76,7 +77,7 @@ class Admission {
       case WaitsFor::kReplies:
         return !requests_.replies.empty();
       case WaitsFor::kSlowWrites:
-        return !requests_.slow_writes.has_room();
+        return !requests_.slow_writes.has_room(*command_);
       case WaitsFor::kPause:
         return true;
     }
@@ -101,8 +102,7 @@ class Admission {
       if (may_write || command.has(kForgetsWatches) || follows_watch) return WaitsFor::kReads;
     }
     if (command.has(kWaitsForReplies) && !requests_.replies.empty()) return WaitsFor::kReplies;
-    if (!requests_.slow_writes.has_room() && SlowWrites::may_be_slow(command) &&
-        !session_.queues(command)) {
+    if (may_write && !requests_.slow_writes.has_room(command) && !session_.queues(command)) {
       return WaitsFor::kSlowWrites;
     }
     const bool is_delayed = access_.delays(may_write) || (may_write && store_.pause_if_full()) ||

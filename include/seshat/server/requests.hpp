@@ -197,23 +197,40 @@ class ValueRoom {
   std::size_t room_bytes_;
 };
 
-// How many writes that may be slow a connection may have in the log. The writes of other clients wait
-// for all of them. The number grows while they turn out to be quick, and is 1 after a slow one.
+// How many writes a connection may have in the log. The writes of other clients wait for all of them.
+// For writes that may be slow, such as scripts, the number begins at 1 and grows while they turn out
+// to be quick. After a slow write of any kind, there is one write at a time until one is quick.
 class SlowWrites {
  public:
   [[nodiscard]] static bool may_be_slow(const Command& command) {
     const bool is_simple = command.has(kFast) || command.plain != OperationType::kCommand;
     return command.kind == CommandKind::kExec || (command.is_write() && !is_simple);
   }
-  [[nodiscard]] bool has_room() const { return under_way_ < most_; }
-  void begin() { ++under_way_; }
-  void end() { --under_way_; }
-  void learn(bool was_slow) { most_ = was_slow ? 1 : std::min(most_ + 1, kMost); }
+  [[nodiscard]] bool has_room(const Command& command) const {
+    if (last_was_slow_) return all_ == 0;
+    return under_way_ < most_ || !may_be_slow(command);
+  }
+  void begin(bool may_be_slow) {
+    ++all_;
+    if (may_be_slow) ++under_way_;
+  }
+  void end(bool may_be_slow) {
+    --all_;
+    if (may_be_slow) --under_way_;
+  }
+  void learn(bool may_be_slow, bool was_slow) {
+    last_was_slow_ = was_slow;
+    if (was_slow) most_ = 1;
+    if (!was_slow && may_be_slow) most_ = std::min(most_ + 1, kMost);
+  }
 
  private:
-  static constexpr std::size_t kMost = 256;
-  std::size_t under_way_ = 0;
+  // With fewer, one connection could not keep a node busy with short scripts.
+  static constexpr std::size_t kMost = 32;
+  std::size_t all_ = 0;        // writes under way
+  std::size_t under_way_ = 0;  // those of them that may be slow
   std::size_t most_ = 1;
+  bool last_was_slow_ = false;
 };
 
 class Requests {

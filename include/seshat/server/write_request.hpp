@@ -40,7 +40,7 @@ class LoggedRequest : public Request {
  public:
   LoggedRequest(Requests& of_connection, const Command* its_command)
       : Request(of_connection, its_command), may_be_slow_(SlowWrites::may_be_slow(*command)) {
-    if (may_be_slow_) requests.slow_writes.begin();
+    requests.slow_writes.begin(may_be_slow_);
   }
 
   // The request may be deleted when this returns.
@@ -56,7 +56,7 @@ class LoggedRequest : public Request {
 
   // ---- Request
   void done(const Outcome& outcome) override {
-    if (may_be_slow_) requests.slow_writes.learn(outcome.was_slow);
+    requests.slow_writes.learn(may_be_slow_, outcome.was_slow);
     const bool is_reply = outcome.kind == Outcome::Kind::kReply;
     const bool was_undone =
         outcome.kind == Outcome::Kind::kNone || outcome.kind == Outcome::Kind::kTooLarge;
@@ -90,7 +90,7 @@ class LoggedRequest : public Request {
     propose(*std::move(operation));
   }
   void ending() override {
-    if (may_be_slow_) requests.slow_writes.end();
+    requests.slow_writes.end(may_be_slow_);
     std::string().swap(to_repeat_);
   }
 
@@ -143,7 +143,12 @@ class WriteRequest : public LoggedRequest {
     if (outcome.kind == Outcome::Kind::kReply && outcome.reply == kv::kValueTooLargeReply) {
       writer().error(kv::too_large_text(kv::TooLarge::kValue, requests.host.limits()));
     } else if (outcome.kind == Outcome::Kind::kTooLarge) {
-      writer().error(command->has(kScripting) ? kScriptStopped : kv::kCommandTooLarge);
+      const bool is_script = command->has(kScripting);
+      if (outcome.integer == Outcome::kOutOfSteps) {
+        writer().error(is_script ? kScriptTooSlow : kv::kCommandTooSlow);
+      } else {
+        writer().error(is_script ? kScriptStopped : kv::kCommandTooLarge);
+      }
     } else {
       resp::Writer to = writer();
       kv::reply_outcome(outcome, command, to);
@@ -161,8 +166,10 @@ class Writes {
   Writes(Requests& requests, Reads& reads) : requests_(requests), reads_(reads) {}
   // Scripts are run by server/transaction_request.hpp.
   void run(const Command& command, Args args, const Route& to) {
-    Operation operation =
-        kv::operation_of(command, args, requests_.host.limits(), requests_.session.database);
+    const bool has_old_nodes =
+        args.size() > kv::kMaxPlainKeys && !requests_.is_known_to_all(OperationType::kCommand);
+    Operation operation = kv::operation_of(command, args, requests_.host.limits(),
+                                           requests_.session.database, has_old_nodes);
     if (!requests_.check_known_to_all(operation.type)) return;
     const std::size_t args_bytes = TransactionQueue::size_of(args);
     const std::size_t values = values_in_reply(command, args);

@@ -3,7 +3,8 @@
 // Threads: log: see store/log.hpp; the storage thread writes. data: any thread reads, the storage
 //          thread switches. `applied` is set by the thread that applies, `written` by the writer
 //          and the storage thread, `applied_durable` by the thread that syncs; any thread reads
-//          them. reclaim_queued: any. Everything else: the owner, before threads start.
+//          them. reclaim_queued, applier.post(): any.
+//          Everything else: the owner, before threads start.
 #ifndef SESHAT_STORE_GROUP_HPP
 #define SESHAT_STORE_GROUP_HPP
 

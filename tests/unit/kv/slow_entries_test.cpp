@@ -11,6 +11,7 @@
 #include "fuzz/direct_batch.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/kv.hpp"
+#include "seshat/kv/expiry.hpp"
 #include "seshat/kv/state_machine.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "support/catch.hpp"
@@ -32,7 +33,7 @@ std::string command(const Words& words, std::uint64_t max_steps = kMaxSteps) {
   return encoded(kv::operation_of(*kv::find(args), args, {}), max_steps);
 }
 
-std::string transaction(const std::vector<Words>& all) {
+std::string transaction(const std::vector<Words>& all, std::string_view permissions = {}) {
   std::vector<PlacedCommand> commands;
   for (const Words& words : all) commands.push_back({0, &words});
   std::vector<std::string> numbers;
@@ -40,6 +41,7 @@ std::string transaction(const std::vector<Words>& all) {
   operation.type = OperationType::kScripts;
   operation.max_key_size_bytes = operation.max_value_size_bytes = 1000;
   operation.max_transaction_size_bytes = 32 << 20;
+  operation.permissions = permissions;
   operation.arguments = write_transaction({}, commands, numbers);
   return encoded(operation, kMaxSteps);
 }
@@ -105,6 +107,44 @@ TEST_CASE("a command with too many elements changes nothing, unless its entry al
   CHECK(r.is_too_large(command(words)));
   CHECK(r.apply({transaction({{"dbsize"}})}).at(0).reply == ":0\r\n");
   CHECK_FALSE(r.is_too_large(command(words, 10 * kMaxSteps)));
+}
+
+TEST_CASE("checking the permissions of a script counts as its work", "[kv]") {
+  std::string permissions = "+@all";
+  for (int i = 0; i < 100; ++i) permissions += " ~*:tenant" + std::to_string(i) + ":*";
+  const std::string call = GENERATE("redis.pcall", "redis.acl_check_cmd");
+  const Words words = {"eval", "for i = 1, 500 do " + call + "('get', ('k'):rep(900)) end", "0"};
+  Replica r;
+  CHECK_FALSE(r.is_too_large(transaction({words})));
+  CHECK(r.is_too_large(transaction({words}, permissions)));
+}
+
+TEST_CASE("large values that expire together are removed by several entries", "[kv]") {
+  constexpr std::uint64_t kKeys = 30;
+  const std::string value(4 << 20, 'v');
+  Replica r;
+  for (std::uint64_t i = 0; i < kKeys; ++i) {
+    Operation set;
+    set.type = OperationType::kCommand;
+    set.max_value_size_bytes = value.size();
+    const std::string key = std::to_string(i);
+    set.arguments = {"set", key, value, "pxat", "10"};
+    REQUIRE_FALSE(r.is_too_large(encoded(set, kMaxSteps)));
+  }
+  Expiry expiry;
+  int entries = 0;
+  for (std::uint64_t now_ms = 100'000;
+       const auto scan = expiry.begin(now_ms, now_ms, Keyspace::kNever); now_ms += 1000) {
+    REQUIRE(++entries < 10);
+    const ExpiredKeys found = expired_keys(r.map, *scan);
+    expiry.found(*scan, found, now_ms);
+    std::vector<std::string> numbers;
+    Operation removal = removal_of(found, numbers);
+    removal.time_ms = now_ms;
+    expiry.done(r.apply({encoded(removal, kMaxSteps)}).at(0));
+  }
+  CHECK(expiry.removed() == kKeys);
+  CHECK(entries > 1);
 }
 
 TEST_CASE("elements count as work, even if they are empty", "[kv]") {

@@ -123,6 +123,16 @@ TEST_CASE("writes that may be slow are pipelined only while they turn out to be 
   CHECK(answer(true) == 1);
 }
 
+TEST_CASE("after a slow write of any kind, a connection has one write at a time", "[connection]") {
+  Client client;
+  client.send("APPEND k v\r\n").db.apply_next({Outcome::Kind::kReply, 0, ":1\r\n", true});
+  client.send("APPEND k v\r\nAPPEND k v\r\nAPPEND k v\r\n");
+  CHECK(client.db.proposed.size() == 1);
+  client.db.apply_next({Outcome::Kind::kReply, 0, ":2\r\n", false});
+  client.turn();
+  CHECK(client.db.proposed.size() == 2);
+}
+
 TEST_CASE("keys that reads look for are counted once each, in memory or on disk", "[connection]") {
   Client client;
   client.db.memory.set("k", "v");
@@ -901,8 +911,13 @@ TEST_CASE("the room for a value grows at once, and shrinks slowly to a 32nd of t
 
 TEST_CASE("room for the old values that writes return is taken before they are under way",
           "[connection]") {
-  const std::string write = GENERATE("GETEX k PERSIST", "GETDEL k", "GETSET k v", "SET k v GET",
-                                     "MULTI\r\nGETDEL k\r\nEXEC");
+  const auto [write, values] = GENERATE(table<std::string, std::size_t>({
+      {"GETEX k PERSIST", 1},
+      {"GETDEL k", 1},
+      {"GETSET k v", 1},
+      {"SET k v GET", 1},
+      {"MULTI\r\nGETDEL a\r\nGETDEL b\r\nGETDEL c\r\nGETDEL d\r\nEXEC", 4},
+  }));
   Client client;
   for (int i = 0; i < 100; ++i) {  // so that it may pipeline transactions
     client.send("SUNIONSTORE a b\r\n").db.apply_next({Outcome::Kind::kReply, 0, ":0\r\n"});
@@ -910,9 +925,10 @@ TEST_CASE("room for the old values that writes return is taken before they are u
   std::string lines;
   for (int i = 0; i < 1000; ++i) lines += write + "\r\n";
   client.send(lines);
-  CHECK(client.db.proposed.size() == Requests::Replies::kMaxReservedBytes / 65'536);
+  CHECK(client.db.proposed.size() == Requests::Replies::kMaxReservedBytes / 65'536 / values);
   Outcome old{Outcome::Kind::kReply};
-  old.reply = "$65536\r\n" + std::string(65'536, 'v') + "\r\n";
+  for (std::size_t i = 0; i < values; ++i)
+    old.reply += "$65536\r\n" + std::string(65'536, 'v') + "\r\n";
   client.db.apply_next(old);
   CHECK(client.connection.memory_bytes() > 65'536);
 }
