@@ -168,7 +168,7 @@ struct Config {
     std::uint64_t max_key_size_bytes = 256;
     std::uint64_t max_value_size_bytes = 65536;
     std::uint64_t max_request_size_bytes = 8388608;
-    std::uint64_t max_steps_per_write = 50'000'000;
+    std::uint64_t max_steps_per_write = 30'000'000;
     std::uint64_t max_concurrent_client_connections = 10000;
     std::string maxmemory_clients;  // empty: an eighth of storage.memory_mb
     std::string client_output_buffer_limit = "normal 256mb 0 0 pubsub 32mb 8mb 60";

@@ -237,7 +237,7 @@ struct Operation {
   // The memory of each script: the smallest limit of all nodes that the leader knew. 0: 256 MB.
   std::uint64_t max_script_memory_bytes = 0;
 
-  static constexpr std::uint64_t kDefaultMaxSteps = 50'000'000;
+  static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };
 
 // ---- The cluster, as the system group keeps it --------------------------------------------------

@@ -597,7 +597,7 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   batch_.put(map_key_, encoded_);
   (void)rows_.count_work(kFirstChangeBytes);
   count_copied(data.size());
-  (void)rows_.count_work(data.size());
+  (void)rows_.count_work(2 * data.size());
   kept_bytes_ += data.size();
   forget_kept();
   loaded_ = false;

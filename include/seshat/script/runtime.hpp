@@ -324,7 +324,7 @@ inline void stop_or_charge(lua_State* lua, bool has_caught) {
 
 // What `a < b` costs. Lua compares the parts between zero bytes one by one.
 [[nodiscard]] inline std::uint64_t steps_to_compare(std::string_view a, std::string_view b) {
-  constexpr std::uint64_t kStepsPerPart = 6;
+  constexpr std::uint64_t kStepsPerPart = 10;
   const std::string_view shorter = a.size() < b.size() ? a : b;
   const auto parts = static_cast<std::uint64_t>(std::ranges::count(shorter, '\0'));
   return kStepsPerPart * (1 + parts) + shorter.size() / kCharactersPerStep / 4;
