@@ -4,10 +4,11 @@ set -euo pipefail
 
 usage() {
   cat <<'END'
-usage: scripts/deps.sh [--build-only | --test] [--with-node] [--with-apps] [--dry-run]
+usage: scripts/deps.sh [--build-only | --run | --test] [--with-node] [--with-apps] [--dry-run]
 
   --build-only  only what `make` needs: a compiler, asio, RocksDB, zstd, gRPC, OpenSSL, libmicrohttpd, toml++,
                 Lua 5.1, Catch2
+  --run         also what `make run` and `make cluster` need: redis-cli and Python
   --test        also what `make check` needs: nanopb, redis-tools, redis-py, hiredis, clang's tools, valgrind (the
                 default)
   --with-node   also Node.js and npm, for the tests of JavaScript clients and of the page; npm is large
@@ -22,6 +23,7 @@ END
 # package, or package=command if the command is enough, however it was installed
 build_packages=(make=make g++=g++ pkg-config=pkg-config libasio-dev librocksdb-dev libzstd-dev libgrpc++-dev
   libprotobuf-dev libssl-dev libmicrohttpd-dev libtomlplusplus-dev liblua5.1-0-dev catch2)
+run_packages=(redis-tools=redis-cli python3=python3)
 test_packages=(libnanopb-dev nanopb redis-tools=redis-benchmark python3 python3-redis python3-yaml clang=clang++
   clang-format=clang-format clang-tidy=clang-tidy openssl=openssl iproute2=ip mount=mount e2fsprogs=mkfs.ext4 xz-utils=xz
   valgrind=valgrind libhiredis-dev cmake=cmake prometheus=prometheus
@@ -33,10 +35,11 @@ apps_packages() {
     "$(dirname "${BASH_SOURCE[0]}")/../tests/apps/packages.txt" | sort -u
 }
 
-with_test=yes with_node=no with_apps=no dry_run=no
+with_test=yes with_run=no with_node=no with_apps=no dry_run=no
 for arg in "$@"; do
   case $arg in
     --build-only) with_test=no ;;
+    --run) with_test=no with_run=yes ;;
     --test) with_test=yes ;;
     --with-node) with_node=yes ;;
     --with-apps) with_node=yes with_apps=yes ;;
@@ -47,6 +50,7 @@ for arg in "$@"; do
 done
 
 wanted=("${build_packages[@]}")
+if [ $with_run = yes ]; then wanted+=("${run_packages[@]}"); fi
 if [ $with_test = yes ]; then wanted+=("${test_packages[@]}"); fi
 if [ $with_node = yes ]; then wanted+=("${node_packages[@]}"); fi
 if [ $with_apps = yes ]; then mapfile -t -O ${#wanted[@]} wanted < <(apps_packages); fi

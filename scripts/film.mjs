@@ -9,7 +9,7 @@ const kFramesPerSecond = 10;
 const kLayers = [
   ["cluster", "document.querySelector('.cluster svg').outerHTML", "6 44"],
   ["logs", "document.querySelector('.logs svg').outerHTML", "430 60"],
-  ["story", "document.querySelector('#details h2').textContent", "20 30"],
+  ["story", "document.querySelector('.headline').textContent", "20 30"],
 ];
 
 // A film needs no names for screen readers, and nothing that can be clicked.

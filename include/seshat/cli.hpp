@@ -38,6 +38,7 @@
 #include "seshat/cli/restore.hpp"
 #include "seshat/cli/subcommands.hpp"
 #include "seshat/cli/table.hpp"
+#include "seshat/cli/top.hpp"
 #include "seshat/cli/trace.hpp"
 #include "seshat/config.hpp"
 #include "seshat/config/mistakes.hpp"
@@ -66,6 +67,11 @@ inline std::optional<HostPort> address_of(const std::string& text) {
   const std::size_t colon = text.rfind(':');
   if (address || colon == std::string::npos) return address;
   return split_address("[" + text.substr(0, colon) + "]" + text.substr(colon));
+}
+
+// People know these flags from redis-cli, or from the node.
+inline bool is_about_address(std::string_view flag) {
+  return flag == "--port" || flag == "-p" || flag == "--host" || flag == "--client-addr";
 }
 
 // Reads the arguments that follow the name of the subcommand. If there are several problems, the
@@ -145,7 +151,9 @@ class Parser {
       return flag.name == name && !flag.argument.empty() && has_flag(*options_.subcommand, flag);
     };
     if (std::ranges::none_of(kSubcommandFlags, is_known)) {
-      refuse("unknown flag, or a flag that takes no value: " + word);
+      refuse(is_about_address(name) && !options_.subcommand->is_restore
+                 ? "unknown flag " + name + "; --addr HOST:PORT names the node to ask"
+                 : "unknown flag, or a flag that takes no value: " + word);
     } else if (equals != std::string::npos) {
       read_value(name, word.substr(equals + 1));
     } else if (words_.empty()) {
@@ -157,7 +165,7 @@ class Parser {
 
   [[nodiscard]] bool read_switch(std::string_view name) {
     bool* flag = nullptr;
-    if (name == "--json") flag = &options_.json;
+    if (name == "--json" && !options_.subcommand->is_live) flag = &options_.json;
     if (name == "--tls") flag = &by_tls_;
     if (name == "--help" || name == "-h") flag = &options_.help;
     if (name == "--force" && options_.subcommand->takes_force) flag = &options_.force;
@@ -466,6 +474,26 @@ inline int refuse(std::ostream& err, std::string_view what, const Subcommand& su
   return kBadUsage;
 }
 
+// What to do if `address` is a port for clients; nullopt: it is not, or nothing answers there.
+inline std::optional<std::string> advice_for_client_port(const HostPort& address) {
+  const Deadline deadline = in_ms(500);
+  Client client;
+  const bool is_in = static_cast<bool>(client.connect(address, deadline));
+  if (!client.has_answered()) return std::nullopt;
+  const Result<resp::Value> members =
+      is_in ? client.ask({"SESHAT.MEMBERS"}, deadline) : Result<resp::Value>(Error{});
+  if (members) {
+    for (const resp::Value& member : members->elements) {
+      if (cell(member, "self") != "yes") continue;
+      const std::string addr = cell(member, "addr");
+      if (!addr.empty()) return "Use its port for other nodes: seshat join " + addr;
+      return "That node has no port for other nodes. Start it again with --internal-addr " +
+             join_address(address.host, 7379) + ", and join that address";
+    }
+  }
+  return "Use the port for other nodes (node.internal_addr of that node), usually 7379";
+}
+
 // Turns `arguments` into the flags of a node.
 inline std::optional<int> prepare_join(Arguments& arguments, std::ostream& out, std::ostream& err) {
   const Subcommand& join = *find_subcommand("join");
@@ -476,8 +504,12 @@ inline std::optional<int> prepare_join(Arguments& arguments, std::ostream& out, 
   if (arguments.size() < 2 || arguments[1].starts_with("-")) {
     return refuse(err, "the first argument must be the HOST:PORT of a member", join);
   }
-  if (!split_address(arguments[1])) {
+  const std::optional<HostPort> address = split_address(arguments[1]);
+  if (!address) {
     return refuse(err, "'" + arguments[1] + "' must be HOST:PORT, such as 10.0.0.1:7379", join);
+  }
+  if (const auto advice = advice_for_client_port(*address)) {
+    return refuse(err, arguments[1] + " is a port for clients. " + *advice, join);
   }
   arguments[0] = "--join";
   return std::nullopt;
@@ -538,6 +570,7 @@ inline std::optional<int> run(Arguments& arguments, const Environment& environme
     out << help_of(*subcommand);
     return kDone;
   }
+  if (subcommand->is_live) return top(*options, out, err);
   if (subcommand->is_backup) return back_up(*options, out, err);
   if (subcommand->is_import) return import_keys(*options, out, err);
   if (subcommand->is_restore) return restore(*options, out, err);

@@ -304,6 +304,8 @@ class Reader {
       report(broken_rules(result_.config, given_));
     }
     if (result_.problems.empty()) {
+      result_.config.admin.has_given_addr =
+          given_.contains("admin.http_addr") || given_.contains("admin.advertise_http_addr");
       fill_derived(result_.config, host_name());
     } else {
       result_.action = Action::kRefuse;
@@ -326,7 +328,9 @@ class Reader {
     for (std::size_t i = 0; i < arguments.size(); ++i) {
       const std::string& argument = arguments[i];
       if (!is_flag(argument)) {
-        refuse("", {argument}, "", "not a flag; flags start with --, see --help");
+        refuse(
+            "", {argument}, "",
+            "not a flag; " + advice_for_flag(argument).value_or("flags start with --, see --help"));
         continue;
       }
       const std::size_t equals = argument.find('=');
@@ -369,7 +373,8 @@ class Reader {
     } else {
       const auto near = nearest(name, flag_names());
       refuse("", {name}, "",
-             "unknown flag; " + (near ? "did you mean " + *near + "?" : "--help lists all"));
+             "unknown flag; " + advice_for_flag(name).value_or(near ? "did you mean " + *near + "?"
+                                                                    : "--help lists all"));
     }
   }
 
@@ -403,7 +408,8 @@ class Reader {
     const std::variant<toml::table, Problem> parsed = parse_toml(text);
     if (const auto* problem = std::get_if<Problem>(&parsed)) {
       unreadable_ = true;
-      refuse("", {file_, problem->line}, "", "not valid TOML: " + problem->what);
+      refuse("", {file_, problem->line}, "",
+             "not valid TOML: " + advice_for_line(text, problem->line).value_or(problem->what));
       return;
     }
     const std::vector<std::string> names = sections();

@@ -244,6 +244,7 @@ class Node final : public LocalNode,
   void set_security(PeerSecurity security) override {
     if (network_) network_->set_security(std::move(security));
   }
+  void set_dial(const config::Dial& dial) override { cluster_.set_dial(dial); }
 
   [[nodiscard]] RaftRecorder& recorder() override { return recorder_; }
   void for_each_group(const std::function<void(GroupId, const raft::Raft&)>& visit) const override {
@@ -293,6 +294,7 @@ class Node final : public LocalNode,
   [[nodiscard]] std::uint64_t keys_expired() const override {
     return shard(kFirstDataGroup).keys_expired();
   }
+  [[nodiscard]] std::string waits_for() const override { return node_info::waits_for(parts()); }
   [[nodiscard]] NodeMetrics metrics() const override {
     NodeMetrics metrics = node_info::metrics_of(parts());
     metrics.round_trips = round_trips_.times();

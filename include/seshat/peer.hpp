@@ -360,7 +360,7 @@ inline void Peers::set_peers(const std::map<NodeId, std::string>& dial) {
   for (const auto& [id, peer] : *before) {
     const auto kept = next->find(id);
     if (kept == next->end()) {
-      drop(*peer, "it is no longer a peer");
+      drop(*peer, peer_detail::kNoLongerPeer);
       end_incoming(id, "it removed this node from its peers");
     } else if (kept->second != peer) {
       drop(*peer, "its address has changed");

@@ -234,6 +234,13 @@ def _():
     contains(redis_cli("--memkeys"), "Biggest string found")
 
 
+@check("--hotkeys says why it can't work")
+def _():
+    terminal = Terminal("-h", HOST, "-p", str(LEADER), "--hotkeys")
+    terminal.expect("because it never evicts keys")
+    equal(terminal.end(), 1)
+
+
 @check("interactive with -3")
 def _():
     terminal = Terminal("-3", "-h", HOST, "-p", str(LEADER))

@@ -27,6 +27,8 @@ TEST_CASE("seshat doctor finds nothing wrong with a healthy cluster, whether a n
   INFO(finished);
   CHECK(finished.done());
   CHECK_THAT(finished.output, ContainsSubstring("0 problems"));
+  CHECK_THAT(finished.output, ContainsSubstring("checked  the data in "));
+  CHECK_THAT(finished.output, !ContainsSubstring("way back"));
   cluster.start(1);  // the doctor has changed nothing
   CHECK(cluster.settled());
 }

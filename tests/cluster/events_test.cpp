@@ -110,6 +110,19 @@ TEST_CASE("a stream has events of writes, but no keys or values") {
   CHECK_FALSE(stream.has_sent("secret"));
 }
 
+TEST_CASE("a stream tells MOVED from errors, and leaves out the requests of tools") {
+  HttpNodes nodes;
+  REQUIRE(nodes.cluster.settled());
+  const int follower = nodes.cluster.followers().front();
+  Stream stream(nodes.port(follower));
+  (void)stream.next("state");
+  REQUIRE(nodes.cluster.admin(follower, {"members"}).done());
+  CHECK(nodes.cluster.client(follower).ask("SET", "k", "v").starts_with("-MOVED"));
+  CHECK(eventually(20s, [&] { return stream.next("request")["text"].text == "set"; }));
+  CHECK(stream.next("reply")["text"].text == "MOVED");
+  CHECK_FALSE(stream.has_sent("seshat.members"));
+}
+
 TEST_CASE("a token of one node opens the streams of the others") {
   const HttpNodes nodes({{"client.requirepass", quoted("s3cret")}});
   REQUIRE(nodes.answers(1, "/live", 200));

@@ -67,7 +67,7 @@ std::string members(const Cluster& cluster, const std::vector<int>& nodes) {
 TEST_CASE("a founder that restarts without its member list does not form another cluster") {
   Cluster cluster({.started = false});
   cluster.start(1);
-  REQUIRE(cluster.log_contains(1, "ready for clients"));
+  REQUIRE(cluster.log_contains(1, "not ready yet"));
   cluster.kill(1);
   cluster.start(2);
   cluster.start(3);

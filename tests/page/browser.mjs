@@ -22,7 +22,12 @@ export class Browser {
       program,
       [
         "--headless=new",
-        "--no-sandbox",
+        ...(process.getuid?.() === 0 ? ["--no-sandbox"] : []), // as root, it does not start otherwise
+        "--disable-background-networking",
+        "--disable-component-update",
+        "--disable-quic",
+        "--disable-sync",
+        "--no-first-run",
         "--disable-gpu",
         "--hide-scrollbars",
         "--mute-audio",
@@ -55,6 +60,12 @@ export class Browser {
           params.exceptionDetails.exception?.description ?? params.exceptionDetails.text,
         );
     });
+    // Errors in the console, such as an invalid attribute of a picture. A dead node causes network errors.
+    browser.listeners.push(({ method, params: { entry } = {} }) => {
+      if (method === "Log.entryAdded" && entry.level === "error" && entry.source !== "network")
+        browser.problems.push(entry.text);
+    });
+    await browser.send("Log.enable");
     await browser.send("Page.enable");
     await browser.send("Runtime.enable");
     return browser;
@@ -150,6 +161,19 @@ export class Browser {
     const event = { key, code, ...(key === "Enter" && { text: "\r" }) };
     await this.send("Input.dispatchKeyEvent", { type: "keyDown", ...event });
     await this.send("Input.dispatchKeyEvent", { type: "keyUp", ...event });
+  }
+
+  // Clicks as a person would: with the mouse, on the middle of an element that is enabled and visible.
+  async press(selector) {
+    const element = `document.querySelector(${JSON.stringify(selector + ":not(:disabled)")})`;
+    const { x, y } = await this.until(`(element => {
+      element?.scrollIntoView({ block: "nearest" });
+      const box = element?.getBoundingClientRect();
+      const middle = box && { x: box.x + box.width / 2, y: box.y + box.height / 2 };
+      return middle && element.contains(document.elementFromPoint(middle.x, middle.y)) && middle;
+    })(${element})`);
+    for (const type of ["mousePressed", "mouseReleased"])
+      await this.send("Input.dispatchMouseEvent", { type, x, y, button: "left", clickCount: 1 });
   }
 
   // whole: the whole page instead of what fits into the window.

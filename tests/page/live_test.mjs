@@ -1,24 +1,15 @@
 // The page as ./seshat serves it, while the leader of a real cluster is killed, or cut off from the others.
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
-import { existsSync, mkdirSync } from "node:fs";
+import { mkdirSync } from "node:fs";
 import test from "node:test";
 import { fileURLToPath } from "node:url";
 
 import { Browser, findChromium } from "./browser.mjs";
-import { RealCluster } from "./real_cluster.mjs";
+import { RealCluster, whatIsMissing } from "./real_cluster.mjs";
 import { SplitCluster } from "./split_cluster.mjs";
 
 const root = fileURLToPath(new URL("../../", import.meta.url));
 const chromium = findChromium();
-const seshat = root + "seshat";
-
-function whatIsMissing() {
-  if (!chromium) return "there is no Chromium";
-  if (!existsSync(seshat)) return "run `make` first";
-  const servesPage = execFileSync(seshat, ["--version"]).includes("HTTP endpoint: yes");
-  return !servesPage && "this ./seshat serves no page";
-}
 const missing = whatIsMissing();
 
 // High enough for all pictures.
@@ -36,12 +27,13 @@ test("kill -9 of a leader, seen in the page of another node", { skip: missing },
     const shot = name => browser.shot(`${root}build/page/killed-${name}.png`);
     mkdirSync(root + "build/page", { recursive: true });
     await browser.look(kDesktop);
-    await browser.open(url);
+    await browser.open(url + "#dense");
     await browser.until(`${pick}?.contains("leader")`);
     await shot("before");
     cluster.kill(leader);
     await browser.until(`${pick}?.contains("offline") && !!document.querySelector(".node.leader")`);
     await shot("after");
+    assert.equal(await browser.evaluate("document.querySelectorAll('[data-press]').length"), 0);
     cluster.restart(leader);
     await browser.until(`${pick}?.contains("follower")`);
     await shot("back");
@@ -74,7 +66,7 @@ test("a partition of real nodes: what each side believes", { skip: missing }, as
     };
     mkdirSync(root + "build/page", { recursive: true });
     await browser.look(kDesktop);
-    await browser.open(cluster.url(1));
+    await browser.open(cluster.url(1) + "#dense");
     // Waits until the page reaches every node, and the sorted roles match. Returns them, that of node 1 first.
     const roles = `[...document.querySelectorAll(".role")].map(role => role.textContent)`;
     const untilRoles = pattern =>
@@ -96,7 +88,7 @@ test("a partition of real nodes: what each side believes", { skip: missing }, as
     await shot("election");
 
     await click("[data-do=follow]");
-    const apart = await untilRoles(/^follows \d,leader,pre-candidate: 1 of 3 votes$/);
+    const apart = await untilRoles(/^follows \d,leader,pre-candidate: 1 vote, needs 2$/);
     assert.match(apart[old - 1], /^pre-candidate/);
     await shot("apart");
     await browser.look(kPhone);

@@ -14,8 +14,8 @@ const folder = root + "build/page/";
 const page = root + "build/gen/seshat/admin/page.html";
 const chromium = findChromium();
 
-const kDesktop = { width: 1440, height: 900 };
-const kPhone = { width: 375, height: 800 };
+const kDesktop = { width: 1280, height: 800 };
+const kPhone = { width: 390, height: 800 };
 
 // Writes a replay of the given runs, and returns its address.
 function replay(name, ...recorded) {
@@ -61,6 +61,11 @@ describe("in a browser", { skip: chromium ? false : "there is no Chromium" }, ()
       await browser.evaluate("document.documentElement.scrollWidth <= innerWidth"),
       "the page is too wide",
     );
+    const outside = `[...document.querySelectorAll("#player :is(button, select, input), td")]
+      .filter(one => (innerWidth > 500 || one.tagName !== "TD") && !one.closest(".two"))
+      .filter(one => one.getBoundingClientRect().right > one.closest("figure, footer").getBoundingClientRect().right)
+      .map(one => one.outerHTML)`;
+    assert.deepEqual(await browser.evaluate(outside), []);
   }
 
   async function shotsOf(name) {
@@ -82,10 +87,23 @@ describe("in a browser", { skip: chromium ? false : "there is no Chromium" }, ()
     await shotsOf("violation");
   });
 
+  test("a replay begins just before the first election, and its text follows the time", async () => {
+    await browser.open(replay("begin", runs.crash()));
+    assert.match(await text(".headline"), /^Nobody leads/);
+    const wait = await browser.evaluate(
+      "(({ model }) => model.at(model.marks.election[0]).at - page.player.time)(page.runs[0])",
+    );
+    assert.ok(wait > 0 && wait < 100, `the election ends after ${wait} ms`);
+    await click("[data-do=play]");
+    await browser.until(`/^Node . leads/.test(document.querySelector(".headline").textContent)`);
+    await browser.until(`/is committed/.test(document.querySelector("#details h2").textContent)`);
+  });
+
   test("everything works with the keyboard alone", async () => {
     await browser.look(kDesktop);
     await browser.open(replay("keyboard", runs.crash()));
     const step = () => text("output small");
+    await browser.key("ArrowRight");
     const first = await step();
     await browser.key("ArrowRight");
     assert.notEqual(await step(), first);
@@ -132,7 +150,7 @@ describe("in a browser", { skip: chromium ? false : "there is no Chromium" }, ()
     const cluster = await FakeCluster.start(events, readFileSync(page));
     try {
       await browser.look(kDesktop);
-      await browser.open(cluster.url((leader % 3) + 1));
+      await browser.open(cluster.url((leader % 3) + 1) + "#dense");
       await browser.until(
         "/Connected to nodes 1, 2, 3/.test(document.getElementById('subtitle').textContent)",
       );
@@ -172,7 +190,7 @@ describe("in a browser", { skip: chromium ? false : "there is no Chromium" }, ()
     const cluster = await FakeCluster.start(events, readFileSync(page));
     try {
       await browser.look(kDesktop);
-      await browser.open(cluster.url(1));
+      await browser.open(cluster.url(1) + "#dense");
       await browser.until("document.querySelectorAll('.node.leader').length === 2", 30);
       assert.match(await text(".cluster svg"), /leader of an old term/);
       await shotsOf("live-partition");

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
+import { readdirSync, readFileSync } from "node:fs";
 import test from "node:test";
+import { Script } from "node:vm";
 
 import { load } from "./load.mjs";
 import { runs, simulate } from "./small_raft.mjs";
@@ -27,6 +28,22 @@ test("the state at any step is the same, in whatever order steps are visited", (
   for (let at = model.end - 1; at >= 0; at -= 37)
     assert.deepEqual(plain(model.stateAt(at)), forward[at]);
   assert.deepEqual(plain(modelOf(events.slice(0, 500)).latest), forward[499]);
+});
+
+test("a pause that has ended in time, or that of a replaced leader, is no loss of the leader", () => {
+  const leads = (node, term) => node1({ kind: "leader", node, term });
+  const lossOf = events => page("lossBefore")(modelOf(events), events.length - 1);
+  const [paused, resumed] = ["paused", "resumed"].map(kind => node1({ kind }));
+  assert.equal(lossOf([leads(1, 1), paused, leads(2, 2)]), 1);
+  assert.equal(lossOf([leads(1, 1), paused, resumed, leads(2, 2)]), -1);
+  assert.equal(lossOf([leads(1, 1), leads(2, 2), paused, leads(3, 3)]), -1);
+});
+
+test("no two scripts of the page declare the same name", () => {
+  const folder = new URL("../../include/seshat/admin/page/", import.meta.url);
+  const scripts = readdirSync(folder).filter(name => name.endsWith(".js"));
+  const joined = scripts.map(name => readFileSync(new URL(name, folder), "utf8")).join("\n");
+  assert.doesNotThrow(() => new Script(joined));
 });
 
 test("before the first event there is no node", () => {
@@ -102,11 +119,25 @@ test("the causes of an event come from its own node, or reached it by a message"
   const model = modelOf(runs.crash());
   const [, second] = model.marks.election;
   const causes = page("causesOf")(model, second).map(at => model.at(at));
-  assert.ok(causes.some(event => event.kind === "crash" || event.kind === "candidate"));
+  assert.match(page("explain")(causes[0]).title, /^Node ., the leader, died$/);
+  assert.ok(causes.some(event => event.kind === "candidate"));
   const voters = causes.filter(
     event => event.kind === "vote_given" && event.term === model.at(second).term,
   );
   assert.equal(voters.length, 1); // its own vote and one other are a majority of three
+});
+
+test("a leader that commits an entry of an earlier term is named as the cause (Figure 8)", () => {
+  const commit = last => [
+    node1({ kind: "appended", first: 1, last: 2, entry_term: 2, term: 2 }),
+    node1({ kind: "leader", term: 4 }),
+    node1({ kind: "appended", first: 3, last: 3, entry_term: 4, term: 4 }),
+    node1({ kind: "committed", last, term: 4 }),
+    { time: 2, node: 5, group: 2, term: 5, kind: "violation", property: "Leader Completeness" },
+  ];
+  const titles = model => page("causesOf")(model, 4).map(at => page("explain")(model.at(at)).title);
+  assert.match(titles(modelOf(commit(2))).join(), /term 4, counts entry 2 of the earlier term 2 as/);
+  assert.doesNotMatch(titles(modelOf(commit(3))).join(), /mistake/);
 });
 
 test("every kind of event in docs/events.md is explained", () => {

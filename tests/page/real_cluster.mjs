@@ -1,12 +1,22 @@
 // real_cluster.mjs - three nodes of ./seshat, started by scripts/cluster, with a few writes a second.
-import { spawn } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
+import { execFileSync, spawn } from "node:child_process";
+import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 
+import { findChromium } from "./browser.mjs";
+
 const root = fileURLToPath(new URL("../../", import.meta.url));
+
+// Why the page of a real cluster can't be tested here, or false.
+export function whatIsMissing() {
+  if (!findChromium()) return "there is no Chromium";
+  if (!existsSync(root + "seshat")) return "run `make` first";
+  const servesPage = execFileSync(root + "seshat", ["--version"]).includes("HTTP endpoint: yes");
+  return !servesPage && "this ./seshat serves no page";
+}
 
 const isFree = port =>
   new Promise(resolve => {
@@ -14,18 +24,18 @@ const isFree = port =>
     probe.listen(port, "127.0.0.1", () => probe.close(() => resolve(true)));
   });
 
-// Returns the first of nine free ports.
+// Returns the first of 13 free ports.
 async function findPorts() {
   for (;;) {
-    const first = 10000 + 10 * Math.floor(Math.random() * 2000);
-    const ports = Array.from({ length: 9 }, (_, i) => first + i);
+    const first = 10000 + 20 * Math.floor(Math.random() * 1000);
+    const ports = Array.from({ length: 13 }, (_, i) => first + i);
     if ((await Promise.all(ports.map(isFree))).every(Boolean)) return first;
   }
 }
 
 export class RealCluster {
   // Returns when there is a leader.
-  static async start() {
+  static async start({ writes = true } = {}) {
     const cluster = new RealCluster();
     cluster.folder = mkdtempSync(join(tmpdir(), "page-cluster-"));
     cluster.port = await findPorts();
@@ -41,7 +51,7 @@ export class RealCluster {
     cluster.pids = new Map(nodes.map(([, id, pid]) => [Number(id), Number(pid)]));
     cluster.leader = Number(nodes.find(([, , , leads]) => leads.includes("leads"))[1]);
     cluster.restarted = [];
-    cluster.writes = setInterval(() => cluster.write(), 400);
+    if (writes) cluster.writes = setInterval(() => cluster.write(), 400);
     return cluster;
   }
 
@@ -57,8 +67,9 @@ export class RealCluster {
     });
   }
 
+  // The page of a node; 0: that of the script, which has buttons.
   url(id) {
-    return `http://127.0.0.1:${this.port + 5 + id}/`;
+    return `http://127.0.0.1:${this.port + 6 + id}/`;
   }
 
   // Each node is asked to write; only the leader does.
@@ -74,8 +85,18 @@ export class RealCluster {
   }
 
   restart(id) {
-    const config = join(this.folder, `node-${id}.toml`);
-    const node = spawn(root + "seshat", ["--config", config], { stdio: "ignore" });
+    this.run(["--config", join(this.folder, `node-${id}.toml`)]);
+  }
+
+  // At most one node can join.
+  join(id) {
+    const addr = offset => `127.0.0.1:${this.port + offset}`;
+    const addresses = ["client", "internal", "http"].map((name, i) => `--${name}-addr=${addr(10 + i)}`);
+    this.run(["join", addr(3), `--id=${id}`, `--data-dir=${this.folder}/joined`, ...addresses]);
+  }
+
+  run(words) {
+    const node = spawn(root + "seshat", words, { stdio: "ignore" });
     this.restarted.push({ node, ended: new Promise(resolve => node.on("exit", resolve)) });
   }
 

@@ -556,7 +556,7 @@ TEST_CASE("where nobody listens it says so, with exit code 3", "[cli]") {
   const Run result = run({"status", "--addr", address});
   CHECK(result.code == cli::kNotReachable);
   CHECK(result.err == "seshat: can't reach a node at " + address +
-                          ": Connection refused; --addr HOST:PORT names another\n");
+                          ": Connection refused; --addr HOST:PORT names another node\n");
 }
 
 TEST_CASE("when the answer to a change does not come, nothing is claimed about it", "[cli]") {

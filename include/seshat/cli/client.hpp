@@ -132,6 +132,7 @@ struct Login {
   std::string_view advice =
       "set SESHAT_CLIENT_REQUIREPASS in the environment, or use --config with a file that contains "
       "client.requirepass; --user NAME logs in as another user than default";
+  std::string name = {};  // of the connection, as in CLIENT LIST; empty: none
 };
 
 namespace detail {
@@ -173,6 +174,7 @@ class Client {
     }
     const Result<resp::Value> greeting = greet(login, deadline);
     if (!greeting) return greeting.error();
+    has_answered_ = true;
     if (greeting->kind != resp::Kind::kError) return {};
     constexpr std::array<std::string_view, 3> kWantsPassword = {"NOAUTH ", "WRONGPASS ",
                                                                 "ERR invalid password"};
@@ -184,6 +186,9 @@ class Client {
     if (login.password.empty()) problem = "a password is required";
     return Error{problem + "; " + std::string(login.advice)};
   }
+
+  // Whether the server has answered in the Redis protocol, even if connect() has failed.
+  [[nodiscard]] bool has_answered() const { return has_answered_; }
 
   // Sends a request and returns the reply, which may be an error reply.
   [[nodiscard]] Result<resp::Value> ask(const std::vector<std::string>& words, Deadline deadline) {
@@ -235,6 +240,7 @@ class Client {
     // A user may have no password, but it must be named.
     const bool logs_in = !login.password.empty() || login.user != "default";
     if (logs_in) hello.insert(hello.end(), {"AUTH", login.user, login.password});
+    if (!login.name.empty()) hello.insert(hello.end(), {"SETNAME", login.name});
     Result<resp::Value> greeting = ask(hello, deadline);
     const bool is_old = greeting && greeting->kind == resp::Kind::kError &&
                         greeting->text.starts_with("ERR unknown command");
@@ -307,6 +313,7 @@ class Client {
   resp::ReplyParser parser_{resp::Limits::none()};
   tls::Context tls_context_;
   std::unique_ptr<tls::Session> tls_;  // null: no TLS
+  bool has_answered_ = false;
 };
 
 // What a subcommand was given.
@@ -427,14 +434,18 @@ inline Answer connect(const Options& options, std::unique_ptr<Client>& client) {
         client->use_tls(*options.tls, options.checks_host ? name_to_check(options.address) : "");
     if (!ready) return {kBadUsage, ready.error().text};
   }
-  const Result<void> reached =
-      client->connect(options.address, in_ms(std::max<std::uint64_t>(options.timeout_ms, 1000)),
-                      {options.password, options.user});
+  Login login{options.password, options.user};
+  // The live page does not show tools as clients. The command of `seshat trace` is the user's.
+  if (options.subcommand != nullptr && !options.subcommand->takes_command) {
+    login.name = std::string(kToolPrefix).append(options.subcommand->name);
+  }
+  const Result<void> reached = client->connect(
+      options.address, in_ms(std::max<std::uint64_t>(options.timeout_ms, 1000)), login);
   if (reached) return {kDone};
   return {kNotReachable,
           "can't reach a node at " + join_address(options.address.host, options.address.port) +
               ": " + reached.error().text + "; " + (options.into_cluster ? "--into" : "--addr") +
-              " HOST:PORT names another"};
+              " HOST:PORT names another node"};
 }
 
 inline Answer ask_once(const Options& options, const std::vector<std::string>& words,

@@ -162,6 +162,8 @@ class Doctor {
     check_machine();
     return std::move(findings_);
   }
+  // What examine() has looked at.
+  [[nodiscard]] const std::vector<std::string>& checked() const { return checked_; }
 
  private:
   static constexpr std::chrono::seconds kPatience{3};
@@ -171,6 +173,7 @@ class Doctor {
   }
 
   void check_settings() {
+    checked_.emplace_back("the settings, and the files that they name");
     for (const Problem& problem : settings_.line.problems) {
       findings_.push_back({Severity::kProblem, problem.text(), "correct this setting"});
     }
@@ -180,7 +183,11 @@ class Doctor {
   }
 
   void check_machine() {
-    if (!is_forbidden_) add(check(measure_disk(config_.node.data_dir), config_));
+    if (!is_forbidden_) {
+      checked_.emplace_back("the disk: free space, and the time of an fsync");
+      add(check(measure_disk(config_.node.data_dir), config_));
+    }
+    checked_.emplace_back("the limit of open files, and the clock");
     add(check_file_limit(reserve_files(config_, config_.limits.max_concurrent_client_connections),
                          config_));
 #if __has_include(<sys/timex.h>)
@@ -218,6 +225,7 @@ class Doctor {
       return;
     }
     const Result<StoppedNode> node = examine_stopped_node(config_.node.data_dir);
+    checked_.push_back("the data in " + config_.node.data_dir);
     add(check(node, config_));
     if (!node) return;
     self_.cluster_id = node->identity.cluster_id;
@@ -228,6 +236,7 @@ class Doctor {
 
   void check_ports() {
     if (is_running_ || is_forbidden_) return;
+    checked_.emplace_back("whether the node's ports are free");
     if (!config_.client.tls_only)
       add(check(try_port("node.client_addr", config_.node.client_addr)));
     const auto address = split_address(config_.node.client_addr);
@@ -238,7 +247,7 @@ class Doctor {
     if (config_.listens_for_peers()) {
       add(check(try_port("node.internal_addr", config_.node.internal_addr)));
     }
-    if (!kHasHttp) return;
+    if (!kHasHttp || config_.admin.may_move()) return;
     Findings http = check(try_port("admin.http_addr", config_.admin.http_addr));
     // A node starts without metrics if another program uses the default address.
     const bool is_default = config_.admin.http_addr == Config().admin.http_addr;
@@ -270,6 +279,7 @@ class Doctor {
       client_addrs.emplace_back();
     }
     if (peers.empty()) return;
+    checked_.emplace_back("the other nodes: whether they answer and accept this one");
     call_peers(peers);
     for (std::size_t i = 0; i < peers.size(); ++i) {
       if (peers[i].error.empty()) ask_clients_port(peers[i], client_addrs[i]);
@@ -280,6 +290,7 @@ class Doctor {
   // Also finds what this command can't see, for example that the other nodes refuse this one.
   void check_leader() {
     if (!is_running_) return;
+    checked_.emplace_back("whether the node answers clients and knows a leader");
     const Result<resp::Value> info = ask(config_.node.client_addr, {"CLUSTER", "INFO"});
     if (!info || info->text.find("cluster_state:fail") == std::string::npos) return;
     findings_.push_back({Severity::kProblem,
@@ -361,6 +372,7 @@ class Doctor {
   const Settings& settings_;
   const Config& config_;
   Findings findings_;
+  std::vector<std::string> checked_;
   bool is_running_ = false;
   bool is_forbidden_ = false;  // so it is unknown whether the node runs, and what data it has
   SelfFacts self_;
@@ -372,8 +384,9 @@ class Doctor {
 [[nodiscard]] inline int doctor(const Arguments& arguments, const Environment& environment,
                                 std::ostream& out) {
   const Settings settings = load_server_settings(arguments, environment);
-  const Findings findings = Doctor(settings).examine();
-  out << text_of(findings);
+  Doctor examiner(settings);
+  const Findings findings = examiner.examine();
+  out << text_of(findings, examiner.checked());
   const bool has_problem = std::ranges::any_of(
       findings, [](const Finding& finding) { return finding.severity == Severity::kProblem; });
   return has_problem ? kRefused : kDone;

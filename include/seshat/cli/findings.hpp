@@ -43,8 +43,9 @@ struct Finding {
 };
 using Findings = std::vector<Finding>;
 
-// The worst first, each with what to do; then a summary.
-[[nodiscard]] inline std::string text_of(Findings findings) {
+// The worst first, each with what to do; then what was checked, and a summary.
+[[nodiscard]] inline std::string text_of(Findings findings,
+                                         const std::vector<std::string>& checked = {}) {
   std::ranges::stable_sort(findings, {}, &Finding::severity);
   constexpr std::array kLabels = {"PROBLEM  ", "WARNING  ", "note     "};
   std::string text;
@@ -52,6 +53,7 @@ using Findings = std::vector<Finding>;
     text += kLabels.at(static_cast<std::size_t>(finding.severity)) + finding.what + "\n";
     if (!finding.advice.empty()) text += "         -> " + finding.advice + "\n";
   }
+  for (const std::string& what : checked) text += "checked  " + what + "\n";
   const auto count = [&](Severity severity, const std::string& what) {
     const auto number = std::ranges::count(findings, severity, &Finding::severity);
     return std::to_string(number) + " " + what + (number == 1 ? "" : "s");
@@ -182,12 +184,7 @@ struct PortFacts {
                  ", which may be too old to read it",
              "use seshat " + then + " or a newer version"}};
   }
-  if (!is_older(written, now)) {
-    const std::string before(kReleases[kReleases.size() - 2].version);
-    if (can_read(before, now)) return {};
-    return {{Severity::kNote, "there is no way back to seshat " + before +
-                                  ": it can't read the data that this version has written"}};
-  }
+  if (!is_older(written, now)) return {};  // this is no upgrade
   if (can_read(written, now)) {
     return {{Severity::kNote, "the data was written by seshat " + then + ", and this program is " +
                                   now + ". You can go back: both use the same formats"}};

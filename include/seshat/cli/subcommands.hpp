@@ -38,6 +38,7 @@ struct Subcommand {
   bool is_restore = false;
   bool takes_command = false;  // `argument` and everything after it is a command for the node
   bool is_import = false;      // then is_restore, too, because it has the same flags
+  bool is_live = false;        // it refreshes a page for people, and has no JSON
   std::string_view summary;
   std::string_view details;
   std::string_view done = {};  // printed on success, with %s for the argument; empty: print a table
@@ -66,6 +67,14 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "LAG is the number of committed log entries that a node has not applied yet. LOG and\n"
          "LOG-SIZE describe its log, SNAPSHOT is the index of its newest snapshot. For nodes that\n"
          "are down, the last known values are shown."},
+    {.name = "top",
+     .command = "SESHAT.STATUS",
+     .is_live = true,
+     .summary = "show load, latency, busiest commands and largest keys, once a second",
+     .details =
+         "OPS/S, P50 and P99 describe the commands of the last second. Half of them took less\n"
+         "than P50, and 99 percent less than P99. To find the largest keys, this looks at 1,000\n"
+         "keys a second. Press q to quit. If the output is not a terminal, it prints one page."},
     {.name = "join",
      .command = "",
      .argument = "HOST:PORT",
@@ -253,6 +262,7 @@ inline constexpr auto kExitTexts = std::to_array<std::string_view>({
 
 [[nodiscard]] inline bool has_flag(const Subcommand& subcommand, const SubcommandFlag& flag) {
   if (subcommand.is_restore && flag.name == "--addr") return false;  // it has --into
+  if (subcommand.is_live && flag.name == "--json") return false;
   if (flag.only_if == nullptr) return !subcommand.command.empty();
   return subcommand.*flag.only_if;
 }

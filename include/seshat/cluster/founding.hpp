@@ -249,7 +249,8 @@ class Joining {
     for (const std::string& addr : addrs_) asked += (asked.empty() ? "" : ", ") + addr;
     failure_ = "this node could not join the cluster, after " + std::to_string(kAttempts) +
                " attempts at " + asked + ": " + last_problem_ +
-               ". Check cluster.join_addr, and that the cluster has a leader (seshat status)";
+               ". Check that a member listens there (its --internal-addr), and that the cluster "
+               "has a leader (seshat status)";
   }
   void learn(const std::string& addr) {
     if (addr.empty() || std::find(addrs_.begin(), addrs_.end(), addr) != addrs_.end()) return;

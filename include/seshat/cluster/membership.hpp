@@ -67,6 +67,14 @@ class Membership {
     return member != record_->members.end() && member->second.state == MemberState::kRemoved &&
            member->second.incarnation == hello.incarnation;
   }
+  // Two nodes that join at the same time refuse each other until their logs have arrived. These
+  // two functions recognize that. Only a member can have told the peer the id of the cluster.
+  [[nodiscard]] bool has_just_joined(const Hello& peer) const {
+    return is_of_this_cluster(peer) && !was_removed(peer) && !members().contains(peer.node_id);
+  }
+  [[nodiscard]] bool has_not_heard_of_joining(const Hello& peer) const {
+    return is_of_this_cluster(peer) && peer.membership_version < joined_version_;
+  }
   // A peer with this Hello was accepted.
   void note_peer(const Hello& hello) {
     peers_[hello.node_id] = hello;
@@ -216,6 +224,9 @@ class Membership {
   }
   [[nodiscard]] std::optional<CallReply> check_address(const Hello& hello) const;
   [[nodiscard]] std::optional<std::string> why_other_cluster(const Hello& hello) const;
+  [[nodiscard]] bool is_of_this_cluster(const Hello& hello) const {
+    return !hello.cluster_id.empty() && hello.cluster_id == self_.cluster_id;
+  }
   // Whether the node has data of the cluster that this one has replaced (`seshat recover`).
   [[nodiscard]] bool was_left_behind(const Hello& hello) const {
     return record_ && !hello.cluster_id.empty() && hello.cluster_id == record_->recovered_from;
@@ -237,7 +248,8 @@ class Membership {
   }
 
   Self self_;
-  bool joins_ = false;  // this node is not a founder
+  bool joins_ = false;                // this node is not a founder
+  std::uint64_t joined_version_ = 0;  // of the record with which this process has joined
   std::map<NodeId, std::string> addresses_;
   std::map<NodeId, Hello> peers_;  // the last accepted Hello of each
   std::set<NodeId> refused_by_;    // peers that refused this node and have not accepted it since
@@ -503,6 +515,7 @@ inline ClusterMembership Membership::with_state(NodeId id, MemberState state,
 }
 
 inline void Membership::set_joined(const ClusterMembership& membership) {
+  joined_version_ = membership.membership_version;
   if (record_) return;
   self_.cluster_id = membership.cluster_id;
   std::map<NodeId, std::string> addresses;

@@ -143,7 +143,18 @@ struct Config {
     std::string http_addr = "127.0.0.1:9090";  // empty: no HTTP endpoint
     std::string advertise_http_addr;           // after loading: empty only if http_addr is
     bool tls = false;                          // HTTPS, with the files of Client
-    friend bool operator==(const Admin&, const Admin&) = default;
+    std::string page_addr;                     // another server of the live page; empty: none
+    // Not a setting: whether the user has set http_addr or advertise_http_addr.
+    bool has_given_addr = false;
+
+    // Whether the node may take the next free port.
+    [[nodiscard]] bool may_move() const {
+      return !has_given_addr && http_addr == Admin().http_addr;
+    }
+    friend bool operator==(const Admin& a, const Admin& b) {
+      return a.http_addr == b.http_addr && a.advertise_http_addr == b.advertise_http_addr &&
+             a.tls == b.tls && a.page_addr == b.page_addr;
+    }
   } admin;
 
   struct Log {
@@ -200,6 +211,9 @@ struct Config {
 
   friend bool operator==(const Config&, const Config&) = default;
 };
+
+// Seshat's own tools give their connections names that begin with this.
+inline constexpr std::string_view kToolPrefix = "seshat-";
 
 // Whether this build has the HTTP endpoint of admin.http_addr.
 #ifdef SESHAT_WITH_HTTP
@@ -525,6 +539,9 @@ inline constexpr auto kKeys = std::to_array<Key>({
     text<&Config::Admin::advertise_http_addr>("admin.advertise_http_addr",
                                               "where browsers find this node, if not http_addr",
                                               KeyType::kDialAddress),
+    text<&Config::Admin::page_addr>("admin.page_addr",
+                                    "another server of the live page, which may read events",
+                                    KeyType::kDialAddress),
     row<&Config::Admin::tls>("admin.tls",
                              "HTTPS with client.tls_cert_file and client.tls_key_file"),
     row<&Config::Log::level, kLogLevels>("log.level", "the lowest level that is logged",

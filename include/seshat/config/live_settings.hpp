@@ -172,9 +172,13 @@ namespace live_settings_detail {
 inline bool takes_effect_at_once(std::string_view path, bool has_same_kind_of_peers) {
   if (find_live_setting(path) != nullptr) return true;
   if (path.starts_with("peer_tls.")) return has_same_kind_of_peers;
-  constexpr std::array<std::string_view, 6> kOthers = {
-      "client.tls_auth_clients", "client.tls_ca_file", "client.tls_cert_file",
-      "client.tls_key_file",     "cluster.secret",     "cluster.secret_file"};
+  constexpr std::array<std::string_view, 7> kOthers = {"client.tls_auth_clients",
+                                                       "client.tls_ca_file",
+                                                       "client.tls_cert_file",
+                                                       "client.tls_key_file",
+                                                       "cluster.secret",
+                                                       "cluster.secret_file",
+                                                       "cluster.dial"};
   return std::ranges::find(kOthers, path) != kOthers.end();
 }
 

@@ -1,6 +1,8 @@
 // seshat/config/mistakes.hpp - explains typical mistakes in settings, flags and subcommands.
 //
 //   suggestion("lease", names)       "did you mean lease_ms?"
+//   advice_for_flag("--port")        "use --client-addr HOST:PORT, ..."
+//   advice_for_line(text, 2)         "a string needs quotes: client_addr = \"127.0.0.1:6379\""
 //   find_misplaced_character(text)   input on which the TOML parser would crash
 //
 // Threads: any; these are pure functions.
@@ -8,12 +10,14 @@
 #define SESHAT_CONFIG_MISTAKES_HPP
 
 #include <algorithm>
+#include <array>
 #include <cstddef>
 #include <optional>
 #include <span>
 #include <string>
 #include <string_view>
 #include <utility>
+#include <variant>
 #include <vector>
 
 #include "seshat/config/keys.hpp"
@@ -82,6 +86,44 @@ inline constexpr std::size_t kLongestGuess = 64;
 inline constexpr std::string_view kBlanks = " \t\r\v\f";
 inline constexpr std::string_view kBareKeyCharacters =
     "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_";
+
+// For flags that people know from Redis and other servers.
+[[nodiscard]] inline std::optional<std::string> advice_for_flag(std::string_view flag) {
+  constexpr std::array<std::string_view, 4> kAddress = {"--port", "-p", "--bind", "--host"};
+  if (std::ranges::find(kAddress, flag) != kAddress.end()) {
+    return "use --client-addr HOST:PORT, for example --client-addr 127.0.0.1:6380";
+  }
+  if (flag == "--dir") return "use --data-dir DIR";
+  if (flag == "--requirepass") return "set client.requirepass in the file of --config";
+  return std::nullopt;
+}
+
+// For a line of a file (from 1) that is not valid TOML. Secrets are not repeated.
+[[nodiscard]] inline std::optional<std::string> advice_for_line(std::string_view text,
+                                                                std::size_t line) {
+  for (; line > 1 && !text.empty(); --line) {
+    text.remove_prefix(std::min(text.find('\n'), text.size() - 1) + 1);
+  }
+  text = text.substr(0, text.find_first_of("\n#"));
+  const auto trimmed = [](std::string_view part) {
+    part.remove_prefix(std::min(part.find_first_not_of(kBlanks), part.size()));
+    return part.substr(0, part.find_last_not_of(kBlanks) + 1);
+  };
+  const std::size_t equals = text.find('=');
+  if (equals == std::string_view::npos) return std::nullopt;
+  const std::string_view name = trimmed(text.substr(0, equals));
+  const std::string_view value = trimmed(text.substr(equals + 1));
+  if (value.empty() || value.find_first_of("\"'") != std::string_view::npos) return std::nullopt;
+  for (const Key& key : keys()) {
+    if (key.name() != name && key.path != name) continue;
+    if (!std::holds_alternative<std::string>(key.get(Config{}))) continue;
+    const bool is_secret = key.is_secret || key.name() == "requirepass";
+    const bool is_shown = !is_secret && value.size() <= kLongestGuess;
+    return "a string needs quotes: " + std::string(name) + " = \"" +
+           std::string(is_shown ? value : "...") + "\"";
+  }
+  return std::nullopt;
+}
 
 // The position after the string that begins at `start`, with one quote or three.
 [[nodiscard]] inline std::size_t end_of_string(std::string_view text, std::size_t start) {

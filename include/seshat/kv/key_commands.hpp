@@ -211,16 +211,16 @@ inline Lookup object_refcount(const ReadCall& call, resp::Writer& reply) {
   return call.answered(lookup);
 }
 
-// The text of Redis with its default settings.
+// The first sentence is that of Redis with its default settings. redis-cli --hotkeys shows it.
 inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
   StoredValue value;
   const Lookup lookup = call.get(call.args[2], value);
   if (lookup == Lookup::kAbsent) reply.null();
   if (lookup == Lookup::kFound) {
     reply.error(
-        "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note "
-        "that when switching between policies at runtime LRU and LFU data will take some time to "
-        "adjust.");
+        "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Seshat has no "
+        "such policy, because it never evicts keys. MONITOR shows which keys are used, and `seshat "
+        "top` the busiest commands.");
   }
   return call.answered(lookup);
 }

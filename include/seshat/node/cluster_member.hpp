@@ -142,9 +142,12 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   [[nodiscard]] bool may_vote() const { return may_vote_; }
   // The address that this node dials for `member`.
   [[nodiscard]] std::string dial_addr(NodeId member) const {
-    const auto& dial = environment_.config.cluster.dial;
-    const auto instead = dial.find(member.value);
-    return instead == dial.end() ? membership_.addr(member) : instead->second;
+    const auto instead = dial_.find(member.value);
+    return instead == dial_.end() ? membership_.addr(member) : instead->second;
+  }
+  void set_dial(const config::Dial& dial) {
+    dial_ = dial;
+    refresh_peers();
   }
   // These addresses for all other members.
   [[nodiscard]] std::map<NodeId, std::string> dialed() const;
@@ -244,9 +247,15 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
       return is_connected(peer) || (heard != nullptr && heard->at_ms > since_ms);
     });
   }
-  void log_refusal(NodeId peer, const std::string& problem) {
-    if (!peer_statuses_.refused(peer, problem)) return;
-    logger_.warn("refused a peer", {{"peer", peer}, {"reason", problem}});
+  void log_refusal(const Hello& peer, const std::string& problem) {
+    if (membership_.has_just_joined(peer)) {
+      return logger_.debug("a peer is not in the list of members yet", {{"peer", peer.node_id}});
+    }
+    if (!peer_statuses_.refused(peer.node_id, problem)) return;
+    if (membership_.was_removed(peer)) {
+      return logger_.info("told a node that it has left the cluster", {{"peer", peer.node_id}});
+    }
+    logger_.warn("refused a peer", {{"peer", peer.node_id}, {"reason", problem}});
   }
   void log_forgotten(GroupId group, NodeId member, const raft::Raft& raft);
   void check_cluster();
@@ -312,6 +321,7 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   }
 
   Environment environment_;
+  config::Dial dial_ = environment_.config.cluster.dial;
   Logger logger_;
   Membership membership_;
   SystemMachine machine_;
@@ -431,7 +441,9 @@ inline Result<void> ClusterMember::check_peer_port() const {
   const std::string addr = membership_.addr(id());
   return Error{"this node is in a cluster" + with + ", but has no port for other nodes: set " +
                "node.internal_addr (--internal-addr)" +
-               (addr.empty() ? "" : "; the other nodes connect to " + addr)};
+               (addr.empty() ? "" : "; the other nodes connect to " + addr) +
+               ". To run it alone again, start the cluster and remove the others (seshat leave), "
+               "or use seshat recover if they are gone"};
 }
 
 inline void ClusterMember::join() {
@@ -577,7 +589,7 @@ inline void ClusterMember::greet(const Hello& hello,
   reply.reason = problem.value_or("");
   reply.self = own_hello();
   reply.removed = membership_.was_removed(hello);
-  if (problem) log_refusal(hello.node_id, *problem);
+  if (problem) log_refusal(hello, *problem);
   if (!problem) membership_.note_peer(hello);
   refresh_peers();  // a peer with a newer record may be a member that this node does not know yet
   answer(std::move(reply));
@@ -586,7 +598,7 @@ inline void ClusterMember::greet(const Hello& hello,
 inline void ClusterMember::peer_up(NodeId peer, const Hello& hello) {
   // The peer has accepted this node. This node must also accept the peer.
   if (const auto problem = membership_.why_refused(hello)) {
-    log_refusal(peer, *problem);
+    log_refusal(hello, *problem);
     network_->disconnect(peer, *problem);
     return;
   }
@@ -606,6 +618,9 @@ inline void ClusterMember::peer_refused(NodeId peer, const HelloReply& refusal) 
         "directory",
         {{"told_by", peer}, {"data_dir", environment_.config.node.data_dir}});
     changes_->removed();
+  }
+  if (!refusal.removed && membership_.has_not_heard_of_joining(refusal.self)) {
+    return logger_.debug("a peer does not know yet that this node has joined", {{"peer", peer}});
   }
   if (refusal.removed || !peer_statuses_.refused(peer, refusal.reason)) return;
   logger_.error("a peer refuses this node", {{"peer", peer}, {"reason", refusal.reason}});

@@ -57,6 +57,8 @@ void append(std::string& out, std::string_view section, const NodeParts& node);
 // The status that the node sends to its peers.
 [[nodiscard]] NodeStatus status_of(const NodeParts& node);
 [[nodiscard]] NodeMetrics metrics_of(const NodeParts& node);
+// See LocalNode::waits_for.
+[[nodiscard]] std::string waits_for(const NodeParts& node);
 // Memory for caches, write buffers and Raft logs.
 [[nodiscard]] std::uint64_t data_memory_bytes(const NodeParts& node);
 // The error text for a refused request; see ReplicatedStore.
@@ -327,6 +329,38 @@ inline std::string why_not_serving(const NodeParts& node, const Replica& replica
   // Members that catch up keep their leader in office, even if it can't commit without them.
   if (!replica.raft().members_that_forgot().empty()) return why_no_majority(node.cluster, replica);
   return {};
+}
+
+// "node 2 at 127.0.0.1:7380, node 3 at 127.0.0.1:7381"
+inline std::string missing_members(const ClusterMember& cluster) {
+  std::string text;
+  for (const auto& [member, addr] : cluster.dialed()) {
+    if (cluster.reaches(member)) continue;
+    text += (text.empty() ? "node " : ", node ") + std::to_string(member.value) + " at " + addr;
+  }
+  return text;
+}
+
+inline std::string waits_for(const NodeParts& node) {
+  const ClusterMember& cluster = node.cluster;
+  if (cluster.is_joining()) return "the node at " + node.storage.identity().origin.join_addr;
+  const auto lacks_leader = [](const auto& group) {
+    return group.second->raft().leader() == NodeId{};
+  };
+  if (std::ranges::any_of(node.replicas, lacks_leader)) {
+    const std::string missing = missing_members(cluster);
+    const bool has_majority = cluster.reaches_majority(*node.replicas.at(kSystemGroup));
+    return has_majority || missing.empty() ? "an election" : "a majority; missing: " + missing;
+  }
+  const auto state = cluster.membership().state(cluster.id());
+  const bool is_new = state ? *state == MemberState::kJoining && node.config.cluster.auto_promote
+                            : node.storage.identity().origin.joins();
+  const bool is_behind = std::ranges::any_of(node.replicas, [&](const auto& group) {
+    return !why_not_serving(node, *group.second).empty();
+  });
+  const std::string leader = "node " + std::to_string(node.data.raft().leader().value);
+  if (is_behind || (is_new && !state)) return "the data of " + leader + ", the leader";
+  return is_new ? leader + ", the leader, to make this node a voter" : "";
 }
 
 inline NodeMetrics metrics_of(const NodeParts& node) {

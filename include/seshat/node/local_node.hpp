@@ -69,6 +69,8 @@ class LocalNode : public ReplicatedStore {
       const std::function<void(GroupId, const raft::Raft&)>& visit) const = 0;
   // See Network::set_security.
   virtual void set_security(PeerSecurity security) = 0;
+  // See cluster.dial.
+  virtual void set_dial(const config::Dial& dial) = 0;
 
   // ---- stopping
   // Refuses new proposals, and transfers leadership when earlier ones are complete.
@@ -83,6 +85,8 @@ class LocalNode : public ReplicatedStore {
   // ---- state
   // This node is the only member, and will lead in a moment.
   [[nodiscard]] virtual bool is_starting_alone() const = 0;
+  // What this node waits for before it can serve clients; empty: nothing.
+  [[nodiscard]] virtual std::string waits_for() const = 0;
   // The node that leads the first data group; 0: unknown.
   [[nodiscard]] virtual NodeId leader() const = 0;
   // Whether this node can't reach a leader now, but an election should end soon.

@@ -685,6 +685,9 @@ inline void Outgoing::on_done(const grpc::Status& status) {
   core_->forget<Dialed>(core_->outgoing, this);
 }
 
+// Why the stream to a member ends that has left the cluster. That is no fault.
+inline constexpr const char* kNoLongerPeer = "it is no longer a peer";
+
 // The first call reports how the stream ended, and allows the next attempt.
 inline void Outgoing::settle(const std::string& reason) {
   State state{};
@@ -699,9 +702,12 @@ inline void Outgoing::settle(const std::string& reason) {
   core_->tell([&](PeerEvents& events, const Logger& log) {
     const char* what = state == State::kUp ? "peer is down"
                        : state == State::kDialing
-                           ? "can't reach peer, trying on"
+                           ? "can't reach peer; still trying"
                            : "a peer refuses this node; trying again each second";
-    if (log_it) log.warn(what, {{"peer", peer_.id}, {"addr", peer_.addr}, {"reason", reason_}});
+    // The owner logs a refusal of the handshake, because it knows whether it is temporary.
+    if (log_it && state != State::kRefused && reason_ != kNoLongerPeer) {
+      log.warn(what, {{"peer", peer_.id}, {"addr", peer_.addr}, {"reason", reason_}});
+    }
     if (state == State::kUp) events.on_peer_down(peer_.id, reason_);
     if (state != State::kRefused) return;
     refusal_.reason = reason_;

@@ -93,8 +93,9 @@ class LiveEvents final : private EventSink {
     ServerStats& stats;
     const Clients& clients;
     NodeId id;
+    std::string page_addr;  // see admin.page_addr
   };
-  explicit LiveEvents(Environment environment) : environment_(environment) {}
+  explicit LiveEvents(Environment environment) : environment_(std::move(environment)) {}
   LiveEvents(const LiveEvents&) = delete;
   LiveEvents& operator=(const LiveEvents&) = delete;
 
@@ -143,7 +144,7 @@ class LiveEvents final : private EventSink {
   static constexpr std::uint64_t kSliceUs = 250'000;
   static constexpr unsigned kMaxOfKind = 20;  // in a slice
 
-  // The requests that clients have sent since the start.
+  // The requests that have succeeded since the start.
   struct Totals {
     std::uint64_t reads = 0;
     std::uint64_t writes = 0;
@@ -183,8 +184,21 @@ class LiveEvents final : private EventSink {
         return false;
     }
   }
+  // Only known codes, because the rest of an error, and all of a script's, may contain data.
+  [[nodiscard]] static std::string_view code_of(std::string_view error) {
+    for (const std::string_view code : {"MOVED", "CLUSTERDOWN", "NOQUORUM", "LOADING"}) {
+      if (error.starts_with(code)) return code;
+    }
+    return "ERR";
+  }
+  void note_tool(const ServerStats::Answered& request) {
+    if (request.is_write || find_command(kv::commands(), request.command) == nullptr) return;
+    if (request.error.empty()) ++totals_.reads;  // the next figures then leave it out
+    totals_.took.add(request.took_us);
+  }
   // Both events are written when the answer is known.
   void write_request(const ServerStats::Answered& request) {
+    if (request.client_name.starts_with(kToolPrefix)) return note_tool(request);
     if (!wants(EventKind::kRequest)) return;
     const std::uint64_t number = next_request_++;
     const std::uint64_t now_us = wall_clock_us();
@@ -194,10 +208,13 @@ class LiveEvents final : private EventSink {
       add_details(line);
       this->write(kind, line.finish());
     };
-    write(now_us - request.took_us, EventKind::kRequest,
-          [&](EventLine& line) { line.add("text", request.command); });
+    write(now_us - request.took_us, EventKind::kRequest, [&](EventLine& line) {
+      line.add("text", request.command).add("write", request.is_write);
+    });
     write(now_us, EventKind::kReply, [&](EventLine& line) {
-      line.add("ok", !request.has_failed).add_time("took", request.took_us);
+      line.add("ok", request.error.empty());
+      if (!request.error.empty()) line.add("text", code_of(request.error));
+      line.add_time("took", request.took_us);
     });
   }
   [[nodiscard]] EventLine line(EventKind kind) const {
@@ -208,6 +225,7 @@ class LiveEvents final : private EventSink {
     for (const ClusterNode& node : topology.nodes) {
       if (!node.http_addr.empty()) members.push_back(node.http_addr);
     }
+    if (!environment_.page_addr.empty()) members.push_back(environment_.page_addr);
     if (members == members_) return;
     members_ = members;
     environment_.endpoint.set_members(std::move(members));
@@ -245,8 +263,12 @@ class LiveEvents final : private EventSink {
     line.add("writes", per_sec(totals_.writes, before.writes));
     line.add("reads", per_sec(totals_.reads, before.reads));
     line.add_time("p50", took.percentile_us(500)).add_time("p99", took.percentile_us(990));
-    line.add("clients", std::uint64_t{environment_.clients.count()});
+    std::uint64_t clients = 0;
+    environment_.clients.for_each_session(
+        [&](const Session& session) { clients += session.name.starts_with(kToolPrefix) ? 0 : 1; });
+    line.add("clients", clients);
     line.add("lag", environment_.node.metrics().entries_behind);
+    line.add("all_writes", totals_.writes);
     write(EventKind::kFigures, line.finish());
   }
   void write_left_out() {
@@ -260,7 +282,7 @@ class LiveEvents final : private EventSink {
       const Command* command = find_command(kv::commands(), name);
       if (command == nullptr) continue;  // not about keys
       const bool is_write = (command->flags & kWrite) != 0;
-      (is_write ? totals.writes : totals.reads) += stats.took.count();
+      (is_write ? totals.writes : totals.reads) += stats.took.count() - stats.failed;
       totals.took.add(stats.took);
     }
     return totals;

@@ -101,6 +101,8 @@ class RedisServer final : public Server,
 
  private:
   static constexpr std::uint64_t kShutdownTimeoutMs = 5000;
+  static constexpr std::uint64_t kQuietWaitMs = 1000;  // a shorter wait is not worth a line
+  static constexpr int kHttpPortsToTry = 100;
 
   RedisServer(const Config& config, const Credentials& credentials, const Logger& logger,
               ReloadSettings reload);
@@ -117,6 +119,7 @@ class RedisServer final : public Server,
   }
   void await_client(ClientListener& listener);
   void accept_clients();
+  void report_readiness();
   void handle_signals() {
     asio::error_code ignored;
     signals_.add(SIGINT, ignored);
@@ -286,12 +289,16 @@ class RedisServer final : public Server,
                             return clients_->send_message(message, pattern, ids);
                           }};
   std::unique_ptr<HttpEndpoint> http_;     // null: there is none
+  std::string http_addr_;                  // where browsers find it; empty: there is none
   std::optional<LiveEvents> live_events_;  // set when the node has started, if there is http_
 
   std::optional<CpuShortage> cpu_shortage_;  // measures the event loop's thread, which creates it
   std::uint64_t started_ms_ = 0;
   const std::string run_id_ = random_id();  // shows clients that the node was started again
   bool accepts_clients_ = false;
+  bool was_ready_ = false;
+  std::string logged_wait_;  // what the node waits for until then
+  std::uint64_t logged_wait_ms_ = 0;
   std::uint64_t shutdown_deadline_ms_ = 0;
 };
 
@@ -313,7 +320,7 @@ inline Result<std::unique_ptr<RedisServer>> RedisServer::start(const Config& con
   Result<std::unique_ptr<LocalNode>> node =
       open_node(config, credentials.peers, logger,
                 {.wake = [&loop] { loop.wake(); }, .run_loop = [&loop] { loop.run_or_wake(); }},
-                server->http_ ? config.admin.advertise_http_addr : "");
+                server->http_addr_);
   if (!node) return node.error();
   server->node_ = std::move(*node);
   if (Result<void> opened = server->open(); !opened) return opened.error();
@@ -359,13 +366,25 @@ inline Result<void> RedisServer::bind() {
 
 // Called before the data directory is opened, which may take long: an orchestrator must see that
 // this process is alive. Another node or Prometheus may use the default port, which is no reason to
-// stop.
+// stop. The node then takes the next free port, unless the user has asked for this one.
 inline Result<void> RedisServer::open_http() {
   const std::string& addr = config_.admin.http_addr;
   const std::optional<HostPort> address = split_address(addr);
   if (!address || !kHasHttp) return {};
   Result<void> opened = open_http_at(*address);
+  if (opened) http_addr_ = config_.admin.advertise_http_addr;
   if (opened || addr != Config().admin.http_addr) return opened;
+  for (int i = 1; i < kHttpPortsToTry && config_.admin.may_move(); ++i) {
+    const HostPort next{address->host, static_cast<std::uint16_t>(address->port + i)};
+    // Its other ports are reserved, but do not listen yet, so the system would allow them.
+    const std::string port = ":" + std::to_string(next.port);
+    const bool is_own = config_.node.client_addr.ends_with(port) ||
+                        config_.node.internal_addr.ends_with(port) ||
+                        config_.client.tls_port == next.port;
+    if (is_own || !open_http_at(next)) continue;
+    http_addr_ = join_address(next.host, next.port);
+    return {};
+  }
   logger_.warn("no metrics and health probes", {{"reason", opened.error().text}});
   return {};
 }
@@ -379,6 +398,7 @@ inline Result<void> RedisServer::open_http_at(const HostPort& address) {
   HttpEndpoint::Options options;
   options.listener = listener.acceptor.release();
   options.access = {own_host_names(config_), config_.client.requirepass};
+  if (!config_.admin.page_addr.empty()) options.access.members = {config_.admin.page_addr};
   options.tls = credentials_.http;
   options.max_connections = file_shares(config_).http;
   options.request_metrics = [this] { loop_.post([this] { http_->publish(metrics()); }); };
@@ -404,8 +424,8 @@ inline Result<void> RedisServer::open() {
     master_changes.add_name(name);
   }
   if (http_) {
-    live_events_.emplace(
-        LiveEvents::Environment{*http_, *node_, stats, *clients_, NodeId{config_.node.id}});
+    live_events_.emplace(LiveEvents::Environment{*http_, *node_, stats, *clients_,
+                                                 NodeId{config_.node.id}, config_.admin.page_addr});
   }
   if (Result<void> read = read_own_users(); !read) return read;
   for (ClientListener* listener : {&plain_listener_, &tls_listener_}) {
@@ -498,14 +518,33 @@ inline void RedisServer::accept_clients() {
   if (!std::exchange(accepts_clients_, true)) {
     const std::uint64_t used_bytes = process_memory().used_bytes;
     stats.used_memory_startup_bytes = used_bytes - std::min(used_bytes, node_->data_memory_bytes());
+  }
+  if (!was_ready_ && !is_shutting_down) report_readiness();
+  for (ClientListener* listener : {&plain_listener_, &tls_listener_}) {
+    if (!listener->is_accepting && listener->acceptor.is_open()) await_client(*listener);
+  }
+}
+
+// Clients can connect earlier: they get an error that says why, and tools can ask for the status.
+inline void RedisServer::report_readiness() {
+  const std::string wait = node_->waits_for();
+  const bool is_first_report = logged_wait_.empty();
+  if (wait.empty()) {
+    was_ready_ = true;
     const bool plain = plain_listener_.acceptor.is_open();
     logger_.info("ready for clients", {{"address", plain ? config_.node.client_addr : "none"},
                                        {"tls_port", config_.client.tls_port},
                                        {"data", config_.node.data_dir}});
+  } else {
+    if (wait == logged_wait_) return;
+    if (now_ms() < std::max(started_ms_, logged_wait_ms_) + kQuietWaitMs) return;
+    logged_wait_ = wait;
+    logged_wait_ms_ = now_ms();
+    logger_.info("not ready yet: waiting for " + wait);
   }
-  for (ClientListener* listener : {&plain_listener_, &tls_listener_}) {
-    if (!listener->is_accepting && listener->acceptor.is_open()) await_client(*listener);
-  }
+  if (!http_ || !is_first_report) return;
+  const std::string scheme = config_.admin.tls ? "https" : "http";
+  logger_.info("watch it: " + scheme + "://" + http_addr_ + "/");
 }
 
 inline void RedisServer::await_client(ClientListener& listener) {
@@ -604,6 +643,7 @@ inline void RedisServer::reload() {
     log_changes(read);
     allow_clients(live_.limits.max_concurrent_client_connections);
     use_settings();
+    node_->set_dial(live_.cluster.dial);
     if (Result<void> users = read_own_users(); !users) {
       logger_.error("the users of this node were not changed", {{"reason", users.error().text}});
     }

@@ -79,7 +79,10 @@ void count_command(ServerControl& server, const Session& session, const Command&
   ServerStats& stats = server.stats;
   const bool failed = reply.starts_with('-');
   stats.count(command.name, took_us, failed);
-  if (stats.on_answered) stats.on_answered({session.address, command.name, took_us, failed});
+  if (stats.on_answered) {
+    stats.on_answered({session.address, session.name, command.name, command.has(kWrite), took_us,
+                       failed ? reply.substr(1) : std::string_view()});
+  }
   if (failed) stats.count_error(reply.substr(1));
   if (failed && command.has(kScripting) && session.permissions != nullptr) {
     acl_commands::log_script_denial(server, session, command, reply.substr(1));

@@ -166,9 +166,11 @@ class ServerStats {
   };
   struct Answered {
     std::string_view client;  // its address
+    std::string_view client_name;
     std::string_view command;
+    bool is_write = false;
     std::uint64_t took_us = 0;
-    bool has_failed = false;
+    std::string_view error;  // empty: none
   };
 
   // Since the start, or since CONFIG RESETSTAT

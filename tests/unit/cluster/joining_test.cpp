@@ -109,7 +109,8 @@ TEST_CASE("five attempts, two seconds apart, then a clear error", "[joining]") {
   REQUIRE(joining.failure());
   CHECK(*joining.failure() ==
         "this node could not join the cluster, after 5 attempts at a: a can't be reached. Check "
-        "cluster.join_addr, and that the cluster has a leader (seshat status)");
+        "that a member listens there (its --internal-addr), and that the cluster has a leader "
+        "(seshat status)");
   town.run_for(joining, 10'000);
   CHECK(town.asked.size() == 5);
 }

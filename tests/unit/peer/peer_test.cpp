@@ -307,15 +307,14 @@ TEST_CASE("two nodes introduce themselves and are up") {
   CHECK(pair.a->lines.count("peer is up") == 1);
 }
 
-TEST_CASE("a refusal reaches the dialer with its reason, once in the log, and may be taken back",
-          "[waits]") {
+TEST_CASE("a refusal reaches the dialer with its reason, and may be taken back", "[waits]") {
   const int port = free_port();
   Node b(2, options_of(2, port, {}));
   b.events.refuse_with("node 1 was wiped: start it with --join");
   Node a(1, options_of(1, free_port(), {{{2}, at(port)}}));
   REQUIRE(a.events.wait([](const Heard& heard) { return heard.refusals.size() >= 2; }));
   CHECK(a.events.heard().refusals.front() == "node 1 was wiped: start it with --join");
-  CHECK(a.lines.count("a peer refuses this node") == 1);
+  CHECK(a.lines.count("a peer refuses this node") == 0);  // the owner logs it
   CHECK(a.events.heard().ups.empty());
   CHECK_FALSE(a.stats(2).up);
   b.events.refuse_with("");

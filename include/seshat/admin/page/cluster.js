@@ -20,7 +20,7 @@ function places(ids) {
 
 // ---- Nodes --------------------------------------------------------------------------------------
 
-const isUp = node => node.up && !node.unreachable;
+const isUp = node => node.up && !node.unreachable && !node.paused;
 
 // The leader of the latest term; undefined: nobody leads.
 function leaderIn({ nodes }) {
@@ -32,6 +32,7 @@ function leaderIn({ nodes }) {
 function roleText(state, id, node) {
   if (node.unreachable) return "can't be reached";
   if (!node.up) return "offline";
+  if (node.paused) return "paused";
   if (node.role === "leader") return leaderIn(state) === id ? "leader" : "leader of an old term";
   if (node.role === "follower") {
     const isLearner = node.members?.learners?.includes(Number(id));
@@ -40,7 +41,7 @@ function roleText(state, id, node) {
     );
   }
   const voters = node.members?.voters?.length || Object.keys(state.nodes).length;
-  return `${node.role}: ${node.votes.length} of ${voters} votes`;
+  return `${node.role}: ${node.votes.length} vote${node.votes.length === 1 ? "" : "s"}, needs ${Math.floor(voters / 2) + 1}`;
 }
 
 // A part (0 to 1) of a circle, clockwise from the top.
@@ -50,6 +51,8 @@ function arc(x, y, r, part) {
   const end = `${short(x + r * Math.sin(angle))} ${short(y - r * Math.cos(angle))}`;
   return path(`M${x} ${y - r}A${r} ${r} 0 ${part > 0.5 ? 1 : 0} 1 ${end}`, { class: "timer" });
 }
+
+const compact = new Intl.NumberFormat("en-US", { notation: "compact" });
 
 function drawNode(state, id, { x, y }, { time, picked }) {
   const node = state.nodes[id];
@@ -72,9 +75,11 @@ function drawNode(state, id, { x, y }, { time, picked }) {
     circle("track", r + 6),
     left > 0 ? arc(x, y, r + 6, left) : "",
     circle("body term", r),
-    label(x, y + 2, id, { class: "name" }),
-    label(x, y + 18, `term ${node.term}`),
+    label(x, y - 5, id, { class: "name" }),
+    label(x, y + 9, `term ${node.term}`),
+    label(x, y + 21, `log ${node.last < 1e5 ? node.last : compact.format(node.last)}`),
     label(middle, y === kRing.top ? y - r - 18 : y + r + 24, role, { class: "role" }),
+    kind === "leader" ? label(x + r + 2, y - r + 2, "★", { class: "star" }) : "",
   );
 }
 
@@ -109,11 +114,16 @@ const messageClass = ({ message }) => [
 const messageName = ({ message, from, to, lost }) =>
   `${message} from node ${from} to node ${to}${lost ? ", lost" : ""}`;
 
+// A live page slows messages down, so a reply has to wait until its request is seen to arrive.
+const departureOf = ({ message, startAt }, travel) =>
+  startAt + (message.endsWith("Reply") ? travel : 0);
+
 // How far a message has come, from 0 to 1. A lost one ends halfway.
 function progressOf(message, time, travel) {
   const known = message.endAt < Infinity ? message.endAt - message.startAt : 20;
   const whole = Math.max(known, travel);
-  const part = whole > 0 ? Math.min(Math.max((time - message.startAt) / whole, 0), 1) : 0.5;
+  const passed = time - departureOf(message, travel);
+  const part = whole > 0 ? Math.min(Math.max(passed / whole, 0), 1) : 0.5;
   return message.lost ? 0.15 + part * 0.4 : part;
 }
 
@@ -121,7 +131,7 @@ function progressOf(message, time, travel) {
 // the line, so that two that meet don't cover each other.
 function drawMessage(message, at, { position, time, picked }, travel) {
   const [from, to] = [at[message.from], at[message.to]];
-  if (!from || !to) return "";
+  if (!from || !to || (travel > 0 && time < departureOf(message, travel))) return "";
   const [dx, dy] = [to.x - from.x, to.y - from.y];
   const length = Math.hypot(dx, dy);
   const edge = (kRing.node + 12) / length;
@@ -156,13 +166,16 @@ const messageShape = ({ message }, turn) =>
     ? tag("circle", { r: 3.5 })
     : path("M-6-5H3L8 0L3 5H-6Z", { transform: `rotate(${turn})` });
 
-// In a live cluster, one message in 300 ms stands for all that go the same way.
-function thinned(messages) {
+// In a live cluster, one message in 300 ms stands for all of its kind that go the same way. That
+// is the first one, also after it has arrived: otherwise the next one would take its place.
+function thinned({ messages }, flying) {
+  const slotOf = ({ from, to, message, startAt }) =>
+    `${from}>${to} ${message} ${Math.floor(startAt / 300)}`;
   const seen = new Set();
-  return messages.filter(({ from, to, startAt, lost }) => {
-    const slot = `${from}>${to} ${Math.floor(startAt / 300)}`;
-    return lost || (!seen.has(slot) && seen.add(slot));
-  });
+  const first = flying.length > 0 ? messages.sentUpTo(flying[0].start) - 1 : 0;
+  for (let i = first - 1; messages.list[i]?.startAt > flying[0]?.startAt - 300; i--)
+    seen.add(slotOf(messages.list[i]));
+  return flying.filter(one => one.lost || (!seen.has(slotOf(one)) && seen.add(slotOf(one))));
 }
 
 function drawCluster(run, view) {
@@ -172,7 +185,9 @@ function drawCluster(run, view) {
   const flying = run.model.messages.flying(position, time, run.linger, run.travel);
   const isShown = message =>
     all || !isQuiet(message) || [message.start, message.end].includes(position);
-  const shown = run.travel ? thinned(flying) : flying.filter(isShown);
+  const shown = run.travel
+    ? thinned(run.model, flying).filter(({ message }) => all || message !== "HeartbeatReply")
+    : flying.filter(isShown);
   const height = Math.max(kRing.top, ...ids.map(id => at[id].y)) + kRing.node + 34;
   return tag(
     "svg",

@@ -101,6 +101,7 @@ const kRoleEvents = new Set([
   "crash",
   "stop",
   "start",
+  "paused",
   "unreachable",
 ]);
 
@@ -196,19 +197,15 @@ function describeEntry({ model }, id, index, { state, position, time }) {
 
 // ---- Requests and properties --------------------------------------------------------------------
 
-const kAnswers = {
-  open: "It was not answered. The client can't know whether it took effect.",
-  failed: "The client got an error.",
-  done: "The client got its answer. A write is answered only when it is committed and applied.",
-};
-
 function describeRequest({ model }, key) {
   const request = model.requests.get(key);
   if (!request) return null;
   const isAnswered = request.answered < Infinity;
   const took = isAnswered && short(request.took ?? request.doneAt - request.at);
   return {
-    title: `Client ${request.client}: ${request.text ?? "a request"}`,
+    title: request.isRedirected
+      ? `Node ${request.node} sent the client to the leader`
+      : `Client ${request.client}: ${request.text ?? "a request"}`,
     at: request.at,
     text: kAnswers[outcomeOf(request)],
     rows: [
@@ -275,12 +272,13 @@ function rowsMarkup(rows) {
   );
 }
 
-function causesMarkup(model, causes) {
-  const items = causes.map(at => {
-    const time = tag("span", {}, moment(model.at(at).at));
-    return tag("li", {}, goTo(at, `${time} ${escaped(explain(model.at(at)).title)}`));
+function eventsMarkup(model, positions) {
+  const items = positions.map(at => {
+    const event = model.at(at);
+    const text = `${tag("span", {}, moment(event.at))} ${escaped(explain(event).title)}`;
+    return tag("li", { class: event.commitsOld && "mistake" }, goTo(at, text));
   });
-  return "<h3>What led to it</h3>" + tag("ol", {}, items);
+  return tag("ol", { class: "events" }, items);
 }
 
 const kWaiting = {
@@ -305,7 +303,7 @@ function detailsMarkup(run, key, view) {
     rows?.length ? rowsMarkup(rows) : "",
     paper ? paperMarkup(paper) : "",
     more || "",
+    causes.length > 0 ? "<h3>What led to it</h3>" + eventsMarkup(run.model, causes) : "",
     code.map(codeMarkup).join(""),
-    causes.length > 0 ? causesMarkup(run.model, causes) : "",
   ].join("");
 }

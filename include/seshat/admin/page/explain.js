@@ -24,6 +24,26 @@ const entries = (first, last) =>
   first === last || last === undefined ? `entry ${first}` : `entries ${first} to ${last}`;
 const nodes = list => (list?.length ? list.join(", ") : "none");
 const upTo = e => `up to entry ${e.last}`;
+const who = e => `Node ${e.node}${e.losesLeader ? ", the leader," : ""}`;
+
+const kAnswers = {
+  open: "It was not answered. The client can't know whether it took effect.",
+  failed: "The request may have had no effect, or an unknown one. The error says which.",
+  redirected: "This node does not lead, so it answers MOVED. The client asks the leader next.",
+  done: "A write is answered when it is committed and applied. It survives the crash of any minority.",
+};
+
+// Instead of the row `committed`.
+const kCommitOfOldTerm = {
+  title: e =>
+    `The mistake: node ${e.node}, the leader of term ${e.term}, counts entry ${e.last} of the ` +
+    `earlier term ${e.commitsOld} as committed`,
+  paper: "5.4.2",
+  code: "advance_commit",
+  why: () =>
+    "A majority has the entry, but that is not enough: a node whose log ends in a later term can " +
+    "still win an election and replace it (Figure 8). A leader may count only entries of its own term.",
+};
 
 const kKinds = {
   start: {
@@ -37,7 +57,7 @@ const kKinds = {
         : "It starts as a follower with an empty log, as every new node does.",
   },
   crash: {
-    title: e => `Node ${e.node} crashed`,
+    title: e => `${who(e)} died`,
     paper: "5.5",
     code: "synced",
     why: () =>
@@ -45,11 +65,22 @@ const kKinds = {
       "answers.",
   },
   stop: {
-    title: e => `Node ${e.node} stopped`,
+    title: e => `${who(e)} stopped`,
     paper: "5.5",
     code: "synced",
     why: () =>
       "Its process ended in an orderly way. The others continue if they are still a majority.",
+  },
+  paused: {
+    title: e => `${who(e)} was paused`,
+    paper: "5.5",
+    why: () => "Its process is frozen. The others can't tell that from a crash.",
+  },
+  resumed: {
+    title: e => `Node ${e.node} runs again`,
+    paper: "5.1",
+    code: "admit_term",
+    why: () => "It still has its old term and role. The first message of a later term changes them.",
   },
   follower: {
     title: e =>
@@ -217,7 +248,8 @@ const kKinds = {
   partition: {
     title: e =>
       e.sides?.length > 1
-        ? `The network split: ${e.sides.map(side => side.join(", ")).join(" | ")}`
+        ? `The network split${e.losesLeader ? " and cut the leader off" : ""}: ` +
+          e.sides.map(side => `node${side[1] ? "s" : ""} ${side.join(", ")}`).join(" apart from ")
         : "The network is whole again",
     paper: "5.4",
     code: "tick_leader",
@@ -239,15 +271,13 @@ const kKinds = {
   },
   reply: {
     title: e =>
-      `Client ${e.client} got ` +
-      `${e.ok === false ? "an error" : "its answer"}${e.text ? ": " + e.text : ""}`,
+      isRedirection(e)
+        ? `Node ${e.node} sent the client to the leader`
+        : `Client ${e.client} got ` +
+          `${e.ok === false ? "an error" : "its answer"}${e.text ? ": " + e.text : ""}`,
     paper: "8",
     code: "applied read",
-    why: e =>
-      e.ok === false
-        ? "The request may have had no effect, or an unknown one. The text says which."
-        : "A write is answered when it is committed and applied. It survives the crash of any " +
-          "minority.",
+    why: e => kAnswers[isRedirection(e) ? "redirected" : e.ok === false ? "failed" : "done"],
   },
   state: {
     title: e => `Node ${e.node} reported its full state`,
@@ -257,6 +287,7 @@ const kKinds = {
     title: () => "The addresses of the members are known",
     why: () => "The page listens to each of them.",
   },
+  processes: { title: () => "The script of the cluster reported the state of its processes" },
   figures: { title: e => `Node ${e.node} reported its figures` },
   left_out: {
     title: e => `Node ${e.node} left out ${e.count} events`,
@@ -264,14 +295,14 @@ const kKinds = {
       "There were more events than the page could receive. The next full state makes up for them.",
   },
   unreachable: {
-    title: e => `Node ${e.node} can't be reached from this browser`,
+    title: e => `${who(e)} can't be reached from this browser`,
     paper: "5.5",
     why: () =>
       "It may be down, or only the way to it is interrupted. What is shown of it is what it " +
       "said last.",
   },
   reachable: {
-    title: e => `Node ${e.node} can be reached again`,
+    title: e => `Node ${e.node} is back`,
     why: () => "The page receives its events.",
   },
   removed: {
@@ -355,14 +386,15 @@ const whyLost = why =>
 
 // What happened: {title, why, paper, code}.
 function explain(event) {
-  const row = kKinds[event.kind] ?? { title: e => `Node ${e.node}: ${e.kind}` };
+  const kind = event.commitsOld ? kCommitOfOldTerm : kKinds[event.kind];
+  const row = kind ?? { title: e => `Node ${e.node}: ${e.kind}` };
   const message = kMessages[event.message];
   const about = event.kind === "sent" || event.kind === "received" ? message : null;
   const reason = event.why && event.kind !== "lost" ? sentence(event.why) + " " : "";
   return {
     title: row.title(event),
     why: reason + (about?.text ?? row.why?.(event) ?? (event.text ? sentence(event.text) : "")),
-    paper: event.paper ?? about?.paper ?? row.paper,
+    paper: (!event.commitsOld && event.paper) || (about?.paper ?? row.paper),
     code: (about?.code ?? row.code ?? "").split(" ").filter(Boolean),
   };
 }
@@ -420,15 +452,39 @@ function isQuiet(event) {
   return kQuiet.has(event.kind) || (event.message ?? "").startsWith("Heartbeat");
 }
 
+// The position of the fault that ended the last leader's work before `position`; -1: there is none.
+function lossBefore(model, position) {
+  const elected = model.marks.election.findLast(at => at < position) ?? -1;
+  const isLoss = at => at > elected && at < position && model.at(at).losesLeader;
+  const loss = model.marks.fault.findLast(isLoss) ?? -1;
+  return loss >= 0 && !wasUndone(model, loss, position) ? loss : -1;
+}
+
+// Whether the leader was back before anybody missed it.
+function wasUndone(model, loss, position) {
+  const { node } = model.at(loss);
+  for (let at = loss + 1; at <= position && at < model.end; at++) {
+    const event = model.at(at);
+    if (kElectionKinds.has(event.kind)) return false;
+    const hasReturned = event.node === node && /^(resumed|reachable)$/.test(event.kind);
+    if (node ? hasReturned : event.kind === "partition" && !(event.sides?.length > 1)) return true;
+  }
+  return false;
+}
+
+const kElectionKinds = new Set(["pre_candidate", "candidate", "vote_given", "leader"]);
+
 // What led to an event: everything that could have influenced it, because it happened earlier on the
 // same node, or on a node whose message arrived in time (Lamport's happened-before). Only decisions
-// are returned, the latest `limit` of them.
+// are returned, the latest `limit` of them, and the last mistake. An election begins with the loss of
+// the leader, although no message tells of it.
 function causesOf(model, position, around = [], limit = 12) {
   const event = model.at(position);
   const reached = { [event.node]: position }; // node -> its latest event that could matter
   for (const node of around) reached[node] = position; // further nodes to begin with
+  const loss = kElectionKinds.has(event.kind) ? lossBefore(model, position) : -1;
   const causes = [];
-  for (let at = position - 1; at >= model.first && causes.length < limit; at--) {
+  for (let at = position - 1; at >= model.first && at > loss && causes.length < limit; at--) {
     const earlier = model.at(at);
     const global = !earlier.node && earlier.kind !== "lost";
     if (!global && !(at <= (reached[earlier.node] ?? -1))) continue;
@@ -437,8 +493,9 @@ function causesOf(model, position, around = [], limit = 12) {
       if (sent) reached[sent.from] = Math.max(reached[sent.from] ?? -1, sent.start);
     }
     if (isFirstStart(earlier)) continue;
-    if (kDecisive.has(earlier.kind) && !earlier.pre && earlier.kind !== "violation")
-      causes.push(at);
+    if (isDecisive(earlier) && earlier.kind !== "violation") causes.push(at);
   }
-  return causes.reverse();
+  const mistakes = model.marks.decisive.filter(at => at < position && model.at(at).commitsOld);
+  const all = new Set([...causes, ...(loss < 0 ? [] : [loss]), ...mistakes.slice(-1)]);
+  return [...all].sort((a, b) => a - b);
 }

@@ -11,6 +11,9 @@ const kSigns = {
   crash: "✕",
   stop: "✕",
   start: "↑",
+  reachable: "↑",
+  resumed: "↑",
+  paused: "‖",
   vote_given: "✓",
   vote_refused: "–",
   truncated: "✂",
@@ -32,6 +35,8 @@ const kRoleKinds = new Set([
   "state",
   "reachable",
   "unreachable",
+  "paused",
+  "resumed",
 ]);
 
 function bandsOf({ model, live }, id, from, to) {
@@ -138,6 +143,7 @@ const kOutcomes = { open: "no answer yet", failed: "error", done: "answered" };
 
 function outcomeOf(request) {
   if (request.answered === Infinity) return "open";
+  if (request.isRedirected) return "redirected";
   return request.ok === false ? "failed" : "done";
 }
 
@@ -153,7 +159,8 @@ function drawRequests({ model }, scale, view) {
     if (line < 0) return "";
     lineEnds[line] = x + width + 2;
     const outcome = outcomeOf(request);
-    const text = `Client ${request.client}: ${request.text ?? "request"}, ${kOutcomes[outcome]}`;
+    const result = kOutcomes[outcome] ?? `node ${request.node} sent the client to the leader`;
+    const text = `Client ${request.client}: ${request.text ?? "request"}, ${result}`;
     return tag(
       "g",
       laneItem(["request", outcome], "q:" + request.key, request.asked, view, text),
@@ -259,10 +266,8 @@ function drawLanes(run, view, width) {
 // Who led from when: [time, term]. A live page may have missed the first election.
 function reignsOf(model) {
   const reigns = model.marks.election.map(at => [model.at(at).at, model.at(at).term]);
-  const early = model.stateAt(
-    Math.min(model.first + 200, (model.marks.election[0] ?? model.end) - 1),
-  );
-  const leader = early.nodes[leaderIn(early)];
+  const early = model.events.slice(0, Math.min(200, (model.marks.election[0] ?? model.end) - model.first));
+  const leader = early.find(({ kind, role }) => kind === "state" && role === "leader");
   return leader ? [[model.startTime, leader.term], ...reigns] : reigns;
 }
 

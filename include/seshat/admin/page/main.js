@@ -6,8 +6,14 @@ const kNewsMs = 20000;
 
 const kGroupNames = ["the system group (members)", "the data group (keys)"];
 
+const kDataGroup = 1;
+
 const textOf = id => document.getElementById(id)?.textContent ?? "";
 const aboutOf = id => JSON.parse(textOf(id) || "{}");
+
+const kReadWhilePlaying = new Set(["pre_candidate", "request", "reply", "committed", "lost"]);
+const isWorthReading = event =>
+  isDecisive(event) || (kReadWhilePlaying.has(event.kind) && !isQuiet(event));
 
 class Page {
   constructor(runs) {
@@ -32,7 +38,7 @@ class Page {
   showTitle() {
     const { title, command } = this.runs[0].about;
     if (!title) return;
-    document.title = `${title} - Raft at work`;
+    document.title = `${title} - Seshat`;
     document.getElementById("subtitle").innerHTML =
       this.runs.length > 1
         ? this.compare()
@@ -71,6 +77,18 @@ class Page {
     else this.player.seek(this.player.time);
   }
 
+  // A live page has two views: the story, and all details. #dense opens the second one.
+  tellStory(isStory) {
+    this.runs[0].isStory = isStory;
+    document.body.classList.toggle("story", isStory);
+    document.getElementById("view").textContent = isStory ? "Show all details" : "Show the story";
+    history.replaceState(null, "", isStory ? location.pathname : "#dense");
+    if (!isStory) return this.draw();
+    if (this.runs[0].group !== kDataGroup) this.useGroup(kDataGroup);
+    this.picked = null;
+    this.player.follow();
+  }
+
   runOf(element) {
     const id = element.closest(".run")?.dataset.run;
     return this.runs.find(run => String(run.id) === id) ?? this.picked?.run ?? this.runs[0];
@@ -78,11 +96,16 @@ class Page {
 
   click(event) {
     const target = event.target.closest(
-      "[data-pick], [data-go], [data-close], [data-copy], [data-zoom]",
+      "[data-pick], [data-go], [data-close], [data-copy], [data-zoom], [data-press]",
     );
     if (!target) return;
     const run = this.runOf(target);
-    const { pick: key, go, zoom, close, copy } = target.dataset;
+    const { pick: key, go, zoom, close, copy, press } = target.dataset;
+    if (press) {
+      this.player.follow();
+      return this.live.press(press);
+    }
+    if (run.isStory) this.tellStory(false); // explanations are a part of the details
     if (key) this.pick(run, key);
     if (go) this.goTo(run, Number(go));
     if (zoom) for (const one of this.runs) one.span *= Number(zoom);
@@ -114,8 +137,7 @@ class Page {
   pick(run, key) {
     this.picked = { run, key };
     if (!this.player.following) this.player.stop();
-    if (matchMedia("(max-width: 1000px)").matches)
-      this.details.scrollIntoView({ block: "nearest" });
+    this.details.scrollIntoView({ block: "nearest" });
   }
 
   key(event) {
@@ -132,6 +154,7 @@ class Page {
       event.preventDefault();
       target.dispatchEvent(new MouseEvent("click", { bubbles: true }));
     } else if (target && movePick(event)) event.preventDefault();
+    else if (this.runs[0].isStory) return;
     else if (event.key === "Escape") {
       this.unpick();
       this.draw();
@@ -160,10 +183,10 @@ class Page {
     }
     if (calmly) return;
     this.player.draw();
-    this.explain();
+    if (!this.runs[0].isStory) this.explain();
   }
 
-  // What was picked, else the current step. While it plays, only what is decisive, so that it can be read.
+  // What was picked, else the current step. While it plays, only some steps, so that they can be read.
   explain() {
     const { player, picked } = this;
     const run = picked?.run ?? player.run;
@@ -188,9 +211,10 @@ class Page {
       return (
         "e:" + (player.isExact && run === player.run ? at : lastEvent(run.model, at, isTelling))
       );
+    if (player.playing) return "e:" + lastEvent(run.model, at, isWorthReading);
     const news = this.newsOf(run.model, at);
     const isOld = player.time - (run.model.at(news)?.at ?? 0) > kNewsMs;
-    const leader = player.following && isOld && leaderIn(state);
+    const leader = isOld && leaderIn(state);
     return leader ? "n:" + leader : "e:" + news;
   }
 
@@ -203,21 +227,27 @@ class Page {
     return model.at(news).at - model.at(elected).at < 3000 ? elected : news;
   }
 
-  // #step=812, #election, #lost, #fault or #violation opens a replay there. Otherwise it begins when
-  // all nodes have started.
+  // #step=812, #election, #lost, #fault or #violation opens a replay there. Otherwise it begins just
+  // before the first election.
   startReplay() {
     const [kind, step] = location.hash.slice(1).split("=");
-    const { model } = this.runs[0];
-    const isFirst = event => event.kind !== "start" && !isQuiet(event);
-    const started = lastEvent(model, model.events.findIndex(isFirst) - 1, event => !isQuiet(event));
+    const { model, pace } = this.runs[0];
     const position = kind === "step" ? Number(step) : this.player.marksOf(kind)?.[0];
-    this.player.go(position ?? started);
+    if (position !== undefined) return this.player.go(position);
+    const elected = model.marks.election[0] ?? -1;
+    const asks = event => event.kind === "pre_candidate" && event.node === model.at(elected).node;
+    const begin = model.at(lastEvent(model, elected, asks)) ?? model.at(elected);
+    this.player.seek((begin?.at ?? model.startTime) - 4 * pace);
   }
 
   // The cluster is drawn 20 times a second, everything else 4 times. Nothing is drawn in a hidden window.
   startLive() {
     const [run] = this.runs;
-    const live = new Live(run);
+    const live = (this.live = new Live(run));
+    const view = document.getElementById("view");
+    view.hidden = false;
+    view.onclick = () => this.tellStory(!run.isStory);
+    this.tellStory(location.hash !== "#dense");
     let drawn = 0;
     let complete = 0;
     const frame = now => {
@@ -236,15 +266,21 @@ class Page {
   }
 }
 
+// For the browser's console, and for tests.
+let page;
+
 function start() {
   const recorded = ["", "-2"]
     .map(suffix => [aboutOf("about" + suffix), parseEvents(textOf("events" + suffix))])
     .filter(([, events]) => events.length > 0);
-  if (recorded.length > 0)
-    return new Page(
-      recorded.map(([about, events], i) => new Run(i + 1, about, events)),
-    ).startReplay();
-  if (location.protocol.startsWith("http")) return new Page([new Run(1, {}, [])]).startLive();
+  if (recorded.length > 0) {
+    page = new Page(recorded.map(([about, events], i) => new Run(i + 1, about, events)));
+    return page.startReplay();
+  }
+  if (location.protocol.startsWith("http")) {
+    page = new Page([new Run(1, {}, [])]);
+    return page.startLive();
+  }
   document.getElementById("subtitle").textContent =
     "This file contains no recorded events. `make sim-show` writes it with a simulated run.";
 }

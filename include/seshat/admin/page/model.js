@@ -26,10 +26,27 @@ const kDecisive = new Set([
   "members",
   "unreachable",
   "reachable",
+  "paused",
+  "resumed",
   "violation",
 ]);
+const isDecisive = event => (kDecisive.has(event.kind) && !event.pre) || event.commitsOld;
 
-const kFaults = new Set(["crash", "stop", "start", "partition", "fault", "unreachable"]);
+const kSilences = new Set(["crash", "stop", "paused", "unreachable"]);
+const kFaults = new Set([...kSilences, "start", "partition", "fault"]);
+
+// Whether this event ends the work of a leader. state: before the event.
+function losesLeader(event, { nodes }) {
+  const isReplaced = id =>
+    Object.values(nodes).some(other => other.role === "leader" && other.term > nodes[id].term);
+  const leads = id => nodes[id]?.role === "leader" && nodes[id].up && !isReplaced(id);
+  if (event.kind !== "partition") return kSilences.has(event.kind) && leads(event.node);
+  const isMinority = side => 2 * side.length <= Object.keys(nodes).length;
+  return (event.sides ?? []).some(side => side.some(leads) && isMinority(side));
+}
+
+// The reply MOVED, which is not a fault.
+const isRedirection = reply => reply.ok === false && /^MOVED/.test(reply.text);
 
 // A new node: it has not taken part in any term yet.
 const isFirstStart = event => event.kind === "start" && !event.term;
@@ -54,6 +71,7 @@ const kUnknownNode = {
   members: null,
   figures: null,
   unreachable: false,
+  paused: false,
 };
 
 // ---- Logs as runs of terms ----------------------------------------------------------------------
@@ -115,6 +133,7 @@ const kEffects = {
   }),
   crash: (node, e, at) => ({
     up: false,
+    paused: false,
     role: "follower",
     leader: 0,
     timer: null,
@@ -170,6 +189,8 @@ const kEffects = {
     progress: e.progress ?? node.progress,
   }),
   figures: (node, e) => ({ figures: e }),
+  paused: () => ({ paused: true }),
+  resumed: () => ({ paused: false }),
   // A live page has noticed this itself. It ends with the next full state.
   unreachable: () => ({ unreachable: true }),
 };
@@ -185,7 +206,7 @@ function nextState(state, event) {
   const node = state.nodes[event.node] ?? kUnknownNode;
   const change = kEffects[event.kind]?.(node, event, event.at) ?? {};
   const term = event.term ?? node.term;
-  const up = event.kind === "crash" || event.kind === "stop" ? false : (change.up ?? true);
+  const up = change.up ?? (node.up || event.kind === "reachable");
   return { ...state, nodes: { ...state.nodes, [event.node]: { ...node, ...change, up, term } } };
 }
 
@@ -203,7 +224,7 @@ class Model {
     this.messages = new Messages();
     this.requests = new Map(); // "client/number" -> request
     this.origins = new Map(); // "index/term" -> position of the event that made the entry
-    this.marks = { election: [], lost: [], violation: [], fault: [], decisive: [] };
+    this.marks = { election: [], lost: [], violation: [], fault: [], decisive: [], write: [] };
     this.loads = new Map(); // node -> [time, requests a second], of the last minutes
     this.checks = new Checks();
   }
@@ -230,6 +251,8 @@ class Model {
     event.at = Math.max(event.at ?? event.time, this.endTime);
     const before = this.latest;
     this.latest = nextState(before, event);
+    if (losesLeader(event, before)) event.losesLeader = true;
+    if (event.kind === "committed") this.noteOldTerm(event);
     this.events.push(event);
     if (this.events.length % kCheckpointEvery === 0) this.checkpoints.push(this.latest);
     this.messages.see(event, position);
@@ -240,6 +263,15 @@ class Model {
     }
     if (this.events.length > this.keep) this.forget();
     return position;
+  }
+
+  // The mistake of Figure 8: a leader is the first to commit an entry, and that is of an earlier
+  // term. A live page misses events, so it can't know who was the first.
+  noteOldTerm(event) {
+    const node = this.latest.nodes[event.node];
+    const term = termAt(node, event.last);
+    const isFirst = this.keep === Infinity && event.last > this.checks.committed.last;
+    if (node.role === "leader" && isFirst && term > 0 && term < node.term) event.commitsOld = term;
   }
 
   noteRequest(event, position) {
@@ -259,7 +291,9 @@ class Model {
         ok: event.ok,
         answer: event.text,
         took: event.took,
+        isRedirected: isRedirection(event),
       });
+      if (known.write) this.marks.write.push(position);
     }
   }
 
@@ -270,7 +304,7 @@ class Model {
 
   mark(event, position) {
     if (event.kind === "figures") this.noteLoad(event);
-    if (kDecisive.has(event.kind) && !event.pre) this.marks.decisive.push(position);
+    if (isDecisive(event)) this.marks.decisive.push(position);
     if (event.kind === "leader") this.marks.election.push(position);
     if (event.kind === "lost") this.marks.lost.push(position);
     if (event.kind === "violation") this.marks.violation.push(position);
@@ -357,9 +391,11 @@ class Messages {
 
   // An acknowledgement that says nothing new about the log answers a heartbeat.
   nameAnswer(event) {
+    const back = event.to + ">" + event.node;
+    if (event.message === "AppendEntries" && !this.matches.has(back)) this.matches.set(back, 0);
     if (event.message !== "AppendEntriesReply" || !event.ok) return;
     const way = event.node + ">" + event.to;
-    if (this.matches.get(way) === event.match) event.message = "HeartbeatReply";
+    if ((this.matches.get(way) ?? event.match) === event.match) event.message = "HeartbeatReply";
     this.matches.set(way, event.match);
   }
 
@@ -381,15 +417,16 @@ class Messages {
   }
 
   // Messages that are under way after the event at `position`, and those lost up to `linger` ms ago.
-  // Each counts as under way for at least `travel` ms.
+  // Each counts as under way for at least `travel` ms, and a reply for twice as long.
   flying(position, time, linger, travel = 0) {
     const found = [];
     for (let i = this.sentUpTo(position) - 1; i >= 0; i--) {
       const message = this.list[i];
       if (time - message.startAt > kLongestTravelMs) break;
       const known = message.endAt < Infinity || time - message.startAt < 50;
+      const shownMs = message.message.endsWith("Reply") ? 2 * travel : travel;
       const travels =
-        (known && message.end > position) || (!message.lost && time - message.startAt < travel);
+        (known && message.end > position) || (!message.lost && time - message.startAt < shownMs);
       const wasLost = message.lost && message.end <= position && time - message.endAt <= linger;
       if (travels || wasLost) found.push(message);
     }

@@ -53,7 +53,7 @@ class Player {
     return [
       '<div class="timeline"><div class="overview"></div>',
       '<input type="range" step="any" aria-label="Time"></div><div class="controls">',
-      tag("div", { class: "steps" }, kButtons.map(button)),
+      tag("div", { class: "moves" }, kButtons.map(button)),
       this.run.live ? '<button data-do="follow" class="follow">Live</button>' : "",
       '<output></output><div class="more">',
       tag("select", { "aria-label": "Speed" }, kSpeeds.map(option)),

@@ -37,8 +37,10 @@ const kClusterLegend = legend([
     exampleNode,
     "node, in the colour of its term. Its ring is the time left until it starts an election",
   ],
-  [exampleMessage("append"), "entries"],
+  [exampleMessage("append"), "writes (log entries)"],
+  [exampleMessage("append answer"), "“I have it on disk”"],
   [exampleMessage("vote"), "votes"],
+  [mark(tag("g", { class: "message beat" }, tag("circle", { cx: 10, cy: 10, r: 4 }))), "heartbeat"],
   [exampleMessage("lost"), "lost"],
 ]);
 const kLogsLegend = legend([
@@ -49,12 +51,19 @@ const kLogsLegend = legend([
   ["", "The number in an entry is its term."],
   ["", "match, next: what the leader knows about a follower."],
 ]);
+const exampleRequest = name =>
+  mark(tag("g", { class: "request " + name }, tag("rect", { x: 1, y: 6, width: 18, height: 8 })));
 const kLanesLegend = legend([
+  [exampleRequest("done"), "request, answered"],
+  [exampleRequest("redirected"), "client sent to the leader (MOVED)"],
+  [exampleRequest("failed"), "error"],
+  [exampleRequest("open"), "no answer"],
   ["★ ", "leader"],
   ["? ", "candidate"],
   ["✓ ", "vote"],
   ["✕ ", "crash or lost message"],
   ["↑ ", "start"],
+  ["‖ ", "pause"],
   ["✂ ", "entries removed"],
 ]);
 
@@ -66,9 +75,11 @@ const kZoom =
 const kFigures = [
   ["cluster", "The cluster", kClusterLegend],
   ["logs", "The logs", kLogsLegend],
-  ["properties", "The five properties of Figure 3", ""],
+  ["properties", "The five properties of Raft", ""],
   ["lanes", "What happened when" + kZoom, kLanesLegend],
   ["nodes", "What each node believes", ""],
+  ["steps", "How it works", ""],
+  ["news", "Faults and elections", ""],
 ];
 
 // ---- The run ------------------------------------------------------------------------------------
@@ -76,7 +87,9 @@ const kFigures = [
 class Run {
   // recorded: the events of a replay; none for a live cluster.
   constructor(id, about, recorded) {
-    Object.assign(this, { id, about, recorded, live: recorded.length === 0 });
+    Object.assign(this, { id, about, recorded, live: recorded.length === 0, isStory: false });
+    this.processes = null; // what `make cluster` says about its nodes; null: there are no buttons
+    this.pressed = ""; // what went wrong with the last button
     this.groups = groupsOf(recorded);
     const broken = recorded.find(event => event.kind === "violation");
     this.useGroup(broken?.group ?? this.groups[this.groups.length - 1] ?? 1);
@@ -103,7 +116,7 @@ class Run {
   fit(following = false) {
     this.pace = this.model.messages.typicalTravel();
     this.linger = following ? 1500 : this.pace * 1.5;
-    this.travel = following ? 700 : 0;
+    this.travel = following ? 600 : 0;
     this.span ??= this.live ? 10000 : Math.max(this.pace * 30, 20); // what the diagram shows
   }
 
@@ -117,11 +130,17 @@ class Run {
         { class: name },
         tag("h3", {}, title),
         tag("div", { class: "picture", "data-picks": "" }),
+        name === "cluster" ? tag("div", { class: "buttons" }) : "",
         caption && tag("figcaption", {}, caption),
       ),
     );
-    this.element.innerHTML = tag("h2", {}, escaped(this.about.title ?? "")) + figures.join("");
+    this.element.innerHTML =
+      tag("h2", {}, escaped(this.about.title ?? "")) +
+      tag("p", { class: "headline" }) +
+      figures.join("");
     parent.append(this.element);
+    this.headline = this.element.querySelector(".headline");
+    this.buttons = this.element.querySelector(".buttons");
     this.pictures = Object.fromEntries(
       kFigures.map(([name]) => [name, this.element.querySelector(`.${name} .picture`)]),
     );
@@ -146,9 +165,16 @@ class Run {
 
   // calmly: only the picture of the cluster, which moves all the time.
   draw(view, calmly) {
-    const { cluster, logs, properties, nodes, lanes } = this.pictures;
+    const { cluster, logs, properties, nodes, lanes, steps, news } = this.pictures;
     show(cluster, drawCluster(this, view));
+    show(this.headline, drawHeadline(view));
     if (calmly) return;
+    show(this.buttons, drawButtons(this, { state: this.model.latest }));
+    if (this.isStory) {
+      show(steps, drawSteps(this, view));
+      show(news, drawNews(this, view));
+    }
+    if (this.isStory || this.widths.lanes <= kLane.left) return; // the others are hidden
     const still = `${this.model.end} ${view.position} ${view.picked} ${this.widths.logs}`;
     if (still !== this.drawn) {
       show(logs, drawLogs(this, view, this.widths.logs));
@@ -190,7 +216,7 @@ function drawProperties({ model }, view) {
 const kLoadMs = 120000;
 
 const kBeliefs = [
-  ["role", node => (node.unreachable ? "can't be reached" : node.up ? node.role : "offline")],
+  ["role", node => (isUp(node) ? node.role : roleText(null, null, node))],
   ["term", node => node.term],
   ["leader", node => (node.leader ? "node " + node.leader : "unknown")],
   ["log ends at", node => number(node.last)],

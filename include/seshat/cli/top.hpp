@@ -1,0 +1,506 @@
+// seshat/cli/top.hpp - `seshat top`: one screen that shows what a cluster does, once a second.
+//
+//   NODE  ADDRESS         ROLE       OPS/S     P50     P99  LAG  CLIENTS  MEMORY
+//      1  127.0.0.1:6379  leader    21,450  <2.1ms  <8.2ms    0       51  92.4MB
+//      2  127.0.0.1:6380  follower       0       -       -   12        1  80.1MB
+//
+//   any node ── SESHAT.STATUS ──────────────> nodes and their roles
+//   each node ── INFO, LATENCY HISTOGRAM ───> what it has answered since the last page
+//   the leader ── SCAN, MEMORY USAGE ───────> the largest keys, kKeysAtOnce keys for each page
+//
+// Threads: top() blocks its caller.
+#ifndef SESHAT_CLI_TOP_HPP
+#define SESHAT_CLI_TOP_HPP
+
+#include <poll.h>
+#include <sys/ioctl.h>
+#include <termios.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <array>
+#include <chrono>
+#include <csignal>
+#include <cstddef>
+#include <cstdint>
+#include <functional>
+#include <iterator>
+#include <map>
+#include <memory>
+#include <optional>
+#include <ostream>
+#include <string>
+#include <string_view>
+#include <thread>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/bytes.hpp"
+#include "seshat/base/text.hpp"
+#include "seshat/cli/client.hpp"
+#include "seshat/cli/running_cluster.hpp"
+#include "seshat/cli/table.hpp"
+#include "seshat/resp.hpp"
+
+namespace seshat::cli {
+
+// Shows pages until the user presses q. If the output is not a terminal, prints one page.
+[[nodiscard]] int top(const Options& options, std::ostream& out, std::ostream& err);
+
+namespace top_detail {
+
+inline constexpr std::uint64_t kIntervalMs = 1000;
+inline constexpr std::uint64_t kPatienceMs = 1000;  // for each answer
+inline constexpr std::size_t kRows = 5;             // of commands, and of keys
+
+// ---- Calls and their durations ------------------------------------------------------------------
+
+struct Calls {
+  std::uint64_t count = 0;
+  std::map<std::uint64_t, std::uint64_t> below_us = {};  // a limit -> the calls just below it
+
+  void add(const Calls& other) {
+    count += other.count;
+    for (const auto& [limit_us, calls] : other.below_us) below_us[limit_us] += calls;
+  }
+  // After CONFIG RESETSTAT or a restart, the counts begin at 0 again.
+  [[nodiscard]] Calls since(Calls before) const {
+    if (count < before.count) return *this;
+    Calls added{count - before.count};
+    for (const auto& [limit_us, calls] : below_us) {
+      added.below_us[limit_us] = calls - std::min(calls, before.below_us[limit_us]);
+    }
+    return added;
+  }
+  // For example "<2.1ms"; empty without calls.
+  [[nodiscard]] std::string percentile(std::uint64_t percent) const {
+    std::uint64_t all = 0;
+    for (const auto& [limit_us, calls] : below_us) all += calls;
+    std::uint64_t seen = 0;
+    for (const auto& [limit_us, calls] : below_us) {
+      seen += calls;
+      if (seen == 0 || seen * 100 < all * percent) continue;
+      if (limit_us < 1000) return "<" + std::to_string(limit_us) + "us";
+      const bool is_long = limit_us >= 1'000'000;
+      const std::uint64_t tenths = (limit_us - 1) / (is_long ? 100'000 : 100) + 1;
+      return "<" + std::to_string(tenths / 10) + "." + std::to_string(tenths % 10) +
+             (is_long ? "s" : "ms");
+    }
+    return {};
+  }
+};
+using CallsOfCommands = std::map<std::string, Calls>;
+
+// From a reply of LATENCY HISTOGRAM, in which each count includes those of lower limits.
+inline CallsOfCommands calls_in(const resp::Value& reply) {
+  CallsOfCommands commands;
+  for (std::size_t i = 0; i + 1 < reply.elements.size(); i += 2) {
+    Calls& calls = commands[reply.elements[i].text];
+    calls.count = detail::number(reply.elements[i + 1], "calls").value_or(0);
+    const resp::Value* limits = detail::field(reply.elements[i + 1], "histogram_usec");
+    std::uint64_t lower = 0;
+    for (std::size_t j = 0; limits != nullptr && j + 1 < limits->elements.size(); j += 2) {
+      const auto below = static_cast<std::uint64_t>(limits->elements[j + 1].integer);
+      calls.below_us[static_cast<std::uint64_t>(limits->elements[j].integer)] = below - lower;
+      lower = below;
+    }
+  }
+  return commands;
+}
+
+// The number after "name:" in a reply of INFO; 0: there is none.
+inline std::uint64_t info_number(std::string_view info, const std::string& name) {
+  const std::size_t at = info.find("\n" + name + ":");
+  if (at == std::string_view::npos) return 0;
+  info.remove_prefix(at + name.size() + 2);
+  return parse_number<std::uint64_t>(info.substr(0, info.find('\r'))).value_or(0);
+}
+
+// ---- One node -----------------------------------------------------------------------------------
+
+// Connects again after a failure. It counts its own requests, so that the page can leave them out.
+class WatchedNode {
+ public:
+  explicit WatchedNode(Options options) : options_(std::move(options)) { options_.timeout_ms = 0; }
+
+  // Empty: there was no answer, and problem() says why. `name`: of the command in statistics.
+  [[nodiscard]] std::vector<resp::Value> ask_all(
+      const std::string& name, const std::vector<std::vector<std::string>>& requests) {
+    if (client_ == nullptr) {
+      const detail::Answer reached = detail::connect(options_, client_);
+      if (reached.code != kDone) return lose(reached.problem);
+    }
+    std::string bytes;
+    for (const std::vector<std::string>& words : requests) {
+      resp::append_command(bytes, std::vector<std::string_view>(words.begin(), words.end()));
+    }
+    auto replies = client_->ask_all(std::move(bytes), requests.size(), detail::in_ms(kPatienceMs));
+    if (!replies) return lose(replies.error().text);
+    own_calls_[name] += requests.size();
+    for (const resp::Value& reply : *replies) {
+      if (reply.kind == resp::Kind::kError) problem_ = reply.text;
+    }
+    return *std::move(replies);
+  }
+  // nullopt: there was no answer, or an error.
+  [[nodiscard]] std::optional<resp::Value> ask(const std::string& name,
+                                               const std::vector<std::string>& words) {
+    std::vector<resp::Value> replies = ask_all(name, {words});
+    if (replies.empty() || replies.front().kind == resp::Kind::kError) return std::nullopt;
+    return std::move(replies.front());
+  }
+  [[nodiscard]] const std::string& problem() const { return problem_; }
+
+  struct Sample {
+    std::string info;
+    CallsOfCommands calls = {};  // since the last sample; counts are per second
+  };
+  [[nodiscard]] std::optional<Sample> sample() {
+    const auto info = ask("info", {"INFO", "clients", "memory", "raft", "keyspace"});
+    const auto histograms = info ? ask("latency|histogram", {"LATENCY", "HISTOGRAM"}) : info;
+    if (!histograms) return std::nullopt;
+    Sample sample{info->text};
+    const auto now = detail::SteadyClock::now();
+    const auto passed = std::chrono::ceil<std::chrono::milliseconds>(now - sampled_at_);
+    CallsOfCommands totals = calls_in(*histograms);
+    for (const auto& [name, total] : totals) {
+      if (!totals_ || is_monitoring(name)) continue;
+      Calls calls = total.since((*totals_)[name]);
+      if (calls.count <= own_calls_[name]) continue;
+      const auto passed_ms = static_cast<std::uint64_t>(passed.count()) + 1;
+      calls.count = ((calls.count - own_calls_[name]) * 1000 + passed_ms / 2) / passed_ms;
+      sample.calls[name] = std::move(calls);
+    }
+    totals_ = std::move(totals);
+    sampled_at_ = now;
+    own_calls_.clear();
+    return sample;
+  }
+
+ private:
+  [[nodiscard]] static bool is_monitoring(std::string_view command) {
+    constexpr std::array<std::string_view, 6> kNames = {
+        "hello", "client|setname", "info", "latency|histogram", "seshat.status", "cluster|nodes"};
+    return std::ranges::find(kNames, command) != kNames.end();
+  }
+  std::vector<resp::Value> lose(std::string problem) {
+    client_.reset();
+    problem_ = std::move(problem);
+    return {};
+  }
+
+  Options options_;
+  std::unique_ptr<Client> client_;  // null: not connected
+  std::string problem_;
+  std::optional<CallsOfCommands> totals_;  // of the last sample
+  detail::SteadyClock::time_point sampled_at_;
+  std::map<std::string, std::uint64_t> own_calls_;  // since then
+};
+
+// ---- The largest keys ---------------------------------------------------------------------------
+
+// Looks at all keys of all databases, a few at a time, and then begins again.
+class LargestKeys {
+ public:
+  static constexpr std::size_t kKeysAtOnce = 1000;
+
+  void look(WatchedNode& leader, const std::vector<detail::DatabaseSize>& databases) {
+    key_count_ = 0;
+    problem_.clear();
+    for (const detail::DatabaseSize& size : databases) key_count_ += size.key_count;
+    const std::uint64_t enough = seen_ + kKeysAtOnce;
+    for (const detail::DatabaseSize& size : databases) {
+      if (size.database < database_) continue;
+      if (size.database > database_) cursor_ = "0";
+      database_ = size.database;
+      if (seen_ >= enough) return;
+      if (!scan(leader)) problem_ = leader.problem();
+      if (!problem_.empty() || cursor_ != "0") return;
+      ++database_;
+    }
+    last_pass_ = std::exchange(found_, {});
+    database_ = 0;
+    cursor_ = "0";
+    seen_ = 0;
+  }
+
+  [[nodiscard]] std::string text() const {
+    const std::vector<Key>& keys = last_pass_.empty() ? found_ : last_pass_;
+    if (!problem_.empty()) return "The largest keys are unknown: " + problem_ + "\n";
+    if (key_count_ == 0) return "There are no keys.\n";
+    Table table({{"LARGEST-KEY"}, {"DB", Align::kRight}, {"TYPE"}, {"SIZE", Align::kRight}});
+    for (const Key& key : keys) {
+      constexpr std::size_t kWidth = 48;
+      table.add({key.name.substr(0, kWidth) + (key.name.size() > kWidth ? "..." : ""),
+                 std::to_string(key.database), key.type, size_text(key.size_bytes)});
+    }
+    if (!last_pass_.empty()) return table.text();
+    return table.text() + "These are the largest among the first " + count_text(seen_) + " of " +
+           count_text(key_count_) + " keys.\n";
+  }
+
+ private:
+  struct Key {
+    std::string name;
+    std::uint32_t database = 0;
+    std::uint64_t size_bytes = 0;
+    std::string type = {};
+  };
+
+  // False: it has failed.
+  [[nodiscard]] bool scan(WatchedNode& leader) {
+    if (!leader.ask("select", {"SELECT", std::to_string(database_)})) return false;
+    const auto page = leader.ask("scan", {"SCAN", cursor_, "COUNT", std::to_string(kKeysAtOnce)});
+    if (!page || page->elements.size() != 2) {
+      cursor_ = "0";  // it may be the cause
+      return false;
+    }
+    std::vector<std::vector<std::string>> requests;
+    for (const resp::Value& key : page->elements[1].elements) {
+      requests.push_back({"MEMORY", "USAGE", key.text});
+    }
+    const std::vector<resp::Value> sizes = leader.ask_all("memory|usage", requests);
+    if (sizes.size() != requests.size()) return false;
+    for (std::size_t i = 0; i < sizes.size(); ++i) {
+      if (sizes[i].kind == resp::Kind::kError) return false;
+      if (sizes[i].kind != resp::Kind::kInteger) continue;  // it was deleted
+      add({requests[i].back(), database_, static_cast<std::uint64_t>(sizes[i].integer)});
+    }
+    for (Key& key : found_) {
+      if (!key.type.empty() || key.database != database_) continue;
+      key.type = leader.ask("type", {"TYPE", key.name}).value_or(resp::Value{}).text;
+    }
+    seen_ += sizes.size();
+    cursor_ = page->elements[0].text;
+    return true;
+  }
+
+  void add(Key key) {
+    std::erase_if(found_, [&](const Key& other) {
+      return other.database == key.database && other.name == key.name;
+    });
+    const auto smaller = std::ranges::find_if(
+        found_, [&](const Key& other) { return other.size_bytes < key.size_bytes; });
+    found_.insert(smaller, std::move(key));
+    if (found_.size() > kRows) found_.pop_back();
+  }
+
+  std::uint64_t key_count_ = 0;
+  std::string problem_;         // of the last look(); empty: none
+  std::vector<Key> last_pass_;  // empty: no pass has found a key yet
+  // Of the current pass
+  std::vector<Key> found_;  // the largest first
+  std::uint32_t database_ = 0;
+  std::string cursor_ = "0";
+  std::uint64_t seen_ = 0;
+};
+
+// ---- The page -----------------------------------------------------------------------------------
+
+inline std::string commands_text(const CallsOfCommands& commands) {
+  if (commands.empty()) return "Clients have sent no commands in the last second.\n";
+  std::multimap<std::uint64_t, const CallsOfCommands::value_type*, std::greater<>> busiest;
+  for (const auto& command : commands) busiest.emplace(command.second.count, &command);
+  while (busiest.size() > kRows) busiest.erase(std::prev(busiest.end()));
+  Table table({{"BUSIEST-COMMAND"},
+               {"OPS/S", Align::kRight},
+               {"P50", Align::kRight},
+               {"P99", Align::kRight}});
+  for (const auto& [count, command] : busiest) {
+    const auto& [name, calls] = *command;
+    table.add({name, count_text(count), calls.percentile(50), calls.percentile(99)});
+  }
+  return table.text();
+}
+
+class Pages {
+ public:
+  explicit Pages(const Options& options) : options_(options) { (void)node_at(options.address); }
+
+  // The first page has no rates yet.
+  [[nodiscard]] std::string next() {
+    const std::optional<resp::Value> status = ask_for_status();
+    if (!status) return "No node answers: " + node_at(options_.address).problem() + "\n";
+    Table table({{"NODE", Align::kRight},
+                 {"ADDRESS"},
+                 {"ROLE"},
+                 {"OPS/S", Align::kRight},
+                 {"P50", Align::kRight},
+                 {"P99", Align::kRight},
+                 {"LAG", Align::kRight},
+                 {"CLIENTS", Align::kRight},
+                 {"MEMORY", Align::kRight}});
+    commands_.clear();
+    problems_.clear();
+    leader_ = {};
+    // The leader is asked first. Otherwise a follower would seem to lack what came in between.
+    std::map<std::uint64_t, std::vector<std::string>> rows;
+    for (const bool leads : {true, false}) {
+      for (const resp::Value& row : status->elements) {
+        if (detail::number(row, "group") == 0U) continue;  // the system group
+        if ((detail::cell(row, "role") == "leader") != leads) continue;
+        rows[detail::number(row, "node").value_or(0)] = cells_of(row);
+      }
+    }
+    for (auto& [id, cells] : rows) table.add(std::move(cells));
+    std::string page = table.text() + problems_;
+    if (!commands_.empty() || problems_.empty()) page += "\n" + commands_text(commands_);
+    if (leader_.node == nullptr) return page + "\nThe keys are unknown: no leader has answered.\n";
+    largest_.look(*leader_.node, detail::databases_in(leader_.info));
+    return page + "\n" + largest_.text();
+  }
+
+ private:
+  [[nodiscard]] WatchedNode& node_at(const HostPort& address) {
+    Options options = options_;
+    options.address = address;
+    return nodes_.try_emplace(join_address(address.host, address.port), options).first->second;
+  }
+
+  // Asks the node that has answered last, and then all others that are known.
+  [[nodiscard]] std::optional<resp::Value> ask_for_status() {
+    std::vector<WatchedNode*> nodes = {asked_};
+    for (auto& [address, node] : nodes_) nodes.push_back(&node);
+    for (WatchedNode* node : nodes) {
+      auto status = node != nullptr ? node->ask("seshat.status", {"SESHAT.STATUS"}) : std::nullopt;
+      if (!status || status->elements.empty()) continue;
+      asked_ = node;
+      return status;
+    }
+    return std::nullopt;
+  }
+
+  // Only CLUSTER NODES knows the ports for TLS. Its lines begin with "...ID HOST:PORT@".
+  [[nodiscard]] HostPort address_of(const resp::Value& row) {
+    HostPort address = split_address(detail::cell(row, "address")).value_or(options_.address);
+    if (!options_.tls) return address;
+    const std::string lines =
+        asked_->ask("cluster|nodes", {"CLUSTER", "NODES"}).value_or(resp::Value{}).text;
+    const std::size_t end = lines.find('@', lines.find(hex_16(*detail::number(row, "node")) + " "));
+    if (end == std::string::npos) return address;
+    const std::size_t begin = lines.rfind(':', end) + 1;
+    address.port = parse_number<std::uint16_t>(lines.substr(begin, end - begin)).value_or(0);
+    return address;
+  }
+
+  [[nodiscard]] std::vector<std::string> cells_of(const resp::Value& row) {
+    using detail::cell;
+    std::vector<std::string> cells = {cell(row, "node"), cell(row, "address"), cell(row, "role")};
+    cells.resize(9);
+    const std::string state = cell(row, "state");
+    if (state == "down") cells[2] = state;
+    if (state == "down" || !detail::number(row, "node")) return cells;
+    WatchedNode& node = node_at(address_of(row));
+    const std::optional<WatchedNode::Sample> sample = node.sample();
+    if (!sample) {
+      problems_ += "Node " + cells[0] + ": " + node.problem() + "\n";
+      return cells;
+    }
+    Calls all;
+    for (const auto& [name, calls] : sample->calls) {
+      all.add(calls);
+      commands_[name].add(calls);
+    }
+    cells[3] = count_text(all.count);
+    cells[4] = all.percentile(50);
+    cells[5] = all.percentile(99);
+    const std::uint64_t clients = info_number(sample->info, "connected_clients");
+    cells[7] = count_text(std::max<std::uint64_t>(clients, 1) - 1);  // without this program
+    cells[8] = size_text(info_number(sample->info, "used_memory"));
+    if (cells[2] == "leader") leader_ = {&node, sample->info};
+    const std::uint64_t applied = info_number(sample->info, "raft_group_1_applied_index");
+    const std::uint64_t committed = info_number(leader_.info, "raft_group_1_commit_index");
+    if (leader_.node != nullptr) cells[6] = count_text(committed - std::min(committed, applied));
+    if (state != "active") cells[2] += ", " + state;
+    return cells;
+  }
+
+  const Options& options_;
+  std::map<std::string, WatchedNode> nodes_;  // by address
+  WatchedNode* asked_ = nullptr;              // for the status
+  LargestKeys largest_;
+  // Of the current page
+  CallsOfCommands commands_;
+  std::string problems_;
+  struct Leader {
+    WatchedNode* node = nullptr;  // null: there is none
+    std::string info;
+  } leader_;
+};
+
+// ---- The terminal -------------------------------------------------------------------------------
+
+// While it exists, key presses arrive at once and are not shown. Ctrl-C is a key press, too, and
+// SIGTERM waits for the destructor, so that the settings of the terminal are restored.
+class Terminal {
+ public:
+  Terminal() : has_keys_(::tcgetattr(STDIN_FILENO, &before_) == 0) {
+    termios raw = before_;
+    raw.c_lflag &= ~static_cast<tcflag_t>(ICANON | ECHO | ISIG);
+    if (has_keys_) (void)::tcsetattr(STDIN_FILENO, TCSANOW, &raw);
+    sigemptyset(&held_);
+    sigaddset(&held_, SIGTERM);
+    (void)::pthread_sigmask(SIG_BLOCK, &held_, nullptr);
+  }
+  ~Terminal() {
+    if (has_keys_) (void)::tcsetattr(STDIN_FILENO, TCSANOW, &before_);
+    (void)::pthread_sigmask(SIG_UNBLOCK, &held_, nullptr);
+  }
+  Terminal(const Terminal&) = delete;
+  Terminal& operator=(const Terminal&) = delete;
+
+  // Overwrites the last page instead of clearing the screen, which would flicker.
+  static void show(std::string_view page, std::ostream& out) {
+    winsize size{};
+    const bool is_known = ::ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_row != 0;
+    const std::size_t columns = is_known ? size.ws_col : page.size();
+    std::string text = "\x1b[H";
+    for (std::size_t row = 1; !page.empty() && (!is_known || row < size.ws_row); ++row) {
+      const std::size_t end = std::min(page.find('\n'), page.size() - 1);
+      text.append("\x1b[K").append(page.substr(0, std::min(end, columns))) += '\n';
+      page.remove_prefix(end + 1);
+    }
+    out << text << "\x1b[J" << std::flush;
+  }
+
+  // False: the user wants to quit.
+  [[nodiscard]] bool wait() const {
+    sigset_t pending;
+    if (::sigpending(&pending) == 0 && sigismember(&pending, SIGTERM) == 1) return false;
+    pollfd keys{has_keys_ ? STDIN_FILENO : -1, POLLIN, 0};
+    if (::poll(&keys, 1, static_cast<int>(kIntervalMs)) <= 0) return true;
+    char key = 0;
+    constexpr std::string_view kQuit = "qQ\x03\x04";  // with Ctrl-C and Ctrl-D
+    return ::read(STDIN_FILENO, &key, 1) == 1 && kQuit.find(key) == std::string_view::npos;
+  }
+
+ private:
+  termios before_{};
+  sigset_t held_{};
+  bool has_keys_;
+};
+
+}  // namespace top_detail
+
+inline int top(const Options& options, std::ostream& out, std::ostream& err) {
+  std::unique_ptr<Client> client;
+  const detail::Answer answer = detail::ask(options, {"SESHAT.STATUS"}, client, err);
+  if (answer.code != kDone) return detail::fail(options, answer, out, err);
+  client.reset();
+  top_detail::Pages pages(options);
+  if (::isatty(STDOUT_FILENO) != 1) {
+    (void)pages.next();
+    std::this_thread::sleep_for(std::chrono::milliseconds(top_detail::kIntervalMs));
+    out << pages.next();
+    return kDone;
+  }
+  const top_detail::Terminal terminal;
+  do {
+    top_detail::Terminal::show("seshat top: press q to quit\n\n" + pages.next(), out);
+  } while (out.good() && terminal.wait());
+  return kDone;
+}
+
+}  // namespace seshat::cli
+
+#endif  // SESHAT_CLI_TOP_HPP
