@@ -111,7 +111,7 @@ endif
 # nothing themselves do not read it: `make deps` must work before pkg-config is installed.
 PACKAGES  := rocksdb grpc++ tomlplusplus libzstd
 NO_BUILD  := help deps run cluster bench bench-scale check lint lint-format lint-layers asan tsan fuzz format uninstall clean \
-               export single-header lesson exercise slides learn-links
+               export single-header sim-show lesson exercise slides learn-links
 ifneq ($(filter-out $(NO_BUILD),$(or $(MAKECMDGOALS),all)),)
 include build/packages.mk
 endif
@@ -191,13 +191,18 @@ deps: ## install missing packages (Debian, Ubuntu); elsewhere, print their names
 
 FOR_APPLICATIONS = $(if $(filter-out 0 no,$(APPLICATIONS)),--applications)
 
+# $(call first_build,<file>,<what>,<how long>): says so if <file> has to be built for the first time.
+first_build = [ -e $(1) ] || echo "building $(2): the first time takes $(3) on two cores ..."
+
 run: ## install missing packages, build, and start one node on port 6379
-	@scripts/deps.sh --build-only
+	@scripts/deps.sh --run
+	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
 	@$(MAKE) all
 	@exec ./seshat $(FOR_APPLICATIONS) $(ARGS)
 
 cluster: ## the same with NODES=3 nodes; Ctrl-C stops them all
-	@scripts/deps.sh --build-only
+	@scripts/deps.sh --run
+	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
 	@$(MAKE) all
 	@exec scripts/cluster --nodes $(NODES) $(FOR_APPLICATIONS) $(ARGS)
 
@@ -248,7 +253,7 @@ $(B)/%.o: %.cpp $(B)/flags | $(GEN_HDRS)
 # compile in two thirds of the time with -Og. The simulator has to be fast, too: with -O1, it needs a tenth more
 # time to run and a quarter less to compile than with -O2.
 SEPARATE := -DSESHAT_SEPARATE_UNITS
-OG       := $(if $(filter release,$(VARIANT)),-Og)
+OG       := -Og
 $(call objects,$(UNITY_SRCS) $(CLUSTER_UNITY)) $(B)/tests/unit/%.o: private EXTRA := $(SEPARATE) $(OG)
 $(call objects,$(SIM_UNITY) $(SIM_DRIVER)): private EXTRA := $(SEPARATE) -O1
 $(call objects,$(BUDGET_SRCS) $(MICRO_UNITY)): private EXTRA := $(SEPARATE)
@@ -390,6 +395,12 @@ bench-scale: ## measure more keys, larger values, more clients and nodes; QUICK=
 	@$(MAKE) $(if $(SESHAT_BIN),,all) $(B)/bench_load
 	@QUICK=$(QUICK) BENCH_LOAD=$(CURDIR)/$(B)/bench_load scripts/bench-scale $(ARGS)
 
+.PHONY: bench-large
+bench-large: ## measure a node whose data is ten times as large as its memory; ARGS=--help
+	@scripts/deps.sh --build-only
+	@$(MAKE) $(if $(SESHAT_BIN),,all) $(B)/bench_load
+	@BENCH_LOAD=$(CURDIR)/$(B)/bench_load scripts/bench-large $(ARGS)
+
 .PHONY: bench-commands
 bench-commands: ## compare commands for collections and scripts with SET and GET
 	@scripts/deps.sh --build-only
@@ -463,7 +474,10 @@ sim: $(B)/sim ## simulate random clusters for SIM_SECONDS=600
 
 # SEED=7,8 compares two runs. FROM and SECONDS choose a part of the run, ALL_GROUPS=1 shows all Raft groups.
 .PHONY: sim-show
-sim-show: $(B)/sim ## write a page that shows one simulated run: SEED=7
+sim-show: ## write a page that shows one simulated run: SEED=7
+	@scripts/deps.sh --build-only
+	@$(call first_build,$(B)/sim,the simulator,1 to 2 minutes)
+	@$(MAKE) $(B)/sim
 	@SIM_BIN=$(CURDIR)/$(B)/sim scripts/sim --show "$(or $(SEED),7)" $(if $(FROM),--from $(FROM)) \
 	  $(if $(SECONDS),--seconds $(SECONDS)) $(if $(ALL_GROUPS),--all-groups)
 

@@ -371,6 +371,14 @@ inline std::string_view size_error(const Command& command, Args args,
   return problem == TooLarge::kKey ? "ERR key too large" : "ERR value too large";
 }
 
+inline std::vector<std::string_view> keys_of(Args args) {
+  std::vector<std::string_view> keys;
+  const Command* command = args.empty() ? nullptr : find(args);
+  if (command == nullptr || !arity_fits(*command, args.size())) return keys;
+  for_each_key(*command, args, [&](std::string_view key) { keys.push_back(key); });
+  return keys;
+}
+
 inline bool apply_command(const CommandToApply& to_apply) {
   const Args args = to_apply.args;
   const Command* command = find(args);

@@ -172,6 +172,9 @@ class Node final : public LocalNode,
   void read_from_disk(GroupId group, std::function<void(const OrderedMap&)> work) override {
     storage_->read_from_disk(group, std::move(work));
   }
+  void read_briefly(GroupId group, std::function<void(const OrderedMap&)> work) override {
+    storage_->read_briefly(group, std::move(work));
+  }
   void scan_disk(GroupId group, std::function<void(const OrderedMap&)> work) override {
     storage_->scan_disk(group, std::move(work));
   }

@@ -14,6 +14,7 @@
 //              fetch ──────────> ┌──────┐ ── on_fetched
 //              read_from_disk ─> │ pool │ ── the caller's work
 //                                └──────┘
+//              read_briefly ───> [ readers ] ── the caller's work; rows that the applier will need
 //
 // Log writes: the storage thread puts all waiting writes of all groups into one RocksDB batch,
 // makes it durable with SyncWAL, and reports it. Writes that arrive in the meantime form the next
@@ -80,6 +81,7 @@
 
 #include "seshat/base/clock.hpp"
 #include "seshat/base/histogram.hpp"
+#include "seshat/base/process.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
 #include "seshat/base/work_pool.hpp"
@@ -147,7 +149,12 @@ class Store final : public Storage {
   }
   void start(StoreEvents& events) override;
   [[nodiscard]] const OrderedMap& cached(GroupId group) const override { return find(group).data; }
-  void read_from_disk(GroupId group, std::function<void(const OrderedMap&)> work) override;
+  void read_from_disk(GroupId group, std::function<void(const OrderedMap&)> work) override {
+    read_on(pool_, find(group), std::move(work));
+  }
+  void read_briefly(GroupId group, std::function<void(const OrderedMap&)> work) override {
+    read_on(readers_, find(group), std::move(work));
+  }
   void scan_disk(GroupId group, std::function<void(const OrderedMap&)> work) override;
   void freeze(GroupId group, const Frozen& done) override;
   [[nodiscard]] StoreStats stats() const override {
@@ -229,6 +236,9 @@ class Store final : public Storage {
     return {};
   }
 
+  static void read_on(WorkPool& pool, const Group& group,
+                      std::function<void(const OrderedMap&)> work);
+
   // The storage thread
   void run_storage() {
     name_this_thread("seshat-storage");
@@ -289,7 +299,7 @@ class Store final : public Storage {
   void apply_to_machine(Group& group, const std::vector<raft::Entry>& entries,
                         const AwaitedEntries& awaited) {
     const Stopwatch watch;
-    Result<std::vector<Outcome>> outcomes = group.apply_from_disk(entries, awaited);
+    Result<std::vector<Outcome>> outcomes = group.apply_from_disk(entries, awaited, readers_);
     if (!outcomes) return fail(outcomes.error().text);
     was_applied(group, watch);
     const Index last = entries[outcomes->size() - 1].index;
@@ -361,9 +371,11 @@ class Store final : public Storage {
     if (!failed()) sync_mark();
     if (!failed()) note_databases();
     if (!failed() && !disk_low()) merge_small_data();
+    if (!failed() && !disk_low()) free_memory_at_rest();
     meter_->measure();
   }
   void note_databases();
+  void free_memory_at_rest();
   void merge_small_data();
   void sync_mark() {
     const std::lock_guard one_at_a_time(sync_call_mutex_);
@@ -409,6 +421,10 @@ class Store final : public Storage {
   std::vector<Cut> waiting_cuts_;  // until the applied state that they depend on is written
   SteadyClock::time_point write_due_ = SteadyClock::now() + StoreWriter::kNever;
 
+  // Used by the housekeeping thread
+  std::uint64_t batches_seen_ = 0;
+  int quiet_rounds_ = 0;  // without a log write
+
   std::atomic<bool> unsynced_{false};  // data was written that no log write will sync
 
   // Held during a sync until it is reported; guards the durable mark.
@@ -426,6 +442,7 @@ class Store final : public Storage {
   PeriodicThread housekeeping_;
   StoreWriter writer_;
   WorkPool pool_;
+  WorkPool readers_;
   WorkPool slow_pool_;  // one thread for long work without a deadline
 };
 
@@ -472,6 +489,7 @@ inline void Store::start(StoreEvents& events) {
        [this](const rocksdb::Status& status) {
          fail_write("applied changes could not be written: " + status.ToString());
        }});
+  readers_.start(options.reader_threads, "seshat-reader");
   storage_thread_ = std::thread([this] { run_storage(); });
   for (Group& group : groups_) group.applier.start(1, "seshat-apply");
   housekeeping_.start("seshat-periodic", kHousekeepingInterval, [this] { keep_house(); });
@@ -497,6 +515,7 @@ inline void Store::stop() {
   writer_.stop();
   housekeeping_.stop();
   slow_pool_.stop();
+  readers_.stop();
   pool_.stop();
 }
 
@@ -541,8 +560,9 @@ inline void Store::freeze(GroupId id, const Frozen& done) {
   });
 }
 
-inline void Store::read_from_disk(GroupId id, std::function<void(const OrderedMap&)> work) {
-  pool_.post([&group = std::as_const(*this).find(id), work = std::move(work)] {
+inline void Store::read_on(WorkPool& pool, const Group& group,
+                           std::function<void(const OrderedMap&)> work) {
+  pool.post([&group, work = std::move(work)] {
     const std::shared_ptr<const StoreGeneration> generation = group.data.now();
     work(generation->on_disk());
   });
@@ -675,6 +695,23 @@ inline void Store::merge_small_data() {
   }
 }
 
+// After a burst of writes, RocksDB's write buffers and malloc would keep their memory forever.
+inline void Store::free_memory_at_rest() {
+  constexpr int kQuietRounds = 5;
+  constexpr std::uint64_t kWorthFreeingBytes = 8 << 20;
+  const StoreStats stats = counters_.read();
+  const bool is_quiet = std::exchange(batches_seen_, stats.batches) == stats.batches;
+  quiet_rounds_ = is_quiet ? std::min(quiet_rounds_, kQuietRounds) + 1 : 0;
+  if (quiet_rounds_ != kQuietRounds || stats.write_buffers_bytes < kWorthFreeingBytes) return;
+  slow_pool_.post([this] {
+    if (failed() || stopping_) return;
+    std::vector<std::shared_ptr<const StoreGeneration>> generations;  // keeps families alive
+    const auto families = all_families(database_, groups_, generations);
+    db().Flush(rocksdb::FlushOptions(), families).PermitUncheckedError();  // see Listener
+    give_back_free_memory();
+  });
+}
+
 // ---- The pool -----------------------------------------------------------------------------------
 
 // Fetched entries are already applied, so they are neither changed nor waiting to be written.
@@ -760,6 +797,8 @@ inline StoreOptions store_options(const Config& config) {
   const MemoryShares shares = memory_shares(config.storage.memory_mb);
   options.write_buffer_size_bytes = (shares.write_buffers_mb << 20) / 3 * 2;
   options.write_behind_size_bytes = shares.write_behind_mb << 20;
+  options.reader_threads =
+      reader_threads(config.storage.memory_mb, config.limits.max_value_size_bytes);
   options.max_open_files = file_shares(config).store;
   options.min_free_disk_mb = config.limits.min_free_disk_mb;
   options.ends_on_damage = config.joins() || config.cluster.initial_members.size() > 1;

@@ -343,6 +343,13 @@ TEST_CASE("--check-config validates all sources") {
   CHECK(seshat::parse_command_line({"--check-config", "--id=0"}, {}).action == Action::kRefuse);
 }
 
+TEST_CASE("a flag of Redis, and a text without quotes, get a hint") {
+  CHECK_THAT(refusal_of_flags({"--port", "6380"}), EndsWith("--client-addr 127.0.0.1:6380\n"));
+  CHECK(refusal("[node]\nclient_addr = 127.0.0.1:6379 # mine\n") ==
+        "seshat.toml:2: not valid TOML: a string needs quotes: client_addr = \"127.0.0.1:6379\"\n");
+  CHECK_THAT(refusal("[client]\nrequirepass = s3cret\n"), EndsWith("requirepass = \"...\"\n"));
+}
+
 TEST_CASE("what is no flag is refused, with the flag that was probably meant") {
   CHECK(refusal_of_flags({"--cnofig", "x"}) == "--cnofig: unknown flag; did you mean --config?\n");
   CHECK(refusal_of_flags({"--raft.lease", "1"}) ==
@@ -1012,7 +1019,7 @@ TEST_CASE("shares of storage.memory_mb that nobody set follow from it") {
   CHECK(config.limits.max_memory_per_raft_log_mb == 124);
   const auto large = seshat::parse_command_line({"--storage.memory_mb=16384"}, {}).config;
   CHECK(large.storage.row_cache_mb == 4088);
-  CHECK(large.storage.block_cache_mb == 256);
+  CHECK(large.storage.block_cache_mb == 3066);
   CHECK(large.limits.max_memory_per_raft_log_mb == 512);
 }
 
@@ -1027,6 +1034,13 @@ TEST_CASE("the row cache takes what others leave; more than fits is refused, wit
   CHECK_THAT(refused.problems[0].text(),
              ContainsSubstring("storage.memory_mb = 1024: must be at least") &&
                  ContainsSubstring("storage.row_cache_mb = 900"));
+}
+
+TEST_CASE("the block cache makes room for a large row cache") {
+  const auto line =
+      seshat::parse_command_line({"--storage.memory_mb=16384", "--storage.row_cache_mb=13000"}, {});
+  REQUIRE(line.action == Action::kRun);
+  CHECK(line.config.storage.block_cache_mb == 256);
 }
 
 TEST_CASE("shares that an older configuration sets are lowered where they do not fit") {

@@ -33,6 +33,7 @@ class WorkPool {
 
   // Also begins with work that was posted before. `name` has at most 15 characters.
   void start(std::size_t threads, const char* name) {
+    size_ = threads;
     for (std::size_t i = 0; i < threads; ++i) {
       threads_.emplace_back([this, name] { run(name); });
     }
@@ -47,6 +48,9 @@ class WorkPool {
     for (std::thread& thread : threads_) thread.join();
     threads_.clear();
   }
+
+  // The number of threads that start() was given.
+  [[nodiscard]] std::size_t size() const { return size_; }
 
   void post(Work work) {
     {
@@ -82,6 +86,7 @@ class WorkPool {
   std::deque<Work> queue_;
   bool stopping_ = false;
   std::condition_variable wake_;
+  std::size_t size_ = 0;
   std::vector<std::thread> threads_;  // only the owner uses them
 };
 

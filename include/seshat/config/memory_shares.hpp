@@ -9,7 +9,7 @@
 //     Raft log          entries of one group in memory
 //     clients           requests and waiting replies
 //
-// With plenty of memory, every share except the row cache and the clients' reaches a maximum, and
+// With plenty of memory, every share except the caches and the clients' reaches a maximum, and
 // the rest is left to the file cache of the operating system.
 //
 // Threads: any.
@@ -43,7 +43,7 @@ struct MemoryShares {
   shares.program_mb = 32;
   const std::uint64_t sixteenth_mb = (memory_mb - shares.program_mb) / 16;
   shares.row_cache_mb = std::min<std::uint64_t>(4 * sixteenth_mb, 65'536);
-  shares.block_cache_mb = std::min<std::uint64_t>(3 * sixteenth_mb, 256);
+  shares.block_cache_mb = std::min<std::uint64_t>(3 * sixteenth_mb, 49'152);
   shares.write_buffers_mb = std::min<std::uint64_t>(3 * sixteenth_mb, 96);
   shares.write_behind_mb = std::min<std::uint64_t>(2 * sixteenth_mb, 192);
   shares.raft_log_mb = std::min<std::uint64_t>(2 * sixteenth_mb, 512);
@@ -54,6 +54,13 @@ struct MemoryShares {
 // What one script may use while it runs, in addition to the shares.
 [[nodiscard]] constexpr std::uint64_t script_memory_bytes(std::uint64_t memory_mb) {
   return std::min<std::uint64_t>(memory_mb / 8, 256) << 20;
+}
+
+// How many short reads may wait for the disk at the same time. Each may hold a megabyte and a value
+// of the largest size; together, they get an eighth of the memory.
+[[nodiscard]] constexpr std::uint64_t reader_threads(std::uint64_t memory_mb,
+                                                     std::uint64_t max_value_size_bytes) {
+  return std::clamp<std::uint64_t>(memory_mb / 8 / (1 + (max_value_size_bytes >> 20)), 2, 16);
 }
 
 // The default of storage.memory_mb: half of the available memory. The other half is left to other

@@ -483,6 +483,14 @@ inline std::vector<std::string_view> fill_profile(Config& config, const GivenKey
   for (const Share& share : {block_cache, raft_log}) {
     if (!given.contains(share.key)) share.value_mb = share.default_mb;
   }
+  // If the row cache is set above its share, the block cache shrinks, but not below 256 MB.
+  if (!given.contains(block_cache.key) && given.contains(row_cache.key)) {
+    const std::uint64_t excess_mb =
+        row_cache.value_mb - std::min(row_cache.value_mb, row_cache.default_mb);
+    const std::uint64_t spare_mb =
+        block_cache.value_mb - std::min<std::uint64_t>(block_cache.value_mb, 256);
+    block_cache.value_mb -= std::min(excess_mb, spare_mb);
+  }
   if (!given.contains(row_cache.key)) {
     const std::uint64_t others_mb = detail::memory_beside_rows_mb(config);
     row_cache.value_mb = std::min(shares.row_cache_mb, memory_mb - std::min(memory_mb, others_mb));

@@ -59,6 +59,11 @@ class StateMachine {
   [[nodiscard]] virtual Result<MachineState> restore(const OrderedMap& map) = 0;
   // Readers can now see what was applied.
   virtual void committed() {}
+  // The keys of rows that `entries` will probably read. It may be called while apply() reads.
+  [[nodiscard]] virtual std::vector<std::string> rows_to_read(
+      const std::vector<raft::Entry>& /*entries*/) const {
+    return {};
+  }
 };
 
 // Applies one command of the table in kv/commands.hpp to `keys`, and appends its reply in RESP3.
@@ -81,6 +86,8 @@ struct CommandToApply {
 namespace kv {
 
 [[nodiscard]] bool apply_command(const CommandToApply& command);  // in kv.hpp
+// The keys that a command names; none if this node does not know it.
+[[nodiscard]] std::vector<std::string_view> keys_of(std::span<const std::string_view> args);
 // The error text for arguments of a script that are too large; empty: they are not. It is a part of
 // the script's result, so it must be the same on every replica.
 [[nodiscard]] std::string_view size_error(const Command& command,

@@ -94,6 +94,10 @@ class ReplicatedStore {
   [[nodiscard]] virtual KeyUses* key_uses(GroupId /*group*/) { return nullptr; }
   // Runs `work` on the pool, where lookups wait for the disk.
   virtual void read_from_disk(GroupId group, std::function<void(const OrderedMap&)> work) = 0;
+  // The same for work that reads little, and needs little memory. More of it runs in parallel.
+  virtual void read_briefly(GroupId group, std::function<void(const OrderedMap&)> work) {
+    read_from_disk(group, std::move(work));
+  }
   // The same for OrderedMap::scan(), which sees all that was applied before this call.
   virtual void scan_disk(GroupId group, std::function<void(const OrderedMap&)> work) {
     read_from_disk(group, std::move(work));

@@ -71,6 +71,8 @@ class KeyValueMachine final : public StateMachine {
     users_.publish();
     if (!events_.empty() && on_events_) on_events_(events_.take());
   }
+  [[nodiscard]] std::vector<std::string> rows_to_read(
+      const std::vector<raft::Entry>& entries) const override;
   // What entries have written, for comparison with other replicas. Any thread.
   [[nodiscard]] const StateDigests& digests() const { return digests_; }
   // What clients wait for.
@@ -310,6 +312,36 @@ inline Result<std::vector<Outcome>> KeyValueMachine::apply(Batch& batch,
   work_bytes_ += work_bytes;
   release_excess();
   return outcomes;
+}
+
+// The rows of the keys that commands name. Pages of large collections are not among them.
+inline std::vector<std::string> KeyValueMachine::rows_to_read(
+    const std::vector<raft::Entry>& entries) const {
+  constexpr std::size_t kMostRows = 4096;  // more could displace each other in the caches
+  std::vector<std::string> rows;
+  const auto add = [&](std::uint32_t database, std::span<const std::string_view> keys) {
+    if (database >= kDatabases) return;
+    for (const std::string_view key : keys.first(std::min(keys.size(), kMostRows - rows.size()))) {
+      value_key(databases_.number(database), slot_of(key), key, rows.emplace_back());
+    }
+  };
+  Operation operation;
+  for (const raft::Entry& entry : entries) {
+    if (rows.size() == kMostRows) break;
+    if (entry.type != raft::EntryType::kNormal) continue;
+    if (!codec::decode_operation_into(operation, detail::payload(entry))) continue;
+    const std::span<const std::string_view> args = operation.arguments;
+    const OperationType type = operation.type;
+    if (type == OperationType::kSet && !args.empty()) add(0, args.first(1));
+    if (type == OperationType::kDelete) add(0, args);
+    if (type == OperationType::kCommand) add(operation.database, kv::keys_of(args));
+    if (type != OperationType::kTransaction && type != OperationType::kScripts) continue;
+    const TransactionRecord transaction = read_transaction(args).value_or(TransactionRecord{});
+    for (const auto& command : transaction.commands) {
+      add(command.database, kv::keys_of(command.args));
+    }
+  }
+  return rows;
 }
 
 // Frees the large buffers of a large operation.

@@ -1,13 +1,13 @@
 // seshat/server/read_request.hpp - GET and other commands that only read.
 //
 //   run() ──> this node may serve reads, and the rows are in memory ──> reply at once
-//         └─> ReadRequest: wait for Raft ──> memory ──> the disk (on the pool) ──> reply
+//         └─> ReadRequest: wait for Raft ──> memory ──> the disk (other threads) ──> reply
 //                                               └── a key is about to expire: a log entry first
 //
 // Guarantees: A read sees the earlier writes of its connection. Connection makes sure that it does
 //             not see later ones.
-// Threads:    the event loop. What waits for the disk runs on the pool, and uses only its own
-//             request.
+// Threads:    the event loop. What waits for the disk runs on the store's threads, and uses only
+//             its own request.
 #ifndef SESHAT_SERVER_READ_REQUEST_HPP
 #define SESHAT_SERVER_READ_REQUEST_HPP
 
@@ -76,9 +76,15 @@ class ReadRequest : public Request {
         requests.session.read_only || (command != nullptr && command->name == "dbsize");
     requests.host.store().read(route.group, requests.last_write(route.group), reads_here, *this);
   }
-  enum class View : std::uint8_t { kLive, kSnapshot };
-  // On the pool, so that the event loop does not wait for the disk.
-  void read_from_disk(View view = View::kLive);
+  // If a read fails in one of these ways, the next one is tried.
+  enum class View : std::uint8_t {
+    kBrief,     // like kLive, but it may read only as much as on the event loop
+    kLive,      // the rows may change during the read
+    kSnapshot,  // they don't change
+  };
+  // On another thread, so that the event loop does not wait for the disk.
+  void read_from_disk() { read_from_disk(command->has(kScripting) ? View::kLive : View::kBrief); }
+  void read_from_disk(View view);
   // A key has expired by the leader's clock, but not yet in the replicated state. A log entry
   // advances the time of that state; then the read is repeated.
   void wait_for_time(OperationType type = OperationType::kTime);
@@ -97,6 +103,7 @@ class ReadRequest : public Request {
   static constexpr int kMaxWaitsForTime = 16;
 
   [[nodiscard]] bool is_watch() const { return command->kind == CommandKind::kWatch; }
+  [[nodiscard]] Budget budget_for(View view) const;
   // The reply is complete, but it may be empty.
   void reply_found() {
     if (is_watch() && begin_keeping_removals()) return;
@@ -261,6 +268,8 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
 }
 
 inline bool Reads::are_absent(const Route& route, const std::vector<std::string>& keys) {
+  constexpr std::size_t kMostKeys = 128;  // more would delay the event loop
+  if (keys.size() > kMostKeys) return false;
   const DatabaseNumbers& numbers = databases(route.group);
   const std::uint64_t version = numbers.version();
   StoredValue value;
@@ -308,6 +317,14 @@ inline void ReadRequest::readable() {
   reply_found();
 }
 
+inline Budget ReadRequest::budget_for(View view) const {
+  const std::uint64_t reply_bytes = requests.host.max_reply_bytes();
+  if (view != View::kBrief) return {reply_bytes, read_detail::kMaxBytesOnPool};
+  const std::uint64_t brief_bytes =
+      read_detail::kMaxBytesAtOnce + requests.host.limits().max_value_size_bytes;
+  return {std::min(reply_bytes, brief_bytes), brief_bytes, true};
+}
+
 // A large collection that always changes during the read is read again from a snapshot.
 //
 // If FLUSHDB or SWAPDB came in between, or a snapshot was installed, the request begins again. Its
@@ -317,9 +334,10 @@ inline void ReadRequest::read_from_disk(View view) {
   ReplicatedStore& store = requests.host.store();
   const bool is_scan = command->kind == CommandKind::kScan;
   const DatabaseNumbers& numbers = reads_.databases(route.group);
-  auto work = [this, &store, view, is_scan, &numbers, version = numbers.version(),
+  const Budget budget = budget_for(view);
+  auto work = [this, &store, view, is_scan, budget, &numbers, version = numbers.version(),
                times = store.times(route.group, requests.session.read_only),
-               uses = reads_.key_uses(), max_reply_bytes = requests.host.max_reply_bytes(),
+               uses = reads_.key_uses(),
                script_bytes = requests.host.limits().max_script_memory_bytes,
                permissions = std::string(command->has(kScripting) ? requests.permissions() : "")](
                   const OrderedMap& map) {
@@ -327,10 +345,10 @@ inline void ReadRequest::read_from_disk(View view) {
     const std::size_t begin = to.size();
     const std::vector<std::string_view> words(args.begin(), args.end());
     ReadScratch scratch;
-    const LimitedMap limited(map, read_detail::kMaxBytesOnPool);
+    const LimitedMap limited(map, budget.work_bytes);
     ReadCall call{limited, words, route.slot, scratch, times};
     call.first_key = read_detail::first_key_of(*command);
-    call.budget = {max_reply_bytes};
+    call.budget = view == View::kBrief ? budget : Budget{budget.memory_bytes};
     call.database = route.database;
     call.number = numbers.number(route.database);
     call.next_args = may_wait() ? &next_args_ : nullptr;
@@ -346,6 +364,10 @@ inline void ReadRequest::read_from_disk(View view) {
       std::this_thread::yield();
       return store.post([this, view] { read_from_disk(view); });
     }
+    if (view == View::kBrief && (scratch.is_exceeded || lookup == Lookup::kNotInMemory)) {
+      to.cut_back(begin);
+      return store.post([this] { read_from_disk(View::kLive); });
+    }
     if (lookup == Lookup::kDue) return store.post([this] { wait_for_time(); });
     if (lookup == Lookup::kNotInMemory && view == View::kLive && !limited.is_exceeded()) {
       return store.post([this] { read_from_disk(View::kSnapshot); });
@@ -359,6 +381,7 @@ inline void ReadRequest::read_from_disk(View view) {
       reply_found();
     });
   };
+  if (view == View::kBrief) return store.read_briefly(route.group, std::move(work));
   if (view == View::kLive) return store.read_from_disk(route.group, std::move(work));
   is_scan ? store.scan_disk(route.group, std::move(work))
           : store.read_frozen(route.group, std::move(work));

@@ -29,6 +29,7 @@
 
 #include "seshat/base/process.hpp"
 #include "seshat/base/result.hpp"
+#include "seshat/store/file_cache.hpp"
 
 namespace seshat {
 
@@ -43,7 +44,7 @@ inline rocksdb::Status sync_directory(rocksdb::Env& env, const std::string& path
 
 // RocksDB's Env knows no permissions, and a simulated disk has none.
 inline void keep_private(const rocksdb::Env& env, const std::string& path) {
-  if (&env == rocksdb::Env::Default()) seshat::keep_private(path);
+  if (is_real_disk(env)) seshat::keep_private(path);
 }
 
 }  // namespace store_detail

@@ -42,6 +42,7 @@
 #include "seshat/format/releases.hpp"
 #include "seshat/store/compaction.hpp"
 #include "seshat/store/data_dir.hpp"
+#include "seshat/store/file_cache.hpp"
 #include "seshat/store/generation.hpp"
 #include "seshat/store/leftovers.hpp"
 #include "seshat/store/options.hpp"
@@ -62,8 +63,9 @@ class StoreDatabase {
   using OnFailure = std::function<void(const std::string&)>;
 
   explicit StoreDatabase(StoreOptions options) : options_(std::move(options)) {
-    if (options_.env == nullptr) options_.env = rocksdb::Env::Default();
-    block_cache_ = rocksdb::NewLRUCache(options_.block_cache_size_bytes);
+    if (options_.env == nullptr) real_env_ = env_with_file_cache();
+    if (options_.env == nullptr) options_.env = real_env_.get();
+    block_cache_ = store_detail::block_cache(options_);
   }
   StoreDatabase(const StoreDatabase&) = delete;
   StoreDatabase& operator=(const StoreDatabase&) = delete;
@@ -76,6 +78,10 @@ class StoreDatabase {
   [[nodiscard]] const StoreOptions& options() const { return options_; }
   [[nodiscard]] const std::string& path() const {  // until it is open, the path as it was given
     return dir_ ? dir_->path() : options_.data_dir;
+  }
+  // The most that a lookup can do without waiting for the disk.
+  [[nodiscard]] ReadFrom without_waiting() const {
+    return real_env_ != nullptr ? ReadFrom::kFileCache : ReadFrom::kMemory;
   }
   [[nodiscard]] const DataDir& dir() const { return *dir_; }
   [[nodiscard]] bool is_open() const { return db_ != nullptr; }
@@ -246,6 +252,7 @@ class StoreDatabase {
                  "and log entries of this node. " + rebuild_advice(path())};
   }
 
+  std::unique_ptr<rocksdb::Env> real_env_;  // null: a test has given one
   StoreOptions options_;
   std::optional<DataDir> dir_;
   std::optional<DurableMark> mark_;
@@ -404,9 +411,13 @@ inline Result<void> StoreDatabase::open_identity() {
   if (!found) return refused(found.error().text);
   if (found->id != options_.node_id && !options_.read_only) {
     const std::string theirs = std::to_string(found->id.value);
-    return Error{path() + " belongs to node " + theirs + ", but this node is " +
-                 std::to_string(options_.node_id.value) +
-                 ": give each node its own data directory, or start this one as node " + theirs};
+    const bool was_refused = found->origin.joins() && found->cluster_id.empty() && holds_nothing();
+    return Error{
+        path() + " belongs to node " + theirs + ", but this node is " +
+        std::to_string(options_.node_id.value) +
+        (was_refused
+             ? ": it has never joined a cluster and is empty, so you can delete it"
+             : ": give each node its own data directory, or start this one as node " + theirs)};
   }
   if (is_of_unreleased_version(*found)) {
     return refused("seshat " + std::string(written_by(*found)) +

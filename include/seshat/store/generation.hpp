@@ -38,12 +38,15 @@ namespace seshat {
 
 class StoreGeneration {
  public:
+  // The row of the state stays in the cache, because INFO can't wait for the disk.
   StoreGeneration(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
-                  std::size_t row_cache_size_bytes, StoreMap::OnDamage on_damage = nullptr)
+                  std::size_t row_cache_size_bytes, ReadFrom without_waiting,
+                  StoreMap::OnDamage on_damage)
       : db_(db),
         family_(family),
-        cache_(row_cache_size_bytes),
-        cached_(buffer_, cache_, StoreMap(db, family, ReadFrom::kMemory)),
+        cache_(row_cache_size_bytes, kDataStateKey),
+        in_memory_(buffer_, cache_, StoreMap(db, family, ReadFrom::kMemory)),
+        cached_(buffer_, cache_, StoreMap(db, family, without_waiting, on_damage)),
         on_disk_(buffer_, cache_, StoreMap(db, family, ReadFrom::kDisk, std::move(on_damage))) {}
   StoreGeneration(const StoreGeneration&) = delete;
   StoreGeneration& operator=(const StoreGeneration&) = delete;
@@ -54,7 +57,8 @@ class StoreGeneration {
   [[nodiscard]] StoreBuffer& buffer() const { return buffer_; }
   // Cached rows of the family.
   [[nodiscard]] RowCache& cache() const { return cache_; }
-  // Both maps include the buffer and the cache.
+  // All maps include the buffer and the cache; see ReadFrom.
+  [[nodiscard]] const BufferedMap& in_memory() const { return in_memory_; }
   [[nodiscard]] const BufferedMap& cached() const { return cached_; }
   [[nodiscard]] const BufferedMap& on_disk() const { return on_disk_; }
 
@@ -63,6 +67,7 @@ class StoreGeneration {
   rocksdb::ColumnFamilyHandle& family_;
   mutable StoreBuffer buffer_;
   mutable RowCache cache_;
+  BufferedMap in_memory_;
   BufferedMap cached_;
   BufferedMap on_disk_;
 };
@@ -76,7 +81,10 @@ class GenerationMap final : public OrderedMap {
   }
   [[nodiscard]] Lookup get_all(std::span<const std::string> keys,
                                const VisitRow& visit) const override {
-    return now()->cached().get_all(keys, visit);
+    constexpr std::size_t kMostFromFileCache = 128;  // they take about a millisecond
+    const std::shared_ptr<const StoreGeneration> generation = now();
+    const bool are_few = keys.size() <= kMostFromFileCache;
+    return (are_few ? generation->cached() : generation->in_memory()).get_all(keys, visit);
   }
   [[nodiscard]] std::shared_ptr<const StoreGeneration> now() const {
     const std::lock_guard lock(mutex_);

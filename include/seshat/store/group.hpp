@@ -61,14 +61,13 @@ class StoreGroup {
   // On the applier: everything else. Applies all entries, or the first ones if the rest
   // would produce too much. An error: the store can't continue.
   [[nodiscard]] Result<std::vector<Outcome>> apply_from_disk(
-      const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited);
+      const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, WorkPool& readers);
 
   // An empty generation that is not in use yet.
   [[nodiscard]] Result<std::shared_ptr<const StoreGeneration>> make_generation() {
     const auto family = database_.make_generation(store_detail::data_family(id));
     if (!family) return family.error();
-    return std::make_shared<const StoreGeneration>(
-        database_.db(), **family, database_.options().row_cache_size_bytes, on_damage_);
+    return generation_in(**family);
   }
   // Adds to `batch`: `generation` is current, its state is at `state`, and the log is empty.
   [[nodiscard]] rocksdb::Status install(const StoreGeneration& generation,
@@ -106,6 +105,19 @@ class StoreGroup {
   [[nodiscard]] static store_detail::Family state_family(GroupId group) {
     return group == kSystemGroup ? store_detail::kSystemState : store_detail::kDataState;
   }
+  [[nodiscard]] std::shared_ptr<const StoreGeneration> generation_in(
+      rocksdb::ColumnFamilyHandle& family) const {
+    return std::make_shared<const StoreGeneration>(database_.db(), family,
+                                                   database_.options().row_cache_size_bytes,
+                                                   database_.without_waiting(), on_damage_);
+  }
+  struct RowsAhead {
+    std::vector<std::string> keys;
+    std::atomic<std::size_t> next{0};
+    std::atomic<std::size_t> size_bytes{0};  // of what was read
+  };
+  [[nodiscard]] std::shared_ptr<RowsAhead> read_ahead(const std::vector<raft::Entry>& entries,
+                                                      WorkPool& readers) const;
   // Makes the changes visible.
   void commit(StoreBatch& batch, Index last) {
     batch.commit(last);
@@ -133,9 +145,7 @@ inline StoreGroup::StoreGroup(GroupId group, StoreDatabase& database, StoreMap::
           database.floor(log_family(group))),
       database_(database),
       on_damage_(std::move(on_damage)) {
-  rocksdb::ColumnFamilyHandle* family = database.take_generation(store_detail::data_family(group));
-  data.switch_to(std::make_shared<const StoreGeneration>(
-      database.db(), *family, database.options().row_cache_size_bytes, on_damage_));
+  data.switch_to(generation_in(*database.take_generation(store_detail::data_family(group))));
 }
 
 inline Result<raft::Restored> StoreGroup::restore(StateMachine& state_machine,
@@ -176,7 +186,7 @@ inline std::optional<std::vector<Outcome>> StoreGroup::apply_in_memory(
   for (const raft::Entry& entry : entries) size_bytes += entry.size_bytes();
   if (size_bytes > kMaxBytesInMemory) return std::nullopt;
   const std::shared_ptr<const StoreGeneration> generation = data.now();
-  StoreBatch batch(generation->buffer(), generation->cached(), changes, kMaxReadBytesInMemory);
+  StoreBatch batch(generation->buffer(), generation->in_memory(), changes, kMaxReadBytesInMemory);
   Result<std::vector<Outcome>> outcomes =
       machine->apply(batch, entries, {awaited, kMaxProducedBytesInMemory, true});
   if (batch.missed() || !outcomes) return std::nullopt;
@@ -185,10 +195,13 @@ inline std::optional<std::vector<Outcome>> StoreGroup::apply_in_memory(
 }
 
 inline Result<std::vector<Outcome>> StoreGroup::apply_from_disk(
-    const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited) {
+    const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, WorkPool& readers) {
   const std::shared_ptr<const StoreGeneration> generation = data.now();
-  StoreBatch batch(generation->buffer(), generation->on_disk(), changes);
+  StoreBatch batch(generation->buffer(), generation->cached(), changes);
+  std::shared_ptr<RowsAhead> ahead;
+  batch.fall_back_to(generation->on_disk(), [&] { ahead = read_ahead(entries, readers); });
   Result<std::vector<Outcome>> outcomes = machine->apply(batch, entries, {awaited});
+  if (ahead != nullptr) ahead->next = ahead->keys.size();  // the readers stop
   const std::string name = "group " + std::to_string(id.value);
   if (!batch.failure().ok()) {
     return Error{name + " could not be read: " + batch.failure().ToString()};
@@ -196,6 +209,27 @@ inline Result<std::vector<Outcome>> StoreGroup::apply_from_disk(
   if (!outcomes) return Error{name + ": " + outcomes.error().text};
   commit(batch, entries[outcomes->size() - 1].index);
   return outcomes;
+}
+
+// Entries are applied one after the other, so each would wait for the disk alone. The readers fetch
+// their rows in parallel. That only fills the caches, so it can't change a result. Half of the
+// readers stay free for clients.
+inline std::shared_ptr<StoreGroup::RowsAhead> StoreGroup::read_ahead(
+    const std::vector<raft::Entry>& entries, WorkPool& readers) const {
+  constexpr std::size_t kMostBytes = 8 << 20;
+  auto rows = std::make_shared<RowsAhead>();
+  rows->keys = machine->rows_to_read(entries);
+  const std::size_t others = rows->keys.size() - std::min<std::size_t>(rows->keys.size(), 1);
+  for (std::size_t i = 0; i < std::min(others, readers.size() / 2); ++i) {
+    readers.post([rows, generation = data.now()] {
+      for (std::size_t at = rows->next++; at < rows->keys.size(); at = rows->next++) {
+        std::string value;
+        (void)generation->on_disk().get(rows->keys[at], value);
+        if ((rows->size_bytes += value.size()) > kMostBytes) return;
+      }
+    });
+  }
+  return rows;
 }
 
 // ---- Installing a snapshot ----------------------------------------------------------------------

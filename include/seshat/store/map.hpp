@@ -26,14 +26,19 @@
 #include <vector>
 
 #include "seshat/base/budget.hpp"
+#include "seshat/store/file_cache.hpp"
 #include "seshat/store/row_cache.hpp"
 #include "seshat/store/row_table.hpp"
 #include "seshat/store/write_buffer.hpp"
 
 namespace seshat {
 
-// kMemory: never waits for the disk, and returns kNotInMemory if only the disk has the answer.
-enum class ReadFrom : std::uint8_t { kMemory, kDisk };
+// The first two never wait for the disk, and return kNotInMemory instead.
+enum class ReadFrom : std::uint8_t {
+  kMemory,     // of this process
+  kFileCache,  // also that of the system; the database needs env_with_file_cache()
+  kDisk,
+};
 
 class StoreMap final : public OrderedMap {
  public:
@@ -43,7 +48,9 @@ class StoreMap final : public OrderedMap {
 
   StoreMap(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family, ReadFrom from,
            OnDamage on_damage = nullptr)
-      : db_(&db), family_(&family), on_damage_(std::move(on_damage)) {
+      : db_(&db), family_(&family), from_(from), on_damage_(std::move(on_damage)) {
+    // States have no range deletions. This saves a check in every table.
+    options_.ignore_range_deletions = true;
     if (from == ReadFrom::kMemory) options_.read_tier = rocksdb::kBlockCacheTier;
   }
 
@@ -54,12 +61,13 @@ class StoreMap final : public OrderedMap {
   // Also returns RocksDB's status.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value,
                            rocksdb::Status& status) const {
-    // If a table that may contain the key is not open, RocksDB 7.8.3 returns OK with an unchanged
-    // value instead of Incomplete. So an empty value is always read again from disk.
+    // With kMemory, RocksDB 7.8.3 returns OK with an unchanged value instead of Incomplete if a table
+    // that may contain the key is not open. So an empty value is always read again from disk.
     value.clear();
+    const OnlyFileCache scope(from_ == ReadFrom::kFileCache);
     status = db_->Get(options_, family_, slice(key), &value);
     if (status.IsCorruption() && on_damage_) on_damage_(status);
-    if (reads_memory() && status.ok() && value.empty()) return Lookup::kNotInMemory;
+    if (from_ == ReadFrom::kMemory && status.ok() && value.empty()) return Lookup::kNotInMemory;
     return lookup_of(status);
   }
 
@@ -69,6 +77,7 @@ class StoreMap final : public OrderedMap {
             [db = db_](const rocksdb::Snapshot* of) { db->ReleaseSnapshot(of); }};
   }
   // Reads at most kMaxAtOnce keys from the snapshot; `lookups` and `values` need room for each.
+  // After a few megabytes, the remaining keys get kNotInMemory.
   static constexpr std::size_t kMaxAtOnce = 32;
   void get_some(std::span<const std::string_view> keys, const rocksdb::Snapshot& snapshot,
                 Lookup* lookups, rocksdb::PinnableSlice* values) const {
@@ -77,10 +86,11 @@ class StoreMap final : public OrderedMap {
     std::transform(keys.begin(), keys.end(), slices.begin(), slice);
     rocksdb::ReadOptions options = options_;
     options.snapshot = &snapshot;
+    options.value_size_soft_limit = 4 << 20;
     db_->MultiGet(options, family_, keys.size(), slices.data(), values, statuses.data());
     for (std::size_t i = 0; i < keys.size(); ++i) {
       if (statuses[i].IsCorruption() && on_damage_) on_damage_(statuses[i]);
-      lookups[i] = lookup_of(statuses[i]);
+      lookups[i] = statuses[i].IsAborted() ? Lookup::kNotInMemory : lookup_of(statuses[i]);
     }
   }
 
@@ -91,7 +101,7 @@ class StoreMap final : public OrderedMap {
     return map;
   }
 
-  [[nodiscard]] bool reads_memory() const { return options_.read_tier == rocksdb::kBlockCacheTier; }
+  [[nodiscard]] bool reads_memory() const { return from_ != ReadFrom::kDisk; }
 
   // One iterator reads all parts, so they belong to the same moment.
   [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
@@ -128,6 +138,7 @@ class StoreMap final : public OrderedMap {
  private:
   rocksdb::DB* db_ = nullptr;
   rocksdb::ColumnFamilyHandle* family_ = nullptr;
+  ReadFrom from_ = ReadFrom::kDisk;
   rocksdb::ReadOptions options_;
   OnDamage on_damage_;
 };
@@ -237,9 +248,14 @@ inline Lookup BufferedMap::get_all_of_disk(std::span<const std::string> keys,
     for (const std::string& key : some) {
       const StoreBuffer::Found& found = buffered_at(key);
       const std::size_t at = found.lookup ? next : next++;
-      const Lookup lookup = found.lookup ? *found.lookup : lookups[at];
+      Lookup lookup = found.lookup ? *found.lookup : lookups[at];
+      std::string_view value = found.lookup ? found.value : values[at].ToStringView();
+      std::string left_over;  // by get_some()
+      if (lookup == Lookup::kNotInMemory) {
+        lookup = below_.at(*snapshot).get(key, left_over);
+        value = left_over;
+      }
       if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
-      const std::string_view value = found.lookup ? found.value : values[at].ToStringView();
       if (!found.lookup && lookup == Lookup::kFound) cache_.keep(key, value, version);
       if (!visit(lookup, lookup == Lookup::kFound ? value : std::string_view())) {
         return Lookup::kFound;
@@ -261,6 +277,13 @@ class StoreBatch final : public Batch {
   StoreBatch(const StoreBatch&) = delete;
   StoreBatch& operator=(const StoreBatch&) = delete;
   ~StoreBatch() override { changes_.clear(); }
+
+  // From now on, what `before` does not have in memory is read from `disk`. `on_first` is called
+  // before the first such read.
+  void fall_back_to(const BufferedMap& disk, std::function<void()> on_first) {
+    disk_ = &disk;
+    on_first_ = std::move(on_first);
+  }
 
   // The cause of the last read that returned kFailed; ok if there was none.
   [[nodiscard]] const rocksdb::Status& failure() const { return failure_; }
@@ -285,13 +308,19 @@ class StoreBatch final : public Batch {
     const std::optional<bool> changed = changes_.get(RowTable::hash_of(key), key, value);
     if (changed) return *changed ? Lookup::kFound : Lookup::kAbsent;
     rocksdb::Status status;
-    const Lookup lookup = before_.get(key, value, status);
+    Lookup lookup = before_.get(key, value, status);
+    if (disk_ != nullptr && lookup != Lookup::kFound && lookup != Lookup::kAbsent) {
+      if (on_first_) std::exchange(on_first_, nullptr)();
+      lookup = disk_->get(key, value, status);
+    }
     if (lookup == Lookup::kFailed) failure_ = status;
     return lookup;
   }
 
   StoreBuffer& buffer_;
   const BufferedMap& before_;
+  const BufferedMap* disk_ = nullptr;
+  mutable std::function<void()> on_first_;
   RowTable& changes_;
   mutable std::uint64_t left_bytes_;
   mutable rocksdb::Status failure_;

@@ -61,8 +61,11 @@ struct StoreOptions {
   // For applied changes that are not written yet, including the batch being written.
   std::size_t write_behind_size_bytes = 192u << 20;
 
+  // How many short reads may wait for the disk at the same time.
+  std::size_t reader_threads = 2;
+
   // For tests that simulate a disk.
-  rocksdb::Env* env = nullptr;  // null: RocksDB's default
+  rocksdb::Env* env = nullptr;  // null: the real disk
 };
 
 namespace store_detail {
@@ -149,6 +152,7 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, bool disk_low) {
   // return, a RocksDB snapshot may contain part of a batch that is being written. Checkpoints are
   // not affected, because they flush and wait for running batches.
   db.unordered_write = true;
+  db.compaction_readahead_size = 256 << 10;
   // Flushes write continuously, so that their final fsync does not delay SyncWAL.
   db.bytes_per_sync = 1 << 20;
   // By default enough for 32 GB of data without reopening files. Limited, because running out of
@@ -172,6 +176,15 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, bool disk_low) {
   return db;
 }
 
+// Filters and indexes may displace nearly all data blocks. A lookup needs several filters, but
+// only one data block, and the row cache has the rows that are used often.
+[[nodiscard]] inline std::shared_ptr<rocksdb::Cache> block_cache(const StoreOptions& options) {
+  rocksdb::LRUCacheOptions cache;
+  cache.capacity = options.block_cache_size_bytes;
+  cache.high_pri_pool_ratio = 0.9;
+  return rocksdb::NewLRUCache(cache);
+}
+
 [[nodiscard]] inline rocksdb::ColumnFamilyOptions family_options(
     Family family, const StoreOptions& options, const std::shared_ptr<rocksdb::Cache>& cache) {
   rocksdb::ColumnFamilyOptions cf;
@@ -192,11 +205,12 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, bool disk_low) {
     // Keys are hashed, so each compaction of level 0 rewrites the entire next level. This makes
     // compactions four times rarer than RocksDB's default, and reads check the filters of up to
     // four times as many tables. A new database also skips the intermediate levels up to 2 GB,
-    // which would be rewritten too.
+    // which would be rewritten too. With small write buffers, level 0 is full sooner, so the next
+    // level must be smaller.
     cf.level0_file_num_compaction_trigger = 16;
     cf.level0_slowdown_writes_trigger = 32;
     cf.level0_stop_writes_trigger = 48;
-    cf.max_bytes_for_level_base = std::uint64_t{2} << 30;
+    cf.max_bytes_for_level_base = std::uint64_t{32} * options.write_buffer_size_bytes;
     // Level 0 is rewritten soon, so compressing it does not pay.
     cf.compression_per_level = {rocksdb::kNoCompression, cf.compression};
     // For lookups of absent keys: a SET checks whether its key exists.
@@ -219,7 +233,7 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, bool disk_low) {
 // `cache` null: the families get a cache of their own.
 [[nodiscard]] inline std::vector<rocksdb::ColumnFamilyDescriptor> families(
     const StoreOptions& options, std::shared_ptr<rocksdb::Cache> cache = nullptr) {
-  if (cache == nullptr) cache = rocksdb::NewLRUCache(options.block_cache_size_bytes);
+  if (cache == nullptr) cache = block_cache(options);
   std::vector<rocksdb::ColumnFamilyDescriptor> descriptors;
   for (std::size_t i = 0; i < kFamilyNames.size(); ++i) {
     descriptors.emplace_back(kFamilyNames[i],

@@ -14,33 +14,135 @@
 #ifndef SESHAT_STORE_ROW_CACHE_HPP
 #define SESHAT_STORE_ROW_CACHE_HPP
 
+#include <algorithm>
 #include <array>
 #include <atomic>
 #include <cstddef>
 #include <cstdint>
+#include <cstring>
+#include <memory>
 #include <mutex>
 #include <string>
 #include <string_view>
 #include <utility>
+#include <vector>
 
 #include "seshat/store/row_table.hpp"
 
 namespace seshat {
 
+// A hash table with little memory for each row: one pointer, one byte of its hash, and one
+// allocation. RowTable needs 60 bytes more, because it keeps an order and reuses memory.
+//
+//   row:  key size (4 bytes) | value size (4 bytes) | key | value
+class CachedRows {
+ public:
+  // Approximate.
+  [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
+
+  [[nodiscard]] bool get(std::uint64_t hash, std::string_view key, std::string& value) const {
+    const char* row = rows_.empty() ? nullptr : rows_[slot_of(hash, key)].get();
+    if (row == nullptr) return false;
+    value.assign(value_of(row));
+    return true;
+  }
+  void put(std::uint64_t hash, std::string_view key, std::string_view value) {
+    if (4 * (count_ + 1) > 3 * rows_.size()) grow();
+    const std::size_t slot = slot_of(hash, key);
+    Row& row = rows_[slot];
+    if (row == nullptr || value_of(row.get()).size() != value.size()) {
+      if (row != nullptr) release(row);
+      row.reset(new char[sizeof(Sizes) + key.size() + value.size()]);
+      ++count_;
+      size_bytes_ += kOverheadBytes + key.size() + value.size();
+    }
+    const Sizes sizes{static_cast<std::uint32_t>(key.size()),
+                      static_cast<std::uint32_t>(value.size())};
+    std::memcpy(row.get(), &sizes, sizeof sizes);
+    std::ranges::copy(value, std::ranges::copy(key, row.get() + sizeof sizes).out);
+    tags_[slot] = tag_of(hash);
+  }
+  void erase(std::uint64_t hash, std::string_view key) {
+    const std::size_t slot = rows_.empty() ? 0 : slot_of(hash, key);
+    if (rows_.empty() || rows_[slot] == nullptr) return;
+    release(rows_[slot]);
+    // A search ends at an empty slot, so the rows after this one may have to move.
+    for (std::size_t at = next(slot); rows_[at] != nullptr; at = next(at)) {
+      place(std::move(rows_[at]));
+    }
+  }
+
+ private:
+  using Row = std::unique_ptr<char[]>;
+  struct Sizes {
+    std::uint32_t key;
+    std::uint32_t value;
+  };
+  static constexpr std::size_t kOverheadBytes = 44;  // the sizes, two slots, and malloc's own
+
+  [[nodiscard]] static Sizes sizes_of(const char* row) {
+    Sizes sizes{};
+    std::memcpy(&sizes, row, sizeof sizes);
+    return sizes;
+  }
+  [[nodiscard]] static std::string_view key_of(const char* row) {
+    return {row + sizeof(Sizes), sizes_of(row).key};
+  }
+  [[nodiscard]] static std::string_view value_of(const char* row) {
+    return {row + sizeof(Sizes) + sizes_of(row).key, sizes_of(row).value};
+  }
+  [[nodiscard]] static std::uint8_t tag_of(std::uint64_t hash) {
+    return static_cast<std::uint8_t>(hash >> 56);
+  }
+  [[nodiscard]] std::size_t next(std::size_t slot) const { return (slot + 1) & (rows_.size() - 1); }
+  // The slot of `key`, or the empty slot where it belongs.
+  [[nodiscard]] std::size_t slot_of(std::uint64_t hash, std::string_view key) const {
+    std::size_t at = hash & (rows_.size() - 1);
+    while (rows_[at] != nullptr && (tags_[at] != tag_of(hash) || key_of(rows_[at].get()) != key)) {
+      at = next(at);
+    }
+    return at;
+  }
+  void place(Row row) {
+    const std::uint64_t hash = RowTable::hash_of(key_of(row.get()));
+    const std::size_t slot = slot_of(hash, key_of(row.get()));
+    rows_[slot] = std::move(row);
+    tags_[slot] = tag_of(hash);
+  }
+  void release(Row& row) {
+    --count_;
+    size_bytes_ -= kOverheadBytes + key_of(row.get()).size() + value_of(row.get()).size();
+    row.reset();
+  }
+  void grow() {
+    const std::size_t slots = std::max<std::size_t>(16, 2 * rows_.size());
+    tags_.assign(slots, 0);
+    for (Row& row : std::exchange(rows_, std::vector<Row>(slots))) {
+      if (row != nullptr) place(std::move(row));
+    }
+  }
+
+  std::vector<Row> rows_;  // open addressing; the size is a power of two
+  std::vector<std::uint8_t> tags_;
+  std::size_t count_ = 0;
+  std::size_t size_bytes_ = 0;
+};
+
 class RowCache {
  public:
-  // 0: caches nothing.
-  explicit RowCache(std::size_t limit_bytes) : share_bytes_(limit_bytes / kShards) {}
+  // 0: caches nothing. Other rows never displace the one with `kept_key`.
+  explicit RowCache(std::size_t limit_bytes, std::string_view kept_key = {})
+      : kept_key_(kept_key), share_bytes_(limit_bytes / kShards) {}
 
   // False: the row is not cached.
   [[nodiscard]] bool get(std::string_view key, std::string& value) {
     if (share_bytes_ == 0) return false;
     const std::uint64_t hash = RowTable::hash_of(key);
     Shard& shard = shard_of(hash);
-    RowTable forgotten;
+    CachedRows forgotten;
     const std::lock_guard lock(shard.mutex);
-    if (shard.young.get(hash, key, value).value_or(false)) return true;
-    if (!shard.old.get(hash, key, value).value_or(false)) return false;
+    if (shard.young.get(hash, key, value)) return true;
+    if (!shard.old.get(hash, key, value)) return false;
     put(shard, hash, key, value, forgotten);
     return true;
   }
@@ -52,7 +154,7 @@ class RowCache {
     if (!fits(key.size() + value.size())) return;
     const std::uint64_t hash = RowTable::hash_of(key);
     Shard& shard = shard_of(hash);
-    RowTable forgotten;
+    CachedRows forgotten;
     const std::lock_guard lock(shard.mutex);
     // Checked again under the lock, because wrote() does not update the cache while the limit is 0.
     const bool still_fits = fits(key.size() + value.size());
@@ -66,10 +168,11 @@ class RowCache {
     for (const RowTable::Row& row : rows) {
       const std::uint64_t hash = RowTable::hash_of(row.key());
       Shard& shard = shard_of(hash);
-      RowTable forgotten;
+      CachedRows forgotten;
       const std::lock_guard lock(shard.mutex);
       if (row.erased() || !fits(row.size_bytes())) {
-        forget(shard, hash, row.key());
+        shard.young.erase(hash, row.key());
+        shard.old.erase(hash, row.key());
       } else {
         put(shard, hash, row.key(), row.value(), forgotten);
       }
@@ -82,18 +185,23 @@ class RowCache {
     shrink(share_bytes_);
   }
   // Approximate.
-  [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
+  [[nodiscard]] std::size_t size_bytes() const {
+    std::size_t size_bytes = 0;
+    for (const Shard& shard : shards_) {
+      const std::lock_guard lock(shard.mutex);
+      size_bytes += shard.young.size_bytes() + shard.old.size_bytes();
+    }
+    return size_bytes;
+  }
 
  private:
   // Many shards, so that growing or dropping one table never blocks for long.
   static constexpr std::size_t kShards = 256;
 
   struct Shard {
-    std::mutex mutex;  // guards the members below
-    RowTable young;
-    RowTable old;
-    std::size_t young_bytes = 0;
-    std::size_t old_bytes = 0;
+    mutable std::mutex mutex;  // guards the members below
+    CachedRows young;
+    CachedRows old;
   };
 
   // Uses other bits of the hash than those that select a slot or form the tag.
@@ -101,43 +209,30 @@ class RowCache {
   [[nodiscard]] bool fits(std::size_t size_bytes) const { return size_bytes <= share_bytes_ / 8; }
   // The shard's lock is held. Rows to drop are moved to `forgotten`, to be freed after unlocking.
   void put(Shard& shard, std::uint64_t hash, std::string_view key, std::string_view value,
-           RowTable& forgotten) {
-    if (2 * shard.young_bytes >= share_bytes_) {
+           CachedRows& forgotten) {
+    if (2 * shard.young.size_bytes() >= share_bytes_) {
       std::swap(forgotten, shard.old);
       std::swap(shard.old, shard.young);
-      size_bytes_ -= std::exchange(shard.old_bytes, std::exchange(shard.young_bytes, 0));
+      const std::uint64_t kept_hash = RowTable::hash_of(kept_key_);
+      std::string kept;
+      if (shard.old.get(kept_hash, kept_key_, kept)) shard.young.put(kept_hash, kept_key_, kept);
     }
-    bool made = false;
-    RowTable::Row& row = shard.young.at(hash, key, &made);
-    const std::size_t before_bytes = made ? 0 : row.size_bytes() + RowTable::kRowOverheadBytes;
-    row.set(value);
-    const std::size_t now_bytes = row.size_bytes() + RowTable::kRowOverheadBytes;
-    shard.young_bytes += now_bytes - before_bytes;
-    size_bytes_ += now_bytes - before_bytes;
+    shard.young.put(hash, key, value);
   }
   // Drops tables until no shard has more than this.
   void shrink(std::size_t share_bytes) {
     for (Shard& shard : shards_) {
-      RowTable young, old;  // freed after unlocking
+      CachedRows young, old;  // freed after unlocking
       const std::lock_guard lock(shard.mutex);
-      if (shard.young_bytes + shard.old_bytes <= share_bytes) continue;
+      if (shard.young.size_bytes() + shard.old.size_bytes() <= share_bytes) continue;
       std::swap(old, shard.old);
-      size_bytes_ -= std::exchange(shard.old_bytes, 0);
-      if (shard.young_bytes <= share_bytes) continue;
-      std::swap(young, shard.young);
-      size_bytes_ -= std::exchange(shard.young_bytes, 0);
-    }
-  }
-  // A row marked as deleted means "not cached" here. It stays until its table is dropped.
-  static void forget(Shard& shard, std::uint64_t hash, std::string_view key) {
-    for (RowTable* table : {&shard.young, &shard.old}) {
-      if (table->find(hash, key) != nullptr) table->at(hash, key).erase();
+      if (shard.young.size_bytes() > share_bytes) std::swap(young, shard.young);
     }
   }
 
+  const std::string kept_key_;
   std::atomic<std::size_t> share_bytes_;  // for one shard
   std::atomic<std::uint64_t> version_{0};
-  std::atomic<std::size_t> size_bytes_{0};
   std::array<Shard, kShards> shards_;
 };
 

@@ -13,6 +13,7 @@
 #include <functional>
 #include <memory>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "seshat/base/histogram.hpp"
@@ -113,6 +114,10 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   [[nodiscard]] virtual const OrderedMap& cached(GroupId group) const = 0;
   // Runs `work` on a thread that may wait for the disk.
   virtual void read_from_disk(GroupId group, std::function<void(const OrderedMap&)> work) = 0;
+  // The same for work that reads little, and needs little memory. More of it runs in parallel.
+  virtual void read_briefly(GroupId group, std::function<void(const OrderedMap&)> work) {
+    read_from_disk(group, std::move(work));
+  }
   // The same for OrderedMap::scan(), which then sees all entries that are applied now.
   virtual void scan_disk(GroupId group, std::function<void(const OrderedMap&)> work) = 0;
   // Calls `done`, on any thread, with a map of the group's data that no longer changes. It includes

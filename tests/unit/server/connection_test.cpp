@@ -298,6 +298,7 @@ TEST_CASE("a read that is always interrupted by changes is served from a snapsho
   client.db.disk.answer = Lookup::kNotInMemory;  // see answer_from()
   client.db.frozen.set("k", "v");
   client.send("GET k\r\n");
+  client.db.finish_disk_reads();  // a brief read
   client.db.finish_disk_reads();
   CHECK(client.got() == "$1\r\nv\r\n");
 }
@@ -975,6 +976,7 @@ TEST_CASE("a reply that would be too long for its client is an error", "[connect
   client.host.longest_reply = 100'000;
   for (auto* map : {&client.db.memory, &client.db.disk}) map->set("k", std::string(65'536, 'v'));
   client.send("MGET k k k\r\n");
+  client.db.finish_disk_reads();  // a brief read
   client.db.finish_disk_reads();
   CHECK_THAT(client.got(), StartsWith("-ERR reply too large"));
   CHECK(client.send("MGET k x\r\n").got().size() == 65'536 + 19);
@@ -986,6 +988,8 @@ TEST_CASE("a large read is left to the pool, though everything is in memory", "[
   std::string line = "MGET";
   for (int i = 0; i < 30; ++i) line += " k";
   CHECK(client.send(line + "\r\n").got().empty());
+  client.db.finish_disk_reads();
+  CHECK(client.got().empty());  // it is also too large for a brief read
   client.db.finish_disk_reads();
   CHECK(client.got().size() > 30 * 65'536);
 }

@@ -6,7 +6,9 @@
 #include <atomic>
 #include <cstddef>
 #include <cstdint>
+#include <map>
 #include <mutex>
+#include <random>
 #include <string>
 #include <thread>
 
@@ -131,6 +133,40 @@ TEST_CASE("a smaller limit holds at once, and a larger one lets rows in again", 
   cache.set_limit_bytes(kRoom);
   fill();
   CHECK(cache.size_bytes() > before_bytes / 2);
+}
+
+TEST_CASE("other rows never displace the kept one", "[row_cache]") {
+  RowCache cache(kRoom, "kept");
+  write(cache, "kept", "1");
+  write(cache, "other", "2");
+  for (int i = 0; i < 60'000; ++i) cache.keep(std::to_string(i), std::string(300, 'v'), 2);
+  CHECK(read(cache, "kept") == "1");
+  CHECK(read(cache, "other") == "(unknown)");
+  erase(cache, "kept");
+  CHECK(read(cache, "kept") == "(unknown)");
+}
+
+TEST_CASE("cached rows behave like a map", "[row_cache]") {
+  CachedRows rows;
+  std::map<std::string, std::string> expected;
+  std::mt19937 random(7);
+  int wrong = 0;
+  for (int step = 0; step < 100'000; ++step) {
+    const std::string key = std::to_string(random() % 380);  // nearly as many as 512 slots hold
+    const std::uint64_t hash = RowTable::hash_of(key);
+    std::string value;
+    wrong += rows.get(hash, key, value) == expected.contains(key) ? 0 : 1;
+    wrong += value == expected[key] ? 0 : 1;
+    if (random() % 5 == 0) {
+      rows.erase(hash, key);
+      expected.erase(key);
+    } else {
+      rows.put(hash, key, expected[key] = std::string(random() % 4, "abc"[step % 3]));
+    }
+  }
+  CHECK(wrong == 0);
+  for (const auto& [key, value] : expected) rows.erase(RowTable::hash_of(key), key);
+  CHECK(rows.size_bytes() == 0);
 }
 
 TEST_CASE("without room nothing is kept", "[row_cache]") {

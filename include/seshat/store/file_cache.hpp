@@ -1,0 +1,149 @@
+// seshat/store/file_cache.hpp - lets RocksDB read tables from the system's file cache without
+// waiting for the disk.
+//
+//   const OnlyFileCache scope;
+//   db.Get(...)  ──> preadv2(RWF_NOWAIT) ──> the block, or Status::Incomplete
+//
+// Such a read takes a few microseconds, which is less than handing it to another thread. RocksDB
+// itself can only be told to read its own block cache, or everything.
+//
+// Limits:  needs Linux 4.14 and a file system such as ext4, XFS or Btrfs. Elsewhere, every read in
+//          such a scope is Incomplete. Newer kernels also start to read a block that they lack.
+//          A lookup still waits while another thread opens the table that it needs.
+// Threads: any. A scope affects only the thread that has created it.
+#ifndef SESHAT_STORE_FILE_CACHE_HPP
+#define SESHAT_STORE_FILE_CACHE_HPP
+
+#include <fcntl.h>
+#include <rocksdb/env.h>
+#include <rocksdb/file_system.h>
+#include <rocksdb/io_status.h>
+#include <sys/uio.h>
+#include <unistd.h>
+
+#include <cerrno>
+#include <cstddef>
+#include <cstdint>
+#include <memory>
+#include <string>
+#include <string_view>
+#include <system_error>
+#include <utility>
+
+namespace seshat {
+
+// While it exists, a read of a table fails with Incomplete instead of waiting for the disk.
+class OnlyFileCache {
+ public:
+  explicit OnlyFileCache(bool applies = true) : before_(std::exchange(is_active_, applies)) {}
+  ~OnlyFileCache() { is_active_ = before_; }
+  OnlyFileCache(const OnlyFileCache&) = delete;
+  OnlyFileCache& operator=(const OnlyFileCache&) = delete;
+
+  [[nodiscard]] static bool is_active() { return is_active_; }
+
+ private:
+  static inline thread_local bool is_active_ = false;
+  bool before_;
+};
+
+namespace file_cache_detail {
+
+[[nodiscard]] inline rocksdb::IOStatus would_wait() {
+  return rocksdb::status_to_io_status(rocksdb::Status::Incomplete());
+}
+
+// RocksDB's own class hides its file descriptor.
+class TableFile final : public rocksdb::FSRandomAccessFile {
+ public:
+  TableFile(int file, std::string path) : file_(file), path_(std::move(path)) {}
+  ~TableFile() override { ::close(file_); }
+  TableFile(const TableFile&) = delete;
+  TableFile& operator=(const TableFile&) = delete;
+
+  rocksdb::IOStatus Read(std::uint64_t offset, std::size_t size_bytes, const rocksdb::IOOptions&,
+                         rocksdb::Slice* result, char* to,
+                         rocksdb::IODebugContext*) const override {
+    *result = {};
+    if (OnlyFileCache::is_active()) {
+      if (!read_cached(offset, size_bytes, to)) return would_wait();
+      *result = {to, size_bytes};
+      return {};
+    }
+    std::size_t done = 0;
+    while (done < size_bytes) {
+      const ssize_t got =
+          ::pread(file_, to + done, size_bytes - done, static_cast<off_t>(offset + done));
+      if (got == 0) break;  // the end of the file
+      if (got > 0) done += static_cast<std::size_t>(got);
+      if (got < 0 && errno != EINTR) {
+        return rocksdb::IOStatus::IOError(path_, std::generic_category().message(errno));
+      }
+    }
+    *result = {to, done};
+    return {};
+  }
+  // Otherwise the system would read ahead for every lookup. Scans and compactions read ahead by
+  // themselves, because this class has no Prefetch().
+  void Hint([[maybe_unused]] AccessPattern pattern) override {
+#ifdef POSIX_FADV_RANDOM
+    if (pattern == kRandom) (void)::posix_fadvise(file_, 0, 0, POSIX_FADV_RANDOM);
+#endif
+  }
+
+ private:
+  // A larger block could take too long to decompress.
+  static constexpr std::size_t kMostCachedBytes = 32 << 10;
+
+  [[nodiscard]] bool read_cached([[maybe_unused]] std::uint64_t offset, std::size_t size_bytes,
+                                 char* to) const {
+    [[maybe_unused]] const iovec buffer{to, size_bytes};
+    ssize_t got = -1;
+    if (size_bytes <= kMostCachedBytes) {
+#ifdef RWF_NOWAIT
+      got = ::preadv2(file_, &buffer, 1, static_cast<off_t>(offset), RWF_NOWAIT);
+#endif
+    }
+    return got == static_cast<ssize_t>(size_bytes);
+  }
+
+  const int file_;
+  const std::string path_;
+};
+
+class TableFiles final : public rocksdb::FileSystemWrapper {
+ public:
+  TableFiles() : FileSystemWrapper(rocksdb::FileSystem::Default()) {}
+
+  static constexpr const char* kName = "seshat.TableFiles";
+  const char* Name() const override { return kName; }
+
+  rocksdb::IOStatus NewRandomAccessFile(const std::string& path,
+                                        const rocksdb::FileOptions& options,
+                                        std::unique_ptr<rocksdb::FSRandomAccessFile>* result,
+                                        rocksdb::IODebugContext* debug) override {
+    if (OnlyFileCache::is_active()) return would_wait();
+    const int file = ::open(path.c_str(), O_RDONLY | O_CLOEXEC);
+    // RocksDB tries again, and returns its usual error.
+    if (file < 0) return FileSystemWrapper::NewRandomAccessFile(path, options, result, debug);
+    *result = std::make_unique<TableFile>(file, path);
+    return {};
+  }
+};
+
+}  // namespace file_cache_detail
+
+// RocksDB's default Env, whose reads obey OnlyFileCache.
+[[nodiscard]] inline std::unique_ptr<rocksdb::Env> env_with_file_cache() {
+  return rocksdb::NewCompositeEnv(std::make_shared<file_cache_detail::TableFiles>());
+}
+
+// False: `env` simulates a disk.
+[[nodiscard]] inline bool is_real_disk(const rocksdb::Env& env) {
+  const std::string_view name = env.GetFileSystem()->Name();
+  return &env == rocksdb::Env::Default() || name == file_cache_detail::TableFiles::kName;
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_STORE_FILE_CACHE_HPP

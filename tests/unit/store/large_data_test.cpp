@@ -1,0 +1,248 @@
+// What a store does when its data does not fit into its own caches.
+#include <fcntl.h>
+#include <sys/uio.h>
+#include <unistd.h>
+
+#include <atomic>
+#include <cstdint>
+#include <filesystem>
+#include <functional>
+#include <latch>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "seshat/store.hpp"
+#include "seshat/store/file_cache.hpp"
+#include "support/catch.hpp"
+#include "support/store_harness.hpp"
+
+namespace seshat::large_data_test {
+
+using namespace seshat::tests;
+
+namespace {
+
+constexpr std::uint64_t kKeys = 3000;
+
+std::string key(std::uint64_t i) { return "key " + std::to_string(i); }
+std::string value_for(std::uint64_t i) { return std::to_string(i) + std::string(500, 'v'); }
+std::string row_of(const std::string& name, std::uint32_t number = 0) {
+  std::string row;
+  value_key(number, slot_of(name), name, row);
+  return row;
+}
+
+// A store on the real disk with kKeys keys in tables, and almost no caches.
+struct LargeStore {
+  explicit LargeStore(StateMachine& machine) {
+    KeyValueMachine filler;
+    open(filler);
+    std::vector<raft::Entry> log;
+    for (std::uint64_t i = 1; i <= kKeys; ++i) {
+      log.push_back(entry(1, i, set_operation(key(i), value_for(i))));
+    }
+    store->append(kData, write(1, log));
+    REQUIRE(listener.wait_synced(kData, 1));
+    store->apply(kData, log, {});
+    REQUIRE(listener.wait_applied(kData, Index{kKeys}));
+    store.reset();
+    open(machine);
+  }
+  void open(StateMachine& machine) {
+    StoreOptions options = options_for(dir / "data");
+    options.block_cache_size_bytes = 1;
+    options.reader_threads = 8;
+    auto opened = Store::open(options);
+    REQUIRE(opened);
+    store = std::move(*opened);
+    REQUIRE(store->restore(kData, machine));
+    store->start(listener);
+  }
+  void for_each_table(const std::function<void(int file)>& use) const {
+    for (const auto& found : std::filesystem::recursive_directory_iterator(dir.path())) {
+      if (found.path().extension() != ".sst") continue;
+      const int file = ::open(found.path().c_str(), O_RDONLY);
+      use(file);
+      ::close(file);
+    }
+  }
+
+  TemporaryDir dir;
+  Listener listener;
+  std::unique_ptr<Store> store;
+};
+
+// How many keys `map` has in memory. It may not know the others, but it may not be wrong.
+std::uint64_t count_found(const OrderedMap& map) {
+  std::uint64_t found = 0, wrong = 0;
+  for (std::uint64_t i = 1; i <= kKeys; ++i) {
+    std::string storage;
+    StoredValue value;
+    const Lookup lookup = read_value(map, key(i), storage, value);
+    const bool is_right = lookup == Lookup::kFound && value.data == value_for(i);
+    found += is_right ? 1 : 0;
+    wrong += is_right || lookup == Lookup::kNotInMemory ? 0 : 1;
+  }
+  CHECK(wrong == 0);
+  return found;
+}
+
+#ifdef RWF_NOWAIT
+TEST_CASE("the event loop finds keys in the file cache, if the file system allows it", "[store]") {
+  KeyValueMachine machine;
+  const LargeStore large(machine);
+  bool is_allowed = true;
+  large.for_each_table([&](int file) {
+    std::string bytes(8 << 20, ' ');
+    REQUIRE(::read(file, bytes.data(), bytes.size()) > 0);
+    const iovec one{bytes.data(), 1};
+    is_allowed = ::preadv2(file, &one, 1, 0, RWF_NOWAIT) == 1;
+  });
+  CHECK((count_found(large.store->cached(kData)) == kKeys) == is_allowed);
+}
+
+TEST_CASE("keys that only the disk has are never taken for absent", "[store]") {
+  KeyValueMachine machine;
+  const LargeStore large(machine);
+  large.for_each_table([](int file) { (void)::posix_fadvise(file, 0, 0, POSIX_FADV_DONTNEED); });
+  (void)count_found(large.store->cached(kData));
+  std::uint64_t found = 0;
+  read_disk(*large.store, kData, [&](const OrderedMap& map) { found = count_found(map); });
+  CHECK(found == kKeys);
+}
+#endif
+
+TEST_CASE("a thread that may not wait opens no table, and reads no large block", "[store]") {
+  const TemporaryDir dir;
+  const std::string path = dir.write("table", std::string(1 << 20, 't'));
+  const auto env = env_with_file_cache();
+  std::unique_ptr<rocksdb::RandomAccessFile> file;
+  REQUIRE(env->NewRandomAccessFile(path, &file, {}).ok());
+  std::string buffer(2 << 20, ' ');
+  rocksdb::Slice read;
+  {
+    const OnlyFileCache scope;
+    std::unique_ptr<rocksdb::RandomAccessFile> other;
+    CHECK(env->NewRandomAccessFile(path, &other, {}).IsIncomplete());
+    CHECK(file->Read(0, 1 << 20, &read, buffer.data()).IsIncomplete());
+  }
+  CHECK(file->Read(10, buffer.size(), &read, buffer.data()).ok());
+  CHECK(read.size() == (1 << 20) - 10);
+}
+
+TEST_CASE("a store on the real disk keeps its directory private", "[store]") {
+  KeyValueMachine machine;
+  const LargeStore large(machine);
+  namespace fs = std::filesystem;
+  CHECK(fs::status(large.dir / "data").permissions() == fs::perms::owner_all);
+}
+
+TEST_CASE("many large values are read a few at a time, and all arrive", "[store]") {
+  MemoryDisk disk;
+  std::vector<std::string> rows;
+  const std::string large(1 << 20, 'v');
+  {
+    Node node(disk);
+    for (std::uint64_t i = 1; i <= 12; ++i) {
+      const std::vector log = {entry(1, i, set_operation(key(i), large))};
+      node.append(kData, write(i, log));
+      node.apply(kData, log);
+      rows.insert(rows.end(), {row_of(key(i)), row_of("absent" + key(i))});
+    }
+  }
+  Node node(disk);
+  std::string seen;
+  read_disk(*node, kData, [&](const OrderedMap& map) {
+    (void)map.get_all(rows, [&](Lookup lookup, std::string_view value) {
+      seen += lookup == Lookup::kAbsent ? '-' : value.size() > large.size() ? 'L' : '?';
+      return true;
+    });
+  });
+  CHECK(seen == "L-L-L-L-L-L-L-L-L-L-L-L-");
+}
+
+TEST_CASE("short reads wait for the disk at the same time", "[store]") {
+  KeyValueMachine machine;
+  std::atomic<int> waiting{0};
+  std::latch seen(1);
+  const LargeStore large(machine);
+  for (int i = 0; i < 8; ++i) {
+    large.store->read_briefly(kData, [&](const OrderedMap&) {
+      ++waiting;
+      seen.wait();
+    });
+  }
+  CHECK(eventually([&] { return waiting == 8; }));
+  seen.count_down();
+}
+
+// Reads one row from the disk, and says that it will need others.
+struct ForeseeingMachine final : StateMachine {
+  Result<std::vector<Outcome>> apply(Batch& batch, const std::vector<raft::Entry>& entries,
+                                     const ApplyOptions&) override {
+    std::string value;
+    if (batch.get(row_of(key(1)), value) != Lookup::kFound) return Error{"it is missing"};
+    may_end.wait();
+    return std::vector<Outcome>(entries.size());
+  }
+  Result<MachineState> restore(const OrderedMap& map) override {
+    return detail::read_state(map, kDataStateKey);
+  }
+  std::vector<std::string> rows_to_read(const std::vector<raft::Entry>&) const override {
+    return {row_of(key(2)), row_of(key(3))};
+  }
+  std::latch may_end{1};
+};
+
+TEST_CASE("when an entry waits for the disk, the rows of the next ones are fetched", "[store]") {
+  MemoryDisk disk;
+  {
+    Node node(disk);
+    std::vector<raft::Entry> log;
+    for (std::uint64_t i = 1; i <= 20; ++i) {
+      log.push_back(entry(1, i, set_operation(key(i), std::string(10'000, 'v'))));
+    }
+    node.append(kData, write(1, log));
+    node.apply(kData, log);
+  }
+  const auto env = disk.env();
+  ForeseeingMachine machine;
+  Listener listener;
+  auto store = Store::open(options_for("/data", env.get()));
+  REQUIRE(store);
+  REQUIRE((*store)->restore(kData, machine));
+  (*store)->start(listener);
+  const auto is_cached = [&](std::uint64_t i) {
+    std::string value;
+    return (*store)->cached(kData).get(row_of(key(i)), value) == Lookup::kFound;
+  };
+  REQUIRE_FALSE((is_cached(1) || is_cached(2) || is_cached(3)));
+  (*store)->apply(kData, entries(1, 21, 21), {});
+  CHECK(eventually([&] { return is_cached(2) && is_cached(3); }));
+  machine.may_end.count_down();
+  CHECK(listener.wait_applied(kData, Index{21}));
+}
+
+TEST_CASE("a machine knows which rows its entries will read", "[store]") {
+  Operation command;
+  command.type = OperationType::kCommand;
+  command.database = 3;
+  command.arguments = {"RENAME", "from", "to"};
+  const std::vector<raft::Entry> log = {
+      entry(1, 1, set_operation("a", "value")), entry(1, 2, delete_operation({"b", "c"})),
+      entry(1, 3, "\xff damaged"), entry(1, 4, codec::encode(command))};
+  CHECK(KeyValueMachine().rows_to_read(log) ==
+        std::vector{row_of("a"), row_of("b"), row_of("c"), row_of("from", 3), row_of("to", 3)});
+}
+
+TEST_CASE("a store without writes frees its write buffers", "[waits]") {
+  MemoryDisk disk;
+  Node node(disk);
+  node.append(kData, write(1, entries(1, 1, 200, 50'000)));
+  REQUIRE(eventually([&] { return node->stats().write_buffers_bytes > 9'000'000; }));
+  CHECK(eventually([&] { return node->stats().write_buffers_bytes < 2'000'000; }));
+}
+
+}  // namespace
+}  // namespace seshat::large_data_test
