@@ -238,7 +238,7 @@ def _():
 def _():
     terminal = Terminal("-h", HOST, "-p", str(LEADER), "--hotkeys")
     terminal.expect("because it never evicts keys")
-    equal(terminal.end(), 1)
+    equal(os.waitstatus_to_exitcode(terminal.end()), 1)
 
 
 @check("interactive with -3")
