@@ -41,7 +41,7 @@ TEST_CASE("nodes that join at the same time log no refusal") {
     CHECK_THAT(cluster.log(node), !ContainsSubstring("refuse"));
 }
 
-TEST_CASE("a node that leaves causes no warning") {
+TEST_CASE("a node that leaves is not logged as a refused or dropped peer") {
   Cluster cluster({.nodes = 1, .spares = 1});
   REQUIRE(cluster.settled());
   cluster.join(2, 1);

@@ -135,8 +135,9 @@ describe("the page of make cluster", { skip: whatIsMissing() }, () => {
       socket.on("error", () => {}).end(`+OK\r\n$${reply.length}\r\n${reply}\r\n`, () => answers++).resume(),
     );
     await new Promise(resolve => stranger.listen(cluster.port, "127.0.0.1", resolve));
-    while (answers < 3) await browser.frame();
+    for (const end = Date.now() + 20_000; answers < 3 && Date.now() < end; ) await browser.frame();
     await new Promise(resolve => stranger.close(resolve));
+    assert.ok(answers >= 3, "the script did not ask the stranger");
     assert.equal(await browser.evaluate("page.runs[0].processes[0].state"), "dead");
     await press("start/1");
   });

@@ -685,7 +685,7 @@ inline void Outgoing::on_done(const grpc::Status& status) {
   core_->forget<Dialed>(core_->outgoing, this);
 }
 
-// Why the stream to a member ends that has left the cluster. That is no fault.
+// The reason for ending the stream to a node that has left the cluster. This is not a fault.
 inline constexpr const char* kNoLongerPeer = "it is no longer a peer";
 
 // The first call reports how the stream ended, and allows the next attempt.

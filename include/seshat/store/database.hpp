@@ -79,7 +79,7 @@ class StoreDatabase {
   [[nodiscard]] const std::string& path() const {  // until it is open, the path as it was given
     return dir_ ? dir_->path() : options_.data_dir;
   }
-  // The most that a lookup can do without waiting for the disk.
+  // Where a lookup may read if it must not wait for the disk.
   [[nodiscard]] ReadFrom without_waiting() const {
     return real_env_ != nullptr ? ReadFrom::kFileCache : ReadFrom::kMemory;
   }
@@ -416,7 +416,7 @@ inline Result<void> StoreDatabase::open_identity() {
         path() + " belongs to node " + theirs + ", but this node is " +
         std::to_string(options_.node_id.value) +
         (was_refused
-             ? ": it has never joined a cluster and is empty, so you can delete it"
+             ? ": delete this directory, which holds no data because its join never succeeded"
              : ": give each node its own data directory, or start this one as node " + theirs)};
   }
   if (is_of_unreleased_version(*found)) {
