@@ -164,16 +164,32 @@ export class Browser {
   }
 
   // Clicks as a person would: with the mouse, on the middle of an element that is enabled and visible.
-  async press(selector) {
-    const element = `document.querySelector(${JSON.stringify(selector + ":not(:disabled)")})`;
-    const { x, y } = await this.until(`(element => {
+  // If the element has moved away meanwhile, the page does not get the click, and it is repeated.
+  async press(selector, whileDown = () => {}) {
+    for (let tries = 0; tries < 10; tries++) {
+      const point = await this.middleOf(selector + ":not(:disabled)");
+      await this.evaluate(`window.hasHit = false; addEventListener("click", window.aim = event => {
+        window.hasHit = !!event.target.closest(${JSON.stringify(selector)});
+        if (!window.hasHit) event.stopImmediatePropagation();
+      }, true)`);
+      const mouse = type =>
+        this.send("Input.dispatchMouseEvent", { type, ...point, button: "left", clickCount: 1 });
+      await mouse("mousePressed");
+      await whileDown();
+      await mouse("mouseReleased");
+      if (await this.evaluate(`removeEventListener("click", window.aim, true), window.hasHit`)) return;
+    }
+    throw new Error(`ten clicks did not reach ${selector}`);
+  }
+
+  middleOf(selector) {
+    const element = `document.querySelector(${JSON.stringify(selector)})`;
+    return this.until(`(element => {
       element?.scrollIntoView({ block: "nearest" });
       const box = element?.getBoundingClientRect();
       const middle = box && { x: box.x + box.width / 2, y: box.y + box.height / 2 };
       return middle && element.contains(document.elementFromPoint(middle.x, middle.y)) && middle;
     })(${element})`);
-    for (const type of ["mousePressed", "mouseReleased"])
-      await this.send("Input.dispatchMouseEvent", { type, x, y, button: "left", clickCount: 1 });
   }
 
   // whole: the whole page instead of what fits into the window.

@@ -7,7 +7,7 @@ import { after, before, describe, test } from "node:test";
 import { fileURLToPath } from "node:url";
 
 import { Browser, findChromium } from "./browser.mjs";
-import { RealCluster, whatIsMissing } from "./real_cluster.mjs";
+import { RealCluster, untilPageKnows, whatIsMissing } from "./real_cluster.mjs";
 
 const folder = fileURLToPath(new URL("../../build/page/", import.meta.url));
 const kLooks = { 1280: { width: 1280, height: 720 }, 390: { width: 390, height: 844 } };
@@ -87,6 +87,14 @@ describe("the page of make cluster", { skip: whatIsMissing() }, () => {
     await browser.press("#view");
   });
 
+  test("a click counts although the buttons change while the mouse is down", async () => {
+    await leader();
+    await browser.press(`[data-press="write"]`, () =>
+      browser.evaluate(`page.runs[0].pressed = "news " + Math.random(); page.draw()`),
+    );
+    await browser.until(`page.runs[0].pressed === ""`);
+  });
+
   test("a leader that is paused or cut off is replaced, and follows afterwards", async () => {
     for (const action of ["pause", "cut-off"]) {
       const old = await leader();
@@ -144,6 +152,7 @@ describe("the page of make cluster", { skip: whatIsMissing() }, () => {
 
   test("an open page shows a node that has joined later", async () => {
     await leader();
+    await untilPageKnows(cluster.url(1), 3);
     await browser.open(cluster.url(1));
     await shows("#subtitle", /Connected to nodes 1, 2, 3/);
     cluster.join(4);

@@ -5,7 +5,7 @@ import test from "node:test";
 import { fileURLToPath } from "node:url";
 
 import { Browser, findChromium } from "./browser.mjs";
-import { RealCluster, whatIsMissing } from "./real_cluster.mjs";
+import { RealCluster, untilPageKnows, whatIsMissing } from "./real_cluster.mjs";
 import { SplitCluster } from "./split_cluster.mjs";
 
 const root = fileURLToPath(new URL("../../", import.meta.url));
@@ -27,6 +27,7 @@ test("kill -9 of a leader, seen in the page of another node", { skip: missing },
     const shot = name => browser.shot(`${root}build/page/killed-${name}.png`);
     mkdirSync(root + "build/page", { recursive: true });
     await browser.look(kDesktop);
+    await untilPageKnows(url, 3);
     await browser.open(url + "#dense");
     await browser.until(`${pick}?.contains("leader")`);
     await shot("before");

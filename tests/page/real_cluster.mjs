@@ -18,6 +18,18 @@ export function whatIsMissing() {
   return !servesPage && "this ./seshat serves no page";
 }
 
+// Waits until a node serves a page that may connect to so many nodes. An earlier one would load itself again.
+export async function untilPageKnows(url, nodes) {
+  for (const end = Date.now() + 20_000; Date.now() < end; ) {
+    const answer = await fetch(url).catch(() => null);
+    const allowed = answer?.headers.get("Content-Security-Policy")?.match(/http:\/\//g) ?? [];
+    await answer?.body.cancel();
+    if (allowed.length >= nodes) return;
+    await new Promise(resolve => setTimeout(resolve, 50));
+  }
+  throw new Error(`there is no page at ${url} that knows ${nodes} nodes`);
+}
+
 const isFree = port =>
   new Promise(resolve => {
     const probe = createServer().on("error", () => resolve(false));

@@ -13,6 +13,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 
+import { untilPageKnows } from "./real_cluster.mjs";
+
 const program = fileURLToPath(new URL("../../seshat", import.meta.url));
 const kNodes = [1, 2, 3];
 
@@ -72,7 +74,7 @@ export class SplitCluster {
       const node = spawn("ip", command, { stdio: "ignore" });
       this.running.push({ node, ended: new Promise(resolve => node.on("exit", resolve)) });
     }
-    for (const id of kNodes) await this.untilServed(id);
+    for (const id of kNodes) await untilPageKnows(this.url(id), kNodes.length);
     this.writes = setInterval(() => this.write(), 400);
   }
 
@@ -93,15 +95,6 @@ export class SplitCluster {
       [admin]
       http_addr = "${this.address(id)}:9090"
     `;
-  }
-
-  async untilServed(id) {
-    for (const end = Date.now() + 20000; Date.now() < end;) {
-      const answer = await fetch(this.url(id)).catch(() => ({ ok: false }));
-      if (answer.ok) return;
-      await new Promise(resolve => setTimeout(resolve, 50));
-    }
-    throw new Error(`node ${id} serves no page at ${this.url(id)}`);
   }
 
   // Each node is asked to write; only a leader does.

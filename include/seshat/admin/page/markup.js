@@ -47,9 +47,19 @@ function moment(at, step = 1) {
   );
 }
 
-// Puts markup into an element, unless it is there already.
+// The element on which the mouse button is down. A browser drops the click if it is replaced.
+let heldElement = null;
+
+function watchPointer() {
+  const hold = ({ target, button }) => (heldElement = button === 0 ? target : null);
+  addEventListener("pointerdown", hold, true);
+  for (const end of ["pointerup", "pointercancel", "contextmenu"])
+    addEventListener(end, () => (heldElement = null), true);
+}
+
+// Puts markup into an element, unless it is there already, or somebody is clicking in it.
 function show(element, markup) {
-  if (element.shown === markup) return;
+  if (element.shown === markup || element.contains(heldElement)) return;
   element.shown = markup;
   const focused = element.contains(document.activeElement)
     ? document.activeElement.dataset.pick

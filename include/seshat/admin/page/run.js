@@ -176,7 +176,7 @@ class Run {
     }
     if (this.isStory || this.widths.lanes <= kLane.left) return; // the others are hidden
     const still = `${this.model.end} ${view.position} ${view.picked} ${this.widths.logs}`;
-    if (still !== this.drawn) {
+    if (still !== this.drawn && !this.element.contains(heldElement)) {
       show(logs, drawLogs(this, view, this.widths.logs));
       show(properties, drawProperties(this, view));
       show(nodes, drawBeliefs(this, view));
