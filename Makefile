@@ -80,7 +80,7 @@ CLUSTER_UNITY := $(call unity,cluster) tests/cluster/harness.cpp
 MICRO_UNITY   := $(call unity,micro) tests/micro/main.cpp
 SHIM_SRCS     := $(sort $(wildcard tests/cluster/*_shim.c))
 UMBRELLA      := $(wildcard include/seshat/seshat.hpp)
-UNITS_SRCS    := $(if $(UMBRELLA),$(sort $(wildcard tests/headers/two_units_*.cpp)))
+UNITS_SRCS    := $(if $(UMBRELLA),$(sort $(wildcard tests/headers/*.cpp)))
 CATCH_MAIN    := $(wildcard tests/support/main.cpp)
 CXX_SRCS      := $(DAEMON_SRCS) $(LIBRARY_SRCS) $(CATCH_MAIN) $(UNITY_SRCS) $(SIM_UNITY) $(SIM_DRIVER) \
                    $(FUZZ_DRIVER) $(CLUSTER_UNITY) $(BENCH_SRCS) $(BUDGET_SRCS) $(MICRO_UNITY) \
@@ -172,7 +172,7 @@ SHIMS   := $(patsubst tests/cluster/%.c,$(B)/%.so,$(SHIM_SRCS))
 UNIT_BIN    := $(if $(UNIT_SRCS),$(B)/unit_tests)
 IO_BIN      := $(B)/portable_tests
 PORTABLE_O  := $(B)/portable/tests/unit/server/io_threads_test.o
-SIM_BIN     := $(if $(SIM_SRCS),$(B)/sim_tests)
+SIM_BIN     := $(if $(SIM_SRCS),$(if $(filter tsan,$(VARIANT)),,$(B)/sim_tests))# it has only one thread
 CLUSTER_BIN := $(if $(CLUSTER_SRCS),$(B)/cluster_tests)
 UNITS_BIN   := $(if $(UNITS_SRCS),$(B)/two_units)
 BUDGET_BIN  := $(if $(BUDGET_SRCS),$(B)/budget)
@@ -325,7 +325,7 @@ $(B)/budget: $(call objects,$(BUDGET_SRCS)) $(COMMANDS_O) $(B)/link-flags
 $(B)/micro: $(call objects,$(MICRO_UNITY)) $(UNITS_O) $(B)/link-flags
 	$(link) $(CATCH_LIBS) $(LINK_LIBS)
 $(B)/two_units: $(call objects,$(UNITS_SRCS)) $(B)/link-flags
-	$(link) $(LINK_LIBS)
+	$(link) $(B)/tests/headers/everything.o $(LINK_LIBS)
 $(B)/one/%_test: $(MAIN_O) $(B)/tests/unit/%_test.o $(UNITS_O) $(PB_OBJS) $(B)/link-flags
 	@mkdir -p $(@D)
 	$(link) $(CATCH_LIBS) $(NANOPB_LIBS) $(LINK_LIBS)
@@ -349,7 +349,8 @@ test: unit-test ## unit tests and the simulator
 UNIT_PARTS := $(if $(TEST),$(TEST_ARG),'[store]' '[waits]' '~[store]~[waits]')
 
 unit-test: $(SIM_BIN) $(UNIT_BIN) $(IO_BIN)
-	@$(SAN_ENV) $(SIM_BIN) $(TEST_ARG) >$(SIM_BIN).log 2>&1 & running=$$!; logs=$(SIM_BIN).log; rc=0; n=0; \
+	@running=; logs=; rc=0; n=0; \
+	for t in $(SIM_BIN); do $(SAN_ENV) $$t $(TEST_ARG) >$$t.log 2>&1 & running=$$!; logs=$$t.log; done; \
 	for part in $(UNIT_PARTS); do log="$(UNIT_BIN).$$((++n)).log"; logs+=" $$log"; \
 	  $(SAN_ENV) $(UNIT_BIN) "$$part" >$$log 2>&1 & running+=" $$!"; done; \
 	for t in $(IO_BIN); do echo "==> $$t"; $(SAN_ENV) $$t $(TEST_ARG) || rc=1; done; \
@@ -505,7 +506,7 @@ fuzz-binary: $(B)/fuzz
 asan: ## unit tests and simulator with AddressSanitizer and UndefinedBehaviorSanitizer
 	@$(MAKE) VARIANT=asan unit-test
 
-tsan: ## unit tests and simulator with ThreadSanitizer
+tsan: ## unit tests with ThreadSanitizer
 	@$(MAKE) VARIANT=tsan unit-test
 
 # Every header comes first, stands alone and may be included twice; those that are made to be copied

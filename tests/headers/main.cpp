@@ -1,0 +1,2 @@
+// Makes a program of everything.cpp.
+int main() { return 0; }
