@@ -81,7 +81,6 @@
 
 #include "seshat/base/clock.hpp"
 #include "seshat/base/histogram.hpp"
-#include "seshat/base/process.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
 #include "seshat/base/work_pool.hpp"
@@ -98,6 +97,7 @@
 #include "seshat/store/database.hpp"
 #include "seshat/store/generation.hpp"
 #include "seshat/store/group.hpp"
+#include "seshat/store/housekeeping.hpp"
 #include "seshat/store/map.hpp"
 #include "seshat/store/options.hpp"
 #include "seshat/store/queue.hpp"
@@ -369,14 +369,18 @@ class Store final : public Storage {
       advance_mark(synced);
     }
     if (!failed()) sync_mark();
-    if (!failed()) note_databases();
-    if (!failed() && !disk_low()) merge_small_data();
-    if (!failed() && !disk_low()) free_memory_at_rest();
+    if (!failed()) housekeeping_.note_databases();
+    if (!failed() && !disk_low()) {
+      housekeeping_.merge_level_0();
+      housekeeping_.free_memory_at_rest(counters_.read());
+    }
     meter_->measure();
   }
-  void note_databases();
-  void free_memory_at_rest();
-  void merge_small_data();
+  void post_optional(std::function<void()> work) {
+    slow_pool_.post([this, work = std::move(work)] {
+      if (!failed() && !stopping_) work();
+    });
+  }
   void sync_mark() {
     const std::lock_guard one_at_a_time(sync_call_mutex_);
     if (Result<void> synced = database_.mark().sync(); !synced) fail(synced.error().text);
@@ -422,8 +426,8 @@ class Store final : public Storage {
   SteadyClock::time_point write_due_ = SteadyClock::now() + StoreWriter::kNever;
 
   // Used by the housekeeping thread
-  std::uint64_t batches_seen_ = 0;
-  int quiet_rounds_ = 0;  // without a log write
+  StoreHousekeeping housekeeping_{
+      database_, groups_, [this](std::function<void()> work) { post_optional(std::move(work)); }};
 
   std::atomic<bool> unsynced_{false};  // data was written that no log write will sync
 
@@ -439,7 +443,7 @@ class Store final : public Storage {
   std::optional<StoreMeter> meter_;  // from open() on
 
   std::thread storage_thread_;
-  PeriodicThread housekeeping_;
+  PeriodicThread housekeeping_thread_;
   StoreWriter writer_;
   WorkPool pool_;
   WorkPool readers_;
@@ -492,7 +496,7 @@ inline void Store::start(StoreEvents& events) {
   readers_.start(options.reader_threads, "seshat-reader");
   storage_thread_ = std::thread([this] { run_storage(); });
   for (Group& group : groups_) group.applier.start(1, "seshat-apply");
-  housekeeping_.start("seshat-periodic", kHousekeepingInterval, [this] { keep_house(); });
+  housekeeping_thread_.start("seshat-periodic", kHousekeepingInterval, [this] { keep_house(); });
   pool_.start(kPoolThreads, "seshat-pool");
   slow_pool_.start(1, "seshat-slow");
 }
@@ -513,7 +517,7 @@ inline void Store::stop() {
   if (storage_thread_.joinable()) storage_thread_.join();
   writer_.give_up();
   writer_.stop();
-  housekeeping_.stop();
+  housekeeping_thread_.stop();
   slow_pool_.stop();
   readers_.stop();
   pool_.stop();
@@ -630,8 +634,8 @@ inline void Store::install(Install& work) {
   writer_.set_written(group, state->applied_index);
   is_new_ = false;
   // Disk space is released when the last reader ends, or at the next start.
-  slow_pool_.post([this, old = group.data.switch_to(std::move(work.generation))] {
-    if (!failed() && !stopping_) database_.drop(old->family());
+  post_optional([this, old = group.data.switch_to(std::move(work.generation))] {
+    database_.drop(old->family());
   });
   group.machine->committed();
   reclaim_later(group);
@@ -661,55 +665,6 @@ inline std::uint64_t Store::sync(const Round& round) {
   }
   for (const Cut& cut : round.cuts) finish_cut(cut);
   return sequence;
-}
-
-// Lets compactions remove the rows of an emptied database, once it is durable that it was emptied.
-inline void Store::note_databases() {
-  for (const Group& group : groups_) {
-    if (group.id == kSystemGroup) continue;
-    const std::shared_ptr<const StoreGeneration> generation = group.data.now();
-    std::string storage;
-    MachineState state;
-    const StoreMap written(db(), generation->family(), ReadFrom::kDisk);
-    if (read_data_state(written, storage, state) != Lookup::kFound) continue;
-    if (state.applied_index > Index{group.applied_durable}) continue;  // next time
-    DeadDatabases& databases = database_.dead_databases();
-    databases.note_durable(state);
-    if (!databases.take_worth_compacting()) continue;
-    slow_pool_.post([this, generation] {
-      if (!failed() && !stopping_) store_detail::remove_dead_rows(db(), generation->family());
-    });
-  }
-}
-
-inline void Store::merge_small_data() {
-  for (const Group& group : groups_) {
-    const std::shared_ptr<const StoreGeneration> generation = group.data.now();
-    const auto is_due = [this, generation] {
-      return !failed() && !stopping_ && store_detail::is_worth_merging(db(), generation->family());
-    };
-    if (group.id == kSystemGroup || !is_due()) continue;
-    slow_pool_.post([this, generation, is_due] {
-      if (is_due()) store_detail::merge_tables(db(), generation->family());
-    });
-  }
-}
-
-// After a burst of writes, RocksDB's write buffers and malloc would keep their memory forever.
-inline void Store::free_memory_at_rest() {
-  constexpr int kQuietRounds = 5;
-  constexpr std::uint64_t kWorthFreeingBytes = 8 << 20;
-  const StoreStats stats = counters_.read();
-  const bool is_quiet = std::exchange(batches_seen_, stats.batches) == stats.batches;
-  quiet_rounds_ = is_quiet ? std::min(quiet_rounds_, kQuietRounds) + 1 : 0;
-  if (quiet_rounds_ != kQuietRounds || stats.write_buffers_bytes < kWorthFreeingBytes) return;
-  slow_pool_.post([this] {
-    if (failed() || stopping_) return;
-    std::vector<std::shared_ptr<const StoreGeneration>> generations;  // keeps families alive
-    const auto families = all_families(database_, groups_, generations);
-    db().Flush(rocksdb::FlushOptions(), families).PermitUncheckedError();  // see Listener
-    give_back_free_memory();
-  });
 }
 
 // ---- The pool -----------------------------------------------------------------------------------

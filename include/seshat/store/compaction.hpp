@@ -1,5 +1,5 @@
 // seshat/store/compaction.hpp - removes rows that nobody needs any more: deleted log entries, and
-// the rows of databases that were emptied.
+// the rows of databases that were emptied. It also merges tables that make lookups slow (Level0).
 //
 // Log entries: a log starts after its base, a record that names the last deleted entry
 // (store/log.hpp). Rows before it are ignored and need no tombstones, which would slow down reads
@@ -23,7 +23,7 @@
 //             Otherwise a crash could bring back an older state that needs the row. A frozen state
 //             (frozen_map()) keeps its rows, although RocksDB ignores snapshots here.
 // Threads:    any. RocksDB calls the filters on its own threads. reclaim(), remove_dead_rows()
-//             and merge_tables() block on the disk.
+//             and Level0::merge() block on the disk.
 // Limits:     Of a log, up to that quarter, and old rows in the newest tables, may remain. No
 //             compaction is started for fewer than 10,000 dead keys, however large their
 //             collections are, nor for rows that were dead before a restart. Other compactions
@@ -275,21 +275,55 @@ inline void remove_dead_rows(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& data)
   }
 }
 
-// A lookup of a missing key asks every table of level 0, and RocksDB lets 16 of them gather
-// (store/options.hpp). While the data is small, it costs little to merge them sooner.
-[[nodiscard]] inline bool is_worth_merging(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& data) {
-  constexpr std::size_t kLeastTables = 4;
-  constexpr std::uint64_t kSmallBytes = 256 << 20;
-  rocksdb::ColumnFamilyMetaData tables;
-  db.GetColumnFamilyMetaData(&data, &tables);
-  return tables.levels.front().files.size() >= kLeastTables && tables.size <= kSmallBytes;
-}
+// The newest tables of a state. RocksDB lets 16 of them gather, which is best for writes
+// (store/options.hpp). But nearly every lookup asks the filters of all of them.
+class Level0 {
+ public:
+  Level0(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& data) : db_(db), data_(data) {
+    db.GetColumnFamilyMetaData(&data, &all_);
+  }
 
-inline void merge_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& data) {
-  rocksdb::CompactRangeOptions options;
-  options.exclusive_manual_compaction = false;
-  db.CompactRange(options, &data, nullptr, nullptr).PermitUncheckedError();
-}
+  [[nodiscard]] bool can_merge() const {
+    constexpr std::size_t kLeastTables = 4;
+    return tables().size() >= kLeastTables &&
+           std::ranges::none_of(tables(), &rocksdb::SstFileMetaData::being_compacted);
+  }
+  // A merge pays when lookups have wasted as much time as it takes. Small data is always merged.
+  // `filter_misses`: how often a table was asked for a key that it does not have.
+  [[nodiscard]] bool is_worth_merging(std::uint64_t filter_misses,
+                                      std::uint64_t small_bytes = 256 << 20) const {
+    constexpr std::uint64_t kMergedBytesPerMiss = 400;  // in the same time
+    const std::uint64_t merged_bytes = all_.levels.front().size + next_level_bytes();
+    return can_merge() &&
+           (all_.size <= small_bytes || filter_misses * kMergedBytesPerMiss >= merged_bytes);
+  }
+  void merge() const {
+    if (!can_merge()) return;
+    if (next_level_bytes() == 0) {  // RocksDB ignores suggestions for its only level
+      rocksdb::CompactRangeOptions options;
+      options.exclusive_manual_compaction = false;
+      return db_.CompactRange(options, &data_, nullptr, nullptr).PermitUncheckedError();
+    }
+    // The tables of level 0 overlap, so one key selects them all, but only one of each other level.
+    const rocksdb::Slice key(tables().front().smallestkey);
+    db_.SuggestCompactRange(&data_, &key, &key).PermitUncheckedError();
+  }
+
+ private:
+  [[nodiscard]] const std::vector<rocksdb::SstFileMetaData>& tables() const {
+    return all_.levels.front().files;
+  }
+  [[nodiscard]] std::uint64_t next_level_bytes() const {
+    for (const rocksdb::LevelMetaData& level : all_.levels) {
+      if (level.level > 0 && level.size > 0) return level.size;
+    }
+    return 0;
+  }
+
+  rocksdb::DB& db_;
+  rocksdb::ColumnFamilyHandle& data_;
+  rocksdb::ColumnFamilyMetaData all_;
+};
 
 }  // namespace store_detail
 

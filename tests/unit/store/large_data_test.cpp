@@ -236,6 +236,33 @@ TEST_CASE("a machine knows which rows its entries will read", "[store]") {
         std::vector{row_of("a"), row_of("b"), row_of("c"), row_of("from", 3), row_of("to", 3)});
 }
 
+TEST_CASE("level 0 of large data is merged when lookups have wasted enough time", "[store]") {
+  MemoryDisk disk;
+  { const Node creator(disk); }
+  with_database(*disk.env(), [](rocksdb::DB& db, const auto& handles) {
+    rocksdb::ColumnFamilyHandle& data = *handles[store_detail::kDataKv];
+    const auto add_tables = [&](int count) {
+      for (int i = 0; i < count; ++i) {
+        for (const char* row : {"a", "z"}) REQUIRE(db.Put({}, &data, row, "value").ok());
+        REQUIRE(db.Flush({}, &data).ok());
+      }
+    };
+    const auto level = [&] { return store_detail::Level0(db, data); };
+    for (int round = 0; round < 2; ++round) {  // without a next level, and with one
+      add_tables(3);
+      CHECK_FALSE(level().is_worth_merging(1'000'000, 0));
+      add_tables(1);
+      CHECK_FALSE(level().is_worth_merging(1, 0));
+      CHECK(level().is_worth_merging(1000, 0));
+      level().merge();
+      CHECK(eventually([&] {
+        std::string count;
+        return db.GetProperty(&data, "rocksdb.num-files-at-level0", &count) && count == "0";
+      }));
+    }
+  });
+}
+
 TEST_CASE("a store without writes frees its write buffers", "[waits]") {
   MemoryDisk disk;
   Node node(disk);
