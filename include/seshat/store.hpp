@@ -518,6 +518,7 @@ inline void Store::stop() {
   writer_.give_up();
   writer_.stop();
   housekeeping_thread_.stop();
+  if (database_.is_open()) db().DisableManualCompaction();  // one may occupy slow_pool_ for minutes
   slow_pool_.stop();
   readers_.stop();
   pool_.stop();

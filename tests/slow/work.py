@@ -144,3 +144,14 @@ WORK = {
     "APPEND": transaction(*[("SETRANGE", "large", 0, "a")] * 100),
     "many commands": transaction(*[("INCR", "n%d" % i) for i in range(100_000)]),
 }
+
+# The rows of the table in docs/concurrency.md: the commands for a given size. Those that fit undo their changes.
+SIZES = {
+    "create or delete keys": lambda n: [("MSET", *pairs(names(n, b"new:"), range(n))), ("DEL", *names(n, b"new:"))],
+    "add members to a sorted set that is large already": lambda n: [
+        ("ZADD", "zset", *pairs([i * 104729 % 1000003 for i in range(n)], names(n, b"new:"))),
+        *[("ZREM", "zset", *names(min(500, n - first), b"new:", first)) for first in range(0, n, 500)]],
+    "add members to a new set": lambda n: [("SADD", "new", *names(n)), ("DEL", "new")],
+    "add members to a new sorted set": lambda n: [("ZADD", "new", *pairs(range(n), names(n))), ("DEL", "new")],
+    "read values of 1 MB": lambda n: script(f"for i = 1, {n} do redis.call('GET', 'medium') end"),
+}

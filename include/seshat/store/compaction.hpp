@@ -291,8 +291,9 @@ class Level0 {
   // A merge pays when lookups have wasted as much time as it takes. Small data is always merged.
   // `filter_misses`: how often a table was asked for a key that it does not have.
   [[nodiscard]] bool is_worth_merging(std::uint64_t filter_misses,
-                                      std::uint64_t small_bytes = 256 << 20) const {
-    constexpr std::uint64_t kMergedBytesPerMiss = 400;  // in the same time
+                                      std::uint64_t small_bytes) const {
+    // Merging so many bytes takes as long as one filter miss.
+    constexpr std::uint64_t kMergedBytesPerMiss = 400;
     const std::uint64_t merged_bytes = all_.levels.front().size + next_level_bytes();
     return can_merge() &&
            (all_.size <= small_bytes || filter_misses * kMergedBytesPerMiss >= merged_bytes);
@@ -304,7 +305,8 @@ class Level0 {
       options.exclusive_manual_compaction = false;
       return db_.CompactRange(options, &data_, nullptr, nullptr).PermitUncheckedError();
     }
-    // The tables of level 0 overlap, so one key selects them all, but only one of each other level.
+    // The tables of level 0 overlap, so one key selects all of them. In each deeper level, it
+    // selects at most one table.
     const rocksdb::Slice key(tables().front().smallestkey);
     db_.SuggestCompactRange(&data_, &key, &key).PermitUncheckedError();
   }

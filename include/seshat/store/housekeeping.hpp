@@ -55,6 +55,7 @@ class StoreHousekeeping {
   }
 
   void merge_level_0() {
+    const std::uint64_t small_bytes = database_.options().small_data_size_bytes;
     const std::uint64_t misses =
         db().GetDBOptions().statistics->getTickerCount(rocksdb::BLOOM_FILTER_USEFUL);
     for (const StoreGroup& group : groups_) {
@@ -62,7 +63,7 @@ class StoreHousekeeping {
       const std::shared_ptr<const StoreGeneration> generation = group.data.now();
       const store_detail::Level0 level(db(), generation->family());
       if (!level.can_merge()) filter_misses_seen_ = misses;
-      if (!level.is_worth_merging(misses - filter_misses_seen_)) continue;
+      if (!level.is_worth_merging(misses - filter_misses_seen_, small_bytes)) continue;
       filter_misses_seen_ = misses;
       post_([this, generation] { store_detail::Level0(db(), generation->family()).merge(); });
     }
@@ -90,7 +91,7 @@ class StoreHousekeeping {
   StoreDatabase& database_;
   const std::deque<StoreGroup>& groups_;
   const Post post_;
-  std::uint64_t filter_misses_seen_ = 0;  // when level 0 last had nothing to merge
+  std::uint64_t filter_misses_seen_ = 0;  // when a merge was last queued or impossible
   std::uint64_t batches_seen_ = 0;
   int quiet_rounds_ = 0;  // without a log write
 };

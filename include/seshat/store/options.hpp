@@ -61,6 +61,9 @@ struct StoreOptions {
   // For applied changes that are not written yet, including the batch being written.
   std::size_t write_behind_size_bytes = 192u << 20;
 
+  // Up to this size, new tables are merged early, even if nobody reads them.
+  std::uint64_t small_data_size_bytes = 256u << 20;
+
   // How many short reads may wait for the disk at the same time.
   std::size_t reader_threads = 2;
 

@@ -5,6 +5,7 @@
 
 #include <atomic>
 #include <cstdint>
+#include <deque>
 #include <filesystem>
 #include <functional>
 #include <latch>
@@ -238,29 +239,45 @@ TEST_CASE("a machine knows which rows its entries will read", "[store]") {
 
 TEST_CASE("level 0 of large data is merged when lookups have wasted enough time", "[store]") {
   MemoryDisk disk;
-  { const Node creator(disk); }
-  with_database(*disk.env(), [](rocksdb::DB& db, const auto& handles) {
-    rocksdb::ColumnFamilyHandle& data = *handles[store_detail::kDataKv];
-    const auto add_tables = [&](int count) {
-      for (int i = 0; i < count; ++i) {
-        for (const char* row : {"a", "z"}) REQUIRE(db.Put({}, &data, row, "value").ok());
-        REQUIRE(db.Flush({}, &data).ok());
-      }
-    };
-    const auto level = [&] { return store_detail::Level0(db, data); };
-    for (int round = 0; round < 2; ++round) {  // without a next level, and with one
-      add_tables(3);
-      CHECK_FALSE(level().is_worth_merging(1'000'000, 0));
-      add_tables(1);
-      CHECK_FALSE(level().is_worth_merging(1, 0));
-      CHECK(level().is_worth_merging(1000, 0));
-      level().merge();
-      CHECK(eventually([&] {
-        std::string count;
-        return db.GetProperty(&data, "rocksdb.num-files-at-level0", &count) && count == "0";
-      }));
-    }
+  const auto env = disk.env();
+  StoreOptions options = options_for("/data", env.get());
+  options.small_data_size_bytes = 0;
+  StoreDatabase database(options);
+  REQUIRE(database.open([](const std::string&) {}));
+  std::deque<StoreGroup> groups;
+  rocksdb::ColumnFamilyHandle& data =
+      groups.emplace_back(kData, database, nullptr).data.now()->family();
+  rocksdb::DB& db = database.db();
+  int merges = 0;
+  StoreHousekeeping housekeeping(database, groups, [&](const std::function<void()>& work) {
+    work();
+    ++merges;
   });
+  const auto add_tables = [&](int count) {
+    for (int i = 0; i < count; ++i) {
+      for (const char* row : {"a", "z"}) REQUIRE(db.Put({}, &data, row, "value").ok());
+      REQUIRE(db.Flush({}, &data).ok());
+    }
+  };
+  const auto read_absent_keys = [&] {
+    std::string value;
+    for (std::uint64_t i = 0; i < 100; ++i) REQUIRE(db.Get({}, &data, key(i), &value).IsNotFound());
+  };
+  for (int round = 1; round <= 2; ++round) {  // without a next level, and with one
+    add_tables(3);
+    read_absent_keys();
+    housekeeping.merge_level_0();
+    add_tables(1);
+    housekeeping.merge_level_0();
+    CHECK(merges == round - 1);
+    read_absent_keys();
+    housekeeping.merge_level_0();
+    CHECK(merges == round);
+    CHECK(eventually([&] {
+      std::string count;
+      return db.GetProperty(&data, "rocksdb.num-files-at-level0", &count) && count == "0";
+    }));
+  }
 }
 
 TEST_CASE("a store without writes frees its write buffers", "[waits]") {

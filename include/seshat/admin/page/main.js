@@ -31,7 +31,7 @@ class Page {
     this.player = new Player(document.getElementById("player"), runs, calmly => this.draw(calmly));
     this.showTitle();
     this.showGroups();
-    watchPointer();
+    watchPointer(() => this.draw());
     document.addEventListener("click", event => this.click(event));
     document.addEventListener("keydown", event => this.key(event));
   }

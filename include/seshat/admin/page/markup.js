@@ -50,11 +50,16 @@ function moment(at, step = 1) {
 // The element on which the mouse button is down. A browser drops the click if it is replaced.
 let heldElement = null;
 
-function watchPointer() {
+// redraw: draws what show() has left out. It runs after the click.
+function watchPointer(redraw) {
   const hold = ({ target, button }) => (heldElement = button === 0 ? target : null);
   addEventListener("pointerdown", hold, true);
+  const release = () => {
+    heldElement = null;
+    setTimeout(redraw);
+  };
   for (const end of ["pointerup", "pointercancel", "contextmenu"])
-    addEventListener(end, () => (heldElement = null), true);
+    addEventListener(end, release, true);
 }
 
 // Puts markup into an element, unless it is there already, or somebody is clicking in it.
