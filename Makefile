@@ -344,9 +344,9 @@ TEST_ARG      = $(if $(TEST),'$(TEST)')
 .PHONY: test unit-test cluster-test clients-test apps-test redis-test slow-test backup-test readme-test monitoring-test header-test check asan tsan
 test: unit-test ## unit tests and the simulator
 
-# Four processes run in parallel: the simulator, the tests of the store, those that wait for timeouts, and all
-# other unit tests.
-UNIT_PARTS := $(if $(TEST),$(TEST_ARG),'[store]' '[waits]' '~[store]~[waits]')
+# Five processes run in parallel: the simulator, the tests of the store, those that wait for timeouts, those that
+# fork (which is not safe once gRPC has started its threads), and all other unit tests.
+UNIT_PARTS := $(if $(TEST),$(TEST_ARG),'[store]' '[waits]' '[forks]' '~[store]~[waits]~[forks]')
 
 unit-test: $(SIM_BIN) $(UNIT_BIN) $(IO_BIN)
 	@running=; logs=; rc=0; n=0; \

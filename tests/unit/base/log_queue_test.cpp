@@ -115,7 +115,7 @@ TEST_CASE("lines that can't be written are counted where they are missing") {
                                           "\n{}\n"));
 }
 
-TEST_CASE("the last lines before a crash come out") {
+TEST_CASE("the last lines before a crash come out", "[forks]") {
   std::array<int, 2> pipe{};
   REQUIRE(::pipe(pipe.data()) == 0);
   const pid_t child = ::fork();
