@@ -172,7 +172,7 @@ SHIMS   := $(patsubst tests/cluster/%.c,$(B)/%.so,$(SHIM_SRCS))
 UNIT_BIN    := $(if $(UNIT_SRCS),$(B)/unit_tests)
 IO_BIN      := $(B)/portable_tests
 PORTABLE_O  := $(B)/portable/tests/unit/server/io_threads_test.o
-SIM_BIN     := $(if $(SIM_SRCS),$(if $(filter tsan,$(VARIANT)),,$(B)/sim_tests))# it has only one thread
+SIM_BIN     := $(if $(SIM_SRCS),$(if $(filter tsan,$(VARIANT)),,$(B)/sim_tests))# the simulator has only one thread
 CLUSTER_BIN := $(if $(CLUSTER_SRCS),$(B)/cluster_tests)
 UNITS_BIN   := $(if $(UNITS_SRCS),$(B)/two_units)
 BUDGET_BIN  := $(if $(BUDGET_SRCS),$(B)/budget)
@@ -324,6 +324,7 @@ $(B)/budget: $(call objects,$(BUDGET_SRCS)) $(COMMANDS_O) $(B)/link-flags
 	$(link) -Wl,-S $(LUA_LINK) $(LDLIBS)
 $(B)/micro: $(call objects,$(MICRO_UNITY)) $(UNITS_O) $(B)/link-flags
 	$(link) $(CATCH_LIBS) $(LINK_LIBS)
+# everything.o is linked twice on purpose.
 $(B)/two_units: $(call objects,$(UNITS_SRCS)) $(B)/link-flags
 	$(link) $(B)/tests/headers/everything.o $(LINK_LIBS)
 $(B)/one/%_test: $(MAIN_O) $(B)/tests/unit/%_test.o $(UNITS_O) $(PB_OBJS) $(B)/link-flags
@@ -345,7 +346,7 @@ TEST_ARG      = $(if $(TEST),'$(TEST)')
 test: unit-test ## unit tests and the simulator
 
 # Five processes run in parallel: the simulator, the tests of the store, those that wait for timeouts, those that
-# fork (which is not safe once gRPC has started its threads), and all other unit tests.
+# fork (which is not safe once other tests have started threads), and all other unit tests.
 UNIT_PARTS := $(if $(TEST),$(TEST_ARG),'[store]' '[waits]' '[forks]' '~[store]~[waits]~[forks]')
 
 unit-test: $(SIM_BIN) $(UNIT_BIN) $(IO_BIN)

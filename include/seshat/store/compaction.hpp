@@ -292,7 +292,7 @@ class Level0 {
   // `filter_misses`: how often a table was asked for a key that it does not have.
   [[nodiscard]] bool is_worth_merging(std::uint64_t filter_misses,
                                       std::uint64_t small_bytes) const {
-    // Merging so many bytes takes as long as one filter miss.
+    // An estimate: merging this many bytes takes as long as one filter miss.
     constexpr std::uint64_t kMergedBytesPerMiss = 400;
     const std::uint64_t merged_bytes = all_.levels.front().size + next_level_bytes();
     return can_merge() &&

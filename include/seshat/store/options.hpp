@@ -224,7 +224,7 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, bool disk_low) {
     // hold.
     table.index_type = rocksdb::BlockBasedTableOptions::kTwoLevelIndexSearch;
     table.partition_filters = true;
-    // Keys in an index share their prefixes. So more of it fits into the cache.
+    // Prefix compression of the index, so that more of it fits into the cache.
     table.index_block_restart_interval = 8;
     // About 8 bits for each row of 100 bytes. A larger filter would take longer to clear whenever a
     // WAL is full, and writes wait for that.
