@@ -516,7 +516,8 @@ tsan: ## unit tests with ThreadSanitizer
 HEADER_CXX := $(or $(CLANGXX),$(CXX))
 H        := build/headers/$(notdir $(lastword $(HEADER_CXX)))
 # Without Lua, the headers of script/ can't be compiled, and nothing includes them.
-ALONE    := $(filter-out $(if $(filter yes,$(LUA)),,$(H)/script/%),$(HEADERS:include/seshat/%.hpp=$(H)/%.ok))
+CHOSEN   := $(if $(filter public,$(ALONE_HEADERS)),$(wildcard include/seshat/*.hpp),$(HEADERS))
+ALONE    := $(filter-out $(if $(filter yes,$(LUA)),,$(H)/script/%),$(CHOSEN:include/seshat/%.hpp=$(H)/%.ok))
 COPIED   := $(COPYABLE:include/seshat/%.hpp=$(H)/copied/%.ok)
 HEADER_N := $(words $(ALONE) $(COPIED) $(UNITS_BIN))
 
@@ -556,20 +557,22 @@ END { print p + own_p + 0, f + own_f + 0, s + own_s + 0 }
 endef
 export COUNT
 
-CHECK_STAGES := deps build-all lint unit-test budget cluster-test clients-test redis-test readme-test learn-test \
+CHECK_STAGES := deps build-all unit-test budget cluster-test clients-test redis-test readme-test learn-test \
                   install-test monitoring-test page-test
 
 # A stage that fails without a failed test case (a crash, a warning) counts as one failure. Later stages
-# still run, so that one run tells everything; without a build there is nothing to run. From clients-test on,
-# the stages leave about one core free, so header-test runs at the same time.
+# still run, so that one run tells everything; without a build there is nothing to run. From cluster-test on,
+# the stages leave about one core free, so lint runs at the same time, with the lowest priority. It compiles only
+# the public headers alone. `make lint` does that with all of them, which takes ten minutes more.
 check: ## everything that CI runs: build, lint and all tests
-	@rm -rf build/check; mkdir -p build/check; table=; extra=0; headers_pid=; began=$$SECONDS; \
+	@rm -rf build/check; mkdir -p build/check; table=; extra=0; lint_pid=; began=$$SECONDS; \
 	for stage in $(CHECK_STAGES); do \
-	  if [ $$stage = clients-test ]; then \
-	    nice -n 19 $(MAKE) -k header-test >build/check/header-test.log 2>&1 </dev/null & headers_pid=$$!; \
+	  if [ $$stage = cluster-test ]; then \
+	    { nice -n 19 $(MAKE) lint ALONE_HEADERS=public && $(MAKE) header-test ALONE_HEADERS=public; } \
+	      >build/check/lint.log 2>&1 </dev/null & lint_pid=$$!; \
 	  fi; \
 	  echo "==> make $$stage"; start=$$SECONDS; result=ok; log=build/check/$$stage.log; \
-	  $(MAKE) -k $$stage HEADERS_LATER=yes 2>&1 | tee $$log || result=FAILED; \
+	  $(MAKE) -k $$stage 2>&1 | tee $$log || result=FAILED; \
 	  table+=$$(printf '%-14s %5d s  %s' $$stage $$((SECONDS - start)) $$result)$$'\n'; \
 	  if [ $$result = FAILED ]; then \
 	    read -r _ failed _ < <(awk "$$COUNT" $$log); \
@@ -577,11 +580,11 @@ check: ## everything that CI runs: build, lint and all tests
 	    case $$stage in deps | build-all) break ;; esac; \
 	  fi; \
 	done; \
-	if [ -n "$$headers_pid" ]; then \
-	  echo "==> make header-test"; start=$$SECONDS; result=ok; \
-	  wait $$headers_pid || { result=FAILED; extra=$$((extra + 1)); }; \
-	  grep -vE '^  (ALONE|COPY) ' build/check/header-test.log || true; \
-	  table+=$$(printf '%-14s %5d s  %s' header-test $$((SECONDS - start)) $$result)$$'\n'; \
+	if [ -n "$$lint_pid" ]; then \
+	  echo "==> make lint"; start=$$SECONDS; result=ok; \
+	  wait $$lint_pid || { result=FAILED; extra=$$((extra + 1)); }; \
+	  grep -vE '^  (ALONE|COPY) ' build/check/lint.log || true; \
+	  table+=$$(printf '%-14s %5d s  %s' lint $$((SECONDS - start)) $$result)$$'\n'; \
 	fi; \
 	printf '\n%s%-14s %5d s\n\n' "$$table" together $$((SECONDS - began)); \
 	{ grep -hE '(^|: )FAILED:' build/check/*.log || true; } | sort -u; \
@@ -621,7 +624,7 @@ objects: $(call objects,$(filter-out $(MICRO_UNITY),$(CXX_SRCS)))  # clang check
 
 lint-clang: $(CLANG_OK) $(PLAIN_OK)
 lint-tidy: $(TIDY_OK)
-lint-headers: $(if $(HEADERS_LATER),,$(ALONE) $(COPIED))
+lint-headers: $(ALONE) $(COPIED)
 
 tidy = $(CLANG_TIDY) --quiet $(1) -- -x c++ $(CXX_COMMON) 2> >(grep -v 'warnings generated' >&2)
 
