@@ -672,7 +672,15 @@ inline void Node::make_replicas(const raft::Config& defaults,
 
 inline void Node::tick() {
   if (failure_) return;
-  for (const auto& [id, replica] : replicas_) replica->tick();
+  for (const auto& [id, replica] : replicas_) {
+    const raft::Raft& raft = replica->raft();
+    const bool was_leading = raft.is_leader() && !raft.transferring();
+    replica->tick();
+    if (was_leading && raft.transferring() && raft.disk_stalled()) {
+      logger_.warn("hands over its leadership, because its disk does not complete a write",
+                   {{"group", id}, {"waited_ms", storage_->stats().unsynced_age_ms}});
+    }
+  }
   cluster_.tick();
   exchange_->tick();
   forwarding_->tick();

@@ -411,6 +411,9 @@ class Raft {
   [[nodiscard]] std::optional<Index> lease_read(std::uint64_t now_ms);
   // All writes up to and including `write_id` are on disk.
   void synced(std::uint64_t now_ms, std::uint64_t write_id);
+  // The disk has a write of this size to process, so other writes may take longer for a while. Call
+  // it for the writes of other groups that use the same disk.
+  void expect_busy_disk(std::size_t size_bytes);
   // The state machine has applied all entries up to `index`.
   void applied(std::uint64_t now_ms, Index index);
   // The owner dropped committed entries without applying them: return them in Ready::committed
@@ -517,6 +520,9 @@ class Raft {
   // This node was the leader and stepped down because no majority answered. False again under a new
   // leader.
   [[nodiscard]] bool lost_quorum() const { return lost_quorum_; }
+  // A write has been waiting for the disk for too long. A leader then hands over its leadership,
+  // and a follower does not campaign.
+  [[nodiscard]] bool disk_stalled() const;
   // Since when this node knows no leader; only meaningful while leader() is 0.
   [[nodiscard]] std::uint64_t leaderless_since_ms() const { return leaderless_since_ms_; }
   [[nodiscard]] std::vector<PeerStatus> peers() const;
@@ -692,7 +698,6 @@ class Raft {
         holds_proposals_ && role_ == Role::kLeader && !transfer_ && !hard_state_pending();
     return held ? write_from_ - 1 : log_.last_index();
   }
-  [[nodiscard]] bool disk_stalled() const;
   [[nodiscard]] bool log_memory_is_full() const {
     return log_.size_bytes() > config_.max_log_memory_size_bytes;
   }
@@ -759,6 +764,7 @@ class Raft {
   std::uint64_t next_write_id_ = 1;
   std::uint64_t synced_write_id_ = 0;
   std::uint64_t synced_ms_ = 0;         // in ticked_ms_: when a write last completed
+  std::uint64_t disk_busy_ms_ = 0;      // in ticked_ms_: until then, a slow disk is not stalled
   std::uint64_t hard_state_write_ = 0;  // the write that contains the current term and vote
   Index write_from_;                    // entries from here on are not handed out yet
   bool holds_proposals_ = false;
@@ -1081,9 +1087,9 @@ inline bool Raft::election_timed_out() const {
 
 // Counted in ticks, because after a pause of the process the disk's completion may still be unread.
 // Large writes take even a good disk longer than an election timeout, so the limit grows with their
-// size.
+// size. They also delay the next writes: a store still has to apply and compact them.
 inline bool Raft::disk_stalled() const {
-  if (pending_writes_.empty()) return false;
+  if (pending_writes_.empty() || ticked_ms_ < disk_busy_ms_) return false;
   const std::uint64_t since_ms = pending_writes_.front().since_ms;
   if (ticked_ms_ - since_ms <= config_.election_timeout_max_ms) return false;
   std::size_t size_bytes = 0;
@@ -1913,6 +1919,7 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
   while (!pending_writes_.empty() && pending_writes_.front().id <= write_id) {
     log_moved = log_moved || pending_writes_.front().last_index > durable_index_;
     durable_index_ = std::max(durable_index_, pending_writes_.front().last_index);
+    expect_busy_disk(pending_writes_.front().size_bytes);
     pending_writes_.pop_front();
   }
   std::erase_if(held_, [&](Held& held) {
@@ -1929,6 +1936,10 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
   } else if (leader_ != NodeId{} && leader_ != config_.id) {
     acknowledge();
   }
+}
+
+inline void Raft::expect_busy_disk(std::size_t size_bytes) {
+  disk_busy_ms_ = std::max(disk_busy_ms_, ticked_ms_ + size_bytes / kSlowDiskBytesPerMs);
 }
 
 inline void Raft::hand_out_again() { apply_handed_ = last_applied_; }

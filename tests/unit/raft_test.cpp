@@ -675,21 +675,33 @@ TEST_CASE("... or steps down when nobody takes over, and does not campaign", "[r
   CHECK_FALSE(asks_for_votes(leader));
 }
 
+// Node 2 keeps answering, and has the entries up to `match`.
+bool transfers_within(Solo& leader, std::uint64_t ms, std::uint64_t match) {
+  for (const std::uint64_t until_ms = leader.now + ms; leader.now < until_ms;) {
+    leader.tick_for(100);
+    leader.ack(2, match, leader.raft.round_sent());
+  }
+  return leader.raft.transferring();
+}
+
 TEST_CASE("a disk that writes a large entry has its time, as long as it is not slower than 4 MB/s",
           "[raft]") {
   Solo leader = leader_of_3();
   static_cast<void>(leader.raft.propose(leader.now, payload(std::string(20'000'000, 'x'))));
   leader.drain();
-  std::uint64_t round = 0;
-  const auto transfers_after = [&](std::uint64_t ms) {
-    for (const std::uint64_t until_ms = leader.now + ms; leader.now < until_ms;) {
-      leader.tick_for(100);
-      leader.ack(2, 2, ++round);
-    }
-    return leader.raft.transferring();
-  };
-  CHECK_FALSE(transfers_after(4'500));
-  CHECK(transfers_after(1'000));
+  CHECK_FALSE(transfers_within(leader, 4'500, 2));
+  CHECK(transfers_within(leader, 1'000, 2));
+}
+
+TEST_CASE("a small write may wait while the disk is still busy with a large one before it",
+          "[raft]") {
+  Solo leader = leader_of_3();
+  static_cast<void>(leader.raft.propose(leader.now, payload(std::string(20'000'000, 'x'))));
+  leader.sync();
+  static_cast<void>(leader.raft.propose(leader.now, payload("x")));
+  leader.drain();
+  CHECK_FALSE(transfers_within(leader, 4'500, 3));
+  CHECK(transfers_within(leader, 1'000, 3));
 }
 
 TEST_CASE("a pause of the process is not a stall of the disk", "[raft]") {
