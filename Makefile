@@ -30,6 +30,7 @@ MAKEFLAGS += --no-print-directory --no-builtin-rules
 PREFIX   ?= /usr/local
 DESTDIR  ?=
 NODES    ?= 3
+SHARDS   ?= 1
 APPLICATIONS ?=
 TEST     ?=
 FUZZ     ?=
@@ -200,11 +201,11 @@ run: ## install missing packages, build, and start one node on port 6379
 	@$(MAKE) all
 	@exec ./seshat $(FOR_APPLICATIONS) $(ARGS)
 
-cluster: ## the same with NODES=3 nodes; Ctrl-C stops them all
+cluster: ## the same with NODES=3 nodes and SHARDS=1 shards; Ctrl-C stops them all
 	@scripts/deps.sh --run
 	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
 	@$(MAKE) all
-	@exec scripts/cluster --nodes $(NODES) $(FOR_APPLICATIONS) $(ARGS)
+	@exec scripts/cluster --nodes $(NODES) --shards $(SHARDS) $(FOR_APPLICATIONS) $(ARGS)
 
 .PHONY: build-all
 build-all: all $(TEST_BINS) $(SHIMS) ## build the daemon and every test program
@@ -409,6 +410,10 @@ bench-commands: ## compare commands for collections and scripts with SET and GET
 	@$(if $(SESHAT_BIN),,$(MAKE) all)
 	@scripts/bench-commands $(ARGS)
 
+.PHONY: bench-shards
+bench-shards: $(if $(SESHAT_BIN),,all) ## compare 12 shards with one
+	@scripts/bench-shards $(ARGS)
+
 .PHONY: bench-monitoring
 bench-monitoring: ## measure what metrics, traces, live events and backups cost
 	@scripts/deps.sh --build-only
@@ -434,6 +439,10 @@ redis-test: all ## compare replies with Redis; ARGS='random --seed 7 --count 100
 apps-test: $(if $(SESHAT_BIN),,all) ## run 25 applications that use Redis; ARGS='--list', ARGS=--against-redis
 	@scripts/deps.sh --with-apps
 	@SESHAT_BIN=$(or $(SESHAT_BIN),$(CURDIR)/seshat) /usr/bin/python3 -B tests/apps/run $(ARGS)
+
+.PHONY: shards-test
+shards-test: all ## run cluster clients on 12 shards while nodes die, join and leave
+	@SESHAT_BIN=$(CURDIR)/seshat $(PYTHON) -B tests/shards/run $(ARGS)
 
 slow-test: all ## check that slow scripts and commands hurt no other client; ARGS='--seconds 60'
 	@SESHAT_BIN=$(CURDIR)/seshat $(PYTHON) -B tests/slow/run $(ARGS)

@@ -49,6 +49,16 @@ int report_valid_config(const seshat::CommandLine& line) {
   return 0;
 }
 
+// Process 1 of a container gets only signals for which it has a handler. This handler does what the
+// system does for other processes. A node replaces it as soon as it can stop in an orderly way.
+void end_process_1_on(int signal) {
+  struct sigaction action {};
+  if (getpid() != 1 || sigaction(signal, nullptr, &action) != 0) return;
+  if (action.sa_handler != SIG_DFL) return;
+  action.sa_handler = [](int received) { _exit(128 + received); };
+  sigaction(signal, &action, nullptr);
+}
+
 // With this much memory, malloc may keep freed memory in several heaps.
 constexpr std::uint64_t kPlentyMb = 2048;
 
@@ -62,15 +72,22 @@ int serve(const seshat::Settings& settings, const seshat::ReloadSettings& reload
   logger.set_levels(seshat::log_levels(line.config));
   logger.limit_repeats();
   for (const seshat::Problem& warning : line.warnings) logger.warn(warning.text());
-  auto server = seshat::open_server(line.config, settings.credentials, logger, reload);
-  if (!server) {
-    logger.error("could not start", {{"reason", server.error().text}});
-    return 1;
+  for (;;) {
+    std::signal(SIGHUP, SIG_IGN);  // NOLINT(cert-err33-c): until the server handles it
+    auto server = seshat::open_server(line.config, settings.credentials, logger, reload);
+    if (!server) {
+      logger.error("could not start", {{"reason", server.error().text}});
+      return 1;
+    }
+    if (!(*server)->run()) {
+      // Storage has failed. End without destructors, because they would wait for the disk.
+      queue.flush();
+      std::_Exit(1);
+    }
+    if (!(*server)->must_reopen()) return 0;
+    server->reset();
+    for (const int signal : {SIGTERM, SIGINT}) end_process_1_on(signal);
   }
-  if ((*server)->run()) return 0;
-  // Storage has failed. End without destructors, because they would wait for the disk.
-  queue.flush();
-  std::_Exit(1);
 }
 
 // The program that reads our output may end, and a terminal may refuse output of background processes. The
@@ -79,16 +96,6 @@ void ignore_lost_output() {
   seshat::occupy_standard_files();
   std::signal(SIGPIPE, SIG_IGN);  // NOLINT(cert-err33-c): both can be ignored
   std::signal(SIGTTOU, SIG_IGN);  // NOLINT(cert-err33-c)
-}
-
-// Process 1 of a container gets only signals for which it has a handler. This handler does what the
-// system does for other processes. A node replaces it as soon as it can stop in an orderly way.
-void end_process_1_on(int signal) {
-  struct sigaction action {};
-  if (getpid() != 1 || sigaction(signal, nullptr, &action) != 0) return;
-  if (action.sa_handler != SIG_DFL) return;
-  action.sa_handler = [](int received) { _exit(128 + received); };
-  sigaction(signal, &action, nullptr);
 }
 
 // Loading the libraries takes some 15 ms, in which no code of this program runs. So containers start

@@ -30,6 +30,7 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <sstream>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -184,6 +185,11 @@ inline std::string lines_of(const Info& info) {
   append_line("taken-at-ms", std::to_string(info.taken_at_ms), lines);
   append_line("keys", std::to_string(info.key_count), lines);
   append_line("version", info.version, lines);
+  for (const auto& [shard, index, term] : info.shards) {
+    append_line("shard",
+                std::to_string(shard) + " " + std::to_string(index) + " " + std::to_string(term),
+                lines);
+  }
   return lines;
 }
 
@@ -195,6 +201,12 @@ inline Info info_of(std::string_view lines) {
   info.taken_at_ms = number_of("taken-at-ms", lines);
   info.key_count = number_of("keys", lines);
   info.version = value_of("version", lines);
+  std::istringstream text{std::string(lines)};
+  for (std::string line; std::getline(text, line);) {
+    std::istringstream numbers{std::string(value_of("shard", line))};
+    ShardPosition at;
+    if (numbers >> at.shard >> at.index >> at.term) info.shards.push_back(at);
+  }
   return info;
 }
 

@@ -36,6 +36,7 @@
 #include "seshat/cli/pages.hpp"
 #include "seshat/cli/recover.hpp"
 #include "seshat/cli/restore.hpp"
+#include "seshat/cli/shard_tables.hpp"
 #include "seshat/cli/subcommands.hpp"
 #include "seshat/cli/table.hpp"
 #include "seshat/cli/top.hpp"
@@ -139,6 +140,9 @@ class Parser {
     if (subcommand.is_restore && options_.data_dir.empty() != options_.into_cluster) {
       refuse("say either --data-dir DIR or --into HOST:PORT");
     }
+    if (options_.shards != 1 && options_.into_cluster) {
+      refuse("--shards is for --data-dir: a running cluster has its shards already");
+    }
   }
 
   // ---- Flags
@@ -201,6 +205,10 @@ class Parser {
       if (options_.every_secs != 0) return;
       refuse("--every " + value +
              ": must be a number and a unit, such as 30m, 1h or 1d, and at most 365d");
+    } else if (name == "--shard") {
+      options_.shard = number_of(name, value, 1, 1'000'000, "the number of a shard");
+    } else if (name == "--shards") {
+      options_.shards = number_of(name, value, 1, kMaxShards, "a number from 1 to 32");
     } else if (name == "--timeout") {
       options_.timeout_ms =
           1000 * number_of(name, value, 0, 3600, "a number of seconds from 0 to 3600");
@@ -409,8 +417,10 @@ inline std::string text_of(const Options& options, const resp::Value& reply) {
     return options.json ? json_line({{"ok", true}, {"message", done}}) : done + "\n";
   }
   if (options.json) return json_line({{options.subcommand->name, &reply}});
-  const bool is_status = options.subcommand->takes_all;
-  return is_status ? status_table(reply, options.all) : members_table(reply);
+  if (options.subcommand->name == "shards") return shards_table(reply);
+  if (options.subcommand->name == "members") return members_table(reply);
+  return !options.all && has_many_shards(reply) ? nodes_table(reply)
+                                                : status_table(reply, options.all);
 }
 
 inline std::string traced_text(const Options& options, const TracedReply& traced) {

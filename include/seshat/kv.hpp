@@ -283,12 +283,13 @@ inline bool is_proposable_transaction(const Operation& operation, const Limits& 
   const auto transaction = read_transaction(operation.arguments);
   if (!transaction || transaction->watched.size() > TransactionQueue::kMaxWatched) return false;
   const auto watchable = [&](const auto& watched) {
-    return watched.first.size() <= limits.max_key_size_bytes;
+    return watched.first.size() <= limits.max_key_size_bytes &&
+           watched.second.database < limits.databases;
   };
   const auto runnable = [&](const TransactionRecord::Command& queued) {
     const Command* command = applicable(queued.args, limits);
-    return command != nullptr && !command->has(kNoMulti) && !command->has(kRunsInMulti) &&
-           is_known_to(operation.type, *command);
+    return command != nullptr && queued.database < limits.databases && !command->has(kNoMulti) &&
+           !command->has(kRunsInMulti) && is_known_to(operation.type, *command);
   };
   return std::ranges::all_of(transaction->watched, watchable) &&
          std::ranges::all_of(transaction->commands, runnable) &&
@@ -312,7 +313,7 @@ inline bool is_proposable(const Operation& operation, const Limits& limits) {
       return as_command("del");
     case OperationType::kCommand: {
       const Command* command = detail::applicable(arguments, limits);
-      return command != nullptr && command->is_write() && operation.database < kDatabases &&
+      return command != nullptr && command->is_write() && operation.database < limits.databases &&
              detail::is_known_to(operation.type, *command);
     }
     case OperationType::kTransaction:

@@ -1,6 +1,6 @@
 // seshat/node.hpp - one node: connects its Raft groups to the disk, the peers and the clients.
 //
-//   server ──propose, read──> Node ──> Shard          (node/shard.hpp)           ──> Storage ──┐
+//   server ──propose, read──> Node ──> Shards         (node/shards.hpp)          ──> Storage ──┐
 //                              │  └──> ClusterMember  (node/cluster_member.hpp)  ──> Network ──┤
 //                              └────────────────── Mailbox <───────────────────────────────────┘
 //
@@ -43,11 +43,13 @@
 #include "seshat/node/backups.hpp"
 #include "seshat/node/cluster_member.hpp"
 #include "seshat/node/delays.hpp"
+#include "seshat/node/elections.hpp"
 #include "seshat/node/environment.hpp"
 #include "seshat/node/info.hpp"
 #include "seshat/node/local_node.hpp"
 #include "seshat/node/raft_recorder.hpp"
 #include "seshat/node/shard.hpp"
+#include "seshat/node/shards.hpp"
 #include "seshat/node/state_check.hpp"
 
 namespace seshat {
@@ -86,20 +88,16 @@ class Node final : public LocalNode,
     for (const std::function<void()>& handle : events_) handle();
   }
   void end_iteration() override;
-  void set_short_of_cpu(bool is_short) override {
-    for (const auto& [id, shard] : shards_) shard->set_short_of_cpu(is_short);
-  }
+  void set_short_of_cpu(bool is_short) override { shards_.set_short_of_cpu(is_short); }
   [[nodiscard]] std::optional<Batching::Clock::time_point> batch_deadline() const override {
-    std::optional<Batching::Clock::time_point> until;
-    for (const auto& [id, shard] : shards_) {
-      if (const auto at = shard->batch_deadline()) until = until ? std::min(*until, *at) : *at;
-    }
-    return until;
+    return shards_.batch_deadline();
   }
 
   // ---- clients
-  [[nodiscard]] std::optional<GroupId> group_of(Slot slot) const override {
-    return cluster_.group_of(slot);
+  [[nodiscard]] ShardLayout layout() const override { return shards_.layout(); }
+  [[nodiscard]] bool leads(GroupId group) const override { return shard(group).raft().is_leader(); }
+  [[nodiscard]] bool awaits_leader(GroupId group) const override {
+    return elections_.is_awaited(group);
   }
   // Operations that a read needs are always forwarded (Executor::wait_for_time).
   WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
@@ -107,19 +105,20 @@ class Node final : public LocalNode,
       operation.after_message = publishing_.last_sent();
     const bool is_for_read =
         operation.type == OperationType::kTime || operation.type == OperationType::kKeepRemovals;
-    if (!stopping_ && (forwards(waiter.follows_moved()) || is_for_read) && may_forward(group)) {
+    if (!stopping_ && may_forward(group) && (is_for_read || forwards(waiter))) {
       return {{}, forwarding_->propose(group, codec::encode(operation), waiter)};
     }
     limit_scripts(operation);
     return {shard(group).propose(std::move(operation), waiter)};
   }
   [[nodiscard]] bool readable(GroupId group, WriteMark after, bool read_only) override {
-    return replica(group).readable(after.index) || (read_only && serves_stale(group, after));
+    return shard(group).replica().readable(after.index) ||
+           (read_only && serves_stale(group, after));
   }
   void read(GroupId group, WriteMark after, bool read_only, Waiter& waiter) override {
     const bool reads_here =
         read_only && config_.client.follower_reads != Config::FollowerReads::kOff;
-    if (!stopping_ && (reads_here || forwards(waiter.follows_moved())) && may_forward(group)) {
+    if (!stopping_ && may_forward(group) && (reads_here || forwards(waiter))) {
       return forwarding_->read(group, after.forwarded_id, waiter);
     }
     replica(group).read(after.index, waiter);
@@ -146,18 +145,14 @@ class Node final : public LocalNode,
     return shard(group).take_changed_keys();
   }
   void ignore_changed_keys(GroupId group) override { shard(group).ignore_changed_keys(); }
-  // They belong to the group of slot 0.
   [[nodiscard]] ChangedUsers take_changed_users() override {
-    const std::optional<GroupId> group = group_of(0);
-    return group ? shard(*group).take_changed_users() : ChangedUsers{};
+    return shard(kFirstDataGroup).take_changed_users();
   }
   // A new node knows all users when it has applied the entries that were committed when it first
   // knew the current commit index.
   [[nodiscard]] bool check_users() override {
     if (knows_users_) return true;
-    const std::optional<GroupId> group = group_of(0);
-    if (!group) return false;
-    const raft::Raft& raft = replica(*group).raft();
+    const raft::Raft& raft = replica(kFirstDataGroup).raft();
     if (!users_complete_at_ && raft.is_current()) users_complete_at_ = raft.commit_index();
     knows_users_ = users_complete_at_ && raft.last_applied() >= *users_complete_at_;
     return knows_users_;
@@ -196,21 +191,22 @@ class Node final : public LocalNode,
   }
   // Any thread.
   void post(std::function<void()> work) override { mailbox_.push(std::move(work)); }
-  [[nodiscard]] std::string refusal_text(Slot slot, Refusal refusal, bool by_tls) const override {
-    return node_info::refusal_text(parts(), slot, refusal, by_tls);
+  [[nodiscard]] std::string refusal_text(GroupId group, std::optional<Slot> slot, Refusal refusal,
+                                         bool by_tls) const override {
+    return node_info::refusal_text(parts(), group, slot, refusal, by_tls);
   }
   // Fewer nodes than a majority have min_free_disk_mb of free disk space.
   // A node that is still joining knows no voters.
   [[nodiscard]] bool disk_is_full() const override {
-    const std::vector<NodeId>& voters = replica(kFirstDataGroup).raft().configuration().voters;
+    const std::vector<NodeId>& voters = shard(kFirstDataGroup).raft().configuration().voters;
     const auto with_room = std::count_if(voters.begin(), voters.end(),
                                          [&](NodeId voter) { return has_disk_room(voter); });
     return !voters.empty() &&
            static_cast<std::size_t>(with_room) < raft::majority_of(voters.size());
   }
   // A leader is limited by its log in memory, a follower by the requests that it has forwarded.
-  [[nodiscard]] bool pause_if_full() override {
-    Shard& data = shard(kFirstDataGroup);
+  [[nodiscard]] bool pause_if_full(GroupId group) override {
+    Shard& data = shard(group);
     if (data.raft().is_leader() || !forwarding_->is_full()) return data.pause_if_full();
     forwarded_writes_paused_ = true;
     return true;
@@ -218,7 +214,9 @@ class Node final : public LocalNode,
   [[nodiscard]] bool end_write_pause() override {
     const bool may_forward = forwarded_writes_paused_ && !forwarding_->is_full();
     if (may_forward) forwarded_writes_paused_ = false;
-    return shard(kFirstDataGroup).end_write_pause() || may_forward;
+    bool may_continue = elections_.take_end() || may_forward;
+    for (const auto& shard : shards_.all()) may_continue = shard->end_write_pause() || may_continue;
+    return may_continue;
   }
   void administer(AdminRequest request, std::function<void(CallReply)> done) override {
     if (request.action == AdminAction::kSnapshot) return exchange_->take_all(done);
@@ -240,7 +238,7 @@ class Node final : public LocalNode,
   // ---- publish/subscribe
   [[nodiscard]] Publishing& publishing() override { return publishing_; }
   void set_key_event_classes(KeyEventClasses classes) override {
-    for (const auto& [id, shard] : shards_) shard->set_key_event_classes(classes);
+    for (const auto& shard : shards_.all()) shard->set_key_event_classes(classes);
   }
 
   // ---- operators
@@ -258,7 +256,8 @@ class Node final : public LocalNode,
   void begin_shutdown() override {
     stopping_ = true;
     cluster_.begin_stop();
-    for (const auto& [id, shard] : shards_) shard->begin_stop();
+    shards_.begin_stop();
+    if (layout().has_many()) next_status_ms_ = 0;  // so that no shard is handed back
   }
   [[nodiscard]] bool may_stop() const override {
     if (forwarding_->waiting() != 0) return false;
@@ -270,6 +269,7 @@ class Node final : public LocalNode,
   }
   [[nodiscard]] const std::optional<std::string>& failure() const override { return failure_; }
   [[nodiscard]] bool was_removed() const override { return cluster_.was_removed(); }
+  [[nodiscard]] bool must_reopen() const override { return cluster_.must_reopen(); }
 
   // ---- state
   [[nodiscard]] NodeId id() const { return cluster_.id(); }
@@ -281,8 +281,11 @@ class Node final : public LocalNode,
   [[nodiscard]] ClusterStatus cluster_status() const override {
     return cluster_.status(node_info::status_of(parts()));
   }
-  [[nodiscard]] std::optional<std::size_t> caught_up_replicas() const override {
-    return shard(kFirstDataGroup).caught_up_replicas();
+  [[nodiscard]] ShardUsage usage_of(GroupId group) const override {
+    return node_info::usage_of(parts(), group);
+  }
+  [[nodiscard]] std::optional<std::size_t> caught_up_replicas(GroupId group) const override {
+    return shard(group).caught_up_replicas();
   }
   void append_info(std::string_view section, std::string& out) const override {
     node_info::append(out, section, parts());
@@ -292,10 +295,12 @@ class Node final : public LocalNode,
            std::any_of(replicas_.begin(), replicas_.end(),
                        [](const auto& entry) { return entry.second->raft().leader() == NodeId{}; });
   }
-  [[nodiscard]] NodeId leader() const override { return replica(kFirstDataGroup).raft().leader(); }
-  [[nodiscard]] bool await_leader() override;
+  [[nodiscard]] NodeId leader(GroupId group) const override { return shard(group).raft().leader(); }
+  [[nodiscard]] bool await_leader() override {
+    return elections_.update(shards_, !stopping_ && !failure_);
+  }
   [[nodiscard]] std::uint64_t keys_expired() const override {
-    return shard(kFirstDataGroup).keys_expired();
+    return shards_.sum(&Shard::keys_expired);
   }
   [[nodiscard]] std::string waits_for() const override { return node_info::waits_for(parts()); }
   [[nodiscard]] NodeMetrics metrics() const override {
@@ -308,8 +313,8 @@ class Node final : public LocalNode,
   }
 
  private:
-  // How long requests wait for a leader, in multiples of the longest election timeout.
-  static constexpr std::uint64_t kMaxAwaitedElections = 5;
+  // After its disk has stalled, shards do not return to this node for this long.
+  static constexpr std::uint64_t kDeclinesToLeadMs = 300'000;
   // How many frames from peers may wait for the event loop. Later ones are dropped.
   static constexpr std::size_t kMaxWaitingFrames = 4096;
 
@@ -340,6 +345,8 @@ class Node final : public LocalNode,
       config.voters.push_back(member);
     }
     config.seed = random_();
+    config.max_log_memory_size_bytes /= layout().count();
+    config.applied_tail_size_bytes /= layout().count();
     return config;
   }
   // The largest log entry: a request, the overhead of its arguments, and watched keys.
@@ -493,14 +500,17 @@ class Node final : public LocalNode,
   }
   // Calls the waiter when this node has applied every write that is acknowledged now. Unlike
   // read(), this does not depend on client.follower_reads.
-  void catch_up(Waiter& waiter) {
-    if (may_forward(kFirstDataGroup)) return forwarding_->read(kFirstDataGroup, 0, waiter);
-    replica(kFirstDataGroup).read({}, waiter);
+  void catch_up(GroupId group, Waiter& waiter) {
+    if (may_forward(group)) return forwarding_->read(group, 0, waiter);
+    replica(group).read({}, waiter);
+  }
+  [[nodiscard]] bool forwards(const Waiter& waiter) const {
+    return waiter.is_forwarded() || forwards(waiter.follows_moved());
   }
   // This node is a follower and knows the leader.
   [[nodiscard]] bool may_forward(GroupId group) const {
-    const raft::Raft& raft = replica(group).raft();
-    return group != kSystemGroup && !raft.is_leader() && raft.leader() != NodeId{} && !failure_;
+    const raft::Raft& raft = shard(group).raft();
+    return !raft.is_leader() && raft.leader() != NodeId{} && !failure_;
   }
   // A node counts as having room until it reports otherwise.
   [[nodiscard]] bool has_disk_room(NodeId node) const {
@@ -515,8 +525,8 @@ class Node final : public LocalNode,
   [[nodiscard]] NodeParts parts() const;
 
   [[nodiscard]] Replica& replica(GroupId group) { return *replicas_.at(group); }
-  [[nodiscard]] Shard& shard(GroupId group) { return *shards_.at(group); }
-  [[nodiscard]] const Shard& shard(GroupId group) const { return *shards_.at(group); }
+  [[nodiscard]] Shard& shard(GroupId group) { return shards_[group]; }
+  [[nodiscard]] const Shard& shard(GroupId group) const { return shards_[group]; }
 
   const Config& config_;
   Logger logger_;
@@ -531,7 +541,8 @@ class Node final : public LocalNode,
 
   std::unique_ptr<Storage> storage_;
   ClusterMember cluster_;
-  std::map<GroupId, std::unique_ptr<Shard>> shards_;
+  Shards shards_;
+  Elections elections_{config_, clock_, cluster_};
   std::map<GroupId, Replica*> replicas_;  // of the system group and of all shards
   NoTransport no_transport_;
   std::unique_ptr<Network> network_;  // null: no peer port
@@ -547,7 +558,7 @@ class Node final : public LocalNode,
   RoundTrips round_trips_;
   StateCheck state_check_{logger_};
   std::uint64_t next_status_ms_ = 0;
-  std::optional<std::uint64_t> leaderless_since_ms_;  // see await_leader()
+  std::uint64_t declines_until_ms_ = 0;
   bool forwarded_writes_paused_ = false;
   bool stopping_ = false;
   std::optional<std::string> failure_;
@@ -581,16 +592,12 @@ inline Node::Node(const Config& config, NodeEnvironment environment, const Logge
                 [this](std::string what, std::string_view headline) {
                   fail(std::move(what), headline);
                 }},
-               logger_) {
-  shards_[kFirstDataGroup] = std::make_unique<Shard>(
-      kFirstDataGroup, config_.limits.max_steps_per_write,
-      Shard::Environment{*storage_, clock_, post_,
-                         [this](const KeyEvent& event, bool is_sharded, std::string_view channel,
-                                std::string_view text) {
-                           publishing_.publish_here(event.index, event.after, is_sharded, channel,
-                                                    text);
-                         }});
-}
+               logger_),
+      shards_(
+          cluster_.layout(), config_.limits.max_steps_per_write,
+          {*storage_, clock_, post_, [this](GroupId group, const KeyEvent& event, auto... message) {
+             publishing_.publish_here(group, event.index, event.after, message...);
+           }}) {}
 
 // The network stops first, so that no new work arrives. Then the storage completes its pending
 // work.
@@ -612,10 +619,10 @@ inline Result<void> Node::begin(const NodeEnvironment::Connect& connect,
   Result<raft::Restored> system = cluster_.restore();
   if (!system) return system.error();
   restored[kSystemGroup] = *std::move(system);
-  for (const auto& [id, shard] : shards_) {
+  for (const auto& shard : shards_.all()) {
     Result<raft::Restored> state = shard->restore();
     if (!state) return state.error();
-    restored[id] = *std::move(state);
+    restored[shard->id()] = *std::move(state);
   }
   if (Result<void> done = cluster_.resolve_origin(); !done) return done;
   if (Result<void> done = this->connect(connect); !done) return done;
@@ -642,13 +649,15 @@ inline void Node::make_replicas(const raft::Config& defaults,
                                     [this](NodeId member) { return cluster_.dial_addr(member); }},
       logger_);
   Transport& transport = network_ ? static_cast<Transport&>(*network_) : no_transport_;
-  const Replica::Environment environment{clock_,     *storage_, transport, *storage_,
-                                         *exchange_, *this,     &recorder_};
-  // All groups get the same seed, so that one node tends to lead all of them. Their heartbeats then
-  // share messages.
+  const Replica::Environment environment{clock_,     shards_, transport, *storage_,
+                                         *exchange_, *this,   &recorder_};
+  // Groups 0 and 1 get the same seed, so that one node tends to lead both. Their heartbeats then
+  // share messages. Many shards should have different leaders.
   const raft::Config config = raft_config(defaults);
-  for (const auto& [id, shard] : shards_) {
-    shard->start(config, std::move(restored[id]), timeout_ms, environment);
+  for (const auto& shard : shards_.all()) {
+    const GroupId id = shard->id();
+    shard->start(id == kFirstDataGroup ? config : raft_config(defaults), std::move(restored[id]),
+                 timeout_ms, environment);
     replicas_[id] = &shard->replica();
   }
   Forwarding::Host& host = *this;
@@ -658,10 +667,13 @@ inline void Node::make_replicas(const raft::Config& defaults,
   cluster_.start(config, std::move(restored[kSystemGroup]), timeout_ms, environment, replicas_);
   replicas_[kSystemGroup] = &cluster_.replica();
   exchange_->set_replicas(replicas_);
-  backups_ = std::make_unique<Backups>(
-      Backups::Environment{*storage_, clock_, post_, [this](Waiter& waiter) { catch_up(waiter); },
-                           [this](Refusal refusal) { return refusal_text(0, refusal, false); },
-                           [this] { return cluster_.membership().cluster_id(); }});
+  backups_ = std::make_unique<Backups>(Backups::Environment{
+      *storage_, clock_, post_, [this](GroupId group, Waiter& waiter) { catch_up(group, waiter); },
+      [this](GroupId group, Refusal refusal) {
+        return refusal_text(group, layout().has_many() ? std::nullopt : std::optional<Slot>(0),
+                            refusal, false);
+      },
+      [this] { return cluster_.membership().cluster_id(); }});
   save_ = std::make_unique<BackgroundSave>(
       *backups_,
       BackgroundSave::Environment{config_.node.data_dir + "/dump.rdb",
@@ -679,13 +691,17 @@ inline void Node::tick() {
     if (was_leading && raft.transferring() && raft.disk_stalled()) {
       logger_.warn("hands over its leadership, because its disk does not complete a write",
                    {{"group", id}, {"waited_ms", storage_->stats().unsynced_age_ms}});
+      declines_until_ms_ = clock_.now_ms() + kDeclinesToLeadMs;
     }
   }
   cluster_.tick();
   exchange_->tick();
   forwarding_->tick();
   publishing_.tick();
-  for (const auto& [id, shard] : shards_) shard->tick();
+  for (const auto& shard : shards_.all()) {
+    shard->tick();
+    cluster_.follow_preference(shard->replica(), shard->state_time_ms() == 0);
+  }
   backups_->tick();
   if (stopping_) hand_over();
   const std::uint64_t now_ms = clock_.now_ms();
@@ -693,6 +709,7 @@ inline void Node::tick() {
     next_status_ms_ = now_ms + ClusterMember::kStatusIntervalMs;
     NodeStatus status = node_info::status_of(parts());
     status.max_script_memory_bytes = script_memory_bytes(config_.storage.memory_mb);
+    status.declines_to_lead = stopping_ || now_ms < declines_until_ms_;
     // A node whose data is wrong must neither answer reads nor lead.
     const auto why = state_check_.check(status, cluster_, replicas_, now_ms);
     if (why) fail(storage_->reject_data(*why), ClusterMember::kBrokenPromise);
@@ -703,7 +720,7 @@ inline void Node::tick() {
 inline void Node::end_iteration() {
   if (failure_) return;
   cluster_.replica().pump();
-  for (const auto& [id, shard] : shards_) shard->end_iteration();
+  shards_.end_iteration();
   forwarding_->end_iteration();
   cluster_.refresh_self();
   cluster_.log_forgetting();
@@ -776,7 +793,8 @@ inline Index Node::propose_forwarded(GroupId group, const std::string& bytes, Wa
   // Accepts only what a client of this node could propose.
   const kv::Limits limits{config_.limits.max_key_size_bytes, config_.limits.max_value_size_bytes,
                           config_.limits.max_request_size_bytes,
-                          kv::max_transaction_size(config_.limits.max_value_size_bytes)};
+                          kv::max_transaction_size(config_.limits.max_value_size_bytes),
+                          layout().max_databases()};
   const bool is_served = operation && bytes.size() <= max_operation_size_bytes() &&
                          all_know_operations(operation_version_of(operation->type)) &&
                          kv::is_proposable(*operation, limits);
@@ -815,33 +833,13 @@ inline Forwarding::Sent Node::send_forwarded(NodeId to, Forwarded forwarded) {
   return Forwarding::Sent::kNo;
 }
 
-// After a leader has crashed, its followers still name it as the leader until they start an
-// election. Requests that they forward to it would fail, so the connection to it is checked, too.
-inline bool Node::await_leader() {
-  const Replica& data = replica(kFirstDataGroup);
-  const NodeId leader = data.raft().leader();
-  const bool needs_connection =
-      leader != id() && config_.client.on_follower != Config::OnFollower::kRedirect;
-  const bool is_reachable = !needs_connection || cluster_.is_connected(leader);
-  if (leader != NodeId{} && is_reachable && !data.raft().transferring()) {
-    leaderless_since_ms_.reset();
-    return false;
-  }
-  if (stopping_ || failure_) return false;
-  const std::uint64_t now_ms = clock_.now_ms();
-  if (!leaderless_since_ms_) leaderless_since_ms_ = now_ms;
-  const bool has_majority = !data.lacks_quorum() || cluster_.reaches_majority(data);
-  return has_majority && now_ms - *leaderless_since_ms_ <
-                             kMaxAwaitedElections * config_.raft.election_timeout_max_ms;
-}
-
 // ---- State --------------------------------------------------------------------------------------
 
 inline NodeParts Node::parts() const {
   return {.config = config_,
           .cluster = cluster_,
           .storage = *storage_,
-          .data = shard(kFirstDataGroup),
+          .shards = shards_,
           .replicas = replicas_,
           .exchange = *exchange_,
           .forwarding = *forwarding_,

@@ -47,7 +47,7 @@
 // Memory:   log writes are limited by Raft's max_log_memory_size_bytes, applies to one batch for
 //           each group, fetches to one for each peer. When a buffer is full, applying waits for the
 //           writer. Reads from disk are limited by the number of clients.
-// Limits:   one data group. Writes wait for an fsync or two while a snapshot is installed. The
+// Limits:   Writes wait for an fsync or two while a snapshot is installed. The
 //           destructor blocks while the disk is stuck; a process that must end anyway uses _exit.
 //           Records of a newer release that are deep in the data are found only when they are read.
 // Needs:    librocksdb.
@@ -137,6 +137,10 @@ class Store final : public Storage {
     identity_.removed = true;
     queue_.add(identity_);
   }
+  void set_shards(std::uint32_t shards) override {
+    identity_.shards = shards;
+    queue_.add(identity_);
+  }
   void set_ends_on_damage(bool ends) override { ends_on_damage_ = ends; }
   [[nodiscard]] std::string reject_data(const std::string& why) override {
     const DataDir& dir = database_.dir();
@@ -162,6 +166,9 @@ class Store final : public Storage {
     const std::uint64_t since_ms = unsynced_since_ms_;
     if (since_ms != 0) stats.unsynced_age_ms = BootClock().now_ms() - since_ms;
     return stats;
+  }
+  [[nodiscard]] std::uint64_t size_bytes(GroupId group) const override {
+    return find(group).size_bytes;
   }
 
   // LogStore and Applier (cluster/replica.hpp)
@@ -213,6 +220,8 @@ class Store final : public Storage {
 
   static constexpr std::size_t kRestoredTailSizeBytes = 4 << 20;  // applied, for followers
   static constexpr std::size_t kPoolThreads = 2;
+  // Each of them may run a script that takes an eighth of the memory.
+  static constexpr std::size_t kMostApplyingShards = 4;
   static constexpr std::chrono::seconds kHousekeepingInterval{1};
 
   using Group = StoreGroup;
@@ -225,7 +234,7 @@ class Store final : public Storage {
 
   // open()
   [[nodiscard]] Result<void> open_groups() {
-    for (const GroupId id : database_.options().groups) {
+    for (const GroupId id : database_.groups()) {
       const auto on_damage = [this, id](const rocksdb::Status& status) {
         if (!ends_on_damage_) return;
         fail("group " + std::to_string(id.value) + " could not be read: " + status.ToString());
@@ -298,8 +307,11 @@ class Store final : public Storage {
   // the memory of a batch may be used after it.
   void apply_to_machine(Group& group, const std::vector<raft::Entry>& entries,
                         const AwaitedEntries& awaited) {
+    std::unique_lock turn(applying_, std::defer_lock);
+    if (group.id >= kFirstOfManyShards) turn.lock();
     const Stopwatch watch;
     Result<std::vector<Outcome>> outcomes = group.apply_from_disk(entries, awaited, readers_);
+    turn = {};
     if (!outcomes) return fail(outcomes.error().text);
     was_applied(group, watch);
     const Index last = entries[outcomes->size() - 1].index;
@@ -447,6 +459,7 @@ class Store final : public Storage {
   StoreWriter writer_;
   WorkPool pool_;
   WorkPool readers_;
+  WorkLimit applying_{kMostApplyingShards};
   WorkPool slow_pool_;  // one thread for long work without a deadline
 };
 
@@ -479,9 +492,11 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
 inline void Store::start(StoreEvents& events) {
   reports_.start(events);
   const StoreOptions& options = database_.options();
+  const std::size_t write_behind_bytes =
+      options.write_behind_size_bytes / database_.layout().count();
   writer_.start(
-      {options.write_behind_ms, std::min(options.write_buffer_size_bytes / 4,
-                                         StoreWriter::limit_for(options.write_behind_size_bytes))},
+      {options.write_behind_ms,
+       std::min(options.write_buffer_size_bytes / 4, StoreWriter::limit_for(write_behind_bytes))},
       {[this] { queue_.wake_storage(); },
        // What was written becomes durable with the next sync, which housekeeping starts if no log
        // write does.
@@ -527,6 +542,7 @@ inline void Store::stop() {
 // ---- Calls of the event loop --------------------------------------------------------------------
 
 inline const Store::Group& Store::find(GroupId id) const {
+  if (id.value < groups_.size() && groups_[id.value].id == id) return groups_[id.value];
   for (const Group& group : groups_) {
     if (group.id == id) return group;
   }
@@ -559,7 +575,7 @@ inline void Store::freeze(GroupId id, const Frozen& done) {
   pool_.post([this, &group = find(id), done] {
     std::shared_ptr<const OrderedMap> frozen;
     const bool is_written = writer_.write_out(group, [&] {
-      frozen = frozen_map(db(), group.data.now(), database_.dead_databases().hold());
+      frozen = frozen_map(db(), group.data.now(), database_.of(group.id).dead_databases->hold());
     });
     done(is_written && !failed() ? std::move(frozen) : nullptr);
   });
@@ -711,9 +727,9 @@ inline void Store::receive_snapshot(SnapshotMetadata metadata, Receiving done) {
   pool_.post([this, metadata = std::move(metadata), done = std::move(done)] {
     const Result<std::string> directory = shelf_->make_directory("incoming");
     if (!directory) return done(directory.error());
-    const auto family = store_detail::data_family(metadata.group);
-    done(std::shared_ptr<SnapshotWriter>(std::make_shared<IncomingSnapshot>(
-        *database_.options().env, *directory, metadata, database_.state_options(family))));
+    done(std::shared_ptr<SnapshotWriter>(
+        std::make_shared<IncomingSnapshot>(*database_.options().env, *directory, metadata,
+                                           database_.of(metadata.group).rows_options)));
   });
 }
 
@@ -747,6 +763,7 @@ inline StoreOptions store_options(const Config& config) {
   options.node_id = NodeId{config.node.id};
   options.groups = {kSystemGroup, kFirstDataGroup};
   options.origin = first_origin(founding_settings(config));
+  options.layout = founding_settings(config).layout;
   options.memory_size_bytes = config.storage.memory_mb << 20;
   options.row_cache_size_bytes = config.storage.row_cache_mb << 20;
   options.block_cache_size_bytes = config.storage.block_cache_mb << 20;

@@ -3,7 +3,7 @@
 
 const Queue = require('bull');
 const {
-  equal, eventually, killLeader, logged, main, node, numbers, sentinels, step,
+  db, equal, eventually, killLeader, logged, main, node, numbers, sentinels, step,
 } = require('./support/app');
 const { mailer } = require('./support/mailer');
 
@@ -14,7 +14,7 @@ main(async () => {
   const settings = { stalledInterval: 2000, lockDuration: 4000 };
   const queue = (redis) => logged(new Queue('mail', { redis, settings }));
   const producer = queue(node(1));
-  const workers = [queue(node(0)), queue(node(2)), queue({ sentinels, name: 'mymaster' })];
+  const workers = [queue(node(0)), queue(node(2)), queue({ sentinels, name: 'mymaster', db })];
   for (const worker of workers) worker.process('*', 4, process);
 
   step('each job is processed once, and returns its result');

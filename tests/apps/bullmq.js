@@ -3,14 +3,14 @@
 
 const { FlowProducer, Queue, QueueEvents, Worker } = require('bullmq');
 const {
-  equal, eventually, killLeader, logged, main, node, numbers, sentinels, step,
+  db, equal, eventually, killLeader, logged, main, node, numbers, sentinels, step,
 } = require('./support/app');
 const { mailer } = require('./support/mailer');
 
 main(async () => {
   const { attempts, done, process } = mailer();
   const options = { concurrency: 4, stalledInterval: 2000, lockDuration: 4000 };
-  const connections = [node(0), node(2), { sentinels, name: 'mymaster' }];
+  const connections = [node(0), node(2), { sentinels, name: 'mymaster', db }];
   connections.forEach((connection) => logged(new Worker('mail', process, { ...options, connection })));
   const queue = logged(new Queue('mail', { connection: node(1) }));
   const events = logged(new QueueEvents('mail', { connection: node(0) }));

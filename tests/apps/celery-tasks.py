@@ -5,7 +5,7 @@ import sys
 
 from celery import Celery, chord
 
-from app import LIMIT_S, SENTINELS, done, equal, eventually, jobs, kill_leader, release, start, step, url, work
+from app import DATABASE, LIMIT_S, SENTINELS, done, equal, eventually, jobs, kill_leader, release, start, step, url, work
 
 BROKER = os.environ.get("APP_BROKER", url(1))
 application = Celery("mail", broker=BROKER, backend=BROKER)
@@ -40,7 +40,7 @@ def worker(name, broker):
 
 def main():
     worker("first", url(0))
-    worker("second", ";".join("sentinel://{}:{}".format(*address) for address in SENTINELS))
+    worker("second", ";".join("sentinel://{}:{}/{}".format(*address, DATABASE) for address in SENTINELS))
 
     step("each task is processed once, and returns its result")
     results = [send.delay(number) for number in range(20)]

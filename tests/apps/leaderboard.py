@@ -5,9 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import redis
 
-from app import done, equal, eventually, kill_leader, node, step
+from app import DATABASE, done, equal, eventually, kill_leader, node, step
 
-clients = [redis.Redis(*node(number), decode_responses=True) for number in range(3)]
+clients = [redis.Redis(*node(number), DATABASE, decode_responses=True) for number in range(3)]
 PLAYERS = [f"player:{number}" for number in range(200)]
 
 

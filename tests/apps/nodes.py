@@ -131,7 +131,7 @@ class Redis(Servers):
 class Seshat(Servers):
     """Every node is its own Sentinel."""
 
-    def _start(self, binary, count):
+    def _start(self, binary, count, *flags):
         peers = [f"{HOST}:{new_port()}" for _ in range(count)]
         members = ",".join(f"{number}={peer}" for number, peer in enumerate(peers, 1))
         self._nodes = {}  # by the port for clients
@@ -141,7 +141,7 @@ class Seshat(Servers):
                 binary, "--id", str(number), "--data-dir", os.path.join(self._directory, f"data-{number}"),
                 "--client-addr", f"{HOST}:{port}", "--internal-addr", peer,
                 "--cluster.initial_members", members, "--admin.http_addr", "",
-                "--limits.min_free_disk_mb", "0", "--applications"])
+                "--limits.min_free_disk_mb", "0", "--applications", *flags])
         self._leader = eventually(self._find_leader, "the nodes do not agree who leads")
         ports = sorted(self._nodes, key=lambda port: port == self._leader)
         self.addresses = self.sentinels = [f"{HOST}:{port}" for port in ports]
@@ -167,3 +167,48 @@ class Seshat(Servers):
         # Applications rely on the others. On a busy machine another one may have been elected since the start.
         if len(self._nodes) == 1 or leader != self._leader:
             self._nodes[leader].start()
+
+
+class ManyShards(Seshat):
+    """Three nodes for all applications. The last one is killed once, when all of them are ready for it."""
+
+    DATABASES = 32
+
+    def _start(self, binary, shards, applications):
+        self._not_ready, self._changed = set(applications), threading.Condition()
+        super()._start(binary, 3, "--shards", str(shards), "--client.databases", str(self.DATABASES))
+
+    def _find_leader(self):
+        """The last node, once all nodes lead a part of the shards."""
+        for node in self._nodes.values():
+            node.check()
+        roles = [ask(port, "ROLE") for port in self._nodes]
+        return list(self._nodes)[-1] if all(role and role[1][0] == ("$", b"master") for role in roles) else None
+
+    def is_ready(self, application):
+        """Call it also when an application has ended."""
+        with self._changed:
+            is_last = self._not_ready == {application}
+            self._not_ready.discard(application)
+            if is_last:
+                self._nodes[self._leader].kill()
+                self._changed.notify_all()
+
+    def await_kill(self):
+        with self._changed:
+            self._changed.wait_for(lambda: not self._not_ready)
+
+
+class Share:
+    """One application's view of ManyShards."""
+
+    def __init__(self, cluster, application):
+        self._cluster, self._application = cluster, application
+        self.addresses = self.sentinels = cluster.addresses
+
+    def kill_leader(self):
+        self._cluster.is_ready(self._application)
+        self._cluster.await_kill()
+
+    def stop(self):
+        self._cluster.is_ready(self._application)

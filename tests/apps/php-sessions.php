@@ -12,7 +12,7 @@ ini_set('session.cache_limiter', '');
 /** What a request of that visitor does with the session, on a server that uses that node. */
 function request(int $node, string $id, callable $page): mixed
 {
-    session_save_path('tcp://' . implode(':', node($node)) . '?prefix=shop:');
+    session_save_path('tcp://' . implode(':', node($node)) . '?prefix=shop:&database=' . database(0));
     session_id($id);
     session_start();
     try {

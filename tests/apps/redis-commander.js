@@ -11,7 +11,7 @@ const {
 async function start(address) {
   const port = await freePort();
   const program = join(dirname(require.resolve('redis-commander/package.json')), 'bin/redis-commander.js');
-  const server = ['--redis-host', address.host, '--redis-port', address.port];
+  const server = ['--redis-host', address.host, '--redis-port', address.port, '--redis-db', address.db];
   const page = ['--address', '127.0.0.1', '--port', port, '--nosave', '--noload'];
   spawn('node', [program, ...server, ...page], { stdio: ['ignore', 2, 2] });
   const call = async (path, form) => {

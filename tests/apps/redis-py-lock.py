@@ -5,9 +5,9 @@ import threading
 import redis
 from redis.exceptions import LockError, LockNotOwnedError
 
-from app import done, equal, eventually, kill_leader, node, step
+from app import DATABASE, done, equal, eventually, kill_leader, node, step
 
-clients = [redis.Redis(*node(number)) for number in range(3)]
+clients = [redis.Redis(*node(number), DATABASE) for number in range(3)]
 
 step("only one worker at a time has the lock")
 balance, problems = 0, []

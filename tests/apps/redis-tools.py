@@ -3,7 +3,7 @@
 import re
 import subprocess
 
-from app import done, equal, eventually, kill_leader, node, step
+from app import DATABASE, done, equal, eventually, kill_leader, node, step
 
 
 def run(*command, typed=""):
@@ -14,7 +14,7 @@ def run(*command, typed=""):
 
 
 def cli(number, *arguments, typed=""):
-    return run("redis-cli", "-p", str(node(number)[1]), *arguments, typed=typed)
+    return run("redis-cli", "-p", str(node(number)[1]), "-n", str(DATABASE), *arguments, typed=typed)
 
 
 step("redis-cli runs commands, one or many")
@@ -31,7 +31,7 @@ equal(sorted(cli(1, "--scan", "--pattern", "key:99*")), wanted)
 step("redis-benchmark measures")
 for number in range(3):
     lines = run("redis-benchmark", "-p", str(node(number)[1]), "-t", "ping_mbulk,set,get,incr", "-n", "1000",
-                "-c", "10", "--csv")
+                "--dbnum", str(DATABASE), "-c", "10", "--csv")
     rates = re.findall(r'^"(\w+)","([\d.]+)"', "\n".join(lines), re.MULTILINE)
     equal(sorted(name for name, _ in rates), ["GET", "INCR", "PING_MBULK", "SET"])
     equal(all(float(rate) > 0 for _, rate in rates), True)

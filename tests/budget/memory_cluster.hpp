@@ -75,7 +75,6 @@ class Member final : public ReplicatedStore,
   void end_iteration();
 
   // ReplicatedStore, as node.hpp has it while one shard has all slots.
-  [[nodiscard]] std::optional<GroupId> group_of(Slot) const override { return kFirstDataGroup; }
   WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override;
   [[nodiscard]] bool readable(GroupId, WriteMark after, bool) override {
     return replica_.readable(after.index);
@@ -86,7 +85,10 @@ class Member final : public ReplicatedStore,
   [[nodiscard]] const OrderedMap& cached(GroupId) const override { return map_; }
   void read_from_disk(GroupId, std::function<void(const OrderedMap&)>) override { std::abort(); }
   void post(std::function<void()>) override { std::abort(); }
-  [[nodiscard]] std::string refusal_text(Slot, Refusal, bool) const override { return "REFUSED"; }
+  [[nodiscard]] std::string refusal_text(GroupId, std::optional<Slot>, Refusal,
+                                         bool) const override {
+    return "REFUSED";
+  }
   [[nodiscard]] bool disk_is_full() const override { return false; }
   void administer(AdminRequest, std::function<void(CallReply)>) override { std::abort(); }
 

@@ -220,5 +220,19 @@ TEST_CASE(
   CHECK(cluster.has_members({1, 2, 3}));
 }
 
+TEST_CASE("the last release refuses a directory with many shards, and leaves it intact",
+          "[.upgrade]") {
+  Cluster cluster({.nodes = 1, .settings = {{"cluster.shards", "12"}}});
+  REQUIRE(cluster.cluster_client().ask("SET", "a", "1") == "+OK");
+  cluster.kill(1);
+  const Finished old = run({required_variable("SESHAT_LAST_RELEASE"), "--data-dir",
+                            cluster.data_dir(1).string(), "--client-addr", cluster.client_addr(1)},
+                           20s);
+  CHECK(old.status == ExitStatus{1, 0});
+  CHECK_THAT(old.output, ContainsSubstring("run the newer seshat that wrote it"));
+  cluster.start(1);
+  CHECK(cluster.cluster_client().ask("GET", "a") == "1");
+}
+
 }  // namespace
 }  // namespace seshat::tests::upgrade_test

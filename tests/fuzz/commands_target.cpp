@@ -38,15 +38,15 @@ struct Options {
       : lease_comes_and_goes((c & 1) != 0),
         cold_memory((c & 2) != 0),
         refusals((c & 4) != 0),
-        two_groups((c & 8) != 0),
+        many_shards((c & 8) != 0),
         tight((c & 16) != 0) {}
-  [[nodiscard]] bool harmless() const { return !refusals && !two_groups && !tight; }
+  [[nodiscard]] bool harmless() const { return !refusals && !many_shards && !tight; }
 
   bool lease_comes_and_goes;
   bool cold_memory;  // what a read needs is on disk, which may fail
   bool refusals;     // before something is in the log, and after
-  bool two_groups;   // and slots that none has
-  bool tight;        // small limits, and now and then a full disk
+  bool many_shards;
+  bool tight;  // small limits, and now and then a full disk
 };
 
 // ---- The node -----------------------------------------------------------------------------------
@@ -90,10 +90,11 @@ class Node final : public ReplicatedStore {
  public:
   Node(Options options, Chance& chance) : options_(options), chance_(chance) {}
 
-  [[nodiscard]] std::optional<GroupId> group_of(Slot slot) const override {
-    if (!options_.two_groups) return kFirstDataGroup;
-    if (slot % 7 == 0) return std::nullopt;
-    return slot >= kSlotCount / 2 ? GroupId{2} : kFirstDataGroup;
+  [[nodiscard]] ShardLayout layout() const override {
+    return ShardLayout(options_.many_shards ? 3 : 1);
+  }
+  [[nodiscard]] bool forwards(bool follows_moved) const override {
+    return options_.many_shards && !follows_moved;
   }
   WriteMark propose(GroupId id, Operation operation, Waiter& waiter) override {
     if (options_.refusals && chance_.one_in(4)) {
@@ -128,8 +129,9 @@ class Node final : public ReplicatedStore {
     disk_reads_.emplace_back(id, std::move(work));
   }
   void post(std::function<void()> work) override { posted_.push_back(std::move(work)); }
-  [[nodiscard]] std::string refusal_text(Slot slot, Refusal, bool) const override {
-    return "REFUSED " + std::to_string(slot);
+  [[nodiscard]] std::string refusal_text(GroupId, std::optional<Slot> slot, Refusal,
+                                         bool) const override {
+    return "REFUSED " + std::to_string(slot.value_or(0));
   }
   [[nodiscard]] bool disk_is_full() const override { return options_.tight && chance_.one_in(8); }
   void administer(AdminRequest, std::function<void(CallReply)> done) override {

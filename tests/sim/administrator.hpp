@@ -255,7 +255,7 @@ inline void Administrator::ask(AdminAction action, NodeId node) {
 // Only while no other change is in progress, because the cluster lets a voter leave only if another
 // node votes in every group. Each new voter must already have the record that allows it to vote.
 inline void Administrator::change_directly() {
-  const GroupId group = random_.chance(500) ? kSystemGroup : kFirstDataGroup;
+  const GroupId group = random_.chance(500) ? kSystemGroup : scenario_.layout.last_shard();
   Process* leader = cluster_.leading(group);
   const auto may_change = [this] {
     return !wiped_ && done() && std::all_of(voters_.begin(), voters_.end(), [this](NodeId voter) {
@@ -278,7 +278,8 @@ inline bool Administrator::done() {
     const bool is_out = !state || state == MemberState::kRemoved;
     if (is_out ? wanted(NodeId{i}).has_value() : state != wanted(NodeId{i})) return false;
   }
-  return is_settled(kSystemGroup) && is_settled(kFirstDataGroup);
+  return std::ranges::all_of(cluster_.groups(),
+                             [this](GroupId group) { return is_settled(group); });
 }
 
 // ---- Lost disks
@@ -293,7 +294,7 @@ inline void Administrator::lose_disk(NodeId node) {
 // All changes are complete on every node, and a majority of the voters remains.
 inline bool Administrator::may_wipe(NodeId node) {
   if (wiped_ || !done() || !cluster_.machine(node).was_started()) return false;
-  for (const GroupId group : kGroups) {
+  for (const GroupId group : cluster_.groups()) {
     const Index since = checks_.members_since(group);
     for (const auto& place : cluster_.places()) {
       for (const raft::Entry& entry : place->machine.disk.written().groups.at(group).log) {

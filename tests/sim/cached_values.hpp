@@ -53,10 +53,8 @@ class CachedValues {
          ++row) {
       const auto place = place_of_row(row->first);
       if (!place) break;
-      const bool is_live = std::ranges::any_of(state.databases, [&](const DatabaseState& database) {
-        return database.number == place->number;
-      });
-      if (is_live) rows[std::string(place->key)][row->first] = row->second;
+      if (state.databases.database_of(place->number))
+        rows[std::string(place->key)][row->first] = row->second;
     }
     return rows;
   }

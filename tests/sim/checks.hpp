@@ -664,25 +664,25 @@ inline void Checks::check_index_of(GroupId id, const Records& records) {
   std::size_t keys = 0;
   std::size_t ending = 0;
   std::size_t rows = 0;
-  DatabaseStates counts = state.databases;
-  for (DatabaseState& database : counts) database.key_count = database.expiring_count = 0;
+  DatabaseStates counts;
+  for (std::uint32_t i = 0; i < kDatabases; ++i) counts[i] = {state.databases.number(i)};
   std::string row;
   for (const auto& [key, bytes] : records) {
     const bool is_index = key[0] == kExpiryPrefix || key[0] == kNumberedExpiryPrefix;
     const std::optional<ValuePlace> place = place_of_row(is_index ? value_key_of(key) : key);
     if (!place) continue;
-    const auto database = std::ranges::find(counts, place->number, &DatabaseState::number);
-    if (database == counts.end()) continue;  // it was emptied
+    const std::optional<std::uint32_t> database = counts.database_of(place->number);
+    if (!database) continue;  // it was emptied
     rows += is_index ? 1 : 0;
     if (is_index) continue;
     ++keys;
-    ++database->key_count;
+    ++counts[*database].key_count;
     const auto value = codec::decode_stored_value(bytes);
     must(bool(value), "records", "a value can't be read");
     if (value->type != ValueType::kString) check_collection(records, *value);
     if (!value->expires_at_ms) continue;
     ++ending;
-    ++database->expiring_count;
+    ++counts[*database].expiring_count;
     expiry_key(*value->expires_at_ms, key, row);
     must(records.contains(row), "expiry index", "a key that expires is not in the index");
   }

@@ -29,7 +29,8 @@ namespace seshat::sim {
 class Cluster final : private ProcessHost, private PacketReceiver {
  public:
   struct Place {
-    Place(const World& world, NodeId id, ClockWeather clock) : machine(world, id, clock) {}
+    Place(const World& world, NodeId id, ClockWeather clock, const std::vector<GroupId>& groups)
+        : machine(world, id, clock, groups) {}
     Machine machine;
     std::unique_ptr<Process> process;  // null: it is down
     bool is_out = false;               // no member, so it is not started
@@ -61,6 +62,7 @@ class Cluster final : private ProcessHost, private PacketReceiver {
   [[nodiscard]] Process* leading(GroupId group);  // null: nobody
   [[nodiscard]] NodeId leader() const;            // of clients' data; 0: nobody
   [[nodiscard]] std::string states() const;
+  [[nodiscard]] const std::vector<GroupId>& groups() const { return groups_; }
   // The state of each node, for the recording of the run.
   void record_states();
   [[nodiscard]] const test::LeaderTime& leader_time() const { return leader_time_; }
@@ -113,6 +115,7 @@ class Cluster final : private ProcessHost, private PacketReceiver {
 
   World& world_;
   const Scenario& scenario_;
+  const std::vector<GroupId> groups_ = scenario_.groups();
   Checks& checks_;
   Callbacks callbacks_;
   PacketNetwork packets_;
@@ -135,7 +138,7 @@ inline Cluster::Cluster(World& world, const Scenario& scenario, Checks& checks, 
       random_(world.random(0xfa2)),
       settings_random_(world.random(0x5e77)) {
   for (std::size_t i = 1; i <= scenario.nodes; ++i) {
-    places_.push_back(std::make_unique<Place>(world, NodeId{i}, scenario.clocks[i - 1]));
+    places_.push_back(std::make_unique<Place>(world, NodeId{i}, scenario.clocks[i - 1], groups_));
     places_.back()->is_out = i > scenario.founders;
     checks_.know_disk(NodeId{i}, places_.back()->machine.disk);
   }
@@ -184,7 +187,7 @@ inline std::string Cluster::states() const {
   for (const auto& place : places_) {
     states += "\n  n" + std::to_string(place->machine.id.value) + " ";
     if (!place->process) states += place->is_out ? "not wanted" : "down";
-    for (const GroupId group : kGroups) {
+    for (const GroupId group : groups_) {
       if (place->process) states += "\n      " + describe_state(place->process->raft(group));
     }
   }
@@ -264,7 +267,7 @@ inline void Cluster::serve(NodeId id, SessionRequest request) {
 
 inline void Cluster::turn_ended() {
   old_disks_.look(world_.counters());
-  for (const GroupId group : kGroups) {
+  for (const GroupId group : groups_) {
     std::vector<Checks::Lease> held;
     for (const auto& place : places_) {
       if (!place->process) continue;
@@ -443,7 +446,7 @@ inline bool Cluster::may_set_back(NodeId id) const {
   if (!old_disks_.has_copy(id) || old_disks_.is_catching_up()) return false;
   const DiskImage& disk = places_.at(id.value - 1)->machine.disk.written();
   return std::ranges::all_of(places_, [&](const auto& place) {
-    return std::ranges::all_of(kGroups, [&](GroupId group) {
+    return std::ranges::all_of(groups_, [&](GroupId group) {
       if (place->machine.id == id) return true;
       if (!place->process) return old_disks_.has_copy(place->machine.id);  // it will have a vote
       const raft::Raft& raft = place->process->raft(group);

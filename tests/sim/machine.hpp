@@ -20,8 +20,6 @@
 
 namespace seshat::sim {
 
-inline constexpr GroupId kGroups[] = {kSystemGroup, kFirstDataGroup};
-
 // Each machine's clock has its own rate, and keeps running while the process is down.
 class MachineClock final : public NodeClock {
  public:
@@ -65,9 +63,10 @@ inline NodeId node_at(const std::string& addr) {
 // ---- The machine
 
 struct Machine {
-  Machine(const World& world, NodeId of, ClockWeather weather) : id(of), clock(world, weather) {
+  Machine(const World& world, NodeId of, ClockWeather weather, const std::vector<GroupId>& groups)
+      : id(of), clock(world, weather) {
     Mutation empty;  // families of all groups
-    for (const GroupId group : kGroups) empty.log.push_back({group, {}});
+    for (const GroupId group : groups) empty.log.push_back({group, {}});
     disk.write(std::move(empty));
     disk.sync(1);
   }

@@ -222,7 +222,10 @@ inline constexpr Plot kPlots[] = {{"old-disk", 13, old_disk},
 
 }  // namespace plot_detail
 
-inline Scenario draw_scenario(std::uint64_t seed) {
+// From this seed on, clusters have three shards.
+inline constexpr std::uint64_t kFirstSeedWithShards = 1'000'000'000'000'000;
+
+inline Scenario draw_one_shard(std::uint64_t seed) {
   for (const plot_detail::Plot& plot : plot_detail::kPlots) {
     if (seed % plot_detail::kPlotPeriod != plot.remainder) continue;
     Scenario scenario = plot.draw(Random(seed).fork(0x9107), seed);
@@ -232,8 +235,15 @@ inline Scenario draw_scenario(std::uint64_t seed) {
   return draw_without_plot(seed);
 }
 
+inline Scenario draw_scenario(std::uint64_t seed) {
+  Scenario scenario = draw_one_shard(seed);
+  if (seed >= kFirstSeedWithShards) scenario.layout = ShardLayout(3);
+  return scenario;
+}
+
 // `kind`: the name of a plot, or of something that other scenarios contain. nullopt: it is neither.
 inline std::optional<bool> is_of_kind(const Scenario& scenario, std::string_view kind) {
+  if (kind == "shards") return scenario.layout.has_many();
   if (kind == "members") return scenario.members_change();
   if (kind == "snapshots") return scenario.compaction.interval_entries > 0;
   if (kind == "leases") return scenario.hunts_leases;

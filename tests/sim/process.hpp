@@ -172,7 +172,10 @@ inline NodeEnvironment Process::environment() {
   const NodeIdentity fresh{machine_.id,
                            machine_.incarnation(with.scenario.seed),
                            {},
-                           first_origin(founding_settings(config_))};
+                           first_origin(founding_settings(config_)),
+                           false,
+                           {},
+                           with.scenario.layout.recorded()};
   auto storage = std::make_unique<SimulatedStorage>(
       SimulatedStorage::Environment{with.world, with.scenario, machine_.disk, machine_.snapshots,
                                     life_, watch_},
@@ -218,13 +221,13 @@ inline void Process::begin_recording(Recording& recording) {
   };
   events_.emplace(machine_.id, now, recording);
   node_->recorder().pass_on_to(&*events_);
-  for (const GroupId group : kGroups) {
+  for (const GroupId group : environment_.scenario.groups()) {
     if (recording.includes(group)) events_->on_start(group, raft(group));
   }
 }
 
 inline void Process::record_state() {
-  for (const GroupId group : kGroups) {
+  for (const GroupId group : environment_.scenario.groups()) {
     if (environment_.world.recording()->includes(group)) events_->write_state(group, raft(group));
   }
 }

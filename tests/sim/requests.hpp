@@ -27,18 +27,18 @@ class WatchedStore final : public ReplicatedStore {
   WatchedStore(Node& node, NodeWatch& watch) : node_(node), watch_(watch) {}
 
   WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
-    Request& request = begin(waiter);
+    Request& request = begin(group, waiter);
     request.mark = node_.propose(group, operation, request);
-    request.proposed = watch_.proposed(request.mark.index, std::move(operation));
+    request.proposed = watch_.proposed(group, request.mark.index, std::move(operation));
     return request.mark;
   }
   [[nodiscard]] bool readable(GroupId group, WriteMark after, bool read_only) override {
     if (!node_.readable(group, after, read_only)) return false;
-    watch_.check_read(watch_.now());
+    watch_.check_read(watch_.now(group));
     return true;
   }
   void read(GroupId group, WriteMark after, bool read_only, Waiter& waiter) override {
-    node_.read(group, after, read_only, begin(waiter));
+    node_.read(group, after, read_only, begin(group, waiter));
   }
 
   // ---- unchanged
@@ -54,8 +54,8 @@ class WatchedStore final : public ReplicatedStore {
   [[nodiscard]] GainedKeys take_gained_keys(GroupId group) override {
     return node_.take_gained_keys(group);
   }
-  [[nodiscard]] std::optional<GroupId> group_of(Slot slot) const override {
-    return node_.group_of(slot);
+  [[nodiscard]] bool awaits_leader(GroupId group) const override {
+    return node_.awaits_leader(group);
   }
   [[nodiscard]] const OrderedMap& cached(GroupId group) const override {
     return node_.cached(group);
@@ -77,21 +77,23 @@ class WatchedStore final : public ReplicatedStore {
     return node_.all_know_operations(version);
   }
   void post(std::function<void()> work) override { node_.post(std::move(work)); }
-  [[nodiscard]] std::string refusal_text(Slot slot, Refusal refusal, bool by_tls) const override {
-    return node_.refusal_text(slot, refusal, by_tls);
+  [[nodiscard]] std::string refusal_text(GroupId group, std::optional<Slot> slot, Refusal refusal,
+                                         bool by_tls) const override {
+    return node_.refusal_text(group, slot, refusal, by_tls);
   }
   [[nodiscard]] bool disk_is_full() const override { return node_.disk_is_full(); }
-  [[nodiscard]] bool pause_if_full() override { return node_.pause_if_full(); }
+  [[nodiscard]] bool pause_if_full(GroupId group) override { return node_.pause_if_full(group); }
   void administer(AdminRequest request, std::function<void(CallReply)> done) override {
     node_.administer(request, std::move(done));
   }
 
  private:
   struct Request final : Waiter {
-    Request(const NodeWatch& of, Waiter& whose) : watch(of), asked(of.now()), waiter(whose) {}
+    Request(const NodeWatch& of, GroupId group, Waiter& whose)
+        : watch(of), asked(of.now(group)), waiter(whose) {}
     void done(const Outcome& outcome) override {
       // A forwarded operation is in the log of another node.
-      if (mark.forwarded_id == 0) watch.answered(mark.index, proposed);
+      if (mark.forwarded_id == 0) watch.answered(asked.group, mark.index, proposed);
       heard = true;
       waiter.done(outcome);
     }
@@ -115,11 +117,11 @@ class WatchedStore final : public ReplicatedStore {
     bool heard = false;
   };
 
-  Request& begin(Waiter& waiter) {
+  Request& begin(GroupId group, Waiter& waiter) {
     if (++begun_ % 64 == 0) {
       std::erase_if(requests_, [](const Request& request) { return request.heard; });
     }
-    return requests_.emplace_back(watch_, waiter);
+    return requests_.emplace_back(watch_, group, waiter);
   }
 
   Node& node_;
@@ -160,7 +162,10 @@ class Requests {
 
  private:
   struct Pending final : Waiter {
-    Pending(Requests& of, Request what) : requests(of), request(std::move(what)) {}
+    Pending(Requests& of, Request what)
+        : requests(of),
+          request(std::move(what)),
+          group(of.node_.layout().shard_of(0, slot_of(request.key))) {}
     void done(const Outcome& outcome) override {
       Reply reply;
       reply.kind = Reply::Kind::kDone;
@@ -176,6 +181,7 @@ class Requests {
     }
     Requests& requests;
     Request request;
+    GroupId group;
     bool is_answered = false;
   };
 
@@ -186,24 +192,24 @@ class Requests {
   const Disk& disk_;
   ReplicatedStore& store_;
   std::list<Pending> pending_;
-  std::map<std::uint64_t, WriteMark> last_writes_;  // of each connection
+  std::map<std::pair<std::uint64_t, GroupId>, WriteMark> last_writes_;  // of each connection
 };
 
 inline void Requests::execute(Request request) {
   std::erase_if(pending_, [](const Pending& pending) { return pending.is_answered; });
   Pending& pending = pending_.emplace_back(*this, std::move(request));
   const Request& asked = pending.request;
-  WriteMark& last_write = last_writes_[asked.connection];
+  WriteMark& last_write = last_writes_[{asked.connection, pending.group}];
   if (asked.action == ClientAction::kGet) {
-    if (store_.readable(kFirstDataGroup, last_write, false)) return answer_read(pending);
-    return store_.read(kFirstDataGroup, last_write, false, pending);
+    if (store_.readable(pending.group, last_write, false)) return answer_read(pending);
+    return store_.read(pending.group, last_write, false, pending);
   }
   Operation operation;
   const bool sets = asked.action == ClientAction::kSet;
   operation.type = sets ? OperationType::kSet : OperationType::kDelete;
   operation.arguments = {asked.key};
   if (sets) operation.arguments.push_back(asked.value);
-  const WriteMark mark = store_.propose(kFirstDataGroup, std::move(operation), pending);
+  const WriteMark mark = store_.propose(pending.group, std::move(operation), pending);
   if (!mark.was_refused()) last_write = mark;
 }
 
@@ -212,7 +218,7 @@ inline void Requests::answer_read(Pending& pending) {
   reply.kind = Reply::Kind::kDone;
   std::string storage;
   StoredValue value;
-  const RecordMap rows(disk_.written().groups.at(kFirstDataGroup).records);
+  const RecordMap rows(disk_.written().groups.at(pending.group).records);
   switch (read_value(rows, pending.request.key, storage, value)) {
     case Lookup::kFound:
       reply.value = std::string(value.data);
@@ -229,8 +235,8 @@ inline void Requests::refuse(Pending& pending, Refusal refusal) {
   Reply reply;
   const bool appended = refusal == Refusal::kTimeout || refusal == Refusal::kUnknown;
   reply.kind = appended ? Reply::Kind::kUnknown : Reply::Kind::kRefused;
-  reply.leader = node_.replica(kFirstDataGroup).raft().leader();
-  WriteMark& last_write = last_writes_[pending.request.connection];
+  reply.leader = node_.replica(pending.group).raft().leader();
+  WriteMark& last_write = last_writes_[{pending.request.connection, pending.group}];
   if (refusal == Refusal::kUnknown && last_write.forwarded_id == 0) last_write = {};
   pending.finish(reply);
 }

@@ -16,6 +16,7 @@
 #include <string_view>
 #include <vector>
 
+#include "seshat/format/shard_layout.hpp"
 #include "seshat/raft.hpp"
 #include "sim/world.hpp"
 
@@ -191,6 +192,14 @@ struct Scenario {
   std::uint64_t queue_clients = 0;  // see queues.hpp and consumer_groups.hpp
   bool forwards = false;            // followers send requests to the leader
   std::int64_t max_wall_jump_ms = 30'000;
+  // With many shards, `clients` use all of them. The other kinds of clients keep to group 1.
+  ShardLayout layout{};
+
+  [[nodiscard]] std::vector<GroupId> groups() const {
+    std::vector<GroupId> all = layout.data_groups();
+    all.insert(all.begin(), kSystemGroup);
+    return all;
+  }
   // Of turns in which CPU time is short: writes wait for more of them, and members that no majority
   // needs get nothing new.
   std::uint64_t short_of_cpu_permille = 0;

@@ -58,7 +58,7 @@ class SimulatedServer final : public ServerControl {
   [[nodiscard]] std::uint64_t now_ms() const override { return world_.now_us() / kMillisecond; }
   [[nodiscard]] std::uint64_t now_us() const override { return world_.now_us(); }
   [[nodiscard]] std::uint64_t wall_us() const override { return world_.now_us(); }
-  [[nodiscard]] std::optional<std::size_t> caught_up_replicas() const override { return {}; }
+  [[nodiscard]] std::optional<std::size_t> caught_up_replicas(GroupId) const override { return {}; }
   [[nodiscard]] std::optional<std::string> change_settings(
       std::span<const std::string_view>) override {
     return "ERR not here";

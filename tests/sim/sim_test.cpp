@@ -77,6 +77,15 @@ Mutation put(const std::string& key, const std::string& value) {
 
 TEST_CASE("seeds 1 to 400 break no promise", "[sim]") { run_seeds(1, 400); }
 
+TEST_CASE("40 seeds with three shards break no promise", "[sim]") {
+  for (std::uint64_t seed = kFirstSeedWithShards; seed < kFirstSeedWithShards + 40; ++seed) {
+    const Result result = run(seed, {});
+    INFO("replay: scripts/sim --seed " << seed << " --trace");
+    INFO(result.detail);
+    CHECK(!result.violation);
+  }
+}
+
 TEST_CASE("the same seed gives the same run, byte for byte", "[sim]") {
   std::set<std::uint64_t> hashes;
   for (const std::uint64_t seed : {7, 8, 9, 10, 11}) {

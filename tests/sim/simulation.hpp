@@ -126,6 +126,7 @@ class Simulation final {
     retrying_.connections_broke(node);
   }
   void read_all();
+  void read_from_shard(const std::string& key);
   [[nodiscard]] resp::Value ask(const std::vector<std::string>& words, std::uint32_t database = 0);
   void ask_until_answered(const std::string& bytes, std::uint32_t database,
                           const std::shared_ptr<std::optional<resp::Value>>& reply);
@@ -137,7 +138,9 @@ class Simulation final {
 
   // Liveness
   void expect_write(const char* when);
-  void probe(const std::shared_ptr<bool>& acked, std::uint64_t turn);
+  void expect_write(const std::string& key, const char* when);
+  void probe(Request request, const std::shared_ptr<std::optional<Reply>>& done,
+             std::uint64_t turn);
   void expect_members();
   void expect_convergence();
   [[nodiscard]] bool converged(GroupId group) const;
@@ -311,7 +314,7 @@ inline void Simulation::read_all() {
   };
   for (std::uint64_t i = 0; i < scenario_.keys; ++i) {
     const std::string key = "k" + std::to_string(i);
-    read(key, {"GET", key}, 0);
+    scenario_.layout.has_many() ? read_from_shard(key) : read(key, {"GET", key}, 0);
   }
   for (std::uint64_t family = 0; family < scenario_.families; ++family) {
     for (const char name : test::kFamilyKeys) {
@@ -320,6 +323,20 @@ inline void Simulation::read_all() {
            family_database(scenario_, family));
     }
   }
+}
+
+inline void Simulation::read_from_shard(const std::string& key) {
+  test::HistoryOperation operation;
+  operation.key = key;
+  operation.called = world_.now_us();
+  const auto reply = std::make_shared<std::optional<Reply>>();
+  probe({ClientAction::kGet, key, {}, 0, 0, {}}, reply, ++probes_ * 1000);
+  world_.run_until(world_.now_us() + patience_us(), [reply] { return reply->has_value(); });
+  must(reply->has_value(), "no progress", "GET is not answered");
+  operation.returned = world_.now_us();
+  operation.absent = !(*reply)->value;
+  operation.value = (*reply)->value.value_or("");
+  final_reads_.push_back(operation);
 }
 
 // Sends a read after the faults have ended, and returns the answer.
@@ -374,29 +391,32 @@ inline void Simulation::check_end() {
 
 // ---- Liveness -----------------------------------------------------------------------------------------------
 
+// The hash tags select one of three shards each.
 inline void Simulation::expect_write(const char* when) {
-  const auto acked = std::make_shared<bool>(false);
-  probe(acked, ++probes_ * 1000);
-  world_.run_until(world_.now_us() + patience_us(), [acked] { return *acked; });
-  must(*acked, "no progress",
+  if (!scenario_.layout.has_many()) return expect_write("probe", when);
+  for (const char* key : {"probe{k0}", "probe{k1}", "probe{k2}"}) expect_write(key, when);
+}
+
+inline void Simulation::expect_write(const std::string& key, const char* when) {
+  const auto reply = std::make_shared<std::optional<Reply>>();
+  probe({ClientAction::kSet, key, {}, 0, 0, {}}, reply, ++probes_ * 1000);
+  world_.run_until(world_.now_us() + patience_us(), [reply] { return reply->has_value(); });
+  must(reply->has_value(), "no progress",
        std::string("no write committed within ") + std::to_string(patience_us() / kMillisecond) +
            " ms " + when);
 }
 
 // Asks node after node.
-inline void Simulation::probe(const std::shared_ptr<bool>& acked, std::uint64_t turn) {
-  if (*acked) return;
-  const NodeId node{1 + turn % scenario_.nodes};
-  Request request;
-  request.action = ClientAction::kSet;
-  request.key = "probe";
+inline void Simulation::probe(Request request, const std::shared_ptr<std::optional<Reply>>& done,
+                              std::uint64_t turn) {
+  if (*done) return;
   request.value = "p" + std::to_string(turn);
   request.connection = turn;
-  request.answer = [acked](const Reply& reply) {
-    *acked = *acked || reply.kind == Reply::Kind::kDone;
+  request.answer = [done](const Reply& reply) {
+    if (!*done && reply.kind == Reply::Kind::kDone) *done = reply;
   };
-  cluster_.serve(node, std::move(request));
-  world_.after(40 * kMillisecond, [this, acked, turn] { probe(acked, turn + 1); });
+  cluster_.serve(NodeId{1 + turn % scenario_.nodes}, request);
+  world_.after(40 * kMillisecond, [this, request, done, turn] { probe(request, done, turn + 1); });
 }
 
 // Without faults, the cluster must get the wanted members, and each of them must catch up.
@@ -410,7 +430,7 @@ inline void Simulation::expect_members() {
 
 // Of fewer than three voters none can be spared.
 inline bool Simulation::minority_may_break() const {
-  for (const GroupId group : kGroups) {
+  for (const GroupId group : cluster_.groups()) {
     const raft::Configuration& members = checks_.members(group);
     if (members.is_joint() || members.voters.size() < 3) return false;
   }
@@ -433,7 +453,7 @@ inline bool Simulation::all_may_vote() const {
       const bool votes = std::find(voters.begin(), voters.end(), node->machine.id) != voters.end();
       return !votes || (node->process && node->process->raft(group).may_vote());
     };
-    return may_vote(kSystemGroup) && may_vote(kFirstDataGroup);
+    return std::ranges::all_of(cluster_.groups(), may_vote);
   });
 }
 
@@ -453,7 +473,10 @@ inline bool Simulation::converged(GroupId group) const {
 }
 
 inline void Simulation::expect_convergence() {
-  const auto all = [this] { return converged(kSystemGroup) && converged(kFirstDataGroup); };
+  const auto all = [this] {
+    return std::ranges::all_of(cluster_.groups(),
+                               [this](GroupId group) { return converged(group); });
+  };
   world_.run_until(world_.now_us() + patience_us() + 5 * kSecond, all);
   must(all(), "no progress",
        [this] { return "the nodes do not come to the same state" + cluster_.states(); });

@@ -63,6 +63,9 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] Result<void> record_origin(const Origin& origin) override;
   void set_cluster_id(std::string cluster_id) override;
   void set_removed() override;
+  void set_shards(std::uint32_t /*shards*/) override {
+    throw Violation("other shards", "every node has the right number from its first start");
+  }
   void set_ends_on_damage(bool /*ends*/) override {}
   // The run ends here: see Cluster::failed().
   [[nodiscard]] std::string reject_data(const std::string& why) override { return why; }

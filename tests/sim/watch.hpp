@@ -58,8 +58,9 @@ class NodeWatch final : public StorageObserver, public NetworkObserver {
     bool leased = false;
     Index committed;  // anywhere
     Index members_since;
+    GroupId group;
   };
-  [[nodiscard]] Asked now() const;
+  [[nodiscard]] Asked now(GroupId group) const;
   // Checks that a read that arrived then sees all writes committed by then.
   void check_read(const Asked& asked) const;
   // Checks that a majority has confirmed the leader since then.
@@ -67,9 +68,9 @@ class NodeWatch final : public StorageObserver, public NetworkObserver {
 
   // ---- writes
   // The entry that the node appended for a client's operation; null: none.
-  [[nodiscard]] raft::Payload proposed(Index index, Operation operation);
-  void answered(Index index, const raft::Payload& proposed) const {
-    checks_.answered(machine_.id, kFirstDataGroup, index, proposed);
+  [[nodiscard]] raft::Payload proposed(GroupId group, Index index, Operation operation);
+  void answered(GroupId group, Index index, const raft::Payload& proposed) const {
+    checks_.answered(machine_.id, group, index, proposed);
   }
 
   // ---- what leaves
@@ -143,7 +144,7 @@ class NodeWatch final : public StorageObserver, public NetworkObserver {
 
 inline void NodeWatch::started(const Node& node) {
   node_ = &node;
-  for (const GroupId group : kGroups) {
+  for (const GroupId group : scenario_.groups()) {
     groups_[group] = {};
     checks_.started(machine_.id, group, raft(group));
     if (!world_.tracing()) continue;
@@ -164,7 +165,7 @@ inline void NodeWatch::look() {
 
 inline void NodeWatch::turn_ended() {
   look();
-  for (const GroupId group : kGroups) {
+  for (const auto& [group, unused] : groups_) {
     if (!node_->failure()) checks_.pumped(machine_.id, raft(group));  // else it does nothing more
     checks_.may_be_cut(machine_.id, raft(group));
   }
@@ -276,14 +277,14 @@ inline std::optional<Checks::Lease> NodeWatch::lease(GroupId group) const {
   return Checks::Lease{machine_.id, raft(group).commit_index()};
 }
 
-inline NodeWatch::Asked NodeWatch::now() const {
-  const raft::Raft& data = raft(kFirstDataGroup);
-  return {world_.now_us(), data.is_leader(), lease(kFirstDataGroup).has_value(),
-          checks_.committed(kFirstDataGroup), data.configuration_index()};
+inline NodeWatch::Asked NodeWatch::now(GroupId group) const {
+  const raft::Raft& data = raft(group);
+  return {world_.now_us(),          data.is_leader(),           lease(group).has_value(),
+          checks_.committed(group), data.configuration_index(), group};
 }
 
 inline void NodeWatch::check_read(const Asked& asked) const {
-  const Index applied = raft(kFirstDataGroup).last_applied();
+  const Index applied = raft(asked.group).last_applied();
   must(applied >= asked.committed, "stale read", [&] {
     return name() + " reads at " + std::to_string(applied.value) +
            ", committed when the read came was " + std::to_string(asked.committed.value);
@@ -293,8 +294,8 @@ inline void NodeWatch::check_read(const Asked& asked) const {
 // A read that no lease covered is served after a majority answered what was sent since it came
 // (thesis 6.4).
 inline void NodeWatch::check_read_round(const Asked& asked) const {
-  const Group& data = groups_.at(kFirstDataGroup);
-  const raft::Raft& raft = this->raft(kFirstDataGroup);
+  const Group& data = groups_.at(asked.group);
+  const raft::Raft& raft = this->raft(asked.group);
   const bool needs_round = asked.leads && !asked.leased;
   if (!needs_round || raft.configuration_index() != asked.members_since) return;
   const bool answered = majority_answered(raft, [&](NodeId peer) {
@@ -310,11 +311,11 @@ inline void NodeWatch::check_read_round(const Asked& asked) const {
 // ---- Writes
 
 // The entry is the client's operation, with the leader's time and its limit for scripts.
-inline raft::Payload NodeWatch::proposed(Index index, Operation operation) {
+inline raft::Payload NodeWatch::proposed(GroupId group, Index index, Operation operation) {
   if (index == Index{}) return nullptr;
   check_clock();
-  operation.time_ms = node_->times(kFirstDataGroup, false).now_ms;
-  const raft::Payload data = raft(kFirstDataGroup).log().at(index).data;
+  operation.time_ms = node_->times(group, false).now_ms;
+  const raft::Payload data = raft(group).log().at(index).data;
   if (data && operation.type == OperationType::kScripts) {
     operation.max_script_memory_bytes = codec::decode_operation(*data)->max_script_memory_bytes;
   }

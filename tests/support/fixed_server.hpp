@@ -43,7 +43,9 @@ class FixedServer : public ServerControl {
   [[nodiscard]] std::uint64_t now_ms() const override { return clock_ms; }
   [[nodiscard]] std::uint64_t now_us() const override { return clock_us += tick_us; }
   [[nodiscard]] std::uint64_t wall_us() const override { return 1'700'000'000'123'456; }
-  [[nodiscard]] std::optional<std::size_t> caught_up_replicas() const override { return replicas; }
+  [[nodiscard]] std::optional<std::size_t> caught_up_replicas(GroupId) const override {
+    return replicas;
+  }
   [[nodiscard]] std::optional<std::string> change_settings(
       std::span<const std::string_view> names_and_values) override {
     changed.assign(names_and_values.begin(), names_and_values.end());

@@ -46,9 +46,6 @@ class MachineStore final : public ReplicatedStore {
   }
   [[nodiscard]] std::size_t proposed() const { return entries_.size(); }
 
-  [[nodiscard]] std::optional<GroupId> group_of(Slot /*slot*/) const override {
-    return kFirstDataGroup;
-  }
   WriteMark propose(GroupId /*group*/, Operation operation, Waiter& waiter) override {
     if (refusal) {
       waiter.failed(*refusal);
@@ -92,8 +89,8 @@ class MachineStore final : public ReplicatedStore {
     work(map);
   }
   void post(std::function<void()> work) override { work(); }
-  [[nodiscard]] std::string refusal_text(Slot /*slot*/, Refusal refused,
-                                         bool /*by_tls*/) const override {
+  [[nodiscard]] std::string refusal_text(GroupId /*group*/, std::optional<Slot> /*slot*/,
+                                         Refusal refused, bool /*by_tls*/) const override {
     const bool moves = refused == Refusal::kNotLeader || refused == Refusal::kNoQuorum;
     return moves ? "MOVED 2" : "ERR outcome unknown";
   }

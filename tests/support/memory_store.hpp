@@ -98,10 +98,7 @@ class MemoryStore final : public ReplicatedStore {
     std::function<void(CallReply)> done;
   };
 
-  [[nodiscard]] std::optional<GroupId> group_of(Slot slot) const override {
-    if (unserved.contains(slot)) return std::nullopt;
-    return two_groups && slot >= kSlotCount / 2 ? GroupId{2} : kFirstDataGroup;
-  }
+  [[nodiscard]] ShardLayout layout() const override { return shards; }
   WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (refusal) {
       waiter.failed(*refusal);
@@ -134,12 +131,15 @@ class MemoryStore final : public ReplicatedStore {
     return version <= known_operations;
   }
   void post(std::function<void()> work) override { posted.push_back(std::move(work)); }
-  [[nodiscard]] std::string refusal_text(Slot slot, Refusal refused,
-                                         bool /*by_tls*/) const override {
-    return "REFUSED " + std::to_string(slot) + " " + std::to_string(static_cast<int>(refused));
+  [[nodiscard]] std::string refusal_text(GroupId /*group*/, std::optional<Slot> slot,
+                                         Refusal refused, bool /*by_tls*/) const override {
+    return "REFUSED " + std::to_string(slot.value_or(0)) + " " +
+           std::to_string(static_cast<int>(refused));
   }
   [[nodiscard]] bool disk_is_full() const override { return disk_full; }
-  [[nodiscard]] bool pause_if_full() override { return log_full; }
+  [[nodiscard]] bool pause_if_full(GroupId group) override {
+    return log_full || group == full_group;
+  }
   void administer(AdminRequest request, std::function<void(CallReply)> done) override {
     if (admin_reply) return done(*admin_reply);
     administered.push_back({request, std::move(done)});
@@ -190,10 +190,10 @@ class MemoryStore final : public ReplicatedStore {
   bool forwards_what_is_not_redirected = false;  // client.on_follower = "auto"
   bool disk_full = false;
   bool log_full = false;
-  bool two_groups = false;
+  ShardLayout shards;
+  std::optional<GroupId> full_group;                   // its log
   std::uint32_t known_operations = kOperationVersion;  // to every node
   std::optional<Refusal> refusal;
-  std::set<Slot> unserved;
   std::deque<Proposed> proposed;
   std::deque<Read> reads;
   std::deque<std::function<void(const OrderedMap&)>> disk_reads;

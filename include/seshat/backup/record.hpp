@@ -47,7 +47,7 @@ enum class Type : std::uint8_t {
   return type != Type::kString && type != Type::kLibrary;
 }
 
-inline constexpr std::uint32_t kDatabases = 16;  // as in Redis: 0 to 15
+inline constexpr std::uint32_t kDatabases = 1024;  // the most that a cluster can have
 
 // Where a record comes from decides how long its views are valid: see Source::next() and
 // take_record().
@@ -66,14 +66,24 @@ struct Record {
   friend bool operator==(const Record&, const Record&) = default;
 };
 
+// The last log entry of a shard that a backup includes.
+struct ShardPosition {
+  std::uint64_t shard = 0;
+  std::uint64_t index = 0;
+  std::uint64_t term = 0;
+
+  friend bool operator==(const ShardPosition&, const ShardPosition&) = default;
+};
+
 // What a set of records is a copy of. Unknown values are 0 or empty.
 struct Info {
   std::string cluster_id = {};
   std::uint64_t index = 0;  // the last log entry that is included, and its term
   std::uint64_t term = 0;
-  std::uint64_t taken_at_ms = 0;  // since 1970
-  std::uint64_t key_count = 0;    // about as many keys follow
-  std::string version = {};       // of the program that made it
+  std::uint64_t taken_at_ms = 0;           // since 1970
+  std::uint64_t key_count = 0;             // about as many keys follow
+  std::string version = {};                // of the program that made it
+  std::vector<ShardPosition> shards = {};  // with many shards, instead of `index` and `term`
 
   friend bool operator==(const Info&, const Info&) = default;
 };

@@ -90,6 +90,28 @@ class WorkPool {
   std::vector<std::thread> threads_;  // only the owner uses them
 };
 
+// Lets only some threads do a kind of work at the same time. Use it with std::lock_guard.
+class WorkLimit {
+ public:
+  explicit WorkLimit(std::size_t threads) : free_(threads) {}
+
+  void lock() {
+    std::unique_lock lock(mutex_);
+    freed_.wait(lock, [this] { return free_ > 0; });
+    --free_;
+  }
+  void unlock() {
+    const std::lock_guard lock(mutex_);
+    ++free_;
+    freed_.notify_one();
+  }
+
+ private:
+  std::mutex mutex_;
+  std::condition_variable freed_;
+  std::size_t free_;
+};
+
 // Repeats its work, with a pause before each time. The owner calls start() and stop().
 //
 //   PeriodicThread thread;

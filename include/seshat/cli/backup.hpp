@@ -64,6 +64,12 @@ class NodeRecords final : public backup::Source {
     info_.taken_at_ms = detail::number(begun, "taken-at-ms").value_or(0);
     info_.key_count = detail::number(begun, "keys").value_or(0);
     info_.version = detail::cell(begun, "version");
+    const resp::Value* shards = detail::field(begun, "shards");
+    if (shards == nullptr) return;
+    for (const resp::Value& shard : shards->elements) {
+      const auto number = [&](const char* name) { return detail::number(shard, name).value_or(0); };
+      info_.shards.push_back({number("shard"), number("index"), number("term")});
+    }
   }
 
   [[nodiscard]] const backup::Info& info() const override { return info_; }
@@ -115,6 +121,7 @@ class NodeRecords final : public backup::Source {
       text += " after log entry " + std::to_string(info.index) + " of term " +
               std::to_string(info.term);
     }
+    if (!info.shards.empty()) text += " from " + std::to_string(info.shards.size()) + " shards";
     return text + "\n";
   }
   return json_line({{"ok", true},

@@ -331,12 +331,14 @@ struct Options {
   bool all = false;
   bool json = false;
   bool help = false;
+  std::uint64_t shard = 0;  // of `transfer-leader`; 0: none
   // Of `backup` and `restore`
   bool verify = false;
   std::uint64_t every_secs = 0;  // 0: make one backup
   std::uint64_t keep = 0;        // 0: keep all backups
   std::string data_dir;          // for a new cluster
   std::uint64_t id = 1;          // of its node
+  std::uint64_t shards = 1;      // of that cluster
   bool into_cluster = false;     // the one at `address`
   ServerUrl source;              // of `import`
   tls::Files source_tls = {      // for rediss://
@@ -384,6 +386,7 @@ inline std::vector<std::string> words_of(const Options& options) {
   std::vector<std::string> words = {std::string(options.subcommand->command)};
   if (!options.argument.empty()) words.push_back(options.argument);
   if (options.force) words.emplace_back("FORCE");
+  if (options.shard != 0) words.insert(words.end(), {"SHARD", std::to_string(options.shard)});
   return words;
 }
 

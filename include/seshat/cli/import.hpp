@@ -78,6 +78,11 @@ class RunningKeys final : public backup::Source {
     }
     const Result<resp::Value> server = ask({"INFO", "server"});
     if (!server) return server.error();
+    // Otherwise SCAN would find only the shards that this node leads. Older releases refuse it.
+    if (!detail::value_in_info(server->text, "seshat_version").empty()) {
+      const auto asked = client_->ask({"SESHAT.FORWARD"}, detail::in_ms(timeout_ms_));
+      if (!asked) return failed(asked.error().text);
+    }
     const Result<resp::Value> keyspace = ask({"INFO", "keyspace"});
     if (!keyspace) return keyspace.error();
     for (const detail::DatabaseSize& found : detail::databases_in(keyspace->text)) {
@@ -506,7 +511,7 @@ inline Answer import_into_directory(const Options& options, RunningKeys& keys, s
   Progress progress(err);
   const Result<backup::Contents> contents = keys.look_at_all(progress);
   if (!contents) return refusal(contents.error().text);
-  auto cluster = NewCluster::make({options.data_dir, options.id, *contents});
+  auto cluster = NewCluster::make({options.data_dir, options.id, *contents, options.shards});
   if (!cluster) return refusal(cluster.error().text);
   const Result<std::uint64_t> copied = backup::copy(keys, **cluster, [&](std::uint64_t count) {
     if (progress.is_due()) progress.show(count, contents->key_count, count, 0);

@@ -37,6 +37,7 @@
 #include "seshat/cli/table.hpp"
 #include "seshat/config.hpp"
 #include "seshat/config/credentials.hpp"
+#include "seshat/format/shard_layout.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server.hpp"
 
@@ -57,6 +58,7 @@ struct NewClusterOptions {
   std::string data_dir;  // absent or empty
   std::uint64_t id = 1;  // of its only node
   backup::Contents contents;
+  std::uint64_t shards = 1;
 };
 
 namespace detail {
@@ -86,6 +88,8 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
     arguments.push_back("--" + std::string(key) + "=" + std::to_string(value));
   };
   set("node.id", options.id);
+  set("cluster.shards", options.shards);
+  set("client.databases", options.contents.highest_database + 1);
   set("limits.max_key_size_bytes", key_bytes);
   set("limits.max_value_size_bytes", value_bytes);
   set("limits.max_request_size_bytes", request_bytes);
@@ -228,6 +232,14 @@ class NewCluster final : public backup::Sink {
 // ---- Starting -----------------------------------------------------------------------------------
 
 inline Result<std::unique_ptr<NewCluster>> NewCluster::make(const NewClusterOptions& options) {
+  const ShardLayout layout(static_cast<std::uint32_t>(options.shards));
+  if (options.contents.highest_database >= layout.max_databases()) {
+    return Error{"the data has keys in database " +
+                 std::to_string(options.contents.highest_database) + ", but a cluster with " +
+                 layout.text() + " has only " + std::to_string(layout.max_databases()) +
+                 ", from 0 on" + (layout.has_many() ? "" : ". Give it more with --shards") +
+                 "; nothing was written"};
+  }
   std::unique_ptr<NewCluster> cluster(new NewCluster(options.data_dir));
   if (Result<void> created = cluster->create_place(); !created) return created.error();
   if (Result<void> started = cluster->start(options); !started) return started.error();
@@ -267,6 +279,7 @@ inline Result<void> NewCluster::await_leader() {
   const auto give_up = std::chrono::steady_clock::now() + kStartTimeout;
   for (;;) {
     std::string request;
+    resp::append_command(request, {"SESHAT.FORWARD"});  // so that DBSIZE asks all shards
     resp::append_command(request, {"DBSIZE"});
     send(std::move(request));
     Result<void> done = await_batches(0);
@@ -349,7 +362,7 @@ inline Answer restore(const Options& options, std::ostream& err, BackupSummary& 
                    std::to_string(backup::kDatabases) + ", from 0 on; nothing was written");
   }
   if (options.into_cluster) return restore_into_cluster(options, *file, *contents, err);
-  auto cluster = NewCluster::make({options.data_dir, options.id, *contents});
+  auto cluster = NewCluster::make({options.data_dir, options.id, *contents, options.shards});
   return cluster ? copy_to(*file, **cluster, err) : refusal(cluster.error().text);
 }
 

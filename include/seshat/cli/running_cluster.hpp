@@ -270,7 +270,8 @@ class RunningCluster final : public backup::Sink {
 
   // ---- The leader
 
-  // Any node that was seen knows the others. CLUSTER SLOTS names the leader first.
+  // Any node that was seen knows the others. CLUSTER SLOTS names the leader first. With many
+  // shards, that node forwards the keys of the others.
   [[nodiscard]] detail::Answer find_leader() {
     if (nodes_.empty()) nodes_ = {options_.address};
     detail::Answer answer;
@@ -293,7 +294,9 @@ class RunningCluster final : public backup::Sink {
       }
       if (members.empty()) continue;
       nodes_ = members;
-      return connect(members.front());
+      answer = connect(members.front());
+      const bool has_many_shards = slots.reply.elements.size() > 1;
+      return answer.code == kDone && has_many_shards ? ask({"SESHAT.FORWARD"}) : answer;
     }
     if (answer.code == kDone) answer = {kUnderWay, "the cluster has no leader"};
     client_.reset();
@@ -341,7 +344,8 @@ class RunningCluster final : public backup::Sink {
       if (selected.code != kRefused) return selected;
       return {kRefused, "the data has keys in database " + std::to_string(highest) +
                             ", which the cluster does not have: set client.databases = " +
-                            std::to_string(highest + 1) + " or more on every node"};
+                            std::to_string(highest + 1) + " or more on every node" +
+                            (highest < kDatabases ? "" : ", and use a cluster with many shards")};
     }
     return {kDone};
   }

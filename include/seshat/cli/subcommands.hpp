@@ -34,6 +34,7 @@ struct Subcommand {
   bool takes_force = false;
   bool takes_all = false;
   bool takes_yes = false;
+  bool takes_shard = false;
   bool is_backup = false;
   bool is_restore = false;
   bool takes_command = false;  // `argument` and everything after it is a command for the node
@@ -66,7 +67,17 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .details =
          "LAG is the number of committed log entries that a node has not applied yet. LOG and\n"
          "LOG-SIZE describe its log, SNAPSHOT is the index of its newest snapshot. For nodes that\n"
-         "are down, the last known values are shown."},
+         "are down, the last known values are shown. With many shards, each node has one line "
+         "with\n"
+         "their sums, and LEADS is the number of shards that it leads."},
+    {.name = "shards",
+     .command = "SESHAT.SHARDS",
+     .summary = "list the shards with their leaders, sizes and load",
+     .details =
+         "SLOTS are those of database 0; each of the DATABASES is whole in its shard. A shard\n"
+         "returns to its PREFERRED leader when that node has been up for 10 seconds. KEYS, SIZE "
+         "and\n"
+         "WRITES/S describe the replica on the node that was asked."},
     {.name = "top",
      .command = "SESHAT.STATUS",
      .is_live = true,
@@ -112,8 +123,11 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "transfer-leader",
      .command = "SESHAT.TRANSFER-LEADER",
      .argument = "ID",
+     .takes_shard = true,
      .summary = "make another member the leader",
-     .details = "It becomes the leader of all groups. Clients are redirected to it.",
+     .details =
+         "Clients are redirected to it. In a cluster with many shards, name one with --shard. The\n"
+         "node stays its preferred leader until another node joins or leaves.",
      .done = "node %s leads"},
     {.name = "snapshot",
      .command = "SESHAT.SNAPSHOT",
@@ -228,7 +242,8 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
      "and tls_key_file of the configuration, or come from\n"
      "SESHAT_CLIENT_TLS_CA_FILE and so on in the environment"},
     {"--force", "", "skip a safety check; see above", &Subcommand::takes_force},
-    {"--all", "", "include the system group", &Subcommand::takes_all},
+    {"--all", "", "show every Raft group", &Subcommand::takes_all},
+    {"--shard", "NUMBER", "the shard; `seshat shards` lists them", &Subcommand::takes_shard},
     {"--yes", "", "do it; without this flag, nothing is changed", &Subcommand::takes_yes},
     {"--every", "TIME", "make a backup each TIME, such as 30m, 1h or 1d; FILE is a directory",
      &Subcommand::is_backup},
@@ -237,6 +252,8 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
     {"--data-dir", "DIR", "the data directory of the new cluster's node; it must be empty",
      &Subcommand::is_restore},
     {"--id", "ID", "with --data-dir: the id of that node; default: 1", &Subcommand::is_restore},
+    {"--shards", "NUMBER", "with --data-dir: how many shards the new cluster has; default: 1",
+     &Subcommand::is_restore},
     {"--into", "HOST:PORT", "any node of the running cluster", &Subcommand::is_restore},
     {"--tls-ca-file", "FILE",
      "for rediss://: the authority of that server's certificate;\n"
@@ -309,6 +326,7 @@ inline void append_option(std::string& out, std::string_view option, std::string
   if (!subcommand.argument.empty()) usage += " " + std::string(subcommand.argument);
   if (subcommand.takes_force) usage += " [--force]";
   if (subcommand.takes_all) usage += " [--all]";
+  if (subcommand.takes_shard) usage += " [--shard NUMBER]";
   if (subcommand.takes_yes) usage += " [--yes]";
   if (subcommand.is_restore) return usage + " --data-dir DIR | --into HOST:PORT";
   return usage + (subcommand.command.empty() ? " [--FLAG VALUE]..." : " [--addr HOST:PORT]");

@@ -337,7 +337,7 @@ class Pages {
     std::map<std::uint64_t, std::vector<std::string>> rows;
     for (const bool leads : {true, false}) {
       for (const resp::Value& row : status->elements) {
-        if (detail::number(row, "group") == 0U) continue;  // the system group
+        if (detail::number(row, "group") != kFirstDataGroup.value) continue;
         if ((detail::cell(row, "role") == "leader") != leads) continue;
         rows[detail::number(row, "node").value_or(0)] = cells_of(row);
       }

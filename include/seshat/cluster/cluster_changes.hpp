@@ -34,6 +34,7 @@
 #include "seshat/cluster/membership.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/format/shard_layout.hpp"
 #include "seshat/raft.hpp"
 
 namespace seshat {
@@ -47,6 +48,8 @@ class ClusterChanges {
     [[nodiscard]] virtual bool is_connected(NodeId node) const = 0;
     // The last status that `node` reported; nullopt: none, or it is too old.
     [[nodiscard]] virtual std::optional<NodeStatus> fresh_status(NodeId node) const = 0;
+    // As recorded in the map of shards; 0: none.
+    [[nodiscard]] virtual NodeId preferred_leader(GroupId /*shard*/) const { return {}; }
     // `answer` gets the reply, or kNotReady or kUnderWay with the reason if there was none.
     virtual void call(NodeId node, CallRequest request, std::function<void(CallReply)> answer) = 0;
   };
@@ -83,6 +86,8 @@ class ClusterChanges {
   }
   // On the leader of the system group: the record to propose next; nullopt: no change is needed.
   [[nodiscard]] std::optional<ClusterMembership> next_record(std::uint64_t time_ms);
+  // On that leader: the preferred leaders that were requested, and must still be recorded.
+  [[nodiscard]] const std::map<GroupId, NodeId>& preferences() const { return preferences_; }
 
  private:
   // A learner has caught up when it has applied everything that was committed this long ago.
@@ -184,12 +189,13 @@ class ClusterChanges {
            std::to_string(live) + " can be reached, too few for a majority (" +
            std::to_string(needed) + " are needed): start other nodes first, or use FORCE";
   }
-  void transfer(NodeId to, bool everywhere, Answer answer);
+  void prefer_leader(const AdminRequest& request, Answer answer);
+  void transfer(const AdminRequest& request, bool everywhere, Answer answer);
   [[nodiscard]] Progress transfer_group(Replica& replica, NodeId to, bool everywhere,
                                         Transfer& transfer);
   // The reply does not matter: the caller watches which node leads.
-  void request_transfer(NodeId leader, NodeId to) {
-    other_nodes_.call(leader, call_for({AdminAction::kTransferLeader, to, false}),
+  void request_transfer(NodeId leader, NodeId to, bool with_shards) {
+    other_nodes_.call(leader, call_for({AdminAction::kTransferLeader, to, with_shards}),
                       [](const CallReply&) {});
   }
 
@@ -232,7 +238,8 @@ class ClusterChanges {
       const auto successor = std::find_if(voters.begin(), voters.end(), [&](NodeId voter) {
         return membership_.state(voter) == MemberState::kActive;
       });
-      if (successor != voters.end()) request_transfer(raft.leader(), *successor);
+      if (successor != voters.end())
+        request_transfer(raft.leader(), *successor, id >= kFirstOfManyShards);
     }
   }
   [[nodiscard]] bool system_matches_record() const {
@@ -327,6 +334,7 @@ class ClusterChanges {
   // Requests to this leader that are not in the record yet.
   std::map<NodeId, Hello> joining_;
   std::map<NodeId, Wanted> states_;
+  std::map<GroupId, NodeId> preferences_;
   std::deque<Waiting> waiting_;
   bool removed_ = false;
   std::uint64_t next_transfer_ms_ = 0;
@@ -341,7 +349,7 @@ class ClusterChanges {
 
 inline void ClusterChanges::administer(const AdminRequest& request, Answer answer) {
   if (request.action == AdminAction::kTransferLeader) {
-    return transfer(request.node, true, std::move(answer));
+    return transfer(request, true, std::move(answer));
   }
   const NodeId leader = system().raft().leader();
   if (leads_system() || leader == NodeId{}) return change(request, std::move(answer));
@@ -367,7 +375,7 @@ inline void ClusterChanges::handle(const CallRequest& request, Answer answer) {
     return answer({CallStatus::kRefused, "the request did not come from a member"});
   }
   if (request.admin->action == AdminAction::kTransferLeader) {
-    return transfer(request.admin->node, false, std::move(answer));
+    return transfer(*request.admin, false, std::move(answer));
   }
   change(*request.admin, std::move(answer));
 }
@@ -396,6 +404,8 @@ inline void ClusterChanges::join(const JoinRequest& request, Answer answer) {
 inline void ClusterChanges::change(const AdminRequest& request, Answer answer) {
   const NodeId node = request.node;
   if (!leads_system()) return answer(not_leader());
+  if (request.action == AdminAction::kPreferLeader)
+    return prefer_leader(request, std::move(answer));
   const bool leave = request.action == AdminAction::kLeave;
   if (!leave && request.action != AdminAction::kPromote) {
     return answer({CallStatus::kRefused, "this action can't be sent to another node"});
@@ -442,21 +452,49 @@ inline std::optional<std::string> ClusterChanges::why_not_promote(NodeId node, b
   return lacks_live_majority(voters);
 }
 
+// The leader of the shard hands over when it sees the new preference (cluster/preferred_leaders.hpp).
+inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer answer) {
+  const NodeId node = request.node;
+  const GroupId shard = request.shard;
+  const ShardLayout layout(membership_.self().shards);
+  if (!layout.has_many()) {
+    return answer({CallStatus::kRefused, "this cluster has one shard, so do not name it"});
+  }
+  if (!layout.is_shard(shard)) {
+    return answer({CallStatus::kRefused, "there is no shard " + std::to_string(shard.value) +
+                                             "; seshat shards lists them"});
+  }
+  if (!membership_.record()) {
+    return answer({CallStatus::kNotReady, "the cluster is still being founded"});
+  }
+  if (const auto why = why_not_lead(node)) return answer({CallStatus::kRefused, *why});
+  preferences_[shard] = node;
+  const auto progress = [this, node, shard] {
+    if (other_nodes_.preferred_leader(shard) != node) return Progress::kRequested;
+    return replicas_.at(shard)->raft().leader() == node ? Progress::kDone : Progress::kTransferring;
+  };
+  wait_for(node, progress, std::move(answer));
+}
+
 // Asks the leader of each group once per term, and waits for groups without a leader. Requests to
 // other leaders are sent only if `everywhere`: a node that received the request from a peer
 // transfers only the groups that it leads itself.
 //
 // Two requests with different targets could move the leadership back and forth until they time out.
 // So a request leaves a group alone once `to` has led it, and after kMaxTransfers attempts.
-inline void ClusterChanges::transfer(NodeId to, bool everywhere, Answer answer) {
+//
+// Many shards would soon return to their preferred leaders, so they move only with `force`.
+inline void ClusterChanges::transfer(const AdminRequest& request, bool everywhere, Answer answer) {
+  const NodeId to = request.node;
   if (!membership_.record()) {
     return answer({CallStatus::kNotReady, "the cluster is still being founded"});
   }
   if (const auto why = why_not_lead(to)) return answer({CallStatus::kRefused, *why});
   const auto transfers = std::make_shared<std::map<GroupId, Transfer>>();
-  const auto progress = [this, to, everywhere, transfers] {
+  const auto progress = [this, to, everywhere, transfers, with_shards = request.force] {
     bool is_done = true;
     for (const auto& [id, replica] : replicas_) {
+      if (id >= kFirstOfManyShards && !with_shards) break;
       const Progress of_group = transfer_group(*replica, to, everywhere, (*transfers)[id]);
       if (of_group == Progress::kGivenUp) return of_group;
       is_done = is_done && of_group == Progress::kDone;
@@ -464,7 +502,12 @@ inline void ClusterChanges::transfer(NodeId to, bool everywhere, Answer answer) 
     return is_done ? Progress::kDone : Progress::kTransferring;
   };
   progress();
-  wait_for(to, progress, std::move(answer));
+  wait_for(to, progress, [this, answer = std::move(answer)](CallReply reply) {
+    if (reply.status == CallStatus::kAccepted && membership_.self().shards != 0) {
+      reply.reason = "it leads the groups with the members and the users; to move a shard, name it";
+    }
+    answer(std::move(reply));
+  });
 }
 
 inline ClusterChanges::Progress ClusterChanges::transfer_group(Replica& replica, NodeId to,
@@ -484,7 +527,7 @@ inline ClusterChanges::Progress ClusterChanges::transfer_group(Replica& replica,
   if (leads) {
     replica.transfer_leadership(to);
   } else {
-    request_transfer(raft.leader(), to);
+    request_transfer(raft.leader(), to, false);
   }
   return Progress::kTransferring;
 }
@@ -584,7 +627,12 @@ inline void ClusterChanges::answer_waiting() {
   if (!leads_system()) {
     joining_.clear();
     states_.clear();
+    preferences_.clear();
   }
+  std::erase_if(preferences_, [this](const auto& wanted) {
+    return other_nodes_.preferred_leader(wanted.first) == wanted.second ||
+           membership_.state(wanted.second) != MemberState::kActive;
+  });
   std::deque<Waiting> still;
   for (Waiting& waiting : std::exchange(waiting_, {})) {
     Progress progress = waiting.progress();

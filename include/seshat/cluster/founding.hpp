@@ -26,6 +26,7 @@
 #include "seshat/base/result.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/format/shard_layout.hpp"
 
 namespace seshat {
 
@@ -35,12 +36,14 @@ struct FoundingSettings {
   std::string addr;                               // the address for peers; empty: no peer port
   std::map<NodeId, std::string> initial_members;  // empty: not given
   std::string join_addr;                          // empty: not given
+  ShardLayout layout{};                           // one shard: perhaps not given
 };
 [[nodiscard]] inline FoundingSettings founding_settings(const Config& config) {
   FoundingSettings settings;
   settings.id = NodeId{config.node.id};
   settings.addr = config.node.advertise_addr;
   settings.join_addr = config.cluster.join_addr;
+  settings.layout = ShardLayout(static_cast<std::uint32_t>(config.cluster.shards));
   for (const auto& member : config.cluster.initial_members) {
     settings.initial_members[NodeId{member.id}] = member.addr;
   }
@@ -53,6 +56,7 @@ struct FoundingPast {
   std::string cluster_id;                   // empty: not in a cluster yet
   std::optional<ClusterMembership> record;  // of the system group
   bool is_empty = true;                     // no log, no vote
+  ShardLayout layout{};
 
   [[nodiscard]] bool has_cluster() const { return !cluster_id.empty() || record; }
 };
@@ -123,6 +127,16 @@ inline std::string ignored(const Origin& origin, const FoundingSettings& setting
          ". To start over, give it an empty data directory (node.data_dir)";
 }
 
+inline std::string other_shards(const FoundingPast& past, const FoundingSettings& settings) {
+  const std::string setting = "cluster.shards = " + std::to_string(settings.layout.count());
+  if (past.has_cluster()) {
+    return setting + " is ignored, because this cluster was founded with " + past.layout.text() +
+           ". To change that, restore a backup into a new cluster (seshat restore --shards)";
+  }
+  return setting + " contradicts how this node was first started: with " + past.layout.text() +
+         ". If that was a mistake, delete the data directory (node.data_dir) and start it again";
+}
+
 // All founders are recorded at the same moment, and other members later.
 inline Origin origin_in(const ClusterMembership& record, const FoundingSettings& settings) {
   std::uint64_t founded_ms = std::numeric_limits<std::uint64_t>::max();
@@ -157,6 +171,11 @@ inline Result<ResolvedOrigin> resolve_origin(const FoundingPast& past,
                                              const FoundingSettings& settings) {
   if (!past.origin.is_recorded()) return founding_detail::resolve_older(past, settings);
   ResolvedOrigin resolved{past.origin, {}};
+  if (settings.layout.has_many() && settings.layout != past.layout) {
+    const std::string problem = founding_detail::other_shards(past, settings);
+    if (!past.has_cluster()) return Error{problem};
+    resolved.warning = problem;
+  }
   if (founding_detail::contradict(past.origin, settings)) {
     if (!past.has_cluster()) return founding_detail::refusal(past, settings);
     resolved.warning = founding_detail::ignored(past.origin, settings);
@@ -198,6 +217,8 @@ class Joining {
 
   // The members; set when this node has joined.
   [[nodiscard]] const std::optional<ClusterMembership>& membership() const { return membership_; }
+  // How many shards the cluster has, if it has refused this node for that reason; otherwise 0.
+  [[nodiscard]] std::uint32_t other_shards() const { return other_shards_; }
   // Set when this node can't join: the reason, and what to do.
   [[nodiscard]] const std::optional<std::string>& failure() const { return failure_; }
 
@@ -238,6 +259,7 @@ class Joining {
       case CallStatus::kWrongCluster:
       case CallStatus::kRefused:
         failure_ = "the cluster refused this node: " + answer->reason;
+        other_shards_ = answer->shards;
         return;
     }
   }
@@ -265,6 +287,7 @@ class Joining {
   std::size_t attempts_ = 0;
   std::size_t asked_ = 0;      // how many of addrs_ were asked in this attempt
   std::size_t redirects_ = 0;  // in this attempt
+  std::uint32_t other_shards_ = 0;
   bool asking_ = false;
   std::string last_problem_;
   std::optional<ClusterMembership> membership_;

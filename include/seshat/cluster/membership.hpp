@@ -33,6 +33,7 @@
 
 #include "seshat/base/hash.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/format/shard_layout.hpp"
 #include "seshat/raft.hpp"
 
 namespace seshat {
@@ -187,13 +188,15 @@ class Membership {
   [[nodiscard]] const std::string& cluster_id() const { return self_.cluster_id; }
 
  private:
-  // The hash is FNV-1a over "id=addr,". Nodes compare it while the cluster has no id yet.
+  // The hash is FNV-1a over "id=addr," and the number of many shards. Nodes compare it while the cluster has no id yet.
   void set_addresses(std::map<NodeId, std::string> addresses) {
     addresses_ = std::move(addresses);
     self_.members_hash = kFnv1aStart;
     for (const auto& [id, addr] : addresses_) {
       self_.members_hash = fnv1a(std::to_string(id.value) + "=" + addr + ",", self_.members_hash);
     }
+    if (self_.shards == 0) return;
+    self_.members_hash = fnv1a("shards=" + std::to_string(self_.shards), self_.members_hash);
   }
   // Records what the node reports.
   static void describe(const Hello& hello, NodeInfo& info) {
@@ -286,6 +289,12 @@ inline std::optional<std::string> Membership::why_refused(const Hello& hello) co
   }
   if (hello.node_id == self_.node_id) {
     return who + " has the same node.id as this node: give each node its own node.id";
+  }
+  if (hello.shards != self_.shards) {
+    return who + " has " + ShardLayout(hello.shards).text() + ", this node " +
+           ShardLayout(self_.shards).text() +
+           ": give all founders the same cluster.shards, and an empty data directory to those "
+           "that had another number";
   }
   if (has_newer_record(hello)) return std::nullopt;
   if (was_removed(hello)) {
@@ -462,6 +471,14 @@ inline CallReply Membership::answer_join(const Hello& hello) const {
                 std::to_string(hello.node_id.value) + ")"};
   }
   if (auto taken = check_address(hello)) return *std::move(taken);
+  if (hello.shards != self_.shards) {
+    return {.status = CallStatus::kRefused,
+            .reason = "the cluster has " + ShardLayout(self_.shards).text() + ", but " + who +
+                      " has " + ShardLayout(hello.shards).text() +
+                      ": start it with the same version of seshat, without cluster.shards, and "
+                      "with an empty node.data_dir",
+            .shards = ShardLayout(self_.shards).count()};
+  }
   if (hello.max_record_version < kConfigurationRecordVersion) {
     return {CallStatus::kNotReady,
             who + " runs a version of seshat that does not support membership " +

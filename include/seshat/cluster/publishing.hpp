@@ -97,9 +97,9 @@ class Publishing {
   // They must outlive this object. Until this is called, there are none.
   void set_subscribers(LocalSubscribers* subscribers) { subscribers_ = subscribers; }
   // Gives a message of a log entry to the subscribers of this node. `after`: see last_sent().
-  void publish_here(Index entry, MessageId after, bool is_sharded, std::string_view channel,
-                    std::string_view text) {
-    const MessageId id{kFromLog, entry.value};
+  void publish_here(GroupId group, Index entry, MessageId after, bool is_sharded,
+                    std::string_view channel, std::string_view text) {
+    const MessageId id{from_log(group), entry.value};
     if (!has_subscribers()) return order_.pass(id);
     if (after.source != self_ && !host_.is_connected(after.source)) after = {};
     if (order_.admit(id, after, is_sharded, channel, text)) {
@@ -109,14 +109,17 @@ class Publishing {
 
   // Sends the message to the other nodes that want messages. True: the caller gives it to the
   // subscribers of this node. False: it follows the message of a script, and is delivered later.
-  bool publish(bool is_sharded, std::string_view channel, std::string_view text);
+  // It follows the scripts of `shard`; 0: of the shard in which a script has published last.
+  bool publish(bool is_sharded, std::string_view channel, std::string_view text,
+               GroupId shard = {});
 
   // The message that those of a script must follow, if the script is proposed now.
   [[nodiscard]] MessageId last_sent() const { return if_recent(last_sent_); }
   // A client of this node gets the reply of a script that has published in this entry.
-  void published_in(Index entry) {
-    last_of_script_ = {{kFromLog, std::max(entry.value, last_of_script_.id.number)},
-                       clock_.now_ms()};
+  void published_in(GroupId group, Index entry) {
+    Sent& last = last_of_scripts_[group];
+    last = {{from_log(group), std::max(entry.value, last.id.number)}, clock_.now_ms()};
+    group_of_last_script_ = group;
   }
 
   // Asks the other nodes that are connected. `done` gets the answers that come within
@@ -223,7 +226,7 @@ class Publishing {
     const bool is_sharded = head.kind == PublishedKind::kShardMessage;
     const std::string_view channel = std::string_view(body).substr(0, head.channel_size_bytes);
     const std::string_view text = std::string_view(body).substr(head.channel_size_bytes);
-    const MessageId after{kFromLog, head.after_entry.value};
+    const MessageId after{from_log(head.after_group), head.after_entry.value};
     if (order_.admit({from, head.number}, after, is_sharded, channel, text)) {
       subscribers_->deliver(is_sharded, channel, text);
     }
@@ -256,7 +259,8 @@ class Publishing {
   MessageOrder order_{clock_,
                       [this](const auto&... message) { subscribers_->deliver(message...); }};
   Sent last_sent_;
-  Sent last_of_script_;
+  std::map<GroupId, Sent> last_of_scripts_;
+  GroupId group_of_last_script_ = kFirstDataGroup;
   std::vector<std::pair<NodeId, PublishedPart>> received_;  // for deliver()
   std::set<NodeId> unwanted_by_;                            // they have asked this node to pause
   std::map<NodeId, Paused> paused_;
@@ -275,16 +279,20 @@ class Publishing {
 
 // ---- Sending ------------------------------------------------------------------------------------
 
-inline bool Publishing::publish(bool is_sharded, std::string_view channel, std::string_view text) {
+inline bool Publishing::publish(bool is_sharded, std::string_view channel, std::string_view text,
+                                GroupId shard) {
   const MessageId id{self_, last_sent_.id.number + 1};
-  const MessageId after = if_recent(last_of_script_);
+  if (shard == GroupId{}) shard = group_of_last_script_;
+  const MessageId after = if_recent(last_of_scripts_[shard]);
+  const GroupId after_group = shard < kFirstOfManyShards ? GroupId{} : shard;
   last_sent_ = {id, clock_.now_ms()};
   std::shared_ptr<const std::string> body;  // made when the first node needs it
   for (const auto& [node, addr] : host_.other_nodes()) {
     if (unwanted_by_.contains(node)) continue;
     if (!body) body = std::make_shared<const std::string>(std::string(channel).append(text));
     const PublishedKind kind = is_sharded ? PublishedKind::kShardMessage : PublishedKind::kMessage;
-    host_.send_published(node, {kind, id.number, channel.size(), body, Index{after.number}});
+    host_.send_published(node,
+                         {kind, id.number, channel.size(), body, Index{after.number}, after_group});
   }
   if (has_subscribers()) return order_.admit(id, after, is_sharded, channel, text);
   order_.pass(id);

@@ -138,6 +138,8 @@ class Waiter {
   [[nodiscard]] virtual bool wants_reply() const { return true; }
   // The client has asked which nodes exist, so it follows MOVED (client.on_follower = "auto").
   [[nodiscard]] virtual bool follows_moved() const { return false; }
+  // A follower forwards this request, whatever client.on_follower says.
+  [[nodiscard]] virtual bool is_forwarded() const { return false; }
   // The trace of the request. Called only while a RaftListener is listening.
   [[nodiscard]] virtual Traced traced() const { return {}; }
 
@@ -209,6 +211,7 @@ class Replica {
   // See raft::Raft::send_commit_index.
   void send_commit_index(NodeId peer) { raft_.send_commit_index(peer); }
   void set_may_vote(bool may_vote) { raft_.set_may_vote(may_vote); }
+  void expect_busy_disk(std::size_t size_bytes) { raft_.expect_busy_disk(size_bytes); }
   void on_synced(std::uint64_t write_id) {
     if (has_listener()) report(RaftEvent::Kind::kSynced, {}, {}, write_id);
     raft_.synced(environment_.clock.now_ms(), write_id);

@@ -43,6 +43,15 @@ struct ClusterShard {
   NodeId leader;
   bool is_led = false;
   std::vector<NodeId> replicas;
+  GroupId id = kFirstDataGroup;
+  NodeId preferred_leader = {};  // 0: none
+};
+
+// The replica of a shard on this node.
+struct ShardUsage {
+  std::uint64_t keys = 0;
+  std::uint64_t size_bytes = 0;
+  std::uint64_t writes_per_sec = 0;  // log entries
 };
 
 struct Topology {
@@ -52,6 +61,12 @@ struct Topology {
   std::vector<ClusterNode> nodes;
   std::vector<ClusterShard> shards;
 
+  // The first shard that `node` leads; null: none.
+  [[nodiscard]] const ClusterShard* led_by(NodeId node) const {
+    const auto found = std::ranges::find_if(
+        shards, [&](const ClusterShard& shard) { return shard.is_led && shard.leader == node; });
+    return found == shards.end() ? nullptr : &*found;
+  }
   [[nodiscard]] const ClusterNode* find(NodeId id) const {
     const auto found = std::ranges::find(nodes, id, &ClusterNode::id);
     return found == nodes.end() ? nullptr : &*found;
@@ -82,11 +97,12 @@ struct ClusterStatus {
 
 // What a node has applied, as it last reported. Redis calls the position in its stream of writes
 // the replication offset; here it is an index of the log.
-[[nodiscard]] inline std::uint64_t replication_offset(const ClusterStatus& cluster, NodeId node) {
+[[nodiscard]] inline std::uint64_t replication_offset(const ClusterStatus& cluster, NodeId node,
+                                                      GroupId shard) {
   for (const MemberStatus& member : cluster.members) {
     if (member.info.id != node || !member.status) continue;
     for (const GroupStatus& group : member.status->groups) {
-      if (group.group == kFirstDataGroup) return group.applied_index.value;
+      if (group.group == shard) return group.applied_index.value;
     }
   }
   return 0;

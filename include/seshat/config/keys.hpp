@@ -82,6 +82,7 @@ struct Config {
     bool bootstrap = true;                 // false if this node joins a cluster
     std::vector<Member> initial_members;   // empty: alone, joining, or see cluster/founding.hpp
     std::uint64_t replication_factor = 3;  // a smaller cluster has one copy per node
+    std::uint64_t shards = 1;              // of a new cluster
     std::string join_addr;                 // empty: this node does not join a cluster
     bool auto_promote = true;
     std::map<std::uint64_t, std::string> dial;  // wins over a member's replicated address
@@ -446,6 +447,8 @@ inline constexpr auto kKeys = std::to_array<Key>({
                                            "the members of a new cluster"),
     integer<&Config::Cluster::replication_factor>("cluster.replication_factor", 1, 9, "",
                                                   "copies of the data, an odd number"),
+    integer<&Config::Cluster::shards>("cluster.shards", 1, 32, "",
+                                      "Raft groups for the keys of a new cluster", "--shards"),
     text<&Config::Cluster::join_addr>("cluster.join_addr", "a member of the cluster to join",
                                       KeyType::kDialAddress, "--join"),
     row<&Config::Cluster::auto_promote>("cluster.auto_promote",
@@ -504,7 +507,7 @@ inline constexpr auto kKeys = std::to_array<Key>({
     text<&Config::Client::acl_file>("client.acl_file", "a file with users of this node alone"),
     row<&Config::Client::protected_mode>("client.protected_mode",
                                          "without a password, serve only clients on this machine"),
-    integer<&Config::Client::databases>("client.databases", 1, 16, "",
+    integer<&Config::Client::databases>("client.databases", 1, 1024, "",
                                         "how many databases clients can select"),
     integer<&Config::Client::timeout>("client.timeout", 0, 2'147'483'647, "s",
                                       "disconnect clients that are idle for this long; 0: never"),

@@ -131,6 +131,8 @@ void describe(auto& field, Is<Operation> auto& operation) {
   field(12, operation.after_message.source);
   field(13, operation.after_message.number);
   field(14, operation.max_script_memory_bytes);
+  field(15, operation.scope.kind);
+  field(16, operation.scope.slot);
 }
 
 void describe(auto& field, Is<NodeInfo> auto& info) {
@@ -165,6 +167,7 @@ void describe(auto& field, Is<ShardInfo> auto& shard) {
   field(2, shard.slots);
   field(3, shard.replicas, kMaxIds);
   field(4, shard.state);
+  field(5, shard.preferred_leader);
 }
 
 void describe(auto& field, Is<ShardMap> auto& map) {
@@ -182,6 +185,7 @@ void describe(auto& field, Is<NodeIdentity> auto& identity) {
   field(6, identity.origin.join_addr, kMaxAddr);
   field(7, identity.removed);
   field(8, identity.written_by, kMaxVersionText);
+  field(9, identity.shards);
 }
 
 void describe(auto& field, Is<SnapshotMetadata> auto& metadata) {
@@ -225,7 +229,7 @@ template <class Record>
   return is_valid(metadata.membership);
 }
 [[nodiscard]] inline bool is_valid(const NodeIdentity& identity) {
-  return !identity.origin.founders.contains(NodeId{});
+  return !identity.origin.founders.contains(NodeId{}) && identity.shards <= kMaxShards;
 }
 
 namespace detail {
@@ -447,9 +451,9 @@ void describe(auto& field, const MachineState& state) {
   field(8, state.expiring_count);
   field(10, state.removals_since);
   if (has_databases(state)) {
-    for (std::uint32_t i = 0; i < kDatabases; ++i) {
-      if (state.databases[i] != DatabaseState{i}) field(11, PlacedDatabase{i, state.databases[i]});
-    }
+    state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
+      if (database != DatabaseState{i}) field(11, PlacedDatabase{i, database});
+    });
     field(12, state.next_database_number);
   }
   field(13, state.last_creation);
@@ -486,7 +490,7 @@ inline Result<MachineState> decode_machine_state(std::string_view bytes) {
   bool whole = read(bytes, fields, version);
   MachineState& state = fields.state;
   for (const PlacedDatabase& placed : fields.databases) {
-    whole = whole && placed.database < kDatabases;
+    whole = whole && placed.database < kMaxDatabases;
     if (whole) state.databases[placed.database] = placed.state;
   }
   if (auto fault = detail::fault_of("MachineState", version, whole)) return *fault;

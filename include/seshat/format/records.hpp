@@ -8,7 +8,6 @@
 #ifndef SESHAT_FORMAT_RECORDS_HPP
 #define SESHAT_FORMAT_RECORDS_HPP
 
-#include <array>
 #include <cstddef>
 #include <cstdint>
 #include <map>
@@ -19,6 +18,7 @@
 #include <variant>
 #include <vector>
 
+#include "seshat/format/databases.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/slots.hpp"
 
@@ -69,6 +69,9 @@ inline constexpr std::string_view kUnreleasedAdvice =
 
 inline constexpr GroupId kSystemGroup{0};
 inline constexpr GroupId kFirstDataGroup{1};
+// See format/shard_layout.hpp.
+inline constexpr GroupId kFirstOfManyShards{2};
+inline constexpr std::uint32_t kMaxShards = 32;
 
 // ---- Values -------------------------------------------------------------------------------------
 
@@ -92,28 +95,6 @@ struct StoredValue {
   Index mod_index;  // index of the log entry that last changed it
 };
 
-// How many databases clients can select: 0 to 15, as in Redis.
-inline constexpr std::uint32_t kDatabases = 16;
-
-// One database of a data group. The keys of its rows contain `number` instead of the number that
-// clients use. So a database is emptied by giving it a new number, and two are exchanged by
-// exchanging their numbers. A number is never used again (store/compaction.hpp).
-struct DatabaseState {
-  std::uint32_t number = 0;
-  std::uint64_t key_count = 0;  // see counts_of()
-  std::uint64_t expiring_count = 0;
-
-  friend bool operator==(const DatabaseState&, const DatabaseState&) = default;
-};
-using DatabaseStates = std::array<DatabaseState, kDatabases>;  // by the number that clients use
-
-// At first, both numbers of a database are the same.
-[[nodiscard]] constexpr DatabaseStates new_databases() {
-  DatabaseStates databases;
-  for (std::uint32_t i = 0; i < kDatabases; ++i) databases[i].number = i;
-  return databases;
-}
-
 // The progress of a state machine. It is written in the same batch as the data it describes.
 struct MachineState {
   Index applied_index;
@@ -132,7 +113,7 @@ struct MachineState {
   // emptied or exchanged. For WATCH of absent keys.
   Index last_creation = {};
   Index creation_before_flush = {};
-  DatabaseStates databases = new_databases();
+  DatabaseStates databases = {};
   std::uint32_t next_database_number = kDatabases;
 
   friend bool operator==(const MachineState&, const MachineState&) = default;
@@ -142,9 +123,9 @@ struct MachineState {
 // calls this, so it has no branches.
 [[nodiscard]] inline bool has_databases(const MachineState& state) {
   std::uint64_t changes = state.next_database_number ^ kDatabases;
-  for (std::uint32_t i = 0; i < kDatabases; ++i) {
-    changes |= state.databases[i].key_count | (state.databases[i].number ^ i);
-  }
+  state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
+    changes |= database.key_count | (database.number ^ i);
+  });
   return changes != 0;
 }
 
@@ -154,10 +135,11 @@ struct MachineState {
 [[nodiscard]] inline DatabaseState counts_of(const MachineState& state, std::uint32_t database) {
   if (database != 0) return state.databases[database];
   DatabaseState rest{state.databases[0].number, state.key_count, state.expiring_count};
-  for (std::uint32_t i = 1; i < kDatabases; ++i) {
-    rest.key_count -= state.databases[i].key_count;
-    rest.expiring_count -= state.databases[i].expiring_count;
-  }
+  state.databases.for_each([&](std::uint32_t i, const DatabaseState& other) {
+    if (i == 0) return;
+    rest.key_count -= other.key_count;
+    rest.expiring_count -= other.expiring_count;
+  });
   return rest;
 }
 
@@ -204,12 +186,29 @@ enum class OperationType : std::uint8_t {
 
 // Identifies a published message (cluster/message_order.hpp).
 struct MessageId {
-  NodeId source = {};        // the node that has published it; kFromLog: a script has
+  NodeId source = {};        // the node that has published it, or from_log()
   std::uint64_t number = 0;  // counted by that node, or the index of the entry; 0: no message
 
   friend bool operator==(const MessageId&, const MessageId&) = default;
 };
-inline constexpr NodeId kFromLog{0};
+// The source of the messages that scripts publish in a group. No node has such an id.
+[[nodiscard]] constexpr NodeId from_log(GroupId group) {
+  return NodeId{group < kFirstOfManyShards ? 0 : 1ULL << 63 | group.value};
+}
+
+// The keys that scripts may use (kv/key_scope.hpp). These numbers must never change.
+struct KeyScope {
+  enum class Kind : std::uint8_t {
+    kAll = 0,       // the cluster has one shard
+    kDatabase = 1,  // those of the selected database
+    kSlot = 2,      // those of `slot` in database 0
+    kNone = 3,
+  };
+  Kind kind = Kind::kAll;
+  Slot slot = 0;
+
+  friend bool operator==(const KeyScope&, const KeyScope&) = default;
+};
 
 // The arguments are views, as in StoredValue. An operation contains everything that its result
 // depends on: applying it uses no clock and no setting of the node.
@@ -236,6 +235,7 @@ struct Operation {
   MessageId after_message = {};
   // The memory of each script: the smallest limit of all nodes that the leader knew. 0: 256 MB.
   std::uint64_t max_script_memory_bytes = 0;
+  KeyScope scope = {};
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };
@@ -286,6 +286,7 @@ struct ShardInfo {
   std::vector<SlotRange> slots;
   std::vector<NodeId> replicas;
   ShardState state = ShardState::kActive;
+  NodeId preferred_leader = {};  // 0: none
 
   friend bool operator==(const ShardInfo&, const ShardInfo&) = default;
 };
@@ -323,7 +324,8 @@ struct Origin {
 };
 
 // Identifies a data directory. It is written before the node opens a port. Only the cluster id,
-// the version, and the information whether the node was removed change later.
+// the version, and the information whether the node was removed change later; and the number of
+// shards, before a node joins.
 struct NodeIdentity {
   NodeId id;
   std::uint64_t incarnation = 0;
@@ -332,6 +334,7 @@ struct NodeIdentity {
   bool removed = false;
   // The newest version of Seshat that has opened the directory. Empty: up to 0.3.0.
   std::string written_by = {};
+  std::uint32_t shards = 0;  // 0: one
 
   friend bool operator==(const NodeIdentity&, const NodeIdentity&) = default;
 };
@@ -359,6 +362,7 @@ struct Hello {
   std::string http_addr;              // as in NodeInfo
   // The node that is dialed. Another node at this address refuses. 0: sent by an older release.
   NodeId to;
+  std::uint32_t shards = 0;  // 0: one
 
   friend bool operator==(const Hello&, const Hello&) = default;
 };
@@ -412,6 +416,7 @@ struct NodeStatus {
   std::string version = {};  // of its program
   std::vector<GroupStatus> groups = {};
   std::uint64_t max_script_memory_bytes = 0;  // that it can afford; 0: unknown
+  bool declines_to_lead = false;              // it is stopping, or its disk has stalled lately
 
   friend bool operator==(const NodeStatus&, const NodeStatus&) = default;
 };
@@ -476,7 +481,8 @@ struct Published {
   std::uint64_t number = 0;            // of a message; of a kResume or kQuestion, and of its answer
   std::size_t channel_size_bytes = 0;  // the body begins with the channel's name
   std::shared_ptr<const std::string> body = nullptr;  // null: it has none
-  Index after_entry = {};  // subscribers get it after the messages of this log entry
+  Index after_entry = {};    // subscribers get it after the messages of this log entry
+  GroupId after_group = {};  // of that entry; 0: the only shard
 };
 
 // A Published as it travels. A long body is cut, so that heartbeats do not wait behind it.
@@ -488,6 +494,7 @@ struct PublishedPart {
   std::uint64_t offset = 0;      // where `part` begins in it
   std::string part = {};
   Index after_entry = {};
+  GroupId after_group = {};
 
   friend bool operator==(const PublishedPart&, const PublishedPart&) = default;
 };
@@ -513,14 +520,16 @@ struct Frame {
 enum class AdminAction : std::uint8_t {
   kLeave = 1,           // remove `node`
   kPromote = 2,         // make the learner `node` a voter
-  kTransferLeader = 3,  // make `node` the leader of all groups
+  kTransferLeader = 3,  // make `node` the leader of groups 0 and 1; with `force`, of all groups
   kSnapshot = 4,        // build a snapshot of all groups, on the node that is asked
+  kPreferLeader = 5,    // make `node` the preferred leader of `shard`
 };
 
 struct AdminRequest {
   AdminAction action = AdminAction::kLeave;
   NodeId node;
   bool force = false;
+  GroupId shard = {};
 
   friend bool operator==(const AdminRequest&, const AdminRequest&) = default;
 };
@@ -557,6 +566,7 @@ struct CallReply {
   std::string leader_addr = {};  // kNotLeader: the leader's address for other nodes
   std::string client_addr = {};  // ... and for clients
   std::optional<ClusterMembership> membership = {};  // for a node that joins
+  std::uint32_t shards = 0;  // it was refused, because the cluster has this many; 0: another reason
 
   friend bool operator==(const CallReply&, const CallReply&) = default;
 };

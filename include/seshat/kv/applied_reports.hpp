@@ -207,7 +207,9 @@ class GainReports : public AppliedReports<GainedKeys> {
 
 class DatabaseNumbers {
  public:
-  DatabaseNumbers() { set(new_databases()); }
+  DatabaseNumbers() {
+    for (std::uint32_t i = 0; i < kMaxDatabases; ++i) numbers_[i] = DatabaseStates::first_number(i);
+  }
 
   // ---- Reading
   // Odd while a change becomes visible.
@@ -233,17 +235,19 @@ class DatabaseNumbers {
 
  private:
   [[nodiscard]] bool differs(const DatabaseStates& databases) const {
-    for (std::uint32_t i = 0; i < kDatabases; ++i) {
-      if (numbers_[i] != databases[i].number) return true;
-    }
-    return false;
+    std::uint32_t changes = 0;
+    databases.for_each([&](std::uint32_t i, const DatabaseState& state) {
+      changes |= numbers_[i] ^ state.number;
+    });
+    return changes != 0;
   }
   void set(const DatabaseStates& databases) {
-    for (std::uint32_t i = 0; i < kDatabases; ++i) numbers_[i] = databases[i].number;
+    databases.for_each(
+        [&](std::uint32_t i, const DatabaseState& state) { numbers_[i] = state.number; });
   }
 
   std::atomic<std::uint64_t> version_{0};
-  std::array<std::atomic<std::uint32_t>, kDatabases> numbers_{};
+  std::array<std::atomic<std::uint32_t>, kMaxDatabases> numbers_{};
 };
 
 }  // namespace seshat

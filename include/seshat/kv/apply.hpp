@@ -81,6 +81,7 @@ struct CommandToApply {
   std::string_view permissions = {};          // as in Operation
   bool has_waited = false;                    // the same
   std::uint64_t max_script_memory_bytes = 0;  // the same
+  KeyScope scope = {};                        // the same
 };
 
 namespace kv {

@@ -78,6 +78,7 @@ struct ReadCall {
   std::string_view permissions = {};          // of a script, as in Operation
   std::uint64_t max_script_memory_bytes = 0;  // the same
   bool is_frozen = false;                     // the map is a snapshot, which nobody changes
+  KeyScope scope = {};                        // of a script
 
   [[nodiscard]] ReadTimes times() const;
 
@@ -270,6 +271,18 @@ enum CommandFlag : std::uint32_t {
   kPublishes = 1U << 30,  // PUBLISH and SPUBLISH
 };
 
+// What a command uses. It matters only in a cluster with many shards (kv/key_scope.hpp).
+enum class Reach : std::uint8_t {
+  kKeys,          // the keys that it names
+  kEachKey,       // the same, but it can be divided into one command for each shard
+  kPatterns,      // also keys that patterns lead to
+  kSlot,          // all keys of the slot that it names
+  kDatabase,      // all keys of the selected database
+  kTwoDatabases,  // perhaps keys of another database
+  kCode,          // some scripts, of which each shard has a copy
+  kEverything,    // all keys, scripts or functions of the cluster
+};
+
 // How the reply in RESP2 differs from that in RESP3, apart from what all types have in common.
 enum class Resp2Form : std::uint8_t {
   kUsual,
@@ -351,6 +364,7 @@ struct Command {
   // For BITFIELD. If it only reads, so does the command of the same name with "_ro".
   OnlyReadsFunction only_reads = nullptr;
   Resp2Form resp2 = Resp2Form::kUsual;
+  Reach reach = Reach::kKeys;
   std::string_view short_name = name_after_bar(name);  // "list" of "client|list"
 
   [[nodiscard]] constexpr bool has(CommandFlag flag) const { return (flags & flag) != 0; }

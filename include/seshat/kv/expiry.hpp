@@ -119,10 +119,7 @@ inline Lookup find_in(char prefix, const OrderedMap& map, const ExpiryScan& scan
   from[0] = prefix;
   const std::size_t most = found.keys.size() + ExpiryScan::kMaxKeys;
   std::size_t dead_rows = 0;
-  const auto is_dead = [&](std::uint32_t number) {
-    return std::ranges::find(state.databases, number, &DatabaseState::number) ==
-           state.databases.end();
-  };
+  const auto is_dead = [&](std::uint32_t number) { return !state.databases.database_of(number); };
   return map.scan(from, std::string(1, static_cast<char>(prefix + 1)),
                   [&](std::string_view row, std::string_view) {
                     if (row.size() < kExpiryKeyHeadBytes) return true;

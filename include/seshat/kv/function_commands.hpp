@@ -140,11 +140,14 @@ inline std::optional<NewLibrary> examine(WriteCall& call, std::string_view /*cod
 // ---- Changes ------------------------------------------------------------------------------------
 
 // Returns false if an error was written. Then nothing has changed. `quote`: around names in errors.
+// With many shards, the same code may be loaded again: clients send it to every master.
 inline bool add_libraries(WriteCall& call, FunctionStore& store, std::vector<NewLibrary> added,
                           bool replaces, std::string_view quote) {
   for (const NewLibrary& next : added) {
     const std::string& name = next.library.name;
-    if (store.erase(name) && !replaces) {
+    const bool is_repeated =
+        call.entry->scope.kind != KeyScope::Kind::kAll && store.has_code(next.library.sha1);
+    if (store.erase(name) && !replaces && !is_repeated) {
       const std::string quoted = std::string(quote) + name + std::string(quote);
       call.reply.error("ERR Library " + quoted + " already exists");
       return false;
@@ -501,14 +504,16 @@ inline void fcall(WriteCall& call) {
 inline constexpr auto kFunctionCommands = in_group("scripting", std::to_array<Command>({
     {.name = "function|delete", .write = &remove, .arity = 3,
      .flags = kWrite | kNoScript | kScripting, .since = "7.0.0", .complexity = "O(1)",
-     .summary = "Deletes a library with its functions", .arguments = "library-name"},
+     .summary = "Deletes a library with its functions", .arguments = "library-name",
+     .reach = Reach::kEverything},
     {.name = "function|dump", .read = &dump, .arity = 2, .flags = kNoScript, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions",
      .summary = "Returns all libraries as bytes for FUNCTION RESTORE"},
     {.name = "function|flush", .write = &flush, .arity = -2,
      .flags = kWrite | kNoScript | kScripting, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions deleted",
-     .summary = "Deletes all libraries", .arguments = "[async: ASYNC | SYNC]"},
+     .summary = "Deletes all libraries", .arguments = "[async: ASYNC | SYNC]",
+     .reach = Reach::kEverything},
     {.name = "function|kill", .read = &script_commands::kill, .arity = 2,
      .flags = kNoScript | kNoMulti | kAllowBusy, .since = "7.0.0", .complexity = "O(1)",
      .summary = "Always an error: functions end by themselves"},
@@ -519,12 +524,14 @@ inline constexpr auto kFunctionCommands = in_group("scripting", std::to_array<Co
     {.name = "function|load", .write = &load, .arity = -3,
      .flags = kWrite | kDenyOom | kNoScript | kScripting, .since = "7.0.0",
      .complexity = "O(N) where N is the length of the code",
-     .summary = "Stores a library of functions", .arguments = "[REPLACE] function-code"},
+     .summary = "Stores a library of functions", .arguments = "[REPLACE] function-code",
+     .reach = Reach::kEverything},
     {.name = "function|restore", .write = &restore, .arity = -3,
      .flags = kWrite | kDenyOom | kNoScript | kScripting, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions on the payload",
      .summary = "Stores the libraries that FUNCTION DUMP has returned",
-     .arguments = "serialized-value [policy: FLUSH | APPEND | REPLACE]"},
+     .arguments = "serialized-value [policy: FLUSH | APPEND | REPLACE]",
+     .reach = Reach::kEverything},
     {.name = "function|stats", .read = &stats, .arity = 2, .flags = kNoScript | kAllowBusy,
      .since = "7.0.0", .complexity = "O(1)", .summary = "Counts libraries and functions"},
 }));

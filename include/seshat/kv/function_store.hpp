@@ -173,6 +173,9 @@ class FunctionStore {
     }
     return names;
   }
+  [[nodiscard]] bool has_code(std::string_view sha1) const {
+    return std::ranges::find(libraries_, sha1, &FunctionLibrary::sha1) != libraries_.end();
+  }
   // No library and no function may have these names yet.
   void add(FunctionLibrary library, std::string_view code) {
     std::erase(unused_, library.sha1);

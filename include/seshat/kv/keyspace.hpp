@@ -705,17 +705,14 @@ inline bool Keyspace::rename(std::string_view from, std::string_view to) {
 
 inline void Keyspace::select(std::uint32_t database) {
   database_ = database;
-  if (number_ != state_.databases[database].number) loaded_ = false;
-  number_ = state_.databases[database].number;
+  const std::uint32_t number = state_.databases.number(database);
+  if (std::exchange(number_, number) != number) loaded_ = false;
 }
 
 inline bool Keyspace::select_number(std::uint32_t number) {
-  for (std::uint32_t i = 0; i < kDatabases; ++i) {
-    if (state_.databases[i].number != number) continue;
-    select(i);
-    return true;
-  }
-  return false;
+  const std::optional<std::uint32_t> database = state_.databases.database_of(number);
+  if (database) select(*database);
+  return database.has_value();
 }
 
 // A database without keys has no rows, so it keeps its number.
@@ -733,10 +730,10 @@ inline void Keyspace::flush() {
 
 inline void Keyspace::flush_all() {
   const std::uint32_t selected = database_;
-  for (std::uint32_t i = 0; i < kDatabases; ++i) {
-    select(i);
+  DatabaseStates(state_.databases).for_each([this](std::uint32_t database, const DatabaseState&) {
+    select(database);
     flush();
-  }
+  });
   select(selected);
 }
 

@@ -19,6 +19,7 @@
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/format/shard_layout.hpp"
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/users.hpp"
@@ -55,8 +56,11 @@ struct SaveStatus {
 class ReplicatedStore {
  public:
   virtual ~ReplicatedStore() = default;
-  // The group that stores `slot`; nullopt: no group does.
-  [[nodiscard]] virtual std::optional<GroupId> group_of(Slot slot) const = 0;
+  // Which group has which keys. It never changes.
+  [[nodiscard]] virtual ShardLayout layout() const { return ShardLayout(); }
+  [[nodiscard]] virtual bool leads(GroupId /*group*/) const { return true; }
+  // While some group elects a leader (LocalNode::await_leader): whether this one does.
+  [[nodiscard]] virtual bool awaits_leader(GroupId /*group*/) const { return true; }
   // Proposes the operation with the leader's time, or forwards it to the leader; see
   // Replica::propose.
   virtual WriteMark propose(GroupId group, Operation operation, Waiter& waiter) = 0;
@@ -114,14 +118,15 @@ class ReplicatedStore {
   [[nodiscard]] virtual bool all_know_operations(std::uint32_t /*version*/) const { return true; }
   // Runs `work` on the event loop. Any thread.
   virtual void post(std::function<void()> work) = 0;
-  // The error text for a refused request about `slot`. `by_tls`: redirect to a port for TLS.
-  [[nodiscard]] virtual std::string refusal_text(Slot slot, Refusal refusal, bool by_tls) const = 0;
+  // The error text for a refused request to `group`. The client is redirected only if there is a `slot`; with `by_tls`, to a port for TLS.
+  [[nodiscard]] virtual std::string refusal_text(GroupId group, std::optional<Slot> slot,
+                                                 Refusal refusal, bool by_tls) const = 0;
   // Fewer nodes than a majority have enough free disk space, so data may not grow.
   [[nodiscard]] virtual bool disk_is_full() const = 0;
-  // True: uncommitted writes fill the memory of the Raft log, or too many forwarded writes wait for
+  // True: uncommitted writes fill the memory of the group's log, or too many forwarded writes wait for
   // the leader. Further writes stay in the input buffers of their connections until
   // Connection::pause_changed().
-  [[nodiscard]] virtual bool pause_if_full() { return false; }
+  [[nodiscard]] virtual bool pause_if_full(GroupId /*group*/) { return false; }
   // Sends the request to the node that can execute it. `done` is called exactly once, on the event
   // loop, perhaps before this returns.
   virtual void administer(AdminRequest request, std::function<void(CallReply)> done) = 0;

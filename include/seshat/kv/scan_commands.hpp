@@ -72,6 +72,11 @@ inline std::uint64_t cursor_of(std::uint64_t section, std::uint64_t part) {
   return ((section << kPartBits | part) << kMarkBits) | kCursorMark;
 }
 
+// The cursor with which a scan begins at this slot.
+inline std::uint64_t cursor_at(Slot slot) {
+  return cursor_of(std::uint64_t{slot} << kSectionHashBits, 0);
+}
+
 inline ScanPlace place_of(std::uint64_t cursor) {
   const bool marked = (cursor & ((1ULL << kMarkBits) - 1)) == kCursorMark;
   if (cursor < kCursorEnd && marked) {
@@ -121,11 +126,11 @@ class DatabaseRows {
  private:
   // A group without a state has its first numbers.
   [[nodiscard]] Row begin(std::string_view row, std::string_view record, std::string& skip_to) {
-    number_ = database_;
+    number_ = DatabaseStates::first_number(database_);
     if (row == kDataStateKey) {
       const Result<MachineState> state = codec::decode_machine_state(record);
       if (!state) return Row::kDamaged;
-      number_ = state->databases[database_].number;
+      number_ = state->databases.number(database_);
     }
     skip_to = row_at(*number_, from_);
     return Row::kSkip;
@@ -396,14 +401,14 @@ inline constexpr auto kScanTable = in_group("generic", std::to_array<Command>({
     {.name = "keys", .read = &keys, .arity = 2, .flags = kReadOnly | kDangerous | kNoMulti,
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Lists the keys that match a pattern", .arguments = "pattern",
-     .kind = CommandKind::kScan},
+     .kind = CommandKind::kScan, .reach = Reach::kDatabase},
     {.name = "randomkey", .read = &randomkey, .arity = 1, .flags = kReadOnly | kNoMulti,
      .since = "1.0.0", .complexity = "O(1)", .summary = "Returns a random key",
-     .kind = CommandKind::kScan},
+     .kind = CommandKind::kScan, .reach = Reach::kDatabase},
     {.name = "scan", .read = &scan, .arity = -2, .flags = kReadOnly | kNoMulti, .since = "2.8.0",
      .complexity = "O(1) for each call", .summary = "Lists keys in several steps",
      .arguments = "cursor [MATCH pattern] [COUNT count] [TYPE@6.0.0 type]",
-     .kind = CommandKind::kScan},
+     .kind = CommandKind::kScan, .reach = Reach::kDatabase},
 }));
 // clang-format on
 

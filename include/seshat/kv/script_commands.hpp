@@ -246,17 +246,19 @@ inline Lookup kill(const ReadCall& /*call*/, resp::Writer& reply) {
 inline constexpr auto kScriptCommands = in_group("scripting", std::to_array<Command>({
     {.name = "script|exists", .read = &exists, .arity = -3, .flags = kReadOnly | kNoScript,
      .since = "2.6.0", .complexity = "O(N) where N is the number of scripts",
-     .summary = "Tells which scripts EVALSHA would find", .arguments = "sha1 ..."},
+     .summary = "Tells which scripts EVALSHA would find", .arguments = "sha1 ...",
+     .reach = Reach::kCode},
     {.name = "script|flush", .write = &flush, .arity = -2, .flags = kWrite | kNoScript | kScripting,
      .since = "2.6.0", .complexity = "O(N) where N is the number of scripts",
-     .summary = "Removes all scripts", .arguments = "[async@6.2.0: ASYNC | SYNC]"},
+     .summary = "Removes all scripts", .arguments = "[async@6.2.0: ASYNC | SYNC]",
+     .reach = Reach::kEverything},
     {.name = "script|kill", .read = &kill, .arity = 2,
      .flags = kReadOnly | kNoScript | kNoMulti | kAllowBusy, .since = "2.6.0", .complexity = "O(1)",
      .summary = "Always an error: scripts end by themselves"},
     {.name = "script|load", .write = &load, .arity = 3,
      .flags = kWrite | kNoScript | kStale | kScripting, .since = "2.6.0",
      .complexity = "O(N) where N is the length of the script",
-     .summary = "Stores a script for EVALSHA", .arguments = "script"},
+     .summary = "Stores a script for EVALSHA", .arguments = "script", .reach = Reach::kCode},
 }));
 
 inline constexpr auto kTable = in_group("scripting", std::to_array<Command>({

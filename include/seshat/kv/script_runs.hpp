@@ -39,6 +39,7 @@
 #include "seshat/kv/apply.hpp"
 #include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"
+#include "seshat/kv/key_scope.hpp"
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/permissions.hpp"
 #include "seshat/kv/script_calls.hpp"
@@ -180,8 +181,10 @@ inline std::string why_not(std::string_view body) {
 }
 
 // The database that a script selects for its later commands. nullopt: an error was written. Nodes
-// may have different settings, so all of kDatabases can be selected.
+// may have different settings, so all of kDatabases can be selected. With many shards, only
+// `current` can.
 [[nodiscard]] inline std::optional<std::uint32_t> selected(Args args, const ScriptUser* user,
+                                                           KeyScope scope, std::uint32_t current,
                                                            resp::Writer& reply) {
   const auto database = arguments::parse_database(args[1]);
   const std::string_view denial = user == nullptr ? "" : user->refusal(args);
@@ -189,7 +192,9 @@ inline std::string why_not(std::string_view body) {
     reply.error(denial);
   } else if (!database) {
     reply.error(arguments::database_error(args[1]));
-  } else if (*database < 0 || *database >= std::int64_t{kDatabases}) {
+  } else if (scope.kind != KeyScope::Kind::kAll && *database != current) {
+    reply.error(key_scope::kTwoDatabases);
+  } else if (*database < 0 || (*database >= std::int64_t{kDatabases} && *database != current)) {
     reply.error("ERR DB index is out of range");
   } else {
     reply.simple_string("OK");
@@ -200,7 +205,7 @@ inline std::string why_not(std::string_view body) {
 
 // Why a script may not call this; empty: it may.
 [[nodiscard]] inline std::string refusal_of(const Command* command, Args args, bool is_read_only,
-                                            const ScriptUser* user) {
+                                            const ScriptUser* user, KeyScope scope) {
   if (command == nullptr) return std::string(why_unknown(args));
   if (!arity_fits(*command, args.size())) {
     return "ERR Wrong number of args calling Redis command from script";
@@ -210,6 +215,8 @@ inline std::string why_not(std::string_view body) {
   }
   const std::string_view denial = user == nullptr ? "" : user->refusal(*command, args);
   if (!denial.empty()) return std::string(denial);
+  const std::string_view outside = key_scope::why_not_in_script(scope, *command, args);
+  if (!outside.empty()) return std::string(outside);
   if (asks_to_block(*command, args)) {
     return "ERR " + std::string(args[0]) + " command is not allowed with BLOCK option from scripts";
   }
@@ -266,7 +273,9 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
   bool call(Args args, resp::Protocol protocol, std::string& reply) override {
     resp::Writer writer(reply, protocol);
     if (is_select(args)) {
-      if (const auto database = selected(args, user_, writer)) to_apply_.keys.select(*database);
+      const auto database =
+          selected(args, user_, to_apply_.scope, to_apply_.keys.database(), writer);
+      if (database) to_apply_.keys.select(*database);
       return true;
     }
     if (is_publish(args)) {
@@ -274,7 +283,7 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
       return has_room();
     }
     const Command* const command = known_commands().find(args);
-    std::string refusal = refusal_of(command, args, is_read_only_, user_);
+    std::string refusal = refusal_of(command, args, is_read_only_, user_, to_apply_.scope);
     if (refusal.empty()) refusal = kv::size_error(*command, args, to_apply_);
     if (!refusal.empty()) {
       writer.error(refusal);
@@ -430,13 +439,14 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
   bool call(Args args, resp::Protocol protocol, std::string& reply) override {
     resp::Writer writer(reply, protocol);
     if (is_select(args)) {
-      database_ = selected(args, user_, writer).value_or(database_);
+      database_ = selected(args, user_, read_.scope, database_, writer).value_or(database_);
       return true;
     }
     const bool publishes = is_publish(args);
     const Command* const command = known_commands().find(args);
-    const std::string refusal = publishes ? std::string(why_not_publish(args, is_read_only_, user_))
-                                          : refusal_of(command, args, is_read_only_, user_);
+    const std::string refusal = publishes
+                                    ? std::string(why_not_publish(args, is_read_only_, user_))
+                                    : refusal_of(command, args, is_read_only_, user_, read_.scope);
     if (!refusal.empty()) {
       writer.error(refusal);
       return true;

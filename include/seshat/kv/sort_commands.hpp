@@ -228,13 +228,13 @@ inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
      .complexity = "O(N log N) where N is the number of elements",
      .summary = "Sorts the elements of a list, set or sorted set",
      .arguments = "key [BY pattern] [LIMIT offset_count: offset count] [(GET pattern) ...] [order: "
-         "ASC | DESC] [sorting='ALPHA'] [STORE destination]"},
+         "ASC | DESC] [sorting='ALPHA'] [STORE destination]", .reach = Reach::kPatterns},
     {.name = "sort_ro", .read = &sort_ro, .arity = -2,
      .flags = kReadOnly | kDangerous | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "7.0.0", .complexity = "O(N log N) where N is the number of elements",
      .summary = "Sorts the elements of a list, set or sorted set",
      .arguments = "key [BY pattern] [LIMIT offset_count: offset count] [(GET pattern) ...] [order: "
-         "ASC | DESC] [sorting='ALPHA']"},
+         "ASC | DESC] [sorting='ALPHA']", .reach = Reach::kPatterns},
 }));
 // clang-format on
 

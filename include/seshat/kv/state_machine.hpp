@@ -320,7 +320,7 @@ inline std::vector<std::string> KeyValueMachine::rows_to_read(
   constexpr std::size_t kMostRows = 4096;  // more could displace each other in the caches
   std::vector<std::string> rows;
   const auto add = [&](std::uint32_t database, std::span<const std::string_view> keys) {
-    if (database >= kDatabases) return;
+    if (database >= kMaxDatabases) return;
     for (const std::string_view key : keys.first(std::min(keys.size(), kMostRows - rows.size()))) {
       value_key(databases_.number(database), slot_of(key), key, rows.emplace_back());
     }
@@ -437,7 +437,7 @@ inline Result<Outcome> KeyValueMachine::apply_operation(const Work& work) {
     case OperationType::kDelete:
       return del(operation, keys);
     case OperationType::kCommand:
-      if (operation.database >= kDatabases) return Error{"its database does not exist"};
+      if (operation.database >= kMaxDatabases) return Error{"its database does not exist"};
       keys.select(operation.database);
       return run_alone(work);
     case OperationType::kTransaction:
@@ -482,7 +482,8 @@ inline Result<void> KeyValueMachine::run(const Work& work, std::span<const std::
       kv::apply_command({work.keys, args, max_value_size_bytes, reply, budget,
                          work.is_awaited || budget != nullptr, work.operation.max_key_size_bytes,
                          resp::Protocol::kResp3, work.operation.permissions,
-                         work.operation.has_waited, work.operation.max_script_memory_bytes});
+                         work.operation.has_waited, work.operation.max_script_memory_bytes,
+                         work.operation.scope});
   if (known) return {};
   return Error{"this version of seshat does not know the command '" +
                std::string(args.empty() ? std::string_view() : args[0]) +

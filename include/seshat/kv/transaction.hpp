@@ -158,7 +158,7 @@ class ArgumentReader {
   }
   [[nodiscard]] std::uint32_t database() {
     const auto database = number<std::uint32_t>();
-    failed_ = failed_ || database >= kDatabases;
+    failed_ = failed_ || database >= kMaxDatabases;
     return failed_ ? 0 : database;
   }
 

@@ -5,6 +5,9 @@
 //             The libraries of functions come first.
 //   end()     releases the frozen data
 //
+// With many shards, each is frozen at its own moment. These are milliseconds apart, so a backup may
+// have a write, but lack an earlier one to another shard that was under way when it began.
+//
 // The client asks for each piece, so a slow client or disk needs no memory here. A thread of low
 // priority reads the rows, so that requests of other clients do not wait for it.
 //
@@ -18,6 +21,7 @@
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
+#include <deque>
 #include <filesystem>
 #include <functional>
 #include <map>
@@ -41,6 +45,7 @@
 #include "seshat/collections/stream.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/format/shard_layout.hpp"
 #include "seshat/kv/apply.hpp"
 #include "seshat/kv/dumps.hpp"
 #include "seshat/kv/encodings.hpp"
@@ -56,7 +61,8 @@ namespace seshat {
 // The functions and keys of a frozen map as records, piece by piece. One thread at a time.
 class FrozenRecords {
  public:
-  explicit FrozenRecords(std::shared_ptr<const OrderedMap> map) : map_(std::move(map)) {}
+  explicit FrozenRecords(std::shared_ptr<const OrderedMap> map, bool with_functions = true)
+      : map_(std::move(map)), with_functions_(with_functions) {}
 
   // Index, term, time and number of keys. The time is that of the last write; 0: there was none.
   [[nodiscard]] Result<backup::Info> read_info() {
@@ -75,7 +81,7 @@ class FrozenRecords {
   // time of the last write are left out.
   [[nodiscard]] Result<std::string> read(std::size_t size_bytes) {
     std::string records;
-    bool is_damaged = !read_functions(size_bytes, records);
+    bool is_damaged = with_functions_ && !read_functions(size_bytes, records);
     bool has_more = false;
     std::string_view lacking;
     const std::string end(1, kNumberedValuePrefix + 1);
@@ -92,14 +98,13 @@ class FrozenRecords {
           is_damaged = is_damaged || !value || !place;
           if (is_damaged) return false;
           if (value->expires_at_ms && *value->expires_at_ms <= time_ms_) return true;
-          const auto database =
-              std::ranges::find(databases_, place->number, &DatabaseState::number);
-          if (database == databases_.end()) return true;  // it was emptied
+          const std::optional<std::uint32_t> database = databases_.database_of(place->number);
+          if (!database) return true;  // it was emptied
           const auto type = backup_type_of(value->type);
           if (!type) lacking = name_of(value->type);
           if (!type) return false;
-          const backup::Record record{static_cast<std::uint32_t>(database - databases_.begin()),
-                                      *type, place->key, value->data, value->expires_at_ms};
+          const backup::Record record{*database, *type, place->key, value->data,
+                                      value->expires_at_ms};
           if (!backup::is_collection(*type)) {
             backup::append_record(record, records);
             return true;
@@ -177,8 +182,9 @@ class FrozenRecords {
   }
 
   std::shared_ptr<const OrderedMap> map_;
+  const bool with_functions_;
   std::uint64_t time_ms_ = 0;
-  DatabaseStates databases_ = new_databases();
+  DatabaseStates databases_;
   std::size_t next_library_ = 0;
   std::string next_row_{1, kValuePrefix};
   std::uint64_t next_element_ = 0;  // of the collection in that row
@@ -196,8 +202,8 @@ class Backups {
     // Runs `work` on the loop. Any thread.
     std::function<void(std::function<void()>)> post;
     // Calls the waiter when this node has applied every write that is acknowledged now.
-    std::function<void(Waiter&)> catch_up;
-    std::function<std::string(Refusal)> refusal_text;
+    std::function<void(GroupId, Waiter&)> catch_up;
+    std::function<std::string(GroupId, Refusal)> refusal_text;
     std::function<std::string()> cluster_id;
   };
   using Begun = std::function<void(Result<BackupStart>)>;
@@ -216,7 +222,10 @@ class Backups {
     }
     const std::uint64_t id = ++last_id_;
     Reading& reading = readings_.try_emplace(id, *this, id, done).first->second;
-    environment_.catch_up(reading);
+    for (const GroupId group : layout().data_groups()) reading.groups.emplace_back(reading, group);
+    reading.awaited = reading.groups.size() + 1;  // a group may answer at once
+    for (Group& group : reading.groups) environment_.catch_up(group.id, group);
+    caught_up(reading);
   }
   void read(std::uint64_t id, const Read& done) {
     const auto found = readings_.find(id);
@@ -228,7 +237,7 @@ class Backups {
     Reading& reading = found->second;
     reading.is_busy = true;
     run([this, &reading, done] {
-      Result<std::string> piece = reading.records->read(kPieceSizeBytes);
+      Result<std::string> piece = read_piece(reading);
       environment_.post([this, &reading, done, piece = std::move(piece)]() mutable {
         settle(reading);
         done(std::move(piece));
@@ -250,53 +259,88 @@ class Backups {
   }
 
  private:
-  struct Reading final : Waiter {
+  struct Reading;
+  struct Group final : Waiter {
+    Group(Reading& of, GroupId its_id) : reading(of), id(its_id) {}
+    void done(const Outcome& /*outcome*/) override {}
+    void readable() override { reading.owner.caught_up(reading); }
+    void failed(Refusal refusal) override {
+      reading.problem = reading.owner.environment_.refusal_text(id, refusal);
+      readable();
+    }
+
+    Reading& reading;
+    const GroupId id;
+    std::shared_ptr<FrozenRecords> records;  // used by the pool while the reading is busy
+    backup::Info info;
+  };
+  struct Reading {
     Reading(Backups& its_owner, std::uint64_t its_id, Begun begun)
         : owner(its_owner), id(its_id), done_beginning(std::move(begun)) {}
-    void done(const Outcome& /*outcome*/) override {}
-    void readable() override { owner.freeze(*this); }
-    void failed(Refusal refusal) override {
-      has_ended = true;
-      const Begun answer = std::move(done_beginning);
-      const std::string text = owner.environment_.refusal_text(refusal);
-      owner.settle(*this);  // deletes this object
-      answer(Error{text});
-    }
 
     Backups& owner;
     const std::uint64_t id;
     Begun done_beginning;
-    std::shared_ptr<FrozenRecords> records;  // used by the pool while is_busy
+    std::deque<Group> groups;
+    std::size_t awaited = 0;  // groups that must still catch up, and then be frozen
+    std::size_t next_group = 0;
+    std::string problem;  // why it can't begin
     std::uint64_t used_at_ms = 0;
     bool is_busy = true;  // something is under way that refers to this object
     bool has_ended = false;
   };
 
-  void freeze(Reading& reading) {
-    environment_.storage.freeze(
-        kFirstDataGroup, [this, &reading](const std::shared_ptr<const OrderedMap>& map) {
-          if (map == nullptr) {
-            return environment_.post(
-                [this, &reading] { begun(reading, Error{"ERR storage failure"}); });
-          }
-          auto records = std::make_shared<FrozenRecords>(map);
-          Result<backup::Info> info = records->read_info();
-          environment_.post([this, &reading, records = std::move(records), info = std::move(info)] {
-            reading.records = records;
-            begun(reading, info);
-          });
-        });
+  [[nodiscard]] ShardLayout layout() const {
+    return ShardLayout(environment_.storage.identity().shards);
   }
-  void begun(Reading& reading, Result<backup::Info> info) {
+  // `reading` may be deleted when this returns.
+  void caught_up(Reading& reading) {
+    if (--reading.awaited != 0) return;
+    if (!reading.problem.empty()) return begun(reading);
+    reading.awaited = reading.groups.size();
+    for (Group& group : reading.groups) freeze(group);
+  }
+  // Each shard has a copy of the functions of group 1.
+  void freeze(Group& group) {
+    environment_.storage.freeze(group.id, [this, &group](const auto& map) {
+      auto records = std::make_shared<FrozenRecords>(map, group.id == kFirstDataGroup);
+      Result<backup::Info> info =
+          map != nullptr ? records->read_info() : Error{"ERR storage failure"};
+      environment_.post([this, &group, records = std::move(records), info = std::move(info)] {
+        group.records = records;
+        if (info) group.info = *info;
+        if (!info) group.reading.problem = info.error().text;
+        if (--group.reading.awaited == 0) begun(group.reading);
+      });
+    });
+  }
+  void begun(Reading& reading) {
     const Begun answer = std::move(reading.done_beginning);
-    const std::uint64_t id = reading.id;
-    if (!info) reading.has_ended = true;
+    const std::string problem = reading.problem;
+    BackupStart start{reading.id, info_of(reading)};
+    if (!problem.empty()) reading.has_ended = true;
     settle(reading);
-    if (!info) return answer(info.error());
-    info->cluster_id = environment_.cluster_id();
-    info->taken_at_ms = environment_.clock.wall_ms();
-    info->version = kVersion;
-    answer(BackupStart{id, *std::move(info)});
+    problem.empty() ? answer(std::move(start)) : answer(Error{problem});
+  }
+  [[nodiscard]] backup::Info info_of(const Reading& reading) const {
+    backup::Info info = layout().has_many() ? backup::Info{} : reading.groups.front().info;
+    for (const Group& group : reading.groups) {
+      if (group.id < kFirstOfManyShards) continue;
+      info.key_count += group.info.key_count;
+      info.shards.push_back({group.id.value, group.info.index, group.info.term});
+    }
+    info.cluster_id = environment_.cluster_id();
+    info.taken_at_ms = environment_.clock.wall_ms();
+    info.version = kVersion;
+    return info;
+  }
+  // On the pool. Empty: all groups have been read.
+  [[nodiscard]] static Result<std::string> read_piece(Reading& reading) {
+    for (; reading.next_group < reading.groups.size(); ++reading.next_group) {
+      Result<std::string> piece = reading.groups[reading.next_group].records->read(kPieceSizeBytes);
+      if (!piece || !piece->empty()) return piece;
+    }
+    return std::string();
   }
   // Call it when nothing refers to the object any more. Removes it if it has ended.
   void settle(Reading& reading) {
@@ -304,7 +348,9 @@ class Backups {
     reading.used_at_ms = environment_.clock.now_ms();
     if (!reading.has_ended) return;
     // The pool destroys the frozen map, because that may delete files.
-    if (reading.records != nullptr) run([records = std::move(reading.records)] {});
+    for (Group& group : reading.groups) {
+      if (group.records != nullptr) run([records = std::move(group.records)] {});
+    }
     readings_.erase(reading.id);
   }
   void run(std::function<void()> work) {

@@ -31,10 +31,12 @@
 #include "seshat/cluster/cluster_changes.hpp"
 #include "seshat/cluster/founding.hpp"
 #include "seshat/cluster/membership.hpp"
+#include "seshat/cluster/preferred_leaders.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/format/codec.hpp"
+#include "seshat/format/shard_layout.hpp"
 #include "seshat/kv/state_machine.hpp"
 #include "seshat/node/environment.hpp"
 #include "seshat/peer/network.hpp"
@@ -86,6 +88,12 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   void refresh_self();
   // Logs which members have forgotten entries since the last call, and which have caught up.
   void log_forgetting();
+  // Call it every tick for each of many shards; see PreferredLeaders.
+  void follow_preference(Replica& shard, bool is_unused) {
+    const NodeId preferred = preferred_leader(shard.group());
+    if (preferred == NodeId{} || is_stopping_) return;
+    preferred_leaders_.tick(shard, preferred, is_unused, environment_.clock.now_ms());
+  }
   void begin_stop() { is_stopping_ = true; }
 
   // See PeerEvents.
@@ -139,6 +147,8 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   [[nodiscard]] bool is_joining() const { return joining_ != nullptr; }
   // This node was removed from its cluster and can stop.
   [[nodiscard]] bool was_removed() const { return was_removed_; }
+  // The cluster that this node joins has many shards. The node must be opened again to get them.
+  [[nodiscard]] bool must_reopen() const { return must_reopen_; }
   [[nodiscard]] bool may_vote() const { return may_vote_; }
   // The address that this node dials for `member`.
   [[nodiscard]] std::string dial_addr(NodeId member) const {
@@ -151,10 +161,14 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   }
   // These addresses for all other members.
   [[nodiscard]] std::map<NodeId, std::string> dialed() const;
-  // nullopt: no shard owns the slot.
-  [[nodiscard]] std::optional<GroupId> group_of(Slot slot) const;
+  [[nodiscard]] ShardLayout layout() const { return ShardLayout(membership_.self().shards); }
   // The recorded map, or the initial one if none is recorded yet.
-  [[nodiscard]] ShardMap shard_map() const { return shard_map_.value_or(wanted_shard_map()); }
+  [[nodiscard]] ShardMap shard_map() const { return shard_map_ ? *shard_map_ : wanted_shard_map(); }
+  [[nodiscard]] NodeId preferred_leader(GroupId shard) const override {
+    if (!shard_map_) return {};
+    const auto found = std::ranges::find(shard_map_->shards, shard, &ShardInfo::id);
+    return found == shard_map_->shards.end() ? NodeId{} : found->preferred_leader;
+  }
   [[nodiscard]] ClusterStatus status(const NodeStatus& own) const;
   // The members and the leaders of all shards, for clients.
   [[nodiscard]] Topology topology() const;
@@ -260,8 +274,9 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   void log_forgotten(GroupId group, NodeId member, const raft::Raft& raft);
   void check_cluster();
   void continue_joining() {
-    if (!joining_) return;
+    if (!joining_ || must_reopen_) return;
     joining_->tick(environment_.clock.now_ms(), own_hello());
+    if (adopt_shards(joining_->other_shards())) return;
     if (joining_->failure()) return environment_.fail(*joining_->failure(), kCouldNotJoin);
     if (!joining_->membership()) return;
     membership_.set_joined(*joining_->membership());
@@ -269,6 +284,14 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
     logger_.info("joined the cluster, as a learner until it has caught up",
                  {{"cluster", membership_.cluster_id()}});
     end_joining();
+  }
+  [[nodiscard]] bool adopt_shards(std::uint32_t shards) {
+    const bool may_adopt = !layout().has_many() && environment_.storage.is_new();
+    if (!may_adopt || shards < 2 || shards > kMaxShards) return false;
+    logger_.info("creating the shards of the cluster", {{"shards", shards}});
+    environment_.storage.set_shards(shards);
+    must_reopen_ = true;
+    return true;
   }
   void end_joining() {
     joining_.reset();
@@ -288,7 +311,6 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
       return propose(OperationType::kSetMembership, codec::encode(*next));
     }
     ShardMap wanted = wanted_shard_map();
-    if (shard_map_) wanted.replication_factor = shard_map_->replication_factor;
     if (shard_map_ != wanted) propose(OperationType::kSetShardMap, codec::encode(wanted));
   }
   void propose(OperationType type, const std::string& record) {
@@ -299,21 +321,8 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
     proposal_.begin();
     (void)replica_->propose(codec::encode(operation), proposal_);
   }
-  // One shard owns all slots, and every voter has a copy of it.
-  [[nodiscard]] ShardMap wanted_shard_map() const {
-    ShardInfo shard;
-    shard.id = kFirstDataGroup;
-    shard.slots = {{0, static_cast<Slot>(kSlotCount - 1)}};
-    for (const auto& [member, addr] : membership_.members()) {
-      const auto state = membership_.state(member);
-      if (!state || *state == MemberState::kActive) shard.replicas.push_back(member);
-    }
-    ShardMap map;
-    map.shards = {std::move(shard)};
-    map.replication_factor =
-        static_cast<std::uint32_t>(environment_.config.cluster.replication_factor);
-    return map;
-  }
+  // Every voter has a replica of each shard.
+  [[nodiscard]] ShardMap wanted_shard_map() const;
   // The time of day, but never lower than in an earlier call.
   [[nodiscard]] std::uint64_t stamp_ms() {
     last_stamp_ms_ = std::max(last_stamp_ms_, environment_.clock.wall_ms());
@@ -341,12 +350,14 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   std::uint64_t last_stamp_ms_ = 0;
 
   PeerStatuses peer_statuses_;
+  PreferredLeaders preferred_leaders_{[this](NodeId node) { return fresh_status(node); }};
   std::map<GroupId, std::vector<NodeId>> logged_forgetting_;
   std::uint64_t next_forget_ms_ = 0;
   std::optional<HelloState> hello_state_;  // of the last Hello
   bool has_voted_ = false;
   bool may_vote_ = false;
   bool was_removed_ = false;
+  bool must_reopen_ = false;
   bool is_stopping_ = false;
 };
 
@@ -367,7 +378,8 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
                     .client_tls_port =
                         static_cast<std::uint16_t>(environment_.config.client.tls_advertise_port),
                     .http_addr = environment_.http_addr,
-                    .to = {}},
+                    .to = {},
+                    .shards = environment_.storage.identity().shards},
                    environment_.storage.is_new()},
                   {}),
       fresh_cluster_id_(hex_16(environment_.random())) {
@@ -392,7 +404,7 @@ inline Result<void> ClusterMember::resolve_origin() {
                  "(seshat join)"};
   }
   const FoundingPast past{identity.origin, identity.cluster_id, membership_.record(),
-                          storage.is_new()};
+                          storage.is_new(), layout()};
   const Result<ResolvedOrigin> settled =
       seshat::resolve_origin(past, founding_settings(environment_.config));
   if (!settled) return settled.error();
@@ -504,8 +516,9 @@ inline void ClusterMember::refresh_self() {
     has_voted_ = has_voted_ || (may_vote_ && replica->raft().voted_for() != NodeId{});
   }
   may_vote_ = membership_.may_vote(kSystemGroup, has_voted_);
+  const bool in_data_groups = membership_.may_vote(kFirstDataGroup, has_voted_);
   for (const auto& [group, replica] : replicas_) {
-    replica->set_may_vote(membership_.may_vote(group, has_voted_));
+    replica->set_may_vote(group == kSystemGroup ? may_vote_ : in_data_groups);
   }
   if (network_ == nullptr) return;
   const HelloState now{history(),
@@ -667,14 +680,27 @@ inline void ClusterMember::set_records(const Result<std::optional<ClusterMembers
   disconnect_refused();
 }
 
-inline std::optional<GroupId> ClusterMember::group_of(Slot slot) const {
-  if (!shard_map_) return kFirstDataGroup;  // as in the first record
-  for (const ShardInfo& shard : shard_map_->shards) {
-    for (const SlotRange& range : shard.slots) {
-      if (range.first <= slot && slot <= range.last) return shard.id;
-    }
+inline ShardMap ClusterMember::wanted_shard_map() const {
+  std::vector<NodeId> voters;
+  for (const auto& [member, addr] : membership_.members()) {
+    const auto state = membership_.state(member);
+    if (!state || *state == MemberState::kActive) voters.push_back(member);
   }
-  return std::nullopt;
+  ShardMap map;
+  map.replication_factor =
+      shard_map_ ? shard_map_->replication_factor
+                 : static_cast<std::uint32_t>(environment_.config.cluster.replication_factor);
+  for (const GroupId shard : layout().shards()) {
+    map.shards.push_back(
+        {shard, {layout().slots_of(shard)}, voters, ShardState::kActive, preferred_leader(shard)});
+  }
+  if (!layout().has_many()) return map;
+  if (!shard_map_ || shard_map_->shards.front().replicas != voters)
+    spread_leaders(map.shards, voters);
+  for (const auto& [shard, node] : changes_->preferences()) {
+    std::ranges::find(map.shards, shard, &ShardInfo::id)->preferred_leader = node;
+  }
+  return map;
 }
 
 // A leader that lost its quorum needs no check.
@@ -741,7 +767,8 @@ inline Topology ClusterMember::topology() const {
   for (const ShardInfo& shard : map.shards) {
     const Replica& replica = *replicas_.at(shard.id);
     const bool is_led = replica.raft().leader() != NodeId{};
-    topology.shards.push_back({shard.slots, replica.last_leader(), is_led, shard.replicas});
+    topology.shards.push_back({shard.slots, replica.last_leader(), is_led, shard.replicas, shard.id,
+                               shard.preferred_leader});
     topology.epoch = std::max(topology.epoch, replica.raft().current_term());
     topology.ok = topology.ok && is_led;
   }

@@ -27,6 +27,7 @@
 #include "seshat/node/cluster_member.hpp"
 #include "seshat/node/metrics.hpp"
 #include "seshat/node/shard.hpp"
+#include "seshat/node/shards.hpp"
 #include "seshat/node/state_check.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/store/storage.hpp"
@@ -38,7 +39,7 @@ struct NodeParts {
   const Config& config;
   const ClusterMember& cluster;
   const Storage& storage;
-  const Shard& data;
+  const Shards& shards;
   const std::map<GroupId, Replica*>& replicas;  // of all groups
   const SnapshotExchange& exchange;
   const Forwarding& forwarding;
@@ -62,8 +63,9 @@ void append(std::string& out, std::string_view section, const NodeParts& node);
 // Memory for caches, write buffers and Raft logs.
 [[nodiscard]] std::uint64_t data_memory_bytes(const NodeParts& node);
 // The error text for a refused request; see ReplicatedStore.
-[[nodiscard]] std::string refusal_text(const NodeParts& node, Slot slot, Refusal refusal,
-                                       bool by_tls);
+[[nodiscard]] std::string refusal_text(const NodeParts& node, GroupId group,
+                                       std::optional<Slot> slot, Refusal refusal, bool by_tls);
+[[nodiscard]] ShardUsage usage_of(const NodeParts& node, GroupId shard);
 
 // =================================================================================================
 // Bodies
@@ -116,9 +118,14 @@ inline void append_group(std::string& out, const Replica& replica, const LogStat
   }
 }
 
-// The section "replication": the Raft group of the data, in the fields of Redis.
+// The section "replication", in the fields of Redis. It describes the first shard that this node
+// leads, or else the first shard.
 inline void append_replication(std::string& out, const NodeParts& node) {
-  const raft::Raft& raft = node.data.raft();
+  const std::vector<GroupId> shards = node.shards.layout().shards();
+  const auto led =
+      std::ranges::find_if(shards, [&](GroupId id) { return node.shards[id].raft().is_leader(); });
+  const GroupId shard = led != shards.end() ? *led : shards.front();
+  const raft::Raft& raft = node.shards[shard].raft();
   const ClusterMember& cluster = node.cluster;
   line(out, "role", raft.is_leader() ? "master" : "slave");
   line(out, "connected_slaves", raft.is_leader() ? cluster.connected_peers() : 0);
@@ -128,7 +135,7 @@ inline void append_replication(std::string& out, const NodeParts& node) {
     line(out, "master_host", leader ? leader->host : "");
     line(out, "master_port", leader ? leader->port : 0);
     line(out, "master_link_status", leader ? "up" : "down");
-    line(out, "master_sync_in_progress", node.exchange.is_restoring(kFirstDataGroup) ? 1 : 0);
+    line(out, "master_sync_in_progress", node.exchange.is_restoring(shard) ? 1 : 0);
     line(out, "slave_repl_offset", raft.last_applied().value);
     return line(out, "slave_read_only", 1);
   }
@@ -146,11 +153,19 @@ inline void append_replication(std::string& out, const NodeParts& node) {
 }
 
 // The section "keyspace".
-inline void append_keyspace(std::string& out, const OrderedMap& data) {
-  const Result<MachineState> state = detail::read_state(data, kDataStateKey);
-  if (!state) return;
-  for (std::uint32_t i = 0; i < kDatabases; ++i) {
-    const DatabaseState counts = counts_of(*state, i);
+inline void append_keyspace(std::string& out, const NodeParts& node) {
+  std::map<std::uint32_t, DatabaseState> databases;
+  for (const GroupId shard : node.shards.layout().shards()) {
+    const Result<MachineState> state =
+        detail::read_state(node.storage.cached(shard), kDataStateKey);
+    if (!state) return;
+    state->databases.for_each([&](std::uint32_t i, const DatabaseState&) {
+      const DatabaseState counts = counts_of(*state, i);
+      databases[i].key_count += counts.key_count;
+      databases[i].expiring_count += counts.expiring_count;
+    });
+  }
+  for (const auto& [i, counts] : databases) {
     if (counts.key_count == 0) continue;
     line(out, "db" + std::to_string(i),
          "keys=" + std::to_string(counts.key_count) +
@@ -203,10 +218,11 @@ inline void append_raft(std::string& out, const NodeParts& node) {
   const Membership& membership = node.cluster.membership();
   line(out, "raft_node_id", node.cluster.id().value);
   line(out, "raft_cluster_id", membership.cluster_id());
+  line(out, "raft_shards", node.shards.layout().count());
   line(out, "raft_may_vote", node.cluster.may_vote() ? 1 : 0);
   line(out, "raft_wiped", membership.was_wiped() ? 1 : 0);
   line(out, "raft_forwarded_waiting", node.forwarding.waiting());
-  const Batching& batching = node.data.batching();
+  const Batching& batching = node.shards.batching();
   line(out, "raft_short_of_cpu", batching.allowed() ? 1 : 0);
   line(out, "raft_delayed_batches", batching.rounds());
   for (const auto& [group, replica] : node.replicas) {
@@ -214,7 +230,7 @@ inline void append_raft(std::string& out, const NodeParts& node) {
     line(out, "raft_group_" + std::to_string(group.value) + "_confirmed_index",
          node.state_check.confirmed(group).value);
   }
-  line(out, "applied_steps", node.data.applied_steps());
+  line(out, "applied_steps", node.shards.sum(&Shard::applied_steps));
 }
 
 inline void append_persistence(std::string& out, const NodeParts& node) {
@@ -241,7 +257,7 @@ inline void append(std::string& out, std::string_view section, const NodeParts& 
   if (section == "memory") return append_memory(out, node);
   if (section == "replication") return append_replication(out, node);
   if (section == "persistence") return append_persistence(out, node);
-  if (section == "keyspace") return append_keyspace(out, node.storage.cached(kFirstDataGroup));
+  if (section == "keyspace") return append_keyspace(out, node);
 }
 
 inline NodeStatus status_of(const NodeParts& node) {
@@ -265,12 +281,18 @@ inline NodeStatus status_of(const NodeParts& node) {
     if (snapshot) group.snapshot_index = snapshot->snapshot.last_included_index;
     group.has_forgotten = raft.has_forgotten();
     group.restoring = node.exchange.is_restoring(id);
-    group.digests = id == kSystemGroup ? node.cluster.digests() : node.data.digests();
+    group.digests = id == kSystemGroup ? node.cluster.digests() : node.shards[id].digests();
   }
   return status;
 }
 
 // ---- Metrics ------------------------------------------------------------------------------------
+
+inline ShardUsage usage_of(const NodeParts& node, GroupId shard) {
+  const auto state = detail::read_state(node.storage.cached(shard), kDataStateKey);
+  return {state ? state->key_count : 0, node.storage.size_bytes(shard),
+          node.shards[shard].entries_per_sec()};
+}
 
 inline GroupMetrics group_metrics(const NodeParts& node, const Replica& replica) {
   const raft::Raft& raft = replica.raft();
@@ -289,10 +311,7 @@ inline GroupMetrics group_metrics(const NodeParts& node, const Replica& replica)
   if (raft.has_lease(node.now_ms)) {
     group.lease_left_ms = std::max(raft.lease_until_ms(), node.now_ms) - node.now_ms;
   }
-  if (group.id != kSystemGroup) {
-    const auto state = detail::read_state(node.storage.cached(group.id), kDataStateKey);
-    if (state) group.keys = state->key_count;
-  }
+  if (group.id != kSystemGroup) group.keys = usage_of(node, group.id).keys;
   return group;
 }
 
@@ -358,7 +377,8 @@ inline std::string waits_for(const NodeParts& node) {
   const bool is_behind = std::ranges::any_of(node.replicas, [&](const auto& group) {
     return !why_not_serving(node, *group.second).empty();
   });
-  const std::string leader = "node " + std::to_string(node.data.raft().leader().value);
+  const std::string leader =
+      "node " + std::to_string(node.shards[kFirstDataGroup].raft().leader().value);
   if (is_behind || (is_new && !state)) return "the data of " + leader + ", the leader";
   return is_new ? leader + ", the leader, to make this node a voter" : "";
 }
@@ -366,8 +386,19 @@ inline std::string waits_for(const NodeParts& node) {
 inline NodeMetrics metrics_of(const NodeParts& node) {
   NodeMetrics metrics;
   metrics.id = node.cluster.id();
+  const Topology topology = node.cluster.topology();
+  metrics.shards_with_leader =
+      static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::is_led));
   for (const auto& [id, replica] : node.replicas) {
     metrics.groups.push_back(group_metrics(node, *replica));
+    // A shard without a leader would make every node unready, although the others can be served.
+    const bool is_leaderless = replica->raft().leader() == NodeId{};
+    if (id >= kFirstOfManyShards && is_leaderless && metrics.shards_with_leader > 0) continue;
+    if (id != kSystemGroup) {
+      const Shard& shard = node.shards[id];
+      metrics.behind_ms = std::max(metrics.behind_ms, shard.behind_ms());
+      metrics.entries_behind += shard.known_commit_index() - shard.raft().last_applied();
+    }
     if (metrics.no_majority.empty()) {
       metrics.no_majority = why_no_majority(node.cluster, *replica);
     }
@@ -375,18 +406,13 @@ inline NodeMetrics metrics_of(const NodeParts& node) {
       metrics.not_serving = why_not_serving(node, *replica);
     }
   }
-  const Topology topology = node.cluster.topology();
   metrics.members = topology.nodes.size();
   metrics.reachable_members = static_cast<std::size_t>(std::ranges::count_if(
       topology.nodes, [&](const ClusterNode& member) { return node.cluster.reaches(member.id); }));
-  metrics.shards_with_leader =
-      static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::is_led));
-  metrics.keys_expired = node.data.keys_expired();
+  metrics.keys_expired = node.shards.sum(&Shard::keys_expired);
   metrics.state_differences = node.state_check.differences();
   metrics.store = node.storage.stats();
   metrics.disk_low = node.storage.disk_low();
-  metrics.behind_ms = node.data.behind_ms();
-  metrics.entries_behind = node.data.known_commit_index() - node.data.raft().last_applied();
   return metrics;
 }
 
@@ -408,7 +434,8 @@ inline std::string moved_text(const NodeParts& node, Slot slot, NodeId leader, b
   return "MOVED " + std::to_string(leader.value);
 }
 
-inline std::string refusal_text(const NodeParts& node, Slot slot, Refusal refusal, bool by_tls) {
+inline std::string refusal_text(const NodeParts& node, GroupId group, std::optional<Slot> slot,
+                                Refusal refusal, bool by_tls) {
   switch (refusal) {
     case Refusal::kTimeout:
       return "ERR timeout";
@@ -428,7 +455,7 @@ inline std::string refusal_text(const NodeParts& node, Slot slot, Refusal refusa
     case Refusal::kRequestTooLarge:
       return "ERR request too large to be forwarded to the leader; nothing was done";
     case Refusal::kNoQuorum:
-      if (!node.cluster.reaches_majority(*node.replicas.at(kFirstDataGroup))) {
+      if (!node.cluster.reaches_majority(*node.replicas.at(group))) {
         return "NOQUORUM a majority of the nodes can't be reached; nothing was done";
       }
       if (!node.cluster.may_vote()) return node.cluster.not_voting_text();
@@ -436,11 +463,10 @@ inline std::string refusal_text(const NodeParts& node, Slot slot, Refusal refusa
     case Refusal::kNotLeader:
       break;
   }
-  const std::optional<GroupId> group = node.cluster.group_of(slot);
-  const NodeId leader = group ? node.replicas.at(*group)->raft().leader() : NodeId{};
-  std::string moved = moved_text(node, slot, leader, by_tls);
+  const NodeId leader = node.replicas.at(group)->raft().leader();
+  std::string moved = slot ? moved_text(node, *slot, leader, by_tls) : "";
   if (!moved.empty()) return moved;
-  if (group && node.exchange.is_restoring(*group)) {
+  if (node.exchange.is_restoring(group)) {
     return "LOADING this node is restoring a snapshot and does not know the leader";
   }
   return "CLUSTERDOWN no leader, election in progress";

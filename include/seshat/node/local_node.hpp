@@ -49,12 +49,12 @@ class LocalNode : public ReplicatedStore {
   // Handles the events of the disk and of other nodes.
   virtual void drain() = 0;
   virtual void end_iteration() = 0;
-  // See Shard::set_short_of_cpu.
+  // See Shards::set_short_of_cpu.
   virtual void set_short_of_cpu(bool is_short) = 0;
   // Call end_iteration() at this time at the latest, so that delayed proposals are sent.
   [[nodiscard]] virtual std::optional<std::chrono::steady_clock::time_point> batch_deadline()
       const = 0;
-  // After pause_if_full() has returned true: true once, when writes can continue.
+  // True once when some requests that have waited for their group can continue.
   [[nodiscard]] virtual bool end_write_pause() = 0;
 
   // ---- publish/subscribe
@@ -81,21 +81,24 @@ class LocalNode : public ReplicatedStore {
   [[nodiscard]] virtual const std::optional<std::string>& failure() const = 0;
   // This node was removed from its cluster and can stop.
   [[nodiscard]] virtual bool was_removed() const = 0;
+  // It has learned that the cluster which it joins has many shards. Destroy it, and open it again.
+  [[nodiscard]] virtual bool must_reopen() const = 0;
 
   // ---- state
   // This node is the only member, and will lead in a moment.
   [[nodiscard]] virtual bool is_starting_alone() const = 0;
   // What this node waits for before it can serve clients; empty: nothing.
   [[nodiscard]] virtual std::string waits_for() const = 0;
-  // The node that leads the first data group; 0: unknown.
-  [[nodiscard]] virtual NodeId leader() const = 0;
-  // Whether this node can't reach a leader now, but an election should end soon.
+  // The node that leads the group; 0: unknown.
+  [[nodiscard]] virtual NodeId leader(GroupId group) const = 0;
+  // Whether this node can't reach the leader of some data group now, but an election should end soon.
   [[nodiscard]] virtual bool await_leader() = 0;
   [[nodiscard]] virtual const Clock& clock() const = 0;
   [[nodiscard]] virtual Topology topology() const = 0;
   [[nodiscard]] virtual ClusterStatus cluster_status() const = 0;
+  [[nodiscard]] virtual ShardUsage usage_of(GroupId shard) const = 0;
   // How many other voters have all committed entries; nullopt: this node does not lead.
-  [[nodiscard]] virtual std::optional<std::size_t> caught_up_replicas() const = 0;
+  [[nodiscard]] virtual std::optional<std::size_t> caught_up_replicas(GroupId group) const = 0;
   // How many expired keys this node has removed as the leader.
   [[nodiscard]] virtual std::uint64_t keys_expired() const = 0;
   virtual void append_info(std::string_view section, std::string& out) const = 0;

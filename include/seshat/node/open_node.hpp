@@ -24,7 +24,8 @@ namespace seshat {
 namespace node_detail {
 
 inline constexpr const char* kNoRoomForScripts =
-    "scripts need 1.5 GB of address space, and the system refuses it: raise the limit of this "
+    "scripts need 1.5 GB of address space, and 0.25 GB more for each of many shards, but the "
+    "system refuses it: raise the limit of this "
     "process (`ulimit -v`, or LimitAS= in its systemd unit); if there is none, set "
     "vm.overcommit_memory to 0";
 
@@ -58,6 +59,9 @@ Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSec
   if (!script::reserve_threads(kThreadsWithScripts)) return Error{node_detail::kNoRoomForScripts};
   Result<std::unique_ptr<Storage>> storage = open_storage(config);
   if (!storage) return storage.error();
+  const std::size_t appliers = (*storage)->identity().shards;  // of many shards
+  if (!script::reserve_threads(kThreadsWithScripts + appliers))
+    return Error{node_detail::kNoRoomForScripts};
   NodeEnvironment environment{.storage = *std::move(storage),
                               .connect = {},
                               .clock = clock,

@@ -2,7 +2,6 @@
 // leader.
 //   propose(operation) ── stamped by the leader's clock ──> Replica ──> KeyValueMachine
 //   tick()             ── expired keys ──> an operation that removes them
-//   end_iteration()    ── sends new proposals, or waits for more (node/delays.hpp)
 //
 // Threads: the loop. Needs: cluster/replica.hpp, kv.hpp, store/storage.hpp.
 #ifndef SESHAT_NODE_SHARD_HPP
@@ -45,8 +44,8 @@ class Shard {
     // Runs `work` on the loop. Any thread.
     std::function<void(std::function<void()>)> post;
     // A keyspace notification, or the message of a script, for the subscribers of this node.
-    std::function<void(const KeyEvent& event, bool is_sharded, std::string_view channel,
-                       std::string_view text)>
+    std::function<void(GroupId group, const KeyEvent& event, bool is_sharded,
+                       std::string_view channel, std::string_view text)>
         notify = {};
   };
 
@@ -72,7 +71,8 @@ class Shard {
     replica_ = std::make_unique<Replica>(id_, config, std::move(restored), request_timeout_ms,
                                          environment);
     last_restored_ = raft().log().last_index();
-    current_at_ms_ = environment_.clock.now_ms();
+    current_at_ms_ = measured_at_ms_ = environment_.clock.now_ms();
+    measured_index_ = raft().last_applied();
   }
   void set_key_event_classes(KeyEventClasses classes) { machine_.set_event_classes(classes); }
 
@@ -88,15 +88,8 @@ class Shard {
               raft().last_applied());
     if (behind_ms() <= kMaxBehindMs) current_at_ms_ = environment_.clock.now_ms();
     remove_expired();
+    measure_load();
   }
-  void end_iteration() { replica_->pump(delays_proposals()); }
-  // Call end_iteration() at this time at the latest, so that delayed proposals are sent.
-  [[nodiscard]] std::optional<Batching::Clock::time_point> batch_deadline() const {
-    return batching_.until();
-  }
-  // Threads of this machine wait for cores. To save CPU time, writes then wait for each other
-  // (node/delays.hpp).
-  void set_short_of_cpu(bool is_short) { batching_.allow(is_short); }
   // Refuses proposals from now on.
   void begin_stop() { is_stopping_ = true; }
 
@@ -146,7 +139,8 @@ class Shard {
 
   // How many expired keys this node has removed as the leader.
   [[nodiscard]] std::uint64_t keys_expired() const { return expiry_.removed(); }
-  [[nodiscard]] const Batching& batching() const { return batching_; }
+  // How many entries were applied in about the last second.
+  [[nodiscard]] std::uint64_t entries_per_sec() const { return entries_per_sec_; }
   // The highest commit index that this node knows, perhaps beyond the end of its log.
   [[nodiscard]] Index known_commit_index() const {
     return std::max(raft().commit_index(), raft().leader_commit_index());
@@ -166,18 +160,17 @@ class Shard {
     if (!environment_.notify) return;
     for (const KeyEvent& event : events) {
       if (event.index <= last_restored_) continue;
-      visit_notifications(event, machine_.event_classes(),
-                          [&](const auto&... message) { environment_.notify(event, message...); });
+      visit_notifications(event, machine_.event_classes(), [&](const auto&... message) {
+        environment_.notify(id_, event, message...);
+      });
     }
   }
-  [[nodiscard]] bool delays_proposals() {
-    if (!raft().is_leader() || is_stopping_) {
-      batching_.reset();
-      return false;
-    }
-    const Batching::Log log{raft().commit_index().value, raft().handed_out_index().value,
-                            raft().log().last_index().value};
-    return batching_.waits(log, environment_.clock.steady_now());
+  void measure_load() {
+    const std::uint64_t passed_ms = environment_.clock.now_ms() - measured_at_ms_;
+    if (passed_ms < 1000) return;
+    measured_at_ms_ += passed_ms;
+    const Index before = std::exchange(measured_index_, raft().last_applied());
+    entries_per_sec_ = (measured_index_ - before) * 1000 / passed_ms;
   }
   // A few hundred keys at a time.
   void remove_expired() {
@@ -206,10 +199,12 @@ class Shard {
   std::unique_ptr<Replica> replica_;
   mutable LeaderClock leader_clock_;
   Expiry expiry_;
-  Batching batching_;  // used while this node leads
   ApplyLag lag_;
   Index last_restored_;              // the end of the log when this node started
   std::uint64_t current_at_ms_ = 0;  // when this node last knew what has changed
+  std::uint64_t measured_at_ms_ = 0;
+  Index measured_index_;
+  std::uint64_t entries_per_sec_ = 0;
   bool is_stopping_ = false;
   bool writes_paused_ = false;
 };

@@ -68,6 +68,7 @@ void describe(auto& field, Is<Hello> auto& hello) {
   field(14, hello.to);
   field(15, hello.log_is_empty);
   field(16, hello.http_addr, kMaxAddr);
+  field(17, hello.shards);
 }
 
 void describe(auto& field, Is<HelloReply> auto& reply) {
@@ -104,6 +105,7 @@ void describe(auto& field, Is<NodeStatus> auto& status) {
   field(2, status.version, kMaxVersionText);
   field(3, status.groups, kMaxIds);
   field(4, status.max_script_memory_bytes);
+  field(5, status.declines_to_lead);
 }
 
 void describe(auto& field, Is<ForwardedRequest> auto& request) {
@@ -143,6 +145,7 @@ void describe(auto& field, Is<PublishedPart> auto& published) {
   field(5, published.offset);
   field(6, published.part);
   field(7, published.after_entry);
+  field(8, published.after_group);
 }
 
 void describe(auto& field, Is<JoinRequest> auto& request) { field(1, request.hello); }
@@ -151,6 +154,7 @@ void describe(auto& field, Is<AdminRequest> auto& request) {
   field(1, request.action);
   field(2, request.node);
   field(3, request.force);
+  field(4, request.shard);
 }
 
 void describe(auto& field, Is<CallRequest> auto& request) {
@@ -469,6 +473,7 @@ void describe(auto& field, Is<CallReply> auto& reply) {
   field(3, reply.leader_addr, kMaxAddr);
   field(4, reply.client_addr, kMaxAddr);
   field(5, reply.membership);
+  field(6, reply.shards);
 }
 
 inline void encode(const CallRequest& request, std::string& out) { append(out, request); }
@@ -479,7 +484,7 @@ inline Result<CallRequest> decode_call_request(std::string_view bytes) {
     return detail::undecodable("CallRequest", "it is incomplete or damaged");
   }
   const AdminAction action = request.admin ? request.admin->action : AdminAction::kLeave;
-  if (action < AdminAction::kLeave || action > AdminAction::kSnapshot) {
+  if (action < AdminAction::kLeave || action > AdminAction::kPreferLeader) {
     return detail::undecodable("CallRequest", "its action is unknown");
   }
   if (request.join) detail::complete(request.join->hello);

@@ -572,6 +572,7 @@ inline void PeerLink::take_published(Frame& frame, std::size_t& size_bytes) {
     const Published& next = published_.front();
     PublishedPart part{next.kind, next.number, next.channel_size_bytes};
     part.after_entry = next.after_entry;
+    part.after_group = next.after_group;
     room_bytes -= kHeadBytes;
     size_bytes += kHeadBytes;
     if (next.body) {

@@ -204,6 +204,46 @@ inline void status(const LocalCall& call) {
   for (const StatusRow& row : rows) detail::write_row(row, reply);
 }
 
+// ---- SHARDS, FORWARD ----------------------------------------------------------------------------
+
+// Replies with an array of maps, one for each shard. Keys, bytes and writes are those of the
+// replica on this node.
+inline void shards(const LocalCall& call) {
+  const Topology topology = call.server.topology();
+  const auto known = [](NodeId node) {
+    return node == NodeId{} ? std::nullopt : std::optional(node.value);
+  };
+  resp::Writer reply = call.reply();
+  reply.array(topology.shards.size());
+  for (const ClusterShard& shard : topology.shards) {
+    const ShardUsage usage = call.server.usage_of(shard.id);
+    reply.map(10);
+    reply.field("shard", shard.id.value);
+    reply.field("first-slot", shard.slots.front().first);
+    reply.field("last-slot", shard.slots.back().last);
+    std::vector<std::uint32_t> databases;
+    for (std::uint32_t i = 1; i < call.session.databases; ++i) {
+      if (call.server.layout().shard_of(i, 0) == shard.id) databases.push_back(i);
+    }
+    reply.bulk("databases");
+    reply.array(databases.size());
+    for (const std::uint32_t database : databases) reply.integer(database);
+    detail::number_if(reply, "leader", known(shard.is_led ? shard.leader : NodeId{}));
+    detail::number_if(reply, "preferred-leader", known(shard.preferred_leader));
+    reply.bulk("replicas");
+    reply.array(shard.replicas.size());
+    for (const NodeId node : shard.replicas) reply.integer(node.value);
+    reply.field("keys", usage.keys);
+    reply.field("bytes", usage.size_bytes);
+    reply.field("writes-per-sec", usage.writes_per_sec);
+  }
+}
+
+inline void forward(const LocalCall& call) {
+  call.session.is_forwarded = true;
+  call.reply().simple_string("OK");
+}
+
 // ---- Changes ------------------------------------------------------------------------------------
 
 namespace detail {
@@ -238,7 +278,13 @@ inline std::optional<std::string> promote(Args args, AdminRequest& request) {
 }
 
 inline std::optional<std::string> transfer_leader(Args args, AdminRequest& request) {
-  return detail::node_request(args, AdminAction::kTransferLeader, false, request);
+  if (args.size() == 2)
+    return detail::node_request(args, AdminAction::kTransferLeader, false, request);
+  const bool names_shard = args.size() == 4 && equals_ignoring_case(args[2], "shard");
+  const auto shard = names_shard ? parse_number<std::uint64_t>(args[3]) : std::nullopt;
+  if (!shard) return "ERR syntax error: SESHAT.TRANSFER-LEADER node-id [SHARD shard]";
+  request.shard = GroupId{*shard};
+  return detail::node_request(args.first(2), AdminAction::kPreferLeader, false, request);
 }
 
 inline std::optional<std::string> snapshot(Args, AdminRequest& request) {
@@ -267,13 +313,22 @@ inline void backup(const LocalCall& call) {
 }
 
 inline void reply_backup(const backup::Info& info, resp::Writer& reply) {
-  reply.map(6);
+  reply.map(info.shards.empty() ? 6 : 7);
   reply.field("cluster", info.cluster_id);
   reply.field("index", info.index);
   reply.field("term", info.term);
   reply.field("taken-at-ms", info.taken_at_ms);
   reply.field("keys", info.key_count);
   reply.field("version", info.version);
+  if (info.shards.empty()) return;
+  reply.bulk("shards");
+  reply.array(info.shards.size());
+  for (const backup::ShardPosition& position : info.shards) {
+    reply.map(3);
+    reply.field("shard", position.shard);
+    reply.field("index", position.index);
+    reply.field("term", position.term);
+  }
 }
 
 // ---- Permissions, answers of the cluster --------------------------------------------------------
@@ -380,6 +435,9 @@ inline constexpr auto kTable = std::to_array<Command>({
      .complexity = "O(N) where N is the number of keys, for all calls together",
      .summary = "Reads all keys as they were at one moment, in several steps",
      .arguments = "(step: BEGIN | READ | END)", .kind = CommandKind::kBackup},
+    {.name = "seshat.forward", .local = &forward, .arity = 1, .flags = kAbout | kNoScript | kFast,
+     .group = "connection", .since = "0.4.0", .complexity = "O(1)",
+     .summary = "Forwards the requests of this connection to their leaders, instead of MOVED"},
     {.name = "seshat.leave", .admin = &leave, .arity = -2, .flags = kAdminOfCluster,
      .group = "server", .since = "0.2.0",
      .complexity = "Waits for two changes of the configuration of each group",
@@ -391,6 +449,9 @@ inline constexpr auto kTable = std::to_array<Command>({
      .group = "server", .since = "0.2.0",
      .complexity = "Waits for two changes of the configuration of each group",
      .summary = "Makes a learner a voter", .arguments = "node-id [FORCE]"},
+    {.name = "seshat.shards", .local = &shards, .arity = 1, .flags = kAdminOfCluster,
+     .group = "server", .since = "0.4.0", .complexity = "O(N) where N is the number of shards",
+     .summary = "Lists the shards with their leaders, sizes and load"},
     {.name = "seshat.snapshot", .admin = &snapshot, .arity = 1, .flags = kAdminOfCluster,
      .group = "server", .since = "0.2.0",
      .complexity = "O(N) where N is the number of keys, in the background",
@@ -403,10 +464,11 @@ inline constexpr auto kTable = std::to_array<Command>({
      .complexity = "Depends on subcommand.",
      .summary = "A container for commands about where requests spend their time",
      .subcommands = kTraceCommands},
-    {.name = "seshat.transfer-leader", .admin = &transfer_leader, .arity = 2,
+    {.name = "seshat.transfer-leader", .admin = &transfer_leader, .arity = -2,
      .flags = kAdminOfCluster, .group = "server", .since = "0.2.0",
      .complexity = "Waits for an election in each group",
-     .summary = "Makes a member the leader of all groups", .arguments = "node-id"},
+     .summary = "Makes a member the leader, or that of one of many shards",
+     .arguments = "node-id [SHARD shard=integer]"},
 });
 // clang-format on
 

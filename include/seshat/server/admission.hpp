@@ -27,6 +27,8 @@
 #include "seshat/server/connection_commands.hpp"
 #include "seshat/server/control.hpp"
 #include "seshat/server/requests.hpp"
+#include "seshat/server/routing.hpp"
+#include "seshat/server/spread_request.hpp"
 
 namespace seshat {
 
@@ -55,7 +57,7 @@ class Admission {
       }
     }
     if (command_ != nullptr && waits_for_ == WaitsFor::kNothing) {
-      waits_for_ = why_delayed(*command_);
+      waits_for_ = why_delayed(*command_, args);
       const bool may_publish = command_->has(kPublishes) || command_->has(kScripting) ||
                                command_->kind == CommandKind::kExec;
       if (may_publish && waits_for_ == WaitsFor::kNothing) waits_for_ = order_messages(*command_);
@@ -91,7 +93,7 @@ class Admission {
  private:
   enum class WaitsFor : std::uint8_t { kNothing, kReads, kReplies, kSlowWrites, kPause };
 
-  [[nodiscard]] WaitsFor why_delayed(const Command& command) const {
+  [[nodiscard]] WaitsFor why_delayed(const Command& command, Args args) const {
     const bool depends_on_reply =
         requests_.selects_under_way > 0 || requests_.repeats_write() || requests_.is_blocked();
     if (depends_on_reply) return WaitsFor::kReplies;
@@ -105,11 +107,12 @@ class Admission {
     if (may_write && !requests_.slow_writes.has_room(command) && !session_.queues(command)) {
       return WaitsFor::kSlowWrites;
     }
-    const bool is_delayed = access_.delays(may_write) || (may_write && store_.pause_if_full()) ||
-                            (access_.awaits_leader && needs_leader(command)) ||
-                            (command.has(kPublishes) && !server_.may_publish()) ||
-                            (subscribes(command) && !server_.hear_other_nodes()) ||
-                            (command.has(kHearsChanges) && !hear_changes());
+    const bool is_delayed =
+        access_.delays(may_write) ||
+        ((may_write || access_.awaits_leader) && awaits_group(command, args, may_write)) ||
+        (command.has(kPublishes) && !server_.may_publish()) ||
+        (subscribes(command) && !server_.hear_other_nodes()) ||
+        (command.has(kHearsChanges) && !hear_changes());
     return is_delayed ? WaitsFor::kPause : WaitsFor::kNothing;
   }
   [[nodiscard]] bool subscribes(const Command& command) const {
@@ -149,19 +152,39 @@ class Admission {
     unsent_.with_reply = unsent_.with_reply || next.with_reply;
     return WaitsFor::kNothing;
   }
+  // Whether a group of the request has a full log, or elects a leader. Other groups do not matter.
+  [[nodiscard]] bool awaits_group(const Command& command, Args args, bool may_write) const {
+    const auto awaits = [&](const Route& to) {
+      return (may_write && store_.pause_if_full(to.group)) ||
+             (access_.awaits_leader && store_.awaits_leader(to.group) && needs_leader(command, to));
+    };
+    const ShardLayout layout = requests_.layout;
+    if (!layout.has_many()) return awaits({kFirstDataGroup});
+    if (command.group == "sentinel" || SpreadRequest::is_needed(requests_, command, args)) {
+      return std::ranges::any_of(
+          SpreadRequest::possible_groups(layout, command, args),
+          [&](GroupId group) { return awaits({.group = group, .is_forwarded = true}); });
+    }
+    Router router(layout, session_);
+    command.kind == CommandKind::kExec ? router.add(session_.transaction)
+                                       : router.add(command, args);
+    return router.error().empty() && awaits(router.route());
+  }
   // Whether the request must wait during an election. A client that can be redirected repeats its
   // requests itself. Clients of Redis Sentinel want to know the new leader, not the last one.
-  [[nodiscard]] bool needs_leader(const Command& command) const {
+  [[nodiscard]] bool needs_leader(const Command& command, const Route& to) const {
     if (command.group == "sentinel") return true;
     const bool touches_keys = command.is_write() || command.kind == CommandKind::kExec ||
                               (command.is_read() && !session_.read_only);
-    return touches_keys && !session_.queues(command) && store_.forwards(session_.follows_moved);
+    return touches_keys && !session_.queues(command) && requests_.forwards(to);
   }
   // Whether the store reports all changes from now on. False: it does so after the entries that it
   // is applying now.
   [[nodiscard]] bool hear_changes() const {
-    const std::optional<GroupId> group = store_.group_of(0);  // today, it has all slots
-    const bool hears_all = !group || store_.report_changed_keys(*group);
+    bool hears_all = true;
+    for (const GroupId shard : requests_.layout.shards()) {
+      hears_all = store_.report_changed_keys(shard) && hears_all;
+    }
     if (!hears_all) server_.tracked_keys.awaits_reports = true;
     return hears_all;
   }
@@ -187,7 +210,7 @@ class Admission {
   }
   // If there is no leader, the error says that instead.
   [[nodiscard]] std::string why_users_unknown() const {
-    std::string text = store_.refusal_text(0, Refusal::kNoQuorum, session_.by_tls);
+    std::string text = store_.refusal_text(kFirstDataGroup, 0, Refusal::kNoQuorum, session_.by_tls);
     return text.starts_with("MOVED ") ? std::string(connection_commands::kUsersUnknownText) : text;
   }
 

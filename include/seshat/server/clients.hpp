@@ -341,7 +341,8 @@ inline Clients::Clients(Environment environment, const Config& config)
   limits_.max_request_size_bytes = config.limits.max_request_size_bytes;
   limits_.max_transaction_size_bytes = kv::max_transaction_size(limits_.max_value_size_bytes);
   limits_.max_script_memory_bytes = script_memory_bytes(config.storage.memory_mb);
-  limits_.databases = static_cast<std::uint32_t>(config.client.databases);
+  limits_.databases = std::min(static_cast<std::uint32_t>(config.client.databases),
+                               environment_.store.layout().max_databases());
   ends_when_unknown_ = config.client.on_unknown_outcome == Config::OnUnknownOutcome::kDisconnect;
   resp_limits_.max_request_size_bytes = config.limits.max_request_size_bytes;
   if (!environment_.store.check_users()) {

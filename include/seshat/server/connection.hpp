@@ -253,10 +253,12 @@ class Connection {
     const std::size_t waiting = replies_.size();
     const std::size_t output_size = replies_.direct_output().size();
     executor_.execute(command, args);
-    if (replies_.size() > waiting && !replies_.back().is_complete) {
-      replies_.back().timer.emplace(command, args, began_us);
+    Request* begun = replies_.size() > waiting ? &replies_.back() : nullptr;
+    if (begun != nullptr && begun->part != nullptr) begun = &begun->part->whole();
+    if (begun != nullptr && !begun->is_complete) {
+      begun->timer.emplace(command, args, began_us);
       ++server_.stats.in_flight;
-      replies_.back().timer->traced = std::exchange(session_.traced, {});
+      begun->timer->traced = std::exchange(session_.traced, {});
       // It may have used its time on the event loop before it went to another thread.
       if (command.is_read() || command.has(kScripting)) now_us = server_.now_us();
       return;
@@ -264,7 +266,7 @@ class Connection {
     now_us = server_.now_us();
     const std::string_view reply =
         replies_.empty() ? std::string_view(replies_.direct_output()).substr(output_size)
-                         : std::string_view(replies_.back().reply);
+                         : std::string_view((begun != nullptr ? *begun : replies_.back()).reply);
     count_command(server_, session_, command, now_us - began_us, reply,
                   [&] { return logged_arguments(args); });
     if (!session_.traced) return;

@@ -222,9 +222,7 @@ inline void hello(const LocalCall& call) {
   call.session.protocol = options.protocol;
   if (options.name) call.session.name = *options.name;
   const Topology topology = call.server.topology();
-  const bool leads = std::ranges::any_of(topology.shards, [&](const ClusterShard& shard) {
-    return shard.is_led && shard.leader == topology.self;
-  });
+  const bool leads = topology.led_by(topology.self) != nullptr;
   resp::Writer reply = call.reply();
   reply.map(7);
   reply.field("server", "redis");
@@ -283,7 +281,7 @@ inline void reset(const LocalCall& call) {
   begin_as_default(call.session, call.server.access);
   call.session.gave_password = call.session.no_evict = call.session.replies_off = false;
   call.session.is_monitor = false;
-  call.session.read_only = call.session.follows_moved = false;
+  call.session.read_only = call.session.follows_moved = call.session.is_forwarded = false;
   call.session.database = 0;
   call.session.transaction.end();
   call.server.subscriptions.remove_all(call.session.id, call.session.subscriber);

@@ -24,6 +24,7 @@
 #include "seshat/cluster/raft_events.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/format/shard_layout.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/permissions.hpp"
 #include "seshat/kv/replicated_store.hpp"
@@ -51,6 +52,8 @@ struct Session {
   std::uint32_t databases = kDatabases;  // how many it may select (client.databases)
   bool read_only = false;                // READONLY
   bool follows_moved = false;            // CLUSTER SLOTS, SHARDS or NODES: it knows several nodes
+  bool is_forwarded = false;             // SESHAT.FORWARD
+  std::uint64_t written_groups = 0;      // a bit for each group, for WAIT
   bool ends_when_unknown = false;        // client.on_unknown_outcome = "disconnect"
   TransactionQueue transaction;          // MULTI and WATCH
   bool close_after_reply = false;        // QUIT
@@ -115,9 +118,11 @@ class ServerControl {
   // ---- The cluster
   [[nodiscard]] virtual Topology topology() const = 0;
   [[nodiscard]] virtual ClusterStatus cluster_status() const = 0;
+  [[nodiscard]] virtual ShardLayout layout() const { return ShardLayout(); }
+  [[nodiscard]] virtual ShardUsage usage_of(GroupId /*shard*/) const { return {}; }
   // How many other voters are known to have every committed entry on disk; nullopt: this node does
   // not lead.
-  [[nodiscard]] virtual std::optional<std::size_t> caught_up_replicas() const = 0;
+  [[nodiscard]] virtual std::optional<std::size_t> caught_up_replicas(GroupId group) const = 0;
 
   // ---- This node
   // Appends "key:value\r\n" lines of a section of INFO; `section` is one of kInfoSections.
@@ -161,7 +166,7 @@ class ServerControl {
   // Sends a message to the subscribers of all nodes. Returns how many clients of this node get it.
   virtual std::size_t publish(const PublishedMessage& message) = 0;
   // A script of a client has published in this entry. Later messages follow those.
-  virtual void published_in(Index /*entry*/) {}
+  virtual void published_in(GroupId /*group*/, Index /*entry*/) {}
   // False: earlier messages still wait (server/message_backlog.hpp). Requests that wait for this
   // are tried again later.
   [[nodiscard]] virtual bool may_publish() const { return true; }

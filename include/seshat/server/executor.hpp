@@ -4,6 +4,7 @@
 //   execute() ──> read          read_request.hpp ─────────> ReplyQueue
 //             ──> write         write_request.hpp ────────>     ^
 //             ──> EXEC, script  transaction_request.hpp ────────┤
+//             ──> many shards   spread_request.hpp ─────────────┤
 //             ──> backup        backup_replies.hpp ─────────────┤
 //             ──> a change of users, a question to the cluster ─┤
 //             ──> all others: the server answers at once ───────┘
@@ -32,6 +33,7 @@
 #include "seshat/server/pubsub_commands.hpp"
 #include "seshat/server/read_request.hpp"
 #include "seshat/server/requests.hpp"
+#include "seshat/server/spread_request.hpp"
 #include "seshat/server/transaction_request.hpp"
 #include "seshat/server/write_request.hpp"
 
@@ -92,7 +94,7 @@ class Executor {
       case CommandKind::kRead:
       case CommandKind::kScan:
       case CommandKind::kWatch:
-        return reads_.run(command, args);
+        return run_read(command, args);
       case CommandKind::kWrite:
         return run_write(command, args);
       case CommandKind::kAdmin:
@@ -109,8 +111,7 @@ class Executor {
         if (session.wants_only_dump) return run_sync(command);
         break;
       case CommandKind::kCountSubscribers:
-        if (pubsub_commands::counts_subscribers(args) &&
-            requests_.host.store().forwards(session.follows_moved)) {
+        if (pubsub_commands::counts_subscribers(args) && requests_.forwards()) {
           return count_subscribers(command, args);
         }
         break;
@@ -162,10 +163,16 @@ class Executor {
     };
     requests_.reply_at_once(run, command.has(kNotice));
   }
+  void run_read(const Command& command, Args args) {
+    if (is_spread(command, args)) return run_parts(command, args);
+    if (const std::optional<Route> to = requests_.route(command, args))
+      reads_.run(command, args, *to);
+  }
   void run_write(const Command& command, Args args) {
-    if (const Command* reads = kv::read_form(command, args)) return reads_.run(*reads, args);
-    const std::optional<Route> to = requests_.route(command, args);
-    if (!to) return;
+    if (const Command* reads = kv::read_form(command, args)) return run_read(*reads, args);
+    const bool has_parts = is_spread(command, args);
+    const std::optional<Route> to = has_parts ? std::nullopt : requests_.route(command, args);
+    if (!to && !has_parts) return;
     if (command.has(kDenyOom) && requests_.host.store().disk_is_full()) {
       return requests_.reply_error(kDiskFull);
     }
@@ -174,8 +181,20 @@ class Executor {
     if (!problem.empty()) {
       return requests_.reply_at_once([&](std::string& out) { out += problem; });
     }
-    command.has(kScripting) ? transactions_.run_script(command, args, *to)
-                            : writes_.run(command, args, *to);
+    has_parts ? run_parts(command, args) : propose(command, args, *to);
+  }
+  void propose(const Command& command, Args args, const Route& to) {
+    command.has(kScripting) ? transactions_.run_script(command, args, to)
+                            : writes_.run(command, args, to);
+  }
+  [[nodiscard]] bool is_spread(const Command& command, Args args) const {
+    return requests_.layout.has_many() && SpreadRequest::is_needed(requests_, command, args);
+  }
+  void run_parts(const Command& command, Args args) {
+    if (command.reach == Reach::kEachKey) ++requests_.host.control().stats.cross_slot_commands;
+    requests_.add<SpreadRequest>(&command, 0).run(args, [&](Args own, const Route& to) {
+      command.is_read() ? reads_.run(command, own, to) : propose(command, own, to);
+    });
   }
   // This client sees the cluster as one server, so the counts of all nodes are added up.
   void count_subscribers(const Command& command, Args args) {
@@ -215,10 +234,9 @@ class Executor {
     operation.type = OperationType::kUsers;
     operation.arguments.assign(arguments.begin(), arguments.end());
     if (!requests_.check_known_to_all(operation.type)) return;
-    const std::optional<Route> to = requests_.route(command, args);  // the group of slot 0
-    if (!to) return;
     auto& request = requests_.add<UsersRequest>(&command, TransactionQueue::size_of(args));
-    request.route = *to;
+    request.route = {.group = kFirstDataGroup,
+                     .is_forwarded = requests_.layout.has_many() || requests_.session.is_forwarded};
     request.propose(std::move(operation));
   }
   void run_backup(const Command& command, admin_commands::BackupStep step) {

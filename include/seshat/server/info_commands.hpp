@@ -85,6 +85,7 @@ inline void append_stats(const ServerControl& server, std::uint64_t keys_expired
   line(out, "acl_access_denied_channel", denials.count("channel"));
   line(out, "keyspace_hits", stats.keyspace_hits);
   line(out, "keyspace_misses", stats.keyspace_misses);
+  line(out, "cross_slot_commands", stats.cross_slot_commands);
   const Subscriptions& subscriptions = server.subscriptions;
   line(out, "pubsub_channels", subscriptions.count(SubscriptionKind::kChannel));
   line(out, "pubsub_patterns", subscriptions.count(SubscriptionKind::kPattern));
@@ -176,21 +177,26 @@ inline const ClusterShard* shard_of(const Topology& topology, NodeId node) {
   return nullptr;
 }
 
-inline std::string slots_text(const ClusterShard& shard) {
+// Of all shards that the node leads; empty: it leads none.
+inline std::string slots_text(const Topology& topology, NodeId node) {
   std::string text;
-  for (const SlotRange& range : shard.slots) {
-    text += " " + std::to_string(range.first);
-    if (range.last != range.first) text += "-" + std::to_string(range.last);
+  for (const ClusterShard& shard : topology.shards) {
+    if (shard.leader != node) continue;
+    for (const SlotRange& range : shard.slots) {
+      text += " " + std::to_string(range.first);
+      if (range.last != range.first) text += "-" + std::to_string(range.last);
+    }
   }
   return text;
 }
 
 // A line of CLUSTER NODES: id, ip:port@peer port, flags, its master, ping, pong, epoch, link,
-// slots.
+// slots. A node that leads no shard is a replica of the leader of its first shard.
 inline std::string node_line(const Topology& topology, const ClusterNode& node,
                              const Session& session) {
   const ClusterShard* shard = shard_of(topology, node.id);
-  const bool leads = shard != nullptr && shard->leader == node.id;
+  const std::string slots = slots_text(topology, node.id);
+  const bool leads = !slots.empty();
   const bool self = node.id == topology.self;
   const bool up = self || node.connected;
   std::string line = cluster_node_name(node.id) + " " + node.host + ":" +
@@ -203,7 +209,7 @@ inline std::string node_line(const Topology& topology, const ClusterNode& node,
                                                                  : cluster_node_name(shard->leader);
   line += " 0 0 " + std::to_string(topology.epoch.value);
   line += up ? " connected" : " disconnected";
-  return line + (leads ? slots_text(*shard) : "") + "\n";
+  return line + slots + "\n";
 }
 
 inline void slots_node(const ClusterNode& node, const Session& session, resp::Writer& reply) {
@@ -299,8 +305,8 @@ inline void cluster_shards(const LocalCall& call) {
     reply.array(nodes.size());
     for (const ClusterNode* node : nodes) {
       const bool up = node->connected || node->id == topology.self;
-      detail::shards_node(*node, node->id == shard.leader, up, replication_offset(status, node->id),
-                          reply);
+      detail::shards_node(*node, node->id == shard.leader, up,
+                          replication_offset(status, node->id, shard.id), reply);
     }
   }
 }
@@ -312,11 +318,13 @@ inline constexpr auto kClusterCommands = std::to_array<Command>({
     {.name = "cluster|countkeysinslot", .read = &key_commands::count_keys_in_slot, .arity = 3,
      .flags = kStale | kReadOnly | kNoMulti, .group = "cluster", .since = "3.0.0",
      .complexity = "O(N) where N is the number of keys in the slot",
-     .summary = "Counts the keys in a slot", .arguments = "slot", .kind = CommandKind::kScan},
+     .summary = "Counts the keys in a slot", .arguments = "slot", .kind = CommandKind::kScan,
+     .reach = Reach::kSlot},
     {.name = "cluster|getkeysinslot", .read = &key_commands::get_keys_in_slot, .arity = 4,
      .flags = kStale | kReadOnly | kNoMulti, .group = "cluster", .since = "3.0.0",
      .complexity = "O(N) where N is the number of keys asked for",
-     .summary = "Lists keys in a slot", .arguments = "slot count", .kind = CommandKind::kScan},
+     .summary = "Lists keys in a slot", .arguments = "slot count", .kind = CommandKind::kScan,
+     .reach = Reach::kSlot},
     {.name = "cluster|info", .local = &cluster_info, .arity = 2, .flags = kStale,
      .group = "cluster", .since = "3.0.0", .complexity = "O(1)",
      .summary = "Describes the state of the cluster"},

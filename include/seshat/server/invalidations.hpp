@@ -49,28 +49,18 @@ class Invalidations {
 
   // Tells clients about the entries that were applied since the last call. Call it after the
   // waiters of these entries were called.
-  // Today, one group has all slots.
   void serve(ReplicatedStore& store) {
-    const std::optional<GroupId> group = store.group_of(0);
-    if (!group) return;
+    if (shards_.empty()) shards_ = store.layout().shards();
     if (!held_.empty()) send_held();
     if (tracked_.clients().empty()) {
       tracked_.forget_writers();
       tracked_.forget_all();
       tracked_.uncacheable.clear();
-      if (!tracked_.awaits_reports) store.ignore_changed_keys(*group);
+      if (tracked_.awaits_reports) return;
+      for (const GroupId shard : shards_) store.ignore_changed_keys(shard);
       return;
     }
-    const ChangedKeys changed = store.take_changed_keys(*group);
-    const auto tell_clients = [&](const StaleKeys& stale, const TrackedKeys::ClientIds& ids) {
-      tell(*group, stale, ids);
-    };
-    if (changed.has_all()) {
-      tell_all();
-    } else if (!changed.empty()) {
-      tracked_.forget(changed, tell_clients);
-    }
-    tracked_.make_room(tell_clients);
+    for (const GroupId shard : shards_) tell_changes(shard, store.take_changed_keys(shard));
     tracked_.forget_writers();
     for (const auto& [client, key] : std::exchange(kept_, {})) tracked_.remember(client, key);
     if (!tracked_.uncacheable.empty()) tell_uncacheable();
@@ -80,6 +70,17 @@ class Invalidations {
   // One message in each form; null until a client needs it.
   using Texts = std::array<SharedText, 2>;
 
+  void tell_changes(GroupId shard, const ChangedKeys& changed) {
+    const auto tell_clients = [&](const StaleKeys& stale, const TrackedKeys::ClientIds& ids) {
+      tell(shard, stale, ids);
+    };
+    if (changed.has_all()) {
+      tell_all();
+    } else if (!changed.empty()) {
+      tracked_.forget(changed, tell_clients);
+    }
+    tracked_.make_room(tell_clients);
+  }
   void tell_all() {
     tracked_.forget_all();
     Texts texts;
@@ -172,6 +173,7 @@ class Invalidations {
 
   TrackedKeys& tracked_;
   Host& host_;
+  std::vector<GroupId> shards_;
   std::vector<Held> held_;
   // Keys that clients have changed themselves (NOLOOP). These clients still cache them.
   std::vector<std::pair<std::uint64_t, std::string>> kept_;

@@ -223,11 +223,28 @@ inline void time(const LocalCall& call) {
   reply.bulk(std::to_string(now_us % 1'000'000));
 }
 
+// With many shards: the lowest number of those that the client has written to. Of a shard that
+// another node leads, this node knows only that a majority has the entries.
+inline std::optional<std::size_t> caught_up_replicas(const LocalCall& call) {
+  const ShardLayout layout = call.server.layout();
+  if (!layout.has_many()) return call.server.caught_up_replicas(kFirstDataGroup);
+  std::optional<std::size_t> lowest;
+  const std::uint64_t written = call.session.written_groups >> kFirstOfManyShards.value;
+  for (const ClusterShard& shard : call.server.topology().shards) {
+    const bool counts = written == 0 || (call.session.written_groups >> shard.id.value & 1) != 0;
+    if (!counts) continue;
+    const std::size_t count =
+        call.server.caught_up_replicas(shard.id).value_or(shard.replicas.size() / 2);
+    lowest = std::min(lowest.value_or(count), count);
+  }
+  return lowest;
+}
+
 // WAIT numreplicas timeout. Connection runs it after all earlier replies, and writes are
 // acknowledged only when a majority has them on disk. So there is nothing left to wait for. The
 // reply is the number of other voters that are known to have every committed entry.
 inline void wait(const LocalCall& call) {
-  const std::optional<std::size_t> replicas = call.server.caught_up_replicas();
+  const std::optional<std::size_t> replicas = caught_up_replicas(call);
   if (!replicas) {
     return call.reply().error(
         "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if "

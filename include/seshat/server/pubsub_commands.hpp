@@ -107,7 +107,8 @@ inline void unsubscribe(const LocalCall& call, SubscriptionKind kind) {
 
 inline void publish(const LocalCall& call, bool is_sharded) {
   if (call.args[1].size() > kMaxChannelBytes) return call.reply().error(kChannelTooLarge);
-  const std::size_t receivers = call.server.publish({call.args[1], call.args[2], is_sharded});
+  const std::size_t receivers =
+      call.server.publish({call.args[1], call.args[2], is_sharded, {}, call.session.database});
   call.reply().integer(receivers);
 }
 

@@ -39,7 +39,7 @@ class Reads {
  public:
   explicit Reads(Requests& requests) : requests_(requests) {}
 
-  void run(const Command& command, Args args);
+  void run(const Command& command, Args args, const Route& to);
   // Returns kFound if `reply` is complete. A large read would delay heartbeats, so it counts as
   // kNotInMemory. `next_args` and `has_waited` as in ReadCall.
   [[nodiscard]] Lookup look_up_cached(const Command& command, const Route& route, Args args,
@@ -169,12 +169,10 @@ inline int first_key_of(const Command& command) {
 
 // ---- Reads --------------------------------------------------------------------------------------
 
-inline void Reads::run(const Command& command, Args args) {
-  const std::optional<Route> to = requests_.route(command, args);
-  if (!to) return;
+inline void Reads::run(const Command& command, Args args, const Route& to) {
   ConnectionHost& host = requests_.host;
-  const bool is_readable = host.store().readable(to->group, requests_.last_write(to->group),
-                                                 requests_.session.read_only);
+  const bool is_readable =
+      host.store().readable(to.group, requests_.last_write(to.group), requests_.session.read_only);
   const bool is_watch = command.kind == CommandKind::kWatch;
   if (is_watch && !check_watch(args.size() - 1)) return;
   const std::optional<std::uint64_t> wait_ms = wait_ms_of(requests_, command, args);
@@ -184,7 +182,7 @@ inline void Reads::run(const Command& command, Args args) {
   Lookup lookup = Lookup::kFound;
   if (is_readable && is_usual && requests_.replies.empty()) {
     resp::Writer reply(requests_.replies.direct_output(), requests_.session.protocol);
-    lookup = look_up_cached(command, *to, args, reply);
+    lookup = look_up_cached(command, to, args, reply);
     if (lookup == Lookup::kFound) return;
   }
   const std::size_t args_bytes = TransactionQueue::size_of(args);
@@ -195,7 +193,7 @@ inline void Reads::run(const Command& command, Args args) {
   }
   ReadRequest& request =
       waiting ? *waiting : requests_.add<ReadRequest>(&command, args_bytes, values, *this);
-  request.route = *to;
+  request.route = to;
   request.args.assign(args.begin(), args.end());
   requests_.replies.set_memory(request, args_bytes);
   ++requests_.reads_under_way;
@@ -203,7 +201,7 @@ inline void Reads::run(const Command& command, Args args) {
   if (waiting != nullptr) {
     waiting->begin(*wait_ms);
     // Changes of keys are reported completely only after another log entry.
-    if (!host.store().report_gained_keys(to->group)) return request.wait_for_time();
+    if (!host.store().report_gained_keys(to.group)) return request.wait_for_time();
   } else {
     requests_.keep_before_messages(request);
   }
@@ -252,6 +250,7 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
   call.numbers = &numbers;
   if (command.has(kScripting)) {
     call.permissions = requests_.permissions();
+    call.scope = route.scope;
     call.max_script_memory_bytes = host.limits().max_script_memory_bytes;
   }
   Lookup lookup = command.read(call, reply);
@@ -356,6 +355,7 @@ inline void ReadRequest::read_from_disk(View view) {
     call.uses = uses;
     call.numbers = &numbers;
     call.permissions = permissions;
+    call.scope = route.scope;
     call.max_script_memory_bytes = script_bytes;
     call.is_frozen = view == View::kSnapshot;
     const Lookup lookup = command->read(call, to);
@@ -403,9 +403,9 @@ inline void ReadRequest::failed(Refusal refusal) {
   // The entry that a read waited for changes no key, so its outcome does not matter.
   if (refusal == Refusal::kUnknown) refusal = Refusal::kNotLeader;
   if (keep_waiting(refusal)) return;
-  const Session& session = requests.session;
-  const bool may_repeat = refusal == Refusal::kNotLeader && !session.read_only &&
-                          requests.host.store().forwards(session.follows_moved);
+  const bool is_asked_here = requests.session.read_only && !route.is_forwarded;
+  const bool may_repeat =
+      refusal == Refusal::kNotLeader && !is_asked_here && requests.forwards(route);
   if (!requests.repeat_later(*this, may_repeat)) refuse(refusal);
 }
 

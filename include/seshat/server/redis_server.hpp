@@ -98,6 +98,7 @@ class RedisServer final : public Server,
     });
   }
   void stop() override;
+  [[nodiscard]] bool must_reopen() const override { return must_reopen_; }
 
  private:
   static constexpr std::uint64_t kShutdownTimeoutMs = 5000;
@@ -143,14 +144,12 @@ class RedisServer final : public Server,
     batch_timer_.start_at(until, [this] { batch_timer_is_set_ = false; });
   }
   // Updates access.awaits_leader. When an election has ended, or has taken too long, the requests
-  // that waited for it continue. Announces a new leader to clients of Redis Sentinel.
+  // that waited for it continue.
   void note_election() {
     const bool awaited = std::exchange(access.awaits_leader, node_->await_leader());
     if (awaited && !access.awaits_leader) clients_->resume_paused();
-    const NodeId leader = node_->leader();
-    if (leader != NodeId{} && leader != master_changes.leader()) announce(leader);
   }
-  void announce(NodeId leader);
+  void announce_leaders();
 
   // ---- EventLoop::Owner
   [[nodiscard]] std::uint64_t clock_ms() const override { return node_->clock().now_ms(); }
@@ -178,7 +177,7 @@ class RedisServer final : public Server,
     return access.has_refused_requests ? std::min(interval_ms, kTickIntervalMs) : interval_ms;
   }
   [[nodiscard]] bool is_done() const override {
-    if (node_->failure()) return true;
+    if (node_->failure() || node_->must_reopen()) return true;
     if (!is_shutting_down) return false;
     return clock_ms() >= shutdown_deadline_ms_ || (clients_->are_served() && node_->may_stop());
   }
@@ -189,8 +188,10 @@ class RedisServer final : public Server,
   // ---- ServerControl
   [[nodiscard]] Topology topology() const override { return node_->topology(); }
   [[nodiscard]] ClusterStatus cluster_status() const override { return node_->cluster_status(); }
-  [[nodiscard]] std::optional<std::size_t> caught_up_replicas() const override {
-    return node_->caught_up_replicas();
+  [[nodiscard]] ShardLayout layout() const override { return node_->layout(); }
+  [[nodiscard]] ShardUsage usage_of(GroupId shard) const override { return node_->usage_of(shard); }
+  [[nodiscard]] std::optional<std::size_t> caught_up_replicas(GroupId group) const override {
+    return node_->caught_up_replicas(group);
   }
   void begin_save() override { node_->begin_save(); }
   [[nodiscard]] const SaveStatus& save_status() const override { return node_->save_status(); }
@@ -228,11 +229,15 @@ class RedisServer final : public Server,
   }
   void pause_changed() override { clients_->pause_changed(); }
   std::size_t publish(const PublishedMessage& message) override {
+    const GroupId shard =
+        message.database == 0 ? GroupId{} : layout().shard_of(message.database, 0);
     const bool is_next =
-        node_->publishing().publish(message.is_sharded, message.channel, message.text);
+        node_->publishing().publish(message.is_sharded, message.channel, message.text, shard);
     return is_next ? backlog_.deliver(message) : backlog_.count(message);
   }
-  void published_in(Index entry) override { node_->publishing().published_in(entry); }
+  void published_in(GroupId group, Index entry) override {
+    node_->publishing().published_in(group, entry);
+  }
   [[nodiscard]] bool may_publish() const override { return !backlog_.is_busy(); }
   [[nodiscard]] bool hear_other_nodes() override { return node_->publishing().ask_for_all(); }
   void ask_other_nodes(const std::string& question,
@@ -297,6 +302,7 @@ class RedisServer final : public Server,
   const std::string run_id_ = random_id();  // shows clients that the node was started again
   bool accepts_clients_ = false;
   bool was_ready_ = false;
+  bool must_reopen_ = false;
   std::string logged_wait_;  // what the node waits for until then
   std::uint64_t logged_wait_ms_ = 0;
   std::uint64_t shutdown_deadline_ms_ = 0;
@@ -450,8 +456,9 @@ inline Result<void> RedisServer::run() {
     flush();
     return Error{*node_->failure()};
   }
+  must_reopen_ = node_->must_reopen() && !is_shutting_down;
   node_.reset();  // returns when everything is on disk
-  logger_.info("stopped");
+  if (!must_reopen_) logger_.info("stopped");
   return {};
 }
 
@@ -478,17 +485,21 @@ inline void RedisServer::flush() {
   if (const auto until = node_->batch_deadline()) await_batch(*until);
 }
 
-// The address of a new member may not be known yet. Then this is called again.
-inline void RedisServer::announce(NodeId leader) {
-  const Topology topology = node_->topology();
-  const ClusterNode* node = topology.find(leader);
-  if (node == nullptr || node->host.empty()) return;
-  const MasterChanges::Texts texts = master_changes.new_leader(*node);
-  for (const std::string& text : texts.plain) {
-    (void)backlog_.deliver({kMasterChannel, text, false, false});
-  }
-  for (const std::string& text : texts.tls) {
-    (void)backlog_.deliver({kMasterChannel, text, false, true});
+// To clients of Redis Sentinel. The address of a new member may not be known before a later tick.
+inline void RedisServer::announce_leaders() {
+  for (GroupId shard = layout().first_shard(); layout().is_shard(shard); ++shard.value) {
+    const NodeId leader = node_->leader(shard);
+    if (leader == NodeId{} || leader == master_changes.leader(shard)) continue;
+    const Topology topology = node_->topology();
+    const ClusterNode* node = topology.find(leader);
+    if (node == nullptr || node->host.empty()) continue;
+    const MasterChanges::Texts texts = master_changes.new_leader(layout(), shard, *node);
+    for (const std::string& text : texts.plain) {
+      (void)backlog_.deliver({kMasterChannel, text, false, false});
+    }
+    for (const std::string& text : texts.tls) {
+      (void)backlog_.deliver({kMasterChannel, text, false, true});
+    }
   }
 }
 
@@ -498,9 +509,8 @@ inline void RedisServer::tick() {
                           cpu_shortage_->measure(CpuShortage::Clock::now()));
   node_->tick();
   note_election();
-  if (!access.awaits_leader && std::exchange(access.has_refused_requests, false)) {
-    clients_->resume_paused();
-  }
+  announce_leaders();
+  if (std::exchange(access.has_refused_requests, false)) clients_->resume_paused();
   stats.sample(now_ms());
   logger_.report_repeats();
   clients_->tick();

@@ -3,6 +3,7 @@
 //   executor.hpp ──> add() ──> a Request in the ReplyQueue ──> finish() ──> its reply is sent
 //                    │
 //                    Request: answered by the server, the cluster, or a backup
+//                    ├── SpreadRequest           server/spread_request.hpp
 //                    ├── ReadRequest             server/read_request.hpp
 //                    └── LoggedRequest           server/write_request.hpp
 //                        ├── WriteRequest
@@ -39,6 +40,7 @@
 #include "seshat/server/blocked_clients.hpp"
 #include "seshat/server/control.hpp"
 #include "seshat/server/reply_queue.hpp"
+#include "seshat/server/routing.hpp"
 #include "seshat/server/slow_log.hpp"
 #include "seshat/slots.hpp"
 
@@ -63,13 +65,6 @@ class ConnectionHost {
   virtual void renew_users() {}
   // Null: requests do not wait for keys here.
   [[nodiscard]] virtual BlockedClients* blocked_clients() { return nullptr; }
-};
-
-// The group and the database that have the keys of a request.
-struct Route {
-  GroupId group;
-  Slot slot = 0;               // of the first key
-  std::uint32_t database = 0;  // that was selected when the request came
 };
 
 // Counts a completed command. `arguments()` returns the arguments for the slow log.
@@ -126,7 +121,20 @@ class CommandTimer {
   KeptArguments arguments_;
 };
 
+class Request;
 class Requests;
+
+// Takes the reply of a request that is a part of another one (server/spread_request.hpp).
+class RequestPart {
+ public:
+  [[nodiscard]] virtual Request& whole() const = 0;
+  // See Requests::is_alone.
+  [[nodiscard]] virtual bool is_alone() const = 0;
+  virtual void done(std::string reply) = 0;
+
+ protected:
+  ~RequestPart() = default;
+};
 
 // A request whose reply can't be sent yet, because it or an earlier reply is not complete.
 class Request : public Waiter, public QueuedReply {
@@ -145,6 +153,7 @@ class Request : public Waiter, public QueuedReply {
   void failed(Refusal /*refusal*/) override {}
   [[nodiscard]] bool wants_reply() const override;
   [[nodiscard]] bool follows_moved() const override;
+  [[nodiscard]] bool is_forwarded() const override { return route.is_forwarded; }
   [[nodiscard]] Traced traced() const override;
 
   // Begins again: a leader was found, or one of the keys that it waits for has changed.
@@ -165,6 +174,8 @@ class Request : public Waiter, public QueuedReply {
   Requests& requests;
   const Command* command;
   Route route;
+  RequestPart* part = nullptr;  // null: the client gets the reply
+  bool is_repeated_write = false;
   WriteMark mark;                     // of a log entry
   int repeats = 0;                    // after the leader has changed
   int waits_for_time = 0;             // how often a read has waited for a key to expire
@@ -244,6 +255,7 @@ class Requests {
       : host(its_host),
         session(its_session),
         replies(its_replies),
+        layout(its_host.store().layout()),
         value_room_(its_host.limits().max_value_size_bytes) {}
   Requests(const Requests&) = delete;
   Requests& operator=(const Requests&) = delete;
@@ -261,17 +273,32 @@ class Requests {
   void reply_error(std::string_view text) {
     reply_at_once([&](std::string& out) { resp::Writer(out, session.protocol).error(text); });
   }
+  // The next request that is added gives its reply to `part`.
+  void begin_part(RequestPart& part) { next_part_ = &part; }
+  // Whether the client waits for no other request, so that this one can be repeated without
+  // changing their order.
+  [[nodiscard]] bool is_alone(const Request& request) const {
+    return request.part != nullptr ? request.part->is_alone() : replies.size() == 1;
+  }
   [[nodiscard]] std::size_t value_room_bytes() const { return value_room_.bytes(); }
 
   // ---- Routing
-  // All keys of a request must be in one group; otherwise it is refused. Commands without a key,
-  // such as DBSIZE, and those with a wrong number of keys go to the group of slot 0, which today
-  // has all slots. nullopt: an error was sent.
+  // See server/routing.hpp. nullopt: an error was sent.
   [[nodiscard]] std::optional<Route> route(const Command& command, Args args) {
-    return route([&](const auto& add) { for_each_key(command, args, add); });
+    return route(Router(layout, session).add(command, args));
   }
-  // The same for the watched keys and the keys of all queued commands.
-  [[nodiscard]] std::optional<Route> route(const TransactionQueue& transaction);
+  [[nodiscard]] std::optional<Route> route(const TransactionQueue& transaction) {
+    return route(Router(layout, session).add(transaction));
+  }
+  // Whether a follower forwards the requests of this client, instead of redirecting it.
+  [[nodiscard]] bool forwards() const {
+    return session.is_forwarded || host.store().forwards(session.follows_moved);
+  }
+  [[nodiscard]] bool forwards(const Route& route) const { return route.is_forwarded || forwards(); }
+  [[nodiscard]] std::string refusal_text(const Route& route, Refusal refusal) const {
+    const std::optional<Slot> slot = route.is_forwarded ? std::nullopt : std::optional(route.slot);
+    return host.store().refusal_text(route.group, slot, refusal, session.by_tls);
+  }
 
   // Whether every member of the cluster can apply such an operation.
   [[nodiscard]] bool is_known_to_all(OperationType type) const {
@@ -293,7 +320,10 @@ class Requests {
     const auto found = last_writes_.find(group);
     return found == last_writes_.end() ? WriteMark{} : found->second;
   }
-  void note_write(GroupId group, WriteMark mark) { last_writes_[group] = mark; }
+  void note_write(GroupId group, WriteMark mark) {
+    last_writes_[group] = mark;
+    session.written_groups |= std::uint64_t{1} << group.value;
+  }
   // The entry may never be committed, so later reads must not wait for it.
   void forget_write(GroupId group, WriteMark mark) {
     if (last_write(group) == mark) last_writes_.erase(group);
@@ -308,7 +338,7 @@ class Requests {
   }
   [[nodiscard]] bool awaits_leader() const { return !leaderless_.empty(); }
   // Whether a write is being repeated. Later requests must come after it.
-  [[nodiscard]] bool repeats_write() const { return repeated_write_ != nullptr; }
+  [[nodiscard]] bool repeats_write() const { return repeated_writes_ != 0; }
 
   // ---- Waiting for keys
   // Whether a request waits for keys, or may begin to. Later ones must come after it.
@@ -352,6 +382,7 @@ class Requests {
   ConnectionHost& host;
   Session& session;
   Replies& replies;
+  const ShardLayout layout;
   // Connection delays some requests while these are not 0.
   std::size_t reads_under_way = 0;
   std::size_t watches_under_way = 0;  // included in reads_under_way
@@ -365,13 +396,12 @@ class Requests {
  private:
   // A request is repeated at once, and then with each tick, because an election takes a while.
   static constexpr int kMaxRepeats = 64;
-  static constexpr std::string_view kNotServed = "CLUSTERDOWN Hash slot not served";
 
-  template <class VisitKeys>
-  [[nodiscard]] std::optional<Route> route(VisitKeys visit_keys);
+  [[nodiscard]] std::optional<Route> route(const Router& router);
 
   std::vector<Request*> leaderless_;  // wait for a leader
-  const Request* repeated_write_ = nullptr;
+  std::size_t repeated_writes_ = 0;
+  RequestPart* next_part_ = nullptr;
   std::map<GroupId, WriteMark> last_writes_;
   ValueRoom value_room_;
 };
@@ -465,8 +495,7 @@ class WaitingRequest final : public Type, private BlockedRequest {
         this->writer().error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
         break;
       case WaitEnd::kRedirected:
-        this->writer().error(requests.host.store().refusal_text(route.slot, Refusal::kNotLeader,
-                                                                requests.session.by_tls));
+        this->writer().error(requests.refusal_text(route, Refusal::kNotLeader));
         break;
       case WaitEnd::kStopping:  // clients then connect to another node
         requests.session.close_after_reply = true;
@@ -477,7 +506,7 @@ class WaitingRequest final : public Type, private BlockedRequest {
   [[nodiscard]] std::uint64_t client_id() const override { return requests.session.id; }
   [[nodiscard]] bool must_leave() const override {
     const bool reads_here = this->is_read() && requests.session.read_only;
-    return !reads_here &&
+    return !reads_here && !route.is_forwarded &&
            requests.host.store().redirects(route.group, requests.session.follows_moved);
   }
 
@@ -508,11 +537,11 @@ inline Traced Request::traced() const { return timer ? timer->traced : requests.
 inline void Request::refuse(Refusal refusal) {
   ConnectionHost& host = requests.host;
   Session& session = requests.session;
-  writer().error(host.store().refusal_text(route.slot, refusal, session.by_tls));
+  writer().error(requests.refusal_text(route, refusal));
   const bool is_unknown = refusal == Refusal::kUnknown || refusal == Refusal::kTimeout;
   // A client that can't be redirected connects to another node when its connection has ended.
-  const bool must_move = refusal == Refusal::kNotLeader && host.control().is_shutting_down &&
-                         host.store().forwards(session.follows_moved);
+  const bool must_move =
+      refusal == Refusal::kNotLeader && host.control().is_shutting_down && requests.forwards(route);
   const bool ends_connection = (is_unknown || must_move) && session.ends_when_unknown;
   // As if the connection had broken before the reply. Earlier replies are still sent.
   if (ends_connection) ends_output = session.close_after_reply = true;
@@ -531,12 +560,13 @@ Type& Requests::add(const Command* command, std::size_t reserved_bytes, std::siz
                   reserved_bytes + values * value_room_.bytes());
   request.reserved_values = values;
   request.is_muted = session.is_muted();
+  request.part = std::exchange(next_part_, nullptr);
   return request;
 }
 
 inline void Requests::finish(Request& request) {
   request.ending();
-  if (repeated_write_ == &request) repeated_write_ = nullptr;
+  if (request.is_repeated_write) --repeated_writes_;
   if (request.timer) {
     request.timer->stop(host.control(), session, request.reply);
     if (request.timer->traced) {
@@ -548,6 +578,13 @@ inline void Requests::finish(Request& request) {
   }
   if (request.reserved_values != 0) {
     value_room_.learn(request.reply.size(), request.reserved_values);
+  }
+  if (RequestPart* const part = request.part) {
+    // The whole request is before it in the queue, so it is not deleted here.
+    part->whole().ends_output = part->whole().ends_output || request.ends_output;
+    std::string reply = std::exchange(request.reply, {});
+    replies.complete(request);
+    return part->done(std::move(reply));
   }
   replies.complete(request);
   host.wants_attention(session.id);
@@ -566,34 +603,12 @@ void Requests::reply_at_once(Write write, bool is_notice) {
 
 // ---- Routing ------------------------------------------------------------------------------------
 
-// `visit_keys(add)` calls add(key) for each key.
-template <class VisitKeys>
-std::optional<Route> Requests::route(VisitKeys visit_keys) {
-  std::optional<Route> found;
-  std::string_view error;
-  const auto add_slot = [&](Slot slot) {
-    const std::optional<GroupId> group = host.store().group_of(slot);
-    if (!group) error = kNotServed;
-    if (found && group != found->group) {
-      error = "CROSSSLOT Keys in request don't hash to the same slot";
-    }
-    if (group && !found) found = Route{*group, slot, session.database};
-  };
-  visit_keys([&](std::string_view key) { add_slot(slot_of(key)); });
-  if (!found && error.empty()) add_slot(0);
-  if (error.empty()) return found;
+inline std::optional<Route> Requests::route(const Router& router) {
+  if (router.crosses_slots()) ++host.control().stats.cross_slot_commands;
+  const std::string_view error = router.error();
+  if (error.empty()) return router.route();
   reply_error(error);
   return std::nullopt;
-}
-
-inline std::optional<Route> Requests::route(const TransactionQueue& transaction) {
-  return route([&](const auto& add) {
-    for (const WatchedKey& watched : transaction.watched()) add(watched.key);
-    for (const auto& [command, words] : transaction.commands()) {
-      const std::vector<std::string_view> args(words.begin(), words.end());
-      for_each_key(*command, args, add);
-    }
-  });
 }
 
 // ---- Waiting ------------------------------------------------------------------------------------
@@ -602,14 +617,16 @@ inline std::optional<Route> Requests::route(const TransactionQueue& transaction)
 inline bool Requests::repeat_later(Request& request, bool may_repeat) {
   if (!may_repeat || host.control().is_shutting_down || is_disconnected) return false;
   if (++request.repeats > kMaxRepeats) return false;
-  if (!request.is_read()) repeated_write_ = &request;
+  if (!request.is_read() && !std::exchange(request.is_repeated_write, true)) ++repeated_writes_;
   AccessControl& access = host.control().access;
-  if (request.repeats == 1 && !access.awaits_leader) {
+  const bool awaits_leader =
+      access.awaits_leader && host.store().awaits_leader(request.route.group);
+  if (request.repeats == 1 && !awaits_leader) {
     host.store().post([&request] { request.run_again(); });
     return true;
   }
   leaderless_.push_back(&request);
-  if (!access.awaits_leader) access.has_refused_requests = true;
+  if (!awaits_leader) access.has_refused_requests = true;
   return true;
 }
 

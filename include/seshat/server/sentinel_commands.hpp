@@ -7,7 +7,8 @@
 // Such a client has a list of Sentinels and asks one of them for the master before it connects.
 // Here every node is a Sentinel, on its port for other clients. There is one master, the leader,
 // and any name stands for it. Only SENTINEL MASTERS is not given a name: it lists
-// client.master_names.
+// client.master_names. With many shards, "db3" stands for the leader of database 3, and a node that
+// leads any shard is a master: it forwards what another node must do.
 //
 // While a leader is being elected, Connection delays these commands, so that the answer is the new
 // leader. Without a majority, there is no master: null, or the flags s_down and o_down. Clients
@@ -40,16 +41,23 @@ namespace detail {
 
 using Fields = std::vector<std::pair<std::string_view, std::string>>;
 
+// The shard that a name of a master stands for.
+inline const ClusterShard& shard_named(const LocalCall& call, const Topology& topology,
+                                       std::string_view name) {
+  static const ClusterShard kNone;
+  const GroupId id = MasterChanges::shard_named(call.server.layout(), name);
+  const auto found = std::ranges::find(topology.shards, id, &ClusterShard::id);
+  return found == topology.shards.end() ? kNone : *found;
+}
+
 // The leader; during an election, the last one. nullptr: no leader or no address is known.
-inline const ClusterNode* last_leader(const Topology& topology) {
-  if (topology.shards.empty()) return nullptr;
-  const ClusterNode* node = topology.find(topology.shards.front().leader);
+inline const ClusterNode* last_leader(const Topology& topology, const ClusterShard& shard) {
+  const ClusterNode* node = topology.find(shard.leader);
   return node == nullptr || node->host.empty() ? nullptr : node;
 }
 
-inline const ClusterNode* leader(const Topology& topology) {
-  const bool is_led = !topology.shards.empty() && topology.shards.front().is_led;
-  return is_led ? last_leader(topology) : nullptr;
+inline const ClusterNode* leader(const Topology& topology, const ClusterShard& shard) {
+  return shard.is_led ? last_leader(topology, shard) : nullptr;
 }
 
 inline bool is_up(const Topology& topology, const ClusterNode& node) {
@@ -96,10 +104,11 @@ inline void add(Fields& fields, Fields more) {
 
 inline void reply_master(const LocalCall& call, const Topology& topology, std::string_view name,
                          resp::Writer& reply) {
-  const ClusterNode* node = last_leader(topology);
+  const ClusterShard& shard = shard_named(call, topology, name);
+  const ClusterNode* node = last_leader(topology, shard);
   const std::size_t followers = others(topology, node == nullptr ? NodeId{} : node->id).size();
   const std::size_t sentinels = others(topology, topology.self).size();
-  const bool is_led = leader(topology) != nullptr;
+  const bool is_led = leader(topology, shard) != nullptr;
   Fields fields =
       describe(call, node, std::string(name), is_led ? "master" : "master,s_down,o_down");
   add(fields, {{"info-refresh", "0"},
@@ -121,8 +130,11 @@ inline void reply_master(const LocalCall& call, const Topology& topology, std::s
 inline void role(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const ClusterStatus status = call.server.cluster_status();
-  const ClusterNode* leader = detail::leader(topology);
-  const auto offset = static_cast<std::int64_t>(replication_offset(status, topology.self));
+  const ClusterShard* const led = topology.led_by(topology.self);
+  const ClusterShard& shard = led != nullptr ? *led : detail::shard_named(call, topology, {});
+  const ClusterNode* leader = detail::leader(topology, shard);
+  const auto offset =
+      static_cast<std::int64_t>(replication_offset(status, topology.self, shard.id));
   resp::Writer reply = call.reply();
   if (leader == nullptr || leader->id != topology.self) {
     reply.array(5);
@@ -142,7 +154,7 @@ inline void role(const LocalCall& call) {
     reply.array(3);
     reply.bulk(follower->host);
     reply.bulk(std::to_string(follower->port_for(call.session.by_tls)));
-    reply.bulk(std::to_string(replication_offset(status, follower->id)));
+    reply.bulk(std::to_string(replication_offset(status, follower->id, shard.id)));
   }
 }
 
@@ -151,7 +163,8 @@ inline void role(const LocalCall& call) {
 inline void get_master_address(const LocalCall& call) {
   call.server.master_changes.add_name(call.args[2]);
   const Topology topology = call.server.topology();
-  const ClusterNode* leader = detail::leader(topology);
+  const ClusterNode* leader =
+      detail::leader(topology, detail::shard_named(call, topology, call.args[2]));
   resp::Writer reply = call.reply();
   if (leader == nullptr) return reply.null_array();
   reply.array(2);
@@ -166,7 +179,11 @@ inline void master(const LocalCall& call) {
 
 inline void masters(const LocalCall& call) {
   const Topology topology = call.server.topology();
-  const std::vector<std::string_view> names = split(call.server.master_names, ", ");
+  const std::vector<std::string_view> given = split(call.server.master_names, ", ");
+  std::vector<std::string> names(given.begin(), given.end());
+  for (std::uint32_t i = 1; call.server.layout().has_many() && i < call.session.databases; ++i) {
+    names.push_back("db" + std::to_string(i));
+  }
   resp::Writer reply = call.reply();
   reply.array(names.size());
   for (const std::string_view name : names) detail::reply_master(call, topology, name, reply);
@@ -175,7 +192,8 @@ inline void masters(const LocalCall& call) {
 inline void replicas(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const ClusterStatus status = call.server.cluster_status();
-  const ClusterNode* leader = detail::last_leader(topology);
+  const ClusterShard& shard = detail::shard_named(call, topology, call.args[2]);
+  const ClusterNode* leader = detail::last_leader(topology, shard);
   const auto nodes = detail::others(topology, leader == nullptr ? NodeId{} : leader->id);
   const std::string master_port =
       std::to_string(leader == nullptr ? 0 : leader->port_for(call.session.by_tls));
@@ -186,17 +204,17 @@ inline void replicas(const LocalCall& call) {
     const std::string port = std::to_string(node->port_for(call.session.by_tls));
     detail::Fields fields = detail::describe(call, node, node->host + ":" + port,
                                              is_up ? "slave" : "s_down,slave,disconnected");
-    detail::add(fields,
-                {{"info-refresh", "0"},
-                 {"role-reported", "slave"},
-                 {"role-reported-time", "0"},
-                 {"master-link-down-time", "0"},
-                 {"master-link-status", is_up && leader != nullptr ? "ok" : "err"},
-                 {"master-host", leader == nullptr ? "?" : leader->host},
-                 {"master-port", master_port},
-                 {"slave-priority", "100"},
-                 {"slave-repl-offset", std::to_string(replication_offset(status, node->id))},
-                 {"replica-announced", "1"}});
+    detail::add(fields, {{"info-refresh", "0"},
+                         {"role-reported", "slave"},
+                         {"role-reported-time", "0"},
+                         {"master-link-down-time", "0"},
+                         {"master-link-status", is_up && leader != nullptr ? "ok" : "err"},
+                         {"master-host", leader == nullptr ? "?" : leader->host},
+                         {"master-port", master_port},
+                         {"slave-priority", "100"},
+                         {"slave-repl-offset",
+                          std::to_string(replication_offset(status, node->id, shard.id))},
+                         {"replica-announced", "1"}});
     detail::reply_fields(fields, reply);
   }
 }

@@ -29,8 +29,10 @@
 #include <vector>
 
 #include "seshat/base/glob.hpp"
+#include "seshat/base/text.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/format/shard_layout.hpp"
 #include "seshat/resp.hpp"
 
 namespace seshat {
@@ -49,6 +51,7 @@ struct PublishedMessage {
   std::string_view text;
   bool is_sharded = false;          // SPUBLISH
   std::optional<bool> by_tls = {};  // set: only for clients with TLS, or without
+  std::uint32_t database = 0;       // that its client has selected
 
   [[nodiscard]] SubscriptionKind kind() const {
     return is_sharded ? SubscriptionKind::kShardChannel : SubscriptionKind::kChannel;
@@ -249,8 +252,14 @@ class MasterChanges {
   void add_name(std::string_view name) {
     if (names_.size() < kMaxNames && name.size() <= kMaxNameSizeBytes) names_.emplace(name);
   }
+  // "db3" names the shard of database 3. Any other name stands for the first shard.
+  [[nodiscard]] static GroupId shard_named(ShardLayout layout, std::string_view name) {
+    const auto database =
+        name.starts_with("db") ? parse_number<std::uint32_t>(name.substr(2)) : std::nullopt;
+    return layout.shard_of(database.value_or(0), 0);
+  }
   // The node that was last passed to new_leader().
-  [[nodiscard]] NodeId leader() const { return leader_.id; }
+  [[nodiscard]] NodeId leader(GroupId shard) const { return leaders_[shard.value].id; }
 
   // The messages about a change, with the ports for clients with TLS or without.
   struct Texts {
@@ -258,14 +267,15 @@ class MasterChanges {
     std::vector<std::string> tls;
   };
   // There are none for the first leader.
-  [[nodiscard]] Texts new_leader(const ClusterNode& node) {
-    const ClusterNode before = std::exchange(leader_, node);
+  [[nodiscard]] Texts new_leader(ShardLayout layout, GroupId shard, const ClusterNode& node) {
+    const ClusterNode before = std::exchange(leaders_[shard.value], node);
     Texts texts;
     if (before.id == NodeId{}) return texts;
     const auto address = [](const ClusterNode& of, bool by_tls) {
       return " " + of.host + " " + std::to_string(of.port_for(by_tls));
     };
     for (const std::string& name : names_) {
+      if (shard_named(layout, name) != shard) continue;
       texts.plain.push_back(name + address(before, false) + address(node, false));
       texts.tls.push_back(name + address(before, true) + address(node, true));
     }
@@ -274,7 +284,7 @@ class MasterChanges {
 
  private:
   std::set<std::string, std::less<>> names_;
-  ClusterNode leader_;
+  std::array<ClusterNode, kFirstOfManyShards.value + kMaxShards> leaders_;  // by group
 };
 
 }  // namespace seshat

@@ -166,7 +166,7 @@ class Transactions {
     const bool needs_entry = !transaction.watched().empty() ||
                              std::ranges::any_of(transaction.commands(), is_about_keys);
     std::vector<std::string> numbers;
-    Operation operation = operation_of(transaction, numbers);
+    Operation operation = operation_of(transaction, *to, numbers);
     if (needs_entry && !requests_.check_known_to_all(operation.type)) return;
     const std::size_t size_bytes = transaction.size_bytes();
     const std::size_t memory_bytes = transaction.memory_bytes();
@@ -195,7 +195,7 @@ class Transactions {
     TransactionQueue script;
     script.queue(command, args);
     std::vector<std::string> numbers;
-    Operation operation = operation_of(script, numbers);
+    Operation operation = operation_of(script, to, numbers);
     if (!requests_.check_known_to_all(operation.type)) return;
     auto& request = requests_.add<WriteRequest>(&command, script.size_bytes(), 1);
     request.route = to;
@@ -219,7 +219,7 @@ class Transactions {
     return {};
   }
   // Its arguments point into `transaction` and `numbers`.
-  [[nodiscard]] Operation operation_of(const TransactionQueue& transaction,
+  [[nodiscard]] Operation operation_of(const TransactionQueue& transaction, const Route& to,
                                        std::vector<std::string>& numbers) const {
     const kv::Limits& limits = requests_.host.limits();
     std::vector<PlacedCommand> commands;
@@ -241,6 +241,7 @@ class Transactions {
     if (has_scripts) {
       operation.max_key_size_bytes = limits.max_key_size_bytes;
       operation.permissions = requests_.permissions();
+      operation.scope = to.scope;
     }
     operation.arguments = write_transaction(transaction.watched(), commands, numbers);
     return operation;

@@ -61,7 +61,8 @@ class LoggedRequest : public Request {
     const bool was_undone =
         outcome.kind == Outcome::Kind::kNone || outcome.kind == Outcome::Kind::kTooLarge;
     if (is_reply && outcome.integer > 0) {
-      requests.host.control().published_in(Index{static_cast<std::uint64_t>(outcome.integer)});
+      requests.host.control().published_in(route.group,
+                                           Index{static_cast<std::uint64_t>(outcome.integer)});
     }
     if (!was_undone && (requests.is_disconnected || !is_reply)) lost_replies();
     if (requests.is_disconnected) return requests.finish(*this);
@@ -78,7 +79,7 @@ class LoggedRequest : public Request {
     }
     if (keep_waiting(refusal)) return;
     const bool may_repeat =
-        refusal == Refusal::kNotLeader && !to_repeat_.empty() && requests.replies.size() == 1;
+        refusal == Refusal::kNotLeader && !to_repeat_.empty() && requests.is_alone(*this);
     if (!requests.repeat_later(*this, may_repeat)) refuse(refusal);
   }
   void run_again() override {
@@ -109,8 +110,7 @@ class LoggedRequest : public Request {
   // else, the write can be repeated without changing the order of requests.
   void keep_to_repeat(const Operation& operation) {
     constexpr std::size_t kMaxBytes = 1 << 20;
-    const bool is_alone = requests.replies.size() == 1;
-    if (!is_alone || !requests.host.store().forwards(requests.session.follows_moved)) return;
+    if (!requests.is_alone(*this) || !requests.forwards(route)) return;
     if (TransactionQueue::size_of(operation.arguments) > kMaxBytes) return;
     const std::size_t other_bytes = memory_bytes - to_repeat_.size();
     to_repeat_ = codec::encode(operation);
@@ -168,8 +168,8 @@ class Writes {
   void run(const Command& command, Args args, const Route& to) {
     const bool has_old_nodes =
         args.size() > kv::kMaxPlainKeys && !requests_.is_known_to_all(OperationType::kCommand);
-    Operation operation = kv::operation_of(command, args, requests_.host.limits(),
-                                           requests_.session.database, has_old_nodes);
+    Operation operation =
+        kv::operation_of(command, args, requests_.host.limits(), to.database, has_old_nodes);
     if (!requests_.check_known_to_all(operation.type)) return;
     const std::size_t args_bytes = TransactionQueue::size_of(args);
     const std::size_t values = values_in_reply(command, args);

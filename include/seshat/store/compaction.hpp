@@ -153,14 +153,16 @@ class DeadDatabases {
   struct Numbers {
     std::uint32_t next = 0;
     std::vector<std::uint32_t> alive = {};
+    std::vector<std::uint32_t> replaced = {};  // dead first numbers of databases from 16 on
 
     [[nodiscard]] bool is_dead(std::uint32_t number) const {
-      return number < next && std::ranges::find(alive, number) == alive.end();
+      if (number >= next) return std::ranges::find(replaced, number) != replaced.end();
+      return std::ranges::find(alive, number) == alive.end();
     }
     // Whether any number is dead.
     [[nodiscard]] bool has_dead() const {
       const auto below = [&](std::uint32_t number) { return number < next; };
-      return std::ranges::count_if(alive, below) != next;
+      return std::ranges::count_if(alive, below) != next || !replaced.empty();
     }
   };
 
@@ -171,10 +173,15 @@ class DeadDatabases {
     living_keys_ = state.key_count;
     numbers_.next = state.next_database_number;
     numbers_.alive.clear();
-    for (const DatabaseState& database : state.databases) numbers_.alive.push_back(database.number);
-    for (const DatabaseState& before : last_) {
+    numbers_.replaced.clear();
+    state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
+      numbers_.alive.push_back(database.number);
+      const std::uint32_t first = DatabaseStates::first_number(i);
+      if (i >= kDatabases && database.number != first) numbers_.replaced.push_back(first);
+    });
+    last_.for_each([&](std::uint32_t, const DatabaseState& before) {
       if (numbers_.is_dead(before.number)) dead_keys_ += before.key_count;
-    }
+    });
     last_ = state.databases;
     last_[0] = counts_of(state, 0);
   }
@@ -201,7 +208,7 @@ class DeadDatabases {
   mutable std::mutex mutex_;
   std::shared_ptr<const int> hold_ = std::make_shared<const int>(0);
   Numbers numbers_;
-  DatabaseStates last_ = new_databases();  // with the counts of database 0, too
+  DatabaseStates last_;  // with the counts of database 0, too
   std::uint64_t living_keys_ = 0;
   std::uint64_t dead_keys_ = 0;
 };

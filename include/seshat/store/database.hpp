@@ -26,6 +26,8 @@
 #include <atomic>
 #include <cstdint>
 #include <functional>
+#include <iterator>
+#include <map>
 #include <memory>
 #include <mutex>
 #include <optional>
@@ -40,6 +42,7 @@
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/releases.hpp"
+#include "seshat/format/shard_layout.hpp"
 #include "seshat/store/compaction.hpp"
 #include "seshat/store/data_dir.hpp"
 #include "seshat/store/file_cache.hpp"
@@ -54,10 +57,20 @@ namespace seshat {
 class StoreDatabase {
  public:
   static constexpr const char* kIdentityKey = "identity";
-  // The column families that do not contain a state.
-  static constexpr std::array<store_detail::Family, 5> kFixed{
-      store_detail::kDefault, store_detail::kSystemLog, store_detail::kSystemState,
-      store_detail::kDataLog, store_detail::kDataState};
+  // The column families that belong to no single group.
+  static constexpr std::array<store_detail::Family, 3> kFixed{
+      store_detail::kDefault, store_detail::kSystemState, store_detail::kDataState};
+
+  // What the database has for one group.
+  struct OfGroup {
+    rocksdb::ColumnFamilyHandle* log = nullptr;
+    rocksdb::ColumnFamilyHandle* rows = nullptr;  // until take_generation()
+    rocksdb::ColumnFamilyOptions log_options;
+    rocksdb::ColumnFamilyOptions rows_options;
+    // Any thread may use these.
+    std::shared_ptr<LogFloor> floor = std::make_shared<LogFloor>();
+    std::shared_ptr<DeadDatabases> dead_databases = std::make_shared<DeadDatabases>();
+  };
 
   // Called when RocksDB's own threads (flush, compaction) fail.
   using OnFailure = std::function<void(const std::string&)>;
@@ -93,32 +106,39 @@ class StoreDatabase {
     identity_.origin = std::move(origin);
     return write_identity();
   }
-  // Not for the families of a state, which have generations.
-  [[nodiscard]] rocksdb::ColumnFamilyHandle& family(store_detail::Family family) const {
-    return *families_[family];
+  [[nodiscard]] ShardLayout layout() const { return ShardLayout(identity_.shards); }
+  // The groups that the options name, and those of many shards.
+  [[nodiscard]] std::vector<GroupId> groups() const {
+    std::vector<GroupId> groups = options_.groups;
+    if (layout().has_many()) std::ranges::copy(layout().shards(), std::back_inserter(groups));
+    return groups;
   }
+  [[nodiscard]] const OfGroup& of(GroupId group) const { return groups_.at(group); }
+  // One of kFixed.
+  [[nodiscard]] rocksdb::ColumnFamilyHandle& family(store_detail::Family family) const {
+    return *fixed_[family];
+  }
+  // All families except those of states, which have generations.
   [[nodiscard]] std::vector<rocksdb::ColumnFamilyHandle*> fixed_families() const {
     std::vector<rocksdb::ColumnFamilyHandle*> families;
-    families.reserve(kFixed.size());
-    for (const store_detail::Family family : kFixed) families.push_back(families_[family]);
+    families.reserve(kFixed.size() + groups_.size());
+    for (const store_detail::Family family : kFixed) families.push_back(fixed_[family]);
+    for (const auto& [id, group] : groups_) families.push_back(group.log);
     return families;
   }
+  // Of its tables, and of what will become tables.
+  [[nodiscard]] std::uint64_t size_bytes(rocksdb::ColumnFamilyHandle& family) const;
   // Measures everything about RocksDB, and deletes obsolete files faster while the disk is full.
   // Call it regularly. `families`: all that count for the size.
   void measure(const std::vector<rocksdb::ColumnFamilyHandle*>& families, bool disk_low,
                StoreMeasurements& measured) const;
-  [[nodiscard]] std::shared_ptr<LogFloor> floor(store_detail::Family log) const {
-    return log == store_detail::kSystemLog ? system_floor_ : data_floor_;
-  }
-  // Any thread.
-  [[nodiscard]] DeadDatabases& dead_databases() const { return *dead_databases_; }
   // The current family of a state. Call it once for each, and destroy the result before the
   // database.
-  [[nodiscard]] rocksdb::ColumnFamilyHandle* take_generation(store_detail::Family family) {
-    return std::exchange(families_[family], nullptr);
+  [[nodiscard]] rocksdb::ColumnFamilyHandle* take_generation(GroupId group) {
+    return std::exchange(groups_.at(group).rows, nullptr);
   }
   // Any thread; blocks on the disk. Creates an empty family for a state, which is not used yet.
-  [[nodiscard]] Result<rocksdb::ColumnFamilyHandle*> make_generation(store_detail::Family family);
+  [[nodiscard]] Result<rocksdb::ColumnFamilyHandle*> make_generation(GroupId group);
   // Any thread. Creating and dropping families excludes writes: with unordered_write, RocksDB looks
   // up the families of a batch without a lock.
   [[nodiscard]] rocksdb::Status write(const rocksdb::WriteOptions& options,
@@ -129,10 +149,6 @@ class StoreDatabase {
   void drop(rocksdb::ColumnFamilyHandle& family) {
     const std::unique_lock lock(families_mutex_);
     db_->DropColumnFamily(&family).PermitUncheckedError();
-  }
-  [[nodiscard]] const rocksdb::ColumnFamilyOptions& state_options(
-      store_detail::Family family) const {
-    return family == store_detail::kSystemData ? system_options_ : data_options_;
   }
   // Whether no group has a log, a vote or applied entries. Call it before take_generation().
   [[nodiscard]] bool holds_nothing() const;
@@ -180,11 +196,12 @@ class StoreDatabase {
     for (const GroupId group : options_.groups) {
       if (group <= kFirstDataGroup) continue;
       return Error{"group " + std::to_string(group.value) +
-                   " can't be stored: this seshat keeps one data group, " +
-                   std::to_string(kFirstDataGroup.value)};
+                   " can't be named: the number of shards decides whether it exists"};
     }
     return {};
   }
+  OfGroup& add_group(GroupId id);
+  [[nodiscard]] Result<void> create_shards();
   [[nodiscard]] Result<void> open_dir();
   [[nodiscard]] Result<std::vector<rocksdb::ColumnFamilyDescriptor>> find_families();
   // Checks that no synced data is missing, without changing anything.
@@ -228,6 +245,7 @@ class StoreDatabase {
     identity_.id = options_.node_id;
     identity_.origin = options_.origin;
     identity_.written_by = kVersion;
+    identity_.shards = options_.layout.recorded();
     while (identity_.incarnation == 0) identity_.incarnation = system_random();
     if (Result<void> written = write_identity(); !written) return written;
     if (Result<void> advanced = mark_->advance(db_->GetLatestSequenceNumber()); !advanced) {
@@ -257,19 +275,15 @@ class StoreDatabase {
   std::optional<DataDir> dir_;
   std::optional<DurableMark> mark_;
   WalContinuity continuity_{WalContinuity::Mode::kReplay};  // the database has a pointer to it
-  std::shared_ptr<LogFloor> system_floor_ = std::make_shared<LogFloor>();
-  std::shared_ptr<LogFloor> data_floor_ = std::make_shared<LogFloor>();
-  std::shared_ptr<DeadDatabases> dead_databases_ = std::make_shared<DeadDatabases>();
-  std::unique_ptr<rocksdb::Env> wal_env_;  // used by the database
+  std::unique_ptr<rocksdb::Env> wal_env_;                   // used by the database
   std::shared_ptr<rocksdb::Cache> block_cache_;
   std::shared_ptr<Listener> listener_;
   rocksdb::DBOptions db_options_;
   std::unique_ptr<rocksdb::DB> db_;
   std::shared_mutex families_mutex_;
-  std::array<rocksdb::ColumnFamilyHandle*, store_detail::kFamilyNames.size()> families_{};
+  std::array<rocksdb::ColumnFamilyHandle*, store_detail::kFamilyNames.size()> fixed_{};  // kFixed
+  std::map<GroupId, OfGroup> groups_;
   std::vector<rocksdb::ColumnFamilyHandle*> unused_;
-  rocksdb::ColumnFamilyOptions system_options_;
-  rocksdb::ColumnFamilyOptions data_options_;
   std::atomic<std::uint64_t> next_generation_{1};  // for all states
   NodeIdentity identity_;
 };
@@ -290,15 +304,18 @@ inline Result<void> StoreDatabase::open(OnFailure on_failure) {
   if (Result<void> whole = check_synced_data(); !whole) return whole;
   const std::vector<std::string> empty_wals = find_empty_wals(*options_.env, dir_->database());
   if (Result<void> opened = open_rocksdb(); !opened) return opened;
-  if (Result<void> ours = open_identity(); !ours || options_.read_only) return ours;
+  if (Result<void> ours = open_identity(); !ours) return ours;
+  if (Result<void> created = create_shards(); !created || options_.read_only) return created;
   for (const std::string& wal : empty_wals) options_.env->DeleteFile(wal).PermitUncheckedError();
-  for (rocksdb::ColumnFamilyHandle* family : families_) merge_small_tables(*db_, *family);
+  for (rocksdb::ColumnFamilyHandle* family : fixed_families()) merge_small_tables(*db_, *family);
+  for (const auto& [id, group] : groups_) merge_small_tables(*db_, *group.rows);
   return {};
 }
 
 inline void StoreDatabase::close() {
   if (db_ == nullptr) return;
-  unused_.insert(unused_.end(), families_.begin(), families_.end());
+  unused_.insert(unused_.end(), fixed_.begin(), fixed_.end());
+  for (const auto& [id, group] : groups_) unused_.insert(unused_.end(), {group.log, group.rows});
   for (rocksdb::ColumnFamilyHandle* family : unused_) {
     if (family != nullptr) db_->DestroyColumnFamilyHandle(family).PermitUncheckedError();
   }
@@ -332,24 +349,81 @@ inline Result<std::vector<rocksdb::ColumnFamilyDescriptor>> StoreDatabase::find_
         rocksdb::DB::ListColumnFamilies(db_options_, dir_->database(), &existing);
     if (!status.ok()) return refused(status.ToString());
   }
-  auto descriptors = store_detail::families(options_, existing, block_cache_);
-  for (rocksdb::ColumnFamilyDescriptor& descriptor : descriptors) {
-    for (const store_detail::Family log : {store_detail::kSystemLog, store_detail::kDataLog}) {
-      if (descriptor.name != store_detail::kFamilyNames[log]) continue;
-      descriptor.options.compaction_filter_factory = store_detail::below_floor_factory(floor(log));
-    }
-    for (const store_detail::Family state : {store_detail::kSystemData, store_detail::kDataKv}) {
-      const auto generation = store_detail::generation_of(descriptor.name, state);
+  std::vector<rocksdb::ColumnFamilyDescriptor> descriptors;
+  descriptors.reserve(std::max(existing.size(), store_detail::kFamilyNames.size()));
+  for (const store_detail::Family family : kFixed) {
+    descriptors.emplace_back(store_detail::kFamilyNames[family],
+                             store_detail::family_options(family, options_, block_cache_));
+  }
+  for (GroupId id = kSystemGroup; id <= ShardLayout(kMaxShards).last_shard(); ++id.value) {
+    const std::string log = store_detail::log_family_name(id);
+    const auto is_generation = [&](const std::string& name) {
+      return store_detail::generation_of(name, id).has_value();
+    };
+    const bool has_rows = std::ranges::any_of(existing, is_generation);
+    if (id >= kFirstOfManyShards && !has_rows && std::ranges::count(existing, log) == 0) continue;
+    const OfGroup& group = add_group(id);
+    descriptors.emplace_back(log, group.log_options);
+    if (!has_rows)
+      descriptors.emplace_back(store_detail::generation_name(id, 0), group.rows_options);
+    for (const std::string& name : existing) {
+      const auto generation = store_detail::generation_of(name, id);
       if (!generation) continue;
-      if (state == store_detail::kDataKv) {
-        descriptor.options.compaction_filter_factory =
-            store_detail::dead_rows_factory(dead_databases_);
-      }
-      (state == store_detail::kSystemData ? system_options_ : data_options_) = descriptor.options;
+      descriptors.emplace_back(name, group.rows_options);
       if (*generation >= next_generation_) next_generation_ = *generation + 1;
     }
   }
   return descriptors;
+}
+
+// Each group has its own filters: a number of a database may be dead in one group, and in use in
+// another.
+inline StoreDatabase::OfGroup& StoreDatabase::add_group(GroupId id) {
+  const auto [place, is_new] = groups_.try_emplace(id);
+  OfGroup& group = place->second;
+  if (!is_new) return group;
+  const auto options_for = [&](store_detail::Family of_system, store_detail::Family of_data) {
+    if (id < kFirstOfManyShards) {
+      return store_detail::family_options(id == kSystemGroup ? of_system : of_data, options_,
+                                          block_cache_);
+    }
+    return store_detail::shard_family_options(of_data, options_, block_cache_);
+  };
+  group.log_options = options_for(store_detail::kSystemLog, store_detail::kDataLog);
+  group.rows_options = options_for(store_detail::kSystemData, store_detail::kDataKv);
+  group.log_options.compaction_filter_factory = store_detail::below_floor_factory(group.floor);
+  if (id == kSystemGroup) return group;
+  group.rows_options.compaction_filter_factory =
+      store_detail::dead_rows_factory(group.dead_databases);
+  return group;
+}
+
+// Creates the families that a new directory lacks. After a crash, the next start continues.
+inline Result<void> StoreDatabase::create_shards() {
+  if (!layout().has_many()) return {};
+  std::vector<GroupId> missing = layout().shards();
+  std::erase_if(missing, [this](GroupId id) { return groups_.contains(id); });
+  if (missing.empty()) return {};
+  if (!holds_nothing() || options_.read_only) {
+    return refused("shard " + std::to_string(missing.front().value) + " is missing. " +
+                   rebuild_advice(path()));
+  }
+  if (Result<void> marked = mark_->exclude_releases_without_shards(); !marked) return marked;
+  std::vector<rocksdb::ColumnFamilyDescriptor> descriptors;
+  for (const GroupId id : missing) {
+    const OfGroup& group = add_group(id);
+    descriptors.emplace_back(store_detail::log_family_name(id), group.log_options);
+    descriptors.emplace_back(store_detail::generation_name(id, 0), group.rows_options);
+  }
+  std::vector<rocksdb::ColumnFamilyHandle*> handles;
+  const rocksdb::Status status = db_->CreateColumnFamilies(descriptors, &handles);
+  unused_.insert(unused_.end(), handles.begin(), handles.end());
+  if (!status.ok()) return refused("its shards can't be created: " + status.ToString());
+  for (const GroupId id : missing) {
+    groups_.at(id).log = take(store_detail::log_family_name(id));
+    groups_.at(id).rows = take(store_detail::generation_name(id, 0));
+  }
+  return {};
 }
 
 inline Result<void> StoreDatabase::open_rocksdb() {
@@ -375,28 +449,28 @@ inline Result<void> StoreDatabase::open_rocksdb() {
 
 inline Result<void> StoreDatabase::sort_families() {
   for (const store_detail::Family family : kFixed) {
-    families_[family] = take(store_detail::kFamilyNames[family]);
+    fixed_[family] = take(store_detail::kFamilyNames[family]);
   }
-  for (const store_detail::Family family : {store_detail::kSystemData, store_detail::kDataKv}) {
-    std::string name = store_detail::generation_name(family, 0);
+  for (auto& [id, group] : groups_) {
+    group.log = take(store_detail::log_family_name(id));
+    std::string name;
     const rocksdb::Status status =
-        db_->Get(rocksdb::ReadOptions(), store_detail::generation_key(family), &name);
+        db_->Get(rocksdb::ReadOptions(), store_detail::generation_key(id), &name);
     if (!status.ok() && !status.IsNotFound()) return refused(status.ToString());
-    if (status.IsNotFound()) name = store_detail::generation_name(family, 0);
-    families_[family] = take(name);
-    if (families_[family] == nullptr) {
+    if (status.IsNotFound()) name = store_detail::generation_name(id, 0);
+    group.rows = take(name);
+    if (group.rows == nullptr) {
       return refused("the state in " + name + " is missing. " + rebuild_advice(path()));
     }
   }
   return drop_orphans();
 }
 
-inline Result<rocksdb::ColumnFamilyHandle*> StoreDatabase::make_generation(
-    store_detail::Family family) {
-  const std::string name = store_detail::generation_name(family, next_generation_.fetch_add(1));
+inline Result<rocksdb::ColumnFamilyHandle*> StoreDatabase::make_generation(GroupId group) {
+  const std::string name = store_detail::generation_name(group, next_generation_.fetch_add(1));
   rocksdb::ColumnFamilyHandle* handle = nullptr;
   const std::unique_lock lock(families_mutex_);
-  const rocksdb::Status status = db_->CreateColumnFamily(state_options(family), name, &handle);
+  const rocksdb::Status status = db_->CreateColumnFamily(of(group).rows_options, name, &handle);
   if (!status.ok()) return Error{name + " can't be created: " + status.ToString()};
   return handle;
 }
@@ -429,16 +503,20 @@ inline Result<void> StoreDatabase::open_identity() {
   return write_identity();
 }
 
+inline std::uint64_t StoreDatabase::size_bytes(rocksdb::ColumnFamilyHandle& family) const {
+  std::uint64_t size_bytes = 0;
+  for (const std::string* property :
+       {&rocksdb::DB::Properties::kLiveSstFilesSize, &rocksdb::DB::Properties::kSizeAllMemTables}) {
+    std::uint64_t part_bytes = 0;
+    if (db_->GetIntProperty(&family, *property, &part_bytes)) size_bytes += part_bytes;
+  }
+  return size_bytes;
+}
+
 inline void StoreDatabase::measure(const std::vector<rocksdb::ColumnFamilyHandle*>& families,
                                    bool disk_low, StoreMeasurements& measured) const {
   measured.size_bytes = 0;
-  for (rocksdb::ColumnFamilyHandle* family : families) {
-    for (const std::string* property : {&rocksdb::DB::Properties::kLiveSstFilesSize,
-                                        &rocksdb::DB::Properties::kSizeAllMemTables}) {
-      std::uint64_t part_bytes = 0;
-      if (db_->GetIntProperty(family, *property, &part_bytes)) measured.size_bytes += part_bytes;
-    }
-  }
+  for (rocksdb::ColumnFamilyHandle* family : families) measured.size_bytes += size_bytes(*family);
   const rocksdb::Statistics& counters = *db_options_.statistics;
   measured.block_cache_bytes = block_cache_->GetUsage();
   measured.write_buffers_bytes = db_options_.write_buffer_manager->memory_usage();
@@ -453,11 +531,11 @@ inline void StoreDatabase::measure(const std::vector<rocksdb::ColumnFamilyHandle
 // requested. Families that are quick to check come first: a log may begin with many deleted
 // entries.
 inline bool StoreDatabase::holds_nothing() const {
-  for (const store_detail::Family family :
-       {store_detail::kSystemState, store_detail::kDataState, store_detail::kSystemData,
-        store_detail::kDataKv, store_detail::kSystemLog, store_detail::kDataLog}) {
-    const std::unique_ptr<rocksdb::Iterator> at(
-        db_->NewIterator(rocksdb::ReadOptions(), families_[family]));
+  std::vector families = {fixed_[store_detail::kSystemState], fixed_[store_detail::kDataState]};
+  for (const auto& [id, group] : groups_) families.push_back(group.rows);
+  for (const auto& [id, group] : groups_) families.push_back(group.log);
+  for (rocksdb::ColumnFamilyHandle* family : families) {
+    const std::unique_ptr<rocksdb::Iterator> at(db_->NewIterator(rocksdb::ReadOptions(), family));
     at->SeekToFirst();
     if (at->Valid() || !at->status().ok()) return false;
   }

@@ -16,7 +16,6 @@
 
 #include <rocksdb/db.h>
 
-#include <algorithm>
 #include <cstdint>
 #include <memory>
 #include <mutex>
@@ -25,7 +24,6 @@
 #include <string>
 #include <string_view>
 #include <utility>
-#include <vector>
 
 #include "seshat/base/text.hpp"
 #include "seshat/format/records.hpp"
@@ -123,52 +121,25 @@ class GenerationMap final : public OrderedMap {
 
 namespace store_detail {
 
-[[nodiscard]] inline Family data_family(GroupId group) {
-  return group == kSystemGroup ? kSystemData : kDataKv;
-}
 [[nodiscard]] inline std::string_view state_key(GroupId group) {
   return group == kSystemGroup ? kSystemStateKey : kDataStateKey;
 }
-[[nodiscard]] inline std::string generation_key(Family family) {
-  return std::string("generation:") + (family == kSystemData ? "0" : "1");
+[[nodiscard]] inline std::string generation_key(GroupId group) {
+  return "generation:" + std::to_string(group.value);
 }
 
-// 0: the first generation; nullopt: not a generation of `family`.
-[[nodiscard]] inline std::optional<std::uint64_t> generation_of(std::string_view name,
-                                                                Family family) {
-  const std::string_view first = kFamilyNames[family];
-  if (name == first) return 0;
-  if (!name.starts_with(first) || name[first.size()] != '.') return std::nullopt;
-  return parse_number<std::uint64_t>(name.substr(first.size() + 1));
-}
-
-[[nodiscard]] inline std::string generation_name(Family family, std::uint64_t generation) {
-  const std::string first = kFamilyNames[family];
+[[nodiscard]] inline std::string generation_name(GroupId group, std::uint64_t generation) {
+  const std::string first = rows_family_name(group);
   return generation == 0 ? first : first + "." + std::to_string(generation);
 }
 
-// The families to open a database with, which has `existing` ones: these, and those that have to be
-// created. Any generation of a state counts.
-[[nodiscard]] inline std::vector<rocksdb::ColumnFamilyDescriptor> families(
-    const StoreOptions& options, const std::vector<std::string>& existing,
-    const std::shared_ptr<rocksdb::Cache>& cache) {
-  std::vector<rocksdb::ColumnFamilyDescriptor> descriptors = families(options, cache);
-  for (const Family family : {kSystemData, kDataKv}) {
-    const rocksdb::ColumnFamilyOptions its_options = descriptors[family].options;
-    bool any = false;
-    for (const std::string& name : existing) {
-      const auto generation = generation_of(name, family);
-      if (!generation) continue;
-      any = true;
-      if (*generation != 0) descriptors.emplace_back(name, its_options);
-    }
-    const std::string first = kFamilyNames[family];
-    if (any && std::find(existing.begin(), existing.end(), first) == existing.end()) {
-      descriptors[family].name.clear();  // it was dropped; don't create it again
-    }
-  }
-  std::erase_if(descriptors, [](const auto& descriptor) { return descriptor.name.empty(); });
-  return descriptors;
+// 0: the first generation; nullopt: not a generation of `group`.
+[[nodiscard]] inline std::optional<std::uint64_t> generation_of(std::string_view name,
+                                                                GroupId group) {
+  const std::string first = rows_family_name(group);
+  if (name == first) return 0;
+  if (!name.starts_with(first) || name[first.size()] != '.') return std::nullopt;
+  return parse_number<std::uint64_t>(name.substr(first.size() + 1));
 }
 
 }  // namespace store_detail

@@ -65,16 +65,16 @@ class StoreGroup {
 
   // An empty generation that is not in use yet.
   [[nodiscard]] Result<std::shared_ptr<const StoreGeneration>> make_generation() {
-    const auto family = database_.make_generation(store_detail::data_family(id));
+    const auto family = database_.make_generation(id);
     if (!family) return family.error();
     return generation_in(**family);
   }
   // Adds to `batch`: `generation` is current, its state is at `state`, and the log is empty.
   [[nodiscard]] rocksdb::Status install(const StoreGeneration& generation,
                                         const MachineState& state, rocksdb::WriteBatch& batch) {
-    rocksdb::Status status = batch.Put(&database_.family(store_detail::kDefault),
-                                       store_detail::generation_key(store_detail::data_family(id)),
-                                       generation.family().GetName());
+    rocksdb::Status status =
+        batch.Put(&database_.family(store_detail::kDefault), store_detail::generation_key(id),
+                  generation.family().GetName());
     if (!status.ok()) return status;
     return log.restart({state.applied_index, state.applied_term}, batch);
   }
@@ -90,25 +90,27 @@ class StoreGroup {
   std::atomic<std::uint64_t> written{0};  // applied and in RocksDB (store/writer.hpp)
   std::atomic<std::uint64_t> applied_durable{0};
   std::atomic<bool> reclaim_queued{false};  // deleted entries are about to be removed from disk
+  mutable std::atomic<std::uint64_t> size_bytes{0};  // of the state, when it was last measured
 
   // Used by StoreWriter
   std::atomic<std::int64_t> unwritten_since_ns{0};  // steady clock; 0: everything is written
   std::atomic<bool> write_asked{false};
   bool writing = false;
+  bool has_swept =
+      false;  // what an earlier process has left; this and the next: the writer's thread
+  bool is_sweeping = false;
 
   WorkPool applier;  // one thread, for the entries that the event loop does not apply
 
  private:
-  [[nodiscard]] static store_detail::Family log_family(GroupId group) {
-    return group == kSystemGroup ? store_detail::kSystemLog : store_detail::kDataLog;
-  }
   [[nodiscard]] static store_detail::Family state_family(GroupId group) {
     return group == kSystemGroup ? store_detail::kSystemState : store_detail::kDataState;
   }
   [[nodiscard]] std::shared_ptr<const StoreGeneration> generation_in(
       rocksdb::ColumnFamilyHandle& family) const {
-    return std::make_shared<const StoreGeneration>(database_.db(), family,
-                                                   database_.options().row_cache_size_bytes,
+    const std::size_t cache_bytes =
+        database_.options().row_cache_size_bytes / database_.layout().count();
+    return std::make_shared<const StoreGeneration>(database_.db(), family, cache_bytes,
                                                    database_.without_waiting(), on_damage_);
   }
   struct RowsAhead {
@@ -141,11 +143,12 @@ class StoreGroup {
 
 inline StoreGroup::StoreGroup(GroupId group, StoreDatabase& database, StoreMap::OnDamage on_damage)
     : id(group),
-      log(database.db(), database.family(log_family(group)), database.family(state_family(group)),
-          database.floor(log_family(group))),
+      log(database.db(), *database.of(group).log, database.family(state_family(group)),
+          database.of(group).floor,
+          group < kFirstOfManyShards ? "" : ":" + std::to_string(group.value)),
       database_(database),
       on_damage_(std::move(on_damage)) {
-  data.switch_to(generation_in(*database.take_generation(store_detail::data_family(group))));
+  data.switch_to(generation_in(*database.take_generation(group)));
 }
 
 inline Result<raft::Restored> StoreGroup::restore(StateMachine& state_machine,

@@ -13,6 +13,7 @@
 #include <cstdint>
 #include <deque>
 #include <functional>
+#include <map>
 #include <memory>
 #include <string>
 #include <utility>
@@ -47,7 +48,7 @@ class StoreHousekeeping {
       const StoreMap written(db(), generation->family(), ReadFrom::kDisk);
       if (read_data_state(written, storage, state) != Lookup::kFound) continue;
       if (state.applied_index > Index{group.applied_durable}) continue;  // next time
-      DeadDatabases& databases = database_.dead_databases();
+      DeadDatabases& databases = *database_.of(group.id).dead_databases;
       databases.note_durable(state);
       if (!databases.take_worth_compacting()) continue;
       post_([this, generation] { store_detail::remove_dead_rows(db(), generation->family()); });
@@ -55,16 +56,19 @@ class StoreHousekeeping {
   }
 
   void merge_level_0() {
-    const std::uint64_t small_bytes = database_.options().small_data_size_bytes;
+    // RocksDB counts for all families together, so each shard gets an equal share.
+    const std::uint32_t shards = database_.layout().count();
+    const std::uint64_t small_bytes = database_.options().small_data_size_bytes / shards;
     const std::uint64_t misses =
-        db().GetDBOptions().statistics->getTickerCount(rocksdb::BLOOM_FILTER_USEFUL);
+        db().GetDBOptions().statistics->getTickerCount(rocksdb::BLOOM_FILTER_USEFUL) / shards;
     for (const StoreGroup& group : groups_) {
       if (group.id == kSystemGroup) continue;
       const std::shared_ptr<const StoreGeneration> generation = group.data.now();
       const store_detail::Level0 level(db(), generation->family());
-      if (!level.can_merge()) filter_misses_seen_ = misses;
-      if (!level.is_worth_merging(misses - filter_misses_seen_, small_bytes)) continue;
-      filter_misses_seen_ = misses;
+      std::uint64_t& seen = filter_misses_seen_[group.id];
+      if (!level.can_merge()) seen = misses;
+      if (!level.is_worth_merging(misses - seen, small_bytes)) continue;
+      seen = misses;
       post_([this, generation] { store_detail::Level0(db(), generation->family()).merge(); });
     }
   }
@@ -91,7 +95,8 @@ class StoreHousekeeping {
   StoreDatabase& database_;
   const std::deque<StoreGroup>& groups_;
   const Post post_;
-  std::uint64_t filter_misses_seen_ = 0;  // when a merge was last queued or impossible
+  std::map<GroupId, std::uint64_t>
+      filter_misses_seen_;  // when a merge was last queued or impossible
   std::uint64_t batches_seen_ = 0;
   int quiet_rounds_ = 0;  // without a log write
 };

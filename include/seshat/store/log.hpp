@@ -5,6 +5,8 @@
 //                         base                       the last deleted entry, without its
 //                                                    data (VersionedLogEntry); may be absent
 //
+// Many shards share one family of the state. Their keys end with the group: state:2, base:2.
+//
 //   │ deleted │ base │ first_index() ... last_index() │
 //
 // Entries up to the base are ignored even if they still exist. So cutting the log writes one small
@@ -306,8 +308,13 @@ class StoreLog {
   };
 
   StoreLog(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, rocksdb::ColumnFamilyHandle& state,
-           std::shared_ptr<LogFloor> floor)
-      : db_(db), log_(log), state_(state), floor_(std::move(floor)) {}
+           std::shared_ptr<LogFloor> floor, const std::string& key_suffix)
+      : db_(db),
+        log_(log),
+        state_(state),
+        state_key_("state" + key_suffix),
+        base_key_("base" + key_suffix),
+        floor_(std::move(floor)) {}
 
   // Finds the ends of the log. Call it first.
   [[nodiscard]] Result<void> load();
@@ -362,8 +369,6 @@ class StoreLog {
   }
 
  private:
-  static constexpr const char* kStateKey = "state";
-  static constexpr const char* kBaseKey = "base";
   static constexpr std::size_t kSizedParts = 64;  // to estimate the size of an existing log
 
   [[nodiscard]] Base base() const {
@@ -372,7 +377,7 @@ class StoreLog {
   }
   [[nodiscard]] Result<void> load_base() {
     std::string bytes;
-    const rocksdb::Status status = db_.Get(rocksdb::ReadOptions(), &state_, kBaseKey, &bytes);
+    const rocksdb::Status status = db_.Get(rocksdb::ReadOptions(), &state_, base_key_, &bytes);
     if (status.IsNotFound()) return {};
     if (!status.ok()) return Error{"the log's base can't be read: " + status.ToString()};
     Result<raft::Entry> base = codec::decode_entry(bytes);
@@ -389,7 +394,7 @@ class StoreLog {
     std::string bytes;
     codec::encode(raft::Entry{base.term, base.index, raft::EntryType::kNoOp, nullptr}, bytes,
                   kDatabasesRecordVersion);
-    return batch.Put(&state_, kBaseKey, bytes);
+    return batch.Put(&state_, base_key_, bytes);
   }
   [[nodiscard]] store_detail::LogReader reader(Index from) const { return {db_, log_, from}; }
   [[nodiscard]] Result<Term> term_of(Index index) const {
@@ -404,6 +409,8 @@ class StoreLog {
   rocksdb::DB& db_;
   rocksdb::ColumnFamilyHandle& log_;
   rocksdb::ColumnFamilyHandle& state_;
+  const std::string state_key_;
+  const std::string base_key_;
   std::shared_ptr<LogFloor> floor_;
   mutable std::mutex mutex_;  // guards the members below; only the writing thread changes them
   Base base_;
@@ -453,7 +460,7 @@ inline rocksdb::Status StoreLog::add(const raft::Write& write, rocksdb::WriteBat
   rocksdb::Status status;
   if (!write.entries.empty()) status = add(write.entries, batch);
   if (status.ok() && write.hard_state) {
-    status = batch.Put(&state_, kStateKey, codec::encode(*write.hard_state));
+    status = batch.Put(&state_, state_key_, codec::encode(*write.hard_state));
   }
   return status;
 }
@@ -529,7 +536,7 @@ inline rocksdb::Status StoreLog::restart(Base base, rocksdb::WriteBatch& batch) 
 
 inline Result<std::optional<raft::HardState>> StoreLog::hard_state() const {
   std::string bytes;
-  const rocksdb::Status status = db_.Get(rocksdb::ReadOptions(), &state_, kStateKey, &bytes);
+  const rocksdb::Status status = db_.Get(rocksdb::ReadOptions(), &state_, state_key_, &bytes);
   if (status.IsNotFound()) return std::optional<raft::HardState>{};
   if (!status.ok()) return Error{"term and vote can't be read: " + status.ToString()};
   Result<raft::HardState> state = codec::decode_hard_state(bytes);

@@ -8,6 +8,9 @@
 //   system_raft_state   its term and vote                 data_raft_state
 //   system_data         data of its state machine         data_kv
 //
+// With many shards, each of them has two more: shard_2_log and shard_2_kv for group 2. Their terms
+// and votes are in data_raft_state.
+//
 // Threads: none inside.
 #ifndef SESHAT_STORE_OPTIONS_HPP
 #define SESHAT_STORE_OPTIONS_HPP
@@ -32,6 +35,7 @@
 #include <vector>
 
 #include "seshat/format/records.hpp"
+#include "seshat/format/shard_layout.hpp"
 
 namespace seshat {
 
@@ -40,11 +44,13 @@ struct StoreOptions {
   NodeId node_id;
   // Only look at an existing directory: no file in it changes. `node_id` is not checked.
   bool read_only = false;
-  std::vector<GroupId> groups;  // kSystemGroup and the data groups; currently {0, 1}
-  Origin origin;                // recorded in a new directory
+  // Of groups 0 and 1, those to open. The groups of many shards are always opened.
+  std::vector<GroupId> groups;
+  Origin origin;         // recorded in a new directory
+  ShardLayout layout{};  // the same
   // Memory of the whole process above which the row cache shrinks. 0: no limit.
   std::size_t memory_size_bytes = 0;
-  std::size_t row_cache_size_bytes = 16u << 20;  // for the state of each group
+  std::size_t row_cache_size_bytes = 16u << 20;  // divided among the shards
   std::size_t block_cache_size_bytes = 256u << 20;
   std::uint64_t min_free_disk_mb = 512;  // disk_low() below this
   // Half of them are tables that stay open. The others are for logs, compactions and snapshots.
@@ -58,7 +64,8 @@ struct StoreOptions {
 
   // For each column family; all families together may use half as much again.
   std::size_t write_buffer_size_bytes = 64u << 20;
-  // For applied changes that are not written yet, including the batch being written.
+  // For applied changes that are not written yet, including the batch being written. Divided among
+  // the shards.
   std::size_t write_behind_size_bytes = 192u << 20;
 
   // Up to this size, new tables are merged early, even if nobody reads them.
@@ -86,6 +93,16 @@ enum Family : std::size_t {
 inline constexpr std::array<const char*, 7> kFamilyNames{
     "default",         "system_raft_log", "system_raft_state", "system_data", "data_raft_log",
     "data_raft_state", "data_kv"};
+
+[[nodiscard]] inline std::string log_family_name(GroupId group) {
+  if (group >= kFirstOfManyShards) return "shard_" + std::to_string(group.value) + "_log";
+  return kFamilyNames[group == kSystemGroup ? kSystemLog : kDataLog];
+}
+// Of its first generation. Older releases delete unknown families that begin with "data_kv.".
+[[nodiscard]] inline std::string rows_family_name(GroupId group) {
+  if (group >= kFirstOfManyShards) return "shard_" + std::to_string(group.value) + "_kv";
+  return kFamilyNames[group == kSystemGroup ? kSystemData : kDataKv];
+}
 
 // Disables RocksDB's own log file. Some of its lines are written while holding a lock that reads
 // need, so a disk that is stuck would block the event loop. And in RocksDB 7.8.3 as Debian builds
@@ -232,6 +249,16 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, bool disk_low) {
     cf.memtable_whole_key_filtering = true;
   }
   cf.table_factory.reset(rocksdb::NewBlockBasedTableFactory(table));
+  return cf;
+}
+
+// For the log (kDataLog) or the rows (kDataKv) of one of many shards. Memory is taken in small
+// blocks, because RocksDB counts whole blocks against the limit for all families.
+[[nodiscard]] inline rocksdb::ColumnFamilyOptions shard_family_options(
+    Family family, StoreOptions options, const std::shared_ptr<rocksdb::Cache>& cache) {
+  options.write_buffer_size_bytes /= 4;
+  rocksdb::ColumnFamilyOptions cf = family_options(family, options, cache);
+  cf.arena_block_size = 64 << 10;
   return cf;
 }
 

@@ -7,7 +7,7 @@
 //
 // One synced batch makes all of these changes. The node then starts, elects itself, and commits the
 // entries up to 60. The system group keeps no log, because its old entries could only bring back
-// the old members.
+// the old members. With many shards, every other group changes as the data group does.
 //
 // Threads: none inside; every call may block on the disk.
 #ifndef SESHAT_STORE_RECOVERY_HPP
@@ -19,6 +19,7 @@
 #include <algorithm>
 #include <cstdint>
 #include <deque>
+#include <map>
 #include <memory>
 #include <optional>
 #include <string>
@@ -48,16 +49,25 @@ class Recovery {
   [[nodiscard]] static Result<StoppedNode> recover(const StoreOptions& options);
 
  private:
+  struct DataGroup {
+    raft::Restored log;
+    MachineState state;
+  };
+
   explicit Recovery(StoreOptions options) : database_(std::move(options)) {}
 
   [[nodiscard]] Result<void> load() {
     if (Result<void> opened = database_.open([](const std::string&) {}); !opened) return opened;
     identity_ = database_.identity();
     SystemMachine system;
-    KeyValueMachine data;
-    Result<void> loaded = load_group(kSystemGroup, system, system_, system_state_);
-    if (loaded) loaded = load_group(kFirstDataGroup, data, data_, data_state_);
-    if (!loaded) return loaded;
+    if (Result<void> loaded = load_group(kSystemGroup, system, system_, system_state_); !loaded)
+      return loaded;
+    for (const GroupId id : database_.layout().data_groups()) {
+      KeyValueMachine machine;
+      DataGroup& data = data_[id];
+      if (Result<void> loaded = load_group(id, machine, data.log, data.state); !loaded)
+        return loaded;
+    }
     membership_ = system.restored_membership();
     shard_map_ = system.restored_shard_map();
     return {};
@@ -77,9 +87,9 @@ class Recovery {
   [[nodiscard]] StoppedNode contents() const;
   [[nodiscard]] bool is_only_voter() const;
   // The newest stamp in the log, or else of the applied data.
-  [[nodiscard]] std::uint64_t last_write_ms() const {
-    std::uint64_t last_ms = data_state_.time_ms;
-    for (const raft::Entry& entry : data_.entries) {
+  [[nodiscard]] static std::uint64_t last_write_ms(const DataGroup& data) {
+    std::uint64_t last_ms = data.state.time_ms;
+    for (const raft::Entry& entry : data.log.entries) {
       if (entry.type != raft::EntryType::kNormal || !entry.data) continue;
       const Result<Operation> operation = codec::decode_operation(*entry.data);
       if (operation) last_ms = std::max(last_ms, operation->time_ms);
@@ -98,7 +108,7 @@ class Recovery {
                      codec::encode(identity_));
   }
   [[nodiscard]] rocksdb::Status add_system_group(rocksdb::WriteBatch& batch);
-  [[nodiscard]] rocksdb::Status add_data_group(rocksdb::WriteBatch& batch);
+  [[nodiscard]] rocksdb::Status add_data_group(StoreGroup& group, rocksdb::WriteBatch& batch);
   [[nodiscard]] ClusterMembership new_membership() const;
 
   StoreDatabase database_;
@@ -108,8 +118,7 @@ class Recovery {
   std::optional<ShardMap> shard_map_;
   raft::Restored system_;
   MachineState system_state_;
-  raft::Restored data_;
-  MachineState data_state_;
+  std::map<GroupId, DataGroup> data_;
 };
 
 // =================================================================================================
@@ -168,14 +177,20 @@ inline StoppedNode Recovery::contents() const {
   node.identity = identity_;
   if (membership_) node.membership = *membership_;
   node.is_only_voter = is_only_voter();
-  const raft::Configuration members = recovery_detail::newest_configuration(data_);
-  node.was_learner = !members.voters.empty() && !members.is_voter(identity_.id);
-  node.last = recovery_detail::last_index(data_);
-  node.last_term = recovery_detail::last_term(data_);
-  node.applied = data_.applied_index;
-  node.committed = std::max(data_.applied_index, std::min(data_.hard_state.commit, node.last));
-  node.key_count = data_state_.key_count;
-  node.last_write_ms = last_write_ms();
+  for (const auto& [id, data] : data_) {
+    const raft::Restored& log = data.log;
+    const raft::Configuration members = recovery_detail::newest_configuration(log);
+    node.was_learner =
+        node.was_learner || (!members.voters.empty() && !members.is_voter(identity_.id));
+    const Index last = recovery_detail::last_index(log);
+    node.last.value += last.value;
+    node.last_term = std::max(node.last_term, recovery_detail::last_term(log));
+    node.applied.value += log.applied_index.value;
+    node.committed.value +=
+        std::max(log.applied_index, std::min(log.hard_state.commit, last)).value;
+    node.key_count += data.state.key_count;
+    node.last_write_ms = std::max(node.last_write_ms, last_write_ms(data));
+  }
   return node;
 }
 
@@ -190,8 +205,8 @@ inline bool Recovery::is_only_voter() const {
   const bool founded_alone =
       identity_.origin.founders.size() == 1 && identity_.origin.founders.contains(identity_.id);
   return std::all_of(groups_.begin(), groups_.end(), [&](const StoreGroup& group) {
-    const raft::Configuration members =
-        recovery_detail::newest_configuration(group.id == kSystemGroup ? system_ : data_);
+    const raft::Configuration members = recovery_detail::newest_configuration(
+        group.id == kSystemGroup ? system_ : data_.at(group.id).log);
     if (members.voters.empty()) return founded_alone;
     return members.voters == self && !members.is_joint();
   });
@@ -211,7 +226,9 @@ inline Result<void> Recovery::found_cluster() {
   rocksdb::WriteBatch batch;
   rocksdb::Status status = add_identity(batch);
   if (status.ok()) status = add_system_group(batch);
-  if (status.ok()) status = add_data_group(batch);
+  for (StoreGroup& group : groups_) {
+    if (status.ok() && group.id != kSystemGroup) status = add_data_group(group, batch);
+  }
   rocksdb::WriteOptions synced;
   synced.sync = true;
   if (status.ok()) status = database_.write(synced, batch);
@@ -263,7 +280,10 @@ inline rocksdb::Status Recovery::add_system_group(rocksdb::WriteBatch& batch) {
   put(kSystemStateKey, codec::encode(system_state_));
   put(kMembershipKey, codec::encode(*membership_));
   if (shard_map_) {
-    for (ShardInfo& shard : shard_map_->shards) shard.replicas = {identity_.id};
+    for (ShardInfo& shard : shard_map_->shards) {
+      shard.replicas = {identity_.id};
+      if (shard.preferred_leader != NodeId{}) shard.preferred_leader = identity_.id;
+    }
     put(kShardMapKey, codec::encode(*shard_map_));
   }
   system_.entries.clear();
@@ -274,16 +294,17 @@ inline rocksdb::Status Recovery::add_system_group(rocksdb::WriteBatch& batch) {
 }
 
 // All entries in the log of an only voter are committed.
-inline rocksdb::Status Recovery::add_data_group(rocksdb::WriteBatch& batch) {
+inline rocksdb::Status Recovery::add_data_group(StoreGroup& group, rocksdb::WriteBatch& batch) {
+  raft::Restored& log = data_.at(group.id).log;
   raft::Entry entry;
-  entry.term = Term{data_.hard_state.term.value + 1};
-  entry.index = recovery_detail::last_index(data_) + 1;
+  entry.term = Term{log.hard_state.term.value + 1};
+  entry.index = recovery_detail::last_index(log) + 1;
   entry.type = raft::EntryType::kConfigChange;
   entry.configuration =
       std::make_shared<const raft::Configuration>(raft::Configuration{{identity_.id}, {}, {}});
-  data_.hard_state = {entry.term, {}, entry.index};
-  data_.entries.push_back(entry);
-  return groups_.back().log.add({0, data_.hard_state, {std::move(entry)}}, batch);
+  log.hard_state = {entry.term, {}, entry.index};
+  log.entries.push_back(entry);
+  return group.log.add({0, log.hard_state, {std::move(entry)}}, batch);
 }
 
 // ---- The functions of store/stopped_node.hpp --------------------------------------------------------

@@ -112,6 +112,9 @@ class StoreMeter {
       measured.row_cache_bytes += generation->cache().size_bytes();
       measured.write_behind_bytes += generation->buffer().memory_bytes();
     }
+    for (const StoreGroup& group : groups_) {
+      group.size_bytes = database_.size_bytes(group.data.now()->family());
+    }
     counters_.update([&](StoreMeasurements& stats) { stats = measured; });
     if (options.memory_size_bytes != 0) fit_row_cache();
   }
@@ -135,7 +138,8 @@ class StoreMeter {
     if (row_cache_limit_bytes_ != before_bytes) {
       for (const StoreGroup& group : groups_) {
         if (group.id == kSystemGroup) continue;
-        group.data.now()->cache().set_limit_bytes(row_cache_limit_bytes_);
+        group.data.now()->cache().set_limit_bytes(row_cache_limit_bytes_ /
+                                                  database_.layout().count());
       }
     }
     if (used_bytes > options.memory_size_bytes) give_back_free_memory();

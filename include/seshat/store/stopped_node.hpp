@@ -32,7 +32,7 @@ struct StoppedNode {
   // It had no vote, so it may lack more than a voter.
   bool was_learner = false;
 
-  // The log of the data.
+  // The log of the data. With many shards: the sums of their indexes, and the highest term.
   Index applied;    // up to here, its effects are in the data on disk
   Index committed;  // at least up to here
   Index last;

@@ -95,6 +95,8 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Call it after start(). Durable soon afterwards.
   virtual void set_cluster_id(std::string cluster_id) = 0;
   virtual void set_removed() = 0;
+  // Only while is_new(), and with one shard. The new groups exist when the disk is opened again.
+  virtual void set_shards(std::uint32_t shards) = 0;
   // Whether damaged data ends the node, because other nodes have a copy.
   virtual void set_ends_on_damage(bool ends) = 0;
   // Prevents all later starts with this data, which is wrong for the reason `why`. That is durable
@@ -128,6 +130,8 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   virtual void freeze(GroupId /*group*/, const Frozen& done) { done(nullptr); }
 
   [[nodiscard]] virtual StoreStats stats() const = 0;
+  // Of the applied data of a group, approximately.
+  [[nodiscard]] virtual std::uint64_t size_bytes(GroupId /*group*/) const { return 0; }
 };
 
 // Opens the data directory of the daemon. A template, so that another translation unit can compile

@@ -258,7 +258,7 @@ class WalRoom final : public rocksdb::FileSystemWrapper {
 //
 //   offset  size
 //        0     8   "SESHMARK"
-//        8     4   version, 1                       all numbers are little-endian
+//        8     4   version: 1; with many shards, 2  all numbers are little-endian
 //       12     8   sequence: the mark
 //       20     8   FNV-1a, 64 bits, of the 20 bytes before
 //
@@ -293,11 +293,13 @@ class DurableMark {
   // failure after the next sync(). Lower values are ignored.
   [[nodiscard]] Result<void> advance(std::uint64_t sequence) {
     if (sequence <= sequence_) return {};
-    const rocksdb::Status status = file_->Write(next_slot_ * kSlotDistanceBytes, encode(sequence));
-    if (!status.ok()) return failed("write", status);
-    sequence_ = sequence;
-    dirty_ = true;
-    return {};
+    return write(sequence);
+  }
+  // Every release reads the mark first, and explains that it does not know its version.
+  [[nodiscard]] Result<void> exclude_releases_without_shards() {
+    version_ = kVersion;
+    if (Result<void> written = write(sequence_); !written) return written;
+    return sync();
   }
   [[nodiscard]] Result<void> sync() {
     if (!dirty_) return {};
@@ -312,7 +314,7 @@ class DurableMark {
   static constexpr std::size_t kSlotDistanceBytes = 4096;
   static constexpr std::size_t kSlotSizeBytes = 28;
   static constexpr std::string_view kMagic = "SESHMARK";
-  static constexpr std::uint32_t kVersion = 1;
+  static constexpr std::uint32_t kVersion = 2;
 
   struct Slot {
     bool valid = false;
@@ -323,9 +325,17 @@ class DurableMark {
   DurableMark(std::string path, std::unique_ptr<rocksdb::RandomRWFile> file)
       : path_(std::move(path)), file_(std::move(file)) {}
 
-  [[nodiscard]] static std::string encode(std::uint64_t sequence) {
+  [[nodiscard]] Result<void> write(std::uint64_t sequence) {
+    const rocksdb::Status status =
+        file_->Write(next_slot_ * kSlotDistanceBytes, encode(sequence, version_));
+    if (!status.ok()) return failed("write", status);
+    sequence_ = sequence;
+    dirty_ = true;
+    return {};
+  }
+  [[nodiscard]] static std::string encode(std::uint64_t sequence, std::uint32_t version = 1) {
     std::string bytes(kMagic);
-    append_little_endian(bytes, kVersion, 4);
+    append_little_endian(bytes, version, 4);
     append_little_endian(bytes, sequence, 8);
     append_little_endian(bytes, fnv1a(bytes), 8);
     return bytes;
@@ -348,6 +358,7 @@ class DurableMark {
       Result<Slot> slot = read_slot(number);
       if (!slot) return slot.error();
       slots[number] = *slot;
+      if (slot->valid) version_ = std::max(version_, slot->version);
       if (slot->valid && slot->version > kVersion) {
         return Error{path_ + " has version " + std::to_string(slot->version) +
                      ", but this version of seshat supports only up to " +
@@ -388,6 +399,7 @@ class DurableMark {
   std::string path_;
   std::unique_ptr<rocksdb::RandomRWFile> file_;
   std::uint64_t sequence_ = 0;
+  std::uint32_t version_ = 1;
   std::size_t next_slot_ = 0;  // the only one that a power failure can damage
   bool dirty_ = false;
 };

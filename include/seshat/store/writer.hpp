@@ -196,7 +196,8 @@ class StoreWriter {
              const std::shared_ptr<const StoreGeneration>& generation,
              const StoreBuffer::Frozen& frozen);
   // Removes pages of deleted collections, a few at a time, between the writes.
-  void sweep(StoreDatabase& database, const std::shared_ptr<const StoreGeneration>& generation);
+  void sweep(StoreDatabase& database, StoreGroup& group,
+             const std::shared_ptr<const StoreGeneration>& generation);
   // The first bytes of a key as a number that sorts like the key. They include the slot and the
   // hash (kv/state_machine.hpp), so they nearly always decide the order.
   [[nodiscard]] static std::uint64_t sort_prefix(std::string_view key) {
@@ -214,9 +215,6 @@ class StoreWriter {
   std::condition_variable changed_;
   bool gave_up_ = false;
   std::size_t waiting_looks_ = 0;  // until they are done, no batch begins; see write_out()
-  // Only the writer's thread uses these.
-  bool has_swept_ = false;  // what an earlier process has left
-  bool is_sweeping_ = false;
   WorkPool pool_;
 };
 
@@ -281,8 +279,8 @@ inline void StoreWriter::write(StoreDatabase& database, StoreGroup& group,
       frozen.rows->begin(), frozen.rows->end(),
       [](const RowTable::Row& row) { return row.key().starts_with(collections::kGarbagePrefix); });
   const rocksdb::Status status = put(database, *generation, frozen);
-  const bool sweeps = group.id != kSystemGroup && (has_garbage || !has_swept_);
-  if (status.ok() && sweeps && !is_sweeping_) sweep(database, generation);
+  const bool sweeps = group.id != kSystemGroup && (has_garbage || !group.has_swept);
+  if (status.ok() && sweeps && !group.is_sweeping) sweep(database, group, generation);
   if (status.ok()) {
     group.written = frozen.last.value;
   } else {
@@ -296,11 +294,11 @@ inline void StoreWriter::write(StoreDatabase& database, StoreGroup& group,
   if (status.ok()) callbacks_.on_written(rows_count);
 }
 
-inline void StoreWriter::sweep(StoreDatabase& database,
+inline void StoreWriter::sweep(StoreDatabase& database, StoreGroup& group,
                                const std::shared_ptr<const StoreGeneration>& generation) {
-  has_swept_ = is_sweeping_ = true;
-  pool_.post([this, &database, generation] {
-    is_sweeping_ = false;
+  group.has_swept = group.is_sweeping = true;
+  pool_.post([this, &database, &group, generation] {
+    group.is_sweeping = false;
     {
       const std::lock_guard lock(mutex_);
       if (gave_up_) return;
@@ -308,7 +306,7 @@ inline void StoreWriter::sweep(StoreDatabase& database,
     bool has_more = false;
     const rocksdb::Status status = sweep_pages(database, *generation, has_more);
     if (!status.ok()) return callbacks_.on_failed(status);
-    if (has_more) sweep(database, generation);
+    if (has_more) sweep(database, group, generation);
   });
 }
 

@@ -13,12 +13,13 @@ const addresses = (text) => text.split(' ').map((address) => {
   return { host, port: Number(port) };
 });
 
-const nodes = addresses(process.env.APP_NODES); // the leader is the last one
+const db = Number(process.env.APP_DATABASES.split(' ')[0]);
+const nodes = addresses(process.env.APP_NODES).map((each) => ({ ...each, db })); // the leader is the last one
 const sentinels = addresses(process.env.APP_SENTINELS);
 
 // Numbers wrap around if there are fewer nodes. Of three nodes, only the last one is killed.
 const node = (number) => nodes[number % nodes.length];
-const url = (number) => `redis://${node(number).host}:${node(number).port}`;
+const url = (number) => `redis://${node(number).host}:${node(number).port}/${db}`;
 
 const say = (line) => process.stdout.write(`${line.replaceAll('\n', ' | ')}\n`);
 const step = (claim) => say(`step ${claim}`);
@@ -108,6 +109,6 @@ async function freePort() {
 const numbers = (count) => Array.from({ length: count }, (_, i) => i);
 
 module.exports = {
-  equal, eventually, freePort, get, killLeader, listen, log, logged, main, node, numbers, pause,
+  db, equal, eventually, freePort, get, killLeader, listen, log, logged, main, node, numbers, pause,
   sentinels, step, url,
 };

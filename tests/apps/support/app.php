@@ -51,6 +51,12 @@ function node(int $number): array
     return ['host' => $host, 'port' => (int) $port];
 }
 
+/** The application's database (0), or its second one (1). */
+function database(int $which): string
+{
+    return explode(' ', getenv('APP_DATABASES'))[$which];
+}
+
 function equal(mixed $found, mixed $expected): void
 {
     if ($found !== $expected) {

@@ -21,6 +21,9 @@ def _addresses(name):
 
 NODES = _addresses("APP_NODES")  # the leader is the last one
 SENTINELS = _addresses("APP_SENTINELS")
+# The application's database, and a second one if it has asked for it in `run`.
+DATABASES = [int(number) for number in os.environ["APP_DATABASES"].split()]
+DATABASE = DATABASES[0]
 DIRECTORY = os.environ["APP_DIRECTORY"]
 RELEASED = os.path.join(DIRECTORY, "released")
 
@@ -31,7 +34,7 @@ def node(number):
 
 
 def url(number, database=0):
-    return "redis://{}:{}/{}".format(*node(number), database)
+    return "redis://{}:{}/{}".format(*node(number), DATABASES[database])
 
 
 def step(claim):

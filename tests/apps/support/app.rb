@@ -11,15 +11,16 @@ module App
 
   NODES = addresses("APP_NODES") # the leader is the last one
   SENTINELS = addresses("APP_SENTINELS")
+  DATABASE = ENV.fetch("APP_DATABASES").split.first.to_i
   RECORD = File.join(ENV.fetch("APP_DIRECTORY"), "record")
   RELEASED = File.join(ENV.fetch("APP_DIRECTORY"), "released")
 
   module_function
 
   # Numbers wrap around if there are fewer nodes. Of three nodes, only the last one is killed.
-  def url(number, database = 0)
+  def url(number)
     node = NODES[number % NODES.size]
-    "redis://#{node[:host]}:#{node[:port]}/#{database}"
+    "redis://#{node[:host]}:#{node[:port]}/#{DATABASE}"
   end
 
   def step(claim)

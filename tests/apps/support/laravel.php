@@ -47,8 +47,8 @@ function laravel(int $node): Application
         'database' => ['redis' => [
             'client' => 'phpredis',
             'options' => ['cluster' => 'redis', 'prefix' => 'site_database_'],
-            'default' => node($node) + ['database' => '0'],
-            'cache' => node($node) + ['database' => '1'],
+            'default' => node($node) + ['database' => database(0)],
+            'cache' => node($node) + ['database' => database(1)],
         ]],
         'cache' => [
             'default' => 'redis',

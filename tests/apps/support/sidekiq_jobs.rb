@@ -5,7 +5,7 @@ require_relative "app"
 
 # APP_REDIS is the number of a node, or "sentinel": Sidekiq then asks the Sentinels for the leader.
 options = if ENV["APP_REDIS"] == "sentinel"
-            { url: "redis://mymaster", sentinels: App::SENTINELS, role: :master }
+            { url: "redis://mymaster/#{App::DATABASE}", sentinels: App::SENTINELS, role: :master }
           else
             { url: App.url(ENV.fetch("APP_REDIS", 1).to_i) }
           end

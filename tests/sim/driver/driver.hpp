@@ -35,8 +35,8 @@ inline constexpr const char* kHelp =
   sim --seeds N --from M [--seconds S]      runs seeds M, M+1, ..., at most N of them (0: no end),
                                             for at most S seconds; ends at the first violation
   sim ... --only KIND                       ... of those seeds only that are of this kind: members,
-                                            snapshots, leases, transactions, queues, or a plot of
-                                            tests/sim/plots.hpp, such as old-disk
+                                            snapshots, leases, transactions, queues, shards, or a plot
+                                            of tests/sim/plots.hpp, such as old-disk
   sim ... --steps N                         gives up on a history after N steps of the search for an
                                             order of its operations; it is undecided then
 
@@ -253,6 +253,7 @@ inline int run_many(const Arguments& args) {
   };
   Counters sum;
   std::uint64_t next = args.from.value_or(1);
+  if (args.only == "shards" && next < kFirstSeedWithShards) next += kFirstSeedWithShards;
   std::uint64_t seeds = 0;
   int code = 0;
   while (code == 0 && (args.count == 0 || seeds < args.count) &&

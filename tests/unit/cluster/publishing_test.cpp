@@ -321,13 +321,13 @@ TEST_CASE("parts with wrong sizes are ignored", "[publishing]") {
 TEST_CASE("a message waits for that of an earlier script, on every node", "[publishing]") {
   Cluster cluster;
   cluster.node(1).listens = cluster.node(2).listens = true;
-  cluster.node(1).publishing.published_in(Index{40});
+  cluster.node(1).publishing.published_in(kFirstDataGroup, Index{40});
   CHECK_FALSE(cluster.node(1).publishing.publish(false, "a", "plain"));
   cluster.settle();
   for (Node* node : {&cluster.node(1), &cluster.node(2)}) {
-    node->publishing.publish_here(Index{39}, {}, false, "a", "other");
+    node->publishing.publish_here(kFirstDataGroup, Index{39}, {}, false, "a", "other");
     CHECK(node->take() == Texts{"a: other"});
-    node->publishing.publish_here(Index{40}, {}, false, "a", "script");
+    node->publishing.publish_here(kFirstDataGroup, Index{40}, {}, false, "a", "script");
     CHECK(node->publishing.has_messages());
     CHECK(node->take() == Texts{"a: script", "a: plain"});
   }
@@ -339,8 +339,8 @@ TEST_CASE("the message of a script waits for an earlier one of its node", "[publ
   second.listens = true;
   cluster.publish(1, "a", "plain");
   const MessageId sent = cluster.node(1).publishing.last_sent();
-  second.publishing.publish_here(Index{40}, sent, false, "a", "script");
-  second.publishing.publish_here(Index{41}, {}, false, "a", "next");
+  second.publishing.publish_here(kFirstDataGroup, Index{40}, sent, false, "a", "script");
+  second.publishing.publish_here(kFirstDataGroup, Index{41}, {}, false, "a", "next");
   CHECK(second.take().empty());
   cluster.settle();
   CHECK(second.take() == Texts{"a: plain", "a: script", "a: next"});
@@ -353,9 +353,9 @@ TEST_CASE("a lost message delays others only once, and not for long", "[publishi
   cluster.publish(1, "a", "lost");
   cluster.wire.clear();
   const MessageId sent = cluster.node(1).publishing.last_sent();
-  second.publishing.publish_here(Index{40}, sent, false, "a", "script");
+  second.publishing.publish_here(kFirstDataGroup, Index{40}, sent, false, "a", "script");
   cluster.run_for(MessageOrder::kMaxWaitMs + 50);
-  second.publishing.publish_here(Index{41}, sent, false, "a", "next");
+  second.publishing.publish_here(kFirstDataGroup, Index{41}, sent, false, "a", "next");
   CHECK(second.received == Texts{"a: script", "a: next"});
   CHECK(cluster.node(1).publishing.last_sent() == MessageId{});
 }
@@ -365,9 +365,9 @@ TEST_CASE("messages stop waiting when they need too much memory", "[publishing]"
   Node& second = cluster.node(2);
   second.listens = true;
   const std::string half(MessageOrder::kMaxBytes / 2, 'x');
-  second.publishing.publish_here(Index{40}, {NodeId{1}, 1}, false, "a", half);
+  second.publishing.publish_here(kFirstDataGroup, Index{40}, {NodeId{1}, 1}, false, "a", half);
   CHECK(second.take().empty());
-  second.publishing.publish_here(Index{41}, {NodeId{1}, 2}, false, "a", half);
+  second.publishing.publish_here(kFirstDataGroup, Index{41}, {NodeId{1}, 2}, false, "a", half);
   CHECK(second.take().size() == 1);
 }
 

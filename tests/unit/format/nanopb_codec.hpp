@@ -277,6 +277,7 @@ inline bool encode_shards(pb_ostream_t* stream, const pb_field_t* field, void* c
     out.slots = encoder(&encode_slots, shard.slots);
     out.replicas = encoder(&encode_ids, shard.replicas);
     out.state = static_cast<seshat_proto_ShardState>(shard.state);
+    out.preferred_leader = shard.preferred_leader.value;
     if (!pb_encode_tag_for_field(stream, field)) return false;
     if (!pb_encode_submessage(stream, seshat_proto_ShardInfo_fields, &out)) return false;
   }
@@ -290,6 +291,7 @@ inline bool decode_shards(pb_istream_t* stream, const pb_field_t*, void** arg) {
   in.replicas = decoder(&decode_ids, shard.replicas);
   if (!pb_decode(stream, seshat_proto_ShardInfo_fields, &in)) return false;
   shard.id = GroupId{in.id};
+  shard.preferred_leader = NodeId{in.preferred_leader};
   if (number_of(in.state) != seshat_proto_ShardState_SHARD_ACTIVE) return false;
   static_cast<std::vector<ShardInfo>*>(*arg)->push_back(std::move(shard));
   return true;
@@ -487,6 +489,7 @@ inline seshat_proto_Hello to_proto(const Hello& hello) {
   out.max_operation_version = hello.max_operation_version;
   out.client_tls_port = hello.client_tls_port;
   copy_text(hello.http_addr, out.http_addr);
+  out.shards = hello.shards;
   out.to = hello.to.value;
   out.log_is_empty = hello.log_is_empty;
   return out;
@@ -510,6 +513,7 @@ inline Hello from_proto(const seshat_proto_Hello& in) {
   hello.client_tls_port =
       in.client_tls_port > 65'535 ? 0 : static_cast<std::uint16_t>(in.client_tls_port);
   hello.http_addr = in.http_addr;
+  hello.shards = in.shards;
   hello.to = NodeId{in.to};
   hello.log_is_empty = in.log_is_empty;
   return hello;
@@ -583,6 +587,7 @@ inline seshat_proto_NodeStatus to_proto(const NodeStatus& status) {
   seshat_proto_NodeStatus out = seshat_proto_NodeStatus_init_zero;
   out.disk_low = status.disk_low;
   out.max_script_memory_bytes = status.max_script_memory_bytes;
+  out.declines_to_lead = status.declines_to_lead;
   copy_text(status.version, out.version);
   out.groups = encoder(&encode_group_statuses, status.groups);
   return out;
@@ -762,8 +767,8 @@ inline Result<StoredValue> decode_stored_value(std::string_view bytes) {
 
 inline bool encode_databases(pb_ostream_t* stream, const pb_field_t* field, void* const* arg) {
   const auto& databases = *static_cast<const DatabaseStates*>(*arg);
-  for (std::uint32_t i = 0; i < kDatabases; ++i) {
-    if (databases[i] == DatabaseState{i}) continue;
+  for (std::uint32_t i = 0; i < kMaxDatabases; ++i) {
+    if (databases[i] == DatabaseState{DatabaseStates::first_number(i)}) continue;
     const seshat_proto_DatabaseState record{i, databases[i].number, databases[i].key_count,
                                             databases[i].expiring_count};
     if (!pb_encode_tag_for_field(stream, field)) return false;
@@ -778,7 +783,7 @@ inline bool decode_databases(pb_istream_t* stream, const pb_field_t*, void** arg
   if (!target.take(stream, bytes)) return false;
   seshat_proto_DatabaseState record = seshat_proto_DatabaseState_init_zero;
   if (!detail::decode_message(bytes, seshat_proto_DatabaseState_fields, &record)) return false;
-  if (record.database >= kDatabases) return false;
+  if (record.database >= kMaxDatabases) return false;
   target.into[record.database] = {record.number, record.key_count, record.expiring_count};
   return true;
 }
@@ -843,6 +848,8 @@ inline std::string encoded(const Operation& operation) {
   record.database = operation.database;
   record.has_waited = operation.has_waited;
   record.max_script_memory_bytes = operation.max_script_memory_bytes;
+  record.scope = static_cast<std::uint32_t>(operation.scope.kind);
+  record.scope_slot = operation.scope.slot;
   record.max_steps = operation.max_steps;
   record.after_message_source = operation.after_message.source.value;
   record.after_message_number = operation.after_message.number;
@@ -873,6 +880,8 @@ inline Result<Operation> decode_operation(std::string_view bytes) {
   operation.database = record.database;
   operation.has_waited = record.has_waited;
   operation.max_script_memory_bytes = record.max_script_memory_bytes;
+  operation.scope = {static_cast<KeyScope::Kind>(record.scope),
+                     static_cast<Slot>(record.scope_slot)};
   operation.max_steps = record.max_steps;
   operation.after_message = {NodeId{record.after_message_source}, record.after_message_number};
   return operation;
@@ -1047,6 +1056,7 @@ inline bool encode_published(pb_ostream_t* stream, const pb_field_t* field, void
     out.size_bytes = published.size_bytes;
     out.offset = published.offset;
     out.after_entry = published.after_entry.value;
+    out.after_group = published.after_group.value;
     out.part = detail::encoder(&encode_text, published.part);
     if (!pb_encode_tag_for_field(stream, field)) return false;
     if (!pb_encode_submessage(stream, seshat_proto_PublishedPart_fields, &out)) return false;
@@ -1068,6 +1078,7 @@ inline bool decode_published(pb_istream_t* stream, const pb_field_t*, void** arg
   published.size_bytes = in.size_bytes;
   published.offset = in.offset;
   published.after_entry = Index{in.after_entry};
+  published.after_group = GroupId{in.after_group};
   target.into.push_back(std::move(published));
   return true;
 }
@@ -1124,6 +1135,7 @@ inline Result<Frame> decode_frame(std::string_view bytes) {
   if (record.has_status) {
     status.disk_low = record.status.disk_low;
     status.max_script_memory_bytes = record.status.max_script_memory_bytes;
+    status.declines_to_lead = record.status.declines_to_lead;
     status.version = record.status.version;
     frame.status = std::move(status);
   }
@@ -1204,6 +1216,7 @@ inline std::string encoded(const NodeIdentity& identity) {
   detail::copy_text(identity.origin.join_addr, record.join_addr);
   record.removed = identity.removed;
   detail::copy_text(identity.written_by, record.written_by);
+  record.shards = identity.shards;
   std::string out;
   detail::append_message(out, seshat_proto_NodeIdentity_fields, &record);
   return out;
@@ -1222,6 +1235,7 @@ inline Result<NodeIdentity> decode_identity(std::string_view bytes) {
   identity.origin.join_addr = record.join_addr;
   identity.removed = record.removed;
   identity.written_by = record.written_by;
+  identity.shards = record.shards;
   return identity;
 }
 
@@ -1242,6 +1256,7 @@ inline std::string encoded(const CallRequest& request) {
     record.admin.action = static_cast<std::uint32_t>(request.admin->action);
     record.admin.node = request.admin->node.value;
     record.admin.force = request.admin->force;
+    record.admin.shard = request.admin->shard.value;
   }
   detail::append_message(out, seshat_proto_CallRequest_fields, &record);
   return out;
@@ -1258,11 +1273,11 @@ inline Result<CallRequest> decode_call_request(std::string_view bytes) {
   if (record.has_join) request.join = JoinRequest{detail::from_proto(record.join.hello)};
   if (record.has_admin) {
     const std::uint32_t action = record.admin.action;
-    if (action == 0 || action > static_cast<std::uint32_t>(AdminAction::kSnapshot)) {
+    if (action == 0 || action > static_cast<std::uint32_t>(AdminAction::kPreferLeader)) {
       return detail::undecodable("CallRequest", "its action is unknown");
     }
     request.admin = AdminRequest{static_cast<AdminAction>(action), NodeId{record.admin.node},
-                                 record.admin.force};
+                                 record.admin.force, GroupId{record.admin.shard}};
   }
   return request;
 }
@@ -1273,6 +1288,7 @@ inline std::string encoded(const CallReply& reply) {
   record.status = static_cast<seshat_proto_CallStatus>(reply.status);
   detail::copy_beginning(reply.reason, record.reason);
   detail::copy_text(reply.leader_addr, record.leader_addr);
+  record.shards = reply.shards;
   detail::copy_text(reply.client_addr, record.client_addr);
   record.has_membership = reply.membership.has_value();
   if (reply.membership) record.membership = detail::to_proto(*reply.membership);
@@ -1294,6 +1310,7 @@ inline Result<CallReply> decode_call_reply(std::string_view bytes) {
   reply.status = static_cast<CallStatus>(detail::number_of(record.status));
   reply.reason = record.reason;
   reply.leader_addr = record.leader_addr;
+  reply.shards = record.shards;
   reply.client_addr = record.client_addr;
   if (record.has_membership) {
     membership.membership_version = record.membership.membership_version;

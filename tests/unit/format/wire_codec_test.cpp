@@ -106,8 +106,8 @@ class Random {
     if (one_in(2)) state.configuration_index = Index{number()};
     if (state.configuration_index != Index{}) state.configuration = configuration();
     for (std::size_t i = below(4); i > 0; --i) {
-      state.databases[below(kDatabases)] = {static_cast<std::uint32_t>(number()), number(),
-                                            number()};
+      state.databases[below(one_in(2) ? kDatabases : kMaxDatabases)] = {
+          static_cast<std::uint32_t>(number()), number(), number()};
       state.next_database_number = 1 + static_cast<std::uint32_t>(below(1000));
       state.last_creation = Index{number()};
       state.creation_before_flush = Index{number()};
@@ -201,6 +201,7 @@ class Random {
     hello.members_hash = number();
     hello.node_id = NodeId{number()};
     hello.addr = "kv-3:7379";
+    hello.shards = static_cast<std::uint32_t>(below(33));
     return hello;
   }
 

@@ -480,7 +480,7 @@ TEST_CASE("the numbers of a snapshot count when its rows can be read", "[databas
 
 TEST_CASE("a reader notices a change of the numbers while it reads", "[databases]") {
   DatabaseNumbers numbers;
-  DatabaseStates databases = new_databases();
+  DatabaseStates databases;
   const std::uint64_t before = numbers.version();
   CHECK(numbers.number(3) == 3);
   numbers.begin_change(databases);  // nothing changes

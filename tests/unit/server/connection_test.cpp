@@ -23,7 +23,9 @@ using seshat::tests::MemoryStore;
 
 class Host final : public ConnectionHost {
  public:
-  explicit Host(const kv::Limits& limits) : kv_limits(limits) {}
+  explicit Host(const kv::Limits& limits, ShardLayout layout = ShardLayout()) : kv_limits(limits) {
+    db.shards = layout;
+  }
   [[nodiscard]] ReplicatedStore& store() override { return db; }
   [[nodiscard]] ServerControl& control() override { return fixed_server; }
   [[nodiscard]] const kv::Limits& limits() const override { return kv_limits; }
@@ -44,6 +46,8 @@ struct Client {
   Client() : Client(session_of(7)) {}
   explicit Client(Session session, const kv::Limits& limits = {})
       : host(limits), connection(host, resp::Limits{}, std::move(session)) {}
+  explicit Client(ShardLayout layout)
+      : host({}, layout), connection(host, resp::Limits{}, session_of(7)) {}
   static Session session_of(std::uint64_t id) {
     Session session;
     session.id = id;
@@ -204,8 +208,7 @@ TEST_CASE("replies keep the order of requests, errors among them", "[connection]
 }
 
 TEST_CASE("answers that come out of order leave in order", "[connection]") {
-  Client client;
-  client.db.two_groups = true;
+  Client client(ShardLayout(2));
   client.send("SET {user1000}a 1\r\nSET foo 2\r\n");  // slots of two groups
   REQUIRE(client.db.proposed.size() == 2);
   std::swap(client.db.proposed[0], client.db.proposed[1]);
@@ -228,8 +231,7 @@ TEST_CASE("a read waits for the connection's own writes", "[connection]") {
 }
 
 TEST_CASE("a read waits for its own group's writes and no other's", "[connection]") {
-  Client client;
-  client.db.two_groups = true;
+  Client client(ShardLayout(2));
   client.send("SET {user1000}a 1\r\nGET foo\r\n");
   CHECK(client.db.reads.empty());  // nothing was written in foo's group
   client.db.apply_next();
@@ -363,17 +365,67 @@ TEST_CASE("a read waits for the later write, whatever became of the one before i
 }
 
 TEST_CASE("keys of several groups are refused before anything is done", "[connection]") {
-  Client client;
-  client.db.two_groups = true;
-  const std::string crossed = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
+  Client client(ShardLayout(2));
+  const std::string crossed = "-" + std::string(key_scope::kCrossSlot) + "\r\n";
   CHECK(client.send("DEL {user1000}a foo\r\nEXISTS foo {user1000}a\r\n").got() ==
         crossed + crossed);
-  client.db.unserved = {12182};
-  CHECK(client.send("GET foo\r\nSET foo 1\r\n").got() ==
-        "-CLUSTERDOWN Hash slot not served\r\n-CLUSTERDOWN Hash slot not served\r\n");
-  CHECK(client.send("DEL foo foo\r\n").got() == "-CLUSTERDOWN Hash slot not served\r\n");
   CHECK(client.send("DEL {user1000}a foo foo\r\n").got() == crossed);
   CHECK(client.db.proposed.empty());
+}
+
+TEST_CASE("a shard whose log is full delays only its own writes", "[connection]") {
+  Client client(ShardLayout(2));
+  client.db.full_group = GroupId{3};
+  client.send("SET {user1000}a 1\r\nSET foo 2\r\n");
+  REQUIRE(client.db.proposed.size() == 1);
+  CHECK(client.db.proposed[0].group == GroupId{2});
+  CHECK(client.connection.is_paused());
+}
+
+TEST_CASE("FLUSHALL is answered after the last shard", "[connection]") {
+  Client client(ShardLayout(2));
+  client.send("FLUSHALL\r\nPING\r\n");
+  REQUIRE(client.db.proposed.size() == 3);  // group 1, too
+  for (int i = 0; i < 2; ++i) client.db.apply_next();
+  CHECK(client.got().empty());
+  client.db.apply_next();
+  CHECK(client.got() == "+OK\r\n+PONG\r\n");
+}
+
+TEST_CASE("if a part of MSET fails, the error names its keys", "[connection]") {
+  Client client(ShardLayout(2));
+  client.db.forwards_what_is_not_redirected = true;
+  client.send("MSET foo 1 {user1000}a 2 {foo}b 3\r\n");
+  REQUIRE(client.db.proposed.size() == 2);
+  CHECK(client.db.proposed[0].arguments ==
+        std::vector<std::string>{"MSET", "foo", "1", "{foo}b", "3"});
+  client.db.fail_next(Refusal::kTimeout);
+  client.db.apply_next();
+  CHECK(client.got() == "-REFUSED 0 5 (the command has succeeded, except for 'foo', '{foo}b')\r\n");
+}
+
+TEST_CASE("a part that no leader has accepted is repeated before later requests", "[connection]") {
+  Client client(ShardLayout(2));
+  client.db.forwards_what_is_not_redirected = true;
+  client.send("DEL foo {user1000}a\r\n");
+  client.db.fail_next(Refusal::kNotLeader);
+  client.db.apply_next({Outcome::Kind::kInteger, 1});
+  client.send("SET foo 1\r\n");
+  CHECK(client.db.proposed.empty());
+  client.db.finish_disk_reads();  // what was posted
+  client.db.apply_next({Outcome::Kind::kInteger, 1});
+  CHECK(client.got() == ":2\r\n");
+  CHECK(client.db.proposed.size() == 1);
+}
+
+TEST_CASE("a client may leave while parts of its request are under way", "[connection]") {
+  Client client(ShardLayout(2));
+  client.send("FLUSHDB\r\n");
+  client.db.apply_next();
+  client.connection.disconnected();
+  CHECK_FALSE(client.connection.idle());
+  client.db.apply_next();
+  CHECK(client.connection.idle());
 }
 
 TEST_CASE("on a full disk, only commands that add data are refused", "[connection]") {
@@ -568,11 +620,9 @@ TEST_CASE(
     "a transaction over several groups is refused; an empty one is answered "
     "immediately",
     "[connection]") {
-  Client client;
-  client.db.two_groups = true;
+  Client client(ShardLayout(2));
   client.send("MULTI\r\nSET a 1\r\nSET b 1\r\nEXEC\r\nMULTI\r\nPING\r\nEXEC\r\n");
   CHECK_THAT(client.got(), ContainsSubstring("\r\n-CROSSSLOT "));
-  client.db.two_groups = false;
   client.send("MULTI\r\nEXEC\r\n");
   CHECK(client.got() == "+OK\r\n*0\r\n");
 }
@@ -958,10 +1008,9 @@ TEST_CASE("while memory is short, a read that waited waits on", "[connection]") 
 }
 
 TEST_CASE("while memory is short, reads of a pipeline wait", "[connection]") {
-  Client client;
+  Client client(ShardLayout(2));  // so that the read does not wait for the write
   client.db.memory.set("k", "v");
   client.host.memory_is_there = false;
-  client.db.two_groups = true;  // so that the read does not wait for the write
   client.send("SET x 1\r\nGET k\r\n");
   client.db.apply_next();
   CHECK(client.got() == "+OK\r\n");

@@ -1,0 +1,110 @@
+// seshat/cli/shard_tables.hpp - the output of `seshat shards`, and that of `seshat status` for a
+// cluster with many shards.
+//
+// Threads: any.
+#ifndef SESHAT_CLI_SHARD_TABLES_HPP
+#define SESHAT_CLI_SHARD_TABLES_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <string>
+#include <string_view>
+
+#include "seshat/cli/client.hpp"
+#include "seshat/cli/table.hpp"
+#include "seshat/format/records.hpp"
+#include "seshat/resp.hpp"
+
+namespace seshat::cli {
+
+namespace detail {
+
+// "1,2,3", or "1,13,25,...,1021".
+inline std::string list_cell(const resp::Value& row, std::string_view name, std::size_t most) {
+  const resp::Value* list = field(row, name);
+  std::string text;
+  for (std::size_t i = 0; list != nullptr && i < list->elements.size(); ++i) {
+    if (i + 1 >= most && i + 1 < list->elements.size()) {
+      if (i + 1 == most) text += ",...";
+    } else {
+      text += (i == 0 ? "" : ",") + std::to_string(list->elements[i].integer);
+    }
+  }
+  return text;
+}
+
+inline bool is_of_many_shards(const resp::Value& row) {
+  return number(row, "group").value_or(0) >= kFirstOfManyShards.value;
+}
+
+}  // namespace detail
+
+// `shards`: the reply of SESHAT.SHARDS.
+[[nodiscard]] inline std::string shards_table(const resp::Value& shards) {
+  using detail::cell;
+  Table table({{"SHARD", Align::kRight},
+               {"SLOTS"},
+               {"DATABASES"},
+               {"LEADER", Align::kRight},
+               {"PREFERRED", Align::kRight},
+               {"REPLICAS"},
+               {"KEYS", Align::kRight},
+               {"SIZE", Align::kRight},
+               {"WRITES/S", Align::kRight}});
+  for (const resp::Value& shard : shards.elements) {
+    const auto number = [&](const char* name) { return detail::number(shard, name).value_or(0); };
+    table.add({cell(shard, "shard"), cell(shard, "first-slot") + "-" + cell(shard, "last-slot"),
+               detail::list_cell(shard, "databases", 4), cell(shard, "leader"),
+               cell(shard, "preferred-leader"), detail::list_cell(shard, "replicas", 9),
+               count_text(number("keys")), size_text(number("bytes")),
+               count_text(number("writes-per-sec"))});
+  }
+  return table.text();
+}
+
+// `rows`: the reply of SESHAT.STATUS.
+[[nodiscard]] inline bool has_many_shards(const resp::Value& rows) {
+  return std::ranges::any_of(rows.elements, detail::is_of_many_shards);
+}
+
+// One line for each node, with the sums of its shards.
+[[nodiscard]] inline std::string nodes_table(const resp::Value& rows) {
+  struct Sums {
+    std::string address;
+    std::string state;
+    std::uint64_t shards = 0;
+    std::uint64_t leads = 0;
+    std::uint64_t lag = 0;
+    std::uint64_t log_bytes = 0;
+  };
+  std::map<std::uint64_t, Sums> nodes;
+  for (const resp::Value& row : rows.elements) {
+    if (!detail::is_of_many_shards(row)) continue;
+    Sums& node = nodes[detail::number(row, "node").value_or(0)];
+    node.address = detail::cell(row, "address");
+    if (node.state != "restoring") node.state = detail::cell(row, "state");
+    ++node.shards;
+    node.leads += detail::cell(row, "role") == "leader" ? 1 : 0;
+    node.lag += detail::number(row, "lag").value_or(0);
+    node.log_bytes += detail::number(row, "log-bytes").value_or(0);
+  }
+  Table table({{"NODE", Align::kRight},
+               {"ADDRESS"},
+               {"SHARDS", Align::kRight},
+               {"LEADS", Align::kRight},
+               {"LAG", Align::kRight},
+               {"LOG-SIZE", Align::kRight},
+               {"STATE"}});
+  for (const auto& [id, node] : nodes) {
+    table.add({std::to_string(id), node.address, std::to_string(node.shards),
+               std::to_string(node.leads), std::to_string(node.lag), size_text(node.log_bytes),
+               node.state});
+  }
+  return table.text();
+}
+
+}  // namespace seshat::cli
+
+#endif  // SESHAT_CLI_SHARD_TABLES_HPP

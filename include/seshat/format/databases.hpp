@@ -1,0 +1,102 @@
+// seshat/format/databases.hpp - the databases of a data group: their numbers in row keys, and how
+// many keys they have.
+//
+//   database, as clients select it    0   1   2  ...  15    16          17          ... 1023
+//   its first number in row keys      0   1   2  ...  15    2^31 + 16   2^31 + 17   ...
+//
+// A database is emptied by giving it a new number, counted from 16. Two are exchanged by exchanging
+// their numbers. A number is never used again (store/compaction.hpp).
+//
+// Threads: none inside.
+#ifndef SESHAT_FORMAT_DATABASES_HPP
+#define SESHAT_FORMAT_DATABASES_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstdint>
+#include <optional>
+#include <vector>
+
+namespace seshat {
+
+// How many databases a cluster can have: with one shard 0 to 15, as in Redis; and with many shards.
+inline constexpr std::uint32_t kDatabases = 16;
+inline constexpr std::uint32_t kMaxDatabases = 1024;
+
+struct DatabaseState {
+  std::uint32_t number = 0;
+  std::uint64_t key_count = 0;  // see counts_of() in format/records.hpp
+  std::uint64_t expiring_count = 0;
+
+  friend bool operator==(const DatabaseState&, const DatabaseState&) = default;
+};
+
+// Each batch of entries copies this object. So databases from 16 on take room only once they are
+// used.
+class DatabaseStates {
+ public:
+  DatabaseStates() {
+    for (std::uint32_t i = 0; i < kDatabases; ++i) usual_[i].number = i;
+  }
+  [[nodiscard]] static constexpr std::uint32_t first_number(std::uint32_t database) {
+    return database < kDatabases ? database : kFurtherNumbers + database;
+  }
+
+  // `database` is below kMaxDatabases.
+  [[nodiscard]] DatabaseState operator[](std::uint32_t database) const {
+    if (database < kDatabases) return usual_[database];
+    const auto found = std::ranges::lower_bound(further_, database, {}, &Further::database);
+    const bool is_used = found != further_.end() && found->database == database;
+    return is_used ? found->state : DatabaseState{first_number(database)};
+  }
+  [[nodiscard]] DatabaseState& operator[](std::uint32_t database) {
+    return database < kDatabases ? usual_[database] : further(database);
+  }
+  [[nodiscard]] std::uint32_t number(std::uint32_t database) const {
+    return (*this)[database].number;
+  }
+  // The database that has this number now. nullopt: it was emptied.
+  [[nodiscard]] std::optional<std::uint32_t> database_of(std::uint32_t number) const {
+    std::optional<std::uint32_t> found;
+    for_each([&](std::uint32_t database, const DatabaseState& state) {
+      if (state.number == number) found = database;
+    });
+    return found;
+  }
+  // Calls visit(database, state), in order. Leaves out unused databases from 16 on.
+  template <class Visit>
+  void for_each(Visit visit) const {
+    for (std::uint32_t i = 0; i < kDatabases; ++i) visit(i, usual_[i]);
+    for (const Further& each : further_) {
+      if (each.state != DatabaseState{first_number(each.database)})
+        visit(each.database, each.state);
+    }
+  }
+
+  friend bool operator==(const DatabaseStates& left, const DatabaseStates& right) {
+    bool is_equal = true;
+    left.for_each([&](std::uint32_t i, const auto& state) { is_equal &= state == right[i]; });
+    right.for_each([&](std::uint32_t i, const auto& state) { is_equal &= state == left[i]; });
+    return is_equal;
+  }
+
+ private:
+  static constexpr std::uint32_t kFurtherNumbers = 1U << 31;
+
+  struct Further {
+    std::uint32_t database;
+    DatabaseState state;
+  };
+  [[nodiscard]] DatabaseState& further(std::uint32_t database) {
+    const auto found = std::ranges::lower_bound(further_, database, {}, &Further::database);
+    if (found != further_.end() && found->database == database) return found->state;
+    return further_.insert(found, {database, {first_number(database)}})->state;
+  }
+
+  std::array<DatabaseState, kDatabases> usual_;
+  std::vector<Further> further_;  // sorted
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_FORMAT_DATABASES_HPP

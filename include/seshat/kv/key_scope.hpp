@@ -1,0 +1,98 @@
+// seshat/kv/key_scope.hpp - what a command, transaction or script may use in a cluster with many
+// shards.
+//
+//   database 0       the keys of one slot
+//   other databases  all keys of this database
+//
+// The rules do not depend on which shard has a slot or a database. Scripts can store these errors,
+// so their texts must be the same on every replica.
+//
+// Threads: any.
+#ifndef SESHAT_KV_KEY_SCOPE_HPP
+#define SESHAT_KV_KEY_SCOPE_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <string_view>
+
+#include "seshat/base/text.hpp"
+#include "seshat/format/records.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/slots.hpp"
+
+namespace seshat::key_scope {
+
+inline constexpr std::string_view kCrossSlot =
+    "CROSSSLOT Keys in request don't hash to the same slot. Give them the same hash tag, as in "
+    "{user7}:name and {user7}:cart, or use another database than 0, in which any keys can be used "
+    "together";
+inline constexpr std::string_view kUndeclaredSlot =
+    "ERR Script attempted to access a key of another slot than those that it was given in KEYS. "
+    "Use "
+    "the same hash tag for all of them, or another database than 0";
+inline constexpr std::string_view kTwoDatabases =
+    "ERR a command, transaction or script can use only one database, because this cluster has many "
+    "shards";
+inline constexpr std::string_view kManyShards =
+    "ERR this command uses many shards, so it can't be part of a transaction or script";
+inline constexpr std::string_view kSortPatterns =
+    "ERR BY and GET of SORT can't have patterns in database 0, because this cluster has many "
+    "shards; use another database";
+
+// Whether all keys of the request have this slot.
+[[nodiscard]] inline bool is_in_slot(const Command& command, Args args, Slot slot) {
+  bool is_in = true;
+  for_each_key(command, args, [&](std::string_view key) { is_in = is_in && slot_of(key) == slot; });
+  return is_in;
+}
+
+// MOVE and SWAPDB always do, COPY with the option DB.
+[[nodiscard]] inline bool names_database(const Command& command, Args args) {
+  const auto is_option = [](std::string_view word) { return equals_ignoring_case(word, "db"); };
+  return command.name != "copy" || std::ranges::any_of(args.subspan(3), is_option);
+}
+
+// Whether SORT looks up other keys.
+[[nodiscard]] inline bool has_patterns(Args args) {
+  for (std::size_t i = 2; i + 1 < args.size(); ++i) {
+    const bool looks_up =
+        equals_ignoring_case(args[i], "by") || equals_ignoring_case(args[i], "get");
+    if (looks_up && args[i + 1].find('*') != std::string_view::npos) return true;
+  }
+  return false;
+}
+
+// Why the command can't run in one shard, apart from the keys that it names. Empty: it can.
+[[nodiscard]] inline std::string_view why_not_in_shard(const Command& command, Args args,
+                                                       bool is_whole_database) {
+  switch (command.reach) {
+    case Reach::kKeys:
+    case Reach::kEachKey:
+    case Reach::kSlot:
+      break;
+    case Reach::kPatterns:
+      return !is_whole_database && has_patterns(args) ? kSortPatterns : "";
+    case Reach::kDatabase:
+    case Reach::kCode:
+      return is_whole_database ? "" : kManyShards;
+    case Reach::kTwoDatabases:
+      return names_database(command, args) ? kTwoDatabases : "";
+    case Reach::kEverything:
+      return kManyShards;
+  }
+  return {};
+}
+
+// Why a script may not call this; empty: it may.
+[[nodiscard]] inline std::string_view why_not_in_script(KeyScope scope, const Command& command,
+                                                        Args args) {
+  using Kind = KeyScope::Kind;
+  if (scope.kind == Kind::kAll || !command.is_about_keys()) return {};
+  const std::string_view why = why_not_in_shard(command, args, scope.kind == Kind::kDatabase);
+  if (!why.empty() || scope.kind == Kind::kDatabase) return why;
+  return scope.kind == Kind::kSlot && is_in_slot(command, args, scope.slot) ? "" : kUndeclaredSlot;
+}
+
+}  // namespace seshat::key_scope
+
+#endif  // SESHAT_KV_KEY_SCOPE_HPP

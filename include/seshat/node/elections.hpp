@@ -1,0 +1,89 @@
+// seshat/node/elections.hpp - which groups have no leader that this node can reach, but should have
+// one soon. Requests that would be forwarded wait for these groups, instead of failing.
+//
+// Threads: the loop. Needs: node/cluster_member.hpp, node/shards.hpp.
+#ifndef SESHAT_NODE_ELECTIONS_HPP
+#define SESHAT_NODE_ELECTIONS_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <map>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/clock.hpp"
+#include "seshat/cluster/replica.hpp"
+#include "seshat/config/keys.hpp"
+#include "seshat/format/records.hpp"
+#include "seshat/node/cluster_member.hpp"
+#include "seshat/node/shards.hpp"
+
+namespace seshat {
+
+class Elections {
+ public:
+  Elections(const Config& config, const Clock& clock, const ClusterMember& cluster)
+      : config_(config), clock_(clock), cluster_(cluster) {}
+
+  // Returns whether any group is awaited. `may_wait`: false if the node is stopping.
+  [[nodiscard]] bool update(const Shards& shards, bool may_wait) {
+    // Each iteration of the loop calls this, and most shards have the same leader as another one.
+    connected_.assign(1, cluster_.id());
+    const bool may_forward =
+        shards.layout().has_many() || config_.client.on_follower != Config::OnFollower::kRedirect;
+    std::uint64_t awaited = 0;
+    for (const auto& shard : shards.all()) {
+      const Replica& replica = shard->replica();
+      if (is_led(replica.raft(), may_forward)) {
+        leaderless_since_ms_.erase(shard->id());
+      } else if (may_wait && may_be_led_soon(replica)) {
+        awaited |= bit_of(shard->id());
+      }
+    }
+    // If none is left, the caller learns it from the result.
+    has_ended_ = has_ended_ || (awaited != 0 && (awaited_ & ~awaited) != 0);
+    awaited_ = awaited;
+    return awaited != 0;
+  }
+  [[nodiscard]] bool is_awaited(GroupId group) const { return (awaited_ & bit_of(group)) != 0; }
+  // True once when a group is not awaited any more, while others still are.
+  [[nodiscard]] bool take_end() { return std::exchange(has_ended_, false); }
+
+ private:
+  // How long requests wait for a leader, in multiples of the longest election timeout.
+  static constexpr std::uint64_t kMaxAwaitedElections = 5;
+
+  [[nodiscard]] static std::uint64_t bit_of(GroupId group) {
+    return std::uint64_t{1} << group.value;
+  }
+  // After a leader has crashed, its followers still name it as the leader until they start an
+  // election. Requests that they forward to it would fail, so the connection to it is checked, too.
+  [[nodiscard]] bool is_led(const raft::Raft& raft, bool may_forward) {
+    const NodeId leader = raft.leader();
+    if (leader == NodeId{} || raft.transferring()) return false;
+    if (!may_forward || std::ranges::find(connected_, leader) != connected_.end()) return true;
+    if (!cluster_.is_connected(leader)) return false;
+    connected_.push_back(leader);
+    return true;
+  }
+  [[nodiscard]] bool may_be_led_soon(const Replica& replica) {
+    const std::uint64_t now_ms = clock_.now_ms();
+    const std::uint64_t since_ms =
+        leaderless_since_ms_.try_emplace(replica.group(), now_ms).first->second;
+    const bool has_majority = !replica.lacks_quorum() || cluster_.reaches_majority(replica);
+    return has_majority &&
+           now_ms - since_ms < kMaxAwaitedElections * config_.raft.election_timeout_max_ms;
+  }
+
+  const Config& config_;
+  const Clock& clock_;
+  const ClusterMember& cluster_;
+  std::vector<NodeId> connected_;  // leaders that update() has checked
+  std::map<GroupId, std::uint64_t> leaderless_since_ms_;
+  std::uint64_t awaited_ = 0;  // a bit for each group
+  bool has_ended_ = false;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_NODE_ELECTIONS_HPP

@@ -1,0 +1,111 @@
+// seshat/node/shards.hpp - the data groups of one node, and what they do together.
+//
+//   end_iteration()   all groups that this node leads send their new proposals at the same time, or
+//                     wait for more (node/delays.hpp). So they share one sync and one message.
+//   append()          all groups share one disk, so a large write delays each of them.
+//
+// Threads: the loop. Needs: node/shard.hpp.
+#ifndef SESHAT_NODE_SHARDS_HPP
+#define SESHAT_NODE_SHARDS_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <utility>
+#include <vector>
+
+#include "seshat/cluster/replica.hpp"
+#include "seshat/format/records.hpp"
+#include "seshat/format/shard_layout.hpp"
+#include "seshat/node/delays.hpp"
+#include "seshat/node/shard.hpp"
+#include "seshat/raft.hpp"
+
+namespace seshat {
+
+class Shards final : public LogStore {
+ public:
+  // `max_steps`: see Shard.
+  Shards(ShardLayout layout, std::uint64_t max_steps, const Shard::Environment& environment)
+      : layout_(layout), storage_(environment.storage), clock_(environment.clock) {
+    for (const GroupId group : layout.data_groups()) {
+      shards_.push_back(std::make_unique<Shard>(group, max_steps, environment));
+    }
+  }
+
+  [[nodiscard]] ShardLayout layout() const { return layout_; }
+  // Group 1, and the groups of many shards.
+  [[nodiscard]] const std::vector<std::unique_ptr<Shard>>& all() const { return shards_; }
+  [[nodiscard]] Shard& operator[](GroupId group) const {
+    return *shards_.at(group.value - kFirstDataGroup.value);
+  }
+  // Of a function of Shard.
+  [[nodiscard]] std::uint64_t sum(std::uint64_t (Shard::*value)() const) const {
+    std::uint64_t sum = 0;
+    for (const auto& shard : shards_) sum += (*shard.*value)();
+    return sum;
+  }
+
+  // ---- the event loop
+  void end_iteration() {
+    const bool holds_proposals = delays_proposals();
+    for (const auto& shard : shards_) shard->replica().pump(holds_proposals);
+  }
+  // Call end_iteration() at this time at the latest, so that delayed proposals are sent.
+  [[nodiscard]] std::optional<Batching::Clock::time_point> batch_deadline() const {
+    return batching_.until();
+  }
+  // Threads of this machine wait for cores. To save CPU time, writes then wait for each other.
+  void set_short_of_cpu(bool is_short) { batching_.allow(is_short); }
+  [[nodiscard]] const Batching& batching() const { return batching_; }
+  // Refuses proposals from now on.
+  void begin_stop() {
+    is_stopping_ = true;
+    for (const auto& shard : shards_) shard->begin_stop();
+  }
+
+  // ---- LogStore
+  void append(GroupId group, raft::Write write) override {
+    if (layout_.has_many()) warn_of_large(write);
+    storage_.append(group, std::move(write));
+  }
+  void fetch(GroupId group, raft::Fetch fetch) override { storage_.fetch(group, fetch); }
+
+ private:
+  // Batching sees the logs of all groups that this node leads as one.
+  [[nodiscard]] bool delays_proposals() {
+    Batching::Log log{};
+    std::uint64_t led = 0;  // a bit for each group
+    for (const auto& shard : shards_) {
+      const raft::Raft& raft = shard->raft();
+      if (!raft.is_leader() || is_stopping_) continue;
+      led |= std::uint64_t{1} << shard->id().value;
+      log.committed += raft.commit_index().value;
+      log.handed_out += raft.handed_out_index().value;
+      log.last += raft.log().last_index().value;
+    }
+    if (std::exchange(led_, led) != led) batching_.reset();
+    return led != 0 && batching_.waits(log, clock_.steady_now());
+  }
+  void warn_of_large(const raft::Write& write) {
+    constexpr std::size_t kLargeBytes = 1 << 20;
+    std::size_t size_bytes = 0;
+    for (const raft::Entry& entry : write.entries) size_bytes += entry.size_bytes();
+    if (size_bytes < kLargeBytes) return;
+    for (const auto& shard : shards_) shard->replica().expect_busy_disk(size_bytes);
+  }
+
+  const ShardLayout layout_;
+  Storage& storage_;
+  const NodeClock& clock_;
+  std::vector<std::unique_ptr<Shard>> shards_;
+  Batching batching_;
+  std::uint64_t led_ = 0;
+  bool is_stopping_ = false;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_NODE_SHARDS_HPP

@@ -1,0 +1,377 @@
+// Clusters with many shards, with real processes.
+#include <map>
+#include <set>
+#include <string>
+#include <vector>
+
+#include "harness.hpp"
+#include "history.hpp"
+#include "seshat/format/shard_layout.hpp"
+
+namespace seshat::tests::shards_test {
+namespace {
+
+constexpr int kShards = 12;
+
+ClusterOptions with_shards(ClusterOptions options = {}) {
+  options.settings.try_emplace("cluster.shards", std::to_string(kShards));
+  options.settings.try_emplace("client.databases", "1024");
+  return options;
+}
+
+// One node whose clients see a single server.
+ClusterOptions one_node() {
+  return with_shards({.nodes = 1, .settings = {{"client.on_follower", "\"auto\""}}});
+}
+
+// How many shards each node leads, according to `at`. Node 0 counts those without a leader.
+std::map<int, int> leaders(const Cluster& cluster, int at) {
+  std::map<int, int> counts;
+  const Info raft = cluster.info(at, "raft").value_or(Info{});
+  for (int group = 2; group < 2 + kShards; ++group) {
+    const auto found = raft.find("raft_group_" + std::to_string(group) + "_leader");
+    ++counts[found == raft.end() ? 0 : std::stoi(found->second)];
+  }
+  return counts;
+}
+
+bool is_spread_evenly(const Cluster& cluster, Milliseconds bound = 40s) {
+  std::map<int, int> even;
+  for (const int node : cluster.nodes())
+    even[node] = kShards / static_cast<int>(cluster.nodes().size());
+  return eventually(bound, [&] {
+    return std::ranges::all_of(cluster.nodes(),
+                               [&](int at) { return leaders(cluster, at) == even; });
+  });
+}
+
+// One key of each shard.
+std::vector<std::string> keys_of_all_shards() {
+  std::map<GroupId, std::string> keys;
+  for (int i = 0; keys.size() < kShards; ++i) {
+    const std::string key = "key" + std::to_string(i);
+    keys.try_emplace(ShardLayout(kShards).shard_of(0, slot_of(key)), key);
+  }
+  std::vector<std::string> all;
+  for (const auto& [shard, key] : keys) all.push_back(key);
+  return all;
+}
+
+Client forwarded(const Cluster& cluster, int node) {
+  Client client = cluster.client(node);
+  REQUIRE(client.ask("SESHAT.FORWARD") == "+OK");
+  REQUIRE(eventually(30s, [&] { return !is_error(client.ask("DBSIZE")); }));
+  return client;
+}
+
+// Writes `count` keys to database 0, and one key to each of the databases 1 and 1023.
+void fill(const Cluster& cluster, int node, int count) {
+  Client client = forwarded(cluster, node);
+  Arguments pairs = {"MSET"};
+  for (int i = 0; i < count; ++i) pairs.insert(pairs.end(), 2, "key" + std::to_string(i));
+  REQUIRE(
+      client.pipeline(
+          {pairs, {"SELECT", "1"}, {"SET", "a", "1"}, {"SELECT", "1023"}, {"SET", "a", "1023"}}) ==
+      std::vector<std::string>(5, "+OK"));
+}
+
+void check_filled(const Cluster& cluster, int node, int count) {
+  Client client = forwarded(cluster, node);
+  CHECK(client.pipeline({{"DBSIZE"},
+                         {"MGET", "key0", "key1"},
+                         {"SELECT", "1"},
+                         {"GET", "a"},
+                         {"SELECT", "1023"},
+                         {"GET", "a"}}) == std::vector<std::string>{":" + std::to_string(count),
+                                                                    "key0 key1", "+OK", "1", "+OK",
+                                                                    "1023"});
+}
+
+std::multiset<std::string> scan_all(Client& client) {
+  std::multiset<std::string> keys;
+  std::string cursor = "0";
+  do {
+    client.send({"SCAN", cursor, "COUNT", "7"});
+    const resp::Value page = client.receive_value();
+    REQUIRE(page.elements.size() == 2);
+    cursor = page.elements[0].text;
+    for (const resp::Value& key : page.elements[1].elements) keys.insert(key.text);
+  } while (cursor != "0");
+  return keys;
+}
+
+void check_history(RecordedLoad& load, const Cluster& cluster) {
+  load.stop();
+  const LoadFigures figures = load.verify(cluster);
+  report(figures.acknowledged, " operations acknowledged, ", figures.unknown,
+         " of unknown outcome");
+  INFO(figures.first_violation);
+  CHECK(figures.violations == 0);
+  CHECK(figures.undecided == 0);
+  CHECK(figures.unexpected_replies == std::vector<std::string>());
+}
+
+constexpr const char* kLibrary =
+    "#!lua name=lib\nredis.register_function('add', function(k) return redis.call('INCR', k[1]) "
+    "end)";
+
+}  // namespace
+
+// ---- Leaders ------------------------------------------------------------------------------------
+
+TEST_CASE("every shard survives kill -9 of a node under load, and returns to it", "[shards]") {
+  Cluster cluster(with_shards());
+  REQUIRE(is_spread_evenly(cluster));
+  RecordedLoad load(cluster);
+  REQUIRE(load.await_writes(300));
+  const int victim = cluster.leader();
+  const auto killed = SteadyClock::now();
+  cluster.kill(victim);
+  ClusterClient client = cluster.cluster_client();
+  for (const std::string& key : keys_of_all_shards()) REQUIRE(client.ask("SET", key, "x") == "+OK");
+  report("every shard took a write ",
+         std::chrono::duration_cast<Milliseconds>(SteadyClock::now() - killed).count(),
+         " ms after kill -9");
+  REQUIRE(load.await_writes(300));
+  cluster.start(victim);
+  CHECK(is_spread_evenly(cluster));
+  CHECK(SteadyClock::now() - killed > 10s);
+  check_history(load, cluster);
+}
+
+TEST_CASE("a node that joins learns the shards, gets their data, and leads its share", "[shards]") {
+  Cluster cluster(
+      with_shards({.spares = 1, .settings = {{"raft.snapshot_interval_entries", "1000"}}}));
+  fill(cluster, 1, 500);
+  RecordedLoad load(cluster);
+  cluster.set_settings(4, {{"cluster.shards", "1"}});
+  cluster.join(4, 1);
+  REQUIRE(cluster.has_members({1, 2, 3, 4}));
+  CHECK(is_spread_evenly(cluster));
+  REQUIRE(cluster.leave(1, 2).done());
+  CHECK(is_spread_evenly(cluster));
+  for (int group = 2; group < 2 + kShards; ++group) {
+    CHECK(cluster.configured(4, group, "voters") == std::set{2, 3, 4});
+  }
+  check_history(load, cluster);
+  CHECK(forwarded(cluster, 4).ask("MGET", "key0", "key499") == "key0 key499");
+}
+
+TEST_CASE("an operator moves one shard, and sees all of them", "[shards]") {
+  Cluster cluster(with_shards());
+  REQUIRE(is_spread_evenly(cluster));
+  fill(cluster, 1, 100);
+  const int to = 1 + static_cast<int>(cluster.figure(1, "raft", "raft_group_5_leader") % 3);
+  const Finished moved = cluster.admin(2, {"transfer-leader", std::to_string(to), "--shard", "5"});
+  INFO(moved);
+  CHECK(moved.done());
+  CHECK(leaders(cluster, to)[to] == 5);
+  CHECK_THAT(cluster.admin(2, {"transfer-leader", "1", "--shard", "14"}).output,
+             ContainsSubstring("there is no shard 14"));
+  CHECK_THAT(cluster.admin(1, {"shards"}).output,
+             ContainsSubstring("15019-16383  12,24,36,...,1020"));
+  CHECK(std::ranges::count(cluster.admin(1, {"status"}).output, '\n') == 4);
+}
+
+TEST_CASE("founders with different numbers of shards refuse each other", "[shards]") {
+  Cluster cluster(with_shards({.started = false}));
+  cluster.set_settings(3, {{"cluster.shards", "6"}});
+  cluster.start_all();
+  CHECK(cluster.log_contains(3, "give all founders the same cluster.shards"));
+  CHECK(cluster.cluster_client().ask("SET", "a", "1") == "+OK");
+  cluster.kill(3);
+  cluster.set_settings(3, {});
+  cluster.start(3);
+  CHECK(cluster.log_contains(3, "contradicts how this node was first started: with 6 shards"));
+}
+
+TEST_CASE("a restart keeps the number of shards, whatever the settings say", "[shards]") {
+  Cluster cluster(one_node());
+  fill(cluster, 1, 100);
+  for (const char* shards : {"1", "3"}) {
+    cluster.kill(1);
+    cluster.set_settings(1, {{"cluster.shards", shards}});
+    cluster.start(1);
+    check_filled(cluster, 1, 100);
+  }
+  CHECK(cluster.log_contains(1, "cluster.shards = 3 is ignored"));
+}
+
+// ---- Commands -----------------------------------------------------------------------------------
+
+TEST_CASE("clients of Redis Cluster are redirected only in database 0, and see each key once",
+          "[shards]") {
+  Cluster cluster(with_shards());
+  REQUIRE(is_spread_evenly(cluster));
+  fill(cluster, 1, 200);
+  std::multiset<std::string> keys;
+  int size = 0;
+  for (const int node : cluster.nodes()) {
+    Client client = cluster.client(node);
+    keys.merge(scan_all(client));
+    size += std::stoi(client.ask("DBSIZE").substr(1));
+    int moved = 0;
+    for (const std::string& key : keys_of_all_shards())
+      moved += client.ask("GET", key).starts_with("-MOVED ");
+    CHECK(moved == 8);
+    CHECK_THAT(client.ask("MGET", "a", "b"),
+               StartsWith("-CROSSSLOT") && ContainsSubstring("hash tag"));
+    CHECK(client.ask("SELECT", "1") == "+OK");
+    CHECK(client.ask("MSET", "a", "1", "b", "2") == "+OK");
+    CHECK_THAT(client.ask("ROLE"), StartsWith("master"));
+  }
+  CHECK(size == 200);
+  CHECK(keys.size() == 200);
+  CHECK(std::set(keys.begin(), keys.end()).size() == 200);
+}
+
+TEST_CASE("plain clients use keys of all shards in one command", "[shards]") {
+  Cluster cluster(one_node());
+  fill(cluster, 1, 200);
+  Client client = cluster.client(1);
+  CHECK(client.ask("MGET", "key7", "none", "key1", "key7") == "key7 (nil) key1 key7");
+  CHECK(client.ask("EXISTS", "key7", "none", "key1", "key7") == ":3");
+  CHECK(client.ask("DEL", "key7", "none", "key1") == ":2");
+  CHECK(client.ask("MSET", "a", "1", "b") == "-ERR wrong number of arguments for 'mset' command");
+  CHECK(scan_all(client).size() == 198);
+  CHECK(client.ask("SCAN", "x") == "-ERR invalid cursor");
+  CHECK(client.ask("KEYS", "key199") == "key199");
+  CHECK_THAT(client.ask("RANDOMKEY"), StartsWith("key"));
+  CHECK(client.ask("CLUSTER", "COUNTKEYSINSLOT", std::to_string(slot_of("key9"))) == ":1");
+  CHECK_THAT(client.ask("MSETNX", "a", "1", "b", "2"), StartsWith("-CROSSSLOT"));
+  CHECK(cluster.figure(1, "stats", "cross_slot_commands") == 5);
+  CHECK(client.pipeline({{"FLUSHDB"},
+                         {"DBSIZE"},
+                         {"RANDOMKEY"},
+                         {"SELECT", "1023"},
+                         {"DBSIZE"},
+                         {"FLUSHALL"},
+                         {"DBSIZE"}}) ==
+        std::vector<std::string>{"+OK", ":0", "(nil)", "+OK", ":1", "+OK", ":0"});
+}
+
+TEST_CASE("a transaction or script stays in its slot, or in its whole database", "[shards]") {
+  Cluster cluster(one_node());
+  Client client = forwarded(cluster, 1);
+  const auto exec = [&](std::vector<Arguments> commands) {
+    commands.insert(commands.begin(), {"MULTI"});
+    commands.push_back({"EXEC"});
+    return client.pipeline(commands).back();
+  };
+  const char* const set_b = "return redis.call('SET', '{b}x', 1)";
+  CHECK(exec({{"SET", "{a}1", "1"}, {"INCR", "{a}2"}}) == "+OK :1");
+  CHECK_THAT(exec({{"SET", "a", "1"}, {"SET", "b", "1"}}), StartsWith("-CROSSSLOT"));
+  CHECK_THAT(exec({{"FLUSHDB"}}), ContainsSubstring("uses many shards"));
+  CHECK(client.ask("EVAL", set_b, "1", "b") == "+OK");
+  CHECK_THAT(client.ask("EVAL", set_b, "1", "a"), ContainsSubstring("another slot"));
+  CHECK_THAT(client.ask("EVAL", set_b, "0"), ContainsSubstring("another slot"));
+  CHECK_THAT(client.ask("EVAL_RO", "return redis.call('GET', 'b')", "1", "a"),
+             ContainsSubstring("another slot"));
+  CHECK_THAT(client.ask("SORT", "list", "BY", "weight_*"),
+             ContainsSubstring("can't have patterns"));
+  CHECK(exec({{"SELECT", "500"}, {"SET", "a", "1"}, {"EVAL", set_b, "0"}, {"DBSIZE"}}) ==
+        "+OK +OK +OK :2");
+  CHECK(client.ask("SORT", "list", "BY", "weight_*") == "");
+  for (const std::string& reply :
+       {exec({{"GET", "a"}, {"SELECT", "512"}, {"GET", "a"}}), client.ask("MOVE", "a", "512"),
+        client.ask("SWAPDB", "1", "13"), client.ask("COPY", "a", "b", "DB", "512"),
+        client.ask("EVAL", "return redis.call('SELECT', 512)", "0")}) {
+    CHECK_THAT(reply, ContainsSubstring("only one database"));
+  }
+  CHECK_THAT(client.ask("EVAL", "return redis.call('FLUSHALL')", "0"),
+             ContainsSubstring("uses many shards"));
+}
+
+TEST_CASE("every shard has the scripts and functions that were loaded once", "[shards]") {
+  Cluster cluster(with_shards());
+  Client client = forwarded(cluster, 1);
+  const std::string sha1 = client.ask("SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])");
+  for (const int node : cluster.nodes()) {
+    CHECK(forwarded(cluster, node).ask("FUNCTION", "LOAD", kLibrary) == "lib");
+  }
+  for (const std::string& key : keys_of_all_shards()) {
+    CHECK(client.pipeline({{"EVALSHA", sha1, "1", key}, {"FCALL", "add", "1", key}}) ==
+          std::vector<std::string>{":1", ":2"});
+  }
+  CHECK_THAT(client.ask("FUNCTION", "LOAD", std::string(kLibrary) + " "),
+             ContainsSubstring("already exists"));
+  CHECK(client.pipeline({{"SCRIPT", "EXISTS", sha1},
+                         {"SCRIPT", "FLUSH"},
+                         {"SCRIPT", "EXISTS", sha1},
+                         {"FUNCTION", "DELETE", "lib"},
+                         {"FUNCTION", "DELETE", "lib"},
+                         {"FCALL", "add", "1", "a"}}) ==
+        std::vector<std::string>{":1", "+OK", ":0", "+OK", "-ERR Library not found",
+                                 "-ERR Function not found"});
+}
+
+TEST_CASE("waiting, caching and listening clients hear of every shard, on any node", "[shards]") {
+  Cluster cluster(with_shards());
+  Client writer = forwarded(cluster, 1);
+  Client worker = forwarded(cluster, 2);
+  Client cache = forwarded(cluster, 3);
+  Client listener = forwarded(cluster, 3);
+  REQUIRE(cache.pipeline({{"HELLO", "3"}, {"CLIENT", "TRACKING", "ON"}}).back() == "+OK");
+  REQUIRE(listener.ask("SUBSCRIBE", "news") == "subscribe news :1");
+  for (const std::string& key : keys_of_all_shards()) {
+    REQUIRE(cache.ask("LLEN", key) == ":0");
+    worker.send({"BLPOP", key, "0"});
+    REQUIRE(
+        writer.ask("EVAL",
+                   "redis.call('PUBLISH', 'news', KEYS[1]) return redis.call('RPUSH', KEYS[1], 1)",
+                   "1", key) == ":1");
+    REQUIRE(writer.ask("PUBLISH", "news", "after") == ":0");
+    CHECK(worker.receive() == key + " 1");
+    CHECK(cache.receive() == "invalidate " + key);
+    CHECK(listener.receive() == "message news " + key);
+    CHECK(listener.receive() == "message news after");
+  }
+}
+
+// ---- Backups and recovery -----------------------------------------------------------------------
+
+TEST_CASE("a backup of many shards is restored into another number of shards", "[shards]") {
+  Cluster source(with_shards());
+  fill(source, 1, 300);
+  REQUIRE(forwarded(source, 1).ask("FUNCTION", "LOAD", kLibrary) == "lib");
+  const std::string file = (source.dir() / "backup").string();
+  CHECK_THAT(source.admin(2, {"backup", file}).output,
+             ContainsSubstring("302 keys") && ContainsSubstring("from 12 shards"));
+  const auto restore = [&](const Arguments& more) {
+    Arguments command = {required_variable("SESHAT_BIN"), "restore", file};
+    command.insert(command.end(), more.begin(), more.end());
+    return run(command, 60s);
+  };
+  Cluster fresh(with_shards({.nodes = 1, .started = false, .settings = {{"cluster.shards", "1"}}}));
+  const std::string dir = fresh.data_dir(1).string();
+  CHECK_THAT(restore({"--data-dir", dir}).output, ContainsSubstring("Give it more with --shards"));
+  REQUIRE(restore({"--data-dir", dir, "--shards", "5"}).done());
+  fresh.start(1);
+  check_filled(fresh, 1, 300);
+  CHECK(forwarded(fresh, 1).ask("FCALL", "add", "1", "counter") == ":1");
+  REQUIRE(forwarded(source, 1).ask("FLUSHALL") == "+OK");
+  REQUIRE(restore({"--into", source.client_addr(3)}).done());
+  check_filled(source, 2, 300);
+}
+
+TEST_CASE("one survivor becomes a cluster with all shards", "[shards]") {
+  Cluster cluster(with_shards({.spares = 1}));
+  fill(cluster, 1, 300);
+  check_filled(cluster, 3, 300);  // so that it has everything
+  cluster.kill(cluster.nodes());
+  for (const int node : {1, 2}) cluster.remove_from_nodes(node);
+  const Finished recovered = run({required_variable("SESHAT_BIN"), "recover", "--data-dir",
+                                  cluster.data_dir(3).string(), "--yes"},
+                                 30s);
+  INFO(recovered);
+  REQUIRE(recovered.done());
+  cluster.start(3);
+  check_filled(cluster, 3, 300);
+  REQUIRE(cluster.admin(3, {"snapshot"}).done());
+  cluster.join(4, 3);
+  REQUIRE(cluster.has_members({3, 4}));
+  check_filled(cluster, 4, 300);
+  CHECK(cluster.figure(4, "persistence", "store_snapshots_installed") >= kShards);
+}
+
+}  // namespace seshat::tests::shards_test

@@ -1,0 +1,45 @@
+"""Counts with redis-py's RedisCluster until its input ends; see tests/shards/run. Arguments: the ports of the nodes."""
+
+import collections
+import json
+import sys
+import threading
+import time
+
+from redis.cluster import ClusterNode, RedisCluster
+
+KEYS, THREADS = 48, 4
+nodes = [ClusterNode("127.0.0.1", int(port)) for port in sys.argv[1:]]
+acknowledged, errors, violations, rounds = collections.Counter(), collections.Counter(), [], [0] * THREADS
+stop = threading.Event()
+
+
+def connect():
+    return RedisCluster(startup_nodes=list(nodes))
+
+
+def count(thread, writer, reader):
+    while not stop.is_set():
+        key = f"redis-py:{(rounds[thread] * THREADS + thread) % KEYS}"
+        try:
+            value = writer.incr(key)
+            if value <= acknowledged[key]:
+                violations.append(f"INCR {key} returned {value} after {acknowledged[key]}")
+            acknowledged[key] = value
+            if (read := int(reader.get(key) or 0)) < value:
+                violations.append(f"GET {key} returned {read} after {value}")
+            rounds[thread] += 1
+        except Exception as error:  # noqa: BLE001 (the test decides which are allowed)
+            errors[f"{type(error).__name__}: {error}"] += 1
+            time.sleep(0.05)
+
+
+threads = [threading.Thread(target=count, args=(thread, connect(), connect())) for thread in range(THREADS)]
+for thread in threads:
+    thread.start()
+for _ in sys.stdin:
+    print(min(rounds), flush=True)
+stop.set()
+for thread in threads:
+    thread.join()
+print(json.dumps({"acknowledged": acknowledged, "errors": errors, "violations": violations}))

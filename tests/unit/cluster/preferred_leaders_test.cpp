@@ -1,0 +1,87 @@
+// Which node should lead which shard, and when a leader hands over.
+#include "seshat/cluster/preferred_leaders.hpp"
+
+#include <cstdint>
+#include <optional>
+#include <vector>
+
+#include "support/catch.hpp"
+#include "unit/cluster/replica_group.hpp"
+
+namespace seshat::preferred_leaders_test {
+namespace {
+
+using Ids = std::vector<std::uint64_t>;
+
+Ids spread(const Ids& preferred, const Ids& voters) {
+  std::vector<ShardInfo> shards(preferred.size());
+  for (std::size_t i = 0; i < shards.size(); ++i) shards[i].preferred_leader = NodeId{preferred[i]};
+  std::vector<NodeId> nodes;
+  for (const std::uint64_t voter : voters) nodes.push_back(NodeId{voter});
+  spread_leaders(shards, nodes);
+  Ids result;
+  for (const ShardInfo& shard : shards) result.push_back(shard.preferred_leader.value);
+  return result;
+}
+
+// A leader of three, and what its preferred successor reports.
+struct Handover {
+  Handover() {
+    GroupStatus& reported = status->groups.emplace_back();
+    reported.group = leader.group();
+    reported.applied_index = leader.raft().commit_index();
+  }
+  [[nodiscard]] bool begins_within(std::uint64_t ms, bool is_unused = false) {
+    for (const std::uint64_t until_ms = now_ms + ms; now_ms < until_ms; now_ms += 25) {
+      leaders.tick(leader, preferred, is_unused, now_ms);
+    }
+    return leader.raft().transferring();
+  }
+
+  replica_tests::Group group{3};
+  Replica& leader = group.replica(group.elect());
+  NodeId preferred{leader.raft().id().value % 3 + 1};
+  std::optional<NodeStatus> status = NodeStatus{};
+  PreferredLeaders leaders{[this](NodeId) { return status; }};
+  std::uint64_t now_ms = 0;
+};
+
+}  // namespace
+
+TEST_CASE("new shards are dealt out in turn, so that neighbouring databases have other leaders") {
+  CHECK(spread({0, 0, 0, 0, 0, 0}, {1, 2, 3}) == Ids{1, 2, 3, 1, 2, 3});
+}
+
+TEST_CASE("when a node joins or leaves, only its share of the shards moves") {
+  CHECK(spread({1, 2, 3, 1, 2, 3, 1, 2}, {1, 2, 3, 4}) == Ids{4, 4, 3, 1, 2, 3, 1, 2});
+  CHECK(spread({1, 2, 3, 1, 2, 3}, {1, 2}) == Ids{1, 2, 1, 1, 2, 2});
+}
+
+TEST_CASE("a shard returns to its preferred leader when that has been well for ten seconds") {
+  Handover handover;
+  CHECK_FALSE(handover.begins_within(9'000));
+  const auto status = std::exchange(handover.status, std::nullopt);
+  CHECK_FALSE(handover.begins_within(200));
+  handover.status = status;
+  CHECK_FALSE(handover.begins_within(9'000));
+  CHECK(handover.begins_within(1'500));
+}
+
+TEST_CASE("a shard stays away from a node that is behind, stopping, or has forgotten entries") {
+  Handover handover;
+  const int problem = GENERATE(0, 1, 2);
+  if (problem == 0) handover.status->groups[0].applied_index = {};
+  if (problem == 1) handover.status->declines_to_lead = true;
+  if (problem == 2) handover.status->groups[0].has_forgotten = true;
+  CHECK_FALSE(handover.begins_within(30'000, true));
+}
+
+TEST_CASE("an unused shard moves at once, and so does one whose preference has changed") {
+  CHECK(Handover().begins_within(200, true));
+  Handover handover;
+  CHECK_FALSE(handover.begins_within(200));
+  handover.preferred = NodeId{handover.preferred.value % 3 + 1};
+  CHECK(handover.begins_within(200));
+}
+
+}  // namespace seshat::preferred_leaders_test

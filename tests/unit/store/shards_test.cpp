@@ -1,0 +1,116 @@
+// Several shards in one store.
+#include <deque>
+#include <memory>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/format/shard_layout.hpp"
+#include "support/store_harness.hpp"
+
+namespace seshat::store_shards_test {
+
+using namespace seshat::tests;
+
+namespace {
+
+constexpr GroupId kFirst{2};
+constexpr GroupId kSecond{3};
+
+// A store with two shards.
+struct TwoShards {
+  explicit TwoShards(const TemporaryDir& dir) {
+    StoreOptions options = options_for(dir / "data");
+    options.layout = ShardLayout(2);
+    options.write_behind_ms = 10;
+    auto opened = Store::open(options);
+    REQUIRE(opened);
+    store = *std::move(opened);
+    for (const GroupId shard : {kFirst, kSecond}) {
+      auto found = store->restore(shard, machines.emplace_back());
+      REQUIRE(found);
+      restored.push_back(*std::move(found));
+    }
+    store->start(listener);
+  }
+  // As the entry with this index.
+  void run(GroupId shard, std::uint64_t index, std::uint32_t database,
+           std::vector<std::string_view> words) {
+    Operation operation{OperationType::kCommand, 1'000, std::move(words), 1'000};
+    operation.database = database;
+    const raft::Entry logged = entry(shard.value, index, codec::encode(operation));
+    store->append(shard, write(index, {logged}, raft::HardState{Term{shard.value}, {}, {}}));
+    REQUIRE(listener.wait_synced(shard, index));
+    store->apply(shard, {logged}, {});
+    REQUIRE(listener.wait_applied(shard, logged.index));
+  }
+  // Whether RocksDB has the row, even if its database was emptied.
+  [[nodiscard]] bool has_row(GroupId shard, std::uint32_t database, std::string_view key) const {
+    Lookup lookup = Lookup::kFailed;
+    read_disk(*store, shard, [&](const OrderedMap& map) {
+      std::string row;
+      value_key(DatabaseStates::first_number(database), slot_of(key), key, row);
+      const auto found = [&](std::string_view, std::string_view) {
+        return lookup = Lookup::kFound, false;
+      };
+      lookup = Lookup::kAbsent;
+      (void)map.scan(row, row + '\0', found);
+    });
+    return lookup == Lookup::kFound;
+  }
+
+  Listener listener;
+  std::deque<KeyValueMachine> machines;
+  std::vector<raft::Restored> restored;
+  std::unique_ptr<Store> store;
+};
+
+}  // namespace
+
+TEST_CASE("every slot belongs to the shard whose range contains it") {
+  const ShardLayout layout(GENERATE(1U, 2U, 3U, 12U, 31U, 32U));
+  std::uint32_t next = 0;
+  for (const GroupId shard : layout.shards()) {
+    const SlotRange range = layout.slots_of(shard);
+    CHECK(range.first == next);
+    CHECK((layout.shard_of(0, range.first) == shard && layout.shard_of(0, range.last) == shard));
+    next = range.last + 1U;
+  }
+  CHECK(next == kSlotCount);
+}
+
+TEST_CASE("each shard has its own log, term and rows after a restart", "[store]") {
+  const TemporaryDir dir;
+  {
+    TwoShards node(dir);
+    node.run(kFirst, 1, 0, {"SET", "a", "1"});
+    node.run(kFirst, 2, 0, {"SET", "b", "1"});
+    node.run(kSecond, 1, 0, {"SET", "c", "1"});
+  }
+  const TwoShards node(dir);
+  CHECK((node.restored[0].applied_index == Index{2} && node.restored[1].applied_index == Index{1}));
+  CHECK(
+      (node.restored[0].hard_state.term == Term{2} && node.restored[1].hard_state.term == Term{3}));
+  CHECK((node.has_row(kFirst, 0, "a") && !node.has_row(kSecond, 0, "a")));
+}
+
+TEST_CASE("compactions remove an emptied database only from its own shard", "[store]") {
+  const TemporaryDir dir;
+  TwoShards node(dir);
+  const std::uint32_t database = GENERATE(0U, 1000U);
+  std::deque<std::string> words = {"MSET"};
+  for (int i = 0; i < 12'000; ++i) words.insert(words.end(), 2, std::to_string(i));
+  for (const GroupId shard : {kFirst, kSecond})
+    node.run(shard, 1, database, {words.begin(), words.end()});
+  // The store notices how many keys have died only if it has seen them alive.
+  const auto is_durable = [&] { return node.store->log_stats(kFirst).applied_durable == Index{1}; };
+  REQUIRE(eventually(is_durable));
+  const std::uint64_t syncs = node.store->stats().syncs;
+  node.run(kSecond, 2, database, {"SET", "later", "1"});
+  REQUIRE(eventually([&] { return node.store->stats().syncs > syncs + 1; }));
+  node.run(kFirst, 2, database, {"FLUSHDB"});
+  CHECK(eventually([&] { return !node.has_row(kFirst, database, "7"); }));
+  CHECK(node.has_row(kSecond, database, "7"));
+}
+
+}  // namespace seshat::store_shards_test
