@@ -464,7 +464,7 @@ page-test: all $(RAFT_PAGE).html ## test the page that shows Raft at work
 
 # Lessons need only a compiler, so nothing else is built for them.
 .PHONY: lesson exercise slides learn-links learn-test
-lesson: ## play a lesson of docs/learn: N=1 to 8, or SCENE=FILE; REAL=yes with real nodes
+lesson: ## play a lesson of docs/learn: N=1 to 9, or SCENE=FILE; REAL=yes with real nodes
 	@CXX='$(CXX)' scripts/learn/lesson $(or $(SCENE),$(N)) $(if $(REAL),--real)
 
 exercise: ## write a part of Raft, and let the lab judge it: N=vote, append, commit or lease

@@ -49,6 +49,7 @@
 #include "seshat/node/local_node.hpp"
 #include "seshat/node/raft_recorder.hpp"
 #include "seshat/node/shard.hpp"
+#include "seshat/node/shard_reports.hpp"
 #include "seshat/node/shards.hpp"
 #include "seshat/node/state_check.hpp"
 
@@ -79,7 +80,8 @@ class Node final : public LocalNode,
     if (cluster_.is_joining() || stopping_ || exchange_->has_long_log()) return kTickIntervalMs;
     std::uint64_t interval_ms = kMaxTickIntervalMs;
     for (const auto& [id, replica] : replicas_) {
-      interval_ms = std::min(interval_ms, replica->raft().max_tick_ms());
+      const bool rests = !placement().has_replica(id) && leader(id) != NodeId{};
+      if (!rests) interval_ms = std::min(interval_ms, replica->raft().max_tick_ms());
     }
     return interval_ms;
   }
@@ -96,6 +98,14 @@ class Node final : public LocalNode,
   // ---- clients
   [[nodiscard]] ShardLayout layout() const override { return shards_.layout(); }
   [[nodiscard]] bool leads(GroupId group) const override { return shard(group).raft().is_leader(); }
+  [[nodiscard]] std::uint64_t replica_number(GroupId group) const override {
+    return placement().replica_number(group);
+  }
+  void ask_leader(GroupId group, WriteMark after, std::string question, Waiter& waiter) override {
+    if (stopping_ || failure_ || !forwards(waiter)) return waiter.failed(Refusal::kNotLeader);
+    forwarding_->ask_leader(group, after.forwarded_id, std::move(question), waiter);
+  }
+  void set_distant_reader(DistantReader* reader) override { distant_reader_ = reader; }
   [[nodiscard]] bool awaits_leader(GroupId group) const override {
     return elections_.is_awaited(group);
   }
@@ -108,6 +118,10 @@ class Node final : public LocalNode,
     if (!stopping_ && may_forward(group) && (is_for_read || forwards(waiter))) {
       return {{}, forwarding_->propose(group, codec::encode(operation), waiter)};
     }
+    if (!placement().has_replica(group)) {
+      waiter.failed(distant_refusal(group));
+      return {};
+    }
     limit_scripts(operation);
     return {shard(group).propose(std::move(operation), waiter)};
   }
@@ -116,6 +130,7 @@ class Node final : public LocalNode,
            (read_only && serves_stale(group, after));
   }
   void read(GroupId group, WriteMark after, bool read_only, Waiter& waiter) override {
+    if (!placement().has_replica(group)) return waiter.failed(distant_refusal(group));
     const bool reads_here =
         read_only && config_.client.follower_reads != Config::FollowerReads::kOff;
     if (!stopping_ && may_forward(group) && (reads_here || forwards(waiter))) {
@@ -132,19 +147,19 @@ class Node final : public LocalNode,
   [[nodiscard]] bool redirects(GroupId group, bool follows_moved) const override {
     return may_forward(group) && !forwards(follows_moved);
   }
-  [[nodiscard]] bool report_gained_keys(GroupId group) override {
-    return shard(group).report_gained_keys();
+  [[nodiscard]] bool report_gained_keys(GroupId id) override {
+    return reports_.report_gained_keys(id);
   }
-  [[nodiscard]] GainedKeys take_gained_keys(GroupId group) override {
-    return shard(group).take_gained_keys();
+  [[nodiscard]] GainedKeys take_gained_keys(GroupId id) override {
+    return reports_.take_gained_keys(id);
   }
-  [[nodiscard]] bool report_changed_keys(GroupId group) override {
-    return shard(group).report_changed_keys();
+  [[nodiscard]] bool report_changed_keys(GroupId id) override {
+    return reports_.report_changed_keys(id);
   }
-  [[nodiscard]] ChangedKeys take_changed_keys(GroupId group) override {
-    return shard(group).take_changed_keys();
+  [[nodiscard]] ChangedKeys take_changed_keys(GroupId id) override {
+    return reports_.take_changed_keys(id);
   }
-  void ignore_changed_keys(GroupId group) override { shard(group).ignore_changed_keys(); }
+  void ignore_changed_keys(GroupId id) override { reports_.ignore_changed_keys(id); }
   [[nodiscard]] ChangedUsers take_changed_users() override {
     return shard(kFirstDataGroup).take_changed_users();
   }
@@ -195,14 +210,8 @@ class Node final : public LocalNode,
                                          bool by_tls) const override {
     return node_info::refusal_text(parts(), group, slot, refusal, by_tls);
   }
-  // Fewer nodes than a majority have min_free_disk_mb of free disk space.
-  // A node that is still joining knows no voters.
   [[nodiscard]] bool disk_is_full() const override {
-    const std::vector<NodeId>& voters = shard(kFirstDataGroup).raft().configuration().voters;
-    const auto with_room = std::count_if(voters.begin(), voters.end(),
-                                         [&](NodeId voter) { return has_disk_room(voter); });
-    return !voters.empty() &&
-           static_cast<std::size_t>(with_room) < raft::majority_of(voters.size());
+    return a_shard_lacks_room_ || lacks_room(shard(kFirstDataGroup).raft().configuration().voters);
   }
   // A leader is limited by its log in memory, a follower by the requests that it has forwarded.
   [[nodiscard]] bool pause_if_full(GroupId group) override {
@@ -249,7 +258,9 @@ class Node final : public LocalNode,
 
   [[nodiscard]] RaftRecorder& recorder() override { return recorder_; }
   void for_each_group(const std::function<void(GroupId, const raft::Raft&)>& visit) const override {
-    for (const auto& [id, replica] : replicas_) visit(id, replica->raft());
+    for (const auto& [id, replica] : replicas_) {
+      if (placement().has_replica(id)) visit(id, replica->raft());
+    }
   }
 
   // ---- stopping
@@ -257,7 +268,7 @@ class Node final : public LocalNode,
     stopping_ = true;
     cluster_.begin_stop();
     shards_.begin_stop();
-    if (layout().has_many()) next_status_ms_ = 0;  // so that no shard is handed back
+    has_news_ = layout().has_many();  // so that no shard is handed back
   }
   [[nodiscard]] bool may_stop() const override {
     if (forwarding_->waiting() != 0) return false;
@@ -276,6 +287,7 @@ class Node final : public LocalNode,
   [[nodiscard]] const Clock& clock() const override { return clock_; }
   [[nodiscard]] const Membership& membership() const { return cluster_.membership(); }
   [[nodiscard]] const Replica& replica(GroupId group) const { return *replicas_.at(group); }
+  [[nodiscard]] const Placement& placement() const { return cluster_.placement(); }
   [[nodiscard]] const StateCheck& state_check() const { return state_check_; }
   [[nodiscard]] Topology topology() const override { return cluster_.topology(); }
   [[nodiscard]] ClusterStatus cluster_status() const override {
@@ -295,7 +307,7 @@ class Node final : public LocalNode,
            std::any_of(replicas_.begin(), replicas_.end(),
                        [](const auto& entry) { return entry.second->raft().leader() == NodeId{}; });
   }
-  [[nodiscard]] NodeId leader(GroupId group) const override { return shard(group).raft().leader(); }
+  [[nodiscard]] NodeId leader(GroupId group) const override { return placement().leader(group); }
   [[nodiscard]] bool await_leader() override {
     return elections_.update(shards_, !stopping_ && !failure_);
   }
@@ -383,7 +395,7 @@ class Node final : public LocalNode,
   void on_installed(GroupId group, const MachineState& /*state*/) override {
     post([this, group] {
       exchange_->installed(group);
-      if (group == kSystemGroup) cluster_.read_records();
+      group == kSystemGroup ? cluster_.read_records() : refresh_placement();
     });
   }
   void on_storage_failed(std::string what) override {
@@ -445,7 +457,11 @@ class Node final : public LocalNode,
     for (const auto& [id, replica] : replicas_) replica->unreachable(peer);
     forwarding_->peer_down(peer);
     publishing_.peer_down(peer);
+    refresh_placement();
   }
+  void tick_placement();
+  void refresh_placement();
+  void send_status();
 
   void limit_scripts(Operation& operation) const;
   void leadership_changed(GroupId group) override;
@@ -470,6 +486,14 @@ class Node final : public LocalNode,
     return times(group, false).latest_ms();
   }
   [[nodiscard]] bool serves_forwarded() const override { return !stopping_ && !failure_; }
+  [[nodiscard]] std::optional<Leadership> distant_leader(GroupId group) const override {
+    return placement().distant_leader(group);
+  }
+  void answer_question(GroupId group, const std::string& question, Waiter& waiter) override {
+    if (group == kSystemGroup) return backups_->answer(question, waiter);
+    distant_reader_ != nullptr ? distant_reader_->answer(group, question, waiter)
+                               : waiter.failed(Refusal::kNotLeader);
+  }
 
   // Publishing::Host
   void send_published(NodeId to, Published published) override {
@@ -481,6 +505,7 @@ class Node final : public LocalNode,
   [[nodiscard]] const std::map<NodeId, std::string>& other_nodes() const override {
     return cluster_.peer_statuses().dialed();
   }
+  void receive_report(std::string_view body) override { reports_.receive(body); }
 
   [[nodiscard]] bool reads_stale() const {
     return config_.client.follower_reads == Config::FollowerReads::kStale;
@@ -491,7 +516,8 @@ class Node final : public LocalNode,
   [[nodiscard]] bool serves_stale(GroupId group, WriteMark after) const {
     if (!reads_stale()) return false;
     const raft::Raft& raft = replica(group).raft();
-    const bool has_state = !failure_ && !cluster_.is_joining() && !exchange_->is_restoring(group);
+    const bool has_state = !failure_ && !cluster_.is_joining() && !exchange_->is_restoring(group) &&
+                           placement().has_replica(group);
     const bool forwarded = after.forwarded_id != 0;
     const Index written =
         std::max(after.index, forwarded ? forwarding_->answered_index(group) : Index{});
@@ -509,8 +535,19 @@ class Node final : public LocalNode,
   }
   // This node is a follower and knows the leader.
   [[nodiscard]] bool may_forward(GroupId group) const {
-    const raft::Raft& raft = shard(group).raft();
-    return !raft.is_leader() && raft.leader() != NodeId{} && !failure_;
+    return !shard(group).raft().is_leader() && leader(group) != NodeId{} && !failure_;
+  }
+  [[nodiscard]] Refusal distant_refusal(GroupId group) const {
+    return placement().distant_leader(group)->lacks_quorum ? Refusal::kNoQuorum
+                                                           : Refusal::kNotLeader;
+  }
+  // Fewer of them than a majority have min_free_disk_mb of free disk space. A node that is still
+  // joining knows no voters.
+  [[nodiscard]] bool lacks_room(const std::vector<NodeId>& voters) const {
+    const auto with_room =
+        std::ranges::count_if(voters, [&](NodeId of) { return has_disk_room(of); });
+    return !voters.empty() &&
+           static_cast<std::size_t>(with_room) < raft::majority_of(voters.size());
   }
   // A node counts as having room until it reports otherwise.
   [[nodiscard]] bool has_disk_room(NodeId node) const {
@@ -549,6 +586,8 @@ class Node final : public LocalNode,
   std::unique_ptr<SnapshotExchange> exchange_;
   std::unique_ptr<Forwarding> forwarding_;
   Publishing publishing_{NodeId{config_.node.id}, clock_, max_operation_size_bytes(), *this};
+  ShardReports reports_{shards_, placement(), publishing_, *this, clock_};
+  DistantReader* distant_reader_ = nullptr;
   std::unique_ptr<Backups> backups_;
   std::unique_ptr<BackgroundSave> save_;
 
@@ -559,6 +598,8 @@ class Node final : public LocalNode,
   StateCheck state_check_{logger_};
   std::uint64_t next_status_ms_ = 0;
   std::uint64_t declines_until_ms_ = 0;
+  bool has_news_ = false;  // other nodes should get the status now
+  bool a_shard_lacks_room_ = false;
   bool forwarded_writes_paused_ = false;
   bool stopping_ = false;
   std::optional<std::string> failure_;
@@ -593,11 +634,9 @@ inline Node::Node(const Config& config, NodeEnvironment environment, const Logge
                   fail(std::move(what), headline);
                 }},
                logger_),
-      shards_(
-          cluster_.layout(), config_.limits.max_steps_per_write,
-          {*storage_, clock_, post_, [this](GroupId group, const KeyEvent& event, auto... message) {
-             publishing_.publish_here(group, event.index, event.after, message...);
-           }}) {}
+      shards_(cluster_.layout(), config_.limits.max_steps_per_write,
+              {*storage_, clock_, post_,
+               [this](GroupId group, auto events) { reports_.applied(group, events); }}) {}
 
 // The network stops first, so that no new work arrives. Then the storage completes its pending
 // work.
@@ -656,6 +695,11 @@ inline void Node::make_replicas(const raft::Config& defaults,
   const raft::Config config = raft_config(defaults);
   for (const auto& shard : shards_.all()) {
     const GroupId id = shard->id();
+    // An earlier node with this id may have been a voter, so the first entries would mislead it.
+    const bool is_new = restored[id].base_index == Index{} && restored[id].entries.empty();
+    if (id >= kFirstOfManyShards && is_new && storage_->identity().origin.joins()) {
+      restored[id].is_empty = true;
+    }
     shard->start(id == kFirstDataGroup ? config : raft_config(defaults), std::move(restored[id]),
                  timeout_ms, environment);
     replicas_[id] = &shard->replica();
@@ -673,7 +717,11 @@ inline void Node::make_replicas(const raft::Config& defaults,
         return refusal_text(group, layout().has_many() ? std::nullopt : std::optional<Slot>(0),
                             refusal, false);
       },
-      [this] { return cluster_.membership().cluster_id(); }});
+      [this] { return cluster_.membership().cluster_id(); },
+      [this](GroupId group) { return distant_leader(group); },
+      [this](NodeId node, std::string question, Waiter& waiter) {
+        forwarding_->ask_node(node, std::move(question), Backups::kMaxIdleMs, waiter);
+      }});
   save_ = std::make_unique<BackgroundSave>(
       *backups_,
       BackgroundSave::Environment{config_.node.data_dir + "/dump.rdb",
@@ -698,23 +746,52 @@ inline void Node::tick() {
   exchange_->tick();
   forwarding_->tick();
   publishing_.tick();
-  for (const auto& shard : shards_.all()) {
-    shard->tick();
-    cluster_.follow_preference(shard->replica(), shard->state_time_ms() == 0);
-  }
+  for (const auto& shard : shards_.all()) shard->tick();
   backups_->tick();
   if (stopping_) hand_over();
-  const std::uint64_t now_ms = clock_.now_ms();
-  if (network_ && now_ms >= next_status_ms_) {
-    next_status_ms_ = now_ms + ClusterMember::kStatusIntervalMs;
-    NodeStatus status = node_info::status_of(parts());
-    status.max_script_memory_bytes = script_memory_bytes(config_.storage.memory_mb);
-    status.declines_to_lead = stopping_ || now_ms < declines_until_ms_;
-    // A node whose data is wrong must neither answer reads nor lead.
-    const auto why = state_check_.check(status, cluster_, replicas_, now_ms);
-    if (why) fail(storage_->reject_data(*why), ClusterMember::kBrokenPromise);
-    network_->send_status(std::move(status));
+  if (layout().has_many()) tick_placement();
+  if (clock_.now_ms() >= next_status_ms_) send_status();
+}
+
+// A node that was just added again may still be listed as removed, but it has a leader.
+inline void Node::tick_placement() {
+  Placement& placement = cluster_.placement();
+  refresh_placement();
+  reports_.tick();
+  a_shard_lacks_room_ = false;
+  for (const GroupId id : layout().shards()) {
+    if (!stopping_) placement.follow_preference(replica(id), shard(id).state_time_ms() == 0);
+    if (placement.is_removed(id) && replica(id).raft().leader() == NodeId{}) {
+      exchange_->drop_replica(id);
+    }
+    const ShardInfo* planned = placement.planned(id);
+    a_shard_lacks_room_ = a_shard_lacks_room_ || (planned && lacks_room(planned->replicas));
   }
+  has_news_ = placement.take_news() || has_news_;
+}
+
+inline void Node::refresh_placement() {
+  for (const GroupId id : cluster_.placement().refresh()) {
+    forwarding_->leadership_changed(id);
+    reports_.placement_changed(id);
+    if (!placement().has_replica(id)) replica(id).refuse_waiting();
+  }
+}
+
+inline void Node::send_status() {
+  const std::uint64_t now_ms = clock_.now_ms();
+  next_status_ms_ = now_ms + ClusterMember::kStatusIntervalMs;
+  has_news_ = false;
+  if (!network_) return;
+  NodeStatus status = node_info::status_of(parts());
+  status.max_script_memory_bytes = script_memory_bytes(config_.storage.memory_mb);
+  status.declines_to_lead = stopping_ || now_ms < declines_until_ms_;
+  reports_.add_to(status);
+  cluster_.placement().heard(id(), status);
+  // A node whose data is wrong must neither answer reads nor lead.
+  const auto why = state_check_.check(status, cluster_, replicas_, now_ms);
+  if (why) fail(storage_->reject_data(*why), ClusterMember::kBrokenPromise);
+  network_->send_status(std::move(status));
 }
 
 inline void Node::end_iteration() {
@@ -724,6 +801,8 @@ inline void Node::end_iteration() {
   forwarding_->end_iteration();
   cluster_.refresh_self();
   cluster_.log_forgetting();
+  reports_.end_iteration();
+  if (reports_.take_news() || has_news_) send_status();
   if (network_) network_->flush();
   for (const auto& [id, replica] : replicas_) {
     const raft::Raft& raft = replica->raft();
@@ -766,7 +845,10 @@ inline void Node::receive(NodeId from, std::uint64_t incarnation, Frame& frame) 
     forwarding_->receive(from, std::move(reply));
   }
   for (PublishedPart& part : frame.published) publishing_.receive(from, std::move(part));
-  if (frame.status) cluster_.heard_status(from, *std::move(frame.status));
+  if (!frame.status) return;
+  reports_.heard(from, *frame.status);
+  cluster_.heard_status(from, *std::move(frame.status));
+  refresh_placement();
 }
 
 inline void Node::leadership_changed(GroupId group) {
@@ -774,7 +856,8 @@ inline void Node::leadership_changed(GroupId group) {
   forwarding_->leadership_changed(group);
   const NodeId previous = std::exchange(leaders_[group], raft.leader());
   if (!raft.is_leader() && network_) network_->forget_heartbeats(group);
-  if (raft.leader() == previous && !raft.is_leader()) return;
+  if (group >= kFirstOfManyShards && (raft.is_leader() || previous == id())) has_news_ = true;
+  if ((raft.leader() == previous && !raft.is_leader()) || placement().is_removed(group)) return;
   const bool is_only = cluster_.membership().members().size() == 1;
   std::string_view what = "follows";
   if (raft.is_leader()) {

@@ -45,6 +45,9 @@
 // Old disks (not in the paper): a member that starts from an old copy of its disk has forgotten
 // entries that it acknowledged. If its leader notices this, the member neither votes nor counts
 // for a commit until it has caught up. See "Members that have forgotten entries" below.
+//
+// Empty replicas (not in the paper): a node that was removed from a group may delete its data, and
+// return later. See "Empty replicas" below.
 #ifndef SESHAT_RAFT_HPP
 #define SESHAT_RAFT_HPP
 
@@ -200,6 +203,7 @@ struct AppendEntriesReply {
   Index conflict_index;           // the first index of the conflicting term,
   Term conflict_term;             // and that term; 0: the log ends before conflict_index
   FollowerTimes times = {};       // if they were asked for
+  bool is_empty = false;          // on refusal: this replica needs a snapshot
 };
 
 // Leadership transfer (thesis 3.10): the receiver starts an election at once.
@@ -262,6 +266,7 @@ struct Restored {
   // Config::voters applies.
   Configuration configuration;
   Index configuration_index;
+  bool is_empty = false;  // see Raft::is_empty()
 };
 
 // ---- Outputs ------------------------------------------------------------------------------------
@@ -443,9 +448,14 @@ class Raft {
   // appended or applied until then. False: the snapshot is no longer needed.
   [[nodiscard]] bool begin_install(std::uint64_t now_ms, const Snapshot& snapshot);
   void installed(std::uint64_t now_ms);
+  // For a node that a committed change has removed from the group. Take everything from Ready first.
+  // The owner must then replace the log and the state machine by an empty state at the returned
+  // position, and call installed(). Term and vote stay on disk. nullopt: not now.
+  [[nodiscard]] std::optional<Snapshot> begin_drop(std::uint64_t now_ms);
   // Transfers leadership to `to`, or by default to the most advanced voter. Does nothing on a
-  // follower, or if `to` is not another voter.
-  void transfer_leadership(std::uint64_t now_ms, NodeId to = {});
+  // follower, or if `to` is not another voter. `is_patient`: it first waits a moment until its
+  // entries are applied, so that their clients get answers.
+  void transfer_leadership(std::uint64_t now_ms, NodeId to = {}, bool is_patient = false);
   // Sends `peer` the commit index now instead of with the next heartbeat, because a client of that
   // node waits for it.
   void send_commit_index(NodeId peer);
@@ -488,7 +498,9 @@ class Raft {
   // Of the log on disk.
   [[nodiscard]] Index first_index() const { return first_index_; }
   [[nodiscard]] const Log& log() const { return log_; }
-  [[nodiscard]] bool may_vote() const { return may_vote_ && !has_forgotten(); }
+  [[nodiscard]] bool may_vote() const { return may_vote_ && !has_forgotten() && !is_empty_; }
+  // This replica has no data. It takes no entries and does not vote until it gets a snapshot.
+  [[nodiscard]] bool is_empty() const { return is_empty_; }
   // A leader has found that this node lacks entries that it had acknowledged, and the node has not
   // caught up yet. A restart does not change this.
   [[nodiscard]] bool has_forgotten() const { return catch_up_to_ != Position{}; }
@@ -585,6 +597,7 @@ class Raft {
     NodeId to;
     std::uint64_t elapsed_ms = 0;
     bool timeout_now_sent = false;
+    bool is_patient = false;
   };
 
   // Message handlers, dispatched by step()
@@ -678,6 +691,10 @@ class Raft {
     return {log_.term_at(durable_index_), durable_index_};
   }
 
+  // Empty replicas
+  void ask_for_snapshot(Index prev_log_index);
+  void fill_empty(Peer& peer, const AppendEntriesReply& reply);
+
   // Leases and reads (thesis 6.4)
   void count_round(std::uint64_t now_ms);
   void start_read_round(std::uint64_t now_ms);
@@ -743,6 +760,8 @@ class Raft {
   bool may_vote_ = true;
   bool lost_quorum_ = false;
   std::optional<Snapshot> installing_;
+  bool is_empty_ = false;
+  bool is_dropping_ = false;        // installing_ is the empty state
   Index leader_compactable_index_;  // received from leaders
   Index leader_commit_index_;       // received from leaders; may be beyond the end of our log
   std::uint64_t leaderless_since_ms_ = 0;
@@ -904,6 +923,7 @@ inline Raft::Raft(Config config, Restored restored, std::uint64_t now_ms)
       last_applied_(restored.applied_index),
       apply_handed_(restored.applied_index),
       durable_index_(log_.last_index()),
+      is_empty_(restored.is_empty),
       leaderless_since_ms_(now_ms),
       last_tick_ms_(now_ms),
       withhold_until_ms_(now_ms + config_.vote_withhold_ms),
@@ -1337,6 +1357,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   leader_compactable_index_ = std::max(leader_compactable_index_, request.compactable_index);
   leader_commit_index_ = std::max(leader_commit_index_, request.commit_index);
   if (request.catch_up_index != Index{}) begin_catch_up({current_term_, request.catch_up_index});
+  if (is_empty_) return ask_for_snapshot(request.prev_log_index);
   if (installing_) return acknowledge();  // the log is about to be replaced
 
   // Committed entries are in every later leader's log and need no comparison. Their terms may not
@@ -1623,6 +1644,8 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
     advance_match(peer, reply);
   } else if (shows_forgetting(peer, reply)) {
     start_over(now_ms, peer, reply);
+  } else if (reply.is_empty && peer.match_index == Index{}) {
+    fill_empty(peer, reply);
   } else {
     back_up(peer, reply);
   }
@@ -1823,6 +1846,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
 
 inline bool Raft::needs(const Snapshot& snapshot) const {
   const Index index = snapshot.last_included_index;
+  if (is_empty_) return !installing_ && index >= commit_index_;
   if (role_ == Role::kLeader || installing_ || index <= commit_index_) return false;
   return !log_.knows(index) || log_.term_at(index) != snapshot.last_included_term;
 }
@@ -1851,8 +1875,44 @@ inline void Raft::installed(std::uint64_t) {
   if (snapshot.configuration == Configuration{}) snapshot.configuration.voters = config_.voters;
   configurations_.assign(1, {snapshot.configuration_index, std::move(snapshot.configuration)});
   follow_configuration();
+  is_empty_ = std::exchange(is_dropping_, false);
   end_catch_up_if_done();
-  if (leader_ != NodeId{}) acknowledge();
+  if (leader_ != NodeId{} && !is_empty_) acknowledge();
+}
+
+// ---- Empty replicas -----------------------------------------------------------------------------
+
+// A removed node once promised to keep its entries. Another removed node may still count it as a
+// voter, and with an empty log it would vote for that node. So it does not vote until a leader has
+// added it again and has sent a snapshot that includes this change.
+inline std::optional<Snapshot> Raft::begin_drop(std::uint64_t now_ms) {
+  const bool is_busy = last_applied_ != commit_index_ || !pending_writes_.empty() || has_ready();
+  if (is_leader() || installing_ || is_empty_ || is_busy || last_applied_ == Index{}) return {};
+  become_follower(now_ms, current_term_, {});
+  is_empty_ = is_dropping_ = true;
+  installing_ = Snapshot{last_applied_, log_.term_at(last_applied_), {}, {}};
+  for (const auto& [index, members] : configurations_) {
+    if (index == Index{} || index > last_applied_) continue;
+    installing_->configuration = members;
+    installing_->configuration_index = index;
+  }
+  return installing_;
+}
+
+inline void Raft::ask_for_snapshot(Index prev_log_index) {
+  AppendEntriesReply reply;
+  reply.is_empty = true;
+  reply.round = round_received_;
+  reply.withhold_ms = static_cast<std::uint32_t>(config_.vote_withhold_ms);
+  reply.rejected_index = prev_log_index;
+  send_when_saved(leader_, reply);
+}
+
+// A reply from before the probe may be older than a snapshot that was just installed.
+inline void Raft::fill_empty(Peer& peer, const AppendEntriesReply& reply) {
+  if (peer.needs_snapshot || reply.round < peer.probe_round) return;
+  const bool is_added = last_applied_ >= configuration_index();
+  if (is_added || configuration().is_voter(peer.id)) request_snapshot(peer);
 }
 
 // ---- Members that have forgotten entries --------------------------------------------------------
@@ -1949,6 +2009,7 @@ inline void Raft::applied(std::uint64_t, Index index) {
           "applied() was called with an index that was not handed out");
   last_applied_ = index;
   log_.trim(last_applied_, config_.applied_tail_size_bytes);
+  if (transfer_ && transfer_->is_patient) advance_transfer(0);
 }
 
 // ---- Leases and reads ---------------------------------------------------------------------------
@@ -2017,11 +2078,11 @@ inline void Raft::confirm_reads(std::uint64_t now_ms, std::uint64_t round) {
 
 // ---- Transfer -----------------------------------------------------------------------------------
 
-inline void Raft::transfer_leadership(std::uint64_t, NodeId to) {
+inline void Raft::transfer_leadership(std::uint64_t, NodeId to, bool is_patient) {
   if (role_ != Role::kLeader || transfer_) return;
   const Peer* target = to == NodeId{} ? most_advanced_voter() : find_peer(to);
   if (target == nullptr || !configuration().is_voter(target->id)) return;
-  transfer_ = Transfer{target->id, 0, false};
+  transfer_ = Transfer{target->id, 0, false, is_patient};
   advance_transfer(0);
 }
 
@@ -2037,6 +2098,8 @@ inline void Raft::advance_transfer(std::uint64_t elapsed_ms) {
   }
   const Peer* peer = find_peer(transfer_->to);
   if (transfer_->timeout_now_sent || peer->match_index < log_.last_index()) return;
+  const bool has_time = transfer_->elapsed_ms < config_.election_timeout_max_ms / 2;
+  if (transfer_->is_patient && has_time && last_applied_ < log_.last_index()) return;
   transfer_->timeout_now_sent = true;
   lease_forfeited_ = true;
   lease_until_ms_ = 0;

@@ -289,7 +289,7 @@ TEST_CASE("chaos, a disk hangs: a leader hands over within 4 s, a follower delay
     check_answers_in_time(chaos, leader);
     (void)chaos.cluster.leader_after(leader);
     check_available(chaos, began, kStallBound, "the leader's disk hung");
-    CHECK(chaos.cluster.nodes().log_contains(leader, "its disk does not complete a write"));
+    CHECK(chaos.cluster.log_contains(leader, "its disk does not complete a write"));
   }
   CHECK(chaos.cluster.caught_up());
   const int follower = chaos.cluster.followers().front();

@@ -1,4 +1,7 @@
 // Clusters with many shards, with real processes.
+#include <algorithm>
+#include <array>
+#include <iterator>
 #include <map>
 #include <set>
 #include <string>
@@ -24,25 +27,56 @@ ClusterOptions one_node() {
   return with_shards({.nodes = 1, .settings = {{"client.on_follower", "\"auto\""}}});
 }
 
+// A line of SESHAT.SHARDS.
+struct Placed {
+  int leader = 0;
+  std::set<int> replicas;
+  bool is_moving = false;
+  friend bool operator==(const Placed&, const Placed&) = default;
+};
+
+std::vector<Placed> placement(const Cluster& cluster, int at) {
+  Client client = cluster.client(at);
+  client.send({"SESHAT.SHARDS"});
+  std::vector<Placed> all;
+  for (const resp::Value& shard : client.receive_value().elements) {
+    std::map<std::string, std::set<int>> fields;
+    for (std::size_t i = 0; i < shard.elements.size(); i += 2) {
+      const resp::Value& value = shard.elements[i + 1];
+      std::set<int>& numbers = fields[shard.elements[i].text];
+      if (value.elements.empty()) numbers.insert(static_cast<int>(value.integer));
+      for (const resp::Value& each : value.elements) numbers.insert(static_cast<int>(each.integer));
+    }
+    all.push_back({*fields["leader"].begin(), fields["replicas"],
+                   fields["replicas"] != fields["wanted-replicas"]});
+  }
+  return all;
+}
+
 // How many shards each node leads, according to `at`. Node 0 counts those without a leader.
 std::map<int, int> leaders(const Cluster& cluster, int at) {
   std::map<int, int> counts;
-  const Info raft = cluster.info(at, "raft").value_or(Info{});
-  for (int group = 2; group < 2 + kShards; ++group) {
-    const auto found = raft.find("raft_group_" + std::to_string(group) + "_leader");
-    ++counts[found == raft.end() ? 0 : std::stoi(found->second)];
-  }
+  for (const Placed& shard : placement(cluster, at)) ++counts[shard.leader];
   return counts;
 }
 
-bool is_spread_evenly(const Cluster& cluster, Milliseconds bound = 40s) {
-  std::map<int, int> even;
-  for (const int node : cluster.nodes())
-    even[node] = kShards / static_cast<int>(cluster.nodes().size());
-  return eventually(bound, [&] {
-    return std::ranges::all_of(cluster.nodes(),
-                               [&](int at) { return leaders(cluster, at) == even; });
+// Waits until all nodes agree that they have equal shares of the replicas and of the leaders.
+bool is_spread_evenly(const Cluster& cluster, int copies = 3) {
+  const auto count = static_cast<int>(cluster.nodes().size());
+  return eventually(60s, [&] {
+    const std::vector<Placed> all = placement(cluster, cluster.nodes().front());
+    return std::ranges::all_of(cluster.nodes(), [&](int node) {
+      const auto has_it = [node](const Placed& of) { return of.replicas.contains(node); };
+      return placement(cluster, node) == all && std::ranges::none_of(all, &Placed::is_moving) &&
+             std::ranges::count(all, node, &Placed::leader) == kShards / count &&
+             std::ranges::count_if(all, has_it) == kShards * copies / count;
+    });
   });
+}
+
+// Each shard has its only replica on one of three nodes.
+ClusterOptions one_copy() {
+  return with_shards({.settings = {{"cluster.replication_factor", "1"}}});
 }
 
 // One key of each shard.
@@ -100,7 +134,7 @@ std::multiset<std::string> scan_all(Client& client) {
   return keys;
 }
 
-void check_history(RecordedLoad& load, const Cluster& cluster) {
+void check_load(RecordedLoad& load, const Cluster& cluster) {
   load.stop();
   const LoadFigures figures = load.verify(cluster);
   report(figures.acknowledged, " operations acknowledged, ", figures.unknown,
@@ -136,10 +170,11 @@ TEST_CASE("every shard survives kill -9 of a node under load, and returns to it"
   cluster.start(victim);
   CHECK(is_spread_evenly(cluster));
   CHECK(SteadyClock::now() - killed > 10s);
-  check_history(load, cluster);
+  check_load(load, cluster);
 }
 
-TEST_CASE("a node that joins learns the shards, gets their data, and leads its share", "[shards]") {
+TEST_CASE("a node that joins takes its share of the replicas, and one that leaves gives them back",
+          "[shards]") {
   Cluster cluster(
       with_shards({.spares = 1, .settings = {{"raft.snapshot_interval_entries", "1000"}}}));
   fill(cluster, 1, 500);
@@ -148,12 +183,16 @@ TEST_CASE("a node that joins learns the shards, gets their data, and leads its s
   cluster.join(4, 1);
   REQUIRE(cluster.has_members({1, 2, 3, 4}));
   CHECK(is_spread_evenly(cluster));
-  REQUIRE(cluster.leave(1, 2).done());
+  const auto deleted = [&](int node) { return cluster.log_contains(node, "deleted its replica"); };
+  CHECK(std::ranges::all_of(std::array{1, 2, 3}, deleted));
+  cluster.kill(2);  // it must remember which replicas are empty
+  cluster.start(2);
+  REQUIRE(cluster.leave(1, 3).done());
   CHECK(is_spread_evenly(cluster));
   for (int group = 2; group < 2 + kShards; ++group) {
     CHECK(cluster.configured(4, group, "voters") == std::set{2, 3, 4});
   }
-  check_history(load, cluster);
+  check_load(load, cluster);
   CHECK(forwarded(cluster, 4).ask("MGET", "key0", "key499") == "key0 key499");
 }
 
@@ -306,15 +345,35 @@ TEST_CASE("every shard has the scripts and functions that were loaded once", "[s
 }
 
 TEST_CASE("waiting, caching and listening clients hear of every shard, on any node", "[shards]") {
-  Cluster cluster(with_shards());
+  const int copies = GENERATE(3, 1);
+  Cluster cluster(copies == 1 ? one_copy() : with_shards());
+  REQUIRE(is_spread_evenly(cluster, copies));
   Client writer = forwarded(cluster, 1);
   Client worker = forwarded(cluster, 2);
   Client cache = forwarded(cluster, 3);
   Client listener = forwarded(cluster, 3);
-  REQUIRE(cache.pipeline({{"HELLO", "3"}, {"CLIENT", "TRACKING", "ON"}}).back() == "+OK");
+  REQUIRE_FALSE(is_error(cache.ask("HELLO", "3")));
+  // A node without a replica says that all keys have changed if a leader begins to report late.
+  const auto next_for_cache = [&] {
+    std::string message = cache.receive();
+    while (copies == 1 && message == "invalidate (nil)") message = cache.receive();
+    return message;
+  };
+  const auto is_reported = [&](const std::string& key) {
+    cache.send({"EXISTS", key});
+    REQUIRE(next_for_cache() == ":0");
+    REQUIRE(writer.pipeline({{"SET", key, "1"}, {"DEL", key}}).back() == ":1");
+    return cache.receive() == "invalidate " + key;
+  };
+  cache.send({"CLIENT", "TRACKING", "ON"});
+  REQUIRE(next_for_cache() == "+OK");
+  for (const std::string& key : keys_of_all_shards()) {
+    REQUIRE(eventually(10s, [&] { return is_reported(key); }));
+  }
   REQUIRE(listener.ask("SUBSCRIBE", "news") == "subscribe news :1");
   for (const std::string& key : keys_of_all_shards()) {
-    REQUIRE(cache.ask("LLEN", key) == ":0");
+    cache.send({"LLEN", key});
+    REQUIRE(next_for_cache() == ":0");
     worker.send({"BLPOP", key, "0"});
     REQUIRE(
         writer.ask("EVAL",
@@ -322,16 +381,95 @@ TEST_CASE("waiting, caching and listening clients hear of every shard, on any no
                    "1", key) == ":1");
     REQUIRE(writer.ask("PUBLISH", "news", "after") == ":0");
     CHECK(worker.receive() == key + " 1");
-    CHECK(cache.receive() == "invalidate " + key);
+    CHECK(next_for_cache() == "invalidate " + key);
     CHECK(listener.receive() == "message news " + key);
     CHECK(listener.receive() == "message news after");
   }
 }
 
+// ---- Nodes without a replica --------------------------------------------------------------------
+
+TEST_CASE("a node reads, watches and waits for keys of which it has no replica", "[shards]") {
+  Cluster cluster(one_copy());
+  REQUIRE(is_spread_evenly(cluster, 1));
+  fill(cluster, 1, 200);
+  check_filled(cluster, 2, 200);
+  Client client = forwarded(cluster, 2);
+  Client other = forwarded(cluster, 3);
+  CHECK(scan_all(client).size() == 200);
+  for (const char* database : {"2", "3", "4"}) {
+    for (Client* each : {&client, &other}) REQUIRE(each->ask("SELECT", database) == "+OK");
+    CHECK(client.pipeline({{"SET", "a", "1"}, {"GET", "a"}, {"INCR", "a"}, {"GET", "a"}}) ==
+          std::vector<std::string>{"+OK", "1", ":2", "2"});
+    CHECK(client.ask("EVAL_RO", "return redis.call('GET', 'a')", "0") == "2");
+    CHECK(client.pipeline({{"WATCH", "a", "b"}, {"MULTI"}, {"GET", "a"}, {"EXEC"}}).back() == "2");
+    REQUIRE(client.ask("WATCH", "b") == "+OK");
+    REQUIRE(other.ask("SET", "b", "1", "PX", "1") == "+OK");
+    CHECK(client.pipeline({{"MULTI"}, {"GET", "a"}, {"EXEC"}}).back() == "(nil)");
+    CHECK(eventually(5s, [&] { return client.ask("GET", "b") == "(nil)"; }));
+    REQUIRE(other.ask("XADD", "stream", "1-1", "f", "old") == "1-1");
+    client.send({"XREAD", "BLOCK", "0", "STREAMS", "stream", "$"});
+    REQUIRE(eventually(5s, [&] { return cluster.figure(2, "clients", "blocked_clients") == 1; }));
+    REQUIRE(
+        eventually(5s, [&] { return cluster.figure(2, "raft", "raft_forwarded_waiting") == 0; }));
+    REQUIRE(other.ask("XADD", "stream", "2-1", "f", "new") == "2-1");
+    CHECK(client.receive() == "stream 2-1 f new");
+  }
+}
+
+TEST_CASE("a script that reads on another node has the permissions of its user", "[shards]") {
+  Cluster cluster(one_copy());
+  REQUIRE(is_spread_evenly(cluster, 1));
+  Client client = forwarded(cluster, 1);
+  REQUIRE(client.ask("ACL", "SETUSER", "ann", "on", ">secret", "~own", "+@all") == "+OK");
+  REQUIRE(client.ask("AUTH", "ann", "secret") == "+OK");
+  for (const char* database : {"1", "2", "3"}) {
+    REQUIRE(client.ask("SELECT", database) == "+OK");
+    CHECK(client.ask("EVAL_RO", "return redis.call('EXISTS', 'own')", "0") == ":0");
+    CHECK(is_error(client.ask("EVAL_RO", "return redis.call('EXISTS', 'other')", "0")));
+  }
+}
+
+TEST_CASE("a dead node takes only its own shards with it", "[shards]") {
+  Cluster cluster(one_copy());
+  REQUIRE(is_spread_evenly(cluster, 1));
+  Client client = forwarded(cluster, 1);
+  const std::vector<Placed> placed = placement(cluster, 1);
+  cluster.kill(3);
+  const std::vector<std::string> keys = keys_of_all_shards();
+  for (std::size_t i = 0; i < keys.size(); ++i) {
+    const std::string expected = placed[i].leader == 3 ? "-NOQUORUM" : "(nil)";
+    CHECK(eventually(10s, [&] { return client.ask("GET", keys[i]).starts_with(expected); }));
+  }
+  CHECK_FALSE(cluster.admin(1, {"backup", (cluster.dir() / "backup").string()}).done());
+}
+
+TEST_CASE("a founder that never started can leave a cluster with many shards", "[shards]") {
+  Cluster cluster(with_shards({.started = false}));
+  for (const int node : {1, 2}) cluster.start(node);
+  fill(cluster, 1, 10);
+  CHECK(cluster.leave(3, 1).done());
+  CHECK(is_spread_evenly(cluster, 2));
+}
+
+TEST_CASE("the replicas of a shard are in different zones", "[shards]") {
+  Cluster cluster(with_shards({.nodes = 4, .started = false}));
+  for (const int node : cluster.nodes()) {
+    cluster.set_settings(node, {{"node.zone", "\"" + std::to_string(std::min(node, 3)) + "\""}});
+  }
+  cluster.start_all();
+  CHECK(eventually(60s, [&] {
+    return std::ranges::all_of(placement(cluster, 1), [](const Placed& shard) {
+      return shard.replicas == std::set{1, 2, 3} || shard.replicas == std::set{1, 2, 4};
+    });
+  }));
+}
+
 // ---- Backups and recovery -----------------------------------------------------------------------
 
 TEST_CASE("a backup of many shards is restored into another number of shards", "[shards]") {
-  Cluster source(with_shards());
+  Cluster source(one_copy());
+  REQUIRE(is_spread_evenly(source, 1));
   fill(source, 1, 300);
   REQUIRE(forwarded(source, 1).ask("FUNCTION", "LOAD", kLibrary) == "lib");
   const std::string file = (source.dir() / "backup").string();
@@ -370,8 +508,48 @@ TEST_CASE("one survivor becomes a cluster with all shards", "[shards]") {
   REQUIRE(cluster.admin(3, {"snapshot"}).done());
   cluster.join(4, 3);
   REQUIRE(cluster.has_members({3, 4}));
+  REQUIRE(is_spread_evenly(cluster, 2));
   check_filled(cluster, 4, 300);
   CHECK(cluster.figure(4, "persistence", "store_snapshots_installed") >= kShards);
+}
+
+TEST_CASE("a shard that has lost two of its three nodes continues on the third", "[shards]") {
+  Cluster cluster(with_shards({.nodes = 6}));
+  REQUIRE(is_spread_evenly(cluster));
+  fill(cluster, 1, 300);
+  const std::vector<Placed> placed = placement(cluster, 1);
+  std::set<int> lost = placed.front().replicas;
+  lost.erase(placed.front().leader);
+  std::set<int> survivors;  // that have the last replica of a shard
+  for (const Placed& shard : placed) {
+    if (!std::ranges::includes(shard.replicas, lost)) continue;
+    std::ranges::set_difference(shard.replicas, lost, std::inserter(survivors, survivors.end()));
+  }
+  for (const int node : cluster.nodes()) check_filled(cluster, node, 300);
+  cluster.kill(std::vector(lost.begin(), lost.end()));
+  for (const int node : lost) cluster.remove_from_nodes(node);
+  const int at = cluster.nodes().front();
+  // The replies would come only when the nodes have left.
+  const auto count_of_leaving = [&] {
+    for (const int node : lost) cluster.client(at).send({"SESHAT.LEAVE", std::to_string(node)});
+    return std::ranges::count_if(cluster.members(at),
+                                 [](const auto& member) { return member.second == "leaving"; });
+  };
+  REQUIRE(eventually(30s, [&] { return count_of_leaving() == 2; }));
+  for (const int node : survivors) {
+    const Arguments recover = {required_variable("SESHAT_BIN"), "recover", "--data-dir",
+                               cluster.data_dir(node).string(), "--yes"};
+    REQUIRE(cluster.settled());
+    cluster.process(node).terminate();
+    REQUIRE(eventually(20s, [&] { return !cluster.running(node); }));
+    CHECK_THAT(run(recover, 30s).output, ContainsSubstring("only some shards"));
+    Arguments shards = recover;
+    shards.push_back("--shards");
+    CHECK_THAT(run(shards, 30s).output, ContainsSubstring("Done"));
+    cluster.start(node);
+  }
+  CHECK(is_spread_evenly(cluster));
+  check_filled(cluster, at, 300);
 }
 
 }  // namespace seshat::tests::shards_test

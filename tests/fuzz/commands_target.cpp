@@ -256,8 +256,11 @@ class Server {
     bool moved = true;
     while (moved) {
       const std::size_t before = input_.size();
+      const bool was_paused = connection_.is_paused();  // for a leader
+      connection_.pause_changed();
       turn();
-      moved = host_.node.step() || input_.size() != before || !connection_.output().empty();
+      moved = host_.node.step() || was_paused || input_.size() != before ||
+              !connection_.output().empty();
       send();
     }
     check(connection_.idle(), "a request waits for ever");
@@ -484,8 +487,7 @@ std::size_t check_group(const Group& group, const kv::Limits& limits) {
       if (kind != prefix && kind != prefix + 1) return false;
       const auto place =
           place_of_row(prefix == kExpiryPrefix ? value_key_of(row.first) : row.first);
-      return place && std::ranges::find(state->databases, place->number, &DatabaseState::number) !=
-                          state->databases.end();
+      return place && state->databases.database_of(place->number);
     }));
   };
   check(state->key_count == rows(kValuePrefix), "the count of keys is wrong");

@@ -47,7 +47,7 @@ async function findPorts() {
 
 export class RealCluster {
   // Returns when there is a leader.
-  static async start({ writes = true } = {}) {
+  static async start({ writes = true, shards = 1 } = {}) {
     const cluster = new RealCluster();
     cluster.folder = mkdtempSync(join(tmpdir(), "page-cluster-"));
     cluster.port = await findPorts();
@@ -55,13 +55,13 @@ export class RealCluster {
       `--${name}-port`,
       cluster.port + 3 * i,
     ]);
-    const options = ["--data-dir", cluster.folder, ...ports];
+    const options = ["--data-dir", cluster.folder, "--shards", shards, ...ports];
     cluster.process = spawn(root + "scripts/cluster", options, { cwd: root });
     cluster.ended = new Promise(resolve => cluster.process.on("exit", resolve));
     const output = await cluster.untilReady();
     const nodes = [...output.matchAll(/node (\d) .* pid (\d+)(.*)/g)];
     cluster.pids = new Map(nodes.map(([, id, pid]) => [Number(id), Number(pid)]));
-    cluster.leader = Number(nodes.find(([, , , leads]) => leads.includes("leads"))[1]);
+    cluster.leader = Number(nodes.find(([, , , leads]) => leads.includes("leads"))?.[1]);
     cluster.restarted = [];
     if (writes) cluster.writes = setInterval(() => cluster.write(), 400);
     return cluster;

@@ -52,7 +52,7 @@ class Cluster:
         for node in list(self.processes):
             self.kill(node)
         for log in sorted(Path(self._directory.name).glob("*.log")) if error else []:
-            print(f"the end of {log.name}:\n{log.read_text()[-3000:]}")
+            print(f"the end of {log.name}:\n{log.read_text()[-1500:]}")
         self._directory.cleanup()
 
     def _add(self, node, flags):

@@ -2,6 +2,7 @@
 
 import collections
 import json
+import logging
 import sys
 import threading
 import time
@@ -9,13 +10,14 @@ import time
 from redis.cluster import ClusterNode, RedisCluster
 
 KEYS, THREADS = 48, 4
-nodes = [ClusterNode("127.0.0.1", int(port)) for port in sys.argv[1:]]
 acknowledged, errors, violations, rounds = collections.Counter(), collections.Counter(), [], [0] * THREADS
 stop = threading.Event()
+logging.disable()  # redis-py logs every attempt
 
 
 def connect():
-    return RedisCluster(startup_nodes=list(nodes))
+    # Without the option, redis-py 4.3 stops for good when it loses a node; see tests/clients/redis_py_cluster.py.
+    return RedisCluster(startup_nodes=[ClusterNode("127.0.0.1", int(port)) for port in sys.argv[1:]], dynamic_startup_nodes=False)
 
 
 def count(thread, writer, reader):

@@ -255,7 +255,7 @@ inline void Administrator::ask(AdminAction action, NodeId node) {
 // Only while no other change is in progress, because the cluster lets a voter leave only if another
 // node votes in every group. Each new voter must already have the record that allows it to vote.
 inline void Administrator::change_directly() {
-  const GroupId group = random_.chance(500) ? kSystemGroup : scenario_.layout.last_shard();
+  const GroupId group = random_.chance(500) ? kSystemGroup : kFirstDataGroup;
   Process* leader = cluster_.leading(group);
   const auto may_change = [this] {
     return !wiped_ && done() && std::all_of(voters_.begin(), voters_.end(), [this](NodeId voter) {
@@ -305,7 +305,8 @@ inline bool Administrator::may_wipe(NodeId node) {
   for (const NodeId voter : voters_) {
     if (voter != node && !knows_itself(voter)) return false;
   }
-  return !has(voters_, node) || voters_.size() >= 3;
+  const bool has_other_copies = !scenario_.layout.has_many() || scenario_.replication_factor >= 3;
+  return !has(voters_, node) || (voters_.size() >= 3 && has_other_copies);
 }
 
 // This group has exactly the wanted members.
@@ -313,8 +314,18 @@ inline bool Administrator::is_settled(GroupId group) {
   const Process* leader = cluster_.leading(group);
   if (leader == nullptr) return false;
   const raft::Raft& raft = leader->raft(group);
-  return raft.configuration() == raft::Configuration{voters_, {}, learners_} &&
-         raft.configuration_index() != Index{} &&
+  raft::Configuration wanted{voters_, {}, learners_};
+  if (group >= kFirstOfManyShards) {
+    const Process* system = cluster_.leading(kSystemGroup);
+    const Placement* placement = system == nullptr ? nullptr : &system->node().placement();
+    if (placement == nullptr || !placement->map() || !placement->map()->leaving.empty())
+      return false;
+    wanted = {placement->planned(group)->replicas, {}, {}};
+    const std::size_t count = std::min<std::size_t>(voters_.size(), scenario_.replication_factor);
+    if (wanted.voters.size() != count || !std::ranges::includes(voters_, wanted.voters))
+      return false;
+  }
+  return raft.configuration() == wanted && raft.configuration_index() != Index{} &&
          raft.commit_index() >= raft.configuration_index() &&
          checks_.members_since(group) == raft.configuration_index();
 }

@@ -10,6 +10,8 @@
 //   + members: majorities are those of the current configuration(s); one change at a time, and none
 //     before the leader's no-op; only voters ask for votes or lead; a voter leaves only if another
 //     one votes in every group
+//   + a replica is deleted only after a committed change has removed its node; it then does not vote
+//     until it is as up to date as that change; a node leaves only when it is in no shard
 //   + one cluster, whatever settings its nodes are started with
 //   + a snapshot equals the state and the members that the log gives at its index
 //   + time: within a term, the leader's clock never goes back, jumps or stops; every key that
@@ -147,6 +149,7 @@ class Checks {
     Index applied;
     Term leads_in;  // 0: does not lead
     Term led_in;    // the time before
+    bool is_empty = false;
   };
   struct Known {
     raft::Payload data;
@@ -178,6 +181,8 @@ class Checks {
   void check_change(const View& view, NodeId node, const raft::Raft& raft) const;
   void check_candidate(const Group& group, NodeId node, const char* what) const;
   void check_successor(const Records& system);
+  void check_leaving(const Records& system) const;
+  static void check_drop(const Group& group, NodeId node, const View& view);
   void check_majority(GroupId id, const raft::Entry& entry, NodeId node,
                       const raft::Configuration& members) const;
   void check_image(NodeId node, GroupId id, const SnapshotImage& image) const;
@@ -259,6 +264,7 @@ inline void Checks::started(NodeId node, GroupId id, const raft::Raft& raft) {
   fill(group, view, disk.first_index - 1);
   for (const raft::Entry& entry : disk.log) append(view, entry);
   view.term = raft.current_term();
+  view.is_empty = is_dropped(disk.records);
   view.commit = raft.last_applied();
   view.applied = raft.last_applied();
   for (std::size_t i = 0; i < view.log.size(); ++i) {
@@ -381,6 +387,28 @@ inline void Checks::check_successor(const Records& system) {
        "a voter leaves, and no remaining node is a voter in every group");
 }
 
+// Another node may get its id, and would count as the voter that it was.
+inline void Checks::check_leaving(const Records& system) const {
+  const auto record = read_membership(RecordMap(system));
+  if (!record || !*record) return;
+  for (const auto& [node, info] : (*record)->members) {
+    for (const auto& [id, group] : groups_) {
+      const bool is_gone = info.state == MemberState::kRemoved && id >= kFirstOfManyShards;
+      must(!is_gone || !members(id).is_voter(node), "a voter of a shard has left",
+           [&, gone = node] { return name(gone); });
+    }
+  }
+}
+
+// The committed change must be later than all entries that the replica has applied, or in force.
+inline void Checks::check_drop(const Group& group, NodeId node, const View& view) {
+  auto change = group.changes.upper_bound(view.applied);
+  if (change != group.changes.begin()) --change;
+  const bool was_removed = std::any_of(change, group.changes.end(),
+                                       [&](const auto& each) { return !each.second.has(node); });
+  must(was_removed, "a member deletes its replica", [&] { return name(node); });
+}
+
 // By induction: the same index and term mean the same entry, and the same term before it.
 inline void Checks::know_entry(Group& group, const raft::Entry& entry,
                                const std::vector<raft::Entry>& log) {
@@ -459,6 +487,7 @@ inline void Checks::look_at_commit(Group& group, GroupId id, NodeId node, const 
     }
     apply(group, id, entry);
     if (id == kSystemGroup && !has_direct_changes_) check_successor(group.records);
+    if (id == kSystemGroup && !has_direct_changes_) check_leaving(group.records);
     ++world_.counters().entries;
   }
 }
@@ -518,6 +547,7 @@ inline void Checks::promised(GroupId id, const raft::Message& message) {
        [&] { return who + ": sent before the term was on disk"; });
   const bool votes = request != nullptr || (vote != nullptr && vote->granted);
   if (votes) {
+    must(!is_dropped(disk.records), "an empty replica votes", [&] { return who; });
     const NodeId candidate = request != nullptr ? message.from : message.to;
     must(disk.hard_state.term != message.term || disk.hard_state.vote == candidate,
          "promise not durable", [&] { return who + ": a vote left before it was on disk"; });
@@ -601,7 +631,7 @@ inline void Checks::check_image(NodeId node, GroupId id, const SnapshotImage& im
     return name(node) + " has a snapshot of " + std::to_string(index) + ", which is not committed";
   });
   must(group.committed[index - 1].entry.term == snapshot.last_included_term &&
-           group.states[index - 1] == hash_of(image.records),
+           (group.states[index - 1] == hash_of(image.records) || is_dropped(image.records)),
        "State Machine Safety", [&] {
          return name(node) + " has a snapshot of " + std::to_string(index) +
                 " that the log does not give";
@@ -625,8 +655,10 @@ inline void Checks::installed(NodeId node, GroupId id, const SnapshotImage& imag
   Group& group = groups_[id];
   View& view = group.views.at(node);
   const Index index = image.snapshot.last_included_index;
-  must(index > view.commit, "commit index fell",
-       [&] { return name(node) + " installed a snapshot of what it had"; });
+  const bool was_empty = std::exchange(view.is_empty, is_dropped(image.records));
+  must(index > view.commit || (index == view.commit && was_empty != view.is_empty),
+       "commit index fell", [&] { return name(node) + " installed a snapshot of what it had"; });
+  if (view.is_empty) check_drop(group, node, view);
   fill(group, view, index);
   view.commit = view.applied = index;
   ++world_.counters().snapshots;

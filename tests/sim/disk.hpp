@@ -214,6 +214,13 @@ inline std::uint64_t hash_of(const Records& records) {
   return hash;
 }
 
+// Whether these are the rows of a replica that was moved away.
+inline bool is_dropped(const Records& records) {
+  if (records.size() != 1 || !records.contains(kDataStateKey)) return false;
+  const auto state = codec::decode_machine_state(records.begin()->second);
+  return state && state->is_dropped;
+}
+
 // ---- The machine's disk -------------------------------------------------------------------------------
 
 class Disk {

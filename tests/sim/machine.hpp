@@ -128,6 +128,7 @@ inline Config node_config(const Scenario& scenario, const FoundingSettings& foun
     config.cluster.initial_members.push_back({id.value, addr});
   }
   config.cluster.auto_promote = scenario.auto_promote;
+  config.cluster.replication_factor = scenario.replication_factor;
   config.client.moved = Config::Moved::kLeaderId;
   if (scenario.forwards) config.client.on_follower = Config::OnFollower::kForward;
   config.limits.request_timeout_secs = scenario.request_timeout_secs;

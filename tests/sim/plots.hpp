@@ -237,7 +237,9 @@ inline Scenario draw_one_shard(std::uint64_t seed) {
 
 inline Scenario draw_scenario(std::uint64_t seed) {
   Scenario scenario = draw_one_shard(seed);
-  if (seed >= kFirstSeedWithShards) scenario.layout = ShardLayout(3);
+  if (seed < kFirstSeedWithShards) return scenario;
+  scenario.layout = ShardLayout(3);
+  if (Random(seed).fork(0x54a2).chance(200)) scenario.replication_factor = 1;
   return scenario;
 }
 

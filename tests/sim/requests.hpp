@@ -235,7 +235,7 @@ inline void Requests::refuse(Pending& pending, Refusal refusal) {
   Reply reply;
   const bool appended = refusal == Refusal::kTimeout || refusal == Refusal::kUnknown;
   reply.kind = appended ? Reply::Kind::kUnknown : Reply::Kind::kRefused;
-  reply.leader = node_.replica(pending.group).raft().leader();
+  reply.leader = node_.leader(pending.group);
   WriteMark& last_write = last_writes_[{pending.request.connection, pending.group}];
   if (refusal == Refusal::kUnknown && last_write.forwarded_id == 0) last_write = {};
   pending.finish(reply);

@@ -194,6 +194,7 @@ struct Scenario {
   std::int64_t max_wall_jump_ms = 30'000;
   // With many shards, `clients` use all of them. The other kinds of clients keep to group 1.
   ShardLayout layout{};
+  std::uint64_t replication_factor = 3;  // of many shards
 
   [[nodiscard]] std::vector<GroupId> groups() const {
     std::vector<GroupId> all = layout.data_groups();

@@ -433,6 +433,9 @@ inline bool Simulation::minority_may_break() const {
   for (const GroupId group : cluster_.groups()) {
     const raft::Configuration& members = checks_.members(group);
     if (members.is_joint() || members.voters.size() < 3) return false;
+    // A minority of all nodes may be the majority of a shard.
+    const bool is_on_all = members.voters.size() == checks_.members(kSystemGroup).voters.size();
+    if (group >= kFirstOfManyShards && !is_on_all) return false;
   }
   return true;
 }
@@ -461,7 +464,13 @@ inline bool Simulation::converged(GroupId group) const {
   const raft::Raft* leading = cluster_.leader_of(group);
   if (leading == nullptr || leading->configuration().is_joint()) return false;
   for (const auto& node : cluster_.places()) {
-    if (!leading->configuration().has(node->machine.id)) continue;
+    if (!leading->configuration().has(node->machine.id)) {
+      const bool is_active = checks_.members(kSystemGroup).is_voter(node->machine.id);
+      if (group < kFirstOfManyShards || !is_active || !node->process) continue;
+      const raft::Raft& former = node->process->raft(group);
+      if (!former.is_empty() && former.last_applied() != Index{}) return false;
+      continue;
+    }
     if (!node->process) return false;
     const raft::Raft& raft = node->process->raft(group);
     if (raft.last_applied() != leading->last_applied() || raft.leader() != leading->id() ||

@@ -91,7 +91,8 @@ class ReceivedSnapshot final : public SnapshotWriter {
     return {};
   }
   [[nodiscard]] Result<void> finish() override {
-    must(hash_of(records_) == metadata_.checksum, "snapshot", "other rows came in than were sent");
+    must(hash_of(records_) == metadata_.checksum || is_dropped(records_), "snapshot",
+         "other rows came in than were sent");
     image_ =
         std::make_shared<SnapshotImage>(SnapshotImage{metadata_.snapshot, std::move(records_)});
     return {};

@@ -328,7 +328,7 @@ inline void NodeWatch::state_written(GroupId group, Index applied, const Records
   if (node_ != nullptr && applied > checks_.committed(group)) {
     checks_.look(machine_.id, group, raft(group));
   }
-  checks_.state_written(machine_.id, group, applied, hash_of(records));
+  if (!is_dropped(records)) checks_.state_written(machine_.id, group, applied, hash_of(records));
 }
 
 // ---- Messages

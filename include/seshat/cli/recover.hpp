@@ -123,6 +123,10 @@ inline std::optional<int> show(const std::string& data_dir, std::ostream& out, s
     err << "seshat recover: " << node->data_dir << kNothingToRecover << "\n";
     return kRefused;
   }
+  if (!node->is_only_voter && !node->missing_shards.empty()) {
+    err << "seshat recover: " << node->data_dir << kLacksShards << "\n";
+    return kRefused;
+  }
   out << text_of(*node, LeaderClock::wall_ms()) << "\n";
   if (!node->is_only_voter) {
     out << what_may_be_wrong(*node) << "\n";
@@ -133,14 +137,49 @@ inline std::optional<int> show(const std::string& data_dir, std::ostream& out, s
   return kDone;
 }
 
+// seshat recover --shards
+inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& out,
+                          std::ostream& err) {
+  const auto refuse = [&](const std::string& why) {
+    err << "seshat recover: " << why << "\n";
+    return kRefused;
+  };
+  const Result<StoppedNode> node = examine_stopped_node(data_dir);
+  if (!node) return refuse(node.error().text);
+  if (node->stuck_shards.empty()) {
+    return refuse(
+        "no shard depends on this node alone. Start the node, run seshat leave for all other "
+        "members of the shard, also for learners, and stop it again. Nothing was changed");
+  }
+  std::string shards;
+  for (const GroupId id : node->stuck_shards) {
+    shards += (shards.empty() ? "" : ", ") + std::to_string(id.value);
+  }
+  out << "Node " << node->identity.id.value << " has the last replica of these shards: " << shards
+      << "\n\n- Writes that had not reached this node are lost, even if they were acknowledged.\n"
+         "- The lost nodes must never start again with their data.\n\n";
+  if (!yes) {
+    out << "Nothing was changed. To continue with these replicas, copy the directory first, then\n"
+           "repeat this command with --yes.\n";
+    return kRefused;
+  }
+  if (const auto done = recover_stopped_node(data_dir, true); !done)
+    return refuse(done.error().text);
+  if (const auto given = backup::give_to_owner(data_dir); !given) return refuse(given.error().text);
+  out << "Done. Start the node as before. It then copies these shards to other nodes.\n";
+  return kDone;
+}
+
 }  // namespace detail
 
-// `arguments`: --yes, and flags of a node that name its data directory.
+// `arguments`: --yes, --shards, and flags of a node that name its data directory.
 [[nodiscard]] inline int recover(Arguments arguments, const Environment& environment,
                                  std::ostream& out, std::ostream& err) {
   const bool yes = std::erase(arguments, "--yes") != 0;
+  const bool only_shards = std::erase(arguments, "--shards") != 0;
   const std::optional<std::string> data_dir = detail::data_dir_of(arguments, environment, err);
   if (!data_dir) return kBadUsage;
+  if (only_shards) return detail::recover_shards(*data_dir, yes, out, err);
   if (const std::optional<int> code = detail::show(*data_dir, out, err)) return *code;
   if (!yes) {
     out << "Nothing was changed. To make a new cluster from this directory, with this node as its\n"

@@ -55,11 +55,13 @@ inline bool is_of_many_shards(const resp::Value& row) {
                {"WRITES/S", Align::kRight}});
   for (const resp::Value& shard : shards.elements) {
     const auto number = [&](const char* name) { return detail::number(shard, name).value_or(0); };
+    std::string replicas = detail::list_cell(shard, "replicas", 9);
+    const std::string wanted = detail::list_cell(shard, "wanted-replicas", 9);
+    if (wanted != replicas) replicas += " -> " + wanted;
     table.add({cell(shard, "shard"), cell(shard, "first-slot") + "-" + cell(shard, "last-slot"),
                detail::list_cell(shard, "databases", 4), cell(shard, "leader"),
-               cell(shard, "preferred-leader"), detail::list_cell(shard, "replicas", 9),
-               count_text(number("keys")), size_text(number("bytes")),
-               count_text(number("writes-per-sec"))});
+               cell(shard, "preferred-leader"), replicas, count_text(number("keys")),
+               size_text(number("bytes")), count_text(number("writes-per-sec"))});
   }
   return table.text();
 }
@@ -81,10 +83,10 @@ inline bool is_of_many_shards(const resp::Value& row) {
   };
   std::map<std::uint64_t, Sums> nodes;
   for (const resp::Value& row : rows.elements) {
-    if (!detail::is_of_many_shards(row)) continue;
     Sums& node = nodes[detail::number(row, "node").value_or(0)];
     node.address = detail::cell(row, "address");
     if (node.state != "restoring") node.state = detail::cell(row, "state");
+    if (!detail::is_of_many_shards(row)) continue;
     ++node.shards;
     node.leads += detail::cell(row, "role") == "leader" ? 1 : 0;
     node.lag += detail::number(row, "lag").value_or(0);

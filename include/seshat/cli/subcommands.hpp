@@ -67,17 +67,16 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .details =
          "LAG is the number of committed log entries that a node has not applied yet. LOG and\n"
          "LOG-SIZE describe its log, SNAPSHOT is the index of its newest snapshot. For nodes that\n"
-         "are down, the last known values are shown. With many shards, each node has one line "
-         "with\n"
-         "their sums, and LEADS is the number of shards that it leads."},
+         "are down, the last known values are shown. With many shards, each node has one line\n"
+         "with their sums, and LEADS is the number of shards that it leads."},
     {.name = "shards",
      .command = "SESHAT.SHARDS",
      .summary = "list the shards with their leaders, sizes and load",
      .details =
          "SLOTS are those of database 0; each of the DATABASES is whole in its shard. A shard\n"
-         "returns to its PREFERRED leader when that node has been up for 10 seconds. KEYS, SIZE "
-         "and\n"
-         "WRITES/S describe the replica on the node that was asked."},
+         "returns to its PREFERRED leader when that node has been up for 10 seconds. While\n"
+         "REPLICAS move, the old and the new nodes are shown. KEYS, SIZE and WRITES/S describe\n"
+         "the replica on the node that was asked, or else that of the leader."},
     {.name = "top",
      .command = "SESHAT.STATUS",
      .is_live = true,
@@ -127,7 +126,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .summary = "make another member the leader",
      .details =
          "Clients are redirected to it. In a cluster with many shards, name one with --shard. The\n"
-         "node stays its preferred leader until another node joins or leaves.",
+         "node stays its preferred leader until replicas move.",
      .done = "node %s leads"},
     {.name = "snapshot",
      .command = "SESHAT.SNAPSHOT",
@@ -149,6 +148,9 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "\n"
          "The node is then the only member of a new cluster. Start it as before, and let new\n"
          "nodes join. Nodes of the old cluster are refused until their data directory is empty.\n"
+         "\n"
+         "With --shards, the node stays in its cluster. It becomes the only voter of the shards\n"
+         "whose other nodes are lost. Run seshat leave for these nodes first.\n"
          "\n"
          "The exit code is 0 if the directory is ready to be started, 1 if nothing was changed\n"
          "(also without --yes), and 2 for wrong usage."},

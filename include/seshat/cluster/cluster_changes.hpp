@@ -13,7 +13,8 @@
 // Rules:   One change at a time in each group (raft.hpp ensures this). A data group changes only
 //          after the system group has committed its own change. A leaving node first transfers its
 //          leadership. A change after which no majority could be reached is refused unless forced.
-//          The last voter can't leave.
+//          The last voter can't leave. Many shards follow their map instead of the record
+//          (cluster/placement.hpp), and a node leaves only when its replicas have moved away.
 // Threads: the loop.
 // Needs:   cluster/membership.hpp, cluster/replica.hpp. No I/O: the node calls other nodes for it.
 #ifndef SESHAT_CLUSTER_CLUSTER_CHANGES_HPP
@@ -32,6 +33,7 @@
 #include <vector>
 
 #include "seshat/cluster/membership.hpp"
+#include "seshat/cluster/placement.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_layout.hpp"
@@ -48,8 +50,6 @@ class ClusterChanges {
     [[nodiscard]] virtual bool is_connected(NodeId node) const = 0;
     // The last status that `node` reported; nullopt: none, or it is too old.
     [[nodiscard]] virtual std::optional<NodeStatus> fresh_status(NodeId node) const = 0;
-    // As recorded in the map of shards; 0: none.
-    [[nodiscard]] virtual NodeId preferred_leader(GroupId /*shard*/) const { return {}; }
     // `answer` gets the reply, or kNotReady or kUnderWay with the reason if there was none.
     virtual void call(NodeId node, CallRequest request, std::function<void(CallReply)> answer) = 0;
   };
@@ -60,11 +60,14 @@ class ClusterChanges {
     std::uint64_t answer_timeout_ms = 30'000;  // a longer change continues without its caller
   };
 
-  ClusterChanges(Options options, Membership& membership, std::map<GroupId, Replica*> replicas,
-                 const Clock& clock, OtherNodes& other_nodes)
+  // `placement`: null with one shard.
+  ClusterChanges(Options options, Membership& membership, const std::map<GroupId, Replica*>& groups,
+                 const Clock& clock, OtherNodes& other_nodes, Placement* placement = nullptr)
       : options_(options),
         membership_(membership),
-        replicas_(std::move(replicas)),
+        replicas_(groups.begin(), groups.lower_bound(kFirstOfManyShards)),
+        shards_(groups.lower_bound(kFirstOfManyShards), groups.end()),
+        placement_(placement),
         clock_(clock),
         other_nodes_(other_nodes) {}
 
@@ -86,8 +89,14 @@ class ClusterChanges {
   }
   // On the leader of the system group: the record to propose next; nullopt: no change is needed.
   [[nodiscard]] std::optional<ClusterMembership> next_record(std::uint64_t time_ms);
-  // On that leader: the preferred leaders that were requested, and must still be recorded.
-  [[nodiscard]] const std::map<GroupId, NodeId>& preferences() const { return preferences_; }
+  // On that leader: what was requested for the map of shards.
+  [[nodiscard]] Placement::Wishes wishes() const {
+    Placement::Wishes wishes{preferences_};
+    for (const auto& [node, wanted] : states_) {
+      if (wanted.state == MemberState::kLeaving) wishes.leaving.push_back(node);
+    }
+    return wishes;
+  }
 
  private:
   // A learner has caught up when it has applied everything that was committed this long ago.
@@ -194,8 +203,8 @@ class ClusterChanges {
   [[nodiscard]] Progress transfer_group(Replica& replica, NodeId to, bool everywhere,
                                         Transfer& transfer);
   // The reply does not matter: the caller watches which node leads.
-  void request_transfer(NodeId leader, NodeId to, bool with_shards) {
-    other_nodes_.call(leader, call_for({AdminAction::kTransferLeader, to, with_shards}),
+  void request_transfer(NodeId leader, NodeId to) {
+    other_nodes_.call(leader, call_for({AdminAction::kTransferLeader, to}),
                       [](const CallReply&) {});
   }
 
@@ -238,8 +247,7 @@ class ClusterChanges {
       const auto successor = std::find_if(voters.begin(), voters.end(), [&](NodeId voter) {
         return membership_.state(voter) == MemberState::kActive;
       });
-      if (successor != voters.end())
-        request_transfer(raft.leader(), *successor, id >= kFirstOfManyShards);
+      if (successor != voters.end()) request_transfer(raft.leader(), *successor);
     }
   }
   [[nodiscard]] bool system_matches_record() const {
@@ -306,6 +314,21 @@ class ClusterChanges {
              !raft.configuration().has(node);
     });
   }
+  [[nodiscard]] bool gives_replicas_away(NodeId node) const {
+    return placement_ != nullptr && placement_->is_leaving(node);
+  }
+  // Only voters are given replicas.
+  [[nodiscard]] bool is_without_shards(NodeId node) const {
+    if (placement_ == nullptr || membership_.state(node) != MemberState::kActive) return true;
+    return gives_replicas_away(node) && placement_->shards_on(node).empty();
+  }
+  [[nodiscard]] std::string progress_text(NodeId node) const {
+    if (!gives_replicas_away(node)) return "the change is still in progress";
+    std::string shards;
+    for (const GroupId id : placement_->shards_on(node)) shards += " " + std::to_string(id.value);
+    return "its replicas are being moved away, which waits for these shards (seshat shards):" +
+           shards;
+  }
   // Keeps the commit index of each tick. The front is the newest one that is at least kMaxLagMs
   // old, if there is one.
   void record_commits() {
@@ -320,7 +343,9 @@ class ClusterChanges {
 
   Options options_;
   Membership& membership_;
-  std::map<GroupId, Replica*> replicas_;
+  std::map<GroupId, Replica*> replicas_;  // of the groups that every node has
+  std::map<GroupId, Replica*> shards_;    // if there are many
+  Placement* placement_;
   // What this node knew about the system group when it became the leader of another group.
   struct Led {
     Term term;
@@ -410,6 +435,9 @@ inline void ClusterChanges::change(const AdminRequest& request, Answer answer) {
   if (!leave && request.action != AdminAction::kPromote) {
     return answer({CallStatus::kRefused, "this action can't be sent to another node"});
   }
+  if (!leave && gives_replicas_away(node)) {
+    return answer({CallStatus::kRefused, "it is leaving, and can join again when it has left"});
+  }
   if (is_done(request)) {
     return answer(
         {CallStatus::kAccepted, leave ? "it was already removed" : "it is already a voter"});
@@ -429,6 +457,7 @@ inline void ClusterChanges::change(const AdminRequest& request, Answer answer) {
     const auto state = membership_.state(node);
     const bool removed = removed_ && node == membership_.self().node_id;
     if (removed || state == MemberState::kRemoved) return Progress::kDone;
+    if (wanted == MemberState::kLeaving && gives_replicas_away(node)) return Progress::kRecorded;
     if (state != wanted) return Progress::kRequested;
     return wanted == MemberState::kActive && is_voter_everywhere(node) ? Progress::kDone
                                                                        : Progress::kRecorded;
@@ -464,14 +493,18 @@ inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer an
     return answer({CallStatus::kRefused, "there is no shard " + std::to_string(shard.value) +
                                              "; seshat shards lists them"});
   }
-  if (!membership_.record()) {
+  if (!placement_->map()) {
     return answer({CallStatus::kNotReady, "the cluster is still being founded"});
   }
   if (const auto why = why_not_lead(node)) return answer({CallStatus::kRefused, *why});
+  if (std::ranges::count(placement_->planned(shard)->replicas, node) == 0) {
+    return answer({CallStatus::kRefused, "node " + std::to_string(node.value) +
+                                             " has no replica of this shard; see seshat shards"});
+  }
   preferences_[shard] = node;
   const auto progress = [this, node, shard] {
-    if (other_nodes_.preferred_leader(shard) != node) return Progress::kRequested;
-    return replicas_.at(shard)->raft().leader() == node ? Progress::kDone : Progress::kTransferring;
+    if (placement_->planned(shard)->preferred_leader != node) return Progress::kRequested;
+    return placement_->leader(shard) == node ? Progress::kDone : Progress::kTransferring;
   };
   wait_for(node, progress, std::move(answer));
 }
@@ -482,8 +515,6 @@ inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer an
 //
 // Two requests with different targets could move the leadership back and forth until they time out.
 // So a request leaves a group alone once `to` has led it, and after kMaxTransfers attempts.
-//
-// Many shards would soon return to their preferred leaders, so they move only with `force`.
 inline void ClusterChanges::transfer(const AdminRequest& request, bool everywhere, Answer answer) {
   const NodeId to = request.node;
   if (!membership_.record()) {
@@ -491,10 +522,9 @@ inline void ClusterChanges::transfer(const AdminRequest& request, bool everywher
   }
   if (const auto why = why_not_lead(to)) return answer({CallStatus::kRefused, *why});
   const auto transfers = std::make_shared<std::map<GroupId, Transfer>>();
-  const auto progress = [this, to, everywhere, transfers, with_shards = request.force] {
+  const auto progress = [this, to, everywhere, transfers] {
     bool is_done = true;
     for (const auto& [id, replica] : replicas_) {
-      if (id >= kFirstOfManyShards && !with_shards) break;
       const Progress of_group = transfer_group(*replica, to, everywhere, (*transfers)[id]);
       if (of_group == Progress::kGivenUp) return of_group;
       is_done = is_done && of_group == Progress::kDone;
@@ -527,7 +557,7 @@ inline ClusterChanges::Progress ClusterChanges::transfer_group(Replica& replica,
   if (leads) {
     replica.transfer_leadership(to);
   } else {
-    request_transfer(raft.leader(), to, false);
+    request_transfer(raft.leader(), to);
   }
   return Progress::kTransferring;
 }
@@ -539,7 +569,16 @@ inline void ClusterChanges::tick() {
   for (const auto& [id, replica] : replicas_) {
     if (replica->raft().is_leader()) reconcile(id, *replica);
   }
+  for (const auto& [id, replica] : shards_) {
+    if (replica->raft().is_leader()) reconcile(id, *replica);
+  }
   if (leads_system()) replace_leaving_leaders();
+  if (leads_system() && placement_ != nullptr && placement_->map()) {
+    for (const NodeId node : placement_->map()->leaving) {  // an earlier leader may have begun it
+      if (membership_.state(node) != MemberState::kActive) continue;
+      states_.try_emplace(node, Wanted{MemberState::kLeaving});
+    }
+  }
   answer_waiting();
 }
 
@@ -564,8 +603,8 @@ inline std::optional<ClusterMembership> ClusterChanges::next_record(std::uint64_
     // does not know the current members.
     const bool ready =
         possible && (wanted != MemberState::kActive || knows_members(node)) &&
-        (wanted != MemberState::kLeaving ||
-         (has_successor(node) && (request->second.force || can_elect_without(node))));
+        (wanted != MemberState::kLeaving || (has_successor(node) && is_without_shards(node) &&
+                                             (request->second.force || can_elect_without(node))));
     if (ready) return membership_.with_state(node, wanted, time_ms);
     request = possible ? std::next(request) : states_.erase(request);
   }
@@ -583,7 +622,9 @@ inline std::optional<ClusterMembership> ClusterChanges::next_record(std::uint64_
 
 // Changes nothing while this node's copy of the record may be outdated.
 inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
-  if (!membership_.all_know_record_version(kConfigurationRecordVersion)) return;
+  // A founder that never started has reported no version, but all nodes of many shards know it.
+  const bool all_know = membership_.all_know_record_version(kConfigurationRecordVersion);
+  if (!all_know && group < kFirstOfManyShards) return;
   const raft::Raft& raft = replica.raft();
   if (raft.configuration_index() == Index{}) {
     // Records the founding members in the log. From now on, configuration files do not matter.
@@ -599,6 +640,7 @@ inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
   const bool up_to_date =
       of_system.is_current() && of_system.last_applied() == of_system.commit_index();
   if (!hear_system_leader(group, raft)) return;
+  if (up_to_date && group >= kFirstOfManyShards) return placement_->follow_map(replica);
   if (!up_to_date || (group != kSystemGroup && !system_matches_record())) return;
   raft::Configuration roles = membership_.roles();
   if (roles.voters.empty()) return;
@@ -630,8 +672,9 @@ inline void ClusterChanges::answer_waiting() {
     preferences_.clear();
   }
   std::erase_if(preferences_, [this](const auto& wanted) {
-    return other_nodes_.preferred_leader(wanted.first) == wanted.second ||
-           membership_.state(wanted.second) != MemberState::kActive;
+    const ShardInfo& shard = *placement_->planned(wanted.first);
+    return shard.preferred_leader == wanted.second ||
+           std::ranges::count(shard.replicas, wanted.second) == 0;
   });
   std::deque<Waiting> still;
   for (Waiting& waiting : std::exchange(waiting_, {})) {
@@ -653,7 +696,7 @@ inline void ClusterChanges::answer_waiting() {
       waiting.answer(
           {CallStatus::kUnderWay, "the change continues, but this node has left the cluster"});
     } else if (timed_out) {
-      waiting.answer({CallStatus::kUnderWay, "the change is still in progress"});
+      waiting.answer({CallStatus::kUnderWay, progress_text(waiting.about)});
     } else {
       still.push_back(std::move(waiting));
     }

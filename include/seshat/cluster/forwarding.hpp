@@ -8,6 +8,10 @@
 //        ──────────────── ForwardedRequest{id, after_id} ──> waits until it may read (ReadIndex)
 //   applied up to there? waiter.readable() <── ForwardedReply{id, index, its clock} ──┘
 //
+//   ask_leader(): a read of a node that has no replica
+//        ──────────────── ForwardedRequest{id, question} ──> waits until it may read, and executes it
+//   waiter.done(outcome) <── ForwardedReply{id, outcome} ────┘
+//
 // Guarantees: Requests of one node arrive in order or are lost, and are never sent twice. A leader
 // accepts only requests that were sent to it in its current term. A write that was sent but not
 // answered may have been applied: kUnknown or kTimeout. A write that was refused or never sent was
@@ -26,6 +30,7 @@
 #include <cstdint>
 #include <map>
 #include <memory>
+#include <optional>
 #include <set>
 #include <string>
 #include <utility>
@@ -59,6 +64,15 @@ class Forwarding {
     [[nodiscard]] virtual bool serves_forwarded() const = 0;
     // The time with which this node stamps entries as the leader of the group.
     [[nodiscard]] virtual std::uint64_t leader_time_ms(GroupId group) const = 0;
+    // For a group of which this node has no replica; nullopt: it has one.
+    [[nodiscard]] virtual std::optional<Leadership> distant_leader(GroupId /*group*/) const {
+      return std::nullopt;
+    }
+    // See ask_leader() and ask_node(). The answer is Outcome::reply.
+    virtual void answer_question(GroupId /*group*/, const std::string& /*question*/,
+                                 Waiter& waiter) {
+      waiter.failed(Refusal::kNotLeader);
+    }
 
    protected:
     ~Host() = default;
@@ -87,6 +101,17 @@ class Forwarding {
     ReadBatch& batch = batches_[{group, waits}];
     if (waits) batch.after_id = std::max(batch.after_id, after_id);
     batch.readers.push_back(&waiter);
+  }
+  // The leader answers when its state is new enough for a linearizable read. A question changes
+  // nothing, so it is refused as a read is.
+  void ask_leader(GroupId group, std::uint64_t after_id, std::string question, Waiter& waiter) {
+    const Leadership to = leadership(group);
+    if (to.leader == NodeId{}) return waiter.failed(no_leader_refusal(group));
+    ask(to.leader, {0, group, std::move(question), after_id, to.term}, timeout_ms_, waiter);
+  }
+  // Any node answers, at once.
+  void ask_node(NodeId node, std::string question, std::uint64_t timeout_ms, Waiter& waiter) {
+    ask(node, {0, kSystemGroup, std::move(question), 0, Term{}}, timeout_ms, waiter);
   }
   // The latest time of the current leader's clock that this node has received; 0: none.
   [[nodiscard]] std::uint64_t heard_time_ms(GroupId group) const {
@@ -145,8 +170,9 @@ class Forwarding {
     Term term;
     std::uint64_t deadline_ms = 0;
     std::size_t size_bytes = 0;
-    bool leader_is_gone = false;     // there is a new leader, so the deadline is shorter
-    Waiter* writer = nullptr;        // of a write
+    bool leader_is_gone = false;  // there is a new leader, so the deadline is shorter
+    bool is_question = false;
+    Waiter* writer = nullptr;        // of a write or a question
     std::vector<Waiter*> readers{};  // of a read
   };
   using SentMap = std::map<std::uint64_t, SentRequest>;
@@ -161,7 +187,10 @@ class Forwarding {
     Asked(Forwarding& owner, NodeId from, std::uint64_t id, GroupId group, bool is_read)
         : owner(owner), from(from), id(id), group(group), is_read(is_read) {}
     void done(const Outcome& outcome) override { owner.answer(*this, outcome); }
-    void readable() override { owner.answer_read(*this); }
+    void readable() override {
+      question.empty() ? owner.answer_read(*this)
+                       : owner.host_.answer_question(group, std::exchange(question, {}), *this);
+    }
     void failed(Refusal refusal) override { owner.answer(*this, refusal); }
     [[nodiscard]] Traced traced() const override { return trace; }
     Forwarding& owner;
@@ -169,6 +198,7 @@ class Forwarding {
     std::uint64_t id;
     GroupId group;
     bool is_read;
+    std::string question;
     Index index;   // of a write
     Traced trace;  // if the other node wants to know the steps
   };
@@ -181,6 +211,10 @@ class Forwarding {
   using AskedMap = std::map<AskedKey, std::unique_ptr<Asked>>;
 
   [[nodiscard]] const raft::Raft& raft(GroupId group) const { return replicas_.at(group)->raft(); }
+  [[nodiscard]] Leadership leadership(GroupId group) const {
+    const auto distant = group < kFirstOfManyShards ? std::nullopt : host_.distant_leader(group);
+    return distant ? *distant : replicas_.at(group)->leadership();
+  }
   [[nodiscard]] bool has_listener() const {
     return listener_ != nullptr && listener_->is_listening;
   }
@@ -211,18 +245,20 @@ class Forwarding {
     SentRequest& sent = sent_[id];
     sent.to = to;
     sent.group = group;
-    sent.term = raft(group).current_term();
+    sent.term = leadership(group).term;
     sent.deadline_ms = clock_.now_ms() + timeout_ms_;
     return sent;
   }
   void send_reads(GroupId group, ReadBatch batch);
+  void ask(NodeId to, ForwardedRequest request, std::uint64_t timeout_ms, Waiter& waiter);
   void finish(SentRequest& request, ForwardedReply& reply);
   static void fail(SentRequest& request, Refusal of_write, Refusal of_reads) {
+    if (request.is_question && of_write != Refusal::kReplyTooLarge) of_write = of_reads;
     if (request.writer != nullptr) return request.writer->failed(of_write);
     for (Waiter* reader : request.readers) reader->failed(of_reads);
   }
   [[nodiscard]] Refusal no_leader_refusal(GroupId group) const {
-    return replicas_.at(group)->lacks_quorum() ? Refusal::kNoQuorum : Refusal::kNotLeader;
+    return leadership(group).lacks_quorum ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
   template <class Which>
   void fail_where(Which which, Refusal of_write);
@@ -305,7 +341,7 @@ class Forwarding {
 // ---- The follower -------------------------------------------------------------------------------
 
 inline std::uint64_t Forwarding::propose(GroupId group, std::string operation, Waiter& waiter) {
-  const NodeId to = raft(group).leader();
+  const auto [to, term, lacks_quorum] = leadership(group);
   const std::size_t size_bytes = operation.size();
   const auto refuse = [&](Refusal refusal) {
     waiter.failed(refusal);
@@ -314,7 +350,7 @@ inline std::uint64_t Forwarding::propose(GroupId group, std::string operation, W
   if (to == NodeId{}) return refuse(no_leader_refusal(group));
   if (is_full()) return refuse(Refusal::kBusy);
   const std::uint64_t id = ++last_id_;
-  ForwardedRequest request{id, group, std::move(operation), 0, raft(group).current_term()};
+  ForwardedRequest request{id, group, std::move(operation), 0, term};
   if (has_listener()) request.steps_from_us = steps_from_us({&waiter});
   switch (host_.send_forwarded(to, std::move(request))) {
     case Sent::kNo:
@@ -342,6 +378,7 @@ inline void Forwarding::send_reads(GroupId group, ReadBatch batch) {
     for (Waiter* reader : batch.readers) replicas_.at(group)->read({}, *reader);
     return;
   }
+  if (host_.distant_leader(group)) return refuse(Refusal::kNotLeader);  // its replica was moved
   const NodeId to = raft(group).leader();
   if (to == NodeId{}) return refuse(no_leader_refusal(group));
   if (sent_.size() >= kMaxWaiting) return refuse(Refusal::kBusy);
@@ -357,6 +394,23 @@ inline void Forwarding::send_reads(GroupId group, ReadBatch batch) {
     }
   }
   note_sent(id, group, to).readers = std::move(batch.readers);
+}
+
+inline void Forwarding::ask(NodeId to, ForwardedRequest request, std::uint64_t timeout_ms,
+                            Waiter& waiter) {
+  if (sent_.size() >= kMaxWaiting) return waiter.failed(Refusal::kBusy);
+  request.id = ++last_id_;
+  request.is_question = true;
+  const SentRequest sent{.to = to,
+                         .group = request.group,
+                         .term = request.term,
+                         .deadline_ms = clock_.now_ms() + timeout_ms,
+                         .is_question = true,
+                         .writer = &waiter};
+  const Sent result = host_.send_forwarded(to, std::move(request));
+  if (result == Sent::kTooLarge) return waiter.failed(Refusal::kRequestTooLarge);
+  if (result == Sent::kNo) return waiter.failed(Refusal::kNotLeader);
+  sent_.emplace(last_id_, sent);
 }
 
 inline void Forwarding::finish(SentRequest& request, ForwardedReply& reply) {
@@ -376,6 +430,8 @@ inline void Forwarding::finish(SentRequest& request, ForwardedReply& reply) {
     const auto kind = static_cast<Outcome::Kind>(reply.outcome);
     return request.writer->done({kind, reply.integer, std::move(reply.reply), reply.was_slow});
   }
+  if (host_.distant_leader(request.group))
+    return fail(request, Refusal::kUnknown, Refusal::kNotLeader);
   if (request.term == raft(request.group).current_term()) {
     std::uint64_t& heard_ms = heard_time_ms_[request.group];
     heard_ms = std::max(heard_ms, reply.time_ms);
@@ -406,11 +462,11 @@ void Forwarding::fail_where(Which which, Refusal of_write) {
 inline void Forwarding::leadership_changed(GroupId group) {
   if (!replicas_.contains(group)) return;
   heard_time_ms_.erase(group);
-  const NodeId leader = raft(group).leader();
+  const auto [leader, term, lacks_quorum] = leadership(group);
   if (leader == NodeId{}) return;
   const std::uint64_t deadline_ms = clock_.now_ms() + kOldLeaderTimeoutMs;
   for (auto& [id, request] : sent_) {
-    const bool is_awaited = request.to == leader && request.term == raft(group).current_term();
+    const bool is_awaited = request.to == leader && request.term == term;
     if (request.group != group || is_awaited || request.leader_is_gone) continue;
     request.leader_is_gone = true;
     request.deadline_ms = std::min(request.deadline_ms, deadline_ms);
@@ -432,11 +488,13 @@ inline void Forwarding::tick() {
 
 inline void Forwarding::receive(NodeId from, const ForwardedRequest& request) {
   const AskedKey key{from, request.group, request.id};
-  const bool is_read = request.operation.empty();
+  const bool is_read = request.operation.empty() || request.is_question;
+  const bool is_for_any_node = request.is_question && request.group == kSystemGroup;
   AskedMap& all = is_read ? asked_reads_ : asked_writes_;
-  const bool served = replicas_.contains(request.group) &&
-                      request.term == raft(request.group).current_term() &&
-                      host_.serves_forwarded() && !all.contains(key);
+  const bool is_in_term =
+      replicas_.contains(request.group) && request.term == raft(request.group).current_term();
+  const bool served =
+      (is_in_term || is_for_any_node) && host_.serves_forwarded() && !all.contains(key);
   if (!served) return refuse(from, request.id, Refusal::kNotLeader);
   std::size_t& count = asked_count_[from];
   if (count >= kMaxWaiting) return refuse(from, request.id, Refusal::kBusy);
@@ -452,10 +510,12 @@ inline void Forwarding::receive(NodeId from, const ForwardedRequest& request) {
     if (waits != asked_writes_.end()) waits->second->index = index;
     return;
   }
+  asked.question = request.operation;
+  if (is_for_any_node) return host_.answer_question(kSystemGroup, request.operation, asked);
   Replica& replica = *replicas_.at(request.group);
   const Index after =
       request.after_id == 0 ? Index{} : index_of({from, request.group, request.after_id});
-  if (replica.readable(after)) return answer_read(asked);
+  if (replica.readable(after)) return asked.readable();
   replica.read(after, asked);
 }
 

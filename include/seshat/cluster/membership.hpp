@@ -204,6 +204,7 @@ class Membership {
     info.client_addr = hello.client_addr;
     info.client_tls_port = hello.client_tls_port;
     info.http_addr = hello.http_addr;
+    info.zone = hello.zone;
     if (!hello.addr.empty()) info.addr = hello.addr;  // version 0.1 does not report it
     info.max_record_version = hello.max_record_version;
     info.max_operation_version = hello.max_operation_version;

@@ -1,11 +1,11 @@
 // seshat/cluster/preferred_leaders.hpp - spreads the leaders of many shards over the nodes.
 //
-//   voters change ──> spread_leaders() ──> the map of shards names a preferred leader for each
+//   replicas move ──> spread_leaders() ──> the map of shards names a preferred leader for each
 //   another node leads a shard ──> PreferredLeaders::tick() ──> it hands over
 //
 // Only the number of shards counts, not their load: a leader that follows the load moves back and
 // forth. An operator can change a preference (`seshat transfer-leader ID --shard N`). It stays until
-// the voters change.
+// a replica moves.
 //
 // Threads: the loop.
 // Needs:   cluster/replica.hpp, format/records.hpp.
@@ -27,23 +27,59 @@
 
 namespace seshat {
 
-// Changes as few preferences as possible, so that only `voters` are preferred, and none of them for
-// two shards more than another.
-inline void spread_leaders(std::vector<ShardInfo>& shards, const std::vector<NodeId>& voters) {
-  if (voters.empty()) return;
-  const auto count = [&](NodeId node) {
-    return std::ranges::count(shards, node, &ShardInfo::preferred_leader);
-  };
+namespace leaders_detail {
+
+inline std::ptrdiff_t led_by(const std::vector<ShardInfo>& shards, NodeId node) {
+  return std::ranges::count(shards, node, &ShardInfo::preferred_leader);
+}
+
+inline NodeId least_busy(const std::vector<ShardInfo>& shards, const std::vector<NodeId>& nodes) {
+  return std::ranges::min(nodes, {}, [&](NodeId node) { return led_by(shards, node); });
+}
+
+// Takes a shard from the last node of `path`, and gives one to a node that has at most `most`. If
+// that node has no replica of the shard, nodes in between each get one shard and pass another on.
+inline bool pass_on(std::vector<ShardInfo>& shards, std::vector<NodeId>& path,
+                    std::ptrdiff_t most) {
+  const NodeId from = path.back();
   for (ShardInfo& shard : shards) {
-    const bool is_voter = std::ranges::count(voters, shard.preferred_leader) != 0;
-    if (!is_voter) shard.preferred_leader = std::ranges::min(voters, {}, count);
+    if (shard.preferred_leader != from) continue;
+    const NodeId to = least_busy(shards, shard.replicas);
+    if (led_by(shards, to) > most) continue;
+    shard.preferred_leader = to;
+    return true;
   }
-  for (;;) {
-    const NodeId most = std::ranges::max(voters, {}, count);
-    const NodeId least = std::ranges::min(voters, {}, count);
-    if (count(most) - count(least) < 2) return;
-    std::ranges::find(shards, most, &ShardInfo::preferred_leader)->preferred_leader = least;
+  for (ShardInfo& shard : shards) {
+    for (const NodeId to : shard.replicas) {
+      if (shard.preferred_leader != from || std::ranges::count(path, to) != 0) continue;
+      path.push_back(to);  // it stays there, so that each node is tried once
+      if (!pass_on(shards, path, most)) continue;
+      shard.preferred_leader = to;
+      return true;
+    }
   }
+  return false;
+}
+
+}  // namespace leaders_detail
+
+// Changes few preferences, so that each shard prefers one of its replicas, and no node is preferred
+// for two shards more than another, as far as the replicas allow that. Each shard must have one.
+inline void spread_leaders(std::vector<ShardInfo>& shards) {
+  for (ShardInfo& shard : shards) {
+    const bool has_replica = std::ranges::count(shard.replicas, shard.preferred_leader) != 0;
+    if (!has_replica) shard.preferred_leader = leaders_detail::least_busy(shards, shard.replicas);
+  }
+  std::vector<NodeId> nodes(shards.size());
+  const auto is_relieved = [&](NodeId node) {
+    std::vector<NodeId> path = {node};
+    return leaders_detail::pass_on(shards, path, leaders_detail::led_by(shards, node) - 2);
+  };
+  do {
+    std::ranges::transform(shards, nodes.begin(), &ShardInfo::preferred_leader);
+    std::ranges::stable_sort(nodes, {},
+                             [&](NodeId node) { return -leaders_detail::led_by(shards, node); });
+  } while (std::ranges::any_of(nodes, is_relieved));
 }
 
 class PreferredLeaders {
@@ -76,7 +112,7 @@ class PreferredLeaders {
     const bool is_due =
         is_unused || leading.is_new_choice || now_ms - leading.steady_since_ms >= kSteadyMs;
     if (!is_due) return;
-    replica.transfer_leadership(preferred);
+    replica.hand_over(preferred);
     leading = {preferred, now_ms, now_ms + kSteadyMs};  // in case it fails
   }
 

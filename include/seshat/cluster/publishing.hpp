@@ -83,6 +83,8 @@ class Publishing {
     [[nodiscard]] virtual bool is_connected(NodeId node) const = 0;
     // With their addresses.
     [[nodiscard]] virtual const std::map<NodeId, std::string>& other_nodes() const = 0;
+    // The body of a kShardReport.
+    virtual void receive_report(std::string_view /*body*/) {}
 
    protected:
     ~Host() = default;
@@ -220,6 +222,7 @@ class Publishing {
       const auto shared = std::make_shared<const std::string>(std::move(answer));
       return host_.send_published(from, {PublishedKind::kAnswer, head.number, 0, shared});
     }
+    if (head.kind == PublishedKind::kShardReport) return host_.receive_report(body);
     if (head.kind == PublishedKind::kAnswer) {
       return take_answer(from, head.number, std::move(body));
     }
@@ -338,6 +341,7 @@ inline void Publishing::take(NodeId from, PublishedPart& part) {
       return ask_to_pause(from);
     case PublishedKind::kQuestion:
     case PublishedKind::kAnswer:
+    case PublishedKind::kShardReport:
       break;
   }
   if (std::optional<std::string> body = complete(from, part)) {

@@ -147,6 +147,15 @@ class Waiter {
   ~Waiter() = default;
 };
 
+// Who leads a group, as far as one node knows.
+struct Leadership {
+  NodeId leader;  // 0: unknown
+  Term term;
+  bool lacks_quorum = false;  // see Replica::lacks_quorum
+
+  friend bool operator==(const Leadership&, const Leadership&) = default;
+};
+
 // pump() calls it when the leader has changed.
 class LeadershipObserver {
  public:
@@ -208,6 +217,8 @@ class Replica {
   void transfer_leadership(NodeId to = {}) {
     raft_.transfer_leadership(environment_.clock.now_ms(), to);
   }
+  // The same when nothing is wrong, so that no client should notice it.
+  void hand_over(NodeId to) { raft_.transfer_leadership(environment_.clock.now_ms(), to, true); }
   // See raft::Raft::send_commit_index.
   void send_commit_index(NodeId peer) { raft_.send_commit_index(peer); }
   void set_may_vote(bool may_vote) { raft_.set_may_vote(may_vote); }
@@ -240,6 +251,12 @@ class Replica {
   // True: the owner must replace this group's log and state by the snapshot and then call
   // on_installed().
   [[nodiscard]] bool begin_install(const raft::Snapshot& snapshot);
+  // See raft::Raft::begin_drop.
+  [[nodiscard]] std::optional<raft::Snapshot> begin_drop() {
+    return abandoned_ ? std::nullopt : raft_.begin_drop(environment_.clock.now_ms());
+  }
+  // This node was removed from the group, so the entries that requests wait for will not arrive.
+  void refuse_waiting() { fail_all_waiting(Refusal::kNotLeader); }
   void on_installed() {
     raft_.installed(environment_.clock.now_ms());
     report_step();
@@ -266,6 +283,9 @@ class Replica {
     if (raft_.lost_quorum()) return true;
     const std::uint64_t leaderless_ms = environment_.clock.now_ms() - raft_.leaderless_since_ms();
     return leaderless_ms > raft_.config().election_timeout_max_ms;
+  }
+  [[nodiscard]] Leadership leadership() const {
+    return {raft_.leader(), raft_.current_term(), lacks_quorum()};
   }
   [[nodiscard]] std::size_t waiting() const { return proposals_.size() + reads_.size(); }
   [[nodiscard]] std::size_t pending_proposals() const { return proposals_.size(); }
@@ -365,12 +385,13 @@ class Replica {
     proposal.failed(refusal);
   }
   // Called as soon as leadership is lost, so that clients do not wait for a timeout.
-  void fail_all_waiting() {
+  void fail_all_waiting() { fail_all_waiting(refusal()); }
+  void fail_all_waiting(Refusal of_reads) {
     for (const Proposal& proposal : std::exchange(proposals_, {})) {
       if (proposal.waiter != nullptr) fail(*proposal.waiter, Refusal::kUnknown);
     }
     applying_.clear();
-    for (const auto& [id, read] : std::exchange(reads_, {})) read.waiter->failed(refusal());
+    for (const auto& [id, read] : std::exchange(reads_, {})) read.waiter->failed(of_reads);
   }
   void notice_leadership();
   // This node may have become leader, taken a proposal and lost leadership since the last call. The

@@ -36,11 +36,13 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/base/hash.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/membership.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/cluster/snapshot_io.hpp"
+#include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
 #include "seshat/raft.hpp"
@@ -98,6 +100,9 @@ class SnapshotExchange final : public SnapshotSender {
   void failed(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
               const std::string& reason);
   void installed(GroupId group);
+  // For a node that was removed from the shard: deletes its keys and its log, by installing a
+  // snapshot without keys. Call it every tick, because it may have to wait or fail.
+  void drop_replica(GroupId group);
   // Whether this node is receiving or installing a snapshot of the group.
   [[nodiscard]] bool is_restoring(GroupId group) const { return incoming_.contains(group); }
 
@@ -265,6 +270,16 @@ class SnapshotExchange final : public SnapshotSender {
   }
   void remove_unused();
 
+  // The snapshot for a replica of one of many shards must include the last change of the members.
+  // See "Empty replicas" in raft.hpp. nullopt: that change is not applied yet.
+  [[nodiscard]] std::optional<Index> least_index_for(Route route) const {
+    const raft::Raft& raft = find(route.first)->raft();
+    if (route.first < kFirstOfManyShards) return Index{};
+    if (raft.last_applied() >= raft.configuration_index()) return raft.configuration_index();
+    return raft.configuration().is_voter(route.second) ? std::optional(Index{}) : std::nullopt;
+  }
+  void install_empty(GroupId group, const raft::Snapshot& position);
+
   [[nodiscard]] std::optional<std::string> why_refused(const SnapshotOffer& offer) const;
   void receive(const SnapshotOffer& offer, std::function<void(SnapshotAnswer)> answer);
   // The writer deletes its files, which may take time, so the store destroys it on another thread.
@@ -298,6 +313,11 @@ class SnapshotExchange final : public SnapshotSender {
   std::map<GroupId, std::uint64_t> used_at_ms_;  // when the newest snapshot was last used
 
   std::map<GroupId, Incoming> incoming_;
+  struct Dropping {
+    raft::Snapshot position;
+    std::optional<std::uint64_t> retry_at_ms = {};  // set after a failure
+  };
+  std::map<GroupId, Dropping> dropping_;
 };
 
 // =================================================================================================
@@ -309,6 +329,11 @@ inline void SnapshotExchange::tick() {
   for (const auto& [group, replica] : replicas_) consider_cut(group, *replica);
   stop_unneeded();
   retry_due();
+  for (auto& [group, dropping] : dropping_) {
+    if (!dropping.retry_at_ms || *dropping.retry_at_ms > environment_.clock.now_ms()) continue;
+    dropping.retry_at_ms.reset();
+    install_empty(group, dropping.position);
+  }
   remove_unused();
   drop_abandoned();
 }
@@ -359,8 +384,8 @@ inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
   if (!status || !status->reachable) return wait_to_retry(route);
   const auto newest = environment_.store.newest_snapshot(group);
   const Index first = environment_.store.log_stats(group).first_index;
-  if (newest && newest->snapshot.last_included_index >= first &&
-      newest->snapshot.last_included_index >= cut_asked_[group]) {
+  const Index least = std::max({first, cut_asked_[group], least_index_for(route).value_or(first)});
+  if (newest && newest->snapshot.last_included_index >= least) {
     return begin(group, peer, *newest);
   }
   waiting_[group].insert(peer);
@@ -388,6 +413,8 @@ inline void SnapshotExchange::built(GroupId group, const Result<SnapshotMetadata
 
 inline void SnapshotExchange::begin(GroupId group, NodeId peer, const SnapshotMetadata& snapshot) {
   const Route route{group, peer};
+  const std::optional<Index> least = least_index_for(route);
+  if (!least || snapshot.snapshot.last_included_index < *least) return wait_to_retry(route);
   Outgoing& sending = outgoing_[route];
   sending = {};
   sending.number = next_number_++;
@@ -477,8 +504,10 @@ inline void SnapshotExchange::take_all(const std::function<void(CallReply)>& don
     std::string text;
     bool failed = false;
   };
-  const auto taken = std::make_shared<Taken>(Taken{replicas_.size(), {}});
-  for (const auto& [group, replica] : replicas_) {
+  std::map<GroupId, Replica*> filled = replicas_;
+  std::erase_if(filled, [](const auto& group) { return group.second->raft().is_empty(); });
+  const auto taken = std::make_shared<Taken>(Taken{filled.size(), {}});
+  for (const auto& [group, replica] : filled) {
     build(group, [this, taken, done, group = group](const Result<SnapshotMetadata>& snapshot) {
       if (snapshot) to_keep_[group] = snapshot->snapshot.last_included_index;
       std::string& text = taken->text;
@@ -582,6 +611,9 @@ inline void SnapshotExchange::installed(GroupId group) {
   Replica& replica = *find(group);
   replica.on_installed();
   cut_asked_.erase(group);
+  if (dropping_.erase(group) != 0) {
+    logger_.info("deleted its replica, which other nodes have now", {{"group", group}});
+  }
   const auto coming = incoming_.find(group);
   if (coming == incoming_.end()) return;
   logger_.info("installed a snapshot",
@@ -604,6 +636,42 @@ inline void SnapshotExchange::failed(GroupId group, const std::shared_ptr<Snapsh
   if (coming == incoming_.end() || coming->second.writer != writer) return;
   logger_.warn("a snapshot could not be received", {{"group", group}, {"reason", reason}});
   drop_incoming(group);
+}
+
+// ---- Dropping a replica -------------------------------------------------------------------------
+
+inline void SnapshotExchange::drop_replica(GroupId group) {
+  if (incoming_.contains(group) || building_.contains(group)) return;
+  const std::optional<raft::Snapshot> position = find(group)->begin_drop();
+  if (!position) return;
+  to_keep_.erase(group);
+  remove_newest(group);
+  dropping_[group] = {*position};
+  install_empty(group, *position);
+}
+
+inline void SnapshotExchange::install_empty(GroupId group, const raft::Snapshot& position) {
+  const MachineState state{.applied_index = position.last_included_index,
+                           .applied_term = position.last_included_term,
+                           .configuration_index = position.configuration_index,
+                           .configuration = position.configuration,
+                           .is_dropped = true};
+  std::string row;
+  append_row(kDataStateKey, codec::encode(state), row);
+  const auto install = [this, group](const Result<std::shared_ptr<SnapshotWriter>>& writer) {
+    if (writer) return environment_.store.install_snapshot(group, *writer);
+    logger_.warn("could not delete a replica, trying again",
+                 {{"group", group}, {"reason", writer.error().text}});
+    dropping_.at(group).retry_at_ms = environment_.clock.now_ms() + kRetryMs;
+  };
+  environment_.store.receive_snapshot(
+      {group, position, {}, 0, row.size(), 1, fnv1a(row, kFnv1aStart)},
+      [this, row, install](Result<std::shared_ptr<SnapshotWriter>> writer) {
+        Result<void> written = writer ? (*writer)->write(row) : writer.error();
+        if (written) written = (*writer)->finish();
+        if (!written) writer = written.error();
+        environment_.post([install, writer = std::move(writer)] { install(writer); });
+      });
 }
 
 }  // namespace seshat

@@ -44,14 +44,8 @@ struct ClusterShard {
   bool is_led = false;
   std::vector<NodeId> replicas;
   GroupId id = kFirstDataGroup;
-  NodeId preferred_leader = {};  // 0: none
-};
-
-// The replica of a shard on this node.
-struct ShardUsage {
-  std::uint64_t keys = 0;
-  std::uint64_t size_bytes = 0;
-  std::uint64_t writes_per_sec = 0;  // log entries
+  NodeId preferred_leader = {};              // 0: none
+  std::vector<NodeId> wanted_replicas = {};  // differs from `replicas` while one is being moved
 };
 
 struct Topology {

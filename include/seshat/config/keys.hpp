@@ -75,6 +75,7 @@ struct Config {
     std::string advertise_client_addr;  // never empty after loading
     std::uint64_t threads = default_threads();
     Profile profile = Profile::kDefault;  // see config/profile.hpp
+    std::string zone;                     // empty: it shares none with other nodes
     friend bool operator==(const Node&, const Node&) = default;
   } node;
 
@@ -441,12 +442,13 @@ inline constexpr auto kKeys = std::to_array<Key>({
                                     "--threads"),
     row<&Config::Node::profile, kProfiles>("node.profile",
                                            "larger keys and values, and any client on any node"),
+    text<&Config::Node::zone>("node.zone", "the replicas of a shard go to different zones"),
     row<&Config::Cluster::bootstrap>("cluster.bootstrap",
                                      "create a cluster of initial_members; false to join one"),
     row<&Config::Cluster::initial_members>("cluster.initial_members",
                                            "the members of a new cluster"),
     integer<&Config::Cluster::replication_factor>("cluster.replication_factor", 1, 9, "",
-                                                  "copies of the data, an odd number"),
+                                                  "copies of each of many shards, an odd number"),
     integer<&Config::Cluster::shards>("cluster.shards", 1, 32, "",
                                       "Raft groups for the keys of a new cluster", "--shards"),
     text<&Config::Cluster::join_addr>("cluster.join_addr", "a member of the cluster to join",

@@ -118,6 +118,7 @@ class RuleCheck {
     check_secret();
     check_member_count();
     check_replication_factor();
+    if (config_.node.zone.size() > 64) error("node.zone", "", "must have at most 64 bytes");
     check_members_differ();
     check_own_place_among_members();
     check_dial();

@@ -147,6 +147,7 @@ void describe(auto& field, Is<NodeInfo> auto& info) {
   field(9, info.promoted_at_ms);
   field(10, info.client_tls_port);
   field(11, info.http_addr, kMaxAddr);
+  field(12, info.zone, kMaxAddr);
 }
 
 void describe(auto& field, Is<ClusterMembership> auto& membership) {
@@ -174,6 +175,7 @@ void describe(auto& field, Is<ShardMap> auto& map) {
   field.version(1);
   field(2, map.shards);
   field(3, map.replication_factor);
+  field(4, map.leaving, kMaxIds);
 }
 
 void describe(auto& field, Is<NodeIdentity> auto& identity) {
@@ -458,6 +460,7 @@ void describe(auto& field, const MachineState& state) {
   }
   field(13, state.last_creation);
   field(14, state.creation_before_flush);
+  field(15, state.is_dropped);
 }
 
 struct MachineStateFields {
@@ -480,6 +483,7 @@ void describe(auto& field, MachineStateFields& fields) {
   field(12, state.next_database_number);
   field(13, state.last_creation);
   field(14, state.creation_before_flush);
+  field(15, state.is_dropped);
 }
 
 inline std::string encode(const MachineState& state) { return detail::encoded(state); }

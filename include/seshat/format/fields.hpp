@@ -248,7 +248,9 @@ class FieldReader {
     if constexpr (TypedNumber<T>) {
       in_.take_each([&](std::uint64_t number) { all.push_back(T{number}); });
     } else if constexpr (Text<T>) {
-      in_.take(all.emplace_back());
+      std::string_view text;
+      in_.take(text);
+      all.emplace_back(text);
     } else {
       std::string_view bytes;
       in_.take(bytes);

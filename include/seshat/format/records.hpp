@@ -115,9 +115,14 @@ struct MachineState {
   Index creation_before_flush = {};
   DatabaseStates databases = {};
   std::uint32_t next_database_number = kDatabases;
+  // The replica was moved to another node, and its keys were deleted; see raft::Raft::is_empty.
+  bool is_dropped = false;
 
   friend bool operator==(const MachineState&, const MachineState&) = default;
 };
+
+// The row that has the MachineState of a data group.
+inline constexpr std::string_view kDataStateKey{"\x00", 1};
 
 // Whether another database than 0 was ever used, or database 0 was emptied or exchanged. Every write
 // calls this, so it has no branches.
@@ -257,6 +262,7 @@ struct NodeInfo {
   // The port for clients with TLS, on the host of client_addr. 0: none.
   std::uint16_t client_tls_port = 0;
   std::string http_addr = {};  // where browsers find its HTTP endpoint; empty: none, or unknown
+  std::string zone = {};       // node.zone
 
   friend bool operator==(const NodeInfo&, const NodeInfo&) = default;
 };
@@ -284,7 +290,7 @@ struct SlotRange {
 struct ShardInfo {
   GroupId id;
   std::vector<SlotRange> slots;
-  std::vector<NodeId> replicas;
+  std::vector<NodeId> replicas;  // that it should have, in ascending order
   ShardState state = ShardState::kActive;
   NodeId preferred_leader = {};  // 0: none
 
@@ -294,6 +300,7 @@ struct ShardInfo {
 struct ShardMap {
   std::vector<ShardInfo> shards;
   std::uint32_t replication_factor = 0;
+  std::vector<NodeId> leaving = {};  // they leave the cluster as soon as they have no replicas
 
   friend bool operator==(const ShardMap&, const ShardMap&) = default;
 };
@@ -363,6 +370,7 @@ struct Hello {
   // The node that is dialed. Another node at this address refuses. 0: sent by an older release.
   NodeId to;
   std::uint32_t shards = 0;  // 0: one
+  std::string zone = {};     // as in NodeInfo
 
   friend bool operator==(const Hello&, const Hello&) = default;
 };
@@ -391,6 +399,14 @@ struct StateDigest {
   friend bool operator==(const StateDigest&, const StateDigest&) = default;
 };
 
+struct ShardUsage {
+  std::uint64_t keys = 0;
+  std::uint64_t size_bytes = 0;
+  std::uint64_t writes_per_sec = 0;  // log entries
+
+  friend bool operator==(const ShardUsage&, const ShardUsage&) = default;
+};
+
 // The state of one group on one node.
 struct GroupStatus {
   GroupId group;
@@ -406,6 +422,13 @@ struct GroupStatus {
   bool restoring = false;                 // a snapshot is being received or installed
   std::vector<StateDigest> digests = {};  // the oldest first
   bool has_forgotten = false;             // see raft::Raft::has_forgotten
+  // From the leader of one of many shards. `members`: only while no change of them is under way.
+  std::optional<raft::Configuration> members = {};
+  std::optional<ShardUsage> usage = {};
+  // This node has no replica. It may want reports from the leader (node/shard_reports.hpp).
+  bool lacks_replica = false;
+  bool wants_gained_keys = false;
+  bool wants_changed_keys = false;
 
   friend bool operator==(const GroupStatus&, const GroupStatus&) = default;
 };
@@ -442,6 +465,9 @@ struct ForwardedRequest {
   Term term;                   // the leader's term; in another term it refuses
   // Not 0: the leader reports its steps if it needs at least this long.
   std::uint32_t steps_from_us = 0;
+  // `operation` is not proposed, but answered: a read of a node without a replica, or in group 0,
+  // a step of a backup.
+  bool is_question = false;
 
   friend bool operator==(const ForwardedRequest&, const ForwardedRequest&) = default;
 };
@@ -473,6 +499,7 @@ enum class PublishedKind : std::uint8_t {
   kResumed = 4,       // the answer: it gets all messages from now on
   kQuestion = 5,      // about the receiver's subscribers (server/pubsub_commands.hpp)
   kAnswer = 6,
+  kShardReport = 7,  // for a node without a replica (node/shard_reports.hpp)
 };
 
 // What a node sends to another one. Several nodes share the body.
@@ -520,7 +547,7 @@ struct Frame {
 enum class AdminAction : std::uint8_t {
   kLeave = 1,           // remove `node`
   kPromote = 2,         // make the learner `node` a voter
-  kTransferLeader = 3,  // make `node` the leader of groups 0 and 1; with `force`, of all groups
+  kTransferLeader = 3,  // make `node` the leader of groups 0 and 1
   kSnapshot = 4,        // build a snapshot of all groups, on the node that is asked
   kPreferLeader = 5,    // make `node` the preferred leader of `shard`
 };

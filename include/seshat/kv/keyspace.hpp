@@ -69,7 +69,6 @@ namespace seshat {
 
 // ---- Rows ---------------------------------------------------------------------------------------
 
-inline constexpr std::string_view kDataStateKey{"\x00", 1};
 // The rows of the database with number 0, and those of all others.
 inline constexpr char kValuePrefix = '\x10';
 inline constexpr char kNumberedValuePrefix = '\x11';

@@ -53,12 +53,30 @@ struct SaveStatus {
   std::optional<std::uint64_t> last_took_ms = {};  // nullopt: none has ended yet
 };
 
+// Executes reads for nodes that have no replica (server/distant_reads.hpp).
+class DistantReader {
+ public:
+  // The state of the group is new enough now. The answer is Outcome::reply.
+  virtual void answer(GroupId group, const std::string& question, Waiter& waiter) = 0;
+
+ protected:
+  ~DistantReader() = default;
+};
+
 class ReplicatedStore {
  public:
   virtual ~ReplicatedStore() = default;
   // Which group has which keys. It never changes.
   [[nodiscard]] virtual ShardLayout layout() const { return ShardLayout(); }
   [[nodiscard]] virtual bool leads(GroupId /*group*/) const { return true; }
+  // See Placement::replica_number. Without a replica, cached() and the reads from disk have no keys,
+  // and reads must use ask_leader().
+  [[nodiscard]] virtual std::uint64_t replica_number(GroupId /*group*/) const { return 1; }
+  // The leader gives `question` to its DistantReader. waiter.done() gets the answer.
+  virtual void ask_leader(GroupId /*group*/, WriteMark /*after*/, std::string /*question*/,
+                          Waiter& waiter) {
+    waiter.failed(Refusal::kNotLeader);
+  }
   // While some group elects a leader (LocalNode::await_leader): whether this one does.
   [[nodiscard]] virtual bool awaits_leader(GroupId /*group*/) const { return true; }
   // Proposes the operation with the leader's time, or forwards it to the leader; see

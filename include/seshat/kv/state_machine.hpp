@@ -94,6 +94,8 @@ class KeyValueMachine final : public StateMachine {
   // after the state: a reader with a newer time than state would miss keys. Any thread.
   [[nodiscard]] std::uint64_t time_ms() const { return time_ms_; }
   [[nodiscard]] std::uint64_t expiring_count() const { return expiring_count_; }
+  // See MachineState. Call it only before entries are applied.
+  [[nodiscard]] bool was_dropped() const { return state_.is_dropped; }
   // The numbers of the databases in row keys, as last committed. Any thread.
   [[nodiscard]] const DatabaseNumbers& databases() const { return databases_; }
   // The earliest expiry time that was set since the last forget_new_expiries().

@@ -8,6 +8,8 @@
 // With many shards, each is frozen at its own moment. These are milliseconds apart, so a backup may
 // have a write, but lack an earlier one to another shard that was under way when it began.
 //
+// Shards of which this node has no replica are frozen by their leaders, and read from there.
+//
 // The client asks for each piece, so a slow client or disk needs no memory here. A thread of low
 // priority reads the rows, so that requests of other clients do not wait for it.
 //
@@ -24,6 +26,8 @@
 #include <deque>
 #include <filesystem>
 #include <functional>
+#include <iterator>
+#include <list>
 #include <map>
 #include <memory>
 #include <optional>
@@ -68,6 +72,7 @@ class FrozenRecords {
   [[nodiscard]] Result<backup::Info> read_info() {
     const Result<MachineState> state = detail::read_state(*map_, kDataStateKey);
     if (!state) return Error{"ERR storage failure: " + state.error().text};
+    if (state->is_dropped) return Error{"ERR a replica was just moved away; try again"};
     time_ms_ = state->time_ms;
     databases_ = state->databases;
     backup::Info info;
@@ -190,9 +195,44 @@ class FrozenRecords {
   std::uint64_t next_element_ = 0;  // of the collection in that row
 };
 
+// What a node asks of another one that has some shards of its backup, and the answer. These numbers
+// must never change.
+struct BackupStep {
+  enum class Kind : std::uint8_t { kBegin = 1, kRead = 2, kKeep = 3, kEnd = 4 };
+  Kind kind = Kind::kBegin;
+  std::uint64_t id = 0;
+  std::vector<GroupId> shards = {};  // of kBegin
+  // Only in answers
+  std::string problem = {};
+  std::vector<backup::ShardPosition> positions = {};
+  std::uint64_t key_count = 0;
+  std::string piece = {};
+};
+
+namespace codec {
+
+void describe(auto& field, Is<backup::ShardPosition> auto& position) {
+  field(1, position.shard);
+  field(2, position.index);
+  field(3, position.term);
+}
+
+void describe(auto& field, Is<BackupStep> auto& step) {
+  field(1, step.kind);
+  field(2, step.id);
+  field(3, step.shards, kMaxShards);
+  field(4, step.problem);
+  field(5, step.positions, kMaxShards);
+  field(6, step.key_count);
+  field(7, step.piece);
+}
+
+}  // namespace codec
+
 class Backups {
  public:
   static constexpr std::size_t kMaxBackups = 2;
+  static constexpr std::size_t kMaxParts = 64;  // of backups that are read from other nodes
   static constexpr std::uint64_t kMaxIdleMs = 60'000;
   static constexpr std::size_t kPieceSizeBytes = 256 << 10;
 
@@ -205,6 +245,11 @@ class Backups {
     std::function<void(GroupId, Waiter&)> catch_up;
     std::function<std::string(GroupId, Refusal)> refusal_text;
     std::function<std::string()> cluster_id;
+    // See Placement::distant_leader and Forwarding::ask_node.
+    std::function<std::optional<Leadership>(GroupId)> distant_leader = [](GroupId) {
+      return std::nullopt;
+    };
+    std::function<void(NodeId, std::string question, Waiter&)> ask = {};
   };
   using Begun = std::function<void(Result<BackupStart>)>;
   using Read = std::function<void(Result<std::string>)>;
@@ -215,15 +260,24 @@ class Backups {
 
   // See ReplicatedStore.
   void begin(const Begun& done) {
-    if (readings_.size() >= kMaxBackups) {
+    if (readings_.size() - count_of_parts() >= kMaxBackups) {
       return done(
           Error{"ERR busy: " + std::to_string(kMaxBackups) +
                 " backups are being read from this node; wait for them, or ask another node"});
     }
+    begin(layout().data_groups(), done);
+  }
+  void begin(const std::vector<GroupId>& groups, const Begun& done) {
     const std::uint64_t id = ++last_id_;
     Reading& reading = readings_.try_emplace(id, *this, id, done).first->second;
-    for (const GroupId group : layout().data_groups()) reading.groups.emplace_back(reading, group);
-    reading.awaited = reading.groups.size() + 1;  // a group may answer at once
+    std::map<NodeId, std::vector<GroupId>> elsewhere;
+    for (const GroupId group : groups) {
+      const std::optional<Leadership> distant = environment_.distant_leader(group);
+      if (distant) elsewhere[distant->leader].push_back(group);
+      if (!distant) reading.groups.emplace_back(reading, group);
+    }
+    reading.awaited = reading.groups.size() + elsewhere.size() + 1;  // some may answer at once
+    for (const auto& [node, shards] : elsewhere) begin_on(node, shards, reading);
     for (Group& group : reading.groups) environment_.catch_up(group.id, group);
     caught_up(reading);
   }
@@ -239,6 +293,7 @@ class Backups {
     run([this, &reading, done] {
       Result<std::string> piece = read_piece(reading);
       environment_.post([this, &reading, done, piece = std::move(piece)]() mutable {
+        if (piece && piece->empty()) return read_elsewhere(reading, done);
         settle(reading);
         done(std::move(piece));
       });
@@ -253,12 +308,40 @@ class Backups {
   void tick() {
     const std::uint64_t now_ms = environment_.clock.now_ms();
     for (auto at = readings_.begin(); at != readings_.end();) {
-      const auto& [id, reading] = *at++;
+      auto& [id, reading] = *at++;
+      if (now_ms - reading.kept_at_ms > kMaxIdleMs / 4) {
+        reading.kept_at_ms = now_ms;
+        for (const auto& [node, its_id] : reading.parts) ask(node, {Step::kKeep, its_id});
+      }
       if (!reading.is_busy && now_ms - reading.used_at_ms > kMaxIdleMs) end(id);
     }
   }
+  // A BackupStep of another node.
+  void answer(const std::string& question, Waiter& waiter);
 
  private:
+  using Step = BackupStep::Kind;
+  using Answered = std::function<void(BackupStep)>;
+  struct Question final : Waiter {
+    Question(NodeId its_node, Answered then) : node(its_node), answered(std::move(then)) {}
+    void done(const Outcome& outcome) override {
+      BackupStep step;
+      codec::read(outcome.reply, step) ? end(std::move(step)) : failed(Refusal::kUnknown);
+    }
+    void readable() override {}
+    void failed(Refusal /*refusal*/) override {
+      end({.problem = "ERR node " + std::to_string(node.value) +
+                      ", which has some shards of the backup, does not answer; try again"});
+    }
+    void end(BackupStep step) {
+      if (answered) answered(std::move(step));
+      has_ended = true;
+    }
+
+    NodeId node;
+    Answered answered;
+    bool has_ended = false;
+  };
   struct Reading;
   struct Group final : Waiter {
     Group(Reading& of, GroupId its_id) : reading(of), id(its_id) {}
@@ -284,6 +367,9 @@ class Backups {
     std::deque<Group> groups;
     std::size_t awaited = 0;  // groups that must still catch up, and then be frozen
     std::size_t next_group = 0;
+    std::map<NodeId, std::uint64_t> parts;  // backups on other nodes, until they were read
+    backup::Info of_parts;
+    std::uint64_t kept_at_ms = 0;
     std::string problem;  // why it can't begin
     std::uint64_t used_at_ms = 0;
     bool is_busy = true;  // something is under way that refers to this object
@@ -293,6 +379,20 @@ class Backups {
   [[nodiscard]] ShardLayout layout() const {
     return ShardLayout(environment_.storage.identity().shards);
   }
+  // Only a whole backup has group 1.
+  [[nodiscard]] std::size_t count_of_parts() const {
+    return static_cast<std::size_t>(std::ranges::count_if(readings_, [](const auto& reading) {
+      return reading.second.groups.front().id != kFirstDataGroup;
+    }));
+  }
+  void ask(NodeId node, const BackupStep& step, Answered answered = {}) {
+    std::erase_if(questions_, [](const Question& question) { return question.has_ended; });
+    std::string question;
+    codec::append(question, step);
+    environment_.ask(node, std::move(question), questions_.emplace_back(node, std::move(answered)));
+  }
+  void begin_on(NodeId node, const std::vector<GroupId>& shards, Reading& reading);
+  void read_elsewhere(Reading& reading, const Read& done);
   // `reading` may be deleted when this returns.
   void caught_up(Reading& reading) {
     if (--reading.awaited != 0) return;
@@ -323,12 +423,13 @@ class Backups {
     problem.empty() ? answer(std::move(start)) : answer(Error{problem});
   }
   [[nodiscard]] backup::Info info_of(const Reading& reading) const {
-    backup::Info info = layout().has_many() ? backup::Info{} : reading.groups.front().info;
+    backup::Info info = layout().has_many() ? reading.of_parts : reading.groups.front().info;
     for (const Group& group : reading.groups) {
       if (group.id < kFirstOfManyShards) continue;
       info.key_count += group.info.key_count;
       info.shards.push_back({group.id.value, group.info.index, group.info.term});
     }
+    std::ranges::sort(info.shards, {}, [](const auto& position) { return position.shard; });
     info.cluster_id = environment_.cluster_id();
     info.taken_at_ms = environment_.clock.wall_ms();
     info.version = kVersion;
@@ -347,6 +448,7 @@ class Backups {
     reading.is_busy = false;
     reading.used_at_ms = environment_.clock.now_ms();
     if (!reading.has_ended) return;
+    for (const auto& [node, its_id] : reading.parts) ask(node, {Step::kEnd, its_id});
     // The pool destroys the frozen map, because that may delete files.
     for (Group& group : reading.groups) {
       if (group.records != nullptr) run([records = std::move(group.records)] {});
@@ -363,10 +465,80 @@ class Backups {
 
   Environment environment_;
   std::map<std::uint64_t, Reading> readings_;
-  std::uint64_t last_id_ = 0;
+  std::list<Question> questions_;
+  // Other nodes may still use the ids of an earlier process.
+  std::uint64_t last_id_ = environment_.clock.wall_ms() << 10;
   WorkPool pool_;  // one thread, from the first backup on
   bool has_thread_ = false;
 };
+
+// ---- Shards on other nodes ----------------------------------------------------------------------
+
+inline void Backups::begin_on(NodeId node, const std::vector<GroupId>& shards, Reading& reading) {
+  if (node == NodeId{}) {
+    reading.problem = environment_.refusal_text(shards.front(), Refusal::kNotLeader);
+    return caught_up(reading);
+  }
+  ask(node, {Step::kBegin, 0, shards}, [this, node, &reading](const BackupStep& answer) {
+    if (!answer.problem.empty()) reading.problem = answer.problem;
+    if (answer.problem.empty()) reading.parts[node] = answer.id;
+    reading.of_parts.key_count += answer.key_count;
+    std::ranges::copy(answer.positions, std::back_inserter(reading.of_parts.shards));
+    caught_up(reading);
+  });
+}
+
+// After a failure, a piece may be lost. So the backup ends.
+inline void Backups::read_elsewhere(Reading& reading, const Read& done) {
+  if (reading.parts.empty()) {
+    settle(reading);
+    return done(std::string());
+  }
+  const NodeId node = reading.parts.begin()->first;
+  ask(node, {Step::kRead, reading.parts.at(node)}, [this, node, &reading, done](BackupStep answer) {
+    if (answer.problem.empty() && answer.piece.empty()) {
+      ask(node, {Step::kEnd, reading.parts.extract(node).mapped()});
+      return read_elsewhere(reading, done);
+    }
+    reading.has_ended = reading.has_ended || !answer.problem.empty();
+    settle(reading);
+    answer.problem.empty() ? done(std::move(answer.piece)) : done(Error{answer.problem});
+  });
+}
+
+inline void Backups::answer(const std::string& question, Waiter& waiter) {
+  const auto reply = [&waiter](const BackupStep& answer) {
+    Outcome outcome{Outcome::Kind::kReply};
+    codec::append(outcome.reply, answer);
+    waiter.done(outcome);
+  };
+  const auto is_here = [this](GroupId id) {
+    return layout().is_shard(id) && !environment_.distant_leader(id);
+  };
+  BackupStep step;
+  if (!codec::read(question, step) || !layout().has_many() ||
+      !std::ranges::all_of(step.shards, is_here)) {
+    return reply({.problem = "ERR a replica was just moved away; try again"});
+  }
+  if (step.kind == Step::kBegin) {
+    if (step.shards.empty() || count_of_parts() >= kMaxParts) {
+      return reply({.problem = "ERR busy: too many backups are being read from this cluster"});
+    }
+    return begin(step.shards, [reply](const Result<BackupStart>& start) {
+      if (!start) return reply({.problem = start.error().text});
+      reply({.id = start->id, .positions = start->info.shards, .key_count = start->info.key_count});
+    });
+  }
+  if (step.kind == Step::kRead) {
+    return read(step.id, [reply](Result<std::string> piece) {
+      piece ? reply({.piece = *std::move(piece)}) : reply({.problem = piece.error().text});
+    });
+  }
+  const auto found = readings_.find(step.id);
+  if (found != readings_.end()) found->second.used_at_ms = environment_.clock.now_ms();
+  if (step.kind == Step::kEnd) end(step.id);
+  reply({});
+}
 
 // ---- BGSAVE -------------------------------------------------------------------------------------
 

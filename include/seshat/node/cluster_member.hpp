@@ -31,7 +31,7 @@
 #include "seshat/cluster/cluster_changes.hpp"
 #include "seshat/cluster/founding.hpp"
 #include "seshat/cluster/membership.hpp"
-#include "seshat/cluster/preferred_leaders.hpp"
+#include "seshat/cluster/placement.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/config/keys.hpp"
@@ -88,12 +88,6 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   void refresh_self();
   // Logs which members have forgotten entries since the last call, and which have caught up.
   void log_forgetting();
-  // Call it every tick for each of many shards; see PreferredLeaders.
-  void follow_preference(Replica& shard, bool is_unused) {
-    const NodeId preferred = preferred_leader(shard.group());
-    if (preferred == NodeId{} || is_stopping_) return;
-    preferred_leaders_.tick(shard, preferred, is_unused, environment_.clock.now_ms());
-  }
   void begin_stop() { is_stopping_ = true; }
 
   // See PeerEvents.
@@ -104,6 +98,7 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
     changes_->handle(request, std::move(answer));
   }
   void heard_status(NodeId peer, NodeStatus status) {
+    placement_.heard(peer, status);
     peer_statuses_.heard(peer, std::move(status), environment_.clock.now_ms());
   }
   void administer(const AdminRequest& request, std::function<void(CallReply)> done) {
@@ -162,13 +157,8 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   // These addresses for all other members.
   [[nodiscard]] std::map<NodeId, std::string> dialed() const;
   [[nodiscard]] ShardLayout layout() const { return ShardLayout(membership_.self().shards); }
-  // The recorded map, or the initial one if none is recorded yet.
-  [[nodiscard]] ShardMap shard_map() const { return shard_map_ ? *shard_map_ : wanted_shard_map(); }
-  [[nodiscard]] NodeId preferred_leader(GroupId shard) const override {
-    if (!shard_map_) return {};
-    const auto found = std::ranges::find(shard_map_->shards, shard, &ShardInfo::id);
-    return found == shard_map_->shards.end() ? NodeId{} : found->preferred_leader;
-  }
+  [[nodiscard]] Placement& placement() { return placement_; }
+  [[nodiscard]] const Placement& placement() const { return placement_; }
   [[nodiscard]] ClusterStatus status(const NodeStatus& own) const;
   // The members and the leaders of all shards, for clients.
   [[nodiscard]] Topology topology() const;
@@ -310,8 +300,8 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
     if (const auto next = changes_->next_record(stamp_ms())) {
       return propose(OperationType::kSetMembership, codec::encode(*next));
     }
-    ShardMap wanted = wanted_shard_map();
-    if (shard_map_ != wanted) propose(OperationType::kSetShardMap, codec::encode(wanted));
+    const ShardMap wanted = placement_.wanted_map(changes_->wishes());
+    if (placement_.map() != wanted) propose(OperationType::kSetShardMap, codec::encode(wanted));
   }
   void propose(OperationType type, const std::string& record) {
     Operation operation;
@@ -321,8 +311,6 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
     proposal_.begin();
     (void)replica_->propose(codec::encode(operation), proposal_);
   }
-  // Every voter has a replica of each shard.
-  [[nodiscard]] ShardMap wanted_shard_map() const;
   // The time of day, but never lower than in an earlier call.
   [[nodiscard]] std::uint64_t stamp_ms() {
     last_stamp_ms_ = std::max(last_stamp_ms_, environment_.clock.wall_ms());
@@ -342,7 +330,6 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   std::unique_ptr<Joining> joining_;                      // until this node has joined
   std::map<NodeId, std::function<void()>> early_hellos_;  // answers to handshakes until then
 
-  std::optional<ShardMap> shard_map_;  // as recorded
   std::string fresh_cluster_id_;
   Proposal proposal_;
   bool is_reading_ = false;   // the records are being read from disk
@@ -350,7 +337,10 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   std::uint64_t last_stamp_ms_ = 0;
 
   PeerStatuses peer_statuses_;
-  PreferredLeaders preferred_leaders_{[this](NodeId node) { return fresh_status(node); }};
+  Placement placement_{
+      {membership_, environment_.clock, [this](NodeId node) { return reaches(node); },
+       [this](NodeId node) { return fresh_status(node); },
+       static_cast<std::uint32_t>(environment_.config.cluster.replication_factor)}};
   std::map<GroupId, std::vector<NodeId>> logged_forgetting_;
   std::uint64_t next_forget_ms_ = 0;
   std::optional<HelloState> hello_state_;  // of the last Hello
@@ -379,7 +369,8 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
                         static_cast<std::uint16_t>(environment_.config.client.tls_advertise_port),
                     .http_addr = environment_.http_addr,
                     .to = {},
-                    .shards = environment_.storage.identity().shards},
+                    .shards = environment_.storage.identity().shards,
+                    .zone = environment_.config.node.zone},
                    environment_.storage.is_new()},
                   {}),
       fresh_cluster_id_(hex_16(environment_.random())) {
@@ -390,7 +381,7 @@ inline Result<raft::Restored> ClusterMember::restore() {
   Result<raft::Restored> restored = environment_.storage.restore(kSystemGroup, machine_);
   if (!restored) return restored;
   if (machine_.restored_membership()) membership_.set_record(*machine_.restored_membership());
-  shard_map_ = machine_.restored_shard_map();
+  placement_.set_map(machine_.restored_shard_map());
   return restored;
 }
 
@@ -429,8 +420,10 @@ inline void ClusterMember::start(const raft::Config& config, raft::Restored rest
   ClusterChanges::OtherNodes& other_nodes = *this;
   changes_ = std::make_unique<ClusterChanges>(
       ClusterChanges::Options{.auto_promote = environment_.config.cluster.auto_promote},
-      membership_, replicas_, environment_.clock, other_nodes);
+      membership_, replicas_, environment_.clock, other_nodes,
+      layout().has_many() ? &placement_ : nullptr);
   peer_statuses_.set(dialed());
+  placement_.set_replicas(replicas_);
   refresh_self();  // may_vote_ must be correct before the first message
 }
 
@@ -518,7 +511,8 @@ inline void ClusterMember::refresh_self() {
   may_vote_ = membership_.may_vote(kSystemGroup, has_voted_);
   const bool in_data_groups = membership_.may_vote(kFirstDataGroup, has_voted_);
   for (const auto& [group, replica] : replicas_) {
-    replica->set_may_vote(group == kSystemGroup ? may_vote_ : in_data_groups);
+    const bool in_group = group == kSystemGroup ? may_vote_ : in_data_groups;
+    replica->set_may_vote(in_group && !placement_.is_removed(group));
   }
   if (network_ == nullptr) return;
   const HelloState now{history(),
@@ -661,7 +655,7 @@ inline void ClusterMember::set_records(const Result<std::optional<ClusterMembers
   if (std::exchange(reads_again_, false)) read_records();
   if (!membership) return environment_.fail(membership.error().text, kBrokenPromise);
   if (!shard_map) return environment_.fail(shard_map.error().text, kBrokenPromise);
-  if (*shard_map) shard_map_ = **shard_map;
+  if (*shard_map) placement_.set_map(*shard_map);
   if (!*membership) return;
   const ClusterMembership& record = **membership;
   if (!membership_.cluster_id().empty() && membership_.cluster_id() != record.cluster_id) {
@@ -678,29 +672,6 @@ inline void ClusterMember::set_records(const Result<std::optional<ClusterMembers
   if (joining_ && membership_.is_listed()) end_joining();
   refresh_peers();
   disconnect_refused();
-}
-
-inline ShardMap ClusterMember::wanted_shard_map() const {
-  std::vector<NodeId> voters;
-  for (const auto& [member, addr] : membership_.members()) {
-    const auto state = membership_.state(member);
-    if (!state || *state == MemberState::kActive) voters.push_back(member);
-  }
-  ShardMap map;
-  map.replication_factor =
-      shard_map_ ? shard_map_->replication_factor
-                 : static_cast<std::uint32_t>(environment_.config.cluster.replication_factor);
-  for (const GroupId shard : layout().shards()) {
-    map.shards.push_back(
-        {shard, {layout().slots_of(shard)}, voters, ShardState::kActive, preferred_leader(shard)});
-  }
-  if (!layout().has_many()) return map;
-  if (!shard_map_ || shard_map_->shards.front().replicas != voters)
-    spread_leaders(map.shards, voters);
-  for (const auto& [shard, node] : changes_->preferences()) {
-    std::ranges::find(map.shards, shard, &ShardInfo::id)->preferred_leader = node;
-  }
-  return map;
 }
 
 // A leader that lost its quorum needs no check.
@@ -735,6 +706,8 @@ inline ClusterStatus ClusterMember::status(const NodeStatus& own) const {
   for (const auto& [member, info] : membership_.record()->members) {
     MemberStatus& entry = status.members.emplace_back();
     entry.info = info;
+    const bool is_emptied = info.state == MemberState::kActive && placement_.is_leaving(member);
+    if (is_emptied) entry.info.state = MemberState::kLeaving;
     entry.is_self = member == id();
     entry.connected = entry.is_self || is_connected(member);
     if (entry.is_self) entry.status = own;
@@ -749,7 +722,6 @@ inline ClusterStatus ClusterMember::status(const NodeStatus& own) const {
 inline Topology ClusterMember::topology() const {
   Topology topology;
   topology.self = id();
-  topology.ok = true;
   for (const auto& [member, addr] : membership_.members()) {
     ClusterNode node;
     node.id = member;
@@ -763,15 +735,7 @@ inline Topology ClusterMember::topology() const {
     node.connected = is_connected(member);
     topology.nodes.push_back(std::move(node));
   }
-  const ShardMap map = shard_map();
-  for (const ShardInfo& shard : map.shards) {
-    const Replica& replica = *replicas_.at(shard.id);
-    const bool is_led = replica.raft().leader() != NodeId{};
-    topology.shards.push_back({shard.slots, replica.last_leader(), is_led, shard.replicas, shard.id,
-                               shard.preferred_leader});
-    topology.epoch = std::max(topology.epoch, replica.raft().current_term());
-    topology.ok = topology.ok && is_led;
-  }
+  placement_.add_to(topology);
   return topology;
 }
 

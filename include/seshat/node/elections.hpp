@@ -8,6 +8,7 @@
 #include <algorithm>
 #include <cstdint>
 #include <map>
+#include <optional>
 #include <utility>
 #include <vector>
 
@@ -34,9 +35,10 @@ class Elections {
     std::uint64_t awaited = 0;
     for (const auto& shard : shards.all()) {
       const Replica& replica = shard->replica();
-      if (is_led(replica.raft(), may_forward)) {
+      const std::optional<Leadership> distant = cluster_.placement().distant_leader(shard->id());
+      if (distant ? distant->leader != NodeId{} : is_led(replica.raft(), may_forward)) {
         leaderless_since_ms_.erase(shard->id());
-      } else if (may_wait && may_be_led_soon(replica)) {
+      } else if (may_wait && may_be_led_soon(replica, distant)) {
         awaited |= bit_of(shard->id());
       }
     }
@@ -66,11 +68,13 @@ class Elections {
     connected_.push_back(leader);
     return true;
   }
-  [[nodiscard]] bool may_be_led_soon(const Replica& replica) {
+  [[nodiscard]] bool may_be_led_soon(const Replica& replica, std::optional<Leadership> distant) {
     const std::uint64_t now_ms = clock_.now_ms();
     const std::uint64_t since_ms =
         leaderless_since_ms_.try_emplace(replica.group(), now_ms).first->second;
-    const bool has_majority = !replica.lacks_quorum() || cluster_.reaches_majority(replica);
+    const bool has_majority = distant
+                                  ? !distant->lacks_quorum
+                                  : !replica.lacks_quorum() || cluster_.reaches_majority(replica);
     return has_majority &&
            now_ms - since_ms < kMaxAwaitedElections * config_.raft.election_timeout_max_ms;
   }

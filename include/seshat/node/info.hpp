@@ -47,6 +47,10 @@ struct NodeParts {
   const StateCheck& state_check;
   bool has_failed;
   std::uint64_t now_ms;
+
+  [[nodiscard]] bool has_replica(GroupId group) const {
+    return cluster.placement().has_replica(group);
+  }
 };
 
 }  // namespace seshat
@@ -119,9 +123,11 @@ inline void append_group(std::string& out, const Replica& replica, const LogStat
 }
 
 // The section "replication", in the fields of Redis. It describes the first shard that this node
-// leads, or else the first shard.
+// leads, or else the first one that it has.
 inline void append_replication(std::string& out, const NodeParts& node) {
-  const std::vector<GroupId> shards = node.shards.layout().shards();
+  std::vector<GroupId> shards = node.shards.layout().shards();
+  std::erase_if(shards, [&](GroupId id) { return !node.has_replica(id); });
+  if (shards.empty()) shards = {kFirstDataGroup};
   const auto led =
       std::ranges::find_if(shards, [&](GroupId id) { return node.shards[id].raft().is_leader(); });
   const GroupId shard = led != shards.end() ? *led : shards.front();
@@ -152,10 +158,11 @@ inline void append_replication(std::string& out, const NodeParts& node) {
   }
 }
 
-// The section "keyspace".
+// The section "keyspace", for the shards that this node has.
 inline void append_keyspace(std::string& out, const NodeParts& node) {
   std::map<std::uint32_t, DatabaseState> databases;
   for (const GroupId shard : node.shards.layout().shards()) {
+    if (!node.has_replica(shard)) continue;
     const Result<MachineState> state =
         detail::read_state(node.storage.cached(shard), kDataStateKey);
     if (!state) return;
@@ -226,6 +233,7 @@ inline void append_raft(std::string& out, const NodeParts& node) {
   line(out, "raft_short_of_cpu", batching.allowed() ? 1 : 0);
   line(out, "raft_delayed_batches", batching.rounds());
   for (const auto& [group, replica] : node.replicas) {
+    if (!node.has_replica(group)) continue;
     append_group(out, *replica, node.storage.log_stats(group), node.now_ms);
     line(out, "raft_group_" + std::to_string(group.value) + "_confirmed_index",
          node.state_check.confirmed(group).value);
@@ -234,8 +242,9 @@ inline void append_raft(std::string& out, const NodeParts& node) {
 }
 
 inline void append_persistence(std::string& out, const NodeParts& node) {
-  const bool restoring = std::ranges::any_of(
-      node.replicas, [&](const auto& group) { return node.exchange.is_restoring(group.first); });
+  const bool restoring = std::ranges::any_of(node.replicas, [&](const auto& group) {
+    return node.has_replica(group.first) && node.exchange.is_restoring(group.first);
+  });
   line(out, "loading", restoring ? 1 : 0);
   append_store(out, node.storage.stats(), node.storage.disk_low());
   const SaveStatus& save = node.save;
@@ -282,13 +291,16 @@ inline NodeStatus status_of(const NodeParts& node) {
     group.has_forgotten = raft.has_forgotten();
     group.restoring = node.exchange.is_restoring(id);
     group.digests = id == kSystemGroup ? node.cluster.digests() : node.shards[id].digests();
+    if (id >= kFirstOfManyShards && raft.is_leader()) group.usage = usage_of(node, id);
   }
+  node.cluster.placement().add_to(status);
   return status;
 }
 
 // ---- Metrics ------------------------------------------------------------------------------------
 
 inline ShardUsage usage_of(const NodeParts& node, GroupId shard) {
+  if (!node.has_replica(shard)) return node.cluster.placement().reported_usage(shard);
   const auto state = detail::read_state(node.storage.cached(shard), kDataStateKey);
   return {state ? state->key_count : 0, node.storage.size_bytes(shard),
           node.shards[shard].entries_per_sec()};
@@ -363,8 +375,8 @@ inline std::string missing_members(const ClusterMember& cluster) {
 inline std::string waits_for(const NodeParts& node) {
   const ClusterMember& cluster = node.cluster;
   if (cluster.is_joining()) return "the node at " + node.storage.identity().origin.join_addr;
-  const auto lacks_leader = [](const auto& group) {
-    return group.second->raft().leader() == NodeId{};
+  const auto lacks_leader = [&](const auto& group) {
+    return cluster.placement().leader(group.first) == NodeId{};
   };
   if (std::ranges::any_of(node.replicas, lacks_leader)) {
     const std::string missing = missing_members(cluster);
@@ -375,7 +387,7 @@ inline std::string waits_for(const NodeParts& node) {
   const bool is_new = state ? *state == MemberState::kJoining && node.config.cluster.auto_promote
                             : node.storage.identity().origin.joins();
   const bool is_behind = std::ranges::any_of(node.replicas, [&](const auto& group) {
-    return !why_not_serving(node, *group.second).empty();
+    return node.has_replica(group.first) && !why_not_serving(node, *group.second).empty();
   });
   const std::string leader =
       "node " + std::to_string(node.shards[kFirstDataGroup].raft().leader().value);
@@ -390,6 +402,7 @@ inline NodeMetrics metrics_of(const NodeParts& node) {
   metrics.shards_with_leader =
       static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::is_led));
   for (const auto& [id, replica] : node.replicas) {
+    if (!node.has_replica(id)) continue;
     metrics.groups.push_back(group_metrics(node, *replica));
     // A shard without a leader would make every node unready, although the others can be served.
     const bool is_leaderless = replica->raft().leader() == NodeId{};
@@ -455,7 +468,7 @@ inline std::string refusal_text(const NodeParts& node, GroupId group, std::optio
     case Refusal::kRequestTooLarge:
       return "ERR request too large to be forwarded to the leader; nothing was done";
     case Refusal::kNoQuorum:
-      if (!node.cluster.reaches_majority(*node.replicas.at(group))) {
+      if (!node.has_replica(group) || !node.cluster.reaches_majority(*node.replicas.at(group))) {
         return "NOQUORUM a majority of the nodes can't be reached; nothing was done";
       }
       if (!node.cluster.may_vote()) return node.cluster.not_voting_text();
@@ -463,10 +476,10 @@ inline std::string refusal_text(const NodeParts& node, GroupId group, std::optio
     case Refusal::kNotLeader:
       break;
   }
-  const NodeId leader = node.replicas.at(group)->raft().leader();
+  const NodeId leader = node.cluster.placement().leader(group);
   std::string moved = slot ? moved_text(node, *slot, leader, by_tls) : "";
   if (!moved.empty()) return moved;
-  if (node.exchange.is_restoring(group)) {
+  if (node.has_replica(group) && node.exchange.is_restoring(group)) {
     return "LOADING this node is restoring a snapshot and does not know the leader";
   }
   return "CLUSTERDOWN no leader, election in progress";

@@ -57,6 +57,9 @@ class LocalNode : public ReplicatedStore {
   // True once when some requests that have waited for their group can continue.
   [[nodiscard]] virtual bool end_write_pause() = 0;
 
+  // It must outlive the node's requests. Until this is called, such reads are refused.
+  virtual void set_distant_reader(DistantReader* reader) = 0;
+
   // ---- publish/subscribe
   [[nodiscard]] virtual Publishing& publishing() = 0;
   // Which keyspace notifications this node's subscribers get.

@@ -13,6 +13,7 @@
 #include <functional>
 #include <memory>
 #include <optional>
+#include <span>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -43,10 +44,8 @@ class Shard {
     const NodeClock& clock;
     // Runs `work` on the loop. Any thread.
     std::function<void(std::function<void()>)> post;
-    // A keyspace notification, or the message of a script, for the subscribers of this node.
-    std::function<void(GroupId group, const KeyEvent& event, bool is_sharded,
-                       std::string_view channel, std::string_view text)>
-        notify = {};
+    // Keyspace notifications and messages of scripts, of entries that were applied.
+    std::function<void(GroupId, std::span<const KeyEvent>)> notify;
   };
 
   // `max_steps`: the limit for the entries that this node appends as the leader.
@@ -64,7 +63,9 @@ class Shard {
 
   // ---- starting: restore() first, then start(), then any other function
   [[nodiscard]] Result<raft::Restored> restore() {
-    return environment_.storage.restore(id_, machine_);
+    Result<raft::Restored> restored = environment_.storage.restore(id_, machine_);
+    if (restored) restored->is_empty = machine_.was_dropped();
+    return restored;
   }
   void start(const raft::Config& config, raft::Restored restored, std::uint64_t request_timeout_ms,
              const Replica::Environment& environment) {
@@ -75,6 +76,7 @@ class Shard {
     measured_index_ = raft().last_applied();
   }
   void set_key_event_classes(KeyEventClasses classes) { machine_.set_event_classes(classes); }
+  [[nodiscard]] KeyEventClasses key_event_classes() const { return machine_.event_classes(); }
 
   [[nodiscard]] GroupId id() const { return id_; }
   [[nodiscard]] Replica& replica() { return *replica_; }
@@ -157,13 +159,8 @@ class Shard {
 
   // After a restart, entries of the old log may be applied a second time. They are not reported.
   void report(const std::vector<KeyEvent>& events) const {
-    if (!environment_.notify) return;
-    for (const KeyEvent& event : events) {
-      if (event.index <= last_restored_) continue;
-      visit_notifications(event, machine_.event_classes(), [&](const auto&... message) {
-        environment_.notify(id_, event, message...);
-      });
-    }
+    const auto first = std::ranges::upper_bound(events, last_restored_, {}, &KeyEvent::index);
+    environment_.notify(id_, {first, events.end()});
   }
   void measure_load() {
     const std::uint64_t passed_ms = environment_.clock.now_ms() - measured_at_ms_;

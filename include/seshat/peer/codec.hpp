@@ -69,6 +69,7 @@ void describe(auto& field, Is<Hello> auto& hello) {
   field(15, hello.log_is_empty);
   field(16, hello.http_addr, kMaxAddr);
   field(17, hello.shards);
+  field(18, hello.zone, kMaxAddr);
 }
 
 void describe(auto& field, Is<HelloReply> auto& reply) {
@@ -82,6 +83,12 @@ void describe(auto& field, Is<StateDigest> auto& digest) {
   field(1, digest.first);
   field(2, digest.last);
   field.fixed(3, digest.hash);
+}
+
+void describe(auto& field, Is<ShardUsage> auto& usage) {
+  field(1, usage.keys);
+  field(2, usage.size_bytes);
+  field(3, usage.writes_per_sec);
 }
 
 void describe(auto& field, Is<GroupStatus> auto& status) {
@@ -98,6 +105,11 @@ void describe(auto& field, Is<GroupStatus> auto& status) {
   field(11, status.restoring);
   field(12, status.digests, kMaxIds);
   field(13, status.has_forgotten);
+  field(14, status.members);
+  field(15, status.usage);
+  field(16, status.lacks_replica);
+  field(17, status.wants_gained_keys);
+  field(18, status.wants_changed_keys);
 }
 
 void describe(auto& field, Is<NodeStatus> auto& status) {
@@ -115,6 +127,7 @@ void describe(auto& field, Is<ForwardedRequest> auto& request) {
   field(4, request.after_id);
   field(5, request.term);
   field(6, request.steps_from_us);
+  field(7, request.is_question);
 }
 
 void describe(auto& field, Is<TraceStep> auto& step) {
@@ -241,6 +254,7 @@ struct MessageNumbers {
   std::uint32_t held_us = 0;
   std::uint32_t sync_us = 0;
   Index catch_up_index;
+  bool is_empty = false;
 };
 
 // Written: std::span<const raft::Entry> and a pointer. Read: a vector and a configuration.
@@ -279,6 +293,7 @@ void describe(auto& field, Message& message) {
   field(20, numbers.held_us);
   field(21, numbers.sync_us);
   field(22, numbers.catch_up_index);
+  field(23, numbers.is_empty);
 }
 
 namespace detail {
@@ -324,6 +339,7 @@ inline void fill(WrittenMessage& out, const raft::AppendEntriesReply& body) {
   out.numbers.conflict_index = body.conflict_index;
   out.numbers.held_us = body.times.held_us;
   out.numbers.sync_us = body.times.sync_us;
+  out.numbers.is_empty = body.is_empty;
 }
 
 inline void fill(WrittenMessage& out, const raft::TimeoutNow&) {
@@ -358,6 +374,7 @@ inline raft::AppendEntriesReply append_reply_of(const MessageNumbers& in) {
   reply.conflict_index = in.conflict_index;
   reply.conflict_term = in.log_term;
   reply.times = {in.held_us, in.sync_us};
+  reply.is_empty = in.is_empty;
   return reply;
 }
 
@@ -461,7 +478,7 @@ inline Result<Frame> decode_frame(std::string_view bytes) {
   }
   // Kinds that only newer nodes know are skipped.
   std::erase_if(frame.published,
-                [](const PublishedPart& part) { return part.kind > PublishedKind::kAnswer; });
+                [](const PublishedPart& part) { return part.kind > PublishedKind::kShardReport; });
   return frame;
 }
 

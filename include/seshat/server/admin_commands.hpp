@@ -73,7 +73,7 @@ inline void members(const LocalCall& call) {
   resp::Writer reply = call.reply();
   reply.array(cluster.members.size());
   for (const MemberStatus& member : cluster.members) {
-    reply.map(10);
+    reply.map(11);
     reply.field("id", member.info.id.value);
     reply.field("addr", member.info.addr);
     reply.field("client-addr", member.info.client_addr);
@@ -84,6 +84,7 @@ inline void members(const LocalCall& call) {
     reply.field("max-operation-version", member.info.max_operation_version);
     detail::truth(reply, "connected", member.connected);
     detail::truth(reply, "self", member.is_self);
+    reply.field("zone", member.info.zone);
   }
 }
 
@@ -174,7 +175,7 @@ inline void write_row(const StatusRow& row, resp::Writer& reply) {
 
 }  // namespace detail
 
-// All groups of all members, sorted by node and then by group.
+// All replicas of all members, sorted by node and then by group.
 inline std::vector<StatusRow> status_rows(const ClusterStatus& cluster) {
   std::map<GroupId, Index> commits;
   for (const MemberStatus& member : cluster.members) {
@@ -188,7 +189,8 @@ inline std::vector<StatusRow> status_rows(const ClusterStatus& cluster) {
   for (const MemberStatus& member : cluster.members) {
     if (member.info.state == MemberState::kRemoved) continue;
     for (const auto& [group, commit] : commits) {
-      rows.push_back(detail::row_of(member, group, commit));
+      const StatusRow row = detail::row_of(member, group, commit);
+      if (!row.status || !row.status->lacks_replica || row.status->restoring) rows.push_back(row);
     }
   }
   return rows;
@@ -207,7 +209,7 @@ inline void status(const LocalCall& call) {
 // ---- SHARDS, FORWARD ----------------------------------------------------------------------------
 
 // Replies with an array of maps, one for each shard. Keys, bytes and writes are those of the
-// replica on this node.
+// replica on this node, or else of the leader.
 inline void shards(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const auto known = [](NodeId node) {
@@ -217,7 +219,7 @@ inline void shards(const LocalCall& call) {
   reply.array(topology.shards.size());
   for (const ClusterShard& shard : topology.shards) {
     const ShardUsage usage = call.server.usage_of(shard.id);
-    reply.map(10);
+    reply.map(11);
     reply.field("shard", shard.id.value);
     reply.field("first-slot", shard.slots.front().first);
     reply.field("last-slot", shard.slots.back().last);
@@ -233,6 +235,9 @@ inline void shards(const LocalCall& call) {
     reply.bulk("replicas");
     reply.array(shard.replicas.size());
     for (const NodeId node : shard.replicas) reply.integer(node.value);
+    reply.bulk("wanted-replicas");
+    reply.array(shard.wanted_replicas.size());
+    for (const NodeId node : shard.wanted_replicas) reply.integer(node.value);
     reply.field("keys", usage.keys);
     reply.field("bytes", usage.size_bytes);
     reply.field("writes-per-sec", usage.writes_per_sec);

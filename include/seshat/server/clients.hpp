@@ -54,6 +54,7 @@
 #include "seshat/server/connection.hpp"
 #include "seshat/server/connection_commands.hpp"
 #include "seshat/server/control.hpp"
+#include "seshat/server/distant_reads.hpp"
 #include "seshat/server/event_loop.hpp"
 #include "seshat/server/in_process.hpp"
 #include "seshat/server/invalidations.hpp"
@@ -92,6 +93,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   void execute(std::string requests, InProcessClients::Answer answer) {
     in_process_.execute(std::move(requests), resp_limits_, std::move(answer));
   }
+  [[nodiscard]] DistantReader& distant_reader() { return distant_reads_; }
   void serve_sockets() { threads_.serve_sockets(); }
   // Executes the remaining requests and sends replies.
   void serve();
@@ -311,6 +313,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   std::deque<std::pair<std::uint64_t, std::uint64_t>> handshakes_;  // when due, and the client's id
 
   InProcessClients in_process_{*this};
+  DistantReads distant_reads_{*this};
   BlockedClients blocked_;
   Invalidations invalidations_{environment_.control.tracked_keys, *this};
   std::optional<std::uint64_t> blocked_due_ms_;  // when blocked_timer_ fires
@@ -565,6 +568,7 @@ inline void Clients::serve() {
   invalidations_.serve(environment_.store);
   if (std::exchange(environment_.control.tracked_keys.awaits_reports, false)) resume_paused();
   in_process_.serve();
+  distant_reads_.forget_answered();
   std::swap(queue_, serving_);
   for (const ClientPtr& client : serving_) serve(client);
   serving_.clear();

@@ -250,7 +250,22 @@ class LiveEvents final : private EventSink {
       nodes += '}';
     }
     EventLine line = this->line(EventKind::kCluster);
-    write(EventKind::kCluster, line.add_json("nodes", nodes + "]").finish());
+    line.add_json("nodes", nodes + "]");
+    if (topology.shards.size() > 1) line.add_json("shards", shards_json(topology));
+    write(EventKind::kCluster, line.finish());
+  }
+  [[nodiscard]] static std::string shards_json(const Topology& topology) {
+    std::string json;
+    for (const ClusterShard& shard : topology.shards) {
+      std::string replicas;
+      for (const NodeId node : shard.replicas) {
+        replicas += (replicas.empty() ? "" : ",") + std::to_string(node.value);
+      }
+      json += (json.empty() ? "[{\"shard\":" : ",{\"shard\":") + std::to_string(shard.id.value) +
+              ",\"leader\":" + std::to_string(shard.is_led ? shard.leader.value : 0) +
+              ",\"replicas\":[" + replicas + "]}";
+    }
+    return json + "]";
   }
   void write_figures(std::uint64_t passed_ms) {
     const Totals before = std::exchange(totals_, totals());

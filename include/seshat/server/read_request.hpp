@@ -2,7 +2,8 @@
 //
 //   run() ──> this node may serve reads, and the rows are in memory ──> reply at once
 //         └─> ReadRequest: wait for Raft ──> memory ──> the disk (other threads) ──> reply
-//                                               └── a key is about to expire: a log entry first
+//                  │                            └── a key is about to expire: a log entry first
+//                  └── this node has no replica: the leader reads (server/distant_reads.hpp)
 //
 // Guarantees: A read sees the earlier writes of its connection. Connection makes sure that it does
 //             not see later ones.
@@ -23,6 +24,7 @@
 
 #include "seshat/base/budget.hpp"
 #include "seshat/cluster/replica.hpp"
+#include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/kv/applied_reports.hpp"
@@ -33,6 +35,46 @@
 #include "seshat/server/requests.hpp"
 
 namespace seshat {
+
+// A read that a node without a replica sends to the leader.
+struct DistantRead {
+  std::string command;  // its full name
+  std::vector<std::string> args;
+  bool is_resp3 = false;
+  std::uint32_t database = 0;
+  Slot slot = 0;
+  KeyScope scope;
+  std::string permissions;  // for scripts
+  bool may_wait = false;
+  bool has_waited = false;
+};
+// An empty reply: a read that may wait has found nothing, and has `args` from now on.
+struct DistantReply {
+  std::string reply;
+  std::vector<std::string> args;
+};
+
+namespace codec {
+
+void describe(auto& field, Is<DistantRead> auto& read) {
+  field(1, read.command);
+  field(2, read.args);
+  field(3, read.is_resp3);
+  field(4, read.database);
+  field(5, read.slot);
+  field(6, read.scope.kind);
+  field(7, read.scope.slot);
+  field(8, read.permissions);
+  field(9, read.may_wait);
+  field(10, read.has_waited);
+}
+
+void describe(auto& field, Is<DistantReply> auto& answer) {
+  field(1, answer.reply);
+  field(2, answer.args);
+}
+
+}  // namespace codec
 
 // Executes the reads of one connection.
 class Reads {
@@ -72,6 +114,7 @@ class ReadRequest : public Request {
 
   // As in Redis, a follower answers DBSIZE without READONLY. It asks the leader how far it must be.
   void wait_until_readable() {
+    if (replica_number() == 0) return ask_leader();
     const bool reads_here =
         requests.session.read_only || (command != nullptr && command->name == "dbsize");
     requests.host.store().read(route.group, requests.last_write(route.group), reads_here, *this);
@@ -90,8 +133,10 @@ class ReadRequest : public Request {
   void wait_for_time(OperationType type = OperationType::kTime);
 
   // ---- Request
-  void done(const Outcome& /*of_wait_for_time*/) override {
-    requests.is_disconnected ? requests.finish(*this) : wait_until_readable();
+  // Of wait_for_time() or ask_leader().
+  void done(const Outcome& outcome) override {
+    if (requests.is_disconnected) return requests.finish(*this);
+    std::exchange(asks_leader_, false) ? take_reply(outcome.reply) : wait_until_readable();
   }
   void readable() override;
   void failed(Refusal refusal) override;
@@ -104,6 +149,11 @@ class ReadRequest : public Request {
 
   [[nodiscard]] bool is_watch() const { return command->kind == CommandKind::kWatch; }
   [[nodiscard]] Budget budget_for(View view) const;
+  [[nodiscard]] std::uint64_t replica_number() const {
+    return requests.host.store().replica_number(route.group);
+  }
+  void ask_leader();
+  void take_reply(std::string_view answer);
   // The reply is complete, but it may be empty.
   void reply_found() {
     if (is_watch() && begin_keeping_removals()) return;
@@ -129,6 +179,8 @@ class ReadRequest : public Request {
 
   Reads& reads_;
   std::vector<std::string> next_args_;  // see ReadCall
+  std::uint64_t replica_ = 0;           // that is being read from disk
+  bool asks_leader_ = false;
 };
 
 // =================================================================================================
@@ -294,6 +346,7 @@ inline const DatabaseNumbers& Reads::databases(GroupId group) {
 
 inline void ReadRequest::readable() {
   if (requests.is_disconnected) return requests.finish(*this);
+  if (replica_number() == 0) return ask_leader();
   if (!requests.host.has_memory()) {
     return requests.host.store().post([this] { wait_until_readable(); });
   }
@@ -327,8 +380,11 @@ inline Budget ReadRequest::budget_for(View view) const {
 // A large collection that always changes during the read is read again from a snapshot.
 //
 // If FLUSHDB or SWAPDB came in between, or a snapshot was installed, the request begins again. Its
-// map was chosen after `version`, so no change is missed. Scans find their rows by themselves.
+// map was chosen after `version`, so no change is missed. Scans find their rows by themselves. It also
+// begins again if the replica was moved away, because it may have read the empty one.
 inline void ReadRequest::read_from_disk(View view) {
+  if (replica_number() == 0) return ask_leader();
+  if (replica_ == 0) replica_ = replica_number();
   requests.note(*this, RequestEvent::Kind::kReadDisk);
   ReplicatedStore& store = requests.host.store();
   const bool is_scan = command->kind == CommandKind::kScan;
@@ -376,6 +432,10 @@ inline void ReadRequest::read_from_disk(View view) {
       to.error(limited.is_exceeded() ? kv::kReadTooLarge : "ERR storage failure");
     }
     store.post([this, hits = scratch.hits, misses = scratch.misses] {
+      if (std::exchange(replica_, 0) != replica_number()) {
+        reply.clear();
+        return wait_until_readable();
+      }
       requests.host.control().stats.keyspace_hits += hits;
       requests.host.control().stats.keyspace_misses += misses;
       reply_found();
@@ -399,7 +459,32 @@ inline void ReadRequest::wait_for_time(OperationType type) {
   (void)requests.host.store().propose(route.group, std::move(operation), *this);
 }
 
+inline void ReadRequest::ask_leader() {
+  std::string question;
+  codec::append(question,
+                DistantRead{std::string(command->name), args, protocol == resp::Protocol::kResp3,
+                            route.database, route.slot, route.scope,
+                            std::string(command->has(kScripting) ? requests.permissions() : ""),
+                            may_wait(), has_waited()});
+  asks_leader_ = true;
+  requests.host.store().ask_leader(route.group, requests.last_write(route.group),
+                                   std::move(question), *this);
+}
+
+inline void ReadRequest::take_reply(std::string_view answer) {
+  DistantReply taken;
+  if (!codec::read(answer, taken)) return failed(Refusal::kNotLeader);
+  if (!taken.reply.empty()) {
+    reply = std::move(taken.reply);
+    return reply_found();
+  }
+  if (!may_wait() || !arity_fits(*command, taken.args.size())) return failed(Refusal::kNotLeader);
+  args = std::move(taken.args);
+  begin_waiting();
+}
+
 inline void ReadRequest::failed(Refusal refusal) {
+  asks_leader_ = false;
   // The entry that a read waited for changes no key, so its outcome does not matter.
   if (refusal == Refusal::kUnknown) refusal = Refusal::kNotLeader;
   if (keep_waiting(refusal)) return;

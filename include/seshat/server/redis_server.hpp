@@ -424,6 +424,7 @@ inline Result<void> RedisServer::open() {
   clients_.emplace(Clients::Environment{loop_, *node_, *this, credentials_, logger_}, config_);
   use_settings();
   node_->publishing().set_subscribers(this);
+  node_->set_distant_reader(&clients_->distant_reader());
   master_names = config_.client.master_names;
   hides_cluster = config_.client.on_follower == Config::OnFollower::kAuto;
   for (const std::string_view name : split(master_names, ", ")) {

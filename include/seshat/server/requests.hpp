@@ -376,7 +376,8 @@ class Requests {
   }
   // For scripts; see Operation.
   [[nodiscard]] std::string_view permissions() const {
-    return session.permissions ? std::string_view(session.permissions->text()) : "";
+    return session.permissions ? std::string_view(session.permissions->text())
+                               : distant_permissions;
   }
 
   ConnectionHost& host;
@@ -389,7 +390,8 @@ class Requests {
   // Transactions that change the session for later requests, as SELECT does, and changes of users.
   std::size_t selects_under_way = 0;
   SlowWrites slow_writes;
-  Request* blocked = nullptr;  // waits for keys, or may begin to
+  std::string_view distant_permissions;  // of a client of another node
+  Request* blocked = nullptr;            // waits for keys, or may begin to
   bool has_input_ended = false;
   bool is_disconnected = false;
 
@@ -505,7 +507,8 @@ class WaitingRequest final : public Type, private BlockedRequest {
   }
   [[nodiscard]] std::uint64_t client_id() const override { return requests.session.id; }
   [[nodiscard]] bool must_leave() const override {
-    const bool reads_here = this->is_read() && requests.session.read_only;
+    const bool reads_here = this->is_read() && requests.session.read_only &&
+                            requests.host.store().replica_number(route.group) != 0;
     return !reads_here && !route.is_forwarded &&
            requests.host.store().redirects(route.group, requests.session.follows_moved);
   }

@@ -47,6 +47,7 @@ class Recovery {
   // `options`: with `data_dir`, and the disk of a test. The rest is set here.
   [[nodiscard]] static Result<StoppedNode> examine(StoreOptions options);
   [[nodiscard]] static Result<StoppedNode> recover(const StoreOptions& options);
+  [[nodiscard]] static Result<StoppedNode> recover_shards(StoreOptions options);
 
  private:
   struct DataGroup {
@@ -97,7 +98,10 @@ class Recovery {
     return last_ms;
   }
 
+  [[nodiscard]] bool is_stuck(const raft::Configuration& members) const;
+
   [[nodiscard]] Result<void> found_cluster();
+  [[nodiscard]] Result<void> write(rocksdb::WriteBatch& batch, rocksdb::Status status);
   [[nodiscard]] rocksdb::Status add_identity(rocksdb::WriteBatch& batch) {
     const ClusterMembership next = new_membership();
     identity_.cluster_id = next.cluster_id;
@@ -159,6 +163,7 @@ inline Result<StoppedNode> Recovery::recover(const StoreOptions& options) {
   Result<StoppedNode> before = examine(options);
   if (!before || before->is_only_voter) return before;
   if (!before->has_data()) return Error{before->data_dir + std::string(kNothingToRecover)};
+  if (!before->missing_shards.empty()) return Error{before->data_dir + std::string(kLacksShards)};
   StoreOptions writable = options;
   writable.node_id = before->identity.id;
   writable.groups = {kSystemGroup, kFirstDataGroup};
@@ -166,6 +171,28 @@ inline Result<StoppedNode> Recovery::recover(const StoreOptions& options) {
   Recovery recovery(std::move(writable));
   if (Result<void> loaded = recovery.load(); !loaded) return loaded.error();
   if (Result<void> founded = recovery.found_cluster(); !founded) return founded.error();
+  return recovery.contents();
+}
+
+inline Result<StoppedNode> Recovery::recover_shards(StoreOptions options) {
+  Result<StoppedNode> before = examine(options);
+  if (!before || before->stuck_shards.empty()) return before;
+  options.node_id = before->identity.id;
+  options.groups = {kSystemGroup, kFirstDataGroup};
+  options.block_cache_size_bytes = 8 << 20;
+  Recovery recovery(std::move(options));
+  if (Result<void> loaded = recovery.load(); !loaded) return loaded.error();
+  rocksdb::WriteBatch batch;
+  rocksdb::Status status;
+  for (StoreGroup& group : recovery.groups_) {
+    const bool is_stuck = std::ranges::count(before->stuck_shards, group.id) != 0;
+    if (!status.ok() || !is_stuck) continue;
+    // The other nodes may have heard of terms that this one has missed.
+    constexpr std::uint64_t kMostMissedTerms = 1'000'000;
+    recovery.data_.at(group.id).log.hard_state.term.value += kMostMissedTerms;
+    status = recovery.add_data_group(group, batch);
+  }
+  if (Result<void> written = recovery.write(batch, status); !written) return written.error();
   return recovery.contents();
 }
 
@@ -183,6 +210,10 @@ inline StoppedNode Recovery::contents() const {
     node.was_learner =
         node.was_learner || (!members.voters.empty() && !members.is_voter(identity_.id));
     const Index last = recovery_detail::last_index(log);
+    const bool is_missing = data.state.is_dropped || last == Index{};
+    if (id >= kFirstOfManyShards && is_missing) node.missing_shards.push_back(id);
+    if (id >= kFirstOfManyShards && !is_missing && is_stuck(members))
+      node.stuck_shards.push_back(id);
     node.last.value += last.value;
     node.last_term = std::max(node.last_term, recovery_detail::last_term(log));
     node.applied.value += log.applied_index.value;
@@ -192,6 +223,19 @@ inline StoppedNode Recovery::contents() const {
     node.last_write_ms = std::max(node.last_write_ms, last_write_ms(data));
   }
   return node;
+}
+
+// Another survivor, even a learner, may have applied entries that this node lacks.
+inline bool Recovery::is_stuck(const raft::Configuration& members) const {
+  if (!shard_map_ || !members.is_voter(identity_.id)) return false;
+  const auto is_lost = [this](NodeId node) {
+    return node != identity_.id && std::ranges::count(shard_map_->leaving, node) != 0;
+  };
+  const auto is_lost_or_self = [&](NodeId node) { return node == identity_.id || is_lost(node); };
+  return std::ranges::all_of(members.voters, is_lost_or_self) &&
+         std::ranges::all_of(members.outgoing, is_lost_or_self) &&
+         std::ranges::all_of(members.learners, is_lost) &&
+         std::ranges::any_of(members.voters, is_lost);
 }
 
 inline bool Recovery::is_only_voter() const {
@@ -229,6 +273,10 @@ inline Result<void> Recovery::found_cluster() {
   for (StoreGroup& group : groups_) {
     if (status.ok() && group.id != kSystemGroup) status = add_data_group(group, batch);
   }
+  return write(batch, status);
+}
+
+inline Result<void> Recovery::write(rocksdb::WriteBatch& batch, rocksdb::Status status) {
   rocksdb::WriteOptions synced;
   synced.sync = true;
   if (status.ok()) status = database_.write(synced, batch);
@@ -280,6 +328,7 @@ inline rocksdb::Status Recovery::add_system_group(rocksdb::WriteBatch& batch) {
   put(kSystemStateKey, codec::encode(system_state_));
   put(kMembershipKey, codec::encode(*membership_));
   if (shard_map_) {
+    shard_map_->leaving.clear();
     for (ShardInfo& shard : shard_map_->shards) {
       shard.replicas = {identity_.id};
       if (shard.preferred_leader != NodeId{}) shard.preferred_leader = identity_.id;
@@ -318,11 +367,11 @@ Result<StoppedNode> examine_stopped_node(const std::string& data_dir) {
 }
 
 template <class>
-Result<StoppedNode> recover_stopped_node(const std::string& data_dir) {
+Result<StoppedNode> recover_stopped_node(const std::string& data_dir, bool only_shards) {
   StoreOptions options;
   options.data_dir = data_dir;
   options.max_open_files = file_shares(Config()).store;
-  return Recovery::recover(options);
+  return only_shards ? Recovery::recover_shards(options) : Recovery::recover(options);
 }
 
 }  // namespace seshat

@@ -16,6 +16,7 @@
 #include <cstdint>
 #include <string>
 #include <string_view>
+#include <vector>
 
 #include "seshat/base/result.hpp"
 #include "seshat/format/records.hpp"
@@ -31,6 +32,11 @@ struct StoppedNode {
   bool is_only_voter = false;
   // It had no vote, so it may lack more than a voter.
   bool was_learner = false;
+
+  // It has no replica of these, so it can't be the only member of a cluster.
+  std::vector<GroupId> missing_shards = {};
+  // All other members of these were asked to leave.
+  std::vector<GroupId> stuck_shards = {};
 
   // The log of the data. With many shards: the sums of their indexes, and the highest term.
   Index applied;    // up to here, its effects are in the data on disk
@@ -49,18 +55,25 @@ template <class = void>
 [[nodiscard]] Result<StoppedNode> examine_stopped_node(const std::string& data_dir);
 
 // Can be repeated after a crash at any moment. Returns the new state. Changes nothing if
-// `is_only_voter`.
+// `is_only_voter`. `only_shards`: the node stays in its cluster, and becomes the only voter of its
+// `stuck_shards`.
 template <class = void>
-[[nodiscard]] Result<StoppedNode> recover_stopped_node(const std::string& data_dir);
+[[nodiscard]] Result<StoppedNode> recover_stopped_node(const std::string& data_dir,
+                                                       bool only_shards = false);
 
 // Follows the path of a directory without data.
 inline constexpr std::string_view kNothingToRecover =
     " contains nothing to recover, because this node never received any data. Use the directory of "
     "another node, or restore a backup";
 
+inline constexpr std::string_view kLacksShards =
+    " has replicas of only some shards, so it can't become a cluster of its own. If most nodes "
+    "still "
+    "run, see seshat recover --shards. Otherwise restore a backup";
+
 #ifdef SESHAT_SEPARATE_UNITS  // src/units/storage.cpp compiles them
 extern template Result<StoppedNode> examine_stopped_node<>(const std::string&);
-extern template Result<StoppedNode> recover_stopped_node<>(const std::string&);
+extern template Result<StoppedNode> recover_stopped_node<>(const std::string&, bool);
 #endif
 
 }  // namespace seshat

@@ -18,7 +18,8 @@ Ids spread(const Ids& preferred, const Ids& voters) {
   for (std::size_t i = 0; i < shards.size(); ++i) shards[i].preferred_leader = NodeId{preferred[i]};
   std::vector<NodeId> nodes;
   for (const std::uint64_t voter : voters) nodes.push_back(NodeId{voter});
-  spread_leaders(shards, nodes);
+  for (ShardInfo& shard : shards) shard.replicas = nodes;
+  spread_leaders(shards);
   Ids result;
   for (const ShardInfo& shard : shards) result.push_back(shard.preferred_leader.value);
   return result;

@@ -186,6 +186,7 @@ inline bool encode_members(pb_ostream_t* stream, const pb_field_t* field, void* 
     copy_text(info.client_addr, out.value.client_addr);
     out.value.client_tls_port = info.client_tls_port;
     copy_text(info.http_addr, out.value.http_addr);
+    copy_text(info.zone, out.value.zone);
     out.value.state = static_cast<seshat_proto_MemberState>(info.state);
     out.value.joined_at = info.joined_at_ms;
     out.value.promoted_at = info.promoted_at_ms;
@@ -214,6 +215,7 @@ inline bool decode_members(pb_istream_t* stream, const pb_field_t*, void** arg) 
   info.client_addr = in.value.client_addr;
   info.client_tls_port = static_cast<std::uint16_t>(in.value.client_tls_port);
   info.http_addr = in.value.http_addr;
+  info.zone = in.value.zone;
   info.state = static_cast<MemberState>(state);
   info.joined_at_ms = in.value.joined_at;
   info.promoted_at_ms = in.value.promoted_at;
@@ -383,6 +385,7 @@ inline void fill(seshat_proto_RaftMessage& out, const raft::AppendEntriesReply& 
   out.conflict_index = body.conflict_index.value;
   out.held_us = body.times.held_us;
   out.sync_us = body.times.sync_us;
+  out.is_empty = body.is_empty;
 }
 
 inline void fill(seshat_proto_RaftMessage& out, const raft::TimeoutNow&) {
@@ -418,6 +421,7 @@ inline raft::AppendEntriesReply to_append_reply(const seshat_proto_RaftMessage& 
   reply.conflict_index = Index{in.conflict_index};
   reply.conflict_term = Term{in.log_term};
   reply.times = {in.held_us, in.sync_us};
+  reply.is_empty = in.is_empty;
   return reply;
 }
 
@@ -490,6 +494,7 @@ inline seshat_proto_Hello to_proto(const Hello& hello) {
   out.client_tls_port = hello.client_tls_port;
   copy_text(hello.http_addr, out.http_addr);
   out.shards = hello.shards;
+  copy_text(hello.zone, out.zone);
   out.to = hello.to.value;
   out.log_is_empty = hello.log_is_empty;
   return out;
@@ -514,6 +519,7 @@ inline Hello from_proto(const seshat_proto_Hello& in) {
       in.client_tls_port > 65'535 ? 0 : static_cast<std::uint16_t>(in.client_tls_port);
   hello.http_addr = in.http_addr;
   hello.shards = in.shards;
+  hello.zone = in.zone;
   hello.to = NodeId{in.to};
   hello.log_is_empty = in.log_is_empty;
   return hello;
@@ -553,6 +559,15 @@ inline bool encode_group_statuses(pb_ostream_t* stream, const pb_field_t* field,
     out.snapshot_index = status.snapshot_index.value;
     out.restoring = status.restoring;
     out.has_forgotten = status.has_forgotten;
+    out.has_members = status.members.has_value();
+    if (status.members) out.members = to_proto(*status.members);
+    out.has_usage = status.usage.has_value();
+    if (const auto& usage = status.usage) {
+      out.usage = {usage->keys, usage->size_bytes, usage->writes_per_sec};
+    }
+    out.lacks_replica = status.lacks_replica;
+    out.wants_gained_keys = status.wants_gained_keys;
+    out.wants_changed_keys = status.wants_changed_keys;
     out.digests = encoder(&encode_digests, status.digests);
     if (!pb_encode_tag_for_field(stream, field)) return false;
     if (!pb_encode_submessage(stream, seshat_proto_GroupStatus_fields, &out)) return false;
@@ -564,6 +579,8 @@ inline bool decode_group_statuses(pb_istream_t* stream, const pb_field_t*, void*
   seshat_proto_GroupStatus in = seshat_proto_GroupStatus_init_zero;
   GroupStatus status;
   in.digests = decoder(&decode_digests, status.digests);
+  raft::Configuration members;
+  in.members = configuration_decoder(members);
   if (!pb_decode(stream, seshat_proto_GroupStatus_fields, &in)) return false;
   if (number_of(in.role) > seshat_proto_RaftRole_ROLE_LEADER) return false;
   status.group = GroupId{in.group};
@@ -578,6 +595,11 @@ inline bool decode_group_statuses(pb_istream_t* stream, const pb_field_t*, void*
   status.snapshot_index = Index{in.snapshot_index};
   status.restoring = in.restoring;
   status.has_forgotten = in.has_forgotten;
+  if (in.has_members) status.members = std::move(members);
+  if (in.has_usage) status.usage = {in.usage.keys, in.usage.size_bytes, in.usage.writes_per_sec};
+  status.lacks_replica = in.lacks_replica;
+  status.wants_gained_keys = in.wants_gained_keys;
+  status.wants_changed_keys = in.wants_changed_keys;
   auto& statuses = *static_cast<std::vector<GroupStatus>*>(*arg);
   statuses.push_back(std::move(status));
   return statuses.size() <= kMaxIds;
@@ -803,6 +825,7 @@ inline std::string encoded(const MachineState& state) {
   record.removals_since = state.removals_since.value;
   record.last_creation = state.last_creation.value;
   record.creation_before_flush = state.creation_before_flush.value;
+  record.is_dropped = state.is_dropped;
   if (has_databases(state)) {
     record.databases = detail::encoder(&encode_databases, state.databases);
     record.next_database_number = state.next_database_number;
@@ -831,6 +854,7 @@ inline Result<MachineState> decode_machine_state(std::string_view bytes) {
   state.removals_since = Index{record.removals_since};
   state.last_creation = Index{record.last_creation};
   state.creation_before_flush = Index{record.creation_before_flush};
+  state.is_dropped = record.is_dropped;
   state.is_extended = record.version == 6;
   return state;
 }
@@ -880,7 +904,10 @@ inline Result<Operation> decode_operation(std::string_view bytes) {
   operation.database = record.database;
   operation.has_waited = record.has_waited;
   operation.max_script_memory_bytes = record.max_script_memory_bytes;
-  operation.scope = {static_cast<KeyScope::Kind>(record.scope),
+  if (record.scope_slot > 0xffff) {
+    return detail::undecodable("Operation", "it is incomplete or damaged");
+  }
+  operation.scope = {static_cast<KeyScope::Kind>(std::min(record.scope, 0xffU)),
                      static_cast<Slot>(record.scope_slot)};
   operation.max_steps = record.max_steps;
   operation.after_message = {NodeId{record.after_message_source}, record.after_message_number};
@@ -955,6 +982,7 @@ inline bool encode_forwarded(pb_ostream_t* stream, const pb_field_t* field, void
     out.after_id = request.after_id;
     out.term = request.term.value;
     out.steps_from_us = request.steps_from_us;
+    out.is_question = request.is_question;
     if (!pb_encode_tag_for_field(stream, field)) return false;
     if (!pb_encode_submessage(stream, seshat_proto_ForwardedRequest_fields, &out)) return false;
   }
@@ -973,6 +1001,7 @@ inline bool decode_forwarded(pb_istream_t* stream, const pb_field_t*, void** arg
   request.after_id = in.after_id;
   request.term = Term{in.term};
   request.steps_from_us = in.steps_from_us;
+  request.is_question = in.is_question;
   if (request.id == 0) return false;
   target.into.push_back(std::move(request));
   return true;
@@ -1071,7 +1100,8 @@ inline bool decode_published(pb_istream_t* stream, const pb_field_t*, void** arg
   seshat_proto_PublishedPart in = seshat_proto_PublishedPart_init_zero;
   in.part = detail::decoder(&decode_text, part);
   if (!pb_decode(stream, seshat_proto_PublishedPart_fields, &in)) return false;
-  if (in.kind > static_cast<std::uint32_t>(PublishedKind::kAnswer)) return true;  // of a newer node
+  if (in.kind > static_cast<std::uint32_t>(PublishedKind::kShardReport))
+    return true;  // of a newer node
   published.kind = static_cast<PublishedKind>(in.kind);
   published.number = in.number;
   published.channel_size_bytes = in.channel_size_bytes;
@@ -1172,6 +1202,7 @@ inline std::string encoded(const ShardMap& shard_map) {
   record.version = 1;
   record.shards = detail::encoder(&detail::encode_shards, shard_map.shards);
   record.replication_factor = shard_map.replication_factor;
+  record.leaving = detail::encoder(&detail::encode_ids, shard_map.leaving);
   std::string out;
   detail::append_message(out, seshat_proto_ShardMap_fields, &record);
   return out;
@@ -1181,6 +1212,7 @@ inline Result<ShardMap> decode_shard_map(std::string_view bytes) {
   seshat_proto_ShardMap record = seshat_proto_ShardMap_init_zero;
   ShardMap shard_map;
   record.shards = detail::decoder(&detail::decode_shards, shard_map.shards);
+  record.leaving = detail::decoder(&detail::decode_ids, shard_map.leaving);
   if (auto error = decode_record("ShardMap", bytes, seshat_proto_ShardMap_fields, record)) {
     return *error;
   }

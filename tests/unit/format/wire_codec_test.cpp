@@ -300,7 +300,8 @@ const Fields kMessage = {{1, Field::kSmall},
                          {17, Field::kMessage, &kConfiguration},
                          {18, Field::kNumber},
                          {19, Field::kBool},
-                         {22, Field::kNumber}};
+                         {22, Field::kNumber},
+                         {23, Field::kBool}};
 const Fields kHello = {{1, Field::kNumber32}, {2, Field::kBytes},    {3, Field::kFixed},
                        {4, Field::kNumber},   {5, Field::kNumber},   {6, Field::kBool},
                        {7, Field::kBytes},    {8, Field::kNumber32}, {12, Field::kNumber},
@@ -308,12 +309,24 @@ const Fields kHello = {{1, Field::kNumber32}, {2, Field::kBytes},    {3, Field::
 const Fields kHelloReply = {
     {1, Field::kBool}, {2, Field::kBytes}, {3, Field::kMessage, &kHello}, {4, Field::kBool}};
 const Fields kDigest = {{1, Field::kNumber}, {2, Field::kNumber}, {3, Field::kFixed}};
-const Fields kGroup = {{1, Field::kNumber}, {2, Field::kSmall}, {3, Field::kNumber},
-                       {9, Field::kNumber}, {11, Field::kBool}, {12, Field::kMessage, &kDigest},
-                       {13, Field::kBool}};
-const Fields kStatus = {{1, Field::kBool}, {2, Field::kBytes}, {3, Field::kMessage, &kGroup}};
+const Fields kUsage = {{1, Field::kNumber}, {2, Field::kNumber}, {3, Field::kNumber}};
+const Fields kGroup = {{1, Field::kNumber},
+                       {2, Field::kSmall},
+                       {3, Field::kNumber},
+                       {9, Field::kNumber},
+                       {11, Field::kBool},
+                       {12, Field::kMessage, &kDigest},
+                       {13, Field::kBool},
+                       {14, Field::kMessage, &kConfiguration},
+                       {15, Field::kMessage, &kUsage},
+                       {16, Field::kBool},
+                       {17, Field::kBool},
+                       {18, Field::kBool}};
+const Fields kStatus = {
+    {1, Field::kBool}, {2, Field::kBytes}, {3, Field::kMessage, &kGroup}, {5, Field::kBool}};
 const Fields kForwarded = {{1, Field::kNumber}, {2, Field::kNumber}, {3, Field::kBytes},
-                           {4, Field::kNumber}, {5, Field::kNumber}, {6, Field::kNumber32}};
+                           {4, Field::kNumber}, {5, Field::kNumber}, {6, Field::kNumber32},
+                           {7, Field::kBool}};
 const Fields kStep = {{1, Field::kBytes},
                       {2, Field::kNumber},
                       {3, Field::kNumber32},

@@ -408,7 +408,7 @@ TEST_CASE("a transaction is read as it was written, and nothing else is", "[tran
   }
   CHECK_FALSE(read_transaction(Words{"x"}));
   CHECK_FALSE(read_transaction(Words{"0", "0", "99999999999999999999"}));
-  CHECK_FALSE(read_transaction(Words{"0", "16", "1", "dbsize"}));
+  CHECK_FALSE(read_transaction(Words{"0", "1024", "1", "dbsize"}));
 }
 
 // ---- What a transaction, and a batch, may take

@@ -106,8 +106,8 @@ struct Host {
   backup::Info info;
   Backups backups{
       {*node, clock, [this](std::function<void()> work) { loop.post(std::move(work)); },
-       [this](Waiter& waiter) { refusal ? waiter.failed(*refusal) : waiter.readable(); },
-       [](Refusal) { return std::string("CLUSTERDOWN no leader"); },
+       [this](GroupId, Waiter& waiter) { refusal ? waiter.failed(*refusal) : waiter.readable(); },
+       [](GroupId, Refusal) { return std::string("CLUSTERDOWN no leader"); },
        [] { return std::string("cluster"); }}};
 };
 

@@ -385,8 +385,8 @@ TEST_CASE("a shard whose log is full delays only its own writes", "[connection]"
 TEST_CASE("FLUSHALL is answered after the last shard", "[connection]") {
   Client client(ShardLayout(2));
   client.send("FLUSHALL\r\nPING\r\n");
-  REQUIRE(client.db.proposed.size() == 3);  // group 1, too
-  for (int i = 0; i < 2; ++i) client.db.apply_next();
+  REQUIRE(client.db.proposed.size() == 2);
+  client.db.apply_next();
   CHECK(client.got().empty());
   client.db.apply_next();
   CHECK(client.got() == "+OK\r\n+PONG\r\n");
@@ -1216,7 +1216,7 @@ TEST_CASE("administration commands with wrong arguments are not sent to the clus
   CHECK(client.got() == "-ERR syntax error at 'now': SESHAT.LEAVE node-id [FORCE]\r\n");
   client.send("SESHAT.TRANSFER-LEADER 3 FORCE\r\nSESHAT.SNAPSHOT 1\r\n");
   CHECK(client.got() ==
-        "-ERR wrong number of arguments for 'seshat.transfer-leader' command\r\n"
+        "-ERR syntax error: SESHAT.TRANSFER-LEADER node-id [SHARD shard]\r\n"
         "-ERR wrong number of arguments for 'seshat.snapshot' command\r\n");
   CHECK(client.db.administered.empty());
 }

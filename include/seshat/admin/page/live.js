@@ -72,6 +72,7 @@ class Live {
 
   missed(member) {
     if (member.tries++ === 0 && member.node) this.tell(member.node, "unreachable");
+    this.run.shardView.missed(member.node);
     if (member === this.server) this.run.processes = null; // nobody can carry out the buttons
     this.order.close(member.node ?? 0);
   }
@@ -88,11 +89,13 @@ class Live {
     } catch {
       return;
     }
+    if (event.shards) this.run.shardView.learn(event.node, event.shards, Date.now());
+    if (event.kind === "leader") this.run.shardView.elected(event.group, event.node, Date.now());
     if (event.kind === "cluster") this.learnMembers(member, event);
     else if (event.kind === "processes") this.learnProcesses(event);
     else if (event.group === undefined || event.group === this.run.group)
       this.order.add(member.node, event, Date.now());
-    else this.run.groups = [...new Set([...this.run.groups, event.group])].sort();
+    else this.run.groups = [...new Set([...this.run.groups, event.group])].sort((a, b) => a - b);
   }
 
   // What has changed becomes events. late: the script has only noticed it afterwards.

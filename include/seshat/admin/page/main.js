@@ -6,7 +6,11 @@ const kNewsMs = 20000;
 
 const kGroupNames = ["the system group (members)", "the data group (keys)"];
 
-const kDataGroup = 1;
+const groupName = (id, hasShards) =>
+  id >= kFirstShard ? `shard ${id}` : id === 1 && hasShards ? "the group with the users" : kGroupNames[id];
+
+// The group that the story is about.
+const storyGroup = run => (run.hasShards ? kFirstShard : 1);
 
 const textOf = id => document.getElementById(id)?.textContent ?? "";
 const aboutOf = id => JSON.parse(textOf(id) || "{}");
@@ -59,10 +63,10 @@ class Page {
       : `These two runs are equal up to ${moment(one.at(first).at)}.`;
   }
 
-  // A cluster has a group for its members, and one for the data.
+  // A cluster has a group for its members, and one for the data, or one for each shard.
   showGroups() {
-    const { groups, group } = this.runs[0];
-    const option = id => tag("option", { value: id }, kGroupNames[id] ?? `group ${id}`);
+    const { groups, group, hasShards } = this.runs[0];
+    const option = id => tag("option", { value: id }, groupName(id, hasShards));
     const choice = tag("label", {}, "Show ", tag("select", {}, groups.map(option)));
     show(document.getElementById("tools"), groups.length < 2 ? "" : choice);
     const select = document.querySelector("#tools select");
@@ -85,7 +89,7 @@ class Page {
     document.getElementById("view").textContent = isStory ? "Show all details" : "Show the story";
     history.replaceState(null, "", isStory ? location.pathname : "#dense");
     if (!isStory) return this.draw();
-    if (this.runs[0].group !== kDataGroup) this.useGroup(kDataGroup);
+    if (this.runs[0].group !== storyGroup(this.runs[0])) this.useGroup(storyGroup(this.runs[0]));
     this.picked = null;
     this.player.follow();
   }
@@ -258,6 +262,11 @@ class Page {
       const calmly = now - complete < 250;
       if (!calmly) {
         complete = now;
+        if (run.hasShards && !document.body.classList.contains("sharded")) {
+          document.body.classList.add("sharded");
+          run.groups = [...new Set([...run.groups, run.group, kFirstShard])].sort((a, b) => a - b);
+          this.useGroup(kFirstShard);
+        }
         this.showGroups();
         document.getElementById("subtitle").textContent = live.status();
       }

@@ -80,6 +80,7 @@ const kFigures = [
   ["nodes", "What each node believes", ""],
   ["steps", "How it works", ""],
   ["news", "Faults and elections", ""],
+  ["shards", "Which node leads (★) which shard, and which has a replica (•)", ""],
 ];
 
 // ---- The run ------------------------------------------------------------------------------------
@@ -91,8 +92,13 @@ class Run {
     this.processes = null; // what `make cluster` says about its nodes; null: there are no buttons
     this.pressed = ""; // what went wrong with the last button
     this.groups = groupsOf(recorded);
+    this.shardView = new ShardView();
     const broken = recorded.find(event => event.kind === "violation");
     this.useGroup(broken?.group ?? this.groups[this.groups.length - 1] ?? 1);
+  }
+
+  get hasShards() {
+    return this.shardView.shards.size > 0;
   }
 
   // The groups of a cluster have logs of their own, and are shown one at a time.
@@ -165,11 +171,13 @@ class Run {
 
   // calmly: only the picture of the cluster, which moves all the time.
   draw(view, calmly) {
-    const { cluster, logs, properties, nodes, lanes, steps, news } = this.pictures;
+    const { cluster, logs, properties, nodes, lanes, steps, news, shards } = this.pictures;
     show(cluster, drawCluster(this, view));
-    show(this.headline, drawHeadline(view));
+    const isShard = this.hasShards && this.group >= kFirstShard;
+    show(this.headline, (isShard ? `Shard ${this.group}: ` : "") + drawHeadline(view));
     if (calmly) return;
     show(this.buttons, drawButtons(this, { state: this.model.latest }));
+    if (this.hasShards) show(shards, drawShards(this, { state: this.model.latest }));
     if (this.isStory) {
       show(steps, drawSteps(this, view));
       show(news, drawNews(this, view));

@@ -1,0 +1,106 @@
+// seshat/cluster/replica_choice.hpp - which nodes should have a replica of which shard.
+//
+//   complete_replicas()   what must change: nodes that leave lose their replicas, and each shard
+//                         gets as many as it should have
+//   move_one_replica()    what should change: no two replicas of a shard in one zone, and about
+//                         the same number on each node
+//
+// Only the number of replicas counts, not their size or load. A replica moves only to a node that
+// has at least two fewer, or to a better zone. So it never moves back and forth.
+//
+// Threads: any. Needs: format/records.hpp.
+#ifndef SESHAT_CLUSTER_REPLICA_CHOICE_HPP
+#define SESHAT_CLUSTER_REPLICA_CHOICE_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <map>
+#include <string>
+#include <tuple>
+#include <utility>
+#include <vector>
+
+#include "seshat/format/records.hpp"
+
+namespace seshat {
+
+// A node that may have replicas.
+struct ReplicaHost {
+  std::string zone = {};  // empty: it shares none with other nodes
+  bool is_reachable = true;
+};
+using ReplicaHosts = std::map<NodeId, ReplicaHost>;
+
+namespace choice_detail {
+
+inline bool has(const ShardInfo& shard, NodeId node) {
+  return std::ranges::count(shard.replicas, node) != 0;
+}
+
+inline std::ptrdiff_t replicas_on(const ShardMap& map, NodeId node) {
+  return std::ranges::count_if(map.shards, [&](const auto& shard) { return has(shard, node); });
+}
+
+// How many replicas of the shard, apart from that of `except`, are in the zone of `node`.
+inline std::ptrdiff_t in_zone_of(const ShardInfo& shard, NodeId node, NodeId except,
+                                 const ReplicaHosts& hosts) {
+  const std::string& zone = hosts.at(node).zone;
+  return std::ranges::count_if(shard.replicas, [&](NodeId other) {
+    return other != except && !zone.empty() && hosts.at(other).zone == zone;
+  });
+}
+
+inline void add(ShardInfo& shard, NodeId node) {
+  shard.replicas.insert(std::ranges::upper_bound(shard.replicas, node), node);
+}
+
+}  // namespace choice_detail
+
+// A cluster with fewer hosts than the replication factor has a replica on each of them.
+inline void complete_replicas(ShardMap& map, const ReplicaHosts& hosts) {
+  for (ShardInfo& shard : map.shards) {
+    std::erase_if(shard.replicas, [&](NodeId node) { return !hosts.contains(node); });
+  }
+  const std::size_t wanted = std::min<std::size_t>(map.replication_factor, hosts.size());
+  for (ShardInfo& shard : map.shards) {
+    const auto cost = [&](const auto& host) {
+      return std::tuple(choice_detail::has(shard, host.first), !host.second.is_reachable,
+                        choice_detail::in_zone_of(shard, host.first, {}, hosts),
+                        choice_detail::replicas_on(map, host.first));
+    };
+    while (shard.replicas.size() < wanted) {
+      choice_detail::add(shard, std::ranges::min_element(hosts, {}, cost)->first);
+    }
+  }
+}
+
+// Call it after complete_replicas(). Returns false if no move would improve anything.
+inline bool move_one_replica(ShardMap& map, const ReplicaHosts& hosts) {
+  std::map<NodeId, std::ptrdiff_t> counts;
+  for (const auto& [node, host] : hosts) counts[node] = choice_detail::replicas_on(map, node);
+  // Zones come first. Of equal moves, one is chosen that needs no other leader.
+  std::tuple<std::ptrdiff_t, std::ptrdiff_t, bool> best_gain = {0, 1, true};
+  std::tuple<ShardInfo*, NodeId, NodeId> best = {};
+  for (ShardInfo& shard : map.shards) {
+    for (const NodeId from : shard.replicas) {
+      for (const auto& [to, count] : counts) {
+        if (choice_detail::has(shard, to)) continue;
+        const std::tuple gain(choice_detail::in_zone_of(shard, from, from, hosts) -
+                                  choice_detail::in_zone_of(shard, to, from, hosts),
+                              counts[from] - count, from != shard.preferred_leader);
+        if (gain <= best_gain) continue;
+        best_gain = gain;
+        best = {&shard, from, to};
+      }
+    }
+  }
+  const auto [shard, from, to] = best;
+  if (shard == nullptr) return false;
+  std::erase(shard->replicas, from);
+  choice_detail::add(*shard, to);
+  return true;
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_CLUSTER_REPLICA_CHOICE_HPP

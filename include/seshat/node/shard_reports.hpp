@@ -1,0 +1,394 @@
+// seshat/node/shard_reports.hpp - tells the clients of this node what the entries of a shard have
+// changed, also if the node has no replica of that shard.
+//
+//   with a replica      Shard ──> gained keys, changed keys, events ──> clients of this node
+//                         │ on the leader
+//                         v
+//   without one        ShardReport ──> the same ──> clients of that node
+//
+// Clients that wait (BLPOP) need the gained keys, clients that cache values the changed keys, and
+// subscribers the events. A node asks for the first two in its status. It always gets events.
+//
+// Guarantees: If a report about keys may be missing, all keys count as changed: when one is lost or
+//             late, when the leader changes, and when a replica comes or goes. Events are delivered
+//             at most once and in order, but may be lost, as published messages may.
+// Threads:    the loop.
+// Needs:      cluster/placement.hpp, cluster/publishing.hpp, node/shards.hpp.
+#ifndef SESHAT_NODE_SHARD_REPORTS_HPP
+#define SESHAT_NODE_SHARD_REPORTS_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <span>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/clock.hpp"
+#include "seshat/cluster/placement.hpp"
+#include "seshat/cluster/publishing.hpp"
+#include "seshat/format/codec.hpp"
+#include "seshat/format/records.hpp"
+#include "seshat/kv/applied_reports.hpp"
+#include "seshat/kv/key_events.hpp"
+#include "seshat/node/shards.hpp"
+
+namespace seshat {
+
+struct ShardReport {
+  struct Gain {
+    std::uint32_t database = 0;
+    std::string key;
+    KeyGain gain;
+  };
+  GroupId group;
+  Term term;
+  std::uint64_t number = 0;  // 1, 2, 3 ... for each receiver; 0: it has only events
+  bool has_all_gained = false;
+  bool has_all_changed = false;
+  std::vector<Gain> gained = {};
+  std::vector<std::string> changed = {};
+  std::vector<KeyEvent> events = {};  // of whole entries
+};
+
+namespace codec {
+
+void describe(auto& field, Is<ShardReport::Gain> auto& gained) {
+  field(1, gained.database);
+  field(2, gained.key);
+  field(3, gained.gain.elements);
+  field(4, gained.gain.is_more);
+}
+
+void describe(auto& field, Is<KeyEvent> auto& event) {
+  field(1, event.index);
+  field(2, event.name);
+  field(3, event.key);
+  field(4, event.database);
+  field(5, event.kind);
+  field(6, event.after.source);
+  field(7, event.after.number);
+}
+
+void describe(auto& field, Is<ShardReport> auto& report) {
+  field(1, report.group);
+  field(2, report.term);
+  field(3, report.number);
+  field(4, report.has_all_gained);
+  field(5, report.has_all_changed);
+  field(6, report.gained);
+  field(7, report.changed);
+  field(8, report.events);
+}
+
+}  // namespace codec
+
+class ShardReports {
+ public:
+  ShardReports(Shards& shards, const Placement& placement, Publishing& publishing,
+               Publishing::Host& network, const Clock& clock)
+      : shards_(shards),
+        placement_(placement),
+        publishing_(publishing),
+        network_(network),
+        clock_(clock),
+        groups_(shards.all().size()) {}
+
+  // ---- for the clients of this node; see ReplicatedStore
+  [[nodiscard]] bool report_gained_keys(GroupId id) {
+    want(id, &Wants::gained, true);
+    return shards_[id].report_gained_keys();
+  }
+  [[nodiscard]] bool report_changed_keys(GroupId id) {
+    Group& group = of(id);
+    if (!group.own.changed && !placement_.has_replica(id)) {
+      group.awaits_changes_until_ms = clock_.now_ms() + kMaxStartMs;
+    }
+    want(id, &Wants::changed, true);
+    return shards_[id].report_changed_keys() && !awaits_changes(group);
+  }
+  void ignore_changed_keys(GroupId id) {
+    Group& group = of(id);
+    if (group.own.changed) group.changed = {};
+    want(id, &Wants::changed, false);
+    const auto wants = [](const auto& listener) { return listener.second.wants.changed; };
+    if (std::ranges::none_of(group.listeners, wants)) shards_[id].ignore_changed_keys();
+  }
+  [[nodiscard]] GainedKeys take_gained_keys(GroupId id) {
+    if (id < kFirstOfManyShards) return shards_[id].take_gained_keys();
+    collect(id);
+    return std::exchange(of(id).gained, {});
+  }
+  [[nodiscard]] ChangedKeys take_changed_keys(GroupId id) {
+    if (id < kFirstOfManyShards) return shards_[id].take_changed_keys();
+    collect(id);
+    return std::exchange(of(id).changed, {});
+  }
+
+  // ---- events
+  // This node has applied entries with these events.
+  void applied(GroupId id, std::span<const KeyEvent> events);
+  void receive(std::string_view body);
+  void heard(NodeId from, const NodeStatus& status);
+  // Call it when Placement::refresh() has returned this shard.
+  void placement_changed(GroupId id) {
+    Group& group = of(id);
+    const std::uint64_t number = placement_.replica_number(id);
+    if (std::exchange(group.replica_number, number) != number) group.has_missed = true;
+    has_news_ = has_news_ || (number == 0 && group.own != Wants{});  // for a new leader
+  }
+  void tick();
+  void end_iteration() {
+    if (!has_listeners_) return;
+    for (const auto& shard : shards_.all()) {
+      if (!of(shard->id()).listeners.empty()) collect(shard->id());
+    }
+  }
+
+  // ---- this node's status
+  void add_to(NodeStatus& own) {
+    for (GroupStatus& status : own.groups) {
+      status.wants_gained_keys = status.lacks_replica && of(status.group).own.gained;
+      status.wants_changed_keys = status.lacks_replica && of(status.group).own.changed;
+    }
+  }
+  // True once when it has changed.
+  [[nodiscard]] bool take_news() { return std::exchange(has_news_, false); }
+
+ private:
+  static constexpr std::uint64_t kSignOfLifeMs = 500;
+  static constexpr std::uint64_t kMaxSilenceMs = 2'000;
+  // An old leader sends events for this long, because it may apply its last entries as a follower.
+  static constexpr std::uint64_t kOverlapMs = 1'000;
+  static constexpr std::uint64_t kMaxStartMs = 200;
+  static constexpr std::size_t kMaxReportBytes = 64 << 10;
+
+  struct Wants {
+    bool gained = false;
+    bool changed = false;
+    friend bool operator==(const Wants&, const Wants&) = default;
+  };
+  struct Listener {
+    Wants wants;
+    Wants served = {};         // by the last report
+    std::uint64_t number = 0;  // of the last report
+    std::uint64_t sent_ms = 0;
+  };
+  struct Group {
+    Wants own;
+    GainedKeys gained;  // until the clients of this node take them
+    ChangedKeys changed;
+    bool has_missed = false;
+    std::uint64_t replica_number = 1;
+    Index delivered;  // the events up to this entry
+    // On the leader
+    std::map<NodeId, Listener> listeners;
+    std::uint64_t sends_events_until_ms = 0;
+    // Without a replica: the last report
+    Term term;
+    std::uint64_t number = 0;
+    std::uint64_t heard_ms = 0;
+    std::uint64_t awaits_changes_until_ms = 0;
+  };
+
+  [[nodiscard]] Group& of(GroupId id) { return groups_.at(id.value - kFirstDataGroup.value); }
+  void want(GroupId id, bool Wants::*what, bool is_wanted) {
+    const bool has_changed = std::exchange(of(id).own.*what, is_wanted) != is_wanted;
+    if (!has_changed || placement_.has_replica(id)) return;
+    has_news_ = true;
+    of(id).heard_ms = clock_.now_ms();
+  }
+  // The first client that caches values waits for the first report, which it need not be told of.
+  [[nodiscard]] bool awaits_changes(const Group& group) const {
+    return clock_.now_ms() < group.awaits_changes_until_ms;
+  }
+  // False: entries are being applied that will not be reported.
+  [[nodiscard]] bool listen(GroupId id, Wants wants) {
+    const bool has_gains = !wants.gained || shards_[id].report_gained_keys();
+    return (!wants.changed || shards_[id].report_changed_keys()) && has_gains;
+  }
+  void collect(GroupId id);
+  [[nodiscard]] static ShardReport report_of(const GainedKeys& gained, const ChangedKeys& changed,
+                                             Wants wants);
+  void keep(Group& group, GainedKeys&& gained, ChangedKeys&& changed) {
+    if (group.own.gained && !gained.empty()) group.gained.add(std::move(gained));
+    if (group.own.changed && !changed.empty()) group.changed.add(std::move(changed));
+  }
+  void send(NodeId to, const ShardReport& report) {
+    std::string body;
+    codec::append(body, report);
+    network_.send_published(to, {PublishedKind::kShardReport, 0, 0,
+                                 std::make_shared<const std::string>(std::move(body))});
+  }
+  void deliver(GroupId id, std::span<const KeyEvent> events);
+
+  Shards& shards_;
+  const Placement& placement_;
+  Publishing& publishing_;
+  Publishing::Host& network_;
+  const Clock& clock_;
+  std::vector<Group> groups_;  // from group 1 on
+  bool has_listeners_ = false;
+  bool has_news_ = false;
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+// ---- Keys ---------------------------------------------------------------------------------------
+
+inline void ShardReports::collect(GroupId id) {
+  Group& group = of(id);
+  if (group.has_missed && listen(id, group.own)) {
+    group.has_missed = false;
+    group.gained.has_all = group.own.gained;
+    if (group.own.changed && !awaits_changes(group)) group.changed.add_all();
+  }
+  GainedKeys gained = shards_[id].take_gained_keys();
+  ChangedKeys changed = shards_[id].take_changed_keys();
+  if (!placement_.has_replica(id)) return;
+  for (auto& [node, listener] : group.listeners) {
+    const bool is_due =
+        listener.served != listener.wants || clock_.now_ms() >= listener.sent_ms + kSignOfLifeMs;
+    if (!is_due && gained.empty() && changed.empty()) continue;
+    if (listener.served != listener.wants && !listen(id, listener.wants)) {
+      listener.served = {};
+      continue;
+    }
+    ShardReport report = report_of(gained, changed, listener.wants);
+    const Wants served = std::exchange(listener.served, listener.wants);
+    report.has_all_gained = report.has_all_gained || served.gained != listener.wants.gained;
+    report.has_all_changed = report.has_all_changed || served.changed != listener.wants.changed;
+    report.group = id;
+    report.term = shards_[id].raft().current_term();
+    report.number = ++listener.number;
+    listener.sent_ms = clock_.now_ms();
+    if (shards_[id].raft().is_leader()) send(node, report);
+  }
+  keep(group, std::move(gained), std::move(changed));
+}
+
+inline ShardReport ShardReports::report_of(const GainedKeys& gained, const ChangedKeys& changed,
+                                           Wants wants) {
+  constexpr std::size_t kBytesOfKey = 16;  // apart from its name
+  ShardReport report;
+  std::size_t size_bytes = 0;
+  if (wants.gained) {
+    report.has_all_gained = gained.has_all;
+    for (const auto* entry : gained.in_turn()) {
+      report.gained.push_back({entry->first.first, entry->first.second, entry->second});
+      size_bytes += entry->first.second.size() + kBytesOfKey;
+    }
+  }
+  if (wants.changed) {
+    report.has_all_changed = changed.has_all();
+    for (const auto& [key, index] : changed.keys()) {
+      report.changed.push_back(key);
+      size_bytes += key.size() + kBytesOfKey;
+    }
+  }
+  return size_bytes <= kMaxReportBytes ? report : ShardReport{{}, {}, 0, true, true};
+}
+
+// Changes before the first report of a leader were not reported.
+inline void ShardReports::receive(std::string_view body) {
+  ShardReport report;
+  if (!codec::read(body, report) || report.group < kFirstOfManyShards) return;
+  if (!shards_.layout().is_shard(report.group)) return;
+  deliver(report.group, report.events);
+  Group& group = of(report.group);
+  if (report.number == 0 || placement_.has_replica(report.group)) return;
+  const bool follows = report.term == group.term && report.number == group.number + 1;
+  group.term = report.term;
+  group.number = report.number;
+  group.heard_ms = clock_.now_ms();
+  GainedKeys gained{.keys = {}, .has_all = report.has_all_gained || !follows};
+  for (ShardReport::Gain& each : report.gained) {
+    gained.add({each.database, std::move(each.key)}, each.gain);
+  }
+  ChangedKeys changed;
+  const bool is_awaited = awaits_changes(group);
+  if (report.has_all_changed) group.awaits_changes_until_ms = 0;
+  if ((report.has_all_changed || !follows) && !is_awaited) changed.add_all();
+  for (const std::string& key : report.changed) changed.add(key, {});
+  keep(group, std::move(gained), std::move(changed));
+}
+
+inline void ShardReports::heard(NodeId from, const NodeStatus& status) {
+  for (const GroupStatus& theirs : status.groups) {
+    if (theirs.group < kFirstOfManyShards || !shards_.layout().is_shard(theirs.group)) continue;
+    std::map<NodeId, Listener>& listeners = of(theirs.group).listeners;
+    const Wants wants{theirs.wants_gained_keys, theirs.wants_changed_keys};
+    if (wants == Wants{} || !shards_[theirs.group].raft().is_leader()) {
+      listeners.erase(from);
+    } else {
+      Listener& listener = listeners[from];
+      listener.wants = wants;
+      listener.served = {listener.served.gained && wants.gained,
+                         listener.served.changed && wants.changed};
+      has_listeners_ = true;
+    }
+  }
+}
+
+inline void ShardReports::tick() {
+  if (!shards_.layout().has_many()) return;
+  const std::uint64_t now_ms = clock_.now_ms();
+  has_listeners_ = false;
+  for (const auto& shard : shards_.all()) {
+    Group& group = of(shard->id());
+    const bool leads = shard->raft().is_leader();
+    if (leads) group.sends_events_until_ms = now_ms + kOverlapMs;
+    std::erase_if(group.listeners, [&](const auto& listener) {
+      return !leads || !network_.is_connected(listener.first);
+    });
+    has_listeners_ = has_listeners_ || !group.listeners.empty();
+    if (placement_.has_replica(shard->id()) || now_ms < group.heard_ms + kMaxSilenceMs) continue;
+    group.heard_ms = now_ms;
+    group.has_missed = group.own != Wants{};
+  }
+}
+
+// ---- Events -------------------------------------------------------------------------------------
+
+// A learner may still be far behind, so it is sent the events, too.
+inline void ShardReports::applied(GroupId id, std::span<const KeyEvent> events) {
+  deliver(id, events);
+  const raft::Raft& raft = shards_[id].raft();
+  const bool sends = raft.is_leader() || clock_.now_ms() < of(id).sends_events_until_ms;
+  if (id < kFirstOfManyShards || !sends) return;
+  std::vector<NodeId> receivers;
+  for (const auto& [node, addr] : network_.other_nodes()) {
+    if (!raft.configuration().is_voter(node)) receivers.push_back(node);
+  }
+  while (!receivers.empty() && !events.empty()) {
+    ShardReport report{id, raft.current_term()};
+    for (std::size_t size_bytes = 0; !events.empty(); events = events.subspan(1)) {
+      if (size_bytes > kMaxReportBytes && events.front().index != report.events.back().index) break;
+      size_bytes += sizeof(KeyEvent) + events.front().name.size() + events.front().key.size();
+      report.events.push_back(events.front());
+    }
+    for (const NodeId node : receivers) send(node, report);
+  }
+}
+
+inline void ShardReports::deliver(GroupId id, std::span<const KeyEvent> events) {
+  if (events.empty()) return;
+  const Index before = of(id).delivered;
+  of(id).delivered = std::max(before, events.back().index);
+  for (const KeyEvent& event : events) {
+    if (event.index <= before) continue;
+    visit_notifications(event, shards_[id].key_event_classes(), [&](const auto&... message) {
+      publishing_.publish_here(id, event.index, event.after, message...);
+    });
+  }
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_NODE_SHARD_REPORTS_HPP

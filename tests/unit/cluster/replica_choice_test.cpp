@@ -1,0 +1,103 @@
+// Which nodes get the replicas of which shard.
+#include "seshat/cluster/replica_choice.hpp"
+
+#include <algorithm>
+#include <cstdint>
+#include <map>
+#include <set>
+#include <string>
+#include <vector>
+
+#include "seshat/cluster/preferred_leaders.hpp"
+#include "support/catch.hpp"
+
+namespace seshat::replica_choice_test {
+namespace {
+
+using Counts = std::vector<int>;
+
+// Nodes 1, 2, ... in these zones.
+ReplicaHosts hosts_in(const std::vector<std::string>& zones) {
+  ReplicaHosts hosts;
+  for (std::size_t i = 0; i < zones.size(); ++i) hosts[NodeId{i + 1}] = {zones[i]};
+  return hosts;
+}
+
+ReplicaHosts hosts(std::size_t count) { return hosts_in(std::vector<std::string>(count)); }
+
+// Returns the number of moves.
+int settle(ShardMap& map, const ReplicaHosts& on) {
+  complete_replicas(map, on);
+  int moves = 0;
+  for (spread_leaders(map.shards); move_one_replica(map, on); spread_leaders(map.shards)) {
+    REQUIRE(++moves < 1000);
+  }
+  return moves;
+}
+
+ShardMap founded_on(const ReplicaHosts& on, std::size_t shards = 12) {
+  ShardMap map{std::vector<ShardInfo>(shards), 3};
+  settle(map, on);
+  return map;
+}
+
+// Of the nodes that have any, in their order.
+Counts counts(const ShardMap& map, bool only_leaders = false) {
+  std::map<NodeId, int> of_node;
+  for (const ShardInfo& shard : map.shards) {
+    for (const NodeId node : shard.replicas) {
+      of_node[node] += !only_leaders || node == shard.preferred_leader ? 1 : 0;
+    }
+  }
+  Counts all;
+  for (const auto& [node, count] : of_node) all.push_back(count);
+  return all;
+}
+
+}  // namespace
+
+TEST_CASE("a cluster with fewer nodes than copies has every shard on every node") {
+  CHECK(counts(founded_on(hosts(2))) == Counts{12, 12});
+}
+
+TEST_CASE("when three nodes become six, half of the replicas move, and no more") {
+  ShardMap map = founded_on(hosts(3));
+  CHECK(settle(map, hosts(6)) == 18);
+  CHECK(counts(map) == Counts(6, 6));
+  CHECK(counts(map, true) == Counts(6, 2));
+  CHECK(settle(map, hosts(3)) == 0);
+  CHECK(counts(map) == Counts(3, 12));
+}
+
+TEST_CASE("replicas and leaders stay even while a cluster grows node by node") {
+  ShardMap map = founded_on(hosts(3), GENERATE(6, 12, 32));
+  for (std::size_t nodes = 4; nodes <= 9; ++nodes) {
+    settle(map, hosts(nodes));
+    for (const bool only_leaders : {false, true}) {
+      const Counts all = counts(map, only_leaders);
+      CHECK(std::ranges::max(all) - std::ranges::min(all) <= 1);
+    }
+  }
+}
+
+TEST_CASE("each zone gets one replica of a shard, even if it has fewer nodes than the others") {
+  ShardMap map = founded_on(hosts_in({"a", "a", "b"}));
+  const ReplicaHosts on = hosts_in({"a", "a", "b", "b", "c"});
+  settle(map, on);
+  CHECK(counts(map) == Counts{6, 6, 6, 6, 12});
+  for (const ShardInfo& shard : map.shards) {
+    std::set<std::string> zones;
+    for (const NodeId node : shard.replicas) zones.insert(on.at(node).zone);
+    CHECK(zones.size() == 3);
+  }
+}
+
+TEST_CASE("a node that can't be reached gets no replica while others can take it") {
+  ReplicaHosts on = hosts(4);
+  on[NodeId{1}].is_reachable = false;
+  ShardMap map{std::vector<ShardInfo>(12), 3};
+  complete_replicas(map, on);
+  CHECK(counts(map) == Counts(3, 12));
+}
+
+}  // namespace seshat::replica_choice_test
