@@ -349,19 +349,26 @@ inline std::string group_cell(const resp::Value& row) {
 
 [[nodiscard]] inline std::string members_table(const resp::Value& members) {
   using detail::cell;
-  Table table({{"NODE", Align::kRight},
-               {"ADDRESS"},
-               {"PEER-ADDRESS"},
-               {"STATE"},
-               {"CONNECTED"},
-               {"JOINED"},
-               {"INCARNATION"}});
+  const bool has_zones = std::ranges::any_of(members.elements, [](const resp::Value& member) {
+    const resp::Value* zone = detail::field(member, "zone");
+    return zone != nullptr && !zone->text.empty();
+  });
+  std::vector<Table::Column> columns = {
+      {"NODE", Align::kRight}, {"ADDRESS"}, {"PEER-ADDRESS"}, {"STATE"},
+      {"CONNECTED"},           {"JOINED"},  {"INCARNATION"}};
+  if (has_zones) columns.push_back({"ZONE"});
+  Table table(std::move(columns));
   for (const resp::Value& member : members.elements) {
     const bool is_self = cell(member, "self") == "yes";
-    table.add({cell(member, "id"), cell(member, "client-addr"), cell(member, "addr"),
-               cell(member, "state"), is_self ? "asked" : cell(member, "connected"),
-               time_text(detail::number(member, "joined-at-ms").value_or(0)),
-               cell(member, "incarnation")});
+    std::vector<std::string> cells = {cell(member, "id"),
+                                      cell(member, "client-addr"),
+                                      cell(member, "addr"),
+                                      cell(member, "state"),
+                                      is_self ? "asked" : cell(member, "connected"),
+                                      time_text(detail::number(member, "joined-at-ms").value_or(0)),
+                                      cell(member, "incarnation")};
+    if (has_zones) cells.push_back(cell(member, "zone"));
+    table.add(std::move(cells));
   }
   return table.text();
 }

@@ -3,7 +3,7 @@
 
 require __DIR__ . '/support/app.php';
 
-use function App\{done, equal, eventually, kill_leader, node, step};
+use function App\{database, done, equal, eventually, kill_leader, node, step};
 
 ini_set('session.save_handler', 'redis');
 ini_set('session.use_cookies', '0');

@@ -10,5 +10,6 @@ main(() => checkAdapter(async (node) => {
   const publisher = logged(createClient({ url: url(node) }));
   const subscriber = logged(publisher.duplicate());
   await Promise.all([publisher.connect(), subscriber.connect()]);
-  return createAdapter(publisher, subscriber);
+  // As in Redis, all databases share their channels, and another Socket.IO may run beside this one.
+  return createAdapter(publisher, subscriber, { key: 'chat' });
 }));

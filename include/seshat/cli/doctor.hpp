@@ -293,6 +293,13 @@ class Doctor {
     checked_.emplace_back("whether the node answers clients and knows a leader");
     const Result<resp::Value> info = ask(config_.node.client_addr, {"CLUSTER", "INFO"});
     if (!info || info->text.find("cluster_state:fail") == std::string::npos) return;
+    const Result<resp::Value> shards = ask(config_.node.client_addr, {"SESHAT.SHARDS"});
+    if (shards && shards->elements.size() > 1) {
+      findings_.push_back({Severity::kProblem,
+                           "some shards have no leader, so their keys can't be used",
+                           "seshat shards lists them and their nodes"});
+      return;
+    }
     findings_.push_back({Severity::kProblem,
                          "the node is running, but knows no leader, so it can't serve clients",
                          "see the other findings, and its log"});

@@ -57,11 +57,14 @@ inline bool is_of_many_shards(const resp::Value& row) {
     const auto number = [&](const char* name) { return detail::number(shard, name).value_or(0); };
     std::string replicas = detail::list_cell(shard, "replicas", 9);
     const std::string wanted = detail::list_cell(shard, "wanted-replicas", 9);
-    if (wanted != replicas) replicas += " -> " + wanted;
+    if (wanted != replicas) replicas += "->" + wanted;
+    const bool is_known = detail::number(shard, "keys").has_value();
     table.add({cell(shard, "shard"), cell(shard, "first-slot") + "-" + cell(shard, "last-slot"),
                detail::list_cell(shard, "databases", 4), cell(shard, "leader"),
-               cell(shard, "preferred-leader"), replicas, count_text(number("keys")),
-               size_text(number("bytes")), count_text(number("writes-per-sec"))});
+               cell(shard, "preferred-leader"), replicas,
+               is_known ? count_text(number("keys")) : "-",
+               is_known ? size_text(number("bytes")) : "-",
+               is_known ? count_text(number("writes-per-sec")) : "-"});
   }
   return table.text();
 }
@@ -82,13 +85,16 @@ inline bool is_of_many_shards(const resp::Value& row) {
     std::uint64_t log_bytes = 0;
   };
   std::map<std::uint64_t, Sums> nodes;
+  std::map<std::uint64_t, bool> is_led;  // by shard
   for (const resp::Value& row : rows.elements) {
     Sums& node = nodes[detail::number(row, "node").value_or(0)];
     node.address = detail::cell(row, "address");
     if (node.state != "restoring") node.state = detail::cell(row, "state");
     if (!detail::is_of_many_shards(row)) continue;
     ++node.shards;
-    node.leads += detail::cell(row, "role") == "leader" ? 1 : 0;
+    const bool leads = detail::cell(row, "role") == "leader";
+    node.leads += leads ? 1 : 0;
+    is_led[*detail::number(row, "group")] |= leads;
     node.lag += detail::number(row, "lag").value_or(0);
     node.log_bytes += detail::number(row, "log-bytes").value_or(0);
   }
@@ -104,7 +110,11 @@ inline bool is_of_many_shards(const resp::Value& row) {
                std::to_string(node.leads), std::to_string(node.lag), size_text(node.log_bytes),
                node.state});
   }
-  return table.text();
+  std::string leaderless;
+  for (const auto& [shard, has_leader] : is_led) {
+    if (!has_leader) leaderless += " " + std::to_string(shard);
+  }
+  return table.text() + (leaderless.empty() ? "" : "Shards without a leader:" + leaderless + "\n");
 }
 
 }  // namespace seshat::cli

@@ -108,7 +108,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .summary = "remove a member from the cluster",
      .details =
          "The node may be running or not. Its id can only be reused with a new data directory.\n"
-         "With --force, also if no majority of the remaining voters is running.",
+         "With --force, also if no majority of the remaining voters is running.\n"
+         "With many shards, its replicas are first moved to other nodes.",
      .done = "node %s has left the cluster"},
     {.name = "promote",
      .command = "SESHAT.PROMOTE",
@@ -329,7 +330,7 @@ inline void append_option(std::string& out, std::string_view option, std::string
   if (subcommand.takes_force) usage += " [--force]";
   if (subcommand.takes_all) usage += " [--all]";
   if (subcommand.takes_shard) usage += " [--shard NUMBER]";
-  if (subcommand.takes_yes) usage += " [--yes]";
+  if (subcommand.takes_yes) usage += " [--shards] [--yes]";
   if (subcommand.is_restore) return usage + " --data-dir DIR | --into HOST:PORT";
   return usage + (subcommand.command.empty() ? " [--FLAG VALUE]..." : " [--addr HOST:PORT]");
 }

@@ -39,6 +39,7 @@
 #include "seshat/base/text.hpp"
 #include "seshat/cli/client.hpp"
 #include "seshat/cli/running_cluster.hpp"
+#include "seshat/cli/shard_tables.hpp"
 #include "seshat/cli/table.hpp"
 #include "seshat/resp.hpp"
 
@@ -333,19 +334,23 @@ class Pages {
     commands_.clear();
     problems_.clear();
     leader_ = {};
+    const bool has_shards = has_many_shards(*status);
     // The leader is asked first. Otherwise a follower would seem to lack what came in between.
     std::map<std::uint64_t, std::vector<std::string>> rows;
     for (const bool leads : {true, false}) {
       for (const resp::Value& row : status->elements) {
         if (detail::number(row, "group") != kFirstDataGroup.value) continue;
         if ((detail::cell(row, "role") == "leader") != leads) continue;
-        rows[detail::number(row, "node").value_or(0)] = cells_of(row);
+        const std::uint64_t id = detail::number(row, "node").value_or(0);
+        std::vector<std::string>& cells = rows[id] = cells_of(row);
+        if (has_shards && cells[2] != "down") cells[2] = "leads " + shards_led_by(*status, id);
       }
     }
     for (auto& [id, cells] : rows) table.add(std::move(cells));
     std::string page = table.text() + problems_;
     if (!commands_.empty() || problems_.empty()) page += "\n" + commands_text(commands_);
     if (leader_.node == nullptr) return page + "\nThe keys are unknown: no leader has answered.\n";
+    if (has_shards) (void)leader_.node->ask("seshat.forward", {"SESHAT.FORWARD"});
     largest_.look(*leader_.node, detail::databases_in(leader_.info));
     return page + "\n" + largest_.text();
   }
@@ -355,6 +360,13 @@ class Pages {
     Options options = options_;
     options.address = address;
     return nodes_.try_emplace(join_address(address.host, address.port), options).first->second;
+  }
+
+  [[nodiscard]] static std::string shards_led_by(const resp::Value& status, std::uint64_t node) {
+    return std::to_string(std::ranges::count_if(status.elements, [node](const resp::Value& row) {
+      return detail::is_of_many_shards(row) && detail::number(row, "node") == node &&
+             detail::cell(row, "role") == "leader";
+    }));
   }
 
   // Asks the node that has answered last, and then all others that are known.

@@ -326,8 +326,8 @@ class ClusterChanges {
     if (!gives_replicas_away(node)) return "the change is still in progress";
     std::string shards;
     for (const GroupId id : placement_->shards_on(node)) shards += " " + std::to_string(id.value);
-    return "its replicas are being moved away, which waits for these shards (seshat shards):" +
-           shards;
+    return "its replicas are being moved away, which waits for shards" + shards +
+           " (if most of their nodes are lost, see seshat recover --help)";
   }
   // Keeps the commit index of each tick. The front is the newest one that is at least kMaxLagMs
   // old, if there is one.
@@ -534,7 +534,7 @@ inline void ClusterChanges::transfer(const AdminRequest& request, bool everywher
   progress();
   wait_for(to, progress, [this, answer = std::move(answer)](CallReply reply) {
     if (reply.status == CallStatus::kAccepted && membership_.self().shards != 0) {
-      reply.reason = "it leads the groups with the members and the users; to move a shard, name it";
+      reply.reason = "it now leads the members and the users; to move a shard, use --shard";
     }
     answer(std::move(reply));
   });

@@ -25,6 +25,7 @@
 #include <iterator>
 #include <map>
 #include <optional>
+#include <set>
 #include <utility>
 #include <vector>
 
@@ -147,6 +148,7 @@ class Placement {
     raft::Position members_at;    // the leader had committed this entry, and they were in force
     Index knew_map_until;  // the leader had applied this entry of the system group; 0: they change
     ShardUsage usage;
+    std::set<NodeId> holders;  // nodes that say they have a replica, for operators
     // Set by refresh()
     bool has_replica = false;
     bool is_removed = false;
@@ -319,7 +321,10 @@ inline void Placement::heard(NodeId from, const NodeStatus& status) {
   if (system == status.groups.end()) return;
   for (Shard& shard : shards_) {
     const auto group = std::ranges::find(status.groups, shard.id(), &GroupStatus::group);
-    if (group == status.groups.end() || group->term < shard.term) continue;
+    if (group == status.groups.end()) continue;
+    shard.holders.erase(from);
+    if (!group->lacks_replica) shard.holders.insert(from);
+    if (group->term < shard.term) continue;
     if (group->role != raft::Role::kLeader) {
       if (from == shard.last_leader) shard.still_leads = false;
       continue;
@@ -393,6 +398,8 @@ inline void Placement::add_to(Topology& topology) const {
     if (!has_replica(info.id)) {
       shard.leader = of(info.id).last_leader;
       shard.replicas = of(info.id).members.voters;
+      const std::set<NodeId>& holders = of(info.id).holders;
+      if (shard.replicas.empty()) shard.replicas.assign(holders.begin(), holders.end());
       term = of(info.id).term;
     } else if (layout().has_many()) {
       shard.replicas = replica.raft().configuration().voters;

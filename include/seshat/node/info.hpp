@@ -469,7 +469,9 @@ inline std::string refusal_text(const NodeParts& node, GroupId group, std::optio
       return "ERR request too large to be forwarded to the leader; nothing was done";
     case Refusal::kNoQuorum:
       if (!node.has_replica(group) || !node.cluster.reaches_majority(*node.replicas.at(group))) {
-        return "NOQUORUM a majority of the nodes can't be reached; nothing was done";
+        const std::string nodes =
+            group < kFirstOfManyShards ? "nodes" : "nodes of shard " + std::to_string(group.value);
+        return "NOQUORUM a majority of the " + nodes + " can't be reached; nothing was done";
       }
       if (!node.cluster.may_vote()) return node.cluster.not_voting_text();
       break;

@@ -209,7 +209,7 @@ inline void status(const LocalCall& call) {
 // ---- SHARDS, FORWARD ----------------------------------------------------------------------------
 
 // Replies with an array of maps, one for each shard. Keys, bytes and writes are those of the
-// replica on this node, or else of the leader.
+// replica on this node, or else of the leader; null: there is neither.
 inline void shards(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const auto known = [](NodeId node) {
@@ -238,9 +238,13 @@ inline void shards(const LocalCall& call) {
     reply.bulk("wanted-replicas");
     reply.array(shard.wanted_replicas.size());
     for (const NodeId node : shard.wanted_replicas) reply.integer(node.value);
-    reply.field("keys", usage.keys);
-    reply.field("bytes", usage.size_bytes);
-    reply.field("writes-per-sec", usage.writes_per_sec);
+    const bool is_known = shard.is_led || std::ranges::count(shard.replicas, topology.self) != 0;
+    const auto figure = [&](std::uint64_t value) {
+      return is_known ? std::optional(value) : std::nullopt;
+    };
+    detail::number_if(reply, "keys", figure(usage.keys));
+    detail::number_if(reply, "bytes", figure(usage.size_bytes));
+    detail::number_if(reply, "writes-per-sec", figure(usage.writes_per_sec));
   }
 }
 

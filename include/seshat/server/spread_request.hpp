@@ -255,13 +255,13 @@ inline std::string SpreadRequest::error_of(const Replies& replies) const {
       failed.push_back(shown(args[(at - 1) / static_cast<std::size_t>(command->keys.step)]));
     }
   }
-  std::string text = first->text + " (the command has succeeded, except for ";
+  std::string text = first->text + " (this concerns only ";
   for (std::size_t i = 0; i < std::min(failed.size(), kMostNamed); ++i) {
     text.append(i == 0 ? "" : ", ").append(failed[i]);
   }
   if (failed.size() > kMostNamed)
     text += " and " + std::to_string(failed.size() - kMostNamed) + " more";
-  return text + ")";
+  return text + "; the rest of the command has succeeded)";
 }
 
 inline resp::Value SpreadRequest::merged(Replies replies) const {

@@ -401,7 +401,9 @@ TEST_CASE("if a part of MSET fails, the error names its keys", "[connection]") {
         std::vector<std::string>{"MSET", "foo", "1", "{foo}b", "3"});
   client.db.fail_next(Refusal::kTimeout);
   client.db.apply_next();
-  CHECK(client.got() == "-REFUSED 0 5 (the command has succeeded, except for 'foo', '{foo}b')\r\n");
+  CHECK(client.got() ==
+        "-REFUSED 0 5 (this concerns only 'foo', '{foo}b'; "
+        "the rest of the command has succeeded)\r\n");
 }
 
 TEST_CASE("a part that no leader has accepted is repeated before later requests", "[connection]") {
