@@ -43,7 +43,7 @@ async function main() {
   const [writer, reader] = [await connect(), await connect()];
   const workers = rounds.map((_, worker) => count(worker, writer, reader));
   for await (const _ of readline.createInterface({ input: process.stdin })) {
-    console.log(Math.min(...rounds));
+    console.log(JSON.stringify({ rounds: Math.min(...rounds), errors: report.errors }));
   }
   stops = true;
   await Promise.all(workers);

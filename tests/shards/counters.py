@@ -13,6 +13,7 @@ KEYS, THREADS = 48, 4
 acknowledged, errors, violations, rounds = collections.Counter(), collections.Counter(), [], [0] * THREADS
 stop = threading.Event()
 logging.disable()  # redis-py logs every attempt
+sys.unraisablehook = lambda _: None  # and version 4.3 fails in destructors
 
 
 def connect():
@@ -40,7 +41,7 @@ threads = [threading.Thread(target=count, args=(thread, connect(), connect())) f
 for thread in threads:
     thread.start()
 for _ in sys.stdin:
-    print(min(rounds), flush=True)
+    print(json.dumps({"rounds": min(rounds), "errors": dict(errors)}), flush=True)
 stop.set()
 for thread in threads:
     thread.join()
