@@ -292,7 +292,8 @@ TEST_CASE("short flags set their keys; --flag value and --flag=value are the sam
   const auto line = seshat::parse_command_line(apart, {});
   REQUIRE(line.action == Action::kRun);
   CHECK(line.config == seshat::parse_command_line(joined, {}).config);
-  const Config::Node expected = {2, "h:1", "127.0.0.1:2", "/d", "h:3", "h:4"};
+  const Config::Node expected = {2,  "h:1", "127.0.0.1:2", "/d", "h:3", "h:4", default_threads(),
+                                 {}, ""};
   CHECK(line.config.node == expected);
   CHECK(line.config.log.level == seshat::LogLevel::kDebug);
 }
