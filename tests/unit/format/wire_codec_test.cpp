@@ -275,7 +275,8 @@ const Fields kState = {{1, Field::kSmall},
                        {6, Field::kNumber},
                        {7, Field::kMessage, &kConfiguration},
                        {11, Field::kMessage, &kDatabase},
-                       {12, Field::kNumber32}};
+                       {12, Field::kNumber32},
+                       {15, Field::kBool}};
 const Fields kOperation = {{1, Field::kSmall},
                            {2, Field::kSmall},
                            {3, Field::kNumber},

@@ -126,11 +126,11 @@ TEST_CASE("a directory with somebody's files is left alone", "[store]") {
   CHECK(reason(options_for(parent / "empty")).empty());
 }
 
-TEST_CASE("a group that can't be stored is refused", "[store]") {
+TEST_CASE("options that name the group of a shard are refused", "[store]") {
   const TemporaryDir parent;
   StoreOptions options = options_for(parent / "a");
   options.groups.push_back(GroupId{2});
-  CHECK_THAT(reason(options), ContainsSubstring("group 2 can't be stored"));
+  CHECK_THAT(reason(options), ContainsSubstring("group 2 can't be named"));
   CHECK_FALSE(std::filesystem::exists(parent / "a"));
 }
 
