@@ -529,6 +529,14 @@ TEST_CASE("a shard that has lost two of its three nodes continues on the third",
   cluster.kill(std::vector(lost.begin(), lost.end()));
   for (const int node : lost) cluster.remove_from_nodes(node);
   const int at = cluster.nodes().front();
+  // A leader that has not stepped down yet would add learners, which then must leave, too.
+  REQUIRE(eventually(30s, [&] {
+    return std::ranges::all_of(survivors, [&](int node) {
+      return std::ranges::none_of(placement(cluster, node), [&](const Placed& shard) {
+        return shard.leader != 0 && std::ranges::includes(shard.replicas, lost);
+      });
+    });
+  }));
   // The replies would come only when the nodes have left.
   const auto count_of_leaving = [&] {
     for (const int node : lost) cluster.client(at).send({"SESHAT.LEAVE", std::to_string(node)});
