@@ -73,6 +73,7 @@ class ReplicatedStore {
   // and reads must use ask_leader().
   [[nodiscard]] virtual std::uint64_t replica_number(GroupId /*group*/) const { return 1; }
   // The leader gives `question` to its DistantReader. waiter.done() gets the answer.
+  // NOLINTNEXTLINE(performance-unnecessary-value-param): the node moves the question.
   virtual void ask_leader(GroupId /*group*/, WriteMark /*after*/, std::string /*question*/,
                           Waiter& waiter) {
     waiter.failed(Refusal::kNotLeader);
