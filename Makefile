@@ -367,6 +367,13 @@ CLUSTER_ENV = $(SAN_ENV) SESHAT_BIN=$(CURDIR)/$(DAEMON) SESHAT_SHIMS=$(CURDIR)/$
 cluster-test: $(DAEMON) $(CLUSTER_BIN) $(SHIMS) ## tests with real processes: kill -9, partitions, slow disks
 	@$(CLUSTER_ENV) $(PYTHON) -B tests/cluster/run $(CLUSTER_BIN) $(TEST_ARG)
 
+# The two parts of cluster-test, for `make check`.
+.PHONY: cluster-alone cluster-others
+cluster-alone:
+	@$(MAKE) cluster-test TEST='[alone]~[.]'
+cluster-others:
+	@$(MAKE) cluster-test TEST='~[alone]~[.]'
+
 .PHONY: chaos soak
 chaos: $(DAEMON) $(CLUSTER_BIN) $(SHIMS) ## all kinds of faults with real processes, CHAOS_SECONDS=300
 	@CHAOS_SECONDS=$${CHAOS_SECONDS:-300} $(CLUSTER_ENV) $(CLUSTER_BIN) $(or $(TEST_ARG),'[chaos]')
@@ -566,17 +573,18 @@ END { print p + own_p + 0, f + own_f + 0, s + own_s + 0 }
 endef
 export COUNT
 
-CHECK_STAGES := deps build-all unit-test budget cluster-test clients-test redis-test readme-test learn-test \
-                  install-test monitoring-test page-test
+CHECK_STAGES := deps build-all unit-test budget cluster-alone cluster-others clients-test redis-test \
+                  readme-test learn-test install-test monitoring-test page-test
 
 # A stage that fails without a failed test case (a crash, a warning) counts as one failure. Later stages
-# still run, so that one run tells everything; without a build there is nothing to run. From cluster-test on,
-# the stages leave about one core free, so lint runs at the same time, with the lowest priority. It compiles only
-# the public headers alone. `make lint` does that with all of them, which takes ten minutes more.
+# still run, so that one run tells everything; without a build there is nothing to run. The tests that measure
+# speed have the machine to themselves. The stages after them leave about one core free, so lint runs at the same
+# time, with the lowest priority. It compiles only the public headers alone. `make lint` does that with all of
+# them, which takes ten minutes more.
 check: ## everything that CI runs: build, lint and all tests
 	@rm -rf build/check; mkdir -p build/check; table=; extra=0; lint_pid=; began=$$SECONDS; \
 	for stage in $(CHECK_STAGES); do \
-	  if [ $$stage = cluster-test ]; then \
+	  if [ $$stage = cluster-others ]; then \
 	    { nice -n 19 $(MAKE) lint ALONE_HEADERS=public && $(MAKE) header-test ALONE_HEADERS=public; } \
 	      >build/check/lint.log 2>&1 </dev/null & lint_pid=$$!; \
 	  fi; \

@@ -383,6 +383,9 @@ TEST_CASE("passwords, client limits and CLIENT KILL work the same with TLS") {
   }));
   CHECK(idle.is_closed());
   CHECK(admin.ask("CONFIG", "SET", "timeout", "0", "maxclients", "2") == "+OK");
+  REQUIRE(eventually(10s, [&] {  // until the node has noticed that the client of figure() is gone
+    return admin.ask("INFO", "clients").find("connected_clients:1\r\n") != std::string::npos;
+  }));
   TlsClient second(cluster);
   CHECK(second.ask("PING") == "+PONG");
   Client third(cluster.port(1));
