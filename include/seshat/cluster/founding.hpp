@@ -215,6 +215,12 @@ class Joining {
     ask_next();
   }
 
+  // Adds the address of a member to those that are asked.
+  void learn(const std::string& addr) {
+    if (addr.empty() || std::find(addrs_.begin(), addrs_.end(), addr) != addrs_.end()) return;
+    addrs_.push_back(addr);
+  }
+
   // The members; set when this node has joined.
   [[nodiscard]] const std::optional<ClusterMembership>& membership() const { return membership_; }
   // How many shards the cluster has, if it has refused this node for that reason; otherwise 0.
@@ -273,10 +279,6 @@ class Joining {
                " attempts at " + asked + ": " + last_problem_ +
                ". Check that a member listens there (its --internal-addr), and that the cluster "
                "has a leader (seshat status)";
-  }
-  void learn(const std::string& addr) {
-    if (addr.empty() || std::find(addrs_.begin(), addrs_.end(), addr) != addrs_.end()) return;
-    addrs_.push_back(addr);
   }
 
   std::vector<std::string> addrs_;  // of known members

@@ -587,6 +587,8 @@ inline void ClusterMember::greet(const Hello& hello,
   // restart, a node that is still joining knows the id of its cluster, and accepts the members:
   // they send it the record that ends joining, even if the node at cluster.join_addr is gone.
   if (joining_ && membership_.cluster_id().empty()) {
+    // The reply to the request may be lost, and the node that was asked may have left since.
+    if (hello.to == id()) joining_->learn(hello.addr);
     early_hellos_[hello.node_id] = [this, hello, answer] { greet(hello, answer); };
     return;
   }
