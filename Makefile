@@ -8,6 +8,7 @@
 #   make test/store/queue   build and run tests/unit/store/queue_test.cpp alone
 #   make tidy/store/queue   clang-tidy over include/seshat/store/queue.hpp alone
 #   make run APPLICATIONS=1 a node for programs that were written for Redis; also for `make cluster`
+#   make run SQL=1          the same with PostgreSQL on port 5432; also for `make cluster`
 #   make test TEST='[raft]' a Catch2 test specification for the runs of `test` and `cluster-test`
 #
 # CXXFLAGS, CPPFLAGS, LDFLAGS and LDLIBS are yours: they come after the flags chosen here, and a change
@@ -32,6 +33,7 @@ DESTDIR  ?=
 NODES    ?= 3
 SHARDS   ?= 1
 APPLICATIONS ?=
+SQL      ?=
 TEST     ?=
 FUZZ     ?=
 FUZZ_SECONDS ?= 60
@@ -59,6 +61,7 @@ UNIT_SRCS     := $(sort $(wildcard tests/unit/*_test.cpp tests/unit/*/*_test.cpp
                    tests/linearizability/*_test.cpp))
 SIM_SRCS      := $(sort $(wildcard tests/sim/*.cpp))
 SIM_DRIVER    := $(wildcard tests/sim/driver/main.cpp)
+SQL_DRIVER    := $(wildcard tests/sim/sql/main.cpp)
 FUZZ_SRCS     := $(sort $(wildcard tests/fuzz/*.cpp))
 FUZZ_DRIVER   := $(wildcard tests/fuzz/driver/main.cpp)
 CLUSTER_SRCS  := $(sort $(wildcard tests/cluster/*.cpp))
@@ -84,7 +87,7 @@ UMBRELLA      := $(wildcard include/seshat/seshat.hpp)
 UNITS_SRCS    := $(if $(UMBRELLA),$(sort $(wildcard tests/headers/*.cpp)))
 CATCH_MAIN    := $(wildcard tests/support/main.cpp)
 CXX_SRCS      := $(DAEMON_SRCS) $(LIBRARY_SRCS) $(CATCH_MAIN) $(UNITY_SRCS) $(SIM_UNITY) $(SIM_DRIVER) \
-                   $(FUZZ_DRIVER) $(CLUSTER_UNITY) $(BENCH_SRCS) $(BUDGET_SRCS) $(MICRO_UNITY) \
+                   $(SQL_DRIVER) $(FUZZ_DRIVER) $(CLUSTER_UNITY) $(BENCH_SRCS) $(BUDGET_SRCS) $(MICRO_UNITY) \
                    $(UNITS_SRCS)
 PROTOS        := $(wildcard proto/*.proto)
 FORMAT_SRCS   := $(HEADERS) $(sort $(wildcard src/*.cpp src/*/*.cpp docs/examples/*.cpp docs/learn/lab/*.?pp tests/*/*.cpp tests/*/*.hpp tests/*/*.c \
@@ -191,21 +194,22 @@ deps: ## install missing packages (Debian, Ubuntu); elsewhere, print their names
 	@scripts/deps.sh
 
 FOR_APPLICATIONS = $(if $(filter-out 0 no,$(APPLICATIONS)),--applications)
+WITH_SQL         = $(filter-out 0 no,$(SQL))
 
 # $(call first_build,<file>,<what>,<how long>): says so if <file> has to be built for the first time.
 first_build = [ -e $(1) ] || echo "building $(2): the first time takes $(3) on two cores ..."
 
 run: ## install missing packages, build, and start one node on port 6379
-	@scripts/deps.sh --run
+	@scripts/deps.sh --run $(if $(WITH_SQL),--with-sql)
 	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
 	@$(MAKE) all
-	@exec ./seshat $(FOR_APPLICATIONS) $(ARGS)
+	@exec ./seshat $(FOR_APPLICATIONS) $(if $(WITH_SQL),--sql.enabled true) $(ARGS)
 
 cluster: ## the same with NODES=3 nodes and SHARDS=1 shards; Ctrl-C stops them all
-	@scripts/deps.sh --run
+	@scripts/deps.sh --run $(if $(WITH_SQL),--with-sql)
 	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
 	@$(MAKE) all
-	@exec scripts/cluster --nodes $(NODES) --shards $(SHARDS) $(FOR_APPLICATIONS) $(ARGS)
+	@exec scripts/cluster --nodes $(NODES) --shards $(SHARDS) $(FOR_APPLICATIONS) $(if $(WITH_SQL),--sql) $(ARGS)
 
 .PHONY: build-all
 build-all: all $(TEST_BINS) $(SHIMS) ## build the daemon and every test program
@@ -256,12 +260,12 @@ $(B)/%.o: %.cpp $(B)/flags | $(GEN_HDRS)
 SEPARATE := -DSESHAT_SEPARATE_UNITS
 OG       := -Og
 $(call objects,$(UNITY_SRCS) $(CLUSTER_UNITY)) $(B)/tests/unit/%.o: private EXTRA := $(SEPARATE) $(OG)
-$(call objects,$(SIM_UNITY) $(SIM_DRIVER)): private EXTRA := $(SEPARATE) -O1
+$(call objects,$(SIM_UNITY) $(SIM_DRIVER) $(SQL_DRIVER)): private EXTRA := $(SEPARATE) -O1
 $(call objects,$(BUDGET_SRCS) $(MICRO_UNITY)): private EXTRA := $(SEPARATE)
 $(MAIN_O) $(call objects,$(UNITS_SRCS)): private EXTRA := -O0
 # src/units/ compiles the parts of a node, each once and in parallel. Requests spend most of their time in the
 # units of commands and in node.cpp. In the others, a fast build matters more than the fastest code.
-QUICK_O  := $(patsubst %,$(B)/src/%.o,main units/server units/http units/network units/storage)
+QUICK_O  := $(patsubst %,$(B)/src/%.o,main units/server units/http units/network units/storage units/sql)
 $(B)/src/%.o: private EXTRA := $(SEPARATE)
 $(QUICK_O): private EXTRA := $(SEPARATE) -O1
 
@@ -313,6 +317,8 @@ $(B)/sim_tests: $(MAIN_O) $(call objects,$(SIM_UNITY)) $(COMMANDS_O) $(B)/link-f
 	$(link) $(CATCH_LIBS) $(LINK_LIBS)
 # One program for random, replayed and shrunk runs; the fixed seeds of `make test` are tests/sim/*.cpp.
 $(B)/sim: $(call objects,$(SIM_DRIVER)) $(COMMANDS_O) $(B)/link-flags
+	$(link) $(LUA_LINK) -pthread $(LDLIBS)
+$(B)/sim_sql: $(call objects,$(SQL_DRIVER)) $(COMMANDS_O) $(B)/link-flags
 	$(link) $(LUA_LINK) -pthread $(LDLIBS)
 $(B)/fuzz: $(call objects,$(filter %_target.cpp,$(FUZZ_SRCS)) $(FUZZ_DRIVER)) $(B)/link-flags
 	$(link) -fsanitize=fuzzer $(LINK_LIBS)
@@ -421,6 +427,10 @@ bench-commands: ## compare commands for collections and scripts with SET and GET
 bench-shards: $(if $(SESHAT_BIN),,all) ## compare 12 shards with one
 	@scripts/bench-shards $(ARGS)
 
+.PHONY: bench-sql
+bench-sql: $(if $(SESHAT_BIN),,all) ## compare SQL with PostgreSQL's own replication, and with Patroni
+	@$(PYTHON) -B scripts/bench-sql $(ARGS)
+
 .PHONY: bench-monitoring
 bench-monitoring: ## measure what metrics, traces, live events and backups cost
 	@scripts/deps.sh --build-only
@@ -450,6 +460,10 @@ apps-test: $(if $(SESHAT_BIN),,all) ## run 25 applications that use Redis; ARGS=
 .PHONY: shards-test
 shards-test: all ## run cluster clients on 12 shards while nodes die, join and leave
 	@SESHAT_BIN=$(CURDIR)/seshat $(PYTHON) -B tests/shards/run $(ARGS)
+
+.PHONY: sql-test
+sql-test: all ## test SQL with real servers; ARGS=clients, ARGS='bank --seconds 1200'
+	@SESHAT_BIN=$(CURDIR)/seshat $(PYTHON) -B tests/sql/run $(ARGS)
 
 slow-test: all ## check that slow scripts and commands hurt no other client; ARGS='--seconds 60'
 	@SESHAT_BIN=$(CURDIR)/seshat $(PYTHON) -B tests/slow/run $(ARGS)
@@ -489,6 +503,12 @@ learn-test: all ## run the commands of docs/learn, and check their output and th
 .PHONY: sim sim-mutants
 sim: $(B)/sim ## simulate random clusters for SIM_SECONDS=600
 	@SIM_BIN=$(CURDIR)/$(B)/sim scripts/sim
+
+.PHONY: sim-sql
+sim-sql: $(B)/sim_sql ## simulate SQL with SEEDS=5000 seeds, and check that its deliberate bugs are found
+	@$(B)/sim_sql $(or $(SEED),$$RANDOM$$RANDOM) $(or $(SEEDS),5000)
+	@$(PYTHON) -B tests/sim/sql/find-mutants --cxx='$(CXX) $(CXX_COMMON) $(SEPARATE) -O1' \
+	  --link='$(COMMANDS_O) $(LUA_LINK) -pthread $(LDLIBS)' $(ARGS)
 
 # SEED=7,8 compares two runs. FROM and SECONDS choose a part of the run, ALL_GROUPS=1 shows all Raft groups.
 .PHONY: sim-show
@@ -574,7 +594,7 @@ endef
 export COUNT
 
 CHECK_STAGES := deps build-all unit-test budget cluster-alone cluster-others clients-test redis-test \
-                  readme-test learn-test install-test monitoring-test page-test
+                  sql-test readme-test learn-test install-test monitoring-test page-test
 
 # A stage that fails without a failed test case (a crash, a warning) counts as one failure. Later stages
 # still run, so that one run tells everything; without a build there is nothing to run. The tests that measure

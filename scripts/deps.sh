@@ -4,13 +4,14 @@ set -euo pipefail
 
 usage() {
   cat <<'END'
-usage: scripts/deps.sh [--build-only | --run | --test] [--with-node] [--with-apps] [--dry-run]
+usage: scripts/deps.sh [--build-only | --run | --test] [--with-sql] [--with-node] [--with-apps] [--dry-run]
 
   --build-only  only what `make` needs: a compiler, asio, RocksDB, zstd, gRPC, OpenSSL, libmicrohttpd, toml++,
                 Lua 5.1, Catch2
   --run         also what `make run` and `make cluster` need: redis-cli and Python
   --test        also what `make check` needs: nanopb, redis-tools, redis-py, hiredis, clang's tools, valgrind (the
                 default)
+  --with-sql    also PostgreSQL, for sql.enabled; --test includes it
   --with-node   also Node.js and npm, for the tests of JavaScript clients and of the page; npm is large
   --with-apps   also PHP, Ruby and applications that use Redis, for `make apps-test`; these are many
   --dry-run     only print what is missing; exit 1 if anything is
@@ -24,10 +25,11 @@ END
 build_packages=(make=make g++=g++ pkg-config=pkg-config libasio-dev librocksdb-dev libzstd-dev libgrpc++-dev
   libprotobuf-dev libssl-dev libmicrohttpd-dev libtomlplusplus-dev liblua5.1-0-dev catch2)
 run_packages=(redis-tools=redis-cli python3=python3)
-test_packages=(libnanopb-dev nanopb redis-tools=redis-benchmark python3 python3-redis python3-yaml clang=clang++
+test_packages=(libnanopb-dev nanopb redis-tools=redis-benchmark python3 python3-redis python3-yaml python3-psycopg2 clang=clang++
   clang-format=clang-format clang-tidy=clang-tidy openssl=openssl iproute2=ip mount=mount e2fsprogs=mkfs.ext4 xz-utils=xz
   valgrind=valgrind libhiredis-dev cmake=cmake prometheus=prometheus
   prometheus-redis-exporter=prometheus-redis-exporter)
+sql_packages=(postgresql)
 node_packages=(nodejs=node npm=npm)
 # Debian's packages in tests/apps/packages.txt, without their versions
 apps_packages() {
@@ -35,12 +37,13 @@ apps_packages() {
     "$(dirname "${BASH_SOURCE[0]}")/../tests/apps/packages.txt" | sort -u
 }
 
-with_test=yes with_run=no with_node=no with_apps=no dry_run=no
+with_test=yes with_run=no with_sql=no with_node=no with_apps=no dry_run=no
 for arg in "$@"; do
   case $arg in
     --build-only) with_test=no ;;
     --run) with_test=no with_run=yes ;;
     --test) with_test=yes ;;
+    --with-sql) with_sql=yes ;;
     --with-node) with_node=yes ;;
     --with-apps) with_node=yes with_apps=yes ;;
     --dry-run) dry_run=yes ;;
@@ -52,6 +55,16 @@ done
 wanted=("${build_packages[@]}")
 if [ $with_run = yes ]; then wanted+=("${run_packages[@]}"); fi
 if [ $with_test = yes ]; then wanted+=("${test_packages[@]}"); fi
+if [ $with_test = yes ]; then with_sql=yes; fi
+# 15 or newer, however it was installed
+have_postgres() {
+  local program
+  for program in $(command -v postgres) /usr/lib/postgresql/*/bin/postgres /usr/pgsql-*/bin/postgres; do
+    if "$program" --version 2>/dev/null | grep -qE '\) (1[5-9]|[2-9][0-9])'; then return 0; fi
+  done
+  return 1
+}
+if [ $with_sql = yes ] && ! have_postgres; then wanted+=("${sql_packages[@]}"); fi
 if [ $with_node = yes ]; then wanted+=("${node_packages[@]}"); fi
 if [ $with_apps = yes ]; then mapfile -t -O ${#wanted[@]} wanted < <(apps_packages); fi
 
@@ -88,7 +101,16 @@ install_debian_packages() {
     for package in "$@"; do if [ "$package" != $fuzzer_package ]; then packages+=("$package"); fi; done
     set -- "${packages[@]}"
   fi
-  "${as_root[@]}" apt-get -o DPkg::Lock::Timeout=300 install -y --no-install-recommends "$@"
+  local install=("${as_root[@]}" apt-get -o DPkg::Lock::Timeout=300 install -y --no-install-recommends)
+  # The package would create a database and start a server on port 5432, which Seshat needs.
+  local no_server=/etc/postgresql-common/createcluster.d/seshat.conf status=0
+  if [[ " $* " == *" postgresql "* ]]; then
+    "${install[@]}" postgresql-common
+    "${as_root[@]}" sh -c "mkdir -p ${no_server%/*} && echo 'create_main_cluster = false' > $no_server"
+  fi
+  "${install[@]}" "$@" || status=$?
+  "${as_root[@]}" rm -f $no_server
+  [ $status = 0 ]
   # The tests need only the programs, but these packages also start servers.
   local server
   for server in prometheus prometheus-redis-exporter; do
@@ -112,6 +134,7 @@ missing_elsewhere() {
   pkg-config --exists lua5.1-c++ 2>/dev/null || echo "Lua 5.1 compiled as C++ (pkg-config lua5.1-c++); optional, for scripts"
   have_header asio.hpp || echo "asio (asio.hpp)"
   have_header catch2/catch.hpp || have_header catch2/catch_all.hpp || echo "Catch2 (catch2/)"
+  if [ $with_sql = yes ] && ! have_postgres; then echo "the server of PostgreSQL 15 or newer, with dblink (contrib)"; fi
   if [ $with_test = no ]; then return; fi
   command -v nanopb_generator >/dev/null || command -v nanopb_generator.py >/dev/null || echo "nanopb's generator"
   have_header pb.h || have_header nanopb/pb.h || echo "nanopb (pb.h)"
@@ -120,6 +143,7 @@ missing_elsewhere() {
   done
   pkg-config --exists hiredis 2>/dev/null || echo "hiredis (pkg-config hiredis)"
   python3 -c 'import redis' 2>/dev/null || echo "redis-py (python3 -c 'import redis')"
+  python3 -c 'import psycopg2' 2>/dev/null || echo "psycopg 2 (python3 -c 'import psycopg2')"
   python3 -c 'import yaml' 2>/dev/null || echo "PyYAML (python3 -c 'import yaml')"
 }
 

@@ -37,6 +37,7 @@
 #include "seshat/cli/recover.hpp"
 #include "seshat/cli/restore.hpp"
 #include "seshat/cli/shard_tables.hpp"
+#include "seshat/cli/sql.hpp"
 #include "seshat/cli/subcommands.hpp"
 #include "seshat/cli/table.hpp"
 #include "seshat/cli/top.hpp"
@@ -117,6 +118,9 @@ class Parser {
     const Subcommand& subcommand = *options_.subcommand;
     if (subcommand.is_backup && word == "verify" && !options_.verify) {
       options_.verify = true;
+    } else if (subcommand.is_sql) {
+      options_.command.push_back(word);
+      options_.argument = options_.command.front();
     } else if (subcommand.argument.empty() || !options_.argument.empty()) {
       refuse("'" + word + "': unexpected argument");
     } else {
@@ -136,6 +140,8 @@ class Parser {
     if (subcommand.argument == "ID" && resp::parse_integer(options_.argument).value_or(0) < 1) {
       refuse("'" + options_.argument + "' is not a node id; `seshat members` lists the ids");
     }
+    if (subcommand.is_sql && !options_.command.empty())
+      refuse(why_not_sql_action(options_.command));
     if (options_.keep != 0 && options_.every_secs == 0) refuse("--keep needs --every TIME");
     if (subcommand.is_restore && options_.data_dir.empty() != options_.into_cluster) {
       refuse("say either --data-dir DIR or --into HOST:PORT");
@@ -342,6 +348,7 @@ namespace detail {
 inline bool is_system_group(const resp::Value& row) { return number(row, "group") == 0U; }
 
 inline std::string group_cell(const resp::Value& row) {
+  if (number(row, "group") == kSqlGroup.value) return "sql";
   return is_system_group(row) ? "system" : cell(row, "group");
 }
 
@@ -588,6 +595,7 @@ inline std::optional<int> run(Arguments& arguments, const Environment& environme
     return kDone;
   }
   if (subcommand->is_live) return top(*options, out, err);
+  if (subcommand->is_sql) return administer_sql(*options, environment, out, err);
   if (subcommand->is_backup) return back_up(*options, out, err);
   if (subcommand->is_import) return import_keys(*options, out, err);
   if (subcommand->is_restore) return restore(*options, out, err);

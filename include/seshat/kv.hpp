@@ -24,6 +24,7 @@
 #include "seshat/kv/apply.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/commands.hpp"
+#include "seshat/kv/outbox.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "seshat/kv/users.hpp"
 #include "seshat/resp.hpp"
@@ -296,6 +297,15 @@ inline bool is_proposable_transaction(const Operation& operation, const Limits& 
          has_size_of_transaction(operation, *transaction, limits);
 }
 
+inline bool is_proposable_outbox(const Operation& operation, const Limits& limits) {
+  const std::optional<outbox::Record> record = outbox::read_record(operation.arguments);
+  return record && std::ranges::all_of(record->rows, [&](const outbox::Record::Row& row) {
+           const Command* command = applicable(row.args, limits);
+           return command != nullptr && command->is_write() && row.database < limits.databases &&
+                  is_known_to(operation.type, *command);
+         });
+}
+
 }  // namespace detail
 
 inline bool is_proposable(const Operation& operation, const Limits& limits) {
@@ -319,6 +329,8 @@ inline bool is_proposable(const Operation& operation, const Limits& limits) {
     case OperationType::kTransaction:
     case OperationType::kScripts:
       return detail::is_proposable_transaction(operation, limits);
+    case OperationType::kOutbox:
+      return detail::is_proposable_outbox(operation, limits);
     case OperationType::kTime:
     case OperationType::kKeepRemovals:
       return arguments.empty();

@@ -51,6 +51,7 @@
 #include "seshat/node/shard.hpp"
 #include "seshat/node/shard_reports.hpp"
 #include "seshat/node/shards.hpp"
+#include "seshat/node/sql_group.hpp"
 #include "seshat/node/state_check.hpp"
 
 namespace seshat {
@@ -241,8 +242,11 @@ class Node final : public LocalNode,
     backups_->read(id, done);
   }
   void end_backup(std::uint64_t id) override { backups_->end(id); }
+  [[nodiscard]] bool has_sql() const override { return sql_ != nullptr; }
   void begin_save() override { save_->begin(); }
   [[nodiscard]] const SaveStatus& save_status() const override { return save_->status(); }
+
+  [[nodiscard]] sql::Group* sql_group() override { return sql_.get(); }
 
   // ---- publish/subscribe
   [[nodiscard]] Publishing& publishing() override { return publishing_; }
@@ -259,7 +263,7 @@ class Node final : public LocalNode,
   [[nodiscard]] RaftRecorder& recorder() override { return recorder_; }
   void for_each_group(const std::function<void(GroupId, const raft::Raft&)>& visit) const override {
     for (const auto& [id, replica] : replicas_) {
-      if (placement().has_replica(id)) visit(id, replica->raft());
+      if (id != kSqlGroup && placement().has_replica(id)) visit(id, replica->raft());
     }
   }
 
@@ -268,6 +272,7 @@ class Node final : public LocalNode,
     stopping_ = true;
     cluster_.begin_stop();
     shards_.begin_stop();
+    if (sql_) sql_->begin_stop();
     has_news_ = layout().has_many();  // so that no shard is handed back
   }
   [[nodiscard]] bool may_stop() const override {
@@ -304,8 +309,9 @@ class Node final : public LocalNode,
   }
   [[nodiscard]] bool is_starting_alone() const override {
     return !cluster_.is_joining() && cluster_.membership().members().size() <= 1 &&
-           std::any_of(replicas_.begin(), replicas_.end(),
-                       [](const auto& entry) { return entry.second->raft().leader() == NodeId{}; });
+           std::any_of(replicas_.begin(), replicas_.end(), [](const auto& entry) {
+             return entry.first != kSqlGroup && entry.second->raft().leader() == NodeId{};
+           });
   }
   [[nodiscard]] NodeId leader(GroupId group) const override { return placement().leader(group); }
   [[nodiscard]] bool await_leader() override {
@@ -349,6 +355,7 @@ class Node final : public LocalNode,
     cluster_.connect(network_.get());
     return {};
   }
+  [[nodiscard]] Result<raft::Restored> restore_sql();
   void make_replicas(const raft::Config& defaults, std::map<GroupId, raft::Restored> restored);
   [[nodiscard]] raft::Config raft_config(const raft::Config& defaults) {
     raft::Config config = defaults;
@@ -457,6 +464,7 @@ class Node final : public LocalNode,
     for (const auto& [id, replica] : replicas_) replica->unreachable(peer);
     forwarding_->peer_down(peer);
     publishing_.peer_down(peer);
+    if (sql_) sql_->peer_down(peer);
     refresh_placement();
   }
   void tick_placement();
@@ -506,6 +514,9 @@ class Node final : public LocalNode,
     return cluster_.peer_statuses().dialed();
   }
   void receive_report(std::string_view body) override { reports_.receive(body); }
+  void receive_sql(NodeId from, std::string_view body) override {
+    if (sql_) sql_->receive(from, body);
+  }
 
   [[nodiscard]] bool reads_stale() const {
     return config_.client.follower_reads == Config::FollowerReads::kStale;
@@ -580,7 +591,8 @@ class Node final : public LocalNode,
   ClusterMember cluster_;
   Shards shards_;
   Elections elections_{config_, clock_, cluster_};
-  std::map<GroupId, Replica*> replicas_;  // of the system group and of all shards
+  std::unique_ptr<SqlGroup> sql_;         // null without sql.enabled
+  std::map<GroupId, Replica*> replicas_;  // of all groups
   NoTransport no_transport_;
   std::unique_ptr<Network> network_;  // null: no peer port
   std::unique_ptr<SnapshotExchange> exchange_;
@@ -663,6 +675,11 @@ inline Result<void> Node::begin(const NodeEnvironment::Connect& connect,
     if (!state) return state.error();
     restored[shard->id()] = *std::move(state);
   }
+  if (config_.sql.enabled) {
+    Result<raft::Restored> state = restore_sql();
+    if (!state) return state.error();
+    restored[kSqlGroup] = *std::move(state);
+  }
   if (Result<void> done = cluster_.resolve_origin(); !done) return done;
   if (Result<void> done = this->connect(connect); !done) return done;
   make_replicas(defaults, std::move(restored));
@@ -675,6 +692,17 @@ inline Result<void> Node::begin(const NodeEnvironment::Connect& connect,
                  cluster_.membership().state(id()) != MemberState::kJoining;
   storage_->start(*this);
   return {};
+}
+
+inline Result<raft::Restored> Node::restore_sql() {
+  sql_ = std::make_unique<SqlGroup>(SqlGroup::Environment{
+      id(), clock_, post_,
+      [this](auto work) { storage_->read_from_disk(kSqlGroup, std::move(work)); },
+      [this](NodeId to, std::string message) {
+        const auto body = std::make_shared<const std::string>(std::move(message));
+        send_published(to, {PublishedKind::kSql, 0, 0, body});
+      }});
+  return storage_->restore(kSqlGroup, sql_->machine());
 }
 
 inline void Node::make_replicas(const raft::Config& defaults,
@@ -708,6 +736,10 @@ inline void Node::make_replicas(const raft::Config& defaults,
   forwarding_ =
       std::make_unique<Forwarding>(replicas_, clock_, config_.limits.raft_rpc_timeout_secs * 1000,
                                    random_() >> 1, host, &recorder_);
+  if (sql_) {
+    sql_->start(raft_config(defaults), std::move(restored[kSqlGroup]), timeout_ms, environment);
+    replicas_[kSqlGroup] = &sql_->replica();
+  }
   cluster_.start(config, std::move(restored[kSystemGroup]), timeout_ms, environment, replicas_);
   replicas_[kSystemGroup] = &cluster_.replica();
   exchange_->set_replicas(replicas_);
@@ -747,6 +779,7 @@ inline void Node::tick() {
   forwarding_->tick();
   publishing_.tick();
   for (const auto& shard : shards_.all()) shard->tick();
+  if (sql_) sql_->tick(cluster_.membership().roles(), storage_->disk_low());
   backups_->tick();
   if (stopping_) hand_over();
   if (layout().has_many()) tick_placement();
@@ -798,6 +831,7 @@ inline void Node::end_iteration() {
   if (failure_) return;
   cluster_.replica().pump();
   shards_.end_iteration();
+  if (sql_) sql_->end_iteration();
   forwarding_->end_iteration();
   cluster_.refresh_self();
   cluster_.log_forgetting();
@@ -856,7 +890,7 @@ inline void Node::leadership_changed(GroupId group) {
   forwarding_->leadership_changed(group);
   const NodeId previous = std::exchange(leaders_[group], raft.leader());
   if (!raft.is_leader() && network_) network_->forget_heartbeats(group);
-  if (group >= kFirstOfManyShards && (raft.is_leader() || previous == id())) has_news_ = true;
+  if (is_one_of_many(group) && (raft.is_leader() || previous == id())) has_news_ = true;
   if ((raft.leader() == previous && !raft.is_leader()) || placement().is_removed(group)) return;
   const bool is_only = cluster_.membership().members().size() == 1;
   std::string_view what = "follows";
@@ -928,6 +962,7 @@ inline NodeParts Node::parts() const {
           .forwarding = *forwarding_,
           .save = save_->status(),
           .state_check = state_check_,
+          .sql = sql_.get(),
           .has_failed = failure_.has_value(),
           .now_ms = clock_.now_ms()};
 }

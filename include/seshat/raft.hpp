@@ -436,6 +436,12 @@ class Raft {
   // recorded (index 0).
   [[nodiscard]] Proposed change_members(std::uint64_t now_ms, std::vector<NodeId> voters,
                                         std::vector<NodeId> learners);
+  // For a group without founding members: makes this node its only voter. Only one node may ever
+  // call it, and again after each restart. Does nothing once members are known.
+  void found_alone() {
+    if (configuration_index() != Index{} || !configuration().voters.empty()) return;
+    configurations_.back().configuration.voters = {config_.id};
+  }
   // The log on disk now begins at `first_index`.
   void compacted(Index first_index) { first_index_ = std::max(first_index_, first_index); }
   // Leader: a snapshot up to `last_included_index` is being sent to `peer`.

@@ -9,6 +9,7 @@
 // 1. These need only the standard library (tls.hpp: OpenSSL), and can be copied into any project.
 //    base/ contains general tools.
 #include "seshat/base/log_queue.hpp"  // writes log lines on its own thread
+#include "seshat/pgwire.hpp"          // messages of the PostgreSQL protocol
 #include "seshat/raft.hpp"            // the Raft consensus algorithm as a state machine without I/O
 #include "seshat/resp.hpp"            // the Redis protocol: parsers and a writer
 #include "seshat/slots.hpp"           // the hash slots of Redis Cluster
@@ -25,15 +26,17 @@
 #include "seshat/script.hpp"              // scripts in Lua, as Redis runs them
 
 // 3. cluster/: Raft groups and members. kv/: keys, values, and the commands that use them.
+//    sql/: the rules by which PostgreSQL is replicated; it has no public header.
 #include "seshat/cluster/event_writer.hpp"  // what Raft groups do, as events for people and tools
 #include "seshat/kv.hpp"                    // the data commands, and what log entries do
 
-// 4. The disk and the network between nodes.
+// 4. The disk and the network between nodes. postgres/: the programs and files of PostgreSQL.
 #include "seshat/peer.hpp"   // streams between nodes (gRPC)
 #include "seshat/store.hpp"  // Raft logs, votes and data on disk (RocksDB)
 
 // 5. One node: connects Raft groups, disk and network.
 #include "seshat/node.hpp"
+#include "seshat/sql_server.hpp"  // PostgreSQL and its clients
 
 // 6. HTTP: metrics and health probes.
 #include "seshat/admin.hpp"

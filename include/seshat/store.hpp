@@ -308,7 +308,7 @@ class Store final : public Storage {
   void apply_to_machine(Group& group, const std::vector<raft::Entry>& entries,
                         const AwaitedEntries& awaited) {
     std::unique_lock turn(applying_, std::defer_lock);
-    if (group.id >= kFirstOfManyShards) turn.lock();
+    if (is_one_of_many(group.id)) turn.lock();
     const Stopwatch watch;
     Result<std::vector<Outcome>> outcomes = group.apply_from_disk(entries, awaited, readers_);
     turn = {};
@@ -762,6 +762,7 @@ inline StoreOptions store_options(const Config& config) {
   options.data_dir = config.node.data_dir;
   options.node_id = NodeId{config.node.id};
   options.groups = {kSystemGroup, kFirstDataGroup};
+  if (config.sql.enabled) options.groups.push_back(kSqlGroup);
   options.origin = first_origin(founding_settings(config));
   options.layout = founding_settings(config).layout;
   options.memory_size_bytes = config.storage.memory_mb << 20;

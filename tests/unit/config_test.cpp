@@ -101,7 +101,7 @@ std::string another_value(const Key& key) {
     case KeyType::kBoolean:
       return "";
     case KeyType::kText:
-      return "./elsewhere/than/here";
+      return key.path == "sql.settings" ? "work_mem = 8MB" : "./elsewhere/than/here";
     case KeyType::kChoice:
       return as_text(key.get(Config{})) == key.choices.front() ? std::string(key.choices.back())
                                                                : std::string(key.choices.front());
@@ -467,7 +467,7 @@ TEST_CASE("an unknown section is refused, with the one that was probably meant")
         "seshat.toml:2: rafft: unknown section; did you mean raft?\n");
   CHECK(refusal("[replication]\n") ==
         "seshat.toml:1: replication: unknown section; known are node, cluster, peer_tls, raft, "
-        "client, admin, log, trace, limits, storage\n");
+        "client, admin, sql, log, trace, limits, storage\n");
   CHECK(refusal("raft = 5\n") == "seshat.toml:1: raft: must be a section: [raft]\n");
 }
 

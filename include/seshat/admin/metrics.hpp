@@ -20,6 +20,7 @@
 #include <cstdio>
 #include <functional>
 #include <initializer_list>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -32,6 +33,7 @@
 #include "seshat/base/histogram.hpp"
 #include "seshat/base/process.hpp"
 #include "seshat/node/metrics.hpp"
+#include "seshat/sql/metrics.hpp"
 #include "seshat/version.hpp"
 
 namespace seshat {
@@ -50,6 +52,7 @@ struct CommandMetrics {
 // A node and its clients at one moment.
 struct ServerMetrics {
   NodeMetrics node;
+  std::optional<sql::Metrics> sql;  // nullopt without sql.enabled
   bool is_stopping = false;
   std::uint64_t started_at_secs = 0;  // since 1970
   std::uint64_t memory_limit_bytes = 0;
@@ -230,6 +233,7 @@ class MetricsPage {
     write_proposals();
     write_store();
     write_clients();
+    if (metrics_.sql) write_sql(*metrics_.sql);
     write_process();
   }
 
@@ -365,6 +369,26 @@ class MetricsPage {
             metrics_.connections_rejected);
     counter("seshat_received_bytes_total", "Received from clients", metrics_.bytes_read);
     counter("seshat_sent_bytes_total", "Sent to clients", metrics_.bytes_written);
+  }
+
+  void write_sql(const sql::Metrics& sql) {
+    gauge("seshat_sql_serving", "1 if SQL clients of this node reach a primary",
+          sql.not_serving.empty() ? 1 : 0);
+    gauge("seshat_sql_is_primary", "1 if this node's PostgreSQL is the primary",
+          sql.is_primary ? 1 : 0);
+    gauge("seshat_sql_has_copy", "1 if this node has a copy of the database", sql.has_copy ? 1 : 0);
+    gauge("seshat_sql_copies", "Nodes that report a copy of the database", sql.copies);
+    counter("seshat_sql_wal_bytes_total", "The end of the committed WAL", sql.wal_end_bytes);
+    gauge("seshat_sql_kept_wal_bytes", "WAL that some node still needs", sql.kept_wal_bytes);
+    gauge("seshat_sql_replay_lag_bytes", "Committed WAL that this replica has not replayed",
+          sql.replay_lag_bytes);
+    gauge("seshat_sql_connections", "Connected SQL clients", sql.connections);
+    counter("seshat_sql_failures_total", "Failures of PostgreSQL, and of attempts to get a copy",
+            sql.failures);
+    counter("seshat_sql_outbox_executed_total", "Commands of at_commit that were executed",
+            sql.outbox_executed);
+    counter("seshat_sql_outbox_failed_total", "Commands of at_commit that ended with an error",
+            sql.outbox_failed);
   }
 
   void write_process() {

@@ -5,6 +5,7 @@
 //   /live      Does this process work? 503 if its event loop hangs: restart it.
 //   /health    Does this node reach a majority?
 //   /ready     Can this node serve clients now?
+//   /sql       Can it serve SQL clients now?
 //   /metrics   for Prometheus (admin/metrics.hpp)
 //   /          the cluster at work, as a page for people
 //   /events    what it shows: a stream of events (admin/http_server.hpp)
@@ -147,6 +148,16 @@ inline HttpAnswer ready(const AdminView& view) {
   return unavailable("this node is catching up: " + behind);
 }
 
+// Probes need no password, so the reason is left to `seshat sql status`.
+inline HttpAnswer sql(const AdminView& view) {
+  if (view.metrics == nullptr) return no_metrics(view);
+  if (view.metrics->is_stopping) return unavailable("this node is stopping");
+  const auto& sql = view.metrics->sql;
+  if (!sql) return unavailable("sql.enabled is not set");
+  if (!sql->not_serving.empty()) return unavailable("no primary; see seshat sql status");
+  return {200, sql->is_primary ? "ready, primary\n" : "ready\n"};
+}
+
 inline HttpAnswer metrics(const AdminView& view) {
   if (view.metrics == nullptr) return no_metrics(view);
   return {200, metrics_page(*view.metrics)};
@@ -168,6 +179,7 @@ inline constexpr std::array kPages = {
     Page{"/live", Page::For::kEveryone, Page::Needs::kNothing, pages::kText, &pages::live},
     Page{"/health", Page::For::kEveryone, Page::Needs::kMetrics, pages::kText, &pages::health},
     Page{"/ready", Page::For::kEveryone, Page::Needs::kMetrics, pages::kText, &pages::ready},
+    Page{"/sql", Page::For::kEveryone, Page::Needs::kMetrics, pages::kText, &pages::sql},
     Page{"/metrics", Page::For::kUsers, Page::Needs::kMetrics, pages::kPrometheus, &pages::metrics},
     Page{"/", Page::For::kUsers, Page::Needs::kClusterPage, pages::kHtml, &pages::cluster},
     Page{"/events", Page::For::kMembers, Page::Needs::kNothing, pages::kEvents, nullptr},

@@ -84,6 +84,7 @@ struct Info {
   std::uint64_t key_count = 0;             // about as many keys follow
   std::string version = {};                // of the program that made it
   std::vector<ShardPosition> shards = {};  // with many shards, instead of `index` and `term`
+  bool has_sql_file = false;               // see backup/sql_file.hpp
 
   friend bool operator==(const Info&, const Info&) = default;
 };

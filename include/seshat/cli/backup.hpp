@@ -33,9 +33,11 @@
 #include "seshat/backup/disk_file.hpp"
 #include "seshat/backup/rdb_file.hpp"
 #include "seshat/backup/record.hpp"
+#include "seshat/backup/sql_file.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
 #include "seshat/cli/client.hpp"
+#include "seshat/cli/sql_backup.hpp"
 #include "seshat/cli/subcommands.hpp"
 #include "seshat/cli/table.hpp"
 #include "seshat/resp.hpp"
@@ -48,6 +50,7 @@ struct BackupSummary {
   backup::Info info;
   std::uint64_t key_count = 0;
   std::uint64_t size_bytes = 0;
+  std::uint64_t sql_size_bytes = 0;  // 0: there is no SQL database
 };
 
 // ---- The node -----------------------------------------------------------------------------------
@@ -122,16 +125,20 @@ class NodeRecords final : public backup::Source {
               std::to_string(info.term);
     }
     if (!info.shards.empty()) text += " from " + std::to_string(info.shards.size()) + " shards";
-    return text + "\n";
+    if (summary.sql_size_bytes == 0) return text + "\n";
+    return text + "\n" + summary.file + std::string(backup::kSqlSuffix) + ": the SQL database, " +
+           size_text(summary.sql_size_bytes) + "\n";
   }
-  return json_line({{"ok", true},
-                    {"file", summary.file},
-                    {"keys", summary.key_count},
-                    {"bytes", summary.size_bytes},
-                    {"taken_at_ms", info.taken_at_ms},
-                    {"index", info.index},
-                    {"term", info.term},
-                    {"cluster", info.cluster_id}});
+  std::string line = json_line({{"ok", true},
+                                {"file", summary.file},
+                                {"keys", summary.key_count},
+                                {"bytes", summary.size_bytes},
+                                {"taken_at_ms", info.taken_at_ms},
+                                {"index", info.index},
+                                {"term", info.term},
+                                {"cluster", info.cluster_id}});
+  if (summary.sql_size_bytes == 0) return line;
+  return line.insert(line.rfind('}'), ",\"sql_bytes\":" + std::to_string(summary.sql_size_bytes));
 }
 
 namespace detail {
@@ -151,7 +158,8 @@ inline Answer copy_cluster(const Options& options, std::unique_ptr<Client> clien
                            std::ostream& err, BackupSummary& summary) {
   NodeRecords records(std::move(client), begun, options);
   summary.info = records.info();
-  const auto writer = make_writer(summary.file, records.info(), [&](std::string_view bytes) {
+  summary.info.has_sql_file = summary.sql_size_bytes != 0;
+  const auto writer = make_writer(summary.file, summary.info, [&](std::string_view bytes) {
     summary.size_bytes += bytes.size();
     return write(bytes);
   });
@@ -165,6 +173,27 @@ inline Answer copy_cluster(const Options& options, std::unique_ptr<Client> clien
   return {kDone};
 }
 
+// Replaces the backup of keys that has begun by one that belongs to the moment of `sql`.
+inline Answer begin_with_sql(const Options& options, SqlBackup& sql,
+                             std::unique_ptr<Client>& client, std::ostream& err) {
+  client.reset();
+  if (Result<void> paused = sql.copy_and_pause(err); !paused) return refusal(paused.error().text);
+  Answer begun = ask(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
+  if (begun.code != kDone) return begun;
+  backup::Info keys;
+  keys.taken_at_ms = number(begun.reply, "taken-at-ms").value_or(0);
+  const Result<void> finished = sql.resume_and_finish(keys);
+  return finished ? begun : refusal(finished.error().text);
+}
+
+// One name for all regular backups, so that a killed program leaves at most one such file.
+inline Result<backup::NewFile> create_file(const Options& options, const std::string& path,
+                                           const char* partial) {
+  if (options.every_secs == 0) return backup::NewFile::create(path);
+  return backup::NewFile::create(path,
+                                 (std::filesystem::path(options.argument) / partial).string());
+}
+
 // The file is created first, so that a wrong name is noticed at once.
 inline Answer make_backup(const Options& options, const std::string& path, std::ostream& err,
                           BackupSummary& summary) {
@@ -174,12 +203,7 @@ inline Answer make_backup(const Options& options, const std::string& path, std::
     return backup::write_all(STDOUT_FILENO, bytes, "the standard output");
   };
   if (path != "-") {
-    // One name for all regular backups, so that a killed program leaves at most one such file.
-    const std::string partial =
-        options.every_secs != 0
-            ? (std::filesystem::path(options.argument) / "next.partial").string()
-            : std::string();
-    Result<backup::NewFile> created = backup::NewFile::create(path, partial);
+    Result<backup::NewFile> created = create_file(options, path, "next.partial");
     if (!created) return refusal(created.error().text);
     file.emplace(*std::move(created));
     write = [&file](std::string_view bytes) { return file->write(bytes); };
@@ -189,9 +213,22 @@ inline Answer make_backup(const Options& options, const std::string& path, std::
   std::unique_ptr<Client> client;
   Answer begun = ask(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
   if (begun.code != kDone) return begun;
+  const std::string sql_path = path + std::string(backup::kSqlSuffix);
+  std::optional<SqlBackup> sql;
+  if (cell(begun.reply, "sql") == "yes" && (!file || path.ends_with(".rdb"))) {
+    err << "seshat: this backup has only the keys; for the SQL database, name a file that does not "
+           "end in .rdb\n";
+  } else if (cell(begun.reply, "sql") == "yes") {
+    Result<backup::NewFile> created = create_file(options, sql_path, "next.sql.partial");
+    if (!created) return refusal(created.error().text);
+    begun = begin_with_sql(options, sql.emplace(options, *std::move(created)), client, err);
+    if (begun.code != kDone) return begun;
+    summary.sql_size_bytes = sql->size_bytes();
+  }
   Answer copied = copy_cluster(options, std::move(client), begun.reply, write, err, summary);
   if (copied.code != kDone || !file) return copied;
-  const Result<void> committed = file->commit();
+  Result<void> committed = sql ? sql->commit() : Result<void>();
+  if (committed) committed = file->commit();
   return committed ? copied : refusal(committed.error().text);
 }
 
@@ -252,7 +289,11 @@ inline Answer verify(const Options& options, std::ostream& err, BackupSummary& s
   Result<backup::InputFile> file = backup::InputFile::open(options.argument);
   if (!file) return refusal(file.error().text);
   const Result<backup::Contents> contents = examine(*file, err, summary);
-  return contents ? Answer{kDone} : refusal(contents.error().text);
+  if (!contents) return refusal(contents.error().text);
+  const Result<std::uint64_t> sql_bytes = read_sql_backup(options.argument, summary.info);
+  if (!sql_bytes) return refusal(sql_bytes.error().text);
+  summary.sql_size_bytes = *sql_bytes;
+  return {kDone};
 }
 
 // ---- Regular backups ----------------------------------------------------------------------------
@@ -309,6 +350,8 @@ inline void delete_oldest(const std::filesystem::path& directory, std::uint64_t 
   for (std::size_t i = 0; keep != 0 && i + keep < names.size(); ++i) {
     std::error_code error;
     std::filesystem::remove(directory / names[i], error);
+    if (!error)
+      std::filesystem::remove(directory / (names[i] + std::string(backup::kSqlSuffix)), error);
     if (error) {
       err << "seshat: the old backup " << (directory / names[i]).string()
           << " can't be deleted: " << error.message() << "\n";

@@ -320,7 +320,7 @@ class Client {
 struct Options {
   const Subcommand* subcommand = nullptr;
   std::string argument;
-  std::vector<std::string> command;  // of Subcommand::takes_command
+  std::vector<std::string> command;  // of Subcommand::takes_command and is_sql
   HostPort address = {"127.0.0.1", 6379};
   std::string user = "default";
   std::string password;  // empty: none

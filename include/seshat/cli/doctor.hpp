@@ -49,6 +49,7 @@
 #include "seshat/config/file_shares.hpp"
 #include "seshat/kv/leader_clock.hpp"
 #include "seshat/peer/network.hpp"
+#include "seshat/postgres/installation.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server.hpp"
 #include "seshat/store/stopped_node.hpp"
@@ -157,6 +158,7 @@ class Doctor {
     check_settings();
     check_data_dir();
     check_ports();
+    check_postgres();
     check_others();
     check_leader();
     check_machine();
@@ -234,6 +236,16 @@ class Doctor {
     members_ = node->membership.members;
   }
 
+  void check_postgres() {
+    if (!config_.sql.enabled) return;
+    const std::uint32_t major = postgres::major_of_data(config_.node.data_dir + "/sql/data");
+    const auto found = postgres::find_installation(config_.sql.postgres_dir, major);
+    if (!found) return add({{Severity::kProblem, found.error().text}});
+    checked_.push_back("PostgreSQL " + found->version + " in " + found->bin);
+    const auto account = postgres::find_account(config_.sql.user);
+    if (!account) add({{Severity::kProblem, account.error().text}});
+  }
+
   void check_ports() {
     if (is_running_ || is_forbidden_) return;
     checked_.emplace_back("whether the node's ports are free");
@@ -246,6 +258,10 @@ class Doctor {
     }
     if (config_.listens_for_peers()) {
       add(check(try_port("node.internal_addr", config_.node.internal_addr)));
+    }
+    if (config_.sql.enabled) {
+      add(check(try_port("sql.addr", config_.sql.addr)));
+      add(check(try_port("sql.replica_addr", config_.sql.replica_addr)));
     }
     if (!kHasHttp || config_.admin.may_move()) return;
     Findings http = check(try_port("admin.http_addr", config_.admin.http_addr));

@@ -133,6 +133,8 @@ class NewCluster final : public backup::Sink {
   NewCluster(const NewCluster&) = delete;
   NewCluster& operator=(const NewCluster&) = delete;
 
+  // Until finish(), the data directory is here.
+  [[nodiscard]] std::filesystem::path place() const { return data_dir_ / "restoring"; }
   [[nodiscard]] Result<void> add(const backup::Record& record) override;
   [[nodiscard]] Result<void> finish() override;
 
@@ -142,7 +144,6 @@ class NewCluster final : public backup::Sink {
   static constexpr std::chrono::seconds kStartTimeout{30};
 
   explicit NewCluster(std::filesystem::path data_dir) : data_dir_(std::move(data_dir)) {}
-  [[nodiscard]] std::filesystem::path place() const { return data_dir_ / "restoring"; }
   [[nodiscard]] Result<void> create_place();
   [[nodiscard]] Result<void> start(const NewClusterOptions& options) {
     settings_ = detail::new_cluster_settings(options, place());
@@ -199,7 +200,7 @@ class NewCluster final : public backup::Sink {
   // The database comes last, because a data directory without it is refused.
   [[nodiscard]] Result<void> move_into_place() {
     std::error_code error;
-    for (const char* name : {"durable-mark", "snapshots", "rocksdb"}) {
+    for (const char* name : {"durable-mark", "snapshots", "sql", "rocksdb"}) {
       if (!std::filesystem::exists(place() / name)) continue;
       std::filesystem::rename(place() / name, data_dir_ / name, error);
       if (error) return Error{place().string() + " can't be moved: " + error.message()};
@@ -361,9 +362,19 @@ inline Answer restore(const Options& options, std::ostream& err, BackupSummary& 
                    std::to_string(contents->highest_database) + ", but a cluster has only " +
                    std::to_string(backup::kDatabases) + ", from 0 on; nothing was written");
   }
-  if (options.into_cluster) return restore_into_cluster(options, *file, *contents, err);
+  if (options.into_cluster) {
+    std::error_code ignored;
+    if (std::filesystem::exists(options.argument + std::string(backup::kSqlSuffix), ignored)) {
+      err << "seshat: --into restores only the keys; the SQL database needs --data-dir DIR\n";
+    }
+    return restore_into_cluster(options, *file, *contents, err);
+  }
   auto cluster = NewCluster::make({options.data_dir, options.id, *contents, options.shards});
-  return cluster ? copy_to(*file, **cluster, err) : refusal(cluster.error().text);
+  if (!cluster) return refusal(cluster.error().text);
+  const auto sql_bytes = read_sql_backup(options.argument, summary.info, (*cluster)->place());
+  if (!sql_bytes) return refusal(sql_bytes.error().text + "; nothing was written");
+  summary.sql_size_bytes = *sql_bytes;
+  return copy_to(*file, **cluster, err);
 }
 
 }  // namespace detail
@@ -373,8 +384,10 @@ inline Answer restore(const Options& options, std::ostream& err, BackupSummary& 
   BackupSummary summary;
   const detail::Answer answer = detail::restore(options, err, summary);
   if (answer.code == kDone && !options.json) {
-    out << "restored " << count_text(summary.key_count) << " keys from " << summary.file
-        << detail::next_step(options) << "\n"
+    const bool has_sql = summary.sql_size_bytes != 0;
+    out << "restored " << count_text(summary.key_count) << " keys"
+        << (has_sql ? " and the SQL database" : "") << " from " << summary.file
+        << detail::next_step(options) << (has_sql ? " --sql.enabled true" : "") << "\n"
         << std::flush;
     return kDone;
   }

@@ -36,7 +36,7 @@ inline std::string list_cell(const resp::Value& row, std::string_view name, std:
 }
 
 inline bool is_of_many_shards(const resp::Value& row) {
-  return number(row, "group").value_or(0) >= kFirstOfManyShards.value;
+  return is_one_of_many(GroupId{number(row, "group").value_or(0)});
 }
 
 }  // namespace detail

@@ -40,6 +40,7 @@ struct Subcommand {
   bool takes_command = false;  // `argument` and everything after it is a command for the node
   bool is_import = false;      // then is_restore, too, because it has the same flags
   bool is_live = false;        // it refreshes a page for people, and has no JSON
+  bool is_sql = false;         // `argument` may have arguments of its own
   std::string_view summary;
   std::string_view details;
   std::string_view done = {};  // printed on success, with %s for the argument; empty: print a table
@@ -163,7 +164,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .details =
          "Any node can be asked, and clients are still served. The backup contains every write\n"
          "that was acknowledged before it began. FILE appears when it is complete; - writes to\n"
-         "the standard output.\n"
+         "the standard output. With SQL, FILE.sql.tar gets that database at the same moment.\n"
          "\n"
          "  seshat backup FILE\n"
          "  seshat backup FILE.rdb                  for Redis, which loads it when it starts\n"
@@ -184,7 +185,23 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "  seshat restore FILE --into HOST:PORT\n"
          "\n"
          "The running cluster must be empty. With --force, its keys are kept, except those that\n"
-         "are also in the backup."},
+         "are also in the backup. --data-dir also restores the SQL database in FILE.sql.tar."},
+    {.name = "sql",
+     .command = "SESHAT.SQL",
+     .argument = "ACTION",
+     .is_sql = true,
+     .summary = "show and administer the PostgreSQL servers of the cluster",
+     .details =
+         "  seshat sql status                   the server of each node, and its problems\n"
+         "  seshat sql user NAME                a user with a database of the same name\n"
+         "  seshat sql keys NAME on|off         whether that user may read and change all keys\n"
+         "  seshat sql extension NAME DATABASE  install an extension, if all nodes have its files\n"
+         "  seshat sql log [COUNT]              the last COUNT records of the WAL (default: 20)\n"
+         "  seshat sql clone                    the node that is asked copies the database again\n"
+         "\n"
+         "`user` takes the password from PGPASSWORD in the environment, or else makes one and\n"
+         "prints it. For an existing user, it changes the password. As soon as one user has a\n"
+         "password, all clients need one. `seshat backup` copies the SQL database, too."},
     {.name = "trace",
      .command = "SESHAT.TRACE",
      .argument = "COMMAND",

@@ -66,7 +66,8 @@ class ClusterChanges {
       : options_(options),
         membership_(membership),
         replicas_(groups.begin(), groups.lower_bound(kFirstOfManyShards)),
-        shards_(groups.lower_bound(kFirstOfManyShards), groups.end()),
+        shards_(groups.lower_bound(kFirstOfManyShards), groups.lower_bound(kSqlGroup)),
+        sql_(groups.contains(kSqlGroup) ? groups.at(kSqlGroup) : nullptr),
         placement_(placement),
         clock_(clock),
         other_nodes_(other_nodes) {}
@@ -345,6 +346,7 @@ class ClusterChanges {
   Membership& membership_;
   std::map<GroupId, Replica*> replicas_;  // of the groups that every node has
   std::map<GroupId, Replica*> shards_;    // if there are many
+  Replica* sql_;                          // joins replicas_ when it has members; null: no SQL
   Placement* placement_;
   // What this node knew about the system group when it became the leader of another group.
   struct Led {
@@ -565,6 +567,7 @@ inline ClusterChanges::Progress ClusterChanges::transfer_group(Replica& replica,
 // ---- Execution ----------------------------------------------------------------------------------
 
 inline void ClusterChanges::tick() {
+  if (sql_ != nullptr && !sql_->raft().configuration().voters.empty()) replicas_[kSqlGroup] = sql_;
   record_commits();
   for (const auto& [id, replica] : replicas_) {
     if (replica->raft().is_leader()) reconcile(id, *replica);
@@ -624,7 +627,7 @@ inline std::optional<ClusterMembership> ClusterChanges::next_record(std::uint64_
 inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
   // A founder that never started has reported no version, but all nodes of many shards know it.
   const bool all_know = membership_.all_know_record_version(kConfigurationRecordVersion);
-  if (!all_know && group < kFirstOfManyShards) return;
+  if (!all_know && !is_one_of_many(group)) return;
   const raft::Raft& raft = replica.raft();
   if (raft.configuration_index() == Index{}) {
     // Records the founding members in the log. From now on, configuration files do not matter.
@@ -640,7 +643,7 @@ inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
   const bool up_to_date =
       of_system.is_current() && of_system.last_applied() == of_system.commit_index();
   if (!hear_system_leader(group, raft)) return;
-  if (up_to_date && group >= kFirstOfManyShards) return placement_->follow_map(replica);
+  if (up_to_date && is_one_of_many(group)) return placement_->follow_map(replica);
   if (!up_to_date || (group != kSystemGroup && !system_matches_record())) return;
   raft::Configuration roles = membership_.roles();
   if (roles.voters.empty()) return;

@@ -63,7 +63,7 @@ class Placement {
   void set_replicas(const std::map<GroupId, Replica*>& replicas) {
     replicas_ = replicas;
     for (const auto& [id, replica] : replicas) {
-      if (id >= kFirstOfManyShards) shards_.emplace_back().replica = replica;
+      if (is_one_of_many(id)) shards_.emplace_back().replica = replica;
     }
     (void)refresh();
   }
@@ -94,7 +94,7 @@ class Placement {
   void follow_map(Replica& replica);
   // See PreferredLeaders.
   void follow_preference(Replica& replica, bool is_unused) {
-    if (replica.group() < kFirstOfManyShards || !map_) return;
+    if (!is_one_of_many(replica.group()) || !map_) return;
     preferred_leaders_.tick(replica, planned(replica.group())->preferred_leader, is_unused,
                             environment_.clock.now_ms());
   }
@@ -112,12 +112,12 @@ class Placement {
   // ---- what this node knows, for any group
   // 0: this node has no replica. A replica that returns has another number than before.
   [[nodiscard]] std::uint64_t replica_number(GroupId group) const {
-    if (group < kFirstOfManyShards) return 1;
+    if (!is_one_of_many(group)) return 1;
     return of(group).has_replica ? of(group).replicas_so_far : 0;
   }
   [[nodiscard]] bool has_replica(GroupId group) const { return replica_number(group) != 0; }
   [[nodiscard]] bool is_removed(GroupId group) const {
-    return group >= kFirstOfManyShards && of(group).is_removed;
+    return is_one_of_many(group) && of(group).is_removed;
   }
   // nullopt: this node has a replica.
   [[nodiscard]] std::optional<Leadership> distant_leader(GroupId group) const {
@@ -309,7 +309,7 @@ inline std::vector<NodeId> Placement::ready_members(const raft::Raft& raft, Grou
 
 inline void Placement::add_to(NodeStatus& own) const {
   for (GroupStatus& status : own.groups) {
-    if (status.group < kFirstOfManyShards) continue;
+    if (!is_one_of_many(status.group)) continue;
     const raft::Raft& raft = of(status.group).replica->raft();
     status.lacks_replica = !has_replica(status.group);
     if (has_settled_members(raft)) status.members = raft.configuration();

@@ -85,6 +85,7 @@ class Publishing {
     [[nodiscard]] virtual const std::map<NodeId, std::string>& other_nodes() const = 0;
     // The body of a kShardReport.
     virtual void receive_report(std::string_view /*body*/) {}
+    virtual void receive_sql(NodeId /*from*/, std::string_view /*body*/) {}
 
    protected:
     ~Host() = default;
@@ -223,6 +224,7 @@ class Publishing {
       return host_.send_published(from, {PublishedKind::kAnswer, head.number, 0, shared});
     }
     if (head.kind == PublishedKind::kShardReport) return host_.receive_report(body);
+    if (head.kind == PublishedKind::kSql) return host_.receive_sql(from, body);
     if (head.kind == PublishedKind::kAnswer) {
       return take_answer(from, head.number, std::move(body));
     }
@@ -342,6 +344,7 @@ inline void Publishing::take(NodeId from, PublishedPart& part) {
     case PublishedKind::kQuestion:
     case PublishedKind::kAnswer:
     case PublishedKind::kShardReport:
+    case PublishedKind::kSql:
       break;
   }
   if (std::optional<std::string> body = complete(from, part)) {

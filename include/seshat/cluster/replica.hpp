@@ -241,6 +241,8 @@ class Replica {
         .status;
   }
 
+  void found_alone() { raft_.found_alone(); }
+
   // ---- compaction and snapshots; see raft::Raft
   void on_compacted(Index first_index) { raft_.compacted(first_index); }
   void on_sending_snapshot(NodeId peer, Index index) { raft_.sending_snapshot(peer, index); }

@@ -274,7 +274,7 @@ class SnapshotExchange final : public SnapshotSender {
   // See "Empty replicas" in raft.hpp. nullopt: that change is not applied yet.
   [[nodiscard]] std::optional<Index> least_index_for(Route route) const {
     const raft::Raft& raft = find(route.first)->raft();
-    if (route.first < kFirstOfManyShards) return Index{};
+    if (!is_one_of_many(route.first)) return Index{};
     if (raft.last_applied() >= raft.configuration_index()) return raft.configuration_index();
     return raft.configuration().is_voter(route.second) ? std::optional(Index{}) : std::nullopt;
   }
@@ -505,7 +505,10 @@ inline void SnapshotExchange::take_all(const std::function<void(CallReply)>& don
     bool failed = false;
   };
   std::map<GroupId, Replica*> filled = replicas_;
-  std::erase_if(filled, [](const auto& group) { return group.second->raft().is_empty(); });
+  std::erase_if(filled, [](const auto& group) {
+    const raft::Raft& raft = group.second->raft();
+    return raft.is_empty() || (group.first == kSqlGroup && raft.last_applied() == Index{});
+  });
   const auto taken = std::make_shared<Taken>(Taken{filled.size(), {}});
   for (const auto& [group, replica] : filled) {
     build(group, [this, taken, done, group = group](const Result<SnapshotMetadata>& snapshot) {

@@ -64,7 +64,9 @@ class Loader {
       : line_(settings.line), config_(line_.config), credentials_(settings.credentials) {}
 
   void load(const CheckFile& check_acl_file) {
-    if (config_.client.tls_port != 0 || config_.admin.tls) load_client_tls();
+    if (config_.client.tls_port != 0 || config_.admin.tls || config_.has_sql_tls()) {
+      load_client_tls();
+    }
     if (config_.has_peer_tls()) load_peer_tls();
     load_secret();
     check_peer_port();
@@ -77,13 +79,14 @@ class Loader {
   }
 
  private:
-  // A node that has data only warns, so that an upgrade does not stop its cluster.
+  // A node that has data only warns, so that an upgrade does not stop its cluster. But with SQL,
+  // a peer is a superuser of PostgreSQL, and can run programs.
   void check_peer_port() {
     const auto port = split_address(config_.node.internal_addr);
     const bool is_protected =
         config_.has_secret() || config_.has_peer_tls() || config_.cluster.private_network;
     if (!port || is_loopback_host(port->host) || is_protected) return;
-    (may_have_data() ? line_.warnings : line_.problems)
+    (may_have_data() && !config_.sql.enabled ? line_.warnings : line_.problems)
         .push_back(problem(
             "node.internal_addr", config::show(config_.node.internal_addr),
             "anyone who can reach this port can read and write all data. Make a secret with "

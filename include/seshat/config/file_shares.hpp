@@ -32,9 +32,10 @@ struct FileShares {
   std::size_t peers = 0;    // connections from and to other nodes
   std::size_t http = 0;     // connections
   std::size_t closing = 0;  // clients that were refused or have quit, but are still connected
+  std::size_t sql = 0;      // connections of PostgreSQL's clients, and to its server
   std::size_t clients = 0;
 
-  [[nodiscard]] std::size_t without_clients() const { return store + peers + http + closing; }
+  [[nodiscard]] std::size_t without_clients() const { return store + peers + http + closing + sql; }
 };
 
 namespace file_shares_detail {
@@ -44,6 +45,11 @@ inline constexpr FileShares kLargest{.store = 1024, .peers = 256, .http = 256, .
 // The standard streams, listening sockets, and what event loops and gRPC need to wait for sockets.
 [[nodiscard]] inline std::size_t program_files(const Config& config) {
   return 16 + 4 * config.node.threads + (config.listens_for_peers() ? 10 : 0);
+}
+
+// A connection has two files, and a third one if it reads keys.
+[[nodiscard]] inline std::size_t sql_files(const Config& config) {
+  return config.sql.enabled ? 3 * config.sql.max_connections + 192 : 0;
 }
 
 }  // namespace file_shares_detail
@@ -60,6 +66,7 @@ inline constexpr FileShares kLargest{.store = 1024, .peers = 256, .http = 256, .
   if (config.listens_for_peers()) shares.peers = std::clamp(all / 8, 3 * kFew, kLargest.peers);
   shares.http = std::clamp(all / 16, kFew, kLargest.http);
   shares.closing = std::clamp(all / 16, kFew, kLargest.closing);
+  shares.sql = std::min(file_shares_detail::sql_files(config), all / 4);
   shares.clients = std::max(all - std::min(all, shares.without_clients()), kFew);
   return shares;
 }
@@ -68,6 +75,7 @@ inline constexpr FileShares kLargest{.store = 1024, .peers = 256, .http = 256, .
 // many of these clients fit.
 [[nodiscard]] inline std::size_t reserve_files(const Config& config, std::size_t clients) {
   raise_file_limit(file_shares_detail::program_files(config) +
+                   file_shares_detail::sql_files(config) +
                    file_shares_detail::kLargest.without_clients() + clients);
   return std::min(clients, file_shares(config).clients);
 }

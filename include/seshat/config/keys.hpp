@@ -58,6 +58,7 @@ struct Config {
   enum class FollowerReads : std::uint8_t { kLinearizable, kStale, kOff };
   enum class OnUnknownOutcome : std::uint8_t { kError, kDisconnect };
   enum class TlsAuthClients : std::uint8_t { kNo, kOptional, kYes };
+  enum class SqlTls : std::uint8_t { kNo, kOptional, kRequired };
   enum class PartLevel : std::uint8_t { kDefault, kDebug, kInfo, kWarn, kError };
 
   struct Member {
@@ -159,6 +160,18 @@ struct Config {
     }
   } admin;
 
+  struct Sql {
+    bool enabled = false;
+    std::string addr = "127.0.0.1:5432";
+    std::string replica_addr;  // empty: none
+    SqlTls tls = SqlTls::kNo;  // with the files of Client
+    std::uint64_t max_connections = 100;
+    std::string postgres_dir;  // empty: it is searched for
+    std::string user;          // empty: postgres, or else nobody
+    std::string settings;      // see config/sql_settings.hpp
+    friend bool operator==(const Sql&, const Sql&) = default;
+  } sql;
+
   struct Log {
     LogLevel level = LogLevel::kInfo;
     LogFormat format = LogFormat::kText;
@@ -205,6 +218,7 @@ struct Config {
   [[nodiscard]] bool listens_for_peers() const { return !node.internal_addr.empty(); }
   // Whether nodes use TLS with each other.
   [[nodiscard]] bool has_peer_tls() const { return !peer_tls.cert_file.empty(); }
+  [[nodiscard]] bool has_sql_tls() const { return sql.enabled && sql.tls != SqlTls::kNo; }
   [[nodiscard]] bool has_secret() const {
     return !cluster.secret.empty() || !cluster.secret_file.empty();
   }
@@ -330,6 +344,7 @@ inline constexpr Choices<3> kOnFollower = {"redirect", "forward", "auto"};
 inline constexpr Choices<3> kFollowerReads = {"linearizable", "stale", "off"};
 inline constexpr Choices<2> kOnUnknownOutcome = {"error", "disconnect"};
 inline constexpr Choices<3> kTlsAuthClients = {"no", "optional", "yes"};
+inline constexpr Choices<3> kSqlTls = {"no", "optional", "required"};
 inline constexpr Choices<4> kLogLevels = {"debug", "info", "warn", "error"};
 inline constexpr Choices<5> kPartLevels = {"default", "debug", "info", "warn", "error"};
 inline constexpr Choices<2> kLogFormats = {"text", "json"};
@@ -337,8 +352,9 @@ inline constexpr Choices<2> kLogFormats = {"text", "json"};
 // The section that contains a field, for example config.raft for &Config::Raft::lease_ms.
 template <class Section, class Field>
 constexpr auto& section_of(auto& config, Field Section::* /*field*/) {
-  auto sections = std::tie(config.node, config.cluster, config.peer_tls, config.raft, config.client,
-                           config.admin, config.log, config.trace, config.limits, config.storage);
+  auto sections =
+      std::tie(config.node, config.cluster, config.peer_tls, config.raft, config.client,
+               config.admin, config.sql, config.log, config.trace, config.limits, config.storage);
   if constexpr (std::is_const_v<std::remove_reference_t<decltype(config)>>) {
     return std::get<const Section&>(sections);
   } else {
@@ -549,6 +565,19 @@ inline constexpr auto kKeys = std::to_array<Key>({
                                     KeyType::kDialAddress),
     row<&Config::Admin::tls>("admin.tls",
                              "HTTPS with client.tls_cert_file and client.tls_key_file"),
+    row<&Config::Sql::enabled>("sql.enabled", "run PostgreSQL, replicated by the cluster"),
+    row<&Config::Sql::addr>("sql.addr", "the address for PostgreSQL clients",
+                            KeyType::kListenAddress, "--sql-addr"),
+    text<&Config::Sql::replica_addr>(
+        "sql.replica_addr", "an address for reading this node's own copy", KeyType::kListenAddress),
+    row<&Config::Sql::tls, kSqlTls>("sql.tls",
+                                    "TLS with client.tls_cert_file and client.tls_key_file"),
+    integer<&Config::Sql::max_connections>("sql.max_connections", 1, 5000, "connections",
+                                           "of PostgreSQL clients; the same on all nodes"),
+    text<&Config::Sql::postgres_dir>("sql.postgres_dir",
+                                     "the directory with postgres and initdb; empty: search"),
+    text<&Config::Sql::user>("sql.user", "who runs PostgreSQL if this node runs as root"),
+    text<&Config::Sql::settings>("sql.settings", "for PostgreSQL: name = value; name = value"),
     row<&Config::Log::level, kLogLevels>("log.level", "the lowest level that is logged",
                                          KeyType::kChoice, "--log-level"),
     row<&Config::Log::format, kLogFormats>("log.format", "the format of log lines"),

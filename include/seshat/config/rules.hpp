@@ -28,6 +28,7 @@
 
 #include "seshat/config/keys.hpp"
 #include "seshat/config/profile.hpp"
+#include "seshat/config/sql_settings.hpp"
 
 namespace seshat::config {
 
@@ -113,6 +114,7 @@ class RuleCheck {
     check_ports();
     check_open_port();
     check_http();
+    check_sql();
     check_client_tls();
     check_peer_tls();
     check_secret();
@@ -293,6 +295,32 @@ class RuleCheck {
          "private network");
   }
 
+  void check_sql() {
+    if (const auto parsed = parse_sql_settings(config_.sql.settings); !parsed) {
+      error("sql.settings", "", parsed.error().text);
+    }
+    if (!config_.sql.enabled) {
+      if (given_.contains("sql.addr") && !given_.contains("sql.enabled")) {
+        warn("sql.addr", "sql.enabled", "has no effect without sql.enabled = true");
+      }
+      return;
+    }
+    const auto address_of = [&](std::string_view key) {
+      return split_address(std::get<std::string>(find_key(key)->get(config_)));
+    };
+    std::vector<std::string> others = {"node.client_addr", "node.internal_addr", "admin.http_addr"};
+    for (const char* key : {"sql.addr", "sql.replica_addr"}) {
+      const auto own = address_of(key);
+      for (const std::string& other : others) {
+        const auto taken = address_of(other);
+        if (own && taken && overlap(*own, *taken)) {
+          error(key, other, "must differ from the port of " + other);
+        }
+      }
+      others.emplace_back(key);
+    }
+  }
+
   // Checks the settings of the TLS port for clients.
   void check_client_tls() {
     const Config::Client& client = config_.client;
@@ -300,14 +328,15 @@ class RuleCheck {
     if (client.tls_port == 0 && client.tls_only) {
       error("client.tls_only", port_key, "needs a TLS port: set client.tls_port");
     }
-    if (client.tls_port == 0 && !config_.admin.tls) {
+    if (client.tls_port == 0 && !config_.admin.tls && !config_.has_sql_tls()) {
       for (const char* key : {"client.tls_cert_file", "client.tls_key_file"}) {
         if (!given_.contains(key)) continue;
         warn(key, port_key, "has no effect without a TLS port: set client.tls_port");
       }
       return;
     }
-    const std::string user = client.tls_port != 0 ? port_key : "admin.tls";
+    const std::string without_port = config_.admin.tls ? "admin.tls" : "sql.tls";
+    const std::string user = client.tls_port != 0 ? port_key : without_port;
     if (client.tls_port != 0) check_tls_port();
     const std::string why = ", because " + user + " is set";
     if (client.tls_cert_file.empty()) {

@@ -156,6 +156,7 @@ void describe(auto& field, Is<ClusterMembership> auto& membership) {
   field(3, membership.membership_version);
   field(4, membership.cluster_id, kMaxClusterId);
   field(5, membership.recovered_from, kMaxClusterId);
+  field(6, membership.sql_founder);
 }
 
 void describe(auto& field, Is<SlotRange> auto& range) {

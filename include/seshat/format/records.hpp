@@ -72,6 +72,12 @@ inline constexpr GroupId kFirstDataGroup{1};
 // See format/shard_layout.hpp.
 inline constexpr GroupId kFirstOfManyShards{2};
 inline constexpr std::uint32_t kMaxShards = 32;
+// Only nodes with sql.enabled have it. See node/sql_group.hpp.
+inline constexpr GroupId kSqlGroup{40};
+
+[[nodiscard]] constexpr bool is_one_of_many(GroupId group) {
+  return group >= kFirstOfManyShards && group < kSqlGroup;
+}
 
 // ---- Values -------------------------------------------------------------------------------------
 
@@ -166,6 +172,7 @@ enum class OperationType : std::uint8_t {
   // Like kTransaction, with commands that run, store or remove scripts. A script outside of MULTI is
   // a transaction of one command.
   kScripts = 19,
+  kOutbox = 20,  // arguments: see kv/outbox.hpp
 };
 
 // 0: this program does not know the type.
@@ -182,6 +189,7 @@ enum class OperationType : std::uint8_t {
     case OperationType::kCommand:
     case OperationType::kTransaction:
     case OperationType::kRemoveExpired:
+    case OperationType::kOutbox:
       return kDatabasesOperationVersion;
     case OperationType::kScripts:
       return kScriptOperationVersion;
@@ -274,6 +282,8 @@ struct ClusterMembership {
   // The cluster that this one replaces, after it had lost its majority (store/stopped_node.hpp).
   // Empty: none.
   std::string recovered_from = {};
+  // The incarnation of the node that begins the SQL group. 0: none.
+  std::uint64_t sql_founder = 0;
 
   friend bool operator==(const ClusterMembership&, const ClusterMembership&) = default;
 };
@@ -500,6 +510,7 @@ enum class PublishedKind : std::uint8_t {
   kQuestion = 5,      // about the receiver's subscribers (server/pubsub_commands.hpp)
   kAnswer = 6,
   kShardReport = 7,  // for a node without a replica (node/shard_reports.hpp)
+  kSql = 8,          // a message of sql::Group
 };
 
 // What a node sends to another one. Several nodes share the body.

@@ -230,6 +230,7 @@ enum class CommandKind : std::uint8_t {
   kExec,
   kChangeUsers,
   kBackup,
+  kSql,
   kSync,
   kCountSubscribers,
 };

@@ -18,6 +18,7 @@
 //   60 ...                                        scripts; see kv/script_store.hpp
 //   61 ...                                        libraries of functions; see kv/function_store.hpp
 //   70 ...                                        users; see kv/users.hpp
+//   78 ...                                        what SQL has changed; see kv/outbox.hpp
 //
 //   40, 50                                        pages of large collections, and pages that
 //                                                 nothing needs any more: collections/page_rows.hpp

@@ -162,6 +162,8 @@ class ReplicatedStore {
     done(Error{"ERR backups are not available here"});
   }
   virtual void end_backup(std::uint64_t /*id*/) {}
+  // Whether there is an SQL database, too, which needs a backup of its own.
+  [[nodiscard]] virtual bool has_sql() const { return false; }
 };
 
 }  // namespace seshat

@@ -39,6 +39,7 @@
 #include "seshat/kv/key_events.hpp"
 #include "seshat/kv/key_uses.hpp"
 #include "seshat/kv/keyspace.hpp"
+#include "seshat/kv/outbox.hpp"
 #include "seshat/kv/state_digests.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "seshat/kv/users.hpp"
@@ -128,6 +129,7 @@ class KeyValueMachine final : public StateMachine {
   [[nodiscard]] Result<Outcome> run_alone(const Work& work);
   [[nodiscard]] Result<Outcome> transact(const Work& work);
   [[nodiscard]] Result<Outcome> run_all(const Work& work, const TransactionRecord& transaction);
+  [[nodiscard]] Result<Outcome> run_outbox(const Work& work);
   [[nodiscard]] static Result<Outcome> remove_expired(const Operation& operation, Keyspace& keys);
   [[nodiscard]] Result<Outcome> change_users(const Operation& operation, Keyspace& keys);
   void publish();
@@ -445,6 +447,8 @@ inline Result<Outcome> KeyValueMachine::apply_operation(const Work& work) {
     case OperationType::kTransaction:
     case OperationType::kScripts:
       return transact(work);
+    case OperationType::kOutbox:
+      return run_outbox(work);
     case OperationType::kTime:
       return Outcome{};
     case OperationType::kRemoveExpired:
@@ -537,6 +541,28 @@ inline Result<Outcome> KeyValueMachine::run_all(const Work& work,
   }
   if (events_.has_published()) replies.integer = static_cast<std::int64_t>(work.keys.index().value);
   return replies;
+}
+
+inline Result<Outcome> KeyValueMachine::run_outbox(const Work& work) {
+  const std::optional<outbox::Record> record = outbox::read_record(work.operation.arguments);
+  if (!record) return Error{"the commands of an outbox are damaged"};
+  const std::string key = outbox::kPrefix + std::string(record->source);
+  std::string row;
+  const Lookup lookup = work.keys.rows().get(key, row);
+  if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) {
+    work.keys.fail();
+    return Outcome{};
+  }
+  outbox::Mark mark(lookup == Lookup::kFound ? row : std::string_view());
+  for (const auto& [id, database, args] : record->rows) {
+    if (work.keys.is_too_large() || !mark.advance(record->batch, id)) continue;
+    work.keys.select(database);
+    unused_reply_.clear();
+    if (const Result<void> done = run(work, args, unused_reply_); !done) return done.error();
+    mark.note(unused_reply_);
+  }
+  work.keys.rows().put(key, mark.row());
+  return Outcome{Outcome::Kind::kReply, 0, mark.errors_of(record->batch)};
 }
 
 // Removes the keys that have expired by the state's time, which this entry has advanced. A database

@@ -72,7 +72,7 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   [[nodiscard]] Result<void> resolve_origin();
   // `network`: null without a peer port.
   void connect(Network* network) { network_ = network; }
-  // `shards`: the replicas of the data shards.
+  // `shards`: the replicas of all other groups.
   void start(const raft::Config& config, raft::Restored restored, std::uint64_t request_timeout_ms,
              const Replica::Environment& environment, std::map<GroupId, Replica*> shards);
   // Returns an error if this node has peers but no peer port.
@@ -300,8 +300,44 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
     if (const auto next = changes_->next_record(stamp_ms())) {
       return propose(OperationType::kSetMembership, codec::encode(*next));
     }
+    if (const auto next = with_sql_founder()) {
+      return propose(OperationType::kSetMembership, codec::encode(*next));
+    }
     const ShardMap wanted = placement_.wanted_map(changes_->wishes());
     if (placement_.map() != wanted) propose(OperationType::kSetShardMap, codec::encode(wanted));
+  }
+  // Whether all other members have just reported an SQL group without entries.
+  [[nodiscard]] bool others_await_sql() const {
+    return std::ranges::all_of(membership_.members(), [this](const auto& member) {
+      if (member.first == id()) return true;
+      const NodeStatus status = fresh_status(member.first).value_or(NodeStatus{});
+      const auto sql = std::ranges::find(status.groups, kSqlGroup, &GroupStatus::group);
+      return sql != status.groups.end() && sql->last_index == Index{};
+    });
+  }
+  [[nodiscard]] bool lacks_sql_members() const {
+    const auto sql = replicas_.find(kSqlGroup);
+    return sql != replicas_.end() && sql->second->raft().configuration().voters.empty() &&
+           membership_.record();
+  }
+  // This leader names itself, also if the founder has left before it began.
+  [[nodiscard]] std::optional<ClusterMembership> with_sql_founder() const {
+    if (!lacks_sql_members() || !others_await_sql()) return std::nullopt;
+    ClusterMembership next = *membership_.record();
+    for (const auto& [member, info] : next.members) {
+      const bool is_founder = next.sql_founder != 0 && info.incarnation == next.sql_founder;
+      if (is_founder && info.state != MemberState::kRemoved) return std::nullopt;
+    }
+    next.sql_founder = membership_.self().incarnation;
+    ++next.membership_version;
+    return next;
+  }
+  // The others are asked again, because this node may run on an old copy of its disk.
+  void found_sql() {
+    if (lacks_sql_members() &&
+        membership_.record()->sql_founder == membership_.self().incarnation && others_await_sql()) {
+      replicas_.at(kSqlGroup)->found_alone();
+    }
   }
   void propose(OperationType type, const std::string& record) {
     Operation operation;
@@ -498,6 +534,7 @@ inline void ClusterMember::tick() {
   // While a newer record is being read, decisions based on the old one could undo it.
   if (!is_reading_) changes_->tick();
   if (replica_->raft().is_leader()) propose_records();
+  found_sql();
   const std::uint64_t now_ms = environment_.clock.now_ms();
   if (network_ == nullptr || now_ms < next_forget_ms_) return;
   next_forget_ms_ = now_ms + kStatusIntervalMs;

@@ -28,6 +28,7 @@
 #include "seshat/node/metrics.hpp"
 #include "seshat/node/shard.hpp"
 #include "seshat/node/shards.hpp"
+#include "seshat/node/sql_group.hpp"
 #include "seshat/node/state_check.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/store/storage.hpp"
@@ -45,11 +46,16 @@ struct NodeParts {
   const Forwarding& forwarding;
   const SaveStatus& save;
   const StateCheck& state_check;
+  const SqlGroup* sql;  // null: none
   bool has_failed;
   std::uint64_t now_ms;
 
   [[nodiscard]] bool has_replica(GroupId group) const {
     return cluster.placement().has_replica(group);
+  }
+  // Redis clients do not depend on the SQL group.
+  [[nodiscard]] bool has_keys_or_members(GroupId group) const {
+    return group != kSqlGroup && has_replica(group);
   }
 };
 
@@ -243,7 +249,7 @@ inline void append_raft(std::string& out, const NodeParts& node) {
 
 inline void append_persistence(std::string& out, const NodeParts& node) {
   const bool restoring = std::ranges::any_of(node.replicas, [&](const auto& group) {
-    return node.has_replica(group.first) && node.exchange.is_restoring(group.first);
+    return node.has_keys_or_members(group.first) && node.exchange.is_restoring(group.first);
   });
   line(out, "loading", restoring ? 1 : 0);
   append_store(out, node.storage.stats(), node.storage.disk_low());
@@ -290,6 +296,10 @@ inline NodeStatus status_of(const NodeParts& node) {
     if (snapshot) group.snapshot_index = snapshot->snapshot.last_included_index;
     group.has_forgotten = raft.has_forgotten();
     group.restoring = node.exchange.is_restoring(id);
+    if (id == kSqlGroup) {
+      node.sql->add_to(group);
+      continue;
+    }
     group.digests = id == kSystemGroup ? node.cluster.digests() : node.shards[id].digests();
     if (id >= kFirstOfManyShards && raft.is_leader()) group.usage = usage_of(node, id);
   }
@@ -376,7 +386,7 @@ inline std::string waits_for(const NodeParts& node) {
   const ClusterMember& cluster = node.cluster;
   if (cluster.is_joining()) return "the node at " + node.storage.identity().origin.join_addr;
   const auto lacks_leader = [&](const auto& group) {
-    return cluster.placement().leader(group.first) == NodeId{};
+    return group.first != kSqlGroup && cluster.placement().leader(group.first) == NodeId{};
   };
   if (std::ranges::any_of(node.replicas, lacks_leader)) {
     const std::string missing = missing_members(cluster);
@@ -387,7 +397,7 @@ inline std::string waits_for(const NodeParts& node) {
   const bool is_new = state ? *state == MemberState::kJoining && node.config.cluster.auto_promote
                             : node.storage.identity().origin.joins();
   const bool is_behind = std::ranges::any_of(node.replicas, [&](const auto& group) {
-    return node.has_replica(group.first) && !why_not_serving(node, *group.second).empty();
+    return node.has_keys_or_members(group.first) && !why_not_serving(node, *group.second).empty();
   });
   const std::string leader =
       "node " + std::to_string(node.shards[kFirstDataGroup].raft().leader().value);
@@ -402,7 +412,7 @@ inline NodeMetrics metrics_of(const NodeParts& node) {
   metrics.shards_with_leader =
       static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::is_led));
   for (const auto& [id, replica] : node.replicas) {
-    if (!node.has_replica(id)) continue;
+    if (!node.has_keys_or_members(id)) continue;
     metrics.groups.push_back(group_metrics(node, *replica));
     // A shard without a leader would make every node unready, although the others can be served.
     const bool is_leaderless = replica->raft().leader() == NodeId{};

@@ -28,6 +28,7 @@
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/node/metrics.hpp"
 #include "seshat/node/raft_recorder.hpp"
+#include "seshat/sql/group.hpp"
 
 namespace seshat {
 
@@ -59,6 +60,9 @@ class LocalNode : public ReplicatedStore {
 
   // It must outlive the node's requests. Until this is called, such reads are refused.
   virtual void set_distant_reader(DistantReader* reader) = 0;
+
+  // Null without sql.enabled.
+  [[nodiscard]] virtual sql::Group* sql_group() = 0;
 
   // ---- publish/subscribe
   [[nodiscard]] virtual Publishing& publishing() = 0;

@@ -478,7 +478,7 @@ inline Result<Frame> decode_frame(std::string_view bytes) {
   }
   // Kinds that only newer nodes know are skipped.
   std::erase_if(frame.published,
-                [](const PublishedPart& part) { return part.kind > PublishedKind::kShardReport; });
+                [](const PublishedPart& part) { return part.kind > PublishedKind::kSql; });
   return frame;
 }
 

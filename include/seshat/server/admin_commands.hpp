@@ -321,8 +321,9 @@ inline void backup(const LocalCall& call) {
                      ": SESHAT.BACKUP BEGIN | READ | END");
 }
 
-inline void reply_backup(const backup::Info& info, resp::Writer& reply) {
-  reply.map(info.shards.empty() ? 6 : 7);
+inline void reply_backup(const backup::Info& info, resp::Writer& reply, bool has_sql = false) {
+  reply.map(6 + (info.shards.empty() ? 0 : 1) + (has_sql ? 1 : 0));
+  if (has_sql) detail::truth(reply, "sql", true);
   reply.field("cluster", info.cluster_id);
   reply.field("index", info.index);
   reply.field("term", info.term);
@@ -344,7 +345,8 @@ inline void reply_backup(const backup::Info& info, resp::Writer& reply) {
 
 // Why this client may not use the command; nullopt: it may.
 inline std::optional<std::string> denial(const Command& command, const Session& session) {
-  if (command.kind != CommandKind::kAdmin || session.gave_password) return std::nullopt;
+  const bool changes = command.kind == CommandKind::kAdmin || command.kind == CommandKind::kSql;
+  if (!changes || session.gave_password) return std::nullopt;
   if (comes_from_here(session.address, session.local_address)) return std::nullopt;
   return "DENIED " + to_upper(command.name) +
          " is allowed from this machine only while no password is set: log in to the machine of "
@@ -465,6 +467,10 @@ inline constexpr auto kTable = std::to_array<Command>({
      .group = "server", .since = "0.2.0",
      .complexity = "O(N) where N is the number of keys, in the background",
      .summary = "Builds a snapshot of every group on this node"},
+    {.name = "seshat.sql", .arity = -2, .flags = kAdminOfCluster | kNoMulti | kSkipSlowlog,
+     .group = "server", .since = "0.4.0", .complexity = "Depends on the action",
+     .summary = "Shows and administers the PostgreSQL servers of the cluster",
+     .arguments = "action [argument...]", .kind = CommandKind::kSql},
     {.name = "seshat.status", .local = &status, .arity = 1, .flags = kAdminOfCluster,
      .group = "server", .since = "0.2.0",
      .complexity = "O(N) where N is the number of members and groups",

@@ -77,9 +77,9 @@ class BackupReplies {
       case admin_commands::BackupStep::kBegin:
         return begin(
             reply,
-            [&reply](const backup::Info& info) {
+            [this, &reply](const backup::Info& info) {
               resp::Writer writer = reply.writer();
-              admin_commands::reply_backup(info, writer);
+              admin_commands::reply_backup(info, writer, store_.has_sql());
             },
             done);
       case admin_commands::BackupStep::kRead:

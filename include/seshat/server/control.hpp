@@ -147,6 +147,10 @@ class ServerControl {
   // Begins a BGSAVE. None may be running, see save_status().
   virtual void begin_save() = 0;
   [[nodiscard]] virtual const SaveStatus& save_status() const = 0;
+  // SESHAT.SQL. `done` gets the reply in RESP3, on the event loop, perhaps before this returns.
+  virtual void administer_sql(Args /*words*/, const std::function<void(std::string)>& done) {
+    done("-ERR this node has no SQL: start it with sql.enabled = true\r\n");
+  }
   // See is_shutting_down.
   virtual void shut_down() = 0;
 

@@ -99,6 +99,8 @@ class Executor {
         return run_write(command, args);
       case CommandKind::kAdmin:
         return run_admin(command, args);
+      case CommandKind::kSql:
+        return run_sql(command, args);
       case CommandKind::kChangeUsers:
         return change_users(command, args);
       case CommandKind::kExec:
@@ -221,6 +223,17 @@ class Executor {
     requests_.host.store().administer(asked, [&request](const CallReply& reply) {
       resp::Writer writer = request.writer();
       admin_commands::reply_call(reply, writer);
+      request.requests.finish(request);
+    });
+  }
+  void run_sql(const Command& command, Args args) {
+    if (const auto denied = admin_commands::denial(command, requests_.session)) {
+      return requests_.reply_error(*denied);
+    }
+    Request& request = requests_.add(&command, TransactionQueue::size_of(args));
+    requests_.host.control().administer_sql(args.subspan(1), [&request](const std::string& reply) {
+      resp::Writer writer = request.writer();
+      kv::reply_resp3(reply, nullptr, writer);
       request.requests.finish(request);
     });
   }

@@ -25,12 +25,14 @@
 #include <csignal>
 #include <cstddef>
 #include <cstdint>
+#include <filesystem>
 #include <functional>
 #include <memory>
 #include <optional>
 #include <span>
 #include <string>
 #include <string_view>
+#include <system_error>
 #include <utility>
 #include <variant>
 #include <vector>
@@ -69,10 +71,12 @@
 #include "seshat/server/live_events.hpp"
 #include "seshat/server/message_backlog.hpp"
 #include "seshat/server/pubsub_commands.hpp"
+#include "seshat/server/sql_keys.hpp"
 #include "seshat/server/stats.hpp"
 #include "seshat/server/subscriptions.hpp"
 #include "seshat/server/trace_exporter.hpp"
 #include "seshat/server/users.hpp"
+#include "seshat/sql_server.hpp"
 
 namespace seshat {
 
@@ -111,6 +115,7 @@ class RedisServer final : public Server,
   [[nodiscard]] Result<void> open_http();
   [[nodiscard]] Result<void> open_http_at(const HostPort& address);
   [[nodiscard]] Result<void> open();
+  [[nodiscard]] Result<void> open_sql();
 
   void export_traces() {
     const std::optional<HostPort> collector = split_address(config_.trace.otlp_addr);
@@ -216,6 +221,12 @@ class RedisServer final : public Server,
     if (read) return std::nullopt;
     return "ERR " + read.error().text + "; nothing was changed";
   }
+  void administer_sql(Args words, const std::function<void(std::string)>& done) override {
+    if (!sql_) return ServerControl::administer_sql(words, done);
+    sql_->administer({words.begin(), words.end()}, [this, done](std::string reply) {
+      node_->post([done, reply = std::move(reply)] { done(reply); });
+    });
+  }
   void shut_down() override { begin_shutdown(); }
   void for_each_session(const std::function<void(const Session&)>& visit) const override {
     clients_->for_each_session(visit);
@@ -293,6 +304,8 @@ class RedisServer final : public Server,
                           [this](const auto& message, const auto* pattern, const auto& ids) {
                             return clients_->send_message(message, pattern, ids);
                           }};
+  std::optional<SqlKeys> sql_keys_;
+  std::unique_ptr<SqlServer> sql_;         // null without sql.enabled
   std::unique_ptr<HttpEndpoint> http_;     // null: there is none
   std::string http_addr_;                  // where browsers find it; empty: there is none
   std::optional<LiveEvents> live_events_;  // set when the node has started, if there is http_
@@ -354,8 +367,11 @@ inline RedisServer::RedisServer(const Config& config, const Credentials& credent
 #endif
 }
 
-// The node is destroyed first, because it refers to the requests of clients.
-inline RedisServer::~RedisServer() { node_.reset(); }
+// SQL refers to the node, and the node to the requests of clients.
+inline RedisServer::~RedisServer() {
+  sql_.reset();
+  node_.reset();
+}
 
 // Reserves the addresses. Clients can't connect before open().
 inline Result<void> RedisServer::bind() {
@@ -438,6 +454,22 @@ inline Result<void> RedisServer::open() {
   for (ClientListener* listener : {&plain_listener_, &tls_listener_}) {
     if (Result<void> opened = listener->open(); !opened) return opened;
   }
+  return open_sql();
+}
+
+inline Result<void> RedisServer::open_sql() {
+  sql::Group* group = node_->sql_group();
+  if (group == nullptr) {
+    std::error_code ignored;
+    if (std::filesystem::exists(config_.node.data_dir + "/sql", ignored)) {
+      logger_.warn("the data directory has an SQL database, but sql.enabled is not set");
+    }
+    return {};
+  }
+  sql_keys_.emplace(*this, *node_, static_cast<const ConnectionHost&>(*clients_).limits());
+  auto opened = open_sql_server({config_, *group, *sql_keys_, credentials_.clients}, logger_);
+  if (!opened) return opened.error();
+  sql_ = *std::move(opened);
   return {};
 }
 
@@ -458,6 +490,7 @@ inline Result<void> RedisServer::run() {
     return Error{*node_->failure()};
   }
   must_reopen_ = node_->must_reopen() && !is_shutting_down;
+  sql_.reset();
   node_.reset();  // returns when everything is on disk
   if (!must_reopen_) logger_.info("stopped");
   return {};
@@ -512,6 +545,7 @@ inline void RedisServer::tick() {
   note_election();
   announce_leaders();
   if (std::exchange(access.has_refused_requests, false)) clients_->resume_paused();
+  if (sql_keys_) sql_keys_->set_open(!access.needs_password() && node_->check_users());
   stats.sample(now_ms());
   logger_.report_repeats();
   clients_->tick();
@@ -600,6 +634,7 @@ inline void RedisServer::begin_shutdown() {
 
 inline std::shared_ptr<const ServerMetrics> RedisServer::metrics() const {
   auto metrics = std::make_shared<ServerMetrics>(read_metrics(*node_, *this, *clients_));
+  if (sql_) metrics->sql = sql_->metrics();
   metrics->is_stopping = is_shutting_down;
   metrics->memory_limit_bytes = config_.storage.memory_mb << 20;
   if (credentials_.clients) {
@@ -692,6 +727,7 @@ inline std::size_t RedisServer::use_credentials(Credentials now) {
          "new client connections use the new certificate, key and authorities");
     credentials_.clients = std::move(now.clients);
     credentials_.clients_hash = now.clients_hash;
+    if (sql_) sql_->set_tls(credentials_.clients);
   }
   if (http_ && now.http != credentials_.http) {
     note(true, "the HTTP endpoint uses the new certificate, key and authorities");

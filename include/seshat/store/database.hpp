@@ -113,6 +113,8 @@ class StoreDatabase {
     if (layout().has_many()) std::ranges::copy(layout().shards(), std::back_inserter(groups));
     return groups;
   }
+  // Whether the directory contains the group, even if the options do not name it.
+  [[nodiscard]] bool has(GroupId group) const { return groups_.contains(group); }
   [[nodiscard]] const OfGroup& of(GroupId group) const { return groups_.at(group); }
   // One of kFixed.
   [[nodiscard]] rocksdb::ColumnFamilyHandle& family(store_detail::Family family) const {
@@ -194,7 +196,7 @@ class StoreDatabase {
 
   [[nodiscard]] Result<void> check_groups() const {
     for (const GroupId group : options_.groups) {
-      if (group <= kFirstDataGroup) continue;
+      if (group <= kFirstDataGroup || group == kSqlGroup) continue;
       return Error{"group " + std::to_string(group.value) +
                    " can't be named: the number of shards decides whether it exists"};
     }
@@ -202,6 +204,7 @@ class StoreDatabase {
   }
   OfGroup& add_group(GroupId id);
   [[nodiscard]] Result<void> create_shards();
+  [[nodiscard]] Result<void> create_groups(const std::vector<GroupId>& missing);
   [[nodiscard]] Result<void> open_dir();
   [[nodiscard]] Result<std::vector<rocksdb::ColumnFamilyDescriptor>> find_families();
   // Checks that no synced data is missing, without changing anything.
@@ -306,6 +309,9 @@ inline Result<void> StoreDatabase::open(OnFailure on_failure) {
   if (Result<void> opened = open_rocksdb(); !opened) return opened;
   if (Result<void> ours = open_identity(); !ours) return ours;
   if (Result<void> created = create_shards(); !created || options_.read_only) return created;
+  if (std::ranges::count(options_.groups, kSqlGroup) != 0 && !has(kSqlGroup)) {
+    if (Result<void> created = create_groups({kSqlGroup}); !created) return created;
+  }
   for (const std::string& wal : empty_wals) options_.env->DeleteFile(wal).PermitUncheckedError();
   for (rocksdb::ColumnFamilyHandle* family : fixed_families()) merge_small_tables(*db_, *family);
   for (const auto& [id, group] : groups_) merge_small_tables(*db_, *group.rows);
@@ -355,7 +361,7 @@ inline Result<std::vector<rocksdb::ColumnFamilyDescriptor>> StoreDatabase::find_
     descriptors.emplace_back(store_detail::kFamilyNames[family],
                              store_detail::family_options(family, options_, block_cache_));
   }
-  for (GroupId id = kSystemGroup; id <= ShardLayout(kMaxShards).last_shard(); ++id.value) {
+  for (GroupId id = kSystemGroup; id <= kSqlGroup; ++id.value) {
     const std::string log = store_detail::log_family_name(id);
     const auto is_generation = [&](const std::string& name) {
       return store_detail::generation_of(name, id).has_value();
@@ -408,6 +414,10 @@ inline Result<void> StoreDatabase::create_shards() {
     return refused("shard " + std::to_string(missing.front().value) + " is missing. " +
                    rebuild_advice(path()));
   }
+  return create_groups(missing);
+}
+
+inline Result<void> StoreDatabase::create_groups(const std::vector<GroupId>& missing) {
   if (Result<void> marked = mark_->exclude_releases_without_shards(); !marked) return marked;
   std::vector<rocksdb::ColumnFamilyDescriptor> descriptors;
   for (const GroupId id : missing) {
@@ -418,7 +428,7 @@ inline Result<void> StoreDatabase::create_shards() {
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
   const rocksdb::Status status = db_->CreateColumnFamilies(descriptors, &handles);
   unused_.insert(unused_.end(), handles.begin(), handles.end());
-  if (!status.ok()) return refused("its shards can't be created: " + status.ToString());
+  if (!status.ok()) return refused("its Raft groups can't be created: " + status.ToString());
   for (const GroupId id : missing) {
     groups_.at(id).log = take(store_detail::log_family_name(id));
     groups_.at(id).rows = take(store_detail::generation_name(id, 0));

@@ -108,8 +108,10 @@ class StoreGroup {
   }
   [[nodiscard]] std::shared_ptr<const StoreGeneration> generation_in(
       rocksdb::ColumnFamilyHandle& family) const {
+    constexpr std::size_t kSqlCacheBytes = 1 << 20;  // its rows are read once
     const std::size_t cache_bytes =
-        database_.options().row_cache_size_bytes / database_.layout().count();
+        id == kSqlGroup ? kSqlCacheBytes
+                        : database_.options().row_cache_size_bytes / database_.layout().count();
     return std::make_shared<const StoreGeneration>(database_.db(), family, cache_bytes,
                                                    database_.without_waiting(), on_damage_);
   }

@@ -95,11 +95,13 @@ inline constexpr std::array<const char*, 7> kFamilyNames{
     "data_raft_state", "data_kv"};
 
 [[nodiscard]] inline std::string log_family_name(GroupId group) {
+  if (group == kSqlGroup) return "sql_log";
   if (group >= kFirstOfManyShards) return "shard_" + std::to_string(group.value) + "_log";
   return kFamilyNames[group == kSystemGroup ? kSystemLog : kDataLog];
 }
 // Of its first generation. Older releases delete unknown families that begin with "data_kv.".
 [[nodiscard]] inline std::string rows_family_name(GroupId group) {
+  if (group == kSqlGroup) return "sql_wal";
   if (group >= kFirstOfManyShards) return "shard_" + std::to_string(group.value) + "_kv";
   return kFamilyNames[group == kSystemGroup ? kSystemData : kDataKv];
 }

@@ -63,8 +63,10 @@ class Recovery {
     SystemMachine system;
     if (Result<void> loaded = load_group(kSystemGroup, system, system_, system_state_); !loaded)
       return loaded;
-    for (const GroupId id : database_.layout().data_groups()) {
-      KeyValueMachine machine;
+    std::vector<GroupId> groups = database_.layout().data_groups();
+    if (database_.has(kSqlGroup)) groups.push_back(kSqlGroup);
+    for (const GroupId id : groups) {
+      KeyValueMachine machine;  // only its MachineState is used, which the SQL group has, too
       DataGroup& data = data_[id];
       if (Result<void> loaded = load_group(id, machine, data.log, data.state); !loaded)
         return loaded;
@@ -205,6 +207,7 @@ inline StoppedNode Recovery::contents() const {
   if (membership_) node.membership = *membership_;
   node.is_only_voter = is_only_voter();
   for (const auto& [id, data] : data_) {
+    if (id == kSqlGroup) continue;
     const raft::Restored& log = data.log;
     const raft::Configuration members = recovery_detail::newest_configuration(log);
     node.was_learner =
@@ -251,7 +254,7 @@ inline bool Recovery::is_only_voter() const {
   return std::all_of(groups_.begin(), groups_.end(), [&](const StoreGroup& group) {
     const raft::Configuration members = recovery_detail::newest_configuration(
         group.id == kSystemGroup ? system_ : data_.at(group.id).log);
-    if (members.voters.empty()) return founded_alone;
+    if (members.voters.empty()) return founded_alone || group.id == kSqlGroup;
     return members.voters == self && !members.is_joint();
   });
 }

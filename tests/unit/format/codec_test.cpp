@@ -84,6 +84,7 @@ ClusterMembership membership() {
   for (std::uint64_t id = 1; id <= 5; ++id) membership.members[NodeId{id}] = node_info(id);
   membership.membership_version = 7;
   membership.recovered_from = std::string(32, 'b');
+  membership.sql_founder = 77;
   return membership;
 }
 

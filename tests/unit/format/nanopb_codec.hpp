@@ -251,6 +251,7 @@ inline seshat_proto_ClusterMembership to_proto(const ClusterMembership& membersh
   out.membership_version = membership.membership_version;
   copy_text(membership.cluster_id, out.cluster_id);
   copy_text(membership.recovered_from, out.recovered_from);
+  out.sql_founder = membership.sql_founder;
   return out;
 }
 
@@ -335,6 +336,7 @@ inline void from_proto(const seshat_proto_SnapshotMetadata& in, SnapshotMetadata
   metadata.membership.membership_version = in.membership.membership_version;
   metadata.membership.cluster_id = in.membership.cluster_id;
   metadata.membership.recovered_from = in.membership.recovered_from;
+  metadata.membership.sql_founder = in.membership.sql_founder;
   metadata.created_at_ms = in.created_at;
   metadata.size_bytes = in.size_bytes;
   metadata.group = GroupId{in.group};
@@ -1100,8 +1102,7 @@ inline bool decode_published(pb_istream_t* stream, const pb_field_t*, void** arg
   seshat_proto_PublishedPart in = seshat_proto_PublishedPart_init_zero;
   in.part = detail::decoder(&decode_text, part);
   if (!pb_decode(stream, seshat_proto_PublishedPart_fields, &in)) return false;
-  if (in.kind > static_cast<std::uint32_t>(PublishedKind::kShardReport))
-    return true;  // of a newer node
+  if (in.kind > static_cast<std::uint32_t>(PublishedKind::kSql)) return true;  // of a newer node
   published.kind = static_cast<PublishedKind>(in.kind);
   published.number = in.number;
   published.channel_size_bytes = in.channel_size_bytes;
@@ -1194,6 +1195,7 @@ inline Result<ClusterMembership> decode_membership(std::string_view bytes) {
   membership.membership_version = record.membership_version;
   membership.cluster_id = record.cluster_id;
   membership.recovered_from = record.recovered_from;
+  membership.sql_founder = record.sql_founder;
   return membership;
 }
 
@@ -1348,6 +1350,7 @@ inline Result<CallReply> decode_call_reply(std::string_view bytes) {
     membership.membership_version = record.membership.membership_version;
     membership.cluster_id = record.membership.cluster_id;
     membership.recovered_from = record.membership.recovered_from;
+    membership.sql_founder = record.membership.sql_founder;
     reply.membership = std::move(membership);
   }
   return reply;

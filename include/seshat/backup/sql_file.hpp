@@ -1,0 +1,84 @@
+// seshat/backup/sql_file.hpp - the backup of the SQL database: FILE.sql.tar, next to the keys in FILE.
+//
+// It is a series of tar archives: a base backup of PostgreSQL, its WAL up to the moment of the keys,
+// and a seal. `tar --ignore-zeros -x` makes a data directory of it. The seal has a checksum of all
+// earlier bytes, and says which backup of keys the file belongs to.
+//
+// Threads: every function blocks its caller.
+#ifndef SESHAT_BACKUP_SQL_FILE_HPP
+#define SESHAT_BACKUP_SQL_FILE_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <functional>
+#include <string>
+#include <string_view>
+
+#include "seshat/backup/disk_file.hpp"
+#include "seshat/backup/record.hpp"
+#include "seshat/base/crc.hpp"
+#include "seshat/base/result.hpp"
+
+namespace seshat::backup {
+
+inline constexpr std::string_view kSqlSuffix = ".sql.tar";
+// In the directory `sql` of a node. The node makes its database of this file.
+inline constexpr std::string_view kRestoredSqlFile = "restored.tar";
+inline constexpr std::string_view kSealName = "seshat-backup";
+
+// One file in the ustar format. The name must have less than 100 bytes.
+[[nodiscard]] inline std::string tar_member(std::string_view name, std::string_view contents) {
+  constexpr std::size_t kBlockBytes = 512;
+  std::string member(kBlockBytes, '\0');
+  const auto put_octal = [&](std::size_t at, std::size_t digits, std::uint64_t number) {
+    for (std::size_t i = digits; i-- > 0; number /= 8)
+      member[at + i] = static_cast<char>('0' + number % 8);
+  };
+  member.replace(0, name.size(), name);
+  put_octal(100, 7, 0600);  // the mode
+  put_octal(108, 7, 0);     // the user
+  put_octal(116, 7, 0);     // the group
+  put_octal(124, 11, contents.size());
+  put_octal(136, 11, 1);                // the time
+  member.replace(148, 9, "        0");  // the checksum counts as spaces; 0: a regular file
+  member.replace(257, 8, std::string_view("ustar\00000", 8));
+  std::uint64_t sum = 0;
+  for (const char c : member) sum += static_cast<unsigned char>(c);
+  put_octal(148, 7, sum);
+  member += contents;
+  member.resize((member.size() + kBlockBytes - 1) / kBlockBytes * kBlockBytes);
+  return member;
+}
+
+// The end of the file. Its size does not depend on the arguments.
+[[nodiscard]] inline std::string sql_seal(const Info& keys, std::uint32_t checksum) {
+  const std::string text = "keys taken at " + std::to_string(keys.taken_at_ms) + " ms, crc32c " +
+                           std::to_string(checksum) + "\n";
+  return tar_member(kSealName, text) + std::string(1024, '\0');
+}
+
+// Reads the whole file, and passes it to `write`. Returns an error if it is damaged, or belongs to
+// other keys.
+[[nodiscard]] inline Result<void> read_sql_file(
+    InputFile& file, const Info& keys, const std::function<Result<void>(std::string_view)>& write) {
+  const std::size_t seal_bytes = sql_seal(keys, 0).size();
+  std::uint32_t checksum = 0;
+  std::string bytes;
+  for (bool is_seal = false; !is_seal;) {
+    const std::uint64_t left_bytes = file.size_bytes() - file.read_bytes();
+    is_seal = left_bytes <= seal_bytes;
+    bytes.resize(is_seal ? left_bytes : std::min<std::uint64_t>(left_bytes - seal_bytes, 1 << 20));
+    const Result<std::size_t> got = file.read(bytes.data(), bytes.size());
+    if (!got) return got.error();
+    if (*got != bytes.size()) return Error{file.name() + " has changed while it was read"};
+    if (!is_seal) checksum = crc32c(bytes, checksum);
+    if (Result<void> written = write(bytes); !written) return written;
+  }
+  if (bytes == sql_seal(keys, checksum)) return {};
+  return Error{file.name() + " is damaged or incomplete, or it belongs to another backup"};
+}
+
+}  // namespace seshat::backup
+
+#endif  // SESHAT_BACKUP_SQL_FILE_HPP

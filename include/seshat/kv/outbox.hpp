@@ -1,0 +1,122 @@
+// seshat/kv/outbox.hpp - executes the commands of seshat.at_commit() exactly once.
+//
+// A committed SQL transaction leaves its commands in a table. The SQL leader gives some rows a batch
+// number, commits that, and sends them to the shards of their keys (postgres/outbox.hpp). After a
+// crash, the next leader sends them again, and an old leader's request may arrive at any time.
+//
+// Batch numbers rise, and so do the ids of the rows within a batch. So each shard needs only one
+// mark for each table: the last row that it has executed. The mark also has the errors of its batch,
+// for a leader that repeats it.
+//
+//   row:        78  source  ──>  batch (8 bytes)  id (8 bytes)  errors: "id text\n" ...
+//   arguments:  source  batch  { id  database  count  word... }...
+//
+// Threads: none inside.
+#ifndef SESHAT_KV_OUTBOX_HPP
+#define SESHAT_KV_OUTBOX_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <span>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/bytes.hpp"
+#include "seshat/base/text.hpp"
+#include "seshat/kv/transaction.hpp"
+
+namespace seshat::outbox {
+
+inline constexpr char kPrefix = '\x78';
+
+// Its views point into the arguments of an entry.
+struct Record {
+  struct Row {
+    std::uint64_t id = 0;
+    std::uint32_t database = 0;
+    std::span<const std::string_view> args;
+  };
+  std::string_view source;
+  std::uint64_t batch = 0;
+  std::vector<Row> rows;
+};
+
+// nullopt: the arguments are damaged.
+[[nodiscard]] inline std::optional<Record> read_record(
+    std::span<const std::string_view> arguments) {
+  ArgumentReader in(arguments);
+  const auto source = in.take(1);
+  Record record;
+  record.batch = in.number();
+  while (!in.failed() && !in.at_end()) {
+    Record::Row& row = record.rows.emplace_back();
+    row.id = in.number();
+    row.database = in.database();
+    row.args = in.take(in.number());
+  }
+  if (in.failed()) return std::nullopt;
+  record.source = source[0];
+  return record;
+}
+
+class Mark {
+ public:
+  // `row`: empty if there is none.
+  explicit Mark(std::string_view row = {}) {
+    if (row.size() < 16) return;
+    batch_ = read_big_endian(row.substr(0, 8));
+    id_ = read_big_endian(row.substr(8, 8));
+    errors_ = row.substr(16);
+  }
+
+  // Returns false if this row was executed before.
+  [[nodiscard]] bool advance(std::uint64_t batch, std::uint64_t id) {
+    if (std::pair(batch, id) <= std::pair(batch_, id_)) return false;
+    if (batch != batch_) errors_.clear();
+    batch_ = batch;
+    id_ = id;
+    return true;
+  }
+  // The reply, in RESP, to the row that advance() has just accepted.
+  void note(std::string_view reply) {
+    constexpr std::size_t kMaxErrorBytes = 200;
+    if (!reply.starts_with('-')) return;
+    const std::size_t size = std::min(reply.find('\r') - 1, kMaxErrorBytes);
+    errors_.append(std::to_string(id_)).append(" ").append(reply.substr(1, size)).append("\n");
+  }
+
+  [[nodiscard]] std::string errors_of(std::uint64_t batch) const {
+    return batch == batch_ ? errors_ : std::string();
+  }
+  [[nodiscard]] std::string row() const {
+    std::string row;
+    append_big_endian(row, batch_, 8);
+    append_big_endian(row, id_, 8);
+    return row + errors_;
+  }
+
+ private:
+  std::uint64_t batch_ = 0;
+  std::uint64_t id_ = 0;
+  std::string errors_;
+};
+
+// Splits the result of Mark::errors_of().
+[[nodiscard]] inline std::map<std::uint64_t, std::string> errors_by_id(std::string_view errors) {
+  std::map<std::uint64_t, std::string> found;
+  for (const std::string_view line : split(errors, "\n")) {
+    const std::size_t space = line.find(' ');
+    const auto id = parse_number<std::uint64_t>(line.substr(0, space));
+    if (id && space != std::string_view::npos) found[*id] = line.substr(space + 1);
+  }
+  return found;
+}
+
+}  // namespace seshat::outbox
+
+#endif  // SESHAT_KV_OUTBOX_HPP

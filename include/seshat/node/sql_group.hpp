@@ -1,0 +1,216 @@
+// seshat/node/sql_group.hpp - the Raft group for SQL on one node. It implements sql/group.hpp.
+//
+// Every node with sql.enabled is a member. SQL may be enabled long after the cluster was founded, so
+// the group has no founding members. The system group names one node, which begins alone. Then
+// ClusterChanges adds the others.
+//
+// Threads: the loop, except for the functions of sql::Group.
+// Needs:   cluster/replica.hpp, node/sql_machine.hpp. The simulator for SQL uses it, too.
+#ifndef SESHAT_NODE_SQL_GROUP_HPP
+#define SESHAT_NODE_SQL_GROUP_HPP
+
+#include <atomic>
+#include <cstddef>
+#include <cstdint>
+#include <functional>
+#include <future>
+#include <memory>
+#include <mutex>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/clock.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/cluster/callback_waiters.hpp"
+#include "seshat/cluster/replica.hpp"
+#include "seshat/format/records.hpp"
+#include "seshat/node/sql_machine.hpp"
+#include "seshat/sql/group.hpp"
+
+namespace seshat {
+
+class SqlGroup final : public sql::Group {
+ public:
+  // Any thread may call `post` and `read`.
+  struct Environment {
+    NodeId self;
+    const Clock& clock;
+    std::function<void(std::function<void()>)> post;  // runs work on the loop
+    // Runs work with the rows of the group, on a thread that may wait for the disk.
+    std::function<void(std::function<void(const OrderedMap&)>)> read;
+    std::function<void(NodeId, std::string)> send;
+  };
+
+  explicit SqlGroup(Environment environment) : environment_(std::move(environment)) {
+    view_.self = environment_.self;
+  }
+  SqlGroup(const SqlGroup&) = delete;
+  SqlGroup& operator=(const SqlGroup&) = delete;
+
+  // ---- starting: restore machine(), then call start()
+  [[nodiscard]] SqlMachine& machine() { return machine_; }
+  void start(raft::Config config, raft::Restored restored, std::uint64_t request_timeout_ms,
+             Replica::Environment environment) {
+    constexpr std::size_t kLogMemoryBytes = 16 << 20;
+    config.voters.clear();
+    config.max_log_memory_size_bytes = kLogMemoryBytes;
+    config.applied_tail_size_bytes = kLogMemoryBytes / 4;
+    environment.listener = nullptr;  // the live page shows only keys
+    replica_ = std::make_unique<Replica>(kSqlGroup, config, std::move(restored), request_timeout_ms,
+                                         environment);
+  }
+  [[nodiscard]] Replica& replica() { return *replica_; }
+
+  // ---- the event loop
+  // `roles`: those of the members of the cluster.
+  void tick(const raft::Configuration& roles, bool disk_low);
+  // What is published here must be visible before any message leaves: with a vote or a transfer,
+  // this node gives up its lease.
+  void end_iteration() {
+    if (lease_was_used_.exchange(false)) (void)replica_->readable({});  // keeps the lease alive
+    publish();
+    replica_->pump();
+    publish();
+  }
+  void begin_stop() { is_stopping_ = true; }
+  void receive(NodeId from, std::string_view message) {
+    tell([&](Listener& listener) { listener.received(from, message); });
+  }
+  void peer_down(NodeId peer) {
+    tell([&](Listener& listener) { listener.disconnected(peer); });
+  }
+  void add_to(GroupStatus& status) const {
+    status.digests = machine_.digests().read();
+    const std::lock_guard lock(mutex_);
+    status.restoring = status.restoring || (view_.log.database.token != 0 && !has_copy_);
+  }
+
+  // ---- sql::Group
+  void listen(Listener* listener) override {
+    const std::lock_guard lock(listener_mutex_);
+    listener_ = listener;
+  }
+  [[nodiscard]] sql::View view() const override {
+    const std::lock_guard lock(mutex_);
+    sql::View view = view_;
+    view.leads = leads();
+    return view;
+  }
+  void propose(Term term, std::string entry, Done done) override {
+    environment_.post([this, term, entry = std::move(entry), done = std::move(done)]() mutable {
+      if (is_stopping_ || raft().current_term() != term) return done(false);
+      (void)replica_->propose(std::move(entry), waiters_.add([done](const Outcome* outcome) {
+        done(outcome != nullptr && outcome->integer == 1);
+      }));
+    });
+  }
+  [[nodiscard]] Result<std::vector<sql::Piece>> read(std::uint64_t first) override {
+    constexpr std::size_t kMaxBytes = 4 << 20;
+    const auto pieces = std::make_shared<std::promise<Result<std::vector<sql::Piece>>>>();
+    auto result = pieces->get_future();
+    environment_.read([pieces, first](const OrderedMap& map) {
+      pieces->set_value(SqlMachine::read(map, first, kMaxBytes));
+    });
+    return result.get();
+  }
+  [[nodiscard]] bool has_lease(Term term) override {
+    lease_was_used_ = true;
+    const std::lock_guard lock(mutex_);
+    return view_.term == term && environment_.clock.now_ms() < lease_until_ms_;
+  }
+  void confirm(Term term, Done done) override {
+    environment_.post([this, term, done = std::move(done)] {
+      if (raft().current_term() != term) return done(false);
+      replica_->read({}, waiters_.add([done](const Outcome* read) { done(read != nullptr); }));
+    });
+  }
+  void hand_over(NodeId to) override {
+    environment_.post([this, to] { replica_->transfer_leadership(to); });
+  }
+  void set_has_copy(bool has_copy) override { has_copy_ = has_copy; }
+  void send(NodeId to, std::string message) override {
+    environment_.post([this, to, message = std::move(message)]() mutable {
+      environment_.send(to, std::move(message));
+    });
+  }
+
+ private:
+  [[nodiscard]] const raft::Raft& raft() const { return replica_->raft(); }
+  // mutex_ is held. A leader's first entry follows all entries of earlier leaders.
+  [[nodiscard]] bool leads() const {
+    return view_.leader == view_.self && applied_term_ == view_.term;
+  }
+  template <class Call>
+  void tell(const Call& call) {
+    const std::lock_guard lock(listener_mutex_);
+    if (listener_ != nullptr) call(*listener_);
+  }
+  void publish();
+  void committed(const sql::WalLog& log, Term applied_term) {
+    std::unique_lock lock(mutex_);
+    const bool is_routine = leads() && log.current() == view_.log.current() &&
+                            log.is_established == view_.log.is_established;
+    view_.log = log;
+    applied_term_ = applied_term;
+    lock.unlock();
+    if (!is_routine) tell([](Listener& listener) { listener.view_changed(); });
+  }
+
+  const Environment environment_;
+  SqlMachine machine_{[this](const sql::WalLog& log, Term term) { committed(log, term); }};
+  CallbackWaiters waiters_;
+  std::unique_ptr<Replica> replica_;
+  Index announced_;  // the commit index at the last tick
+  bool is_stopping_ = false;
+
+  std::atomic<bool> lease_was_used_{false};
+  std::atomic<bool> has_copy_{false};
+
+  mutable std::mutex mutex_;  // guards the next three
+  sql::View view_;
+  Term applied_term_;
+  std::uint64_t lease_until_ms_ = 0;
+
+  std::mutex listener_mutex_;
+  Listener* listener_ = nullptr;
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+// Replicas replay only what is committed. Without this, the last commit of a burst would wait for a
+// heartbeat.
+inline void SqlGroup::tick(const raft::Configuration& roles, bool disk_low) {
+  if (raft().is_leader() && announced_ != raft().commit_index()) {
+    announced_ = raft().commit_index();
+    for (const raft::PeerStatus& peer : raft().peers()) replica_->send_commit_index(peer.id);
+  }
+  const std::lock_guard lock(mutex_);
+  view_.voters = view_.members = roles.voters;
+  view_.members.insert(view_.members.end(), roles.learners.begin(), roles.learners.end());
+  view_.disk_low = disk_low;
+}
+
+// The lease of an only voter has no end.
+inline void SqlGroup::publish() {
+  constexpr std::uint64_t kNever = ~std::uint64_t{0};
+  const std::uint64_t now_ms = environment_.clock.now_ms();
+  std::uint64_t until_ms = 0;
+  if (raft().has_lease(now_ms)) {
+    until_ms = raft().has_lease(kNever) ? kNever : raft().lease_until_ms();
+  }
+  std::unique_lock lock(mutex_);
+  const bool has_changed = view_.leader != raft().leader() || view_.term != raft().current_term();
+  view_.leader = raft().leader();
+  view_.term = raft().current_term();
+  lease_until_ms_ = until_ms;
+  lock.unlock();
+  if (has_changed) tell([](Listener& listener) { listener.view_changed(); });
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_NODE_SQL_GROUP_HPP

@@ -1,0 +1,134 @@
+// seshat/node/sql_machine.hpp - the state machine of the SQL group: a sql::WalLog and its pieces, as rows.
+//
+//   00                           MachineState
+//   80                           WalLog
+//   81  NN NN NN NN NN NN NN NN  the Entry with this piece; NN = its number, big-endian
+//
+// So compaction of the log and snapshots work as in every other group.
+//
+// Threads: see StateMachine.
+#ifndef SESHAT_NODE_SQL_MACHINE_HPP
+#define SESHAT_NODE_SQL_MACHINE_HPP
+
+#include <cstddef>
+#include <cstdint>
+#include <functional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/bytes.hpp"
+#include "seshat/base/ordered_map.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/kv/apply.hpp"
+#include "seshat/kv/state_digests.hpp"
+#include "seshat/kv/state_machine.hpp"
+#include "seshat/sql/wal_log.hpp"
+
+namespace seshat {
+
+class SqlMachine final : public StateMachine {
+ public:
+  // Gets the log and the term of the last entry when readers can see them.
+  using OnCommitted = std::function<void(const sql::WalLog&, Term)>;
+
+  explicit SqlMachine(OnCommitted on_committed) : on_committed_(std::move(on_committed)) {}
+
+  // An Outcome has the integer 1 if its entry counts.
+  using StateMachine::apply;
+  [[nodiscard]] Result<std::vector<Outcome>> apply(Batch& batch,
+                                                   const std::vector<raft::Entry>& entries,
+                                                   const ApplyOptions& options) override {
+    sql::WalLog log = log_;
+    const auto apply = [&](const raft::Entry& entry, BatchCost&) -> Result<Outcome> {
+      HashedBatch hashed(batch);
+      const Result<bool> counts = apply_one(hashed, detail::payload(entry), log);
+      if (!counts) return counts.error();
+      digests_.written(hashed.changes_hash());
+      return Outcome{Outcome::Kind::kInteger, *counts ? 1 : 0};
+    };
+    auto outcomes =
+        detail::apply_all(batch, entries, state_, digests_, kDataStateKey, options, apply);
+    if (!outcomes) return outcomes;
+    batch.put(kLogKey, sql::encode(log));
+    log_ = std::move(log);
+    return outcomes;
+  }
+  [[nodiscard]] Result<MachineState> restore(const OrderedMap& map) override {
+    Result<MachineState> state = detail::read_state(map, kDataStateKey);
+    if (!state) return state;
+    const auto log = detail::read_record<sql::WalLog>(map, kLogKey, sql::decode<sql::WalLog>);
+    if (!log) return log.error();
+    state_ = *state;
+    log_ = log->value_or(sql::WalLog{});
+    digests_.restart(state_);
+    return state;
+  }
+  void committed() override {
+    digests_.publish();
+    on_committed_(log_, state_.applied_term);
+  }
+  [[nodiscard]] const StateDigests& digests() const { return digests_; }
+
+  // The pieces from `first` on, until one is missing or they have `max_bytes`.
+  [[nodiscard]] static Result<std::vector<sql::Piece>> read(const OrderedMap& map,
+                                                            std::uint64_t first,
+                                                            std::size_t max_bytes) {
+    std::vector<sql::Piece> pieces;
+    std::size_t size_bytes = 0;
+    do {
+      auto entry = detail::read_record<sql::Entry>(map, key_of(first + pieces.size()),
+                                                   sql::decode<sql::Entry>);
+      if (!entry) return Error{"a piece of the WAL can't be read"};
+      if (!*entry || !(*entry)->piece) break;
+      size_bytes += pieces.emplace_back(*std::move((*entry)->piece)).bytes.size();
+    } while (size_bytes < max_bytes);
+    return pieces;
+  }
+
+ private:
+  static constexpr std::string_view kLogKey = "\x80";
+
+  [[nodiscard]] static std::string key_of(std::uint64_t piece) {
+    std::string key = "\x81";
+    append_big_endian(key, piece, 8);
+    return key;
+  }
+
+  [[nodiscard]] static Result<bool> apply_one(Batch& batch, std::string_view bytes,
+                                              sql::WalLog& log) {
+    const Result<sql::Entry> entry = sql::decode<sql::Entry>(bytes);
+    if (!entry) return entry.error();
+    if (entry->piece) {
+      if (!log.accepts(*entry->piece)) return false;
+      log.add(*entry->piece);
+      batch.put(key_of(entry->piece->number), bytes);
+      return true;
+    }
+    if (entry->establishes == 0) return trim(batch, entry->trim_before, log);
+    log.is_established = log.is_established || entry->establishes == log.database.token;
+    return log.is_established;
+  }
+
+  [[nodiscard]] static Result<bool> trim(Batch& batch, std::uint64_t before, sql::WalLog& log) {
+    if (before <= log.first || before > log.next) return false;
+    log.start = log.end;
+    if (before < log.next) {
+      const Result<std::vector<sql::Piece>> oldest = read(batch, before, 0);
+      if (!oldest || oldest->empty()) return Error{"a piece of the WAL is missing"};
+      log.start = oldest->front().offset;
+    }
+    for (; log.first < before; ++log.first) batch.erase(key_of(log.first));
+    return true;
+  }
+
+  const OnCommitted on_committed_;
+  MachineState state_;
+  StateDigests digests_;
+  sql::WalLog log_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_NODE_SQL_MACHINE_HPP

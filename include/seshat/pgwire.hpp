@@ -1,0 +1,199 @@
+// seshat/pgwire.hpp - messages of the PostgreSQL protocol, version 3.
+//
+//   first packet    length (4)  code (4)  ...     a startup, or a request for TLS or to cancel
+//   message         type (1)  length (4)  body    both lengths count themselves
+//
+//   std::string query = pgwire::Body().text("SELECT 1").message('Q');
+//
+// See https://www.postgresql.org/docs/current/protocol-message-formats.html.
+//
+// Guarantees: no function trusts a length, and none throws because of its input.
+// Threads:    none inside.
+// Copy:       this file alone; it needs only the standard library.
+#ifndef SESHAT_PGWIRE_HPP
+#define SESHAT_PGWIRE_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <string>
+#include <string_view>
+
+namespace seshat::pgwire {
+
+inline constexpr std::size_t kHeadBytes = 5;
+inline constexpr std::size_t kMaxFirstPacketBytes = 10'000;  // as in PostgreSQL
+inline constexpr std::uint32_t kVersion3 = 3U << 16;
+inline constexpr std::uint32_t kCancelCode = 80877102;
+inline constexpr std::uint32_t kTlsCode = 80877103;
+inline constexpr std::uint32_t kGssCode = 80877104;
+
+using Parameters = std::map<std::string, std::string>;
+
+// ---- Writing ------------------------------------------------------------------------------------
+
+class Body {
+ public:
+  // Big-endian.
+  Body& number(std::uint64_t value, std::size_t size_bytes) {
+    while (size_bytes-- > 0) bytes_ += static_cast<char>(value >> (8 * size_bytes));
+    return *this;
+  }
+  Body& bytes(std::string_view bytes) {
+    bytes_ += bytes;
+    return *this;
+  }
+  // Ends with a zero byte, so it is cut at the first one.
+  Body& text(std::string_view text) { return bytes(text.substr(0, text.find('\0'))).number(0, 1); }
+
+  [[nodiscard]] std::string packet() const {
+    return Body().number(bytes_.size() + 4, 4).bytes_ + bytes_;
+  }
+  [[nodiscard]] std::string message(char type) const { return type + packet(); }
+
+ private:
+  std::string bytes_;
+};
+
+[[nodiscard]] inline std::string startup(const Parameters& parameters,
+                                         std::uint32_t version = kVersion3) {
+  Body body;
+  body.number(version, 4);
+  for (const auto& [name, value] : parameters) body.text(name).text(value);
+  return body.number(0, 1).packet();
+}
+
+// `key`: the body of the BackendKeyData of a session.
+[[nodiscard]] inline std::string cancel(std::string_view key) {
+  return Body().number(kCancelCode, 4).bytes(key).packet();
+}
+
+// An ErrorResponse, or a NoticeResponse if `severity` is "WARNING". `code` is an SQLSTATE.
+[[nodiscard]] inline std::string error(std::string_view severity, std::string_view code,
+                                       std::string_view text) {
+  Body body;
+  body.bytes("S").text(severity).bytes("V").text(severity).bytes("C").text(code);
+  return body.bytes("M").text(text).number(0, 1).message(severity == "WARNING" ? 'N' : 'E');
+}
+
+// ---- Reading ------------------------------------------------------------------------------------
+
+// After the first field that is missing, all fields are empty or 0.
+class Reader {
+ public:
+  explicit Reader(std::string_view body) : rest_(body) {}
+
+  std::string_view bytes(std::size_t count) {
+    failed_ = failed_ || count > rest_.size();
+    if (failed_) rest_ = {};
+    const std::string_view taken = rest_.substr(0, count);
+    rest_.remove_prefix(taken.size());
+    return taken;
+  }
+  std::uint64_t number(std::size_t size_bytes) {
+    std::uint64_t value = 0;
+    for (const char c : bytes(size_bytes)) value = value << 8 | static_cast<unsigned char>(c);
+    return value;
+  }
+  std::string_view text() {
+    const std::string_view taken = bytes(rest_.find('\0'));
+    bytes(1);
+    return taken;
+  }
+  [[nodiscard]] std::string_view rest() const { return rest_; }
+  [[nodiscard]] bool failed() const { return failed_; }
+
+ private:
+  std::string_view rest_;
+  bool failed_ = false;
+};
+
+// A field of an error or a notice: 'C' is the SQLSTATE, 'M' the message. Empty: there is none.
+[[nodiscard]] inline std::string_view field_of(std::string_view body, char name) {
+  Reader in(body);
+  for (std::string_view field = in.text(); !field.empty(); field = in.text()) {
+    if (field.front() == name) return field.substr(1);
+  }
+  return {};
+}
+
+struct FirstPacket {
+  enum class Kind : std::uint8_t { kIncomplete, kInvalid, kTls, kGss, kCancel, kStartup };
+
+  Kind kind = Kind::kIncomplete;
+  std::size_t size_bytes = 0;
+  std::uint32_t version = 0;    // of a kStartup
+  Parameters parameters = {};   // the same; of two with one name, the last counts
+  std::string cancel_key = {};  // the body of the BackendKeyData of a session
+};
+
+[[nodiscard]] inline FirstPacket first_packet(std::string_view input) {
+  using Kind = FirstPacket::Kind;
+  Reader head(input);
+  const std::size_t size_bytes = head.number(4);
+  if (head.failed()) return {};
+  if (size_bytes < 8 || size_bytes > kMaxFirstPacketBytes) return {Kind::kInvalid};
+  if (input.size() < size_bytes) return {};
+  Reader in(input.substr(4, size_bytes - 4));
+  const auto code = static_cast<std::uint32_t>(in.number(4));
+  if (code == kCancelCode) return {Kind::kCancel, size_bytes, 0, {}, std::string(in.rest())};
+  if (code == kTlsCode) return {Kind::kTls, size_bytes};
+  if (code == kGssCode) return {Kind::kGss, size_bytes};
+  FirstPacket packet{Kind::kStartup, size_bytes, code};
+  for (std::string_view name = in.text(); !name.empty(); name = in.text()) {
+    packet.parameters[std::string(name)] = in.text();
+  }
+  if (code >> 16 != 3 || in.failed() || !in.rest().empty()) return {Kind::kInvalid};
+  return packet;
+}
+
+// Finds the messages in a stream that arrives in parts of any size.
+class Scanner {
+ public:
+  // Of each body, this many bytes are kept.
+  explicit Scanner(std::size_t kept_bytes) : kept_bytes_(kept_bytes) {}
+
+  // Consumes `input` up to the end of the next message. Returns whether that is complete.
+  [[nodiscard]] bool next(std::string_view& input) {
+    if (head_.size() == kHeadBytes && left_bytes_ == 0) head_.clear();
+    if (head_.size() < kHeadBytes) {
+      head_ += take(input, kHeadBytes - head_.size());
+      if (head_.size() < kHeadBytes) return false;
+      left_bytes_ = size_bytes();
+      body_.clear();
+    }
+    const std::string_view part = take(input, left_bytes_);
+    left_bytes_ -= part.size();
+    body_ += part.substr(0, kept_bytes_ - body_.size());
+    return left_bytes_ == 0;
+  }
+
+  // Of the message that next() has completed.
+  [[nodiscard]] char type() const { return head_.empty() ? '\0' : head_.front(); }
+  [[nodiscard]] std::string_view body() const { return body_; }
+  [[nodiscard]] bool is_cut() const { return size_bytes() > body_.size(); }
+  // Whether another message could be sent now.
+  [[nodiscard]] bool is_between_messages() const {
+    return head_.empty() || (head_.size() == kHeadBytes && left_bytes_ == 0);
+  }
+
+ private:
+  static std::string_view take(std::string_view& input, std::size_t count) {
+    const std::string_view taken = input.substr(0, count);
+    input.remove_prefix(taken.size());
+    return taken;
+  }
+  [[nodiscard]] std::size_t size_bytes() const {
+    return std::max<std::size_t>(Reader(std::string_view(head_).substr(1)).number(4), 4) - 4;
+  }
+
+  std::size_t kept_bytes_;
+  std::string head_;
+  std::string body_;
+  std::size_t left_bytes_ = 0;
+};
+
+}  // namespace seshat::pgwire
+
+#endif  // SESHAT_PGWIRE_HPP

@@ -1,0 +1,90 @@
+// seshat/postgres/settings.hpp - the configuration files of the server. Each start writes them again.
+//
+// Threads: none inside.
+#ifndef SESHAT_POSTGRES_SETTINGS_HPP
+#define SESHAT_POSTGRES_SETTINGS_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <map>
+#include <string>
+#include <string_view>
+
+#include "seshat/base/result.hpp"
+#include "seshat/base/text.hpp"
+#include "seshat/config/keys.hpp"
+#include "seshat/config/sql_settings.hpp"
+#include "seshat/postgres/connection.hpp"
+#include "seshat/postgres/home.hpp"
+
+namespace seshat::postgres {
+
+// Local clients get this role while no user has a password (sql_server/session.hpp).
+inline constexpr std::string_view kLocalUser = "seshat_local";
+// That role owns this database. `seshat sql user app` gives the role this name, and a password.
+inline constexpr std::string_view kFirstDatabase = "app";
+inline constexpr std::string_view kKeysDatabase = "keys";
+
+using Minimums = std::map<std::string, std::uint64_t>;  // by the names of settings
+
+// Later lines win: Seshat's defaults, then sql.settings, then what must not change.
+[[nodiscard]] inline std::string server_settings(const Config::Sql& sql, const Home& home,
+                                                 const Minimums& minimums, bool is_read_only) {
+  // Seshat's own connections use the clients' slots before the reserved ones. So a few of them
+  // are not reserved.
+  constexpr std::uint64_t kOwnConnections = 32;
+  constexpr std::uint64_t kReservedConnections = 26;
+  config::SqlSettings settings = {
+      {"client_connection_check_interval", "1s"},  // else a long query outlives its server
+      {"default_text_search_config", "pg_catalog.english"},
+      {"jit", "off"},  // seshat.service forbids memory that is writable and executable
+      {"log_checkpoints", "off"},
+      {"max_locks_per_transaction", "64"},
+      {"max_worker_processes", "8"},
+      {"max_standby_archive_delay", "1s"},  // a query on a replica delays its promotion
+      {"timezone", "UTC"},
+      {"wal_keep_size", "512MB"},  // pg_rewind needs the WAL since the last common checkpoint
+      {"wal_retrieve_retry_interval", "20ms"}};
+  const Result<config::SqlSettings> given = config::parse_sql_settings(sql.settings);
+  if (given) settings.insert(settings.end(), given->begin(), given->end());
+  settings.insert(settings.end(),
+                  {{"listen_addresses", ""},
+                   {"log_line_prefix", ""},
+                   {"max_connections", std::to_string(sql.max_connections + kOwnConnections)},
+                   {"max_replication_slots", "32"},
+                   {"max_wal_senders", "32"},
+                   {"port", std::to_string(static_cast<int>(Port::kServer))},
+                   {"restart_after_crash", "off"},
+                   {"superuser_reserved_connections", std::to_string(kReservedConnections)},
+                   {"synchronous_standby_names", "seshat"},
+                   {"unix_socket_directories", home.their_path()},
+                   {"wal_sender_timeout", "0"}});
+  for (const auto& [name, least] : minimums) {
+    const auto own = std::ranges::find(settings.rbegin(), settings.rend(), name,
+                                       &config::SqlSettings::value_type::first);
+    const bool is_enough =
+        own != settings.rend() && parse_number<std::uint64_t>(own->second) >= least;
+    if (!is_enough) settings.emplace_back(name, std::to_string(least));
+  }
+  if (is_read_only) settings.emplace_back("default_transaction_read_only", "on");
+  std::string text = "# Seshat writes this file at each start. Use sql.settings to change it.\n";
+  for (const auto& [name, value] : settings)
+    text.append(name).append(" = ").append(in_quotes(value)) += '\n';
+  return text;
+}
+
+[[nodiscard]] inline Result<void> write_settings(const Config::Sql& sql, const Home& home,
+                                                 const Minimums& minimums = {},
+                                                 bool is_read_only = false) {
+  const std::string admin(kAdmin);
+  const std::string access = "local replication " + admin + " trust\nlocal all " + admin + "," +
+                             std::string(kLocalUser) + " trust\nlocal all all scram-sha-256\n";
+  if (Result<void> done = home.write("data/pg_hba.conf", access, Home::Sync::kNo); !done)
+    return done;
+  return home.write("data/postgresql.conf", server_settings(sql, home, minimums, is_read_only),
+                    Home::Sync::kNo);
+}
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_POSTGRES_SETTINGS_HPP

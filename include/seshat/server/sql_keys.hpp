@@ -1,0 +1,154 @@
+// seshat/server/sql_keys.hpp - the keys of the cluster for SQL. It implements sql/keys.hpp.
+//
+// Commands of queries run as those of a client inside the process, whose requests are forwarded to
+// their leaders. The rows of an outbox become one log entry (kv/outbox.hpp).
+//
+// Threads: see sql/keys.hpp. The event loop makes all other calls.
+#ifndef SESHAT_SERVER_SQL_KEYS_HPP
+#define SESHAT_SERVER_SQL_KEYS_HPP
+
+#include <algorithm>
+#include <array>
+#include <atomic>
+#include <cstdint>
+#include <functional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/result.hpp"
+#include "seshat/base/text.hpp"
+#include "seshat/cluster/callback_waiters.hpp"
+#include "seshat/kv.hpp"
+#include "seshat/kv/key_scope.hpp"
+#include "seshat/kv/outbox.hpp"
+#include "seshat/kv/replicated_store.hpp"
+#include "seshat/resp.hpp"
+#include "seshat/server.hpp"
+#include "seshat/sql/keys.hpp"
+
+namespace seshat {
+
+class SqlKeys final : public sql::Keys {
+ public:
+  SqlKeys(Server& server, ReplicatedStore& store, const kv::Limits& limits)
+      : server_(server), store_(store), layout_(store.layout()), limits_(limits) {}
+
+  void set_open(bool are_open) { are_open_ = are_open; }
+  [[nodiscard]] bool are_open() const override { return are_open_; }
+
+  void run(sql::KeyCommand asked, bool may_write, std::function<void(std::string)> done) override {
+    const std::vector<std::string_view> args(asked.words.begin(), asked.words.end());
+    const Result<const Command*> command = find(asked.database, args);
+    std::string problem = command ? "" : command.error().text;
+    if (command && (*command)->is_write() && !may_write) {
+      problem = "ERR '" + std::string((*command)->name) + "' changes keys: use seshat.at_commit()";
+    }
+    std::string bytes;
+    if (!problem.empty()) {
+      resp::Writer(bytes, resp::Protocol::kResp2).error(problem);
+      return done(std::move(bytes));
+    }
+    resp::append_command(bytes, {"SESHAT.FORWARD"});
+    resp::append_command(bytes, {"SELECT", std::to_string(asked.database)});
+    resp::append_command(bytes, args);
+    server_.execute(std::move(bytes), [done = std::move(done)](std::string replies) {
+      constexpr std::string_view kPrepared = "+OK\r\n+OK\r\n";
+      const bool is_prepared = replies.starts_with(kPrepared);
+      replies.erase(0, is_prepared ? kPrepared.size() : replies.find('-'));
+      done(std::move(replies));
+    });
+  }
+
+  [[nodiscard]] Result<Place> check(const sql::KeyCommand& asked) const override {
+    const std::vector<std::string_view> args(asked.words.begin(), asked.words.end());
+    const Result<const Command*> found = find(asked.database, args);
+    if (!found) return found.error();
+    const Command& command = **found;
+    const std::vector<std::string_view> keys = kv::keys_of(args);
+    if (!command.is_write() || command.has(kScripting) || keys.empty()) {
+      return Error{"ERR at_commit takes commands that name and change keys, but no scripts"};
+    }
+    const kv::TooLarge too_large = kv::too_large(command, args, limits_);
+    if (too_large != kv::TooLarge::kNothing) return Error{kv::too_large_text(too_large, limits_)};
+    if (TransactionQueue::size_of(args) > limits_.max_request_size_bytes) {
+      return Error{"ERR request too large: see limits.max_request_size_bytes"};
+    }
+    const std::string problem = kv::check_write(command, args, limits_, asked.database);
+    if (!problem.empty()) return Error{problem.substr(1, problem.size() - 3)};
+    const Slot slot = slot_of(keys.front());
+    if (layout_.has_many()) {
+      const std::string_view why = key_scope::why_not_in_shard(command, args, asked.database != 0);
+      if (!why.empty()) return Error{std::string(why)};
+      if (asked.database == 0 && !key_scope::is_in_slot(command, args, slot)) {
+        return Error{
+            "CROSSSLOT the keys have different slots: call at_commit for each, give them a hash "
+            "tag, or set seshat.database to a whole database"};
+      }
+    }
+    return Place{layout_.shard_of(asked.database, slot), {keys.begin(), keys.end()}};
+  }
+
+  void execute(Batch batch, std::function<void(Executed)> done) override {
+    store_.post([this, batch = std::move(batch), done = std::move(done)] {
+      const std::vector<std::string> arguments = arguments_of(batch);
+      Operation operation;
+      operation.type = OperationType::kOutbox;
+      operation.max_value_size_bytes = limits_.max_value_size_bytes;
+      operation.arguments.assign(arguments.begin(), arguments.end());
+      Waiter& waiter = waiters_.add([done](const Outcome* outcome) { done(executed(outcome)); });
+      (void)store_.propose(batch.shard, std::move(operation), waiter);
+    });
+  }
+
+ private:
+  [[nodiscard]] Result<const Command*> find(std::uint32_t database, Args args) const {
+    if (database >= limits_.databases) {
+      return Error{"ERR DB index is out of range: see seshat.database and client.databases"};
+    }
+    const Command* command = kv::find(args);
+    if (command == nullptr || !command->is_about_keys() || command->kind == CommandKind::kWatch) {
+      const std::string_view name = args.empty() ? "" : args[0].substr(0, 64);
+      return Error{"ERR '" + std::string(name) + "' is not a command about keys"};
+    }
+    const std::string name(command->name);
+    if (!arity_fits(*command, args.size())) {
+      return Error{"ERR wrong number of arguments for '" + name + "' command"};
+    }
+    const auto is_block = [](std::string_view word) { return equals_ignoring_case(word, "block"); };
+    const bool may_wait = name.starts_with('b') || std::ranges::any_of(args, is_block);
+    if (command->waits != nullptr && may_wait) {
+      return Error{"ERR '" + name + "' may wait for keys, which SQL can't do"};
+    }
+    return command;
+  }
+
+  [[nodiscard]] static std::vector<std::string> arguments_of(const Batch& batch) {
+    std::vector<std::string> arguments = {batch.source, std::to_string(batch.number)};
+    for (const auto& [id, command] : batch.rows) {
+      for (const std::uint64_t number :
+           std::array<std::uint64_t, 3>{id, command.database, command.words.size()}) {
+        arguments.push_back(std::to_string(number));
+      }
+      arguments.insert(arguments.end(), command.words.begin(), command.words.end());
+    }
+    return arguments;
+  }
+  [[nodiscard]] static Executed executed(const Outcome* outcome) {
+    if (outcome == nullptr) return {Executed::Status::kTryAgain};
+    if (outcome->kind != Outcome::Kind::kReply) return {Executed::Status::kTooLarge};
+    return {Executed::Status::kDone, outbox::errors_by_id(outcome->reply)};
+  }
+
+  Server& server_;
+  ReplicatedStore& store_;
+  const ShardLayout layout_;
+  const kv::Limits limits_;
+  CallbackWaiters waiters_;
+  std::atomic<bool> are_open_{false};
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_SERVER_SQL_KEYS_HPP

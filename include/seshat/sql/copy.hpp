@@ -1,0 +1,64 @@
+// seshat/sql/copy.hpp - this node's copy of the database, and what it is good for.
+//
+// A replica has only WAL that the log contains, so it can always follow the log. A primary writes its
+// WAL and its tables first, and logs the WAL later. If another server takes over, what it has not
+// logged must be undone.
+//
+// Threads: none inside.
+#ifndef SESHAT_SQL_COPY_HPP
+#define SESHAT_SQL_COPY_HPP
+
+#include <cstdint>
+
+#include "seshat/sql/wal_log.hpp"
+
+namespace seshat::sql {
+
+// The record that a node keeps on disk, next to the files of its server.
+struct Copy {
+  // These numbers must never change.
+  enum class Kind : std::uint8_t { kNone = 0, kReplica = 1, kPrimary = 2 };
+
+  Kind kind = Kind::kNone;
+  Token database = 0;
+  Token timeline = 0;            // that a primary has begun, or was about to begin
+  std::uint64_t next_piece = 0;  // the WAL files have all earlier pieces, and are synced
+
+  friend bool operator==(const Copy&, const Copy&) = default;
+};
+
+void describe(auto& field, codec::Is<Copy> auto& copy) {
+  field.version(kFormatVersion);
+  field(2, copy.kind);
+  field(3, copy.database);
+  field(4, copy.timeline);
+  field(5, copy.next_piece);
+}
+
+enum class Standing : std::uint8_t {
+  kUnknown,  // this node has restarted, and has not applied the log up to the copy yet
+  kNone,     // it needs a clone
+  kDeposed,  // another server has taken over: it needs pg_rewind, or a clone
+  kReplica,
+  kPrimary,  // it may continue its timeline
+};
+
+[[nodiscard]] inline Standing standing_of(const Copy& copy, const WalLog& log) {
+  if (copy.kind == Copy::Kind::kNone) return Standing::kNone;
+  if (log.next < copy.next_piece) return Standing::kUnknown;
+  const bool is_primary = copy.kind == Copy::Kind::kPrimary;
+  const bool is_same_database = copy.database == log.database.token;
+  if (is_primary && !log.has(copy.timeline)) {
+    // If the log has continued, another server may have used the same number for its timeline.
+    // pg_rewind would not notice that.
+    const bool may_begin = log.next == copy.next_piece && (is_same_database || !log.is_established);
+    return may_begin ? Standing::kPrimary : Standing::kNone;
+  }
+  if (is_primary && copy.timeline != log.current().token) return Standing::kDeposed;
+  if (!is_same_database || copy.next_piece < log.first) return Standing::kNone;
+  return is_primary ? Standing::kPrimary : Standing::kReplica;
+}
+
+}  // namespace seshat::sql
+
+#endif  // SESHAT_SQL_COPY_HPP

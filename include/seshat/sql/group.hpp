@@ -1,0 +1,82 @@
+// seshat/sql/group.hpp - the Raft group for SQL, as the threads that run PostgreSQL see it.
+//
+// node/sql_group.hpp implements this interface.
+//
+// Threads: any. Callbacks run on the event loop, and must not block. After the loop has ended, they
+//          are destroyed without being called.
+#ifndef SESHAT_SQL_GROUP_HPP
+#define SESHAT_SQL_GROUP_HPP
+
+#include <cstdint>
+#include <functional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/base/result.hpp"
+#include "seshat/raft.hpp"
+#include "seshat/sql/wal_log.hpp"
+
+namespace seshat::sql {
+
+using raft::NodeId;
+using raft::Term;
+
+// What this node knows at one moment.
+struct View {
+  NodeId self;
+  NodeId leader;  // 0: unknown
+  Term term;
+  // This node is the leader, and has applied all entries of earlier leaders.
+  bool leads = false;
+  std::vector<NodeId> members;  // of the cluster
+  std::vector<NodeId> voters;
+  bool disk_low = false;
+  WalLog log;
+
+  friend bool operator==(const View&, const View&) = default;
+};
+
+class Group {
+ public:
+  // Called on threads of the node, one call at a time. They must not block, nor call listen().
+  class Listener {
+   public:
+    virtual void view_changed() = 0;  // but not for each piece on the leader
+    virtual void received(NodeId from, std::string_view message) = 0;
+    virtual void disconnected(NodeId node) = 0;
+
+   protected:
+    ~Listener() = default;
+  };
+  using Done = std::function<void(bool)>;
+
+  // Null: none. When this returns, the previous listener is not called any more.
+  virtual void listen(Listener* listener) = 0;
+  [[nodiscard]] virtual View view() const = 0;
+
+  // Proposes an encoded Entry if this node leads in `term`. done(true): it is committed, and it
+  // counts. done(false): it does not count, or that is unknown.
+  virtual void propose(Term term, std::string entry, Done done) = 0;
+  // Some pieces from `first` on; none if that one is not kept. Blocks on the disk.
+  [[nodiscard]] virtual Result<std::vector<Piece>> read(std::uint64_t first) = 0;
+
+  // Whether this node leads in `term`, and no other node can lead before this call returns.
+  [[nodiscard]] virtual bool has_lease(Term term) = 0;
+  // Without a lease, asks a majority. done(true): no other node has led until this call.
+  virtual void confirm(Term term, Done done) = 0;
+  virtual void hand_over(NodeId to) = 0;
+
+  // A new node becomes a voter only when it has a copy of the database. A node leaves only when a
+  // majority of the others has one.
+  virtual void set_has_copy(bool has_copy) = 0;
+  // Messages to a node keep their order, but they may be lost.
+  virtual void send(NodeId to, std::string message) = 0;
+
+ protected:
+  ~Group() = default;
+};
+
+}  // namespace seshat::sql
+
+#endif  // SESHAT_SQL_GROUP_HPP

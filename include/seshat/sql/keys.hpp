@@ -1,0 +1,65 @@
+// seshat/sql/keys.hpp - the keys of the cluster, for SQL queries and for seshat.at_commit().
+//
+// server/sql_keys.hpp implements this interface.
+//
+// Threads: any. Callbacks run on the event loop, and must not block. After the loop has ended, they
+//          are destroyed without being called.
+#ifndef SESHAT_SQL_KEYS_HPP
+#define SESHAT_SQL_KEYS_HPP
+
+#include <cstdint>
+#include <functional>
+#include <map>
+#include <string>
+#include <vector>
+
+#include "seshat/base/result.hpp"
+#include "seshat/raft.hpp"
+
+namespace seshat::sql {
+
+struct KeyCommand {
+  std::uint32_t database = 0;
+  std::vector<std::string> words;
+};
+
+class Keys {
+ public:
+  // A row of the table seshat.outbox.
+  struct Row {
+    std::uint64_t id = 0;
+    KeyCommand command;
+  };
+  // Rows of one shard, in the order of their ids. See kv/outbox.hpp.
+  struct Batch {
+    raft::GroupId shard;
+    std::string source;
+    std::uint64_t number = 0;
+    std::vector<Row> rows;
+  };
+  struct Executed {
+    enum class Status : std::uint8_t { kDone, kTryAgain, kTooLarge };
+    Status status = Status::kTryAgain;
+    std::map<std::uint64_t, std::string> errors = {};  // by the id of the row
+  };
+  struct Place {
+    raft::GroupId shard;
+    std::vector<std::string> keys;
+  };
+
+  // Runs a command about keys. `done` gets the reply in RESP2.
+  virtual void run(KeyCommand command, bool may_write, std::function<void(std::string)> done) = 0;
+  // Where a command for the outbox runs, or why it is refused.
+  [[nodiscard]] virtual Result<Place> check(const KeyCommand& command) const = 0;
+  // Executes those rows that the shard has not executed yet.
+  virtual void execute(Batch batch, std::function<void(Executed)> done) = 0;
+  // Whether Redis clients need no password.
+  [[nodiscard]] virtual bool are_open() const = 0;
+
+ protected:
+  ~Keys() = default;
+};
+
+}  // namespace seshat::sql
+
+#endif  // SESHAT_SQL_KEYS_HPP

@@ -1,0 +1,93 @@
+// seshat/sql/wal_feed.hpp - carries the WAL of the primary into the log, and says how far it is safe.
+//
+//   PostgreSQL ── add() ──> Piece ──> Group::propose() ──> committed ──> acknowledge(position)
+//
+// For PostgreSQL, this is its synchronous standby: a commit waits for the acknowledgement. After a
+// piece that does not count, the feed is broken, and the keeper makes a new one.
+//
+// Threads: any. One thread at a time calls add().
+#ifndef SESHAT_SQL_WAL_FEED_HPP
+#define SESHAT_SQL_WAL_FEED_HPP
+
+#include <chrono>
+#include <condition_variable>
+#include <cstddef>
+#include <functional>
+#include <mutex>
+#include <string_view>
+#include <utility>
+
+#include "seshat/sql/group.hpp"
+#include "seshat/sql/wal_log.hpp"
+
+namespace seshat::sql {
+
+class WalFeed : public std::enable_shared_from_this<WalFeed> {
+ public:
+  // With more, a large load would delay heartbeats and the writes of keys.
+  static constexpr std::size_t kMaxWaitingBytes = 1 << 20;
+
+  // `first`: the next piece, without its bytes.
+  WalFeed(Group& group, Term term, Piece first)
+      : group_(group), term_(term), next_(std::move(first)), logged_(next_.offset) {}
+
+  // Call these before add(). `acknowledge` must not block.
+  [[nodiscard]] const Piece& first() const { return next_; }
+  void on_logged(std::function<void(Lsn)> acknowledge) {
+    const std::lock_guard lock(mutex_);
+    acknowledge_ = std::move(acknowledge);
+  }
+
+  // The WAL that follows.
+  void add(std::string_view bytes) {
+    std::unique_lock lock(mutex_);
+    Entry entry{next_};
+    entry.piece->bytes = bytes;
+    next_ = {next_.number + 1, next_.token, next_.timeline, entry.piece->end()};
+    const Lsn end = next_.offset;
+    lock.unlock();
+    group_.propose(term_, encode(entry),
+                   [self = shared_from_this(), end](bool counts) { self->ended(counts, end); });
+  }
+  // Waits for at most `time` until more may be added.
+  [[nodiscard]] bool await_room(std::chrono::milliseconds time) {
+    std::unique_lock lock(mutex_);
+    const auto may_continue = [this] {
+      return is_broken_ || next_.offset - logged_ < kMaxWaitingBytes;
+    };
+    return (may_continue() || changed_.wait_for(lock, time, may_continue)) && !is_broken_;
+  }
+  // Calls `acknowledge` with the last position again.
+  void repeat() {
+    const std::lock_guard lock(mutex_);
+    if (!is_broken_) acknowledge_(logged_);
+  }
+
+  // When this returns, `acknowledge` is not called any more.
+  void break_off() { ended(false, 0); }
+  [[nodiscard]] bool is_broken() const {
+    const std::lock_guard lock(mutex_);
+    return is_broken_;
+  }
+
+ private:
+  void ended(bool counts, Lsn end) {
+    const std::lock_guard lock(mutex_);
+    is_broken_ = is_broken_ || !counts;
+    if (!is_broken_) acknowledge_(logged_ = end);
+    changed_.notify_all();
+  }
+
+  Group& group_;
+  const Term term_;
+  mutable std::mutex mutex_;
+  std::condition_variable changed_;
+  Piece next_;
+  Lsn logged_;
+  bool is_broken_ = false;
+  std::function<void(Lsn)> acknowledge_;
+};
+
+}  // namespace seshat::sql
+
+#endif  // SESHAT_SQL_WAL_FEED_HPP

@@ -1,0 +1,201 @@
+// seshat/sql/wal_log.hpp - the write-ahead log (WAL) of PostgreSQL, as the SQL group has agreed on it.
+//
+//   piece      7       8       9            10      11
+//   WAL     ───────┬───────┬─────────╴
+//                  timeline 1      ╰──────┬───────┬─────> timeline 2
+//           ^ first                ^ fork         ^ end
+//
+// The primary server streams its WAL to its node, which proposes it in pieces. A piece counts only
+// if it continues the log exactly where it ends. PostgreSQL hears only of pieces that count.
+//
+// A server that is promoted begins a timeline. Two servers may choose the same number for theirs, so
+// a random token identifies it. The fork may lie before the end of the log: an incomplete record
+// belongs to no commit.
+//
+// A node keeps pieces until enough nodes have them in the files of their servers (sql/keeper.hpp).
+//
+// Threads: none inside.
+#ifndef SESHAT_SQL_WAL_LOG_HPP
+#define SESHAT_SQL_WAL_LOG_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/base/result.hpp"
+#include "seshat/format/fields.hpp"
+
+namespace seshat::sql {
+
+// A position in the WAL, in bytes: PostgreSQL's log sequence number.
+using Lsn = std::uint64_t;
+// A random number other than 0 that identifies a database or a timeline.
+using Token = std::uint64_t;
+
+inline constexpr Lsn kSegmentBytes = 16 << 20;  // of one WAL file
+
+// What initdb or a restore has made.
+struct Database {
+  Token token = 0;            // 0: there is none
+  std::uint32_t major = 0;    // the version of PostgreSQL
+  std::string platform = {};  // the processor architecture
+
+  friend bool operator==(const Database&, const Database&) = default;
+};
+
+struct Timeline {
+  Token token = 0;
+  std::uint32_t number = 0;
+  Lsn begins_at = 0;
+
+  friend bool operator==(const Timeline&, const Timeline&) = default;
+};
+
+// What the first piece of a timeline says in addition.
+struct Beginning {
+  Database database;
+  std::uint32_t parent = 0;  // the timeline that it forks from; 0: the database is new
+  std::string history = {};  // PostgreSQL's history file
+};
+
+struct Piece {
+  std::uint64_t number = 0;
+  Token token = 0;  // of its timeline
+  std::uint32_t timeline = 0;
+  Lsn offset = 0;
+  std::string bytes = {};
+  std::optional<Beginning> beginning = {};
+
+  [[nodiscard]] Lsn end() const { return offset + bytes.size(); }
+};
+
+// An entry of the Raft log. One field is set.
+struct Entry {
+  std::optional<Piece> piece = {};
+  std::uint64_t trim_before = 0;  // earlier pieces are deleted
+  Token establishes = 0;          // a majority has a copy of this database
+};
+
+// Everything but the pieces themselves.
+struct WalLog {
+  static constexpr std::size_t kMaxTimelines = 64;
+
+  Database database;
+  // Until then, no client has used the database, and a leader without a copy may replace it.
+  bool is_established = false;
+  std::vector<Timeline> timelines;  // the latest ones, the current one last
+  std::uint64_t first = 0;          // the number of the oldest piece that is kept
+  std::uint64_t next = 0;           // the number that the next piece must have
+  Lsn start = 0;                    // of the oldest piece
+  Lsn end = 0;
+
+  [[nodiscard]] Timeline current() const {
+    return timelines.empty() ? Timeline{} : timelines.back();
+  }
+  [[nodiscard]] bool has(Token timeline) const {
+    return std::ranges::count(timelines, timeline, &Timeline::token) != 0;
+  }
+  [[nodiscard]] std::uint64_t kept_bytes() const { return end - std::min(start, end); }
+
+  [[nodiscard]] bool accepts(const Piece& piece) const {
+    if (piece.number != next) return false;
+    if (!piece.beginning) return piece.token == current().token && piece.offset == end;
+    if (piece.beginning->parent == 0) return !is_established;
+    // A record that switches to the next file stands for the rest of its own.
+    const Lsn furthest = (end + kSegmentBytes - 1) / kSegmentBytes * kSegmentBytes;
+    return piece.beginning->database == database && piece.beginning->parent == current().number &&
+           piece.timeline > current().number && piece.offset > current().begins_at &&
+           piece.offset <= furthest;
+  }
+  // Requires accepts(piece).
+  void add(const Piece& piece) {
+    if (piece.beginning) {
+      if (piece.beginning->parent == 0) timelines.clear();
+      if (timelines.size() == kMaxTimelines) timelines.erase(timelines.begin());
+      database = piece.beginning->database;
+      timelines.push_back({piece.token, piece.timeline, piece.offset});
+    }
+    if (first == next) start = piece.offset;
+    end = piece.end();
+    ++next;
+  }
+
+  friend bool operator==(const WalLog&, const WalLog&) = default;
+};
+
+// ---- Bytes (format/fields.hpp) ------------------------------------------------------------------
+
+void describe(auto& field, codec::Is<Database> auto& database) {
+  field(1, database.token);
+  field(2, database.major);
+  field(3, database.platform);
+}
+
+void describe(auto& field, codec::Is<Timeline> auto& timeline) {
+  field(1, timeline.token);
+  field(2, timeline.number);
+  field(3, timeline.begins_at);
+}
+
+void describe(auto& field, codec::Is<Beginning> auto& beginning) {
+  field(1, beginning.database);
+  field(2, beginning.parent);
+  field(3, beginning.history);
+}
+
+void describe(auto& field, codec::Is<Piece> auto& piece) {
+  field(1, piece.number);
+  field(2, piece.token);
+  field(3, piece.timeline);
+  field(4, piece.offset);
+  field(5, piece.bytes);
+  field(6, piece.beginning);
+}
+
+inline constexpr std::uint32_t kFormatVersion = 1;
+
+void describe(auto& field, codec::Is<Entry> auto& entry) {
+  field.version(kFormatVersion);
+  field(2, entry.piece);
+  field(3, entry.trim_before);
+  field(4, entry.establishes);
+}
+
+void describe(auto& field, codec::Is<WalLog> auto& log) {
+  field.version(kFormatVersion);
+  field(2, log.database);
+  field(3, log.is_established);
+  field(4, log.timelines);
+  field(5, log.first);
+  field(6, log.next);
+  field(7, log.start);
+  field(8, log.end);
+}
+
+template <class Record>
+[[nodiscard]] std::string encode(const Record& record) {
+  std::string bytes;
+  codec::append(bytes, record);
+  return bytes;
+}
+
+template <class Record>
+[[nodiscard]] Result<Record> decode(std::string_view bytes) {
+  Record record;
+  std::uint32_t version = 0;
+  const bool is_whole = codec::read(bytes, record, version);
+  if (version > kFormatVersion) {
+    return Error{
+        "a newer version of seshat has written a record of the SQL group: use that version"};
+  }
+  if (!is_whole) return Error{"a record of the SQL group is damaged"};
+  return record;
+}
+
+}  // namespace seshat::sql
+
+#endif  // SESHAT_SQL_WAL_LOG_HPP

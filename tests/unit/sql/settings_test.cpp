@@ -1,0 +1,24 @@
+#include "seshat/config/sql_settings.hpp"
+
+#include "support/catch.hpp"
+
+namespace seshat::config::sql_settings_test {
+namespace {
+
+TEST_CASE("sql.settings takes several settings, with or without quotes", "[sql]") {
+  const auto parsed = parse_sql_settings(" Work_Mem=8MB; search_path = 'a, b'\nx.y = ;");
+  REQUIRE(parsed);
+  CHECK(*parsed == SqlSettings{{"work_mem", "8MB"}, {"search_path", "a, b"}, {"x.y", ""}});
+}
+
+TEST_CASE("sql.settings can't turn off what durability depends on", "[sql]") {
+  for (const char* text :
+       {"fsync = off", "FSYNC=off", "a = b\nsynchronous_standby_names = ''", "fsync off # = x",
+        "include = other.conf", "recovery_target_lsn = 0/1"}) {
+    CAPTURE(text);
+    CHECK_FALSE(parse_sql_settings(text));
+  }
+}
+
+}  // namespace
+}  // namespace seshat::config::sql_settings_test
