@@ -1,0 +1,270 @@
+// A model of PostgreSQL behind sql/postgres.hpp.
+//
+// The WAL is a text of records with 8 characters each; a zero was never written. The tables are the
+// records that were applied to them. A server whose tables contradict its WAL is corrupt.
+#ifndef SESHAT_TESTS_SIM_SQL_POSTGRES_MODEL_HPP
+#define SESHAT_TESTS_SIM_SQL_POSTGRES_MODEL_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <functional>
+#include <map>
+#include <memory>
+#include <optional>
+#include <random>
+#include <stdexcept>
+#include <string>
+#include <utility>
+
+#include "seshat/base/bytes.hpp"
+#include "seshat/sql/postgres.hpp"
+
+namespace seshat::sql_sim {
+
+using sql::Lsn;
+
+inline constexpr std::size_t kRecordBytes = 8;
+
+struct Violation : std::runtime_error {
+  using runtime_error::runtime_error;
+};
+
+// What all parts of a run share.
+struct World {
+  std::mt19937_64 random;
+  std::uint64_t now_ms = 1;
+  std::uint64_t records = 0;
+
+  std::uint64_t below(std::uint64_t limit) { return random() % limit; }
+  bool one_in(std::uint64_t count) { return below(count) == 0; }
+  // No two are equal.
+  std::string record(char type) {
+    std::string text(1, type);
+    append_hex(text, ++records, kRecordBytes - 1);
+    return text;
+  }
+};
+
+class PostgresModel final : public sql::Postgres {
+ public:
+  // `find_primary`: the server that a tunnel would reach now; null: none.
+  PostgresModel(World& world, std::function<PostgresModel*()> find_primary)
+      : world_(world), find_primary_(std::move(find_primary)) {}
+
+  // ---- for the simulation
+  [[nodiscard]] Activity activity() const { return activity_; }
+  [[nodiscard]] const std::string& tables() const { return files_.tables; }
+  // Of a primary: what its clients see.
+  [[nodiscard]] std::string_view visible() const {
+    return std::string_view(files_.tables).substr(0, visible_to_ - visible_to_ % kRecordBytes);
+  }
+  // Returns the end of the record. A primary syncs its WAL before it streams it.
+  Lsn append(char type) {
+    const std::string record = world_.record(type);
+    files_.tables += record;
+    wal() += record;
+    synced_wal_[timeline()] = wal();
+    return wal().size();
+  }
+  void crash() {
+    if (activity_ != Activity::kStopped && activity_ != Activity::kStopping) fail("it has crashed");
+  }
+  void end_with_node(bool loses_power) {
+    stop();
+    activity_ = Activity::kStopped;
+    status_ = {};
+    if (loses_power) files_.wal = synced_wal_;
+  }
+  void tick();
+
+  // ---- sql::Postgres
+  Result<sql::Database> check(const sql::Database& /*database*/) override {
+    return sql::Database{};
+  }
+  Status poll() override {
+    return activity_ == Activity::kStopped ? std::exchange(status_, {}) : Status{activity_};
+  }
+  sql::Copy load() override { return copy_; }
+  Result<void> save(const sql::Copy& copy) override {
+    synced_wal_ = files_.wal;
+    copy_ = copy;
+    return {};
+  }
+  Result<void> write(const sql::Piece& piece) override {
+    if (piece.beginning && piece.beginning->parent != 0 && !files_.forks.contains(piece.timeline)) {
+      files_.forks[piece.timeline] = {piece.beginning->parent, piece.offset};
+      files_.wal[piece.timeline] = files_.wal[piece.beginning->parent].substr(0, piece.offset);
+      synced_wal_[piece.timeline] = files_.wal[piece.timeline];
+    }
+    std::string& file = files_.wal[piece.timeline];
+    file.resize(std::max<std::size_t>(file.size(), piece.end()));
+    file.replace(piece.offset, piece.bytes.size(), piece.bytes);
+    return {};
+  }
+  bool is_still_replica() override { return files_.is_replica; }
+  void make_copy(Method method, std::uint32_t timeline) override {
+    method_ = method;
+    source_timeline_ = timeline;
+    source_ = nullptr;
+    begin(Activity::kCopying, 400);
+  }
+  void start(sql::Copy::Kind as) override {
+    if ((as == sql::Copy::Kind::kReplica) != files_.is_replica) {
+      throw Violation("a server was started in another role than its files have");
+    }
+    begin(Activity::kStarting, 100);
+  }
+  Result<Replay> replay(const sql::WalLog& log) override {
+    const Lsn position = files_.tables.size();
+    return Replay{position, true, position + kRecordBytes > log.end};
+  }
+  void promote() override {
+    begin(Activity::kStarting, 100);
+    is_promoting_ = true;
+  }
+  Result<Origin> origin() override {
+    const auto [parent, fork] = files_.forks.rbegin()->second;
+    return Origin{timeline(), parent, fork, {}, 0, wal().size()};
+  }
+  void stream(std::shared_ptr<sql::WalFeed> feed) override {
+    feed_ = std::move(feed);
+    sent_to_ = feed_->first().offset;
+    feed_->on_logged([this](Lsn logged) { visible_to_ = std::max(visible_to_, logged); });
+    feed_->repeat();
+  }
+  void set_read_only(bool /*is_read_only*/) override {}
+  void stop() override {
+    if (feed_) feed_->break_off();
+    feed_.reset();
+    is_promoting_ = false;
+    begin(Activity::kStopping, 30);
+  }
+
+ private:
+  struct Files {
+    std::map<std::uint32_t, std::pair<std::uint32_t, Lsn>> forks = {{1, {}}};  // parent, position
+    std::map<std::uint32_t, std::string> wal;  // by timeline, each from position 0 on
+    std::string tables;
+    bool is_replica = false;
+  };
+
+  [[nodiscard]] std::uint32_t timeline() const { return files_.forks.rbegin()->first; }
+  [[nodiscard]] std::string& wal() { return files_.wal[timeline()]; }
+  void begin(Activity activity, std::uint64_t longest_ms) {
+    activity_ = activity;
+    due_ms_ = world_.now_ms + world_.below(longest_ms);
+    ++runs_;
+  }
+  void fail(std::string why) {
+    stop();
+    status_.failure = Error{std::move(why)};
+  }
+  // The records that can be replayed.
+  [[nodiscard]] std::string_view valid_wal() {
+    const std::string_view written = std::string_view(wal()).substr(0, wal().find('\0'));
+    const std::string_view whole =
+        written.substr(0, written.size() - written.size() % kRecordBytes);
+    if (!whole.starts_with(files_.tables) && !std::string_view(files_.tables).starts_with(whole)) {
+      throw Violation("the tables of a server contradict its WAL");
+    }
+    return whole;
+  }
+  void finish_start();
+  void finish_copy();
+  [[nodiscard]] Lsn divergence_from(const Files& source) const;
+
+  World& world_;
+  const std::function<PostgresModel*()> find_primary_;
+  Files files_;
+  std::map<std::uint32_t, std::string> synced_wal_;
+  sql::Copy copy_;
+
+  Activity activity_ = Activity::kStopped;
+  Status status_;
+  std::uint64_t due_ms_ = 0;
+  std::uint64_t runs_ = 0;  // changes with the activity
+  bool is_promoting_ = false;
+  std::shared_ptr<sql::WalFeed> feed_;
+  Lsn sent_to_ = 0;
+  Lsn visible_to_ = 0;
+
+  Method method_ = Method::kCreate;
+  std::uint32_t source_timeline_ = 0;
+  PostgresModel* source_ = nullptr;  // its files were copied, and it has to commit once more
+  std::uint64_t source_runs_ = 0;
+  Lsn source_commit_ = 0;
+};
+
+inline void PostgresModel::tick() {
+  const bool is_due = world_.now_ms >= due_ms_;
+  if (activity_ == Activity::kStopping && is_due) activity_ = Activity::kStopped;
+  if (activity_ == Activity::kStarting && is_due) return finish_start();
+  if (activity_ == Activity::kCopying && is_due) return finish_copy();
+  if (activity_ == Activity::kReplica && world_.one_in(8)) {
+    const std::string_view replayed =
+        valid_wal().substr(0, files_.tables.size() + kRecordBytes * world_.below(40));
+    if (replayed.size() > files_.tables.size()) files_.tables = replayed;
+  }
+  if (activity_ != Activity::kPrimary || !feed_ || sent_to_ >= wal().size() ||
+      !feed_->await_room({}))
+    return;
+  // Only the first piece of a timeline is sure to end with a record.
+  const bool is_first = feed_->first().beginning.has_value();
+  const std::string piece =
+      wal().substr(sent_to_, is_first ? std::string::npos : 1 + world_.below(3 * kRecordBytes));
+  sent_to_ += piece.size();
+  feed_->add(piece);
+}
+
+// A promoted server replays no more. A primary that restarts shows all that it has.
+inline void PostgresModel::finish_start() {
+  if (valid_wal().size() < files_.tables.size()) return;  // it waits for WAL
+  activity_ = files_.is_replica && !is_promoting_ ? Activity::kReplica : Activity::kPrimary;
+  if (std::exchange(is_promoting_, false)) {
+    const std::uint32_t parent = timeline();
+    files_.forks[parent + 1] = {parent, files_.tables.size()};
+    wal() = files_.tables;
+    files_.is_replica = false;
+  }
+  if (activity_ != Activity::kPrimary) return;
+  files_.tables = valid_wal();
+  visible_to_ = append('s');
+}
+
+inline void PostgresModel::finish_copy() {
+  if (method_ == Method::kCreate) {
+    files_ = {};
+    append('c');
+  } else if (source_ == nullptr) {
+    source_ = find_primary_();
+    if (source_ == nullptr || source_->timeline() != source_timeline_) return fail("no primary");
+    const Lsn kept = method_ == Method::kRewind ? divergence_from(source_->files_) : 0;
+    const std::string own = files_.tables.substr(0, kept);
+    files_ = source_->files_;
+    files_.tables.replace(0, own.size(), own);
+    files_.is_replica = true;
+    source_runs_ = source_->runs_;
+    source_commit_ = source_->append('m');
+    return;
+  } else if (source_->runs_ != source_runs_ || find_primary_() != source_) {
+    return fail("the primary is gone");
+  } else if (source_->visible_to_ < source_commit_) {
+    return;
+  }
+  synced_wal_ = files_.wal;
+  status_.copied_to = wal().size();
+  activity_ = Activity::kStopped;
+}
+
+// As pg_rewind, this believes that timelines with the same number and fork are the same.
+inline Lsn PostgresModel::divergence_from(const Files& source) const {
+  Lsn end = std::min(files_.tables.size(), source.tables.size());
+  const auto [own, theirs] = std::ranges::mismatch(files_.forks, source.forks);
+  if (own != files_.forks.end()) end = std::min(end, own->second.second);
+  if (theirs != source.forks.end()) end = std::min(end, theirs->second.second);
+  return end;
+}
+
+}  // namespace seshat::sql_sim
+
+#endif  // SESHAT_TESTS_SIM_SQL_POSTGRES_MODEL_HPP
