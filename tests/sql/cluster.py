@@ -1,0 +1,217 @@
+"""Nodes of Seshat with PostgreSQL on this machine, for the tests and measurements of SQL."""
+
+import contextlib
+import json
+import os
+import re
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+import urllib.request
+from pathlib import Path
+
+import psycopg2
+from ports import free_port
+from resp import Connection
+from waiting import eventually
+
+HOST = "127.0.0.1"
+SESHAT = os.path.abspath(os.environ.get("SESHAT_BIN", "./seshat"))
+
+
+def postgres_dir():
+    """The directory with the programs of PostgreSQL, as `seshat doctor` finds it; None: there is none."""
+    with tempfile.TemporaryDirectory() as empty:
+        said = subprocess.run([SESHAT, "doctor", "--sql.enabled", "true", "--data-dir", empty], capture_output=True,
+                              text=True, check=False).stdout  # fmt: skip
+    found = re.search(r"^checked +PostgreSQL \S+ in (.*)$", said, re.MULTILINE)
+    return Path(found[1]) if found else None
+
+
+def require(condition, what, limit_s=60):
+    """Waits for the condition, and returns its result."""
+    result = eventually(lambda: condition() or time.sleep(0.03), limit_s)  # most conditions keep a node busy
+    if not result:
+        raise AssertionError(f"after {limit_s} s, it is not true that {what}")
+    return result
+
+
+def children_of(pid):
+    tasks = Path(f"/proc/{pid}/task").glob("*/children")
+    with contextlib.suppress(OSError):
+        return [int(child) for task in tasks for child in task.read_text().split()]
+    return []
+
+
+class Node:
+    def __init__(self, number, directory, settings):
+        self.id, self.settings, self.process = number, dict(settings), None
+        self.port, self.peer_port, self.sql_port, self.replica_port, self.http_port = (free_port() for _ in range(5))
+        self.disk = directory / str(number)
+        self.disk.mkdir()
+        self.data, self.config, self.log = self.disk / "data", directory / f"{number}.toml", directory / f"{number}.log"
+
+    def write_config(self, **tables):
+        settings = {
+            "node.id": self.id, "node.data_dir": str(self.data), "node.client_addr": f"{HOST}:{self.port}",
+            "node.internal_addr": f"{HOST}:{self.peer_port}", "admin.http_addr": f"{HOST}:{self.http_port}",
+            "limits.min_free_disk_mb": 0, "sql.enabled": True, "sql.addr": f"{HOST}:{self.sql_port}",
+            "sql.replica_addr": f"{HOST}:{self.replica_port}", **self.settings}  # fmt: skip
+        lines = [f"{key} = {json.dumps(value)}" for key, value in settings.items()]
+        self.config.write_text("\n".join(lines + [f"cluster.{key} = {text}" for key, text in tables.items() if text]) + "\n")
+
+    def start(self):
+        with open(self.log, "ab") as log:
+            self.process = subprocess.Popen([SESHAT, "--config", self.config], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def runs(self):
+        return self.process is not None and self.process.poll() is None
+
+    def stop(self, how=signal.SIGKILL):
+        """Returns the exit code."""
+        self.process.send_signal(how)
+        return self.process.wait(60)
+
+    def postmaster(self):
+        """The pid of its PostgreSQL; None: none runs."""
+        with contextlib.suppress(OSError, ValueError):
+            pid = int((self.data / "sql/data/postmaster.pid").read_text().partition("\n")[0])
+            return pid if self.runs() and pid in children_of(self.process.pid) else None
+        return None
+
+    def connect(self, replica=False, **parameters):
+        parameters = {"user": "app", "dbname": "app", "connect_timeout": 5, **parameters}
+        connection = psycopg2.connect(host=HOST, port=self.replica_port if replica else self.sql_port, **parameters)
+        connection.autocommit = True
+        return connection
+
+    def sql(self, *statements, **parameters):
+        """The rows of the last statement."""
+        with contextlib.closing(self.connect(**parameters)) as connection, connection.cursor() as cursor:
+            for statement in statements:
+                cursor.execute(statement)
+            return cursor.fetchall() if cursor.description is not None else None
+
+    def try_sql(self, *statements, **parameters):
+        """The same, but None after an error."""
+        with contextlib.suppress(psycopg2.Error):
+            return self.sql(*statements, **parameters)
+        return None
+
+    def redis(self, *command):
+        with contextlib.closing(Connection(self.port)) as connection:
+            connection.call("SESHAT.FORWARD")
+            return connection.call(*command)[1]
+
+    def seshat(self, *words, **variables):
+        return subprocess.run([SESHAT, *map(str, words), "--addr", f"{HOST}:{self.port}"], capture_output=True, text=True,
+                              check=False, env={**os.environ, **variables})  # fmt: skip
+
+    def status(self):
+        """By node: what `seshat sql status` says. Empty: this node does not answer."""
+        with contextlib.suppress(OSError), contextlib.closing(Connection(self.port, 3)) as connection:
+            kind, rows = connection.call("SESHAT.SQL", "STATUS")
+            text = lambda value: value.decode() if isinstance(value, bytes) else value  # noqa: E731
+            rows = [{text(name[1]): text(value[1]) for name, value in row[1]} for row in rows] if kind == "*" else []
+            return {row["node"]: row for row in rows}
+        return {}
+
+    def page(self, path):
+        """Empty after an error."""
+        with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{HOST}:{self.http_port}{path}", timeout=10) as answer:
+            return answer.read().decode()
+        return ""
+
+    def own(self, field):
+        return self.status().get(self.id, {}).get(field, "")
+
+
+class Cluster:
+    """Use it with `with`. `each`: more settings, by node. `disk_mb`: each node gets a disk in memory, which needs root."""
+
+    def __init__(self, founders=3, settings=None, each=None, disk_mb=0, starts=True):
+        self._directory = tempfile.TemporaryDirectory(prefix="seshat-sql-")
+        self.directory, self._settings, self._mounted = Path(self._directory.name), settings or {}, []
+        self.nodes = [Node(number, self.directory, {**self._settings, **(each or {}).get(number, {})})
+                      for number in range(1, founders + 1)]  # fmt: skip
+        members = ", ".join(f'{{id = {node.id}, addr = "{HOST}:{node.peer_port}"}}' for node in self.nodes)
+        self._founders = {node: f"[{members}]" for node in self.nodes if founders > 1}
+        self._nowhere = socket.socket()  # refuses connections
+        self._nowhere.bind((HOST, 0))
+        for node in self.nodes if disk_mb else []:
+            subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={disk_mb}m", "seshat", node.disk], check=True)
+            self._mounted.append(node.disk)
+        self.write_configs()
+        for node in self.nodes if starts else []:
+            node.start()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, error, *_):
+        servers = [node.postmaster() for node in self.nodes]
+        for node in filter(Node.runs, self.nodes):
+            node.stop()
+        for pid in filter(None, servers):  # they end with their nodes
+            eventually(lambda pid=pid: not children_of(pid), 10)
+        for log in sorted(self.directory.glob("*.log")) if error else []:
+            print(f"the end of {log.name}:\n{log.read_text(errors='replace')[-int(os.environ.get('LOG_BYTES', 2500)):]}")
+        for disk in self._mounted:
+            subprocess.run(["umount", "--lazy", disk], check=False)
+        self._nowhere.close()
+        subprocess.run(["rm", "-rf", self.directory], check=False, stderr=subprocess.DEVNULL)
+        self._directory.cleanup()
+
+    def write_configs(self, cut_off=None):
+        for node in self.nodes:
+            apart = [other for other in self.nodes if other is not node and cut_off in (node, other)]
+            dial = ", ".join(f'{other.id} = "{HOST}:{self._nowhere.getsockname()[1]}"' for other in apart)
+            node.write_config(initial_members=self._founders.get(node), dial=dial and f"{{{dial}}}")
+
+    def cut_off(self, node):
+        """None: all nodes reach each other again. All must have started."""
+        self.write_configs(node)
+        for each in filter(Node.runs, self.nodes):
+            each.process.send_signal(signal.SIGHUP)
+
+    def join(self):
+        member = next(filter(Node.runs, self.nodes))
+        node = Node(len(self.nodes) + 1, self.directory, {**self._settings, "cluster.join_addr": f"{HOST}:{member.peer_port}"})
+        self.nodes.append(node)
+        node.write_config()
+        node.start()
+        return node
+
+    def primary(self, among=None):
+        """Waits until it admits clients."""
+
+        def find():
+            for node in filter(Node.runs, among or self.nodes):
+                if node.page("/sql") == "ready, primary\n":
+                    return node
+            return None
+
+        return require(find, "a node has the primary")
+
+    def replicas(self):
+        primary = self.primary()
+        return [node for node in self.nodes if node is not primary and node.runs()]
+
+    def await_healthy(self, limit_s=90):
+        """Until one running node has the primary, and all others have a replica."""
+
+        def is_healthy():
+            states = sorted(node.own("state") for node in self.nodes if node.runs())
+            return states == ["primary"] + ["replica"] * (len(states) - 1)
+
+        require(is_healthy, "all nodes have a primary or a replica", limit_s)
+        return self.primary()
+
+    def await_equal(self, query, **parameters):
+        """Until all replicas give the answer of the primary. Returns it."""
+        rows = self.await_healthy().sql(query, **parameters)
+        for node in self.replicas():
+            require(lambda node=node: node.try_sql(query, replica=True, **parameters) == rows, f"node {node.id} has {rows}")
+        return rows
