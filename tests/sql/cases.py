@@ -347,7 +347,8 @@ def bad_installations():
         cluster.directory.chmod(0o755)
         restart_odd(postgres_dir=other_postgres(cluster.directory / "c", lacks="pg_buffercache"))
         same(cluster.await_equal("SELECT a FROM t"), [(1,)])
-        contains(first.seshat("sql", "extension", "pg_buffercache", "app").stderr, "node 3 lacks the files")
+        require(lambda: "node 3 lacks the files" in first.seshat("sql", "extension", "pg_buffercache", "app").stderr,
+                "the first node has heard what node 3 lacks")  # fmt: skip
         contains(first.seshat("sql", "extension", "amcheck", "app").stdout, "has the extension amcheck")
         replica = cluster.replicas()[0]
         clones = replica.log.read_text().count("state=cloning")

@@ -305,6 +305,7 @@ inline void ClientSockets::finish(ClientSocket& client) {
 inline void ClientSockets::close(ClientSocket& client) {
   asio::error_code ignored;
   if (client.tls) client_sockets_detail::end_tls(client);
+  watch_.forget(client);
   client.socket.shutdown(asio::ip::tcp::socket::shutdown_both, ignored);
   client.socket.close(ignored);
   if (client.writes) end_write(client, asio::error::operation_aborted);

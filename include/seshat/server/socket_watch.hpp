@@ -64,6 +64,8 @@ class AsioWatch {
 
   // Call this after an incomplete read or write.
   [[nodiscard]] asio::error_code await(WatchedSocket& socket, Awaited what);
+  // Call this before a socket is closed.
+  void forget(WatchedSocket& /*socket*/) {}
   // Calls tell(WatchedSocket&, Readiness) for each socket that is ready. `tell` must not destroy
   // any of them.
   template <class Tell>
@@ -90,6 +92,7 @@ class EpollWatch {
 
   // Returns an error if the system can watch no more sockets.
   [[nodiscard]] asio::error_code await(WatchedSocket& socket, Awaited what);
+  void forget(WatchedSocket& socket);
   template <class Tell>
   void take(const Tell& tell);
 
@@ -159,6 +162,12 @@ inline asio::error_code EpollWatch::await(WatchedSocket& socket, Awaited) {
       ::epoll_ctl(epoll_.native_handle(), EPOLL_CTL_ADD, socket.socket.native_handle(), &changes);
   if (done == 0) return {};
   return {errno, asio::error::get_system_category()};
+}
+
+// Closing is not enough: epoll keeps reporting a socket while a new child process has a copy of it.
+inline void EpollWatch::forget(WatchedSocket& socket) {
+  if (!std::exchange(socket.is_watched, false)) return;
+  ::epoll_ctl(epoll_.native_handle(), EPOLL_CTL_DEL, socket.socket.native_handle(), nullptr);
 }
 
 // Events that do not fit are reported by the next call, as are later ones.

@@ -1,6 +1,8 @@
 // Both ways to watch sockets, over loopback: the same is asked of each.
 #include "seshat/server/socket_watch.hpp"
 
+#include <unistd.h>
+
 #include <asio/buffer.hpp>
 #include <asio/executor_work_guard.hpp>
 #include <asio/io_context.hpp>
@@ -91,6 +93,22 @@ TEMPLATE_TEST_CASE("the loop is woken for bytes from before the wait, and for la
     loop.await_bytes(socket);
     CHECK(read_all(*socket) == bytes);
   }
+}
+
+TEMPLATE_TEST_CASE("a closed socket is not reported while a child process has a copy of it",
+                   "[socket_watch]", ALL_WATCHES) {
+  Loop<TestType> loop;
+  Tcp::socket peer(loop.io);
+  Tcp::socket other_peer(loop.io);
+  const SocketPtr closed = loop.accept(peer);
+  const SocketPtr other = loop.accept(other_peer);
+  const Tcp::socket copy(loop.io, Tcp::v4(), ::dup(closed->socket.native_handle()));
+  REQUIRE_FALSE(loop.watch.await(*closed, Awaited::kBytes));
+  loop.watch.forget(*closed);
+  closed->socket.close();
+  asio::write(other_peer, asio::buffer(std::string_view("x")));
+  REQUIRE_FALSE(loop.watch.await(*other, Awaited::kBytes));
+  CHECK_FALSE(loop.next().contains(closed.get()));
 }
 
 TEMPLATE_TEST_CASE("of many sockets, only those that are ready are reported", "[socket_watch]",
