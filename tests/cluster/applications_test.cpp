@@ -130,9 +130,14 @@ TEST_CASE("clients of other nodes wait for the next leader when theirs is killed
   CHECK(refused + ended <= 2);  // one write of each client
 }
 
-// As in a rolling upgrade, where a leader hands over before it stops.
+// As in a rolling upgrade, where a leader hands over before it stops. Node 1 has a slow disk, so its
+// successor has the last writes before node 1 can answer them.
 TEST_CASE("a change of leader without a failure refuses no request of an application") {
-  Cluster cluster(for_applications());
+  ClusterOptions options = for_applications();
+  options.started = false;
+  Cluster cluster(options);
+  cluster.set_variables(1, {{"LD_PRELOAD", shim("slow_fsync")}, {"SESHAT_FSYNC_DELAY_MS", "20"}});
+  cluster.start_all();
   REQUIRE(cluster.caught_up());
   std::atomic<bool> stopping{false};
   std::atomic<int> refused{0};
@@ -140,9 +145,10 @@ TEST_CASE("a change of leader without a failure refuses no request of an applica
   std::vector<std::thread> clients;
   for (const int node : cluster.nodes()) {
     clients.emplace_back([&, node] {
-      Client client(cluster.port(node), 30s);
+      Application client(cluster.port(node));
       while (!stopping) {
-        refused += is_refusal(client.ask("INCR", "n")) ? 1 : 0;
+        const std::optional<std::string> reply = client.ask({"INCR", "n"});
+        refused += !reply || is_refusal(*reply) ? 1 : 0;
         ++done;
       }
     });

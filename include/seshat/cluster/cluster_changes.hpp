@@ -232,7 +232,7 @@ class ClusterChanges {
       if (most_advanced == nullptr || peer.match_index > most_advanced->match_index)
         most_advanced = &peer;
     }
-    if (most_advanced != nullptr) replica.transfer_leadership(most_advanced->id);
+    if (most_advanced != nullptr) replica.hand_over(most_advanced->id);
   }
   // A node may be removed from the system group before it learns that it is leaving. It would then
   // lead other groups forever without ever changing their members, so it is asked to transfer
@@ -557,7 +557,7 @@ inline ClusterChanges::Progress ClusterChanges::transfer_group(Replica& replica,
   transfer.asked_in = raft.current_term();
   if (++transfer.times > kMaxTransfers) return Progress::kGivenUp;
   if (leads) {
-    replica.transfer_leadership(to);
+    replica.hand_over(to);
   } else {
     request_transfer(raft.leader(), to);
   }

@@ -127,7 +127,7 @@ class SqlGroup final : public sql::Group {
     });
   }
   void hand_over(NodeId to) override {
-    environment_.post([this, to] { replica_->transfer_leadership(to); });
+    environment_.post([this, to] { replica_->hand_over(to); });
   }
   void set_has_copy(bool has_copy) override { has_copy_ = has_copy; }
   void send(NodeId to, std::string message) override {
