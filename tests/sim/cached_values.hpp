@@ -23,17 +23,18 @@ namespace seshat::sim {
 
 class CachedValues {
  public:
-  // At the end of an iteration. `group`: what the process has applied of clients' data.
-  void look(Node& node, const GroupImage& group) {
-    if (!node.report_changed_keys(kFirstDataGroup)) return;
-    const ChangedKeys changed = node.take_changed_keys(kFirstDataGroup);
+  // At the end of an iteration. `group`: what the process has applied of this shard.
+  void look(Node& node, GroupId shard, const GroupImage& group) {
+    const std::uint64_t replica = node.replica_number(shard);
+    if (std::exchange(replica_number_, replica) != replica || replica == 0) has_read_ = false;
+    if (!node.report_changed_keys(shard)) return;
+    const ChangedKeys changed = node.take_changed_keys(shard);
     has_read_ = has_read_ && !changed.has_all();
     for (const auto& [key, index] : changed.keys()) forgotten_.insert(key);
     // The disk may be ahead of the node, which then reports the latest changes later.
-    const bool is_known =
-        std::as_const(node).replica(kFirstDataGroup).raft().last_applied() == group.applied;
+    const bool is_known = std::as_const(node).replica(shard).raft().last_applied() == group.applied;
     if (!is_known || ++looks_ % kLooksForEachRead != 0) return;
-    Rows now = rows_of(group.records);
+    Rows now = rows_of(shard, group.records);
     if (has_read_) check(node.id(), now);
     cached_ = std::move(now);
     forgotten_.clear();
@@ -46,8 +47,8 @@ class CachedValues {
   using Rows = std::map<std::string, std::map<std::string, std::string>>;
 
   // Without the rows of databases that were emptied.
-  static Rows rows_of(const Records& records) {
-    const MachineState state = state_of(kFirstDataGroup, records);
+  static Rows rows_of(GroupId shard, const Records& records) {
+    const MachineState state = state_of(shard, records);
     Rows rows;
     for (auto row = records.lower_bound(std::string(1, kValuePrefix)); row != records.end();
          ++row) {
@@ -79,7 +80,8 @@ class CachedValues {
   }
 
   Rows cached_;
-  std::set<std::string> forgotten_;  // keys that were reported since the last read
+  std::set<std::string> forgotten_;   // keys that were reported since the last read
+  std::uint64_t replica_number_ = 0;  // the rows of a deleted replica say nothing about the keys
   bool has_read_ = false;
   std::uint64_t looks_ = 0;
 };

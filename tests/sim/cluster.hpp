@@ -26,6 +26,16 @@
 
 namespace seshat::sim {
 
+// The network loses something of one shard. Other groups are not affected.
+struct ShardFault {
+  enum Lost : std::uint8_t { kMessages, kEntries };
+  GroupId shard;
+  Lost lost;
+  NodeId to = {};  // 0: to any node
+
+  friend bool operator==(const ShardFault&, const ShardFault&) = default;
+};
+
 class Cluster final : private ProcessHost, private PacketReceiver {
  public:
   struct Place {
@@ -86,6 +96,10 @@ class Cluster final : private ProcessHost, private PacketReceiver {
   // Starts a node that is no member. It joins with an empty disk.
   void let_in(NodeId id);
   void jump_wall(NodeId id, std::int64_t ms);
+  void begin(const ShardFault& fault) { shard_faults_.push_back(fault); }
+  void end(const ShardFault& fault) {
+    shard_faults_.erase(std::ranges::find(shard_faults_, fault));
+  }
   void copy_disks() {
     for (const auto& place : places_) old_disks_.copy(place->machine);
   }
@@ -125,6 +139,7 @@ class Cluster final : private ProcessHost, private PacketReceiver {
   std::vector<std::unique_ptr<Process>>
       remains_;  // ended processes, until the current event is over
   OldDisks old_disks_;
+  std::vector<ShardFault> shard_faults_;
   test::LeaderTime leader_time_;
   bool is_calm_ = false;
 };
@@ -230,6 +245,18 @@ inline void Cluster::jump_wall(NodeId id, std::int64_t ms) {
 
 // ---- Packets and requests
 
+// Without its entries, AppendEntries is a heartbeat.
+inline void damage(Packet& packet, const ShardFault& fault) {
+  auto* frame = std::get_if<Frame>(&packet.body);
+  if (frame == nullptr || (fault.to != NodeId{} && fault.to != packet.to)) return;
+  const auto is_hit = [&](const PeerMessage& message) { return message.group == fault.shard; };
+  if (fault.lost == ShardFault::kMessages) std::erase_if(frame->messages, is_hit);
+  for (PeerMessage& message : frame->messages) {
+    auto* append = std::get_if<raft::AppendEntries>(&message.message.body);
+    if (append != nullptr && is_hit(message)) append->entries.clear();
+  }
+}
+
 inline bool Cluster::deliver(Packet packet) {
   Process* process = this->process(packet.to);
   if (process == nullptr) {
@@ -240,6 +267,7 @@ inline bool Cluster::deliver(Packet packet) {
     packets_.lose(packet, "partition");
     return true;
   }
+  for (const ShardFault& fault : shard_faults_) damage(packet, fault);
   process->deliver(std::move(packet));
   return true;
 }
@@ -444,6 +472,7 @@ inline void Cluster::let_in(NodeId id) {
 
 inline bool Cluster::may_set_back(NodeId id) const {
   if (!old_disks_.has_copy(id) || old_disks_.is_catching_up()) return false;
+  if (scenario_.replication_factor == 1) return false;  // no other node has what it would forget
   const DiskImage& disk = places_.at(id.value - 1)->machine.disk.written();
   return std::ranges::all_of(places_, [&](const auto& place) {
     return std::ranges::all_of(groups_, [&](GroupId group) {

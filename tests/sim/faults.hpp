@@ -50,7 +50,9 @@ inline constexpr std::array<std::string_view, kFaultKinds> kFaultTexts = {
     "the next candidate is paused",
     "all nodes take a snapshot",
     "the disks of all nodes are copied",
-    "node # is set back to an old copy of its disk"};
+    "node # is set back to an old copy of its disk",
+    "the messages of one shard are lost",
+    "the entries of one shard reach no follower"};
 
 class Faults {
  public:
@@ -92,6 +94,7 @@ class Faults {
   [[nodiscard]] Undo daze();
   void transfer_leadership(const Fault& fault);
   [[nodiscard]] Undo break_disk(const Fault& fault, NodeId victim);
+  [[nodiscard]] Undo hinder_shard(const Fault& fault);
   [[nodiscard]] Undo set_back(NodeId victim);
   void take_snapshots();
 
@@ -204,6 +207,9 @@ inline Faults::Undo Faults::inflict(const Fault& fault) {
       return {};
     case FaultKind::kOldDisk:
       return set_back(victim);
+    case FaultKind::kCutShard:
+    case FaultKind::kStuckShard:
+      return hinder_shard(fault);
     case FaultKind::kWallClock:
       cluster_.jump_wall(
           victim, static_cast<std::int64_t>(fault.raw >> 8) % (2 * scenario_.max_wall_jump_ms) -
@@ -249,6 +255,14 @@ inline Faults::Undo Faults::cut_for(const Fault& fault, NodeId victim) {
     }
   }
   return cut(fault, links);
+}
+
+inline Faults::Undo Faults::hinder_shard(const Fault& fault) {
+  const ShardFault of_shard{
+      GroupId{kFirstOfManyShards.value + fault.raw % scenario_.layout.count()},
+      fault.kind == FaultKind::kCutShard ? ShardFault::kMessages : ShardFault::kEntries};
+  cluster_.begin(of_shard);
+  return [this, of_shard] { cluster_.end(of_shard); };
 }
 
 inline Faults::Undo Faults::cut(const Fault& fault, const Links& links) {

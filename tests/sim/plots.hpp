@@ -202,6 +202,30 @@ inline Scenario expiring_keys(Random random, std::uint64_t seed) {
   return scenario;
 }
 
+// For many shards: the requests of spread.hpp under random faults, then shard_trials.hpp. All nodes
+// may lose power during their first elections.
+inline Scenario spread(Random random, std::uint64_t seed) {
+  Scenario scenario = stage(random, seed, random.chance(600) ? 3 : 5, 10 * kSecond);
+  scenario.plot = "spread";
+  scenario.clients.clear();
+  scenario.keys = 0;
+  scenario.spreads = scenario.forwards = true;
+  scenario.queue_clients = 4;
+  scenario.request_timeout_secs = 1;
+  scenario.client_timeout_us = 4 * kSecond;
+  scenario.raft.max_log_memory_size_bytes = 30'000;
+  scenario.raft.applied_tail_size_bytes = 3'000;
+  scenario_detail::draw_faults(random.fork(4), scenario);
+  if (random.chance(500)) {
+    const raft::Config& raft = scenario.raft;
+    const std::uint64_t at_us =
+        ms(random, raft.election_timeout_min_ms, raft.election_timeout_max_ms);
+    scenario.faults.push_back(
+        {FaultKind::kPowerCutAll, Aim::kAnyone, at_us, 10 * kMillisecond, random.next()});
+  }
+  return scenario;
+}
+
 struct Plot {
   std::string_view name;
   std::uint64_t remainder;  // of its seeds, modulo kPlotPeriod
@@ -235,17 +259,29 @@ inline Scenario draw_one_shard(std::uint64_t seed) {
   return draw_without_plot(seed);
 }
 
-inline Scenario draw_scenario(std::uint64_t seed) {
-  Scenario scenario = draw_one_shard(seed);
-  if (seed < kFirstSeedWithShards) return scenario;
+inline Scenario draw_many_shards(std::uint64_t seed) {
+  Random random = Random(seed).fork(0x54a2);
+  const bool spreads = seed % 8 == 0;
+  Scenario scenario = spreads ? plot_detail::spread(random.fork(1), seed) : draw_one_shard(seed);
   scenario.layout = ShardLayout(3);
-  if (Random(seed).fork(0x54a2).chance(200)) scenario.replication_factor = 1;
+  if (random.chance(200) && !spreads) scenario.replication_factor = 1;
+  if (!spreads) scenario.queue_database = static_cast<std::uint32_t>(random.between(1, 3));
+  for (std::uint64_t left = random.below(3); left > 0; --left) {
+    const FaultKind kind = random.chance(500) ? FaultKind::kCutShard : FaultKind::kStuckShard;
+    scenario.faults.push_back({kind, Aim::kAnyone, random.below(scenario.faults_end_us),
+                               plot_detail::ms(random, 100, 4000), random.next()});
+  }
   return scenario;
+}
+
+inline Scenario draw_scenario(std::uint64_t seed) {
+  return seed < kFirstSeedWithShards ? draw_one_shard(seed) : draw_many_shards(seed);
 }
 
 // `kind`: the name of a plot, or of something that other scenarios contain. nullopt: it is neither.
 inline std::optional<bool> is_of_kind(const Scenario& scenario, std::string_view kind) {
   if (kind == "shards") return scenario.layout.has_many();
+  if (kind == "spread") return scenario.spreads;
   if (kind == "members") return scenario.members_change();
   if (kind == "snapshots") return scenario.compaction.interval_entries > 0;
   if (kind == "leases") return scenario.hunts_leases;

@@ -11,6 +11,7 @@
 #include <chrono>
 #include <cstdint>
 #include <functional>
+#include <map>
 #include <memory>
 #include <optional>
 #include <string>
@@ -126,7 +127,7 @@ class Process {
   std::optional<WatchedStore> store_;
   std::optional<Requests> requests_;
   std::optional<Sessions> sessions_;
-  CachedValues cached_values_;
+  std::map<GroupId, CachedValues> cached_values_;
 
   bool is_awake_ = false;  // an iteration is in progress or scheduled
   bool has_news_ = false;
@@ -206,6 +207,7 @@ inline Result<void> Process::start() {
   store_.emplace(*node_, watch_);
   requests_.emplace(*node_, machine_.disk, *store_);
   sessions_.emplace(environment_.world, *store_);
+  node_->set_distant_reader(&sessions_->distant_reader());
   watch_.started(*node_);
   if (Recording* recording = environment_.world.recording()) begin_recording(*recording);
   schedule_tick(0);
@@ -278,7 +280,9 @@ inline void Process::flush() {
   node_->end_iteration();
   if (sessions_->serve_blocked()) wake();
   if (!environment_.checks.leaves_to_others(machine_.id)) {
-    cached_values_.look(*node_, machine_.disk.written().groups.at(kFirstDataGroup));
+    for (const GroupId shard : node_->layout().shards()) {
+      cached_values_[shard].look(*node_, shard, machine_.disk.written().groups.at(shard));
+    }
   }
   wait_for_more();
 }

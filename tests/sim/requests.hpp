@@ -42,6 +42,14 @@ class WatchedStore final : public ReplicatedStore {
   }
 
   // ---- unchanged
+  [[nodiscard]] ShardLayout layout() const override { return node_.layout(); }
+  [[nodiscard]] bool leads(GroupId group) const override { return node_.leads(group); }
+  [[nodiscard]] std::uint64_t replica_number(GroupId group) const override {
+    return node_.replica_number(group);
+  }
+  void ask_leader(GroupId group, WriteMark after, std::string question, Waiter& waiter) override {
+    node_.ask_leader(group, after, std::move(question), waiter);
+  }
   [[nodiscard]] bool forwards(bool follows_moved) const override {
     return node_.forwards(follows_moved);
   }
@@ -109,6 +117,7 @@ class WatchedStore final : public ReplicatedStore {
     }
     [[nodiscard]] bool wants_reply() const override { return waiter.wants_reply(); }
     [[nodiscard]] bool follows_moved() const override { return waiter.follows_moved(); }
+    [[nodiscard]] bool is_forwarded() const override { return waiter.is_forwarded(); }
     const NodeWatch& watch;
     NodeWatch::Asked asked;
     WriteMark mark = {};  // of a write

@@ -4,10 +4,12 @@
 //                  ^ refused: perhaps to another node │──> heard(null): the outcome is unknown
 //                  └──────────────────────────────────┘
 //
-// queues.hpp, consumer_groups.hpp and tallies.hpp choose the requests, and check the replies.
+// queues.hpp, consumer_groups.hpp, tallies.hpp and spread.hpp choose the requests, and check the
+// replies.
 #ifndef SESHAT_TESTS_SIM_RETRYING_CLIENTS_HPP
 #define SESHAT_TESTS_SIM_RETRYING_CLIENTS_HPP
 
+#include <algorithm>
 #include <cstddef>
 #include <cstdint>
 #include <functional>
@@ -29,7 +31,18 @@ struct Question {
   std::vector<std::string> words;
   // Not called if the request was certainly not executed before the client gave up.
   std::function<void(const resp::Value*)> heard;
+  // Sent before `words`, in one pipeline. After any error, the outcome counts as unknown.
+  std::vector<std::vector<std::string>> earlier = {};
 };
+
+[[nodiscard]] inline bool is_unknown(const std::string& error) {
+  return error.starts_with("ERR timeout") || error.starts_with("ERR outcome unknown");
+}
+
+// Whether the error is only about some parts of a request to several shards.
+[[nodiscard]] inline bool names_parts(const std::string& error) {
+  return error.find("(this concerns only") != std::string::npos;
+}
 
 class RetryingClients {
  public:
@@ -126,8 +139,10 @@ inline void RetryingClients::send(const CallPtr& call) {
   request.connection = next_connection_++;
   request.opens = true;
   request.max_transaction_bytes = 1U << 20;
-  request.replies = 1;
-  request.bytes = test::bytes_of(call->question.words);
+  request.database = scenario_.queue_database;
+  request.replies = 1 + call->question.earlier.size();
+  for (const auto& words : call->question.earlier) request.bytes += test::bytes_of(words);
+  request.bytes += test::bytes_of(call->question.words);
   trace(*call, "> n" + std::to_string(call->node.value));
   Random& random = clients_[call->client].random;
   const std::uint64_t back_us = random.between(100, 3000);
@@ -150,9 +165,12 @@ inline void RetryingClients::hear(const CallPtr& call, const SessionReply& reply
   if (reply.broken) return try_again(call, {});
   const resp::Value& value = reply.replies.back();
   const std::string& text = value.text;
-  if (value.kind == resp::Kind::kError) {
-    trace(*call, "-> " + text);
-    if (text == "ERR timeout" || text.starts_with("ERR outcome unknown")) return hear_nothing(call);
+  const bool has_error =
+      std::ranges::count(reply.replies, resp::Kind::kError, &resp::Value::kind) != 0;
+  if (has_error && reply.replies.size() > 1) return hear_nothing(call);
+  if (has_error) trace(*call, "-> " + text);
+  if (has_error && !names_parts(text)) {
+    if (is_unknown(text)) return hear_nothing(call);
     const bool is_moved = text.starts_with("MOVED ");
     const bool is_refused = is_moved || text.starts_with("CLUSTERDOWN") ||
                             text.starts_with("NOQUORUM") || text.starts_with("LOADING") ||

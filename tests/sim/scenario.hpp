@@ -52,8 +52,10 @@ enum class FaultKind : std::uint8_t {
   kSnapshot,     // every node takes a snapshot and keeps it
   kCopyDisks,    // the disks of all machines are copied
   kOldDisk,      // a machine is set back to the last copy of its disk; see old_disks.hpp
+  kCutShard,     // the messages of one shard are lost, so it alone loses its majority
+  kStuckShard,   // one shard keeps its leader, but its entries reach no follower
 };
-inline constexpr std::size_t kFaultKinds = 27;
+inline constexpr std::size_t kFaultKinds = 29;
 // By draw_kinds
 inline constexpr auto kDrawnFaultKinds = static_cast<std::size_t>(FaultKind::kDazed);
 
@@ -64,7 +66,8 @@ inline constexpr std::array<std::string_view, kFaultKinds> kFaultNames = {
     "power cut of all", "restart",      "pause",       "slow disk",
     "frozen disk",      "fsync fails",  "write fails", "full disk",
     "transfer",         "wall clock",   "clients cut", "dazed candidate",
-    "snapshot",         "copy disks",   "old disk"};
+    "snapshot",         "copy disks",   "old disk",    "cut shard",
+    "stuck shard"};
 
 // Whom it meets is found when it comes.
 enum class Aim : std::uint8_t { kAnyone, kLeader, kFollower };
@@ -192,9 +195,10 @@ struct Scenario {
   std::uint64_t queue_clients = 0;  // see queues.hpp and consumer_groups.hpp
   bool forwards = false;            // followers send requests to the leader
   std::int64_t max_wall_jump_ms = 30'000;
-  // With many shards, `clients` use all of them. The other kinds of clients keep to group 1.
   ShardLayout layout{};
   std::uint64_t replication_factor = 3;  // of many shards
+  std::uint32_t queue_database = 0;      // of `queue_clients`
+  bool spreads = false;                  // they send the requests of spread.hpp instead
 
   [[nodiscard]] std::vector<GroupId> groups() const {
     std::vector<GroupId> all = layout.data_groups();
@@ -640,8 +644,10 @@ inline std::string describe(const Scenario& scenario) {
             n(scenario.changes[i].at_us / kMillisecond) + " ms: members, " +
             std::string(kChangeNames[static_cast<std::size_t>(scenario.changes[i].kind)]) + "\n";
   }
-  if (scenario.queue_clients > 0)
-    text += n(scenario.queue_clients) + " clients use queues and streams\n";
+  if (scenario.queue_clients > 0) {
+    text += n(scenario.queue_clients) + " clients use " +
+            (scenario.spreads ? "several shards at once\n" : "queues and streams\n");
+  }
   if (scenario.forwards) text += "followers forward requests to the leader\n";
   if (scenario.lasting) text += "lasting: " + describe(*scenario.lasting) + "\n";
   std::size_t first = scenario.faults.size();

@@ -86,6 +86,15 @@ TEST_CASE("40 seeds with three shards break no promise", "[sim]") {
   }
 }
 
+// 1179: a snapshot of a shard without entries. 2215: a broken snapshot transfer kept a replica.
+TEST_CASE("seeds with three shards that once failed break no promise", "[sim]") {
+  for (const std::uint64_t number : {1179, 2215}) {
+    const Result result = run(kFirstSeedWithShards + number, {});
+    INFO(number << ": " << result.detail);
+    CHECK(!result.violation);
+  }
+}
+
 TEST_CASE("the same seed gives the same run, byte for byte", "[sim]") {
   std::set<std::uint64_t> hashes;
   for (const std::uint64_t seed : {7, 8, 9, 10, 11}) {

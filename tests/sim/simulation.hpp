@@ -42,6 +42,8 @@
 #include "sim/queues.hpp"
 #include "sim/retrying_clients.hpp"
 #include "sim/scenario.hpp"
+#include "sim/shard_trials.hpp"
+#include "sim/spread.hpp"
 #include "sim/tallies.hpp"
 #include "sim/transactors.hpp"
 #include "sim/world.hpp"
@@ -93,9 +95,11 @@ class Simulation final {
                      }),
         queues_(world_, longest_wait_ms()),
         groups_(world_, longest_wait_ms()),
+        spread_(world_),
         retrying_(
             world_, scenario_, scenario_.queue_clients,
             [this](std::size_t client, Random& random) {
+              if (scenario_.spreads) return spread_.draw(client, random);
               if (random.chance(200)) return tallies_.draw(random);
               return random.chance(350) ? groups_.draw(client, random)
                                         : queues_.draw(client, random);
@@ -127,8 +131,8 @@ class Simulation final {
   }
   void read_all();
   void read_from_shard(const std::string& key);
-  [[nodiscard]] resp::Value ask(const std::vector<std::string>& words, std::uint32_t database = 0);
-  void ask_until_answered(const std::string& bytes, std::uint32_t database,
+  [[nodiscard]] resp::Value ask(const std::vector<std::string>& words, std::uint32_t database);
+  void ask_until_answered(const std::vector<std::string>& words, std::uint32_t database,
                           const std::shared_ptr<std::optional<resp::Value>>& reply);
   void check_end();
   // Half the timeout of the clients, so that most blocking commands end with a reply.
@@ -164,6 +168,7 @@ class Simulation final {
   Queues queues_;
   ConsumerGroups groups_;
   Tallies tallies_;
+  Spread spread_;
   RetryingClients retrying_;
   Faults faults_;
   Administrator administrator_;
@@ -244,8 +249,15 @@ inline void Simulation::play() {
     expect_convergence();
   }
   read_all();
-  if (scenario_.queue_clients > 0) {
-    const auto asked = [this](const std::vector<std::string>& words) { return ask(words); };
+  const auto asked = [this](const std::vector<std::string>& words) {
+    return ask(words, scenario_.queue_database);
+  };
+  if (scenario_.spreads) {
+    spread_.read_all(asked);
+    ShardTrials trials(world_, scenario_, cluster_, patience_us());
+    trials.fill_log();
+    trials.hold_back_preferred_leader();
+  } else if (scenario_.queue_clients > 0) {
     queues_.check(asked);
     groups_.check(asked);
     tallies_.check(asked);
@@ -342,7 +354,7 @@ inline void Simulation::read_from_shard(const std::string& key) {
 // Sends a read after the faults have ended, and returns the answer.
 inline resp::Value Simulation::ask(const std::vector<std::string>& words, std::uint32_t database) {
   const auto reply = std::make_shared<std::optional<resp::Value>>();
-  ask_until_answered(test::bytes_of(words), database, reply);
+  ask_until_answered(words, database, reply);
   world_.run_until(world_.now_us() + patience_us(), [reply] { return reply->has_value(); });
   must(reply->has_value(), "no progress", [&] { return words[0] + " is not answered"; });
   return **reply;
@@ -350,27 +362,28 @@ inline resp::Value Simulation::ask(const std::vector<std::string>& words, std::u
 
 // The weather stays: a few late packets can cost a leader its majority even now.
 inline void Simulation::ask_until_answered(
-    const std::string& bytes, std::uint32_t database,
+    const std::vector<std::string>& words, std::uint32_t database,
     const std::shared_ptr<std::optional<resp::Value>>& reply) {
   constexpr std::uint64_t kPauseUs = 40 * kMillisecond;
-  const auto again = [this, bytes, database, reply] {
+  const auto again = [this, words, database, reply] {
     world_.after(kPauseUs,
-                 [this, bytes, database, reply] { ask_until_answered(bytes, database, reply); });
+                 [this, words, database, reply] { ask_until_answered(words, database, reply); });
   };
-  const NodeId leading = cluster_.leader();
-  if (leading == NodeId{}) return again();
+  const raft::Raft* leading =
+      cluster_.leader_of(scenario_.layout.shard_of(database, slot_of(words[1])));
+  if (leading == nullptr) return again();
   SessionRequest request;
   request.client = 1'000'000;
   request.connection = ++probes_;
   request.opens = true;
   request.database = database;
-  request.bytes = bytes;
+  request.bytes = test::bytes_of(words);
   request.replies = 1;
   request.answer = [reply, again](const SessionReply& answer) {
     if (answer.broken || answer.replies[0].kind == resp::Kind::kError) return again();
     *reply = answer.replies[0];
   };
-  cluster_.serve(leading, std::move(request));
+  cluster_.serve(leading->id(), std::move(request));
 }
 
 inline void Simulation::check_end() {
@@ -383,6 +396,7 @@ inline void Simulation::check_end() {
   test::History history = clients_.history();
   const test::History& transactions = transactors_.history();
   history.insert(history.end(), transactions.begin(), transactions.end());
+  history.insert(history.end(), spread_.history().begin(), spread_.history().end());
   history.insert(history.end(), final_reads_.begin(), final_reads_.end());
   const test::Verdict verdict = checker.check(history);
   if (verdict.gave_up) ++world_.counters().undecided;

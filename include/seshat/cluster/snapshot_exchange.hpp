@@ -130,6 +130,10 @@ class SnapshotExchange final : public SnapshotSender {
     std::shared_ptr<SnapshotWriter> writer;
     std::uint64_t idle_since_ms = 0;  // 0: in use
     std::function<void(SnapshotReply)> done;
+
+    // The end of an old stream may be reported after a newer one has continued with the writer.
+    // That stream then holds a reference to it.
+    [[nodiscard]] bool is_idle() const { return idle_since_ms != 0 && writer.use_count() <= 1; }
   };
 
   [[nodiscard]] Replica* find(GroupId group) const {
@@ -150,13 +154,11 @@ class SnapshotExchange final : public SnapshotSender {
       find(route.first)->on_snapshot_ended(route.second, {});  // Raft asks again if necessary
     }
   }
-  // The end of an old stream may be reported after a newer one has continued with the writer. That
-  // stream then holds a reference to it.
   void drop_abandoned() {
     const std::uint64_t now_ms = environment_.clock.now_ms();
     std::vector<GroupId> abandoned;
     for (const auto& [group, coming] : incoming_) {
-      if (coming.idle_since_ms == 0 || coming.writer.use_count() > 1) continue;
+      if (!coming.is_idle()) continue;
       const bool needed = find(group)->raft().needs(coming.metadata.snapshot);
       if (!needed || now_ms > coming.idle_since_ms + kAbandonedMs) abandoned.push_back(group);
     }
@@ -507,8 +509,10 @@ inline void SnapshotExchange::take_all(const std::function<void(CallReply)>& don
   std::map<GroupId, Replica*> filled = replicas_;
   std::erase_if(filled, [](const auto& group) {
     const raft::Raft& raft = group.second->raft();
-    return raft.is_empty() || (group.first == kSqlGroup && raft.last_applied() == Index{});
+    return raft.is_empty() || raft.last_applied() == Index{};
   });
+  if (filled.empty())
+    return done({CallStatus::kRefused, "this node has not applied any entry yet"});
   const auto taken = std::make_shared<Taken>(Taken{filled.size(), {}});
   for (const auto& [group, replica] : filled) {
     build(group, [this, taken, done, group = group](const Result<SnapshotMetadata>& snapshot) {
@@ -643,7 +647,12 @@ inline void SnapshotExchange::failed(GroupId group, const std::shared_ptr<Snapsh
 
 // ---- Dropping a replica -------------------------------------------------------------------------
 
+// Nobody continues a broken transfer to a node that was removed.
 inline void SnapshotExchange::drop_replica(GroupId group) {
+  const auto coming = incoming_.find(group);
+  if (coming != incoming_.end() && coming->second.is_idle() && !find(group)->raft().is_empty()) {
+    drop_incoming(group);
+  }
   if (incoming_.contains(group) || building_.contains(group)) return;
   const std::optional<raft::Snapshot> position = find(group)->begin_drop();
   if (!position) return;

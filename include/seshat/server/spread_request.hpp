@@ -239,13 +239,18 @@ inline void SpreadRequest::allow_missing_library(Replies& replies) const {
                           resp::Value{.kind = resp::Kind::kSimpleString, .text = "OK"});
 }
 
-// Empty: all parts have succeeded.
+// Empty: all parts have succeeded. Most errors promise that nothing was done, so one that leaves the
+// outcome open comes first.
 inline std::string SpreadRequest::error_of(const Replies& replies) const {
   constexpr std::size_t kMostNamed = 12;
-  const auto first = std::ranges::find(replies, resp::Kind::kError, &resp::Value::kind);
+  const auto is_error = [](const resp::Value& reply) { return reply.kind == resp::Kind::kError; };
+  auto first = std::ranges::find_if(replies, [&](const resp::Value& reply) {
+    return is_error(reply) &&
+           (reply.text == "ERR timeout" || reply.text.starts_with("ERR outcome unknown"));
+  });
+  if (first == replies.end()) first = std::ranges::find_if(replies, is_error);
   if (first == replies.end()) return {};
-  const auto is_same = [&](const resp::Value& reply) { return reply.text == first->text; };
-  if (!command->is_write() || std::ranges::all_of(replies, is_same)) return first->text;
+  if (!command->is_write() || std::ranges::all_of(replies, is_error)) return first->text;
   std::vector<std::string> failed;
   for (std::size_t i = 0; i < parts_.size(); ++i) {
     if (replies[i].kind != resp::Kind::kError) continue;

@@ -59,7 +59,7 @@ class Session {
     Entrance entrance = Entrance::kPort;
     Caller caller = Caller::kClient;
     Term term = {};                                // of a tunnel
-    std::shared_ptr<const tls::Context> tls = {};  // null: none is offered
+    std::shared_ptr<const tls::Context> tls = {};  // null: clients can't use TLS
   };
   // What all sessions share.
   struct Environment {

@@ -36,7 +36,7 @@ inline constexpr const char* kHelp =
                                             for at most S seconds; ends at the first violation
   sim ... --only KIND                       ... of those seeds only that are of this kind: members,
                                             snapshots, leases, transactions, queues, shards, or a plot
-                                            of tests/sim/plots.hpp, such as old-disk
+                                            of tests/sim/plots.hpp, such as old-disk or spread
   sim ... --steps N                         gives up on a history after N steps of the search for an
                                             order of its operations; it is undecided then
 
@@ -253,7 +253,8 @@ inline int run_many(const Arguments& args) {
   };
   Counters sum;
   std::uint64_t next = args.from.value_or(1);
-  if (args.only == "shards" && next < kFirstSeedWithShards) next += kFirstSeedWithShards;
+  const bool needs_shards = args.only == "shards" || args.only == "spread";
+  if (needs_shards && next < kFirstSeedWithShards) next += kFirstSeedWithShards;
   std::uint64_t seeds = 0;
   int code = 0;
   while (code == 0 && (args.count == 0 || seeds < args.count) &&

@@ -1,0 +1,120 @@
+// Puts one shard in trouble after all other faults have ended, and checks how the cluster reacts.
+#ifndef SESHAT_TESTS_SIM_SHARD_TRIALS_HPP
+#define SESHAT_TESTS_SIM_SHARD_TRIALS_HPP
+
+#include <cstdint>
+#include <memory>
+#include <string>
+#include <utility>
+
+#include "linearizability/commands.hpp"
+#include "sim/cluster.hpp"
+#include "sim/scenario.hpp"
+#include "sim/sessions.hpp"
+#include "sim/world.hpp"
+
+namespace seshat::sim {
+
+class ShardTrials {
+ public:
+  ShardTrials(World& world, const Scenario& scenario, Cluster& cluster, std::uint64_t patience_us)
+      : world_(world),
+        scenario_(scenario),
+        cluster_(cluster),
+        patience_us_(patience_us),
+        database_(static_cast<std::uint32_t>(1 + world.random(0x7a1a).below(3))),
+        shard_(scenario.layout.shard_of(database_, 0)) {}
+
+  // The log of a leader is full, and nothing commits. The node must still serve the other shards.
+  void fill_log();
+  // The preferred leader returns, but gets no entries. It must lead only after it has caught up.
+  void hold_back_preferred_leader();
+
+ private:
+  [[nodiscard]] NodeId await_leader();
+  [[nodiscard]] std::shared_ptr<bool> write(NodeId node, std::uint32_t database,
+                                            const std::string& value);
+  void expect_write(NodeId node, std::uint32_t database, const std::string& when);
+
+  World& world_;
+  const Scenario& scenario_;
+  Cluster& cluster_;
+  const std::uint64_t patience_us_;
+  const std::uint32_t database_;  // a whole one in `shard_`
+  const GroupId shard_;
+  std::uint64_t clients_ = 2'000'000;  // others have lower numbers
+};
+
+inline void ShardTrials::fill_log() {
+  const NodeId leader = await_leader();
+  const ShardFault fault{shard_, ShardFault::kEntries};
+  cluster_.begin(fault);
+  (void)write(leader, database_, std::string(scenario_.raft.max_log_memory_size_bytes, 'x'));
+  world_.run_until(world_.now_us() + 100 * kMillisecond, [] { return false; });
+  expect_write(leader, database_ + 1, "while the log of another shard is full");
+  cluster_.end(fault);
+  expect_write(leader, database_, "after the log was full");
+}
+
+inline void ShardTrials::hold_back_preferred_leader() {
+  constexpr std::uint64_t kSteadyUs = PreferredLeaders::kSteadyMs * kMillisecond;
+  const Topology topology = cluster_.process(await_leader())->node().topology();
+  const NodeId preferred =
+      topology.shards.at(shard_.value - kFirstOfManyShards.value).preferred_leader;
+  const ShardFault fault{shard_, ShardFault::kEntries, preferred};
+  cluster_.begin(fault);
+  cluster_.end_process(preferred);
+  cluster_.reset_connections(preferred);
+  expect_write(cluster_.others(preferred).front(), database_, "without the preferred leader");
+  // It may lack the writes of the last seconds.
+  world_.run_until(world_.now_us() + 5 * kSecond, [] { return false; });
+  cluster_.try_start(preferred);
+  const auto hands_over = [this] {
+    const raft::Raft* leader = cluster_.leader_of(shard_);
+    return leader != nullptr && leader->transferring();
+  };
+  world_.run_until(world_.now_us() + kSteadyUs + 3 * kSecond, hands_over);
+  must(!hands_over(), "early handover", "to a preferred leader that has not caught up");
+  cluster_.end(fault);
+  const auto leads = [&] { return cluster_.process(preferred)->raft(shard_).is_leader(); };
+  world_.run_until(world_.now_us() + 3 * kSteadyUs + patience_us_, leads);
+  must(leads(), "no progress", "the preferred leader does not get its shard back");
+}
+
+inline NodeId ShardTrials::await_leader() {
+  const auto is_led = [this] { return cluster_.leader_of(shard_) != nullptr; };
+  world_.run_until(world_.now_us() + patience_us_, is_led);
+  must(is_led(), "no progress", "a shard has no leader");
+  return cluster_.leader_of(shard_)->id();
+}
+
+// On a new connection. The result becomes true when the write is acknowledged.
+inline std::shared_ptr<bool> ShardTrials::write(NodeId node, std::uint32_t database,
+                                                const std::string& value) {
+  const auto is_done = std::make_shared<bool>(false);
+  SessionRequest request;
+  request.client = request.connection = ++clients_;
+  request.opens = true;
+  request.database = database;
+  request.bytes = test::bytes_of({"SET", "trial", value});
+  request.replies = 1;
+  request.answer = [is_done](const SessionReply& reply) {
+    *is_done = !reply.broken && reply.replies[0].text == "OK";
+  };
+  cluster_.serve(node, std::move(request));
+  return is_done;
+}
+
+inline void ShardTrials::expect_write(NodeId node, std::uint32_t database,
+                                      const std::string& when) {
+  for (const std::uint64_t end_us = world_.now_us() + patience_us_; world_.now_us() < end_us;) {
+    const std::shared_ptr<bool> is_done = write(node, database, "v");
+    world_.run_until(world_.now_us() + kSecond, [is_done] { return *is_done; });
+    if (*is_done) return;
+  }
+  throw Violation("no progress", "no write committed " + when);
+}
+
+}  // namespace seshat::sim
+
+#endif  // SESHAT_TESTS_SIM_SHARD_TRIALS_HPP

@@ -1,0 +1,184 @@
+// Requests that use several shards of database 0:
+//
+//   MSET, MGET, FLUSHALL    each key must be linearizable by itself
+//   FUNCTION LOAD, FCALL    so must the library of each shard; its function returns its version
+//   SET, SET, GET           in a pipeline, to two shards: the read must see the first write
+//   EVAL                    a script must not reach a key of another slot
+//
+// If only some parts of a request fail, the error names them. It must be true for each of them.
+#ifndef SESHAT_TESTS_SIM_SPREAD_HPP
+#define SESHAT_TESTS_SIM_SPREAD_HPP
+
+#include <cstddef>
+#include <cstdint>
+#include <set>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "linearizability/commands.hpp"
+#include "seshat/format/shard_layout.hpp"
+#include "seshat/resp.hpp"
+#include "seshat/script.hpp"
+#include "sim/queues.hpp"
+#include "sim/retrying_clients.hpp"
+#include "sim/world.hpp"
+
+namespace seshat::sim {
+
+class Spread {
+ public:
+  explicit Spread(const World& world) : world_(world) {}
+
+  [[nodiscard]] Question draw(std::size_t client, Random& random);
+  // Adds the last read of each key to the history.
+  void read_all(const Ask& ask);
+  [[nodiscard]] const test::History& history() const { return history_; }
+
+ private:
+  using Kind = test::HistoryOperation::Kind;
+  static constexpr std::uint64_t kShards = 3;
+
+  // Each of three places is in another shard.
+  [[nodiscard]] static std::string key(const std::string& name, std::uint64_t place) {
+    return name + "{k" + std::to_string(place % kShards) + "}";
+  }
+  // An operation on the key `name` of each shard, which begins now.
+  [[nodiscard]] test::History in_each_shard(Kind kind, const std::string& name,
+                                            const std::string& value = {}) const;
+  [[nodiscard]] Question change(std::vector<std::string> words, test::History parts);
+  [[nodiscard]] Question draw_mset();
+  [[nodiscard]] Question draw_mget();
+  [[nodiscard]] Question draw_library();
+  [[nodiscard]] Question draw_call(std::uint64_t place);
+  [[nodiscard]] Question draw_pipeline(std::size_t client, std::uint64_t place);
+  [[nodiscard]] static Question draw_stray_script(std::uint64_t place);
+  void note_read(test::HistoryOperation read, const resp::Value& reply);
+
+  const World& world_;
+  test::History history_;
+  std::uint64_t values_ = 0;
+  std::set<std::string> unanswered_;  // values of pipelines
+};
+
+inline Question Spread::draw(std::size_t client, Random& random) {
+  const std::uint64_t dice = random.below(script::kIsAvailable ? 100 : 70);
+  const std::uint64_t place = random.below(kShards);
+  if (dice < 20) return draw_mset();
+  if (dice < 45) return draw_mget();
+  if (dice < 55) return change({"FLUSHALL"}, in_each_shard(Kind::kDelete, "a"));
+  if (dice < 70) return draw_pipeline(client, place);
+  if (dice < 78) return draw_library();
+  return dice < 97 ? draw_call(place) : draw_stray_script(place);
+}
+
+inline test::History Spread::in_each_shard(Kind kind, const std::string& name,
+                                           const std::string& value) const {
+  test::History parts(kShards);
+  for (std::uint64_t place = 0; place < kShards; ++place) {
+    parts[place].kind = kind;
+    parts[place].key = key(name, place);
+    parts[place].value = value;
+    parts[place].called = world_.now_us();
+  }
+  return parts;
+}
+
+// ---- Writes
+
+inline Question Spread::change(std::vector<std::string> words, test::History parts) {
+  const auto heard = [this, parts = std::move(parts)](const resp::Value* reply) {
+    const std::string error =
+        reply != nullptr && reply->kind == resp::Kind::kError ? reply->text : "";
+    must(error.empty() || names_parts(error), "reply", error);
+    for (test::HistoryOperation part : parts) {
+      const GroupId shard = ShardLayout(kShards).shard_of(0, slot_of(part.key));
+      const std::size_t names_at = error.find("concerns only");
+      const bool has_failed =
+          error.find(part.key, names_at) != std::string::npos ||
+          error.find("shard " + std::to_string(shard.value), names_at) != std::string::npos;
+      if (has_failed && !is_unknown(error)) continue;
+      if (reply != nullptr && !has_failed) part.returned = world_.now_us();
+      history_.push_back(part);
+    }
+  };
+  return {std::move(words), heard};
+}
+
+inline Question Spread::draw_mset() {
+  const test::History parts = in_each_shard(Kind::kWrite, "a", std::to_string(++values_));
+  std::vector<std::string> words = {"MSET"};
+  for (const auto& part : parts) words.insert(words.end(), {part.key, part.value});
+  return change(words, parts);
+}
+
+inline Question Spread::draw_library() {
+  const std::string version = std::to_string(++values_);
+  const std::string code =
+      "#!lua name=spread\nredis.register_function('version', function() return '" + version +
+      "' end)";
+  return change({"FUNCTION", "LOAD", "REPLACE", code},
+                in_each_shard(Kind::kWrite, "library", version));
+}
+
+// ---- Reads
+
+inline void Spread::note_read(test::HistoryOperation read, const resp::Value& reply) {
+  must(test::note_answer(reply, read), "reply", "to a read of " + read.key + ": " + reply.text);
+  read.returned = world_.now_us();
+  history_.push_back(std::move(read));
+}
+
+inline Question Spread::draw_mget() {
+  const test::History reads = in_each_shard(Kind::kRead, "a");
+  std::vector<std::string> words = {"MGET"};
+  for (const auto& read : reads) words.push_back(read.key);
+  return {words, [this, reads](const resp::Value* reply) {
+            if (reply == nullptr) return;
+            must(reply->elements.size() == kShards, "reply", "to MGET: " + reply->text);
+            for (std::size_t i = 0; i < kShards; ++i) note_read(reads[i], reply->elements[i]);
+          }};
+}
+
+inline Question Spread::draw_call(std::uint64_t place) {
+  const test::HistoryOperation read = in_each_shard(Kind::kRead, "library")[place];
+  return {{"FCALL", "version", "1", read.key}, [this, read](const resp::Value* reply) {
+            if (reply == nullptr) return;
+            note_read(read, reply->text == "ERR Function not found" ? resp::Value{} : *reply);
+          }};
+}
+
+inline void Spread::read_all(const Ask& ask) {
+  for (const auto& read : in_each_shard(Kind::kRead, "a")) note_read(read, ask({"GET", read.key}));
+}
+
+// ---- Requests that are checked at once
+
+// Only FLUSHALL, or a late write of the same client, can come between the write and the read.
+inline Question Spread::draw_pipeline(std::size_t client, std::uint64_t place) {
+  const std::string name = "own" + std::to_string(client);
+  const std::string value = std::to_string(++values_);
+  unanswered_.insert(value);
+  const auto heard = [this, value](const resp::Value* reply) {
+    if (reply == nullptr) return;
+    must(test::is_null(*reply) || unanswered_.contains(reply->text), "stale read",
+         "a pipeline wrote " + value + ", and then read " + reply->text);
+    unanswered_.erase(value);
+  };
+  return {{"GET", key(name, place)},
+          heard,
+          {{"SET", key(name, place), value}, {"SET", key(name, place + 1), value}}};
+}
+
+inline Question Spread::draw_stray_script(std::uint64_t place) {
+  return {{"EVAL", "return redis.call('SET', ARGV[1], 'x')", "1", key("a", place),
+           key("stray", place + 1)},
+          [](const resp::Value* reply) {
+            must(reply == nullptr || reply->text.find("another slot") != std::string::npos, "reply",
+                 "a script has used a key of another slot");
+          }};
+}
+
+}  // namespace seshat::sim
+
+#endif  // SESHAT_TESTS_SIM_SPREAD_HPP
