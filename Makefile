@@ -507,7 +507,7 @@ sim: $(B)/sim ## simulate random clusters for SIM_SECONDS=600
 .PHONY: sim-sql
 sim-sql: $(B)/sim_sql ## simulate SQL with SEEDS=5000 seeds, and check that its deliberate bugs are found
 	@$(B)/sim_sql $(or $(SEED),$$RANDOM$$RANDOM) $(or $(SEEDS),5000)
-	@$(PYTHON) -B tests/sim/sql/find-mutants --cxx='$(CXX) $(CXX_COMMON) $(SEPARATE) -O1' \
+	@$(PYTHON) -B tests/sim/sql/find-mutants --plain=$(B)/sim_sql --cxx='$(CXX) $(CXX_COMMON) $(SEPARATE) -O1' \
 	  --link='$(COMMANDS_O) $(LUA_LINK) -pthread $(LDLIBS)' $(ARGS)
 
 # SEED=7,8 compares two runs. FROM and SECONDS choose a part of the run, ALL_GROUPS=1 shows all Raft groups.

@@ -130,11 +130,12 @@ TEST_CASE("clients of other nodes wait for the next leader when theirs is killed
   CHECK(refused + ended <= 2);  // one write of each client
 }
 
-// As in a rolling upgrade, where a leader hands over before it stops. Node 1 has a slow disk, so its
+// As in a rolling upgrade, where the operator moves the leader first. Node 1 has a slow disk, so its
 // successor has the last writes before node 1 can answer them.
 TEST_CASE("a change of leader without a failure refuses no request of an application") {
   ClusterOptions options = for_applications();
   options.started = false;
+  options.settings["raft.election_timeout_max_ms"] = "4000";  // a leader waits for half of it
   Cluster cluster(options);
   cluster.set_variables(1, {{"LD_PRELOAD", shim("slow_fsync")}, {"SESHAT_FSYNC_DELAY_MS", "20"}});
   cluster.start_all();

@@ -1,7 +1,8 @@
 // Plots: scenarios that lead to a situation that independent random faults reach too rarely. A plot
 // sets the order of a few events; their times, the weather and the victims are still drawn.
 //
-// Ten seeds of 64 have a plot. `scripts/sim --seeds N --only PLOT` runs only those.
+// Ten seeds of 64 have a plot; with many shards, eight more.
+// `scripts/sim --seeds N --only PLOT` runs only those.
 #ifndef SESHAT_TESTS_SIM_PLOTS_HPP
 #define SESHAT_TESTS_SIM_PLOTS_HPP
 

@@ -41,7 +41,7 @@ struct Question {
 
 // Whether the error is only about some parts of a request to several shards.
 [[nodiscard]] inline bool names_parts(const std::string& error) {
-  return error.find("(this concerns only") != std::string::npos;
+  return error.starts_with("ERR partly done");
 }
 
 class RetryingClients {

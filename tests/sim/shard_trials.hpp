@@ -50,7 +50,10 @@ inline void ShardTrials::fill_log() {
   const ShardFault fault{shard_, ShardFault::kEntries};
   cluster_.begin(fault);
   (void)write(leader, database_, std::string(scenario_.raft.max_log_memory_size_bytes, 'x'));
-  world_.run_until(world_.now_us() + 100 * kMillisecond, [] { return false; });
+  // Rarely, a lost message or a handover prevents that. The mutant stuck-shard-pauses-all shows
+  // that the trial works.
+  world_.run_until(world_.now_us() + kSecond,
+                   [&] { return cluster_.process(leader)->raft(shard_).log_is_full(); });
   expect_write(leader, database_ + 1, "while the log of another shard is full");
   cluster_.end(fault);
   expect_write(leader, database_, "after the log was full");
@@ -66,7 +69,7 @@ inline void ShardTrials::hold_back_preferred_leader() {
   cluster_.end_process(preferred);
   cluster_.reset_connections(preferred);
   expect_write(cluster_.others(preferred).front(), database_, "without the preferred leader");
-  // It may lack the writes of the last seconds.
+  // A missing write counts as lag only after twice PreferredLeaders::kMaxLagMs.
   world_.run_until(world_.now_us() + 5 * kSecond, [] { return false; });
   cluster_.try_start(preferred);
   const auto hands_over = [this] {

@@ -5,7 +5,8 @@
 //   SET, SET, GET           in a pipeline, to two shards: the read must see the first write
 //   EVAL                    a script must not reach a key of another slot
 //
-// If only some parts of a request fail, the error names them. It must be true for each of them.
+// If only some parts of a request fail, the error names them. The others must have succeeded. If the
+// error gives a refusal as the reason, no named part may take effect.
 #ifndef SESHAT_TESTS_SIM_SPREAD_HPP
 #define SESHAT_TESTS_SIM_SPREAD_HPP
 
@@ -13,6 +14,7 @@
 #include <cstdint>
 #include <set>
 #include <string>
+#include <string_view>
 #include <utility>
 #include <vector>
 
@@ -31,7 +33,7 @@ class Spread {
   explicit Spread(const World& world) : world_(world) {}
 
   [[nodiscard]] Question draw(std::size_t client, Random& random);
-  // Adds the last read of each key to the history.
+  // Reads the keys and the libraries once more, for the history.
   void read_all(const Ask& ask);
   [[nodiscard]] const test::History& history() const { return history_; }
 
@@ -39,7 +41,7 @@ class Spread {
   using Kind = test::HistoryOperation::Kind;
   static constexpr std::uint64_t kShards = 3;
 
-  // Each of three places is in another shard.
+  // The keys of three places in a row are in three different shards.
   [[nodiscard]] static std::string key(const std::string& name, std::uint64_t place) {
     return name + "{k" + std::to_string(place % kShards) + "}";
   }
@@ -58,6 +60,7 @@ class Spread {
   const World& world_;
   test::History history_;
   std::uint64_t values_ = 0;
+  bool has_library_ = false;          // in every shard
   std::set<std::string> unanswered_;  // values of pipelines
 };
 
@@ -91,13 +94,17 @@ inline Question Spread::change(std::vector<std::string> words, test::History par
     const std::string error =
         reply != nullptr && reply->kind == resp::Kind::kError ? reply->text : "";
     must(error.empty() || names_parts(error), "reply", error);
+    has_library_ = has_library_ || (reply != nullptr && reply->text == "spread");
+    constexpr std::string_view kAnswered = "has answered: ";
+    const std::string names = error.substr(0, error.find(kAnswered));
+    const bool was_refused =
+        !error.empty() && !is_unknown(error.substr(names.size() + kAnswered.size()));
     for (test::HistoryOperation part : parts) {
       const GroupId shard = ShardLayout(kShards).shard_of(0, slot_of(part.key));
-      const std::size_t names_at = error.find("concerns only");
       const bool has_failed =
-          error.find(part.key, names_at) != std::string::npos ||
-          error.find("shard " + std::to_string(shard.value), names_at) != std::string::npos;
-      if (has_failed && !is_unknown(error)) continue;
+          names.find(part.key) != std::string::npos ||
+          names.find("shard " + std::to_string(shard.value)) != std::string::npos;
+      if (has_failed && was_refused) continue;
       if (reply != nullptr && !has_failed) part.returned = world_.now_us();
       history_.push_back(part);
     }
@@ -150,6 +157,11 @@ inline Question Spread::draw_call(std::uint64_t place) {
 
 inline void Spread::read_all(const Ask& ask) {
   for (const auto& read : in_each_shard(Kind::kRead, "a")) note_read(read, ask({"GET", read.key}));
+  for (std::uint64_t place = 0; script::kIsAvailable && has_library_ && place < kShards; ++place) {
+    const Question call = draw_call(place);
+    const resp::Value reply = ask(call.words);
+    call.heard(&reply);
+  }
 }
 
 // ---- Requests that are checked at once

@@ -386,8 +386,8 @@ class RunningCluster final : public backup::Sink {
   // The answer for an error reply.
   [[nodiscard]] detail::Answer refused(const resp::Value& error) const {
     const std::string address = join_address(options_.address.host, options_.address.port);
-    constexpr std::array<std::string_view, 4> kMayPass = {"NOQUORUM ", "ERR timeout", "ERR busy",
-                                                          "ERR outcome unknown"};
+    constexpr std::array<std::string_view, 5> kMayPass = {"NOQUORUM ", "ERR timeout", "ERR busy",
+                                                          "ERR outcome unknown", "ERR partly done"};
     const bool may_pass = detail::is_temporary(error) ||
                           std::ranges::any_of(kMayPass, [&](std::string_view beginning) {
                             return error.text.starts_with(beginning);

@@ -503,6 +503,9 @@ inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer an
     return answer({CallStatus::kRefused, "node " + std::to_string(node.value) +
                                              " has no replica of this shard; see seshat shards"});
   }
+  if (placement_->leader(shard) == NodeId{}) {
+    return answer({CallStatus::kNotReady, "this shard has no leader now; see seshat shards"});
+  }
   preferences_[shard] = node;
   const auto progress = [this, node, shard] {
     if (placement_->planned(shard)->preferred_leader != node) return Progress::kRequested;
@@ -536,7 +539,8 @@ inline void ClusterChanges::transfer(const AdminRequest& request, bool everywher
   progress();
   wait_for(to, progress, [this, answer = std::move(answer)](CallReply reply) {
     if (reply.status == CallStatus::kAccepted && membership_.self().shards != 0) {
-      reply.reason = "it now leads the members and the users; to move a shard, use --shard";
+      reply.reason =
+          "the node now leads groups 0 and 1, which have no keys; for a shard, add --shard";
     }
     answer(std::move(reply));
   });

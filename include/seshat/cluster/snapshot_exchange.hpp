@@ -80,7 +80,7 @@ class SnapshotExchange final : public SnapshotSender {
   void tick();
   // Whether the log is so long that the next tick should come soon.
   [[nodiscard]] bool has_long_log() const;
-  // Takes a snapshot of every group and keeps it. `done` receives the result.
+  // Takes a snapshot of every group that has applied an entry, and keeps it. `done` receives the result.
   void take_all(const std::function<void(CallReply)>& done);
 
   // ---- the leader
@@ -647,7 +647,8 @@ inline void SnapshotExchange::failed(GroupId group, const std::shared_ptr<Snapsh
 
 // ---- Dropping a replica -------------------------------------------------------------------------
 
-// Nobody continues a broken transfer to a node that was removed.
+// Nobody continues a broken transfer to a node that was removed. An empty replica may be
+// returning, so it keeps what it has received.
 inline void SnapshotExchange::drop_replica(GroupId group) {
   const auto coming = incoming_.find(group);
   if (coming != incoming_.end() && coming->second.is_idle() && !find(group)->raft().is_empty()) {

@@ -9,7 +9,7 @@
 //   one shard  SCAN                                     the cursor says which
 //
 // Each part is an ordinary request, and is atomic. The whole request is not: a part may fail while
-// the others succeed. The error then names what has failed.
+// the others succeed. The error is then "ERR partly done", and names what has failed.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_SPREAD_REQUEST_HPP
@@ -260,13 +260,13 @@ inline std::string SpreadRequest::error_of(const Replies& replies) const {
       failed.push_back(shown(args[(at - 1) / static_cast<std::size_t>(command->keys.step)]));
     }
   }
-  std::string text = first->text + " (this concerns only ";
+  std::string text = "ERR partly done: the command has succeeded, except for ";
   for (std::size_t i = 0; i < std::min(failed.size(), kMostNamed); ++i) {
     text.append(i == 0 ? "" : ", ").append(failed[i]);
   }
   if (failed.size() > kMostNamed)
     text += " and " + std::to_string(failed.size() - kMostNamed) + " more";
-  return text + "; the rest of the command has succeeded)";
+  return text + ". One part has answered: " + first->text;
 }
 
 inline resp::Value SpreadRequest::merged(Replies replies) const {

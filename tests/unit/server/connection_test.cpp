@@ -402,8 +402,17 @@ TEST_CASE("if a part of MSET fails, the error names its keys", "[connection]") {
   client.db.fail_next(Refusal::kTimeout);
   client.db.apply_next();
   CHECK(client.got() ==
-        "-REFUSED 0 5 (this concerns only 'foo', '{foo}b'; "
-        "the rest of the command has succeeded)\r\n");
+        "-ERR partly done: the command has succeeded, except for 'foo', '{foo}b'. "
+        "One part has answered: REFUSED 0 5\r\n");
+}
+
+TEST_CASE("if all parts of MSET fail, the error does not speak of a success", "[connection]") {
+  Client client(ShardLayout(2));
+  client.db.forwards_what_is_not_redirected = true;
+  client.send("MSET foo 1 {user1000}a 2\r\n");
+  client.db.fail_next(Refusal::kTimeout);
+  client.db.fail_next(Refusal::kLogFull);
+  CHECK(client.got() == "-REFUSED 0 5\r\n");
 }
 
 TEST_CASE("a part that no leader has accepted is repeated before later requests", "[connection]") {
