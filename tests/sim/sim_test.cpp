@@ -87,8 +87,9 @@ TEST_CASE("40 seeds with three shards break no promise", "[sim]") {
 }
 
 // 1179: a snapshot of a shard without entries. 2215: a broken snapshot transfer kept a replica.
+// 119217322646: a leader that was elected twice in one tick never sent its snapshot.
 TEST_CASE("seeds with three shards that once failed break no promise", "[sim]") {
-  for (const std::uint64_t number : {1179, 2215}) {
+  for (const std::uint64_t number : {1179ULL, 2215ULL, 119217322646ULL}) {
     const Result result = run(kFirstSeedWithShards + number, {});
     INFO(number << ": " << result.detail);
     CHECK(!result.violation);

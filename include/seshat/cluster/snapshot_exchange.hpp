@@ -439,8 +439,9 @@ inline void SnapshotExchange::opened(Route route, std::uint64_t number,
   const auto found = outgoing_.find(route);
   if (found == outgoing_.end() || found->second.number != number) return;
   const auto [group, peer] = route;
-  // The message would carry the term of another leader. The next tick forgets the transfer.
-  if (!find(group)->raft().is_leader()) return;
+  // The message would carry the term of another leader. This node may lead again before the next
+  // tick, and must then begin a new transfer.
+  if (!find(group)->raft().is_leader()) return (void)outgoing_.erase(found);
   if (!reader) {
     remove_damaged(group, found->second.index);
     return send_again_later(route, reader.error().text);
