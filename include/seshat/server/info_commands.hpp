@@ -268,14 +268,20 @@ inline void cluster_nodes(const LocalCall& call) {
   call.reply().verbatim("txt", text);
 }
 
-// Shards that never had a known leader are left out, so that clients try again.
+// A node that has just started may not know a leader. With one shard, its reply is empty, so that
+// clients try again. With many, it names itself and redirects later, because node-redis never asks
+// again for a slot that is missing.
 inline void cluster_slots(const LocalCall& call) {
   call.session.follows_moved = true;
-  const Topology topology = call.server.topology();
+  Topology topology = call.server.topology();
+  const auto has_address = [&](NodeId id) {
+    const ClusterNode* node = topology.find(id);
+    return node != nullptr && !node->host.empty();
+  };
   std::vector<std::pair<SlotRange, const ClusterShard*>> ranges;
-  for (const ClusterShard& shard : topology.shards) {
-    const ClusterNode* leader = topology.find(shard.leader);
-    if (leader == nullptr || leader->host.empty()) continue;
+  for (ClusterShard& shard : topology.shards) {
+    if (topology.shards.size() > 1 && !has_address(shard.leader)) shard.leader = topology.self;
+    if (!has_address(shard.leader)) continue;
     for (const SlotRange& range : shard.slots) ranges.emplace_back(range, &shard);
   }
   resp::Writer reply = call.reply();

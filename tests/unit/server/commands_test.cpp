@@ -587,6 +587,16 @@ TEST_CASE("without a leader that can be named, CLUSTER SLOTS guesses none", "[co
   CHECK_THAT(client.reply("CLUSTER NODES").text, !ContainsSubstring("master"));
 }
 
+TEST_CASE("with many shards, CLUSTER SLOTS names this node for an unknown leader", "[commands]") {
+  Client client;
+  client.server.shown.shards[0].slots = {{0, 99}};
+  client.server.shown.shards.push_back({{{100, 16383}}, {}, false, {NodeId{2}}});
+  const resp::Value slots = client.reply("CLUSTER SLOTS");
+  REQUIRE(slots.elements.size() == 2);
+  const resp::Value& master = slots.elements[1].elements.at(2);
+  CHECK(master.elements.at(2).text == cluster_node_name(client.server.shown.self));
+}
+
 TEST_CASE("a lost leader stays listed, but calls itself a replica", "[commands]") {
   Client client;
   client.server.shown.shards[0].leader = NodeId{1};
