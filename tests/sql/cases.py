@@ -75,6 +75,7 @@ def one_node():
         node.sql("CREATE TABLE t (a int)", "INSERT INTO t VALUES (1)")
         check_keys_in_queries(node)
         check_at_commit(node)
+        check_drop_database(node)
         check_bad_clients(node)
         contains(node.seshat("sql", "log").stdout, "COMMIT")
         contains(node.page("/metrics"), "seshat_sql_is_primary 1")
@@ -123,9 +124,19 @@ def check_at_commit(node):
                            ("'SET', 'k'", "wrong number"), ("'SET', 'k', NULL", "NULL"), ("'SET', 'k', 'v', 'EX', 'x'", "integer"),
                            ("'SET', 'k', repeat('x', 70000)", "value too large")):  # fmt: skip
         contains(refusal(node, f"SELECT seshat.at_commit({words})"), problem)
+
+
+def check_drop_database(node):
+    """A database is dropped right after a commit, while the outbox is held up, as by a backup."""
     node.sql("CREATE DATABASE short TEMPLATE template0")
-    node.sql("SELECT seshat.at_commit('SET', 'short', 'yes')", dbname="short")
-    node.sql("DROP DATABASE short")
+    dropper = threading.Thread(target=lambda: (node.sql("SELECT seshat.at_commit('SET', 'short', 'yes')", dbname="short"),
+                                               node.sql("DROP DATABASE short")))  # fmt: skip
+    with contextlib.closing(psycopg2.connect(host=node.data / "sql", port=5432, user="seshat_admin", dbname="keys")) as backup:
+        backup.cursor().execute("SELECT pg_advisory_lock(1936028520, 1)")
+        dropper.start()
+        dropper.join(0.5)
+    dropper.join()
+    same(node.sql("SELECT FROM pg_database WHERE datname = 'short'"), [])
     same(node.redis("GET", "short"), b"yes")
 
 

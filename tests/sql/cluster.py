@@ -39,10 +39,12 @@ def require(condition, what, limit_s=60):
 
 
 def children_of(pid):
-    tasks = Path(f"/proc/{pid}/task").glob("*/children")
-    with contextlib.suppress(OSError):
-        return [int(child) for task in tasks for child in task.read_text().split()]
-    return []
+    children = []
+    for process in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError):  # it has just ended
+            if int(Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()[1]) == pid:
+                children.append(int(process))
+    return children
 
 
 class Node:

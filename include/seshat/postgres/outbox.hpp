@@ -8,8 +8,8 @@
 // Only one batch exists at a time in each database, and its number is a transaction id, which rises.
 // at_commit locks its keys until the commit, so the rows of a key have ids in the order of commits.
 //
-// A connection would keep DROP DATABASE from working. So a database is watched only from a call of
-// at_commit until its outbox is empty, and once at the start.
+// DROP DATABASE waits while the outbox has a connection to that database. So a database is watched
+// from a call of at_commit until its outbox is empty, once at the start, and at no other time.
 //
 // Threads: a thread of its own does the work, on the primary.
 #ifndef SESHAT_POSTGRES_OUTBOX_HPP
@@ -25,6 +25,7 @@
 #include <map>
 #include <memory>
 #include <mutex>
+#include <optional>
 #include <span>
 #include <string>
 #include <string_view>
@@ -89,7 +90,7 @@ class Outbox {
   Outbox(Environment environment, std::unique_ptr<Connection> control,
          const Connection::Rows& databases)
       : environment_(std::move(environment)), control_(std::move(control)) {
-    for (const Connection::Row& row : databases) announced_[row.at(0)] = 0;
+    for (const Connection::Row& row : databases) announced_.try_emplace(row.at(0));
     thread_ = std::thread([this] { run(); });
   }
   ~Outbox() {
@@ -105,12 +106,16 @@ class Outbox {
   Outbox(const Outbox&) = delete;
   Outbox& operator=(const Outbox&) = delete;
 
-  // A transaction in the database with this oid has called at_commit. Any thread.
-  void announce(const std::string& oid) {
+  // A transaction in the database with this oid has called at_commit. The result is ready when the
+  // outbox has connected to that database, or has stopped. Any thread.
+  [[nodiscard]] std::shared_future<void> announce(const std::string& oid) {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = clock_.now_ms();
-    const bool was_slow = now_ms - std::exchange(announced_[oid], now_ms) > kEagerMs;
+    Announced& announced = announced_[oid];
+    const bool was_slow = now_ms - std::exchange(announced.at_ms, now_ms) > kEagerMs;
+    has_news_ = has_news_ || was_slow;
     if (was_slow) changed_.notify_all();
+    return announced.connected;
   }
 
  private:
@@ -137,6 +142,16 @@ class Outbox {
 
   using Errors = std::map<std::uint64_t, std::string>;
   enum class Round : std::uint8_t { kWorked, kWaiting, kDone };
+  struct Announced {
+    std::uint64_t at_ms = 0;
+    std::optional<std::promise<void>> connecting{std::in_place};
+    std::shared_future<void> connected = connecting->get_future();
+  };
+  // A connection that has failed stays until it is replaced, so that nobody drops its database.
+  struct Link {
+    std::unique_ptr<Connection> connection;
+    bool is_usable = false;
+  };
 
   void run();
   [[nodiscard]] Result<Round> visit(const std::string& oid, bool may_be_done);
@@ -144,21 +159,23 @@ class Outbox {
                                       const Connection::Rows& rows);
   [[nodiscard]] Result<void> execute(sql::Keys::Batch batch, Errors& errors);
   // Returns false if the outbox is stopping.
-  [[nodiscard]] bool use(const Connection& connection) {
+  [[nodiscard]] bool use(const std::string& oid, const Connection& connection) {
     const std::lock_guard lock(mutex_);
+    if (auto connecting = std::exchange(announced_[oid].connecting, {})) connecting->set_value();
     in_use_ = connection.shared_socket();
     return !is_stopping_;
   }
 
   const Environment environment_;
   const std::unique_ptr<Connection> control_;
-  std::map<std::string, std::unique_ptr<Connection>> connections_;  // by oid
+  std::map<std::string, Link> links_;  // by oid
   BootClock clock_;
 
-  std::mutex mutex_;  // guards changes of the next three
+  std::mutex mutex_;  // guards changes of the next four
   std::atomic<bool> is_stopping_{false};
   std::shared_ptr<Socket> in_use_;
-  std::map<std::string, std::uint64_t> announced_;  // by oid: when
+  std::map<std::string, Announced> announced_;  // by oid
+  bool has_news_ = false;
   std::condition_variable changed_;
   std::thread thread_;
 };
@@ -174,7 +191,9 @@ inline void Outbox::run() {
       "SELECT pg_advisory_unlock" + lock_name + ", pg_advisory_lock" + lock_name;
   std::unique_lock lock(mutex_);
   while (!is_stopping_) {
-    const auto announced = announced_;
+    std::map<std::string, std::uint64_t> announced;
+    for (const auto& [oid, each] : announced_) announced[oid] = each.at_ms;
+    has_news_ = false;
     lock.unlock();
     std::uint64_t wait_ms = 100;
     bool is_whole = true;
@@ -185,13 +204,14 @@ inline void Outbox::run() {
         if (!is_stopping_)
           environment_.logger.warn("commands of at_commit have to wait",
                                    {{"reason", round.error().text}});
-        connections_.erase(oid);
+        links_[oid].is_usable = false;
         is_whole = false;
       } else if (*round == Round::kDone) {
-        connections_.erase(oid);
         const std::lock_guard guard(mutex_);
+        if (announced_[oid].at_ms != at_ms) continue;
+        announced_.erase(oid);
+        links_.erase(oid);
         in_use_.reset();
-        if (announced_[oid] == at_ms) announced_.erase(oid);
       } else {
         wait_ms = std::min(wait_ms, *round == Round::kWorked ? 0 : 2 + age_ms / 10);
       }
@@ -199,14 +219,15 @@ inline void Outbox::run() {
     if (is_whole) (void)control_->run(yield);
     lock.lock();
     if (!is_whole) wait_ms = kQuietMs;
-    if (!is_stopping_ && wait_ms != 0) changed_.wait_for(lock, std::chrono::milliseconds(wait_ms));
+    changed_.wait_for(lock, std::chrono::milliseconds(wait_ms),
+                      [this] { return is_stopping_ || has_news_; });
   }
 }
 
 // Writers are looked for first: one that commits afterwards was seen, or announces itself later.
 inline Result<Outbox::Round> Outbox::visit(const std::string& oid, bool may_be_done) {
-  std::unique_ptr<Connection>& connection = connections_[oid];
-  const bool is_new = connection == nullptr;
+  auto& [connection, is_usable] = links_[oid];
+  const bool is_new = !is_usable;
   if (is_new) {
     const auto names = control_->query(
         "SELECT datname FROM pg_database WHERE datallowconn AND "
@@ -217,8 +238,9 @@ inline Result<Outbox::Round> Outbox::visit(const std::string& oid, bool may_be_d
     auto opened = Connection::open(environment_.home, {Port::kServer, names->front().at(0)});
     if (!opened) return opened.error();
     connection = *std::move(opened);
+    is_usable = true;
   }
-  if (!use(*connection)) return Round::kWaiting;
+  if (!use(oid, *connection)) return Round::kWaiting;
   if (may_be_done) {
     const auto writers = connection->query(kWriters);
     if (!writers) return writers.error();

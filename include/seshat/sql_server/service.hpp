@@ -14,6 +14,7 @@
 #include <condition_variable>
 #include <cstdint>
 #include <functional>
+#include <future>
 #include <map>
 #include <memory>
 #include <mutex>
@@ -114,9 +115,13 @@ class Service final : public SqlServer, private sql::Group::Listener {
   void keep_outbox(sql::Report& report, const sql::View& view);
   void log_changes(const sql::Report& report, const Situation& now);
 
+  // It waits for the outbox's connection, so that DROP DATABASE can't discard the command.
   void announce(const std::string& oid) {
-    const std::lock_guard lock(outbox_mutex_);
-    if (outbox_) outbox_->announce(oid);
+    std::unique_lock lock(outbox_mutex_);
+    if (!outbox_) return;
+    const std::shared_future<void> connected = outbox_->announce(oid);
+    lock.unlock();
+    connected.wait_for(std::chrono::seconds(5));
   }
 
   const Environment environment_;
