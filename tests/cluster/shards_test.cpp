@@ -31,7 +31,7 @@ ClusterOptions one_node() {
 struct Placed {
   int leader = 0;
   std::set<int> replicas;
-  bool is_moving = false;
+  bool is_moving = false;  // a replica or the leader is not yet where it belongs
   friend bool operator==(const Placed&, const Placed&) = default;
 };
 
@@ -48,7 +48,8 @@ std::vector<Placed> placement(const Cluster& cluster, int at) {
       for (const resp::Value& each : value.elements) numbers.insert(static_cast<int>(each.integer));
     }
     all.push_back({*fields["leader"].begin(), fields["replicas"],
-                   fields["replicas"] != fields["wanted-replicas"]});
+                   fields["replicas"] != fields["wanted-replicas"] ||
+                       fields["leader"] != fields["preferred-leader"]});
   }
   return all;
 }
@@ -103,10 +104,11 @@ void fill(const Cluster& cluster, int node, int count) {
   Client client = forwarded(cluster, node);
   Arguments pairs = {"MSET"};
   for (int i = 0; i < count; ++i) pairs.insert(pairs.end(), 2, "key" + std::to_string(i));
-  REQUIRE(
-      client.pipeline(
-          {pairs, {"SELECT", "1"}, {"SET", "a", "1"}, {"SELECT", "1023"}, {"SET", "a", "1023"}}) ==
-      std::vector<std::string>(5, "+OK"));
+  // No pipeline: a node repeats a write that a new leader has refused only if it is the only one.
+  for (const Arguments& command : std::vector<Arguments>{
+           pairs, {"SELECT", "1"}, {"SET", "a", "1"}, {"SELECT", "1023"}, {"SET", "a", "1023"}}) {
+    REQUIRE(client.pipeline({command}).front() == "+OK");
+  }
 }
 
 void check_filled(const Cluster& cluster, int node, int count) {
@@ -177,6 +179,7 @@ TEST_CASE("a node that joins takes its share of the replicas, and one that leave
           "[shards]") {
   Cluster cluster(
       with_shards({.spares = 1, .settings = {{"raft.snapshot_interval_entries", "1000"}}}));
+  REQUIRE(is_spread_evenly(cluster));
   fill(cluster, 1, 500);
   RecordedLoad load(cluster);
   cluster.set_settings(4, {{"cluster.shards", "1"}});
@@ -323,6 +326,7 @@ TEST_CASE("a transaction or script stays in its slot, or in its whole database",
 
 TEST_CASE("every shard has the scripts and functions that were loaded once", "[shards]") {
   Cluster cluster(with_shards());
+  REQUIRE(is_spread_evenly(cluster));
   Client client = forwarded(cluster, 1);
   const std::string sha1 = client.ask("SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])");
   for (const int node : cluster.nodes()) {
@@ -494,6 +498,7 @@ TEST_CASE("a backup of many shards is restored into another number of shards", "
 
 TEST_CASE("one survivor becomes a cluster with all shards", "[shards]") {
   Cluster cluster(with_shards({.spares = 1}));
+  REQUIRE(is_spread_evenly(cluster));
   fill(cluster, 1, 300);
   check_filled(cluster, 3, 300);  // so that it has everything
   cluster.kill(cluster.nodes());
@@ -505,7 +510,8 @@ TEST_CASE("one survivor becomes a cluster with all shards", "[shards]") {
   REQUIRE(recovered.done());
   cluster.start(3);
   check_filled(cluster, 3, 300);
-  REQUIRE(cluster.admin(3, {"snapshot"}).done());
+  REQUIRE_THAT(cluster.admin(3, {"snapshot"}).output,
+               StartsWith("a snapshot of every group was built: "));
   cluster.join(4, 3);
   REQUIRE(cluster.has_members({3, 4}));
   REQUIRE(is_spread_evenly(cluster, 2));
