@@ -3,20 +3,21 @@
 import random
 import socket
 
-_given = set()
+_claims = []
 
 
 def free_port():
-    """Never the same one twice. Below the range from which systems take ports for outgoing connections: a server
-    that is killed must get its port again."""
+    """Below the range from which systems take ports for outgoing connections: a server that is killed must get its port
+    again. This process keeps the UDP port with the same number, so no test gets it a second time."""
     for port in random.SystemRandom().sample(range(10000, 30000), 2000):
-        if port in _given:
-            continue
-        with socket.socket() as probe:
-            try:
+        claim = socket.socket(type=socket.SOCK_DGRAM)
+        try:
+            claim.bind(("127.0.0.1", port))
+            with socket.socket() as probe:
                 probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        _given.add(port)
+        except OSError:
+            claim.close()
+            continue
+        _claims.append(claim)
         return port
     raise OSError("found no free port")
