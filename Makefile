@@ -624,7 +624,9 @@ check: ## everything that CI runs: build, lint and all tests
 	  table+=$$(printf '%-14s %5d s  %s' lint $$((SECONDS - start)) $$result)$$'\n'; \
 	fi; \
 	printf '\n%s%-14s %5d s\n\n' "$$table" together $$((SECONDS - began)); \
-	{ grep -hE '(^|: )FAILED:' build/check/*.log || true; } | sort -u; \
+	{ grep -hA6 ': FAILED:$$' build/check/*.log || true; \
+	  sed -n '/^Traceback/,/^[A-Za-z]/p' build/check/*.log; } | cut -c1-200 | tail -n 40; \
+	{ grep -h '^FAILED:' build/check/*.log || true; } | sort -u; \
 	read -r passed failed skipped < <(awk "$$COUNT" build/check/*.log); failed=$$((failed + extra)); \
 	echo "$$passed passed, $$failed failed, $$skipped skipped" | tee build/check/total; \
 	[ $$failed = 0 ]
