@@ -256,11 +256,28 @@ inline void shards_node(const ClusterNode& node, bool leads, bool up, std::uint6
   reply.field("health", up ? "online" : "fail");
 }
 
+inline bool has_address(const Topology& topology, NodeId id) {
+  const ClusterNode* node = topology.find(id);
+  return node != nullptr && !node->host.empty();
+}
+
+// For a client of Redis Cluster. A node that has just started may not know a leader. With one shard,
+// it names none, so that clients try again. With many, it names itself and redirects later, because
+// node-redis never asks again for a slot that is missing.
+inline Topology topology_for(const LocalCall& call) {
+  call.session.follows_moved = true;
+  Topology topology = call.server.topology();
+  for (ClusterShard& shard : topology.shards) {
+    const bool has_many = topology.shards.size() > 1;
+    if (has_many && !has_address(topology, shard.leader)) shard.leader = topology.self;
+  }
+  return topology;
+}
+
 }  // namespace detail
 
 inline void cluster_nodes(const LocalCall& call) {
-  call.session.follows_moved = true;
-  const Topology topology = call.server.topology();
+  const Topology topology = detail::topology_for(call);
   std::string text;
   for (const ClusterNode& node : topology.nodes) {
     if (!node.host.empty()) text += detail::node_line(topology, node, call.session);
@@ -268,20 +285,11 @@ inline void cluster_nodes(const LocalCall& call) {
   call.reply().verbatim("txt", text);
 }
 
-// A node that has just started may not know a leader. With one shard, its reply is empty, so that
-// clients try again. With many, it names itself and redirects later, because node-redis never asks
-// again for a slot that is missing.
 inline void cluster_slots(const LocalCall& call) {
-  call.session.follows_moved = true;
-  Topology topology = call.server.topology();
-  const auto has_address = [&](NodeId id) {
-    const ClusterNode* node = topology.find(id);
-    return node != nullptr && !node->host.empty();
-  };
+  const Topology topology = detail::topology_for(call);
   std::vector<std::pair<SlotRange, const ClusterShard*>> ranges;
-  for (ClusterShard& shard : topology.shards) {
-    if (topology.shards.size() > 1 && !has_address(shard.leader)) shard.leader = topology.self;
-    if (!has_address(shard.leader)) continue;
+  for (const ClusterShard& shard : topology.shards) {
+    if (!detail::has_address(topology, shard.leader)) continue;
     for (const SlotRange& range : shard.slots) ranges.emplace_back(range, &shard);
   }
   resp::Writer reply = call.reply();
@@ -296,8 +304,7 @@ inline void cluster_slots(const LocalCall& call) {
 }
 
 inline void cluster_shards(const LocalCall& call) {
-  call.session.follows_moved = true;
-  const Topology topology = call.server.topology();
+  const Topology topology = detail::topology_for(call);
   const ClusterStatus status = call.server.cluster_status();
   resp::Writer reply = call.reply();
   reply.array(topology.shards.size());

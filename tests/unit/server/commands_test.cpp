@@ -587,7 +587,7 @@ TEST_CASE("without a leader that can be named, CLUSTER SLOTS guesses none", "[co
   CHECK_THAT(client.reply("CLUSTER NODES").text, !ContainsSubstring("master"));
 }
 
-TEST_CASE("with many shards, CLUSTER SLOTS names this node for an unknown leader", "[commands]") {
+TEST_CASE("with many shards, this node stands in for an unknown leader", "[commands]") {
   Client client;
   client.server.shown.shards[0].slots = {{0, 99}};
   client.server.shown.shards.push_back({{{100, 16383}}, {}, false, {NodeId{2}}});
@@ -595,6 +595,12 @@ TEST_CASE("with many shards, CLUSTER SLOTS names this node for an unknown leader
   REQUIRE(slots.elements.size() == 2);
   const resp::Value& master = slots.elements[1].elements.at(2);
   CHECK(master.elements.at(2).text == cluster_node_name(client.server.shown.self));
+  CHECK_THAT(client.reply("CLUSTER NODES").text,
+             ContainsSubstring("myself,master - 0 0 7 connected 100-16383\n"));
+  const resp::Value shard = client.reply("CLUSTER SHARDS").elements.at(1);
+  CHECK(shard.elements.at(3).elements.at(0).elements.at(1).text == kNode1);
+  CHECK_THAT(client.ask("CLUSTER INFO"), ContainsSubstring("cluster_slots_ok:100\r\n") &&
+                                             ContainsSubstring("cluster_slots_fail:16284\r\n"));
 }
 
 TEST_CASE("a lost leader stays listed, but calls itself a replica", "[commands]") {
