@@ -124,13 +124,17 @@ class CommandTimer {
 class Request;
 class Requests;
 
+[[nodiscard]] constexpr bool leaves_outcome_open(Refusal refusal) {
+  return refusal == Refusal::kUnknown || refusal == Refusal::kTimeout;
+}
+
 // Takes the reply of a request that is a part of another one (server/spread_request.hpp).
 class RequestPart {
  public:
   [[nodiscard]] virtual Request& whole() const = 0;
   // See Requests::is_alone.
   [[nodiscard]] virtual bool is_alone() const = 0;
-  virtual void done(std::string reply) = 0;
+  virtual void done(std::string reply, std::optional<Refusal> refusal) = 0;
 
  protected:
   ~RequestPart() = default;
@@ -176,6 +180,7 @@ class Request : public Waiter, public QueuedReply {
   Route route;
   RequestPart* part = nullptr;  // null: the client gets the reply
   bool is_repeated_write = false;
+  std::optional<Refusal> refused;     // if that is what the reply says
   WriteMark mark;                     // of a log entry
   int repeats = 0;                    // after the leader has changed
   int waits_for_time = 0;             // how often a read has waited for a key to expire
@@ -541,11 +546,12 @@ inline void Request::refuse(Refusal refusal) {
   ConnectionHost& host = requests.host;
   Session& session = requests.session;
   writer().error(requests.refusal_text(route, refusal));
-  const bool is_unknown = refusal == Refusal::kUnknown || refusal == Refusal::kTimeout;
+  refused = refusal;
   // A client that can't be redirected connects to another node when its connection has ended.
   const bool must_move =
       refusal == Refusal::kNotLeader && host.control().is_shutting_down && requests.forwards(route);
-  const bool ends_connection = (is_unknown || must_move) && session.ends_when_unknown;
+  const bool ends_connection =
+      (leaves_outcome_open(refusal) || must_move) && session.ends_when_unknown;
   // As if the connection had broken before the reply. Earlier replies are still sent.
   if (ends_connection) ends_output = session.close_after_reply = true;
   Requests& all = requests;
@@ -586,8 +592,9 @@ inline void Requests::finish(Request& request) {
     // The whole request is before it in the queue, so it is not deleted here.
     part->whole().ends_output = part->whole().ends_output || request.ends_output;
     std::string reply = std::exchange(request.reply, {});
+    const std::optional<Refusal> refusal = request.refused;
     replies.complete(request);
-    return part->done(std::move(reply));
+    return part->done(std::move(reply), refusal);
   }
   replies.complete(request);
   host.wants_attention(session.id);

@@ -22,6 +22,7 @@
 #include <functional>
 #include <iterator>
 #include <map>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -58,12 +59,16 @@ class SpreadRequest final : public Request {
     Part(SpreadRequest& of, GroupId its_group) : request(of), group(its_group) {}
     [[nodiscard]] Request& whole() const override { return request; }
     [[nodiscard]] bool is_alone() const override { return request.is_alone(); }
-    void done(std::string its_reply) override { request.part_done(*this, std::move(its_reply)); }
+    void done(std::string its_reply, std::optional<Refusal> its_refusal) override {
+      refusal = its_refusal;
+      request.part_done(*this, std::move(its_reply));
+    }
 
     SpreadRequest& request;
     GroupId group;
     std::vector<std::size_t> positions;  // of its keys among the arguments; empty: it is a copy
     std::string reply;
+    std::optional<Refusal> refusal;
   };
   using Replies = std::vector<resp::Value>;  // of the parts, in their order
 
@@ -240,15 +245,16 @@ inline void SpreadRequest::allow_missing_library(Replies& replies) const {
 }
 
 // Empty: all parts have succeeded. Most errors promise that nothing was done, so one that leaves the
-// outcome open comes first.
+// outcome open comes first. Other refusals come next, because a client may repeat the request.
 inline std::string SpreadRequest::error_of(const Replies& replies) const {
   constexpr std::size_t kMostNamed = 12;
   const auto is_error = [](const resp::Value& reply) { return reply.kind == resp::Kind::kError; };
-  auto first = std::ranges::find_if(replies, [&](const resp::Value& reply) {
-    return is_error(reply) &&
-           (reply.text == "ERR timeout" || reply.text.starts_with("ERR outcome unknown"));
-  });
-  if (first == replies.end()) first = std::ranges::find_if(replies, is_error);
+  const auto urgency = [](const Part& part) {
+    return part.refusal ? 1 + static_cast<int>(leaves_outcome_open(*part.refusal)) : 0;
+  };
+  const auto worst = std::ranges::max_element(parts_, {}, urgency);
+  const auto first = worst->refusal ? replies.begin() + (worst - parts_.begin())
+                                    : std::ranges::find_if(replies, is_error);
   if (first == replies.end()) return {};
   if (!command->is_write() || std::ranges::all_of(replies, is_error)) return first->text;
   std::vector<std::string> failed;

@@ -406,12 +406,14 @@ TEST_CASE("if a part of MSET fails, the error names its keys", "[connection]") {
         "One part has answered: REFUSED 0 5\r\n");
 }
 
-TEST_CASE("if all parts of MSET fail, the error does not speak of a success", "[connection]") {
+TEST_CASE("if all parts of MSET fail, the error is one that leaves the outcome open",
+          "[connection]") {
   Client client(ShardLayout(2));
   client.db.forwards_what_is_not_redirected = true;
   client.send("MSET foo 1 {user1000}a 2\r\n");
-  client.db.fail_next(Refusal::kTimeout);
-  client.db.fail_next(Refusal::kLogFull);
+  const bool is_first = GENERATE(true, false);
+  client.db.fail_next(is_first ? Refusal::kTimeout : Refusal::kLogFull);
+  client.db.fail_next(is_first ? Refusal::kLogFull : Refusal::kTimeout);
   CHECK(client.got() == "-REFUSED 0 5\r\n");
 }
 
