@@ -312,8 +312,7 @@ TEST_CASE("leave, promote and transfer-leader refuse unsuitable nodes, and say w
     check_refused(cluster.admin(at, {"promote", "9"}),
                   "node 9 is not a learner: it must join first");
     check_refused(cluster.admin(at, {"leave", "9"}), "node 9 is not a member");
-    check_refused(cluster.admin(at, {"transfer-leader", "9"}),
-                  "node 9 is not a voter, so it can't lead");
+    check_refused(cluster.admin(at, {"transfer-leader", "9"}), "node 9 is not a member");
   }
   CHECK(cluster.admin(1, {"leave"}).status == ExitStatus{2, 0});
   CHECK(cluster.admin(1, {"leave", "two"}).status == ExitStatus{2, 0});

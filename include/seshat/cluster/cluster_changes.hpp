@@ -173,8 +173,9 @@ class ClusterChanges {
   [[nodiscard]] std::optional<std::string> why_not_promote(NodeId node, bool force) const;
   [[nodiscard]] std::optional<std::string> why_not_lead(NodeId node) const {
     const std::string who = "node " + std::to_string(node.value);
-    if (membership_.state(node) != MemberState::kActive)
-      return who + " is not a voter, so it can't lead";
+    const auto state = membership_.state(node);
+    if (!state) return who + " is not a member";
+    if (state != MemberState::kActive) return who + " is not a voter, so it can't lead";
     if (node == membership_.self().node_id || other_nodes_.is_connected(node)) return std::nullopt;
     return who + " can't be reached from node " + std::to_string(membership_.self().node_id.value);
   }

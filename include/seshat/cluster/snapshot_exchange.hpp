@@ -504,8 +504,9 @@ inline void SnapshotExchange::remove_unused() {
 inline void SnapshotExchange::take_all(const std::function<void(CallReply)>& done) {
   struct Taken {
     std::size_t left;
-    std::string text;
-    bool failed = false;
+    std::uint64_t rows = 0;
+    std::uint64_t size_bytes = 0;
+    std::string problem = {};  // the first one
   };
   std::map<GroupId, Replica*> filled = replicas_;
   std::erase_if(filled, [](const auto& group) {
@@ -514,20 +515,21 @@ inline void SnapshotExchange::take_all(const std::function<void(CallReply)>& don
   });
   if (filled.empty())
     return done({CallStatus::kRefused, "this node has not applied any entry yet"});
-  const auto taken = std::make_shared<Taken>(Taken{filled.size(), {}});
+  const auto taken = std::make_shared<Taken>(Taken{filled.size()});
   for (const auto& [group, replica] : filled) {
     build(group, [this, taken, done, group = group](const Result<SnapshotMetadata>& snapshot) {
-      if (snapshot) to_keep_[group] = snapshot->snapshot.last_included_index;
-      std::string& text = taken->text;
-      if (!text.empty()) text += "; ";
-      text += "group " + std::to_string(group.value) + ": ";
-      taken->failed = taken->failed || !snapshot;
-      text += snapshot ? "entry " + std::to_string(snapshot->snapshot.last_included_index.value) +
-                             ", " + std::to_string(snapshot->row_count) + " rows, " +
-                             std::to_string(snapshot->size_bytes) + " bytes"
-                       : snapshot.error().text;
+      if (snapshot) {
+        to_keep_[group] = snapshot->snapshot.last_included_index;
+        taken->rows += snapshot->row_count;
+        taken->size_bytes += snapshot->size_bytes;
+      } else if (taken->problem.empty()) {
+        taken->problem = "group " + std::to_string(group.value) + ": " + snapshot.error().text;
+      }
       if (--taken->left > 0) return;
-      done({taken->failed ? CallStatus::kRefused : CallStatus::kAccepted, text});
+      if (!taken->problem.empty()) return done({CallStatus::kRefused, taken->problem});
+      done({CallStatus::kAccepted,
+            "a snapshot of every group was built: " + std::to_string(taken->rows) + " rows, " +
+                std::to_string(taken->size_bytes) + " bytes"});
     });
   }
 }
