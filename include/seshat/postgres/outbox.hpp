@@ -106,9 +106,9 @@ class Outbox {
   Outbox(const Outbox&) = delete;
   Outbox& operator=(const Outbox&) = delete;
 
-  // A transaction in the database with this oid has called at_commit. The result is ready when the
-  // outbox has connected to that database, or has stopped. Any thread.
-  [[nodiscard]] std::shared_future<void> announce(const std::string& oid) {
+  // A transaction in the database with this oid has called at_commit. The result says whether the
+  // outbox has connected to that database. Any thread.
+  [[nodiscard]] std::shared_future<bool> announce(const std::string& oid) {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = clock_.now_ms();
     Announced& announced = announced_[oid];
@@ -143,9 +143,14 @@ class Outbox {
   using Errors = std::map<std::uint64_t, std::string>;
   enum class Round : std::uint8_t { kWorked, kWaiting, kDone };
   struct Announced {
+    ~Announced() { settle(false); }
+    void settle(bool is_connected) {
+      if (connecting) connecting->set_value(is_connected);
+      connecting.reset();
+    }
     std::uint64_t at_ms = 0;
-    std::optional<std::promise<void>> connecting{std::in_place};
-    std::shared_future<void> connected = connecting->get_future();
+    std::optional<std::promise<bool>> connecting{std::in_place};
+    std::shared_future<bool> connected = connecting->get_future();
   };
   // A connection that has failed stays until it is replaced, so that nobody drops its database.
   struct Link {
@@ -161,7 +166,7 @@ class Outbox {
   // Returns false if the outbox is stopping.
   [[nodiscard]] bool use(const std::string& oid, const Connection& connection) {
     const std::lock_guard lock(mutex_);
-    if (auto connecting = std::exchange(announced_[oid].connecting, {})) connecting->set_value();
+    announced_[oid].settle(true);
     in_use_ = connection.shared_socket();
     return !is_stopping_;
   }

@@ -56,12 +56,14 @@ namespace seshat::sql_server {
 
 class KeyQueries {
  public:
+  // Gets the oid of AT_COMMIT. Returns whether the outbox of that database is watched.
+  using Announce = std::function<bool(const std::string&)>;
+
   struct Environment {
     sql::Keys& keys;
     std::size_t max_query_bytes;
     const std::atomic<bool>& is_ended;
-    // For the functions of postgres/schema.hpp: gets the oid of AT_COMMIT. Null: a person asks.
-    std::function<void(const std::string&)> announce;
+    Announce announce;  // for the functions of postgres/schema.hpp; null: a person asks
   };
 
   explicit KeyQueries(Environment environment) : environment_(std::move(environment)) {}
@@ -119,7 +121,12 @@ class KeyQueries {
     if (is_read) return run(std::move(command), false);
     const Result<sql::Keys::Place> place = environment_.keys.check(command);
     if (!place) return refusal(place.error().text);
-    environment_.announce(std::string(words[1]));
+    if (!environment_.announce(std::string(words[1]))) {
+      return pgwire::error(
+          "ERROR", "57P03",
+          "at_commit can't connect to this database; nothing was done. The database "
+          "must allow connections; if it does, see the node's log and try again");
+    }
     resp::Value keys{.kind = resp::Kind::kArray};
     for (const std::string& key : place->keys)
       keys.elements.push_back({.kind = resp::Kind::kBulkString, .text = key});

@@ -116,12 +116,13 @@ class Service final : public SqlServer, private sql::Group::Listener {
   void log_changes(const sql::Report& report, const Situation& now);
 
   // It waits for the outbox's connection, so that DROP DATABASE can't discard the command.
-  void announce(const std::string& oid) {
+  [[nodiscard]] bool announce(const std::string& oid) {
     std::unique_lock lock(outbox_mutex_);
-    if (!outbox_) return;
-    const std::shared_future<void> connected = outbox_->announce(oid);
+    if (!outbox_) return false;
+    const std::shared_future<bool> connected = outbox_->announce(oid);
     lock.unlock();
-    connected.wait_for(std::chrono::seconds(5));
+    return connected.wait_for(std::chrono::seconds(10)) == std::future_status::ready &&
+           connected.get();
   }
 
   const Environment environment_;
@@ -144,7 +145,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
                                            gate_,
                                            environment_.keys,
                                            clock_,
-                                           [this](const std::string& oid) { announce(oid); },
+                                           [this](const std::string& oid) { return announce(oid); },
 
                                            has_users_in_};
   Sessions sessions_{for_sessions_, environment_.tls};

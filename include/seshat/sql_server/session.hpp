@@ -70,7 +70,7 @@ class Session {
     Gate& gate;
     sql::Keys& keys;
     const Clock& clock;
-    std::function<void(const std::string&)> announce;  // see KeyQueries
+    KeyQueries::Announce announce;
 
     std::atomic<std::uint64_t>& has_users_in;  // a term in which some user had a password
   };
@@ -130,7 +130,7 @@ class Session {
             "the primary has changed or can't be reached: connect again. A COMMIT that was "
             "under way may have succeeded"};
   }
-  [[nodiscard]] KeyQueries key_queries(std::function<void(const std::string&)> announce) const {
+  [[nodiscard]] KeyQueries key_queries(KeyQueries::Announce announce) const {
     const std::size_t max_bytes = 3 * environment_.config.limits.max_request_size_bytes;
     return KeyQueries({environment_.keys, max_bytes, is_ended_, std::move(announce)});
   }
