@@ -100,6 +100,7 @@ TEST_CASE("only clients that have asked for the topology are redirected", "[forw
 // a Redis server had died.
 TEST_CASE("clients of other nodes wait for the next leader when theirs is killed") {
   Cluster cluster(for_applications());
+  REQUIRE(cluster.settled());
   const int leader = cluster.leader();
   std::atomic<bool> stopping{false};
   std::atomic<int> refused{0};

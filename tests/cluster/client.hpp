@@ -129,6 +129,8 @@ class ClusterClient {
   [[nodiscard]] std::string ask(const Args&... args) {
     return ask(Arguments{std::string(args)...});
   }
+  // Whether the last try_once() has ended without a reply.
+  [[nodiscard]] bool was_unanswered() const { return was_unanswered_; }
   // The port of the current node.
   [[nodiscard]] Port port() const { return ports_[at_]; }
   // Can be called from another thread: a waiting call then throws ConnectionError.
@@ -141,6 +143,7 @@ class ClusterClient {
   std::vector<Port> ports_;
   Milliseconds timeout_;
   std::size_t at_ = 0;
+  bool was_unanswered_ = false;
   std::unique_ptr<Client> client_;
   std::atomic<bool> cancelled_{false};
 };
@@ -376,6 +379,7 @@ inline std::optional<std::string> ClusterClient::try_once(const Arguments& argum
       throw ConnectionError("no node took " + arguments.at(0) + " in time");
     }
     Attempt made = attempt(arguments, std::min(left, kNodeTimeout));
+    was_unanswered_ = made.outcome == Attempt::Outcome::kUnknown && made.reply.empty();
     if (made.outcome == Attempt::Outcome::kAnswered) return std::move(made.reply);
     if (made.outcome == Attempt::Outcome::kUnknown) return std::nullopt;
   }

@@ -8,6 +8,7 @@ namespace seshat::tests::databases_test {
 
 TEST_CASE("databases survive restarts and failovers, also after FLUSHDB and SWAPDB") {
   Cluster cluster;
+  REQUIRE(cluster.settled());
   const int leader = cluster.leader();
   {
     auto client = cluster.client(leader);

@@ -101,10 +101,14 @@ TEST_CASE("seshat top shows nodes, the busiest commands, and the largest keys of
   REQUIRE(client.ask("SELECT", "3") == "+OK");
   REQUIRE(client.ask("RPUSH", "large", std::string(5000, 'v')) == ":1");
   const int follower = cluster.others(leader).front();
-  Finished finished = cluster.admin(follower, {"top"});
+  Finished finished;
+  const bool shows_leader = eventually(20s, [&] {  // the follower hears of roles once a second
+    finished = cluster.admin(follower, {"top"});
+    return finished.output.find(cluster.client_addr(leader) + "  leader") != std::string::npos;
+  });
   INFO(finished);
+  CHECK(shows_leader);
   CHECK(finished.done());
-  CHECK_THAT(finished.output, ContainsSubstring(cluster.client_addr(leader) + "  leader"));
   CHECK_THAT(finished.output, ContainsSubstring("no commands"));  // its own do not count
   CHECK_THAT(finished.output, ContainsSubstring("SIZE\nlarge         3  list    "));
   CHECK_THAT(finished.output, ContainsSubstring("kB\nsmall         0  string"));

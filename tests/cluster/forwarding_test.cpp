@@ -20,10 +20,12 @@ bool is_refusal(const std::string& reply) {
          reply.starts_with("-NOQUORUM");
 }
 
-std::optional<Client> connected(Cluster& cluster, int node) {
+// Any thread may call it, also while the node is restarted.
+std::optional<Client> connected(const Cluster& cluster, int node) {
   try {
-    return cluster.client(node);
-  } catch (const std::exception&) {
+    return Client(cluster.port(node));
+  } catch (const ConnectionError&) {
+    std::this_thread::sleep_for(5ms);
     return std::nullopt;
   }
 }
@@ -95,6 +97,7 @@ TEST_CASE("a forwarded pipeline is executed in order, and its reads see its earl
 
 TEST_CASE("forwarded commands are executed at most once while leaders are killed") {
   Cluster cluster(forwarding());
+  REQUIRE(cluster.settled());
   std::atomic<bool> stopping{false};
   std::atomic<int> acknowledged{0};
   std::atomic<int> unknown{0};
@@ -140,6 +143,7 @@ TEST_CASE("a command that is forwarded to a paused leader times out", "[waits]")
   options.settings["raft.election_timeout_min_ms"] = "3000";
   options.settings["raft.election_timeout_max_ms"] = "4000";
   Cluster cluster(options);
+  REQUIRE(cluster.settled());
   const int leader = cluster.leader();
   Client client = cluster.client(cluster.others(leader).front());
   REQUIRE(ask_until_served(client, {"SET", "k", "1"}) == "+OK");

@@ -21,11 +21,13 @@ struct Copied {
     cluster.kill(node);
     copy_directory(cluster.data_dir(node), cluster.dir() / "copy");
     cluster.start(node);
+    REQUIRE(cluster.caught_up());
   }
   void write(int count, const std::string& value) {
     ClusterClient client = cluster.cluster_client();
     for (int i = 0; i < count; ++i) {
       REQUIRE(client.ask("SET", "k" + std::to_string(i), value) == "+OK");
+      if (i % 100 == 99) REQUIRE(cluster.caught_up());  // so that no node needs a snapshot
     }
     REQUIRE(cluster.caught_up());
   }
@@ -90,7 +92,9 @@ TEST_CASE("a node that is set back has no vote until it has caught up, also afte
   };
   cluster.kill(third);
   CHECK(says(copied.leader, "/ready", missing));
-  cluster.kill({copied.leader, node});
+  cluster.kill(copied.leader);
+  cluster.process(node).terminate();  // its log line does not say that the disk has the mark yet
+  REQUIRE(cluster.process(node).wait(20s) == ExitStatus{0, 0});
   cluster.start(third);
   cluster.start(node);
   CHECK(says(third, "/health", missing));

@@ -86,6 +86,7 @@ TEST_CASE("for applications, PUBSUB counts the subscribers of all nodes") {
 
 TEST_CASE("the messages of one publisher arrive in order, and elections do not end subscriptions") {
   Cluster cluster;
+  REQUIRE(cluster.settled());
   const int leader = cluster.leader();
   const std::vector<int> followers = cluster.others(leader);
   Client subscriber = cluster.client(followers.at(0));
@@ -192,6 +193,7 @@ TEST_CASE("messages of scripts, transactions and PUBLISH arrive in the order of 
 
 TEST_CASE("clients of Redis Sentinel hear of a new leader on every node") {
   Cluster cluster;
+  REQUIRE(cluster.settled());
   const int leader = cluster.leader();
   std::vector<Client> subscribers;
   for (const int node : cluster.others(leader)) {

@@ -127,6 +127,7 @@ TEST_CASE("clients wait on followers while the leader ends, and then get one ele
 
 TEST_CASE("clients that wait on a former leader take nothing, and are redirected") {
   Cluster cluster;
+  REQUIRE(cluster.settled());
   const int leader = cluster.leader();
   const auto clients = waiting_clients(cluster, leader, 2);
   cluster.pause(leader);
@@ -142,6 +143,7 @@ TEST_CASE("clients that wait on a former leader take nothing, and are redirected
 
 TEST_CASE("workers receive each element once while leaders are killed") {
   Cluster cluster;
+  REQUIRE(cluster.settled());
   Ledger ledger;
   constexpr int kWorkers = 4;
   constexpr int kElements = 600;

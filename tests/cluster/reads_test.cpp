@@ -133,6 +133,7 @@ TEST_CASE("reads without leases see all acknowledged writes while leaders are pa
 
 TEST_CASE("a leader that was paused for longer than its lease returns no old values") {
   Cluster cluster;
+  REQUIRE(cluster.settled());
   int refused = 0;
   int answered = 0;
   for (int round = 0; round < 3; ++round) {

@@ -9,6 +9,14 @@ const std::vector<std::string> kNone;
 // Runs a test without and with I/O threads.
 std::string threads() { return GENERATE("1", "3"); }
 
+// A slow client may send a request after the node has stopped reading. It must have had no effect.
+void check_outcomes_are_known(Cluster& cluster, const Writers& writers) {
+  const std::vector<std::string> too_late = writers.unanswered();
+  CHECK(writers.unknown_count() == too_late.size());
+  ClusterClient client = cluster.cluster_client();
+  for (const std::string& key : too_late) CHECK(client.ask("GET", key) == "(nil)");
+}
+
 TEST_CASE("SIGTERM to the leader under load: exit code 0, a new leader, no unknown outcome",
           "[alone]") {
   Cluster cluster({.settings = {{"node.threads", threads()}}});
@@ -28,7 +36,7 @@ TEST_CASE("SIGTERM to the leader under load: exit code 0, a new leader, no unkno
   // Without a transfer of leadership, an election would take at least 500 ms.
   CHECK(led < 1s);
   writers.stop();
-  CHECK(writers.unknown_count() == 0);
+  check_outcomes_are_known(cluster, writers);
   CHECK(writers.unexpected_replies() == kNone);
   CHECK(lost(cluster, writers.acknowledged()) == kNone);
 }
@@ -47,7 +55,7 @@ TEST_CASE("SIGTERM to a follower causes no error and no election") {
   writers.stop();
   CHECK(cluster.leader() == leader);
   CHECK(cluster.figure(leader, "raft", "raft_group_1_term") == term);
-  CHECK(writers.unknown_count() == 0);
+  check_outcomes_are_known(cluster, writers);
   CHECK(writers.unexpected_replies() == kNone);
 }
 

@@ -47,9 +47,11 @@ TEST_CASE("node.threads = 3 starts two I/O threads, and 1 starts none") {
   Cluster cluster(one_node(threads));
   REQUIRE(cluster.cluster_client().ask("PING") == "+PONG");
   CHECK(cluster.figure(1, "server", "io_threads_active") == (threads > 1 ? 1U : 0U));
-  const std::multiset<std::string> names = thread_names(cluster.process(1));
-  for (int loop = 1; loop <= 3; ++loop) {
-    CHECK(names.count("seshat-io-" + std::to_string(loop)) == (loop < threads ? 1U : 0U));
+  for (int loop = 1; loop <= 3; ++loop) {  // a thread names itself when it begins to run
+    const std::string name = "seshat-io-" + std::to_string(loop);
+    const std::size_t expected = loop < threads ? 1 : 0;
+    CHECK(
+        eventually(10s, [&] { return thread_names(cluster.process(1)).count(name) == expected; }));
   }
 }
 

@@ -100,6 +100,7 @@ TEST_CASE("no client keeps an old value, whichever nodes read and write", "[trac
 
 TEST_CASE("no client keeps an old value when the leader is killed", "[tracking]") {
   Cluster cluster({.settings = {{"client.on_follower", "\"auto\""}}});
+  REQUIRE(cluster.settled());
   const int leader = cluster.leader();
   std::vector<CachingClient> readers;
   std::vector<Client> writers;
@@ -127,12 +128,12 @@ TEST_CASE("clients of a node that is cut off forget everything", "[tracking]") {
   const int alone = GENERATE(0, 1) == 0 ? leader : followers[0];
   CachingClient reader(cluster.client(alone));
   REQUIRE(cluster.client(leader).ask("SET", "k1", "v") == "+OK");
-  REQUIRE(eventually(10s, [&] { return reader.get("k1") == "v"; }));
+  const auto caches = [&] { return reader.get("k1") == "v" && !reader.is_empty(); };
+  REQUIRE(eventually(10s, caches));
   for (const int node : cluster.others(alone)) cluster.pause(node);
   CHECK(eventually(15s, [&] { return reader.is_empty(); }));
   for (const int node : cluster.others(alone)) cluster.resume(node);
-  REQUIRE(eventually(15s, [&] { return reader.get("k1") == "v"; }));
-  CHECK_FALSE(reader.is_empty());
+  CHECK(eventually(15s, caches));
 }
 
 // The others compact their logs while this node is paused, so that it needs a snapshot.

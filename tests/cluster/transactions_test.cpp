@@ -63,6 +63,7 @@ bool transfer(LeaderClient& leader, int from, int to) {
 
 TEST_CASE("transfers under WATCH keep the sum of all accounts while leaders are killed") {
   Cluster cluster;
+  REQUIRE(cluster.settled());
   {
     ClusterClient client = cluster.cluster_client();
     for (int i = 0; i < kAccounts; ++i) {
@@ -100,6 +101,7 @@ TEST_CASE("transfers under WATCH keep the sum of all accounts while leaders are 
 
 TEST_CASE("every acknowledged increment counts exactly once while leaders are killed") {
   Cluster cluster;
+  REQUIRE(cluster.settled());
   std::atomic<bool> stopping{false};
   std::atomic<int> acknowledged{0};
   std::atomic<int> unknown{0};
@@ -138,6 +140,7 @@ TEST_CASE("expired keys stay expired under the next leader, even if its clock is
     const Clocks clocks(cluster);
     for (const int node : cluster.nodes()) cluster.set_variables(node, clocks.variables(node));
     cluster.start_all();
+    REQUIRE(cluster.settled());
     ClusterClient client = cluster.cluster_client();
     REQUIRE(client.ask("SET", "short", "1", "PX", "300") == "+OK");
     REQUIRE(client.ask("SET", "long", "1", "EX", "1000") == "+OK");
@@ -159,6 +162,7 @@ TEST_CASE("expired keys stay expired under the next leader, even if its clock is
 
 TEST_CASE("SCAN returns every key exactly once across a change of leaders") {
   Cluster cluster;
+  REQUIRE(cluster.settled());
   ClusterClient client = cluster.cluster_client();
   constexpr int kKeys = 300;
   for (int i = 0; i < kKeys; ++i) {

@@ -79,6 +79,19 @@ export class RealCluster {
     });
   }
 
+  // Waits until every node knows that each shard has its preferred leader.
+  async untilBalanced() {
+    const isBalanced = id => {
+      const words = ["shards", "--json", "--addr", `127.0.0.1:${this.port + id - 1}`];
+      const shards = JSON.parse(execFileSync(root + "seshat", words));
+      return shards.every(shard => shard.leader && shard.leader === shard["preferred-leader"]);
+    };
+    for (const end = Date.now() + 60_000; ![...this.pids.keys()].every(isBalanced); ) {
+      if (Date.now() > end) throw new Error("the shards do not get their preferred leaders");
+      await new Promise(resolve => setTimeout(resolve, 50));
+    }
+  }
+
   // The page of a node; 0: that of the script, which has buttons.
   url(id) {
     return `http://127.0.0.1:${this.port + 6 + id}/`;

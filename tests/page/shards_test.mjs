@@ -14,6 +14,7 @@ describe("the page of a cluster with many shards", { skip: whatIsMissing() }, ()
   before(async () => {
     mkdirSync(folder, { recursive: true });
     cluster = await RealCluster.start({ writes: false, shards: 12 });
+    await cluster.untilBalanced();
     browser = await Browser.start(findChromium());
     await browser.look({ width: 1280, height: 800 });
     await browser.open(cluster.url(0));

@@ -138,6 +138,12 @@ def check_drop_database(node):
     dropper.join()
     same(node.sql("SELECT FROM pg_database WHERE datname = 'short'"), [])
     same(node.redis("GET", "short"), b"yes")
+    node.sql("CREATE DATABASE closed")
+    with contextlib.closing(node.connect(dbname="closed")) as last:
+        node.sql("ALTER DATABASE closed ALLOW_CONNECTIONS false")
+        with contextlib.suppress(psycopg2.errors.CannotConnectNow):
+            last.cursor().execute("SELECT seshat.at_commit('SET', 'closed', 'yes')")
+            raise AssertionError("at_commit has taken a command that the node can't reach")
 
 
 def check_bad_clients(node):
@@ -165,6 +171,7 @@ def failover():
         first = cluster.await_healthy()
         for node in cluster.nodes:
             node.sql("CREATE TABLE IF NOT EXISTS t (a int)", f"INSERT INTO t VALUES ({node.id})")
+        same(cluster.await_equal("SELECT sum(a) FROM t"), [(6,)])
         second = cluster.replicas()[0]
         contains(second.seshat("sql", "log").stdout, "rmgr: ")
         same(len(second.sql("SELECT repeat('x', 5000000)")[0][0]), 5000000)
@@ -206,6 +213,8 @@ def check_early_commit(connection, followers):
     cursor.execute("SET client_min_messages = error; SET statement_timeout = 30")
     for node in followers:
         node.process.send_signal(signal.SIGSTOP)
+    for node in followers:
+        os.waitpid(node.process.pid, os.WUNTRACED)
     caller = threading.Thread(target=lambda: call(cursor, answered))
     caller.start()
     was_answered = answered.wait(0.2)
