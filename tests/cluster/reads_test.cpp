@@ -163,19 +163,21 @@ TEST_CASE("a leader that was paused for longer than its lease returns no old val
 // Both keys of a pair are always written together, so a read of both must return equal values.
 TEST_CASE("MGET sees all keys at one moment, on every node") {
   Cluster cluster({.settings = {{"storage.row_cache_mb", "0"}, {"storage.block_cache_mb", "1"}}});
-  const int leader = cluster.leader();
   constexpr int kPairs = 8'000;
   constexpr int kAtOnce = 64;
   const std::string large(2'000, 'x');
   const auto names = [&](int pair) {
     return std::pair("a" + std::to_string(pair), "b" + std::to_string(pair));
   };
-  Client writer = cluster.client(leader);
-  std::vector<Arguments> all_pairs;
-  for (int pair = 0; pair < kPairs; ++pair) {
-    all_pairs.push_back({"MSET", names(pair).first, large, names(pair).second, large});
+  // So much data can stall a disk, and then another node leads.
+  ClusterClient filler = cluster.cluster_client();
+  for (int pair = 0; pair < kPairs;) {
+    Arguments some = {"MSET"};
+    for (const int end = pair + kAtOnce; pair < end; ++pair) {
+      some.insert(some.end(), {names(pair).first, large, names(pair).second, large});
+    }
+    REQUIRE(filler.ask(some) == "+OK");
   }
-  REQUIRE(writer.pipeline(all_pairs) == std::vector<std::string>(kPairs, "+OK"));
   std::atomic<bool> stopping{false};
   std::atomic<int> torn{0};
   std::atomic<int> reads{0};
@@ -183,15 +185,15 @@ TEST_CASE("MGET sees all keys at one moment, on every node") {
   std::vector<std::thread> threads;
   for (int number = 0; number < 2; ++number) {
     threads.emplace_back([&, number] {
-      Client client = cluster.client(leader);
+      ClusterClient client = cluster.cluster_client();
       for (int i = number; !stopping; i += 2) {
-        std::vector<Arguments> requests;
+        Arguments request = {"MSET"};
         for (int j = 0; j < 16; ++j) {
           const auto [a, b] = names((i * 1237 + j * 125) % kPairs);
           const std::string value = large + std::to_string(i);
-          requests.push_back({"MSET", a, value, b, value});
+          request.insert(request.end(), {a, value, b, value});
         }
-        writes += static_cast<int>(client.pipeline(requests).size());
+        if (client.ask(request) == "+OK") writes += 16;
       }
     });
   }
@@ -216,8 +218,8 @@ TEST_CASE("MGET sees all keys at one moment, on every node") {
   CHECK(eventually(60s, [&] { return reads > 3'000 && writes > 10'000; }));
   stopping = true;
   for (std::thread& thread : threads) thread.join();
-  report(reads.load(), " reads of 64 pairs during ", writes.load(), " writes of one, ", torn.load(),
-         " inconsistent");
+  report(reads.load(), " reads of 64 pairs during ", writes.load(), " writes of a pair, ",
+         torn.load(), " inconsistent");
   CHECK(torn == 0);
 }
 
