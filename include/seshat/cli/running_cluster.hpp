@@ -33,6 +33,7 @@
 #include "seshat/cli/client.hpp"
 #include "seshat/cli/subcommands.hpp"
 #include "seshat/config.hpp"
+#include "seshat/format/databases.hpp"
 #include "seshat/resp.hpp"
 
 namespace seshat::cli {
