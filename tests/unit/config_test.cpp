@@ -88,6 +88,17 @@ std::string read_example(const std::string& name = "seshat.toml.example") {
   return {std::istreambuf_iterator<char>(stream), {}};
 }
 
+// seshat.toml.example without the "#" before its defaults, as earlier packages installed it.
+std::string example_with_defaults_set() {
+  std::istringstream lines(read_example());
+  std::string text;
+  for (std::string line; std::getline(lines, line);) {
+    const bool is_default = line.size() > 1 && line[0] == '#' && line[1] != ' ';
+    text += line.substr(is_default ? 1 : 0) + "\n";
+  }
+  return text;
+}
+
 std::string as_text(const Value& value) {
   const auto* text = std::get_if<std::string>(&value);
   return text != nullptr ? *text : seshat::config::show(value);
@@ -922,6 +933,37 @@ TEST_CASE("the profile for applications changes what no other setting does") {
   CHECK(refusal_of_flags({"--applications=yes"}) == "--applications: takes no value\n");
 }
 
+TEST_CASE("a setting that cancels the profile gets a warning with its place and the remedy") {
+  const std::string file = "[limits]\nmax_key_size_bytes = 512\n[storage]\nmemory_mb = 256\n";
+  const Environment variable = {{"SESHAT_CLIENT_ON_FOLLOWER", "redirect"}};
+  CHECK(
+      lines_of(load(file, {"--applications"}, variable).warnings) ==
+      "SESHAT_CLIENT_ON_FOLLOWER: client.on_follower = \"redirect\": cancels node.profile = "
+      "\"applications\", which sets \"auto\"; remove this setting to use the value of the profile\n"
+      "seshat.toml:2: limits.max_key_size_bytes = 512: cancels node.profile = \"applications\", "
+      "which sets 8192; remove this setting to use the value of the profile\n");
+  CHECK(lines_of(load(file, {}, variable).warnings).empty());
+}
+
+TEST_CASE("a setting that goes as far as the profile, or further, gets no warning") {
+  CHECK(warnings_of_flags({"--applications", "--storage.memory_mb=256",
+                           "--client.on_follower=forward", "--client.on_unknown_outcome=disconnect",
+                           "--limits.max_key_size_bytes=8192",
+                           "--limits.max_value_size_bytes=20000000"})
+            .empty());
+}
+
+TEST_CASE("a file that spells out all defaults gets a warning for each setting of the profile") {
+  const CommandLine old =
+      load(example_with_defaults_set(), {"--applications", "--storage.memory_mb=256"});
+  CHECK(old.action == Action::kRun);
+  REQUIRE(old.warnings.size() == seshat::config::kApplicationSettings.size());
+  for (std::size_t i = 0; i < old.warnings.size(); ++i) {
+    CHECK(old.warnings[i].key == seshat::config::kApplicationSettings[i].path);
+    CHECK(old.warnings[i].line != 0);
+  }
+}
+
 TEST_CASE("every setting of the profile exists and takes its value") {
   for (const auto& [path, number, choice] : seshat::config::kApplicationSettings) {
     CAPTURE(path);
@@ -1060,8 +1102,18 @@ TEST_CASE("shares that an older configuration sets are lowered where they do not
 
 // ---- seshat.toml.example ---------------------------------------------------------------------
 
-TEST_CASE("seshat.toml.example loads without a word and equals the defaults") {
+TEST_CASE("seshat.toml.example sets nothing, so it cancels neither a profile nor join_addr") {
   const CommandLine example = load(read_example());
+  CHECK(lines_of(example.problems).empty());
+  for (const Key& key : seshat::config::keys()) {
+    CAPTURE(key.path);
+    CHECK_FALSE(example.places.contains(key.path));
+  }
+}
+
+TEST_CASE("the defaults that seshat.toml.example shows load without a word and are the real ones") {
+  const CommandLine example = load(example_with_defaults_set());
+  CHECK(example.places.contains("raft.lease_ms"));
   CHECK(lines_of(example.problems).empty());
   CHECK(lines_of(example.warnings).empty());
   CHECK(example.config == seshat::parse_command_line({}, {}).config);
@@ -1073,7 +1125,7 @@ TEST_CASE("a configuration with every key of release 0.2.0 still loads") {
 }
 
 TEST_CASE("seshat.toml.example has every key in the order of the table, with a comment before it") {
-  std::istringstream lines(read_example());
+  std::istringstream lines(example_with_defaults_set());
   std::string previous;
   const auto keys = seshat::config::keys();
   auto next = keys.begin();
@@ -1091,7 +1143,7 @@ TEST_CASE("seshat.toml.example has every key in the order of the table, with a c
 }
 
 TEST_CASE("seshat.toml.example states the range of every integer") {
-  const std::string example = read_example();
+  const std::string example = example_with_defaults_set();
   for (const Key& key : seshat::config::keys()) {
     if (key.type != KeyType::kInteger) continue;
     const std::string range = std::to_string(key.min) + " to " + std::to_string(key.max);
@@ -1102,7 +1154,7 @@ TEST_CASE("seshat.toml.example states the range of every integer") {
 }
 
 TEST_CASE("what seshat.toml.example has commented out is right too, but for joining") {
-  std::istringstream lines(read_example());
+  std::istringstream lines(example_with_defaults_set());
   std::string uncommented;
   for (std::string line; std::getline(lines, line);) {
     const std::string rest = line.starts_with("# ") ? line.substr(2) : "";

@@ -5,6 +5,7 @@
 //
 //   defaults  <  profile  <  settings that are given explicitly
 //
+// An explicit setting that cancels the profile gets a warning (config/rules.hpp).
 // Errors about a limit name the profile that raises it, because that is what most people need.
 //
 // Threads: any.

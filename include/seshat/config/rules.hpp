@@ -96,6 +96,11 @@ inline bool overlap(const HostPort& a, const HostPort& b) {
 
 namespace detail {
 
+[[nodiscard]] inline Value value_of(const ProfileSetting& setting) {
+  if (setting.choice.empty()) return static_cast<std::int64_t>(setting.number);
+  return std::string(setting.choice);
+}
+
 // Everything in storage.memory_mb except the row cache.
 [[nodiscard]] inline std::uint64_t memory_beside_rows_mb(const Config& config) {
   const MemoryShares shares = memory_shares(config.storage.memory_mb);
@@ -110,6 +115,7 @@ class RuleCheck {
 
   [[nodiscard]] std::vector<BrokenRule> run() {
     for (const Limit& limit : kLimits) check_limit(limit);
+    check_profile();
     check_joining();
     check_ports();
     check_open_port();
@@ -165,6 +171,22 @@ class RuleCheck {
     if (limit.percent != 100) what += "0." + std::to_string(limit.percent) + " of ";
     what += std::string(find_key(limit.right)->name()) + " (" + std::to_string(bound) + " here)";
     error(limit.left, limit.right, std::move(what));
+  }
+
+  // Warns about a setting that cancels the profile: a lower limit, or the default of a choice. The
+  // settings files of earlier packages spell out all defaults, and an upgrade does not change them.
+  void check_profile() {
+    if (config_.node.profile != Config::Profile::kApplications) return;
+    for (const ProfileSetting& setting : kApplicationSettings) {
+      if (!given_.contains(setting.path)) continue;
+      const Key& key = *find_key(setting.path);
+      const bool cancels = setting.choice.empty() ? std::cmp_less(number(key.path), setting.number)
+                                                  : key.get(config_) == key.get(Config{});
+      if (!cancels) continue;
+      warn(key.path, "node.profile",
+           "cancels node.profile = \"applications\", which sets " + show(value_of(setting)) +
+               "; remove this setting to use the value of the profile");
+    }
   }
 
   void check_memory() {
@@ -483,12 +505,10 @@ class RuleCheck {
 inline std::vector<std::string_view> fill_profile(Config& config, const GivenKeys& given) {
   std::vector<std::string_view> changed;
   if (config.node.profile != Config::Profile::kApplications) return changed;
-  for (const auto& [path, number, choice] : kApplicationSettings) {
-    if (given.contains(path)) continue;
-    const Value value =
-        choice.empty() ? Value(static_cast<std::int64_t>(number)) : Value(std::string(choice));
-    find_key(path)->set(config, value);
-    changed.push_back(path);
+  for (const ProfileSetting& setting : kApplicationSettings) {
+    if (given.contains(setting.path)) continue;
+    find_key(setting.path)->set(config, detail::value_of(setting));
+    changed.push_back(setting.path);
   }
   return changed;
 }
