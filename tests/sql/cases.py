@@ -297,7 +297,7 @@ def users_and_tls():
         keys, node = cluster.directory / "keys", cluster.nodes[0]
         subprocess.run([Path(__file__).parents[1] / "clients/certificates.sh", keys], check=True)
         node.settings = {"sql.tls": "required", "client.tls_cert_file": str(keys / "node.crt"), "sql.max_connections": 3,
-                         "client.tls_key_file": str(keys / "node.key"), "client.tls_auth_clients": "no",
+                         "client.tls_key_file": str(keys / "node.key"),
                          "sql.settings": "work_mem = 9MB"}  # fmt: skip
         cluster.write_configs()
         node.start()

@@ -715,6 +715,14 @@ TEST_CASE("a port for TLS needs its files, and a port of its own") {
       StartsWith("--client.tls_cert_file: client.tls_cert_file = \"c\": has no effect without"));
 }
 
+TEST_CASE("TLS for SQL needs no authority, because SQL clients need no certificate") {
+  Arguments flags = {"--sql.enabled=true", "--sql.tls=required", "--client.tls_cert_file=c",
+                     "--client.tls_key_file=k"};
+  CHECK(refusal_of_flags(flags).empty());
+  flags.emplace_back("--client.tls_port=6380");
+  CHECK_THAT(refusal_of_flags(flags), ContainsSubstring("client.tls_ca_file"));
+}
+
 TEST_CASE("clients with TLS are sent to the port for it, and all are where there is no other") {
   const Arguments files = {"--client.tls_port=6380", "--client.tls_cert_file=c",
                            "--client.tls_key_file=k", "--client.tls_auth_clients=no"};

@@ -34,7 +34,8 @@
 namespace seshat {
 
 struct Credentials {
-  std::shared_ptr<const tls::Context> clients;  // null: no TLS for clients
+  std::shared_ptr<const tls::Context> clients;      // null: no TLS for clients
+  std::shared_ptr<const tls::Context> sql_clients;  // the same certificate; clients need none
   std::uint64_t clients_hash = 0;  // changes when `clients` was loaded from other files
   HttpsFiles http;
   PeerSecurity peers;
@@ -64,9 +65,7 @@ class Loader {
       : line_(settings.line), config_(line_.config), credentials_(settings.credentials) {}
 
   void load(const CheckFile& check_acl_file) {
-    if (config_.client.tls_port != 0 || config_.admin.tls || config_.has_sql_tls()) {
-      load_client_tls();
-    }
+    if (config_.has_redis_or_http_tls() || config_.has_sql_tls()) load_client_tls();
     if (config_.has_peer_tls()) load_peer_tls();
     load_secret();
     check_peer_port();
@@ -121,6 +120,7 @@ class Loader {
     const auto verify = static_cast<tls::Verify>(client.tls_auth_clients);
     if (!take(*context, files, verify)) return;
     credentials_.clients = context;
+    if (config_.has_sql_tls()) load_sql_tls(files);
     std::uint64_t& hash = credentials_.clients_hash;
     hash = fnv1a(std::to_string(static_cast<int>(verify)));
     for (const tls::File& file : {files.certificate, files.private_key, files.authority}) {
@@ -132,6 +132,15 @@ class Loader {
     if (verify == tls::Verify::kYes) {
       credentials_.http.authority = contents(files.authority.key, files.authority.path);
     }
+  }
+
+  // SQL clients log in with a password, so client.tls_auth_clients does not apply to them.
+  void load_sql_tls(const tls::Files& files) {
+    const auto context = std::make_shared<tls::Context>();
+    if (const auto fault = context->load(files, tls::Role::kServer, tls::Verify::kNo)) {
+      return refuse(fault->key, fault->path, fault->what);
+    }
+    credentials_.sql_clients = context;
   }
 
   // gRPC reads these certificates itself, but its error messages say little. So they are checked

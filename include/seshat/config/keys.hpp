@@ -218,6 +218,8 @@ struct Config {
   [[nodiscard]] bool listens_for_peers() const { return !node.internal_addr.empty(); }
   // Whether nodes use TLS with each other.
   [[nodiscard]] bool has_peer_tls() const { return !peer_tls.cert_file.empty(); }
+  // Whether a port uses client.tls_auth_clients. The ports for SQL do not.
+  [[nodiscard]] bool has_redis_or_http_tls() const { return client.tls_port != 0 || admin.tls; }
   [[nodiscard]] bool has_sql_tls() const { return sql.enabled && sql.tls != SqlTls::kNo; }
   [[nodiscard]] bool has_secret() const {
     return !cluster.secret.empty() || !cluster.secret_file.empty();

@@ -350,7 +350,7 @@ class RuleCheck {
     if (client.tls_port == 0 && client.tls_only) {
       error("client.tls_only", port_key, "needs a TLS port: set client.tls_port");
     }
-    if (client.tls_port == 0 && !config_.admin.tls && !config_.has_sql_tls()) {
+    if (!config_.has_redis_or_http_tls() && !config_.has_sql_tls()) {
       for (const char* key : {"client.tls_cert_file", "client.tls_key_file"}) {
         if (!given_.contains(key)) continue;
         warn(key, port_key, "has no effect without a TLS port: set client.tls_port");
@@ -368,6 +368,7 @@ class RuleCheck {
       error("client.tls_key_file", user,
             "must name the private key of this node's certificate" + why);
     }
+    if (!config_.has_redis_or_http_tls()) return;
     if (client.tls_auth_clients != Config::TlsAuthClients::kNo && client.tls_ca_file.empty()) {
       error("client.tls_ca_file", user,
             "must name the authority that signs client certificates. To serve clients without "

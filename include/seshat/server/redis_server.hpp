@@ -467,7 +467,7 @@ inline Result<void> RedisServer::open_sql() {
     return {};
   }
   sql_keys_.emplace(*this, *node_, static_cast<const ConnectionHost&>(*clients_).limits());
-  auto opened = open_sql_server({config_, *group, *sql_keys_, credentials_.clients}, logger_);
+  auto opened = open_sql_server({config_, *group, *sql_keys_, credentials_.sql_clients}, logger_);
   if (!opened) return opened.error();
   sql_ = *std::move(opened);
   return {};
@@ -727,7 +727,10 @@ inline std::size_t RedisServer::use_credentials(Credentials now) {
          "new client connections use the new certificate, key and authorities");
     credentials_.clients = std::move(now.clients);
     credentials_.clients_hash = now.clients_hash;
-    if (sql_) sql_->set_tls(credentials_.clients);
+  }
+  if (credentials_.sql_clients && now.sql_clients) {
+    credentials_.sql_clients = std::move(now.sql_clients);
+    if (sql_) sql_->set_tls(credentials_.sql_clients);
   }
   if (http_ && now.http != credentials_.http) {
     note(true, "the HTTP endpoint uses the new certificate, key and authorities");
