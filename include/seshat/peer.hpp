@@ -422,18 +422,7 @@ inline std::shared_ptr<SnapshotTransfer> Peers::send_snapshot(
   return transfer;
 }
 
-inline void Peers::set_security(PeerSecurity security) {
-  const bool same_certificate = core_->security.get()->certificate == security.certificate;
-  if (!same_certificate && !peer_detail::kRenewsCertificates) {
-    core_->tell([](PeerEvents&, const Logger& log) {
-      log.warn(
-          "streams from other nodes keep the old certificate until this node restarts: this "
-          "version "
-          "of gRPC can't replace it");
-    });
-  }
-  core_->security.set(std::move(security));
-}
+inline void Peers::set_security(PeerSecurity security) { core_->security.set(std::move(security)); }
 
 inline bool Peers::is_connected(NodeId id) const {
   const auto found = peers_->find(id);

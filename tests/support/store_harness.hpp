@@ -26,6 +26,7 @@
 #include "seshat/format/codec.hpp"
 #include "seshat/kv/state_machine.hpp"
 #include "seshat/store.hpp"
+#include "seshat/store/options.hpp"
 #include "support/catch.hpp"
 #include "support/eventually.hpp"
 #include "support/gate.hpp"
@@ -310,11 +311,12 @@ template <class Use>
 void with_database(rocksdb::Env& env, Use use) {
   const StoreOptions options = options_for("/data", &env);
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
-  rocksdb::DB* opened = nullptr;
-  REQUIRE(rocksdb::DB::Open(store_detail::database_options(options), "/data/rocksdb",
-                            store_detail::families(options), &handles, &opened)
-              .ok());
-  const std::unique_ptr<rocksdb::DB> db(opened);
+  std::unique_ptr<rocksdb::DB> db;
+  const auto open = [&](auto* opened) {
+    return rocksdb::DB::Open(store_detail::database_options(options), "/data/rocksdb",
+                             store_detail::families(options), &handles, opened);
+  };
+  REQUIRE(store_detail::open_into(db, open).ok());
   use(*db, handles);
   for (auto* handle : handles) CHECK(db->DestroyColumnFamilyHandle(handle).ok());
 }

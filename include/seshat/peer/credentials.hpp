@@ -12,6 +12,8 @@
 #ifndef SESHAT_PEER_CREDENTIALS_HPP
 #define SESHAT_PEER_CREDENTIALS_HPP
 
+#include <grpc/grpc.h>
+#include <grpc/grpc_security.h>
 #include <grpcpp/channel.h>
 #include <grpcpp/client_context.h>
 #include <grpcpp/create_channel.h>
@@ -21,12 +23,8 @@
 #include <grpcpp/support/string_ref.h>
 #include <grpcpp/version_info.h>
 
-// In these versions, ServerCredentials can wrap gRPC core credentials, the only ones that reload
-// their certificate.
-#if GRPC_CPP_VERSION_MAJOR == 1 && GRPC_CPP_VERSION_MINOR >= 42 && GRPC_CPP_VERSION_MINOR < 52
-#define SESHAT_GRPC_RENEWS_CERTIFICATES
-#include <grpc/grpc.h>
-#include <grpc/grpc_security.h>
+#if __has_include(<grpc/credentials.h>)
+#include <grpc/credentials.h>
 #endif
 
 // Newer versions of gRPC log through Abseil, and their log lines are left alone.
@@ -46,6 +44,7 @@
 #include <set>
 #include <string>
 #include <string_view>
+#include <type_traits>
 #include <utility>
 #include <vector>
 
@@ -64,11 +63,6 @@ inline constexpr const char* kSecretName = "seshat-secret-bin";
 // Each new connection uses the current certificate of `security`, which must outlive the server.
 [[nodiscard]] std::shared_ptr<grpc::ServerCredentials> server_credentials(
     const CurrentSecurity& security);
-#ifdef SESHAT_GRPC_RENEWS_CERTIFICATES
-inline constexpr bool kRenewsCertificates = true;
-#else
-inline constexpr bool kRenewsCertificates = false;  // the first certificate is used until the end
-#endif
 
 // Call it before the call starts.
 void add_secret(grpc::ClientContext& context, const PeerSecurity& security);
@@ -113,60 +107,51 @@ inline std::shared_ptr<grpc::Channel> open_channel(const std::string& addr,
   return grpc::CreateCustomChannel(addr, grpc::SslCredentials(options), arguments);
 }
 
-#ifdef SESHAT_GRPC_RENEWS_CERTIFICATES
-
-class RenewedCredentials final : public grpc::ServerCredentials {
+// Only the credentials of gRPC's C core can change their certificate. This class takes their ownership.
+template <class Base = grpc::ServerCredentials>
+class CoreCredentials final : public Base {
  public:
-  explicit RenewedCredentials(const CurrentSecurity& security)
-      // gRPC's callback takes a pointer to non-const.
-      : native_(grpc_ssl_server_credentials_create_with_options(
-            grpc_ssl_server_credentials_create_options_using_config_fetcher(
-                GRPC_SSL_REQUEST_AND_REQUIRE_CLIENT_CERTIFICATE_AND_VERIFY, &fetch,
-                const_cast<CurrentSecurity*>(&security)))) {}  // NOLINT(*-const-cast)
-  RenewedCredentials(const RenewedCredentials&) = delete;
-  RenewedCredentials& operator=(const RenewedCredentials&) = delete;
-  ~RenewedCredentials() override { grpc_server_credentials_release(native_); }
+  explicit CoreCredentials(grpc_server_credentials* core) : Base(core) {}
+};
+
+// In older versions of gRPC, the base class is only an interface.
+template <class Base>
+requires std::is_abstract_v<Base>
+class CoreCredentials<Base> final : public Base {
+ public:
+  explicit CoreCredentials(grpc_server_credentials* core) : core_(core) {}
+  CoreCredentials(const CoreCredentials&) = delete;
+  CoreCredentials& operator=(const CoreCredentials&) = delete;
+  ~CoreCredentials() override { grpc_server_credentials_release(core_); }
 
   void SetAuthMetadataProcessor(
       const std::shared_ptr<grpc::AuthMetadataProcessor>& /*processor*/) override {}
 
  private:
   int AddPortToServer(const std::string& addr, grpc_server* server) override {
-    return grpc_server_add_http2_port(server, addr.c_str(), native_);
-  }
-  // Called before each handshake.
-  static grpc_ssl_certificate_config_reload_status fetch(
-      void* security, grpc_ssl_server_certificate_config** config) {
-    const auto now = static_cast<const CurrentSecurity*>(security)->get();
-    const grpc_ssl_pem_key_cert_pair pair = {now->private_key.c_str(), now->certificate.c_str()};
-    *config = grpc_ssl_server_certificate_config_create(now->authority.c_str(), &pair, 1);
-    return GRPC_SSL_CERTIFICATE_CONFIG_RELOAD_NEW;
+    return grpc_server_add_http2_port(server, addr.c_str(), core_);
   }
 
-  grpc_server_credentials* const native_;
+  grpc_server_credentials* const core_;
 };
+
+// gRPC calls this before each handshake. `security` is a CurrentSecurity.
+inline grpc_ssl_certificate_config_reload_status fetch_certificate(
+    void* security, grpc_ssl_server_certificate_config** config) {
+  const auto now = static_cast<const CurrentSecurity*>(security)->get();
+  const grpc_ssl_pem_key_cert_pair pair = {now->private_key.c_str(), now->certificate.c_str()};
+  *config = grpc_ssl_server_certificate_config_create(now->authority.c_str(), &pair, 1);
+  return GRPC_SSL_CERTIFICATE_CONFIG_RELOAD_NEW;
+}
 
 inline std::shared_ptr<grpc::ServerCredentials> server_credentials(
     const CurrentSecurity& security) {
   if (!security.get()->has_tls()) return grpc::InsecureServerCredentials();
-  return std::make_shared<RenewedCredentials>(security);
+  return std::make_shared<CoreCredentials<>>(grpc_ssl_server_credentials_create_with_options(
+      grpc_ssl_server_credentials_create_options_using_config_fetcher(
+          GRPC_SSL_REQUEST_AND_REQUIRE_CLIENT_CERTIFICATE_AND_VERIFY, &fetch_certificate,
+          const_cast<CurrentSecurity*>(&security))));  // NOLINT(*-const-cast): gRPC takes a void*
 }
-
-#else
-
-inline std::shared_ptr<grpc::ServerCredentials> server_credentials(
-    const CurrentSecurity& security) {
-  const auto now = security.get();
-  if (!now->has_tls()) return grpc::InsecureServerCredentials();
-  grpc::SslServerCredentialsOptions options(
-      GRPC_SSL_REQUEST_AND_REQUIRE_CLIENT_CERTIFICATE_AND_VERIFY);
-  options.pem_root_certs = now->authority;
-  options.pem_key_cert_pairs.push_back({now->private_key, now->certificate});
-  return grpc::SslServerCredentials(options);
-}
-
-#endif
-#undef SESHAT_GRPC_RENEWS_CERTIFICATES
 
 inline void add_secret(grpc::ClientContext& context, const PeerSecurity& security) {
   if (!security.secrets.empty()) context.AddMetadata(kSecretName, security.secrets.front());

@@ -443,12 +443,12 @@ inline Result<void> StoreDatabase::open_rocksdb() {
   with_filter.wal_filter = &continuity_;
   with_filter.create_if_missing = true;
   with_filter.create_missing_column_families = true;
-  rocksdb::DB* db = nullptr;
-  const rocksdb::Status status =
-      options_.read_only
-          ? rocksdb::DB::OpenForReadOnly(with_filter, dir_->database(), *descriptors, &unused_, &db)
-          : rocksdb::DB::Open(with_filter, dir_->database(), *descriptors, &unused_, &db);
-  db_.reset(db);
+  const std::string path = dir_->database();
+  const rocksdb::Status status = store_detail::open_into(db_, [&](auto* db) {
+    return options_.read_only
+               ? rocksdb::DB::OpenForReadOnly(with_filter, path, *descriptors, &unused_, db)
+               : rocksdb::DB::Open(with_filter, path, *descriptors, &unused_, db);
+  });
   if (!status.ok()) return refused(status.ToString());
   if (Result<void> sorted = sort_families(); !sorted) return sorted;
   // Checked again after the actual recovery.

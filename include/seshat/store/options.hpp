@@ -17,13 +17,18 @@
 
 #include <rocksdb/cache.h>
 #include <rocksdb/convenience.h>
+#include <rocksdb/db.h>
 #include <rocksdb/env.h>
 #include <rocksdb/filter_policy.h>
 #include <rocksdb/options.h>
 #include <rocksdb/sst_file_manager.h>
 #include <rocksdb/statistics.h>
 #include <rocksdb/table.h>
+#include <rocksdb/version.h>
 #include <rocksdb/write_buffer_manager.h>
+#if __has_include(<rocksdb/advanced_cache.h>)
+#include <rocksdb/advanced_cache.h>  // has the class Cache since RocksDB 8
+#endif
 
 #include <algorithm>
 #include <array>
@@ -115,6 +120,23 @@ class Silence final : public rocksdb::Logger {
   using rocksdb::Logger::Logv;
   void Logv(const char*, std::va_list) override {}
 };
+
+// The format of tables. Newer versions of RocksDB have newer defaults, which 7.8 (Debian 12) can't
+// read. With this one, a data directory can move between all builds, in both directions.
+inline constexpr std::uint32_t kTableFormatVersion = 5;
+
+// Calls `open` with the pointer that this version of RocksDB expects in DB::Open and its siblings.
+template <class Open>
+[[nodiscard]] rocksdb::Status open_into(std::unique_ptr<rocksdb::DB>& db, Open open) {
+#if ROCKSDB_MAJOR >= 10
+  return open(&db);
+#else
+  rocksdb::DB* opened = nullptr;
+  rocksdb::Status status = open(&opened);
+  db.reset(opened);
+  return status;
+#endif
+}
 
 // LZ4 if this RocksDB supports it, else none. Either can read uncompressed data.
 [[nodiscard]] inline rocksdb::CompressionType compression() {
@@ -218,6 +240,7 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, bool disk_low) {
   cf.compression = compression();
 
   rocksdb::BlockBasedTableOptions table;
+  table.format_version = kTableFormatVersion;
   table.block_cache = cache;
   // Index and filter blocks are part of the cache, so memory stays limited as the data grows.
   table.cache_index_and_filter_blocks = true;

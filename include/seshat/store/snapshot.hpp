@@ -406,10 +406,9 @@ inline Result<std::unique_ptr<OpenCheckpoint>> OpenCheckpoint::open(rocksdb::Env
   if (!finding) return Error{path + " can't be read: " + finding.error().text};
   checkpoint->continuity_.follow(finding->in_tables);
   options.wal_filter = &checkpoint->continuity_;
-  rocksdb::DB* db = nullptr;
-  const rocksdb::Status status =
-      rocksdb::DB::OpenForReadOnly(options, path, families, &checkpoint->handles_, &db);
-  checkpoint->db_.reset(db);
+  const rocksdb::Status status = store_detail::open_into(checkpoint->db_, [&](auto* db) {
+    return rocksdb::DB::OpenForReadOnly(options, path, families, &checkpoint->handles_, db);
+  });
   if (!status.ok()) return Error{path + " can't be read: " + status.ToString()};
   return checkpoint;
 }

@@ -44,6 +44,7 @@
 #include "seshat/base/hash.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/store/data_dir.hpp"
+#include "seshat/store/options.hpp"
 
 namespace seshat {
 
@@ -116,10 +117,10 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
   look.listeners.clear();
   look.sst_file_manager.reset();
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
-  rocksdb::DB* opened = nullptr;
-  const rocksdb::Status status =
-      rocksdb::DB::OpenForReadOnly(look, path, families, &handles, &opened);
-  const std::unique_ptr<rocksdb::DB> db(opened);
+  std::unique_ptr<rocksdb::DB> db;
+  const rocksdb::Status status = store_detail::open_into(db, [&](auto* opened) {
+    return rocksdb::DB::OpenForReadOnly(look, path, families, &handles, opened);
+  });
   if (!status.ok()) return Error{status.ToString()};
   for (rocksdb::ColumnFamilyHandle* handle : handles) {
     db->DestroyColumnFamilyHandle(handle).PermitUncheckedError();

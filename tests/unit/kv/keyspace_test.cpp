@@ -565,7 +565,7 @@ TEST_CASE("an unknown command in the log stops the machine", "[keyspace]") {
                           std::make_shared<const std::string>(codec::encode(operation))};
   const auto outcomes = r.machine.apply(batch, {entry});
   REQUIRE_FALSE(outcomes);
-  CHECK_THAT(outcomes.error().text, Catch::Contains("use the newer version"));
+  CHECK_THAT(outcomes.error().text, ContainsSubstring("use the newer version"));
 }
 
 TEST_CASE("the entry limits how far values grow, equally on every replica", "[keyspace]") {

@@ -890,7 +890,10 @@ TEST_CASE("bytes that are not even HTTP/2 do no harm") {
   CHECK(stream.wait_received(1));
 }
 
-// Abseil would end the process at the second pair, if it looked.
+// Abseil would end the process at the second pair, if it looked. Its newer versions prefer lock()
+// to Lock(), and older ones lack it.
+#pragma GCC diagnostic push
+#pragma GCC diagnostic ignored "-Wdeprecated-declarations"
 TEST_CASE("gRPC's locks are not entered into a graph of all locks") {
   const auto node = lonely_node();
   absl::Mutex one;
@@ -905,5 +908,6 @@ TEST_CASE("gRPC's locks are not entered into a graph of all locks") {
   one.Unlock();
   two.Unlock();
 }
+#pragma GCC diagnostic pop
 
 }  // namespace seshat::peer_test

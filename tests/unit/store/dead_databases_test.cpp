@@ -13,6 +13,7 @@
 #include <vector>
 
 #include "seshat/kv/keyspace.hpp"
+#include "seshat/store/options.hpp"
 #include "support/catch.hpp"
 #include "support/temporary_dir.hpp"
 
@@ -119,9 +120,9 @@ TEST_CASE("dead rows disappear from tables on disk", "[store]") {
   rocksdb::Options options;
   options.create_if_missing = true;
   options.compaction_filter_factory = store_detail::dead_rows_factory(databases);
-  rocksdb::DB* opened = nullptr;
-  REQUIRE(rocksdb::DB::Open(options, dir / "db", &opened).ok());
-  const std::unique_ptr<rocksdb::DB> db(opened);
+  std::unique_ptr<rocksdb::DB> db;
+  const auto open = [&](auto* opened) { return rocksdb::DB::Open(options, dir / "db", opened); };
+  REQUIRE(store_detail::open_into(db, open).ok());
   const auto keys = [&] {
     std::vector<std::string> keys;
     const std::unique_ptr<rocksdb::Iterator> row(db->NewIterator({}));

@@ -9,6 +9,7 @@
 #include <string>
 #include <vector>
 
+#include "seshat/store/options.hpp"
 #include "support/catch.hpp"
 
 namespace seshat::map_test {
@@ -21,9 +22,8 @@ struct OpenDatabase {
     options.disable_auto_compactions = true;
     // A quarter of what is left when RocksDB has taken its own are opened at the start: two tables.
     options.max_open_files = 20;
-    rocksdb::DB* opened = nullptr;
-    REQUIRE(rocksdb::DB::Open(options, path, &opened).ok());
-    db.reset(opened);
+    const auto open = [&](auto* opened) { return rocksdb::DB::Open(options, path, opened); };
+    REQUIRE(store_detail::open_into(db, open).ok());
   }
   [[nodiscard]] StoreMap map(ReadFrom from) const {
     return {*db, *db->DefaultColumnFamily(), from};

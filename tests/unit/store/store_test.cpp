@@ -13,6 +13,7 @@
 #include <string_view>
 #include <vector>
 
+#include "seshat/store/options.hpp"
 #include "support/catch.hpp"
 #include "support/memory_disk.hpp"
 #include "support/store_harness.hpp"
@@ -753,10 +754,12 @@ TEST_CASE("the sequence number never goes back over restarts", "[store]") {
     rocksdb::DBOptions db_options = store_detail::database_options(options);
     db_options.create_if_missing = db_options.create_missing_column_families = true;
     std::vector<rocksdb::ColumnFamilyHandle*> handles;
-    rocksdb::DB* opened = nullptr;
-    REQUIRE(rocksdb::DB::Open(db_options, "/db", store_detail::families(options), &handles, &opened)
-                .ok());
-    const std::unique_ptr<rocksdb::DB> db(opened);
+    std::unique_ptr<rocksdb::DB> db;
+    const auto open = [&](auto* opened) {
+      return rocksdb::DB::Open(db_options, "/db", store_detail::families(options), &handles,
+                               opened);
+    };
+    REQUIRE(store_detail::open_into(db, open).ok());
     CHECK(db->GetLatestSequenceNumber() == last);
     // Lives without writes, with deletes alone, with flushes and compactions, and with an empty WAL.
     auto* family = handles[store_detail::kDataLog];
@@ -770,6 +773,14 @@ TEST_CASE("the sequence number never goes back over restarts", "[store]") {
     for (auto* handle : handles) CHECK(db->DestroyColumnFamilyHandle(handle).ok());
   }
   CHECK(last == 8);
+}
+
+TEST_CASE("tables have the format that RocksDB 7.8 reads, whichever version writes them",
+          "[store]") {
+  for (const auto& family : store_detail::families({})) {
+    const auto* table = family.options.table_factory->GetOptions<rocksdb::BlockBasedTableOptions>();
+    CHECK(table->format_version == 5);
+  }
 }
 
 }  // namespace seshat::store_test

@@ -1,4 +1,5 @@
 // The room ahead in RocksDB's log: where it is, that it costs no record, and that it goes at the end.
+#include "seshat/store/options.hpp"
 #include "seshat/store/wal.hpp"
 
 #include <rocksdb/db.h>
@@ -144,9 +145,9 @@ TEST_CASE("RocksDB finds its records in front of the room after a kill and a pow
     options.env = env.get();
     options.create_if_missing = true;
     options.wal_recovery_mode = rocksdb::WALRecoveryMode::kPointInTimeRecovery;
-    rocksdb::DB* opened = nullptr;
-    REQUIRE(rocksdb::DB::Open(options, "/db", &opened).ok());
-    const std::unique_ptr<rocksdb::DB> db(opened);
+    std::unique_ptr<rocksdb::DB> db;
+    const auto open = [&](auto* opened) { return rocksdb::DB::Open(options, "/db", opened); };
+    REQUIRE(store_detail::open_into(db, open).ok());
     std::unique_ptr<rocksdb::FSDirectory> root;
     REQUIRE(on.NewDirectory("/", {}, &root, nullptr).ok());
     REQUIRE(root->Fsync({}, nullptr).ok());
