@@ -41,6 +41,7 @@
 #include <concepts>
 #include <cstddef>
 #include <cstdint>
+#include <cstdlib>
 #include <initializer_list>
 #include <iterator>
 #include <optional>
@@ -740,10 +741,17 @@ inline Status ReplyParser::parse_integer_reply(std::string_view text) {
 
 inline Status ReplyParser::parse_double(std::string_view text) {
   const std::string_view digits = without_plus(text);
+#ifdef __cpp_lib_to_chars
   double number = 0;
   const char* const end = digits.data() + digits.size();
   const auto [stop, code] = std::from_chars(digits.data(), end, number);
   if (code != std::errc{} || stop != end) return fail("invalid double");
+#else  // as on macOS. This needs a C locale whose decimal point is a dot, like the default one.
+  const std::string copy(digits);
+  char* stop = nullptr;
+  const double number = std::strtod(copy.c_str(), &stop);
+  if (copy.empty() || stop != copy.c_str() + copy.size()) return fail("invalid double");
+#endif
   return add({.kind = Kind::kDouble, .number = number});
 }
 

@@ -30,6 +30,16 @@
 
 namespace seshat::backup {
 
+// Makes a file or directory durable. False: it failed, and errno says why. On macOS, fsync() leaves
+// the data in the cache of the drive. It is used there only if the file system has nothing better.
+[[nodiscard]] inline bool sync_file(int fd) {
+#ifdef F_FULLFSYNC
+  if (::fcntl(fd, F_FULLFSYNC) == 0) return true;
+  if (errno != ENOTSUP && errno != EINVAL && errno != ENOTTY) return false;
+#endif
+  return ::fsync(fd) == 0;
+}
+
 // An open file, closed by the destructor.
 class FileHandle {
  public:
@@ -86,7 +96,7 @@ inline Error file_error(const std::string& name, std::string_view what) {
 [[nodiscard]] inline Result<void> sync_directory(const std::filesystem::path& directory) {
   const std::string name = directory.empty() ? "." : directory.string();
   const FileHandle file(::open(name.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
-  if (file.fd() < 0 || ::fsync(file.fd()) != 0) {
+  if (file.fd() < 0 || !sync_file(file.fd())) {
     return detail::file_error(name, "can't be made durable");
   }
   return {};
@@ -170,7 +180,7 @@ class NewFile {
 
   // Makes the file durable, and gives it its name.
   [[nodiscard]] Result<void> commit() {
-    if (::fsync(file_.fd()) != 0) return detail::file_error(partial_, "can't be made durable");
+    if (!sync_file(file_.fd())) return detail::file_error(partial_, "can't be made durable");
     if (::rename(partial_.c_str(), path_.c_str()) != 0) {
       return detail::file_error(partial_, "can't be renamed to " + path_);
     }

@@ -48,6 +48,7 @@
 
 #include "seshat/backup/rdb_codec.hpp"
 #include "seshat/backup/record.hpp"
+#include "seshat/base/doubles.hpp"
 
 namespace seshat::backup {
 
@@ -568,7 +569,7 @@ class RdbElements {
     }
     double score = 0;
     const char* const end = value_.data() + value_.size();
-    const auto [stopped, error] = std::from_chars(value_.data(), end, score);
+    const auto [stopped, error] = read_double(value_, score);
     if (error != std::errc() || stopped != end) fail();
     return score;
   }

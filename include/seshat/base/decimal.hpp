@@ -18,6 +18,8 @@
 #include <string_view>
 #include <system_error>
 
+#include "seshat/base/doubles.hpp"
+
 namespace seshat {
 
 class Decimal {
@@ -80,9 +82,7 @@ inline std::optional<Decimal> Decimal::parse(std::string_view text) {
   if (is_hex) rest.remove_prefix(2);
   if (rest.empty() || rest.front() == '-') return std::nullopt;
   Decimal decimal;
-  const auto [end, error] =
-      std::from_chars(rest.data(), rest.data() + rest.size(), decimal.number_,
-                      is_hex ? std::chars_format::hex : std::chars_format::general);
+  const auto [end, error] = read_double(rest, decimal.number_, is_hex);
   if (error == std::errc::invalid_argument || end != rest.data() + rest.size()) return std::nullopt;
   if (error == std::errc::result_out_of_range) {
     const std::size_t power = rest.find_first_of("eEpP");

@@ -39,6 +39,7 @@
 #include <sys/timex.h>
 #endif
 
+#include "seshat/backup/disk_file.hpp"
 #include "seshat/base/process.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/cli/client.hpp"
@@ -114,7 +115,7 @@ namespace seshat::cli {
   while (disk.sync_us.size() < kWrites && Clock::now() < give_up) {
     const auto began = Clock::now();
     const auto written = ::write(file, block.data(), block.size());
-    if (written != static_cast<ssize_t>(block.size()) || ::fsync(file) != 0) {
+    if (written != static_cast<ssize_t>(block.size()) || !backup::sync_file(file)) {
       disk.error = std::strerror(errno);
       break;
     }

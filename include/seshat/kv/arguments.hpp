@@ -18,6 +18,7 @@
 #include <system_error>
 #include <vector>
 
+#include "seshat/base/doubles.hpp"
 #include "seshat/base/glob.hpp"
 #include "seshat/base/keyed_hash.hpp"
 #include "seshat/kv/command.hpp"
@@ -109,8 +110,7 @@ inline std::string database_error(std::string_view text) {
   if (text.empty() || text.front() == '-' || text.front() == '+') return std::nullopt;
   double number = 0;
   const char* const end = text.data() + text.size();
-  const auto [stopped, error] = std::from_chars(
-      text.data(), end, number, is_hex ? std::chars_format::hex : std::chars_format::general);
+  const auto [stopped, error] = read_double(text, number, is_hex);
   if (error != std::errc() || stopped != end || std::isnan(number)) return std::nullopt;
   return negative ? -number : number;
 }

@@ -22,6 +22,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/base/doubles.hpp"
 #include "seshat/base/glob.hpp"
 #include "seshat/kv/collection_calls.hpp"
 #include "seshat/kv/command.hpp"
@@ -71,7 +72,7 @@ inline std::optional<double> bound_number(std::string_view text) {
   if (negative || text.front() == '+') text.remove_prefix(1);
   double number = 0;
   const char* const end = text.data() + text.size();
-  const auto [stopped, error] = std::from_chars(text.data(), end, number);
+  const auto [stopped, error] = read_double(text, number);
   if (error != std::errc::result_out_of_range || stopped != end) return std::nullopt;
   const std::size_t exponent = text.find_first_of("eE");
   const bool is_tiny =

@@ -10,39 +10,34 @@
 // Bounds:  `max_connections`, counted until their owner has closed them. A new connection replaces
 //          a stranger (base/strangers.hpp). If all are trusted, it waits in the kernel's queue.
 // Threads: one of its own, from start() to stop(). trust(): any.
-// Needs:   POSIX. Not gRPC.
+// Needs:   asio, POSIX. Not gRPC.
 #ifndef SESHAT_PEER_PORT_HPP
 #define SESHAT_PEER_PORT_HPP
 
 #include <fcntl.h>
-#include <netdb.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
-#include <poll.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include <array>
-#include <cerrno>
+#include <asio/ip/tcp.hpp>
+#include <asio/steady_timer.hpp>
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
-#include <cstring>
 #include <functional>
 #include <map>
 #include <mutex>
 #include <optional>
 #include <string>
 #include <string_view>
-#include <thread>
 #include <utility>
-#include <vector>
 
+#include "seshat/base/acceptors.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/strangers.hpp"
 #include "seshat/base/text.hpp"
-#include "seshat/base/thread.hpp"
 #include "seshat/config/keys.hpp"
 
 namespace seshat::peer_detail {
@@ -69,10 +64,10 @@ class PeerPort {
   [[nodiscard]] int number() const { return number_; }
   void start(Options options) {
     options_ = std::move(options);
-    thread_ = std::thread([this] { run(); });
+    acceptors_.start("peer-port", [this] { return make_room(); });
   }
   // Closes the port. Connections stay open.
-  void stop();
+  void stop() { acceptors_.stop(); }
 
   // `peer`: as gRPC names it, such as "ipv4:10.0.0.1:34567" or "ipv6:%5B::1%5D:34567".
   void trust(std::string_view peer);
@@ -89,20 +84,16 @@ class PeerPort {
     bool is_disconnected = false;
   };
 
-  [[nodiscard]] Result<void> listen_on_all(const char* host, const std::string& port);
-  [[nodiscard]] Result<void> listen_on(addrinfo& address);
-  void run();
-  [[nodiscard]] bool accept(int listener);
+  void take(int listener, Acceptors::Socket& socket);
   [[nodiscard]] bool make_room();
-  // Returns how long until the next stranger is due; -1: there is none.
-  [[nodiscard]] int end_overdue();
+  // Also sets the timer for the next one that will be due.
+  void end_overdue();
   void disconnect(Strangers::Id id);
 
   Options options_;
-  std::vector<pollfd> files_;  // the listening sockets, then the reading end of a pipe
-  int stop_pipe_ = -1;         // closed to end the thread
+  Acceptors acceptors_;
+  std::optional<asio::steady_timer> timer_;  // from listen() on
   int number_ = 0;
-  std::thread thread_;
 
   std::mutex mutex_;  // guards everything below
   std::map<Strangers::Id, Connection> connections_;
@@ -123,14 +114,6 @@ class PeerPort {
   return std::string(host.substr(0, host.find('%')));
 }
 
-[[nodiscard]] inline HostPort host_port_of(const sockaddr_storage& address, socklen_t size) {
-  std::array<char, NI_MAXHOST> host{};
-  std::array<char, NI_MAXSERV> port{};
-  (void)::getnameinfo(reinterpret_cast<const sockaddr*>(&address), size, host.data(), host.size(),
-                      port.data(), port.size(), NI_NUMERICHOST | NI_NUMERICSERV);
-  return {plain_host(host.data()), parse_number<std::uint16_t>(port.data()).value_or(0)};
-}
-
 // See PeerPort::trust(). Older versions of gRPC do not escape the brackets.
 [[nodiscard]] inline HostPort host_port_of(std::string_view peer) {
   peer.remove_prefix(peer.find(':') + 1);
@@ -147,10 +130,6 @@ class PeerPort {
   return ::fstat(fd, &status) == 0 && S_ISSOCK(status.st_mode) ? status.st_ino : 0;
 }
 
-inline void set_socket_option(int fd, int level, int name, int value) {
-  (void)::setsockopt(fd, level, name, &value, sizeof value);
-}
-
 // ---- Listening ----------------------------------------------------------------------------------
 
 inline Result<void> PeerPort::listen(const std::string& addr) {
@@ -160,86 +139,36 @@ inline Result<void> PeerPort::listen(const std::string& addr) {
   if (host.size() > 2 && host.front() == '[') host = host.substr(1, host.size() - 2);
   const std::string port = addr.substr(colon + 1);
   const bool is_wildcard = is_wildcard_host(host);
-  Result<void> listens = listen_on_all(is_wildcard ? "::" : host.c_str(), port);
-  if (!listens && is_wildcard) listens = listen_on_all("0.0.0.0", port);
-  if (!listens) return listens;
-  std::array<int, 2> ends{};
-  if (::pipe2(ends.data(), O_CLOEXEC) != 0) return Error{std::strerror(errno)};
-  files_.push_back({ends[0], POLLIN, 0});
-  stop_pipe_ = ends[1];
+  const auto take = std::bind_front(&PeerPort::take, this);
+  Result<std::uint16_t> number = acceptors_.listen_tcp(is_wildcard ? "::" : host, port, take);
+  if (!number && is_wildcard) number = acceptors_.listen_tcp("0.0.0.0", port, take);
+  if (!number) return number.error();
+  number_ = *number;
+  timer_.emplace(acceptors_.context());
   return {};
-}
-
-inline Result<void> PeerPort::listen_on_all(const char* host, const std::string& port) {
-  addrinfo wanted{};
-  wanted.ai_socktype = SOCK_STREAM;
-  addrinfo* found = nullptr;
-  const int fault = ::getaddrinfo(host, port.c_str(), &wanted, &found);
-  if (fault != 0) return Error{::gai_strerror(fault)};
-  Result<void> last = Error{"it has no address"};
-  for (addrinfo* each = found; each != nullptr; each = each->ai_next) last = listen_on(*each);
-  ::freeaddrinfo(found);
-  return files_.empty() ? last : Result<void>();
-}
-
-inline Result<void> PeerPort::listen_on(addrinfo& address) {
-  const int fd = ::socket(address.ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-  if (fd < 0) return Error{std::strerror(errno)};
-  set_socket_option(fd, SOL_SOCKET, SO_REUSEADDR, 1);
-  if (address.ai_family == AF_INET6) set_socket_option(fd, IPPROTO_IPV6, IPV6_V6ONLY, 0);
-  sockaddr_storage bound{};
-  socklen_t size = sizeof bound;
-  if (::bind(fd, address.ai_addr, address.ai_addrlen) != 0 || ::listen(fd, SOMAXCONN) != 0 ||
-      ::getsockname(fd, reinterpret_cast<sockaddr*>(&bound), &size) != 0) {
-    const Error error{std::strerror(errno)};
-    ::close(fd);
-    return error;
-  }
-  if (files_.empty()) number_ = host_port_of(bound, size).port;
-  files_.push_back({fd, POLLIN, 0});
-  return {};
-}
-
-inline void PeerPort::stop() {
-  if (stop_pipe_ >= 0) ::close(std::exchange(stop_pipe_, -1));
-  if (thread_.joinable()) thread_.join();
-  for (const pollfd& file : std::exchange(files_, {})) ::close(file.fd);
 }
 
 // ---- Accepting ----------------------------------------------------------------------------------
 
-// Nothing reports that gRPC has closed a connection, so a full port is checked again after a pause.
-inline void PeerPort::run() {
-  name_this_thread("peer-port");
-  for (;;) {
-    if (::poll(files_.data(), files_.size(), end_overdue()) < 0) continue;
-    if (files_.back().revents != 0) return;
-    for (const pollfd& file : files_) {
-      if (file.revents == 0 || (make_room() && accept(file.fd))) continue;
-      std::this_thread::sleep_for(std::chrono::milliseconds(1));
-    }
-  }
-}
-
-// False: no connection was accepted, usually because the process has no file descriptor left.
-inline bool PeerPort::accept(int listener) {
-  sockaddr_storage address{};
-  socklen_t size = sizeof address;
-  const int fd = ::accept4(listener, reinterpret_cast<sockaddr*>(&address), &size,
-                           SOCK_NONBLOCK | SOCK_CLOEXEC);
-  if (fd < 0) return false;
-  set_socket_option(fd, IPPROTO_TCP, TCP_NODELAY, 1);
+inline void PeerPort::take(int listener, Acceptors::Socket& socket) {
+  asio::error_code error;
+  const asio::ip::tcp::endpoint peer = Acceptors::as_tcp(socket.remote_endpoint(error));
+  if (!error) socket.native_non_blocking(true, error);
+  if (error) return;  // the peer has disconnected
+  socket.set_option(asio::ip::tcp::no_delay(true), error);
+  const int fd = socket.release(error);
 #ifdef TCP_USER_TIMEOUT
-  set_socket_option(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, options_.max_unacknowledged_ms);
+  const int timeout_ms = options_.max_unacknowledged_ms;
+  (void)::setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &timeout_ms, sizeof timeout_ms);
 #endif
   {
     const std::lock_guard lock(mutex_);
-    const HostPort from = host_port_of(address, size);
+    const HostPort from{plain_host(peer.address().to_string()), peer.port()};
     connections_[++last_id_] = {fd, socket_inode(fd), from, Clock::now() + kMaxStrangerMs};
     strangers_.add(last_id_, from.host);
   }
   options_.hand_over(listener, fd);
-  return true;
+  end_overdue();
 }
 
 // Returns whether another connection fits now. Strangers are disconnected before the port is full,
@@ -268,16 +197,19 @@ inline bool PeerPort::make_room() {
   return has_room;
 }
 
-inline int PeerPort::end_overdue() {
+inline void PeerPort::end_overdue() {
   const std::lock_guard lock(mutex_);
   const Clock::time_point now = Clock::now();
   for (const auto& [id, connection] : connections_) {
     if (!strangers_.contains(id)) continue;
-    const auto left = std::chrono::ceil<std::chrono::milliseconds>(connection.due - now);
-    if (left.count() > 0) return static_cast<int>(left.count());
+    if (connection.due > now) {
+      timer_->expires_at(connection.due);
+      return timer_->async_wait([this](asio::error_code aborted) {
+        if (!aborted) end_overdue();
+      });
+    }
     disconnect(id);
   }
-  return -1;
 }
 
 // gRPC may close the descriptor at any time, and its number may then belong to another socket. A

@@ -113,7 +113,7 @@ class Home {
       return done;
     if (Result<void> given = give_away(partial); !given) return given;
     const auto size = static_cast<off_t>(std::max(size_bytes, contents.size()));
-    if (::ftruncate(out.fd(), size) != 0 || (sync == Sync::kYes && ::fsync(out.fd()) != 0) ||
+    if (::ftruncate(out.fd(), size) != 0 || (sync == Sync::kYes && !backup::sync_file(out.fd())) ||
         ::rename(path(partial).c_str(), path(file).c_str()) != 0) {
       return system_error(name_of(file) + " can't be written");
     }

@@ -95,11 +95,7 @@ class Socket final : public Pipe {
   std::size_t last_size_ = 0;
 };
 
-namespace detail {
-
-// `use` is ::connect or ::bind.
-template <class Use>
-[[nodiscard]] Result<FileHandle> unix_socket(const std::string& path, Use use) {
+[[nodiscard]] inline Result<std::shared_ptr<Socket>> connect_to(const std::string& path) {
   sockaddr_un address{};
   address.sun_family = AF_UNIX;
   if (path.size() >= sizeof address.sun_path) {
@@ -110,27 +106,12 @@ template <class Use>
   const timeval limit{10, 0};  // a server that has stopped accepts nothing
   ::setsockopt(file.fd(), SOL_SOCKET, SO_SNDTIMEO, &limit, sizeof limit);
   if (file.fd() < 0 ||
-      use(file.fd(), reinterpret_cast<const sockaddr*>(&address), sizeof address) != 0) {
+      ::connect(file.fd(), reinterpret_cast<const sockaddr*>(&address), sizeof address) != 0) {
     return system_error("the socket of PostgreSQL can't be used");
   }
-  return file;
-}
-
-}  // namespace detail
-
-[[nodiscard]] inline Result<std::shared_ptr<Socket>> connect_to(const std::string& path) {
-  Result<FileHandle> file = detail::unix_socket(path, ::connect);
-  if (!file) return file.error();
-  auto socket = std::make_shared<Socket>(*std::move(file));
+  auto socket = std::make_shared<Socket>(std::move(file));
   socket->set_timeout({});
   return socket;
-}
-
-[[nodiscard]] inline Result<FileHandle> listen_at(const std::string& path) {
-  ::unlink(path.c_str());
-  Result<FileHandle> file = detail::unix_socket(path, ::bind);
-  if (file && ::listen(file->fd(), SOMAXCONN) != 0) return system_error("can't listen on " + path);
-  return file;
 }
 
 }  // namespace seshat::postgres

@@ -22,6 +22,7 @@
 #include <string_view>
 #include <utility>
 
+#include "seshat/backup/disk_file.hpp"
 #include "seshat/base/bytes.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/text.hpp"
@@ -104,7 +105,7 @@ class WalFiles {
   [[nodiscard]] Result<void> sync() {
     const FileHandle file = std::exchange(file_, FileHandle());
     const std::string name = std::exchange(name_, {});
-    if (file.fd() < 0 || ::fsync(file.fd()) == 0) return {};
+    if (file.fd() < 0 || backup::sync_file(file.fd())) return {};
     return system_error(home_.name_of(name) + " can't be synced");
   }
 

@@ -22,6 +22,7 @@
 #include <string_view>
 #include <system_error>
 
+#include "seshat/base/doubles.hpp"
 #include "seshat/script/runtime.hpp"
 
 namespace seshat::script {
@@ -370,9 +371,7 @@ class Decoder {
     const bool is_hex = rest.size() > 2 && rest[0] == '0' && (rest[1] | 0x20) == 'x';
     if (is_hex) rest.remove_prefix(2);
     double number = 0;
-    const char* const end = rest.data() + rest.size();
-    const auto [stopped, error] = std::from_chars(
-        rest.data(), end, number, is_hex ? std::chars_format::hex : std::chars_format::general);
+    const auto [stopped, error] = read_double(rest, number, is_hex);
     if (error == std::errc::invalid_argument || rest.starts_with('-')) {
       return fail("invalid number");
     }

@@ -6,17 +6,9 @@
 #ifndef SESHAT_SQL_SERVER_SESSIONS_HPP
 #define SESHAT_SQL_SERVER_SESSIONS_HPP
 
-#include <fcntl.h>
-#include <netdb.h>
-#include <netinet/in.h>
-#include <netinet/tcp.h>
-#include <poll.h>
-#include <sys/socket.h>
-
 #include <algorithm>
-#include <array>
+#include <asio/ip/tcp.hpp>
 #include <atomic>
-#include <chrono>
 #include <cstddef>
 #include <cstdint>
 #include <map>
@@ -28,8 +20,8 @@
 #include <system_error>
 #include <thread>
 #include <utility>
-#include <vector>
 
+#include "seshat/base/acceptors.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/strangers.hpp"
 #include "seshat/base/thread.hpp"
@@ -42,30 +34,6 @@
 #include "seshat/tls.hpp"
 
 namespace seshat::sql_server {
-
-// `key`: the name of the setting, for the error.
-[[nodiscard]] inline Result<postgres::FileHandle> listen_on(const std::string& addr,
-                                                            const std::string& key) {
-  const HostPort address = split_address(addr).value_or(HostPort{});
-  const std::string failed = "can't listen on " + key + " " + addr;
-  addrinfo wanted{};
-  wanted.ai_socktype = SOCK_STREAM;
-  wanted.ai_flags = AI_PASSIVE;
-  addrinfo* found = nullptr;
-  const int status =
-      ::getaddrinfo(address.host.c_str(), std::to_string(address.port).c_str(), &wanted, &found);
-  if (status != 0) return Error{failed + ": " + ::gai_strerror(status)};
-  const std::unique_ptr<addrinfo, void (*)(addrinfo*)> owner(found, ::freeaddrinfo);
-  postgres::FileHandle file(::socket(found->ai_family, SOCK_STREAM, 0));
-  const int yes = 1;
-  ::setsockopt(file.fd(), SOL_SOCKET, SO_REUSEADDR, &yes, sizeof yes);
-  if (::bind(file.fd(), found->ai_addr, found->ai_addrlen) == 0 &&
-      ::listen(file.fd(), SOMAXCONN) == 0)
-    return file;
-  return Error{
-      postgres::system_error(failed).text +
-      "; choose another address, or stop the program that uses it, such as another PostgreSQL"};
-}
 
 class Sessions {
  public:
@@ -89,8 +57,7 @@ class Sessions {
   // Ends all sessions, and takes no more.
   void close() {
     is_closed_ = true;
-    if (thread_.joinable()) thread_.join();
-    listeners_.clear();
+    acceptors_.stop();
     const std::lock_guard lock(mutex_);
     for (const auto& [id, running] : running_) running.session->abort();
   }
@@ -111,10 +78,6 @@ class Sessions {
   [[nodiscard]] std::size_t count() const { return outside_; }
 
  private:
-  struct Listener {
-    postgres::FileHandle file;
-    Entrance entrance;
-  };
   struct Running {
     std::unique_ptr<Session> session;
     bool is_outside = false;
@@ -122,30 +85,27 @@ class Sessions {
     std::thread thread;
   };
 
-  void accept_all();
-  void accept(const Listener& listener);
+  // `key`: the name of the setting that has `addr`, for the error.
+  [[nodiscard]] Result<void> listen_on(const std::string& addr, const std::string& key,
+                                       Entrance entrance);
+  void take_client(Acceptors::Socket& socket, Entrance entrance);
   // mutex_ is held, in both.
   void forget_ended();
   [[nodiscard]] bool make_room();
 
-  // `name` is ::getpeername or ::getsockname.
-  template <class Name>
-  [[nodiscard]] static std::string host_of(int fd, Name name) {
-    sockaddr_storage storage{};
-    socklen_t size = sizeof storage;
-    auto* address = reinterpret_cast<sockaddr*>(&storage);
-    std::array<char, 128> text{};
-    if (name(fd, address, &size) == 0)
-      ::getnameinfo(address, size, text.data(), text.size(), nullptr, 0, NI_NUMERICHOST);
-    const std::string_view host = text.data();
-    return std::string(host.starts_with("::ffff:") ? host.substr(7) : host);
+  [[nodiscard]] static std::string host_of(const Acceptors::Protocol::endpoint& address) {
+    const std::string host = Acceptors::as_tcp(address).address().to_string();
+    return host.starts_with("::ffff:") ? host.substr(7) : host;
+  }
+  [[nodiscard]] static std::shared_ptr<postgres::Socket> released(Acceptors::Socket& socket) {
+    asio::error_code ignored;
+    return std::make_shared<postgres::Socket>(postgres::FileHandle(socket.release(ignored)));
   }
 
   const Session::Environment& environment_;
   std::size_t max_outside_ = 0;
-  std::vector<Listener> listeners_;
+  Acceptors acceptors_;
   std::atomic<bool> is_closed_{false};
-  std::thread thread_;
 
   std::mutex mutex_;  // guards changes of the rest
   std::shared_ptr<const tls::Context> tls_;
@@ -162,60 +122,48 @@ class Sessions {
 inline Result<void> Sessions::listen() {
   using postgres::Port;
   const Config::Sql& config = environment_.config.sql;
-  for (const Entrance entrance : {Entrance::kPort, Entrance::kReplicaPort}) {
-    const bool is_main = entrance == Entrance::kPort;
-    if (!is_main && config.replica_addr.empty()) continue;
-    auto file = is_main ? listen_on(config.addr, "sql.addr")
-                        : listen_on(config.replica_addr, "sql.replica_addr");
-    if (!file) return file.error();
-    listeners_.push_back({*std::move(file), entrance});
+  Result<void> listens = listen_on(config.addr, "sql.addr", Entrance::kPort);
+  if (listens && !config.replica_addr.empty()) {
+    listens = listen_on(config.replica_addr, "sql.replica_addr", Entrance::kReplicaPort);
   }
+  if (!listens) return listens;
   for (const Port port : {Port::kPrimary, Port::kKeys}) {
     const std::string name = postgres::Home::socket(port);
-    auto file = postgres::listen_at(environment_.home.path(name));
-    if (!file) return file.error();
+    const std::string path = environment_.home.path(name);
+    const auto entrance = port == Port::kKeys ? Entrance::kKeysSocket : Entrance::kPrimarySocket;
+    listens = acceptors_.listen_unix(path, [this, entrance](int, Acceptors::Socket& socket) {
+      add({released(socket), entrance, Caller::kNode});
+    });
+    if (!listens) {
+      return Error{"can't listen on " + path + " in node.data_dir: " + listens.error().text};
+    }
     if (Result<void> given = environment_.home.give_away(name); !given) return given;
-    listeners_.push_back(
-        {*std::move(file), port == Port::kKeys ? Entrance::kKeysSocket : Entrance::kPrimarySocket});
   }
-  for (const Listener& listener : listeners_) ::fcntl(listener.file.fd(), F_SETFL, O_NONBLOCK);
-  thread_ = std::thread([this] { accept_all(); });
+  acceptors_.start("seshat-sql-port");
   return {};
 }
 
-inline void Sessions::accept_all() {
-  constexpr int kPatienceMs = 200;
-  name_this_thread("seshat-sql-port");
-  std::vector<pollfd> watched(listeners_.size());
-  for (std::size_t i = 0; i < watched.size(); ++i)
-    watched[i] = {listeners_[i].file.fd(), POLLIN, 0};
-  while (!is_closed_) {
-    if (::poll(watched.data(), watched.size(), kPatienceMs) <= 0) continue;
-    for (std::size_t i = 0; i < watched.size(); ++i) {
-      if (watched[i].revents != 0) accept(listeners_[i]);
-    }
-  }
+inline Result<void> Sessions::listen_on(const std::string& addr, const std::string& key,
+                                        Entrance entrance) {
+  const HostPort address = split_address(addr).value_or(HostPort{});
+  const Result<std::uint16_t> port = acceptors_.listen_tcp(
+      address.host, std::to_string(address.port),
+      [this, entrance](int, Acceptors::Socket& socket) { take_client(socket, entrance); });
+  if (port) return {};
+  return Error{
+      "can't listen on " + key + " " + addr + ": " + port.error().text +
+      "; choose another address, or stop the program that uses it, such as another PostgreSQL"};
 }
 
-// Without a free file, the client stays in the queue, and poll() would return at once.
-inline void Sessions::accept(const Listener& listener) {
-  postgres::FileHandle file(::accept(listener.file.fd(), nullptr, nullptr));
-  const int fd = file.fd();
-  if (fd < 0) return std::this_thread::sleep_for(std::chrono::milliseconds(10));
-  ::fcntl(fd, F_SETFL, 0);  // some systems pass O_NONBLOCK on
-  const auto socket = std::make_shared<postgres::Socket>(std::move(file));
-  socket->set_timeout({});
-  if (listener.entrance != Entrance::kPort && listener.entrance != Entrance::kReplicaPort) {
-    return add({socket, listener.entrance, Caller::kNode});
-  }
-  const int yes = 1;
-  ::setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes);
-  ::setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &yes, sizeof yes);
-  const std::string host = host_of(fd, ::getpeername);
-  if (host.empty()) return;
-  const std::string own = host_of(fd, ::getsockname);
+inline void Sessions::take_client(Acceptors::Socket& socket, Entrance entrance) {
+  asio::error_code error;
+  const std::string host = host_of(socket.remote_endpoint(error));
+  if (error) return;  // the client has disconnected
+  const std::string own = host_of(socket.local_endpoint(error));
+  socket.set_option(asio::ip::tcp::no_delay(true), error);
+  socket.set_option(Acceptors::Socket::keep_alive(true), error);
   const bool is_here = host == own || (is_loopback_host(host) && is_loopback_host(own));
-  add({socket, listener.entrance,
+  add({released(socket), entrance,
        is_here && environment_.keys.are_open() ? Caller::kLocalClient : Caller::kClient},
       host);
 }

@@ -1,0 +1,168 @@
+// seshat/base/acceptors.hpp - listening sockets, and a thread that accepts their connections.
+//
+//   listen_tcp(), listen_unix() ──> start() ──> take(listener, socket), for each connection
+//
+// For ports whose connections are served without asio: by gRPC, or by threads of their own.
+//
+// Bounds:  while there is no room, or no free file descriptor, connections wait in the kernel's queue.
+// Threads: callbacks and handlers on context() run on its own thread. The owner makes all calls.
+// Needs:   asio; POSIX.
+#ifndef SESHAT_BASE_ACCEPTORS_HPP
+#define SESHAT_BASE_ACCEPTORS_HPP
+
+#include <fcntl.h>
+#include <sys/un.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <asio/basic_socket_acceptor.hpp>
+#include <asio/error.hpp>
+#include <asio/generic/stream_protocol.hpp>
+#include <asio/io_context.hpp>
+#include <asio/ip/tcp.hpp>
+#include <asio/ip/v6_only.hpp>
+#include <asio/local/stream_protocol.hpp>
+#include <asio/steady_timer.hpp>
+#include <chrono>
+#include <cstdint>
+#include <cstring>
+#include <functional>
+#include <list>
+#include <string>
+#include <system_error>
+#include <thread>
+#include <utility>
+
+#include "seshat/base/result.hpp"
+#include "seshat/base/thread.hpp"
+
+namespace seshat {
+
+class Acceptors {
+ public:
+  using Protocol = asio::generic::stream_protocol;
+  using Socket = Protocol::socket;
+  // Gets a socket that blocks, and keeps it by release(). `listener`: the listening descriptor.
+  using Take = std::function<void(int listener, Socket& socket)>;
+
+  Acceptors() = default;
+  ~Acceptors() { stop(); }
+  Acceptors(const Acceptors&) = delete;
+  Acceptors& operator=(const Acceptors&) = delete;
+
+  // Listens on all addresses of `host` that this machine has; "::" includes IPv4. Returns the port,
+  // which the system chooses if `port` is 0. An error has only the system's reason.
+  [[nodiscard]] Result<std::uint16_t> listen_tcp(const std::string& host, const std::string& port,
+                                                 const Take& take);
+  // Replaces a file at `path`.
+  [[nodiscard]] Result<void> listen_unix(const std::string& path, const Take& take) {
+    if (path.size() >= sizeof(sockaddr_un::sun_path)) return Error{"its name is too long"};
+    ::unlink(path.c_str());
+    const asio::error_code error = listen(asio::local::stream_protocol::endpoint(path), take);
+    return error ? Error{error.message()} : Result<void>();
+  }
+
+  // `make_room` is called before each connection, and returns whether it may be accepted now.
+  void start(
+      const char* thread_name, std::function<bool()> make_room = [] { return true; }) {
+    make_room_ = std::move(make_room);
+    for (Listener& listener : listeners_) await_connection(listener);
+    thread_ = std::thread([this, thread_name] {
+      name_this_thread(thread_name);
+      io_.run();
+    });
+  }
+  // Closes the listening sockets. No callback runs afterwards.
+  void stop() {
+    io_.stop();
+    if (thread_.joinable()) thread_.join();
+    listeners_.clear();
+  }
+  [[nodiscard]] asio::io_context& context() { return io_; }
+
+  // The address of a TCP socket, from its local_endpoint() or remote_endpoint().
+  [[nodiscard]] static asio::ip::tcp::endpoint as_tcp(const Protocol::endpoint& any) {
+    asio::ip::tcp::endpoint tcp;
+    if (any.size() <= tcp.capacity()) std::memcpy(tcp.data(), any.data(), any.size());
+    return tcp;
+  }
+
+ private:
+  struct Listener {
+    asio::basic_socket_acceptor<Protocol> acceptor;
+    asio::steady_timer pause;
+    Take take;
+  };
+
+  [[nodiscard]] asio::error_code listen(const Protocol::endpoint& address, const Take& take);
+  void await_connection(Listener& listener) {
+    listener.acceptor.async_wait(Socket::wait_read, [this, &listener](asio::error_code error) {
+      if (error != asio::error::operation_aborted) accept(listener);
+    });
+  }
+  void accept(Listener& listener);
+
+  asio::io_context io_{1};
+  std::list<Listener> listeners_;
+  std::function<bool()> make_room_;
+  std::thread thread_;
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+// If another program has one of the addresses, some clients would reach that program.
+inline Result<std::uint16_t> Acceptors::listen_tcp(const std::string& host, const std::string& port,
+                                                   const Take& take) {
+  asio::error_code error = asio::error::host_not_found;
+  asio::ip::tcp::resolver resolver(io_);
+  std::uint16_t number = 0;
+  std::list<asio::ip::tcp::endpoint> tried;
+  for (const auto& found : resolver.resolve(host, port, asio::ip::tcp::resolver::passive, error)) {
+    if (std::find(tried.begin(), tried.end(), found.endpoint()) != tried.end()) continue;
+    error = listen(tried.emplace_back(found.endpoint()), take);
+    if (error == asio::error::address_in_use) return Error{error.message()};
+    if (error || number != 0) continue;
+    number = as_tcp(listeners_.back().acceptor.local_endpoint(error)).port();
+  }
+  if (number == 0) return Error{error.message()};
+  return number;
+}
+
+inline asio::error_code Acceptors::listen(const Protocol::endpoint& address, const Take& take) {
+  try {
+    asio::basic_socket_acceptor<Protocol> acceptor(io_, address.protocol());
+    (void)::fcntl(acceptor.native_handle(), F_SETFD, FD_CLOEXEC);
+    acceptor.set_option(Socket::reuse_address(true));
+    if (address.protocol().family() == AF_INET6) acceptor.set_option(asio::ip::v6_only(false));
+    acceptor.bind(address);
+    acceptor.listen();
+    acceptor.non_blocking(true);
+    listeners_.push_back({std::move(acceptor), asio::steady_timer(io_), take});
+    return {};
+  } catch (const std::system_error& failure) {
+    return failure.code();
+  }
+}
+
+// A connection that stays in the queue would end the next wait at once, so there is a pause.
+inline void Acceptors::accept(Listener& listener) {
+  Socket socket(io_);
+  asio::error_code error = asio::error::no_descriptors;
+  if (make_room_()) listener.acceptor.accept(socket, error);
+  if (!error) {
+    (void)::fcntl(socket.native_handle(), F_SETFD, FD_CLOEXEC);
+    socket.native_non_blocking(false, error);  // some systems inherit it from the listener
+    listener.take(listener.acceptor.native_handle(), socket);
+    return await_connection(listener);
+  }
+  listener.pause.expires_after(std::chrono::milliseconds(1));
+  listener.pause.async_wait([this, &listener](asio::error_code aborted) {
+    if (!aborted) await_connection(listener);
+  });
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_BASE_ACCEPTORS_HPP

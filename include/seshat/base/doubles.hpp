@@ -1,0 +1,68 @@
+// seshat/base/doubles.hpp - std::from_chars for doubles, also where the standard library lacks it.
+//
+// The library of macOS (libc++ before version 20) has std::from_chars only for integers.
+//
+// Threads: any.
+#ifndef SESHAT_BASE_DOUBLES_HPP
+#define SESHAT_BASE_DOUBLES_HPP
+
+#include <locale.h>  // NOLINT(modernize-deprecated-headers): for newlocale()
+#if __has_include(<xlocale.h>)
+#include <xlocale.h>
+#endif
+
+#include <cerrno>
+#include <charconv>
+#include <cmath>
+#include <cstddef>
+#include <cstdlib>
+#include <string>
+#include <string_view>
+#include <system_error>
+
+namespace seshat {
+
+// The same as read_double(), by the C library. strtod() accepts more than std::from_chars: spaces,
+// a plus sign and "0x". So it gets only those characters that a number can have.
+[[nodiscard]] inline std::from_chars_result read_double_by_strtod(std::string_view text,
+                                                                  double& number, bool is_hex) {
+  static const locale_t kLocale = ::newlocale(LC_ALL_MASK, "C", nullptr);
+  const std::size_t sign = text.starts_with('-') ? 1 : 0;
+  const std::string_view rest = text.substr(sign);
+  const std::size_t start =
+      rest.find_first_of(is_hex ? "iInN.0123456789abcdefABCDEF" : "iInN.0123456789");
+  if (start != 0) return {text.data(), std::errc::invalid_argument};
+  const bool is_word = std::string_view("iInN").find(rest.front()) != std::string_view::npos;
+  const std::size_t size = rest.find_first_not_of(is_word  ? "infatyINFATY"
+                                                  : is_hex ? ".0123456789abcdefABCDEFpP+-"
+                                                           : ".0123456789eE+-");
+  const std::string prefix = is_hex && !is_word ? "0x" : "";
+  const std::string digits = prefix + std::string(rest.substr(0, size));
+  char* end = nullptr;
+  errno = 0;
+  const double found = ::strtod_l(digits.c_str(), &end, kLocale);
+  const auto taken = static_cast<std::size_t>(end - digits.c_str());
+  if (taken <= prefix.size()) return {text.data(), std::errc::invalid_argument};
+  const char* const stop = rest.data() + (taken - prefix.size());
+  if (errno == ERANGE && (found == 0 || std::isinf(found))) {
+    return {stop, std::errc::result_out_of_range};
+  }
+  number = sign == 0 ? found : -found;
+  return {stop, std::errc()};
+}
+
+// Reads the number at the beginning of `text`, as std::from_chars does. `is_hex`: it has hexadecimal
+// digits, without "0x".
+[[nodiscard]] inline std::from_chars_result read_double(std::string_view text, double& number,
+                                                        bool is_hex = false) {
+#ifdef __cpp_lib_to_chars
+  return std::from_chars(text.data(), text.data() + text.size(), number,
+                         is_hex ? std::chars_format::hex : std::chars_format::general);
+#else
+  return read_double_by_strtod(text, number, is_hex);
+#endif
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_BASE_DOUBLES_HPP
