@@ -31,9 +31,8 @@ inline constexpr bool kIsAvailable = false;
 #endif
 
 inline constexpr std::string_view kNotAvailable =
-    "ERR this program was built without Lua, so it can't run scripts; build it with Lua 5.1 for "
-    "C++ "
-    "installed (pkg-config lua5.1-c++)";
+    "ERR this program was built without Lua, so it can't run scripts; `make help` says how to "
+    "build it with Lua";
 
 // Keeps address space for this many threads that run scripts. A node that could not run a script
 // would have to stop, so it finds out at its start. Returns false if the system refuses.

@@ -2,13 +2,6 @@
 // compile it again. The code is in seshat/node.hpp.
 #include "seshat/node/open.hpp"
 #include "seshat/node/open_node.hpp"
-#ifdef SESHAT_WITH_LUA
-#include "seshat/script/elementary.hpp"
-
-// Lua's operator `^` calls pow(), whose last digit depends on the processor in the C library. All
-// nodes must get the same result, so this program has its own pow().
-extern "C" double pow(double x, double y) noexcept { return seshat::script::elementary::pow(x, y); }
-#endif
 
 namespace seshat {
 template Result<std::unique_ptr<LocalNode>> open_node<>(const Config&, const PeerSecurity&,

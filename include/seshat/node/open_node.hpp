@@ -29,6 +29,17 @@ inline constexpr const char* kNoRoomForScripts =
     "process (`ulimit -v`, or LimitAS= in its systemd unit); if there is none, set "
     "vm.overcommit_memory to 0";
 
+inline constexpr const char* kFusesArithmetic =
+    "this program would compute other scores and distances than other nodes, because its compiler "
+    "has fused multiplications and additions: compile it with -ffp-contract=off";
+
+// The exact product is 1 - 2^-60, which is rounded to 1 unless it is fused with the addition.
+[[nodiscard]] inline bool fuses_arithmetic() {
+  const volatile double a = 1 + 0x1p-30;
+  const volatile double b = 1 - 0x1p-30;
+  return a * b - 1 != 0;
+}
+
 inline raft::Config raft_defaults(const Config& config) {
   raft::Config raft;
   raft.lease_reads = config.raft.read_mode == Config::ReadMode::kLease;
@@ -53,6 +64,7 @@ Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSec
                                              const Logger& logger, LocalNode::Callbacks callbacks,
                                              std::string http_addr) {
   static const SystemClock clock;
+  if (node_detail::fuses_arithmetic()) return Error{node_detail::kFusesArithmetic};
   // The applier, two of the pool, and three that run iterations of the loop: its own, that of the
   // storage and that of the peers.
   constexpr std::size_t kThreadsWithScripts = 6;

@@ -23,11 +23,13 @@
 #include <initializer_list>
 #include <limits>
 #include <lua.hpp>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <system_error>
 
 #include "seshat/base/bytes.hpp"
+#include "seshat/script/operator_calls.hpp"
 #include "seshat/script/runtime.hpp"
 #include "seshat/script/vm.hpp"
 
@@ -134,8 +136,23 @@ inline const char* next_piece(lua_State* lua, void* data, std::size_t* size) {
   return piece;
 }
 
+// See script/operators.hpp. nullopt: the text stays as it is.
+[[nodiscard]] inline std::optional<std::string> replace_operators(lua_State* lua,
+                                                                  std::string_view text) {
+  constexpr std::size_t kStepsPerByte = 4;
+  constexpr std::size_t kStepsPerOperator = 100;  // this also limits the memory for the edits
+  const auto is_replaced = [](char c) { return kReplacedOperators.find(c) != std::string::npos; };
+  const auto operators = static_cast<std::size_t>(std::ranges::count_if(text, is_replaced));
+  if (operators == 0) return std::nullopt;
+  charge(lua, kStepsPerByte * text.size() + kStepsPerOperator * operators);
+  return with_operator_calls(text);
+}
+
 // Compiles a text and pushes the function, or the error message. Returns a status of Lua. Call
 // stop_again() after it.
+//
+// Lua never sees the original operators, not even to check the syntax. It would compute constants
+// with them, and the addresses of later objects depend on how many of these are equal.
 //
 // The garbage collector stops until the text is compiled. Otherwise, Lua 5.1.5 may free the name of
 // the chunk too early.
@@ -144,6 +161,8 @@ inline const char* next_piece(lua_State* lua, void* data, std::size_t* size) {
     push_text(lua, "attempt to load a binary chunk");
     return LUA_ERRSYNTAX;
   }
+  const std::optional<std::string> rewritten = replace_operators(lua, text);
+  if (rewritten) text = *rewritten;
   lua_gc(lua, LUA_GCSTOP, 0);
   const int status = lua_load(lua, &next_piece, &text, chunk_name);
   lua_gc(lua, LUA_GCRESTART, 0);

@@ -10,6 +10,7 @@
 //   memory     each run begins with the same bytes (arena.hpp), so it can't see an earlier one
 //   time       counted in steps (runtime.hpp), not by a clock
 //   addresses  only offsets in the arena are visible, in the order of tables and in tostring()
+//   numbers    operators whose results depend on the processor are replaced (operators.hpp)
 //   the rest   no clock, files, bytecode or real collectgarbage(); weak tables are strong
 //
 // A script is compiled once, and the memory is saved. Each run begins by copying it back, which
@@ -36,7 +37,6 @@
 #include <vector>
 
 #include "seshat/base/crypto.hpp"
-#include "seshat/base/hash.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/script/arena.hpp"
 #include "seshat/script/base_library.hpp"
@@ -44,6 +44,7 @@
 #include "seshat/script/library_function.hpp"
 #include "seshat/script/math_library.hpp"
 #include "seshat/script/msgpack_library.hpp"
+#include "seshat/script/operators.hpp"
 #include "seshat/script/read_only.hpp"
 #include "seshat/script/redis_library.hpp"
 #include "seshat/script/reply.hpp"
@@ -127,10 +128,6 @@ class Interpreter {
     const auto known = compiled_.find(id_of(script));
     return known != compiled_.end() && known->second.writers.contains(script.function.value_or(""));
   }
-
-  // Identifies how this interpreter behaves. Nodes with different ones might disagree about the
-  // result of a script, because they have different processors, C libraries or releases.
-  [[nodiscard]] std::uint64_t fingerprint();
 
  private:
   // The memory of an interpreter that has compiled a script.
@@ -274,6 +271,7 @@ inline int open_libraries(lua_State* lua) {
   add_functions(lua, {{"__index", &miss_global}});
   lua_setmetatable(lua, -2);
   protect_globals(lua);
+  open_operators(lua);
   return 0;
 }
 
@@ -503,33 +501,6 @@ inline Stop Interpreter::run(const Script& script, const Limits& limits, Command
   }
   runtime_.arena.give_back();
   return runtime_.stopped();
-}
-
-// ---- Fingerprint --------------------------------------------------------------------------------
-
-inline std::uint64_t Interpreter::fingerprint() {
-  constexpr std::string_view kBody = R"lua(
-    local out, tables = {}, {}
-    for i = 1, 100 do tables[{}] = i end
-    for _, i in pairs(tables) do out[#out + 1] = i end
-    for i = 1, 50 do
-      out[#out + 1] = string.format('%.17g', (i / 7) ^ (i / 3))
-      out[#out + 1] = string.format('%.17g', (i * 1.1) % 0.3)
-      out[#out + 1] = string.format('%.17g', math.sin(i) * math.exp(i / 9) + math.log(i))
-      out[#out + 1] = i / 3 .. ' ' .. i * 1e15
-    end
-    out[#out + 1] = 0 / 0 .. ''
-    return table.concat(out, ' '))lua";
-  class NoCommands final : public Commands {
-   public:
-    bool call(std::span<const std::string_view>, resp::Protocol, std::string&) override {
-      return false;
-    }
-  } none;
-  std::string result;
-  resp::Writer reply(result, resp::Protocol::kResp3);
-  const Stop stopped = run({sha1_hex(kBody), kBody}, {}, none, reply);
-  return fnv1a(result, kFnv1aStart + static_cast<std::uint64_t>(stopped));
 }
 
 }  // namespace seshat::script

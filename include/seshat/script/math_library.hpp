@@ -4,7 +4,7 @@
 // math.random() returns the numbers of Redis for the same seed. Each script starts with a seed that
 // is part of the log entry.
 //
-// The operator `^` calls pow(), which src/units/node.cpp replaces.
+// The operator `^` is in script/operators.hpp.
 //
 // `bit` computes with 32-bit integers, as in Redis (Lua BitOp).
 //
@@ -28,19 +28,24 @@ namespace seshat::script {
 
 namespace math_library {
 
-template <double (*kFunction)(double)>
+template <double (*kFunction)(double), std::uint64_t kSteps = 200>
 int call(lua_State* lua) {
-  charge(lua, 200);
-  lua_pushnumber(lua, kFunction(luaL_checknumber(lua, 1)));
+  charge(lua, kSteps);
+  lua_pushnumber(lua, with_fixed_nan(kFunction(luaL_checknumber(lua, 1))));
   return 1;
 }
 
 template <double (*kFunction)(double, double), std::uint64_t kSteps>
 int call(lua_State* lua) {
   charge(lua, kSteps);
-  lua_pushnumber(lua, kFunction(luaL_checknumber(lua, 1), luaL_checknumber(lua, 2)));
+  const double first = luaL_checknumber(lua, 1);
+  lua_pushnumber(lua, with_fixed_nan(kFunction(first, luaL_checknumber(lua, 2))));
   return 1;
 }
+
+// IEEE 754 defines their results, except for the sign of a NaN.
+inline double square_root(double number) { return std::sqrt(number); }
+inline double remainder(double number, double divisor) { return std::fmod(number, divisor); }
 
 inline int random(lua_State* lua) {
   constexpr std::uint32_t kMost = 0x7fffffff;
@@ -83,6 +88,9 @@ inline void open_math_library(lua_State* lua) {
                       {"sinh", &lib::call<&elementary::sinh>},
                       {"cosh", &lib::call<&elementary::cosh>},
                       {"tanh", &lib::call<&elementary::tanh>},
+                      {"sqrt", &lib::call<&lib::square_root, 2>},
+                      {"fmod", &lib::call<&lib::remainder, 20>},
+                      {"mod", &lib::call<&lib::remainder, 20>},
                       {"random", &lib::random},
                       {"randomseed", &lib::seed}});
   lua_pop(lua, 1);

@@ -341,6 +341,11 @@ template <class... Values>
   std::abort();
 }
 
+// The sign of a new NaN depends on the processor. This gives every NaN the sign that it has on x86.
+[[nodiscard]] inline double with_fixed_nan(double number) {
+  return std::isnan(number) ? std::copysign(std::numeric_limits<double>::quiet_NaN(), -1) : number;
+}
+
 // Numbers outside of the range become the lowest integer on every machine.
 [[nodiscard]] inline std::int64_t to_integer(double number) {
   constexpr double kLimit = 9223372036854775808.0;  // 2^63
@@ -363,15 +368,27 @@ template <class... Values>
   return lua_isnoneornil(lua, index) ? otherwise : integer_argument(lua, index);
 }
 
+// Call it before Lua converts the value at `index` to a text.
+inline void prepare_conversion(lua_State* lua, int index) {
+  if (lua_type(lua, index) != LUA_TNUMBER) return;
+  charge(lua, kStepsOfNumberText);
+  const double number = lua_tonumber(lua, index);
+  if (!std::isnan(number)) return;
+  const int position = index < 0 && index > LUA_REGISTRYINDEX ? lua_gettop(lua) + 1 + index : index;
+  luaL_checkstack(lua, 1, "too many values");
+  lua_pushnumber(lua, with_fixed_nan(number));
+  lua_replace(lua, position);
+}
+
 // Valid while the value is on the stack, as that of text_at(). A number is converted.
 [[nodiscard]] inline std::string_view text_argument(lua_State* lua, int index) {
-  if (lua_type(lua, index) == LUA_TNUMBER) charge(lua, kStepsOfNumberText);
+  prepare_conversion(lua, index);
   std::size_t size = 0;
   const char* const text = luaL_checklstring(lua, index, &size);
   return {text, size};
 }
 [[nodiscard]] inline std::string_view text_at(lua_State* lua, int index) {
-  if (lua_type(lua, index) == LUA_TNUMBER) charge(lua, kStepsOfNumberText);
+  prepare_conversion(lua, index);
   std::size_t size = 0;
   const char* const text = lua_tolstring(lua, index, &size);
   return {text, size};

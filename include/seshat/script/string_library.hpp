@@ -361,8 +361,7 @@ inline void append_conversion(lua_State* lua, const Conversion& conversion, int 
     constexpr std::uint64_t kStepsPerDigit = 6;
     const int exponent = std::isnormal(number) ? std::ilogb(number) : 1000;
     charge(lua, kStepsOfNumberText + kStepsPerDigit * (conversion.digits + std::abs(exponent) / 3));
-    const double nan = std::copysign(std::numeric_limits<double>::quiet_NaN(), -1.0);
-    append_printed(conversion, std::isnan(number) ? nan : number, out);
+    append_printed(conversion, with_fixed_nan(number), out);
   } else if (type == 'q') {
     append_quoted(text_argument(lua, index), out);
   } else if (type == 's') {

@@ -151,10 +151,11 @@ inline int pack(lua_State* lua) {
     } else if (format.option() == 'x') {
       out.append('\0');
     } else if (format.option() == 'f') {
-      const auto number = static_cast<float>(luaL_checknumber(lua, ++index));
+      const auto number = static_cast<float>(with_fixed_nan(luaL_checknumber(lua, ++index)));
       append_integer(out, std::bit_cast<std::uint32_t>(number), sizeof(float), is_little);
     } else if (format.option() == 'd') {
-      append_integer(out, std::bit_cast<std::uint64_t>(luaL_checknumber(lua, ++index)),
+      append_integer(out,
+                     std::bit_cast<std::uint64_t>(with_fixed_nan(luaL_checknumber(lua, ++index))),
                      sizeof(double), is_little);
     } else if (format.option() == 'c' || format.option() == 's') {
       pack_text(lua, format, ++index, out);

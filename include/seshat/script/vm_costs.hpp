@@ -1,7 +1,7 @@
 // seshat/script/vm_costs.hpp - what the instructions of Lua's virtual machine cost.
 //
 // A simple instruction takes a few nanoseconds, and counts as one step. Others cost more: calls,
-// powers, conversions between numbers and texts, copies and comparisons of texts and lists, and
+// conversions between numbers and texts, copies and comparisons of texts and lists, and
 // accesses to tables whose keys collide.
 //
 // The hook looks at one instruction in about 500. If that one is slow, all 500 are charged as if
@@ -59,8 +59,7 @@ namespace seshat::script {
   const vm::Instruction now = frame.now();
   const unsigned opcode = now.opcode();
   if (opcode >= vm::kAdd && opcode <= vm::kPower) {
-    return (opcode == vm::kPower ? kStepsOfPower : 1) + steps_to_convert(frame.operand(now.b())) +
-           steps_to_convert(frame.operand(now.c()));
+    return 1 + steps_to_convert(frame.operand(now.b())) + steps_to_convert(frame.operand(now.c()));
   }
   std::uint64_t steps = 0;
   switch (opcode) {

@@ -1,7 +1,7 @@
 // Runs every script of scripts.txt here and in a real redis-server, and compares the bytes of the
 // replies. redis.call() asks that server, too, so that only the language and its libraries count.
 //
-// Without redis-server, the test says so and passes.
+// Without redis-server 7.0, the test is skipped.
 #ifdef SESHAT_WITH_LUA
 
 #include <signal.h>
@@ -22,6 +22,7 @@
 #include "seshat/script/interpreter.hpp"
 #include "support/catch.hpp"
 #include "support/eventually.hpp"
+#include "support/skips.hpp"
 #include "support/temporary_dir.hpp"
 
 namespace seshat::redis_comparison_test {
@@ -33,8 +34,11 @@ class RedisServer {
     process_ = fork();
     if (process_ != 0) return;
     const std::string log = (dir_.path() / "log").string();
-    execlp("redis-server", "redis-server", "--port", "0", "--unixsocket", socket_path_.c_str(),
-           "--save", "", "--logfile", log.c_str(), nullptr);
+    // Debian's redis-tools has the server, too, but only under another name.
+    for (const char* program : {"redis-server", "redis-check-rdb"}) {
+      execlp(program, "redis-server", "--port", "0", "--unixsocket", socket_path_.c_str(), "--save",
+             "", "--logfile", log.c_str(), nullptr);
+    }
     _exit(127);
   }
   RedisServer(const RedisServer&) = delete;
@@ -117,11 +121,12 @@ class AskRedis final : public script::Commands {
 TEST_CASE("scripts have the same replies as in Redis 7.0", "[script]") {
   RedisServer server;
   const int socket = server.connect();
-  if (socket < 0) {
-    WARN("there is no redis-server, so nothing was compared");
-    return;
-  }
+  if (tests::skips(socket < 0 ? std::optional("there is no redis-server") : std::nullopt)) return;
   Connection redis(socket);
+  const std::string info = redis.ask(std::vector<std::string_view>{"INFO", "server"});
+  const bool is_7_0 = info.find("redis_version:7.0.") != std::string::npos;
+  if (tests::skips(is_7_0 ? std::nullopt : std::optional("redis-server is not version 7.0")))
+    return;
   AskRedis commands(redis);
   script::Interpreter lua;
   std::ifstream scripts(std::filesystem::path(__FILE__).parent_path() / "scripts.txt");

@@ -1,0 +1,267 @@
+// seshat/script/operator_calls.hpp - replaces the operators ^, % and / in Lua source by calls.
+//
+//   x = a % b ^ 2    becomes    x = (("")["%"](a , (("")["^"](b , 2))))
+//
+// script/operators.hpp says why, and has the functions. They are looked up in an empty string,
+// because a script can neither hide nor change the methods of strings. Line numbers stay the same.
+//
+// This header ignores statements: it only has to find where operands begin and end (Lua 5.1 manual,
+// 2.5.6). It accepts any text, and leaves it to Lua to find the errors in the result.
+//
+// Threads: any.
+#ifndef SESHAT_SCRIPT_OPERATOR_CALLS_HPP
+#define SESHAT_SCRIPT_OPERATOR_CALLS_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+namespace seshat::script {
+
+inline constexpr std::string_view kReplacedOperators = "^%/";
+
+// nullopt: `source` has no operator to replace. It must be shorter than 2 GB.
+[[nodiscard]] std::optional<std::string> with_operator_calls(std::string_view source);
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+namespace operator_calls {
+
+// Reads one token after the other.
+class Tokens {
+ public:
+  enum class Kind : std::uint8_t { kEnd, kName, kKeyword, kNumber, kString, kSymbol };
+
+  explicit Tokens(std::string_view source) : source_(source) { next(); }
+
+  [[nodiscard]] Kind kind() const { return kind_; }
+  [[nodiscard]] std::string_view text() const { return source_.substr(begin_, end_ - begin_); }
+  [[nodiscard]] bool is(std::string_view symbol_or_keyword) const {
+    return text() == symbol_or_keyword;
+  }
+  [[nodiscard]] std::size_t begin() const { return begin_; }
+  [[nodiscard]] std::size_t previous_end() const { return previous_end_; }
+  void next() {
+    previous_end_ = end_;
+    skip_spaces_and_comments();
+    begin_ = end_;
+    kind_ = read();
+    end_ = std::min(end_, source_.size());
+  }
+
+ private:
+  static constexpr auto kKeywords = std::to_array<std::string_view>(
+      {"and", "break",    "do",     "else", "elseif", "end",   "false",
+       "for", "function", "if",     "in",   "local",  "nil",   "not",
+       "or",  "repeat",   "return", "then", "true",   "until", "while"});
+
+  [[nodiscard]] char peek(std::size_t ahead = 0) const {
+    return end_ + ahead < source_.size() ? source_[end_ + ahead] : '\0';
+  }
+  [[nodiscard]] static bool is_digit(char c) { return c >= '0' && c <= '9'; }
+  [[nodiscard]] static bool is_of_name(char c) {
+    const int lower = c | 0x20;
+    return (lower >= 'a' && lower <= 'z') || is_digit(c) || c == '_' || (c & 0x80) != 0;
+  }
+  void skip_spaces_and_comments() {
+    for (;;) {
+      end_ = std::min(source_.find_first_not_of(" \t\n\v\f\r", end_), source_.size());
+      if (peek() != '-' || peek(1) != '-') return;
+      end_ += 2;
+      if (!skip_long_string()) end_ = std::min(source_.find_first_of("\n\r", end_), source_.size());
+    }
+  }
+  // [[...]] or [==[...]==]. False: none begins here.
+  [[nodiscard]] bool skip_long_string() {
+    if (peek() != '[') return false;
+    std::size_t level = 0;
+    while (peek(1 + level) == '=') ++level;
+    if (peek(1 + level) != '[') return false;
+    const std::string closing = ']' + std::string(level, '=') + ']';
+    const std::size_t found = source_.find(closing, end_);
+    end_ = found == std::string_view::npos ? source_.size() : found + closing.size();
+    return true;
+  }
+  [[nodiscard]] Kind read();
+
+  std::string_view source_;
+  Kind kind_ = Kind::kEnd;
+  std::size_t begin_ = 0;
+  std::size_t end_ = 0;
+  std::size_t previous_end_ = 0;
+};
+
+inline Tokens::Kind Tokens::read() {
+  if (end_ == source_.size()) return Kind::kEnd;
+  const char first = peek();
+  if (is_digit(first) || (first == '.' && is_digit(peek(1)))) {
+    while (is_digit(peek()) || peek() == '.') ++end_;
+    if ((peek() == 'e' || peek() == 'E') && (peek(1) == '+' || peek(1) == '-')) end_ += 2;
+    while (is_of_name(peek())) ++end_;
+    return Kind::kNumber;
+  }
+  if (is_of_name(first)) {
+    while (is_of_name(peek())) ++end_;
+    return std::ranges::binary_search(kKeywords, text()) ? Kind::kKeyword : Kind::kName;
+  }
+  if (skip_long_string()) return Kind::kString;
+  ++end_;
+  if (first == '"' || first == '\'') {
+    while (end_ < source_.size() && peek() != first) end_ += peek() == '\\' ? 2 : 1;
+    ++end_;
+    return Kind::kString;
+  }
+  while (first == '.' && peek() == '.' && end_ < begin_ + 3) ++end_;
+  return Kind::kSymbol;
+}
+
+// Parses by recursive descent, and notes what to insert. Each function reads what its name says.
+class Rewriter {
+ public:
+  explicit Rewriter(std::string_view source) : source_(source), tokens_(source) {}
+  [[nodiscard]] std::optional<std::string> rewrite();
+
+ private:
+  using Kind = Tokens::Kind;
+  enum class Part : std::uint8_t { kOpening, kComma, kClosing, kSemicolon };
+  struct Edit {
+    std::uint32_t at;
+    std::int32_t order;  // among the edits at the same place
+    Part part;
+    char symbol;
+  };
+
+  // Statements or a list of expressions, including the bracket or `end` that closes them.
+  void sequence() {
+    descend();
+    while (tokens_.kind() != Kind::kEnd && !take_closing()) {
+      if (take("do") || take("if") || take("[")) {
+        sequence();
+      } else if (begins_operand()) {
+        product();
+        (void)take("-");  // not the unary one
+      } else {
+        tokens_.next();
+      }
+    }
+    --depth_;
+  }
+  // Factors with *, / and % between them.
+  void product() {
+    const std::size_t begin = tokens_.begin();
+    factor();
+    while (tokens_.is("*") || tokens_.is("/") || tokens_.is("%")) {
+      const std::size_t at = tokens_.begin();
+      tokens_.next();
+      const std::size_t right = tokens_.begin();
+      factor();
+      const std::string_view divisor = source_.substr(right, tokens_.previous_end() - right);
+      if (source_[at] == '%' || (source_[at] == '/' && !is_safe_divisor(divisor))) call(begin, at);
+    }
+    // A statement that begins with a bracket must not call the result.
+    const bool ends_with_call = !edits_.empty() && edits_.back().at == tokens_.previous_end();
+    if (ends_with_call && tokens_.is("(")) add(tokens_.previous_end(), Part::kSemicolon);
+  }
+  // An operand or a power, after any unary operators.
+  void factor() {
+    while (take("-") || take("not") || take("#")) {
+    }
+    const std::size_t begin = tokens_.begin();
+    operand();
+    const std::size_t at = tokens_.begin();
+    if (!take("^")) return;
+    descend();
+    factor();
+    --depth_;
+    call(begin, at);
+  }
+  void operand() {
+    const bool has_suffixes = tokens_.kind() == Kind::kName || tokens_.is("(");
+    take("(") || take("{") || take("function") ? sequence() : tokens_.next();
+    while (has_suffixes) {
+      if (take("(") || take("[") || take("{")) {
+        sequence();
+      } else if (take(".") || take(":") || tokens_.kind() == Kind::kString) {
+        tokens_.next();
+      } else {
+        return;
+      }
+    }
+  }
+
+  // Lua refuses more than 200 levels, so the rest of such a text does not matter.
+  void descend() {
+    constexpr int kMaxDepth = 250;
+    if (++depth_ <= kMaxDepth) return;
+    while (tokens_.kind() != Kind::kEnd) tokens_.next();
+  }
+  [[nodiscard]] bool take(std::string_view text) {
+    if (!tokens_.is(text)) return false;
+    tokens_.next();
+    return true;
+  }
+  [[nodiscard]] bool take_closing() { return take(")") || take("]") || take("}") || take("end"); }
+  [[nodiscard]] bool begins_operand() const {
+    constexpr auto kOthers = std::to_array<std::string_view>(
+        {"(", "{", "-", "#", "...", "not", "nil", "true", "false", "function"});
+    const bool is_fixed = tokens_.kind() == Kind::kSymbol || tokens_.kind() == Kind::kKeyword;
+    return !is_fixed || std::ranges::count(kOthers, tokens_.text()) != 0;
+  }
+  // A division by a number such as 1000 never makes a NaN.
+  [[nodiscard]] static bool is_safe_divisor(std::string_view text) {
+    return text.size() < 20 && text.find_first_not_of("0123456789.") == text.npos &&
+           text.find_first_of("123456789") != text.npos;
+  }
+  // The operator is at `at`. Its operands begin at `begin`, and end with the previous token.
+  void call(std::size_t begin, std::size_t at) {
+    add(begin, Part::kOpening, source_[at]);
+    add(at, Part::kComma);
+    add(tokens_.previous_end(), Part::kClosing);
+  }
+  // Inner calls are found first, but outer ones open first.
+  void add(std::size_t at, Part part, char symbol = 0) {
+    const auto order = static_cast<std::int32_t>(edits_.size());
+    edits_.push_back(
+        {static_cast<std::uint32_t>(at), part == Part::kOpening ? -order : order, part, symbol});
+  }
+
+  std::string_view source_;
+  Tokens tokens_;
+  std::vector<Edit> edits_;
+  int depth_ = 0;
+};
+
+inline std::optional<std::string> Rewriter::rewrite() {
+  sequence();
+  if (edits_.empty()) return std::nullopt;
+  std::ranges::sort(edits_, {}, [](const Edit& edit) { return std::pair(edit.at, edit.order); });
+  std::string out;
+  std::size_t copied = 0;
+  for (const Edit& edit : edits_) {
+    out += source_.substr(copied, edit.at - copied);
+    copied = edit.at + (edit.part == Part::kComma ? 1 : 0);  // it replaces the operator
+    if (edit.part == Part::kOpening) out.append("((\"\")[\"").append(1, edit.symbol).append("\"](");
+    if (edit.part == Part::kComma) out += ',';
+    if (edit.part == Part::kClosing) out += "))";
+    if (edit.part == Part::kSemicolon) out += ';';
+  }
+  return out.append(source_.substr(copied));
+}
+
+}  // namespace operator_calls
+
+inline std::optional<std::string> with_operator_calls(std::string_view source) {
+  return operator_calls::Rewriter(source).rewrite();
+}
+
+}  // namespace seshat::script
+
+#endif  // SESHAT_SCRIPT_OPERATOR_CALLS_HPP

@@ -1,0 +1,80 @@
+// seshat/script/operators.hpp - the operators ^, % and /, with the same results on every processor.
+//
+// Lua's own results depend on the machine, also where its compiler computes them from constants:
+//
+//   a ^ b   calls pow() of the C library, whose last digit varies
+//   a % b   is a - floor(a / b) * b, which compilers for ARM64 fuse into one step with one rounding
+//   0 / 0   is "-nan" on x86, and "nan" on ARM64
+//
+// So scripts call these functions instead (script/operator_calls.hpp). They compute what Redis
+// computes on x86, except for the last digit of some powers. Like the operators, they convert strings
+// and use metamethods. Their errors do not name the variable.
+//
+// Threads: those of the interpreter.
+#ifndef SESHAT_SCRIPT_OPERATORS_HPP
+#define SESHAT_SCRIPT_OPERATORS_HPP
+
+#include <cmath>
+#include <cstdint>
+#include <lua.hpp>
+
+#include "seshat/script/elementary.hpp"
+#include "seshat/script/read_only.hpp"
+#include "seshat/script/runtime.hpp"
+
+namespace seshat::script {
+
+namespace operators {
+
+inline int call_metamethod(lua_State* lua, const char* event) {
+  if (luaL_getmetafield(lua, 1, event) == 0 && luaL_getmetafield(lua, 2, event) == 0) {
+    const int wrong = lua_isnumber(lua, 1) != 0 ? 2 : 1;
+    raise(lua, "attempt to perform arithmetic on a %s value", luaL_typename(lua, wrong));
+  }
+  constexpr std::uint64_t kStepsOfCall = 30;
+  charge(lua, kStepsOfCall);
+  lua_insert(lua, 1);
+  lua_call(lua, 2, 1);
+  return 1;
+}
+
+template <class Compute>
+int apply(lua_State* lua, const char* event, Compute compute) {
+  lua_settop(lua, 2);  // the right operand may be a call with any number of results
+  if (lua_isnumber(lua, 1) == 0 || lua_isnumber(lua, 2) == 0) return call_metamethod(lua, event);
+  lua_pushnumber(lua, with_fixed_nan(compute(lua_tonumber(lua, 1), lua_tonumber(lua, 2))));
+  return 1;
+}
+
+inline int power(lua_State* lua) {
+  charge(lua, kStepsOfPower);
+  return apply(lua, "__pow", &elementary::pow);
+}
+
+inline int modulo(lua_State* lua) {
+  return apply(lua, "__mod", [](double a, double b) { return a - std::floor(a / b) * b; });
+}
+
+inline int divide(lua_State* lua) {
+  return apply(lua, "__div", [](double a, double b) { return a / b; });
+}
+
+}  // namespace operators
+
+// Call it after protect_globals(). The functions become methods of strings that pairs(string) does
+// not list.
+inline void open_operators(lua_State* lua) {
+  lua_getglobal(lua, "string");
+  push_contents(lua, lua_gettop(lua));
+  lua_newtable(lua);
+  lua_newtable(lua);
+  add_functions(lua,
+                {{"^", &operators::power}, {"%", &operators::modulo}, {"/", &operators::divide}});
+  lua_setfield(lua, -2, "__index");
+  lua_setmetatable(lua, -2);
+  lua_pop(lua, 2);
+}
+
+}  // namespace seshat::script
+
+#endif  // SESHAT_SCRIPT_OPERATORS_HPP
