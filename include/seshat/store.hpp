@@ -646,7 +646,7 @@ inline void Store::install(Install& work) {
   if (status.ok()) status = database_.write(rocksdb::WriteOptions(), batch);
   if (!status.ok()) return fail_write("a snapshot could not be installed: " + status.ToString());
   if (!sync_wal()) return;
-  group.log.cut_is_durable(state->applied_index + 1);
+  group.log.restart_is_durable(state->applied_index + 1);
   group.applied = group.applied_durable = state->applied_index.value;
   writer_.set_written(group, state->applied_index);
   is_new_ = false;

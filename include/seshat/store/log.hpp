@@ -25,6 +25,7 @@
 
 #include <algorithm>
 #include <array>
+#include <atomic>
 #include <cstddef>
 #include <cstdint>
 #include <deque>
@@ -347,10 +348,16 @@ class StoreLog {
   [[nodiscard]] Result<bool> cut(Index to, rocksdb::WriteBatch& batch);
   // Adds to `batch` that the log is empty and continues after `base`.
   [[nodiscard]] rocksdb::Status restart(Base base, rocksdb::WriteBatch& batch);
-  // Allows entries below `first` to be removed from disk.
-  void cut_is_durable(Index first);
+  // Allows reclaim() to remove the entries below `first` from disk.
+  void cut_is_durable(Index first) { durable_base_ = first.value - 1; }
+  // The same after restart().
+  void restart_is_durable(Index first) {
+    floor_->raise(store_detail::log_key(first).slice().ToString());
+  }
   // Removes the deleted entries from disk. Blocks.
   void reclaim(std::uint64_t worth_compacting_bytes) {
+    // Not the row of the first entry: a write that is not durable yet may have replaced that.
+    raise_floor_to_row_of(Index{durable_base_});
     store_detail::reclaim(db_, log_, floor_->key(), worth_compacting_bytes);
   }
 
@@ -386,6 +393,20 @@ class StoreLog {
     return {};
   }
   void load_size();
+  void raise_floor_to_row_of(Index index);
+  void note_terms(std::span<const raft::Entry> entries) {
+    std::erase_if(term_starts_, [&](Base start) { return start.index >= entries.front().index; });
+    for (const raft::Entry& entry : entries) {
+      const bool is_new = term_starts_.empty() || term_starts_.back().term != entry.term;
+      if (is_new) term_starts_.push_back({entry.index, entry.term});
+    }
+  }
+  // For the writing thread. Reading a large entry would delay the next log write.
+  [[nodiscard]] Result<Term> term_to_cut(Index index) {
+    while (term_starts_.size() > 1 && term_starts_[1].index <= index) term_starts_.pop_front();
+    const bool is_known = !term_starts_.empty() && term_starts_.front().index <= index;
+    return is_known ? term_starts_.front().term : term_of(index);
+  }
   [[nodiscard]] rocksdb::Status add(std::span<const raft::Entry> entries,
                                     rocksdb::WriteBatch& batch);
   // The base may be in the middle of a row. Releases that do not know such rows would report
@@ -412,6 +433,9 @@ class StoreLog {
   const std::string state_key_;
   const std::string base_key_;
   std::shared_ptr<LogFloor> floor_;
+  std::atomic<std::uint64_t> durable_base_{0};
+  // The first entry of each term, among those that add() has seen. For the writing thread.
+  std::deque<Base> term_starts_;
   mutable std::mutex mutex_;  // guards the members below; only the writing thread changes them
   Base base_;
   Index last_index_;
@@ -432,7 +456,7 @@ inline Result<void> StoreLog::load() {
     if (Result<raft::Entry> first = reader(base_.index + 1).next(); !first) return first.error();
   }
   load_size();
-  cut_is_durable(base_.index + 1);  // it was read from disk
+  raise_floor_to_row_of(base_.index + 1);  // the base was read from disk
   return {};
 }
 
@@ -481,6 +505,7 @@ inline rocksdb::Status StoreLog::add(std::span<const raft::Entry> entries,
     size_.truncate(from - 1);
     last_index_ = entries.back().index;
   }
+  note_terms(entries);
   while (!entries.empty()) {
     const auto row = entries.first(store_detail::log_row_length(entries));
     const store_detail::LogKey key = store_detail::log_key(row.front().index);
@@ -498,7 +523,7 @@ inline rocksdb::Status StoreLog::add(std::span<const raft::Entry> entries,
 inline Result<bool> StoreLog::cut(Index to, rocksdb::WriteBatch& batch) {
   to = std::min(to, last_index_);
   if (to <= base_.index) return false;
-  const Result<Term> term = term_of(to);
+  const Result<Term> term = term_to_cut(to);
   if (!term) return term.error();
   const Base base{to, *term};
   if (const rocksdb::Status status = put_base(base, batch); !status.ok()) {
@@ -510,13 +535,11 @@ inline Result<bool> StoreLog::cut(Index to, rocksdb::WriteBatch& batch) {
   return true;
 }
 
-// Keeps the row that contains `first`, even if it starts with older entries.
-inline void StoreLog::cut_is_durable(Index first) {
+// That row may start with older entries. This reads it, which takes long if it is large.
+inline void StoreLog::raise_floor_to_row_of(Index index) {
   const auto at = store_detail::log_rows(db_, log_);
-  const store_detail::LogKey key = store_detail::log_key(first);
-  at->SeekForPrev(key.slice());
-  if (!at->status().ok()) return;  // removed by a later cut
-  floor_->raise((at->Valid() ? at->key() : key.slice()).ToString());
+  at->SeekForPrev(store_detail::log_key(index).slice());
+  if (at->Valid()) floor_->raise(at->key().ToString());
 }
 
 // Happens once for each installed snapshot, so a range tombstone does no harm. It covers all rows,
@@ -527,6 +550,7 @@ inline rocksdb::Status StoreLog::restart(Base base, rocksdb::WriteBatch& batch) 
     status = batch.DeleteRange(&log_, store_detail::log_key(Index{0}).slice(),
                                store_detail::log_key(last_index_ + 1).slice());
   }
+  term_starts_.clear();
   const std::lock_guard lock(mutex_);
   base_ = base;
   last_index_ = base.index;
