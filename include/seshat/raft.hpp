@@ -396,6 +396,7 @@ class Raft {
   // The owner may combine writes up to this size; a single write can be larger.
   static constexpr std::size_t kWrittenTogetherBytes = 8 << 20;
   static constexpr std::size_t kSlowDiskBytesPerMs = 4'000;
+  static constexpr std::uint64_t kMaxBacklogMs = 3000;  // see expect_busy_disk()
 
  public:
   // `restored` is the state on disk. A restarted node may have forgotten a promise to a leader's
@@ -510,6 +511,8 @@ class Raft {
   // A leader has found that this node lacks entries that it had acknowledged, and the node has not
   // caught up yet. A restart does not change this.
   [[nodiscard]] bool has_forgotten() const { return catch_up_to_ != Position{}; }
+  // Whether the disk has the current term, vote and has_forgotten().
+  [[nodiscard]] bool is_hard_state_durable() const { return synced_write_id_ >= hard_state_write_; }
   // The members that are in this state, as far as this node knows. Only a leader knows of others.
   [[nodiscard]] std::vector<NodeId> members_that_forgot() const;
   // Whether commit_index() covers everything that was committed before this term, and everything
@@ -1014,7 +1017,7 @@ void Raft::send(NodeId to, Term term, Body body) {
 // For messages that promise the current term or vote: sent when those are on disk.
 template <class Body>
 void Raft::send_when_saved(NodeId to, Body body) {
-  if (synced_write_id_ >= hard_state_write_) return send(to, current_term_, std::move(body));
+  if (is_hard_state_durable()) return send(to, current_term_, std::move(body));
   // While the disk is stuck, repeated replies accumulate here. Raft tolerates lost messages.
   if (held_.size() >= kMaxHeldMessages) held_.erase(held_.begin());
   held_.push_back({hard_state_write_, Message{config_.id, to, current_term_, std::move(body)}});
@@ -1337,7 +1340,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
 
 inline void Raft::count_votes(std::uint64_t now_ms) {
   // Our own vote counts when it is on disk, like all others.
-  const bool own = role_ == Role::kPreCandidate || synced_write_id_ >= hard_state_write_;
+  const bool own = role_ == Role::kPreCandidate || is_hard_state_durable();
   const std::uint64_t won = reached_by_majority(
       own ? 1 : 0, [](const Peer& peer) -> std::uint64_t { return peer.vote_granted ? 1 : 0; });
   if (won == 0) return;
@@ -2004,8 +2007,13 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
   }
 }
 
+// Many small writes leave the store as much work as one large write. Their sum is limited, so that a
+// disk that hangs after hours of load is still noticed soon.
 inline void Raft::expect_busy_disk(std::size_t size_bytes) {
-  disk_busy_ms_ = std::max(disk_busy_ms_, ticked_ms_ + size_bytes / kSlowDiskBytesPerMs);
+  const std::uint64_t needed_ms = size_bytes / kSlowDiskBytesPerMs;
+  const std::uint64_t sum_ms = std::max(disk_busy_ms_, ticked_ms_) + needed_ms;
+  const std::uint64_t latest_ms = ticked_ms_ + std::max(needed_ms, kMaxBacklogMs);
+  disk_busy_ms_ = std::max(disk_busy_ms_, std::min(sum_ms, latest_ms));
 }
 
 inline void Raft::hand_out_again() { apply_handed_ = last_applied_; }

@@ -92,9 +92,7 @@ TEST_CASE("a node that is set back has no vote until it has caught up, also afte
   };
   cluster.kill(third);
   CHECK(says(copied.leader, "/ready", missing));
-  cluster.kill(copied.leader);
-  cluster.process(node).terminate();  // its log line does not say that the disk has the mark yet
-  REQUIRE(cluster.process(node).wait(20s) == ExitStatus{0, 0});
+  cluster.kill({copied.leader, node});
   cluster.start(third);
   cluster.start(node);
   CHECK(says(third, "/health", missing));

@@ -163,21 +163,19 @@ TEST_CASE("a leader that was paused for longer than its lease returns no old val
 // Both keys of a pair are always written together, so a read of both must return equal values.
 TEST_CASE("MGET sees all keys at one moment, on every node") {
   Cluster cluster({.settings = {{"storage.row_cache_mb", "0"}, {"storage.block_cache_mb", "1"}}});
+  const int leader = cluster.leader();
   constexpr int kPairs = 8'000;
   constexpr int kAtOnce = 64;
   const std::string large(2'000, 'x');
   const auto names = [&](int pair) {
     return std::pair("a" + std::to_string(pair), "b" + std::to_string(pair));
   };
-  // So much data can stall a disk, and then another node leads.
-  ClusterClient filler = cluster.cluster_client();
-  for (int pair = 0; pair < kPairs;) {
-    Arguments some = {"MSET"};
-    for (const int end = pair + kAtOnce; pair < end; ++pair) {
-      some.insert(some.end(), {names(pair).first, large, names(pair).second, large});
-    }
-    REQUIRE(filler.ask(some) == "+OK");
+  Client writer = cluster.client(leader);
+  std::vector<Arguments> all_pairs;
+  for (int pair = 0; pair < kPairs; ++pair) {
+    all_pairs.push_back({"MSET", names(pair).first, large, names(pair).second, large});
   }
+  REQUIRE(writer.pipeline(all_pairs) == std::vector<std::string>(kPairs, "+OK"));
   std::atomic<bool> stopping{false};
   std::atomic<int> torn{0};
   std::atomic<int> reads{0};
@@ -185,15 +183,15 @@ TEST_CASE("MGET sees all keys at one moment, on every node") {
   std::vector<std::thread> threads;
   for (int number = 0; number < 2; ++number) {
     threads.emplace_back([&, number] {
-      ClusterClient client = cluster.cluster_client();
+      Client client = cluster.client(leader);
       for (int i = number; !stopping; i += 2) {
-        Arguments request = {"MSET"};
+        std::vector<Arguments> requests;
         for (int j = 0; j < 16; ++j) {
           const auto [a, b] = names((i * 1237 + j * 125) % kPairs);
           const std::string value = large + std::to_string(i);
-          request.insert(request.end(), {a, value, b, value});
+          requests.push_back({"MSET", a, value, b, value});
         }
-        if (client.ask(request) == "+OK") writes += 16;
+        writes += static_cast<int>(client.pipeline(requests).size());
       }
     });
   }

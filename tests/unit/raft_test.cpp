@@ -704,6 +704,19 @@ TEST_CASE("a small write may wait while the disk is still busy with a large one 
   CHECK(transfers_within(leader, 1'000, 3));
 }
 
+TEST_CASE("many small writes keep the disk as busy as a large one, but for 3 s at most", "[raft]") {
+  Solo leader = leader_of_3();
+  for (int i = 0; i < 320; ++i) {
+    static_cast<void>(leader.raft.propose(leader.now, payload(std::string(100'000, 'x'))));
+    leader.sync();
+    leader.ack(2, i + 2, leader.raft.round_sent());
+  }
+  static_cast<void>(leader.raft.propose(leader.now, payload("x")));
+  leader.drain();
+  CHECK_FALSE(transfers_within(leader, 2'800, 322));
+  CHECK(transfers_within(leader, 400, 322));
+}
+
 TEST_CASE("a pause of the process is not a stall of the disk", "[raft]") {
   Solo leader = leader_of_3();
   static_cast<void>(leader.raft.propose(leader.now, payload("x")));
@@ -933,7 +946,8 @@ TEST_CASE("the same seed and inputs give the same outputs, byte for byte", "[raf
   }
 }
 
-TEST_CASE("2,000 random runs keep Figure 3, promises and leases, and heal", "[raft][random]") {
+TEST_CASE("2,000 random runs keep Figure 3, promises and leases, and heal",
+          "[raft][random][long]") {
   RunResult total;
   for (std::uint64_t seed = 1; seed <= 2'000; ++seed) {
     INFO("seed " << seed);

@@ -378,6 +378,7 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
        [this](NodeId node) { return fresh_status(node); },
        static_cast<std::uint32_t>(environment_.config.cluster.replication_factor)}};
   std::map<GroupId, std::vector<NodeId>> logged_forgetting_;
+  std::set<GroupId> unlogged_forgetting_;  // of this node; see log_forgetting()
   std::uint64_t next_forget_ms_ = 0;
   std::optional<HelloState> hello_state_;  // of the last Hello
   bool has_voted_ = false;
@@ -562,10 +563,17 @@ inline void ClusterMember::refresh_self() {
 
 // ---- Members that have forgotten entries --------------------------------------------------------
 
+// The line about this node promises that it will not vote, so it waits until a crash can't undo that.
 inline void ClusterMember::log_forgetting() {
   for (const auto& [group, replica] : replicas_) {
     const raft::Raft& raft = replica->raft();
-    const std::vector<NodeId> now = raft.members_that_forgot();
+    if (raft.has_forgotten() && !raft.is_hard_state_durable()) {
+      unlogged_forgetting_.insert(group);
+      continue;
+    }
+    std::vector<NodeId> now = raft.members_that_forgot();
+    // If it has caught up by the same write, the next call logs that.
+    if (unlogged_forgetting_.erase(group) != 0 && !raft.has_forgotten()) now.push_back(id());
     if (now.empty() && logged_forgetting_.empty()) continue;
     const std::vector<NodeId> before = std::exchange(logged_forgetting_[group], now);
     if (now.empty()) logged_forgetting_.erase(group);
