@@ -283,6 +283,10 @@ class Node final : public LocalNode,
       return replica.waiting() == 0 && !hands_over;
     });
   }
+  void refuse_waiting() override {
+    for (const auto& [id, replica] : replicas_) replica->refuse_waiting();
+    forwarding_->abandon(Refusal::kNotLeader);
+  }
   [[nodiscard]] const std::optional<std::string>& failure() const override { return failure_; }
   [[nodiscard]] bool was_removed() const override { return cluster_.was_removed(); }
   [[nodiscard]] bool must_reopen() const override { return cluster_.must_reopen(); }

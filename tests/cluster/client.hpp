@@ -80,6 +80,11 @@ class Client {
 
   // Returns whether the node closes the connection without another reply.
   [[nodiscard]] bool is_closed();
+  // Whether the node has closed it already. Connection pools check this before they send a request.
+  [[nodiscard]] bool has_ended() const {
+    char byte = 0;
+    return ::recv(socket_.fd(), &byte, 1, MSG_PEEK) == 0;
+  }
 
   void set_timeout(Milliseconds timeout) { timeout_ = timeout; }
   [[nodiscard]] int fd() const { return socket_.fd(); }
@@ -129,8 +134,6 @@ class ClusterClient {
   [[nodiscard]] std::string ask(const Args&... args) {
     return ask(Arguments{std::string(args)...});
   }
-  // Whether the last try_once() has ended without a reply.
-  [[nodiscard]] bool was_unanswered() const { return was_unanswered_; }
   // The port of the current node.
   [[nodiscard]] Port port() const { return ports_[at_]; }
   // Can be called from another thread: a waiting call then throws ConnectionError.
@@ -143,7 +146,6 @@ class ClusterClient {
   std::vector<Port> ports_;
   Milliseconds timeout_;
   std::size_t at_ = 0;
-  bool was_unanswered_ = false;
   std::unique_ptr<Client> client_;
   std::atomic<bool> cancelled_{false};
 };
@@ -349,7 +351,7 @@ inline Attempt ClusterClient::attempt(const Arguments& arguments, Milliseconds t
   using Outcome = Attempt::Outcome;
   Outcome without_answer = Outcome::kRefused;
   try {
-    if (!client_) client_ = std::make_unique<Client>(ports_[at_], timeout);
+    if (!client_ || client_->has_ended()) client_ = std::make_unique<Client>(ports_[at_], timeout);
     client_->set_timeout(timeout);
     without_answer = Outcome::kUnknown;
     client_->send(arguments);
@@ -379,7 +381,6 @@ inline std::optional<std::string> ClusterClient::try_once(const Arguments& argum
       throw ConnectionError("no node took " + arguments.at(0) + " in time");
     }
     Attempt made = attempt(arguments, std::min(left, kNodeTimeout));
-    was_unanswered_ = made.outcome == Attempt::Outcome::kUnknown && made.reply.empty();
     if (made.outcome == Attempt::Outcome::kAnswered) return std::move(made.reply);
     if (made.outcome == Attempt::Outcome::kUnknown) return std::nullopt;
   }

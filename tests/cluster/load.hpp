@@ -35,8 +35,6 @@ class Writers {
   [[nodiscard]] std::vector<std::string> acknowledged() const;
   // The number of writes with an unknown outcome.
   [[nodiscard]] std::size_t unknown_count() const;
-  // The keys of those that got no reply at all.
-  [[nodiscard]] std::vector<std::string> unanswered() const;
   // Replies that no healthy node should give.
   [[nodiscard]] std::vector<std::string> unexpected_replies() const;
   [[nodiscard]] static std::string value_of(const std::string& key) { return "value of " + key; }
@@ -46,7 +44,6 @@ class Writers {
     explicit Writer(std::vector<Port> ports) : client(std::move(ports)) {}
     ClusterClient client;
     std::vector<std::string> acknowledged;
-    std::vector<std::string> unanswered;
     std::vector<std::string> unexpected_replies;
     std::size_t unknown_count = 0;
     std::thread thread;
@@ -89,7 +86,6 @@ inline void Writers::write(Writer& writer, int number) {
       const auto reply = writer.client.try_once({"SET", key, value_of(key)});
       if (!reply) {
         ++writer.unknown_count;
-        if (writer.client.was_unanswered()) writer.unanswered.push_back(key);
       } else if (*reply == "+OK") {
         writer.acknowledged.push_back(key);
         ++acknowledged_count_;
@@ -111,14 +107,6 @@ inline std::vector<std::string> Writers::acknowledged() const {
   std::vector<std::string> keys;
   for (const auto& writer : writers_) {
     keys.insert(keys.end(), writer->acknowledged.begin(), writer->acknowledged.end());
-  }
-  return keys;
-}
-
-inline std::vector<std::string> Writers::unanswered() const {
-  std::vector<std::string> keys;
-  for (const auto& writer : writers_) {
-    keys.insert(keys.end(), writer->unanswered.begin(), writer->unanswered.end());
   }
   return keys;
 }

@@ -114,7 +114,10 @@ TEST_CASE("clients wait on followers while the leader ends, and then get one ele
     }
   }
   is_killed ? cluster.kill(leader) : cluster.process(leader).terminate();
-  for (const auto& client : on_leader) CHECK(client->is_closed());
+  for (const auto& client : on_leader) {
+    if (!is_killed) CHECK_THAT(client->receive(), StartsWith("-CLUSTERDOWN this node is stopping"));
+    CHECK(client->is_closed());
+  }
   Client pusher = cluster.client(cluster.leader_after(leader, 30s));
   CHECK(pusher.ask("RPUSH", "queue", "a", "b") == ":2");
   CHECK_THAT(pusher.ask("RPUSH", "queue", "c"), StartsWith(":"));

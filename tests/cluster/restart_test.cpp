@@ -116,7 +116,6 @@ class RedirectedClients {
 
  private:
   static constexpr Milliseconds kReplyTimeout = 5s;
-  static constexpr const char* kBroken = "the connection broke";
 
   struct RedirectedClient {
     explicit RedirectedClient(std::vector<Port> ports) : client(std::move(ports)) {}
@@ -134,14 +133,8 @@ class RedirectedClients {
       const bool writes = i % 2 == 0;
       const std::string value = std::to_string(i);
       const auto begin = SteadyClock::now();
-      const Arguments request = writes ? Arguments{"SET", key, value} : Arguments{"GET", key};
-      std::string reply = perform(client, request);
-      // A slow client may send a request after the node has stopped reading. That request must have
-      // had no effect.
-      if (reply == kBroken && perform(client, {"GET", key}) == client.value) {
-        ++client.redirects["no connection"];
-        reply = perform(client, request);
-      }
+      const std::string reply =
+          perform(client, writes ? Arguments{"SET", key, value} : Arguments{"GET", key});
       client.longest = std::max(client.longest, since(begin));
       if (writes && reply == "+OK") client.value = value;
       const std::string& wanted = writes ? "+OK" : client.value;
@@ -159,7 +152,7 @@ class RedirectedClients {
       const Attempt made = client.client.attempt(request, kReplyTimeout);
       if (made.outcome == Attempt::Outcome::kAnswered) return made.reply;
       if (made.outcome == Attempt::Outcome::kUnknown) {
-        return made.reply.empty() ? kBroken : made.reply;
+        return made.reply.empty() ? "the connection broke" : made.reply;
       }
       const std::string word = made.reply.empty() ? "no connection" : made.reply;
       ++client.redirects[word.substr(0, word.find(' ', word.starts_with('-') ? 0 : 99))];

@@ -104,11 +104,10 @@ void fill(const Cluster& cluster, int node, int count) {
   Client client = forwarded(cluster, node);
   Arguments pairs = {"MSET"};
   for (int i = 0; i < count; ++i) pairs.insert(pairs.end(), 2, "key" + std::to_string(i));
-  // No pipeline: a node repeats a write that a new leader has refused only if it is the only one.
-  for (const Arguments& command : std::vector<Arguments>{
-           pairs, {"SELECT", "1"}, {"SET", "a", "1"}, {"SELECT", "1023"}, {"SET", "a", "1023"}}) {
-    REQUIRE(client.pipeline({command}).front() == "+OK");
-  }
+  REQUIRE(
+      client.pipeline(
+          {pairs, {"SELECT", "1"}, {"SET", "a", "1"}, {"SELECT", "1023"}, {"SET", "a", "1023"}}) ==
+      std::vector<std::string>(5, "+OK"));
 }
 
 void check_filled(const Cluster& cluster, int node, int count) {

@@ -9,14 +9,6 @@ const std::vector<std::string> kNone;
 // Runs a test without and with I/O threads.
 std::string threads() { return GENERATE("1", "3"); }
 
-// A slow client may send a request after the node has stopped reading. It must have had no effect.
-void check_outcomes_are_known(Cluster& cluster, const Writers& writers) {
-  const std::vector<std::string> too_late = writers.unanswered();
-  CHECK(writers.unknown_count() == too_late.size());
-  ClusterClient client = cluster.cluster_client();
-  for (const std::string& key : too_late) CHECK(client.ask("GET", key) == "(nil)");
-}
-
 TEST_CASE("SIGTERM to the leader under load: exit code 0, a new leader, no unknown outcome",
           "[alone]") {
   Cluster cluster({.settings = {{"node.threads", threads()}}});
@@ -36,7 +28,7 @@ TEST_CASE("SIGTERM to the leader under load: exit code 0, a new leader, no unkno
   // Without a transfer of leadership, an election would take at least 500 ms.
   CHECK(led < 1s);
   writers.stop();
-  check_outcomes_are_known(cluster, writers);
+  CHECK(writers.unknown_count() == 0);
   CHECK(writers.unexpected_replies() == kNone);
   CHECK(lost(cluster, writers.acknowledged()) == kNone);
 }
@@ -55,7 +47,7 @@ TEST_CASE("SIGTERM to a follower causes no error and no election") {
   writers.stop();
   CHECK(cluster.leader() == leader);
   CHECK(cluster.figure(leader, "raft", "raft_group_1_term") == term);
-  check_outcomes_are_known(cluster, writers);
+  CHECK(writers.unknown_count() == 0);
   CHECK(writers.unexpected_replies() == kNone);
 }
 
@@ -73,10 +65,7 @@ TEST_CASE("of a pipeline that SIGTERM interrupts, exactly the acknowledged part 
   REQUIRE(client.receive() == "+OK");
   cluster.process(leader).terminate();
   std::vector<std::string> replies = {"+OK"};
-  try {
-    while (replies.size() < kRequests) replies.push_back(client.receive());
-  } catch (const ConnectionError&) {  // the node may stop before it has read all requests
-  }
+  while (replies.size() < kRequests) replies.push_back(client.receive());
   CHECK(cluster.process(leader).wait(5s) == ExitStatus{0, 0});
   const auto is_done = [](const std::string& reply) { return reply == "+OK"; };
   const auto first_refused = std::find_if_not(replies.begin(), replies.end(), is_done);
@@ -85,10 +74,64 @@ TEST_CASE("of a pipeline that SIGTERM interrupts, exactly the acknowledged part 
     REQUIRE((reply->starts_with("-CLUSTERDOWN ") || reply->starts_with("-MOVED ")));
   }
   report(done, " of ", kRequests, " were done, ", replies.size() - static_cast<std::size_t>(done),
-         " refused, ", kRequests - replies.size(), " not answered");
+         " refused");
   ClusterClient after = cluster.cluster_client();
   CHECK(after.ask("GET", "p" + std::to_string(done - 1)) == "v");
   CHECK(after.ask("EXISTS", "p" + std::to_string(done)) == ":0");
+}
+
+TEST_CASE("a node that stops refuses a request that waits for the end of a pause") {
+  Cluster cluster({.nodes = 1, .settings = {{"node.threads", threads()}}});
+  Client client = cluster.client(cluster.leader());
+  REQUIRE(client.ask("CLIENT", "PAUSE", "60000", "WRITE") == "+OK");
+  client.send_raw("PING\r\nSET k v\r\nPING\r\n");
+  REQUIRE(client.receive() == "+PONG");
+  cluster.process(1).terminate();
+  CHECK(client.receive() == "-CLUSTERDOWN this node is stopping; nothing was done");
+  CHECK(client.receive() == "+PONG");
+  CHECK(client.is_closed());
+  CHECK(cluster.process(1).wait(5s) == ExitStatus{0, 0});
+}
+
+TEST_CASE("a node that stops answers the requests behind one that waits for keys") {
+  Cluster cluster({.nodes = 1});
+  Client client = cluster.client(cluster.leader());
+  client.send_raw("PING\r\nBLPOP q 0\r\nBLPOP q 0\r\nPING\r\n");
+  REQUIRE(client.receive() == "+PONG");
+  cluster.process(1).terminate();
+  CHECK_THAT(client.receive(), StartsWith("-CLUSTERDOWN "));
+  CHECK_THAT(client.receive(), StartsWith("-CLUSTERDOWN "));
+  CHECK(client.receive() == "+PONG");
+  CHECK(cluster.process(1).wait(5s) == ExitStatus{0, 0});
+}
+
+TEST_CASE("a node that stops waits for a client that reads its replies late") {
+  Cluster cluster({.nodes = 1});
+  Client client = cluster.client(cluster.leader());
+  Client silent = cluster.client(1);
+  const std::string value(60'000, 'v');
+  REQUIRE(client.ask("SET", "k", value) == "+OK");
+  for (int i = 0; i < 400; ++i) {
+    client.send({"GET", "k"});
+    REQUIRE(silent.ask("PING") == "+PONG");  // so that the node reads one request at a time
+  }
+  cluster.process(1).terminate();
+  REQUIRE(silent.is_closed());
+  for (int i = 0; i < 400; ++i) REQUIRE(client.receive() == value);
+}
+
+TEST_CASE("a follower that stops answers a write that its leader does not answer", "[waits]") {
+  Cluster cluster({.settings = {{"client.on_follower", "\"forward\""},
+                                {"limits.raft_rpc_timeout_secs", "60"}}});
+  REQUIRE(cluster.settled());
+  const int follower = cluster.followers().front();
+  Client client = cluster.client(follower);
+  for (const int other : cluster.others(follower)) cluster.pause(other);
+  client.send_raw("PING\r\nSET k v\r\n");
+  REQUIRE(client.receive() == "+PONG");
+  cluster.process(follower).terminate();
+  CHECK(is_error(client.receive()));
+  CHECK(cluster.process(follower).wait(10s) == ExitStatus{0, 0});
 }
 
 TEST_CASE("a single node keeps acknowledged writes after SIGTERM") {

@@ -155,11 +155,11 @@ class Forwarding {
       send_reads(of.first, std::move(batch));
     }
   }
-  // Call it when this node has failed. Refuses all waiting requests.
-  void abandon() {
+  // Call it when this node has failed or is stopping. Refuses all waiting requests.
+  void abandon(Refusal of_unsent_reads = Refusal::kStorage) {
     fail_where([](const SentRequest&) { return true; }, Refusal::kUnknown);
     for (auto& [of, batch] : std::exchange(batches_, {})) {
-      for (Waiter* reader : batch.readers) reader->failed(Refusal::kStorage);
+      for (Waiter* reader : batch.readers) reader->failed(of_unsent_reads);
     }
   }
 

@@ -257,7 +257,7 @@ class Replica {
   [[nodiscard]] std::optional<raft::Snapshot> begin_drop() {
     return abandoned_ ? std::nullopt : raft_.begin_drop(environment_.clock.now_ms());
   }
-  // This node was removed from the group, so the entries that requests wait for will not arrive.
+  // This node is stopping or was removed from the group, so requests would wait in vain.
   void refuse_waiting() { fail_all_waiting(Refusal::kNotLeader); }
   void on_installed() {
     raft_.installed(environment_.clock.now_ms());

@@ -83,6 +83,8 @@ class LocalNode : public ReplicatedStore {
   // Refuses new proposals, and transfers leadership when earlier ones are complete.
   virtual void begin_shutdown() = 0;
   [[nodiscard]] virtual bool may_stop() const = 0;
+  // Ends all requests that wait for the disk or for other nodes. Writes get Refusal::kUnknown.
+  virtual void refuse_waiting() = 0;
   // Set once the node can't keep its promises any more, for example because the disk failed. The
   // process must end then.
   [[nodiscard]] virtual const std::optional<std::string>& failure() const = 0;

@@ -62,6 +62,7 @@ class Admission {
                                command_->kind == CommandKind::kExec;
       if (may_publish && waits_for_ == WaitsFor::kNothing) waits_for_ = order_messages(*command_);
     }
+    if (is_paused() && server_.is_shutting_down) return refuse_while_stopping();
     if (waits_for_ != WaitsFor::kNothing) return Answer::kWait;
     return command_ != nullptr ? Answer::kRun : Answer::kRefuse;
   }
@@ -93,6 +94,13 @@ class Admission {
  private:
   enum class WaitsFor : std::uint8_t { kNothing, kReads, kReplies, kSlowWrites, kPause };
 
+  // The pause might outlast this node. The client has to use another one.
+  [[nodiscard]] Answer refuse_while_stopping() {
+    waits_for_ = WaitsFor::kNothing;
+    command_ = nullptr;
+    requests_.refuse_while_stopping(resp::Writer(reply_, session_.protocol));
+    return Answer::kRefuse;
+  }
   [[nodiscard]] WaitsFor why_delayed(const Command& command, Args args) const {
     const bool depends_on_reply =
         requests_.selects_under_way > 0 || requests_.repeats_write() || requests_.is_blocked();

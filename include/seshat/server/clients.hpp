@@ -137,18 +137,35 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   }
 
   // ---- Stopping
+  // Requests are still read and answered. Those that would wait are refused.
   void begin_shutdown() {
     is_stopping_ = true;
     idle_timer_.stop();
     blocked_.stop();
+    resume_paused();
   }
-  // Whether every request is answered and every reply sent.
-  [[nodiscard]] bool are_served() const {
-    const bool has_served_sockets =
-        std::all_of(clients_.begin(), clients_.end(), [](const auto& entry) {
-          return entry.second->connection.idle() && !entry.second->is_sending();
-        });
-    return has_served_sockets && in_process_.idle();
+  // Call it with each tick, once the node has nothing left to do. If a connection ended while a
+  // request was on its way, the client could not know the outcome. So a connection ends together
+  // with its next reply, or when the client has been silent for kSilenceMs.
+  void end_connections() {
+    ends_connections_ = true;
+    for (const ClientPtr& client : open_clients()) {
+      const bool has_requests = client->is_delayed || !client->connection.needs_input();
+      if (has_requests || !is_silent(*client)) continue;
+      client->connection.end_for_shutdown();
+      enqueue(client);
+    }
+  }
+  // Whether every request is answered, and every client has had the time to read its replies.
+  [[nodiscard]] bool have_left() const {
+    const auto awaits_exit = [](const auto& entry) {
+      const Client& client = *entry.second;
+      const Connection& connection = client.connection;
+      return connection.session().awaits_exit && connection.idle() && !client.is_sending();
+    };
+    const auto has_left = [this](const ClientPtr& client) { return is_silent(*client); };
+    return std::ranges::all_of(clients_, awaits_exit) &&
+           std::ranges::all_of(lingering_, has_left) && in_process_.idle();
   }
   // Afterwards the event loop uses all sockets, including those of I/O threads.
   void stop_io_threads() {
@@ -179,6 +196,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   // Refused clients use resources during their TLS handshake, so their number is limited.
   static constexpr std::size_t kMaxHandshakesOfRefused = 64;
   static constexpr std::uint64_t kLingerTimeoutMs = 10'000;
+  static constexpr std::uint64_t kSilenceMs = 200;  // see end_connections()
   static constexpr std::string_view kTooManyText = "ERR max number of clients reached";
   static constexpr std::size_t kMaxReplyBytes = 256U << 20;
   static constexpr std::uint64_t kMaxWaitForUsersMs = 3000;  // after the first election
@@ -224,6 +242,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     client->is_delayed = client->has_too_much_output();
     if (!client->is_delayed) {
       client->input_begin += client->connection.consume(client->unconsumed());
+      if (ends_connections_ && !has_input(*client)) client->connection.end_for_shutdown();
     }
     if (client->is_stranger && client->is_admitted()) forget_stranger(*client);
     check_memory(client);
@@ -247,6 +266,13 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   [[nodiscard]] SharedText shared(std::string text) override;
 
   // Ending
+  [[nodiscard]] bool is_silent(const Client& client) const {
+    return now_ms() >= client.last_io_ms + kSilenceMs;
+  }
+  [[nodiscard]] static bool has_input(const Client& client) {
+    asio::error_code ignored;
+    return !client.unconsumed().empty() || client.socket.available(ignored) != 0;
+  }
   void linger(const ClientPtr& client);
   // Reading or writing has failed, perhaps because the client broke TLS.
   void close_broken(const ClientPtr& client) {
@@ -323,6 +349,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   LoopTimer idle_timer_;
   LoopTimer blocked_timer_;
   bool is_stopping_ = false;
+  bool ends_connections_ = false;
   bool has_soft_excess_ = false;  // a client may be above its soft limit
 };
 

@@ -176,6 +176,9 @@ class Connection {
     requests_.reply_error(error);
     closing_ = true;
   }
+  // No further requests are consumed; see closing(). A client that has sent SHUTDOWN stays, because
+  // the end of its connection tells it that the node has stopped.
+  void end_for_shutdown() { closing_ = closing_ || !session_.awaits_exit; }
   // The socket is closed. Further replies are discarded.
   void disconnected() {
     closing_ = true;

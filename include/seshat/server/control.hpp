@@ -57,6 +57,7 @@ struct Session {
   bool ends_when_unknown = false;        // client.on_unknown_outcome = "disconnect"
   TransactionQueue transaction;          // MULTI and WATCH
   bool close_after_reply = false;        // QUIT
+  bool awaits_exit = false;              // SHUTDOWN
   std::uint64_t connected_at_ms = 0;     // by ServerControl::now_ms()
   std::uint64_t last_active_ms = 0;
   std::string_view last_command = "NULL";  // a name from the table of commands

@@ -134,7 +134,7 @@ class Executor {
       const Command* refused = named_command(args);
       stats.count_refused(refused == nullptr ? std::string_view() : refused->name);
     }
-    if (!equals_ignoring_case(args[0], "exec")) {
+    if (reply.empty() || !equals_ignoring_case(args[0], "exec")) {
       return requests_.reply_at_once([&](std::string& out) { out += reply; });
     }
     transaction.end();

@@ -278,7 +278,10 @@ inline void shutdown(const LocalCall& call) {
   if ((save && no_save) || (abort && call.args.size() > 2)) {
     return call.reply().error("ERR syntax error");
   }
-  if (!abort) return call.server.shut_down();
+  if (!abort) {
+    call.session.awaits_exit = true;
+    return call.server.shut_down();
+  }
   call.reply().error(
       call.server.is_shutting_down
           ? "ERR Shutdown can't be aborted any more: this node is transferring its leadership."

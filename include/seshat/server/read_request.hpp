@@ -450,7 +450,7 @@ inline void ReadRequest::read_from_disk(View view) {
 inline void ReadRequest::wait_for_time(OperationType type) {
   if (++waits_for_time > kMaxWaitsForTime) return failed(Refusal::kNotLeader);
   if (!requests.is_known_to_all(type)) {
-    writer().error(Requests::kNotKnownToAll);
+    writer().error(requests.why_not_known_to_all());
     return requests.finish(*this);
   }
   requests.note(*this, RequestEvent::Kind::kExpire);

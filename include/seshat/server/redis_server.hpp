@@ -106,7 +106,8 @@ class RedisServer final : public Server,
 
  private:
   static constexpr std::uint64_t kShutdownTimeoutMs = 5000;
-  static constexpr std::uint64_t kQuietWaitMs = 1000;  // a shorter wait is not worth a line
+  static constexpr std::uint64_t kLastRepliesMs = 500;  // of these, for the last replies
+  static constexpr std::uint64_t kQuietWaitMs = 1000;   // a shorter wait is not worth a line
   static constexpr int kHttpPortsToTry = 100;
 
   RedisServer(const Config& config, const Credentials& credentials, const Logger& logger,
@@ -141,6 +142,7 @@ class RedisServer final : public Server,
     });
   }
   void begin_shutdown();
+  void tick_shutdown();
   // The node delays proposals until more have arrived. Usually another iteration sends them before
   // the timer fires. The timer then stays set for the next batch.
   void await_batch(std::chrono::steady_clock::time_point until) {
@@ -184,7 +186,7 @@ class RedisServer final : public Server,
   [[nodiscard]] bool is_done() const override {
     if (node_->failure() || node_->must_reopen()) return true;
     if (!is_shutting_down) return false;
-    return clock_ms() >= shutdown_deadline_ms_ || (clients_->are_served() && node_->may_stop());
+    return clock_ms() >= shutdown_deadline_ms_ || (clients_->have_left() && node_->may_stop());
   }
   [[nodiscard]] bool is_stopping() const override {
     return is_shutting_down || node_->failure() || node_->was_removed();
@@ -549,6 +551,7 @@ inline void RedisServer::tick() {
   stats.sample(now_ms());
   logger_.report_repeats();
   clients_->tick();
+  if (is_shutting_down) tick_shutdown();
   if (live_events_) live_events_->tick(now_ms());
   accept_clients();
 }
@@ -624,10 +627,23 @@ inline void RedisServer::begin_shutdown() {
   if (live_events_) live_events_->stop();
   shutdown_deadline_ms_ = clock_ms() + kShutdownTimeoutMs;
   asio::error_code ignored;
-  plain_listener_.acceptor.close(ignored);
-  tls_listener_.acceptor.close(ignored);
+  for (ClientListener* listener : {&plain_listener_, &tls_listener_}) {
+    // Clients in the kernel's queue are connected, and may have sent a request.
+    asio::error_code error;
+    for (int i = 0; i < SOMAXCONN && listener->is_accepting && !error; ++i) {
+      clients_->accept(*listener, listener == &tls_listener_, error);
+    }
+    listener->acceptor.close(ignored);
+  }
   clients_->begin_shutdown();
   node_->begin_shutdown();
+}
+
+// If the disk or other nodes do not answer in time, clients still get a reply.
+inline void RedisServer::tick_shutdown() {
+  const bool is_late = now_ms() + kLastRepliesMs >= shutdown_deadline_ms_;
+  if (is_late) node_->refuse_waiting();
+  if (is_late || node_->may_stop()) clients_->end_connections();
 }
 
 // ---- Clocks, statistics -------------------------------------------------------------------------

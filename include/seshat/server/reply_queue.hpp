@@ -57,6 +57,10 @@ class ReplyQueue {
   [[nodiscard]] std::size_t size() const { return added_ - answered_; }
   [[nodiscard]] const Reply& front() const { return *replies_.front(); }
   [[nodiscard]] Reply& back() { return *replies_.back(); }
+  template <class Visit>
+  void for_each(Visit visit) const {
+    for (const auto& reply : replies_) visit(*reply);
+  }
   [[nodiscard]] bool has_room() const {
     return size() < kMaxReplies && reserved_bytes_ < kMaxReservedBytes;
   }

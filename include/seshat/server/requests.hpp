@@ -23,6 +23,7 @@
 #include <map>
 #include <memory>
 #include <optional>
+#include <set>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -179,6 +180,7 @@ class Request : public Waiter, public QueuedReply {
   const Command* command;
   Route route;
   RequestPart* part = nullptr;  // null: the client gets the reply
+  std::uint64_t number = 0;     // counts the requests of its connection
   bool is_repeated_write = false;
   std::optional<Refusal> refused;     // if that is what the reply says
   WriteMark mark;                     // of a log entry
@@ -278,6 +280,13 @@ class Requests {
   void reply_error(std::string_view text) {
     reply_at_once([&](std::string& out) { resp::Writer(out, session.protocol).error(text); });
   }
+  // For a request that would wait. Applications expect a closed connection instead of an error.
+  void refuse_while_stopping(resp::Writer reply) {
+    if (!session.ends_when_unknown) {
+      return reply.error("CLUSTERDOWN this node is stopping; nothing was done");
+    }
+    session.close_after_reply = true;
+  }
   // The next request that is added gives its reply to `part`.
   void begin_part(RequestPart& part) { next_part_ = &part; }
   // Whether the client waits for no other request, so that this one can be repeated without
@@ -310,13 +319,12 @@ class Requests {
     const std::uint32_t version = operation_version_of(type);
     return version == 1 || host.store().all_know_operations(version);
   }
-  static constexpr std::string_view kNotKnownToAll =
-      "ERR some nodes run an older version of seshat that does not know this command; upgrade "
-      "them";
+  // The error text if they can't.
+  [[nodiscard]] std::string why_not_known_to_all() const;
   // The same. False: an error was sent.
   [[nodiscard]] bool check_known_to_all(OperationType type) {
     if (is_known_to_all(type)) return true;
-    reply_error(kNotKnownToAll);
+    reply_error(why_not_known_to_all());
     return false;
   }
 
@@ -338,8 +346,12 @@ class Requests {
   // The request had no effect, because no leader has accepted it. If it `may_repeat`, it is
   // repeated instead of refused. Returns whether it is.
   [[nodiscard]] bool repeat_later(Request& request, bool may_repeat);
-  void repeat_all() {
-    for (Request* request : std::exchange(leaderless_, {})) request->run_again();
+  void repeat_all();
+  // Whether a later request for the same group may have been executed. Repeating this one would
+  // then change their order.
+  [[nodiscard]] bool is_overtaken(const Request& request) const {
+    const auto last = last_executed_.find(request.route.group);
+    return last != last_executed_.end() && last->second > request.number;
   }
   [[nodiscard]] bool awaits_leader() const { return !leaderless_.empty(); }
   // Whether a write is being repeated. Later requests must come after it.
@@ -405,11 +417,17 @@ class Requests {
   static constexpr int kMaxRepeats = 64;
 
   [[nodiscard]] std::optional<Route> route(const Router& router);
+  void note_executed(const Request& request) {
+    if (&request == &replies.front()) return;  // the usual case: it has overtaken nothing
+    std::uint64_t& last = last_executed_[request.route.group];
+    last = std::max(last, request.number);
+  }
 
   std::vector<Request*> leaderless_;  // wait for a leader
   std::size_t repeated_writes_ = 0;
   RequestPart* next_part_ = nullptr;
   std::map<GroupId, WriteMark> last_writes_;
+  std::map<GroupId, std::uint64_t> last_executed_;  // Request::number; see is_overtaken()
   ValueRoom value_room_;
 };
 
@@ -505,7 +523,7 @@ class WaitingRequest final : public Type, private BlockedRequest {
         this->writer().error(requests.refusal_text(route, Refusal::kNotLeader));
         break;
       case WaitEnd::kStopping:  // clients then connect to another node
-        requests.session.close_after_reply = true;
+        requests.refuse_while_stopping(this->writer());
         break;
     }
     requests.finish(*this);
@@ -567,6 +585,7 @@ Type& Requests::add(const Command* command, std::size_t reserved_bytes, std::siz
   Type& request =
       replies.add(std::make_unique<Type>(*this, command, std::forward<Arguments>(arguments)...),
                   reserved_bytes + values * value_room_.bytes());
+  request.number = replies.added();
   request.reserved_values = values;
   request.is_muted = session.is_muted();
   request.part = std::exchange(next_part_, nullptr);
@@ -576,6 +595,8 @@ Type& Requests::add(const Command* command, std::size_t reserved_bytes, std::siz
 inline void Requests::finish(Request& request) {
   request.ending();
   if (request.is_repeated_write) --repeated_writes_;
+  const bool was_for_group = request.command != nullptr && request.route.group != kSystemGroup;
+  if (was_for_group && request.refused != Refusal::kNotLeader) note_executed(request);
   if (request.timer) {
     request.timer->stop(host.control(), session, request.reply);
     if (request.timer->traced) {
@@ -621,6 +642,22 @@ inline std::optional<Route> Requests::route(const Router& router) {
   return std::nullopt;
 }
 
+// Only a build without Lua knows all operations except scripts.
+inline std::string Requests::why_not_known_to_all() const {
+  if (!host.store().all_know_operations(kDatabasesOperationVersion)) {
+    return "ERR some nodes run an older version of seshat that does not know this command; upgrade "
+           "them";
+  }
+  std::string nodes;
+  for (const MemberStatus& member : host.control().cluster_status().members) {
+    if (member.info.max_operation_version != kDatabasesOperationVersion) continue;
+    if (member.info.state == MemberState::kRemoved) continue;
+    nodes += (nodes.empty() ? "node " : " and node ") + std::to_string(member.info.id.value);
+  }
+  return "ERR scripts need Lua on every node, but " + (nodes.empty() ? "one" : nodes) +
+         " has none; `make help` says how to build Seshat with Lua";
+}
+
 // ---- Waiting ------------------------------------------------------------------------------------
 
 // A node that is stopping forwards nothing.
@@ -631,13 +668,41 @@ inline bool Requests::repeat_later(Request& request, bool may_repeat) {
   AccessControl& access = host.control().access;
   const bool awaits_leader =
       access.awaits_leader && host.store().awaits_leader(request.route.group);
-  if (request.repeats == 1 && !awaits_leader) {
+  const bool is_in_pipeline = repeats_write() && !is_alone(request);
+  if (request.repeats == 1 && !awaits_leader && !is_in_pipeline) {
     host.store().post([&request] { request.run_again(); });
     return true;
   }
   leaderless_.push_back(&request);
   if (!awaits_leader) access.has_refused_requests = true;
   return true;
+}
+
+// An old leader refuses the requests of a pipeline one by one. They are repeated in their order, when
+// no other request for their group is under way. Until then, no new request begins (Admission).
+inline void Requests::repeat_all() {
+  std::vector<Request*> refused = std::exchange(leaderless_, {});
+  std::ranges::sort(refused, {}, &Request::number);
+  std::set<GroupId> busy;
+  const bool keeps_order = repeats_write() && !refused.empty();
+  if (keeps_order) {
+    replies.for_each([&](const Request& other) {
+      if (other.is_complete || other.command == nullptr) return;
+      if (std::ranges::binary_search(refused, other.number, {}, &Request::number)) return;
+      other.has_waited() ? note_executed(other) : void(busy.insert(other.route.group));
+    });
+  }
+  for (Request* request : refused) {
+    const GroupId group = request->route.group;
+    const std::size_t waiting = leaderless_.size();
+    if (busy.contains(group)) {
+      leaderless_.push_back(request);
+      host.control().access.has_refused_requests = true;
+    } else {
+      request->run_again();
+    }
+    if (keeps_order && leaderless_.size() > waiting) busy.insert(group);
+  }
 }
 
 inline void Requests::remember_keys(const Command& command, Args args) {

@@ -47,6 +47,7 @@ class LoggedRequest : public Request {
   void propose(Operation operation) {
     Requests& all = requests;
     const GroupId group = route.group;
+    if (repeats != 0 && all.is_overtaken(*this)) return refuse(Refusal::kNotLeader);
     keep_to_repeat(operation);
     const WriteMark mark_of_entry = all.host.store().propose(group, std::move(operation), *this);
     if (mark_of_entry.was_refused()) return;
@@ -79,7 +80,7 @@ class LoggedRequest : public Request {
     }
     if (keep_waiting(refusal)) return;
     const bool may_repeat =
-        refusal == Refusal::kNotLeader && !to_repeat_.empty() && requests.is_alone(*this);
+        refusal == Refusal::kNotLeader && !to_repeat_.empty() && !requests.is_overtaken(*this);
     if (!requests.repeat_later(*this, may_repeat)) refuse(refusal);
   }
   void run_again() override {
@@ -106,11 +107,11 @@ class LoggedRequest : public Request {
   virtual void lost_replies() {}
 
  private:
-  // The node may forward this write to a node that no longer leads. If the client waits for nothing
-  // else, the write can be repeated without changing the order of requests.
+  // The node may forward this write to a node that no longer leads. It is then repeated; see
+  // Requests::repeat_all().
   void keep_to_repeat(const Operation& operation) {
     constexpr std::size_t kMaxBytes = 1 << 20;
-    if (!requests.is_alone(*this) || !requests.forwards(route)) return;
+    if (!requests.forwards(route)) return;
     if (TransactionQueue::size_of(operation.arguments) > kMaxBytes) return;
     const std::size_t other_bytes = memory_bytes - to_repeat_.size();
     to_repeat_ = codec::encode(operation);

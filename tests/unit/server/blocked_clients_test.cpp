@@ -405,13 +405,11 @@ TEST_CASE("CLIENT UNBLOCK ends the wait of a client", "[blocking]") {
   CHECK(node.got(1) == "-UNBLOCKED client unblocked via CLIENT UNBLOCK");
 }
 
-TEST_CASE("a node that stops closes the connections of waiting clients without a reply",
-          "[blocking]") {
+TEST_CASE("a node that stops refuses waiting clients", "[blocking]") {
   Node node;
   CHECK(node.ask(1, "BLPOP q 0").empty());
   node.host.blocked.stop();
-  CHECK(node.got(1).empty());
-  CHECK(node.connection(1).closing());
+  CHECK(node.got(1) == "-CLUSTERDOWN this node is stopping; nothing was done");
   CHECK(node.connection(1).idle());
 }
 

@@ -13,6 +13,7 @@
 #include "support/catch.hpp"
 #include "support/fixed_server.hpp"
 #include "support/memory_store.hpp"
+#include "support/skips.hpp"
 
 namespace seshat::connection_test {
 namespace {
@@ -774,15 +775,45 @@ TEST_CASE("a write that is repeated counts as memory once", "[connection]") {
   }
 }
 
-TEST_CASE("a write is not repeated if it may have happened, or if others have followed it",
+TEST_CASE("a write is not repeated if it may have happened", "[connection]") {
+  Client client;
+  client.db.forwards_what_is_not_redirected = true;
+  client.send("INCR k\r\n");
+  client.db.fail_next(Refusal::kUnknown);
+  client.db.finish_disk_reads();
+  CHECK(client.db.proposed.empty());
+  CHECK_THAT(client.got(), StartsWith("-REFUSED "));
+}
+
+TEST_CASE("the writes of a pipeline are repeated in their order when all were refused",
           "[connection]") {
   Client client;
   client.db.forwards_what_is_not_redirected = true;
-  const bool has_followers = GENERATE(false, true);
-  client.send(has_followers ? "INCR k\r\nINCR k\r\n" : "INCR k\r\n");
-  client.db.fail_next(has_followers ? Refusal::kNotLeader : Refusal::kUnknown);
-  client.db.finish_disk_reads();
-  CHECK(client.db.proposed.size() == (has_followers ? 1 : 0));
+  client.send("SET a 1\r\nSET a 2\r\n");
+  const auto proposed = client.db.proposed;
+  client.db.fail_next(Refusal::kNotLeader);
+  client.send("SET a 3\r\n");
+  client.connection.pause_changed();        // the server does this with each tick
+  REQUIRE(client.db.proposed.size() == 1);  // the second one is still under way
+  client.db.fail_next(Refusal::kNotLeader);
+  client.connection.pause_changed();
+  REQUIRE(client.db.proposed.size() == 2);
+  CHECK(proposed[0].arguments != proposed[1].arguments);
+  CHECK(client.db.proposed[0].arguments == proposed[0].arguments);
+  CHECK(client.db.proposed[1].arguments == proposed[1].arguments);
+  client.db.apply_next({});
+  client.db.apply_next({});
+  CHECK(client.got() == "+OK\r\n+OK\r\n");
+}
+
+TEST_CASE("a write is not repeated if a later one may have been executed", "[connection]") {
+  Client client;
+  client.db.forwards_what_is_not_redirected = true;
+  client.send("SET a 1\r\nSET a 2\r\n");
+  client.db.fail_next(Refusal::kNotLeader);
+  GENERATE(false, true) ? client.db.fail_next(Refusal::kUnknown) : client.db.apply_next({});
+  client.connection.pause_changed();
+  CHECK(client.db.proposed.empty());
   CHECK_THAT(client.got(), StartsWith("-REFUSED "));
 }
 
@@ -1285,6 +1316,18 @@ TEST_CASE("every request gets one reply, in order, whatever Raft and the disk do
       REQUIRE(at != std::string::npos);
     }
   }
+}
+
+TEST_CASE("the error says which node was built without Lua", "[connection]") {
+  if (tests::skips(script::kIsAvailable ? std::nullopt : std::optional("built without Lua")))
+    return;
+  Client client;
+  client.db.known_operations = kDatabasesOperationVersion;
+  MemberStatus& member = client.host.fixed_server.status.members.emplace_back();
+  member.info.id = NodeId{3};
+  member.info.max_operation_version = kDatabasesOperationVersion;
+  CHECK_THAT(client.send("SCRIPT LOAD return\r\n").got(),
+             StartsWith("-ERR scripts need Lua on every node, but node 3 has none"));
 }
 
 // A log entry that one node can't apply would stop it.
