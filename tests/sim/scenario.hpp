@@ -546,6 +546,8 @@ inline void draw_changes(Random random, Scenario& scenario) {
     if (random.chance(200)) change.kind = ChangeKind::kDirect;
     change.at_us = std::min(at_us, scenario.faults_end_us - 1);
     change.raw = random.next();
+    // A disk may be lost only while no other change is under way, which is rare later in a run.
+    if (scenario.changes.empty() && (change.raw >> 48) % 4 == 0) change.kind = ChangeKind::kWipe;
     scenario.changes.push_back(change);
   }
 }

@@ -54,7 +54,7 @@ void run_seeds(std::uint64_t from, std::uint64_t to) {
   CHECK(sum.changes > 5 * (to - from));
   CHECK(sum.snapshots > (to - from) / 2);
   CHECK(sum.cuts > 5 * (to - from));
-  CHECK(sum.wipes > (to - from) / 20);
+  CHECK(sum.wipes > (to - from) / 10);
   // In one of sixteen, machines are set back to old copies of their disks.
   CHECK(sum.old_disks > (to - from) / 10);
   CHECK(sum.noticed > (to - from) / 20);
@@ -76,6 +76,17 @@ Mutation put(const std::string& key, const std::string& value) {
 }  // namespace
 
 TEST_CASE("seeds 1 to 400 break no promise", "[sim]") { run_seeds(1, 400); }
+
+TEST_CASE("30 seeds with one shard and 5 with three break no promise", "[sim][quick]") {
+  for (std::uint64_t i = 0; i < 35; ++i) {
+    const std::uint64_t seed = i < 30 ? 401 + i : kFirstSeedWithShards + 40 + i;
+    const Result result = run(seed, {});
+    INFO("replay: scripts/sim --seed " << seed << " --trace");
+    INFO(result.detail);
+    CHECK(!result.violation);
+    CHECK(result.counters.operations > 0);
+  }
+}
 
 TEST_CASE("40 seeds with three shards break no promise", "[sim]") {
   for (std::uint64_t seed = kFirstSeedWithShards; seed < kFirstSeedWithShards + 40; ++seed) {
