@@ -3,13 +3,14 @@
 #   make TLS=no             without OpenSSL, and so without TLS for clients
 #   make HTTP=no            without libmicrohttpd, and so without metrics, health probes and the live page
 #   make LUA=no             without Lua, and so without scripts (EVAL)
+#   make LUA_SRC=FOLDER     with Lua built from FOLDER, the unpacked lua-5.1.5.tar.gz (default: ./lua-5.1.5)
 #   make CXX=clang++        another compiler (g++ 12 or clang 14 and newer); objects in build/clang
 #   make VARIANT=asan all   a daemon with the sanitizers of `make asan`; also tsan
 #   make test/store/queue   build and run tests/unit/store/queue_test.cpp alone
 #   make tidy/store/queue   clang-tidy over include/seshat/store/queue.hpp alone
 #   make run APPLICATIONS=1 a node for programs that were written for Redis; also for `make cluster`
 #   make run SQL=1          the same with PostgreSQL on port 5432; also for `make cluster`
-#   make test TEST='[raft]' a Catch2 test specification for the runs of `test` and `cluster-test`
+#   make test TEST='[raft]' a Catch2 test specification for `test`, `unit-test` and `cluster-test`
 #
 # CXXFLAGS, CPPFLAGS, LDFLAGS and LDLIBS are yours: they come after the flags chosen here, and a change
 # of any flag or of the compiler rebuilds what it touches. CXXFLAGS=-g adds debug information.
@@ -18,7 +19,7 @@ SHELL       := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DELETE_ON_ERROR:
 .SUFFIXES:
-.DEFAULT_GOAL := all
+.DEFAULT_GOAL := default
 
 # Parallel unless told otherwise: a -j on the command line or in MAKEFLAGS wins.
 ifeq ($(MAKELEVEL),0)
@@ -40,6 +41,7 @@ FUZZ_SECONDS ?= 60
 ARGS     ?=
 VARIANT  ?= release
 WERROR   ?=
+LUA_SRC  ?= $(wildcard lua-5.1.5)
 
 PYTHON       ?= $(firstword $(wildcard /usr/bin/python3) python3)
 CLANGXX      ?= $(shell command -v clang++ || true)
@@ -71,16 +73,23 @@ MICRO_SRCS    := $(sort $(wildcard tests/micro/*.cpp))
 GEN           := build/gen
 # Tests that need the same headers are compiled as one unit, because most of the time goes into headers. That
 # is why each test file has a namespace of its own.
-TESTS_node    := $(sort $(wildcard $(patsubst %,tests/unit/%/*_test.cpp,cli cluster node server)))
-TESTS_disk    := $(sort $(wildcard $(patsubst %,tests/unit/%/*_test.cpp,admin peer store)))
-TESTS_parts   := $(filter-out $(TESTS_node) $(TESTS_disk),$(UNIT_SRCS) $(FUZZ_SRCS))
+# `make test` compiles only core, store, sim and crash.
+tests_in       = $(sort $(wildcard $(foreach part,$(1),tests/unit/$(part)/*_test.cpp)))
+TESTS_core    := $(call tests_in,raft kv script) $(patsubst %,tests/unit/%_test.cpp,raft kv resp slots)
+TESTS_store   := $(call tests_in,store)
+TESTS_node    := $(call tests_in,cli cluster node server)
+TESTS_peer    := $(call tests_in,admin peer)
+TESTS_parts   := $(filter-out $(TESTS_core) $(TESTS_store) $(TESTS_node) $(TESTS_peer),$(UNIT_SRCS) $(FUZZ_SRCS))
 TESTS_sim     := $(SIM_SRCS)
-TESTS_cluster := $(filter %_test.cpp,$(CLUSTER_SRCS))
+TESTS_crash   := tests/cluster/harness.cpp tests/cluster/crash_test.cpp
+TESTS_cluster := $(filter-out $(TESTS_crash),$(filter %_test.cpp,$(CLUSTER_SRCS)))
 TESTS_micro   := $(filter %_bench.cpp,$(MICRO_SRCS))
 unity          = $(patsubst %,$(GEN)/unity/%.cpp,$(1))
-UNITY_SRCS    := $(call unity,node disk parts)
+CORE_UNITY    := $(call unity,core store)
+OTHER_UNITY   := $(call unity,node parts peer)
+UNITY_SRCS    := $(OTHER_UNITY) $(CORE_UNITY)
 SIM_UNITY     := $(call unity,sim)
-CLUSTER_UNITY := $(call unity,cluster) tests/cluster/harness.cpp
+CLUSTER_UNITY := $(call unity,cluster crash)
 MICRO_UNITY   := $(call unity,micro) tests/micro/main.cpp
 SHIM_SRCS     := $(sort $(wildcard tests/cluster/*_shim.c))
 UMBRELLA      := $(wildcard include/seshat/seshat.hpp)
@@ -113,19 +122,28 @@ endif
 
 # pkg-config takes a second (gRPC needs 100 libraries), so its output is kept in a file. Targets that build
 # nothing themselves do not read it: `make deps` must work before pkg-config is installed.
-PACKAGES  := rocksdb grpc++ tomlplusplus libzstd
-NO_BUILD  := help deps run cluster bench bench-scale check lint lint-format lint-layers asan tsan fuzz format uninstall clean \
-               export single-header sim-show lesson exercise slides learn-links
-ifneq ($(filter-out $(NO_BUILD),$(or $(MAKECMDGOALS),all)),)
+REQUIRED  := rocksdb grpc++ libzstd
+NO_BUILD  := default help deps run cluster test bench bench-scale check check-rest portable-test lint lint-format \
+               lint-layers asan tsan fuzz format uninstall clean export single-header sim-show lesson exercise \
+               slides learn-links
+ifneq ($(filter-out $(NO_BUILD),$(MAKECMDGOALS)),)
 include build/packages.mk
 endif
-build/packages.mk: Makefile $(wildcard $(foreach p,$(PACKAGES) openssl libmicrohttpd lua5.1-c++,/usr/lib*/pkgconfig/$p.pc \
-                     /usr/lib/*/pkgconfig/$p.pc /usr/local/lib/pkgconfig/$p.pc))
+PKG_SEARCH := $(PKG_CONFIG):$(PKG_CONFIG_PATH):$(PKG_CONFIG_LIBDIR)
+ifneq ($(PKG_SEARCH),$(or $(PKG_SEARCHED),$(PKG_SEARCH)))
+build/packages.mk: FORCE
+endif
+# Without its .pc file, toml++ is used as a header.
+build/packages.mk: Makefile $(wildcard $(foreach p,$(REQUIRED) tomlplusplus catch2 openssl libmicrohttpd lua5.1-c++,/usr/lib*/pkgconfig/$p.pc \
+                     /usr/lib/*/pkgconfig/$p.pc /usr/share/pkgconfig/$p.pc /usr/local/lib/pkgconfig/$p.pc))
 	@mkdir -p $(@D)
-	@for p in $(PACKAGES); do $(PKG_CONFIG) --exists $$p 2>/dev/null || { \
-	  echo "$$p is not known to $(PKG_CONFIG): run \`make deps\`" >&2; exit 1; }; done
-	@{ echo "PKG_CFLAGS := $$($(PKG_CONFIG) --cflags $(PACKAGES))"; \
-	  echo "PKG_LIBS := $$($(PKG_CONFIG) --libs $(PACKAGES))"; \
+	@for p in $(REQUIRED); do $(PKG_CONFIG) --exists $$p 2>/dev/null || { \
+	  echo "$(PKG_CONFIG) does not find $$p: run scripts/deps.sh --build-only" >&2; exit 1; }; done
+	@packages="$(REQUIRED) $$(if $(PKG_CONFIG) --exists tomlplusplus; then echo tomlplusplus; fi)"; \
+	{ echo "PKG_SEARCHED := $(PKG_SEARCH)"; \
+	  echo "PACKAGES := $$packages"; \
+	  echo "PKG_CFLAGS := $$($(PKG_CONFIG) --cflags $$packages)"; \
+	  echo "PKG_LIBS := $$($(PKG_CONFIG) --libs $$packages)"; \
 	  echo "OPENSSL_CFLAGS := $$($(PKG_CONFIG) --cflags 'openssl >= 1.1.1' 2>/dev/null || true)"; \
 	  echo "OPENSSL_LIBS := $$($(PKG_CONFIG) --libs 'openssl >= 1.1.1' 2>/dev/null || true)"; \
 	  echo "HTTP_CFLAGS := $$($(PKG_CONFIG) --cflags 'libmicrohttpd >= 0.9.73' gnutls 2>/dev/null || true)"; \
@@ -140,6 +158,11 @@ TLS ?= $(if $(OPENSSL_LIBS),yes,no)
 HTTP ?= $(if $(HTTP_LIBS),yes,no)
 # Scripts need the Lua library that is compiled as C++. It is linked statically, because all nodes of a release
 # must run the same version of Lua.
+ifneq ($(LUA_SRC),)
+OWN_LUA    := $(B)/lua/include/lua.hpp
+LUA_CFLAGS := -I$(B)/lua/include
+LUA_LIBS   := $(B)/lua/libseshat-lua.a
+endif
 LUA ?= $(if $(LUA_LIBS),yes,no)
 
 # Outside Debian, nanopb's headers have a folder of their own.
@@ -167,13 +190,15 @@ objects  = $(patsubst %,$(B)/%.o,$(basename $(1)))
 PB_HDRS := $(patsubst proto/%.proto,$(GEN)/%.pb.h,$(PROTOS))
 PB_OBJS := $(patsubst proto/%.proto,$(B)/gen/%.pb.o,$(PROTOS))
 RAFT_PAGE := $(GEN)/seshat/admin/page
-GEN_HDRS := $(RAFT_PAGE).hpp
+GEN_HDRS := $(RAFT_PAGE).hpp $(OWN_LUA)
 MAIN_O  := $(call objects,$(CATCH_MAIN))
 UNITS_O    := $(call objects,$(UNITS))
 COMMANDS_O := $(filter %_commands.o,$(UNITS_O))  # these need neither RocksDB nor gRPC
 SHIMS   := $(patsubst tests/cluster/%.c,$(B)/%.so,$(SHIM_SRCS))
 
-UNIT_BIN    := $(if $(UNIT_SRCS),$(B)/unit_tests)
+CORE_BIN    := $(B)/core_tests
+UNIT_BIN    := $(B)/unit_tests
+CRASH_BIN   := $(B)/crash_tests
 IO_BIN      := $(B)/portable_tests
 PORTABLE_O  := $(B)/portable/tests/unit/server/io_threads_test.o
 SIM_BIN     := $(if $(SIM_SRCS),$(if $(filter tsan,$(VARIANT)),,$(B)/sim_tests))# the simulator has only one thread
@@ -182,22 +207,27 @@ UNITS_BIN   := $(if $(UNITS_SRCS),$(B)/two_units)
 BUDGET_BIN  := $(if $(BUDGET_SRCS),$(B)/budget)
 MICRO_BIN   := $(if $(MICRO_SRCS),$(B)/micro)
 DAEMON      := $(if $(DAEMON_SRCS),$(B)/seshat)
-TEST_BINS   := $(UNIT_BIN) $(IO_BIN) $(SIM_BIN) $(CLUSTER_BIN) $(UNITS_BIN) $(BUDGET_BIN)
+TEST_BINS   := $(UNIT_BIN) $(CORE_BIN) $(IO_BIN) $(SIM_BIN) $(CLUSTER_BIN) $(UNITS_BIN) $(BUDGET_BIN)
 
 # ---- Building ------------------------------------------------------------------------------------
 
-.PHONY: all deps run cluster
-all: $(DAEMON) ## build ./seshat (the default)
-	@$(if $(DAEMON),[ $(DAEMON) -ef seshat ] || ln -f $(DAEMON) seshat,echo "no src/ yet: nothing to build")
+# $(call first_build,<file>,<what>,<how long>): says so if <file> has to be built for the first time.
+first_build = [ -e $(1) ] || echo "building $(2): the first time takes $(3) on two cores ..."
+
+.PHONY: default all deps run cluster
+default:
+	@[ -e $(DAEMON) ] || $(PKG_CONFIG) --exists $(REQUIRED) 2>/dev/null || scripts/deps.sh --build-only
+	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
+	@$(MAKE) all
+
+all: $(DAEMON) ## build ./seshat; plain `make` first installs the libraries if they are missing
+	@[ $(DAEMON) -ef seshat ] || ln -f $(DAEMON) seshat
 
 deps: ## install missing packages (Debian, Ubuntu); elsewhere, print their names
 	@scripts/deps.sh
 
 FOR_APPLICATIONS = $(if $(filter-out 0 no,$(APPLICATIONS)),--applications)
 WITH_SQL         = $(filter-out 0 no,$(SQL))
-
-# $(call first_build,<file>,<what>,<how long>): says so if <file> has to be built for the first time.
-first_build = [ -e $(1) ] || echo "building $(2): the first time takes $(3) on two cores ..."
 
 run: ## install missing packages, build, and start one node on port 6379
 	@scripts/deps.sh --run $(if $(WITH_SQL),--with-sql)
@@ -227,7 +257,10 @@ define TOOLCHAIN_PROBE
 #error "Seshat needs g++ 12 or clang 14, or newer"
 #endif
 #if !__has_include(<asio.hpp>)
-#error "asio is missing: run `make deps`"
+#error "asio is missing: run scripts/deps.sh --build-only"
+#endif
+#if !__has_include(<toml++/toml.h>)
+#error "toml++ is missing: run scripts/deps.sh --build-only"
 #endif
 endef
 export TOOLCHAIN_PROBE
@@ -275,7 +308,9 @@ $(GEN)/unity/%.cpp: FORCE
 	if cmp -s $$new $@; then rm $$new; else mv $$new $@; fi
 
 # Unit tests compare our records with those of nanopb.
-$(call objects,$(UNITY_SRCS) $(UNIT_SRCS)): | $(PB_HDRS)
+WITH_NANOPB := $(wildcard tests/unit/format/*codec_test.cpp tests/unit/peer/codec_test.cpp)
+$(call objects,$(OTHER_UNITY) $(WITH_NANOPB)): | $(PB_HDRS)
+$(WITH_NANOPB:tests/unit/%.cpp=$(B)/one/%) $(UNIT_BIN): $(PB_OBJS)
 # nanopb's PB_BIND defines symbols: each generated file is compiled once, as its own C object.
 $(B)/gen/%.o: $(GEN)/%.c $(B)/flags
 	@mkdir -p $(@D)
@@ -294,6 +329,10 @@ $(RAFT_PAGE).html $(RAFT_PAGE).hpp: scripts/build-page include/seshat/raft.hpp $
 	@echo "  PAGE  $@"
 	@scripts/build-page $(patsubst .%,%,$(suffix $@)) $@
 
+$(OWN_LUA): scripts/build-lua $(B)/flags
+	@echo "  LUA   $(LUA_SRC)"
+	@scripts/build-lua '$(LUA_SRC)' $(B)/lua $(CXX) $(CXXFLAGS)
+
 $(B)/%_shim.so: tests/cluster/%_shim.c $(B)/flags
 	@echo "  SHIM  $@"
 	@$(CXX) -x c -std=gnu11 -O2 -fPIC -shared $< -o $@ -ldl
@@ -303,10 +342,20 @@ $(B)/%_shim.so: tests/cluster/%_shim.c $(B)/flags
 link = @echo "  LINK  $@"; $(CXX) $(FLAGS_$(VARIANT)) $(CXXFLAGS) $(LDFLAGS) \
          $(filter-out $(QUICK_O),$(filter %.o,$^)) $(filter $(QUICK_O),$^) -o $@
 
+# nanopb's library, for a program that has generated code
+nanopb_libs = $(if $(filter $(PB_OBJS),$^),$(NANOPB_LIBS))
+NO_LUA := this build has no Lua, and so no scripts (EVAL): install liblua5.1-0-dev, or unpack \
+            https://www.lua.org/ftp/lua-5.1.5.tar.gz in this folder
+
 $(B)/seshat: $(call objects,$(DAEMON_SRCS)) $(B)/link-flags
 	$(link) $(LINK_LIBS)
-$(B)/unit_tests: $(MAIN_O) $(call objects,$(UNITY_SRCS)) $(UNITS_O) $(PB_OBJS) $(B)/link-flags
-	$(link) $(CATCH_LIBS) $(NANOPB_LIBS) $(LINK_LIBS)
+	@$(if $(filter yes,$(LUA)),,echo "$(NO_LUA)")
+$(CORE_BIN): $(MAIN_O) $(call objects,$(CORE_UNITY)) $(UNITS_O) $(B)/link-flags
+	$(link) $(CATCH_LIBS) $(LINK_LIBS)
+$(UNIT_BIN): $(MAIN_O) $(call objects,$(OTHER_UNITY)) $(UNITS_O) $(B)/link-flags
+	$(link) $(CATCH_LIBS) $(nanopb_libs) $(LINK_LIBS)
+$(CRASH_BIN): $(MAIN_O) $(call objects,$(call unity,crash)) $(B)/link-flags
+	$(link) $(CATCH_LIBS) $(LINK_LIBS)
 # The tests of client sockets again, with the code for systems without epoll.
 $(B)/portable/%.o: private EXTRA := -DSESHAT_NO_EPOLL -Og
 $(B)/portable/%.o: %.cpp $(B)/flags | $(GEN_HDRS)
@@ -334,9 +383,9 @@ $(B)/micro: $(call objects,$(MICRO_UNITY)) $(UNITS_O) $(B)/link-flags
 # everything.o is linked twice on purpose.
 $(B)/two_units: $(call objects,$(UNITS_SRCS)) $(B)/link-flags
 	$(link) $(B)/tests/headers/everything.o $(LINK_LIBS)
-$(B)/one/%_test: $(MAIN_O) $(B)/tests/unit/%_test.o $(UNITS_O) $(PB_OBJS) $(B)/link-flags
+$(B)/one/%_test: $(MAIN_O) $(B)/tests/unit/%_test.o $(UNITS_O) $(B)/link-flags
 	@mkdir -p $(@D)
-	$(link) $(CATCH_LIBS) $(NANOPB_LIBS) $(LINK_LIBS)
+	$(link) $(CATCH_LIBS) $(nanopb_libs) $(LINK_LIBS)
 
 -include $(patsubst %.o,%.d,$(call objects,$(CXX_SRCS) $(UNIT_SRCS) $(FUZZ_SRCS)) $(PB_OBJS) $(PORTABLE_O))
 .SECONDARY:
@@ -350,23 +399,47 @@ SAN_ENV      := $(SAN_ENV_$(VARIANT))
 TEST_ARG      = $(if $(TEST),'$(TEST)')
 
 .PHONY: test unit-test cluster-test clients-test apps-test redis-test slow-test backup-test readme-test monitoring-test header-test check asan tsan
-test: unit-test ## unit tests and the simulator
+test: ## install missing packages, build, and run the tests for each commit
+	@scripts/deps.sh --test
+	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
+	@$(call first_build,$(CORE_BIN),and running the tests,3 to 4 minutes)
+	@$(MAKE) quick-test
 
-# Five processes run in parallel: the simulator, the tests of the store, those that wait for timeouts, those that
-# fork (which is not safe once other tests have started threads), and all other unit tests.
-UNIT_PARTS := $(if $(TEST),$(TEST_ARG),'[store]' '[waits]' '[forks]' '~[store]~[waits]~[forks]')
+# Each word is a process, and all run side by side. Tests that fork have their own, because forking is not safe once
+# other tests have started threads. The simulator has only one thread, so TSan does without it.
+CORE_RUNS  := $(CORE_BIN):[store]~[long] $(CORE_BIN):~[store]~[long]
+QUICK_RUNS := $(CORE_RUNS) $(SIM_BIN:%=%:[quick])
+LONG_RUNS  := $(UNIT_BIN):[waits] $(UNIT_BIN):[forks] $(UNIT_BIN):~[waits]~[forks] $(CORE_BIN):[long] \
+                $(SIM_BIN:%=%:~[quick]) $(IO_BIN)
+# $(call run_tests,<runs>): with TEST, each of their programs runs these tests instead.
+programs_of = $(sort $(foreach run,$(1),$(firstword $(subst :, ,$(run)))))
+run_tests   = $(CLUSTER_ENV) $(PYTHON) -B tests/unit/run \
+                $(if $(TEST),$(foreach program,$(call programs_of,$(1)),$(program):$(TEST_ARG)),$(1:%='%'))
 
-unit-test: $(SIM_BIN) $(UNIT_BIN) $(IO_BIN)
-	@running=; logs=; rc=0; n=0; \
-	for t in $(SIM_BIN); do $(SAN_ENV) $$t $(TEST_ARG) >$$t.log 2>&1 & running=$$!; logs=$$t.log; done; \
-	for part in $(UNIT_PARTS); do log="$(UNIT_BIN).$$((++n)).log"; logs+=" $$log"; \
-	  $(SAN_ENV) $(UNIT_BIN) "$$part" >$$log 2>&1 & running+=" $$!"; done; \
-	for t in $(IO_BIN); do echo "==> $$t"; $(SAN_ENV) $$t $(TEST_ARG) || rc=1; done; \
-	for process in $$running; do wait $$process || rc=1; done; \
-	for log in $$logs; do echo "==> $${log%.log}"; cat $$log; done; exit $$rc
+.PHONY: core-test quick-test long-unit-test
+core-test: $(CORE_BIN)
+	@$(call run_tests,$(CORE_RUNS))
+
+quick-test: $(SIM_BIN) $(CORE_BIN) $(CRASH_BIN) all
+	@$(call run_tests,$(QUICK_RUNS) $(CRASH_BIN):[quick])
+
+long-unit-test: $(SIM_BIN) $(UNIT_BIN) $(CORE_BIN) $(IO_BIN)
+	@$(call run_tests,$(LONG_RUNS))
+
+unit-test: $(SIM_BIN) $(UNIT_BIN) $(CORE_BIN) $(IO_BIN) ## all unit tests, and fixed seeds of the simulator
+	@$(call run_tests,$(QUICK_RUNS) $(LONG_RUNS))
+
+.PHONY: portable-test
+portable-test: ## build and test on Debian 12 and 13, with the newest libraries, and for ARM64
+	@[ $$(id -u) = 0 ] && command -v debootstrap >/dev/null && command -v micromamba >/dev/null || { \
+	  echo "make portable-test needs root, debootstrap and micromamba" >&2; exit 1; }
+	@scripts/fresh-machine --release 12 --only run,test,check
+	@scripts/fresh-machine --release 13 --only run,test,check
+	@scripts/newest-libraries
+	@scripts/arm64-test
 
 test/%: $(B)/one/%_test
-	@$(SAN_ENV) $< $(TEST_ARG)
+	@$(SAN_ENV) $(EMULATOR) $< $(TEST_ARG)
 
 CLUSTER_ENV = $(SAN_ENV) SESHAT_BIN=$(CURDIR)/$(DAEMON) SESHAT_SHIMS=$(CURDIR)/$(B)
 
@@ -378,7 +451,7 @@ cluster-test: $(DAEMON) $(CLUSTER_BIN) $(SHIMS) ## tests with real processes: ki
 cluster-alone:
 	@$(MAKE) cluster-test TEST='[alone]~[.]'
 cluster-others:
-	@$(MAKE) cluster-test TEST='~[alone]~[.]'
+	@$(MAKE) cluster-test TEST='~[alone]~[quick]~[.]'
 
 .PHONY: chaos soak
 chaos: $(DAEMON) $(CLUSTER_BIN) $(SHIMS) ## all kinds of faults with real processes, CHAOS_SECONDS=300
@@ -471,7 +544,7 @@ slow-test: all ## check that slow scripts and commands hurt no other client; ARG
 backup-test: all ## back up and restore 10 GB; ARGS='--gb 1 --nodes 1'
 	@SESHAT_BIN=$(CURDIR)/seshat $(PYTHON) -B tests/backup/run $(ARGS)
 
-readme-test: all ## run the commands of README and guide, and check their output
+readme-test: all ## run the commands of the README and of four guides, and check their output
 	@$(PYTHON) -B tests/readme/run $(ARGS)
 
 monitoring-test: all ## monitor three nodes with Prometheus, and check dashboard and alerts
@@ -593,7 +666,7 @@ END { print p + own_p + 0, f + own_f + 0, s + own_s + 0 }
 endef
 export COUNT
 
-CHECK_STAGES := deps build-all unit-test budget cluster-alone cluster-others clients-test redis-test \
+CHECK_STAGES := deps build-all long-unit-test budget cluster-alone cluster-others clients-test redis-test \
                   sql-test readme-test learn-test install-test monitoring-test page-test
 
 # A stage that fails without a failed test case (a crash, a warning) counts as one failure. Later stages
@@ -601,7 +674,11 @@ CHECK_STAGES := deps build-all unit-test budget cluster-alone cluster-others cli
 # speed have the machine to themselves. The stages after them leave about one core free, so lint runs at the same
 # time, with the lowest priority. It compiles only the public headers alone. `make lint` does that with all of
 # them, which takes ten minutes more.
+.PHONY: check-rest
+check: CHECK_STAGES := test $(CHECK_STAGES)
 check: ## everything that CI runs: build, lint and all tests
+check-rest: ## the same without `make test`
+check check-rest:
 	@rm -rf build/check; mkdir -p build/check; table=; extra=0; lint_pid=; began=$$SECONDS; \
 	for stage in $(CHECK_STAGES); do \
 	  if [ $$stage = cluster-others ]; then \
@@ -727,9 +804,9 @@ prefix=$${pcfiledir}/../..
 Name: seshat
 Description: Seshat, a replicated key-value store, inside a program
 Version: $(VERSION)
-Requires: seshat-core $(PACKAGES)$(if $(filter yes,$(TLS)), openssl)$(if $(filter yes,$(HTTP)), libmicrohttpd gnutls)$(if $(filter yes,$(LUA)), lua5.1-c++)
-Cflags: $(DEFINES)
-Libs: -L$${prefix}/lib -lseshat -pthread
+Requires: seshat-core $(PACKAGES)$(if $(filter yes,$(TLS)), openssl)$(if $(filter yes,$(HTTP)), libmicrohttpd gnutls)$(if $(filter yes,$(LUA)),$(if $(OWN_LUA),, lua5.1-c++))
+Cflags: -ffp-contract=off $(DEFINES)$(if $(OWN_LUA), -I$${prefix}/include/seshat/lua)
+Libs: -L$${prefix}/lib -lseshat$(if $(OWN_LUA), -lseshat-lua) -pthread
 endef
 export PC_CORE PC_ALL
 
@@ -748,7 +825,8 @@ install: install-program $(B)/libseshat.a ## install program, library and header
 	@install -d $(INCDIR) $(PCDIR) $(CMDIR)
 	@for header in $(HEADERS:include/%=%); do install -D -m 644 include/$$header $(INCDIR)/$$header; done
 	@install -m 644 $(RAFT_PAGE).hpp $(INCDIR)/seshat/admin
-	@install -m 644 $(B)/libseshat.a $(ROOTDIR)/lib
+	@install -m 644 $(B)/libseshat.a $(if $(OWN_LUA),$(LUA_LIBS)) $(ROOTDIR)/lib
+	@$(if $(OWN_LUA),install -D -m 644 -t $(INCDIR)/seshat/lua $(B)/lua/include/*)
 	@install -m 644 $(wildcard proto/*.proto proto/*.options) $(ROOTDIR)/share/seshat
 	@install -m 644 scripts/seshat-config.cmake scripts/seshat-config-version.cmake $(CMDIR)
 	@printf '%s\n' "$$PC_CORE" > $(PCDIR)/seshat-core.pc
@@ -778,7 +856,7 @@ deb: ## build a Debian package in build/deb
 
 uninstall: ## remove installed files
 	rm -rf $(INCDIR)/seshat $(ROOTDIR)/share/seshat $(CMDIR)
-	rm -f $(ROOTDIR)/bin/seshat $(ROOTDIR)/lib/libseshat.a
+	rm -f $(ROOTDIR)/bin/seshat $(ROOTDIR)/lib/libseshat.a $(ROOTDIR)/lib/libseshat-lua.a
 	rm -f $(PCDIR)/seshat-core.pc $(PCDIR)/seshat.pc $(addprefix $(ROOTDIR)/,$(SERVICE_FILES) $(GENERATED))
 
 install-test: all ## install into an empty folder, and run all examples from there
@@ -795,3 +873,4 @@ clean: ## remove all build output
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' Makefile
+	@echo; sed -n '3,/^#$$/s/^# \{0,1\}//p' Makefile

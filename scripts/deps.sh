@@ -4,29 +4,32 @@ set -euo pipefail
 
 usage() {
   cat <<'END'
-usage: scripts/deps.sh [--build-only | --run | --test] [--with-sql] [--with-node] [--with-apps] [--dry-run]
+usage: scripts/deps.sh [--build-only | --run | --test | --check] [--with-sql] [--with-node] [--with-apps] [--dry-run]
 
-  --build-only  only what `make` needs: a compiler, asio, RocksDB, zstd, gRPC, OpenSSL, libmicrohttpd, toml++,
-                Lua 5.1, Catch2
+  --build-only  only what `make` needs: a compiler, asio, RocksDB, zstd, gRPC and toml++; where they are
+                packaged, also OpenSSL, libmicrohttpd and Lua 5.1, which are optional
   --run         also what `make run` and `make cluster` need: redis-cli and Python
-  --test        also what `make check` needs: nanopb, redis-tools, redis-py, hiredis, clang's tools, valgrind (the
-                default)
-  --with-sql    also PostgreSQL, for sql.enabled; --test includes it
+  --test        also what `make test` needs: Catch2
+  --check       also what `make check` needs: nanopb, redis-py, hiredis, clang's tools, valgrind (the default)
+  --with-sql    also PostgreSQL, for sql.enabled; --check includes it
   --with-node   also Node.js and npm, for the tests of JavaScript clients and of the page; npm is large
   --with-apps   also PHP, Ruby and applications that use Redis, for `make apps-test`; these are many
   --dry-run     only print what is missing; exit 1 if anything is
 
 On Debian and Ubuntu, apt-get installs missing packages, with sudo unless run by root. On other systems, this
-prints what to install and exits with 1, until pkg-config and the compiler find everything.
+prints what to install and exits with 1, until pkg-config and the compiler find everything that is not optional.
+If PKG_CONFIG_PATH points to your own RocksDB, this installs nothing, even on Debian.
 END
 }
 
 # package, or package=command if the command is enough, however it was installed
 build_packages=(make=make g++=g++ pkg-config=pkg-config libasio-dev librocksdb-dev libzstd-dev libgrpc++-dev
-  libprotobuf-dev libssl-dev libmicrohttpd-dev libtomlplusplus-dev liblua5.1-0-dev catch2)
+  libprotobuf-dev libssl-dev libmicrohttpd-dev libtomlplusplus-dev liblua5.1-0-dev)
 run_packages=(redis-tools=redis-cli python3=python3)
-test_packages=(libnanopb-dev nanopb redis-tools=redis-benchmark python3 python3-redis python3-yaml python3-psycopg2 clang=clang++
+test_packages=(catch2)
+check_packages=(libnanopb-dev nanopb redis-tools=redis-benchmark python3 python3-redis python3-yaml python3-psycopg2 clang=clang++
   clang-format=clang-format clang-tidy=clang-tidy openssl=openssl iproute2=ip mount=mount e2fsprogs=mkfs.ext4 xz-utils=xz
+  curl=curl dpkg-dev=dpkg-shlibdeps procps=pgrep
   valgrind=valgrind libhiredis-dev cmake=cmake prometheus=prometheus
   prometheus-redis-exporter=prometheus-redis-exporter)
 sql_packages=(postgresql)
@@ -37,12 +40,15 @@ apps_packages() {
     "$(dirname "${BASH_SOURCE[0]}")/../tests/apps/packages.txt" | sort -u
 }
 
-with_test=yes with_run=no with_sql=no with_node=no with_apps=no dry_run=no
+# Each level includes the ones before it.
+build=0 run=1 test=2 check=3
+level=$check with_sql=no with_node=no with_apps=no dry_run=no
 for arg in "$@"; do
   case $arg in
-    --build-only) with_test=no ;;
-    --run) with_test=no with_run=yes ;;
-    --test) with_test=yes ;;
+    --build-only) level=$build ;;
+    --run) level=$run ;;
+    --test) level=$test ;;
+    --check) level=$check ;;
     --with-sql) with_sql=yes ;;
     --with-node) with_node=yes ;;
     --with-apps) with_node=yes with_apps=yes ;;
@@ -53,9 +59,9 @@ for arg in "$@"; do
 done
 
 wanted=("${build_packages[@]}")
-if [ $with_run = yes ]; then wanted+=("${run_packages[@]}"); fi
-if [ $with_test = yes ]; then wanted+=("${test_packages[@]}"); fi
-if [ $with_test = yes ]; then with_sql=yes; fi
+if [ $level -ge $run ]; then wanted+=("${run_packages[@]}"); fi
+if [ $level -ge $test ]; then wanted+=("${test_packages[@]}"); fi
+if [ $level -ge $check ]; then wanted+=("${check_packages[@]}"); with_sql=yes; fi
 # 15 or newer, however it was installed
 have_postgres() {
   local program
@@ -81,7 +87,7 @@ missing_debian_packages() {
     if [ "$name" != "$entry" ] && command -v "${entry#*=}" >/dev/null; then continue; fi
     echo "$name"
   done
-  if [ $with_test = yes ] && ! have_fuzzer; then echo $fuzzer_package; fi
+  if [ $level -ge $check ] && ! have_fuzzer; then echo $fuzzer_package; fi
 }
 
 install_debian_packages() {
@@ -120,22 +126,30 @@ install_debian_packages() {
   done
 }
 
-have_header() { printf '#include <%s>\n' "$1" | "$compiler" -std=c++20 -x c++ -fsyntax-only - 2>/dev/null; }
+have_header() {
+  # shellcheck disable=SC2086  # the flags are several words
+  printf '#if !__has_include(<%s>)\n#error\n#endif\n' "$1" |
+    $compiler ${CPPFLAGS:-} ${CXXFLAGS:-} -x c++ -E - >/dev/null 2>&1
+}
 
-# Prints, one a line, what neither pkg-config nor the compiler finds.
+# Prints, one a line, what neither pkg-config nor the compiler finds. `make` reports optional libraries itself.
 missing_elsewhere() {
   local tool package
-  for tool in make pkg-config; do command -v $tool >/dev/null || echo "$tool"; done
-  for package in rocksdb libzstd grpc++ openssl libmicrohttpd tomlplusplus; do
-    pkg-config --exists $package 2>/dev/null || echo "$package (pkg-config $package)"
+  command -v "${PKG_CONFIG:-pkg-config}" >/dev/null || echo pkg-config
+  for package in rocksdb libzstd grpc++; do
+    "${PKG_CONFIG:-pkg-config}" --exists $package 2>/dev/null || echo "$package (pkg-config does not find it)"
   done
   compiler=${CXX:-$(command -v g++ || command -v clang++ || true)}
   if [ -z "$compiler" ]; then echo "g++ 12 or clang 14, or newer"; return; fi
-  pkg-config --exists lua5.1-c++ 2>/dev/null || echo "Lua 5.1 compiled as C++ (pkg-config lua5.1-c++); optional, for scripts"
   have_header asio.hpp || echo "asio (asio.hpp)"
-  have_header catch2/catch.hpp || have_header catch2/catch_all.hpp || echo "Catch2 (catch2/)"
+  have_header toml++/toml.h || echo "toml++ (toml++/toml.h)"
   if [ $with_sql = yes ] && ! have_postgres; then echo "the server of PostgreSQL 15 or newer, with dblink (contrib)"; fi
-  if [ $with_test = no ]; then return; fi
+  if [ $level -lt $run ]; then return; fi
+  command -v python3 >/dev/null || echo python3
+  command -v redis-cli >/dev/null || echo "redis-cli is not installed; any other Redis client works, too" >&2
+  if [ $level -lt $test ]; then return; fi
+  have_header catch2/catch.hpp || have_header catch2/catch_all.hpp || echo "Catch2 (catch2/)"
+  if [ $level -lt $check ]; then return; fi
   command -v nanopb_generator >/dev/null || command -v nanopb_generator.py >/dev/null || echo "nanopb's generator"
   have_header pb.h || have_header nanopb/pb.h || echo "nanopb (pb.h)"
   for tool in redis-cli redis-benchmark python3 clang++ clang-format clang-tidy cmake prometheus; do
@@ -150,7 +164,7 @@ missing_elsewhere() {
 names_elsewhere() {
   cat <<'END'
 
-Names there, as far as we know:
+Package names (not tested):
   Fedora    make gcc-c++ pkgconf-pkg-config asio-devel rocksdb-devel libzstd-devel grpc-devel protobuf-devel
             openssl-devel libmicrohttpd-devel tomlplusplus-devel catch-devel;
             tests: nanopb-devel nanopb-generator redis python3-redis python3-pyyaml hiredis-devel clang
@@ -160,20 +174,28 @@ Names there, as far as we know:
   Homebrew  make pkgconf asio rocksdb zstd grpc protobuf openssl libmicrohttpd tomlplusplus catch2;
             tests: nanopb redis hiredis llvm prometheus
             (build with `gmake CPPFLAGS=-I$(brew --prefix)/include LDFLAGS=-L$(brew --prefix)/lib`)
+Lua scripts (EVAL) also need the source of Lua 5.1.5: see "Systems" in README.md.
 END
 }
 
-if command -v apt-get >/dev/null && command -v dpkg-query >/dev/null; then
+has_own_libraries() {
+  [ -n "${PKG_CONFIG_PATH:-}${PKG_CONFIG_LIBDIR:-}" ] || return 1
+  local prefix
+  prefix=$("${PKG_CONFIG:-pkg-config}" --variable=prefix rocksdb 2>/dev/null) && [ "$prefix" != /usr ]
+}
+
+if command -v apt-get >/dev/null && command -v dpkg-query >/dev/null && ! has_own_libraries; then
   mapfile -t missing < <(missing_debian_packages)
   if [ ${#missing[@]} = 0 ]; then exit 0; fi
   echo "missing: ${missing[*]}"
   if [ $dry_run = yes ]; then exit 1; fi
+  echo "installing them with apt-get: this usually takes less than a minute ..."
   install_debian_packages "${missing[@]}"
 else
-  mapfile -t missing < <(missing_elsewhere)
-  if [ ${#missing[@]} = 0 ]; then exit 0; fi
-  echo "This is neither Debian nor Ubuntu. Please install:"
-  printf '  %s\n' "${missing[@]}"
+  absent=$(missing_elsewhere)  # not mapfile, which the bash of macOS lacks
+  if [ -z "$absent" ]; then exit 0; fi
+  echo "Please install:"
+  sed 's/^/  /' <<<"$absent"
   names_elsewhere
   exit 1
 fi

@@ -11,7 +11,8 @@ const std::vector<std::string> kNone;
 constexpr Milliseconds kMaxElectionTimeout = 1000ms;
 constexpr Milliseconds kMargin = 250ms;
 
-TEST_CASE("kill -9 of the leader under load: writes continue within 2 s, and none is lost") {
+TEST_CASE("kill -9 of the leader under load: writes continue within 2 s, and none is lost",
+          "[quick]") {
   Cluster cluster;
   Writers writers(cluster);
   Milliseconds longest{0};
@@ -40,7 +41,8 @@ TEST_CASE("kill -9 of the leader under load: writes continue within 2 s, and non
   CHECK(lost(cluster, writers.acknowledged()) == kNone);
 }
 
-TEST_CASE("a restarted follower catches up, and can replace the leader without data loss") {
+TEST_CASE("a restarted follower catches up, and can replace the leader without data loss",
+          "[quick]") {
   Cluster cluster;
   const int absent = cluster.followers().front();
   cluster.kill(absent);
@@ -57,7 +59,7 @@ TEST_CASE("a restarted follower catches up, and can replace the leader without d
   CHECK(writers.unexpected_replies() == kNone);
 }
 
-TEST_CASE("kill -9 of all three nodes under load: every acknowledged write survives") {
+TEST_CASE("kill -9 of all three nodes under load: every acknowledged write survives", "[quick]") {
   Cluster cluster;
   Writers writers(cluster);
   REQUIRE(writers.await_more(3000));

@@ -1,7 +1,7 @@
 // The fuzz targets: a function for each parser of bytes from outside.
 //
 //   make fuzz        libFuzzer invents the bytes (driver/main.cpp, scripts/fuzz)
-//   make test        every file of seeds/<target> and found/<target> (fuzz_test.cpp)
+//   make unit-test   every file of seeds/<target> and found/<target> (fuzz_test.cpp)
 //
 // found/ has the inputs that once broke something, made as small as possible.
 #ifndef SESHAT_TESTS_FUZZ_TARGET_HPP

@@ -496,7 +496,7 @@ TEST_CASE("a reader notices a change of the numbers while it reads", "[databases
   CHECK(numbers.is_unchanged(numbers.version()));
 }
 
-TEST_CASE("an entry that needs too much memory changes nothing", "[commands]") {
+TEST_CASE("an entry that needs too much memory changes nothing", "[commands][long]") {
   Replica1 r;
   const std::string element(60'000, 'x');
   Words push(18, element);

@@ -136,7 +136,7 @@ TEST_CASE("a stream with large entries can be restored", "[dump]") {
   CHECK(r.run("XLEN copy") == ":30\r\n");
 }
 
-TEST_CASE("RESTORE refuses a payload that becomes huge when it is decompressed", "[dump]") {
+TEST_CASE("RESTORE refuses a payload that becomes huge when it is decompressed", "[dump][long]") {
   std::string compressed{'\0', 'x'};  // "x", and then copies of 264 bytes
   for (int i = 0; i < 227; ++i) compressed += {'\xe0', '\xff', '\0'};
   std::string element(1, '\xc3');

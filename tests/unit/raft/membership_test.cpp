@@ -407,7 +407,7 @@ TEST_CASE("hand-over goes to voters only", "[raft][members]") {
 }
 
 TEST_CASE("1500 random runs with changes of members, cut logs and snapshots keep Figure 3",
-          "[raft][members][random]") {
+          "[raft][members][random][long]") {
   RunResult total;
   for (std::uint64_t seed = 1; seed <= 1'500; ++seed) {
     INFO("seed " << seed);

@@ -280,7 +280,7 @@ TEST_CASE("level 0 of large data is merged when lookups have wasted enough time"
   }
 }
 
-TEST_CASE("a store without writes frees its write buffers", "[waits]") {
+TEST_CASE("a store without writes frees its write buffers", "[waits][long]") {
   MemoryDisk disk;
   Node node(disk);
   node.append(kData, write(1, entries(1, 1, 200, 50'000)));

@@ -276,7 +276,7 @@ TEST_CASE("... and found again at the start without reading the log", "[store][c
   CHECK(half < Index{600});
 }
 
-TEST_CASE("the space of a long log comes back as it is cut", "[store][compaction]") {
+TEST_CASE("the space of a long log comes back as it is cut", "[store][compaction][long]") {
   OnDisk node(1 << 20);
   constexpr std::uint64_t kSteps = 20;
   constexpr std::uint64_t kStep = 5'000;
@@ -359,7 +359,7 @@ Promised live(MemoryDisk& disk) {
 }  // namespace
 
 TEST_CASE("a power cut at any operation around a cut loses nothing (classes 13, 14)",
-          "[store][compaction][crash]") {
+          "[store][compaction][crash][long]") {
   MemoryDisk whole;
   (void)live(whole);
   const std::uint64_t operations = whole.operations();

@@ -193,7 +193,7 @@ TEST_CASE("data of a version between two releases is refused at the start", "[st
 }
 
 // A crash leaves either the old cluster or the new one, and the command can be repeated.
-TEST_CASE("recovery survives a power failure at any moment", "[store][recover]") {
+TEST_CASE("recovery survives a power failure at any moment", "[store][recover][long]") {
   MemoryDisk original = survivor({entry(2, 4, set_operation("c", "3"))});
   bool was_old = false;
   bool was_new = false;

@@ -94,7 +94,7 @@ TEST_CASE("each shard has its own log, term and rows after a restart", "[store]"
   CHECK((node.has_row(kFirst, 0, "a") && !node.has_row(kSecond, 0, "a")));
 }
 
-TEST_CASE("compactions remove an emptied database only from its own shard", "[store]") {
+TEST_CASE("compactions remove an emptied database only from its own shard", "[store][long]") {
   const TemporaryDir dir;
   TwoShards node(dir);
   const std::uint32_t database = GENERATE(0U, 1000U);

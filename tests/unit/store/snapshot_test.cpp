@@ -741,7 +741,7 @@ void check_after(MemoryDisk& disk, const Life& life) {
 TEST_CASE(
     "a power cut at any operation of a build, a receive, an install: old or new, each whole "
     "(classes 12, 15, 16)",
-    "[store][snapshot][crash]") {
+    "[store][snapshot][crash][long]") {
   const Sent sent = snapshot_of_leader(50, 500);
   MemoryDisk whole;
   (void)live(whole, sent);
