@@ -129,13 +129,16 @@ NO_BUILD  := default help deps run cluster test bench bench-scale check check-re
 ifneq ($(filter-out $(NO_BUILD),$(MAKECMDGOALS)),)
 include build/packages.mk
 endif
-PKG_SEARCH := $(PKG_CONFIG):$(PKG_CONFIG_PATH):$(PKG_CONFIG_LIBDIR)
+# The file is made again when a package is added, too. Its .pc file has the old date of the package.
+PC_FILES   := $(wildcard $(foreach p,$(REQUIRED) tomlplusplus catch2 openssl libmicrohttpd lua5.1-c++, \
+                $(addsuffix /$p.pc,/usr/lib*/pkgconfig /usr/lib/*/pkgconfig /usr/share/pkgconfig \
+                  /usr/local/*/pkgconfig /opt/homebrew/*/pkgconfig $(subst :, ,$(PKG_CONFIG_PATH)))))
+PKG_SEARCH := $(strip $(PKG_CONFIG) $(PKG_CONFIG_LIBDIR) $(PC_FILES))
 ifneq ($(PKG_SEARCH),$(or $(PKG_SEARCHED),$(PKG_SEARCH)))
 build/packages.mk: FORCE
 endif
 # Without its .pc file, toml++ is used as a header.
-build/packages.mk: Makefile $(wildcard $(foreach p,$(REQUIRED) tomlplusplus catch2 openssl libmicrohttpd lua5.1-c++,/usr/lib*/pkgconfig/$p.pc \
-                     /usr/lib/*/pkgconfig/$p.pc /usr/share/pkgconfig/$p.pc /usr/local/lib/pkgconfig/$p.pc))
+build/packages.mk: Makefile $(PC_FILES)
 	@mkdir -p $(@D)
 	@for p in $(REQUIRED); do $(PKG_CONFIG) --exists $$p 2>/dev/null || { \
 	  echo "$(PKG_CONFIG) does not find $$p: run scripts/deps.sh --build-only" >&2; exit 1; }; done
