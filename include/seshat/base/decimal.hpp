@@ -4,7 +4,7 @@
 // must agree, so this class counts in units of 10^-17 with integers. Only numbers too large for
 // that are doubles.
 //
-// Threads: none inside. Copy: this file alone; it needs only the standard library.
+// Threads: none inside. Needs: base/doubles.hpp.
 #ifndef SESHAT_BASE_DECIMAL_HPP
 #define SESHAT_BASE_DECIMAL_HPP
 
