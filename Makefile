@@ -252,7 +252,8 @@ ifneq ($(WERROR),)
 $(shell find $(B) -name '*.warn' -size +0 2>/dev/null | while read -r w; do rm -f "$$w" "$${w%.warn}.o"; done)
 endif
 
-FLAGS_ID = $(CXX) $(CXX_VERSION) | $(CXX_FLAGS) | $(C_FLAGS)
+# Without nanopb's folder: `make check` installs that later, and must not compile everything again.
+FLAGS_ID = $(strip $(subst $(NANOPB_CFLAGS),,$(CXX) $(CXX_VERSION) | $(CXX_FLAGS) | $(C_FLAGS)))
 LINK_ID  = $(LDFLAGS) | $(LINK_LIBS) $(CATCH_LIBS)
 
 define TOOLCHAIN_PROBE
