@@ -28,7 +28,7 @@ build_packages=(make=make g++=g++ pkg-config=pkg-config libasio-dev librocksdb-d
 run_packages=(redis-tools=redis-cli python3=python3)
 test_packages=(catch2)
 check_packages=(libnanopb-dev nanopb redis-tools=redis-benchmark python3 python3-redis python3-yaml python3-psycopg2 clang=clang++
-  clang-format=clang-format clang-tidy=clang-tidy openssl=openssl iproute2=ip mount=mount e2fsprogs=mkfs.ext4 xz-utils=xz
+  clang-format-19=clang-format-19 clang-tidy=clang-tidy openssl=openssl iproute2=ip mount=mount e2fsprogs=mkfs.ext4 xz-utils=xz
   curl=curl dpkg-dev=dpkg-shlibdeps procps=pgrep
   valgrind=valgrind libhiredis-dev cmake=cmake prometheus=prometheus
   prometheus-redis-exporter=prometheus-redis-exporter)
@@ -102,11 +102,13 @@ install_debian_packages() {
   as_root+=(env DEBIAN_FRONTEND=noninteractive)
   # This may fail because of an unrelated package source. The installation shows what is really missing.
   "${as_root[@]}" apt-get update || echo "apt-get update failed; continuing with the existing package lists" >&2
-  if ! apt-cache show $fuzzer_package >/dev/null 2>&1; then
-    local package packages=()
-    for package in "$@"; do if [ "$package" != $fuzzer_package ]; then packages+=("$package"); fi; done
-    set -- "${packages[@]}"
-  fi
+  # Older releases lack these two.
+  local package packages=()
+  for package in "$@"; do
+    case $package in $fuzzer_package | clang-format-19) apt-cache show "$package" >/dev/null 2>&1 || continue ;; esac
+    packages+=("$package")
+  done
+  set -- "${packages[@]}"
   local install=("${as_root[@]}" apt-get -o DPkg::Lock::Timeout=300 install -y --no-install-recommends)
   # The package would create a database and start a server on port 5432, which Seshat needs.
   local no_server=/etc/postgresql-common/createcluster.d/seshat.conf status=0
@@ -152,7 +154,7 @@ missing_elsewhere() {
   if [ $level -lt $check ]; then return; fi
   command -v nanopb_generator >/dev/null || command -v nanopb_generator.py >/dev/null || echo "nanopb's generator"
   have_header pb.h || have_header nanopb/pb.h || echo "nanopb (pb.h)"
-  for tool in redis-cli redis-benchmark python3 clang++ clang-format clang-tidy cmake prometheus; do
+  for tool in redis-cli redis-benchmark python3 clang++ clang-tidy cmake prometheus; do
     command -v $tool >/dev/null || echo "$tool"
   done
   pkg-config --exists hiredis 2>/dev/null || echo "hiredis (pkg-config hiredis)"

@@ -52,7 +52,7 @@ int report_valid_config(const seshat::CommandLine& line) {
 // Process 1 of a container gets only signals for which it has a handler. This handler does what the
 // system does for other processes. A node replaces it as soon as it can stop in an orderly way.
 void end_process_1_on(int signal) {
-  struct sigaction action {};
+  struct sigaction action{};
   if (getpid() != 1 || sigaction(signal, nullptr, &action) != 0) return;
   if (action.sa_handler != SIG_DFL) return;
   action.sa_handler = [](int received) { _exit(128 + received); };

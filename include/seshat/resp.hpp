@@ -56,7 +56,7 @@ namespace seshat::resp {
 
 enum class Protocol : std::uint8_t { kResp2 = 2, kResp3 = 3 };
 
-enum class [[nodiscard]] Status : std::uint8_t{kComplete, kIncomplete, kError};
+enum class [[nodiscard]] Status : std::uint8_t { kComplete, kIncomplete, kError };
 
 // Limits for data from the network. They are checked before memory is allocated.
 struct Limits {

@@ -199,9 +199,8 @@ TEST_CASE("without a majority, clients of an application get NOQUORUM", "[waits]
   Application client(cluster.port(cluster.others(leader).front()));
   REQUIRE(client.ask({"SET", "k", "v"}) == "+OK");
   cluster.kill({leader, cluster.others(leader).back()});
-  CHECK(eventually(20s, [&] {
-    return client.ask({"SET", "k", "v"}).value_or("").starts_with("-NOQUORUM");
-  }));
+  CHECK(eventually(
+      20s, [&] { return client.ask({"SET", "k", "v"}).value_or("").starts_with("-NOQUORUM"); }));
   CHECK(eventually(20s,
                    [&] { return master_at(cluster, cluster.others(leader).front()) == "(nil)"; }));
 }

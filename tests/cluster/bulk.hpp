@@ -176,7 +176,7 @@ class NodeMonitor {
 
   [[nodiscard]] Sample maximum(int node) const;
   // At most 30 values, like "12 14 13".
-  [[nodiscard]] std::string curve(int node, double Sample::*member) const;
+  [[nodiscard]] std::string curve(int node, double Sample::* member) const;
 
  private:
   Cluster& cluster_;
@@ -462,7 +462,7 @@ inline NodeMonitor::Sample NodeMonitor::maximum(int node) const {
   return most;
 }
 
-inline std::string NodeMonitor::curve(int node, double Sample::*member) const {
+inline std::string NodeMonitor::curve(int node, double Sample::* member) const {
   constexpr std::size_t kPoints = 30;
   const auto found = samples_.find(node);
   if (found == samples_.end()) return "";

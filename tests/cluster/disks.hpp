@@ -189,7 +189,7 @@ inline Socket Disk::open_root() const {
 }
 
 inline std::uint64_t Disk::free_kb() const {
-  struct statvfs state {};
+  struct statvfs state{};
   if (::statvfs(mount_point().c_str(), &state) != 0) disks_detail::fail("can't measure a disk");
   return state.f_bavail * state.f_frsize / 1024;
 }

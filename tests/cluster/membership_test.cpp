@@ -415,9 +415,8 @@ TEST_CASE("redis-cli can change members through any node", "[members]") {
     CHECK_THAT(redis_cli(cluster, at, {"SESHAT.MEMBERS"}), ContainsSubstring("joining"));
     CHECK_THAT(redis_cli(cluster, at, {"SESHAT.PROMOTE", "9"}),
                StartsWith("ERR node 9 is not a learner: it must join first"));
-    REQUIRE(eventually(20s, [&] {
-      return redis_cli(cluster, at, {"SESHAT.PROMOTE", "4"}) == "OK\n";
-    }));
+    REQUIRE(
+        eventually(20s, [&] { return redis_cli(cluster, at, {"SESHAT.PROMOTE", "4"}) == "OK\n"; }));
     REQUIRE(cluster.has_members({1, 2, 3, 4}));
     REQUIRE(eventually(5s, [&] {  // the state of other nodes is updated once per second
       const std::string status = redis_cli(cluster, at, {"SESHAT.STATUS"});

@@ -159,7 +159,7 @@ struct NodeSample {
 
 struct NodeColumn {
   const char* name;
-  double NodeSample::*member;
+  double NodeSample::* member;
 };
 inline constexpr std::array<NodeColumn, 10> kNodeColumns{{
     {"anonymous_mb", &NodeSample::anonymous_mb},

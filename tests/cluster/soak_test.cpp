@@ -58,7 +58,7 @@ struct Sample {
 
 struct LoadColumn {
   const char* name;
-  double Sample::*member;
+  double Sample::* member;
 };
 constexpr std::array<LoadColumn, 8> kLoadColumns{{
     {"seconds", &Sample::seconds},
@@ -84,8 +84,8 @@ class Soak {
   [[nodiscard]] const Tally& total() const { return total_; }
   [[nodiscard]] const std::vector<Sample>& samples() const { return samples_; }
   // Medians. Third 0 is the warm-up.
-  [[nodiscard]] double node_median(int node, int third, double NodeSample::*member) const;
-  [[nodiscard]] double load_median(int third, double Sample::*member) const;
+  [[nodiscard]] double node_median(int node, int third, double NodeSample::* member) const;
+  [[nodiscard]] double load_median(int third, double Sample::* member) const;
   // The data that went through the write buffers of a node per third. Each write is in the log and
   // in the data.
   [[nodiscard]] double written_mb_a_third() const {
@@ -167,7 +167,7 @@ void Soak::print(const Sample& sample) const {
                       sample.seconds, sample.per_second, sample.p50_ms, sample.p99_ms,
                       sample.p999_ms, sample.gap_ms, sample.failures);
   std::string line = text.data();
-  const auto add = [&](const char* name, double NodeSample::*member) {
+  const auto add = [&](const char* name, double NodeSample::* member) {
     line += std::string("  ") + name;
     for (const auto& [node, values] : sample.nodes) {
       line += (node == 1 ? " " : "/") + std::to_string(static_cast<int>(values.*member));
@@ -191,11 +191,11 @@ double Soak::median_of(int third, Get get) const {
   return median(values);
 }
 
-double Soak::node_median(int node, int third, double NodeSample::*member) const {
+double Soak::node_median(int node, int third, double NodeSample::* member) const {
   return median_of(third, [&](const Sample& sample) { return sample.nodes.at(node).*member; });
 }
 
-double Soak::load_median(int third, double Sample::*member) const {
+double Soak::load_median(int third, double Sample::* member) const {
   return median_of(third, [&](const Sample& sample) { return sample.*member; });
 }
 
@@ -233,8 +233,10 @@ std::vector<std::string> elections(const Soak& soak, int node) {
 }
 
 void check_node(const Soak& soak, int node) {
-  const auto middle = [&](double NodeSample::*member) { return soak.node_median(node, 1, member); };
-  const auto last = [&](double NodeSample::*member) { return soak.node_median(node, 2, member); };
+  const auto middle = [&](double NodeSample::* member) {
+    return soak.node_median(node, 1, member);
+  };
+  const auto last = [&](double NodeSample::* member) { return soak.node_median(node, 2, member); };
   for (const NodeColumn& column : kNodeColumns) {
     report("node ", node, ": ", column.name, " ", middle(column.member), " -> ",
            last(column.member));

@@ -191,9 +191,8 @@ TEST_CASE(
                ContainsSubstring("tls-port\n" + tls_port));
   }
   nodes.kill(leader);
-  CHECK(eventually(15s, [&] {
-    return cluster.redis_cli(follower, {"-c", "SET", "k", "w"}) == "OK";
-  }));
+  CHECK(eventually(15s,
+                   [&] { return cluster.redis_cli(follower, {"-c", "SET", "k", "w"}) == "OK"; }));
   CHECK(cluster.redis_cli(follower, {"-c", "GET", "k"}) == "w");
 }
 

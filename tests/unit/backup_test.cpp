@@ -214,7 +214,7 @@ TEST_CASE("what root writes to the directory of another user belongs to that use
   REQUIRE(::chown((dir / "data").c_str(), kUser, kUser) == 0);
   REQUIRE(backup::give_to_owner(dir / "data"));
   for (const char* name : {"data/rocksdb", "data/rocksdb/CURRENT"}) {
-    struct ::stat status {};
+    struct ::stat status{};
     REQUIRE(::stat((dir / name).c_str(), &status) == 0);
     CHECK((status.st_uid == kUser && status.st_gid == kUser));
   }

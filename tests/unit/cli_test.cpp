@@ -552,7 +552,9 @@ TEST_CASE("a cluster that does not get ready is given up, and what to do is said
 
 TEST_CASE("where nobody listens it says so, with exit code 3", "[cli]") {
   std::string address;
-  { address = Saying("+OK\r\n").address(); }
+  {
+    address = Saying("+OK\r\n").address();
+  }
   const Run result = run({"status", "--addr", address});
   CHECK(result.code == cli::kNotReachable);
   CHECK(result.err == "seshat: can't reach a node at " + address +

@@ -47,8 +47,8 @@ inline Words words_of(std::string_view text) {
 
 inline bool is_number(const std::string& word) {
   return !word.empty() && word.size() < 10 &&
-         std::all_of(word.begin(), word.end(),
-                     [](unsigned char c) { return std::isdigit(c) != 0; });
+         std::all_of(
+             word.begin(), word.end(), [](unsigned char c) { return std::isdigit(c) != 0; });
 }
 
 // How many words from `at` on fit the place; 0: they do not.

@@ -339,12 +339,11 @@ class LogPicture {
       line.erase(line.find_last_not_of(' ') + 1);
       return line;
     };
-    std::string picture = row(
-        "      ", [](Index i) { return "   " + number_of(i); }, "");
+    std::string picture = row("      ", [](Index i) { return "   " + number_of(i); }, "");
     for (const auto& [id, node] : cluster_.nodes()) {
-      picture += "\n" + row(
-                            name_of(id), [&node = node](Index i) { return cell(node, i); },
-                            state_of(node));
+      picture +=
+          "\n" +
+          row(name_of(id), [&node = node](Index i) { return cell(node, i); }, state_of(node));
     }
     return picture;
   }

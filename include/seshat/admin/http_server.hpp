@@ -362,7 +362,7 @@ class HttpServer final : public HttpEndpoint {
 #if __has_include(<sys/eventfd.h>)
     const MHD_DaemonInfo* epoll = MHD_get_daemon_info(daemon_, MHD_DAEMON_INFO_EPOLL_FD);
     if (epoll == nullptr || epoll->epoll_fd < 0 || wake_ < 0) return false;
-    std::array<pollfd, 2> files = {pollfd{epoll->epoll_fd, POLLIN, 0}, pollfd { wake_, POLLIN, 0 }};
+    std::array<pollfd, 2> files = {pollfd{epoll->epoll_fd, POLLIN, 0}, pollfd{wake_, POLLIN, 0}};
     (void)::poll(files.data(), files.size(), static_cast<int>(max_wait_ms()));
     eventfd_t ignored = 0;
     (void)::eventfd_read(wake_, &ignored);

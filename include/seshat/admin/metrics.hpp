@@ -423,14 +423,14 @@ class MetricsPage {
   }
 
   void write_of_groups(std::string_view name, std::string_view type, std::string_view help,
-                       std::uint64_t GroupMetrics::*value) {
+                       std::uint64_t GroupMetrics::* value) {
     page_.begin(name, type, help);
     for (const auto& [label, group] : groups_) {
       page_.sample({{"node_id", id_}, {"raft_group", label}}, group.*value);
     }
   }
 
-  [[nodiscard]] std::uint64_t sum_of_groups(std::uint64_t GroupMetrics::*value) const {
+  [[nodiscard]] std::uint64_t sum_of_groups(std::uint64_t GroupMetrics::* value) const {
     std::uint64_t sum = 0;
     for (const GroupMetrics& group : node_.groups) sum += group.*value;
     return sum;

@@ -105,7 +105,7 @@ inline Error file_error(const std::string& name, std::string_view what) {
 // When root has written to the directory of another user: gives it all files, so that a node that
 // runs as this user can open them.
 [[nodiscard]] inline Result<void> give_to_owner(const std::filesystem::path& directory) {
-  struct ::stat owner {};
+  struct ::stat owner{};
   if (::stat(directory.c_str(), &owner) != 0) {
     return detail::file_error(directory.string(), "can't be read");
   }
@@ -152,8 +152,8 @@ class NewFile {
     if (fd < 0) return detail::file_error(partial, "can't be created");
     // Between open() and flock(), another program may have completed the file and given it its
     // name.
-    struct ::stat opened {};
-    struct ::stat named {};
+    struct ::stat opened{};
+    struct ::stat named{};
     const bool is_locked = ::flock(fd, LOCK_EX | LOCK_NB) == 0 && ::fstat(fd, &opened) == 0 &&
                            ::stat(partial.c_str(), &named) == 0 && opened.st_ino == named.st_ino;
     if (!is_locked) {
@@ -206,7 +206,7 @@ class InputFile {
     InputFile input(is_standard ? "the standard input" : path);
     FileHandle file(is_standard ? ::dup(STDIN_FILENO) : ::open(path.c_str(), O_RDONLY | O_CLOEXEC));
     if (file.fd() < 0) return detail::file_error(input.name_, "can't be opened");
-    struct ::stat status {};
+    struct ::stat status{};
     if (::fstat(file.fd(), &status) != 0) return detail::file_error(input.name_, "can't be read");
     if (S_ISDIR(status.st_mode)) return Error{path + " is a directory, not a backup"};
     if (!S_ISREG(status.st_mode)) {

@@ -63,8 +63,7 @@ class Acceptors {
   }
 
   // `make_room` is called before each connection, and returns whether it may be accepted now.
-  void start(
-      const char* thread_name, std::function<bool()> make_room = [] { return true; }) {
+  void start(const char* thread_name, std::function<bool()> make_room = [] { return true; }) {
     make_room_ = std::move(make_room);
     for (Listener& listener : listeners_) await_connection(listener);
     thread_ = std::thread([this, thread_name] {

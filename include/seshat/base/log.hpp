@@ -63,17 +63,17 @@ struct LogField {
   template <std::signed_integral T>
   constexpr LogField(std::string_view k, T v) : key(k), value(std::int64_t{v}) {}
   template <std::unsigned_integral T>
-  requires(!std::same_as<T, bool>) constexpr LogField(std::string_view k, T v)
-      : key(k), value(std::uint64_t{v}) {}
+    requires(!std::same_as<T, bool>)
+  constexpr LogField(std::string_view k, T v) : key(k), value(std::uint64_t{v}) {}
   // A template, because a `const char*` would otherwise convert to bool.
   template <std::same_as<bool> T>
   constexpr LogField(std::string_view k, T v) : key(k), value(v) {}
   constexpr LogField(std::string_view k, std::string_view v) : key(k), value(v) {}
   // For types such as raft::Term that have an unsigned member `value`.
   template <class T>
-  requires requires(const T& v) {
-    { v.value } -> std::same_as<const std::uint64_t&>;
-  }
+    requires requires(const T& v) {
+      { v.value } -> std::same_as<const std::uint64_t&>;
+    }
   constexpr LogField(std::string_view k, const T& v) : key(k), value(v.value) {}
 };
 

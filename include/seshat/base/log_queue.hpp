@@ -211,7 +211,7 @@ inline void LogQueue::write_lines(State& state) {
 inline void LogQueue::flush_in_crashes() const {
   log_detail::CrashHandling& handling = log_detail::crash_handling();
   handling.queue = state_;
-  struct sigaction action {};
+  struct sigaction action{};
   action.sa_sigaction = &handle_crash;
   action.sa_flags = SA_SIGINFO;
   for (std::size_t i = 0; i < log_detail::kCrashSignals.size(); ++i) {
@@ -231,7 +231,7 @@ inline void LogQueue::handle_crash(int signal, siginfo_t* info, void*) {
 }
 
 inline void never_wait_for_stderr() {
-  struct stat about {};
+  struct stat about{};
   if (::fstat(STDERR_FILENO, &about) != 0) return;
   if (!S_ISFIFO(about.st_mode) && ::isatty(STDERR_FILENO) == 0) return;
   // O_NONBLOCK belongs to the open file description, which other processes may share. So open a new

@@ -73,7 +73,7 @@ inline void raise_file_limit([[maybe_unused]] std::size_t wanted) {
 // Removes all permissions of the group and of other users. Does nothing if `path` is missing or
 // belongs to another user, or if its file system has no permissions.
 inline void keep_private(const std::string& path) {
-  struct stat status {};
+  struct stat status{};
   if (::stat(path.c_str(), &status) != 0 || (status.st_mode & (S_IRWXG | S_IRWXO)) == 0) return;
   (void)::chmod(path.c_str(), status.st_mode & (S_IRWXU | S_ISGID));
 }

@@ -79,7 +79,7 @@ namespace seshat::cli {
 [[nodiscard]] inline bool is_in_use(const std::string& data_dir) {
   const int file = ::open((data_dir + "/LOCK").c_str(), O_RDWR | O_CLOEXEC);
   if (file < 0) return false;
-  struct flock lock {};
+  struct flock lock{};
   lock.l_type = F_WRLCK;
   lock.l_whence = SEEK_SET;
   const bool is_locked = ::fcntl(file, F_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;

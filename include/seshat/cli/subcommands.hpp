@@ -51,7 +51,7 @@ struct SubcommandFlag {
   std::string_view name;
   std::string_view argument;  // empty: a switch
   std::string_view comment;
-  bool Subcommand::*only_if = nullptr;  // null: every subcommand that asks a node has it
+  bool Subcommand::* only_if = nullptr;  // null: every subcommand that asks a node has it
 };
 
 inline constexpr auto kSubcommands = std::to_array<Subcommand>({

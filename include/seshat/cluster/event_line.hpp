@@ -123,7 +123,8 @@ class EventLine {
     return add_json(name, value ? "true" : "false");
   }
   template <std::unsigned_integral T>
-  requires(!std::same_as<T, bool>) EventLine& add(std::string_view name, T value) {
+    requires(!std::same_as<T, bool>)
+  EventLine& add(std::string_view name, T value) {
     return add_json(name, std::to_string(value));
   }
   // For Term, Index, NodeId and GroupId.

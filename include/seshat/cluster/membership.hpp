@@ -210,7 +210,7 @@ class Membership {
     info.max_operation_version = hello.max_operation_version;
   }
   template <class Value>
-  [[nodiscard]] Value known(NodeId id, Value Hello::*reported, Value NodeInfo::*recorded) const;
+  [[nodiscard]] Value known(NodeId id, Value Hello::* reported, Value NodeInfo::* recorded) const;
   // Leaving members do not count.
   [[nodiscard]] static bool knows_record_version(const NodeInfo& info, std::uint32_t version) {
     const bool stays = info.state == MemberState::kActive || info.state == MemberState::kJoining;
@@ -590,7 +590,7 @@ inline std::optional<NodeId> Membership::vote_blocked_by() const {
 
 // The node's own report, or else the record.
 template <class Value>
-Value Membership::known(NodeId id, Value Hello::*reported, Value NodeInfo::*recorded) const {
+Value Membership::known(NodeId id, Value Hello::* reported, Value NodeInfo::* recorded) const {
   if (id == self_.node_id) return self_.*reported;
   const auto peer = peers_.find(id);
   if (peer != peers_.end()) return peer->second.*reported;

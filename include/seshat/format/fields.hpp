@@ -76,9 +76,8 @@ void describe(auto& field, const MapElement<Key, Value>& element) {
 
 // raft::Index and the like.
 template <class T>
-concept TypedNumber = requires(T number) {
-  requires std::same_as<decltype(number.value), std::uint64_t>;
-};
+concept TypedNumber =
+    requires(T number) { requires std::same_as<decltype(number.value), std::uint64_t>; };
 template <class T>
 concept PlainNumber = std::is_arithmetic_v<T> || std::is_enum_v<T>;
 template <class T>

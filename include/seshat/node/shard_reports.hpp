@@ -196,7 +196,7 @@ class ShardReports {
   };
 
   [[nodiscard]] Group& of(GroupId id) { return groups_.at(id.value - kFirstDataGroup.value); }
-  void want(GroupId id, bool Wants::*what, bool is_wanted) {
+  void want(GroupId id, bool Wants::* what, bool is_wanted) {
     const bool has_changed = std::exchange(of(id).own.*what, is_wanted) != is_wanted;
     if (!has_changed || placement_.has_replica(id)) return;
     has_news_ = true;

@@ -268,7 +268,7 @@ using WrittenMessage = FlatMessage<std::span<const raft::Entry>, const raft::Con
 using ReadMessage = FlatMessage<std::vector<raft::Entry>, raft::Configuration>;
 
 template <class Message>
-requires Is<Message, WrittenMessage> || Is<Message, ReadMessage>
+  requires Is<Message, WrittenMessage> || Is<Message, ReadMessage>
 void describe(auto& field, Message& message) {
   auto& numbers = message.numbers;
   field(1, numbers.type);

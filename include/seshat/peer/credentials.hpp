@@ -116,7 +116,7 @@ class CoreCredentials final : public Base {
 
 // In older versions of gRPC, the base class is only an interface.
 template <class Base>
-requires std::is_abstract_v<Base>
+  requires std::is_abstract_v<Base>
 class CoreCredentials<Base> final : public Base {
  public:
   explicit CoreCredentials(grpc_server_credentials* core) : core_(core) {}

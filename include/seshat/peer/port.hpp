@@ -126,7 +126,7 @@ class PeerPort {
 
 // 0: `fd` is not an open socket.
 [[nodiscard]] inline ino_t socket_inode(int fd) {
-  struct stat status {};
+  struct stat status{};
   return ::fstat(fd, &status) == 0 && S_ISSOCK(status.st_mode) ? status.st_ino : 0;
 }
 

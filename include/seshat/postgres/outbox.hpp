@@ -287,8 +287,7 @@ inline Result<void> Outbox::complete(const std::string& oid, Connection& connect
   }
   std::string statements = "BEGIN; SET LOCAL synchronous_commit = off; ";
   for (auto& [id, error] : errors) {
-    std::ranges::replace_if(
-        error, [](char c) { return c < ' ' || c > '~'; }, '?');
+    std::ranges::replace_if(error, [](char c) { return c < ' ' || c > '~'; }, '?');
     environment_.logger.warn("a command of at_commit has failed; it stays in seshat.outbox",
                              {{"id", id}, {"reason", error}});
     statements += "UPDATE seshat.outbox SET error = " + in_quotes(error) +

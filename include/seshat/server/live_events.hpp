@@ -110,10 +110,7 @@ class LiveEvents final : private EventSink {
     const Clock& clock = environment_.node.clock();
     EventSink& sink = *this;
     writer_.emplace(
-        environment_.id,
-        [&clock] {
-          return EventWriter::Time{wall_clock_us(), clock.now_ms()};
-        },
+        environment_.id, [&clock] { return EventWriter::Time{wall_clock_us(), clock.now_ms()}; },
         sink);
     environment_.node.recorder().pass_on_to(&*writer_);
     environment_.stats.on_answered = [this](const ServerStats::Answered& request) {

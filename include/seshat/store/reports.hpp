@@ -74,7 +74,7 @@ class StoreCounters {
     const std::lock_guard lock(mutex_);
     change(stats_);
   }
-  void count(std::uint64_t StoreStats::*counter) {
+  void count(std::uint64_t StoreStats::* counter) {
     update([=](StoreStats& stats) { ++(stats.*counter); });
   }
   [[nodiscard]] StoreStats read() const {

@@ -175,10 +175,8 @@ class Simulation {
     }
     loses_messages_ = false;
     const std::uint64_t commits = counts_.commits;
-    await(
-        "no commit succeeds after the faults", [&] { return counts_.commits > commits; }, true);
-    await(
-        "the replicas do not catch up", [&] { return are_equal(); }, false);
+    await("no commit succeeds after the faults", [&] { return counts_.commits > commits; }, true);
+    await("the replicas do not catch up", [&] { return are_equal(); }, false);
     check_effects();
     return counts_;
   }

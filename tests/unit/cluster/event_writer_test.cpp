@@ -218,10 +218,7 @@ struct WatchedSolo {
 
   raft::test::Solo node;
   Reader reader;
-  EventWriter writer{NodeId{1},
-                     [this] {
-                       return EventWriter::Time{node.now * 1000, node.now};
-                     },
+  EventWriter writer{NodeId{1}, [this] { return EventWriter::Time{node.now * 1000, node.now}; },
                      reader};
 };
 

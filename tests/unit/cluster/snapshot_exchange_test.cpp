@@ -302,9 +302,8 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
       reply.rejected_index = append->prev_log_index;
       reply.conflict_index = follower_match + 1;
     }
-    post([this, reply, term = message.term] {
-      replica_->receive({kFollower, kSelf, term, reply});
-    });
+    post(
+        [this, reply, term = message.term] { replica_->receive({kFollower, kSelf, term, reply}); });
   }
   void leadership_changed(GroupId) override {}
 

@@ -177,7 +177,9 @@ TEST_CASE("the first start after an upgrade records the new version on disk", "[
   identity.written_by = "0.2.0";
   tamper(*disk.env(), store_detail::kDefault, "identity", codec::encode(identity));
   CHECK(examine(disk)->identity.written_by == "0.2.0");
-  { const Node upgraded(disk); }
+  {
+    const Node upgraded(disk);
+  }
   CHECK(examine(disk)->identity.written_by == kVersion);
 }
 
@@ -222,7 +224,9 @@ TEST_CASE("a directory without data is not recovered, and nothing is created", "
   MemoryDisk disk;
   CHECK_THAT(recover(disk).error().text, ContainsSubstring("/data does not exist"));
   CHECK(disk.files().empty());
-  { Node node(disk); }
+  {
+    Node node(disk);
+  }
   const auto before = contents(disk);
   CHECK_THAT(recover(disk).error().text, ContainsSubstring("never received any data"));
   CHECK(contents(disk) == before);

@@ -137,7 +137,9 @@ TEST_CASE("options that name the group of a shard are refused", "[store]") {
 
 TEST_CASE("records of a newer version are refused by name", "[store]") {
   MemoryDisk disk;
-  { Node node(disk); }
+  {
+    Node node(disk);
+  }
   const auto env = disk.env();
   const std::string newer{'\x08', static_cast<char>(kRecordVersion + 1)};
   const std::string version = " has version " + std::to_string(kRecordVersion + 1);
@@ -547,7 +549,9 @@ TEST_CASE("an entry that can't be applied ends the node", "[store]") {
 
 TEST_CASE("a failure before the start is told at the start", "[store]") {
   MemoryDisk disk;
-  { Node node(disk); }
+  {
+    Node node(disk);
+  }
   const auto env = disk.env();
   auto store = Store::open(options_for("/data", env.get()));
   REQUIRE(store);
