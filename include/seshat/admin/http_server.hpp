@@ -494,9 +494,10 @@ class HttpServer final : public HttpEndpoint {
       return value == nullptr ? std::string_view() : std::string_view(value);
     };
     const char* token = MHD_lookup_connection_value(connection, MHD_GET_ARGUMENT_KIND, "token");
-    const MHD_ConnectionInfo* info =
-        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT);
-    return static_cast<HttpServer*>(self)->answer(*static_cast<Client*>(info->socket_context),
+    // Since libmicrohttpd 1.0, each call of MHD_get_connection_info() overwrites the last result.
+    auto& client = *static_cast<Client*>(
+        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context);
+    return static_cast<HttpServer*>(self)->answer(client,
                                                   {.method = method,
                                                    .path = url,
                                                    .host = header("Host"),
