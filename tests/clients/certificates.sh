@@ -19,7 +19,7 @@ umask 077
 new_key=(-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes)
 
 openssl req -x509 "${new_key[@]}" -days 30 -subj "/CN=seshat test authority" \
-  -keyout ca.key -out ca.crt 2>/dev/null
+  -addext keyUsage=critical,keyCertSign,cRLSign -keyout ca.key -out ca.crt 2>/dev/null
 for name in node client; do
   openssl req "${new_key[@]}" -subj "/CN=$name" -keyout $name.key -out $name.csr 2>/dev/null
   printf 'subjectAltName=DNS:localhost,DNS:seshat-node,IP:127.0.0.1\n' > $name.ext

@@ -19,7 +19,7 @@ sys.path[:0] = [RECIPES, os.path.join(HERE, "..", "support")]
 
 from counter import Counter  # noqa: E402
 from job_lease import Jobs  # noqa: E402
-from leader import connect as connect_to  # noqa: E402
+from leader import connect as connect_to, leader as find_leader  # noqa: E402
 from lock import Lock, delete_if_equal  # noqa: E402
 from rate_limiter import RateLimiter  # noqa: E402
 from session_store import SessionStore  # noqa: E402
@@ -539,10 +539,8 @@ def through_a_kill(seconds):
 
 
 def leader_now():
-    pool = connect_to(ALL_NODES).connection_pool
-    connection = until_done(lambda: pool.get_connection("PING"))
-    pool.release(connection)
-    return connection.port
+    nodes = [(HOST, port) for port in (LEADER, *FOLLOWERS)]
+    return until_done(lambda: find_leader(nodes))[1]
 
 
 if FOLLOWERS:  # a single server has nobody to take over

@@ -14,6 +14,12 @@ from redis.sentinel import Sentinel
 client = redis.Redis(host=HOST, port=LEADER, socket_timeout=10)
 
 
+def answers(code, text):
+    """redis-py removes the code of an error if it has a class for it. Newer versions have more classes."""
+    kind = redis.connection.DefaultParser.EXCEPTION_CLASSES.get(code)
+    return raises(kind, text) if kind else raises(ResponseError, f"{code} {text}")
+
+
 @check("PING, SET, GET, DEL, EXISTS")
 def _():
     assert client.ping()
@@ -67,7 +73,7 @@ def _():
 @check("a follower raises MOVED with the leader's address")
 def _():
     with redis.Redis(host=HOST, port=FOLLOWERS[0]) as follower:
-        with raises(ResponseError, f"MOVED {client.cluster('KEYSLOT', 'py:a')} {HOST}:{LEADER}"):
+        with answers("MOVED", f"{client.cluster('KEYSLOT', 'py:a')} {HOST}:{LEADER}"):
             follower.get("py:a")
 
 
@@ -215,7 +221,7 @@ def _():
     assert lock.extend(20) and lock.reacquire()
     lock.release()
     assert other.acquire()
-    with raises(redis.exceptions.LockError, "Cannot release an unlocked lock"):
+    with raises(redis.exceptions.LockError, "Cannot release a"):
         lock.release()
     other.release()
 
@@ -263,7 +269,7 @@ def _():
         with raises(redis.AuthenticationError, "Authentication required"):
             stranger.get("guarded")
     with redis.Redis(host=HOST, port=GUARDED, password="wrong") as guessing:
-        with raises(ResponseError, "WRONGPASS"):
+        with answers("WRONGPASS", "invalid username-password pair"):
             guessing.get("guarded")
     for user in (None, "default"):
         with redis.Redis(host=HOST, port=GUARDED, username=user, password=PASSWORD) as known:

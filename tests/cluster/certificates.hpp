@@ -26,7 +26,7 @@ class Certificates {
   struct Options {
     std::string by = "ca";
     std::string names = "DNS:localhost,DNS:seshat-node,IP:127.0.0.1";
-    int days = 30;  // negative: already expired
+    int days = 30;  // 0: it expires at once
   };
 
   explicit Certificates(std::filesystem::path dir) : dir_(std::move(dir)) {}

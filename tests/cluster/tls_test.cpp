@@ -453,7 +453,7 @@ TEST_CASE("an invalid certificate or key is reported at the start, with setting 
   made.authority("other");
   made.certificate("node", {});
   made.certificate("another", {});
-  made.certificate("old", {.days = -1});
+  made.certificate("old", {.days = 0});
   made.certificate("stranger", {.by = "other"});
   write_text(made.path("text.crt"), "no certificate\n");
   write_text(made.path("short"), "too-short\n");
