@@ -990,6 +990,11 @@ TEST_CASE("a rule that the profile breaks is told where the profile was chosen")
                  ContainsSubstring("set storage.memory_mb to 256 or more (128 here)"));
 }
 
+TEST_CASE("an error about a value that the user did not write says that the profile has set it") {
+  CHECK_THAT(refusal_of_flags({"--applications", "--limits.max_request_size_bytes=8388608"}),
+             ContainsSubstring("(8388608 here); node.profile has set this value"));
+}
+
 TEST_CASE("an error about a limit names the profile only if that raises it") {
   using seshat::config::explain_limit;
   CHECK(explain_limit("limits.max_key_size_bytes", 256) ==

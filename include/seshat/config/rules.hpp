@@ -162,6 +162,11 @@ class RuleCheck {
     return "cluster.initial_members[" + std::to_string(position) + "]." + std::string(field);
   }
 
+  [[nodiscard]] bool is_set_by_profile(std::string_view path) const {
+    return config_.node.profile == Config::Profile::kApplications && !given_.contains(path) &&
+           std::ranges::count(kApplicationSettings, path, &ProfileSetting::path) != 0;
+  }
+
   void check_limit(const Limit& limit) {
     const std::int64_t left = number(limit.left);
     // This cannot overflow with the ranges of the settings in kLimits.
@@ -170,6 +175,7 @@ class RuleCheck {
     std::string what = limit.strictly ? "must be less than " : "must be at most ";
     if (limit.percent != 100) what += "0." + std::to_string(limit.percent) + " of ";
     what += std::string(find_key(limit.right)->name()) + " (" + std::to_string(bound) + " here)";
+    if (is_set_by_profile(limit.left)) what += "; node.profile has set this value";
     error(limit.left, limit.right, std::move(what));
   }
 
