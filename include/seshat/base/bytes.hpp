@@ -19,6 +19,7 @@
 #include <new>
 #include <string>
 #include <string_view>
+#include <tuple>
 
 namespace seshat {
 
@@ -91,7 +92,7 @@ class InputBuffer {
     } else {
       void* moved = std::realloc(bytes_.get(), size);
       if (moved == nullptr) throw std::bad_alloc();
-      static_cast<void>(bytes_.release());
+      std::ignore = bytes_.release();
       bytes_.reset(static_cast<char*>(moved));
     }
     size_ = size;

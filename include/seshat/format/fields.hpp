@@ -281,7 +281,7 @@ class FieldReader {
 // `written` returns what is written for an element, and read_into() adds an element to a list.
 template <class Record, class Out>
 [[nodiscard]] const Record& written(const Record& element, const FieldWriter<Out>& /*by*/) {
-  return element;
+  return element;  // NOLINT(bugprone-return-const-ref-from-parameter)
 }
 template <class Record>
 [[nodiscard]] bool read_into(std::vector<Record>& all, std::string_view bytes,

@@ -210,7 +210,7 @@ inline void reply_value(resp::Writer& reply, const StoredValue* value) {
 inline void set_with_time(WriteCall& call, ExpireTime::Kind kind) {
   const auto expires_at_ms = expire_time(call, ExpireTime{kind, call.args[2]});
   if (!expires_at_ms || call.checking()) return;
-  call.keys->put(call.args[1], call.args[3], *expires_at_ms);
+  call.keys->put(call.args[1], call.args[3], expires_at_ms);
   call.reply.simple_string("OK");
 }
 

@@ -214,7 +214,7 @@ class Program {
   // fork() would stop all threads of a large node while it copies their page tables.
   [[gnu::noinline]] static pid_t start_child(Plan& plan) {
 #ifdef __linux__
-    const pid_t pid = ::vfork();
+    const pid_t pid = ::vfork();  // NOLINT(bugprone-unsafe-functions)
 #else
     const pid_t pid = ::fork();
 #endif

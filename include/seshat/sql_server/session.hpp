@@ -188,9 +188,9 @@ inline Session::Ending Session::serve() {
 
 // A client may ask for GSS, and then for TLS. Bytes that follow at once would not be encrypted.
 inline Session::Ending Session::read_first_packet() {
-  const Refusal invalid{"08P01",
-                        "this is not the first packet of a PostgreSQL client. This port is "
-                        "for SQL; Redis clients use node.client_addr"};
+  Refusal invalid{"08P01",
+                  "this is not the first packet of a PostgreSQL client. This port is "
+                  "for SQL; Redis clients use node.client_addr"};
   const bool is_outside =
       arrival_.entrance == Entrance::kPort || arrival_.entrance == Entrance::kReplicaPort;
   bool has_tls = false;

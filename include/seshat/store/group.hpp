@@ -230,7 +230,8 @@ inline std::shared_ptr<StoreGroup::RowsAhead> StoreGroup::read_ahead(
       for (std::size_t at = rows->next++; at < rows->keys.size(); at = rows->next++) {
         std::string value;
         (void)generation->on_disk().get(rows->keys[at], value);
-        if ((rows->size_bytes += value.size()) > kMostBytes) return;
+        rows->size_bytes += value.size();
+        if (rows->size_bytes > kMostBytes) return;
       }
     });
   }
