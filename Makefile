@@ -45,7 +45,7 @@ LUA_SRC  ?= $(wildcard lua-5.1.5)
 
 PYTHON       ?= $(firstword $(wildcard /usr/bin/python3) python3)
 CLANGXX      ?= $(shell command -v clang++ || true)
-CLANG_FORMAT ?= clang-format
+CLANG_FORMAT ?= $(shell command -v clang-format-19 || echo clang-format)
 CLANG_TIDY   ?= clang-tidy
 PKG_CONFIG   ?= pkg-config
 
@@ -92,12 +92,9 @@ SIM_UNITY     := $(call unity,sim)
 CLUSTER_UNITY := $(call unity,cluster crash)
 MICRO_UNITY   := $(call unity,micro) tests/micro/main.cpp
 SHIM_SRCS     := $(sort $(wildcard tests/cluster/*_shim.c))
-UMBRELLA      := $(wildcard include/seshat/seshat.hpp)
-UNITS_SRCS    := $(if $(UMBRELLA),$(sort $(wildcard tests/headers/*.cpp)))
 CATCH_MAIN    := $(wildcard tests/support/main.cpp)
 CXX_SRCS      := $(DAEMON_SRCS) $(LIBRARY_SRCS) $(CATCH_MAIN) $(UNITY_SRCS) $(SIM_UNITY) $(SIM_DRIVER) \
-                   $(SQL_DRIVER) $(FUZZ_DRIVER) $(CLUSTER_UNITY) $(BENCH_SRCS) $(BUDGET_SRCS) $(MICRO_UNITY) \
-                   $(UNITS_SRCS)
+                   $(SQL_DRIVER) $(FUZZ_DRIVER) $(CLUSTER_UNITY) $(BENCH_SRCS) $(BUDGET_SRCS) $(MICRO_UNITY)
 PROTOS        := $(wildcard proto/*.proto)
 FORMAT_SRCS   := $(HEADERS) $(sort $(wildcard src/*.cpp src/*/*.cpp docs/examples/*.cpp docs/learn/lab/*.?pp tests/*/*.cpp tests/*/*.hpp tests/*/*.c \
                    tests/*/*/*.cpp tests/*/*/*.hpp))
@@ -206,11 +203,10 @@ IO_BIN      := $(B)/portable_tests
 PORTABLE_O  := $(B)/portable/tests/unit/server/io_threads_test.o
 SIM_BIN     := $(if $(SIM_SRCS),$(if $(filter tsan,$(VARIANT)),,$(B)/sim_tests))# the simulator has only one thread
 CLUSTER_BIN := $(if $(CLUSTER_SRCS),$(B)/cluster_tests)
-UNITS_BIN   := $(if $(UNITS_SRCS),$(B)/two_units)
 BUDGET_BIN  := $(if $(BUDGET_SRCS),$(B)/budget)
 MICRO_BIN   := $(if $(MICRO_SRCS),$(B)/micro)
 DAEMON      := $(if $(DAEMON_SRCS),$(B)/seshat)
-TEST_BINS   := $(UNIT_BIN) $(CORE_BIN) $(IO_BIN) $(SIM_BIN) $(CLUSTER_BIN) $(UNITS_BIN) $(BUDGET_BIN)
+TEST_BINS   := $(UNIT_BIN) $(CORE_BIN) $(IO_BIN) $(SIM_BIN) $(CLUSTER_BIN) $(BUDGET_BIN)
 
 # ---- Building ------------------------------------------------------------------------------------
 
@@ -299,12 +295,13 @@ OG       := -Og
 $(call objects,$(UNITY_SRCS) $(CLUSTER_UNITY)) $(B)/tests/unit/%.o: private EXTRA := $(SEPARATE) $(OG)
 $(call objects,$(SIM_UNITY) $(SIM_DRIVER) $(SQL_DRIVER)): private EXTRA := $(SEPARATE) -O1
 $(call objects,$(BUDGET_SRCS) $(MICRO_UNITY)): private EXTRA := $(SEPARATE)
-$(MAIN_O) $(call objects,$(UNITS_SRCS)): private EXTRA := -O0
+$(MAIN_O): private EXTRA := -O0
 # src/units/ compiles the parts of a node, each once and in parallel. Requests spend most of their time in the
 # units of commands and in node.cpp. In the others, a fast build matters more than the fastest code.
-QUICK_O  := $(patsubst %,$(B)/src/%.o,main units/server units/http units/network units/storage units/sql)
+QUICK_O  := $(patsubst %,$(B)/src/%.o,units/server units/http units/network units/storage units/sql main)
 $(B)/src/%.o: private EXTRA := $(SEPARATE)
 $(QUICK_O): private EXTRA := $(SEPARATE) -O1
+$(B)/src/main.o: private EXTRA := $(SEPARATE) $(OG)
 
 $(GEN)/unity/%.cpp: FORCE
 	@mkdir -p $(@D)
@@ -344,7 +341,7 @@ $(B)/%_shim.so: tests/cluster/%_shim.c $(B)/flags
 # Of a function that several objects contain, the linker keeps the first copy. Those of QUICK_O are less
 # optimised, so they come last.
 link = @echo "  LINK  $@"; $(CXX) $(FLAGS_$(VARIANT)) $(CXXFLAGS) $(LDFLAGS) \
-         $(filter-out $(QUICK_O),$(filter %.o,$^)) $(filter $(QUICK_O),$^) -o $@
+         $(filter-out $(QUICK_O),$(filter %.o,$^)) $(filter $^,$(QUICK_O)) -o $@
 
 # nanopb's library, for a program that has generated code
 nanopb_libs = $(if $(filter $(PB_OBJS),$^),$(NANOPB_LIBS))
@@ -384,9 +381,6 @@ $(B)/budget: $(call objects,$(BUDGET_SRCS)) $(COMMANDS_O) $(B)/link-flags
 	$(link) -Wl,-S $(LUA_LINK) $(LDLIBS)
 $(B)/micro: $(call objects,$(MICRO_UNITY)) $(UNITS_O) $(B)/link-flags
 	$(link) $(CATCH_LIBS) $(LINK_LIBS)
-# everything.o is linked twice on purpose.
-$(B)/two_units: $(call objects,$(UNITS_SRCS)) $(B)/link-flags
-	$(link) $(B)/tests/headers/everything.o $(LINK_LIBS)
 $(B)/one/%_test: $(MAIN_O) $(B)/tests/unit/%_test.o $(UNITS_O) $(B)/link-flags
 	@mkdir -p $(@D)
 	$(link) $(CATCH_LIBS) $(nanopb_libs) $(LINK_LIBS)
@@ -413,7 +407,7 @@ test: ## install missing packages, build, and run the tests for each commit
 # other tests have started threads. The simulator has only one thread, so TSan does without it.
 CORE_RUNS  := $(CORE_BIN):[store]~[long] $(CORE_BIN):~[store]~[long]
 QUICK_RUNS := $(CORE_RUNS) $(SIM_BIN:%=%:[quick])
-LONG_RUNS  := $(UNIT_BIN):[waits] $(UNIT_BIN):[forks] $(UNIT_BIN):~[waits]~[forks] $(CORE_BIN):[long] \
+LONG_RUNS  := $(UNIT_BIN):[waits] $(UNIT_BIN):[forks] $(UNIT_BIN):~[waits]~[forks]~[.] $(CORE_BIN):[long] \
                 $(SIM_BIN:%=%:~[quick]) $(IO_BIN)
 # $(call run_tests,<runs>): with TEST, each of their programs runs these tests instead.
 programs_of = $(sort $(foreach run,$(1),$(firstword $(subst :, ,$(run)))))
@@ -629,13 +623,13 @@ tsan: ## unit tests with ThreadSanitizer
 HEADER_CXX := $(or $(CLANGXX),$(CXX))
 H        := build/headers/$(notdir $(lastword $(HEADER_CXX)))
 # Without Lua, the headers of script/ can't be compiled, and nothing includes them.
-CHOSEN   := $(if $(filter public,$(ALONE_HEADERS)),$(wildcard include/seshat/*.hpp),$(HEADERS))
+CHOSEN   := $(if $(SHORT_LINT),$(wildcard include/seshat/*.hpp),$(HEADERS))
 ALONE    := $(filter-out $(if $(filter yes,$(LUA)),,$(H)/script/%),$(CHOSEN:include/seshat/%.hpp=$(H)/%.ok))
 COPIED   := $(COPYABLE:include/seshat/%.hpp=$(H)/copied/%.ok)
-HEADER_N := $(words $(ALONE) $(COPIED) $(UNITS_BIN))
+HEADER_N := $(words $(ALONE) $(COPIED) $(H)/two_units)
 
-header-test: $(ALONE) $(COPIED) $(UNITS_BIN)
-	@$(if $(UNITS_BIN),$(UNITS_BIN))
+header-test: $(ALONE) $(COPIED) $(H)/two_units
+	@$(H)/two_units
 	@printf '%s\n' "==> header tests: first, alone and twice; by copy; two units that include everything" \
 	  "$(HEADER_N) passed, 0 failed, 0 skipped"
 
@@ -654,6 +648,13 @@ $(H)/copied/%.ok: include/seshat/%.hpp $(B)/flags
 	@cd $(@:.ok=) && $(HEADER_CXX) -std=c++20 $(WARNINGS) -Werror $(COLOUR) -fsyntax-only copy.cpp
 	@touch $@
 
+# The object is linked twice on purpose.
+$(H)/two_units: tests/headers/everything.cpp tests/headers/main.cpp $(HEADERS) $(B)/flags | $(GEN_HDRS)
+	@mkdir -p $(@D)
+	@echo "  TWICE $<"
+	@$(HEADER_CXX) $(CXX_COMMON) $(CPPFLAGS) -Werror $(COLOUR) -c $< -o $@.o
+	@$(HEADER_CXX) $(LDFLAGS) tests/headers/main.cpp $@.o $@.o -o $@ $(LINK_LIBS)
+
 -include $(ALONE:.ok=.d)
 
 # ---- Everything CI checks ------------------------------------------------------------------------
@@ -670,14 +671,17 @@ END { print p + own_p + 0, f + own_f + 0, s + own_s + 0 }
 endef
 export COUNT
 
-CHECK_STAGES := deps build-all long-unit-test budget cluster-alone cluster-others clients-test redis-test \
-                  sql-test readme-test learn-test install-test monitoring-test page-test
+CHECK_STAGES := deps build-first budget cluster-alone cluster-others clients-test redis-test sql-test \
+                  readme-test learn-test install-test monitoring-test page-test lint long-unit-test
+
+.PHONY: build-first
+build-first: $(BUDGET_BIN) $(CLUSTER_BIN) $(SHIMS) all
 
 # A stage that fails without a failed test case (a crash, a warning) counts as one failure. Later stages
 # still run, so that one run tells everything; without a build there is nothing to run. The tests that measure
 # speed have the machine to themselves. The stages after them leave about one core free, so lint runs at the same
-# time, with the lowest priority. It compiles only the public headers alone. `make lint` does that with all of
-# them, which takes ten minutes more.
+# time, with the lowest priority, and compiles the long unit tests. It is the short form: only the public headers
+# are compiled alone, and clang skips the tests that g++ compiles. `make lint` takes ten minutes more.
 .PHONY: check-rest
 check: CHECK_STAGES := test $(CHECK_STAGES)
 check: ## everything that CI runs: build, lint and all tests
@@ -686,24 +690,21 @@ check check-rest:
 	@rm -rf build/check; mkdir -p build/check; table=; extra=0; lint_pid=; began=$$SECONDS; \
 	for stage in $(CHECK_STAGES); do \
 	  if [ $$stage = cluster-others ]; then \
-	    { nice -n 19 $(MAKE) lint ALONE_HEADERS=public && $(MAKE) header-test ALONE_HEADERS=public; } \
-	      >build/check/lint.log 2>&1 </dev/null & lint_pid=$$!; \
+	    nice -n 19 $(MAKE) lint SHORT_LINT=1 >build/check/lint.log 2>&1 </dev/null & lint_pid=$$!; \
 	  fi; \
 	  echo "==> make $$stage"; start=$$SECONDS; result=ok; log=build/check/$$stage.log; \
-	  $(MAKE) -k $$stage 2>&1 | tee $$log || result=FAILED; \
+	  if [ $$stage = lint ]; then \
+	    wait $$lint_pid || result=FAILED; grep -vE '^  (ALONE|COPY) ' $$log || true; \
+	  else \
+	    $(MAKE) -k $$stage 2>&1 | tee $$log || result=FAILED; \
+	  fi; \
 	  table+=$$(printf '%-14s %5d s  %s' $$stage $$((SECONDS - start)) $$result)$$'\n'; \
 	  if [ $$result = FAILED ]; then \
 	    read -r _ failed _ < <(awk "$$COUNT" $$log); \
 	    if [ $$failed = 0 ]; then extra=$$((extra + 1)); fi; \
-	    case $$stage in deps | build-all) break ;; esac; \
+	    case $$stage in deps | build-first) break ;; esac; \
 	  fi; \
 	done; \
-	if [ -n "$$lint_pid" ]; then \
-	  echo "==> make lint"; start=$$SECONDS; result=ok; \
-	  wait $$lint_pid || { result=FAILED; extra=$$((extra + 1)); }; \
-	  grep -vE '^  (ALONE|COPY) ' build/check/lint.log || true; \
-	  table+=$$(printf '%-14s %5d s  %s' lint $$((SECONDS - start)) $$result)$$'\n'; \
-	fi; \
 	printf '\n%s%-14s %5d s\n\n' "$$table" together $$((SECONDS - began)); \
 	{ grep -hA6 ': FAILED:$$' build/check/*.log || true; \
 	  sed -n '/^Traceback/,/^[A-Za-z]/p' build/check/*.log; } | cut -c1-200 | tail -n 40; \
@@ -714,22 +715,30 @@ check check-rest:
 
 # ---- Lint and format -----------------------------------------------------------------------------
 
-CLANG_OK := $(if $(CLANGXX),$(patsubst %.cpp,build/lint/clang/%.ok,$(CXX_SRCS)))
+# Programs that `make check` does not run. Only clang checks them.
+NOT_RUN  := $(SIM_DRIVER) $(SQL_DRIVER) $(FUZZ_DRIVER) $(BENCH_SRCS) $(MICRO_UNITY)
+# src/main.cpp is compiled as one unit here, so it contains all that src/units/ has.
+FOR_CLANG := src/main.cpp $(LIBRARY_SRCS) $(if $(SHORT_LINT),$(NOT_RUN),$(CXX_SRCS))
+CLANG_OK := $(if $(CLANGXX),$(patsubst %.cpp,build/lint/clang/%.ok,$(sort $(FOR_CLANG))))
 # Compiled without TLS, HTTP and Lua.
-PLAIN_OK := $(if $(CLANGXX),$(patsubst %.cpp,build/lint/plain/%.ok,$(LONGEST)))
+PLAIN_OK := $(if $(CLANGXX),build/lint/plain/src/main.ok)
 TIDY_OK  := $(patsubst %.cpp,build/lint/tidy/%.ok,$(wildcard src/*.cpp))
 
-.PHONY: lint prepare lint-format lint-layers lint-werror lint-clang lint-tidy lint-headers format
+.PHONY: lint prepare lint-format lint-layers lint-werror lint-clang lint-tidy format
 lint: ## check format, layers, clang-tidy and compiler warnings
 	@$(MAKE) prepare
-	@$(MAKE) -k lint-format lint-layers lint-werror lint-clang lint-tidy lint-headers
+	@$(MAKE) -k lint-format lint-layers lint-werror lint-clang lint-tidy header-test
 	@echo "lint: clean"
 
 # Made first, because the parallel makes of `lint` would otherwise make these at the same time.
 prepare: $(GEN_HDRS) $(PB_HDRS) $(B)/flags
 
+HAS_FORMATTER = [[ $$($(CLANG_FORMAT) --version 2>/dev/null) == *'version 19.'* ]]
+NO_FORMATTER := it needs clang-format 19, because other versions format some lines differently
+
 lint-format:
-	@$(CLANG_FORMAT) --dry-run -Werror --style=file $(FORMAT_SRCS)
+	@if $(HAS_FORMATTER); then $(CLANG_FORMAT) --dry-run -Werror --style=file $(FORMAT_SRCS); \
+	else echo "skipped the check of the format: $(NO_FORMATTER)"; fi
 
 lint-layers:
 	@$(PYTHON) scripts/check-layers --self-test
@@ -740,25 +749,24 @@ lint-werror:
 	@$(MAKE) WERROR=1 objects
 
 .PHONY: objects
-objects: $(call objects,$(filter-out $(MICRO_UNITY),$(CXX_SRCS)))  # clang checks those of `make micro`
+objects: $(call objects,$(filter-out $(NOT_RUN),$(CXX_SRCS)))
 
 lint-clang: $(CLANG_OK) $(PLAIN_OK)
 lint-tidy: $(TIDY_OK)
-lint-headers: $(ALONE) $(COPIED)
 
 tidy = $(CLANG_TIDY) --quiet $(1) -- -x c++ $(CXX_COMMON) 2> >(grep -v 'warnings generated' >&2)
 
 build/lint/clang/%.ok: %.cpp $(B)/flags | $(GEN_HDRS)
 	@mkdir -p $(@D)
 	@echo "  CLANG $<"
-	@$(CLANGXX) $(CXX_COMMON) $(if $(filter $(UNITS_SRCS),$<),,$(SEPARATE)) -Werror $(COLOUR) -fsyntax-only \
+	@$(CLANGXX) $(CXX_COMMON) $(if $(filter src/main.cpp,$<),,$(SEPARATE)) -Werror $(COLOUR) -fsyntax-only \
 	  -MMD -MP -MF $(@:.ok=.d) -MT $@ $<
 	@touch $@
 
 build/lint/plain/%.ok: %.cpp $(B)/flags | $(GEN_HDRS)
 	@mkdir -p $(@D)
 	@echo "  PLAIN $<"
-	@$(CLANGXX) $(filter-out -DSESHAT_WITH_%,$(CXX_COMMON)) $(SEPARATE) -Werror $(COLOUR) -fsyntax-only \
+	@$(CLANGXX) $(filter-out -DSESHAT_WITH_%,$(CXX_COMMON)) -Werror $(COLOUR) -fsyntax-only \
 	  -MMD -MP -MF $(@:.ok=.d) -MT $@ $<
 	@touch $@
 
@@ -775,7 +783,8 @@ tidy/%: include/seshat/%.hpp $(B)/flags | $(GEN_HDRS)
 
 -include $(CLANG_OK:.ok=.d) $(PLAIN_OK:.ok=.d) $(TIDY_OK:.ok=.d)
 
-format: ## format all sources with clang-format
+format: ## format all sources with clang-format 19
+	@$(HAS_FORMATTER) || { echo "make format: $(NO_FORMATTER)" >&2; exit 1; }
 	@$(CLANG_FORMAT) -i --style=file $(FORMAT_SRCS)
 
 # For editors and other clang tools.
