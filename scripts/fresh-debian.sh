@@ -39,10 +39,7 @@ inside() {
 }
 
 remove_fresh_debian() {
-  local mounted
-  for mounted in "$dir/dev/pts" "$dir/proc"; do
-    if mountpoint -q "$mounted"; then umount "$mounted"; fi
-  done
+  if mountpoint -q "$dir"; then umount --recursive "$dir"; fi
   if [ $keep = yes ]; then echo "kept: $dir"; else rm -rf --one-file-system "$dir"; fi
 }
 
@@ -66,7 +63,9 @@ bootstrap() {
 
 mount_system_folders() {
   cp -L /etc/resolv.conf /etc/hosts "$dir/etc/" 2>/dev/null || true
-  mountpoint -q "$dir/proc" || mount -t proc proc "$dir/proc"
+  # Tests that mount disks or make network namespaces need / to be a mount point.
+  mount --bind --make-private "$dir" "$dir"
+  mount -t proc proc "$dir/proc"
   install -d -m 1777 "$dir/dev/shm"  # for PostgreSQL
   # Terminals, as every machine has them: tests talk to redis-cli as a person would.
   mount -t devpts -o newinstance,ptmxmode=0666,mode=620 devpts "$dir/dev/pts"
