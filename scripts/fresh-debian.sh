@@ -63,7 +63,8 @@ bootstrap() {
 
 mount_system_folders() {
   cp -L /etc/resolv.conf /etc/hosts "$dir/etc/" 2>/dev/null || true
-  # Tests that mount disks or make network namespaces need / to be a mount point.
+  # Tests that mount disks or make network namespaces need loop devices, and / must be a mount point.
+  cp -a /dev/loop* "$dir/dev/" 2>/dev/null || true
   mount --bind --make-private "$dir" "$dir"
   mount -t proc proc "$dir/proc"
   install -d -m 1777 "$dir/dev/shm"  # for PostgreSQL
