@@ -722,7 +722,9 @@ FOR_CLANG := src/main.cpp $(LIBRARY_SRCS) $(if $(SHORT_LINT),$(NOT_RUN),$(CXX_SR
 CLANG_OK := $(if $(CLANGXX),$(patsubst %.cpp,build/lint/clang/%.ok,$(sort $(FOR_CLANG))))
 # Compiled without TLS, HTTP and Lua.
 PLAIN_OK := $(if $(CLANGXX),build/lint/plain/src/main.ok)
-TIDY_OK  := $(patsubst %.cpp,build/lint/tidy/%.ok,$(wildcard src/*.cpp))
+# The short form leaves out one check, for which clang-tidy 19 needs ten minutes.
+TIDY_DIR := build/lint/tidy$(if $(SHORT_LINT),-short)
+TIDY_OK  := $(patsubst %.cpp,$(TIDY_DIR)/%.ok,$(wildcard src/*.cpp))
 
 .PHONY: lint prepare lint-format lint-layers lint-werror lint-clang lint-tidy format
 lint: ## check format, layers, clang-tidy and compiler warnings
@@ -754,7 +756,8 @@ objects: $(call objects,$(filter-out $(NOT_RUN),$(CXX_SRCS)))
 lint-clang: $(CLANG_OK) $(PLAIN_OK)
 lint-tidy: $(TIDY_OK)
 
-tidy = $(CLANG_TIDY) --quiet $(1) -- -x c++ $(CXX_COMMON) 2> >(grep -v 'warnings generated' >&2)
+tidy = $(CLANG_TIDY) --quiet $(if $(SHORT_LINT),--checks=-performance-unnecessary-value-param) $(1) \
+         -- -x c++ $(CXX_COMMON) 2> >(grep -v 'warnings generated' >&2)
 
 build/lint/clang/%.ok: %.cpp $(B)/flags | $(GEN_HDRS)
 	@mkdir -p $(@D)
@@ -770,7 +773,7 @@ build/lint/plain/%.ok: %.cpp $(B)/flags | $(GEN_HDRS)
 	  -MMD -MP -MF $(@:.ok=.d) -MT $@ $<
 	@touch $@
 
-build/lint/tidy/%.ok: %.cpp .clang-tidy $(B)/flags | $(GEN_HDRS)
+$(TIDY_DIR)/%.ok: %.cpp .clang-tidy $(B)/flags | $(GEN_HDRS)
 	@mkdir -p $(@D)
 	@echo "  TIDY  $<"
 	@$(CXX) $(CXX_COMMON) -MM -MP -MF $(@:.ok=.d) -MT $@ $<
