@@ -192,8 +192,8 @@ class SnapshotExchange final : public SnapshotSender {
       at = renew_hold(at->first, at->second) ? std::next(at) : served_.erase(at);
     }
   }
-  // The log is kept until the peer's next entry would remain even after compaction to
-  // max_log_size_bytes.
+  // The log is kept until the peer's last entry would remain even after compaction to
+  // max_log_size_bytes. The term of that entry is sent with the next ones.
   [[nodiscard]] bool renew_hold(Route route, Served& served) const {
     const raft::Raft& raft = find(route.first)->raft();
     const auto peer = status_of(route);
@@ -203,8 +203,8 @@ class SnapshotExchange final : public SnapshotSender {
     if (now_ms - served.reachable_at_ms > raft.config().keep_log_for_ms) return false;
     if (peer->needs_snapshot || outgoing_.contains(route)) return true;
     const SnapshotStore& store = environment_.store;
-    return peer->match_index < std::max(store.cut_point(route.first, options_.max_log_size_bytes),
-                                        store.log_stats(route.first).first_index);
+    return peer->match_index <= store.cut_point(route.first, options_.max_log_size_bytes) ||
+           peer->match_index < store.log_stats(route.first).first_index;
   }
   // Stops transfers if this node no longer leads the group, or if the receiver is no longer a
   // member.

@@ -454,6 +454,16 @@ TEST_CASE("a log that outgrows its bound keeps what follows a snapshot that is o
     CHECK(site.pass_until([&] { return site.first_index() > sent; }));
     CHECK(site.offered.indexes().size() == 1);
   }
+  SECTION("also if the follower pauses at the last entry that the bound would delete") {
+    site.follower_lags = true;
+    site.follower_match = site.store().cut_point(kData, 1 * kMegabyte);
+    site.offered.answer_installed();
+    REQUIRE(site.pass_until([&] { return !site.raft().peers().front().needs_snapshot; }));
+    site.pass(1'000);
+    site.follower_lags = false;
+    CHECK(site.pass_until([&] { return site.follower_match == site.last_index(); }));
+    CHECK(site.offered.indexes().size() == 1);
+  }
   SECTION("until it has not been heard of for as long as logs are kept for anybody") {
     site.follower_is_up = false;
     site.pass(5'000);
