@@ -1002,6 +1002,7 @@ inline bool Raft::is_current() const {
 
 inline std::vector<PeerStatus> Raft::peers() const {
   std::vector<PeerStatus> peers;
+  peers.reserve(peers_.size());
   for (const Peer& peer : peers_) {
     peers.push_back(
         {peer.id, peer.next_index, peer.match_index, peer.needs_snapshot, reachable(peer)});

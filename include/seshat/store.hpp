@@ -669,6 +669,7 @@ inline std::uint64_t Store::sync(const Round& round) {
   unsynced_ = false;
   const std::uint64_t sequence = db().GetLatestSequenceNumber();
   std::vector<std::uint64_t> applied;
+  applied.reserve(groups_.size());
   for (const Group& group : groups_) applied.push_back(group.written);
   if (!sync_wal_alone()) return 0;
   if (!round.writes.empty() || !round.cuts.empty()) unsynced_since_ms_ = 0;

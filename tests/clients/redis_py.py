@@ -221,7 +221,8 @@ def _():
     assert lock.extend(20) and lock.reacquire()
     lock.release()
     assert other.acquire()
-    with raises(redis.exceptions.LockError, "Cannot release a"):
+    texts = ("Cannot release an unlocked lock", "Cannot release a lock that's not owned")  # redis-py 4 and 6
+    with raises(redis.exceptions.LockError, texts):
         lock.release()
     other.release()
 

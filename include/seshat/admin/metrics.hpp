@@ -257,6 +257,7 @@ class MetricsPage {
 
   void write_requests() {
     std::vector<Labeled<CommandMetrics>> commands;
+    commands.reserve(metrics_.commands.size());
     for (const CommandMetrics& command : metrics_.commands) {
       commands.push_back({std::string(command.name), command});
     }
@@ -301,6 +302,7 @@ class MetricsPage {
     counter("seshat_state_differences_total",
             "How often other nodes had written other data than this node", node_.state_differences);
     std::vector<Labeled<Histogram>> peers;
+    peers.reserve(node_.round_trips.size());
     for (const auto& [peer, times] : node_.round_trips) {
       peers.push_back({std::to_string(peer.value), times});
     }

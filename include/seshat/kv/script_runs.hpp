@@ -406,6 +406,7 @@ class RecordingMap final : public OrderedMap {
   [[nodiscard]] bool is_one_moment() const {
     if (rows_.size() < 2) return true;
     std::vector<std::string> keys;
+    keys.reserve(rows_.size());
     for (const auto& [key, value] : rows_) keys.push_back(key);
     auto row = rows_.begin();
     bool is_same = true;

@@ -342,6 +342,7 @@ inline bool BlockedClients::unblock(std::uint64_t client_id, WaitEnd why) {
 inline void BlockedClients::stop() {
   is_stopping_ = true;
   std::vector<Id> ids;
+  ids.reserve(waiting_.size());
   for (const auto& [id, waiting] : waiting_) ids.push_back(id);
   for (const Id id : ids) end(id, WaitEnd::kStopping);
 }

@@ -235,6 +235,7 @@ inline std::string answer(const Subscriptions& subscriptions, std::string_view q
   if (parser.parse(question) != resp::Status::kComplete) return {};
   const resp::Value request = parser.take();
   std::vector<std::string_view> args;
+  args.reserve(request.elements.size());
   for (const resp::Value& word : request.elements) args.push_back(word.text);
   const SubscriberCounts counts = count(subscriptions, args).value_or(SubscriberCounts());
   std::string text;
