@@ -20,6 +20,7 @@
 #include "seshat/config.hpp"
 #include "seshat/config/credentials.hpp"
 #include "seshat/config/live_settings.hpp"
+#include "seshat/postgres/settings_check.hpp"
 #include "seshat/server.hpp"
 #include "seshat/tls.hpp"
 #include "seshat/version.hpp"
@@ -41,9 +42,15 @@ int refuse(const std::vector<seshat::Problem>& problems) {
   return 2;
 }
 
-int report_valid_config(const seshat::CommandLine& line) {
+int check_config(const seshat::CommandLine& line) {
   for (const seshat::Problem& warning : line.warnings) {
     std::fprintf(stderr, "seshat: warning: %s\n", warning.text().c_str());
+  }
+  const seshat::Result<std::string> wrong = seshat::postgres::check_settings(line.config);
+  if (!wrong) std::fprintf(stderr, "seshat: warning: %s\n", wrong.error().text.c_str());
+  if (wrong && !wrong->empty()) {
+    std::fprintf(stderr, "seshat: %s\n", wrong->c_str());
+    return 2;
   }
   std::puts("the configuration is valid");
   return 0;
@@ -148,7 +155,7 @@ int run(int argc, char** argv) {
     case seshat::CommandLine::Action::kRefuse:
       return refuse(line.problems);
     case seshat::CommandLine::Action::kCheckConfig:
-      return report_valid_config(line);
+      return check_config(line);
     case seshat::CommandLine::Action::kRun:
       break;
   }

@@ -142,6 +142,8 @@ class Parser {
     }
     if (subcommand.is_sql && !options_.command.empty())
       refuse(why_not_sql_action(options_.command));
+    if (subcommand.is_sql && options_.force && options_.argument != "remove")
+      refuse("--force is for `seshat sql remove`");
     if (options_.keep != 0 && options_.every_secs == 0) refuse("--keep needs --every TIME");
     if (subcommand.is_restore && options_.data_dir.empty() != options_.into_cluster) {
       refuse("say either --data-dir DIR or --into HOST:PORT");
@@ -194,6 +196,7 @@ class Parser {
     for (const auto& [flag, into, what] :
          {Text{"--config", config_file_, "a file"}, Text{"--user", user_, "a name"},
           Text{"--data-dir", options_.data_dir, "a directory"},
+          Text{"--until", options_.until, "a time"}, Text{"--archive", archive_dir_, "a directory"},
           Text{certificate.key, certificate.path, "a file"},
           Text{private_key.key, private_key.path, "a file"},
           Text{authority.key, authority.path, "a file"}}) {
@@ -298,6 +301,7 @@ class Parser {
     const bool has_file = !config_file_.empty();
     const CommandLine line = parse_command_line(
         has_file ? Arguments{"--config", config_file_} : Arguments{}, environment_);
+    if (!options_.until.empty() || !archive_dir_.empty()) choose_archive(line.config.sql);
     const Config::Client& client = line.config.client;
     const bool has_address = !has_file || !addr_.empty();
     const std::string addr = has_file ? line.config.node.client_addr : variable("SESHAT_ADDR");
@@ -322,11 +326,21 @@ class Parser {
     options_.checks_host = has_address;
   }
 
+  void choose_archive(const Config::Sql& sql) {
+    options_.sql = sql;
+    if (!archive_dir_.empty()) options_.sql.archive_dir = archive_dir_;
+    if (options_.until.empty()) refuse("--archive needs --until TIME");
+    if (options_.into_cluster) refuse("--until is for --data-dir");
+    if (options_.sql.archive_dir.empty())
+      refuse("--until needs --archive DIR, the sql.archive_dir of the nodes");
+  }
+
   std::span<const std::string> words_;
   const Environment& environment_;
   Options options_;
   std::string problem_;  // empty: none
   std::string addr_;
+  std::string archive_dir_;
   std::string user_;  // --user
   std::string config_file_;
   bool by_tls_ = false;

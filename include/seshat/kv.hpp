@@ -277,7 +277,7 @@ inline bool has_size_of_transaction(const Operation& operation, const Transactio
 
 // Scripts have an operation of their own.
 inline bool is_known_to(OperationType type, const Command& command) {
-  return command.is_about_keys() && (!command.has(kScripting) || type == OperationType::kScripts);
+  return command.is_about_keys() && (!command.has(kScripting) || has_scripts(type));
 }
 
 inline bool is_proposable_transaction(const Operation& operation, const Limits& limits) {
@@ -300,6 +300,7 @@ inline bool is_proposable_transaction(const Operation& operation, const Limits& 
 inline bool is_proposable_outbox(const Operation& operation, const Limits& limits) {
   const std::optional<outbox::Record> record = outbox::read_record(operation.arguments);
   return record && std::ranges::all_of(record->rows, [&](const outbox::Record::Row& row) {
+           if (outbox::is_publish(row.args)) return row.args[1].size() <= kMaxChannelBytes;
            const Command* command = applicable(row.args, limits);
            return command != nullptr && command->is_write() && row.database < limits.databases &&
                   is_known_to(operation.type, *command);
@@ -330,6 +331,7 @@ inline bool is_proposable(const Operation& operation, const Limits& limits) {
     case OperationType::kScripts:
       return detail::is_proposable_transaction(operation, limits);
     case OperationType::kOutbox:
+    case OperationType::kOutboxScripts:
       return detail::is_proposable_outbox(operation, limits);
     case OperationType::kTime:
     case OperationType::kKeepRemovals:

@@ -929,7 +929,7 @@ inline Index Node::propose_forwarded(GroupId group, const std::string& bytes, Wa
 
 // Every node runs the script, so the one with the least memory sets the limit.
 inline void Node::limit_scripts(Operation& operation) const {
-  if (operation.type != OperationType::kScripts) return;
+  if (!has_scripts(operation.type)) return;
   std::uint64_t limit_bytes = script_memory_bytes(config_.storage.memory_mb);
   for (const auto& [node, addr] : other_nodes()) {
     const auto* heard = cluster_.peer_statuses().last_heard(node);

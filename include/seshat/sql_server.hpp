@@ -43,6 +43,8 @@ class SqlServer {
   virtual void administer(std::vector<std::string> words,
                           std::function<void(std::string)> done) = 0;
   [[nodiscard]] virtual sql::Metrics metrics() const = 0;
+  // Hands the primary over, if this node has it. Call it until it returns true: within 25 seconds.
+  [[nodiscard]] virtual bool prepare_stop() = 0;
   // For new connections.
   virtual void set_tls(std::shared_ptr<const tls::Context> tls) = 0;
 };

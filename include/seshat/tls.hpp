@@ -86,6 +86,9 @@ class Context {
   // Loads the files and checks them: they exist, are PEM files, belong together, and are valid
   // today. Returns the first problem. Clients may have no certificate.
   [[nodiscard]] std::optional<Fault> load(const Files& files, Role role, Verify verify);
+  // After load(), for a server: a client that names protocols (ALPN) must name this one. `name`
+  // must outlive the context.
+  void require_protocol(const char* name);
   // A warning: a certificate that expires within kWarningDays.
   [[nodiscard]] std::optional<Fault> expiry_warning() const { return expiry_warning_; }
   // When our own certificate expires, in seconds since 1970; 0: there is none.
@@ -250,6 +253,21 @@ inline std::optional<Fault> Context::load(const Files& files, Role role, Verify 
     if (auto fault = use_certificate(files)) return fault;
   }
   return use_authority(files.authority, verify);
+}
+
+// Each name in the client's list follows its length (RFC 7301).
+inline void Context::require_protocol(const char* name) {
+  const auto select = [](SSL*, const unsigned char** chosen, unsigned char* chosen_size,
+                         const unsigned char* list, unsigned size, void* wanted) {
+    for (unsigned at = 0; at < size && list[at] < size - at; at += 1 + list[at]) {
+      *chosen = list + at + 1;
+      *chosen_size = list[at];
+      const std::string_view offered(reinterpret_cast<const char*>(*chosen), *chosen_size);
+      if (offered == static_cast<const char*>(wanted)) return SSL_TLSEXT_ERR_OK;
+    }
+    return SSL_TLSEXT_ERR_ALERT_FATAL;
+  };
+  SSL_CTX_set_alpn_select_cb(native_.get(), select, const_cast<char*>(name));
 }
 
 inline std::optional<Fault> Context::use_certificate(const Files& files) {
@@ -505,6 +523,8 @@ inline std::optional<Fault> Context::load(const Files& files, Role, Verify) {
 inline std::optional<std::string> Context::why_not_signed_by_authority() const {
   return std::string(kNotAvailable);
 }
+
+inline void Context::require_protocol(const char*) {}
 
 inline Session::Session(const Context&, const std::string&)
     : native_(nullptr, [](NativeSession*) {}) {}

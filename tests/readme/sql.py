@@ -44,7 +44,7 @@ def try_three_nodes(reader):
 def use_keys_and_tables(reader):
     reader.run("redis-cli -c SET cache:user:7 Anne", prints="OK")
     reader.run(f"{PSQL} -v ON_ERROR_STOP=1", keys=reader.page.take("BEGIN;"), prints="^COMMIT$")
-    reader.run("redis-cli -c GET cache:user:7", prints=r"\(nil\)", repeat=True)
+    reader.run("redis-cli -c GET cache:user:7", prints=r"\(nil\)")
     reader.type("redis-cli -c HSET", prints=r"\(integer\) 1")
     reader.run(f"{PSQL} -At", keys=reader.page.take("SELECT u.name"), prints=r"\AAnn\|apples\|3$")
     reader.run("redis-cli -c SET greeting hello", prints="OK")
@@ -92,6 +92,13 @@ def create_users(reader):
     reader.run(read_key, env=shop, exit_code=1, prints="permission denied")
     reader.type("./seshat sql keys shop on")
     reader.run(read_key, env=shop, prints=r"\Ahello$")
+    reader.type("./seshat sql reader", prints="password: ")
+    operator = password_in(reader.type("./seshat sql operator", prints="password: "))
+    reader.type("pg_dumpall", env=operator, prints="^COPY public.users")
+    reader.type("vacuumdb", env=operator, prints='database "shop"')
+    reader.type("./seshat sql users", prints="^report +reader")
+    for action in ("lock", "unlock", "remove"):
+        reader.type(f"./seshat sql {action} ")
     reader.close_terminals()
 
 

@@ -3,7 +3,6 @@
 import collections
 import contextlib
 import itertools
-import os
 import random
 import signal
 import statistics
@@ -13,21 +12,24 @@ import time
 
 import psycopg2
 from cases import same
-from cluster import Cluster, Node, children_of, postgres_dir, require
+from cluster import Cluster, Node, can_mount, children_of, paused, postgres_dir, require, signal_all
 
 ACCOUNTS, BALANCE, WORKERS = 50, 1000, 4
 SETTINGS = {"limits.min_free_disk_mb": 64, "sql.settings": "wal_keep_size = 128MB; max_wal_size = 256MB"}
 
 
 class Bank:
-    def __init__(self, cluster):
+    def __init__(self, cluster, size_mb):
         self.cluster, self.stops, self.violations = cluster, threading.Event(), []
         self.committed, self.rolled_back, self.reads = [], [], 0
         self.began_at = 0  # of the last transfer that was committed
-        cluster.await_healthy().sql(
+        cluster.await_healthy(300).sql(
             f"CREATE TABLE accounts AS SELECT id, {BALANCE} AS balance FROM generate_series(1, {ACCOUNTS}) AS id",
             "ALTER TABLE accounts ADD PRIMARY KEY (id)",
             "CREATE TABLE transfers (worker int, number int, source int, target int, amount int, PRIMARY KEY (worker, number))")  # fmt: skip
+        cluster.primary().sql("CREATE TABLE ballast (filling text) WITH (autovacuum_enabled = off)")
+        for _ in range(size_mb // 50):
+            cluster.primary().sql("INSERT INTO ballast SELECT repeat(md5(n::text), 30) FROM generate_series(1, 52000) AS n")
         jobs = [self._transfers(worker) for worker in range(WORKERS)] + [self._read]
         self._threads = [threading.Thread(target=self._repeat, args=(job,), daemon=True) for job in jobs]
         for thread in self._threads:
@@ -62,6 +64,10 @@ class Bank:
                 return cursor.execute("ROLLBACK")
             cursor.execute("COMMIT")
             self.committed.append((worker, number))
+            if number % 3 == 0 and not cursor.connection.notices:
+                cursor.execute(f"SELECT seshat.call('HGET', 'effects:{worker}', '{number}')")
+                if cursor.fetchone() != ("1",):
+                    self.violations.append(f"the commit {worker, number} has returned before its commands had run")
             self.began_at = max(self.began_at, began_at)
 
         return transfer
@@ -76,13 +82,13 @@ class Bank:
 
     def await_commit(self, since):
         """Returns the seconds until a transfer was committed that began later."""
-        require(lambda: self.began_at > since, "transfers continue", 90)
+        require(lambda: self.began_at > since, "transfers continue", 300)
         return time.monotonic() - since
 
     def check(self):
         cluster = self.cluster
         same(self.violations, [])
-        primary = cluster.await_healthy()
+        primary = cluster.await_healthy(300)
         require(lambda: not primary.sql("SELECT FROM seshat.outbox"), "the outbox is empty")
         rows = set(primary.sql("SELECT worker, number FROM transfers"))
         same(set(self.committed) - rows, set())
@@ -102,12 +108,6 @@ class Bank:
             subprocess.run([postgres_dir() / "pg_amcheck", "-h", node.data / "sql", "-U", "seshat_admin", "--heapallindexed", "app"], check=True)
         print(f"  {len(self.committed)} commits were acknowledged, and {len(rows) - len(self.committed)} more happened; "
               f"{len(self.rolled_back)} rollbacks, {self.reads} reads. Each commit had one effect on its keys")  # fmt: skip
-
-
-def signal_all(pids, number):
-    for pid in pids:
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, number)
 
 
 @contextlib.contextmanager
@@ -138,11 +138,39 @@ def pause_node(_, node):
 
 @contextlib.contextmanager
 def pause_postgres(_, node):
-    server = node.postmaster()
-    paused = [server, *children_of(server)] if server else []
-    signal_all(paused, signal.SIGSTOP)
+    with paused(node.servers()):
+        yield
+
+
+@contextlib.contextmanager
+def hang_postgres(_, node):
+    """All processes, or only the one that takes connections."""
+    with paused(node.servers()[: random.choice([1, None])]):
+        require(lambda: node.page("/sql") != "ready, primary\n", "the node notices that its primary hangs")
+        yield
+
+
+@contextlib.contextmanager
+def stall_disk(_, node):
+    with node.stalled_disk():
+        yield
+
+
+@contextlib.contextmanager
+def quick_handovers(cluster, _):
+    for node in random.sample(cluster.nodes, 3):
+        node.seshat("transfer-leader", node.id, "--timeout", 2)
     yield
-    signal_all(paused, signal.SIGCONT)
+
+
+def replace_disk(cluster, bank, node):
+    """SQL must return without the node. Then a new one takes its place."""
+    node.lose_disk()
+    bank.await_commit(time.monotonic())
+    other = next(filter(Node.runs, cluster.nodes))
+    require(lambda: other.seshat("leave", node.id, "--force").returncode == 0, "the lost node is removed", 120)
+    cluster.join(instead_of=node)
+    require(lambda: other.seshat("members").stdout.count("active") == 3, "three nodes vote", 300)
 
 
 @contextlib.contextmanager
@@ -154,11 +182,9 @@ def cut_off(cluster, node):
 
 @contextlib.contextmanager
 def fill_disk(_, node):
-    with open(node.disk / "filler", "wb", buffering=0) as filler, contextlib.suppress(OSError):
-        while True:
-            filler.write(bytes(1 << 20))
+    filler = node.fill_disk(random.choice([0, -1000]))  # perhaps also the blocks for root
     yield
-    (node.disk / "filler").unlink()
+    filler.unlink()
 
 
 @contextlib.contextmanager
@@ -170,15 +196,14 @@ def kill_all(cluster, _):
     yield
 
 
-def run(seconds, seed):
+def run(seconds, seed, size_mb):
     """The faults take turns. Most hit the primary, and some hit a cluster that has not recovered from the last one."""
-    faults = [kill_node, kill_postgres, pause_node, kill_node, cut_off, kill_all, pause_postgres, stop_node]
-    can_mount = os.geteuid() == 0
-    print(f"  seed {seed}" + ("" if can_mount else "; only root can test a full disk"))
-    chance, counts, outages = random.Random(seed), collections.Counter(), []
-    with Cluster(3, SETTINGS, disk_mb=1200 * can_mount) as cluster:
-        bank, ends_at, is_healthy = Bank(cluster), time.monotonic() + seconds, True
-        for fault in itertools.cycle(faults + [fill_disk] * can_mount):
+    faults = [kill_node, kill_postgres, pause_node, quick_handovers, kill_node, cut_off, hang_postgres, kill_all, pause_postgres, stop_node]
+    print(f"  seed {seed}" + ("" if can_mount() else "; only root can test full and stalled disks"))
+    chance, counts, outages = random.Random(seed), collections.Counter(), collections.defaultdict(list)
+    with Cluster(3, SETTINGS, disk_mb=(2000 + 3 * size_mb) * can_mount()) as cluster:
+        bank, ends_at, is_healthy = Bank(cluster, size_mb), time.monotonic() + seconds, True
+        for fault in itertools.cycle(faults + [fill_disk, stall_disk] * can_mount()):
             if time.monotonic() > ends_at:
                 break
             primary = cluster.primary()
@@ -186,22 +211,26 @@ def run(seconds, seed):
             counts[fault.__name__] += 1
             began_at = time.monotonic()
             with fault(cluster, victim):
-                if fault is kill_node and victim is primary and is_healthy:
-                    outages.append(bank.await_commit(began_at))
+                if fault in (kill_node, hang_postgres, stall_disk) and victim is primary and is_healthy:
+                    outages[fault.__name__].append(time.monotonic() - began_at + bank.await_commit(time.monotonic()))
                 time.sleep(chance.uniform(0, 3))  # how long the fault lasts
             for node in itertools.filterfalse(Node.runs, cluster.nodes):
                 assert fault is fill_disk or node.process.returncode in (0, -signal.SIGKILL), f"node {node.id} has crashed"
                 node.start()
                 require(node.status, f"node {node.id} answers")
+            if chance.random() < 0.15:  # before the cluster has recovered
+                counts["lost_disk"] += 1
+                time.sleep(chance.uniform(0, 2))
+                replace_disk(cluster, bank, chance.choice(cluster.nodes))
             bank.await_commit(time.monotonic())
             is_healthy = chance.random() < 0.7
             if is_healthy:
-                cluster.await_healthy()
+                cluster.await_healthy(300)
         bank.stop()
         bank.check()
-        logs = "".join(node.log.read_text(errors="replace") for node in cluster.nodes)
+        logs = "".join(log.read_text(errors="replace") for log in cluster.directory.glob("*.log"))
     print("  faults: " + ", ".join(f"{count} {name}" for name, count in counts.items()))
     print(f"  {logs.count('state=rewinding')} rewinds, of which {logs.count('be rewound')} failed; {logs.count('state=cloning')} clones")
-    if outages:
-        print(f"  kill -9 of the primary's node until the next commit, {len(outages)} times: "
-              f"median {statistics.median(outages):.2f} s, longest {max(outages):.2f} s")  # fmt: skip
+    for name, times in outages.items():
+        print(f"  {name} on the primary's node until the next commit, {len(times)} times: "
+              f"median {statistics.median(times):.2f} s, longest {max(times):.2f} s")  # fmt: skip

@@ -5,6 +5,7 @@ import os
 import re
 import signal
 import socket
+import ssl
 import struct
 import subprocess
 import threading
@@ -13,11 +14,16 @@ from pathlib import Path
 import psycopg2
 from cluster import HOST, SESHAT, Cluster, postgres_dir, require
 
-CASES = []
+CASES, FAULTS = [], []
 
 
 def case(function):
     CASES.append(function)
+    return function
+
+
+def slow_case(function):
+    FAULTS.append(function)
     return function
 
 
@@ -129,21 +135,25 @@ def check_at_commit(node):
 def check_drop_database(node):
     """A database is dropped right after a commit, while the outbox is held up, as by a backup."""
     node.sql("CREATE DATABASE short TEMPLATE template0")
-    dropper = threading.Thread(target=lambda: (node.sql("SELECT seshat.at_commit('SET', 'short', 'yes')", dbname="short"),
-                                               node.sql("DROP DATABASE short")))  # fmt: skip
-    with contextlib.closing(psycopg2.connect(host=node.data / "sql", port=5432, user="seshat_admin", dbname="keys")) as backup:
-        backup.cursor().execute("SELECT pg_advisory_lock(1936028520, 1)")
-        dropper.start()
-        dropper.join(0.5)
-    dropper.join()
-    same(node.sql("SELECT FROM pg_database WHERE datname = 'short'"), [])
+    with contextlib.closing(node.connect(dbname="short")) as last, paused_outbox(node):
+        node.sql("ALTER DATABASE short ALLOW_CONNECTIONS false")
+        last.cursor().execute("SET seshat.wait = off; SELECT seshat.at_commit('SET', 'short', 'yes')")
+        last.close()
+        contains(refusal(node, "SET statement_timeout = 300", "DROP DATABASE short"), "statement timeout")
+        assert re.search("permission denied|must be a", refusal(node, "DROP DATABASE short (FORCE)"))
+        same(node.redis("GET", "short"), None)
+    node.sql("DROP DATABASE short")
     same(node.redis("GET", "short"), b"yes")
-    node.sql("CREATE DATABASE closed")
-    with contextlib.closing(node.connect(dbname="closed")) as last:
-        node.sql("ALTER DATABASE closed ALLOW_CONNECTIONS false")
-        with contextlib.suppress(psycopg2.errors.CannotConnectNow):
-            last.cursor().execute("SELECT seshat.at_commit('SET', 'closed', 'yes')")
-            raise AssertionError("at_commit has taken a command that the node can't reach")
+
+
+@contextlib.contextmanager
+def paused_outbox(node):
+    """As a backup does."""
+    with socket.socket(socket.AF_UNIX) as backup:
+        backup.connect(str(node.data / "sql/.s.PGSQL.5434"))
+        backup.sendall(startup("user", "seshat_admin", "database", "keys"))
+        same(backup.recv(1), b"R")
+        yield
 
 
 def check_bad_clients(node):
@@ -304,7 +314,12 @@ def users_and_tls():
         cluster.primary()
         contains(refusal(node, "SELECT 1", sslmode="disable"), "only connections with TLS")
         same(node.sql("SHOW work_mem", sslmode="verify-full", sslrootcert=keys / "ca.crt"), [("9MB",)])
+        check_direct_tls(node, keys / "ca.crt")
         node.sql("CREATE TABLE early AS SELECT 1")
+        node.redis("ACL", "SETUSER", "default", "-get")
+        require(lambda: node.try_sql("SELECT 1") is None, "a limit for the default user closes the way through SQL")
+        node.redis("ACL", "SETUSER", "default", "+@all")
+        require(lambda: node.try_sql("SELECT 1"), "it is open again")
         node.redis("CONFIG", "SET", "requirepass", "for-keys")
         require(lambda: node.try_sql("SELECT 1") is None, "the password for keys closes the way through SQL")
         made = node.seshat("sql", "user", "ann", SESHAT_CLIENT_REQUIREPASS="for-keys")
@@ -322,6 +337,16 @@ def users_and_tls():
         check_connection_limit(node, ann, 3)
 
 
+def check_direct_tls(node, authority):
+    """As sslnegotiation=direct."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(authority)
+    context.set_alpn_protocols(["postgresql"])
+    with context.wrap_socket(socket.create_connection((HOST, node.sql_port), 10), server_hostname=HOST) as client:
+        client.sendall(startup("user", "app"))
+        same((client.selected_alpn_protocol(), client.recv(1)), ("postgresql", b"R"))
+
+
 def check_connection_limit(node, user, limit):
     held = []
     try:
@@ -330,6 +355,7 @@ def check_connection_limit(node, user, limit):
         raise AssertionError("connections have no limit")
     except psycopg2.OperationalError as error:
         assert len(held) >= limit and re.search("too many|slots are reserved", str(error)), (len(held), error)
+        same(node.sql("SELECT 1", password="it's mine"), [(1,)])  # another user
     finally:
         for connection in held:
             connection.close()
@@ -357,8 +383,8 @@ def bad_installations():
         cluster.primary().sql("CREATE TABLE t AS SELECT 1 AS a")
         contains(odd.own("problem"), "has no program `postgres`")
         same(odd.sql("SELECT a FROM t"), [(1,)])
-        odd.seshat("transfer-leader", odd.id)
-        require(lambda: odd.try_sql("SELECT a FROM t"), "a node without PostgreSQL hands over")
+        contains(odd.seshat("transfer-leader", odd.id, "--timeout", 1).stderr, "has no current copy")
+        same(odd.page("/ready"), "")
         restart_odd(postgres_dir=other_postgres(cluster.directory / "a", "99.1"))
         require(lambda: "has PostgreSQL 99.1, but the database was made with" in odd.own("problem"), "the versions differ")
         doctor = [SESHAT, "doctor", "--sql.enabled", "true", "--data-dir", cluster.directory / "none", "--sql.postgres_dir",

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -13,7 +14,7 @@ from ports import free_port
 
 PROGRAMS = Path(__file__).resolve().parent / "programs"
 MODULES = PROGRAMS.parents[2] / "build/sql-clients"
-DEBIAN = ["python3-psycopg", "python3-sqlalchemy", "python3-django", "libpostgresql-jdbc-java", "pgbouncer"]
+DEBIAN = ["python3-psycopg", "python3-sqlalchemy", "python3-django", "libpostgresql-jdbc-java", "pgbouncer", "ruby-sidekiq"]
 NPM = {"pg": "8.23.1", "knex": "3.3.0", "sequelize": "6.37.8", "typeorm": "1.1.4", "drizzle-orm": "0.45.4"}
 PASSWORD = "for-tests"
 
@@ -69,6 +70,24 @@ def pgbouncer(env, directory):
     return output_of(binary, "--version").splitlines()[0]
 
 
+def recipes():
+    """docs/recipes/at-commit.md"""
+    page = (PROGRAMS.parents[2] / "docs/recipes/at-commit.md").read_text()
+    blocks = re.findall(r"^```sql\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+    with Cluster(1) as cluster:
+        node, job = cluster.primary(), cluster.directory / "job.rb"
+        node.sql(*blocks)
+        same(node.redis("GETDEL", "order:7"), b'{"id":7,"state":"shipped"}')
+        node.sql(blocks[2])
+        same(node.redis("GET", "order:7"), b'{"id":7,"state":"shipped"}')
+        env = {**os.environ, "NODE_PATH": str(MODULES / "node_modules"), "REDIS_URL": f"redis://{HOST}:{node.port}"}
+        job.write_text('class ShipOrder; include Sidekiq::Worker; def perform(id); puts "ships #{id}"; Process.kill(:TERM, $$); end; end')
+        contains(output_of("sidekiq", "-r", job, env=env), "ships 7")
+        worker = ("new (require('bullmq').Worker)('{orders}', async job => console.log(job.name, job.data.order),"
+                  "{connection: {url: process.env.REDIS_URL}}).on('completed', () => process.exit())")  # fmt: skip
+        contains(output_of("node", "-e", worker, env=env), "mail 7")
+
+
 CLIENTS = {
     "psql": psql,
     **{name: program(sys.executable, "-B", PROGRAMS / "shop.py", name) for name in ("psycopg2", "psycopg", "sqlalchemy", "django")},
@@ -82,8 +101,8 @@ CLIENTS = {
 def run(passes, only):
     if subprocess.run(["dpkg", "-s", *DEBIAN], capture_output=True, check=False).returncode != 0:
         sys.exit(f"install these packages, a JDK, and npm first: {' '.join(DEBIAN)}")
-    if not (MODULES / "node_modules/drizzle-orm").is_dir():
-        output_of("npm", "install", "--prefix", MODULES, "--no-audit", "--no-fund", "--legacy-peer-deps",
+    if not (MODULES / "node_modules/bullmq").is_dir():
+        output_of("npm", "install", "--prefix", MODULES, "--no-audit", "--no-fund", "--legacy-peer-deps", "bullmq@5.81.6",
                   *(f"{name}@{version}" for name, version in NPM.items()))  # fmt: skip
     with Cluster(3) as cluster:
         cluster.await_healthy()
@@ -98,4 +117,5 @@ def run(passes, only):
                 version = CLIENTS[name](env, cluster.directory)
             print(f"{NPM.get(name, version)}: ", end="")
 
-        return [passes(name, lambda name=name: through_all(name)) for name in CLIENTS if only in (None, name)]
+        results = [passes(name, lambda name=name: through_all(name)) for name in CLIENTS if only in (None, name)]
+    return results + [passes("recipes", recipes)] if only in (None, "recipes") else results

@@ -1,9 +1,11 @@
 """Nodes of Seshat with PostgreSQL on this machine, for the tests and measurements of SQL."""
 
 import contextlib
+import functools
 import json
 import os
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -19,8 +21,15 @@ from waiting import eventually
 
 HOST = "127.0.0.1"
 SESHAT = os.path.abspath(os.environ.get("SESHAT_BIN", "./seshat"))
+if "SESHAT_PG_BIN" in os.environ:  # the programs of another PostgreSQL
+    os.environ["PATH"] = os.environ["SESHAT_PG_BIN"] + os.pathsep + os.environ["PATH"]
 
 
+class Skipped(Exception):
+    """This machine can't run the test."""
+
+
+@functools.cache
 def postgres_dir():
     """The directory with the programs of PostgreSQL, as `seshat doctor` finds it; None: there is none."""
     with tempfile.TemporaryDirectory() as empty:
@@ -45,6 +54,25 @@ def children_of(pid):
             if int(Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()[1]) == pid:
                 children.append(int(process))
     return children
+
+
+def can_mount():
+    return os.geteuid() == 0 and os.path.exists("/dev/loop-control")
+
+
+@contextlib.contextmanager
+def paused(pids):
+    signal_all(pids, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        signal_all(pids, signal.SIGCONT)
+
+
+def signal_all(pids, number):
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
 
 
 class Node:
@@ -82,6 +110,43 @@ class Node:
             pid = int((self.data / "sql/data/postmaster.pid").read_text().partition("\n")[0])
             return pid if self.runs() and pid in children_of(self.process.pid) else None
         return None
+
+    def servers(self):
+        """The pids of all processes of its PostgreSQL."""
+        server = self.postmaster()
+        return [server, *children_of(server)] if server else []
+
+    @contextlib.contextmanager
+    def stalled_disk(self):
+        assert os.path.ismount(self.disk)
+        subprocess.run(["fsfreeze", "--freeze", self.disk], check=True)
+        try:
+            yield
+        finally:
+            subprocess.run(["fsfreeze", "--unfreeze", self.disk], check=True)
+
+    def fill_disk(self, left_mb):
+        """Until a user other than root has only this much. Returns the file."""
+        with open(self.disk / "filler", "ab") as filler, contextlib.suppress(OSError):
+            os.posix_fallocate(filler.fileno(), filler.tell(), shutil.disk_usage(self.disk).free - (left_mb << 20))
+        return self.disk / "filler"
+
+    def lose_disk(self):
+        servers = self.servers()
+        self.stop()
+        signal_all(servers, signal.SIGKILL)
+        require(lambda: shutil.rmtree(self.data, ignore_errors=True) or not self.data.exists(), "its files are gone")
+
+    def count(self, text):
+        """In its log."""
+        return self.log.read_text(errors="replace").count(text)
+
+    def superuser(self, statement, dbname="postgres"):
+        with contextlib.closing(psycopg2.connect(host=self.data / "sql", port=5432, user="seshat_admin", dbname=dbname)) as connection:
+            connection.autocommit = True
+            cursor = connection.cursor()
+            cursor.execute(statement)
+            return cursor.fetchall() if cursor.description is not None else None
 
     def connect(self, replica=False, **parameters):
         parameters = {"user": "app", "dbname": "app", "connect_timeout": 5, **parameters}
@@ -131,9 +196,11 @@ class Node:
 
 
 class Cluster:
-    """Use it with `with`. `each`: more settings, by node. `disk_mb`: each node gets a disk in memory, which needs root."""
+    """Use it with `with`. `each`: more settings, by node. `disk_mb`: each node gets a disk of its own, which needs root."""
 
     def __init__(self, founders=3, settings=None, each=None, disk_mb=0, starts=True):
+        if disk_mb and not can_mount():
+            raise Skipped("it needs root and loop devices")
         self._directory = tempfile.TemporaryDirectory(prefix="seshat-sql-")
         self.directory, self._settings, self._mounted = Path(self._directory.name), settings or {}, []
         self.nodes = [Node(number, self.directory, {**self._settings, **(each or {}).get(number, {})})
@@ -143,7 +210,9 @@ class Cluster:
         self._nowhere = socket.socket()  # refuses connections
         self._nowhere.bind((HOST, 0))
         for node in self.nodes if disk_mb else []:
-            subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={disk_mb}m", "seshat", node.disk], check=True)
+            image = self.directory / f"{node.id}.disk"
+            subprocess.run(["mkfs.ext4", "-q", "-E", "lazy_journal_init", image, f"{disk_mb}m"], check=True, stdout=subprocess.DEVNULL)
+            subprocess.run(["mount", "-o", "loop", image, node.disk], check=True)
             self._mounted.append(node.disk)
         self.write_configs()
         for node in self.nodes if starts else []:
@@ -178,10 +247,13 @@ class Cluster:
         for each in filter(Node.runs, self.nodes):
             each.process.send_signal(signal.SIGHUP)
 
-    def join(self):
+    def join(self, instead_of=None):
+        """`instead_of`: a node that is gone. The new one gets its disk."""
         member = next(filter(Node.runs, self.nodes))
-        node = Node(len(self.nodes) + 1, self.directory, {**self._settings, "cluster.join_addr": f"{HOST}:{member.peer_port}"})
-        self.nodes.append(node)
+        node = Node(self.nodes[-1].id + 1, self.directory, {**self._settings, "cluster.join_addr": f"{HOST}:{member.peer_port}"})
+        if instead_of:
+            node.disk, node.data = instead_of.disk, instead_of.data
+        self.nodes = [each for each in self.nodes if each is not instead_of] + [node]
         node.write_config()
         node.start()
         return node
@@ -210,6 +282,9 @@ class Cluster:
 
         require(is_healthy, "all nodes have a primary or a replica", limit_s)
         return self.primary()
+
+    def copies_made(self):
+        return sum(node.count("state=rewinding") + node.count("state=cloning") for node in self.nodes)
 
     def await_equal(self, query, **parameters):
         """Until all replicas give the answer of the primary. Returns it."""

@@ -378,6 +378,11 @@ class MetricsPage {
           sql.not_serving.empty() ? 1 : 0);
     gauge("seshat_sql_is_primary", "1 if this node's PostgreSQL is the primary",
           sql.is_primary ? 1 : 0);
+    gauge("seshat_sql_primary_node", "The id of the node with the primary; 0: none", sql.primary);
+    gauge("seshat_sql_commits_wait", "1 if commits wait here until a majority has a copy",
+          sql.commits_wait ? 1 : 0);
+    gauge("seshat_sql_archive_fails", "1 if this node can't archive WAL",
+          sql.archive_fails ? 1 : 0);
     gauge("seshat_sql_has_copy", "1 if this node has a copy of the database", sql.has_copy ? 1 : 0);
     gauge("seshat_sql_copies", "Nodes that report a copy of the database", sql.copies);
     counter("seshat_sql_wal_bytes_total", "The end of the committed WAL", sql.wal_end_bytes);
@@ -387,6 +392,8 @@ class MetricsPage {
     gauge("seshat_sql_connections", "Connected SQL clients", sql.connections);
     counter("seshat_sql_failures_total", "Failures of PostgreSQL, and of attempts to get a copy",
             sql.failures);
+    gauge("seshat_sql_outbox_waiting", "Transactions whose commands of at_commit have not run",
+          sql.outbox_waiting);
     counter("seshat_sql_outbox_executed_total", "Commands of at_commit that were executed",
             sql.outbox_executed);
     counter("seshat_sql_outbox_failed_total", "Commands of at_commit that ended with an error",

@@ -143,6 +143,8 @@ inline HttpAnswer ready(const AdminView& view) {
   const NodeMetrics& node = view.metrics->node;
   if (view.metrics->is_stopping) return unavailable("this node is stopping");
   if (!node.not_serving.empty()) return unavailable(node.not_serving);
+  const auto& sql = view.metrics->sql;
+  if (sql && !sql->not_current.empty()) return unavailable(sql->not_current);
   const std::string behind = std::to_string(node.entries_behind) + " entries behind";
   if (node.behind_ms < kMaxBehindMs) return {200, "ready, " + behind + "\n"};
   return unavailable("this node is catching up: " + behind);

@@ -26,6 +26,8 @@ inline constexpr std::string_view kSqlSuffix = ".sql.tar";
 // In the directory `sql` of a node. The node makes its database of this file.
 inline constexpr std::string_view kRestoredSqlFile = "restored.tar";
 inline constexpr std::string_view kSealName = "seshat-backup";
+// The first member: the token of the database, and the position at which the backup's WAL begins.
+inline constexpr std::string_view kOriginName = "seshat-origin";
 
 // One file in the ustar format. The name must have less than 100 bytes.
 [[nodiscard]] inline std::string tar_member(std::string_view name, std::string_view contents) {

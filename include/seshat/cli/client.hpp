@@ -340,6 +340,8 @@ struct Options {
   std::uint64_t id = 1;          // of its node
   std::uint64_t shards = 1;      // of that cluster
   bool into_cluster = false;     // the one at `address`
+  std::string until;             // empty: the moment of the backup
+  Config::Sql sql;               // for `until`
   ServerUrl source;              // of `import`
   tls::Files source_tls = {      // for rediss://
       {"--tls-cert-file", {}},

@@ -51,6 +51,7 @@
 #include "seshat/kv/leader_clock.hpp"
 #include "seshat/peer/network.hpp"
 #include "seshat/postgres/installation.hpp"
+#include "seshat/postgres/settings_check.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server.hpp"
 #include "seshat/store/stopped_node.hpp"
@@ -244,7 +245,10 @@ class Doctor {
     if (!found) return add({{Severity::kProblem, found.error().text}});
     checked_.push_back("PostgreSQL " + found->version + " in " + found->bin);
     const auto account = postgres::find_account(config_.sql.user);
-    if (!account) add({{Severity::kProblem, account.error().text}});
+    if (!account) return add({{Severity::kProblem, account.error().text}});
+    const Result<std::string> wrong = postgres::check_settings(config_);
+    if (!wrong) return add({{Severity::kWarning, wrong.error().text}});
+    if (!wrong->empty()) add({{Severity::kProblem, *wrong}});
   }
 
   void check_ports() {

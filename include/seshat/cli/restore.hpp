@@ -38,6 +38,7 @@
 #include "seshat/config.hpp"
 #include "seshat/config/credentials.hpp"
 #include "seshat/format/shard_layout.hpp"
+#include "seshat/postgres/point_in_time.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server.hpp"
 
@@ -374,6 +375,12 @@ inline Answer restore(const Options& options, std::ostream& err, BackupSummary& 
   const auto sql_bytes = read_sql_backup(options.argument, summary.info, (*cluster)->place());
   if (!sql_bytes) return refusal(sql_bytes.error().text + "; nothing was written");
   summary.sql_size_bytes = *sql_bytes;
+  if (!options.until.empty()) {
+    const Result<void> recovered =
+        *sql_bytes == 0 ? Error{"--until needs a backup with an SQL database"}
+                        : postgres::recover_until((*cluster)->place(), options.sql, options.until);
+    if (!recovered) return refusal(recovered.error().text + "; nothing was written");
+  }
   return copy_to(*file, **cluster, err);
 }
 
@@ -386,7 +393,8 @@ inline Answer restore(const Options& options, std::ostream& err, BackupSummary& 
   if (answer.code == kDone && !options.json) {
     const bool has_sql = summary.sql_size_bytes != 0;
     out << "restored " << count_text(summary.key_count) << " keys"
-        << (has_sql ? " and the SQL database" : "") << " from " << summary.file
+        << (has_sql ? " and the SQL database" : "")
+        << (options.until.empty() ? "" : " as of " + options.until) << " from " << summary.file
         << detail::next_step(options) << (has_sql ? " --sql.enabled true" : "") << "\n"
         << std::flush;
     return kDone;

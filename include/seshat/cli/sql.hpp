@@ -4,13 +4,17 @@
 #ifndef SESHAT_CLI_SQL_HPP
 #define SESHAT_CLI_SQL_HPP
 
+#include <algorithm>
+#include <array>
 #include <cstddef>
 #include <memory>
 #include <ostream>
 #include <string>
+#include <string_view>
 #include <vector>
 
 #include "seshat/base/random.hpp"
+#include "seshat/base/text.hpp"
 #include "seshat/cli/client.hpp"
 #include "seshat/cli/subcommands.hpp"
 #include "seshat/cli/table.hpp"
@@ -39,18 +43,33 @@ namespace seshat::cli {
   return table.text() + problems;
 }
 
+// `users`: the reply of SESHAT.SQL USERS.
+[[nodiscard]] inline std::string sql_users_table(const resp::Value& users) {
+  using detail::cell;
+  Table table(
+      {{"NAME"}, {"KIND"}, {"KEYS"}, {"LOCKED"}, {"CONNECTIONS", Align::kRight}, {"DATABASES"}});
+  for (const resp::Value& user : users.elements) {
+    table.add({cell(user, "name"), cell(user, "kind"), cell(user, "keys"), cell(user, "locked"),
+               cell(user, "connections"), cell(user, "databases")});
+  }
+  return table.text();
+}
+
 // Why these are not an action and its arguments; empty: they are.
 [[nodiscard]] inline std::string why_not_sql_action(const std::vector<std::string>& words) {
-  const std::string& action = words.front();
-  const std::size_t count = words.size() - 1;
-  if (action == "backup") return "`seshat backup FILE` copies the SQL database, too";
-  if (action == "status" || action == "clone")
-    return count == 0 ? "" : action + " takes no argument";
-  if (action == "user") return count == 1 ? "" : "say: seshat sql user NAME";
-  if (action == "keys") return count == 2 ? "" : "say: seshat sql keys NAME on, or off";
-  if (action == "extension") return count == 2 ? "" : "say: seshat sql extension NAME DATABASE";
-  if (action == "log") return count <= 1 ? "" : "say: seshat sql log [COUNT]";
-  return "'" + action + "' is no action: there are status, user, keys, extension, log and clone";
+  constexpr auto kActions = std::to_array<std::string_view>(
+      {"status", "users", "user NAME", "reader NAME DATABASE", "operator NAME", "keys NAME on|off",
+       "lock NAME", "unlock NAME", "remove NAME", "extension NAME DATABASE", "log [COUNT]",
+       "clone"});
+  if (words[0] == "backup") return "`seshat backup FILE` copies the SQL database, too";
+  for (const std::string_view usage : kActions) {
+    const std::vector<std::string_view> parts = split(usage, " ");
+    if (parts[0] != words[0]) continue;
+    const bool fits =
+        words.size() == parts.size() || (usage.ends_with(']') && words.size() + 1 == parts.size());
+    return fits ? "" : "say: seshat sql " + std::string(usage);
+  }
+  return "'" + words[0] + "' is no action";
 }
 
 // Returns the exit code. There is no argument for the password, because other users could see it.
@@ -59,7 +78,9 @@ namespace seshat::cli {
   std::vector<std::string> words = {"SESHAT.SQL"};
   words.insert(words.end(), options.command.begin(), options.command.end());
   std::string new_password;
-  if (options.argument == "user") {
+  if (options.force) words.emplace_back("FORCE");
+  if (options.argument == "user" || options.argument == "reader" ||
+      options.argument == "operator") {
     const auto given = environment.find("PGPASSWORD");
     if (given == environment.end() || given->second.empty()) new_password = random_hex(32);
     words.push_back(new_password.empty() ? given->second : new_password);
@@ -70,6 +91,8 @@ namespace seshat::cli {
   const std::string& text = answer.reply.text;
   if (options.argument == "status") {
     out << (options.json ? json_line({{"sql", &answer.reply}}) : sql_table(answer.reply));
+  } else if (options.argument == "users") {
+    out << (options.json ? json_line({{"users", &answer.reply}}) : sql_users_table(answer.reply));
   } else if (new_password.empty()) {
     out << (options.json ? json_line({{"ok", true}, {"message", text}}) : text + "\n");
   } else {

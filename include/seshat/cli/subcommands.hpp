@@ -35,6 +35,7 @@ struct Subcommand {
   bool takes_all = false;
   bool takes_yes = false;
   bool takes_shard = false;
+  bool takes_until = false;
   bool is_backup = false;
   bool is_restore = false;
   bool takes_command = false;  // `argument` and everything after it is a command for the node
@@ -174,6 +175,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .command = "SET",
      .argument = "FILE",
      .takes_force = true,
+     .takes_until = true,
      .is_restore = true,
      .summary = "make a new cluster from a backup, or load it into a running one",
      .details =
@@ -189,19 +191,27 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "sql",
      .command = "SESHAT.SQL",
      .argument = "ACTION",
+     .takes_force = true,
      .is_sql = true,
      .summary = "show and administer the PostgreSQL servers of the cluster",
      .details =
          "  seshat sql status                   the server of each node, and its problems\n"
+         "  seshat sql users                    list the users\n"
          "  seshat sql user NAME                a user with a database of the same name\n"
+         "  seshat sql reader NAME DATABASE     a user that may only read that database\n"
+         "  seshat sql operator NAME            a user for all databases, who can end any query\n"
          "  seshat sql keys NAME on|off         whether that user may read and change all keys\n"
+         "  seshat sql lock NAME                end its sessions, and refuse new ones\n"
+         "  seshat sql unlock NAME              let it log in again\n"
+         "  seshat sql remove NAME              with --force, this deletes its data, too\n"
          "  seshat sql extension NAME DATABASE  install an extension, if all nodes have its files\n"
          "  seshat sql log [COUNT]              the last COUNT records of the WAL (default: 20)\n"
          "  seshat sql clone                    the node that is asked copies the database again\n"
          "\n"
-         "`user` takes the password from PGPASSWORD in the environment, or else makes one and\n"
-         "prints it. For an existing user, it changes the password. As soon as one user has a\n"
-         "password, all clients need one. `seshat backup` copies the SQL database, too."},
+         "`user`, `reader` and `operator` take the password from PGPASSWORD in the environment, "
+         "or\n"
+         "else make one and print it. For an existing user, they change the password. As soon as\n"
+         "one user has a password, all clients need one. `seshat backup` copies the SQL database."},
     {.name = "trace",
      .command = "SESHAT.TRACE",
      .argument = "COMMAND",
@@ -274,6 +284,12 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
     {"--id", "ID", "with --data-dir: the id of that node; default: 1", &Subcommand::is_restore},
     {"--shards", "NUMBER", "with --data-dir: how many shards the new cluster has; default: 1",
      &Subcommand::is_restore},
+    {"--until", "TIME",
+     "with --data-dir: continue the SQL database up to this time, such as\n"
+     "'2027-01-31 14:05:00+01'; the keys stay those of the backup",
+     &Subcommand::takes_until},
+    {"--archive", "DIR", "for --until; default: sql.archive_dir of --config",
+     &Subcommand::takes_until},
     {"--into", "HOST:PORT", "any node of the running cluster", &Subcommand::is_restore},
     {"--tls-ca-file", "FILE",
      "for rediss://: the authority of that server's certificate;\n"

@@ -5,6 +5,7 @@
 //      2  127.0.0.1:6380  follower       0       -       -   12        1  80.1MB
 //
 //   any node ── SESHAT.STATUS ──────────────> nodes and their roles
+//   any node ── SESHAT.SQL STATUS ──────────> the primary and its replicas, if there is SQL
 //   each node ── INFO, LATENCY HISTOGRAM ───> what it has answered since the last page
 //   the leader ── SCAN, MEMORY USAGE ───────> the largest keys, kKeysAtOnce keys for each page
 //
@@ -40,6 +41,7 @@
 #include "seshat/cli/client.hpp"
 #include "seshat/cli/running_cluster.hpp"
 #include "seshat/cli/shard_tables.hpp"
+#include "seshat/cli/sql.hpp"
 #include "seshat/cli/table.hpp"
 #include "seshat/resp.hpp"
 
@@ -180,8 +182,9 @@ class WatchedNode {
 
  private:
   [[nodiscard]] static bool is_monitoring(std::string_view command) {
-    constexpr std::array<std::string_view, 6> kNames = {
-        "hello", "client|setname", "info", "latency|histogram", "seshat.status", "cluster|nodes"};
+    constexpr std::array<std::string_view, 7> kNames = {
+        "hello",         "client|setname", "info",         "latency|histogram",
+        "seshat.status", "seshat.sql",     "cluster|nodes"};
     return std::ranges::find(kNames, command) != kNames.end();
   }
   std::vector<resp::Value> lose(std::string problem) {
@@ -347,7 +350,7 @@ class Pages {
       }
     }
     for (auto& [id, cells] : rows) table.add(std::move(cells));
-    std::string page = table.text() + problems_;
+    std::string page = table.text() + problems_ + sql_text(*status);
     if (!commands_.empty() || problems_.empty()) page += "\n" + commands_text(commands_);
     if (leader_.node == nullptr) return page + "\nThe keys are unknown: no leader has answered.\n";
     if (has_shards) (void)leader_.node->ask("seshat.forward", {"SESHAT.FORWARD"});
@@ -380,6 +383,17 @@ class Pages {
       return status;
     }
     return std::nullopt;
+  }
+
+  // Empty: the cluster has no SQL.
+  [[nodiscard]] std::string sql_text(const resp::Value& status) {
+    const bool has_sql = std::ranges::any_of(status.elements, [](const resp::Value& row) {
+      return detail::number(row, "group") == kSqlGroup.value;
+    });
+    if (!has_sql) return {};
+    const auto nodes = asked_->ask("seshat.sql", {"SESHAT.SQL", "STATUS"});
+    if (!nodes) return "\nThe state of SQL is unknown: " + asked_->problem() + "\n";
+    return "\n" + sql_table(*nodes);
   }
 
   // Only CLUSTER NODES knows the ports for TLS. Its lines begin with "...ID HOST:PORT@".

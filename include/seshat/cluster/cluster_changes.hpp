@@ -225,6 +225,7 @@ class ClusterChanges {
   }
   // Other leaving nodes are no candidates: they would transfer leadership back.
   void transfer_to_remaining_voter(Replica& replica) {
+    if (replica.plans_transfers()) return replica.hand_over({});
     const std::vector<raft::PeerStatus> peers = replica.raft().peers();
     const raft::PeerStatus* most_advanced = nullptr;
     for (const raft::PeerStatus& peer : peers) {
@@ -527,6 +528,11 @@ inline void ClusterChanges::transfer(const AdminRequest& request, bool everywher
     return answer({CallStatus::kNotReady, "the cluster is still being founded"});
   }
   if (const auto why = why_not_lead(to)) return answer({CallStatus::kRefused, *why});
+  if (everywhere && sql_ != nullptr && !sql_->can_take_over(to)) {
+    return answer({CallStatus::kNotReady,
+                   "node " + std::to_string(to.value) +
+                       " has no current copy of the SQL database; see seshat sql status"});
+  }
   const auto transfers = std::make_shared<std::map<GroupId, Transfer>>();
   const auto progress = [this, to, everywhere, transfers] {
     bool is_done = true;
@@ -554,7 +560,7 @@ inline ClusterChanges::Progress ClusterChanges::transfer_group(Replica& replica,
   const bool leads = raft.is_leader();
   transfer.has_led = transfer.has_led || raft.leader() == to;
   if (transfer.has_led || (!leads && !everywhere)) return Progress::kDone;
-  if (raft.leader() == NodeId{} || raft.transferring()) return Progress::kTransferring;
+  if (raft.leader() == NodeId{} || replica.is_transferring()) return Progress::kTransferring;
   if (transfer.asked_in == raft.current_term()) {
     // If this node still leads, the transfer has timed out.
     return leads ? Progress::kGivenUp : Progress::kTransferring;
@@ -692,9 +698,12 @@ inline void ClusterChanges::answer_waiting() {
     if (progress == Progress::kDone) {
       waiting.answer({CallStatus::kAccepted});
     } else if (progress == Progress::kGivenUp) {
-      waiting.answer({CallStatus::kUnderWay,
-                      "it did not become leader in time: check that it is running and has "
-                      "caught up (seshat status), and that no other transfer is under way"});
+      waiting.answer(
+          {CallStatus::kUnderWay,
+           std::string(
+               "it did not become leader in time: check that it is running and has caught up (") +
+               (sql_ != nullptr ? "seshat sql status" : "seshat status") +
+               "), and that no other transfer is under way"});
     } else if (progress == Progress::kRequested && !leads_system()) {
       waiting.answer({CallStatus::kUnderWay, "the leader has changed: try again"});
     } else if (timed_out && progress == Progress::kRequested) {

@@ -24,6 +24,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <deque>
+#include <functional>
 #include <map>
 #include <memory>
 #include <optional>
@@ -218,7 +219,24 @@ class Replica {
     raft_.transfer_leadership(environment_.clock.now_ms(), to);
   }
   // The same when nothing is wrong, so that no client should notice it.
-  void hand_over(NodeId to) { raft_.transfer_leadership(environment_.clock.now_ms(), to, true); }
+  void hand_over(NodeId to) {
+    if (planner_.request) return planner_.request(to);
+    raft_.transfer_leadership(environment_.clock.now_ms(), to, true);
+  }
+  // For an owner that has work to do before hand_over(). It calls transfer_leadership() afterwards.
+  struct TransferPlanner {
+    std::function<void(NodeId)> request;  // 0: the owner chooses the node
+    std::function<bool()> is_requested;
+    std::function<bool(NodeId)> can_take_over;
+  };
+  void plan_transfers(TransferPlanner planner) { planner_ = std::move(planner); }
+  [[nodiscard]] bool plans_transfers() const { return planner_.request != nullptr; }
+  [[nodiscard]] bool can_take_over(NodeId node) const {
+    return !plans_transfers() || planner_.can_take_over(node);
+  }
+  [[nodiscard]] bool is_transferring() const {
+    return raft_.transferring() || (plans_transfers() && planner_.is_requested());
+  }
   // See raft::Raft::send_commit_index.
   void send_commit_index(NodeId peer) { raft_.send_commit_index(peer); }
   void set_may_vote(bool may_vote) { raft_.set_may_vote(may_vote); }
@@ -409,6 +427,7 @@ class Replica {
   std::uint64_t request_timeout_ms_;
   Environment environment_;
   raft::Raft raft_;
+  TransferPlanner planner_;
 
   std::deque<Proposal> proposals_;       // by index
   std::map<std::uint64_t, Read> reads_;  // by id

@@ -140,6 +140,7 @@ class Loader {
     if (const auto fault = context->load(files, tls::Role::kServer, tls::Verify::kNo)) {
       return refuse(fault->key, fault->path, fault->what);
     }
+    context->require_protocol("postgresql");
     credentials_.sql_clients = context;
   }
 

@@ -49,7 +49,7 @@ inline constexpr FileShares kLargest{.store = 1024, .peers = 256, .http = 256, .
 
 // A connection has two files, and a third one if it reads keys.
 [[nodiscard]] inline std::size_t sql_files(const Config& config) {
-  return config.sql.enabled ? 3 * config.sql.max_connections + 192 : 0;
+  return config.sql.enabled ? 4 * config.sql.max_connections + 256 : 0;
 }
 
 }  // namespace file_shares_detail

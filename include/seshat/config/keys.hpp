@@ -166,6 +166,8 @@ struct Config {
     std::string replica_addr;  // empty: none
     SqlTls tls = SqlTls::kNo;  // with the files of Client
     std::uint64_t max_connections = 100;
+    std::uint64_t max_replica_delay_ms = 1000;
+    std::string archive_dir;   // empty: none
     std::string postgres_dir;  // empty: it is searched for
     std::string user;          // empty: postgres, or else nobody
     std::string settings;      // see config/sql_settings.hpp
@@ -576,6 +578,9 @@ inline constexpr auto kKeys = std::to_array<Key>({
                                     "TLS with client.tls_cert_file and client.tls_key_file"),
     integer<&Config::Sql::max_connections>("sql.max_connections", 1, 5000, "connections",
                                            "of PostgreSQL clients; the same on all nodes"),
+    integer<&Config::Sql::max_replica_delay_ms>("sql.max_replica_delay_ms", 0, 86'400'000, "ms",
+                                                "how long a query may delay this node's replica"),
+    text<&Config::Sql::archive_dir>("sql.archive_dir", "keeps the WAL for seshat restore --until"),
     text<&Config::Sql::postgres_dir>("sql.postgres_dir",
                                      "the directory with postgres and initdb; empty: search"),
     text<&Config::Sql::user>("sql.user", "who runs PostgreSQL if this node runs as root"),

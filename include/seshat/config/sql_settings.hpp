@@ -7,6 +7,8 @@
 #include <algorithm>
 #include <array>
 #include <cstddef>
+#include <cstdint>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -21,8 +23,7 @@ using SqlSettings = std::vector<std::pair<std::string, std::string>>;
 
 // Replication, durability and access depend on these. postgres/settings.hpp has their values.
 inline constexpr auto kOwnSqlSettings =
-    std::to_array<std::string_view>({"archive_mode",
-                                     "config_file",
+    std::to_array<std::string_view>({"config_file",
                                      "data_directory",
                                      "fsync",
                                      "full_page_writes",
@@ -34,23 +35,62 @@ inline constexpr auto kOwnSqlSettings =
                                      "lc_messages",
                                      "listen_addresses",
                                      "log_destination",
+                                     "log_error_verbosity",
                                      "log_line_prefix",
+                                     "log_min_error_statement",
                                      "log_min_messages",
                                      "logging_collector",
-                                     "max_connections",
+
                                      "max_replication_slots",
                                      "max_slot_wal_keep_size",
                                      "max_wal_senders",
+                                     "password_encryption",
                                      "port",
                                      "primary_conninfo",
                                      "restart_after_crash",
                                      "restore_command",
-                                     "ssl",
+
                                      "superuser_reserved_connections",
                                      "synchronous_commit",
                                      "synchronous_standby_names",
                                      "unix_socket_directories",
                                      "wal_sender_timeout"});
+
+// Settings that would have no effect, by the beginning of their names, and what to do instead.
+inline constexpr auto kReplacedSqlSettings =
+    std::to_array<std::pair<std::string_view, std::string_view>>(
+        {{"archive_", "use sql.archive_dir"},
+         {"hot_standby_feedback", "use sql.max_replica_delay_ms"},
+         {"log_directory", "PostgreSQL writes to the node's log"},
+         {"log_file", "PostgreSQL writes to the node's log"},
+         {"log_hostname", "the node logs the addresses of clients"},
+         {"log_rotation_", "PostgreSQL writes to the node's log"},
+         {"max_connections", "use sql.max_connections"},
+         {"max_standby_", "use sql.max_replica_delay_ms"},
+         {"primary_slot_name", "replicas get their WAL from Raft"},
+         {"reserved_connections", "use sql.max_connections"},
+         {"ssl", "use sql.tls"},
+         {"syslog_", "PostgreSQL writes to the node's log"},
+         {"wal_receiver_", "replicas get their WAL from Raft"}});
+
+// The node has the sockets of clients, so it applies the settings tcp_* itself. Returns the value in
+// PostgreSQL's unit for that setting; nullopt: it is not valid.
+[[nodiscard]] inline std::optional<int> tcp_setting(std::string_view name, std::string_view value) {
+  const std::size_t digits = std::min(value.find_first_not_of("0123456789"), value.size());
+  const auto number = parse_number<std::uint32_t>(value.substr(0, digits));
+  const std::string_view unit =
+      value.substr(std::min(value.find_first_not_of(' ', digits), value.size()));
+  const std::uint64_t own_ms = name == "tcp_user_timeout" ? 1 : 1000;
+  const std::uint64_t most =
+      name == "tcp_keepalives_count" ? 127 : 32'767'000 / own_ms;  // as in Linux
+  const std::array<std::pair<std::string_view, std::uint64_t>, 5> units = {
+      {{"", own_ms}, {"ms", 1}, {"s", 1000}, {"min", 60'000}, {"h", 3'600'000}}};
+  for (const auto& [text, ms] : units) {
+    if (number && unit == text && *number * ms / own_ms <= most)
+      return static_cast<int>(*number * ms / own_ms);
+  }
+  return std::nullopt;
+}
 
 // Semicolons or line breaks separate the settings. A value may stand in single quotes.
 [[nodiscard]] inline Result<SqlSettings> parse_sql_settings(std::string_view text) {
@@ -69,13 +109,17 @@ inline constexpr auto kOwnSqlSettings =
       return Error{
           "must be settings of PostgreSQL, such as \"shared_buffers = 1GB; work_mem = 8MB\""};
     }
-    if (name == "max_connections")
-      return Error{"must not set max_connections: use sql.max_connections"};
+    for (const auto& [beginning, advice] : kReplacedSqlSettings) {
+      if (name.starts_with(beginning)) return Error{"must not set " + name + ": " += advice};
+    }
     if (std::ranges::count(kOwnSqlSettings, name) != 0 || name.starts_with("recovery_target") ||
         name == "recovery_min_apply_delay") {
       return Error{"must not set " + name + ", because Seshat depends on its value"};
     }
     settings.emplace_back(name, trimmed(line.substr(equals + 1), " \t'"));
+    if (name.starts_with("tcp_") && !tcp_setting(name, settings.back().second)) {
+      return Error{"must give " + name + " a whole number: at most 9h, or a count of at most 127"};
+    }
   }
   return settings;
 }

@@ -172,7 +172,8 @@ enum class OperationType : std::uint8_t {
   // Like kTransaction, with commands that run, store or remove scripts. A script outside of MULTI is
   // a transaction of one command.
   kScripts = 19,
-  kOutbox = 20,  // arguments: see kv/outbox.hpp
+  kOutbox = 20,         // arguments: see kv/outbox.hpp
+  kOutboxScripts = 21,  // the same, with scripts
 };
 
 // 0: this program does not know the type.
@@ -192,9 +193,14 @@ enum class OperationType : std::uint8_t {
     case OperationType::kOutbox:
       return kDatabasesOperationVersion;
     case OperationType::kScripts:
+    case OperationType::kOutboxScripts:
       return kScriptOperationVersion;
   }
   return 0;
+}
+
+[[nodiscard]] constexpr bool has_scripts(OperationType type) {
+  return operation_version_of(type) == kScriptOperationVersion;
 }
 
 // Identifies a published message (cluster/message_order.hpp).

@@ -1,7 +1,7 @@
 // seshat/kv/outbox.hpp - executes the commands of seshat.at_commit() exactly once.
 //
 // A committed SQL transaction leaves its commands in a table. The SQL leader gives some rows a batch
-// number, commits that, and sends them to the shards of their keys (postgres/outbox.hpp). After a
+// number, commits that, and sends them to the shards of their keys (postgres/outbox_delivery.hpp). After a
 // crash, the next leader sends them again, and an old leader's request may arrive at any time.
 //
 // Batch numbers rise, and so do the ids of the rows within a batch. So each shard needs only one
@@ -33,6 +33,11 @@
 namespace seshat::outbox {
 
 inline constexpr char kPrefix = '\x78';
+
+[[nodiscard]] inline bool is_publish(std::span<const std::string_view> args) {
+  return args.size() == 3 &&
+         (equals_ignoring_case(args[0], "publish") || equals_ignoring_case(args[0], "spublish"));
+}
 
 // Its views point into the arguments of an entry.
 struct Record {

@@ -448,6 +448,7 @@ inline Result<Outcome> KeyValueMachine::apply_operation(const Work& work) {
     case OperationType::kScripts:
       return transact(work);
     case OperationType::kOutbox:
+    case OperationType::kOutboxScripts:
       return run_outbox(work);
     case OperationType::kTime:
       return Outcome{};
@@ -554,11 +555,32 @@ inline Result<Outcome> KeyValueMachine::run_outbox(const Work& work) {
     return Outcome{};
   }
   outbox::Mark mark(lookup == Lookup::kFound ? row : std::string_view());
+  std::uint64_t max_bytes = work.operation.max_transaction_size_bytes;
+  if (work.options.is_urgent) max_bytes = std::min(max_bytes, work.options.max_batch_bytes);
+  const Budget budget{max_bytes, max_bytes * Keyspace::kCopiesPerByte};  // of scripts
+  Operation of_row = work.operation;  // with many shards, each script has its own scope
   for (const auto& [id, database, args] : record->rows) {
     if (work.keys.is_too_large() || !mark.advance(record->batch, id)) continue;
+    if (outbox::is_publish(args)) {
+      work.keys.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
+      continue;
+    }
     work.keys.select(database);
+    if (of_row.scope.kind != KeyScope::Kind::kAll) {
+      const std::vector<std::string_view> keys = kv::keys_of(args);
+      of_row.scope = {database != 0 ? KeyScope::Kind::kDatabase : KeyScope::Kind::kNone};
+      if (database == 0 && !keys.empty()) of_row.scope = {KeyScope::Kind::kSlot, slot_of(keys[0])};
+    }
     unused_reply_.clear();
-    if (const Result<void> done = run(work, args, unused_reply_); !done) return done.error();
+    const Result<void> done = run({of_row, work.keys, work.options, true}, args, unused_reply_,
+                                  has_scripts(of_row.type) ? &budget : nullptr);
+    if (!done) return done.error();
+    if (work.keys.has_exceeded_budget()) {
+      if (work.options.is_urgent) return detail::not_now();
+      return Outcome{Outcome::Kind::kTooLarge, 0, {}};
+    }
+    if (has_scripts(of_row.type))
+      (void)work.keys.rows().count_work(kWorkPerReplyValue * count_values(unused_reply_));
     mark.note(unused_reply_);
   }
   work.keys.rows().put(key, mark.row());

@@ -9,9 +9,11 @@
 #ifndef SESHAT_NODE_SQL_GROUP_HPP
 #define SESHAT_NODE_SQL_GROUP_HPP
 
+#include <algorithm>
 #include <atomic>
 #include <cstddef>
 #include <cstdint>
+#include <deque>
 #include <functional>
 #include <future>
 #include <memory>
@@ -60,6 +62,10 @@ class SqlGroup final : public sql::Group {
     environment.listener = nullptr;  // the live page shows only keys
     replica_ = std::make_unique<Replica>(kSqlGroup, config, std::move(restored), request_timeout_ms,
                                          environment);
+    replica_->plan_transfers({[this](NodeId to) { request_transfer(to); },
+                              [this] { return view().transfer_to.has_value(); },
+                              [this](NodeId node) { return is_candidate(node); }});
+    publish();
   }
   [[nodiscard]] Replica& replica() { return *replica_; }
 
@@ -73,8 +79,12 @@ class SqlGroup final : public sql::Group {
     publish();
     replica_->pump();
     publish();
+    release_copied();
   }
-  void begin_stop() { is_stopping_ = true; }
+  void begin_stop() {
+    const std::lock_guard lock(mutex_);
+    view_.is_stopping = is_stopping_ = true;
+  }
   void receive(NodeId from, std::string_view message) {
     tell([&](Listener& listener) { listener.received(from, message); });
   }
@@ -126,8 +136,29 @@ class SqlGroup final : public sql::Group {
       replica_->read({}, waiters_.add([done](const Outcome* read) { done(read != nullptr); }));
     });
   }
-  void hand_over(NodeId to) override {
-    environment_.post([this, to] { replica_->hand_over(to); });
+  void await_copies(Term term, std::function<void()> done) override {
+    constexpr std::size_t kMaxWaiting = 1024;
+    const std::lock_guard lock(mutex_);
+    if (term != view_.term) return;
+    if (uncopied_.size() == kMaxWaiting) uncopied_.pop_back();
+    uncopied_.push_back({{}, std::move(done)});
+  }
+  void set_replicas(Term term, std::vector<NodeId> replicas) override {
+    const std::lock_guard lock(mutex_);
+    if (term == view_.term) replicas_ = std::move(replicas);
+  }
+  void set_candidates(std::vector<NodeId> candidates) override {
+    const std::lock_guard lock(mutex_);
+    candidates_ = std::move(candidates);
+  }
+  void request_transfer(std::optional<NodeId> to) override {
+    constexpr std::uint64_t kRequestMs = 5'000;
+    const std::lock_guard lock(mutex_);
+    if (view_.leader == view_.self) view_.transfer_to = to;
+    transfer_until_ms_ = environment_.clock.now_ms() + kRequestMs;
+  }
+  void transfer_leadership(NodeId to) override {
+    environment_.post([this, to] { replica_->transfer_leadership(to); });
   }
   void set_has_copy(bool has_copy) override { has_copy_ = has_copy; }
   void send(NodeId to, std::string message) override {
@@ -137,10 +168,20 @@ class SqlGroup final : public sql::Group {
   }
 
  private:
+  struct Uncopied {
+    Index index;  // 0: the loop has not seen it yet
+    std::function<void()> done;
+  };
+
   [[nodiscard]] const raft::Raft& raft() const { return replica_->raft(); }
   // mutex_ is held. A leader's first entry follows all entries of earlier leaders.
   [[nodiscard]] bool leads() const {
     return view_.leader == view_.self && applied_term_ == view_.term;
+  }
+  [[nodiscard]] bool is_candidate(NodeId node) const {
+    const std::lock_guard lock(mutex_);
+    return !view_.log.is_established || node == view_.leader ||
+           std::ranges::count(candidates_, node) != 0;
   }
   template <class Call>
   void tell(const Call& call) {
@@ -148,6 +189,7 @@ class SqlGroup final : public sql::Group {
     if (listener_ != nullptr) call(*listener_);
   }
   void publish();
+  void release_copied();
   void committed(const sql::WalLog& log, Term applied_term) {
     std::unique_lock lock(mutex_);
     const bool is_routine = leads() && log.current() == view_.log.current() &&
@@ -168,10 +210,14 @@ class SqlGroup final : public sql::Group {
   std::atomic<bool> lease_was_used_{false};
   std::atomic<bool> has_copy_{false};
 
-  mutable std::mutex mutex_;  // guards the next three
+  mutable std::mutex mutex_;  // guards this block
   sql::View view_;
   Term applied_term_;
   std::uint64_t lease_until_ms_ = 0;
+  std::uint64_t transfer_until_ms_ = 0;
+  std::vector<NodeId> replicas_;
+  std::vector<NodeId> candidates_;
+  std::deque<Uncopied> uncopied_;
 
   std::mutex listener_mutex_;
   Listener* listener_ = nullptr;
@@ -192,6 +238,31 @@ inline void SqlGroup::tick(const raft::Configuration& roles, bool disk_low) {
   view_.voters = view_.members = roles.voters;
   view_.members.insert(view_.members.end(), roles.learners.begin(), roles.learners.end());
   view_.disk_low = disk_low;
+  if (environment_.clock.now_ms() >= transfer_until_ms_) view_.transfer_to.reset();
+}
+
+// The primary counts without its Raft log, because it syncs its WAL before it sends it.
+inline void SqlGroup::release_copied() {
+  std::unique_lock lock(mutex_);
+  if (uncopied_.empty() || !raft().is_leader()) return;
+  for (auto at = uncopied_.rbegin(); at != uncopied_.rend() && at->index == Index{}; ++at) {
+    at->index = raft().commit_index();
+  }
+  const std::vector<raft::PeerStatus> peers = raft().peers();
+  while (!uncopied_.empty()) {
+    const auto has_it = [&](const raft::PeerStatus& peer) {
+      return std::ranges::count(replicas_, peer.id) != 0 &&
+             peer.match_index >= uncopied_.front().index;
+    };
+    const auto copies =
+        std::ranges::count(view_.voters, view_.self) + std::ranges::count_if(peers, has_it);
+    if (static_cast<std::size_t>(copies) < raft::majority_of(view_.voters.size())) return;
+    const std::function<void()> done = std::move(uncopied_.front().done);
+    uncopied_.pop_front();
+    lock.unlock();
+    done();
+    lock.lock();
+  }
 }
 
 // The lease of an only voter has no end.
@@ -207,6 +278,11 @@ inline void SqlGroup::publish() {
   view_.leader = raft().leader();
   view_.term = raft().current_term();
   lease_until_ms_ = until_ms;
+  if (has_changed) {
+    view_.transfer_to.reset();
+    replicas_.clear();
+    uncopied_.clear();
+  }
   lock.unlock();
   if (has_changed) tell([](Listener& listener) { listener.view_changed(); });
 }

@@ -28,8 +28,8 @@
 #include "seshat/base/result.hpp"
 #include "seshat/postgres/connection.hpp"
 #include "seshat/postgres/home.hpp"
-#include "seshat/postgres/outbox.hpp"
 #include "seshat/postgres/program.hpp"
+#include "seshat/postgres/settings.hpp"
 #include "seshat/postgres/wal_files.hpp"
 
 namespace seshat::postgres {
@@ -39,8 +39,9 @@ class BaseBackup {
   // `name` must differ from that of other backups, and consist of letters and digits.
   [[nodiscard]] static Result<std::unique_ptr<BaseBackup>> begin(const Home& home,
                                                                  const std::string& bin,
-                                                                 const std::string& name) {
-    auto primary = Connection::open(home, {Port::kPrimary, std::string(kKeysDatabase)});
+                                                                 const std::string& name,
+                                                                 sql::Token database) {
+    auto primary = Connection::open(home, {Port::kPrimary});
     if (!primary) return primary.error();
     const auto slot = (*primary)->row(
         "SELECT lsn, pg_walfile_name(pg_current_wal_insert_lsn()) FROM "
@@ -55,6 +56,8 @@ class BaseBackup {
     const FileHandle theirs(ends[1]);
     backup->timeline_ = static_cast<std::uint32_t>(from_hex((*slot)[1].substr(0, 8)));
     backup->next_ = lsn_of((*slot)[0]) / kSegmentBytes * kSegmentBytes;
+    backup->hold(backup::tar_member(
+        backup::kOriginName, std::to_string(database) + " " + text_of(backup->next_) + "\n"));
     backup->program_.emplace(
         home,
         Program::Options{{bin + "/pg_basebackup", "--pgdata=-", "--format=tar", "--wal-method=none",
@@ -82,21 +85,19 @@ class BaseBackup {
     return piece;
   }
 
-  [[nodiscard]] Result<void> pause() {
-    const std::string lock(kOutboxLock);
-    if (Result<void> locked =
-            primary_->run("SET lock_timeout = '10s'; SELECT pg_advisory_lock" + lock);
-        !locked) {
-      return Error{"commands of at_commit are waiting for their keys: " + locked.error().text};
-    }
+  [[nodiscard]] Result<void> pause(const Home& home) {
+    auto paused = Connection::open(home, {Port::kPrimary, std::string(kKeysDatabase)});
+    if (!paused) return paused.error();
+    pause_ = *std::move(paused);
     const auto now = primary_->row("SELECT pg_current_wal_insert_lsn()");
     if (!now) return now.error();
     end_ = lsn_of(now->front());
     return primary_->await_log();
   }
-  // This fails if the lock was lost with its connection.
+  // This fails if the pause has ended early, with its connection.
   [[nodiscard]] Result<void> resume() {
-    return primary_->run("SELECT pg_advisory_unlock" + std::string(kOutboxLock));
+    const std::unique_ptr<Connection> paused = std::move(pause_);
+    return paused ? paused->run("") : Error{"this backup has not paused"};
   }
   [[nodiscard]] bool is_complete() const { return end_ && next_ >= *end_ && waiting_.empty(); }
 
@@ -120,7 +121,8 @@ class BaseBackup {
     if (!ended) return ended;
     program_.reset();
     if (timeline_ == 1) return {};
-    const Result<std::string> history = read_file(history_name(timeline_), kSegmentBytes);
+    const Result<std::string> history =
+        primary_->read_wal_file(history_name(timeline_), kSegmentBytes);
     if (!history) return history.error();
     waiting_ += backup::tar_member("pg_wal/" + history_name(timeline_), *history);
     return {};
@@ -133,7 +135,8 @@ class BaseBackup {
     const Lsn end = end_.value_or(lsn_of(flushed->front()) / kSegmentBytes * kSegmentBytes);
     while (waiting_.empty() && next_ < end) {
       const std::string name = segment_name(timeline_, next_);
-      Result<std::string> bytes = read_file(name, std::min(end - next_, kSegmentBytes));
+      Result<std::string> bytes =
+          primary_->read_wal_file(name, std::min(end - next_, kSegmentBytes));
       if (!bytes) return bytes.error();
       next_ += kSegmentBytes;
       if (bytes->empty() && !has_segment_) continue;
@@ -144,16 +147,9 @@ class BaseBackup {
     }
     return {};
   }
-  // Empty: there is no such file.
-  [[nodiscard]] Result<std::string> read_file(const std::string& name, std::uint64_t size_bytes) {
-    const auto row = primary_->row("SELECT 'x' || encode(pg_read_binary_file('pg_wal/" + name +
-                                   "', 0, " + std::to_string(size_bytes) + ", true), 'hex')");
-    if (!row) return row.error();
-    const std::array<std::string_view, 1> word = {row->front()};
-    return std::move(decoded(word).front());
-  }
 
   const std::unique_ptr<Connection> primary_;
+  std::unique_ptr<Connection> pause_;  // see Session::pause_outbox
   Socket archive_;
   std::optional<Program> program_;  // until its archive has ended
   std::uint32_t timeline_ = 0;

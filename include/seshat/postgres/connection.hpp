@@ -12,6 +12,7 @@
 #include <cstdio>
 #include <memory>
 #include <optional>
+#include <span>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -53,6 +54,24 @@ inline constexpr std::string_view kAdmin = "seshat_admin";
   return out + quote;
 }
 
+// The result of seshat.encoded(), split at its spaces: "x4745" ──> "GE".
+[[nodiscard]] inline std::vector<std::string> decoded(std::span<const std::string_view> words) {
+  const auto digit = [](char c) { return c <= '9' ? c - '0' : c - 'a' + 10; };
+  std::vector<std::string> all;
+  for (const std::string_view word : words) {
+    std::string& bytes = all.emplace_back();
+    for (std::size_t i = 1; i + 1 < word.size(); i += 2) {
+      bytes += static_cast<char>(digit(word[i]) * 16 + digit(word[i + 1]));
+    }
+  }
+  return all;
+}
+
+// Of a column; 0 for NULL.
+[[nodiscard]] inline std::uint64_t number_of(std::string_view text) {
+  return parse_number<std::uint64_t>(text).value_or(0);
+}
+
 // Reads whole messages from a pipe.
 class Messages {
  public:
@@ -89,12 +108,15 @@ class Connection {
     std::string database = "postgres";
     bool is_for_replication = false;
     std::chrono::milliseconds timeout = {};  // for each answer; 0: none
+    std::uint32_t major = 0;  // the server's version; needed for the database of a user
   };
 
   // The owner of a database can set defaults for its sessions, which must not apply here.
+  // `code` gets the SQLSTATE if the server refuses.
   [[nodiscard]] static Result<std::unique_ptr<Connection>> open(const Home& home,
-                                                                const Options& options) {
-    Result<std::shared_ptr<Socket>> socket = connect_to(home.path(Home::socket(options.port)));
+                                                                const Options& options,
+                                                                std::string* code = nullptr) {
+    Result<std::shared_ptr<Socket>> socket = home.connect(options.port);
     if (!socket) return socket.error();
     auto connection = std::make_unique<Connection>(*std::move(socket));
     pgwire::Parameters parameters = {{"user", std::string(kAdmin)},
@@ -105,16 +127,24 @@ class Connection {
                                      {"default_transaction_read_only", "off"},
                                      {"idle_in_transaction_session_timeout", "0"},
                                      {"idle_session_timeout", "0"},
+                                     {"local_preload_libraries", ""},
                                      {"lock_timeout", "0"},
+                                     {"post_auth_delay", "0"},
                                      {"role", "none"},
-                                     {"search_path", "pg_catalog"},
+                                     {"search_path", "pg_catalog, pg_temp"},
                                      {"standard_conforming_strings", "on"},
                                      {"statement_timeout", "0"},
                                      {"synchronous_commit", "on"}};
     if (options.is_for_replication) parameters["replication"] = "true";
+    if (options.major >= 17) parameters["transaction_timeout"] = "0";
     constexpr std::chrono::seconds kStartTimeout{15};
     connection->socket().set_timeout(kStartTimeout);
-    const Result<Rows> begun = connection->ask(pgwire::startup(parameters));
+    Result<Rows> begun = connection->ask(pgwire::startup(parameters));
+    if (code != nullptr) *code = connection->code();
+    if (begun && options.major != 0) {
+      begun = connection->query(
+          "SELECT set_config(name, boot_val, false) FROM pg_settings WHERE source = 'database'");
+    }
     if (!begun) return begun.error();
     connection->socket().set_timeout(options.timeout);
     return connection;
@@ -128,6 +158,8 @@ class Connection {
   [[nodiscard]] Result<Rows> query(std::string_view text) {
     return ask(pgwire::Body().text(text).message('Q'));
   }
+  // The SQLSTATE of the last query; empty: the server has sent no error.
+  [[nodiscard]] const std::string& code() const { return code_; }
   [[nodiscard]] Result<void> run(std::string_view text) {
     const Result<Rows> rows = query(text);
     return rows ? Result<void>() : rows.error();
@@ -143,6 +175,24 @@ class Connection {
   [[nodiscard]] Result<void> await_log() {
     return run("SELECT pg_logical_emit_message(true, 'seshat', '')");
   }
+  // Commits without waiting for the log. Returns how far the server's WAL is on its disk then.
+  [[nodiscard]] Result<sql::Lsn> commit_locally() {
+    const Result<Rows> rows = query(
+        "BEGIN; SET LOCAL synchronous_commit = local; SELECT pg_logical_emit_message(true, "
+        "'seshat', ''); COMMIT; SELECT pg_current_wal_flush_lsn()");
+    if (!rows) return rows.error();
+    return lsn_of(rows->at(1).at(0));
+  }
+  // The beginning of a file in pg_wal. Empty: there is no such file.
+  [[nodiscard]] Result<std::string> read_wal_file(const std::string& name,
+                                                  std::uint64_t size_bytes = sql::kSegmentBytes) {
+    const auto found =
+        row("SELECT 'x' || encode(pg_read_binary_file(" + in_quotes("pg_wal/" + name) + ", 0, " +
+            std::to_string(size_bytes) + ", true), 'hex')");
+    if (!found) return found.error();
+    const std::array<std::string_view, 1> word = {found->front()};
+    return std::move(decoded(word).front());
+  }
 
   [[nodiscard]] Socket& socket() { return *socket_; }
   [[nodiscard]] const std::shared_ptr<Socket>& shared_socket() const { return socket_; }
@@ -154,10 +204,12 @@ class Connection {
   [[nodiscard]] Result<Rows> ask(const std::string& request) {
     Rows rows;
     std::optional<Error> error;
+    code_.clear();
     for (const bool is_sent = socket_->write(request); is_sent && messages_.next();) {
       const char type = messages_.type();
       if (type == 'D') rows.push_back(row_of(messages_.body()));
       if (type == 'E') error = Error{std::string(pgwire::field_of(messages_.body(), 'M'))};
+      if (type == 'E') code_ = pgwire::field_of(messages_.body(), 'C');
       if (type == 'Z' || type == 'W')
         return error ? Result<Rows>(*error) : Result<Rows>(std::move(rows));
     }
@@ -176,6 +228,7 @@ class Connection {
 
   std::shared_ptr<Socket> socket_;
   Messages messages_{*socket_, kMaxMessageBytes};
+  std::string code_;
 };
 
 }  // namespace seshat::postgres

@@ -1,12 +1,14 @@
 // seshat/postgres/copy_maker.hpp - makes this node's copy of the database.
 //
 //   create   initdb, or the files of `seshat restore`
-//   clone    pg_basebackup from the primary
-//   rewind   pg_rewind: takes from the primary only what has changed since the fork
+//   clone    pg_basebackup from the leader's server
+//   rewind   pg_rewind on a duplicate: takes from the primary only what has changed since the fork
+//
+// The copy is made in sql/next, so an interruption leaves the old one as it was.
 //
 // The primary's files may contain changes whose WAL the log does not have yet. So a copy ends with a
-// commit on the primary. One connection lasts from the beginning until then, which proves that it was
-// the same primary all the time.
+// commit on the primary, and waits until the log has it. One connection lasts from the beginning until
+// then, which proves that it was the same server all the time.
 //
 // Threads: a thread of its own does the work.
 #ifndef SESHAT_POSTGRES_COPY_MAKER_HPP
@@ -19,12 +21,14 @@
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <future>
 #include <memory>
 #include <mutex>
 #include <optional>
 #include <string>
 #include <string_view>
+#include <thread>
 #include <utility>
 #include <vector>
 
@@ -40,9 +44,25 @@
 #include "seshat/postgres/schema.hpp"
 #include "seshat/postgres/settings.hpp"
 #include "seshat/postgres/wal_files.hpp"
+#include "seshat/sql/group.hpp"
 #include "seshat/sql/postgres.hpp"
 
 namespace seshat::postgres {
+
+[[nodiscard]] inline std::string tar_program() {
+  return ::access("/usr/bin/tar", X_OK) == 0 ? "/usr/bin/tar" : "/bin/tar";
+}
+
+// Makes the data directory `folder` from the file of `seshat restore`.
+[[nodiscard]] inline Result<void> unpack_backup(const Home& home, const std::string& folder,
+                                                const std::atomic<bool>& is_cancelled) {
+  home.make_directory(folder);
+  return run(
+      home,
+      {{tar_program(), "-x", "-m", "--ignore-zeros", "-f", "-", "-C", home.their_path(folder)},
+       std::string(backup::kRestoredSqlFile)},
+      is_cancelled);
+}
 
 class CopyMaker {
  public:
@@ -52,13 +72,21 @@ class CopyMaker {
     const Home& home;
     Installation installation;
     Logger logger;
+    const sql::Group& group;
+    std::uint64_t reserve_bytes;  // of the disk, which must stay free
   };
 
-  CopyMaker(Environment environment, Method method, std::uint32_t timeline)
+  CopyMaker(Environment environment, const sql::Postgres::CopyPlan& plan)
       : environment_(std::move(environment)),
         home_(environment_.home),
-        timeline_(timeline),
-        result_(std::async(std::launch::async, [this, method] { return make(method); })) {}
+        plan_(plan),
+        result_(std::async(std::launch::async, [this] {
+          name_this_thread("seshat-copy");
+          for (const char* leftover : {"next", "old"}) home_.remove(leftover);
+          Result<Lsn> made = make();
+          if (!made) home_.remove("next");
+          return made;
+        })) {}
   ~CopyMaker() { cancel(); }  // then result_ waits for the thread
   CopyMaker(const CopyMaker&) = delete;
   CopyMaker& operator=(const CopyMaker&) = delete;
@@ -77,10 +105,14 @@ class CopyMaker {
  private:
   using Arguments = std::vector<std::string>;
 
-  [[nodiscard]] Result<Lsn> make(Method method) {
-    name_this_thread("seshat-copy");
+  [[nodiscard]] Result<Lsn> make() {
+    const Method method = plan_.method;
     if (method == Method::kCreate) {
-      const Result<void> made = home_.has(backup::kRestoredSqlFile) ? restore() : create();
+      const Result<void> made = home_.has(backup::kRestoredSqlFile)
+                                    ? unpack_backup(home_, "next", is_cancelled_)
+                                    : create();
+      for (const std::string_view name : {backup::kSealName, backup::kOriginName})
+        home_.remove("next/" + std::string(name));
       const Result<void> synced = made ? run("initdb", {"--sync-only", data()}) : made;
       return synced ? Result<Lsn>(0) : synced.error();
     }
@@ -92,12 +124,13 @@ class CopyMaker {
       copied = clone();
     }
     if (!copied) return copied;
-    if (Result<void> logged = primary_->await_log(); !logged) return logged.error();
-    const Result<void> marked = home_.write("data/standby.signal", {}, Home::Sync::kYes);
+    if (Result<void> logged = plan_.from_replica ? fetch_wal() : await_log(); !logged)
+      return logged.error();
+    const Result<void> marked = home_.write("next/standby.signal", {}, Home::Sync::kYes);
     return marked ? copied : marked.error();
   }
 
-  [[nodiscard]] std::string data() const { return "--pgdata=" + home_.their_path("data"); }
+  [[nodiscard]] std::string data() const { return "--pgdata=" + home_.their_path("next"); }
   [[nodiscard]] std::string source() const {
     return "host=" + in_quotes(home_.their_path()) +
            " port=" + std::to_string(static_cast<int>(Port::kPrimary)) +
@@ -116,7 +149,6 @@ class CopyMaker {
 
   // Another collation could sort differently on another node, and damage indexes.
   [[nodiscard]] Result<void> create() {
-    home_.remove("data");
     Arguments arguments = {data(),          "--username=" + std::string(kAdmin),
                            "--auth=reject", "--encoding=UTF8",
                            "--locale=C",    "--data-checksums",
@@ -125,30 +157,22 @@ class CopyMaker {
     arguments.emplace_back("--lc-ctype=C.UTF-8");
 #endif
     if (Result<void> made = run("initdb", std::move(arguments)); !made) return made;
-    Result<void> done =
-        run_script("template1", std::string(kRoles).append(kSchema).append(kDatabases));
-    return done ? run_script("template0", std::string(kSchema)) : done;
+    const std::string schema = schema_upgrade(0) + "\n";
+    Result<void> done = run_script("template1", std::string(kFirstRoles)
+                                                    .append(kRoles)
+                                                    .append(schema)
+                                                    .append(kDatabases)
+                                                    .append(cluster_upgrade_end()));
+    return done ? run_script("template0", schema) : done;
   }
   [[nodiscard]] Result<void> run_script(const std::string& database, const std::string& script) {
     if (Result<void> written = home_.write("script", script, Home::Sync::kNo); !written)
       return written;
     Result<void> done = run("postgres",
-                            {"--single", "-D", home_.their_path("data"), "-F", "-j", "-c",
+                            {"--single", "-D", home_.their_path("next"), "-F", "-j", "-c",
                              "exit_on_error=on", database},
                             "script");
     home_.remove("script");
-    return done;
-  }
-
-  [[nodiscard]] Result<void> restore() {
-    home_.remove("data");
-    ::mkdir(home_.path("data").c_str(), 0700);
-    if (Result<void> given = home_.give_away("data"); !given) return given;
-    const char* tar = ::access("/usr/bin/tar", X_OK) == 0 ? "/usr/bin/tar" : "/bin/tar";
-    Result<void> done =
-        run(tar, {"-x", "-m", "--ignore-zeros", "-f", "-", "-C", home_.their_path("data")},
-            std::string(backup::kRestoredSqlFile));
-    home_.remove("data/" + std::string(backup::kSealName));
     return done;
   }
 
@@ -160,41 +184,108 @@ class CopyMaker {
       if (is_cancelled_) return Error{"it was cancelled"};
       primary_ = *std::move(opened);
     }
+    if (plan_.from_replica) return {};
     const auto row = primary_->row(
         "SELECT pg_walfile_name(pg_current_wal_lsn()), pg_current_wal_flush_lsn()", 2);
     if (!row) return row.error();
-    if (from_hex((*row)[0].substr(0, 8)) != timeline_) return Error{"the primary has changed"};
+    if (from_hex((*row)[0].substr(0, 8)) != plan_.timeline.number)
+      return Error{"the primary has changed"};
     began_at_ = lsn_of((*row)[1]);
     return {};
   }
 
+  [[nodiscard]] Result<void> await_log() {
+    const Result<Lsn> end = primary_->commit_locally();
+    if (!end) return end.error();
+    for (;; std::this_thread::sleep_for(std::chrono::milliseconds(10))) {
+      const sql::WalLog log = environment_.group.view().log;
+      if (log.current() != plan_.timeline) return Error{"the primary has changed"};
+      if (log.end >= *end) return {};
+      if (Result<void> alive = primary_->run("SELECT"); !alive) return alive;
+    }
+  }
+
+  // A replica would stream only what it has replayed, but the log may end inside a record.
+  [[nodiscard]] Result<void> fetch_wal() {
+    const auto place = [](Lsn position) { return in_quotes(segment_name(0, position).substr(8)); };
+    const auto names = primary_->query(
+        "SELECT name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{8}[.]history$' OR (name ~ "
+        "'^[0-9A-F]{24}$' AND substr(name, 9) BETWEEN " +
+        place(first_needed()) + " AND " + place(environment_.group.view().log.end) + ")");
+    if (!names) return names.error();
+    for (const Connection::Row& row : *names) {
+      const Result<std::string> bytes = primary_->read_wal_file(row.at(0));
+      if (!bytes || bytes->empty()) return Error{"the leader did not send the WAL file " + row[0]};
+      if (Result<void> done = home_.write("next/pg_wal/" + row[0], *bytes, Home::Sync::kYes); !done)
+        return done;
+    }
+    const auto is_replica = primary_->row("SELECT pg_is_in_recovery()");
+    const bool is_same = is_replica && is_replica->front() == "t" &&
+                         environment_.group.view().log.current() == plan_.timeline;
+    return is_same ? Result<void>() : Error{"the primary has changed"};
+  }
+
+  [[nodiscard]] Result<void> make_room() {
+    const auto size = primary_->row("SELECT sum(pg_database_size(oid)) FROM pg_database");
+    if (!size) return size.error();
+    const std::uint64_t needed_bytes =
+        number_of(size->front()) + 2 * kSegmentBytes + environment_.reserve_bytes;
+    if (home_.free_bytes() >= needed_bytes) return {};
+    if (!plan_.may_delete_old || home_.free_bytes() + home_.size_bytes("data") < needed_bytes) {
+      return Error{"a new copy of the database and limits.min_free_disk_mb need " +
+                   std::to_string(needed_bytes >> 20) +
+                   " MB of free disk space: make room, or delete " + home_.name_of("data") +
+                   " if it is stale"};
+    }
+    environment_.logger.warn(
+        "deletes its stale copy of the database to make room; a majority has a current one");
+    Result<void> moved = home_.rename("data", "old");
+    home_.remove("old");
+    return moved;
+  }
+
+  // Some file systems share the blocks of both.
+  [[nodiscard]] Result<void> duplicate() {
+    if (home_.free_bytes() < home_.size_bytes("data") + environment_.reserve_bytes) {
+      return Error{"the disk has no room for a duplicate"};
+    }
+    return run("/bin/cp", {"-Rp", home_.their_path("data"), home_.their_path("next")});
+  }
+
   [[nodiscard]] Result<Lsn> clone() {
-    home_.remove("data");
+    home_.remove("next");
+    if (Result<void> room = make_room(); !room) return room.error();
     const Result<void> done =
         run("pg_basebackup", {data(), "--dbname=" + source(), "--checkpoint=fast",
-                              "--wal-method=stream", "--manifest-checksums=NONE"});
+                              plan_.from_replica ? "--wal-method=none" : "--wal-method=stream",
+                              "--manifest-checksums=NONE"});
     if (!done) return done.error();
-    const Lsn end = position_after(home_.read("data/backup_manifest"), "\"End-LSN\": \"");
-    home_.remove("data/backup_manifest");
+    const Lsn end = position_after(home_.read("next/backup_manifest"), "\"End-LSN\": \"");
+    home_.remove("next/backup_manifest");
     return end;
   }
 
   // pg_rewind sees the new timeline only after a checkpoint. It copies the primary's WAL files, and
   // does not check that they reach back far enough.
   [[nodiscard]] Result<Lsn> rewind() {
-    home_.remove("data/postmaster.pid");
-    Result<void> done = write_settings(environment_.config, home_);
+    Result<void> done = duplicate();
+    home_.remove("next/postmaster.pid");
+    if (done) done = write_settings(environment_.config, home_, "next");
     if (done) done = primary_->run("CHECKPOINT");
     if (done)
       done = run("pg_rewind",
-                 {"--target-pgdata=" + home_.their_path("data"), "--source-server=" + source()});
+                 {"--target-pgdata=" + home_.their_path("next"), "--source-server=" + source()});
     if (!done) return done.error();
-    const Lsn first = position_after(home_.read("data/backup_label"), "START WAL LOCATION: ");
-    const bool has_history = home_.has(std::string(kWalDirectory) + history_name(timeline_));
-    if (first == 0 || !has_history || !WalFiles(home_).covers(timeline_, first, began_at_)) {
+    const Lsn first = first_needed();
+    const bool has_history = home_.has("next/pg_wal/" + history_name(plan_.timeline.number));
+    if (first == 0 || !has_history ||
+        !WalFiles(home_, "next/pg_wal/").covers(plan_.timeline.number, first, began_at_)) {
       return Error{"the primary does not have the WAL since the fork any more (wal_keep_size)"};
     }
     return began_at_;
+  }
+  [[nodiscard]] Lsn first_needed() const {
+    return position_after(home_.read("next/backup_label"), "START WAL LOCATION: ");
   }
   // 0: there is no such label.
   [[nodiscard]] static Lsn position_after(std::string_view text, std::string_view label) {
@@ -204,7 +295,7 @@ class CopyMaker {
 
   const Environment environment_;
   const Home& home_;
-  const std::uint32_t timeline_;
+  const sql::Postgres::CopyPlan plan_;
   Lsn began_at_ = 0;  // the end of the primary's WAL
   std::mutex mutex_;  // guards changes of the next two
   std::atomic<bool> is_cancelled_{false};

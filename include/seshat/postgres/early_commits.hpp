@@ -15,6 +15,7 @@
 #include <optional>
 #include <string_view>
 
+#include "seshat/postgres/log_line.hpp"
 #include "seshat/postgres/program.hpp"
 
 namespace seshat::postgres {
@@ -26,9 +27,8 @@ class EarlyCommits {
     const std::lock_guard lock(mutex_);
     server_ = server;
   }
-  // A line of the server's log.
-  void note(std::string_view line) {
-    if (line.find("wait for synchronous replication") != std::string_view::npos) ++count_;
+  void note(const LogLine& line) {
+    if (line.is_early_commit()) ++count_;
   }
 
   // How many there were until now. nullopt: the server has ended, so nothing is certain.

@@ -25,6 +25,7 @@
 
 #include "seshat/base/result.hpp"
 #include "seshat/base/text.hpp"
+#include "seshat/postgres/log_line.hpp"
 
 namespace seshat::postgres {
 
@@ -90,6 +91,13 @@ namespace detail {
   return places;
 }
 
+// See postgres/early_commits.hpp. A small file only starts the real program, and can't be checked.
+[[nodiscard]] inline bool warns_of_early_commits(const std::string& bin) {
+  const std::string program = contents_of(bin + "/postgres");
+  const auto has = [&](std::string_view text) { return program.find(text) != std::string::npos; };
+  return program.size() < (1 << 20) || std::ranges::all_of(kEarlyCommitWarnings, has);
+}
+
 [[nodiscard]] inline std::string why_unfit(const Installation& found, std::uint32_t major) {
   const std::string has = found.bin + " has PostgreSQL " + found.version;
   const std::string advice = ", or set sql.postgres_dir to the directory with its programs";
@@ -106,7 +114,13 @@ namespace detail {
   const auto missing = std::ranges::find_if(kPrograms, [&](const char* program) {
     return ::access((found.bin + "/" + program).c_str(), X_OK) != 0;
   });
-  if (missing == kPrograms.end()) return {};
+  if (missing == kPrograms.end()) {
+    if (warns_of_early_commits(found.bin)) return {};
+    return has +
+           ", which reports cancelled commits in a way that Seshat does not know: install a "
+           "version from 15 to 18" +
+           advice;
+  }
   return has + ", but not its program " + *missing + ": install that" + advice;
 }
 
@@ -156,9 +170,19 @@ namespace detail {
   return joined(std::vector(names.begin(), names.end()), " ");
 }
 
+// "de_DE.UTF-8" and "de_DE.utf8" name the same locale.
+[[nodiscard]] inline std::string normal_locale(std::string_view name) {
+  std::string normal = to_lower(name);
+  std::erase(normal, '-');
+  return normal;
+}
+
 // PostgreSQL refuses to run as root. `name`: sql.user. nullopt: it runs as the user of this process.
 [[nodiscard]] inline Result<std::optional<Account>> find_account(const std::string& name) {
   if (::geteuid() != 0) return std::optional<Account>();
+#ifndef __linux__
+  return Error{"on this system, a node with SQL can't run as root: start it as another user"};
+#endif
   for (const std::string& each :
        name.empty() ? std::vector<std::string>{"postgres", "nobody"} : std::vector{name}) {
     passwd entry{};

@@ -1,17 +1,14 @@
-// seshat/postgres/outbox.hpp - executes the commands that committed transactions have left in seshat.outbox.
+// seshat/postgres/outbox.hpp - runs the commands of at_commit in all databases of this node's primary.
 //
-//   1. Give some rows a batch number, and commit. That waits for the log, so these rows and their
-//      number survive any change of the leader.
-//   2. Send them to their shards, which execute each row once (kv/outbox.hpp).
-//   3. Delete them. A row whose command has failed stays, with its error.
+//   at_commit() ── announce() ──> the worker of its database ──> OutboxDelivery
+//   COMMIT ────── await() <──────────────┘
 //
-// Only one batch exists at a time in each database, and its number is a transaction id, which rises.
-// at_commit locks its keys until the commit, so the rows of a key have ids in the order of commits.
+// DROP DATABASE waits while a worker is connected. So a database has a worker from a call of at_commit
+// until its outbox is empty. Each database also gets one at the start, for what the last primary has
+// left. Sessions hold back DROP DATABASE until this scan has ended.
 //
-// DROP DATABASE waits while the outbox has a connection to that database. So a database is watched
-// from a call of at_commit until its outbox is empty, once at the start, and at no other time.
-//
-// Threads: a thread of its own does the work, on the primary.
+// Bounds:  max_workers databases at a time, each with kMaxTransactions. Beyond them, at_commit fails.
+// Threads: any; each worker has a thread, and so has the scan. A database in trouble delays no other.
 #ifndef SESHAT_POSTGRES_OUTBOX_HPP
 #define SESHAT_POSTGRES_OUTBOX_HPP
 
@@ -19,16 +16,14 @@
 #include <atomic>
 #include <chrono>
 #include <condition_variable>
-#include <cstddef>
 #include <cstdint>
-#include <future>
 #include <map>
 #include <memory>
 #include <mutex>
 #include <optional>
-#include <span>
+#include <set>
 #include <string>
-#include <string_view>
+#include <system_error>
 #include <thread>
 #include <utility>
 #include <vector>
@@ -36,31 +31,17 @@
 #include "seshat/base/clock.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/base/text.hpp"
 #include "seshat/base/thread.hpp"
 #include "seshat/postgres/connection.hpp"
+#include "seshat/postgres/databases.hpp"
 #include "seshat/postgres/home.hpp"
-#include "seshat/postgres/settings.hpp"
+#include "seshat/postgres/outbox_delivery.hpp"
 #include "seshat/sql/keys.hpp"
 
 namespace seshat::postgres {
 
-// In the database `keys`, where no client can run SQL. The outbox holds it except between batches,
-// so a backup that gets it finds each command either executed and deleted, or not begun.
-inline constexpr std::string_view kOutboxLock = "(1936028520, 1)";
-
-// The result of seshat.encoded(), split at its spaces: "x4745" ──> "GE".
-[[nodiscard]] inline std::vector<std::string> decoded(std::span<const std::string_view> words) {
-  const auto digit = [](char c) { return c <= '9' ? c - '0' : c - 'a' + 10; };
-  std::vector<std::string> all;
-  for (const std::string_view word : words) {
-    std::string& bytes = all.emplace_back();
-    for (std::size_t i = 1; i + 1 < word.size(); i += 2) {
-      bytes += static_cast<char>(digit(word[i]) * 16 + digit(word[i + 1]));
-    }
-  }
-  return all;
-}
+using Oid = std::uint64_t;  // of a database
+using Pid = std::uint64_t;  // of a session's process
 
 class Outbox {
  public:
@@ -73,271 +54,387 @@ class Outbox {
     sql::Keys& keys;
     Counts& counts;
     Logger logger;
-    sql::Token database;
+    sql::Database database;
+    std::size_t max_workers;
+  };
+  // One call of at_commit.
+  struct Call {
+    Oid oid = 0;
+    Xid xid = 0;
+    Pid pid = 0;
+    bool waits = true;  // seshat.wait
   };
 
-  // Takes kOutboxLock before it returns: an earlier leader may have left a batch half done.
-  [[nodiscard]] static Result<std::unique_ptr<Outbox>> start(Environment environment) {
-    auto control = Connection::open(environment.home, {Port::kServer, std::string(kKeysDatabase),
-                                                       false, std::chrono::seconds(15)});
-    if (!control) return control.error();
-    const auto databases = (*control)->query("SELECT oid FROM pg_database, pg_advisory_lock" +
-                                             std::string(kOutboxLock) + " WHERE datallowconn");
-    if (!databases) return databases.error();
-    (*control)->socket().set_timeout({});
-    return std::make_unique<Outbox>(std::move(environment), *std::move(control), *databases);
-  }
-  Outbox(Environment environment, std::unique_ptr<Connection> control,
-         const Connection::Rows& databases)
-      : environment_(std::move(environment)), control_(std::move(control)) {
-    for (const Connection::Row& row : databases) announced_.try_emplace(row.at(0));
-    thread_ = std::thread([this] { run(); });
-  }
-  ~Outbox() {
-    {
-      const std::lock_guard lock(mutex_);
-      is_stopping_ = true;
-      control_->socket().close();
-      if (in_use_) in_use_->close();
-    }
-    changed_.notify_all();
-    thread_.join();
-  }
+  Outbox(Environment environment, const std::set<Oid>& databases)
+      : environment_(std::move(environment)), unscanned_(databases), scanner_([this] { scan(); }) {}
+  ~Outbox() { stop(); }
   Outbox(const Outbox&) = delete;
   Outbox& operator=(const Outbox&) = delete;
+  // Ends all waits and threads. One caller at a time.
+  void stop();
 
-  // A transaction in the database with this oid has called at_commit. The result says whether the
-  // outbox has connected to that database. Any thread.
-  [[nodiscard]] std::shared_future<bool> announce(const std::string& oid) {
+  // Returns when the database can't be dropped any more.
+  [[nodiscard]] Result<void> announce(const Call& call);
+  // Call it when a session may have committed; with pid 0 for any session. Waits for its commands,
+  // and returns a warning for the client, or an empty text. nullopt: the outbox has stopped.
+  [[nodiscard]] std::optional<std::string> await(Oid oid, Pid pid);
+
+  [[nodiscard]] bool is_scanned() const { return is_scanned_; }
+  // False: the outbox has stopped.
+  [[nodiscard]] bool await_scan() {
+    std::unique_lock lock(mutex_);
+    changed_.wait(lock, [this] { return is_scanned_ || is_stopping_; });
+    return !is_stopping_;
+  }
+  // Scans one database ahead of the others, which upgrades its schema.
+  [[nodiscard]] Result<void> scan(Oid oid) {
+    std::unique_lock lock(mutex_);
+    return unscanned_.contains(oid) ? connect(lock, oid) : Result<void>();
+  }
+
+  // For a backup: until resume(), each command is either executed and deleted, or not begun. Call
+  // resume() after a failure, too.
+  [[nodiscard]] bool pause() {
+    std::unique_lock lock(mutex_);
+    changed_.wait(lock, [this] { return is_scanned_ || is_stopping_; });
+    ++pauses_;
+    const auto has_batch = [](const auto& each) { return each.second->may_have_batch; };
+    return changed_.wait_for(lock, kPatience, [&] {
+      return is_stopping_ || std::ranges::none_of(workers_, has_batch);
+    }) && !is_stopping_;
+  }
+  void resume() {
     const std::lock_guard lock(mutex_);
-    const std::uint64_t now_ms = clock_.now_ms();
-    Announced& announced = announced_[oid];
-    const bool was_slow = now_ms - std::exchange(announced.at_ms, now_ms) > kEagerMs;
-    has_news_ = has_news_ || was_slow;
-    if (was_slow) changed_.notify_all();
-    return announced.connected;
+    --pauses_;
+    for (const auto& [oid, worker] : workers_) worker->alarm->ring();
+  }
+
+  // Committed transactions whose commands have not run.
+  [[nodiscard]] std::uint64_t waiting() const {
+    const std::lock_guard lock(mutex_);
+    std::uint64_t count = 0;
+    for (const auto& [oid, worker] : workers_) count += worker->committed.size();
+    return count;
+  }
+  // Empty: there is none.
+  [[nodiscard]] std::string problem() const {
+    const std::lock_guard lock(mutex_);
+    return problems_.empty() ? "" : problems_.begin()->second;
   }
 
  private:
-  static constexpr std::uint64_t kEagerMs = 20;  // most transactions commit within this time
-  static constexpr std::uint64_t kQuietMs = 1000;
-  static constexpr std::size_t kMaxEntryBytes = 512 << 10;
-  static constexpr std::string_view kClaim =
-      "UPDATE seshat.outbox SET batch = pg_current_xact_id()::text::bigint WHERE id = ANY (ARRAY("
-      "SELECT id FROM (SELECT id, sum(size) OVER (ORDER BY id) - size AS before FROM "
-      "(SELECT id, size FROM seshat.outbox WHERE error IS NULL ORDER BY id LIMIT 500) AS oldest) "
-      "AS sums "
-      "WHERE before < 4000000)) RETURNING id, batch, database, seshat.encoded(command)";
-  // CREATE DATABASE copies the rows of its template, which are executed there.
-  static constexpr std::string_view kLeftOver =
-      "SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off; SET lock_timeout = "
-      "'5s'; "
-      "DELETE FROM seshat.outbox WHERE error IS NULL AND origin <> seshat.origin(); "
-      "SELECT id, batch, database, seshat.encoded(command) FROM seshat.outbox "
-      "WHERE error IS NULL AND batch IS NOT NULL";
-  static constexpr std::string_view kWriters =
-      "SELECT FROM pg_locks WHERE relation = 'seshat.outbox'::regclass AND mode = "
-      "'RowExclusiveLock' "
-      "AND database = seshat.origin()";
+  static constexpr std::chrono::seconds kPatience{10};
+  static constexpr std::chrono::milliseconds kPollInterval{100};
+  static constexpr std::uint64_t kShardSilenceMs = 5'000;
+  static constexpr std::uint64_t kQuietMs = 1'000;
+  static constexpr std::size_t kMaxTransactions = 1'000'000;
 
-  using Errors = std::map<std::uint64_t, std::string>;
-  enum class Round : std::uint8_t { kWorked, kWaiting, kDone };
-  struct Announced {
-    ~Announced() { settle(false); }
-    void settle(bool is_connected) {
-      if (connecting) connecting->set_value(is_connected);
-      connecting.reset();
+  using Lock = std::unique_lock<std::mutex>;
+
+  // Wakes one thread. Shards may ring it after the outbox has ended.
+  class Alarm {
+   public:
+    void ring() {
+      const std::lock_guard lock(mutex_);
+      has_rung_ = true;
+      changed_.notify_one();
     }
-    std::uint64_t at_ms = 0;
-    std::optional<std::promise<bool>> connecting{std::in_place};
-    std::shared_future<bool> connected = connecting->get_future();
+    void wait(std::chrono::milliseconds time) {
+      Lock lock(mutex_);
+      changed_.wait_for(lock, time, [this] { return has_rung_; });
+      has_rung_ = false;
+    }
+
+   private:
+    std::mutex mutex_;
+    std::condition_variable changed_;
+    bool has_rung_ = false;
   };
-  // A connection that has failed stays until it is replaced, so that nobody drops its database.
-  struct Link {
-    std::unique_ptr<Connection> connection;
-    bool is_usable = false;
+  // The transactions of one session that it has not waited for yet.
+  struct Client {
+    std::map<Xid, bool> waits;
+    std::string error;
+  };
+  struct Worker {
+    // When a shard for which this transaction waits has last completed a batch.
+    [[nodiscard]] std::uint64_t progress_ms(Xid xid) {
+      std::uint64_t at_ms = 0;
+      if (!shards.contains(xid)) return at_ms;
+      for (const raft::GroupId shard : shards[xid]) at_ms = std::max(at_ms, progress_at_ms[shard]);
+      return at_ms;
+    }
+
+    std::set<Xid> open;
+    std::set<Xid> committed;
+    std::map<Pid, Client> clients;
+    std::map<Xid, std::set<raft::GroupId>> shards;  // that have rows of a committed transaction
+    std::map<raft::GroupId, std::uint64_t> progress_at_ms;
+    std::uint64_t used_at_ms = 0;
+    std::uint64_t snapshots_begun = 0;
+    std::uint64_t snapshots_ended = 0;
+    std::uint64_t failures = 0;
+    bool is_connected = false;
+    bool may_have_batch = false;
+    bool has_ended = false;
+    std::shared_ptr<Socket> socket;
+    std::shared_ptr<Alarm> alarm = std::make_shared<Alarm>();
+    std::thread thread;
   };
 
-  void run();
-  [[nodiscard]] Result<Round> visit(const std::string& oid, bool may_be_done);
-  [[nodiscard]] Result<void> complete(const std::string& oid, Connection& connection,
-                                      const Connection::Rows& rows);
-  [[nodiscard]] Result<void> execute(sql::Keys::Batch batch, Errors& errors);
-  // Returns false if the outbox is stopping.
-  [[nodiscard]] bool use(const std::string& oid, const Connection& connection) {
-    const std::lock_guard lock(mutex_);
-    announced_[oid].settle(true);
-    in_use_ = connection.shared_socket();
-    return !is_stopping_;
+  void scan();
+  [[nodiscard]] Result<void> connect(Lock& lock, Oid oid, const Call* call = nullptr);
+  void work(Oid oid, Worker& worker);
+  [[nodiscard]] Result<void> deliver(Lock& lock, Oid oid, Worker& worker, Connection& connection);
+  [[nodiscard]] Result<void> find_commits(Lock& lock, Worker& worker, OutboxDelivery& delivery);
+  void note(Worker& worker, const OutboxDelivery::Progress& progress);
+  template <class Work>
+  static auto unlocked(Lock& lock, Work work) {
+    lock.unlock();
+    auto result = work();
+    lock.lock();
+    return result;
   }
 
   const Environment environment_;
-  const std::unique_ptr<Connection> control_;
-  std::map<std::string, Link> links_;  // by oid
-  BootClock clock_;
+  const BootClock clock_{};
+  std::atomic<bool> is_scanned_{false};
 
-  std::mutex mutex_;  // guards changes of the next four
-  std::atomic<bool> is_stopping_{false};
-  std::shared_ptr<Socket> in_use_;
-  std::map<std::string, Announced> announced_;  // by oid
-  bool has_news_ = false;
+  mutable std::mutex mutex_;  // guards the rest, and each Worker
   std::condition_variable changed_;
-  std::thread thread_;
+  bool is_stopping_ = false;
+  std::size_t pauses_ = 0;
+  std::set<Oid> unscanned_;
+  std::map<Oid, std::string> problems_;
+  std::map<Oid, std::shared_ptr<Worker>> workers_;
+  std::vector<std::shared_ptr<Worker>> ended_;  // their threads are not joined yet
+  Alarm stop_alarm_;
+  std::thread scanner_;
 };
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline void Outbox::run() {
+inline void Outbox::stop() {
+  Lock lock(mutex_);
+  is_stopping_ = true;
+  for (const auto& [oid, worker] : workers_) {
+    if (worker->socket) worker->socket->close();
+    worker->alarm->ring();
+  }
+  stop_alarm_.ring();
+  changed_.notify_all();
+  changed_.wait(lock, [this] { return workers_.empty(); });
+  for (const auto& worker : std::exchange(ended_, {})) worker->thread.join();
+  lock.unlock();
+  if (scanner_.joinable()) scanner_.join();
+}
+
+// A database that can't be opened is tried again until it can, or is dropped.
+inline void Outbox::scan() {
   name_this_thread("seshat-outbox");
-  const std::string lock_name(kOutboxLock);
-  const std::string yield =
-      "SELECT pg_advisory_unlock" + lock_name + ", pg_advisory_lock" + lock_name;
-  std::unique_lock lock(mutex_);
-  while (!is_stopping_) {
-    std::map<std::string, std::uint64_t> announced;
-    for (const auto& [oid, each] : announced_) announced[oid] = each.at_ms;
-    has_news_ = false;
-    lock.unlock();
-    std::uint64_t wait_ms = 100;
-    bool is_whole = true;
-    for (const auto& [oid, at_ms] : announced) {
-      const std::uint64_t age_ms = clock_.now_ms() - at_ms;
-      const Result<Round> round = visit(oid, age_ms > kQuietMs);
-      if (!round) {
-        if (!is_stopping_)
-          environment_.logger.warn("commands of at_commit have to wait",
-                                   {{"reason", round.error().text}});
-        links_[oid].is_usable = false;
-        is_whole = false;
-      } else if (*round == Round::kDone) {
-        const std::lock_guard guard(mutex_);
-        if (announced_[oid].at_ms != at_ms) continue;
-        announced_.erase(oid);
-        links_.erase(oid);
-        in_use_.reset();
-      } else {
-        wait_ms = std::min(wait_ms, *round == Round::kWorked ? 0 : 2 + age_ms / 10);
-      }
+  for (Lock lock(mutex_); !is_stopping_; lock.lock()) {
+    for (const Oid oid : std::set(unscanned_)) {
+      if (unscanned_.contains(oid)) (void)connect(lock, oid);
     }
-    if (is_whole) (void)control_->run(yield);
-    lock.lock();
-    if (!is_whole) wait_ms = kQuietMs;
-    changed_.wait_for(lock, std::chrono::milliseconds(wait_ms),
-                      [this] { return is_stopping_ || has_news_; });
+    is_scanned_ = !is_stopping_;
+    changed_.notify_all();
+    if (unscanned_.empty()) return;
+    lock.unlock();
+    stop_alarm_.wait(kPatience);
   }
 }
 
-// Writers are looked for first: one that commits afterwards was seen, or announces itself later.
-inline Result<Outbox::Round> Outbox::visit(const std::string& oid, bool may_be_done) {
-  auto& [connection, is_usable] = links_[oid];
-  const bool is_new = !is_usable;
-  if (is_new) {
-    const auto names = control_->query(
-        "SELECT datname FROM pg_database WHERE datallowconn AND "
-        "datconnlimit <> -2 AND oid = " +
-        in_quotes(oid));
-    if (!names) return names.error();
-    if (names->empty()) return Round::kDone;
-    auto opened = Connection::open(environment_.home, {Port::kServer, names->front().at(0)});
-    if (!opened) return opened.error();
-    connection = *std::move(opened);
-    is_usable = true;
-  }
-  if (!use(oid, *connection)) return Round::kWaiting;
-  if (may_be_done) {
-    const auto writers = connection->query(kWriters);
-    if (!writers) return writers.error();
-    may_be_done = writers->empty();
-  }
-  auto rows = is_new ? connection->query(kLeftOver) : Connection::Rows();
-  if (rows && rows->empty()) rows = connection->query(kClaim);
-  if (!rows) return rows.error();
-  if (rows->empty()) return may_be_done ? Round::kDone : Round::kWaiting;
-  if (Result<void> done = complete(oid, *connection, *rows); !done) return done.error();
-  return Round::kWorked;
-}
+// ---- Sessions -----------------------------------------------------------------------------------
 
-// If the deletion is lost in a crash, the batch is only sent again. So it need not wait for the log.
-inline Result<void> Outbox::complete(const std::string& oid, Connection& connection,
-                                     const Connection::Rows& rows) {
-  const auto number = [](const std::string& text) {
-    return parse_number<std::uint64_t>(text).value_or(0);
+inline Result<void> Outbox::announce(const Call& call) {
+  Lock lock(mutex_);
+  const auto has_room = [&] {
+    const auto found = workers_.find(call.oid);
+    return is_stopping_ ||
+           (found == workers_.end() ? workers_.size() < environment_.max_workers
+                                    : found->second->committed.size() < kMaxTransactions);
   };
-  std::map<std::uint64_t, sql::KeyCommand> commands;
-  for (const Connection::Row& row : rows) {
-    commands[number(row.at(0))] = {static_cast<std::uint32_t>(number(row.at(2))),
-                                   decoded(split(row.at(3), " "))};
+  if (!changed_.wait_for(lock, kPatience, has_room))
+    return Error{"too many commands wait for their shards"};
+  return connect(lock, call.oid, &call);
+}
+
+inline Result<void> Outbox::connect(Lock& lock, Oid oid, const Call* call) {
+  if (is_stopping_) return Error{"the primary is changing"};
+  for (const auto& ended : std::exchange(ended_, {})) ended->thread.join();
+  if (!workers_.contains(oid)) {
+    const auto added = std::make_shared<Worker>();
+    try {
+      added->thread = std::thread([this, oid, &worker = *added] { work(oid, worker); });
+    } catch (const std::system_error&) {
+      return Error{"the node can't start another thread"};
+    }
+    workers_[oid] = added;
   }
-  const std::string source = std::to_string(environment_.database) + "/" + oid;
-  std::map<raft::GroupId, std::vector<sql::Keys::Row>> by_shard;
-  Errors errors;
-  std::string ids;
-  for (auto& [id, command] : commands) {
-    ids += (ids.empty() ? "" : ",") + std::to_string(id);
-    const Result<sql::Keys::Place> place = environment_.keys.check(command);
-    if (place) by_shard[place->shard].push_back({id, std::move(command)});
-    if (!place) errors[id] = place.error().text;
+  const std::shared_ptr<Worker> worker = workers_[oid];
+  if (call != nullptr) {
+    worker->used_at_ms = clock_.now_ms();
+    worker->open.insert(call->xid);
+    Client& client = worker->clients[call->pid];
+    client.waits[call->xid] |= call->waits;
   }
-  for (auto& [shard, of_shard] : by_shard) {
-    Result<void> done =
-        execute({shard, source, number(rows.front().at(1)), std::move(of_shard)}, errors);
-    if (!done) return done;
+  const std::uint64_t failures = worker->failures;
+  changed_.wait_for(lock, kPatience, [&] {
+    return worker->is_connected || worker->has_ended || worker->failures != failures;
+  });
+  if (worker->is_connected) return {};
+  return Error{problems_.contains(oid) ? problems_[oid]
+                                       : "the node can't connect to this database"};
+}
+
+// A commit waits as long as one of its shards makes progress.
+inline std::optional<std::string> Outbox::await(Oid oid, Pid pid) {
+  Lock lock(mutex_);
+  if (is_stopping_) return std::nullopt;
+  const auto found = workers_.find(oid);
+  if (found == workers_.end()) return "";
+  const std::shared_ptr<Worker> worker = found->second;
+  if (pid != 0 && !worker->clients.contains(pid)) return "";
+  Client client = pid != 0 ? worker->clients[pid] : Client();
+  for (const auto* xids : {&worker->open, &worker->committed}) {
+    for (auto at = xids->begin(); pid == 0 && at != xids->end(); ++at) client.waits[*at] = true;
   }
-  std::string statements = "BEGIN; SET LOCAL synchronous_commit = off; ";
-  for (auto& [id, error] : errors) {
-    std::ranges::replace_if(error, [](char c) { return c < ' ' || c > '~'; }, '?');
-    environment_.logger.warn("a command of at_commit has failed; it stays in seshat.outbox",
-                             {{"id", id}, {"reason", error}});
-    statements += "UPDATE seshat.outbox SET error = " + in_quotes(error) +
-                  " WHERE id = " + std::to_string(id) + "; ";
+  worker->alarm->ring();
+  const std::uint64_t snapshots = worker->snapshots_begun;
+  const auto is_pending = [&](const auto& each) {
+    return each.second &&
+           (worker->committed.contains(each.first) ||
+            (worker->snapshots_ended <= snapshots && worker->open.contains(each.first)));
+  };
+  std::string warning;
+  for (std::uint64_t since_ms = clock_.now_ms();
+       warning.empty() && std::ranges::any_of(client.waits, is_pending);) {
+    if (is_stopping_) return std::nullopt;
+    changed_.wait_for(lock, kPollInterval);
+    for (const auto& [xid, waits] : client.waits)
+      since_ms = std::max(since_ms, worker->progress_ms(xid));
+    if (clock_.now_ms() < since_ms + kShardSilenceMs) continue;
+    warning =
+        "the transaction has ended, but commands of at_commit have not run yet, because their "
+        "shard takes no writes or a backup begins; they will run later";
   }
-  Result<void> done = connection.run(
-      statements + "DELETE FROM seshat.outbox WHERE error IS NULL AND id IN (" + ids + "); COMMIT");
-  if (!done) return done;
-  environment_.counts.executed += commands.size() - std::min(errors.size(), commands.size());
-  environment_.counts.failed += errors.size();
+  Client& rest = worker->clients[pid];
+  if (warning.empty()) warning = std::exchange(rest.error, {});
+  std::erase_if(rest.waits, [&](const auto& each) { return !worker->open.contains(each.first); });
+  if (rest.waits.empty()) worker->clients.erase(pid);
+  return warning;
+}
+
+// ---- Workers ------------------------------------------------------------------------------------
+
+// A connection that has failed stays until it is replaced, so that nobody drops its database.
+inline void Outbox::work(Oid oid, Worker& worker) {
+  name_this_thread("seshat-outbox");
+  std::unique_ptr<Connection> connection;
+  Lock lock(mutex_);
+  while (!is_stopping_) {
+    auto opened = unlocked(lock, [&] {
+      auto control = open_control(environment_.home);
+      return control ? open_database(environment_.home, **control, oid, environment_.database.major)
+                     : std::move(control);
+    });
+    if (opened) connection = *std::move(opened);
+    Result<void> done = opened ? Result<void>() : opened.error();
+    if (done && connection && !is_stopping_) done = deliver(lock, oid, worker, *connection);
+    if (done || is_stopping_) {
+      unscanned_.erase(oid);
+      problems_.erase(oid);
+      break;
+    }
+    problems_[oid] = done.error().text;
+    worker.is_connected = false;
+    ++worker.failures;
+    changed_.notify_all();
+    if (!connection && worker.open.empty()) break;
+    lock.unlock();
+    std::this_thread::sleep_for(2 * kPollInterval);
+    lock.lock();
+  }
+  worker.has_ended = true;
+  worker.socket.reset();
+  ended_.push_back(workers_.extract(oid).mapped());
+  changed_.notify_all();
+}
+
+// Returns when the outbox of the database is empty and quiet.
+inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connection& connection) {
+  worker.socket = connection.shared_socket();
+  OutboxDelivery delivery({connection, environment_.keys,
+                           std::to_string(environment_.database.token) + "/" + std::to_string(oid),
+                           [alarm = worker.alarm] { alarm->ring(); }});
+  worker.is_connected = true;
+  const bool had_batch = std::exchange(worker.may_have_batch, true);
+  unscanned_.erase(oid);
+  problems_.erase(oid);
+  changed_.notify_all();
+  Result<std::set<Xid>> found = unlocked(lock, [&] { return delivery.load(); });
+  if (!found) worker.may_have_batch = had_batch;
+  if (!found) return found.error();
+  worker.open.merge(*found);
+  worker.open.insert(worker.committed.begin(), worker.committed.end());
+  while (!is_stopping_) {
+    if (Result<void> done = find_commits(lock, worker, delivery); !done) return done;
+    const bool may_claim = pauses_ == 0;
+    worker.may_have_batch = worker.may_have_batch || may_claim;
+    const auto progress = unlocked(lock, [&] { return delivery.advance(may_claim); });
+    if (!progress) return progress.error();
+    worker.may_have_batch = delivery.has_batch();
+    note(worker, *progress);
+    changed_.notify_all();
+    if (worker.open.empty() && worker.committed.empty() &&
+        clock_.now_ms() > worker.used_at_ms + kQuietMs)
+      break;
+    lock.unlock();
+    worker.alarm->wait(kPollInterval);
+    lock.lock();
+  }
   return {};
 }
 
-// Rows that are too much for one log entry are sent in halves.
-inline Result<void> Outbox::execute(sql::Keys::Batch batch, Errors& errors) {
-  using Executed = sql::Keys::Executed;
-  constexpr std::chrono::milliseconds kPause{50};
-  constexpr int kAttempts = 100;
-  std::size_t size_bytes = 0;
-  for (const sql::Keys::Row& row : batch.rows) {
-    for (const std::string& word : row.command.words) size_bytes += word.size() + 8;
-  }
-  Executed executed;
-  if (size_bytes > kMaxEntryBytes && batch.rows.size() > 1)
-    executed.status = Executed::Status::kTooLarge;
-  for (int attempt = 0; executed.status == Executed::Status::kTryAgain; ++attempt) {
-    if (attempt == kAttempts)
-      return Error{"shard " + std::to_string(batch.shard.value) + " takes no writes"};
-    if (attempt != 0) std::this_thread::sleep_for(kPause);
-    const auto promise = std::make_shared<std::promise<Executed>>();
-    std::future<Executed> future = promise->get_future();
-    environment_.keys.execute(
-        batch, [promise](Executed result) { promise->set_value(std::move(result)); });
-    while (!is_stopping_ && future.wait_for(kPause) != std::future_status::ready) {
+// The snapshot comes first: every transaction that has ended in it was announced before.
+inline Result<void> Outbox::find_commits(Lock& lock, Worker& worker, OutboxDelivery& delivery) {
+  if (worker.open.empty()) return {};
+  ++worker.snapshots_begun;
+  const Result<Snapshot> snapshot = unlocked(lock, [&] { return delivery.snapshot(); });
+  if (!snapshot) return snapshot.error();
+  std::vector<Xid> ended;
+  std::erase_if(worker.open, [&](Xid xid) {
+    if (snapshot->has_ended(xid)) ended.push_back(xid);
+    return snapshot->has_ended(xid);
+  });
+  worker.committed.insert(ended.begin(), ended.end());
+  worker.snapshots_ended = worker.snapshots_begun;
+  return unlocked(lock, [&] { return delivery.enqueue(ended); });
+}
+
+inline void Outbox::note(Worker& worker, const OutboxDelivery::Progress& progress) {
+  environment_.counts.executed += progress.rows - progress.errors.size();
+  environment_.counts.failed += progress.errors.size();
+  for (const raft::GroupId shard : progress.shards) worker.progress_at_ms[shard] = clock_.now_ms();
+  for (const auto& [xid, shard] : progress.parts_queued) worker.shards[xid].insert(shard);
+  for (const auto& [xid, shard] : progress.parts_finished) worker.shards[xid].erase(shard);
+  for (const auto& [xid, error] : progress.errors) {
+    const std::string text = "a command of at_commit has failed; it stays in seshat.outbox";
+    environment_.logger.warn(text, {{"xid", xid}, {"reason", error}});
+    worker.used_at_ms = clock_.now_ms();  // so that its session finds the error
+    for (auto& [pid, client] : worker.clients) {
+      if (client.waits.contains(xid) && client.waits[xid]) client.error = text + ": " += error;
     }
-    if (is_stopping_) return Error{"this node is not the primary any more"};
-    executed = future.get();
   }
-  errors.merge(executed.errors);
-  if (executed.status == Executed::Status::kDone) return {};
-  if (batch.rows.size() == 1) {
-    errors[batch.rows.front().id] = "ERR command too large; nothing was done";
-    return {};
+  for (const Xid xid : progress.finished) {
+    worker.committed.erase(xid);
+    worker.shards.erase(xid);
+    for (auto& [pid, client] : worker.clients) client.waits.erase(xid);
   }
-  sql::Keys::Batch second = batch;
-  const auto half = static_cast<std::ptrdiff_t>(batch.rows.size() / 2);
-  batch.rows.erase(batch.rows.begin() + half, batch.rows.end());
-  second.rows.erase(second.rows.begin(), second.rows.begin() + half);
-  const Result<void> first = execute(std::move(batch), errors);
-  return first ? execute(std::move(second), errors) : first;
+  std::erase_if(worker.clients, [](const auto& each) {
+    return each.second.waits.empty() && each.second.error.empty();
+  });
 }
 
 }  // namespace seshat::postgres

@@ -40,6 +40,7 @@
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
 #include "seshat/postgres/home.hpp"
+#include "seshat/postgres/log_line.hpp"
 #include "seshat/postgres/pipe.hpp"
 
 namespace seshat::postgres {
@@ -149,42 +150,42 @@ class Program {
       if (read_some() == 0) return;
     }
   }
-  // Returns as read(). A long line is split with an overlap, because another process may have
-  // written its own line into it.
+  // Returns as read(). A long line is cut.
   int read_some() {
     constexpr std::size_t kMaxLineBytes = 2000;
-    constexpr std::size_t kOverlapBytes = 100;
     std::array<char, 4096> bytes{};
     const ssize_t size = ::read(output_.fd(), bytes.data(), bytes.size());
     for (const char c : std::string_view(bytes.data(), std::max<ssize_t>(size, 0))) {
-      if (c != '\n') line_ += c;
-      if (c != '\n' && line_.size() < kMaxLineBytes) continue;
-      if (!line_.empty()) take_line(line_);
-      line_.erase(0, c == '\n' ? line_.size() : line_.size() - kOverlapBytes);
+      if (c != '\n' && line_.size() < kMaxLineBytes) line_ += c;
+      if (c == '\n' && !line_.empty()) take_line(std::exchange(line_, {}));
     }
     return static_cast<int>(size);
   }
   void take_line(const std::string& line) {
-    constexpr std::array kSigns = {"FATAL: ",
-                                   "PANIC: ",
-                                   "error: ",
-                                   "tar: ",
-                                   "terminated by signal",
-                                   "invalid value",
-                                   "unrecognized configuration"};
+    constexpr std::array kSigns = {"FATAL: ",       "PANIC: ",
+                                   "error: ",       "tar: ",
+                                   "cp: ",          "outside the valid range",
+                                   "requires a ",   "terminated by signal",
+                                   "invalid value", "unrecognized configuration"};
     // These only repeat that something else went wrong, or concern one client.
     constexpr std::array kEchoes = {"the database system is", "contains errors",
                                     "authentication failed",  "does not exist",
                                     "terminating connection", "connection to client"};
     const auto has = [&](const char* part) { return line.find(part) != std::string::npos; };
-    if (std::ranges::any_of(kSigns, has) && std::ranges::none_of(kEchoes, has)) complaint_ = line;
+    const LogLine parsed = parse_log_line(line);
+    const bool is_of_client =
+        parsed.process == "client backend" && !parsed.text.starts_with("PANIC");
+    if (!is_of_client && line[0] != '\t' && std::ranges::any_of(kSigns, has) &&
+        std::ranges::none_of(kEchoes, has))
+      complaint_ = parsed.text;
     if (options_.on_line) options_.on_line(line);
   }
 
   [[nodiscard]] pid_t spawn(const FileHandle& output) {
     const std::string input_path =
         options_.input.empty() ? "/dev/null" : home_.path(options_.input);
-    const FileHandle input(::open(input_path.c_str(), O_RDONLY | O_CLOEXEC));
+    const FileHandle input(
+        ::open(input_path.c_str(), O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
     if (input.fd() < 0) return -1;
     std::vector<std::string> variables = {"LC_ALL=C", "PATH=/usr/bin:/bin", "TZ=UTC"};
     if (const char* libraries = std::getenv("LD_LIBRARY_PATH")) {

@@ -13,6 +13,7 @@
 #include <csignal>
 #include <cstddef>
 #include <cstdint>
+#include <future>
 #include <map>
 #include <memory>
 #include <optional>
@@ -32,6 +33,7 @@
 #include "seshat/postgres/early_commits.hpp"
 #include "seshat/postgres/home.hpp"
 #include "seshat/postgres/installation.hpp"
+#include "seshat/postgres/log_line.hpp"
 #include "seshat/postgres/program.hpp"
 #include "seshat/postgres/settings.hpp"
 #include "seshat/postgres/wal_files.hpp"
@@ -40,50 +42,16 @@
 
 namespace seshat::postgres {
 
-// The level at which the node logs a line of the server.
-[[nodiscard]] inline LogLevel level_of(std::string_view line) {
-  // What a server says at each start and promotion, or while it waits for WAL.
-  constexpr auto kRoutine =
-      std::to_array<std::string_view>({"invalid record length",
-                                       "invalid magic number",
-                                       "unexpected pageaddr",
-                                       "invalid resource manager",
-                                       "incorrect prev-link",
-                                       "incorrect resource manager",
-                                       "contrecord",
-                                       "the database system is",
-                                       "database system ",
-                                       "starting PostgreSQL",
-                                       "listening on",
-                                       "standby mode",
-                                       "redo ",
-                                       "consistent recovery state",
-                                       "timeline",
-                                       "promote request",
-                                       "archive recovery complete",
-                                       "last completed transaction",
-                                       "shutdown request",
-                                       "aborting any active",
-                                       "shutting down",
-                                       "primary_conninfo",
-                                       "will regularly poll",
-                                       "standby \"seshat\"",
-                                       "on standby connection",
-                                       "_REPLICATION",
-                                       "replication slot \"seshat\"",
-                                       "logical replication launcher",
-                                       "backup recovery",
-                                       "If this has occurred more than once"});
-  const auto has = [&](std::string_view part) { return line.find(part) != std::string_view::npos; };
-  if (line.starts_with("PANIC:")) return LogLevel::kError;
-  if (line.starts_with("FATAL:") && !has("the database system is")) return LogLevel::kWarn;
-  return std::ranges::any_of(kRoutine, has) ? LogLevel::kDebug : LogLevel::kInfo;
-}
-
 class Server final : public sql::Postgres {
  public:
-  Server(const Config::Sql& config, Home& home, EarlyCommits& early_commits, Logger logger)
-      : config_(config), home_(home), early_commits_(early_commits), logger_(std::move(logger)) {}
+  Server(const Config& config, Home& home, const sql::Group& group, EarlyCommits& early_commits,
+         Logger logger)
+      : config_(config.sql),
+        reserve_bytes_(config.limits.min_free_disk_mb << 20),
+        home_(home),
+        group_(group),
+        early_commits_(early_commits),
+        logger_(std::move(logger)) {}
   // A clean shutdown spares the next start a recovery.
   ~Server() override {
     early_commits_.watch(nullptr);
@@ -103,8 +71,14 @@ class Server final : public sql::Postgres {
 
   [[nodiscard]] Result<sql::Database> check(const sql::Database& database) override;
   [[nodiscard]] Status poll() override;
+  [[nodiscard]] Cause cause() override {
+    if (program_) (void)program_->catch_up();
+    return cause_;
+  }
+  [[nodiscard]] bool is_disk_low() override { return home_.free_bytes() < reserve_bytes_; }
 
   [[nodiscard]] sql::Copy load() override {
+    if (!finish_install()) return {};
     const Result<sql::Copy> copy = sql::decode<sql::Copy>(home_.read("copy"));
     return copy && home_.has("data/PG_VERSION") ? *copy : sql::Copy{};
   }
@@ -120,20 +94,33 @@ class Server final : public sql::Postgres {
     return true;
   }
 
-  void make_copy(Method method, std::uint32_t timeline) override {
-    maker_.emplace(CopyMaker::Environment{config_, home_, *installation_, logger_}, method,
-                   timeline);
+  void make_copy(const CopyPlan& plan) override {
+    cause_ = Cause::kOther;
+    if (Result<void> finished = finish_install(); !finished) return fail(finished.error());
+    maker_.emplace(
+        CopyMaker::Environment{config_, home_, *installation_, logger_, group_, reserve_bytes_},
+        plan);
     activity_ = Activity::kCopying;
   }
+  [[nodiscard]] Result<void> install_copy(const sql::Copy& copy) override {
+    (void)files_.sync();  // closes a file of the old copy
+    const Result<void> decided = home_.write("next-copy", sql::encode(copy), Home::Sync::kYes);
+    return decided ? finish_install() : decided;
+  }
+  void demote(const sql::WalLog& log) override;
   void start(sql::Copy::Kind as) override;
   [[nodiscard]] Result<Replay> replay(const sql::WalLog& log) override;
+  void end_queries() override {
+    (void)ask(
+        "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_get_activity(NULL) "
+        "WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()",
+        1);
+  }
   void promote() override {
     goal_ = Activity::kPrimary;
     activity_ = Activity::kStarting;
-    const auto asked =
-        ask("SELECT count(pg_terminate_backend(pid)), pg_promote(false) FROM pg_stat_activity "
-            "WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()",
-            2);
+    end_queries();
+    const auto asked = ask("SELECT pg_promote(false)", 1);
     if (!asked) fail(asked.error());
   }
   [[nodiscard]] Result<Origin> origin() override;
@@ -146,10 +133,23 @@ class Server final : public sql::Postgres {
   // On a full disk, this may need several attempts.
   void set_read_only(bool is_read_only) override {
     if (is_read_only == is_read_only_ || !program_ ||
-        !write_settings(config_, home_, minimums_, is_read_only))
+        !write_settings(config_, home_, "data", minimums_, is_read_only))
       return;
     is_read_only_ = is_read_only;
     program_->send(SIGHUP);
+  }
+  [[nodiscard]] bool checkpoint() override {
+    if (checkpoint_) return checkpoint_->socket().is_readable({});
+    auto opened = Connection::open(home_, {});
+    if (!opened) return true;
+    checkpoint_ = *std::move(opened);
+    return !checkpoint_->socket().write(pgwire::Body().text("CHECKPOINT").message('Q'));
+  }
+  void shut_down() override {
+    control_.reset();
+    checkpoint_.reset();
+    activity_ = Activity::kShuttingDown;
+    if (program_) program_->send(SIGINT);
   }
   void stop() override;
 
@@ -171,11 +171,15 @@ class Server final : public sql::Postgres {
     return control_->row(query, columns);
   }
   void take_line(std::string_view line);
-  [[nodiscard]] Minimums needed_by_replica() const;
+  [[nodiscard]] Result<void> finish_install();
+  [[nodiscard]] std::map<std::string, std::string> read_control_file();
+  [[nodiscard]] Minimums needed_by_replica();
   void watch_start();
 
   const Config::Sql& config_;
+  const std::uint64_t reserve_bytes_;
   Home& home_;
+  const sql::Group& group_;
   EarlyCommits& early_commits_;
   const Logger logger_;
   BootClock clock_;
@@ -189,12 +193,16 @@ class Server final : public sql::Postgres {
   std::uint64_t kill_at_ms_ = 0;
   bool is_read_only_ = false;
   Minimums minimums_;
-  std::string awaited_;        // the last line in which the server has said that it waits for WAL
-  std::atomic<int> waits_{0};  // how often it has repeated that line
+  std::string awaited_;         // the last line in which the server has said that it waits for WAL
+  std::atomic<int> waits_{0};   // how often it has repeated that line
+  bool hides_message_ = false;  // its further lines may contain a password
+  std::atomic<Cause> cause_{Cause::kOther};
+  std::future<void> deletion_;  // of sql/old
   std::optional<Error> failure_;
   std::optional<CopyMaker> maker_;
   std::optional<Program> program_;
   std::unique_ptr<Connection> control_;
+  std::unique_ptr<Connection> checkpoint_;
   std::optional<WalStream> stream_;
 };
 
@@ -235,7 +243,10 @@ inline Server::Status Server::poll() {
     control_.reset();
     early_commits_.watch(nullptr);
     program_.reset();
-    if (was_wanted) failure_ = *ended ? Error{"something has stopped PostgreSQL"} : ended->error();
+    checkpoint_.reset();
+    const bool is_planned = activity_ == Activity::kShuttingDown && *ended;
+    if (was_wanted && !is_planned)
+      failure_ = *ended ? Error{"something has stopped PostgreSQL"} : ended->error();
   }
   if (!maker_ && !program_) {
     activity_ = Activity::kStopped;
@@ -256,12 +267,16 @@ inline void Server::start(sql::Copy::Kind as) {
   }
   goal_ = as == sql::Copy::Kind::kPrimary ? Activity::kPrimary : Activity::kReplica;
   is_read_only_ = false;
+  cause_ = home_.has("data/PG_VERSION") ? Cause::kOther : Cause::kData;
+  home_.remove("next");
   minimums_ = goal_ == Activity::kReplica ? needed_by_replica() : Minimums{};
-  Result<void> prepared = write_settings(config_, home_, minimums_);
+  Result<void> prepared = write_settings(config_, home_, "data", minimums_);
   if (prepared && goal_ == Activity::kReplica) {
     home_.remove("data/pg_replslot/seshat");
-    if (!home_.has("data/standby.signal"))
+    if (!home_.has("data/standby.signal")) {
+      cause_ = Cause::kData;
       prepared = Error{home_.name_of("data/standby.signal") + " is missing"};
+    }
   }
   if (!prepared) return fail(prepared.error());
   waits_ = 0;
@@ -275,37 +290,76 @@ inline void Server::start(sql::Copy::Kind as) {
 }
 
 inline void Server::take_line(std::string_view line) {
-  early_commits_.note(line);
-  if (!line.starts_with("LOG:  waiting for WAL"))
-    return logger_.log(level_of(line), "PostgreSQL", {{"text", line}});
-  waits_ = std::exchange(awaited_, line) == line ? waits_ + 1 : 0;
+  const LogLine parsed = parse_log_line(line);
+  early_commits_.note(parsed);
+  if (parsed.shows_damage()) cause_ = Cause::kData;
+  if (parsed.shows_crashed_backend() && cause_ == Cause::kOther) cause_ = Cause::kBackend;
+  if (parsed.process == "startup" && parsed.text.starts_with("LOG:  waiting for WAL")) {
+    waits_ = std::exchange(awaited_, line) == line ? waits_ + 1 : 0;
+    return;
+  }
+  if (parsed.pid.empty() && hides_message_) return;
+  std::string text(before_secrets(parsed.text));
+  hides_message_ = text.size() < parsed.text.size();
+  if (hides_message_) text += "...";
+  logger_.log(level_of(text), "PostgreSQL", {{"text", text}, {"pid", parsed.pid}});
 }
 
-// A replica needs at least the limits that its primary has, which its control file records.
-inline Minimums Server::needed_by_replica() const {
-  constexpr std::array<std::pair<std::string_view, const char*>, 4> kNames = {
-      {{"max_connections setting:", "max_connections"},
-       {"max_locks_per_xact setting:", "max_locks_per_transaction"},
-       {"max_prepared_xacts setting:", "max_prepared_transactions"},
-       {"max_worker_processes setting:", "max_worker_processes"}}};
-  Minimums needed;
+// Each step can be repeated after a crash.
+inline Result<void> Server::finish_install() {
+  if (deletion_.valid() && !home_.has("next-copy")) return {};
+  Result<void> done;
+  if (home_.has("next-copy")) {
+    if (home_.has("next") && home_.has("data")) done = home_.rename("data", "old");
+    if (done && home_.has("next")) done = home_.rename("next", "data");
+    if (done) done = home_.rename("next-copy", "copy");
+  }
+  if (done) deletion_ = std::async(std::launch::async, [this] { home_.remove("old"); });
+  return done;
+}
+
+// The checkpoint of a clean shutdown is the last record.
+inline void Server::demote(const sql::WalLog& log) {
+  auto control = read_control_file();
+  const Lsn last = lsn_of(control["Latest checkpoint location"]);
+  if (control["Database cluster state"] != "shut down" || last >= log.end ||
+      files_.is_incomplete(log.current().number, last, log.end))
+    return;
+  (void)home_.write("data/standby.signal", {}, Home::Sync::kYes);  // else it will be rewound
+}
+
+// The values by their labels.
+inline std::map<std::string, std::string> Server::read_control_file() {
+  std::map<std::string, std::string> values;
   const auto take = [&](std::string_view line) {
-    for (const auto& [label, name] : kNames) {
-      if (line.starts_with(label))
-        needed[name] = parse_number<std::uint64_t>(split(line, " ").back()).value_or(0);
-    }
+    const auto has = [&](const char* part) { return line.find(part) != std::string_view::npos; };
+    if (has("CRC checksum") || has("global/pg_control")) cause_ = Cause::kData;
+    const std::size_t colon = line.find(':');
+    const std::size_t value = line.find_first_not_of(": ", colon);
+    if (value != std::string_view::npos) values.emplace(line.substr(0, colon), line.substr(value));
   };
   (void)run(home_,
             {{installation_->bin + "/pg_controldata", home_.their_path("data")}, {}, -1, take},
             false);
-  return needed;
+  return values;
+}
+
+// A replica needs at least the limits that its primary has, which its control file records.
+inline Minimums Server::needed_by_replica() {
+  auto control = read_control_file();
+  return {{"max_connections", number_of(control["max_connections setting"])},
+          {"max_locks_per_transaction", number_of(control["max_locks_per_xact setting"])},
+          {"max_prepared_transactions", number_of(control["max_prepared_xacts setting"])},
+          {"max_worker_processes", number_of(control["max_worker_processes setting"])}};
 }
 
 // The last line of postmaster.pid says when the server takes connections.
 inline void Server::watch_start() {
   constexpr int kMaxWaits = 500;  // ten seconds
-  if (!control_ && waits_ > kMaxWaits)
+  if (!control_ && waits_ > kMaxWaits) {
+    cause_ = Cause::kData;
     return fail({"the replica lacks WAL that it needs to start"});
+  }
   if (!control_ && home_.read("data/postmaster.pid").find("\nready") == std::string::npos) return;
   const auto row = ask("SELECT pg_is_in_recovery()", 1);
   if (!row) return fail(row.error());

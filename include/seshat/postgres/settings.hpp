@@ -16,6 +16,7 @@
 #include "seshat/config/sql_settings.hpp"
 #include "seshat/postgres/connection.hpp"
 #include "seshat/postgres/home.hpp"
+#include "seshat/postgres/log_line.hpp"
 
 namespace seshat::postgres {
 
@@ -25,15 +26,20 @@ inline constexpr std::string_view kLocalUser = "seshat_local";
 inline constexpr std::string_view kFirstDatabase = "app";
 inline constexpr std::string_view kKeysDatabase = "keys";
 
+// Beyond sql.max_connections: for users who have hardly any connection, and for clients that log in.
+inline constexpr std::uint64_t kSpareConnections = 8;
+inline constexpr std::uint64_t kLoginConnections = 16;
+
 using Minimums = std::map<std::string, std::uint64_t>;  // by the names of settings
 
 // Later lines win: Seshat's defaults, then sql.settings, then what must not change.
 [[nodiscard]] inline std::string server_settings(const Config::Sql& sql, const Home& home,
                                                  const Minimums& minimums, bool is_read_only) {
-  // Seshat's own connections use the clients' slots before the reserved ones. So a few of them
-  // are not reserved.
-  constexpr std::uint64_t kOwnConnections = 32;
-  constexpr std::uint64_t kReservedConnections = 26;
+  // The node limits its clients itself. Each of them may keep the outbox of another database busy.
+  // The rest is for the node, and for processes that are ending.
+  constexpr std::uint64_t kReservedConnections = 16;
+  const std::uint64_t connections =
+      2 * (sql.max_connections + kSpareConnections) + kLoginConnections + 3 * kReservedConnections;
   config::SqlSettings settings = {
       {"client_connection_check_interval", "1s"},  // else a long query outlives its server
       {"default_text_search_config", "pg_catalog.english"},
@@ -41,24 +47,28 @@ using Minimums = std::map<std::string, std::uint64_t>;  // by the names of setti
       {"log_checkpoints", "off"},
       {"max_locks_per_transaction", "64"},
       {"max_worker_processes", "8"},
-      {"max_standby_archive_delay", "1s"},  // a query on a replica delays its promotion
+      {"max_standby_archive_delay", std::to_string(sql.max_replica_delay_ms)},
+      {"search_path", "\"$user\", public, extensions"},
       {"timezone", "UTC"},
       {"wal_keep_size", "512MB"},  // pg_rewind needs the WAL since the last common checkpoint
       {"wal_retrieve_retry_interval", "20ms"}};
   const Result<config::SqlSettings> given = config::parse_sql_settings(sql.settings);
   if (given) settings.insert(settings.end(), given->begin(), given->end());
-  settings.insert(settings.end(),
-                  {{"listen_addresses", ""},
-                   {"log_line_prefix", ""},
-                   {"max_connections", std::to_string(sql.max_connections + kOwnConnections)},
-                   {"max_replication_slots", "32"},
-                   {"max_wal_senders", "32"},
-                   {"port", std::to_string(static_cast<int>(Port::kServer))},
-                   {"restart_after_crash", "off"},
-                   {"superuser_reserved_connections", std::to_string(kReservedConnections)},
-                   {"synchronous_standby_names", "seshat"},
-                   {"unix_socket_directories", home.their_path()},
-                   {"wal_sender_timeout", "0"}});
+  settings.insert(
+      settings.end(),
+      {{"listen_addresses", ""},
+       {"log_error_verbosity", "terse"},  // details and statements may contain passwords
+       {"log_line_prefix", std::string(kLogLinePrefix)},
+       {"log_min_error_statement", "panic"},
+       {"max_connections", std::to_string(connections)},
+       {"max_replication_slots", "32"},
+       {"max_wal_senders", "32"},
+       {"port", std::to_string(static_cast<int>(Port::kServer))},
+       {"restart_after_crash", "off"},  // the keeper does that, and logs the WAL first
+       {"superuser_reserved_connections", std::to_string(kReservedConnections)},
+       {"synchronous_standby_names", "seshat"},
+       {"unix_socket_directories", home.their_path()},
+       {"wal_sender_timeout", "0"}});
   for (const auto& [name, least] : minimums) {
     const auto own = std::ranges::find(settings.rbegin(), settings.rend(), name,
                                        &config::SqlSettings::value_type::first);
@@ -73,15 +83,17 @@ using Minimums = std::map<std::string, std::uint64_t>;  // by the names of setti
   return text;
 }
 
+// `folder`: the data directory in `home`.
 [[nodiscard]] inline Result<void> write_settings(const Config::Sql& sql, const Home& home,
+                                                 const std::string& folder,
                                                  const Minimums& minimums = {},
                                                  bool is_read_only = false) {
   const std::string admin(kAdmin);
   const std::string access = "local replication " + admin + " trust\nlocal all " + admin + "," +
                              std::string(kLocalUser) + " trust\nlocal all all scram-sha-256\n";
-  if (Result<void> done = home.write("data/pg_hba.conf", access, Home::Sync::kNo); !done)
+  if (Result<void> done = home.write(folder + "/pg_hba.conf", access, Home::Sync::kNo); !done)
     return done;
-  return home.write("data/postgresql.conf", server_settings(sql, home, minimums, is_read_only),
+  return home.write(folder + "/postgresql.conf", server_settings(sql, home, minimums, is_read_only),
                     Home::Sync::kNo);
 }
 

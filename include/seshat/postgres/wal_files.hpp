@@ -81,7 +81,9 @@ using Forks = std::map<std::uint32_t, Lsn>;
 
 class WalFiles {
  public:
-  explicit WalFiles(const Home& home) : home_(home) {}
+  // `folder`: the place of the files in `home`, with a slash at its end.
+  explicit WalFiles(const Directory& home, std::string_view folder = kWalDirectory)
+      : home_(home), folder_(folder) {}
 
   [[nodiscard]] Result<void> write(const sql::Piece& piece) {
     if (piece.beginning && piece.beginning->parent != 0) {
@@ -129,7 +131,7 @@ class WalFiles {
   // Whether the files have the WAL that leads to `timeline`, from `first` up to `end`. Of several
   // timelines in one file, the latest has the WAL of all.
   [[nodiscard]] bool covers(std::uint32_t timeline, Lsn first, Lsn end) const {
-    const Forks forks = forks_of(home_.read(std::string(kWalDirectory) + history_name(timeline)));
+    const Forks forks = forks_of(home_.read(folder_ + history_name(timeline)));
     for (Lsn position = first - first % kSegmentBytes; position < end; position += kSegmentBytes) {
       const auto ancestor = std::ranges::find_if(
           forks, [&](const auto& fork) { return fork.second >= position + kSegmentBytes; });
@@ -142,23 +144,23 @@ class WalFiles {
   // A promotion that was interrupted may have left the first file of a timeline that never began.
   // Another server may use the same number, and fork elsewhere.
   void remove_unborn_timelines() const {
-    for (const std::string& name : home_.list(kWalDirectory)) {
+    for (const std::string& name : home_.list(folder_)) {
       const auto timeline = static_cast<std::uint32_t>(from_hex(name.substr(0, 8)));
       if (name.size() != 24 || timeline <= 1) continue;
-      if (!home_.has(std::string(kWalDirectory) + history_name(timeline))) {
-        home_.remove(std::string(kWalDirectory) + name);
+      if (!home_.has(folder_ + history_name(timeline))) {
+        home_.remove(folder_ + name);
       }
     }
   }
 
  private:
-  [[nodiscard]] static std::string file_of(std::uint32_t timeline, Lsn position) {
-    return std::string(kWalDirectory) + segment_name(timeline, position);
+  [[nodiscard]] std::string file_of(std::uint32_t timeline, Lsn position) const {
+    return folder_ + segment_name(timeline, position);
   }
   // Empty if it can't be read.
   [[nodiscard]] std::string read(const std::string& name, Lsn offset,
                                  std::size_t size_bytes) const {
-    const FileHandle file(::open(home_.path(name).c_str(), O_RDONLY | O_CLOEXEC | O_NOFOLLOW));
+    const FileHandle file = home_.open_file(name, O_RDONLY);
     std::string bytes(size_bytes, '\0');
     const ssize_t size = ::pread(file.fd(), bytes.data(), size_bytes, static_cast<off_t>(offset));
     return size == static_cast<ssize_t>(size_bytes) ? bytes : std::string();
@@ -171,7 +173,7 @@ class WalFiles {
       if (Result<void> made = home_.write(name, {}, Home::Sync::kYes, kSegmentBytes); !made)
         return made;
     }
-    file_ = FileHandle(::open(home_.path(name).c_str(), O_WRONLY | O_CLOEXEC | O_NOFOLLOW));
+    file_ = home_.open_file(name, O_WRONLY);
     if (file_.fd() < 0) return system_error(home_.name_of(name) + " can't be opened");
     name_ = name;
     return {};
@@ -190,11 +192,12 @@ class WalFiles {
       if (Result<void> made = home_.write(name, shared, Home::Sync::kYes, kSegmentBytes); !made)
         return made;
     }
-    return home_.write(std::string(kWalDirectory) + history_name(piece.timeline),
-                       piece.beginning->history, Home::Sync::kYes);
+    return home_.write(folder_ + history_name(piece.timeline), piece.beginning->history,
+                       Home::Sync::kYes);
   }
 
-  const Home& home_;
+  const Directory& home_;
+  const std::string folder_;
   FileHandle file_;
   std::string name_;  // of file_
 };

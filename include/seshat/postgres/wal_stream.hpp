@@ -54,15 +54,15 @@ class WalStream {
 
   [[nodiscard]] bool begin() {
     position_ = feed_->first().offset;
-    feed_->on_logged([this](sql::Lsn logged) {
-      connection_->socket().write_now(status_update(logged, wants_reply_.exchange(false)));
-    });
     (void)connection_->run("CREATE_REPLICATION_SLOT seshat PHYSICAL RESERVE_WAL");  // it may exist
     const Result<void> begun =
         connection_->run("START_REPLICATION SLOT seshat PHYSICAL " + text_of(position_) +
                          " TIMELINE " + std::to_string(feed_->first().timeline));
-    if (begun) feed_->repeat();  // commits may wait for WAL that an earlier feed has logged
-    return static_cast<bool>(begun);
+    if (!begun) return false;
+    feed_->on_safe([this](sql::Lsn safe) {
+      connection_->socket().write_now(status_update(safe, wants_reply_.exchange(false)));
+    });
+    return true;
   }
 
   void receive() {

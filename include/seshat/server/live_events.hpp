@@ -21,6 +21,7 @@
 #include <array>
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -41,6 +42,7 @@
 #include "seshat/server/control.hpp"
 #include "seshat/server/stats.hpp"
 #include "seshat/server/subscriptions.hpp"
+#include "seshat/sql/metrics.hpp"
 
 namespace seshat {
 
@@ -93,7 +95,8 @@ class LiveEvents final : private EventSink {
     ServerStats& stats;
     const Clients& clients;
     NodeId id;
-    std::string page_addr;  // see admin.page_addr
+    std::string page_addr;                                     // see admin.page_addr
+    std::function<std::optional<sql::Metrics>()> sql_metrics;  // nullopt without sql.enabled
   };
   explicit LiveEvents(Environment environment) : environment_(std::move(environment)) {}
   LiveEvents(const LiveEvents&) = delete;
@@ -281,7 +284,15 @@ class LiveEvents final : private EventSink {
     line.add("clients", clients);
     line.add("lag", environment_.node.metrics().entries_behind);
     line.add("all_writes", totals_.writes);
+    if (const auto metrics = environment_.sql_metrics()) {
+      line.add("sql", role_of(*metrics)).add("sql_primary", metrics->primary);
+      line.add("sql_commits_wait", metrics->commits_wait);
+    }
     write(EventKind::kFigures, line.finish());
+  }
+  [[nodiscard]] static std::string_view role_of(const sql::Metrics& metrics) {
+    if (metrics.is_primary) return "primary";
+    return metrics.has_copy ? "replica" : "no copy";
   }
   void write_left_out() {
     if (left_out_ == 0) return;

@@ -117,6 +117,7 @@ class RedisServer final : public Server,
   [[nodiscard]] Result<void> open_http_at(const HostPort& address);
   [[nodiscard]] Result<void> open();
   [[nodiscard]] Result<void> open_sql();
+  void tick_sql();
 
   void export_traces() {
     const std::optional<HostPort> collector = split_address(config_.trace.otlp_addr);
@@ -321,6 +322,7 @@ class RedisServer final : public Server,
   std::string logged_wait_;  // what the node waits for until then
   std::uint64_t logged_wait_ms_ = 0;
   std::uint64_t shutdown_deadline_ms_ = 0;
+  bool awaits_sql_handover_ = false;
 };
 
 // =================================================================================================
@@ -449,8 +451,9 @@ inline Result<void> RedisServer::open() {
     master_changes.add_name(name);
   }
   if (http_) {
-    live_events_.emplace(LiveEvents::Environment{*http_, *node_, stats, *clients_,
-                                                 NodeId{config_.node.id}, config_.admin.page_addr});
+    live_events_.emplace(LiveEvents::Environment{
+        *http_, *node_, stats, *clients_, NodeId{config_.node.id}, config_.admin.page_addr,
+        [this] { return sql_ ? std::optional(sql_->metrics()) : std::nullopt; }});
   }
   if (Result<void> read = read_own_users(); !read) return read;
   for (ClientListener* listener : {&plain_listener_, &tls_listener_}) {
@@ -547,13 +550,25 @@ inline void RedisServer::tick() {
   note_election();
   announce_leaders();
   if (std::exchange(access.has_refused_requests, false)) clients_->resume_paused();
-  if (sql_keys_) sql_keys_->set_open(!access.needs_password() && node_->check_users());
+  if (sql_) tick_sql();
   stats.sample(now_ms());
   logger_.report_repeats();
   clients_->tick();
   if (is_shutting_down) tick_shutdown();
   if (live_events_) live_events_->tick(now_ms());
   accept_clients();
+}
+
+inline void RedisServer::tick_sql() {
+  using Access = sql::Keys::Access;
+  const bool needs_certificate =
+      config_.client.tls_only &&
+      static_cast<tls::Verify>(config_.client.tls_auth_clients) == tls::Verify::kYes;
+  const bool is_restricted = access.needs_password() || needs_certificate ||
+                             access.users.default_account().permissions != nullptr;
+  const Access if_open = node_->check_users() ? Access::kOpen : Access::kUnknown;
+  sql_keys_->tick(is_restricted ? Access::kRestricted : if_open);
+  if (awaits_sql_handover_) begin_shutdown();
 }
 
 // ---- Accepting clients --------------------------------------------------------------------------
@@ -621,6 +636,8 @@ inline void RedisServer::stop() {
 
 inline void RedisServer::begin_shutdown() {
   if (is_shutting_down) return;
+  awaits_sql_handover_ = sql_ && !sql_->prepare_stop();  // keys are served until then
+  if (awaits_sql_handover_) return;
   logger_.info("stopping");
   if (reload_) systemd::notify_stopping();
   is_shutting_down = true;
@@ -651,7 +668,7 @@ inline void RedisServer::tick_shutdown() {
 inline std::shared_ptr<const ServerMetrics> RedisServer::metrics() const {
   auto metrics = std::make_shared<ServerMetrics>(read_metrics(*node_, *this, *clients_));
   if (sql_) metrics->sql = sql_->metrics();
-  metrics->is_stopping = is_shutting_down;
+  metrics->is_stopping = is_shutting_down || awaits_sql_handover_;
   metrics->memory_limit_bytes = config_.storage.memory_mb << 20;
   if (credentials_.clients) {
     metrics->client_certificate_expires_at_secs = credentials_.clients->expires_at_secs();

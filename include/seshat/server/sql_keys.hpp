@@ -35,8 +35,14 @@ class SqlKeys final : public sql::Keys {
   SqlKeys(Server& server, ReplicatedStore& store, const kv::Limits& limits)
       : server_(server), store_(store), layout_(store.layout()), limits_(limits) {}
 
-  void set_open(bool are_open) { are_open_ = are_open; }
-  [[nodiscard]] bool are_open() const override { return are_open_; }
+  void tick(Access access) {
+    access_ = access;
+    has_lua_ = store_.all_know_operations(kScriptOperationVersion);
+  }
+  [[nodiscard]] Access access() const override { return access_; }
+  [[nodiscard]] bool lacks_lua_for(const sql::KeyCommand& asked) const override {
+    return !has_lua_ && is_script(asked);
+  }
 
   void run(sql::KeyCommand asked, bool may_write, std::function<void(std::string)> done) override {
     const std::vector<std::string_view> args(asked.words.begin(), asked.words.end());
@@ -61,23 +67,28 @@ class SqlKeys final : public sql::Keys {
     });
   }
 
-  [[nodiscard]] Result<Place> check(const sql::KeyCommand& asked) const override {
+  [[nodiscard]] Result<GroupId> check(const sql::KeyCommand& asked) const override {
     const std::vector<std::string_view> args(asked.words.begin(), asked.words.end());
+    if (TransactionQueue::size_of(args) > limits_.max_request_size_bytes) {
+      return Error{"ERR request too large: see limits.max_request_size_bytes"};
+    }
+    if (outbox::is_publish(args) && asked.database < limits_.databases) {
+      if (args[1].size() > kMaxChannelBytes) return Error{std::string(kChannelTooLarge)};
+      return layout_.shard_of(asked.database, slot_of(args[1]));
+    }
     const Result<const Command*> found = find(asked.database, args);
     if (!found) return found.error();
     const Command& command = **found;
     const std::vector<std::string_view> keys = kv::keys_of(args);
-    if (!command.is_write() || command.has(kScripting) || keys.empty()) {
-      return Error{"ERR at_commit takes commands that name and change keys, but no scripts"};
+    const bool runs_script = command.has(kScripting) && command.reach == Reach::kKeys;
+    if (!command.is_write() || (keys.empty() && !runs_script)) {
+      return Error{"ERR at_commit takes commands that name and change keys, scripts, and PUBLISH"};
     }
     const kv::TooLarge too_large = kv::too_large(command, args, limits_);
     if (too_large != kv::TooLarge::kNothing) return Error{kv::too_large_text(too_large, limits_)};
-    if (TransactionQueue::size_of(args) > limits_.max_request_size_bytes) {
-      return Error{"ERR request too large: see limits.max_request_size_bytes"};
-    }
     const std::string problem = kv::check_write(command, args, limits_, asked.database);
     if (!problem.empty()) return Error{problem.substr(1, problem.size() - 3)};
-    const Slot slot = slot_of(keys.front());
+    const Slot slot = keys.empty() ? 0 : slot_of(keys.front());
     if (layout_.has_many()) {
       const std::string_view why = key_scope::why_not_in_shard(command, args, asked.database != 0);
       if (!why.empty()) return Error{std::string(why)};
@@ -87,7 +98,7 @@ class SqlKeys final : public sql::Keys {
             "tag, or set seshat.database to a whole database"};
       }
     }
-    return Place{layout_.shard_of(asked.database, slot), {keys.begin(), keys.end()}};
+    return layout_.shard_of(asked.database, slot);
   }
 
   void execute(Batch batch, std::function<void(Executed)> done) override {
@@ -95,6 +106,13 @@ class SqlKeys final : public sql::Keys {
       const std::vector<std::string> arguments = arguments_of(batch);
       Operation operation;
       operation.type = OperationType::kOutbox;
+      if (std::ranges::any_of(batch.rows, is_script, &Row::command)) {
+        if (!store_.all_know_operations(kScriptOperationVersion)) return done({});
+        operation.type = OperationType::kOutboxScripts;
+        operation.max_key_size_bytes = limits_.max_key_size_bytes;
+        operation.max_transaction_size_bytes = limits_.max_transaction_size_bytes;
+        if (layout_.has_many()) operation.scope.kind = KeyScope::Kind::kNone;
+      }
       operation.max_value_size_bytes = limits_.max_value_size_bytes;
       operation.arguments.assign(arguments.begin(), arguments.end());
       Waiter& waiter = waiters_.add([done](const Outcome* outcome) { done(executed(outcome)); });
@@ -103,6 +121,11 @@ class SqlKeys final : public sql::Keys {
   }
 
  private:
+  [[nodiscard]] static bool is_script(const sql::KeyCommand& asked) {
+    const std::vector<std::string_view> args(asked.words.begin(), asked.words.end());
+    const Command* command = kv::find(args);
+    return command != nullptr && command->has(kScripting);
+  }
   [[nodiscard]] Result<const Command*> find(std::uint32_t database, Args args) const {
     if (database >= limits_.databases) {
       return Error{"ERR DB index is out of range: see seshat.database and client.databases"};
@@ -146,7 +169,8 @@ class SqlKeys final : public sql::Keys {
   const ShardLayout layout_;
   const kv::Limits limits_;
   CallbackWaiters waiters_;
-  std::atomic<bool> are_open_{false};
+  std::atomic<Access> access_{Access::kUnknown};
+  std::atomic<bool> has_lua_{false};
 };
 
 }  // namespace seshat

@@ -9,6 +9,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -32,6 +33,8 @@ struct View {
   std::vector<NodeId> members;  // of the cluster
   std::vector<NodeId> voters;
   bool disk_low = false;
+  bool is_stopping = false;
+  std::optional<NodeId> transfer_to;  // a planned handover is requested; 0: to any node
   WalLog log;
 
   friend bool operator==(const View&, const View&) = default;
@@ -58,6 +61,11 @@ class Group {
   // Proposes an encoded Entry if this node leads in `term`. done(true): it is committed, and it
   // counts. done(false): it does not count, or that is unknown.
   virtual void propose(Term term, std::string entry, Done done) = 0;
+  // Calls `done` when a majority of the voters has a copy, and has on disk all entries that are
+  // committed now. It is dropped when `term` ends, and may be dropped in favour of a later one.
+  virtual void await_copies(Term term, std::function<void()> done) = 0;
+  // The other nodes that count for await_copies().
+  virtual void set_replicas(Term term, std::vector<NodeId> replicas) = 0;
   // Some pieces from `first` on; none if that one is not kept. Blocks on the disk.
   [[nodiscard]] virtual Result<std::vector<Piece>> read(std::uint64_t first) = 0;
 
@@ -65,7 +73,11 @@ class Group {
   [[nodiscard]] virtual bool has_lease(Term term) = 0;
   // Without a lease, asks a majority. done(true): no other node has led until this call.
   virtual void confirm(Term term, Done done) = 0;
-  virtual void hand_over(NodeId to) = 0;
+  // Sets View::transfer_to for a few seconds, so that the keeper stops its server first.
+  virtual void request_transfer(std::optional<NodeId> to) = 0;
+  // `seshat transfer-leader` waits until its node is one of these.
+  virtual void set_candidates(std::vector<NodeId> candidates) = 0;
+  virtual void transfer_leadership(NodeId to) = 0;
 
   // A new node becomes a voter only when it has a copy of the database. A node leaves only when a
   // majority of the others has one.

@@ -14,8 +14,12 @@
 // 2. A primary serves only in the term in which it was started, and only after the log has all WAL
 //    that it had then. So no client sees a row that another primary could lack.
 // 3. The record of the copy is on disk before the server does what it says.
-// 4. A copy is replaced only while a primary serves, or while no client has used the database.
-// 5. Clients are admitted, and pieces are deleted, only if a majority has a copy.
+// 4. A copy stays until its replacement is complete, unless the disk has no room for both and a
+//    majority has a copy without it.
+// 5. Commits are acknowledged, and pieces are deleted, only if a majority has a copy.
+// 6. A promotion deposes the old primary, so it needs a majority of replicas. Without one, the old
+//    primary leads again, or the other nodes clone the leader's replica first.
+// 7. In a planned handover, the primary logs all its WAL and becomes a replica.
 //
 // Threads: one owner. The simulator runs this code with a model of PostgreSQL.
 #ifndef SESHAT_SQL_KEEPER_HPP
@@ -27,6 +31,7 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <optional>
 #include <string>
 #include <utility>
 #include <vector>
@@ -59,7 +64,7 @@ class Keeper {
   void step(std::uint64_t now_ms);
   [[nodiscard]] bool is_busy() const {
     return (activity_ != Activity::kStopped && activity_ != Activity::kReplica && !is_serving_) ||
-           (view_.leads && !is_serving_ && problem_.empty()) || is_writing_;
+           (view_.leads && !is_serving_ && problem_.empty()) || is_writing_ || transfer_;
   }
 
   // Of the other nodes.
@@ -70,6 +75,13 @@ class Keeper {
   [[nodiscard]] std::uint64_t failures() const { return all_failures_; }
   // Replaces the copy of a replica as soon as a primary serves.
   void ask_for_clone() { wants_clone_ = true; }
+  // See Report::archives_from.
+  void set_archives_from(std::uint64_t piece) { archives_from_ = piece; }
+  // Stops a server that does not answer.
+  void restart(const Error& why) { fail(why); }
+  [[nodiscard]] bool commits_wait() const {
+    return is_serving_ && view_.log.is_established && !has_majority();
+  }
 
  private:
   using Activity = Postgres::Activity;
@@ -80,9 +92,23 @@ class Keeper {
   static constexpr std::uint64_t kDeclineMs = 5'000;  // after a failure, others should lead
   static constexpr std::uint64_t kStuckMs = 30'000;
   static constexpr std::uint64_t kFailuresUntilClone = 5;
+  static constexpr std::uint64_t kRestartsInPlace = 3;
+
+  // A planned handover.
+  struct Transfer {
+    enum class Phase : std::uint8_t { kCheckpoint, kShutdown, kElection };
+    NodeId to;
+    Term term;
+    Phase phase = Phase::kCheckpoint;
+    std::uint64_t until_ms = 0;  // of this phase
+  };
 
   [[nodiscard]] bool has_copy() const {
     return standing_ == Standing::kReplica || standing_ == Standing::kPrimary;
+  }
+  // With this node's copy.
+  [[nodiscard]] bool has_majority() const {
+    return reports_.has_majority(view_, std::ranges::count(view_.voters, view_.self), now_ms_);
   }
   [[nodiscard]] bool may_start() const {
     return activity_ == Activity::kStopped && now_ms_ >= retry_at_ms_;
@@ -91,6 +117,10 @@ class Keeper {
 
   void notice(const Postgres::Status& status);
   void lead();
+  void await_replicas();
+  void plan_transfer();
+  [[nodiscard]] bool continue_transfer();
+  [[nodiscard]] std::string problem() const;
   void follow();
   void run_replica();
   void promote();
@@ -98,20 +128,22 @@ class Keeper {
   void begin_feed();
   void tend_log();
   void watch_replay();
-  void make_copy(Method method);
+  void make_copy(const Postgres::CopyPlan& plan);
   void adopt_copy(Lsn copied_to);
   [[nodiscard]] bool write_wal();
   [[nodiscard]] bool save(const Copy& copy);
   void save_progress();
 
-  // Returns whether there is a node to hand over to.
-  bool give_way(bool needs_room = false) {
-    const NodeId to = reports_.successor(view_, needs_room, now_ms_);
+  // Both return whether there is such a node.
+  bool transfer_leadership(NodeId to) {
     if (to != NodeId{} && now_ms_ >= hand_over_at_ms_) {
       hand_over_at_ms_ = now_ms_ + kHandOverIntervalMs;
-      group_.hand_over(to);
+      group_.transfer_leadership(to);
     }
     return to != NodeId{};
+  }
+  bool transfer_leadership() {
+    return transfer_leadership(reports_.successor(view_, false, now_ms_));
   }
   void stop() {
     if (feed_) feed_->break_off();
@@ -123,15 +155,20 @@ class Keeper {
     activity_ = Activity::kStopping;
   }
   void fail(const Error& error) {
+    const Postgres::Cause cause = postgres_.cause();
     stop();
     problem_ = error.text;
     ++all_failures_;
     retry_at_ms_ = now_ms_ + (std::uint64_t{50} << std::min<std::uint64_t>(failures_++, 7));
+    is_damaged_ =
+        is_damaged_ || (cause == Postgres::Cause::kData && failures_ >= kFailuresUntilClone);
+    if (cause == Postgres::Cause::kBackend && failures_ < kRestartsInPlace) return;
     declines_until_ms_ = now_ms_ + kDeclineMs;
   }
   void succeed() {
     problem_.clear();
     failures_ = 0;
+    is_damaged_ = false;
     declines_until_ms_ = 0;
   }
 
@@ -151,16 +188,19 @@ class Keeper {
   Copy copy_;                 // as on disk
   std::uint64_t next_piece_;  // to write
   std::uint64_t save_at_ms_ = 0;
+  std::uint64_t archives_from_ = Report::kNeedsNothing;
 
   // While a copy is made
   Method method_ = Method::kClone;
   Copy coming_;
   Term creates_in_;
   bool wants_clone_ = false;
-  bool has_tried_clone_ = false;  // as the cure for failures
+  bool is_damaged_ = false;
 
   // A replica
   Lsn replayed_ = 0;
+  bool has_caught_up_ = false;
+  Term source_in_;
   std::uint64_t lag_bytes_ = 0;
   std::uint64_t watch_at_ms_ = 0;
   std::uint64_t progress_at_ms_ = 0;
@@ -173,6 +213,8 @@ class Keeper {
   bool is_serving_ = false;
   bool is_read_only_ = false;
   std::uint64_t tend_at_ms_ = 0;
+  std::uint64_t trims_before_ = 0;  // proposed, but perhaps not applied yet
+  std::optional<Transfer> transfer_;
   std::uint64_t hand_over_at_ms_ = 0;
   std::uint64_t waits_since_ms_ = 0;  // as the leader, for a server that serves
 
@@ -189,27 +231,37 @@ class Keeper {
 
 inline void Keeper::step(std::uint64_t now_ms) {
   now_ms_ = now_ms;
+  const Postgres::Status status = postgres_.poll();  // first, so that the view has its last WAL
   view_ = group_.view();
+  view_.disk_low = view_.disk_low || postgres_.is_disk_low();
   is_writing_ = false;
   own_ = postgres_.check(view_.log.database);
-  notice(postgres_.poll());
+  notice(status);
+  if (!view_.leads) trims_before_ = 0;
+  if (transfer_ && (!view_.leads || view_.term != transfer_->term)) transfer_.reset();
   standing_ = own_ ? standing_of(copy_, view_.log) : Standing::kUnknown;
   if (primary_in_ != Term{} && (!view_.leads || view_.term != primary_in_)) stop();
-  if (!view_.leads || is_serving_ || waits_since_ms_ == 0) waits_since_ms_ = now_ms_;
+  if (!view_.leads || is_serving_ || transfer_ || waits_since_ms_ == 0) waits_since_ms_ = now_ms_;
   if (!own_) {
     stop();
-    if (view_.leads) give_way();
+    if (view_.leads) transfer_leadership();
   } else {
     view_.leads ? lead() : follow();
     standing_ = standing_of(copy_, view_.log);
   }
-  group_.set_has_copy(has_copy());
+  has_caught_up_ = has_caught_up_ && activity_ == Activity::kReplica;
+  group_.set_has_copy(has_copy() && !is_damaged_);
   reports_.heard(view_.self, report(), now_ms_);
 }
 
 inline void Keeper::notice(const Postgres::Status& status) {
-  activity_ = status.activity;
+  const Activity before = std::exchange(activity_, status.activity);
+  if (before == Activity::kShuttingDown && activity_ == Activity::kStopped) {
+    stop();
+    if (copy_.timeline == view_.log.current().token) postgres_.demote(view_.log);
+  }
   if (status.failure) fail(*status.failure);
+  if (status.failure && before == Activity::kCopying) wants_clone_ = false;
   if (status.copied_to) adopt_copy(*status.copied_to);
   if (activity_ == Activity::kStopped && copy_.kind == Copy::Kind::kPrimary &&
       postgres_.is_still_replica()) {
@@ -231,26 +283,42 @@ inline Report Keeper::report() const {
   } else if (activity_ == Activity::kStarting || activity_ == Activity::kPrimary) {
     report.state = State::kStarting;
   }
-  report.problem = own_ ? problem_ : own_.error().text;
-  if (is_serving_ && is_read_only_) {
-    report.problem =
-        "transactions are read-only, because this node or a majority has less than "
-        "limits.min_free_disk_mb of free disk space";
-  }
-  if (has_copy()) report.database = copy_.database;
+  report.problem = problem();
+  const bool is_usable = has_copy() && !is_damaged_;
+  if (is_usable) report.database = copy_.database;
+  if (is_usable && standing_ == Standing::kReplica) report.replica_in = view_.term;
+  if (view_.leads && activity_ == Activity::kReplica) report.source_in = source_in_;
+  report.can_resume = is_usable && standing_ == Standing::kPrimary;
+  report.is_current = is_serving_ || has_caught_up_;
+  report.archives_from = archives_from_;
   report.needs_from = Report::kNeedsNothing;
-  if (has_copy() || (own_ && standing_ == Standing::kUnknown)) report.needs_from = copy_.next_piece;
   if (activity_ == Activity::kCopying) report.needs_from = coming_.next_piece;
-  report.can_lead =
-      own_ && (has_copy() || !view_.log.is_established) && now_ms_ >= declines_until_ms_;
+  const bool may_have_copy = standing_ == Standing::kUnknown && copy_.kind != Copy::Kind::kNone;
+  if (has_copy() || may_have_copy) report.needs_from = copy_.next_piece;
+  report.can_lead = own_ && (has_copy() || !view_.log.is_established) && !view_.is_stopping &&
+                    now_ms_ >= declines_until_ms_;
   report.disk_low = view_.disk_low;
   report.position = is_serving_ ? view_.log.end : replayed_;
   report.lag_bytes = activity_ == Activity::kReplica ? lag_bytes_ : 0;
+  report.timeline = view_.log.current().token;
   if (!is_serving_) return report;
   report.primary_in = primary_in_;
-  report.timeline = copy_.timeline;
   report.admits_clients = view_.log.is_established;
   return report;
+}
+
+inline std::string Keeper::problem() const {
+  if (!own_) return own_.error().text;
+  if (is_serving_ && is_read_only_) {
+    return "transactions are read-only, because this node or a majority has less than "
+           "limits.min_free_disk_mb of free disk space";
+  }
+  if (commits_wait())
+    return "commits wait until a majority of the nodes has a copy of the database";
+  if (view_.leads && source_in_ == view_.term && problem_.empty()) {
+    return "its server becomes the primary when a majority of the nodes has a copy of the database";
+  }
+  return problem_;
 }
 
 // ---- The leader ---------------------------------------------------------------------------------
@@ -261,19 +329,24 @@ inline void Keeper::lead() {
   if (!has_copy()) {
     stop();
     if (view_.log.is_established) {
-      if (give_way()) return;
+      if (transfer_leadership()) return;
       problem_ =
           "this node leads, but has no current copy of the database: start a node that has one";
-    } else if (!(now_ms_ < declines_until_ms_ && give_way()) && may_start()) {
-      make_copy(Method::kCreate);
+    } else if (!(now_ms_ < declines_until_ms_ && transfer_leadership()) && may_start()) {
+      make_copy({Method::kCreate});
     }
     return;
   }
-  if (now_ms_ - waits_since_ms_ > kStuckMs && !is_serving_) {
+  if (activity_ == Activity::kCopying) stop();
+  if ((transfer_ && continue_transfer()) || view_.is_stopping) return;
+  const bool others_can_serve =
+      reports_.has_majority(view_, standing_ == Standing::kReplica ? 1 : 0, now_ms_);
+  if (now_ms_ - waits_since_ms_ > kStuckMs && !is_serving_ && others_can_serve) {
     if (problem_.empty()) problem_ = "its server takes long to become the primary; see its log";
     declines_until_ms_ = now_ms_ + kDeclineMs;
-    give_way();  // the server continues, in case there is no other one
-  } else if (now_ms_ < declines_until_ms_ && primary_in_ == Term{} && give_way()) {
+    transfer_leadership();  // the server continues, in case there is no other one
+  } else if (now_ms_ < declines_until_ms_ && primary_in_ == Term{} &&
+             (others_can_serve || failures_ >= kRestartsInPlace) && transfer_leadership()) {
     return;
   }
   if (standing_ == Standing::kPrimary) return run_primary();
@@ -281,11 +354,66 @@ inline void Keeper::lead() {
   if (activity_ == Activity::kReplica && next_piece_ == view_.log.next) promote();
 }
 
+// Most often, the reports of this term are only on their way. A handover would end a clone.
+inline void Keeper::await_replicas() {
+  if (source_in_ != view_.term && now_ms_ - waits_since_ms_ < 2 * Reports::kIntervalMs) return;
+  const auto is_cloning = [](const Report& other) { return other.state == State::kCloning; };
+  const auto can_resume = [](const Report& other) { return other.can_resume && other.can_lead; };
+  const bool is_needed =
+      source_in_ == view_.term && reports_.find(view_, now_ms_, is_cloning) != NodeId{};
+  if (!is_needed && transfer_leadership(reports_.find(view_, now_ms_, can_resume))) return;
+  source_in_ = view_.term;
+  waits_since_ms_ = now_ms_;
+}
+
+// The request waits until the other node could take over at once.
+inline void Keeper::plan_transfer() {
+  constexpr std::uint64_t kCheckpointMs = 12'000;
+  const bool needs_room = view_.disk_low && reports_.majority_has_room(view_);
+  if (transfer_ || (!view_.transfer_to && !needs_room) || !has_majority()) return;
+  NodeId to = view_.transfer_to.value_or(NodeId{});
+  if (to == NodeId{}) to = reports_.successor(view_, !view_.transfer_to, now_ms_);
+  const Report* next = reports_.of(to, now_ms_);
+  if (next == nullptr || next->replica_in != view_.term || !next->can_lead || !next->is_current)
+    return;
+  transfer_ = Transfer{to, view_.term, Transfer::Phase::kCheckpoint, now_ms_ + kCheckpointMs};
+}
+
+// Returns whether the server must stay out of service.
+inline bool Keeper::continue_transfer() {
+  constexpr std::uint64_t kShutdownMs = 8'000;
+  constexpr std::uint64_t kElectionMs = 2'000;
+  auto& [to, term, phase, until_ms] = *transfer_;
+  const bool is_late = now_ms_ >= until_ms;
+  group_.request_transfer(to);
+  if (phase == Transfer::Phase::kCheckpoint && is_serving_) {
+    if (!postgres_.checkpoint() && !is_late) return false;
+    postgres_.shut_down();
+    activity_ = Activity::kShuttingDown;
+    is_serving_ = false;
+    phase = Transfer::Phase::kShutdown;
+    until_ms = now_ms_ + kShutdownMs;
+    return true;
+  }
+  if (phase == Transfer::Phase::kShutdown) {
+    if (activity_ == Activity::kShuttingDown && !is_late) return true;
+    stop();
+    phase = Transfer::Phase::kElection;
+    until_ms = now_ms_ + kElectionMs;
+  }
+  if (phase == Transfer::Phase::kElection && now_ms_ < until_ms) return transfer_leadership(to);
+  group_.request_transfer(std::nullopt);
+  transfer_.reset();
+  return false;
+}
+
 inline void Keeper::promote() {
   const Result<Postgres::Replay> replay = postgres_.replay(view_.log);
   if (!replay) return fail(replay.error());
-  if (!replay->is_complete) return;
+  if (!replay->is_complete) return postgres_.end_queries();
+  if (view_.log.is_established && !has_majority()) return await_replicas();
   if (!save({Copy::Kind::kPrimary, copy_.database, new_token(), next_piece_})) return;
+  source_in_ = {};
   postgres_.promote();
   activity_ = Activity::kStarting;
   primary_in_ = view_.term;
@@ -305,7 +433,9 @@ inline void Keeper::run_primary() {
   if (!std::exchange(is_serving_, true)) succeed();
   next_piece_ = log.next;
   save_progress();
-  if (is_serving_) tend_log();
+  if (!is_serving_) return;
+  tend_log();
+  plan_transfer();
 }
 
 inline void Keeper::begin_feed() {
@@ -325,7 +455,7 @@ inline void Keeper::begin_feed() {
   const bool continues = first.beginning ? is_new_database || origin->parent != 0
                                          : origin->timeline == log.current().number;
   if (!continues || !log.accepts(first) || origin->flushed < first.offset) {
-    wants_clone_ = true;
+    is_damaged_ = true;
     return fail({"the WAL of this node's server does not continue the log, so it needs a clone"});
   }
   feed_ = std::make_shared<WalFeed>(group_, primary_in_, std::move(first));
@@ -338,7 +468,11 @@ inline void Keeper::tend_log() {
   const WalLog& log = view_.log;
   is_read_only_ = view_.disk_low || !reports_.majority_has_room(view_);
   postgres_.set_read_only(is_read_only_);
-  if (view_.disk_low && reports_.majority_has_room(view_)) give_way(true);
+  const auto count_replicas = [&] {
+    group_.set_replicas(primary_in_,
+                        reports_.replicas(view_, std::max(log.first, trims_before_), now_ms_));
+  };
+  count_replicas();
   if (now_ms_ < tend_at_ms_) return;
   Entry entry;
   if (log.is_established) {
@@ -350,6 +484,8 @@ inline void Keeper::tend_log() {
   }
   if (entry.trim_before <= log.first && entry.establishes == 0) return;
   tend_at_ms_ = now_ms_ + kSaveIntervalMs;
+  trims_before_ = std::max(trims_before_, entry.trim_before);
+  count_replicas();
   group_.propose(primary_in_, encode(entry), [](bool) {});
 }
 
@@ -360,23 +496,19 @@ inline void Keeper::follow() {
     if (method_ == Method::kCreate) stop();
     return;
   }
-  const Report* primary = reports_.of_primary(view_, now_ms_);
-  const bool can_copy = primary != nullptr && view_.leader != view_.self &&
-                        primary->timeline == view_.log.current().token;
-  const bool may_be_damaged = failures_ >= kFailuresUntilClone && !has_tried_clone_ && has_copy();
-  const bool needs_copy = standing_ == Standing::kNone || standing_ == Standing::kDeposed ||
-                          (standing_ == Standing::kReplica && (wants_clone_ || may_be_damaged));
-  if (needs_copy && can_copy && !view_.disk_low) {
+  const Report* leader = view_.leader == view_.self ? nullptr : reports_.of(view_.leader, now_ms_);
+  const bool from_replica = leader != nullptr && leader->source_in == view_.term;
+  const bool can_copy = leader != nullptr && (from_replica || leader->primary_in == view_.term) &&
+                        leader->timeline == view_.log.current().token;
+  const bool is_useless = standing_ == Standing::kNone || standing_ == Standing::kDeposed ||
+                          (has_copy() && is_damaged_);
+  if (can_copy && (is_useless || (standing_ == Standing::kReplica && wants_clone_))) {
     stop();
     if (!may_start()) return;
-    has_tried_clone_ = has_tried_clone_ || may_be_damaged;
-    const bool rewinds = standing_ == Standing::kDeposed && !wants_clone_;
-    return make_copy(rewinds ? Method::kRewind : Method::kClone);
-  }
-  if (needs_copy && view_.disk_low) {
-    problem_ =
-        "this node needs a new copy of the database, but has less than "
-        "limits.min_free_disk_mb of free disk space";
+    const bool rewinds =
+        standing_ == Standing::kDeposed && !wants_clone_ && !is_damaged_ && !from_replica;
+    return make_copy({rewinds ? Method::kRewind : Method::kClone, view_.log.current(), from_replica,
+                      is_useless && !from_replica && reports_.has_majority(view_, 1, now_ms_)});
   }
   standing_ == Standing::kReplica ? run_replica() : stop();
 }
@@ -394,30 +526,32 @@ inline void Keeper::run_replica() {
 }
 
 inline void Keeper::watch_replay() {
-  watch_at_ms_ = now_ms_ + kSaveIntervalMs;
+  watch_at_ms_ = now_ms_ + (has_caught_up_ ? kSaveIntervalMs : kSaveIntervalMs / 10);
   const Result<Postgres::Replay> replay = postgres_.replay(view_.log);
   if (!replay) return fail(replay.error());
   const bool has_moved = std::exchange(replayed_, replay->position) != replay->position;
   lag_bytes_ = replay->is_complete ? 0 : view_.log.end - replayed_;
+  const Report* primary = reports_.of_primary(view_, now_ms_);
+  has_caught_up_ =
+      has_caught_up_ || (primary != nullptr && replayed_ + kSegmentBytes >= primary->position);
   if (has_moved || replay->is_complete) succeed();
   if (has_moved || replay->is_complete || !replay->is_waiting || is_writing_)
     progress_at_ms_ = now_ms_;
   if (now_ms_ - progress_at_ms_ < kStuckMs) return;
-  wants_clone_ = true;
+  is_damaged_ = true;
   fail({"this node's server does not replay its WAL files, so it needs a clone"});
 }
 
 // ---- Files --------------------------------------------------------------------------------------
 
-inline void Keeper::make_copy(Method method) {
-  if (!save({})) return;
-  method_ = method;
+inline void Keeper::make_copy(const Postgres::CopyPlan& plan) {
+  method_ = plan.method;
   coming_ = {Copy::Kind::kReplica, view_.log.database.token, 0, view_.log.next};
-  if (method == Method::kCreate) {
+  if (method_ == Method::kCreate) {
     coming_ = {Copy::Kind::kPrimary, new_token(), new_token(), view_.log.next};
     creates_in_ = view_.term;
   }
-  postgres_.make_copy(method, view_.log.current().number);
+  postgres_.make_copy(plan);
   activity_ = Activity::kCopying;
   replayed_ = 0;
 }
@@ -430,7 +564,10 @@ inline void Keeper::adopt_copy(Lsn copied_to) {
     if (!is_covered) return fail({"the primary has written WAL faster than this node could copy"});
     coming_.next_piece = log.first;
   }
-  if (!save(coming_)) return;
+  const Result<void> installed = postgres_.install_copy(coming_);
+  copy_ = postgres_.load();
+  next_piece_ = copy_.next_piece;
+  if (!installed) return fail(installed.error());
   wants_clone_ = false;
   succeed();
 }

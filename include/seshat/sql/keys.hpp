@@ -42,19 +42,18 @@ class Keys {
     Status status = Status::kTryAgain;
     std::map<std::uint64_t, std::string> errors = {};  // by the id of the row
   };
-  struct Place {
-    raft::GroupId shard;
-    std::vector<std::string> keys;
-  };
+  // Whether a local Redis client needs no password and no certificate, and may do everything.
+  enum class Access : std::uint8_t { kUnknown, kOpen, kRestricted };
 
   // Runs a command about keys. `done` gets the reply in RESP2.
   virtual void run(KeyCommand command, bool may_write, std::function<void(std::string)> done) = 0;
   // Where a command for the outbox runs, or why it is refused.
-  [[nodiscard]] virtual Result<Place> check(const KeyCommand& command) const = 0;
+  [[nodiscard]] virtual Result<raft::GroupId> check(const KeyCommand& command) const = 0;
+  // Whether it is a script, and some node can't run scripts now.
+  [[nodiscard]] virtual bool lacks_lua_for(const KeyCommand& command) const = 0;
   // Executes those rows that the shard has not executed yet.
   virtual void execute(Batch batch, std::function<void(Executed)> done) = 0;
-  // Whether Redis clients need no password.
-  [[nodiscard]] virtual bool are_open() const = 0;
+  [[nodiscard]] virtual Access access() const = 0;
 
  protected:
   ~Keys() = default;

@@ -27,9 +27,21 @@ class Postgres {
     kStarting,  // after start() or promote()
     kReplica,
     kPrimary,
+    kShuttingDown,  // after shut_down()
     kStopping,
   };
   enum class Method : std::uint8_t { kCreate, kClone, kRewind };
+  struct CopyPlan {
+    Method method = Method::kCreate;
+    Timeline timeline = {};       // on which the leader's server must be
+    bool from_replica = false;    // that server is not promoted yet
+    bool may_delete_old = false;  // if the disk has no room for two copies
+  };
+  enum class Cause : std::uint8_t {
+    kOther,
+    kBackend,  // one process has crashed, and the server can recover
+    kData,     // its files are damaged
+  };
   struct Status {
     Activity activity = Activity::kStopped;
     // Each of these is reported once, with kStopped.
@@ -58,6 +70,10 @@ class Postgres {
   // The version and platform with which this node would run `database`, or why it can't.
   [[nodiscard]] virtual Result<Database> check(const Database& database) = 0;
   [[nodiscard]] virtual Status poll() = 0;
+  // Why the server has failed since its last start.
+  [[nodiscard]] virtual Cause cause() = 0;
+  // As the user that runs PostgreSQL sees it.
+  [[nodiscard]] virtual bool is_disk_low() = 0;
 
   // ---- files
   [[nodiscard]] virtual Copy load() = 0;
@@ -69,12 +85,18 @@ class Postgres {
   [[nodiscard]] virtual bool is_still_replica() = 0;
 
   // ---- while it is stopped
-  // Replaces the files. kClone and kRewind copy from the primary, which must be on `timeline`.
-  virtual void make_copy(Method method, std::uint32_t timeline) = 0;
+  // Makes a new copy next to the old one.
+  virtual void make_copy(const CopyPlan& plan) = 0;
+  // Replaces the old copy and its record. After a crash, both are old or both are new.
+  [[nodiscard]] virtual Result<void> install_copy(const Copy& copy) = 0;
+  // Makes a replica of a primary, if it has shut down cleanly and `log` has all its WAL.
+  virtual void demote(const WalLog& log) = 0;
   virtual void start(Copy::Kind as) = 0;
 
   // ---- a replica
   [[nodiscard]] virtual Result<Replay> replay(const WalLog& log) = 0;
+  // Queries can delay the replay.
+  virtual void end_queries() = 0;
   virtual void promote() = 0;
 
   // ---- a primary
@@ -82,6 +104,10 @@ class Postgres {
   // Sends its WAL to `feed`, until that is broken.
   virtual void stream(std::shared_ptr<WalFeed> feed) = 0;
   virtual void set_read_only(bool is_read_only) = 0;
+  // Begins a checkpoint, which shortens the shutdown. Call it until it returns true.
+  [[nodiscard]] virtual bool checkpoint() = 0;
+  // Ends all sessions, sends the remaining WAL to the feed, and stops.
+  virtual void shut_down() = 0;
 
   // Ends the server at once, or the making of a copy.
   virtual void stop() = 0;

@@ -13,6 +13,7 @@
 #include <optional>
 #include <string>
 #include <string_view>
+#include <tuple>
 #include <utility>
 #include <vector>
 
@@ -50,13 +51,19 @@ struct Report {
   bool can_lead = false;
   bool disk_low = false;
   Term primary_in = {};  // its server is the primary in this term; 0: it is not
-  Token timeline = 0;    // of that primary
+  Token timeline = 0;    // the current one, as far as it knows
   bool admits_clients = false;
+  Term replica_in = {};     // in this term, its copy can follow any new timeline; 0: it can't
+  Term source_in = {};      // it leads in this term, and others may clone its replica
+  bool can_resume = false;  // its copy is a primary that needs no promotion
+  bool is_current = false;  // its server runs, and has caught up
+  std::uint64_t archives_from = 0;  // the first piece that its archive lacks
   // For operators
   Lsn position = 0;             // that it has replayed, or logged as the primary
   std::uint64_t lag_bytes = 0;  // of committed WAL that it had not replayed then
   std::string version = {};     // of PostgreSQL
   std::string extensions = {};  // of which it has the files, separated by spaces
+  std::string locales = {};     // the same
 
   friend bool operator==(const Report&, const Report&) = default;
 };
@@ -75,6 +82,12 @@ void describe(auto& field, codec::Is<Report> auto& report) {
   field(11, report.version);
   field(12, report.extensions);
   field(13, report.lag_bytes);
+  field(14, report.replica_in);
+  field(15, report.source_in);
+  field(16, report.can_resume);
+  field(17, report.is_current);
+  field(18, report.archives_from);
+  field(19, report.locales);
 }
 
 class Reports {
@@ -101,6 +114,33 @@ class Reports {
     return leader != nullptr && leader->primary_in == view.term ? leader : nullptr;
   }
 
+  // The other voters that have a replica with all pieces before `first`. A report of an earlier
+  // term does not count, because that node may have been promoted since.
+  [[nodiscard]] std::vector<NodeId> replicas(const View& view, std::uint64_t first,
+                                             std::uint64_t now_ms) const {
+    std::vector<NodeId> found = view.voters;
+    std::erase_if(found, [&](NodeId voter) {
+      const Report* report = of(voter, now_ms);
+      return voter == view.self || report == nullptr || report->replica_in != view.term ||
+             report->database != view.log.database.token || report->needs_from < first;
+    });
+    return found;
+  }
+  // Whether these replicas and `more` copies are a majority.
+  [[nodiscard]] bool has_majority(const View& view, std::size_t more, std::uint64_t now_ms) const {
+    return replicas(view, view.log.first, now_ms).size() + more >=
+           raft::majority_of(view.voters.size());
+  }
+  // Another voter whose report passes `test`. 0: there is none.
+  template <class Test>
+  [[nodiscard]] NodeId find(const View& view, std::uint64_t now_ms, Test test) const {
+    for (const NodeId voter : view.voters) {
+      const Report* report = of(voter, now_ms);
+      if (voter != view.self && report != nullptr && test(*report)) return voter;
+    }
+    return {};
+  }
+
   // A majority of the voters has a copy with all pieces before this one. nullopt: with none.
   [[nodiscard]] std::optional<std::uint64_t> synced_by_majority(const View& view,
                                                                 std::uint64_t now_ms) const {
@@ -108,6 +148,7 @@ class Reports {
     for (const NodeId voter : view.voters) {
       const Report* report = of(voter, now_ms);
       if (report == nullptr || report->database == 0) continue;
+      if (voter != view.self && report->replica_in != view.term) continue;
       if (report->database == view.log.database.token) synced.push_back(report->needs_from);
     }
     const std::size_t majority = raft::majority_of(view.voters.size());
@@ -124,7 +165,9 @@ class Reports {
     std::uint64_t needed = log.next;
     for (const NodeId member : view.members) {
       const auto found = heard_.find(member);
-      needed = std::min(needed, found == heard_.end() ? 0 : found->second.report.needs_from);
+      const Report* report = found == heard_.end() ? nullptr : &found->second.report;
+      needed =
+          report == nullptr ? 0 : std::min({needed, report->needs_from, report->archives_from});
     }
     if (log.kept_bytes() > max_kept_bytes) {
       const std::uint64_t piece_bytes =
@@ -137,11 +180,11 @@ class Reports {
   // Another voter that could lead, if possible with room on its disk. 0: there is none.
   [[nodiscard]] NodeId successor(const View& view, bool needs_room, std::uint64_t now_ms) const {
     NodeId best;
-    std::pair<bool, Lsn> best_rank;
+    std::tuple<bool, bool, Lsn> best_rank;
     for (const NodeId voter : view.voters) {
       const Report* report = of(voter, now_ms);
       if (voter == view.self || report == nullptr || !report->can_lead) continue;
-      const std::pair rank(!report->disk_low, report->position);
+      const std::tuple rank(!report->disk_low, report->is_current, report->position);
       if ((needs_room && report->disk_low) || (best != NodeId{} && rank <= best_rank)) continue;
       best = voter;
       best_rank = rank;

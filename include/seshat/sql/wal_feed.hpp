@@ -1,6 +1,6 @@
 // seshat/sql/wal_feed.hpp - carries the WAL of the primary into the log, and says how far it is safe.
 //
-//   PostgreSQL ── add() ──> Piece ──> Group::propose() ──> committed ──> acknowledge(position)
+//   PostgreSQL ── add() ──> Piece ──> Group::propose() ──> await_copies() ──> acknowledge
 //
 // For PostgreSQL, this is its synchronous standby: a commit waits for the acknowledgement. After a
 // piece that does not count, the feed is broken, and the keeper makes a new one.
@@ -33,9 +33,10 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
 
   // Call these before add(). `acknowledge` must not block.
   [[nodiscard]] const Piece& first() const { return next_; }
-  void on_logged(std::function<void(Lsn)> acknowledge) {
+  void on_safe(std::function<void(Lsn)> acknowledge) {
     const std::lock_guard lock(mutex_);
     acknowledge_ = std::move(acknowledge);
+    await_copies();  // commits may wait for WAL that an earlier feed has logged
   }
 
   // The WAL that follows.
@@ -60,7 +61,7 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   // Calls `acknowledge` with the last position again.
   void repeat() {
     const std::lock_guard lock(mutex_);
-    if (!is_broken_) acknowledge_(logged_);
+    if (!is_broken_) acknowledge_(safe_);
   }
 
   // When this returns, `acknowledge` is not called any more.
@@ -74,8 +75,17 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   void ended(bool counts, Lsn end) {
     const std::lock_guard lock(mutex_);
     is_broken_ = is_broken_ || !counts;
-    if (!is_broken_) acknowledge_(logged_ = end);
     changed_.notify_all();
+    if (is_broken_) return;
+    logged_ = end;
+    await_copies();
+  }
+  // mutex_ is held. The log grows while commits wait, because a new copy needs that.
+  void await_copies() {
+    group_.await_copies(term_, [self = shared_from_this(), end = logged_] {
+      const std::lock_guard lock(self->mutex_);
+      if (!self->is_broken_) self->acknowledge_(self->safe_ = end);
+    });
   }
 
   Group& group_;
@@ -84,6 +94,7 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   std::condition_variable changed_;
   Piece next_;
   Lsn logged_;
+  Lsn safe_ = 0;
   bool is_broken_ = false;
   std::function<void(Lsn)> acknowledge_;
 };

@@ -4,6 +4,7 @@
 #ifndef SESHAT_SQL_SERVER_BOARD_HPP
 #define SESHAT_SQL_SERVER_BOARD_HPP
 
+#include <algorithm>
 #include <chrono>
 #include <condition_variable>
 #include <cstdint>
@@ -13,6 +14,8 @@
 #include <string>
 #include <utility>
 
+#include "seshat/base/text.hpp"
+#include "seshat/postgres/installation.hpp"
 #include "seshat/sql/group.hpp"
 #include "seshat/sql/reports.hpp"
 
@@ -21,12 +24,16 @@ namespace seshat::sql_server {
 using sql::NodeId;
 using sql::Term;
 
+class Primary;
+
 // What this node knew after a step of its keeper.
 struct Situation {
   sql::View view;
   std::map<NodeId, sql::Report> reports;  // of the nodes that are not silent, with this one
   std::string bin;                        // PostgreSQL's programs; empty: there are none
   std::uint64_t failures = 0;
+  bool commits_wait = false;
+  std::shared_ptr<Primary> primary = {};  // null: this node has none
 
   [[nodiscard]] const sql::Report& report_of(NodeId node) const {
     static const sql::Report kSilent;
@@ -41,9 +48,28 @@ struct Situation {
     return has_primary() && report_of(view.leader).admits_clients;
   }
 
+  // The leader's server is a replica that other nodes may clone.
+  [[nodiscard]] bool has_source() const {
+    return view.term != Term{} && report_of(view.leader).source_in == view.term;
+  }
+
+  // Empty: all nodes that report their locales have this one.
+  [[nodiscard]] std::string why_unusable(const std::string& locale) const {
+    const std::string name = postgres::normal_locale(locale);
+    for (const auto& [node, report] : reports) {
+      if (name == "c.utf8" || report.locales.empty() ||
+          std::ranges::count(split(report.locales, " "), name) != 0)
+        continue;
+      return "node " + std::to_string(node.value) + " lacks the locale " + locale +
+             ". Install it on every node, or use C.UTF-8";
+    }
+    return {};
+  }
+
   // Empty if admits_clients().
   [[nodiscard]] std::string why_not_serving() const {
     if (admits_clients()) return {};
+    if (view.self == NodeId{}) return "this node is starting";
     if (view.term == Term{}) return "SQL begins when all nodes run with sql.enabled = true";
     if (view.leader == NodeId{})
       return "no leader: an election is under way, or no majority can be reached";

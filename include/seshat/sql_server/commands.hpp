@@ -1,7 +1,9 @@
 // seshat/sql_server/commands.hpp - the actions of SESHAT.SQL.
 //
-//   STATUS        USER name password    KEYS name ON|OFF    EXTENSION name database
-//   LOG [count]   CLONE                 BACKUP BEGIN | READ id | PAUSE id | RESUME id
+//   STATUS   LOG [count]   CLONE   EXTENSION name database
+//   USERS    USER name password    READER name database password    OPERATOR name password
+//   KEYS name ON|OFF   LOCK name   UNLOCK name   REMOVE name [FORCE]
+//   BACKUP BEGIN | READ id | PAUSE id | RESUME id
 //
 // They work on any node, because they reach the primary as clients do.
 //
@@ -29,11 +31,13 @@
 #include "seshat/base/text.hpp"
 #include "seshat/postgres/base_backup.hpp"
 #include "seshat/postgres/connection.hpp"
+#include "seshat/postgres/extensions.hpp"
 #include "seshat/postgres/home.hpp"
 #include "seshat/postgres/program.hpp"
 #include "seshat/postgres/settings.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/sql_server/board.hpp"
+#include "seshat/sql_server/users.hpp"
 
 namespace seshat::sql_server {
 
@@ -56,6 +60,8 @@ class Commands {
     const Board::Now now = environment_.board.now();
     if (action == "status" && words.size() == 1) {
       write_status(*now, reply);
+    } else if (action == "users" && words.size() == 1 && now->admits_clients()) {
+      write_users(reply);
     } else if (const Result<std::string> text = act(action, std::span(words).subspan(1), *now);
                text) {
       reply.bulk(*text);
@@ -87,8 +93,6 @@ class Commands {
   [[nodiscard]] Result<std::string> act(const std::string& action, Words words,
                                         const Situation& now) {
     if (!now.admits_clients()) return Error{now.why_not_serving()};
-    if (action == "user" && words.size() == 2) return set_user(words[0], words[1]);
-    if (action == "keys" && words.size() == 2) return allow_keys(words[0], to_lower(words[1]));
     if (action == "extension" && words.size() == 2) return install(words[0], words[1], now);
     if (action == "log" && words.size() <= 1)
       return explain_wal(words.empty() ? "20" : words[0], now);
@@ -97,19 +101,20 @@ class Commands {
       return begin_backup(now);
     if (action == "backup" && words.size() == 2)
       return continue_backup(to_lower(words[0]), words[1]);
-    return Error{
-        "syntax error: SESHAT.SQL STATUS | USER name password | KEYS name ON|OFF | "
-        "EXTENSION name database | LOG [count] | CLONE | BACKUP step [id]"};
+    return change_user(action, words);
+  }
+  [[nodiscard]] std::uint32_t version() const {
+    return environment_.board.now()->view.log.database.major;
   }
   [[nodiscard]] Result<std::unique_ptr<Connection>> open(const std::string& database) const {
-    return Connection::open(environment_.home, {postgres::Port::kPrimary, database});
+    if (database == postgres::kKeysDatabase) return Error{"keys is not an SQL database"};
+    return Connection::open(environment_.home,
+                            {postgres::Port::kPrimary, database, false, {}, version()});
   }
 
   static void write_status(const Situation& now, resp::Writer& reply);
-  [[nodiscard]] Result<std::string> set_user(const std::string& name,
-                                             const std::string& password) const;
-  [[nodiscard]] Result<std::string> allow_keys(const std::string& name,
-                                               const std::string& how) const;
+  void write_users(resp::Writer& reply) const;
+  [[nodiscard]] Result<std::string> change_user(const std::string& action, Words words) const;
   [[nodiscard]] Result<std::string> install(const std::string& name, const std::string& database,
                                             const Situation& now) const;
   [[nodiscard]] Result<std::string> explain_wal(const std::string& count,
@@ -150,59 +155,42 @@ inline void Commands::write_status(const Situation& now, resp::Writer& reply) {
   }
 }
 
-// Before version 16, a user that may create roles could make itself a superuser.
-inline Result<std::string> Commands::set_user(const std::string& name,
-                                              const std::string& password) const {
-  using postgres::in_quotes;
-  constexpr std::size_t kMaxNameBytes = 63;
-  const bool is_taken = name.starts_with("seshat") || name.starts_with("template") ||
-                        name == "postgres" || name == postgres::kKeysDatabase;
-  if (is_taken) return Error{"the name " + name + " is reserved: choose another one"};
-  if (name.empty() || name.size() > kMaxNameBytes || password.empty() ||
-      (name + password).find('\0') != std::string::npos) {
-    return Error{"a user needs a name of 1 to 63 bytes, and a password"};
-  }
+inline void Commands::write_users(resp::Writer& reply) const {
   const auto primary = open("postgres");
-  if (!primary) return primary.error();
-  const auto has = (*primary)->row(
-      "SET log_min_error_statement = panic; SET log_statement = none; SET "
-      "log_min_duration_statement = -1; "
-      "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = " +
-          in_quotes(name) + "), EXISTS (SELECT FROM pg_database WHERE datname = " +
-          in_quotes(name) + "), current_setting('server_version_num')::int >= 160000",
-      3);
-  if (!has) return has.error();
-  const std::string role = in_quotes(name, '"');
-  const bool is_new = (*has)[0] == "f";
-  const std::string rights =
-      std::string(" LOGIN CREATEDB") + ((*has)[2] == "t" ? " CREATEROLE" : "");
-  std::string statement = "ALTER ROLE " + role;
-  if (is_new && name == postgres::kFirstDatabase) {
-    const std::string local(postgres::kLocalUser);
-    statement = "ALTER ROLE " + local + " RENAME TO " + role + "; " + statement + rights;
-  } else if (is_new) {
-    statement = "CREATE ROLE " + role + rights;
+  const auto rows = primary ? Users(**primary, {}, version()).list() : primary.error();
+  if (!rows) return reply.error("ERR " + rows.error().text);
+  reply.array(rows->size());
+  for (const Connection::Row& row : *rows) {
+    reply.map(6);
+    reply.field("name", row.at(0));
+    reply.field("kind", row.at(1));
+    reply.field("keys", row.at(2) == "t" ? "yes" : "no");
+    reply.field("locked", row.at(3) == "t" ? "yes" : "no");
+    reply.field("connections", postgres::number_of(row.at(4)));
+    reply.field("databases", row.at(5));
   }
-  Result<void> done = (*primary)->run(statement + " PASSWORD " + in_quotes(password));
-  if (done && (*has)[1] == "f")
-    done = (*primary)->run("CREATE DATABASE " + role + " OWNER " + role);
-  if (!done) return done.error();
-  return is_new ? "created the user " + name + ", who owns the database of the same name"
-                : "changed the password of " + name;
 }
 
-// The role is not limited by the users and passwords of Redis clients.
-inline Result<std::string> Commands::allow_keys(const std::string& name,
-                                                const std::string& how) const {
-  if (how != "on" && how != "off") return Error{"say on or off after the name of the user"};
+inline Result<std::string> Commands::change_user(const std::string& action, Words words) const {
   const auto primary = open("postgres");
   if (!primary) return primary.error();
-  const Result<void> done =
-      (*primary)->run((how == "on" ? "GRANT seshat_keys TO " : "REVOKE seshat_keys FROM ") +
-                      postgres::in_quotes(name, '"'));
-  if (!done) return done.error();
-  return name +
-         (how == "on" ? " may read and change all keys" : " may not use keys in new connections");
+  Users users(**primary, [this](const std::string& database) { return open(database); }, version());
+  const std::string how = words.size() == 2 ? to_lower(words[1]) : "";
+  if (action == "user" && words.size() == 2) return users.set_owner(words[0], words[1]);
+  if (action == "reader" && words.size() == 3)
+    return users.set_reader(words[0], words[1], words[2]);
+  if (action == "operator" && words.size() == 2) return users.set_operator(words[0], words[1]);
+  if (action == "keys" && (how == "on" || how == "off"))
+    return users.allow_keys(words[0], how == "on");
+  if ((action == "lock" || action == "unlock") && words.size() == 1)
+    return users.lock(words[0], action == "lock");
+  if (action == "remove" && (words.size() == 1 || how == "force"))
+    return users.remove(words[0], how == "force");
+  return Error{
+      "syntax error: SESHAT.SQL STATUS | USERS | USER name password | READER name database "
+      "password | OPERATOR name password | KEYS name ON|OFF | "
+      "LOCK name | UNLOCK name | REMOVE name [FORCE] | EXTENSION name database | LOG [count] | "
+      "CLONE | BACKUP step [id]"};
 }
 
 // A node without the files would lose the extension when its server becomes the primary.
@@ -220,14 +208,13 @@ inline Result<std::string> Commands::install(const std::string& name, const std:
   }
   const auto primary = open(database);
   if (!primary) return primary.error();
-  const Result<void> done =
-      (*primary)->run("SET search_path = public; CREATE EXTENSION IF NOT EXISTS " +
-                      postgres::in_quotes(name, '"') + " CASCADE");
+  const Result<void> done = postgres::install_extension(**primary, name);
   if (!done) return done.error();
   return "the database " + database + " has the extension " + name;
 }
 
 // pg_waldump reads this node's files. It reports an error if the last record is incomplete.
+// Without the names of files, it begins with any file, and fails if that one is still empty.
 inline Result<std::string> Commands::explain_wal(const std::string& count,
                                                  const Situation& now) const {
   constexpr sql::Lsn kLookBackBytes = 1 << 20;
@@ -255,7 +242,8 @@ inline Result<std::string> Commands::explain_wal(const std::string& count,
       environment_.home,
       {{now.bin + "/pg_waldump", "--path=" + environment_.home.their_path("data/pg_wal"),
         "--timeline=" + std::to_string(log.current().number), "--start=" + postgres::text_of(first),
-        "--end=" + postgres::text_of(log.end)},
+        "--end=" + postgres::text_of(log.end), postgres::segment_name(log.current().number, first),
+        postgres::segment_name(log.current().number, log.end - 1)},
        {},
        -1,
        keep},
@@ -268,19 +256,11 @@ inline Result<std::string> Commands::explain_wal(const std::string& count,
   return text;
 }
 
-// The old copy is deleted first, so the others must be a majority without it.
 inline Result<std::string> Commands::clone(const Situation& now) const {
   if (now.view.leader == now.view.self) {
     return Error{
         "this node has the primary: name another node with --addr, or use seshat transfer-leader "
         "first"};
-  }
-  const auto others = std::ranges::count_if(now.view.voters, [&](NodeId voter) {
-    return voter != now.view.self && now.report_of(voter).database == now.view.log.database.token;
-  });
-  if (static_cast<std::size_t>(others) < raft::majority_of(now.view.voters.size())) {
-    return Error{
-        "without this node, no majority has a copy: see seshat sql status; nothing was done"};
   }
   environment_.ask_for_clone();
   return std::string(
@@ -296,7 +276,8 @@ inline Result<std::string> Commands::begin_backup(const Situation& now) {
     if (backups_.size() >= kMaxBackups) return Error{"too many backups are under way on this node"};
   }
   const std::string id = random_hex(16);
-  auto backup = postgres::BaseBackup::begin(environment_.home, now.bin, id);
+  auto backup =
+      postgres::BaseBackup::begin(environment_.home, now.bin, id, now.view.log.database.token);
   if (!backup) return backup.error();
   const std::lock_guard lock(mutex_);
   backups_[id] = {*std::move(backup), environment_.clock.now_ms()};
@@ -313,7 +294,7 @@ inline Result<std::string> Commands::continue_backup(const std::string& step,
   lock.unlock();
   Result<std::string> bytes = std::string();
   Result<void> done = Error{"a step of a backup is BEGIN, READ, PAUSE or RESUME"};
-  if (step == "pause") done = backup->pause();
+  if (step == "pause") done = backup->pause(environment_.home);
   if (step == "resume") done = backup->resume();
   if (step == "read") bytes = backup->read();
   if (step != "read" && !done) bytes = done.error();

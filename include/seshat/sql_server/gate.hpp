@@ -33,6 +33,18 @@ class Gate {
     return !is_ended && has_logged_all() && still_leads(term, is_ended);
   }
 
+  // Only the second rule, for Seshat itself: a clone must continue while commits wait for it.
+  [[nodiscard]] bool still_leads(sql::Term term, const std::atomic<bool>& is_ended) {
+    if (group_.has_lease(term)) return true;
+    const auto promise = std::make_shared<std::promise<bool>>();
+    std::future<bool> leads = promise->get_future();
+    group_.confirm(term, [promise](bool is_confirmed) { promise->set_value(is_confirmed); });
+    while (!is_ended &&
+           leads.wait_for(std::chrono::milliseconds(100)) != std::future_status::ready) {
+    }
+    return !is_ended && leads.get();
+  }
+
  private:
   [[nodiscard]] bool has_logged_all() {
     const std::optional<std::uint64_t> count = early_commits_.count();
@@ -43,17 +55,6 @@ class Gate {
     if (!connection || !(*connection)->await_log()) return false;
     logged_ = *count;
     return true;
-  }
-
-  [[nodiscard]] bool still_leads(sql::Term term, const std::atomic<bool>& is_ended) {
-    if (group_.has_lease(term)) return true;
-    const auto promise = std::make_shared<std::promise<bool>>();
-    std::future<bool> leads = promise->get_future();
-    group_.confirm(term, [promise](bool is_confirmed) { promise->set_value(is_confirmed); });
-    while (!is_ended &&
-           leads.wait_for(std::chrono::milliseconds(100)) != std::future_status::ready) {
-    }
-    return !is_ended && leads.get();
   }
 
   sql::Group& group_;

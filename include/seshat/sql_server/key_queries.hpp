@@ -2,10 +2,10 @@
 //
 //   psql -d keys          HGETALL cart:7;                        any command about keys; SELECT 3
 //   seshat.call()         READ 0 x474554 x6b                     the database, and the words in hex
-//   seshat.at_commit()    AT_COMMIT 16384 0 x44454c x6b          first the oid of the SQL database
+//   seshat.at_commit()    AT_COMMIT 16384 731 4711 t 0 x44454c   first the fields of Outbox::Call
 //
 // A reply is one column, with a row for each value. A value that is no UTF-8 is shown as \x and its
-// bytes in hex. For AT_COMMIT, the rows are the keys of the command.
+// bytes in hex. For AT_COMMIT, the row is the shard of the command.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_SQL_SERVER_KEY_QUERIES_HPP
@@ -56,14 +56,14 @@ namespace seshat::sql_server {
 
 class KeyQueries {
  public:
-  // Gets the oid of AT_COMMIT. Returns whether the outbox of that database is watched.
-  using Announce = std::function<bool(const std::string&)>;
+  using Announce = std::function<Result<void>(const postgres::Outbox::Call&)>;
 
   struct Environment {
     sql::Keys& keys;
     std::size_t max_query_bytes;
     const std::atomic<bool>& is_ended;
     Announce announce;  // for the functions of postgres/schema.hpp; null: a person asks
+    std::function<bool()> is_allowed = {};  // whether that person still may use keys
   };
 
   explicit KeyQueries(Environment environment) : environment_(std::move(environment)) {}
@@ -78,6 +78,11 @@ class KeyQueries {
   void serve(postgres::Pipe& client, std::string received) {
     postgres::Messages messages(client, environment_.max_query_bytes, std::move(received));
     while (messages.next() && messages.type() != 'X') {
+      if (environment_.is_allowed && !environment_.is_allowed()) {
+        return (void)client.write(
+            pgwire::error("FATAL", "57P01",
+                          "the primary or the rights of this user have changed: connect again"));
+      }
       std::string reply;
       if (messages.type() == 'Q') reply = answer(pgwire::Reader(messages.body()).text()) + ready();
       if (messages.type() == 'S') {
@@ -114,23 +119,22 @@ class KeyQueries {
   [[nodiscard]] std::string answer_function(std::string_view query) {
     const std::vector<std::string_view> words = split(query, " ");
     const bool is_read = !words.empty() && words[0] == "READ";
-    const std::size_t head = is_read ? 2 : 3;
+    const std::size_t head = is_read ? 2 : 6;
     if (words.size() < head || (!is_read && words[0] != "AT_COMMIT")) return complete("SET");
     sql::KeyCommand command{parse_number<std::uint32_t>(words[head - 1]).value_or(~0U),
                             postgres::decoded(std::span(words).subspan(head))};
     if (is_read) return run(std::move(command), false);
-    const Result<sql::Keys::Place> place = environment_.keys.check(command);
-    if (!place) return refusal(place.error().text);
-    if (!environment_.announce(std::string(words[1]))) {
-      return pgwire::error(
-          "ERROR", "57P03",
-          "at_commit can't connect to this database; nothing was done. The database "
-          "must allow connections; if it does, see the node's log and try again");
+    const Result<raft::GroupId> shard = environment_.keys.check(command);
+    if (!shard) return refusal(shard.error().text);
+    if (environment_.keys.lacks_lua_for(command)) return refusal("scripts need Lua on every node");
+    using postgres::number_of;
+    const Result<void> announced = environment_.announce(
+        {number_of(words[1]), number_of(words[2]), number_of(words[3]), words[4] == "t"});
+    if (!announced) {
+      return pgwire::error("ERROR", "57P03",
+                           "at_commit has done nothing: " + announced.error().text);
     }
-    resp::Value keys{.kind = resp::Kind::kArray};
-    for (const std::string& key : place->keys)
-      keys.elements.push_back({.kind = resp::Kind::kBulkString, .text = key});
-    return table_of(keys);
+    return table_of({.kind = resp::Kind::kBulkString, .text = std::to_string(shard->value)});
   }
 
   [[nodiscard]] std::string answer_person(std::string_view query) {

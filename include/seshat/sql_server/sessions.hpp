@@ -1,11 +1,12 @@
 // seshat/sql_server/sessions.hpp - accepts connections, and owns their sessions.
 //
 // Bounds:  sql.max_connections clients and a few more. When there are that many, a connection that
-//          has not logged in makes room. PostgreSQL limits those that have.
+//          has not logged in makes room. Logins limits those that have.
 // Threads: a thread of its own accepts connections. Any thread may call the rest.
 #ifndef SESHAT_SQL_SERVER_SESSIONS_HPP
 #define SESHAT_SQL_SERVER_SESSIONS_HPP
 
+#include <netinet/tcp.h>
 #include <algorithm>
 #include <asio/ip/tcp.hpp>
 #include <atomic>
@@ -27,6 +28,7 @@
 #include "seshat/base/thread.hpp"
 #include "seshat/config/file_shares.hpp"
 #include "seshat/config/keys.hpp"
+#include "seshat/config/sql_settings.hpp"
 #include "seshat/pgwire.hpp"
 #include "seshat/postgres/home.hpp"
 #include "seshat/postgres/pipe.hpp"
@@ -41,10 +43,11 @@ class Sessions {
 
   Sessions(const Session::Environment& environment, std::shared_ptr<const tls::Context> tls)
       : environment_(environment), tls_(std::move(tls)) {
-    constexpr std::size_t kStrangers = 8;  // they take slots that PostgreSQL reserves for Seshat
     const std::size_t files = file_shares(environment.config).sql;
-    max_outside_ = std::min<std::size_t>(environment.config.sql.max_connections + kStrangers,
-                                         std::max<std::size_t>(files * 2 / 5, 4));
+    max_outside_ =
+        std::min<std::size_t>(environment.config.sql.max_connections + postgres::kSpareConnections +
+                                  postgres::kLoginConnections,
+                              std::max<std::size_t>(files * 2 / 5, 4));
   }
   ~Sessions() {
     close();
@@ -62,8 +65,8 @@ class Sessions {
     for (const auto& [id, running] : running_) running.session->abort();
   }
 
-  // `host`: where a client comes from; empty for Seshat itself, which has no limit.
-  void add(Session::Arrival arrival, const std::string& host = {});
+  // Seshat itself has no limit.
+  void add(Session::Arrival arrival);
   // Call it after each step of the keeper.
   void check(const Situation& now) {
     const std::lock_guard lock(mutex_);
@@ -89,6 +92,7 @@ class Sessions {
   [[nodiscard]] Result<void> listen_on(const std::string& addr, const std::string& key,
                                        Entrance entrance);
   void take_client(Acceptors::Socket& socket, Entrance entrance);
+  void keep_alive(Acceptors::Socket& socket) const;
   // mutex_ is held, in both.
   void forget_ended();
   [[nodiscard]] bool make_room();
@@ -131,13 +135,13 @@ inline Result<void> Sessions::listen() {
     const std::string name = postgres::Home::socket(port);
     const std::string path = environment_.home.path(name);
     const auto entrance = port == Port::kKeys ? Entrance::kKeysSocket : Entrance::kPrimarySocket;
+    const postgres::ActingAs owner = environment_.home.as_owner();
     listens = acceptors_.listen_unix(path, [this, entrance](int, Acceptors::Socket& socket) {
       add({released(socket), entrance, Caller::kNode});
     });
     if (!listens) {
       return Error{"can't listen on " + path + " in node.data_dir: " + listens.error().text};
     }
-    if (Result<void> given = environment_.home.give_away(name); !given) return given;
   }
   acceptors_.start("seshat-sql-port");
   return {};
@@ -161,19 +165,51 @@ inline void Sessions::take_client(Acceptors::Socket& socket, Entrance entrance) 
   if (error) return;  // the client has disconnected
   const std::string own = host_of(socket.local_endpoint(error));
   socket.set_option(asio::ip::tcp::no_delay(true), error);
-  socket.set_option(Acceptors::Socket::keep_alive(true), error);
+  keep_alive(socket);
+  const std::uint16_t port = Acceptors::as_tcp(socket.remote_endpoint(error)).port();
   const bool is_here = host == own || (is_loopback_host(host) && is_loopback_host(own));
-  add({released(socket), entrance,
-       is_here && environment_.keys.are_open() ? Caller::kLocalClient : Caller::kClient},
-      host);
+  add({released(socket),
+       entrance,
+       is_here ? Caller::kLocalClient : Caller::kClient,
+       {},
+       {},
+       host,
+       port});
+}
+
+// By default, a client whose machine has vanished loses its locks after two minutes.
+inline void Sessions::keep_alive(Acceptors::Socket& socket) const {
+  asio::error_code ignored;
+  socket.set_option(Acceptors::Socket::keep_alive(true), ignored);
+  const auto given = config::parse_sql_settings(environment_.config.sql.settings);
+  const auto set = [&](int option, std::string_view name, int value) {
+    for (std::size_t i = 0; given && i < given->size(); ++i) {
+      if ((*given)[i].first == name)
+        value = config::tcp_setting(name, (*given)[i].second).value_or(0);
+    }
+    if (value != 0) ::setsockopt(socket.native_handle(), IPPROTO_TCP, option, &value, sizeof value);
+  };
+#ifdef TCP_KEEPIDLE
+  set(TCP_KEEPIDLE, "tcp_keepalives_idle", 60);
+#else
+  set(TCP_KEEPALIVE, "tcp_keepalives_idle", 60);
+#endif
+  set(TCP_KEEPINTVL, "tcp_keepalives_interval", 10);
+  set(TCP_KEEPCNT, "tcp_keepalives_count", 6);
+#ifdef TCP_USER_TIMEOUT
+  set(TCP_USER_TIMEOUT, "tcp_user_timeout", 0);
+#endif
 }
 
 // A new socket has room for the refusal, so writing it does not block.
-inline void Sessions::add(Session::Arrival arrival, const std::string& host) {
+inline void Sessions::add(Session::Arrival arrival) {
+  const std::string host = arrival.host;
   const std::shared_ptr<postgres::Pipe> client = arrival.client;
   const auto refuse = [&] {
-    (void)client->write(pgwire::error(
-        "FATAL", "53300", "this node has too many SQL connections (sql.max_connections)"));
+    (void)client->write(
+        is_closed_ ? pgwire::error("FATAL", "57P03", "this node is stopping")
+                   : pgwire::error("FATAL", "53300",
+                                   "this node has too many SQL connections (sql.max_connections)"));
     client->close();
   };
   const std::lock_guard lock(mutex_);
@@ -192,6 +228,7 @@ inline void Sessions::add(Session::Arrival arrival, const std::string& host) {
       } catch (const std::system_error&) {  // it got no second thread
         running.session->abort();
       }
+      running.session->leave();
       running.has_ended = true;
     });
   } catch (const std::system_error&) {

@@ -18,13 +18,19 @@ namespace seshat::sql_server {
 
 class TlsPipe final : public postgres::Pipe {
  public:
-  TlsPipe(std::shared_ptr<Pipe> sealed, std::shared_ptr<const tls::Context> context)
-      : sealed_(std::move(sealed)), context_(std::move(context)), session_(*context_) {}
+  // `received`: bytes that were read from `sealed` already.
+  TlsPipe(std::shared_ptr<Pipe> sealed, std::shared_ptr<const tls::Context> context,
+          std::string received = {})
+      : sealed_(std::move(sealed)),
+        context_(std::move(context)),
+        session_(*context_),
+        received_(std::move(received)) {}
 
   [[nodiscard]] std::string_view read() override {
     std::size_t end = 0;
     while (end == 0 && !session_.has_ended()) {
-      const std::string_view bytes = sealed_->read();
+      const std::string first = std::exchange(received_, {});
+      const std::string_view bytes = first.empty() ? sealed_->read() : first;
       if (bytes.empty()) break;
       const std::lock_guard lock(mutex_);
       const bool was_established = session_.is_established();
@@ -55,6 +61,7 @@ class TlsPipe final : public postgres::Pipe {
   const std::shared_ptr<const tls::Context> context_;
   std::mutex mutex_;  // guards session_
   tls::Session session_;
+  std::string received_;
   std::string plain_;
 };
 

@@ -47,7 +47,7 @@ struct Message {
   std::uint64_t tunnel = 0;
   std::uint64_t number = 0;
   std::uint64_t read_bytes = 0;  // that the sender has taken out of the tunnel so far
-  std::string bytes = {};        // of kData; may be empty
+  std::string bytes = {};        // of kData, and may be empty; of kOpen, the client's host
   Term term = {};                // of kOpen: the one in which the receiver leads
   Caller caller = Caller::kClient;
 };
@@ -72,9 +72,9 @@ class Tunnel final : public postgres::Pipe {
   Tunnel(sql::Group& group, NodeId peer, std::uint64_t id, const Clock& clock)
       : group_(group), peer_(peer), id_(id), clock_(clock), heard_at_ms_(clock.now_ms()) {}
 
-  void open(Term term, Caller caller) {
+  void open(Term term, Caller caller, const std::string& host) {
     const std::lock_guard lock(mutex_);
-    send({.kind = Message::Kind::kOpen, .term = term, .caller = caller});
+    send({.kind = Message::Kind::kOpen, .bytes = host, .term = term, .caller = caller});
   }
 
   [[nodiscard]] std::string_view read() override {
@@ -115,7 +115,7 @@ class Tunnel final : public postgres::Pipe {
         message.kind == Message::Kind::kClose)
       return end();
     heard_at_ms_ = clock_.now_ms();
-    received_ += message.bytes;
+    if (message.kind == Message::Kind::kData) received_ += message.bytes;
     peer_read_bytes_ = message.read_bytes;
     is_finished_ = is_finished_ || message.kind == Message::Kind::kFinish;
     changed_.notify_all();
@@ -170,12 +170,13 @@ class Tunnels {
  public:
   Tunnels(sql::Group& group, const Clock& clock) : group_(group), clock_(clock) {}
 
-  [[nodiscard]] std::shared_ptr<Tunnel> open(NodeId leader, Term term, Caller caller) {
+  [[nodiscard]] std::shared_ptr<Tunnel> open(NodeId leader, Term term, Caller caller,
+                                             const std::string& host) {
     const std::uint64_t id = system_random();
     auto tunnel = std::make_shared<Tunnel>(group_, leader, id, clock_);
     const std::lock_guard lock(mutex_);
     tunnels_[{leader, id}] = tunnel;
-    tunnel->open(term, caller);
+    tunnel->open(term, caller, host);
     return tunnel;
   }
 

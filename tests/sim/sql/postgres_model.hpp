@@ -48,8 +48,10 @@ struct World {
 class PostgresModel final : public sql::Postgres {
  public:
   // `find_primary`: the server that a tunnel would reach now; null: none.
-  PostgresModel(World& world, std::function<PostgresModel*()> find_primary)
-      : world_(world), find_primary_(std::move(find_primary)) {}
+  // `log`: as this node has applied it.
+  PostgresModel(World& world, std::function<PostgresModel*()> find_primary,
+                std::function<sql::WalLog()> log)
+      : world_(world), find_primary_(std::move(find_primary)), log_(std::move(log)) {}
 
   // ---- for the simulation
   [[nodiscard]] Activity activity() const { return activity_; }
@@ -66,7 +68,24 @@ class PostgresModel final : public sql::Postgres {
     synced_wal_[timeline()] = wal();
     return wal().size();
   }
+  // Whether these files, with the pieces that `log` keeps, give the whole database.
+  [[nodiscard]] bool can_rebuild(const sql::WalLog& log) const {
+    sql::Copy copy = copy_;
+    if (copy.kind == sql::Copy::Kind::kPrimary && files_.is_replica)
+      copy.kind = sql::Copy::Kind::kReplica;
+    const sql::Standing standing = standing_of(copy, log);
+    return !files_.tables.empty() &&
+           (standing == sql::Standing::kReplica || standing == sql::Standing::kPrimary);
+  }
+  // The end of the last commit that a feed has acknowledged since the last call; 0: none.
+  [[nodiscard]] Lsn take_acknowledged() { return std::exchange(acknowledged_, 0); }
+  void lose_files() {
+    files_ = {};
+    synced_wal_ = {};
+    copy_ = {};
+  }
   void crash() {
+    cause_ = world_.one_in(2) ? Cause::kBackend : Cause::kOther;
     if (activity_ != Activity::kStopped && activity_ != Activity::kStopping) fail("it has crashed");
   }
   void end_with_node(bool loses_power) {
@@ -84,6 +103,8 @@ class PostgresModel final : public sql::Postgres {
   Status poll() override {
     return activity_ == Activity::kStopped ? std::exchange(status_, {}) : Status{activity_};
   }
+  Cause cause() override { return cause_; }
+  bool is_disk_low() override { return false; }
   sql::Copy load() override { return copy_; }
   Result<void> save(const sql::Copy& copy) override {
     synced_wal_ = files_.wal;
@@ -102,11 +123,22 @@ class PostgresModel final : public sql::Postgres {
     return {};
   }
   bool is_still_replica() override { return files_.is_replica; }
-  void make_copy(Method method, std::uint32_t timeline) override {
-    method_ = method;
-    source_timeline_ = timeline;
+  void make_copy(const CopyPlan& plan) override {
+    plan_ = plan;
     source_ = nullptr;
-    begin(Activity::kCopying, 400);
+    if (plan.may_delete_old && world_.one_in(4)) files_ = {};
+    begin(Activity::kCopying, 1200);
+  }
+  Result<void> install_copy(const sql::Copy& copy) override {
+    files_ = next_;
+    return save(copy);
+  }
+  void demote(const sql::WalLog& log) override { files_.is_replica = log.end >= wal().size(); }
+  void end_queries() override {}
+  bool checkpoint() override { return world_.one_in(10); }
+  void shut_down() override {
+    append('x');
+    begin(Activity::kShuttingDown, 50);
   }
   void start(sql::Copy::Kind as) override {
     if ((as == sql::Copy::Kind::kReplica) != files_.is_replica) {
@@ -129,8 +161,10 @@ class PostgresModel final : public sql::Postgres {
   void stream(std::shared_ptr<sql::WalFeed> feed) override {
     feed_ = std::move(feed);
     sent_to_ = feed_->first().offset;
-    feed_->on_logged([this](Lsn logged) { visible_to_ = std::max(visible_to_, logged); });
-    feed_->repeat();
+    feed_->on_safe([this](Lsn safe) {
+      acknowledged_ = safe;
+      visible_to_ = std::max(visible_to_, safe);
+    });
   }
   void set_read_only(bool /*is_read_only*/) override {}
   void stop() override {
@@ -175,7 +209,9 @@ class PostgresModel final : public sql::Postgres {
 
   World& world_;
   const std::function<PostgresModel*()> find_primary_;
+  const std::function<sql::WalLog()> log_;
   Files files_;
+  Files next_;  // the copy that is being made
   std::map<std::uint32_t, std::string> synced_wal_;
   sql::Copy copy_;
 
@@ -188,8 +224,10 @@ class PostgresModel final : public sql::Postgres {
   Lsn sent_to_ = 0;
   Lsn visible_to_ = 0;
 
-  Method method_ = Method::kCreate;
-  std::uint32_t source_timeline_ = 0;
+  Lsn acknowledged_ = 0;
+  Cause cause_ = Cause::kOther;
+
+  CopyPlan plan_;
   PostgresModel* source_ = nullptr;  // its files were copied, and it has to commit once more
   std::uint64_t source_runs_ = 0;
   Lsn source_commit_ = 0;
@@ -205,8 +243,10 @@ inline void PostgresModel::tick() {
         valid_wal().substr(0, files_.tables.size() + kRecordBytes * world_.below(40));
     if (replayed.size() > files_.tables.size()) files_.tables = replayed;
   }
-  if (activity_ != Activity::kPrimary || !feed_ || sent_to_ >= wal().size() ||
-      !feed_->await_room({}))
+  const bool is_shutting_down = activity_ == Activity::kShuttingDown;
+  if (is_shutting_down && is_due && visible_to_ == wal().size()) activity_ = Activity::kStopped;
+  if ((activity_ != Activity::kPrimary && !is_shutting_down) || !feed_ ||
+      sent_to_ >= wal().size() || !feed_->await_room({}))
     return;
   // Only the first piece of a timeline is sure to end with a record.
   const bool is_first = feed_->first().beginning.has_value();
@@ -232,27 +272,28 @@ inline void PostgresModel::finish_start() {
 }
 
 inline void PostgresModel::finish_copy() {
-  if (method_ == Method::kCreate) {
-    files_ = {};
-    append('c');
+  if (plan_.method == Method::kCreate) {
+    next_ = {};
+    next_.wal[1] = next_.tables = world_.record('c');
   } else if (source_ == nullptr) {
     source_ = find_primary_();
-    if (source_ == nullptr || source_->timeline() != source_timeline_) return fail("no primary");
-    const Lsn kept = method_ == Method::kRewind ? divergence_from(source_->files_) : 0;
-    const std::string own = files_.tables.substr(0, kept);
-    files_ = source_->files_;
-    files_.tables.replace(0, own.size(), own);
-    files_.is_replica = true;
+    if (source_ == nullptr || source_->timeline() != plan_.timeline.number ||
+        source_->files_.is_replica != plan_.from_replica)
+      return fail("no primary");
+    const Lsn kept = plan_.method == Method::kRewind ? divergence_from(source_->files_) : 0;
+    next_ = source_->files_;
+    next_.tables.replace(0, kept, files_.tables.substr(0, kept));
+    next_.is_replica = true;
     source_runs_ = source_->runs_;
-    source_commit_ = source_->append('m');
+    source_commit_ = plan_.from_replica ? 0 : source_->append('m');
     return;
-  } else if (source_->runs_ != source_runs_ || find_primary_() != source_) {
+  } else if (source_->runs_ != source_runs_ || find_primary_() != source_ ||
+             log_().current() != plan_.timeline) {
     return fail("the primary is gone");
-  } else if (source_->visible_to_ < source_commit_) {
+  } else if (log_().end < source_commit_) {
     return;
   }
-  synced_wal_ = files_.wal;
-  status_.copied_to = wal().size();
+  status_.copied_to = next_.wal[next_.forks.rbegin()->first].size();
   activity_ = Activity::kStopped;
 }
 

@@ -1,9 +1,11 @@
 // Simulates SQL: the real Raft, SqlGroup, Keeper and WalFeed, with a model of PostgreSQL.
 //
 // Faults: crashes of nodes and of servers, power failures, pauses of a node, of its keeper or of
-// its state machine, partitions, lost messages, and transfers of the leadership. One seed decides everything.
+// its state machine, partitions, lost messages, planned and sudden transfers of the leadership, and the
+// permanent loss of one disk. One seed decides everything.
 //
-// Checks: Each reply shows a prefix of one history, with all that earlier replies have shown. No
+// Checks: After every step, a majority has a copy, counting a lost disk. A commit is acknowledged
+// only when a majority could each rebuild it. Each reply shows a prefix of one history, with all that earlier replies have shown. No
 // server has tables that contradict its WAL. At the end, commits succeed, all replicas are equal,
 // and each row of the outbox has had exactly one effect.
 #ifndef SESHAT_TESTS_SIM_SQL_SIMULATION_HPP
@@ -93,7 +95,9 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
   void run_keeper() {
     keeper.step(world_.now_ms);
     const sql::Report before = std::exchange(report, keeper.report());
-    if (report.state == before.state && !world_.one_in(20)) return;
+    if (report.state == before.state && report.replica_in == before.replica_in &&
+        !world_.one_in(20))
+      return;
     for (const NodeId to : members_) {
       if (to == id_) continue;
       send_(to, [from = id_, sent = report](Process& other) {
@@ -191,7 +195,8 @@ class Simulation {
   };
   struct Node {
     Node(NodeId its_id, World& world, std::function<PostgresModel*()> find_primary)
-        : id(its_id), postgres(world, std::move(find_primary)) {}
+        : id(its_id),
+          postgres(world, std::move(find_primary), [this] { return process->group.view().log; }) {}
 
     NodeId id;
     raft::Restored disk;
@@ -203,6 +208,8 @@ class Simulation {
     std::uint64_t paused_until_ms = 0;
     std::uint64_t keeper_paused_until_ms = 0;
     std::uint64_t cut_off_until_ms = 0;
+    bool has_lost_files = false;
+    bool is_gone = false;  // with its Raft log
   };
 
   Node& node(NodeId id) { return nodes_.at(id.value - 1); }
@@ -221,14 +228,17 @@ class Simulation {
   }
   PostgresModel* primary_for(Node& asking) {
     const NodeId leader = asking.process->keeper.view().leader;
+    if (leader == NodeId{} || !node(leader).process) return nullptr;
+    const bool is_source = node(leader).process->report.source_in != Term{} &&
+                           node(leader).postgres.activity() == sql::Postgres::Activity::kReplica;
     const bool is_there =
-        leader != NodeId{} && is_primary(node(leader)) && are_connected(asking, node(leader));
+        (is_source || is_primary(node(leader))) && are_connected(asking, node(leader));
     return is_there ? &node(leader).postgres : nullptr;
   }
 
   void cause_fault(Node& victim) {
     const std::uint64_t until_ms = std::min(world_.now_ms + world_.below(4000), kFaultsMs);
-    switch (world_.below(9)) {
+    switch (world_.below(12)) {
       case 0:
         return kill(victim, until_ms, world_.one_in(2));
       case 1:
@@ -248,9 +258,25 @@ class Simulation {
       case 6:
         if (victim.process) victim.process->applies_from_ms = until_ms;
         return;
+      case 7:
+        if (world_.one_in(3)) return lose_disk(victim, until_ms);
+        if (victim.process) victim.process->keeper.ask_for_clone();
+        return;
+      case 8:
+      case 9:
+        if (victim.process) victim.process->group.request_transfer(any_node().id);
+        return;
       default:
-        if (victim.process) victim.process->group.hand_over(any_node().id);
+        if (victim.process) victim.process->group.transfer_leadership(any_node().id);
     }
+  }
+  // Either the node never returns, or it has lost only the files of its server.
+  void lose_disk(Node& victim, std::uint64_t until_ms) {
+    if (counts_.commits == 0 || std::ranges::any_of(nodes_, &Node::has_lost_files)) return;
+    kill(victim, until_ms, true);
+    victim.postgres.lose_files();
+    victim.has_lost_files = true;
+    victim.is_gone = world_.one_in(2);
   }
   static void kill(Node& victim, std::uint64_t until_ms, bool loses_power) {
     victim.postgres.end_with_node(loses_power);
@@ -274,7 +300,7 @@ class Simulation {
   void step(bool has_clients) {
     world_.now_ms += kStepMs;
     for (Node& each : nodes_) {
-      if (!each.process && world_.now_ms >= each.down_until_ms) start(each);
+      if (!each.process && !each.is_gone && world_.now_ms >= each.down_until_ms) start(each);
       if (!each.process || world_.now_ms < each.paused_until_ms) continue;
       if (is_primary(each)) run_outbox(each.postgres);
       if (is_primary(each) && each.process->report.admits_clients) serve(each, has_clients);
@@ -284,6 +310,7 @@ class Simulation {
       }
       each.process->run_loop();
       if (world_.now_ms >= each.keeper_paused_until_ms) each.process->run_keeper();
+      check_copies(each);
       counts_.timelines = std::max<std::uint64_t>(counts_.timelines,
                                                   each.process->keeper.view().log.current().number);
     }
@@ -298,6 +325,38 @@ class Simulation {
       if (world_.now_ms > until_ms) throw Violation(violation);
       step(has_clients);
     }
+  }
+
+  // ---- A majority has a copy
+  void check_copies(Node& stepped) {
+    const sql::WalLog log = stepped.process->group.view().log;
+    if (std::tie(log.next, log.first, log.is_established) >
+        std::tie(log_.next, log_.first, log_.is_established))
+      log_ = log;
+    const Lsn end = stepped.postgres.take_acknowledged();
+    if (!log_.is_established) return;
+    const auto is_majority = [&](const auto& test) {
+      const auto count = std::ranges::count_if(nodes_, [&](const Node& each) {
+        return each.has_lost_files || (each.postgres.can_rebuild(log_) && test(each));
+      });
+      return static_cast<std::size_t>(count) >= raft::majority_of(nodes_.size());
+    };
+    if (!is_majority([](const Node&) { return true; })) throw Violation("no majority has a copy");
+    // A paused node may hear late of what was true before the next primary began.
+    if (end == 0 || log.current() != log_.current() || !log.has(stepped.postgres.load().timeline))
+      return;
+    if (!is_majority(
+            [&](const Node& each) { return &each == &stepped || has_logged(each, end); })) {
+      throw Violation("a commit is acknowledged that no majority could rebuild");
+    }
+  }
+  static bool has_logged(const Node& each, Lsn end) {
+    for (auto at = each.disk.entries.rbegin(); at != each.disk.entries.rend(); ++at) {
+      if (at->type != raft::EntryType::kNormal) continue;
+      const auto entry = sql::decode<sql::Entry>(detail::payload(*at));
+      if (entry && entry->piece && entry->piece->end() >= end) return true;
+    }
+    return false;
   }
 
   // ---- Clients
@@ -330,7 +389,7 @@ class Simulation {
     group.has_lease(term) ? check(true) : group.confirm(term, std::move(check));
   }
 
-  // ---- The outbox, as postgres/outbox.hpp. 'o' is a row. 'b' gives a batch number to all rows
+  // ---- The outbox, as postgres/outbox_delivery.hpp. 'o' is a row. 'b' gives a batch number to all rows
   // before it, and 'd' deletes them.
   static std::size_t last_of(std::string_view records, std::string_view types, std::size_t before) {
     while (before >= kRecordBytes) {
@@ -372,11 +431,11 @@ class Simulation {
     return std::ranges::all_of(nodes_, [&](const Node& each) {
       const bool runs =
           &each == &*primary || each.postgres.activity() == sql::Postgres::Activity::kReplica;
-      return runs && each.postgres.tables() == primary->postgres.tables();
+      return each.is_gone || (runs && each.postgres.tables() == primary->postgres.tables());
     });
   }
   void check_effects() {
-    const std::string& records = nodes_.front().postgres.tables();
+    const std::string& records = std::ranges::find_if(nodes_, is_primary)->postgres.tables();
     if (!records.starts_with(history_)) throw Violation("what a client has seen is lost");
     std::map<std::string, int> expected;
     for (std::size_t at = 0; at < records.size(); at += kRecordBytes) {
@@ -391,6 +450,7 @@ class Simulation {
   std::deque<Node> nodes_;
   bool loses_messages_ = true;
   std::string history_;  // the most that any client has seen
+  sql::WalLog log_;      // the latest that any node has applied
   outbox::Mark mark_;
   std::multimap<std::uint64_t, std::function<void()>> to_shard_;  // by the time of arrival
   std::map<std::string, int> effects_;

@@ -263,8 +263,10 @@ function drawLoad(load, time) {
 
 // The same as the picture of the cluster, as a table: also for those who don't see the picture.
 function drawBeliefs(run, { state, time }) {
+  const hasSql = Object.values(state.nodes).some(node => node.figures?.sql);
   const columns = [
     ...kBeliefs,
+    ...(hasSql ? [["SQL", node => (isUp(node) && node.figures?.sql) || "–"]] : []),
     ...(run.live ? [] : [["voters", votersOf]]),
     ...(run.live ? kFiguresOfNode : []).map(([name, text]) => [
       name,

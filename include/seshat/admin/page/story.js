@@ -48,9 +48,23 @@ function headline(state) {
   return ["Nobody leads.", `${capitalized(named(asking))} ask${asking[1] ? "" : "s"} for votes.`];
 }
 
+// Which node has the primary of SQL. If nodes disagree, most of them decide. Empty: there is no SQL.
+function sqlNews({ nodes }) {
+  const reports = Object.values(nodes).filter(node => isUp(node) && node.figures?.sql);
+  if (reports.length === 0) return "";
+  // Figures are up to a second old. A node that the browser can't reach may be well.
+  const hasStopped = id => nodes[id] && (!nodes[id].up || nodes[id].paused);
+  const ids = reports.map(node => node.figures.sql_primary).filter(id => id && !hasStopped(id));
+  const count = id => ids.filter(other => other === id).length;
+  const [primary] = [...ids].sort((a, b) => count(b) - count(a));
+  if (!primary) return "SQL has no primary.";
+  const waits = reports.includes(nodes[primary]) && nodes[primary].figures.sql_commits_wait;
+  return `Node ${primary} has the SQL primary${waits ? ", but commits wait until a majority has a copy" : ""}.`;
+}
+
 function drawHeadline({ state }) {
   const [main, more] = headline(state);
-  return `${tag("b", {}, main)} ${more}`;
+  return `${tag("b", {}, main)} ${more} ${escaped(sqlNews(state))}`.trimEnd();
 }
 
 // ---- Three steps --------------------------------------------------------------------------------

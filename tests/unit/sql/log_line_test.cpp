@@ -1,0 +1,26 @@
+#include "seshat/postgres/log_line.hpp"
+
+#include <string>
+
+#include "support/catch.hpp"
+
+namespace seshat::postgres::log_line_test {
+namespace {
+
+TEST_CASE("a user name can't imitate the warning of an early commit", "[sql]") {
+  const std::string line =
+      "@7|01000|client backend|WARNING:  " + std::string(kEarlyCommitWarnings[0]);
+  CHECK(parse_log_line(line).is_early_commit());
+  CHECK_FALSE(parse_log_line("\t" + line).is_early_commit());
+  CHECK_FALSE(parse_log_line("@7|28000|client backend|FATAL:  role \"" + line).is_early_commit());
+}
+
+TEST_CASE("only a failure of recovery itself shows that a copy is damaged", "[sql]") {
+  CHECK(parse_log_line("@7|XX000|startup|PANIC:  could not locate a valid checkpoint")
+            .shows_damage());
+  CHECK_FALSE(parse_log_line("@7|53100|startup|FATAL:  could not extend file").shows_damage());
+  CHECK_FALSE(parse_log_line("@7|58P01|postmaster|FATAL:  could not access file").shows_damage());
+}
+
+}  // namespace
+}  // namespace seshat::postgres::log_line_test
