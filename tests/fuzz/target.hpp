@@ -25,6 +25,7 @@ void commands(std::string_view input);
 void glob(std::string_view input);
 void hyperloglog(std::string_view input);
 void mark(std::string_view input);
+void postgres_protocol(std::string_view input);
 void records(std::string_view input);
 void resp(std::string_view input);
 void restore(std::string_view input);
@@ -43,6 +44,7 @@ inline constexpr std::array kTargets = {
     Target{"glob", &glob},
     Target{"hyperloglog", &hyperloglog},
     Target{"mark", &mark},
+    Target{"pgwire", &postgres_protocol},
     Target{"records", &records},
     Target{"resp", &resp},
     Target{"restore", &restore},
