@@ -1,6 +1,7 @@
 # syntax=docker/dockerfile:1
 # An image for one Seshat node. From the top folder of the repository:
 #   docker build --file scripts/deploy/Dockerfile --tag seshat .
+# With `--build-arg SQL=1`, it also has PostgreSQL; see docs/deploy.md, "SQL in containers".
 FROM debian:12-slim AS build
 WORKDIR /source
 COPY . .
@@ -11,6 +12,15 @@ FROM debian:12-slim
 # A fixed id, so that volumes can belong to it. The package keeps an existing user.
 RUN groupadd --gid 10001 seshat && \
     useradd --uid 10001 --gid 10001 --home-dir /var/lib/seshat --no-create-home seshat
+# The node creates and runs its own database, so Debian's package must not create one.
+ARG SQL=0
+RUN case "$SQL" in 0) exit 0 ;; 1) ;; *) echo "SQL must be 0 or 1" >&2; exit 1 ;; esac && \
+    export DEBIAN_FRONTEND=noninteractive && \
+    apt-get update && apt-get install -y --no-install-recommends postgresql-common && \
+    mkdir -p /etc/postgresql-common/createcluster.d && \
+    echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.d/seshat.conf && \
+    apt-get install -y --no-install-recommends postgresql && \
+    rm -rf /var/lib/apt/lists/*
 RUN --mount=type=bind,from=build,source=/source/build/deb,target=/packages \
     apt-get update && apt-get install -y --no-install-recommends /packages/*.deb && \
     rm -rf /var/lib/apt/lists/*

@@ -81,3 +81,77 @@ groups:
           description: >-
             Replace the file of the certificate and send SIGHUP to the node (`systemctl reload seshat`). It need not
             be restarted.
+
+  # Without sql.enabled, these metrics have no series, so these alerts never fire.
+  - name: seshat-sql
+    rules:
+      - alert: SeshatSqlNoPrimary
+        expr: max by (job) (seshat_sql_serving) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: SQL has no primary, so it serves no clients
+          description: >-
+            `seshat sql status` shows the problem of each node. A primary needs a majority of the nodes: start those
+            that are down.
+
+      - alert: SeshatSqlCommitsWait
+        expr: max by (job) (seshat_sql_commits_wait) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: SQL commits wait, because no majority of the nodes has a copy of the database
+          description: >-
+            `seshat sql status` shows which nodes have no copy, and why. Start nodes that are down, and let clones
+            finish. Keep the data directory of the primary: it may have the only copy.
+
+      - alert: SeshatSqlNoCopy
+        expr: seshat_sql_has_copy == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no copy of the SQL database"
+          description: >-
+            `seshat sql status` shows whether the node is still cloning, or why it can't. Until it has a copy, SQL
+            tolerates fewer failures, so do not restart other nodes.
+
+      - alert: SeshatSqlReplicaLags
+        expr: seshat_sql_replay_lag_bytes > 64 * 1024 * 1024
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The SQL replica of {{ $labels.instance }} is {{ $value | humanize1024 }}B behind"
+          description: >-
+            It serves old rows, and needs longer to take over. Look for a slow disk, and for long queries on
+            sql.replica_addr; sql.max_replica_delay_ms limits them.
+
+      - alert: SeshatSqlOutboxBacklog
+        expr: >-
+          seshat_sql_outbox_waiting > 1000
+          or (seshat_sql_outbox_waiting > 0 and rate(seshat_sql_outbox_executed_total[5m]) == 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The at_commit commands of {{ $value }} transactions have not run"
+          description: >-
+            The commands are kept, but their keys are out of date. Usually a shard takes no writes: `seshat status`
+            shows whether it has a leader. Also look for full disks.
+
+      - alert: SeshatSqlOutboxFailed
+        expr: sum by (job) (increase(seshat_sql_outbox_failed_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Commands of at_commit have ended with an error
+          description: >-
+            Their transactions are committed, so keys and tables may disagree. The log of the node with the primary
+            has the errors. Correct the application, and repair the keys.
+
+      - alert: SeshatSqlArchiveFails
+        expr: seshat_sql_archive_fails == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} can't archive WAL"
+          description: >-
+            `seshat restore --until` needs this WAL. `seshat sql status` shows the reason. Check that sql.archive_dir
+            is mounted, writable and not full.

@@ -8,7 +8,8 @@ x-node: &node
     context: ../..
     dockerfile: scripts/deploy/Dockerfile
   restart: unless-stopped
-  stop_grace_period: 30s
+  # With SQL, a node may need 45 s to stop.
+  stop_grace_period: 60s
   environment:
     SESHAT_NODE_CLIENT_ADDR: 0.0.0.0:6379
     SESHAT_NODE_INTERNAL_ADDR: 0.0.0.0:7379

@@ -110,6 +110,7 @@ TEST_CASE("seshat top shows nodes, the busiest commands, and the largest keys of
   CHECK(shows_leader);
   CHECK(finished.done());
   CHECK_THAT(finished.output, ContainsSubstring("no commands"));  // its own do not count
+  CHECK_THAT(finished.output, !ContainsSubstring("SQL"));
   CHECK_THAT(finished.output, ContainsSubstring("SIZE\nlarge         3  list    "));
   CHECK_THAT(finished.output, ContainsSubstring("kB\nsmall         0  string"));
 

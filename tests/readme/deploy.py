@@ -24,6 +24,7 @@ def follow(text, folder, report):
         upgrade(reader, founders[0])
         join_and_leave(reader, install_program(reader, network), secret)
         remove_package(reader, founders[0])
+        reader.skip("docker build", "it needs Docker, and downloads images")
         reader.skip("SESHAT_PASSWORD=secret docker", "it needs Docker, and downloads images")
 
 
