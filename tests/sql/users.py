@@ -118,6 +118,8 @@ def check_operator(node, shop):
     for (program, *flags), part in ((["pg_dumpall"], "COPY more.late"), (["vacuumdb", "--all"], '"shop"')):
         done = subprocess.run([postgres_dir() / program, *flags], env=variables, capture_output=True, text=True, check=False)
         assert done.returncode == 0 and part in done.stdout, done.stderr
+    dump = subprocess.run([postgres_dir() / "pg_dump", "shop"], env=variables, capture_output=True, text=True, check=True).stdout
+    same([line for line in dump.splitlines() if "seshat" in line], [])  # its owner could not restore these
     same(node.sql("SELECT last_vacuum IS NOT NULL FROM pg_stat_user_tables WHERE relname = 'early'", **shop), [(True,)])
 
 

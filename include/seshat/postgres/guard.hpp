@@ -69,8 +69,8 @@ class Guard {
   static constexpr std::string_view kMostLocks = R"sql(
     SELECT pid FROM pg_lock_status() WHERE pid <> pg_backend_pid() GROUP BY pid
     HAVING count(*) > current_setting('max_locks_per_transaction')::int ORDER BY count(*) DESC LIMIT 1)sql";
-  // The sessions with more than their share, of a user who has more than half of the table in
-  // advisory locks, or all of it in idle sessions.
+  // A user may hold half of the table in advisory locks, or all of it in idle sessions. Beyond that,
+  // it loses each session that has more than its share.
   static constexpr std::string_view kLockHoarders = R"sql(
     SELECT pid FROM (
       SELECT pid, count(*) AS own,

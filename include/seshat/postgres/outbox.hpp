@@ -339,8 +339,8 @@ inline void Outbox::work(Oid oid, Worker& worker) {
       return control ? open_database(environment_.home, **control, oid, environment_.database.major)
                      : std::move(control);
     });
-    if (opened) connection = *std::move(opened);
     Result<void> done = opened ? Result<void>() : opened.error();
+    if (opened) connection = *std::move(opened);
     if (done && connection && !is_stopping_) done = deliver(lock, oid, worker, *connection);
     if (done || is_stopping_) {
       unscanned_.erase(oid);

@@ -161,9 +161,6 @@ BEGIN
   FOR each IN SELECT oid::regprocedure AS id, prosecdef AND proname <> 'connect' AS is_definer
       FROM pg_proc WHERE pronamespace = 'seshat'::regnamespace LOOP
     IF each.is_definer THEN EXECUTE format('ALTER FUNCTION %s OWNER TO seshat_owner', each.id); END IF;
-    IF NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = each.id AND deptype = 'e') THEN
-      EXECUTE format('ALTER EXTENSION plpgsql ADD FUNCTION %s', each.id);
-    END IF;
   END LOOP;
 END $$;
 REVOKE ALL ON ALL FUNCTIONS IN SCHEMA seshat FROM PUBLIC;
@@ -173,6 +170,20 @@ GRANT EXECUTE ON FUNCTION seshat.call, seshat.at_commit, seshat.get, seshat.hash
   seshat.sorted_set, seshat.forget_errors TO seshat_keys;
 GRANT EXECUTE ON FUNCTION seshat.links, seshat.connect, seshat.send, seshat.setting, seshat.database,
   seshat.origin, seshat.encoded, seshat.ask TO seshat_owner;
+-- pg_dump leaves out only the privileges that an object had when it joined the extension.
+DO $$
+DECLARE each record;
+BEGIN
+  FOR each IN SELECT what, EXISTS (SELECT FROM pg_depend WHERE classid = catalog AND objid = id AND deptype = 'e') AS has_joined
+      FROM (SELECT 'SCHEMA seshat', tableoid, oid FROM pg_namespace WHERE nspname = 'seshat'
+        UNION ALL SELECT CASE relkind WHEN 'r' THEN 'TABLE ' ELSE 'SEQUENCE ' END || oid::regclass, tableoid, oid
+          FROM pg_class WHERE relnamespace = 'seshat'::regnamespace AND relkind IN ('r', 'S')
+        UNION ALL SELECT 'FUNCTION ' || oid::regprocedure, tableoid, oid
+          FROM pg_proc WHERE pronamespace = 'seshat'::regnamespace) AS objects(what, catalog, id) LOOP
+    IF each.has_joined THEN EXECUTE 'ALTER EXTENSION plpgsql DROP ' || each.what; END IF;
+    EXECUTE 'ALTER EXTENSION plpgsql ADD ' || each.what;
+  END LOOP;
+END $$;
 )sql";
 
 // The oids of the roles that `seshat sql` has made, with seshat_local.

@@ -39,7 +39,6 @@
 #include "seshat/postgres/guard.hpp"
 #include "seshat/postgres/home.hpp"
 #include "seshat/postgres/outbox.hpp"
-#include "seshat/postgres/periodic.hpp"
 #include "seshat/postgres/server.hpp"
 #include "seshat/sql/keeper.hpp"
 #include "seshat/sql_server.hpp"
@@ -175,7 +174,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
   bool is_stopping_ = false;
   std::condition_variable changed_;
   std::thread thread_;
-  std::list<postgres::Periodic> watchers_;
+  std::list<PeriodicThread> watchers_;
 };
 
 // =================================================================================================
@@ -215,22 +214,22 @@ inline bool Service::prepare_stop() {
 }
 
 inline void Service::start_watchers() {
-  watchers_.emplace_back("seshat-watchdog", kLongestStep, [this] {
+  watchers_.emplace_back().start("seshat-watchdog", kLongestStep, [this] {
     if (stepped_at_ms_ != 0 && clock_.now_ms() > stepped_at_ms_ + 2 * kLongestStep.count())
       publish();
   });
-  watchers_.emplace_back("seshat-probe", postgres::Probe::kInterval, [this] {
+  watchers_.emplace_back().start("seshat-probe", postgres::Probe::kInterval, [this] {
     if (const auto primary = board_.now()->primary) primary->probe.run();
   });
-  watchers_.emplace_back("seshat-guard", postgres::Guard::kInterval, [this] {
+  watchers_.emplace_back().start("seshat-guard", postgres::Guard::kInterval, [this] {
     const Board::Now now = board_.now();
     if (now->own().state == sql::State::kReplica) guard_.run(false);
     if (now->primary && guard_.run(now->primary->probe.take_lacks_locks()))
       now->primary->probe.excuse();
   });
   if (environment_.config.sql.archive_dir.empty()) return;
-  watchers_.emplace_back("seshat-archive", postgres::Archive::kInterval,
-                         [this] { archive_.run(); });
+  watchers_.emplace_back().start("seshat-archive", postgres::Archive::kInterval,
+                                 [this] { archive_.run(); });
 }
 
 inline void Service::run() {
@@ -268,8 +267,8 @@ inline void Service::step(sql::Keeper& keeper, const postgres::Server& server) {
         environment_.config.sql.max_connections + postgres::kSpareConnections;
     auto started = Primary::start(
         {home_, environment_.keys, counts_, logger_, view.log.database, workers}, clock_);
+    if (!started) keeper.restart({"the outbox can't start: " + started.error().text});
     if (started) primary_ = *std::move(started);
-    if (!primary_) keeper.restart({"the outbox can't start: " + started.error().text});
   }
   sql::Report report = keeper.report();
   const auto ended = report.primary_in == Term{} ? std::exchange(primary_, nullptr) : nullptr;
