@@ -51,7 +51,7 @@ PKG_CONFIG   ?= pkg-config
 
 # ---- Sources -------------------------------------------------------------------------------------
 
-HEADERS       := $(sort $(wildcard include/seshat/*.hpp include/seshat/*/*.hpp))
+HEADERS       := $(sort $(wildcard include/seshat/*.hpp include/seshat/*/*.hpp include/seshat/*/*/*.hpp))
 # The headers that promise it. scripts/check-layers reads the same promise.
 COPYABLE      := $(shell grep -lE 'Copy: +this file alone; it needs only the standard library' $(HEADERS))
 UNITS         := $(sort $(wildcard src/units/*.cpp))

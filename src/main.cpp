@@ -20,8 +20,8 @@
 #include "seshat/config.hpp"
 #include "seshat/config/credentials.hpp"
 #include "seshat/config/live_settings.hpp"
-#include "seshat/postgres/settings_check.hpp"
 #include "seshat/server.hpp"
+#include "seshat/sql/postgres/settings_check.hpp"
 #include "seshat/tls.hpp"
 #include "seshat/version.hpp"
 

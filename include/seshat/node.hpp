@@ -106,7 +106,7 @@ class Node final : public LocalNode,
     if (stopping_ || failure_ || !forwards(waiter)) return waiter.failed(Refusal::kNotLeader);
     forwarding_->ask_leader(group, after.forwarded_id, std::move(question), waiter);
   }
-  void set_distant_reader(DistantReader* reader) override { distant_reader_ = reader; }
+  void set_remote_reader(RemoteReader* reader) override { remote_reader_ = reader; }
   [[nodiscard]] bool awaits_leader(GroupId group) const override {
     return elections_.is_awaited(group);
   }
@@ -120,7 +120,7 @@ class Node final : public LocalNode,
       return {{}, forwarding_->propose(group, codec::encode(operation), waiter)};
     }
     if (!placement().has_replica(group)) {
-      waiter.failed(distant_refusal(group));
+      waiter.failed(remote_refusal(group));
       return {};
     }
     limit_scripts(operation);
@@ -131,7 +131,7 @@ class Node final : public LocalNode,
            (read_only && serves_stale(group, after));
   }
   void read(GroupId group, WriteMark after, bool read_only, Waiter& waiter) override {
-    if (!placement().has_replica(group)) return waiter.failed(distant_refusal(group));
+    if (!placement().has_replica(group)) return waiter.failed(remote_refusal(group));
     const bool reads_here =
         read_only && config_.client.follower_reads != Config::FollowerReads::kOff;
     if (!stopping_ && may_forward(group) && (reads_here || forwards(waiter))) {
@@ -273,7 +273,7 @@ class Node final : public LocalNode,
     cluster_.begin_stop();
     shards_.begin_stop();
     if (sql_) sql_->begin_stop();
-    has_news_ = layout().has_many();  // so that no shard is handed back
+    is_dirty_ = layout().has_many();  // so that no shard is handed back
   }
   [[nodiscard]] bool may_stop() const override {
     if (forwarding_->waiting() != 0) return false;
@@ -485,7 +485,7 @@ class Node final : public LocalNode,
     if (forwarding_) forwarding_->abandon();
   }
   // Waiting requests are completed first, so that their clients get replies.
-  void hand_over() {
+  void transfer_leadership() {
     for (const auto& [id, replica] : replicas_) {
       if (replica->raft().is_leader() && replica->waiting() == 0) replica->transfer_leadership();
     }
@@ -498,13 +498,13 @@ class Node final : public LocalNode,
     return times(group, false).latest_ms();
   }
   [[nodiscard]] bool serves_forwarded() const override { return !stopping_ && !failure_; }
-  [[nodiscard]] std::optional<Leadership> distant_leader(GroupId group) const override {
-    return placement().distant_leader(group);
+  [[nodiscard]] std::optional<Leadership> remote_leader(GroupId group) const override {
+    return placement().remote_leader(group);
   }
   void answer_question(GroupId group, const std::string& question, Waiter& waiter) override {
     if (group == kSystemGroup) return backups_->answer(question, waiter);
-    distant_reader_ != nullptr ? distant_reader_->answer(group, question, waiter)
-                               : waiter.failed(Refusal::kNotLeader);
+    remote_reader_ != nullptr ? remote_reader_->answer(group, question, waiter)
+                              : waiter.failed(Refusal::kNotLeader);
   }
 
   // Publishing::Host
@@ -552,9 +552,9 @@ class Node final : public LocalNode,
   [[nodiscard]] bool may_forward(GroupId group) const {
     return !shard(group).raft().is_leader() && leader(group) != NodeId{} && !failure_;
   }
-  [[nodiscard]] Refusal distant_refusal(GroupId group) const {
-    return placement().distant_leader(group)->lacks_quorum ? Refusal::kNoQuorum
-                                                           : Refusal::kNotLeader;
+  [[nodiscard]] Refusal remote_refusal(GroupId group) const {
+    return placement().remote_leader(group)->lacks_quorum ? Refusal::kNoQuorum
+                                                          : Refusal::kNotLeader;
   }
   // Fewer of them than a majority have min_free_disk_mb of free disk space. A node that is still
   // joining knows no voters.
@@ -603,7 +603,7 @@ class Node final : public LocalNode,
   std::unique_ptr<Forwarding> forwarding_;
   Publishing publishing_{NodeId{config_.node.id}, clock_, max_operation_size_bytes(), *this};
   ShardReports reports_{shards_, placement(), publishing_, *this, clock_};
-  DistantReader* distant_reader_ = nullptr;
+  RemoteReader* remote_reader_ = nullptr;
   std::unique_ptr<Backups> backups_;
   std::unique_ptr<BackgroundSave> save_;
 
@@ -614,7 +614,7 @@ class Node final : public LocalNode,
   StateCheck state_check_{logger_};
   std::uint64_t next_status_ms_ = 0;
   std::uint64_t declines_until_ms_ = 0;
-  bool has_news_ = false;  // other nodes should get the status now
+  bool is_dirty_ = false;  // other nodes should get the status now
   bool a_shard_lacks_room_ = false;
   bool forwarded_writes_paused_ = false;
   bool stopping_ = false;
@@ -754,7 +754,7 @@ inline void Node::make_replicas(const raft::Config& defaults,
                             refusal, false);
       },
       [this] { return cluster_.membership().cluster_id(); },
-      [this](GroupId group) { return distant_leader(group); },
+      [this](GroupId group) { return remote_leader(group); },
       [this](NodeId node, std::string question, Waiter& waiter) {
         forwarding_->ask_node(node, std::move(question), Backups::kMaxIdleMs, waiter);
       }});
@@ -785,7 +785,7 @@ inline void Node::tick() {
   for (const auto& shard : shards_.all()) shard->tick();
   if (sql_) sql_->tick(cluster_.membership().roles(), storage_->disk_low());
   backups_->tick();
-  if (stopping_) hand_over();
+  if (stopping_) transfer_leadership();
   if (layout().has_many()) tick_placement();
   if (clock_.now_ms() >= next_status_ms_) send_status();
 }
@@ -804,7 +804,7 @@ inline void Node::tick_placement() {
     const ShardInfo* planned = placement.planned(id);
     a_shard_lacks_room_ = a_shard_lacks_room_ || (planned && lacks_room(planned->replicas));
   }
-  has_news_ = placement.take_news() || has_news_;
+  is_dirty_ = placement.take_dirty() || is_dirty_;
 }
 
 inline void Node::refresh_placement() {
@@ -818,7 +818,7 @@ inline void Node::refresh_placement() {
 inline void Node::send_status() {
   const std::uint64_t now_ms = clock_.now_ms();
   next_status_ms_ = now_ms + ClusterMember::kStatusIntervalMs;
-  has_news_ = false;
+  is_dirty_ = false;
   if (!network_) return;
   NodeStatus status = node_info::status_of(parts());
   status.max_script_memory_bytes = script_memory_bytes(config_.storage.memory_mb);
@@ -840,7 +840,7 @@ inline void Node::end_iteration() {
   cluster_.refresh_self();
   cluster_.log_forgetting();
   reports_.end_iteration();
-  if (reports_.take_news() || has_news_) send_status();
+  if (reports_.take_dirty() || is_dirty_) send_status();
   if (network_) network_->flush();
   for (const auto& [id, replica] : replicas_) {
     const raft::Raft& raft = replica->raft();
@@ -894,7 +894,7 @@ inline void Node::leadership_changed(GroupId group) {
   forwarding_->leadership_changed(group);
   const NodeId previous = std::exchange(leaders_[group], raft.leader());
   if (!raft.is_leader() && network_) network_->forget_heartbeats(group);
-  if (is_one_of_many(group) && (raft.is_leader() || previous == id())) has_news_ = true;
+  if (is_one_of_many(group) && (raft.is_leader() || previous == id())) is_dirty_ = true;
   if ((raft.leader() == previous && !raft.is_leader()) || placement().is_removed(group)) return;
   const bool is_only = cluster_.membership().members().size() == 1;
   std::string_view what = "follows";

@@ -241,7 +241,7 @@ inline void tick(Core& core) {
 }
 
 // Whether every stream is up and nothing else is in progress.
-[[nodiscard]] inline bool is_calm(Core& core) {
+[[nodiscard]] inline bool is_stable(Core& core) {
   if (core.options.repeats_heartbeats) return false;
   {
     const std::lock_guard lock(core.mutex);
@@ -273,7 +273,7 @@ inline void run_timer(Core& core) {
       if (!core.stopping()) tick(core);
     }
     if (!core.stopping()) dial_due_peers(core);
-    calm = is_calm(core);
+    calm = is_stable(core);
     lock.lock();
   }
 }
@@ -501,20 +501,20 @@ class NoEvents final : public PeerEvents {
 }  // namespace peer_detail
 
 template <class>
-std::vector<Result<CallReply>> ask_nodes(const Question& question, const PeerSecurity& security) {
+std::vector<Result<CallReply>> call_nodes(const Calls& calls, const PeerSecurity& security) {
   PeerOptions options;
-  options.self = question.request.from;
+  options.self = calls.request.from;
   options.listen_addr = "127.0.0.1:0";  // any free port; nobody knows it
   options.security = security;
   peer_detail::NoEvents events;
   const Logger silent(LogLevel::kError, LogFormat::kText, [](std::string_view) {});
   const Result<std::unique_ptr<Peers>> peers = Peers::start(std::move(options), events, silent);
-  if (!peers) return {question.addrs.size(), Result<CallReply>(peers.error())};
+  if (!peers) return {calls.addrs.size(), Result<CallReply>(peers.error())};
   std::vector<std::future<Result<CallReply>>> replies;
-  for (const std::string& addr : question.addrs) {
+  for (const std::string& addr : calls.addrs) {
     const auto promise = std::make_shared<std::promise<Result<CallReply>>>();
     replies.push_back(promise->get_future());
-    (*peers)->call(addr, question.request, question.timeout_ms,
+    (*peers)->call(addr, calls.request, calls.timeout_ms,
                    [promise](Result<CallReply> reply) { promise->set_value(std::move(reply)); });
   }
   std::vector<Result<CallReply>> results;

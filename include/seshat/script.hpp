@@ -3,7 +3,7 @@
 //   script::Interpreter lua;
 //   if (lua.problem().empty()) stopped = lua.run({sha1, body, keys, args}, {}, commands, reply);
 //
-// kv/script_commands.hpp uses it for EVAL, kv/function_commands.hpp for FCALL.
+// kv/commands/script.hpp uses it for EVAL, kv/commands/function.hpp for FCALL.
 // script/interpreter.hpp explains how scripts are kept from seeing anything that differs between
 // nodes.
 //

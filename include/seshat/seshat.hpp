@@ -25,18 +25,17 @@
 #include "seshat/format/codec.hpp"        // converts records and operations to bytes and back
 #include "seshat/script.hpp"              // scripts in Lua, as Redis runs them
 
-// 3. cluster/: Raft groups and members. kv/: keys, values, and the commands that use them.
-//    sql/: the rules by which PostgreSQL is replicated; it has no public header.
+// 3. cluster/: Raft groups and members. sql/: PostgreSQL, its replication and its clients.
 #include "seshat/cluster/event_writer.hpp"  // what Raft groups do, as events for people and tools
-#include "seshat/kv.hpp"                    // the data commands, and what log entries do
+#include "seshat/sql.hpp"
 
-// 4. The disk and the network between nodes. postgres/: the programs and files of PostgreSQL.
+// 4. Keys and their commands, the disk, and the network between nodes.
+#include "seshat/kv.hpp"     // the data commands, and what log entries do
 #include "seshat/peer.hpp"   // streams between nodes (gRPC)
 #include "seshat/store.hpp"  // Raft logs, votes and data on disk (RocksDB)
 
 // 5. One node: connects Raft groups, disk and network.
 #include "seshat/node.hpp"
-#include "seshat/sql_server.hpp"  // PostgreSQL and its clients
 
 // 6. HTTP: metrics and health probes.
 #include "seshat/admin.hpp"

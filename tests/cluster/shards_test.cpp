@@ -62,7 +62,7 @@ std::map<int, int> leaders(const Cluster& cluster, int at) {
 }
 
 // Waits until all nodes agree that they have equal shares of the replicas and of the leaders.
-bool is_spread_evenly(const Cluster& cluster, int copies = 3) {
+bool is_multi_shard_evenly(const Cluster& cluster, int copies = 3) {
   const auto count = static_cast<int>(cluster.nodes().size());
   return eventually(60s, [&] {
     const std::vector<Placed> all = placement(cluster, cluster.nodes().front());
@@ -156,7 +156,7 @@ constexpr const char* kLibrary =
 
 TEST_CASE("every shard survives kill -9 of a node under load, and returns to it", "[shards]") {
   Cluster cluster(with_shards());
-  REQUIRE(is_spread_evenly(cluster));
+  REQUIRE(is_multi_shard_evenly(cluster));
   RecordedLoad load(cluster);
   REQUIRE(load.await_writes(300));
   const int victim = cluster.leader();
@@ -169,7 +169,7 @@ TEST_CASE("every shard survives kill -9 of a node under load, and returns to it"
          " ms after kill -9");
   REQUIRE(load.await_writes(300));
   cluster.start(victim);
-  CHECK(is_spread_evenly(cluster));
+  CHECK(is_multi_shard_evenly(cluster));
   CHECK(SteadyClock::now() - killed > 10s);
   check_load(load, cluster);
 }
@@ -178,19 +178,19 @@ TEST_CASE("a node that joins takes its share of the replicas, and one that leave
           "[shards]") {
   Cluster cluster(
       with_shards({.spares = 1, .settings = {{"raft.snapshot_interval_entries", "1000"}}}));
-  REQUIRE(is_spread_evenly(cluster));
+  REQUIRE(is_multi_shard_evenly(cluster));
   fill(cluster, 1, 500);
   RecordedLoad load(cluster);
   cluster.set_settings(4, {{"cluster.shards", "1"}});
   cluster.join(4, 1);
   REQUIRE(cluster.has_members({1, 2, 3, 4}));
-  CHECK(is_spread_evenly(cluster));
+  CHECK(is_multi_shard_evenly(cluster));
   const auto deleted = [&](int node) { return cluster.log_contains(node, "deleted its replica"); };
   CHECK(std::ranges::all_of(std::array{1, 2, 3}, deleted));
   cluster.kill(2);  // it must remember which replicas are empty
   cluster.start(2);
   REQUIRE(cluster.leave(1, 3).done());
-  CHECK(is_spread_evenly(cluster));
+  CHECK(is_multi_shard_evenly(cluster));
   for (int group = 2; group < 2 + kShards; ++group) {
     CHECK(cluster.configured(4, group, "voters") == std::set{2, 3, 4});
   }
@@ -200,7 +200,7 @@ TEST_CASE("a node that joins takes its share of the replicas, and one that leave
 
 TEST_CASE("an operator moves one shard, and sees all of them", "[shards]") {
   Cluster cluster(with_shards());
-  REQUIRE(is_spread_evenly(cluster));
+  REQUIRE(is_multi_shard_evenly(cluster));
   fill(cluster, 1, 100);
   const int to = 1 + static_cast<int>(cluster.figure(1, "raft", "raft_group_5_leader") % 3);
   const Finished moved = cluster.admin(2, {"transfer-leader", std::to_string(to), "--shard", "5"});
@@ -243,7 +243,7 @@ TEST_CASE("a restart keeps the number of shards, whatever the settings say", "[s
 TEST_CASE("clients of Redis Cluster are redirected only in database 0, and see each key once",
           "[shards]") {
   Cluster cluster(with_shards());
-  REQUIRE(is_spread_evenly(cluster));
+  REQUIRE(is_multi_shard_evenly(cluster));
   fill(cluster, 1, 200);
   std::multiset<std::string> keys;
   int size = 0;
@@ -325,7 +325,7 @@ TEST_CASE("a transaction or script stays in its slot, or in its whole database",
 
 TEST_CASE("every shard has the scripts and functions that were loaded once", "[shards]") {
   Cluster cluster(with_shards());
-  REQUIRE(is_spread_evenly(cluster));
+  REQUIRE(is_multi_shard_evenly(cluster));
   Client client = forwarded(cluster, 1);
   const std::string sha1 = client.ask("SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])");
   for (const int node : cluster.nodes()) {
@@ -350,7 +350,7 @@ TEST_CASE("every shard has the scripts and functions that were loaded once", "[s
 TEST_CASE("waiting, caching and listening clients hear of every shard, on any node", "[shards]") {
   const int copies = GENERATE(3, 1);
   Cluster cluster(copies == 1 ? one_copy() : with_shards());
-  REQUIRE(is_spread_evenly(cluster, copies));
+  REQUIRE(is_multi_shard_evenly(cluster, copies));
   Client writer = forwarded(cluster, 1);
   Client worker = forwarded(cluster, 2);
   Client cache = forwarded(cluster, 3);
@@ -394,7 +394,7 @@ TEST_CASE("waiting, caching and listening clients hear of every shard, on any no
 
 TEST_CASE("a node reads, watches and waits for keys of which it has no replica", "[shards]") {
   Cluster cluster(one_copy());
-  REQUIRE(is_spread_evenly(cluster, 1));
+  REQUIRE(is_multi_shard_evenly(cluster, 1));
   fill(cluster, 1, 200);
   check_filled(cluster, 2, 200);
   Client client = forwarded(cluster, 2);
@@ -422,7 +422,7 @@ TEST_CASE("a node reads, watches and waits for keys of which it has no replica",
 
 TEST_CASE("a script that reads on another node has the permissions of its user", "[shards]") {
   Cluster cluster(one_copy());
-  REQUIRE(is_spread_evenly(cluster, 1));
+  REQUIRE(is_multi_shard_evenly(cluster, 1));
   Client client = forwarded(cluster, 1);
   REQUIRE(client.ask("ACL", "SETUSER", "ann", "on", ">secret", "~own", "+@all") == "+OK");
   REQUIRE(client.ask("AUTH", "ann", "secret") == "+OK");
@@ -435,7 +435,7 @@ TEST_CASE("a script that reads on another node has the permissions of its user",
 
 TEST_CASE("a dead node takes only its own shards with it", "[shards]") {
   Cluster cluster(one_copy());
-  REQUIRE(is_spread_evenly(cluster, 1));
+  REQUIRE(is_multi_shard_evenly(cluster, 1));
   Client client = forwarded(cluster, 1);
   const std::vector<Placed> placed = placement(cluster, 1);
   cluster.kill(3);
@@ -452,7 +452,7 @@ TEST_CASE("a founder that never started can leave a cluster with many shards", "
   for (const int node : {1, 2}) cluster.start(node);
   fill(cluster, 1, 10);
   CHECK(cluster.leave(3, 1).done());
-  CHECK(is_spread_evenly(cluster, 2));
+  CHECK(is_multi_shard_evenly(cluster, 2));
 }
 
 TEST_CASE("the replicas of a shard are in different zones", "[shards]") {
@@ -472,7 +472,7 @@ TEST_CASE("the replicas of a shard are in different zones", "[shards]") {
 
 TEST_CASE("a backup of many shards is restored into another number of shards", "[shards]") {
   Cluster source(one_copy());
-  REQUIRE(is_spread_evenly(source, 1));
+  REQUIRE(is_multi_shard_evenly(source, 1));
   fill(source, 1, 300);
   REQUIRE(forwarded(source, 1).ask("FUNCTION", "LOAD", kLibrary) == "lib");
   const std::string file = (source.dir() / "backup").string();
@@ -497,7 +497,7 @@ TEST_CASE("a backup of many shards is restored into another number of shards", "
 
 TEST_CASE("one survivor becomes a cluster with all shards", "[shards]") {
   Cluster cluster(with_shards({.spares = 1}));
-  REQUIRE(is_spread_evenly(cluster));
+  REQUIRE(is_multi_shard_evenly(cluster));
   fill(cluster, 1, 300);
   check_filled(cluster, 3, 300);  // so that it has everything
   cluster.kill(cluster.nodes());
@@ -513,14 +513,14 @@ TEST_CASE("one survivor becomes a cluster with all shards", "[shards]") {
                StartsWith("a snapshot of every group was built: "));
   cluster.join(4, 3);
   REQUIRE(cluster.has_members({3, 4}));
-  REQUIRE(is_spread_evenly(cluster, 2));
+  REQUIRE(is_multi_shard_evenly(cluster, 2));
   check_filled(cluster, 4, 300);
   CHECK(cluster.figure(4, "persistence", "store_snapshots_installed") >= kShards);
 }
 
 TEST_CASE("a shard that has lost two of its three nodes continues on the third", "[shards]") {
   Cluster cluster(with_shards({.nodes = 6}));
-  REQUIRE(is_spread_evenly(cluster));
+  REQUIRE(is_multi_shard_evenly(cluster));
   fill(cluster, 1, 300);
   const std::vector<Placed> placed = placement(cluster, 1);
   std::set<int> lost = placed.front().replicas;
@@ -561,7 +561,7 @@ TEST_CASE("a shard that has lost two of its three nodes continues on the third",
     CHECK_THAT(run(shards, 30s).output, ContainsSubstring("Done"));
     cluster.start(node);
   }
-  CHECK(is_spread_evenly(cluster));
+  CHECK(is_multi_shard_evenly(cluster));
   check_filled(cluster, at, 300);
 }
 

@@ -35,7 +35,7 @@
 #include "seshat/collections/collection.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv.hpp"
-#include "seshat/kv/encodings.hpp"
+#include "seshat/kv/commands/encodings.hpp"
 #include "seshat/kv/state_machine.hpp"
 #include "seshat/raft.hpp"
 #include "sim/disk.hpp"

@@ -203,7 +203,7 @@ inline Scenario expiring_keys(Random random, std::uint64_t seed) {
   return scenario;
 }
 
-// For many shards: the requests of spread.hpp under random faults, then shard_trials.hpp. All nodes
+// For many shards: the requests of multi_shard.hpp under random faults, then shard_trials.hpp. All nodes
 // may lose power during their first elections.
 inline Scenario spread(Random random, std::uint64_t seed) {
   Scenario scenario = stage(random, seed, random.chance(600) ? 3 : 5, 10 * kSecond);

@@ -107,7 +107,7 @@ class Process {
   void flush();
   void tick();
   void look();
-  [[nodiscard]] bool is_calm() const { return tick_interval_ms_ > kTickIntervalMs; }
+  [[nodiscard]] bool is_stable() const { return tick_interval_ms_ > kTickIntervalMs; }
   void schedule_tick(std::uint64_t since_tick_ms);
   void wait_for_more();
   void notice_end();
@@ -130,7 +130,7 @@ class Process {
   std::map<GroupId, CachedValues> cached_values_;
 
   bool is_awake_ = false;  // an iteration is in progress or scheduled
-  bool has_news_ = false;
+  bool is_dirty_ = false;
   bool tick_is_due_ = false;
   std::uint64_t timer_ = 0;  // the number of the current timer
   std::uint64_t tick_interval_ms_ = 0;
@@ -207,7 +207,7 @@ inline Result<void> Process::start() {
   store_.emplace(*node_, watch_);
   requests_.emplace(*node_, machine_.disk, *store_);
   sessions_.emplace(environment_.world, *store_);
-  node_->set_distant_reader(&sessions_->distant_reader());
+  node_->set_remote_reader(&sessions_->remote_reader());
   watch_.started(*node_);
   if (Recording* recording = environment_.world.recording()) begin_recording(*recording);
   schedule_tick(0);
@@ -237,14 +237,14 @@ inline void Process::record_state() {
 // ---- The loop, as in server/event_loop.hpp
 
 inline void Process::wake() {
-  has_news_ = true;
+  is_dirty_ = true;
   if (std::exchange(is_awake_, true)) return;
   after(random_.between(2, 100), [this] { begin_turn(); });
 }
 
 // A pause of the process may begin between its input and its output.
 inline void Process::begin_turn() {
-  has_news_ = false;
+  is_dirty_ = false;
   watch_.drains();
   node_->drain();
   look();
@@ -254,7 +254,7 @@ inline void Process::begin_turn() {
 
 inline void Process::end_turn() {
   // An idle node ticks when an event wakes it, so that its timer need not.
-  if (is_calm() && machine_.clock.now_ms() - ticked_at_ms_ >= tick_interval_ms_ / 4) {
+  if (is_stable() && machine_.clock.now_ms() - ticked_at_ms_ >= tick_interval_ms_ / 4) {
     tick();
     schedule_tick(0);
   }
@@ -263,11 +263,11 @@ inline void Process::end_turn() {
   if (watch_.asked_for_votes()) environment_.host.asked_for_votes(machine_.id);
   environment_.host.turn_ended();
   notice_end();
-  if (is_calm() && node_->tick_interval_ms() < tick_interval_ms_) {
+  if (is_stable() && node_->tick_interval_ms() < tick_interval_ms_) {
     schedule_tick(machine_.clock.now_ms() - ticked_at_ms_);
   }
   is_awake_ = false;
-  if (has_news_) wake();
+  if (is_dirty_) wake();
 }
 
 inline void Process::flush() {

@@ -198,7 +198,7 @@ struct Scenario {
   ShardLayout layout{};
   std::uint64_t replication_factor = 3;  // of many shards
   std::uint32_t queue_database = 0;      // of `queue_clients`
-  bool spreads = false;                  // they send the requests of spread.hpp instead
+  bool spreads = false;                  // they send the requests of multi_shard.hpp instead
 
   [[nodiscard]] std::vector<GroupId> groups() const {
     std::vector<GroupId> all = layout.data_groups();

@@ -22,7 +22,7 @@
 
 #include "seshat/resp.hpp"
 #include "seshat/server/connection.hpp"
-#include "seshat/server/distant_reads.hpp"
+#include "seshat/server/requests/remote_reads.hpp"
 #include "sim/disk.hpp"
 #include "sim/world.hpp"
 
@@ -85,7 +85,7 @@ class Sessions final {
   Sessions(const Sessions&) = delete;
   Sessions& operator=(const Sessions&) = delete;
 
-  [[nodiscard]] DistantReader& distant_reader() { return distant_reads_; }
+  [[nodiscard]] RemoteReader& remote_reader() { return remote_reads_; }
   void serve(SessionRequest request);
   // Once per iteration: executes new requests and returns the replies.
   void turn();
@@ -132,8 +132,8 @@ class Sessions final {
   std::vector<std::unique_ptr<Connection>> left_;
   BlockedClients blocked_;
   bool attention_ = false;
-  Host host_of_distant_reads_{*this, 0};
-  DistantReads distant_reads_{host_of_distant_reads_};
+  Host host_of_remote_reads_{*this, 0};
+  RemoteReads remote_reads_{host_of_remote_reads_};
 };
 
 inline void Sessions::resume_writes() {
@@ -182,7 +182,7 @@ inline void Sessions::serve(SessionRequest request) {
 }
 
 inline void Sessions::turn() {
-  distant_reads_.forget_answered();
+  remote_reads_.forget_answered();
   (void)serve_blocked();
   while (std::exchange(attention_, false)) {
     for (auto& [id, client] : clients_) {

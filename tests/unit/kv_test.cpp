@@ -6,8 +6,8 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/kv/key_commands.hpp"
-#include "seshat/kv/string_commands.hpp"
+#include "seshat/kv/commands/key.hpp"
+#include "seshat/kv/commands/string.hpp"
 #include "seshat/resp.hpp"
 #include "support/catch.hpp"
 #include "support/memory_store.hpp"

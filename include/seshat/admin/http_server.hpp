@@ -7,7 +7,7 @@
 //
 // Bounds:  the size of a request, and the time from accept to close: a client that exceeds one is
 //          disconnected. The number of connections: a new one replaces an older one
-//          (base/strangers.hpp), so probes always get through. Event streams are not replaced, and
+//          (base/unauthenticated.hpp), so probes always get through. Event streams are not replaced, and
 //          may be half of the connections.
 // Threads: one, which makes all calls to libmicrohttpd. Functions of HttpEndpoint only store values
 //          and wake it.
@@ -52,8 +52,8 @@
 #include "seshat/admin/browser_access.hpp"
 #include "seshat/admin/event_feed.hpp"
 #include "seshat/base/clock.hpp"
-#include "seshat/base/strangers.hpp"
 #include "seshat/base/thread.hpp"
+#include "seshat/base/unauthenticated.hpp"
 #endif
 
 namespace seshat {
@@ -274,7 +274,7 @@ class HttpServer final : public HttpEndpoint {
   static constexpr std::size_t kMaxRequestBytes = 16 * 1024;
 
   struct Client {
-    Strangers::Id id;
+    UnauthenticatedConnections::Id id;
     MHD_Connection* connection;
     MHD_socket socket;
     Clock::time_point due;                           // it is disconnected then
@@ -427,8 +427,8 @@ class HttpServer final : public HttpEndpoint {
 
   // Keeps a quarter of the connections free, because libmicrohttpd accepts none while it is full.
   void make_room() {
-    while (strangers_.size() + streams_.count() > max_connections_ - max_connections_ / 4) {
-      const std::optional<Strangers::Id> id = strangers_.next_to_close();
+    while (unauthenticated_.size() + streams_.count() > max_connections_ - max_connections_ / 4) {
+      const std::optional<UnauthenticatedConnections::Id> id = unauthenticated_.next_to_close();
       if (!id) return;
       disconnect(*std::ranges::find(clients_, *id, &Client::id));
     }
@@ -438,7 +438,7 @@ class HttpServer final : public HttpEndpoint {
   void disconnect(Client& client) {
     (void)::shutdown(client.socket, SHUT_RDWR);
     client.due = Clock::now() + max_time_;
-    strangers_.remove(client.id);
+    unauthenticated_.remove(client.id);
     if (std::erase(waiting_, &client) != 0) MHD_resume_connection(client.connection);
   }
 
@@ -460,14 +460,14 @@ class HttpServer final : public HttpEndpoint {
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
     const sockaddr* from =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
-    strangers_.add(++last_id_, host_bytes(from));
+    unauthenticated_.add(++last_id_, host_bytes(from));
     return clients_.emplace_back(Client{last_id_, connection, socket, Clock::now() + max_time_});
   }
 
-  void remove_client(Strangers::Id id) {
+  void remove_client(UnauthenticatedConnections::Id id) {
     // A full libmicrohttpd waits for new connections only after it has run again.
     if (clients_.size() >= max_connections_) wake();
-    strangers_.remove(id);
+    unauthenticated_.remove(id);
     clients_.remove_if([&](const Client& client) { return client.id == id; });
   }
 
@@ -556,7 +556,7 @@ class HttpServer final : public HttpEndpoint {
     if (streams_.count() >= std::min(EventStreams::kMaxStreams, max_connections_ / 2)) {
       return make_response({503, "too many event streams are open\n"}, pages::kText);
     }
-    strangers_.remove(client.id);
+    unauthenticated_.remove(client.id);
     Response response{200, {}};
     response.response.reset(streams_.open(client.connection, client.socket, client.due));
     if (response.response != nullptr) add_headers(response, pages::kEvents);
@@ -654,8 +654,9 @@ class HttpServer final : public HttpEndpoint {
   HttpsFiles tls_;
   BootClock clock_;
   std::list<Client> clients_;
-  Strangers strangers_;  // all clients except event streams and disconnected ones
-  Strangers::Id last_id_ = 0;
+  UnauthenticatedConnections
+      unauthenticated_;  // all clients except event streams and disconnected ones
+  UnauthenticatedConnections::Id last_id_ = 0;
   std::vector<Client*> waiting_;  // for metrics; oldest first
   Published latest_;
   bool has_asked_ = false;                     // the event loop has not answered yet

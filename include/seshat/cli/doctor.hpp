@@ -50,10 +50,10 @@
 #include "seshat/config/file_shares.hpp"
 #include "seshat/kv/leader_clock.hpp"
 #include "seshat/peer/network.hpp"
-#include "seshat/postgres/installation.hpp"
-#include "seshat/postgres/settings_check.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server.hpp"
+#include "seshat/sql/postgres/installation.hpp"
+#include "seshat/sql/postgres/settings_check.hpp"
 #include "seshat/store/stopped_node.hpp"
 
 namespace seshat::cli {
@@ -363,11 +363,11 @@ class Doctor {
   // The request contains no action. The answer shows whether the address, the certificates and the
   // secret are right, and whether the other node belongs to the same cluster.
   void call_peers(std::vector<PeerFacts>& peers) const {
-    Question question;
-    question.request.from = self_.id;
-    question.request.cluster_id = self_.cluster_id;
-    for (const PeerFacts& peer : peers) question.addrs.push_back(peer.addr);
-    const std::vector<Result<CallReply>> replies = ask_nodes(question, settings_.credentials.peers);
+    Calls calls;
+    calls.request.from = self_.id;
+    calls.request.cluster_id = self_.cluster_id;
+    for (const PeerFacts& peer : peers) calls.addrs.push_back(peer.addr);
+    const std::vector<Result<CallReply>> replies = call_nodes(calls, settings_.credentials.peers);
     for (std::size_t i = 0; i < peers.size(); ++i) {
       if (!replies[i]) peers[i].error = replies[i].error().text;
       peers[i].is_other_cluster = replies[i] && replies[i]->status == CallStatus::kWrongCluster &&

@@ -38,9 +38,9 @@
 #include "seshat/config.hpp"
 #include "seshat/config/credentials.hpp"
 #include "seshat/format/shard_layout.hpp"
-#include "seshat/postgres/point_in_time.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server.hpp"
+#include "seshat/sql/postgres/point_in_time.hpp"
 
 namespace seshat::cli {
 

@@ -91,12 +91,12 @@ class ClusterChanges {
   // On the leader of the system group: the record to propose next; nullopt: no change is needed.
   [[nodiscard]] std::optional<ClusterMembership> next_record(std::uint64_t time_ms);
   // On that leader: what was requested for the map of shards.
-  [[nodiscard]] Placement::Wishes wishes() const {
-    Placement::Wishes wishes{preferences_};
+  [[nodiscard]] Placement::Overrides overrides() const {
+    Placement::Overrides overrides{preferences_};
     for (const auto& [node, wanted] : states_) {
-      if (wanted.state == MemberState::kLeaving) wishes.leaving.push_back(node);
+      if (wanted.state == MemberState::kLeaving) overrides.leaving.push_back(node);
     }
-    return wishes;
+    return overrides;
   }
 
  private:
@@ -225,7 +225,7 @@ class ClusterChanges {
   }
   // Other leaving nodes are no candidates: they would transfer leadership back.
   void transfer_to_remaining_voter(Replica& replica) {
-    if (replica.plans_transfers()) return replica.hand_over({});
+    if (replica.plans_transfers()) return replica.request_transfer({});
     const std::vector<raft::PeerStatus> peers = replica.raft().peers();
     const raft::PeerStatus* most_advanced = nullptr;
     for (const raft::PeerStatus& peer : peers) {
@@ -234,7 +234,7 @@ class ClusterChanges {
       if (most_advanced == nullptr || peer.match_index > most_advanced->match_index)
         most_advanced = &peer;
     }
-    if (most_advanced != nullptr) replica.hand_over(most_advanced->id);
+    if (most_advanced != nullptr) replica.request_transfer(most_advanced->id);
   }
   // A node may be removed from the system group before it learns that it is leaving. It would then
   // lead other groups forever without ever changing their members, so it is asked to transfer
@@ -568,7 +568,7 @@ inline ClusterChanges::Progress ClusterChanges::transfer_group(Replica& replica,
   transfer.asked_in = raft.current_term();
   if (++transfer.times > kMaxTransfers) return Progress::kGivenUp;
   if (leads) {
-    replica.hand_over(to);
+    replica.request_transfer(to);
   } else {
     request_transfer(raft.leader(), to);
   }

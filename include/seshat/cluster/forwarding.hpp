@@ -65,7 +65,7 @@ class Forwarding {
     // The time with which this node stamps entries as the leader of the group.
     [[nodiscard]] virtual std::uint64_t leader_time_ms(GroupId group) const = 0;
     // For a group of which this node has no replica; nullopt: it has one.
-    [[nodiscard]] virtual std::optional<Leadership> distant_leader(GroupId /*group*/) const {
+    [[nodiscard]] virtual std::optional<Leadership> remote_leader(GroupId /*group*/) const {
       return std::nullopt;
     }
     // See ask_leader() and ask_node(). The answer is Outcome::reply.
@@ -212,8 +212,8 @@ class Forwarding {
 
   [[nodiscard]] const raft::Raft& raft(GroupId group) const { return replicas_.at(group)->raft(); }
   [[nodiscard]] Leadership leadership(GroupId group) const {
-    const auto distant = group < kFirstOfManyShards ? std::nullopt : host_.distant_leader(group);
-    return distant ? *distant : replicas_.at(group)->leadership();
+    const auto remote = group < kFirstOfManyShards ? std::nullopt : host_.remote_leader(group);
+    return remote ? *remote : replicas_.at(group)->leadership();
   }
   [[nodiscard]] bool has_listener() const {
     return listener_ != nullptr && listener_->is_listening;
@@ -378,7 +378,7 @@ inline void Forwarding::send_reads(GroupId group, ReadBatch batch) {
     for (Waiter* reader : batch.readers) replicas_.at(group)->read({}, *reader);
     return;
   }
-  if (host_.distant_leader(group)) return refuse(Refusal::kNotLeader);  // its replica was moved
+  if (host_.remote_leader(group)) return refuse(Refusal::kNotLeader);  // its replica was moved
   const NodeId to = raft(group).leader();
   if (to == NodeId{}) return refuse(no_leader_refusal(group));
   if (sent_.size() >= kMaxWaiting) return refuse(Refusal::kBusy);
@@ -430,7 +430,7 @@ inline void Forwarding::finish(SentRequest& request, ForwardedReply& reply) {
     const auto kind = static_cast<Outcome::Kind>(reply.outcome);
     return request.writer->done({kind, reply.integer, std::move(reply.reply), reply.was_slow});
   }
-  if (host_.distant_leader(request.group))
+  if (host_.remote_leader(request.group))
     return fail(request, Refusal::kUnknown, Refusal::kNotLeader);
   if (request.term == raft(request.group).current_term()) {
     std::uint64_t& heard_ms = heard_time_ms_[request.group];

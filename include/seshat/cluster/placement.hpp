@@ -51,7 +51,7 @@ class Placement {
     std::uint32_t replication_factor = 0;  // for a new cluster
   };
   // What operators have requested.
-  struct Wishes {
+  struct Overrides {
     std::map<GroupId, NodeId> leaders = {};
     std::vector<NodeId> leaving = {};
   };
@@ -72,7 +72,7 @@ class Placement {
   void set_map(std::optional<ShardMap> map) { map_ = std::move(map); }
   [[nodiscard]] const std::optional<ShardMap>& map() const { return map_; }
   // On the leader of the system group: what to record, if it differs from map().
-  [[nodiscard]] ShardMap wanted_map(const Wishes& wishes) const;
+  [[nodiscard]] ShardMap wanted_map(const Overrides& overrides) const;
   // Null: no map is recorded yet.
   [[nodiscard]] const ShardInfo* planned(GroupId shard) const {
     return map_ ? &map_->shards.at(shard.value - layout().first_shard().value) : nullptr;
@@ -104,9 +104,9 @@ class Placement {
   // Call it for this node's own status, too.
   void heard(NodeId from, const NodeStatus& status);
   // True once when other nodes should get this node's status now, because they may wait for it.
-  [[nodiscard]] bool take_news();
+  [[nodiscard]] bool take_dirty();
   // Call it every tick, after heard(), and when a connection has ended. Returns the shards for which
-  // replica_number() or distant_leader() has changed.
+  // replica_number() or remote_leader() has changed.
   [[nodiscard]] std::vector<GroupId> refresh();
 
   // ---- what this node knows, for any group
@@ -120,11 +120,11 @@ class Placement {
     return is_one_of_many(group) && of(group).is_removed;
   }
   // nullopt: this node has a replica.
-  [[nodiscard]] std::optional<Leadership> distant_leader(GroupId group) const {
-    return has_replica(group) ? std::nullopt : std::optional(of(group).distant);
+  [[nodiscard]] std::optional<Leadership> remote_leader(GroupId group) const {
+    return has_replica(group) ? std::nullopt : std::optional(of(group).remote);
   }
   [[nodiscard]] NodeId leader(GroupId group) const {
-    return has_replica(group) ? replicas_.at(group)->raft().leader() : of(group).distant.leader;
+    return has_replica(group) ? replicas_.at(group)->raft().leader() : of(group).remote.leader;
   }
   // Of a shard without a replica here.
   [[nodiscard]] ShardUsage reported_usage(GroupId shard) const { return of(shard).usage; }
@@ -153,7 +153,7 @@ class Placement {
     bool has_replica = false;
     bool is_removed = false;
     std::uint64_t replicas_so_far = 0;
-    Leadership distant;
+    Leadership remote;
     // While this node leads
     std::uint64_t next_check_ms = 0;
     Index committed_at_check;
@@ -185,7 +185,7 @@ class Placement {
            shard.members == raft::Configuration{planned(shard.id())->replicas, {}, {}};
   }
   [[nodiscard]] std::vector<NodeId> voters() const;
-  void place(ShardMap& map, const Wishes& wishes) const;
+  void place(ShardMap& map, const Overrides& overrides) const;
   [[nodiscard]] std::vector<NodeId> ready_members(const raft::Raft& raft, GroupId id,
                                                   Index required) const;
   [[nodiscard]] Leadership reported_leadership(const Shard& shard) const;
@@ -195,7 +195,7 @@ class Placement {
   std::map<GroupId, Replica*> replicas_;
   std::vector<Shard> shards_;  // empty with one shard
   std::optional<ShardMap> map_;
-  std::vector<std::uint64_t> news_;  // at the last call of take_news()
+  std::vector<std::uint64_t> last_state_;  // at the last call of take_dirty()
 };
 
 // =================================================================================================
@@ -214,7 +214,7 @@ inline std::vector<NodeId> Placement::voters() const {
 }
 
 // The only shard of a cluster has a replica on every node.
-inline ShardMap Placement::wanted_map(const Wishes& wishes) const {
+inline ShardMap Placement::wanted_map(const Overrides& overrides) const {
   ShardMap map = map_.value_or(ShardMap{{}, environment_.replication_factor});
   if (!map_) {
     for (const GroupId id : layout().shards())
@@ -223,33 +223,34 @@ inline ShardMap Placement::wanted_map(const Wishes& wishes) const {
   if (!layout().has_many()) {
     map.shards.front().replicas = voters();
   } else if (environment_.membership.record()) {
-    place(map, wishes);
+    place(map, overrides);
   }
   return map;
 }
 
 // Moves that are not necessary come one at a time, and only while all is well.
-inline void Placement::place(ShardMap& map, const Wishes& wishes) const {
+inline void Placement::place(ShardMap& map, const Overrides& overrides) const {
   ReplicaHosts hosts;
   for (const auto& [node, info] : environment_.membership.record()->members) {
     if (info.state == MemberState::kActive) hosts[node] = {info.zone, environment_.reaches(node)};
   }
   std::vector<NodeId> leaving = std::exchange(map.leaving, {});
-  leaving.insert(leaving.end(), wishes.leaving.begin(), wishes.leaving.end());
+  leaving.insert(leaving.end(), overrides.leaving.begin(), overrides.leaving.end());
   for (const NodeId node : leaving) {
     if (hosts.size() > 1 && hosts.erase(node) != 0) map.leaving.push_back(node);
   }
   complete_replicas(map, hosts);
-  const bool is_calm =
+  const bool is_stable =
       map == map_ &&
       std::ranges::all_of(shards_, [&](auto& each) { return is_as_planned(each); }) &&
       std::ranges::all_of(hosts, [](const auto& host) { return host.second.is_reachable; });
-  if (is_calm) move_one_replica(map, hosts);
-  if (!map_ || map.shards != map_->shards) spread_leaders(map.shards);
+  if (is_stable) move_one_replica(map, hosts);
+  if (!map_ || map.shards != map_->shards) balance_leaders(map.shards);
   for (ShardInfo& shard : map.shards) {
-    const auto wish = wishes.leaders.find(shard.id);
-    if (wish == wishes.leaders.end() || !has(shard.replicas, wish->second)) continue;
-    shard.preferred_leader = wish->second;
+    const auto override_of = overrides.leaders.find(shard.id);
+    if (override_of == overrides.leaders.end() || !has(shard.replicas, override_of->second))
+      continue;
+    shard.preferred_leader = override_of->second;
   }
 }
 
@@ -276,7 +277,7 @@ inline void Placement::follow_map(Replica& replica) {
   if (has(wanted, self())) return (void)replica.change_members(wanted, {});
   const auto successor = std::ranges::find_first_of(ready, voters);
   if (successor != ready.end()) {
-    replica.hand_over(*successor);
+    replica.request_transfer(*successor);
     shard.next_check_ms = now_ms + kRepeatHandoverMs;
     return;
   }
@@ -342,16 +343,16 @@ inline void Placement::heard(NodeId from, const NodeStatus& status) {
   }
 }
 
-inline bool Placement::take_news() {
+inline bool Placement::take_dirty() {
   if (shards_.empty()) return false;
-  std::vector<std::uint64_t> news = {system_applied().value};
+  std::vector<std::uint64_t> state = {system_applied().value};
   for (const Shard& shard : shards_) {
     const raft::Raft& raft = shard.replica->raft();
     const bool has_applied_members = raft.last_applied() >= raft.configuration_index();
-    news.insert(news.end(), {replica_number(shard.id()), has_settled_members(raft) ? 1U : 0U,
-                             has_applied_members ? raft.configuration_index().value : 0});
+    state.insert(state.end(), {replica_number(shard.id()), has_settled_members(raft) ? 1U : 0U,
+                               has_applied_members ? raft.configuration_index().value : 0});
   }
-  return std::exchange(news_, news) != news;
+  return std::exchange(last_state_, state) != state;
 }
 
 inline std::vector<GroupId> Placement::refresh() {
@@ -363,11 +364,11 @@ inline std::vector<GroupId> Placement::refresh() {
                        log_end <= shard.members_at && !raft.is_leader();
     const bool is_member = raft.is_leader() || raft.configuration().has(self());
     const bool has_replica = is_member && !shard.is_removed && !raft.is_empty();
-    const Leadership distant = has_replica ? Leadership{} : reported_leadership(shard);
-    if (has_replica == shard.has_replica && distant == shard.distant) continue;
+    const Leadership remote = has_replica ? Leadership{} : reported_leadership(shard);
+    if (has_replica == shard.has_replica && remote == shard.remote) continue;
     if (has_replica) ++shard.replicas_so_far;
     shard.has_replica = has_replica;
-    shard.distant = distant;
+    shard.remote = remote;
     changed.push_back(shard.id());
   }
   return changed;

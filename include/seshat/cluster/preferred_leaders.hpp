@@ -1,6 +1,6 @@
 // seshat/cluster/preferred_leaders.hpp - spreads the leaders of many shards over the nodes.
 //
-//   replicas move ──> spread_leaders() ──> the map of shards names a preferred leader for each
+//   replicas move ──> balance_leaders() ──> the map of shards names a preferred leader for each
 //   another node leads a shard ──> PreferredLeaders::tick() ──> it hands over
 //
 // Only the number of shards counts, not their load: a leader that follows the load moves back and
@@ -65,7 +65,7 @@ inline bool pass_on(std::vector<ShardInfo>& shards, std::vector<NodeId>& path,
 
 // Changes few preferences, so that each shard prefers one of its replicas, and no node is preferred
 // for two shards more than another, as far as the replicas allow that. Each shard must have one.
-inline void spread_leaders(std::vector<ShardInfo>& shards) {
+inline void balance_leaders(std::vector<ShardInfo>& shards) {
   for (ShardInfo& shard : shards) {
     const bool has_replica = std::ranges::count(shard.replicas, shard.preferred_leader) != 0;
     if (!has_replica) shard.preferred_leader = leaders_detail::least_busy(shards, shard.replicas);
@@ -112,7 +112,7 @@ class PreferredLeaders {
     const bool is_due =
         is_unused || leading.is_new_choice || now_ms - leading.steady_since_ms >= kSteadyMs;
     if (!is_due) return;
-    replica.hand_over(preferred);
+    replica.request_transfer(preferred);
     leading = {preferred, now_ms, now_ms + kSteadyMs};  // in case it fails
   }
 

@@ -3,7 +3,7 @@
 //   PUBLISH on node 1 ──> publish() ── Published ──> receive() on node 2
 //                                                    deliver() ──> LocalSubscribers
 //
-//   ask() ── kQuestion ──> LocalSubscribers::answer() ── kAnswer ──> done(answers)
+//   ask() ── kCountRequest ──> LocalSubscribers::answer() ── kCountReply ──> done(answers)
 //
 //   node 2 has no subscribers, but
 //   many messages arrive:             kPause   ──> node 1 sends it no more messages
@@ -50,8 +50,8 @@ class LocalSubscribers {
   // A message from another node, or a keyspace notification.
   virtual void deliver(bool is_sharded, std::string_view channel, std::string_view text) = 0;
   [[nodiscard]] virtual bool has_subscribers() const = 0;
-  // Answers a question that another node has passed to Publishing::ask().
-  [[nodiscard]] virtual std::string answer(std::string_view /*question*/) const { return {}; }
+  // Answers a request that another node has passed to Publishing::ask().
+  [[nodiscard]] virtual std::string answer(std::string_view /*request*/) const { return {}; }
 
  protected:
   ~LocalSubscribers() = default;
@@ -127,7 +127,7 @@ class Publishing {
 
   // Asks the other nodes that are connected. `done` gets the answers that come within
   // kAnswerTimeoutMs, perhaps before this returns.
-  void ask(std::string question, std::function<void(const Answers&)> done);
+  void ask(std::string request, std::function<void(const Answers&)> done);
 
   // Whether all connected nodes send their messages to this one. If not, they are asked to: try
   // again when take_change() is true. Call it before a client subscribes.
@@ -173,7 +173,7 @@ class Publishing {
   };
 
   // Until `awaited` is empty or the time is up.
-  struct Question {
+  struct Request {
     std::set<NodeId> awaited;
     Answers answers;
     std::uint64_t until_ms = 0;
@@ -218,14 +218,14 @@ class Publishing {
   void take(NodeId from, PublishedPart& part);
   [[nodiscard]] std::optional<std::string> complete(NodeId from, PublishedPart& part);
   void receive_whole(NodeId from, const PublishedPart& head, std::string body) {
-    if (head.kind == PublishedKind::kQuestion) {
+    if (head.kind == PublishedKind::kCountRequest) {
       std::string answer = subscribers_ == nullptr ? std::string() : subscribers_->answer(body);
       const auto shared = std::make_shared<const std::string>(std::move(answer));
-      return host_.send_published(from, {PublishedKind::kAnswer, head.number, 0, shared});
+      return host_.send_published(from, {PublishedKind::kCountReply, head.number, 0, shared});
     }
     if (head.kind == PublishedKind::kShardReport) return host_.receive_report(body);
     if (head.kind == PublishedKind::kSql) return host_.receive_sql(from, body);
-    if (head.kind == PublishedKind::kAnswer) {
+    if (head.kind == PublishedKind::kCountReply) {
       return take_answer(from, head.number, std::move(body));
     }
     const bool is_sharded = head.kind == PublishedKind::kShardMessage;
@@ -237,22 +237,22 @@ class Publishing {
     }
   }
   void take_answer(NodeId node, std::uint64_t number, std::string answer) {
-    const auto question = questions_.find(number);
-    if (question == questions_.end() || question->second.awaited.erase(node) == 0) return;
-    question->second.answers.push_back(std::move(answer));
-    end_questions(number);
+    const auto request = requests_.find(number);
+    if (request == requests_.end() || request->second.awaited.erase(node) == 0) return;
+    request->second.answers.push_back(std::move(answer));
+    end_requests(number);
   }
-  // Ends the questions from this number on that have all answers, or whose time is up. `done` may
+  // Ends the requests from this number on that have all answers, or whose time is up. `done` may
   // call ask().
-  void end_questions(std::uint64_t number = 0) {
-    for (auto each = questions_.lower_bound(number); each != questions_.end();) {
+  void end_requests(std::uint64_t number = 0) {
+    for (auto each = requests_.lower_bound(number); each != requests_.end();) {
       number = each->first;
       if (each->second.awaited.empty() || clock_.now_ms() >= each->second.until_ms) {
-        const Question ended = std::move(each->second);
-        questions_.erase(each);
+        const Request ended = std::move(each->second);
+        requests_.erase(each);
         ended.done(ended.answers);
       }
-      each = questions_.upper_bound(number);
+      each = requests_.upper_bound(number);
     }
   }
 
@@ -270,7 +270,7 @@ class Publishing {
   std::set<NodeId> unwanted_by_;                            // they have asked this node to pause
   std::map<NodeId, Paused> paused_;
   std::map<NodeId, std::string> incomplete_;  // bodies of which some parts have arrived
-  std::map<std::uint64_t, Question> questions_;
+  std::map<std::uint64_t, Request> requests_;
   std::uint64_t last_number_ = 0;
   std::uint64_t unwanted_ = 0;  // messages without a subscriber, since unwanted_ms_
   std::uint64_t unwanted_ms_ = 0;
@@ -304,20 +304,20 @@ inline bool Publishing::publish(bool is_sharded, std::string_view channel, std::
   return true;
 }
 
-// ---- Questions ----------------------------------------------------------------------------------
+// ---- Requests ----------------------------------------------------------------------------------
 
-inline void Publishing::ask(std::string question, std::function<void(const Answers&)> done) {
-  const auto body = std::make_shared<const std::string>(std::move(question));
+inline void Publishing::ask(std::string request, std::function<void(const Answers&)> done) {
+  const auto body = std::make_shared<const std::string>(std::move(request));
   const std::uint64_t number = ++last_number_;
-  Question& asked = questions_[number];
+  Request& asked = requests_[number];
   asked.until_ms = clock_.now_ms() + kAnswerTimeoutMs;
   asked.done = std::move(done);
   for (const auto& [node, addr] : host_.other_nodes()) {
     if (!host_.is_connected(node)) continue;
     asked.awaited.insert(node);
-    host_.send_published(node, {PublishedKind::kQuestion, number, 0, body});
+    host_.send_published(node, {PublishedKind::kCountRequest, number, 0, body});
   }
-  end_questions(number);
+  end_requests(number);
 }
 
 // ---- Receiving ----------------------------------------------------------------------------------
@@ -341,8 +341,8 @@ inline void Publishing::take(NodeId from, PublishedPart& part) {
       incomplete_.erase(from);
       order_.pass({from, part.number});
       return ask_to_pause(from);
-    case PublishedKind::kQuestion:
-    case PublishedKind::kAnswer:
+    case PublishedKind::kCountRequest:
+    case PublishedKind::kCountReply:
     case PublishedKind::kShardReport:
     case PublishedKind::kSql:
       break;
@@ -394,7 +394,7 @@ inline bool Publishing::ask_for_all() {
 // Repeats each kResume until it is answered, because it or the answer may be lost.
 inline void Publishing::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
-  end_questions();
+  end_requests();
   order_.release();
   if (has_subscribers()) wanted_ms_ = now_ms;
   for (auto& [node, paused] : paused_) {
@@ -409,8 +409,8 @@ inline void Publishing::peer_down(NodeId peer) {
   order_.forget(peer);
   unwanted_by_.erase(peer);
   incomplete_.erase(peer);
-  for (auto& [number, question] : questions_) question.awaited.erase(peer);
-  end_questions();
+  for (auto& [number, request] : requests_) request.awaited.erase(peer);
+  end_requests();
 }
 
 }  // namespace seshat

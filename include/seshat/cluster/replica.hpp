@@ -219,11 +219,11 @@ class Replica {
     raft_.transfer_leadership(environment_.clock.now_ms(), to);
   }
   // The same when nothing is wrong, so that no client should notice it.
-  void hand_over(NodeId to) {
+  void request_transfer(NodeId to) {
     if (planner_.request) return planner_.request(to);
     raft_.transfer_leadership(environment_.clock.now_ms(), to, true);
   }
-  // For an owner that has work to do before hand_over(). It calls transfer_leadership() afterwards.
+  // For an owner that has work to do before request_transfer(). It calls transfer_leadership() afterwards.
   struct TransferPlanner {
     std::function<void(NodeId)> request;  // 0: the owner chooses the node
     std::function<bool()> is_requested;

@@ -132,11 +132,11 @@ class PeerStatuses {
   // every second, and the same reason is logged once.
   bool refused(NodeId node, const std::string& reason) {
     const auto found = states_.find(node);
-    constexpr std::size_t kMaxStrangers = 16;
-    if (found == states_.end() && strangers_refused_.size() >= kMaxStrangers) {
-      strangers_refused_.clear();
+    constexpr std::size_t kMaxNonMembers = 16;
+    if (found == states_.end() && non_members_refused_.size() >= kMaxNonMembers) {
+      non_members_refused_.clear();
     }
-    std::string& told = found == states_.end() ? strangers_refused_[node] : found->second.refused;
+    std::string& told = found == states_.end() ? non_members_refused_[node] : found->second.refused;
     return std::exchange(told, reason) != reason;
   }
   // Both nodes accept each other: the next refusal is logged again.
@@ -173,8 +173,8 @@ class PeerStatuses {
   }
 
   std::map<NodeId, std::string> dialed_;
-  std::map<NodeId, State> states_;                   // of the dialed peers
-  std::map<NodeId, std::string> strangers_refused_;  // the same for other nodes
+  std::map<NodeId, State> states_;                     // of the dialed peers
+  std::map<NodeId, std::string> non_members_refused_;  // the same for other nodes
 };
 
 }  // namespace seshat

@@ -219,7 +219,7 @@ inline void ConsumerGroup::erase() {
   const Stream::Range range = stream_.with_prefix(std::move(all));
   elements_.erase_range(range.first, range.count);
   elements_.erase(Stream::kGroupKey + name_);
-  stream_.set_has_news();  // wakes clients that wait in this group
+  stream_.set_dirty();  // wakes clients that wait in this group
   number_ = 0;
 }
 

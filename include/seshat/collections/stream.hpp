@@ -106,8 +106,8 @@ class Stream {
   [[nodiscard]] bool failed() const { return elements_.failed(); }
   [[nodiscard]] Head& head() { return head_; }
   // Whether a change matters to clients that wait for new entries.
-  [[nodiscard]] bool has_news() const { return has_news_; }
-  void set_has_news() { has_news_ = true; }
+  [[nodiscard]] bool is_dirty() const { return is_dirty_; }
+  void set_dirty() { is_dirty_ = true; }
   // What to store with the key. Unlike other collections, a stream stays when it is empty.
   [[nodiscard]] std::string encoded();
 
@@ -159,7 +159,7 @@ class Stream {
     head_.last_id = id;
     ++head_.added;
     ++head_.length;
-    has_news_ = true;
+    is_dirty_ = true;
   }
   bool erase(const StreamId& id) {
     if (!elements_.erase(key_of(id))) return false;
@@ -228,7 +228,7 @@ class Stream {
 
   Collection elements_;
   Head head_;
-  bool has_news_ = false;
+  bool is_dirty_ = false;
   std::string key_;  // buffer
 };
 

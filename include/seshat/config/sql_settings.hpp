@@ -21,7 +21,7 @@ namespace seshat::config {
 
 using SqlSettings = std::vector<std::pair<std::string, std::string>>;
 
-// Replication, durability and access depend on these. postgres/settings.hpp has their values.
+// Replication, durability and access depend on these. sql/postgres/settings.hpp has their values.
 inline constexpr auto kOwnSqlSettings =
     std::to_array<std::string_view>({"config_file",
                                      "data_directory",

@@ -248,7 +248,7 @@ inline Error unreleased(const char* record) {
 
 // What is wrong with a record that has a version. The version is the first field, so a newer
 // version is recognized even if the other fields cannot be read.
-inline std::optional<Error> fault_of(const char* name, std::uint32_t version, bool whole,
+inline std::optional<Error> fault_of(const char* name, std::uint32_t version, bool ok,
                                      std::uint32_t newest = kRecordVersion,
                                      bool was_released(std::uint32_t) = was_record_released) {
   if (version > newest) {
@@ -257,7 +257,7 @@ inline std::optional<Error> fault_of(const char* name, std::uint32_t version, bo
                  ": use the newer version that wrote it"};
   }
   if (!was_released(version)) return unreleased(name);
-  if (!whole) return undecodable(name, "it is incomplete or damaged");
+  if (!ok) return undecodable(name, "it is incomplete or damaged");
   if (version == 0) return undecodable(name, "it has no version");
   return std::nullopt;
 }
@@ -273,8 +273,8 @@ template <class Record>
 Result<Record> decoded(const char* name, std::string_view bytes) {
   std::uint32_t version = 0;
   Record record;
-  const bool whole = read(bytes, record, version) && is_valid(record);
-  if (auto fault = fault_of(name, version, whole)) return *fault;
+  const bool ok = read(bytes, record, version) && is_valid(record);
+  if (auto fault = fault_of(name, version, ok)) return *fault;
   return record;
 }
 
@@ -341,8 +341,8 @@ void describe(auto& field, EntryRowFields& row) {
 
 namespace detail {
 
-inline Result<raft::Entry> entry_of(const EntryFields& fields, std::uint32_t version, bool whole) {
-  if (auto fault = fault_of("VersionedLogEntry", version, whole)) return *fault;
+inline Result<raft::Entry> entry_of(const EntryFields& fields, std::uint32_t version, bool ok) {
+  if (auto fault = fault_of("VersionedLogEntry", version, ok)) return *fault;
   if (fields.type > raft::EntryType::kNoOp) {
     return undecodable("VersionedLogEntry", "its entry type is unknown");
   }
@@ -368,8 +368,8 @@ inline void encode(const raft::Entry& entry, std::string& out, std::uint32_t lea
 inline Result<raft::Entry> decode_entry(std::string_view bytes) {
   std::uint32_t version = 0;
   EntryFields fields;
-  const bool whole = read(bytes, fields, version);
-  return detail::entry_of(fields, version, whole);
+  const bool ok = read(bytes, fields, version);
+  return detail::entry_of(fields, version, ok);
 }
 
 inline bool read_into(std::vector<raft::Entry>& entries, std::string_view bytes,
@@ -390,8 +390,8 @@ inline void encode(std::span<const raft::Entry> entries, std::string& out) {
 inline Result<std::vector<raft::Entry>> decode_entries(std::string_view bytes) {
   std::uint32_t version = 0;
   EntryRowFields row;
-  const bool whole = read(bytes, row, version);
-  Result<raft::Entry> entry = detail::entry_of(row.entry, version, whole);
+  const bool ok = read(bytes, row, version);
+  Result<raft::Entry> entry = detail::entry_of(row.entry, version, ok);
   if (!entry) return entry.error();
   std::vector<raft::Entry> entries{*std::move(entry)};
   for (const std::string_view following : row.followed_by) {
@@ -421,8 +421,8 @@ inline void encode(const StoredValue& value, std::string& out) {
 inline Result<StoredValue> decode_stored_value(std::string_view bytes) {
   std::uint32_t version = 0;
   StoredValue value;
-  const bool whole = read(bytes, value, version);
-  if (auto fault = detail::fault_of("StoredValue", version, whole)) return *fault;
+  const bool ok = read(bytes, value, version);
+  if (auto fault = detail::fault_of("StoredValue", version, ok)) return *fault;
   if (value.type <= ValueType::kStream) return value;
   return detail::undecodable("StoredValue", "its type is unknown");
 }
@@ -492,13 +492,13 @@ inline std::string encode(const MachineState& state) { return detail::encoded(st
 inline Result<MachineState> decode_machine_state(std::string_view bytes) {
   std::uint32_t version = 0;
   MachineStateFields fields;
-  bool whole = read(bytes, fields, version);
+  bool ok = read(bytes, fields, version);
   MachineState& state = fields.state;
   for (const PlacedDatabase& placed : fields.databases) {
-    whole = whole && placed.database < kMaxDatabases;
-    if (whole) state.databases[placed.database] = placed.state;
+    ok = ok && placed.database < kMaxDatabases;
+    if (ok) state.databases[placed.database] = placed.state;
   }
-  if (auto fault = detail::fault_of("MachineState", version, whole)) return *fault;
+  if (auto fault = detail::fault_of("MachineState", version, ok)) return *fault;
   if (state.next_database_number == 0) state.next_database_number = kDatabases;
   state.is_extended = version >= kDatabasesRecordVersion;
   return std::move(state);
@@ -555,9 +555,9 @@ inline Result<void> decode_operation_into(Operation& operation, std::string_view
   std::uint32_t version = 0;
   operation.arguments.clear();
   operation = Operation{.type = {}, .arguments = std::move(operation.arguments)};
-  const bool whole = read(bytes, operation, version);
-  if (auto fault = detail::fault_of("Operation", version, whole, kOperationVersion,
-                                    was_operation_released)) {
+  const bool ok = read(bytes, operation, version);
+  if (auto fault =
+          detail::fault_of("Operation", version, ok, kOperationVersion, was_operation_released)) {
     return *fault;
   }
   if (operation_version_of(operation.type) == 0) return detail::unreleased("Operation");

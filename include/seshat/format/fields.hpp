@@ -197,7 +197,7 @@ class FieldReader {
       describe(*this, record);
       if (in_.left_bytes() == left_bytes) next();  // an unknown field
     }
-    return in_.whole();
+    return in_.ok();
   }
 
  private:
@@ -253,7 +253,7 @@ class FieldReader {
     } else {
       std::string_view bytes;
       in_.take(bytes);
-      if (in_.whole() && !read_into(all, bytes, *this)) in_.refuse();
+      if (in_.ok() && !read_into(all, bytes, *this)) in_.refuse();
     }
     if (all.size() > max_size) in_.refuse();
   }
@@ -269,7 +269,7 @@ class FieldReader {
   void take_record(Record& record) {
     std::string_view bytes;
     in_.take(bytes);
-    if (in_.whole() && !read(bytes, record)) in_.refuse();
+    if (in_.ok() && !read(bytes, record)) in_.refuse();
   }
 
   wire::Reader in_;
@@ -301,9 +301,9 @@ void append(std::string& out, const Record& record, std::size_t size_hint) {
 template <class Record>
 bool read(std::string_view bytes, Record&& record, std::uint32_t& version) {
   FieldReader fields(bytes);
-  const bool is_whole = fields.take_all(record);
+  const bool ok = fields.take_all(record);
   version = fields.version();
-  return is_whole;
+  return ok;
 }
 
 template <class Record>

@@ -513,8 +513,8 @@ enum class PublishedKind : std::uint8_t {
   kPause = 2,         // the sender has no subscribers: send it no messages
   kResume = 3,        // the sender wants messages again, and waits for the answer
   kResumed = 4,       // the answer: it gets all messages from now on
-  kQuestion = 5,      // about the receiver's subscribers (server/pubsub_commands.hpp)
-  kAnswer = 6,
+  kCountRequest = 5,  // about the receiver's subscribers (server/commands/pubsub.hpp)
+  kCountReply = 6,
   kShardReport = 7,  // for a node without a replica (node/shard_reports.hpp)
   kSql = 8,          // a message of sql::Group
 };
@@ -522,8 +522,8 @@ enum class PublishedKind : std::uint8_t {
 // What a node sends to another one. Several nodes share the body.
 struct Published {
   PublishedKind kind = PublishedKind::kMessage;
-  std::uint64_t number = 0;            // of a message; of a kResume or kQuestion, and of its answer
-  std::size_t channel_size_bytes = 0;  // the body begins with the channel's name
+  std::uint64_t number = 0;  // of a message; of a kResume or kCountRequest, and of its answer
+  std::size_t channel_size_bytes = 0;                 // the body begins with the channel's name
   std::shared_ptr<const std::string> body = nullptr;  // null: it has none
   Index after_entry = {};    // subscribers get it after the messages of this log entry
   GroupId after_group = {};  // of that entry; 0: the only shard

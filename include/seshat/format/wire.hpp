@@ -9,13 +9,13 @@
 //   out.bytes(5, data);                            if (in.field() == 1) in.take(version);
 //   out.flush();                                   if (in.field() == 5) in.take(data);
 //                                                }
-//                                                if (!in.whole()) return damaged;
+//                                                if (!in.ok()) return damaged;
 //
 // Size has the same functions as Writer, but only counts bytes. Write a record's fields in one
 // template for both, and the length always matches the content.
 //
 // As in proto3, 0 and empty bytes are left out. A Reader accepts fields in any order, skips unknown
-// ones, and trusts no length. Invalid input makes it not whole(). This includes groups, field
+// ones, and trusts no length. Invalid input makes it not ok(). This includes groups, field
 // number 0, and numbers that do not fit.
 //
 // Threads: none inside. Copy: this file alone; it needs only the standard library.
@@ -178,14 +178,14 @@ class Reader {
   void take_each(Visit visit);
   // Marks the input as invalid, if a value makes no sense to the caller.
   void refuse() {
-    whole_ = false;
+    ok_ = false;
     at_ = end_;
   }
 
   // After the current field.
   [[nodiscard]] std::size_t left_bytes() const { return static_cast<std::size_t>(end_ - at_); }
   // Valid after next() has returned false: everything was read, and nothing was invalid.
-  [[nodiscard]] bool whole() const { return whole_; }
+  [[nodiscard]] bool ok() const { return ok_; }
 
  private:
   [[nodiscard]] bool varint(std::uint64_t& value) {
@@ -223,7 +223,7 @@ class Reader {
 
   const char* at_;
   const char* end_;
-  bool whole_ = true;
+  bool ok_ = true;
   Type type_ = Type::kVarint;
   std::uint32_t field_ = 0;
   std::uint64_t number_ = 0;  // value of a varint

@@ -226,7 +226,7 @@ enum class CommandKind : std::uint8_t {
   kWrite,      // changes keys when its log entry is applied, on every replica
   kAdmin,      // turns its arguments into an AdminRequest, which the cluster carries out
   kLocal,      // answers from the session and the server, and never touches Raft
-  // Local commands of which server/executor.hpp does the main part
+  // Local commands of which server/requests/executor.hpp does the main part
   kExec,
   kChangeUsers,
   kBackup,
@@ -354,7 +354,7 @@ struct Command {
   std::string_view since = {};  // the version of Redis, or for SESHAT.* of Seshat
   std::string_view complexity = {};
   std::string_view summary = {};
-  std::string_view arguments = {};  // "key value [NX | XX]"; see server/command_syntax.hpp
+  std::string_view arguments = {};  // "key value [NX | XX]"; see server/commands/syntax.hpp
   CommandKind kind =
       usual_kind(flags, read.is_set(), write.is_set(), local.is_set(), admin.is_set());
   // Without options and in database 0, its log entry has this type, which every release knows.

@@ -1,7 +1,7 @@
 // seshat/kv/command_info.hpp - the replies of COMMAND: flags, keys and categories of commands.
 //
 // Each function answers one subcommand from a table. Clients are told about all commands
-// (server/command_docs.hpp), scripts about those that they know (kv/script_calls.hpp). Replies have
+// (server/commands/docs.hpp), scripts about those that they know (kv/script_calls.hpp). Replies have
 // the layout of Redis 7.0.
 //
 // Threads: any.

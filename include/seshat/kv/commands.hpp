@@ -1,7 +1,7 @@
 // seshat/kv/commands.hpp - finds the commands about keys by their names.
 //
-//   kv/string_commands.hpp: functions, and their table ─┐
-//   kv/hash_commands.hpp                               ─┼──> index() ──> find({"get", "k"})
+//   kv/commands/string.hpp: functions, and their table ─┐
+//   kv/commands/hash.hpp                               ─┼──> index() ──> find({"get", "k"})
 //   ...                                                ─┘
 //
 // A new command is one function and one entry in the table of the same header
@@ -37,9 +37,9 @@ inline const Command* find(Args args) { return index().find(args); }
 }  // namespace seshat::kv
 
 #if !defined(SESHAT_SEPARATE_UNITS) || defined(SESHAT_STRING_COMMANDS)
-#include "seshat/kv/bit_commands.hpp"
-#include "seshat/kv/hyperloglog_commands.hpp"
-#include "seshat/kv/string_commands.hpp"
+#include "seshat/kv/commands/bit.hpp"
+#include "seshat/kv/commands/hyperloglog.hpp"
+#include "seshat/kv/commands/string.hpp"
 
 template <class>
 seshat::CommandTable seshat::kv::string_table() {
@@ -50,20 +50,20 @@ seshat::CommandTable seshat::kv::string_table() {
 #endif
 
 #if !defined(SESHAT_SEPARATE_UNITS) || defined(SESHAT_COLLECTION_COMMANDS)
-#include "seshat/kv/blocking_commands.hpp"
+#include "seshat/kv/commands/blocking.hpp"
+#include "seshat/kv/commands/geo.hpp"
+#include "seshat/kv/commands/hash.hpp"
+#include "seshat/kv/commands/key.hpp"
+#include "seshat/kv/commands/list.hpp"
+#include "seshat/kv/commands/scan.hpp"
+#include "seshat/kv/commands/set.hpp"
+#include "seshat/kv/commands/sort.hpp"
+#include "seshat/kv/commands/sorted_set.hpp"
+#include "seshat/kv/commands/sorted_set_algebra.hpp"
+#include "seshat/kv/commands/stream.hpp"
+#include "seshat/kv/commands/stream_group.hpp"
+#include "seshat/kv/commands/stream_info.hpp"
 #include "seshat/kv/dumps.hpp"
-#include "seshat/kv/geo_commands.hpp"
-#include "seshat/kv/hash_commands.hpp"
-#include "seshat/kv/key_commands.hpp"
-#include "seshat/kv/list_commands.hpp"
-#include "seshat/kv/scan_commands.hpp"
-#include "seshat/kv/set_commands.hpp"
-#include "seshat/kv/sort_commands.hpp"
-#include "seshat/kv/sorted_set_algebra.hpp"
-#include "seshat/kv/sorted_set_commands.hpp"
-#include "seshat/kv/stream_commands.hpp"
-#include "seshat/kv/stream_group_commands.hpp"
-#include "seshat/kv/stream_info_commands.hpp"
 
 template <class>
 seshat::CommandTable seshat::kv::collection_table() {
@@ -78,8 +78,8 @@ seshat::CommandTable seshat::kv::collection_table() {
 #endif
 
 #if !defined(SESHAT_SEPARATE_UNITS) || defined(SESHAT_SCRIPT_COMMANDS)
-#include "seshat/kv/function_commands.hpp"
-#include "seshat/kv/script_commands.hpp"
+#include "seshat/kv/commands/function.hpp"
+#include "seshat/kv/commands/script.hpp"
 
 template <class>
 seshat::CommandTable seshat::kv::script_table() {

@@ -36,9 +36,9 @@
 #include "seshat/collections/stream.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/arguments.hpp"
-#include "seshat/kv/collection_calls.hpp"
 #include "seshat/kv/command.hpp"
-#include "seshat/kv/encodings.hpp"
+#include "seshat/kv/commands/collection_calls.hpp"
+#include "seshat/kv/commands/encodings.hpp"
 #include "seshat/resp.hpp"
 
 namespace seshat::stream_parts {

@@ -64,17 +64,17 @@ inline constexpr std::string_view kSortPatterns =
 
 // Why the command can't run in one shard, apart from the keys that it names. Empty: it can.
 [[nodiscard]] inline std::string_view why_not_in_shard(const Command& command, Args args,
-                                                       bool is_whole_database) {
+                                                       bool is_single_shard) {
   switch (command.reach) {
     case Reach::kKeys:
     case Reach::kEachKey:
     case Reach::kSlot:
       break;
     case Reach::kPatterns:
-      return !is_whole_database && has_patterns(args) ? kSortPatterns : "";
+      return !is_single_shard && has_patterns(args) ? kSortPatterns : "";
     case Reach::kDatabase:
     case Reach::kCode:
-      return is_whole_database ? "" : kManyShards;
+      return is_single_shard ? "" : kManyShards;
     case Reach::kTwoDatabases:
       return names_database(command, args) ? kTwoDatabases : "";
     case Reach::kEverything:

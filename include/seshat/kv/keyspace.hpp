@@ -3,34 +3,7 @@
 //   reading    OrderedMap, ReadTimes ──> read_value(): the value of a key, unless it has expired
 //   applying   Batch, MachineState   ──> Keyspace: get, put, erase; updates counts and expiry index
 //
-// The rows of a data group (column family data_kv). The slot comes first, so that the keys of a
-// slot can be moved, counted and scanned. The hash gives SCAN a cursor that stays valid.
-//
-//   00                                            MachineState
-//   10  SS SS  HH HH HH HH HH HH  key             StoredValue; SS = slot, big-endian; HH = hash
-//   11  SS SS  CC CC CC CC  DD DD DD DD  HH.. key the same; CC = copy of the slot, always 0 today;
-//                                                 DD = number of the database, never 0
-//   20  TT TT TT TT TT TT TT TT  SS SS  HH.. key  nothing; TT = when it expires, in ms since 1970
-//   21  TT TT TT TT TT TT TT TT  SS SS  CC.. key  the same for a row that begins with 11
-//   30  HH HH                                     the log index, big-endian, of the last removal of
-//                                                 a key whose hash ends in HH HH: for WATCH of
-//                                                 absent keys
-//   60 ...                                        scripts; see kv/script_store.hpp
-//   61 ...                                        libraries of functions; see kv/function_store.hpp
-//   70 ...                                        users; see kv/users.hpp
-//   78 ...                                        what SQL has changed; see kv/outbox.hpp
-//
-//   40, 50                                        pages of large collections, and pages that
-//                                                 nothing needs any more: collections/page_rows.hpp
-//
-//   "foo" (slot 12182) is stored at  10  2f 96  75 18 fe d9 d5 77  66 6f 6f
-//
-// Databases: clients select database 0 to 15. MachineState says which number each has in row keys
-//          at the moment, so that FLUSHDB, FLUSHALL and SWAPDB change only MachineState. The rows
-//          of a number that no database has any more are dead: nobody reads them, and compactions
-//          remove them (store/compaction.hpp). Database 0 has the number 0 until it is emptied
-//          or exchanged, and its rows are those of releases with one database.
-//
+// Rows:    see format/row_keys.hpp.
 // Time:    the time of a state machine is the highest timestamp of the entries that it has applied.
 //          It is the same on every replica at the same index, and never goes back. A key that has
 //          expired by this time is absent, and a later entry removes its rows.
@@ -60,6 +33,7 @@
 #include "seshat/collections/page_rows.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/format/row_keys.hpp"
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/key_events.hpp"
 #include "seshat/kv/key_uses.hpp"
@@ -67,43 +41,6 @@
 #include "seshat/slots.hpp"
 
 namespace seshat {
-
-// ---- Rows ---------------------------------------------------------------------------------------
-
-// The rows of the database with number 0, and those of all others.
-inline constexpr char kValuePrefix = '\x10';
-inline constexpr char kNumberedValuePrefix = '\x11';
-inline constexpr char kExpiryPrefix = '\x20';
-inline constexpr char kNumberedExpiryPrefix = '\x21';
-inline constexpr char kRemovalPrefix = '\x30';
-inline constexpr std::size_t kValueKeyHeadBytes = 9;  // prefix, slot, hash
-inline constexpr std::size_t kExpiryKeyHeadBytes = 17;
-inline constexpr std::size_t kNumberedBytes = 8;  // copy and database, after the slot
-
-// 64-bit FNV-1a, of which value keys store 48 bits. It must never change, because keys on disk
-// contain it.
-[[nodiscard]] inline std::uint64_t key_hash(std::string_view key) { return fnv1a(key); }
-// Writes the row key of a user's key to `out`. `number`: that of its database in row keys
-// (DatabaseState::number). `slot`: slot_of(key).
-void value_key(std::uint32_t number, Slot slot, std::string_view key, std::string& out);
-// What the key of a value's row contains.
-struct ValuePlace {
-  std::uint32_t copy = 0;
-  std::uint32_t number = 0;
-  std::uint64_t position = 0;  // slot and hash, by which the rows of a database are sorted
-  std::string_view key;
-};
-// nullopt: `row` is no such key.
-[[nodiscard]] std::optional<ValuePlace> place_of_row(std::string_view row);
-// The first row key at this position of the database with this number.
-[[nodiscard]] std::string row_at(std::uint32_t number, std::uint64_t position);
-// Writes the key of the row in the expiry index for the value at `value_key`. It begins with
-// kExpiryPrefix or kNumberedExpiryPrefix.
-void expiry_key(std::uint64_t expires_at_ms, std::string_view value_key, std::string& out);
-// The expiry time in such a row key, which must have at least kExpiryKeyHeadBytes.
-[[nodiscard]] std::uint64_t expiry_of(std::string_view expiry_key);
-// The value's key for a row of the expiry index.
-[[nodiscard]] std::string value_key_of(std::string_view expiry_key);
 
 // ---- Reading ------------------------------------------------------------------------------------
 
@@ -135,9 +72,6 @@ struct ReadScratch {
 // The same. `value.data` points into `storage`.
 [[nodiscard]] Lookup read_value(const OrderedMap& map, std::string_view key, std::string& storage,
                                 StoredValue& value, std::uint32_t number = 0);
-// Reads the MachineState of a data group. kAbsent: `state` is that of an empty group.
-[[nodiscard]] Lookup read_data_state(const OrderedMap& map, std::string& storage,
-                                     MachineState& state);
 // Decodes a row. kFailed: it is damaged. `value.data` points into `record`.
 [[nodiscard]] Lookup decoded_value(std::string_view record, StoredValue& value);
 // Returns kFound, kAbsent or kDue for a value that was found, by these times.
@@ -399,66 +333,6 @@ struct WatchToken {
 // =================================================================================================
 
 // The copy is in the upper half of the eight bytes after the slot.
-inline void value_key(std::uint32_t number, Slot slot, std::string_view key, std::string& out) {
-  const std::uint64_t hash = key_hash(key);
-  if (number != 0) {
-    out.assign(1, kNumberedValuePrefix);
-    append_big_endian(out, slot, 2);
-    append_big_endian(out, number, 8);
-    append_big_endian(out, hash, 6);
-    out.append(key);
-    return;
-  }
-  const std::uint64_t position = std::uint64_t{slot} << 48 | hash << 16 >> 16;
-  std::array<char, kValueKeyHeadBytes> head{kValuePrefix};
-  std::ranges::copy(big_endian(position), head.begin() + 1);
-  out.assign(head.data(), head.size());
-  out.append(key);
-}
-
-inline std::optional<ValuePlace> place_of_row(std::string_view row) {
-  const bool is_numbered = row.starts_with(kNumberedValuePrefix);
-  const std::size_t head_bytes = kValueKeyHeadBytes + (is_numbered ? kNumberedBytes : 0);
-  if (row.size() < head_bytes || !(is_numbered || row.starts_with(kValuePrefix))) {
-    return std::nullopt;
-  }
-  ValuePlace place;
-  if (is_numbered) {
-    place.copy = static_cast<std::uint32_t>(read_big_endian(row.substr(3, 4)));
-    place.number = static_cast<std::uint32_t>(read_big_endian(row.substr(7, 4)));
-  }
-  const std::uint64_t slot = read_big_endian(row.substr(1, 2));
-  place.position = slot << 48 | read_big_endian(row.substr(head_bytes - 6, 6));
-  place.key = row.substr(head_bytes);
-  return place;
-}
-
-inline std::string row_at(std::uint32_t number, std::uint64_t position) {
-  std::string bytes;
-  append_big_endian(bytes, position, 8);
-  std::string row(1, number == 0 ? kValuePrefix : kNumberedValuePrefix);
-  row.append(bytes, 0, 2);
-  if (number != 0) append_big_endian(row, number, 8);
-  return row.append(bytes, 2);
-}
-
-inline void expiry_key(std::uint64_t expires_at_ms, std::string_view value_key, std::string& out) {
-  out.assign(1,
-             value_key.starts_with(kNumberedValuePrefix) ? kNumberedExpiryPrefix : kExpiryPrefix);
-  append_big_endian(out, expires_at_ms, 8);
-  out.append(value_key.substr(1));
-}
-
-inline std::uint64_t expiry_of(std::string_view expiry_key) {
-  return read_big_endian(expiry_key.substr(1, sizeof(std::uint64_t)));
-}
-
-inline std::string value_key_of(std::string_view expiry_key) {
-  const bool is_numbered = expiry_key.starts_with(kNumberedExpiryPrefix);
-  std::string key(1, is_numbered ? kNumberedValuePrefix : kValuePrefix);
-  return key.append(expiry_key.substr(1 + sizeof(std::uint64_t)));
-}
-
 inline Lookup decoded_value(std::string_view record, StoredValue& value) {
   const auto decoded = codec::decode_stored_value(record);
   if (!decoded) return Lookup::kFailed;
@@ -487,16 +361,6 @@ inline Lookup read_value(const OrderedMap& map, std::uint32_t number, Slot slot,
                          std::string_view key, ReadScratch& scratch, StoredValue& value) {
   value_key(number, slot, key, scratch.map_key);
   return keyspace_detail::read_at(map, scratch.map_key, scratch.record, value);
-}
-
-inline Lookup read_data_state(const OrderedMap& map, std::string& storage, MachineState& state) {
-  state = {};
-  const Lookup lookup = map.get(kDataStateKey, storage);
-  if (lookup != Lookup::kFound) return lookup;
-  Result<MachineState> decoded = codec::decode_machine_state(storage);
-  if (!decoded) return Lookup::kFailed;
-  state = *std::move(decoded);
-  return Lookup::kFound;
 }
 
 inline Lookup at_times(const StoredValue& value, const ReadTimes& times) {

@@ -1,7 +1,7 @@
 // seshat/kv/outbox.hpp - executes the commands of seshat.at_commit() exactly once.
 //
 // A committed SQL transaction leaves its commands in a table. The SQL leader gives some rows a batch
-// number, commits that, and sends them to the shards of their keys (postgres/outbox_delivery.hpp). After a
+// number, commits that, and sends them to the shards of their keys (sql/postgres/outbox_delivery.hpp). After a
 // crash, the next leader sends them again, and an old leader's request may arrive at any time.
 //
 // Batch numbers rise, and so do the ids of the rows within a batch. So each shard needs only one

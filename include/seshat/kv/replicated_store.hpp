@@ -53,14 +53,14 @@ struct SaveStatus {
   std::optional<std::uint64_t> last_took_ms = {};  // nullopt: none has ended yet
 };
 
-// Executes reads for nodes that have no replica (server/distant_reads.hpp).
-class DistantReader {
+// Executes reads for nodes that have no replica (server/requests/remote_reads.hpp).
+class RemoteReader {
  public:
   // The state of the group is new enough now. The answer is Outcome::reply.
   virtual void answer(GroupId group, const std::string& question, Waiter& waiter) = 0;
 
  protected:
-  ~DistantReader() = default;
+  ~RemoteReader() = default;
 };
 
 class ReplicatedStore {
@@ -72,7 +72,7 @@ class ReplicatedStore {
   // See Placement::replica_number. Without a replica, cached() and the reads from disk have no keys,
   // and reads must use ask_leader().
   [[nodiscard]] virtual std::uint64_t replica_number(GroupId /*group*/) const { return 1; }
-  // The leader gives `question` to its DistantReader. waiter.done() gets the answer.
+  // The leader gives `question` to its RemoteReader. waiter.done() gets the answer.
   // NOLINTNEXTLINE(performance-unnecessary-value-param): the node moves the question.
   virtual void ask_leader(GroupId /*group*/, WriteMark /*after*/, std::string /*question*/,
                           Waiter& waiter) {

@@ -51,8 +51,8 @@
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_layout.hpp"
 #include "seshat/kv/apply.hpp"
+#include "seshat/kv/commands/encodings.hpp"
 #include "seshat/kv/dumps.hpp"
-#include "seshat/kv/encodings.hpp"
 #include "seshat/kv/function_store.hpp"
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/replicated_store.hpp"
@@ -245,11 +245,11 @@ class Backups {
     std::function<void(GroupId, Waiter&)> catch_up;
     std::function<std::string(GroupId, Refusal)> refusal_text;
     std::function<std::string()> cluster_id;
-    // See Placement::distant_leader and Forwarding::ask_node.
-    std::function<std::optional<Leadership>(GroupId)> distant_leader = [](GroupId) {
+    // See Placement::remote_leader and Forwarding::ask_node.
+    std::function<std::optional<Leadership>(GroupId)> remote_leader = [](GroupId) {
       return std::nullopt;
     };
-    std::function<void(NodeId, std::string question, Waiter&)> ask = {};
+    std::function<void(NodeId, std::string request, Waiter&)> ask = {};
   };
   using Begun = std::function<void(Result<BackupStart>)>;
   using Read = std::function<void(Result<std::string>)>;
@@ -272,9 +272,9 @@ class Backups {
     Reading& reading = readings_.try_emplace(id, *this, id, done).first->second;
     std::map<NodeId, std::vector<GroupId>> elsewhere;
     for (const GroupId group : groups) {
-      const std::optional<Leadership> distant = environment_.distant_leader(group);
-      if (distant) elsewhere[distant->leader].push_back(group);
-      if (!distant) reading.groups.emplace_back(reading, group);
+      const std::optional<Leadership> remote = environment_.remote_leader(group);
+      if (remote) elsewhere[remote->leader].push_back(group);
+      if (!remote) reading.groups.emplace_back(reading, group);
     }
     reading.awaited = reading.groups.size() + elsewhere.size() + 1;  // some may answer at once
     for (const auto& [node, shards] : elsewhere) begin_on(node, shards, reading);
@@ -317,13 +317,13 @@ class Backups {
     }
   }
   // A BackupStep of another node.
-  void answer(const std::string& question, Waiter& waiter);
+  void answer(const std::string& request, Waiter& waiter);
 
  private:
   using Step = BackupStep::Kind;
   using Answered = std::function<void(BackupStep)>;
-  struct Question final : Waiter {
-    Question(NodeId its_node, Answered then) : node(its_node), answered(std::move(then)) {}
+  struct Request final : Waiter {
+    Request(NodeId its_node, Answered then) : node(its_node), answered(std::move(then)) {}
     void done(const Outcome& outcome) override {
       BackupStep step;
       codec::read(outcome.reply, step) ? end(std::move(step)) : failed(Refusal::kUnknown);
@@ -386,10 +386,10 @@ class Backups {
     }));
   }
   void ask(NodeId node, const BackupStep& step, Answered answered = {}) {
-    std::erase_if(questions_, [](const Question& question) { return question.has_ended; });
-    std::string question;
-    codec::append(question, step);
-    environment_.ask(node, std::move(question), questions_.emplace_back(node, std::move(answered)));
+    std::erase_if(requests_, [](const Request& request) { return request.has_ended; });
+    std::string request;
+    codec::append(request, step);
+    environment_.ask(node, std::move(request), requests_.emplace_back(node, std::move(answered)));
   }
   void begin_on(NodeId node, const std::vector<GroupId>& shards, Reading& reading);
   void read_elsewhere(Reading& reading, const Read& done);
@@ -465,7 +465,7 @@ class Backups {
 
   Environment environment_;
   std::map<std::uint64_t, Reading> readings_;
-  std::list<Question> questions_;
+  std::list<Request> requests_;
   // Other nodes may still use the ids of an earlier process.
   std::uint64_t last_id_ = environment_.clock.wall_ms() << 10;
   WorkPool pool_;  // one thread, from the first backup on
@@ -506,17 +506,17 @@ inline void Backups::read_elsewhere(Reading& reading, const Read& done) {
   });
 }
 
-inline void Backups::answer(const std::string& question, Waiter& waiter) {
+inline void Backups::answer(const std::string& request, Waiter& waiter) {
   const auto reply = [&waiter](const BackupStep& answer) {
     Outcome outcome{Outcome::Kind::kReply};
     codec::append(outcome.reply, answer);
     waiter.done(outcome);
   };
   const auto is_here = [this](GroupId id) {
-    return layout().is_shard(id) && !environment_.distant_leader(id);
+    return layout().is_shard(id) && !environment_.remote_leader(id);
   };
   BackupStep step;
-  if (!codec::read(question, step) || !layout().has_many() ||
+  if (!codec::read(request, step) || !layout().has_many() ||
       !std::ranges::all_of(step.shards, is_here)) {
     return reply({.problem = "ERR a replica was just moved away; try again"});
   }

@@ -303,7 +303,7 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
     if (const auto next = with_sql_founder()) {
       return propose(OperationType::kSetMembership, codec::encode(*next));
     }
-    const ShardMap wanted = placement_.wanted_map(changes_->wishes());
+    const ShardMap wanted = placement_.wanted_map(changes_->overrides());
     if (placement_.map() != wanted) propose(OperationType::kSetShardMap, codec::encode(wanted));
   }
   // Whether all other members have just reported an SQL group without entries.

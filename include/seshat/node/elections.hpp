@@ -35,10 +35,10 @@ class Elections {
     std::uint64_t awaited = 0;
     for (const auto& shard : shards.all()) {
       const Replica& replica = shard->replica();
-      const std::optional<Leadership> distant = cluster_.placement().distant_leader(shard->id());
-      if (distant ? distant->leader != NodeId{} : is_led(replica.raft(), may_forward)) {
+      const std::optional<Leadership> remote = cluster_.placement().remote_leader(shard->id());
+      if (remote ? remote->leader != NodeId{} : is_led(replica.raft(), may_forward)) {
         leaderless_since_ms_.erase(shard->id());
-      } else if (may_wait && may_be_led_soon(replica, distant)) {
+      } else if (may_wait && may_be_led_soon(replica, remote)) {
         awaited |= bit_of(shard->id());
       }
     }
@@ -68,12 +68,12 @@ class Elections {
     connected_.push_back(leader);
     return true;
   }
-  [[nodiscard]] bool may_be_led_soon(const Replica& replica, std::optional<Leadership> distant) {
+  [[nodiscard]] bool may_be_led_soon(const Replica& replica, std::optional<Leadership> remote) {
     const std::uint64_t now_ms = clock_.now_ms();
     const std::uint64_t since_ms =
         leaderless_since_ms_.try_emplace(replica.group(), now_ms).first->second;
-    const bool has_majority = distant
-                                  ? !distant->lacks_quorum
+    const bool has_majority = remote
+                                  ? !remote->lacks_quorum
                                   : !replica.lacks_quorum() || cluster_.reaches_majority(replica);
     return has_majority &&
            now_ms - since_ms < kMaxAwaitedElections * config_.raft.election_timeout_max_ms;

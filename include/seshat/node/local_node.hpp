@@ -59,7 +59,7 @@ class LocalNode : public ReplicatedStore {
   [[nodiscard]] virtual bool end_write_pause() = 0;
 
   // It must outlive the node's requests. Until this is called, such reads are refused.
-  virtual void set_distant_reader(DistantReader* reader) = 0;
+  virtual void set_remote_reader(RemoteReader* reader) = 0;
 
   // Null without sql.enabled.
   [[nodiscard]] virtual sql::Group* sql_group() = 0;

@@ -299,7 +299,7 @@ class RaftRecorder final : public RaftListener {
   // ---- RaftListener
   void on_event(const RaftEvent& event) override {
     if (listener_ != nullptr) listener_->on_event(event);
-    if (!questions_.empty()) follow_questions(event);
+    if (!rpcs_.empty()) follow_rpcs(event);
     if (recordings_ == 0) return;
     record({event.kind, now_us(), event.group, event.first, event.last, event.write_id});
   }
@@ -319,7 +319,7 @@ class RaftRecorder final : public RaftListener {
                                                      Index index) override;
 
  private:
-  static constexpr std::size_t kMaxQuestions = 256;
+  static constexpr std::size_t kMaxRpcs = 256;
 
   struct Recorded {
     RaftEvent::Kind what{};
@@ -337,7 +337,7 @@ class RaftRecorder final : public RaftListener {
     std::vector<RequestStep> steps;
   };
   // A message of the leader that asks for times.
-  struct Question {
+  struct Rpc {
     GroupId group;
     Index last;
     std::uint64_t received_us = 0;
@@ -350,13 +350,13 @@ class RaftRecorder final : public RaftListener {
     return static_cast<std::uint64_t>(
         std::chrono::duration_cast<std::chrono::microseconds>(clock_().time_since_epoch()).count());
   }
-  void note_question(GroupId group, const raft::AppendEntries& append) {
+  void note_rpc(GroupId group, const raft::AppendEntries& append) {
     if (append.entries.empty()) return;
-    if (questions_.size() >= kMaxQuestions) questions_.pop_front();
-    questions_.push_back({group, append.entries.back().index, now_us()});
+    if (rpcs_.size() >= kMaxRpcs) rpcs_.pop_front();
+    rpcs_.push_back({group, append.entries.back().index, now_us()});
     listen_if_needed();
   }
-  void follow_questions(const RaftEvent& event);
+  void follow_rpcs(const RaftEvent& event);
   [[nodiscard]] std::optional<raft::FollowerTimes> answer(GroupId group, Index match_index);
   void record(const Recorded& event) {
     if (ring_.size() < kMaxEvents) return ring_.push_back(event);
@@ -366,7 +366,7 @@ class RaftRecorder final : public RaftListener {
   [[nodiscard]] std::vector<PeerTimes> peers_of(const RequestStep& step) const;
   static void add(const Recorded& event, Index index, std::uint64_t& write_id, EntryTimes& times);
   void listen_if_needed() {
-    is_listening = recordings_ != 0 || !questions_.empty() || listener_ != nullptr;
+    is_listening = recordings_ != 0 || !rpcs_.empty() || listener_ != nullptr;
   }
 
   Clock clock_;
@@ -375,7 +375,7 @@ class RaftRecorder final : public RaftListener {
   std::size_t recordings_ = 0;
   std::vector<Recorded> ring_;
   std::size_t next_ = 0;  // the oldest event, once the ring is full
-  std::deque<Question> questions_;
+  std::deque<Rpc> rpcs_;
 
   std::map<std::uint64_t, Request> requests_;  // by id
   std::uint64_t next_id_ = 1;
@@ -398,7 +398,7 @@ inline void RaftRecorder::end() {
 inline void RaftRecorder::on_received(GroupId group, const raft::Message& message) {
   if (listener_ != nullptr) listener_->on_received(group, message);
   if (const auto* append = std::get_if<raft::AppendEntries>(&message.body)) {
-    if (append->asks_for_times) note_question(group, *append);
+    if (append->asks_for_times) note_rpc(group, *append);
     return;
   }
   const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.body);
@@ -415,7 +415,7 @@ inline void RaftRecorder::on_received(GroupId group, const raft::Message& messag
 inline void RaftRecorder::on_sending(GroupId group, raft::Message& message) {
   if (listener_ != nullptr) listener_->on_sending(group, message);
   if (auto* reply = std::get_if<raft::AppendEntriesReply>(&message.body)) {
-    if (questions_.empty() || !reply->success) return;
+    if (rpcs_.empty() || !reply->success) return;
     reply->times = answer(group, reply->match_index).value_or(raft::FollowerTimes{});
     return;
   }
@@ -552,21 +552,20 @@ inline std::vector<TraceStep> RaftRecorder::end_forwarded(const Traced& request,
 
 // ---- A follower ---------------------------------------------------------------------------------
 
-inline void RaftRecorder::follow_questions(const RaftEvent& event) {
+inline void RaftRecorder::follow_rpcs(const RaftEvent& event) {
   if (event.kind == RaftEvent::Kind::kLeaderChanged) {
-    std::erase_if(questions_, [&](const Question& each) { return each.group == event.group; });
+    std::erase_if(rpcs_, [&](const Rpc& each) { return each.group == event.group; });
     return listen_if_needed();
   }
-  for (Question& question : questions_) {
-    if (question.group != event.group) continue;
-    if (event.kind == RaftEvent::Kind::kWriting && question.writing_us == 0 &&
-        event.last >= question.last) {
-      question.writing_us = now_us();
-      question.write_id = event.write_id;
+  for (Rpc& rpc : rpcs_) {
+    if (rpc.group != event.group) continue;
+    if (event.kind == RaftEvent::Kind::kWriting && rpc.writing_us == 0 && event.last >= rpc.last) {
+      rpc.writing_us = now_us();
+      rpc.write_id = event.write_id;
     }
-    if (event.kind == RaftEvent::Kind::kSynced && question.writing_us != 0 &&
-        question.synced_us == 0 && event.write_id >= question.write_id) {
-      question.synced_us = now_us();
+    if (event.kind == RaftEvent::Kind::kSynced && rpc.writing_us != 0 && rpc.synced_us == 0 &&
+        event.write_id >= rpc.write_id) {
+      rpc.synced_us = now_us();
     }
   }
 }
@@ -578,11 +577,11 @@ inline std::optional<raft::FollowerTimes> RaftRecorder::answer(GroupId group, In
   const auto duration = [](std::uint64_t begin_us, std::uint64_t end_us) {
     return static_cast<std::uint32_t>(std::min<std::uint64_t>(end_us - begin_us, UINT32_MAX));
   };
-  std::erase_if(questions_, [&](const Question& question) {
-    if (question.group != group || question.last > match_index) return false;
+  std::erase_if(rpcs_, [&](const Rpc& rpc) {
+    if (rpc.group != group || rpc.last > match_index) return false;
     times.emplace();
-    times->held_us = std::max(duration(question.received_us, now), 1U);
-    if (question.synced_us != 0) times->sync_us = duration(question.writing_us, question.synced_us);
+    times->held_us = std::max(duration(rpc.received_us, now), 1U);
+    if (rpc.synced_us != 0) times->sync_us = duration(rpc.writing_us, rpc.synced_us);
     return true;
   });
   listen_if_needed();

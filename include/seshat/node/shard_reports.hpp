@@ -139,7 +139,7 @@ class ShardReports {
     Group& group = of(id);
     const std::uint64_t number = placement_.replica_number(id);
     if (std::exchange(group.replica_number, number) != number) group.has_missed = true;
-    has_news_ = has_news_ || (number == 0 && group.own != Wants{});  // for a new leader
+    is_dirty_ = is_dirty_ || (number == 0 && group.own != Wants{});  // for a new leader
   }
   void tick();
   void end_iteration() {
@@ -157,7 +157,7 @@ class ShardReports {
     }
   }
   // True once when it has changed.
-  [[nodiscard]] bool take_news() { return std::exchange(has_news_, false); }
+  [[nodiscard]] bool take_dirty() { return std::exchange(is_dirty_, false); }
 
  private:
   static constexpr std::uint64_t kSignOfLifeMs = 500;
@@ -199,7 +199,7 @@ class ShardReports {
   void want(GroupId id, bool Wants::* what, bool is_wanted) {
     const bool has_changed = std::exchange(of(id).own.*what, is_wanted) != is_wanted;
     if (!has_changed || placement_.has_replica(id)) return;
-    has_news_ = true;
+    is_dirty_ = true;
     of(id).heard_ms = clock_.now_ms();
   }
   // The first client that caches values waits for the first report, which it need not be told of.
@@ -233,7 +233,7 @@ class ShardReports {
   const Clock& clock_;
   std::vector<Group> groups_;  // from group 1 on
   bool has_listeners_ = false;
-  bool has_news_ = false;
+  bool is_dirty_ = false;
 };
 
 // =================================================================================================

@@ -308,7 +308,7 @@ class PeerLink {
   }
   // A heartbeat that overtakes entries can't check whether they have arrived. Index 0 matches every
   // log.
-  [[nodiscard]] static PeerMessage without_question(PeerMessage heartbeat) {
+  [[nodiscard]] static PeerMessage without_log_check(PeerMessage heartbeat) {
     auto& append = std::get<raft::AppendEntries>(heartbeat.message.body);
     append.prev_log_index = {};
     append.prev_log_term = {};
@@ -435,7 +435,7 @@ inline PeerLink::Pushed PeerLink::push(PeerMessage message) {
     return too_large ? Pushed::kTooLarge : Pushed::kLost;
   }
   if (append != nullptr && urgent) {
-    Heartbeat& last = heartbeats_[message.group] = {without_question(message)};
+    Heartbeat& last = heartbeats_[message.group] = {without_log_check(message)};
     urgent_.push_back(overtakes_entries(message) ? last.message : std::move(message));
   } else if (urgent) {
     urgent_.push_back(std::move(message));

@@ -89,8 +89,8 @@ template <class = void>
 
 // ---- For a program that is not a node itself ----------------------------------------------------
 
-//   ask_nodes({.addrs = {"10.0.0.2:7379"}, .request = request}, security)[0]    its reply, or why not
-struct Question {
+//   call_nodes({.addrs = {"10.0.0.2:7379"}, .request = request}, security)[0]    its reply, or why not
+struct Calls {
   std::vector<std::string> addrs;
   CallRequest request;
   std::uint64_t timeout_ms = 3000;
@@ -99,11 +99,11 @@ struct Question {
 // Sends a request to the peer ports of other nodes. Blocks until all nodes have answered or the time
 // is over. One result for each address, in their order.
 template <class = void>
-[[nodiscard]] std::vector<Result<CallReply>> ask_nodes(const Question& question,
-                                                       const PeerSecurity& security);
+[[nodiscard]] std::vector<Result<CallReply>> call_nodes(const Calls& calls,
+                                                        const PeerSecurity& security);
 
 #ifdef SESHAT_SEPARATE_UNITS  // src/units/network.cpp compiles it
-extern template std::vector<Result<CallReply>> ask_nodes<>(const Question&, const PeerSecurity&);
+extern template std::vector<Result<CallReply>> call_nodes<>(const Calls&, const PeerSecurity&);
 #endif
 
 }  // namespace seshat

@@ -1,14 +1,14 @@
 // seshat/peer/port.hpp - accepts TCP connections on the peer port, and limits their number.
 //
-//   accept ──> stranger ── trust(): a call had the secret ──> trusted, until it ends
-//                 └── the port is full, or kMaxStrangerMs have passed ──> disconnected
+//   accept ──> unauthenticated ── trust(): a call had the secret ──> trusted, until it ends
+//                 └── the port is full, or kAuthTimeoutMs have passed ──> disconnected
 //
 // gRPC accepts any number of connections, and can't be told to close one. So this class accepts
 // them and hands them to gRPC, which owns and closes them. To disconnect one, it shuts the socket
 // down; gRPC then reads the end of the stream.
 //
 // Bounds:  `max_connections`, counted until their owner has closed them. A new connection replaces
-//          a stranger (base/strangers.hpp). If all are trusted, it waits in the kernel's queue.
+//          an unauthenticated one (base/unauthenticated.hpp). If all are trusted, it waits in the kernel's queue.
 // Threads: one of its own, from start() to stop(). trust(): any.
 // Needs:   asio, POSIX. Not gRPC.
 #ifndef SESHAT_PEER_PORT_HPP
@@ -36,8 +36,8 @@
 
 #include "seshat/base/acceptors.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/base/strangers.hpp"
 #include "seshat/base/text.hpp"
+#include "seshat/base/unauthenticated.hpp"
 #include "seshat/config/keys.hpp"
 
 namespace seshat::peer_detail {
@@ -74,13 +74,13 @@ class PeerPort {
 
  private:
   using Clock = std::chrono::steady_clock;
-  static constexpr std::chrono::milliseconds kMaxStrangerMs{10'000};
+  static constexpr std::chrono::milliseconds kAuthTimeoutMs{10'000};
 
   struct Connection {
     int fd;
     ino_t inode;  // tells whether `fd` still is this connection
     HostPort from;
-    Clock::time_point due;  // a stranger is disconnected then
+    Clock::time_point due;  // it must have authenticated by then
     bool is_disconnected = false;
   };
 
@@ -88,7 +88,7 @@ class PeerPort {
   [[nodiscard]] bool make_room();
   // Also sets the timer for the next one that will be due.
   void end_overdue();
-  void disconnect(Strangers::Id id);
+  void disconnect(UnauthenticatedConnections::Id id);
 
   Options options_;
   Acceptors acceptors_;
@@ -96,9 +96,9 @@ class PeerPort {
   int number_ = 0;
 
   std::mutex mutex_;  // guards everything below
-  std::map<Strangers::Id, Connection> connections_;
-  Strangers strangers_;
-  Strangers::Id last_id_ = 0;
+  std::map<UnauthenticatedConnections::Id, Connection> connections_;
+  UnauthenticatedConnections unauthenticated_;
+  UnauthenticatedConnections::Id last_id_ = 0;
 };
 
 // =================================================================================================
@@ -164,14 +164,14 @@ inline void PeerPort::take(int listener, Acceptors::Socket& socket) {
   {
     const std::lock_guard lock(mutex_);
     const HostPort from{plain_host(peer.address().to_string()), peer.port()};
-    connections_[++last_id_] = {fd, socket_inode(fd), from, Clock::now() + kMaxStrangerMs};
-    strangers_.add(last_id_, from.host);
+    connections_[++last_id_] = {fd, socket_inode(fd), from, Clock::now() + kAuthTimeoutMs};
+    unauthenticated_.add(last_id_, from.host);
   }
   options_.hand_over(listener, fd);
   end_overdue();
 }
 
-// Returns whether another connection fits now. Strangers are disconnected before the port is full,
+// Returns whether another connection fits now. Unauthenticated ones are disconnected before the port is full,
 // so that a flood is accepted as fast as gRPC closes connections, and the kernel's queue stays
 // short.
 inline bool PeerPort::make_room() {
@@ -182,15 +182,15 @@ inline bool PeerPort::make_room() {
   std::erase_if(connections_, [&](const auto& entry) {
     const auto& [id, connection] = entry;
     const bool is_closed = socket_inode(connection.fd) != connection.inode;
-    if (is_closed) strangers_.remove(id);
+    if (is_closed) unauthenticated_.remove(id);
     if (!is_closed && !connection.is_disconnected) ++open;
     return is_closed;
   });
   const bool has_room = connections_.size() < most;
-  const std::optional<Strangers::Id> stranger = strangers_.next_to_close();
-  if (open < most - most / 4 || !stranger) return has_room;
-  const HostPort from = connections_.at(*stranger).from;
-  disconnect(*stranger);
+  const std::optional<UnauthenticatedConnections::Id> oldest = unauthenticated_.next_to_close();
+  if (open < most - most / 4 || !oldest) return has_room;
+  const HostPort from = connections_.at(*oldest).from;
+  disconnect(*oldest);
   lock.unlock();
   options_.report("the peer port is full: closed a connection that has not authenticated",
                   join_address(from.host, from.port));
@@ -201,7 +201,7 @@ inline void PeerPort::end_overdue() {
   const std::lock_guard lock(mutex_);
   const Clock::time_point now = Clock::now();
   for (const auto& [id, connection] : connections_) {
-    if (!strangers_.contains(id)) continue;
+    if (!unauthenticated_.contains(id)) continue;
     if (connection.due > now) {
       timer_->expires_at(connection.due);
       return timer_->async_wait([this](asio::error_code aborted) {
@@ -214,8 +214,8 @@ inline void PeerPort::end_overdue() {
 
 // gRPC may close the descriptor at any time, and its number may then belong to another socket. A
 // duplicate can't change between the check and the shutdown.
-inline void PeerPort::disconnect(Strangers::Id id) {
-  strangers_.remove(id);
+inline void PeerPort::disconnect(UnauthenticatedConnections::Id id) {
+  unauthenticated_.remove(id);
   Connection& connection = connections_.at(id);
   connection.is_disconnected = true;
   if (socket_inode(connection.fd) != connection.inode) return;
@@ -229,7 +229,7 @@ inline void PeerPort::trust(std::string_view peer) {
   const HostPort from = host_port_of(peer);
   const std::lock_guard lock(mutex_);
   for (const auto& [id, connection] : connections_) {
-    if (connection.from == from) strangers_.remove(id);
+    if (connection.from == from) unauthenticated_.remove(id);
   }
 }
 

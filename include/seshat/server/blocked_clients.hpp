@@ -123,7 +123,7 @@ class BlockedClients {
     // The key for which it tries, or will try again; nullopt: for any. No other request was woken
     // for it.
     std::optional<Key> wanted = {};
-    bool has_news = false;            // one of its keys was reported while it tried
+    bool is_dirty = false;            // one of its keys was reported while it tried
     std::optional<WaitEnd> end = {};  // why it ends if it finds nothing
     std::uint64_t due_ms = 0;         // in due_; 0: it is not there
   };
@@ -230,7 +230,7 @@ inline void BlockedClients::found_nothing(Id id, bool may_have_missed) {
   set_trying(id, waiting, false);
   if (is_stopping_ && !waiting.end) waiting.end = WaitEnd::kStopping;
   if (waiting.end) return waiting.request->give_up(*waiting.end);
-  if (std::exchange(waiting.has_news, false) && may_have_missed) {
+  if (std::exchange(waiting.is_dirty, false) && may_have_missed) {
     again_.push_back(id);
   } else {
     waiting.wanted.reset();
@@ -256,7 +256,7 @@ inline void BlockedClients::remove(Id id, std::string_view reply, bool may_have_
   trying_.erase(id);
   if (!waiting.wanted || !waiting.awaited.takes) return;
   const bool has_taken = blocked_clients_detail::is_from(reply, waiting.wanted->second);
-  if (has_taken && !(may_have_missed && waiting.has_news)) return;
+  if (has_taken && !(may_have_missed && waiting.is_dirty)) return;
   left_over_.push_back(*std::move(waiting.wanted));
 }
 
@@ -276,7 +276,7 @@ inline void BlockedClients::start(Id id, const std::optional<Key>& wanted) {
   std::optional<Key>& before = found->second.wanted;
   if (before && before != wanted) left_over_.push_back(*before);
   before = wanted;
-  found->second.has_news = false;
+  found->second.is_dirty = false;
   has_tried_ = true;
   found->second.request->try_again(wanted ? &wanted->second : nullptr);
   const auto still = waiting_.find(id);
@@ -292,7 +292,7 @@ inline void BlockedClients::wake(const Key& key, std::uint64_t elements) {
     const AwaitedKeys& awaited = waiting.awaited;
     const bool awaits = awaited.database == key.first &&
                         std::ranges::find(awaited.keys, key.second) != awaited.keys.end();
-    waiting.has_news = waiting.has_news || awaits;
+    waiting.is_dirty = waiting.is_dirty || awaits;
     if (waiting.wanted == key) ++takers[awaited.shares_with];
   }
   const auto found = idle_.find(key);
@@ -323,7 +323,7 @@ inline void BlockedClients::wake_all(GroupId group) {
   std::vector<Id> ids;
   for (auto& [id, waiting] : waiting_) {
     if (waiting.awaited.group != group) continue;
-    waiting.has_news = waiting.is_trying;
+    waiting.is_dirty = waiting.is_trying;
     ids.push_back(id);
   }
   for (const Id id : ids) start(id, std::nullopt);

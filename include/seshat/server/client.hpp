@@ -119,13 +119,13 @@ struct Client final : ClientSocket {
 
   bool reading = false;
   bool writing = false;
-  bool in_first_read = false;  // with TLS, this includes the handshake, which uses `sending`
-  bool is_queued = false;      // to be served at the end of this iteration
-  bool is_delayed = false;     // see has_too_much_output()
-  bool is_refused = false;     // gets an error in place of its first reply
-  bool is_stranger = false;    // it is in Clients::strangers_
-  bool has_ended = false;      // sends nothing more, but may still read
-  bool is_lingering = false;   // see Clients::linger()
+  bool in_first_read = false;     // with TLS, this includes the handshake, which uses `sending`
+  bool is_queued = false;         // to be served at the end of this iteration
+  bool is_delayed = false;        // see has_too_much_output()
+  bool is_refused = false;        // gets an error in place of its first reply
+  bool awaits_admission = false;  // it is in Clients::unauthenticated_
+  bool has_ended = false;         // sends nothing more, but may still read
+  bool is_lingering = false;      // see Clients::linger()
   bool closed = false;
   std::uint64_t lingers_until_ms = 0;    // 0: the connection is not to be closed
   std::uint64_t last_io_ms = 0;          // when the client last sent bytes or read replies

@@ -10,7 +10,7 @@
 // Bounds:  the number of clients, their memory, the replies that wait for one client, and the time
 //          for a TLS handshake. Clients that exceed a bound are refused or disconnected, and INFO
 //          counts them. If there are too many, a new client replaces one that has not logged in
-//          (base/strangers.hpp).
+//          (base/unauthenticated.hpp).
 // Threads: the event loop, except memory_bytes().
 #ifndef SESHAT_SERVER_CLIENTS_HPP
 #define SESHAT_SERVER_CLIENTS_HPP
@@ -36,7 +36,7 @@
 
 #include "seshat/base/keyed_hash.hpp"
 #include "seshat/base/log.hpp"
-#include "seshat/base/strangers.hpp"
+#include "seshat/base/unauthenticated.hpp"
 #include "seshat/config/client_limits.hpp"
 #include "seshat/config/credentials.hpp"
 #include "seshat/config/file_shares.hpp"
@@ -51,14 +51,14 @@
 #include "seshat/server/client.hpp"
 #include "seshat/server/client_sockets.hpp"
 #include "seshat/server/commands.hpp"
+#include "seshat/server/commands/connection.hpp"
 #include "seshat/server/connection.hpp"
-#include "seshat/server/connection_commands.hpp"
 #include "seshat/server/control.hpp"
-#include "seshat/server/distant_reads.hpp"
 #include "seshat/server/event_loop.hpp"
 #include "seshat/server/in_process.hpp"
 #include "seshat/server/invalidations.hpp"
 #include "seshat/server/io_threads.hpp"
+#include "seshat/server/requests/remote_reads.hpp"
 #include "seshat/server/stats.hpp"
 #include "seshat/server/subscriptions.hpp"
 #include "seshat/tls.hpp"
@@ -93,7 +93,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   void execute(std::string requests, InProcessClients::Answer answer) {
     in_process_.execute(std::move(requests), resp_limits_, std::move(answer));
   }
-  [[nodiscard]] DistantReader& distant_reader() { return distant_reads_; }
+  [[nodiscard]] RemoteReader& remote_reader() { return remote_reads_; }
   void serve_sockets() { threads_.serve_sockets(); }
   // Executes the remaining requests and sends replies.
   void serve();
@@ -204,14 +204,14 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   // Accepting
   void add(Tcp::socket socket, IoThread* thread, bool by_tls);
   void refuse(Tcp::socket socket, IoThread* thread, Session session, std::string_view why);
-  void close_stranger() {
-    const std::optional<Strangers::Id> id = strangers_.next_to_close();
+  void close_unauthenticated() {
+    const std::optional<UnauthenticatedConnections::Id> id = unauthenticated_.next_to_close();
     if (!id) return;
     ++environment_.control.stats.connections_rejected;
     close(ClientPtr(clients_.at(*id)));
   }
-  void forget_stranger(Client& client) {
-    if (std::exchange(client.is_stranger, false)) strangers_.remove(client.id());
+  void forget_unauthenticated(Client& client) {
+    if (std::exchange(client.awaits_admission, false)) unauthenticated_.remove(client.id());
   }
   // The first read includes the handshake. A client that is refused has the same time to send a
   // request and read the error.
@@ -244,7 +244,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
       client->input_begin += client->connection.consume(client->unconsumed());
       if (ends_connections_ && !has_input(*client)) client->connection.end_for_shutdown();
     }
-    if (client->is_stranger && client->is_admitted()) forget_stranger(*client);
+    if (client->awaits_admission && client->is_admitted()) forget_unauthenticated(*client);
     check_memory(client);
   }
   void serve(const ClientPtr& client);
@@ -332,14 +332,14 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   IoThreads threads_;
   HashMap<std::uint64_t, ClientPtr> clients_;  // by the id of the session
   std::uint64_t next_id_ = 1;
-  Strangers strangers_;              // clients that are not admitted yet
-  std::vector<ClientPtr> queue_;     // to be served at the end of this iteration
-  std::vector<ClientPtr> serving_;   // swapped with queue_, to reuse its memory
-  std::deque<ClientPtr> lingering_;  // not in clients_ any more; by lingers_until_ms
+  UnauthenticatedConnections unauthenticated_;  // clients that are not admitted yet
+  std::vector<ClientPtr> queue_;                // to be served at the end of this iteration
+  std::vector<ClientPtr> serving_;              // swapped with queue_, to reuse its memory
+  std::deque<ClientPtr> lingering_;             // not in clients_ any more; by lingers_until_ms
   std::deque<std::pair<std::uint64_t, std::uint64_t>> handshakes_;  // when due, and the client's id
 
   InProcessClients in_process_{*this};
-  DistantReads distant_reads_{*this};
+  RemoteReads remote_reads_{*this};
   BlockedClients blocked_;
   Invalidations invalidations_{environment_.control.tracked_keys, *this};
   std::optional<std::uint64_t> blocked_due_ms_;  // when blocked_timer_ fires
@@ -428,7 +428,7 @@ inline void Clients::renew_users() {
 inline void Clients::renew_permissions() {
   for (const ClientPtr& client : open_clients()) {
     client->connection.renew_permissions();
-    if (client->is_admitted()) forget_stranger(*client);
+    if (client->is_admitted()) forget_unauthenticated(*client);
     if (!client->connection.closing()) continue;
     (void)blocked_.unblock(client->id(), WaitEnd::kUnblocked);
     enqueue(client);
@@ -467,7 +467,7 @@ inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
   session.ends_when_unknown = ends_when_unknown_;
   session.connected_at_ms = session.last_active_ms = now_ms();
   const bool is_denied = access_.refuses(session.address, session.local_address);
-  if (clients_.size() >= max_clients_ && !is_denied) close_stranger();
+  if (clients_.size() >= max_clients_ && !is_denied) close_unauthenticated();
   // Between iterations, only requests of clients that have disconnected can exceed the memory.
   const bool too_many = clients_.size() >= max_clients_ || !has_memory();
   const bool refused = too_many || is_denied;
@@ -488,9 +488,9 @@ inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
   clients_.emplace(client->id(), client);
   if (thread != nullptr) thread->add_client();
   if (by_tls) start_handshake(client);
-  client->is_stranger = !client->is_admitted();
-  if (client->is_stranger) {
-    strangers_.add(client->id(), peer_host(client->connection.session().address));
+  client->awaits_admission = !client->is_admitted();
+  if (client->awaits_admission) {
+    unauthenticated_.add(client->id(), peer_host(client->connection.session().address));
   }
   read_next(client);
 }
@@ -595,7 +595,7 @@ inline void Clients::serve() {
   invalidations_.serve(environment_.store);
   if (std::exchange(environment_.control.tracked_keys.awaits_reports, false)) resume_paused();
   in_process_.serve();
-  distant_reads_.forget_answered();
+  remote_reads_.forget_answered();
   std::swap(queue_, serving_);
   for (const ClientPtr& client : serving_) serve(client);
   serving_.clear();
@@ -723,7 +723,7 @@ inline void Clients::send_monitored() {
 // sends is read and discarded: if a connection is closed with unread bytes, the system resets it,
 // and the client may lose its last replies.
 inline void Clients::linger(const ClientPtr& client) {
-  forget_stranger(*client);
+  forget_unauthenticated(*client);
   clients_.erase(client->id());
   if (lingering_.size() >= max_lingering_) close(ClientPtr(lingering_.front()));
   client->is_lingering = true;
@@ -737,7 +737,7 @@ inline void Clients::linger(const ClientPtr& client) {
 inline void Clients::close(const ClientPtr& client) {
   if (client->closed) return;
   client->closed = true;
-  forget_stranger(*client);
+  forget_unauthenticated(*client);
   client->connection.disconnected();
   if (threads_.close(client)) client->free_buffers();
   client->count_memory();

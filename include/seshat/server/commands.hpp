@@ -1,7 +1,7 @@
 // seshat/server/commands.hpp - finds all commands by their names, and checks every request.
 //
 //   kv::commands()                     GET, SET, ...: about keys   ─┐
-//   kTable of server/*_commands.hpp    PING, INFO, SESHAT.*, ...   ─┴─> index() ──> check_request()
+//   kTable of server/commands/*.hpp    PING, INFO, SESHAT.*, ...   ─┴─> index() ──> check_request()
 //
 // A new command about the node, the cluster or the connection is one function and one entry in the
 // table of the same header (docs/adding-a-command.md).
@@ -17,16 +17,16 @@
 #include "seshat/kv/command.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server/access.hpp"
-#include "seshat/server/acl_commands.hpp"
-#include "seshat/server/admin_commands.hpp"
-#include "seshat/server/client_commands.hpp"
-#include "seshat/server/command_docs.hpp"
-#include "seshat/server/connection_commands.hpp"
+#include "seshat/server/commands/acl.hpp"
+#include "seshat/server/commands/admin.hpp"
+#include "seshat/server/commands/client.hpp"
+#include "seshat/server/commands/connection.hpp"
+#include "seshat/server/commands/docs.hpp"
+#include "seshat/server/commands/info.hpp"
+#include "seshat/server/commands/operator.hpp"
+#include "seshat/server/commands/pubsub.hpp"
+#include "seshat/server/commands/sentinel.hpp"
 #include "seshat/server/control.hpp"
-#include "seshat/server/info_commands.hpp"
-#include "seshat/server/operator_commands.hpp"
-#include "seshat/server/pubsub_commands.hpp"
-#include "seshat/server/sentinel_commands.hpp"
 
 namespace seshat {
 

@@ -5,7 +5,7 @@
 //             resp.hpp  commands.hpp, and may it run now? reply_queue.hpp
 //                                 executor.hpp: routes the request to the group that has its keys
 //
-// A request that may not run yet (server/admission.hpp) stays in the input and is parsed again
+// A request that may not run yet (server/requests/admission.hpp) stays in the input and is parsed again
 // later.
 //
 // Bounds:  the requests under way and the size of their possible replies. The server does not read
@@ -28,13 +28,13 @@
 #include "seshat/kv/command.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server/access.hpp"
-#include "seshat/server/admission.hpp"
 #include "seshat/server/commands.hpp"
-#include "seshat/server/connection_commands.hpp"
+#include "seshat/server/commands/connection.hpp"
 #include "seshat/server/control.hpp"
-#include "seshat/server/executor.hpp"
 #include "seshat/server/reply_queue.hpp"
 #include "seshat/server/requests.hpp"
+#include "seshat/server/requests/admission.hpp"
+#include "seshat/server/requests/executor.hpp"
 #include "seshat/server/subscriptions.hpp"
 
 namespace seshat {

@@ -178,10 +178,10 @@ class ServerControl {
   // Whether the other nodes send their messages to this one. If not, they are asked to, and
   // requests that wait are tried again when they do.
   [[nodiscard]] virtual bool hear_other_nodes() = 0;
-  // Sends a question to pubsub_commands::answer() on the other nodes. `done` gets the answers that
+  // Sends an RPC to pubsub_commands::answer() on the other nodes. `done` gets the answers that
   // come within a second, perhaps before this returns.
   using Answers = std::vector<std::string>;
-  virtual void ask_other_nodes(const std::string& /*question*/,
+  virtual void ask_other_nodes(const std::string& /*rpc*/,
                                const std::function<void(const Answers&)>& done) {
     done({});
   }

@@ -63,20 +63,20 @@
 #include "seshat/server/client_sockets.hpp"
 #include "seshat/server/clients.hpp"
 #include "seshat/server/commands.hpp"
-#include "seshat/server/connection_commands.hpp"
+#include "seshat/server/commands/connection.hpp"
+#include "seshat/server/commands/info.hpp"
+#include "seshat/server/commands/pubsub.hpp"
 #include "seshat/server/control.hpp"
 #include "seshat/server/event_loop.hpp"
 #include "seshat/server/in_process.hpp"
-#include "seshat/server/info_commands.hpp"
 #include "seshat/server/live_events.hpp"
 #include "seshat/server/message_backlog.hpp"
-#include "seshat/server/pubsub_commands.hpp"
 #include "seshat/server/sql_keys.hpp"
 #include "seshat/server/stats.hpp"
 #include "seshat/server/subscriptions.hpp"
 #include "seshat/server/trace_exporter.hpp"
 #include "seshat/server/users.hpp"
-#include "seshat/sql_server.hpp"
+#include "seshat/sql.hpp"
 
 namespace seshat {
 
@@ -254,9 +254,9 @@ class RedisServer final : public Server,
   }
   [[nodiscard]] bool may_publish() const override { return !backlog_.is_busy(); }
   [[nodiscard]] bool hear_other_nodes() override { return node_->publishing().ask_for_all(); }
-  void ask_other_nodes(const std::string& question,
+  void ask_other_nodes(const std::string& rpc,
                        const std::function<void(const Answers&)>& done) override {
-    node_->publishing().ask(question, done);
+    node_->publishing().ask(rpc, done);
   }
 
   // ---- LocalSubscribers
@@ -264,8 +264,8 @@ class RedisServer final : public Server,
     (void)backlog_.deliver({channel, text, is_sharded});
   }
   [[nodiscard]] bool has_subscribers() const override { return !subscriptions.empty(); }
-  [[nodiscard]] std::string answer(std::string_view question) const override {
-    return pubsub_commands::answer(subscriptions, question);
+  [[nodiscard]] std::string answer(std::string_view rpc) const override {
+    return pubsub_commands::answer(subscriptions, rpc);
   }
   void append_server_info(std::string& out) const;
   [[nodiscard]] std::shared_ptr<const ServerMetrics> metrics() const;
@@ -444,7 +444,7 @@ inline Result<void> RedisServer::open() {
   clients_.emplace(Clients::Environment{loop_, *node_, *this, credentials_, logger_}, config_);
   use_settings();
   node_->publishing().set_subscribers(this);
-  node_->set_distant_reader(&clients_->distant_reader());
+  node_->set_remote_reader(&clients_->remote_reader());
   master_names = config_.client.master_names;
   hides_cluster = config_.client.on_follower == Config::OnFollower::kAuto;
   for (const std::string_view name : split(master_names, ", ")) {

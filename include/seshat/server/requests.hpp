@@ -3,11 +3,11 @@
 //   executor.hpp ──> add() ──> a Request in the ReplyQueue ──> finish() ──> its reply is sent
 //                    │
 //                    Request: answered by the server, the cluster, or a backup
-//                    ├── SpreadRequest           server/spread_request.hpp
-//                    ├── ReadRequest             server/read_request.hpp
-//                    └── LoggedRequest           server/write_request.hpp
+//                    ├── MultiShardRequest           server/requests/multi_shard.hpp
+//                    ├── ReadRequest             server/requests/read.hpp
+//                    └── LoggedRequest           server/requests/write.hpp
 //                        ├── WriteRequest
-//                        └── TransactionRequest  server/transaction_request.hpp
+//                        └── TransactionRequest  server/requests/transaction.hpp
 //                    WaitingRequest: a read or write that may wait for keys
 //
 // Requests also knows what they have in common: which group has their keys, which writes a later
@@ -37,11 +37,11 @@
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "seshat/resp.hpp"
-#include "seshat/server/acl_commands.hpp"
 #include "seshat/server/blocked_clients.hpp"
+#include "seshat/server/commands/acl.hpp"
 #include "seshat/server/control.hpp"
 #include "seshat/server/reply_queue.hpp"
-#include "seshat/server/routing.hpp"
+#include "seshat/server/requests/routing.hpp"
 #include "seshat/server/slow_log.hpp"
 #include "seshat/slots.hpp"
 
@@ -129,7 +129,7 @@ class Requests;
   return refusal == Refusal::kUnknown || refusal == Refusal::kTimeout;
 }
 
-// Takes the reply of a request that is a part of another one (server/spread_request.hpp).
+// Takes the reply of a request that is a part of another one (server/requests/multi_shard.hpp).
 class RequestPart {
  public:
   [[nodiscard]] virtual Request& whole() const = 0;
@@ -297,7 +297,7 @@ class Requests {
   [[nodiscard]] std::size_t value_room_bytes() const { return value_room_.bytes(); }
 
   // ---- Routing
-  // See server/routing.hpp. nullopt: an error was sent.
+  // See server/requests/routing.hpp. nullopt: an error was sent.
   [[nodiscard]] std::optional<Route> route(const Command& command, Args args) {
     return route(Router(layout, session).add(command, args));
   }
@@ -393,8 +393,7 @@ class Requests {
   }
   // For scripts; see Operation.
   [[nodiscard]] std::string_view permissions() const {
-    return session.permissions ? std::string_view(session.permissions->text())
-                               : distant_permissions;
+    return session.permissions ? std::string_view(session.permissions->text()) : remote_permissions;
   }
 
   ConnectionHost& host;
@@ -407,8 +406,8 @@ class Requests {
   // Transactions that change the session for later requests, as SELECT does, and changes of users.
   std::size_t selects_under_way = 0;
   SlowWrites slow_writes;
-  std::string_view distant_permissions;  // of a client of another node
-  Request* blocked = nullptr;            // waits for keys, or may begin to
+  std::string_view remote_permissions;  // of a client of another node
+  Request* blocked = nullptr;           // waits for keys, or may begin to
   bool has_input_ended = false;
   bool is_disconnected = false;
 

@@ -100,13 +100,13 @@ class EpollWatch {
   // Wakes the loop once when take() has results.
   void wake_loop() {
     epoll_.async_wait(asio::posix::stream_descriptor::wait_read,
-                      [this](const asio::error_code&) { has_news_ = true; });
+                      [this](const asio::error_code&) { is_dirty_ = true; });
   }
 
   // This context is never run. If it were, each socket would wake its loop as well.
   asio::io_context still_{1};
   asio::posix::stream_descriptor epoll_;
-  bool has_news_ = false;
+  bool is_dirty_ = false;
 };
 
 #endif
@@ -173,7 +173,7 @@ inline void EpollWatch::forget(WatchedSocket& socket) {
 // Events that do not fit are reported by the next call, as are later ones.
 template <class Tell>
 void EpollWatch::take(const Tell& tell) {
-  if (!std::exchange(has_news_, false)) return;
+  if (!std::exchange(is_dirty_, false)) return;
   constexpr std::uint32_t kEnded = EPOLLRDHUP | EPOLLHUP | EPOLLERR;
   constexpr std::uint32_t kMore = kEnded | EPOLLPRI;
   std::array<epoll_event, 256> news;

@@ -95,7 +95,7 @@ class SqlKeys final : public sql::Keys {
       if (asked.database == 0 && !key_scope::is_in_slot(command, args, slot)) {
         return Error{
             "CROSSSLOT the keys have different slots: call at_commit for each, give them a hash "
-            "tag, or set seshat.database to a whole database"};
+            "tag, or set seshat.database to a single-shard database"};
       }
     }
     return layout_.shard_of(asked.database, slot);

@@ -35,7 +35,7 @@ void describe(auto& field, codec::Is<Copy> auto& copy) {
   field(5, copy.next_piece);
 }
 
-enum class Standing : std::uint8_t {
+enum class CopyRole : std::uint8_t {
   kUnknown,  // this node has restarted, and has not applied the log up to the copy yet
   kNone,     // it needs a clone
   kDeposed,  // another server has taken over: it needs pg_rewind, or a clone
@@ -43,20 +43,20 @@ enum class Standing : std::uint8_t {
   kPrimary,  // it may continue its timeline
 };
 
-[[nodiscard]] inline Standing standing_of(const Copy& copy, const WalLog& log) {
-  if (copy.kind == Copy::Kind::kNone) return Standing::kNone;
-  if (log.next < copy.next_piece) return Standing::kUnknown;
+[[nodiscard]] inline CopyRole role_of(const Copy& copy, const WalLog& log) {
+  if (copy.kind == Copy::Kind::kNone) return CopyRole::kNone;
+  if (log.next < copy.next_piece) return CopyRole::kUnknown;
   const bool is_primary = copy.kind == Copy::Kind::kPrimary;
   const bool is_same_database = copy.database == log.database.token;
   if (is_primary && !log.has(copy.timeline)) {
     // If the log has continued, another server may have used the same number for its timeline.
     // pg_rewind would not notice that.
     const bool may_begin = log.next == copy.next_piece && (is_same_database || !log.is_established);
-    return may_begin ? Standing::kPrimary : Standing::kNone;
+    return may_begin ? CopyRole::kPrimary : CopyRole::kNone;
   }
-  if (is_primary && copy.timeline != log.current().token) return Standing::kDeposed;
-  if (!is_same_database || copy.next_piece < log.first) return Standing::kNone;
-  return is_primary ? Standing::kPrimary : Standing::kReplica;
+  if (is_primary && copy.timeline != log.current().token) return CopyRole::kDeposed;
+  if (!is_same_database || copy.next_piece < log.first) return CopyRole::kNone;
+  return is_primary ? CopyRole::kPrimary : CopyRole::kReplica;
 }
 
 }  // namespace seshat::sql

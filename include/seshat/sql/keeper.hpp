@@ -104,7 +104,7 @@ class Keeper {
   };
 
   [[nodiscard]] bool has_copy() const {
-    return standing_ == Standing::kReplica || standing_ == Standing::kPrimary;
+    return role_ == CopyRole::kReplica || role_ == CopyRole::kPrimary;
   }
   // With this node's copy.
   [[nodiscard]] bool has_majority() const {
@@ -136,8 +136,8 @@ class Keeper {
 
   // Both return whether there is such a node.
   bool transfer_leadership(NodeId to) {
-    if (to != NodeId{} && now_ms_ >= hand_over_at_ms_) {
-      hand_over_at_ms_ = now_ms_ + kHandOverIntervalMs;
+    if (to != NodeId{} && now_ms_ >= transfer_at_ms_) {
+      transfer_at_ms_ = now_ms_ + kHandOverIntervalMs;
       group_.transfer_leadership(to);
     }
     return to != NodeId{};
@@ -182,7 +182,7 @@ class Keeper {
   View view_;
   Result<Database> own_ = Database{};  // see Postgres::check
   Activity activity_ = Activity::kStopped;
-  Standing standing_ = Standing::kUnknown;
+  CopyRole role_ = CopyRole::kUnknown;
   bool is_writing_ = false;
 
   Copy copy_;                 // as on disk
@@ -215,7 +215,7 @@ class Keeper {
   std::uint64_t tend_at_ms_ = 0;
   std::uint64_t trims_before_ = 0;  // proposed, but perhaps not applied yet
   std::optional<Transfer> transfer_;
-  std::uint64_t hand_over_at_ms_ = 0;
+  std::uint64_t transfer_at_ms_ = 0;
   std::uint64_t waits_since_ms_ = 0;  // as the leader, for a server that serves
 
   std::string problem_;
@@ -239,7 +239,7 @@ inline void Keeper::step(std::uint64_t now_ms) {
   notice(status);
   if (!view_.leads) trims_before_ = 0;
   if (transfer_ && (!view_.leads || view_.term != transfer_->term)) transfer_.reset();
-  standing_ = own_ ? standing_of(copy_, view_.log) : Standing::kUnknown;
+  role_ = own_ ? role_of(copy_, view_.log) : CopyRole::kUnknown;
   if (primary_in_ != Term{} && (!view_.leads || view_.term != primary_in_)) stop();
   if (!view_.leads || is_serving_ || transfer_ || waits_since_ms_ == 0) waits_since_ms_ = now_ms_;
   if (!own_) {
@@ -247,7 +247,7 @@ inline void Keeper::step(std::uint64_t now_ms) {
     if (view_.leads) transfer_leadership();
   } else {
     view_.leads ? lead() : follow();
-    standing_ = standing_of(copy_, view_.log);
+    role_ = role_of(copy_, view_.log);
   }
   has_caught_up_ = has_caught_up_ && activity_ == Activity::kReplica;
   group_.set_has_copy(has_copy() && !is_damaged_);
@@ -286,14 +286,14 @@ inline Report Keeper::report() const {
   report.problem = problem();
   const bool is_usable = has_copy() && !is_damaged_;
   if (is_usable) report.database = copy_.database;
-  if (is_usable && standing_ == Standing::kReplica) report.replica_in = view_.term;
+  if (is_usable && role_ == CopyRole::kReplica) report.replica_in = view_.term;
   if (view_.leads && activity_ == Activity::kReplica) report.source_in = source_in_;
-  report.can_resume = is_usable && standing_ == Standing::kPrimary;
+  report.can_resume = is_usable && role_ == CopyRole::kPrimary;
   report.is_current = is_serving_ || has_caught_up_;
   report.archives_from = archives_from_;
   report.needs_from = Report::kNeedsNothing;
   if (activity_ == Activity::kCopying) report.needs_from = coming_.next_piece;
-  const bool may_have_copy = standing_ == Standing::kUnknown && copy_.kind != Copy::Kind::kNone;
+  const bool may_have_copy = role_ == CopyRole::kUnknown && copy_.kind != Copy::Kind::kNone;
   if (has_copy() || may_have_copy) report.needs_from = copy_.next_piece;
   report.can_lead = own_ && (has_copy() || !view_.log.is_established) && !view_.is_stopping &&
                     now_ms_ >= declines_until_ms_;
@@ -340,7 +340,7 @@ inline void Keeper::lead() {
   if (activity_ == Activity::kCopying) stop();
   if ((transfer_ && continue_transfer()) || view_.is_stopping) return;
   const bool others_can_serve =
-      reports_.has_majority(view_, standing_ == Standing::kReplica ? 1 : 0, now_ms_);
+      reports_.has_majority(view_, role_ == CopyRole::kReplica ? 1 : 0, now_ms_);
   if (now_ms_ - waits_since_ms_ > kStuckMs && !is_serving_ && others_can_serve) {
     if (problem_.empty()) problem_ = "its server takes long to become the primary; see its log";
     declines_until_ms_ = now_ms_ + kDeclineMs;
@@ -349,7 +349,7 @@ inline void Keeper::lead() {
              (others_can_serve || failures_ >= kRestartsInPlace) && transfer_leadership()) {
     return;
   }
-  if (standing_ == Standing::kPrimary) return run_primary();
+  if (role_ == CopyRole::kPrimary) return run_primary();
   run_replica();
   if (activity_ == Activity::kReplica && next_piece_ == view_.log.next) promote();
 }
@@ -500,17 +500,17 @@ inline void Keeper::follow() {
   const bool from_replica = leader != nullptr && leader->source_in == view_.term;
   const bool can_copy = leader != nullptr && (from_replica || leader->primary_in == view_.term) &&
                         leader->timeline == view_.log.current().token;
-  const bool is_useless = standing_ == Standing::kNone || standing_ == Standing::kDeposed ||
-                          (has_copy() && is_damaged_);
-  if (can_copy && (is_useless || (standing_ == Standing::kReplica && wants_clone_))) {
+  const bool is_useless =
+      role_ == CopyRole::kNone || role_ == CopyRole::kDeposed || (has_copy() && is_damaged_);
+  if (can_copy && (is_useless || (role_ == CopyRole::kReplica && wants_clone_))) {
     stop();
     if (!may_start()) return;
     const bool rewinds =
-        standing_ == Standing::kDeposed && !wants_clone_ && !is_damaged_ && !from_replica;
+        role_ == CopyRole::kDeposed && !wants_clone_ && !is_damaged_ && !from_replica;
     return make_copy({rewinds ? Method::kRewind : Method::kClone, view_.log.current(), from_replica,
                       is_useless && !from_replica && reports_.has_majority(view_, 1, now_ms_)});
   }
-  standing_ == Standing::kReplica ? run_replica() : stop();
+  role_ == CopyRole::kReplica ? run_replica() : stop();
 }
 
 // After a crash, the missing WAL is written first: the tables may be ahead of the WAL files.

@@ -1,6 +1,6 @@
 // seshat/sql/postgres.hpp - what the keeper needs of a PostgreSQL server.
 //
-// postgres/server.hpp implements this interface with real programs, and the simulator with a model.
+// sql/postgres/server.hpp implements this interface with real programs, and the simulator with a model.
 //
 // Threads: the keeper's. Calls may wait for the disk or for an answer of the server, but not for long
 //          work: poll() tells when that has ended.

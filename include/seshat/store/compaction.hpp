@@ -52,7 +52,7 @@
 #include "seshat/base/bytes.hpp"
 #include "seshat/collections/page_rows.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/kv/keyspace.hpp"
+#include "seshat/format/row_keys.hpp"
 
 namespace seshat {
 

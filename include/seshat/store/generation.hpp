@@ -26,8 +26,8 @@
 #include <utility>
 
 #include "seshat/base/text.hpp"
+#include "seshat/cluster/state_machine.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/kv/apply.hpp"
 #include "seshat/store/map.hpp"
 #include "seshat/store/options.hpp"
 #include "seshat/store/write_buffer.hpp"

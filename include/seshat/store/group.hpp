@@ -23,8 +23,8 @@
 #include "seshat/base/result.hpp"
 #include "seshat/base/work_pool.hpp"
 #include "seshat/cluster/snapshot_io.hpp"
+#include "seshat/cluster/state_machine.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/kv/apply.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/store/database.hpp"
 #include "seshat/store/generation.hpp"
@@ -45,7 +45,16 @@ class StoreGroup {
     return {};
   }
   [[nodiscard]] Result<raft::Restored> restore(StateMachine& state_machine,
-                                               std::size_t tail_size_bytes);
+                                               std::size_t tail_size_bytes) {
+    const Result<MachineState> state = state_machine.restore(data.now()->on_disk());
+    if (!state) return refused(state.error().text);
+    machine = &state_machine;
+    machine->committed();
+    applied = written = applied_durable = state->applied_index.value;  // read from disk
+    return restore_log(*state, tail_size_bytes);
+  }
+  [[nodiscard]] Result<raft::Restored> restore_log(const MachineState& state,
+                                                   std::size_t tail_size_bytes);
   [[nodiscard]] LogStats log_stats() const {
     return {log.first_index(), log.last_index(), Index{applied_durable}, log.size_bytes()};
   }
@@ -153,28 +162,23 @@ inline StoreGroup::StoreGroup(GroupId group, StoreDatabase& database, StoreMap::
   data.switch_to(generation_in(*database.take_generation(group)));
 }
 
-inline Result<raft::Restored> StoreGroup::restore(StateMachine& state_machine,
-                                                  std::size_t tail_size_bytes) {
-  const Result<MachineState> state = state_machine.restore(data.now()->on_disk());
-  if (!state) return refused(state.error().text);
+inline Result<raft::Restored> StoreGroup::restore_log(const MachineState& state,
+                                                      std::size_t tail_size_bytes) {
   Result<std::optional<raft::HardState>> hard_state = log.hard_state();
   if (!hard_state) return refused(hard_state.error().text);
-  Result<raft::Restored> restored = log.restore(state->applied_index, tail_size_bytes);
+  Result<raft::Restored> restored = log.restore(state.applied_index, tail_size_bytes);
   if (!restored) return inconsistent(restored.error().text);
   if (*hard_state) restored->hard_state = **hard_state;
-  restored->configuration = state->configuration;
-  restored->configuration_index = state->configuration_index;
+  restored->configuration = state.configuration;
+  restored->configuration_index = state.configuration_index;
   if (const auto why = raft::check_restored(*restored)) return inconsistent(*why);
-  const std::uint64_t applied_at = state->applied_index - restored->base_index;
+  const std::uint64_t applied_at = state.applied_index - restored->base_index;
   const Term applied_term =
       applied_at == 0 ? restored->base_term : restored->entries[applied_at - 1].term;
-  if (applied_term != state->applied_term) {
+  if (applied_term != state.applied_term) {
     return inconsistent("the state machine has applied another entry " +
-                        std::to_string(state->applied_index.value) + " than the log holds");
+                        std::to_string(state.applied_index.value) + " than the log holds");
   }
-  machine = &state_machine;
-  machine->committed();
-  applied = written = applied_durable = state->applied_index.value;  // read from disk
   return restored;
 }
 

@@ -26,13 +26,12 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/base/clock.hpp"
 #include "seshat/base/random.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/config/file_shares.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/kv/leader_clock.hpp"
-#include "seshat/kv/state_machine.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/store/database.hpp"
 #include "seshat/store/group.hpp"
@@ -60,31 +59,32 @@ class Recovery {
   [[nodiscard]] Result<void> load() {
     if (Result<void> opened = database_.open([](const std::string&) {}); !opened) return opened;
     identity_ = database_.identity();
-    SystemMachine system;
-    if (Result<void> loaded = load_group(kSystemGroup, system, system_, system_state_); !loaded)
+    if (Result<void> loaded = load_group(kSystemGroup, system_, system_state_); !loaded)
       return loaded;
     std::vector<GroupId> groups = database_.layout().data_groups();
     if (database_.has(kSqlGroup)) groups.push_back(kSqlGroup);
     for (const GroupId id : groups) {
-      KeyValueMachine machine;  // only its MachineState is used, which the SQL group has, too
       DataGroup& data = data_[id];
-      if (Result<void> loaded = load_group(id, machine, data.log, data.state); !loaded)
-        return loaded;
+      if (Result<void> loaded = load_group(id, data.log, data.state); !loaded) return loaded;
     }
-    membership_ = system.restored_membership();
-    shard_map_ = system.restored_shard_map();
+    const auto membership = read_membership(groups_.front().data.now()->on_disk());
+    const auto map = read_shard_map(groups_.front().data.now()->on_disk());
+    if (!membership || !map)
+      return database_.refused((map ? membership.error() : map.error()).text);
+    membership_ = *membership;
+    shard_map_ = *map;
     return {};
   }
-  [[nodiscard]] Result<void> load_group(GroupId id, StateMachine& machine, raft::Restored& restored,
-                                        MachineState& state) {
+  [[nodiscard]] Result<void> load_group(GroupId id, raft::Restored& restored, MachineState& state) {
     StoreGroup& group = groups_.emplace_back(id, database_, nullptr);
     if (Result<void> loaded = group.load(); !loaded) return loaded;
-    Result<raft::Restored> found = group.restore(machine, 0);
-    if (!found) return found.error();
-    restored = *std::move(found);
-    const Result<MachineState> applied = machine.restore(group.data.now()->on_disk());
+    const auto applied =
+        detail::read_state(group.data.now()->on_disk(), store_detail::state_key(id));
     if (!applied) return database_.refused(applied.error().text);
     state = *applied;
+    Result<raft::Restored> found = group.restore_log(state, 0);
+    if (!found) return found.error();
+    restored = *std::move(found);
     return {};
   }
   [[nodiscard]] StoppedNode contents() const;
@@ -297,7 +297,7 @@ inline ClusterMembership Recovery::new_membership() const {
   }
   const auto founder = identity_.origin.founders.find(identity_.id);
   if (self.addr.empty() && founder != identity_.origin.founders.end()) self.addr = founder->second;
-  const std::uint64_t now_ms = LeaderClock::wall_ms();
+  const std::uint64_t now_ms = wall_clock_us() / 1000;
   self.id = identity_.id;
   self.incarnation = identity_.incarnation;
   self.state = MemberState::kActive;

@@ -20,9 +20,9 @@
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/cluster/snapshot_io.hpp"
+#include "seshat/cluster/state_machine.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/kv/apply.hpp"
 #include "seshat/raft.hpp"
 
 namespace seshat {

@@ -73,9 +73,9 @@ class PostgresModel final : public sql::Postgres {
     sql::Copy copy = copy_;
     if (copy.kind == sql::Copy::Kind::kPrimary && files_.is_replica)
       copy.kind = sql::Copy::Kind::kReplica;
-    const sql::Standing standing = standing_of(copy, log);
+    const sql::CopyRole standing = role_of(copy, log);
     return !files_.tables.empty() &&
-           (standing == sql::Standing::kReplica || standing == sql::Standing::kPrimary);
+           (standing == sql::CopyRole::kReplica || standing == sql::CopyRole::kPrimary);
   }
   // The end of the last commit that a feed has acknowledged since the last call; 0: none.
   [[nodiscard]] Lsn take_acknowledged() { return std::exchange(acknowledged_, 0); }

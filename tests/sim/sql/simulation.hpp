@@ -373,7 +373,7 @@ class Simulation {
       each.commits.push_back({term, each.postgres.append(world_.one_in(3) ? 'o' : 'w')});
     }
   }
-  // As sql_server/gate.hpp.
+  // As sql/server/gate.hpp.
   void reply(Node& each, std::string_view shown, bool is_commit) {
     auto check = [this, shown = std::string(shown), known = history_.size(),
                   is_commit](bool may_reply) {
@@ -389,7 +389,7 @@ class Simulation {
     group.has_lease(term) ? check(true) : group.confirm(term, std::move(check));
   }
 
-  // ---- The outbox, as postgres/outbox_delivery.hpp. 'o' is a row. 'b' gives a batch number to all rows
+  // ---- The outbox, as sql/postgres/outbox_delivery.hpp. 'o' is a row. 'b' gives a batch number to all rows
   // before it, and 'd' deletes them.
   static std::size_t last_of(std::string_view records, std::string_view types, std::size_t before) {
     while (before >= kRecordBytes) {

@@ -19,7 +19,7 @@ Ids spread(const Ids& preferred, const Ids& voters) {
   std::vector<NodeId> nodes;
   for (const std::uint64_t voter : voters) nodes.push_back(NodeId{voter});
   for (ShardInfo& shard : shards) shard.replicas = nodes;
-  spread_leaders(shards);
+  balance_leaders(shards);
   Ids result;
   for (const ShardInfo& shard : shards) result.push_back(shard.preferred_leader.value);
   return result;

@@ -29,7 +29,7 @@ ReplicaHosts hosts(std::size_t count) { return hosts_in(std::vector<std::string>
 int settle(ShardMap& map, const ReplicaHosts& on) {
   complete_replicas(map, on);
   int moves = 0;
-  for (spread_leaders(map.shards); move_one_replica(map, on); spread_leaders(map.shards)) {
+  for (balance_leaders(map.shards); move_one_replica(map, on); balance_leaders(map.shards)) {
     REQUIRE(++moves < 1000);
   }
   return moves;

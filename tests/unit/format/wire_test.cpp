@@ -33,7 +33,7 @@ bool is_whole(std::string_view bytes) {
   wire::Reader in(std::string_view(copy.get(), bytes.size()));
   while (in.next()) {
   }
-  return in.whole();
+  return in.ok();
 }
 
 // What the last field is, taken as T; nothing if it was refused.
@@ -42,7 +42,7 @@ std::optional<T> last(std::string_view bytes) {
   wire::Reader in(bytes);
   T value{};
   while (in.next()) in.take(value);
-  return in.whole() ? std::optional<T>(value) : std::nullopt;
+  return in.ok() ? std::optional<T>(value) : std::nullopt;
 }
 
 }  // namespace
@@ -120,7 +120,7 @@ TEST_CASE("numbers that no bytes come between are written in their order, howeve
     CHECK(number == kMax - field);
   }
   CHECK_FALSE(in.next());
-  CHECK(in.whole());
+  CHECK(in.ok());
 }
 
 TEST_CASE("a writer asks for memory once, and for twice as much where records add up", "[wire]") {
@@ -147,7 +147,7 @@ TEST_CASE("fields are read in any order, and those that nobody takes are skipped
     if (in.field() == 5) in.take(data);
     if (in.field() == 1) in.take(number);
   }
-  CHECK(in.whole());
+  CHECK(in.ok());
   CHECK(fields == std::vector<std::uint32_t>{5, 9, 10, 100, 1, 5, 15});
   CHECK(data == "bc");  // the last one wins
   CHECK(data.data() > bytes.data());
@@ -213,7 +213,7 @@ TEST_CASE("what was refused stays refused", "[wire]") {
   REQUIRE(in.next());
   in.refuse();
   CHECK_FALSE(in.next());
-  CHECK_FALSE(in.whole());
+  CHECK_FALSE(in.ok());
 }
 
 }  // namespace seshat::wire_test

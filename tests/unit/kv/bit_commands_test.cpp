@@ -1,4 +1,4 @@
-// bit_commands.hpp, and LCS in string_commands.hpp: examples of Redis' documentation, and corner
+// commands/bit.hpp, and LCS in commands/string.hpp: examples of Redis' documentation, and corner
 // cases. tests/redis compares random commands with a redis-server.
 #include <algorithm>
 #include <cstddef>
@@ -9,7 +9,7 @@
 #include <vector>
 
 #include "seshat/kv.hpp"
-#include "seshat/kv/string_commands.hpp"
+#include "seshat/kv/commands/string.hpp"
 #include "support/catch.hpp"
 #include "support/command_replica.hpp"
 #include "support/words.hpp"

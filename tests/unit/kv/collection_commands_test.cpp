@@ -1,4 +1,4 @@
-// hash_commands.hpp, list_commands.hpp, set_commands.hpp, sorted_set_commands.hpp and
+// commands/hash.hpp, commands/list.hpp, commands/set.hpp, commands/sorted_set.hpp and
 // sorted_set_algebra.hpp: corner cases that Redis' documentation and issues name. tests/redis
 // compares random commands with a redis-server.
 #include <cstddef>

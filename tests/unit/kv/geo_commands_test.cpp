@@ -1,4 +1,4 @@
-// geohash.hpp and geo_commands.hpp: examples of Redis' documentation, and corner cases. The numbers
+// geohash.hpp and commands/geo.hpp: examples of Redis' documentation, and corner cases. The numbers
 // are those of a redis-server 7.0.15; tests/redis compares random commands with one.
 #include <string>
 #include <string_view>

@@ -1,7 +1,7 @@
 // EVAL, EVALSHA and SCRIPT as log entries apply them.
 #ifdef SESHAT_WITH_LUA
 
-#include "seshat/kv/script_commands.hpp"
+#include "seshat/kv/commands/script.hpp"
 
 #include <cstddef>
 #include <cstdint>

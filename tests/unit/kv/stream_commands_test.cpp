@@ -1,4 +1,4 @@
-// stream_commands.hpp and stream_group_commands.hpp: corner cases that Redis' documentation and issues
+// commands/stream.hpp and commands/stream_group.hpp: corner cases that Redis' documentation and issues
 // name. tests/redis compares random commands with a redis-server.
 #include <cstddef>
 #include <cstdint>

@@ -23,8 +23,8 @@ raft::Message vote_request(std::uint64_t from, std::uint64_t to) {
 }
 
 // Nodes 1 and 2, started with nobody to dial.
-struct Strangers {
-  Strangers()
+struct UnauthenticatedConnections {
+  UnauthenticatedConnections()
       : a(std::make_unique<Node>(1, options_of(1, free_port(), {}))),
         b(std::make_unique<Node>(2, options_of(2, free_port(), {}))) {}
 
@@ -44,7 +44,7 @@ bool is_down(const Heard& heard) { return !heard.downs.empty(); }
 }  // namespace
 
 TEST_CASE("a node that started alone dials the peers it is given, and tells them its status") {
-  Strangers nodes;
+  UnauthenticatedConnections nodes;
   CHECK(nodes.a->peers->stats().empty());
   nodes.a->peers->send_status({.version = "0.2.0"});
   nodes.meet();
@@ -55,7 +55,7 @@ TEST_CASE("a node that started alone dials the peers it is given, and tells them
 }
 
 TEST_CASE("a node is no peer of itself") {
-  Strangers nodes;
+  UnauthenticatedConnections nodes;
   nodes.a->peers->set_peers({{{1}, at(nodes.a->peers->port())}, {{2}, at(nodes.b->peers->port())}});
   REQUIRE(nodes.a->events.wait_up(2));
   CHECK(nodes.a->peers->stats().size() == 1);
@@ -63,7 +63,7 @@ TEST_CASE("a node is no peer of itself") {
 
 TEST_CASE("a peer that is dropped loses its streams in both directions and is not dialed again",
           "[waits]") {
-  Strangers nodes;
+  UnauthenticatedConnections nodes;
   nodes.meet();
   nodes.a->events.refuse_with("you are no member");
   nodes.a->peers->set_peers({});
@@ -79,7 +79,7 @@ TEST_CASE("a peer that is dropped loses its streams in both directions and is no
 }
 
 TEST_CASE("a peer that is dropped and added again comes up after its end was told") {
-  Strangers nodes;
+  UnauthenticatedConnections nodes;
   nodes.meet();
   nodes.a->peers->set_peers({});
   nodes.a->peers->set_peers({{{2}, at(nodes.b->peers->port())}});
@@ -88,7 +88,7 @@ TEST_CASE("a peer that is dropped and added again comes up after its end was tol
 }
 
 TEST_CASE("a peer with another address is dialed there, after the end of the old stream was told") {
-  Strangers nodes;
+  UnauthenticatedConnections nodes;
   nodes.meet();
   Node moved(2, options_of(2, free_port(), {}));
   nodes.a->peers->set_peers({{{2}, at(moved.peers->port())}});
@@ -125,7 +125,7 @@ TEST_CASE("a peer that takes nothing any more can be moved all the same") {
 }
 
 TEST_CASE("messages of an accepted node arrive, whether it is among the peers or not") {
-  Strangers nodes;
+  UnauthenticatedConnections nodes;
   nodes.a->peers->set_peers({{{2}, at(nodes.b->peers->port())}});
   REQUIRE(nodes.a->events.wait_up(2));
   nodes.a->peers->send(GroupId{1}, vote_request(1, 2));
@@ -140,7 +140,7 @@ TEST_CASE("messages of an accepted node arrive, whether it is among the peers or
 }
 
 TEST_CASE("peers may come and go under traffic, while others look on, and at the end of all") {
-  Strangers nodes;
+  UnauthenticatedConnections nodes;
   nodes.meet();
   std::atomic<bool> stop = false;
   std::thread onlooker([&] {

@@ -1,6 +1,6 @@
 // ACL, and what its users may do, through connections over a real state machine. Replies and errors were
 // taken from Redis 7.0.15.
-#include "seshat/server/acl_commands.hpp"
+#include "seshat/server/commands/acl.hpp"
 
 #include <cstdint>
 #include <optional>

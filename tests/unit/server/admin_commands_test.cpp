@@ -1,6 +1,6 @@
 // SESHAT.MEMBERS and SESHAT.STATUS: what programs read, in both protocols. The commands that change
 // something are in connection_test.cpp.
-#include "seshat/server/admin_commands.hpp"
+#include "seshat/server/commands/admin.hpp"
 
 #include <cstddef>
 #include <cstdint>

@@ -1,6 +1,6 @@
 // The arguments of commands: how their notation is read, what clients and people are shown of it,
 // and that every entry of the table agrees with itself.
-#include "seshat/server/command_syntax.hpp"
+#include "seshat/server/commands/syntax.hpp"
 
 #include <algorithm>
 #include <array>

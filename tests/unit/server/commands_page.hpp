@@ -175,8 +175,8 @@ inline std::string commands_page() {
     for (const Command& subcommand : command.subcommands) add(subcommand);
   }
   std::string page = "# Commands\n\n" + std::to_string(count) + R"( commands, subcommands included.
-This page is made from the tables of commands (`include/seshat/kv/*_commands.hpp` and
-`include/seshat/server/*_commands.hpp`); a test compares them.
+This page is made from the tables of commands (`include/seshat/kv/commands/*.hpp` and
+`include/seshat/server/commands/*.hpp`); a test compares them.
 
 `since` is the version of Redis that introduced a command; for `SESHAT.*` it is a version of Seshat.
 Options, replies and errors are those of Redis 7.0, with [exceptions](#different). Some commands are

@@ -1,5 +1,5 @@
 // Clients that subscribe and publish over connections in memory. Replies are those of Redis 7.0.15.
-#include "seshat/server/pubsub_commands.hpp"
+#include "seshat/server/commands/pubsub.hpp"
 
 #include <cstdint>
 #include <map>

@@ -1,4 +1,4 @@
-#include "seshat/postgres/log_line.hpp"
+#include "seshat/sql/postgres/log_line.hpp"
 
 #include <string>
 

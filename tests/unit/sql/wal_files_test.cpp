@@ -1,4 +1,4 @@
-#include "seshat/postgres/wal_files.hpp"
+#include "seshat/sql/postgres/wal_files.hpp"
 
 #include "support/catch.hpp"
 

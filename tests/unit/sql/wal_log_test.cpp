@@ -51,19 +51,19 @@ TEST_CASE("an old primary is rewound only if the log has its timeline", "[sql]")
   WalLog log = two_pieces();
   const Copy old_primary{Copy::Kind::kPrimary, kDatabase, kFirst, 2};
   const Copy never_logged{Copy::Kind::kPrimary, kDatabase, 33, 2};
-  CHECK(standing_of(old_primary, log) == Standing::kPrimary);
-  CHECK(standing_of(never_logged, log) == Standing::kPrimary);
+  CHECK(role_of(old_primary, log) == CopyRole::kPrimary);
+  CHECK(role_of(never_logged, log) == CopyRole::kPrimary);
   log.add(fork_at(120));
-  CHECK(standing_of(old_primary, log) == Standing::kDeposed);
-  CHECK(standing_of(never_logged, log) == Standing::kNone);
+  CHECK(role_of(old_primary, log) == CopyRole::kDeposed);
+  CHECK(role_of(never_logged, log) == CopyRole::kNone);
 }
 
 TEST_CASE("a replica needs a clone if its next piece was deleted", "[sql]") {
   WalLog log = two_pieces();
   log.first = 1;
-  CHECK(standing_of({Copy::Kind::kReplica, kDatabase, 0, 0}, log) == Standing::kNone);
-  CHECK(standing_of({Copy::Kind::kReplica, kDatabase, 0, 1}, log) == Standing::kReplica);
-  CHECK(standing_of({Copy::Kind::kReplica, kDatabase, 0, 3}, log) == Standing::kUnknown);
+  CHECK(role_of({Copy::Kind::kReplica, kDatabase, 0, 0}, log) == CopyRole::kNone);
+  CHECK(role_of({Copy::Kind::kReplica, kDatabase, 0, 1}, log) == CopyRole::kReplica);
+  CHECK(role_of({Copy::Kind::kReplica, kDatabase, 0, 3}, log) == CopyRole::kUnknown);
 }
 
 TEST_CASE("a record of the SQL group is refused if it is cut or newer", "[sql]") {

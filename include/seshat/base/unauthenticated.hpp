@@ -1,0 +1,75 @@
+// seshat/base/unauthenticated.hpp - chooses the connection to close when a port is full.
+//
+// A full port that refuses new
+// connections lets an attacker lock everybody out. So it closes an unauthenticated one instead: the oldest one
+// of the host that has most. A flood then closes its own connections, and others have time for
+// their handshake.
+//
+// Threads: one at a time.
+// Copy:    this file alone; it needs only the standard library.
+#ifndef SESHAT_BASE_UNAUTHENTICATED_HPP
+#define SESHAT_BASE_UNAUTHENTICATED_HPP
+
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <set>
+#include <string>
+#include <string_view>
+#include <utility>
+
+namespace seshat {
+
+// All operations take logarithmic time.
+class UnauthenticatedConnections {
+ public:
+  // A later connection has a higher id.
+  using Id = std::uint64_t;
+
+  void add(Id id, std::string_view host) {
+    const Hosts::iterator place = hosts_.try_emplace(std::string(host)).first;
+    std::set<Id>& ids = place->second;
+    if (!ids.empty()) ranks_.erase(rank_of(ids));
+    ids.insert(id);
+    ranks_.insert(rank_of(ids));
+    host_of_.emplace(id, place);
+  }
+  // The connection has authenticated or ended. An unknown id is ignored.
+  void remove(Id id) {
+    const auto found = host_of_.find(id);
+    if (found == host_of_.end()) return;
+    std::set<Id>& ids = found->second->second;
+    ranks_.erase(rank_of(ids));
+    ids.erase(id);
+    if (ids.empty()) {
+      hosts_.erase(found->second);
+    } else {
+      ranks_.insert(rank_of(ids));
+    }
+    host_of_.erase(found);
+  }
+
+  // nullopt: there is none.
+  [[nodiscard]] std::optional<Id> next_to_close() const {
+    return ranks_.empty() ? std::nullopt : std::optional(ranks_.begin()->second);
+  }
+  [[nodiscard]] bool contains(Id id) const { return host_of_.contains(id); }
+  [[nodiscard]] std::size_t size() const { return host_of_.size(); }
+
+ private:
+  using Hosts = std::map<std::string, std::set<Id>>;
+  using Rank = std::pair<std::ptrdiff_t, Id>;  // of a host: minus its count, and its oldest
+
+  [[nodiscard]] static Rank rank_of(const std::set<Id>& ids) {
+    return {-static_cast<std::ptrdiff_t>(ids.size()), *ids.begin()};
+  }
+
+  Hosts hosts_;
+  std::map<Id, Hosts::iterator> host_of_;
+  std::set<Rank> ranks_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_BASE_UNAUTHENTICATED_HPP

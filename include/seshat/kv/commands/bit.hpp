@@ -1,0 +1,504 @@
+// seshat/kv/commands/bit.hpp - SETBIT, BITCOUNT, BITFIELD and other commands for bits of strings.
+//
+//   SETBIT a 7 1 ──> "\x01"       bit 0 is the highest bit of the first byte
+//
+// After the end of a string, all bits are 0. Replies and errors are those of Redis 7.0, and values
+// have the same limit as with SET. Functions that write run twice: first to check the arguments,
+// then on every replica (docs/adding-a-command.md).
+//
+// Threads: functions that read run wherever their map allows it, others where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_BIT_HPP
+#define SESHAT_KV_COMMANDS_BIT_HPP
+
+#include <algorithm>
+#include <array>
+#include <bit>
+#include <cstddef>
+#include <cstdint>
+#include <cstring>
+#include <functional>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/base/budget.hpp"
+#include "seshat/base/glob.hpp"
+#include "seshat/kv/arguments.hpp"
+#include "seshat/kv/command.hpp"
+
+namespace seshat::bit_commands {
+
+using arguments::fits;
+using arguments::refuses;
+
+// ---- Bits of a string
+
+inline bool bit_at(std::string_view data, std::uint64_t bit) {
+  return bit / 8 < data.size() &&
+         (static_cast<unsigned char>(data[bit / 8]) >> (7 - bit % 8) & 1) != 0;
+}
+
+inline void set_bit(std::string& data, std::uint64_t bit, bool value) {
+  const unsigned mask = 1U << (7 - bit % 8);
+  const unsigned others = static_cast<unsigned char>(data[bit / 8]) & ~mask;
+  data[bit / 8] = static_cast<char>(value ? others | mask : others);
+}
+
+// From `first` up to `end`, which does not belong to the range.
+struct Bits {
+  std::uint64_t first = 0;
+  std::uint64_t end = 0;
+};
+
+// Reads 8 bytes. `bit` must be the first of a byte. The order of the bytes depends on the machine,
+// but the callers only count or compare all bits.
+inline std::uint64_t word_at(std::string_view data, std::uint64_t bit) {
+  std::uint64_t word = 0;
+  std::memcpy(&word, data.data() + bit / 8, sizeof(word));
+  return word;
+}
+
+inline std::int64_t count_ones(std::string_view data, Bits range) {
+  constexpr std::uint64_t kWordBits = 64;
+  std::int64_t count = 0;
+  std::uint64_t bit = range.first;
+  for (; bit < range.end && bit % 8 != 0; ++bit) count += bit_at(data, bit) ? 1 : 0;
+  for (; bit + kWordBits <= range.end; bit += kWordBits) count += std::popcount(word_at(data, bit));
+  for (; bit < range.end; ++bit) count += bit_at(data, bit) ? 1 : 0;
+  return count;
+}
+
+// The first bit with this value; nullopt: there is none.
+inline std::optional<std::uint64_t> find_bit(std::string_view data, Bits range, bool value) {
+  constexpr std::uint64_t kWordBits = 64;
+  const std::uint64_t without = value ? 0 : ~std::uint64_t{0};
+  for (std::uint64_t bit = range.first; bit < range.end;) {
+    const bool is_whole = bit % 8 == 0 && bit + kWordBits <= range.end;
+    if (is_whole && word_at(data, bit) == without) {
+      bit += kWordBits;
+    } else if (bit_at(data, bit) == value) {
+      return bit;
+    } else {
+      ++bit;
+    }
+  }
+  return std::nullopt;
+}
+
+// ---- Arguments
+
+// The number of a bit. With the `width` of a field, #2 means the third field. nullopt: the error
+// was written.
+inline std::optional<std::uint64_t> parse_offset(std::string_view text, resp::Writer& reply,
+                                                 std::int64_t width = 0) {
+  const bool counts_fields = width > 0 && text.starts_with('#');
+  const auto number = resp::parse_integer(text.substr(counts_fields ? 1 : 0));
+  std::int64_t offset = 0;
+  const bool is_too_large =
+      !number || __builtin_mul_overflow(*number, counts_fields ? width : 1, &offset);
+  constexpr auto kMostBytes = static_cast<std::int64_t>(arguments::kRedisMaxValueBytes);
+  if (!is_too_large && offset >= 0 && offset / 8 < kMostBytes) {
+    return static_cast<std::uint64_t>(offset);
+  }
+  reply.error("ERR bit offset is not an integer or out of range");
+  return std::nullopt;
+}
+
+// The range that BITCOUNT and BITPOS are given: [start [end [BYTE | BIT]]].
+struct RangeArguments {
+  std::optional<std::int64_t> start = {};
+  std::optional<std::int64_t> end = {};
+  bool in_bits = false;
+
+  [[nodiscard]] Bits of(std::string_view data) const {
+    const auto size = static_cast<std::int64_t>(in_bits ? 8 * data.size() : data.size());
+    const auto position = [&](std::int64_t given) {
+      return given < 0 ? std::max<std::int64_t>(0, given + size) : given;
+    };
+    const std::int64_t first = position(start.value_or(0));
+    const std::int64_t last = std::min(position(end.value_or(size - 1)), size - 1);
+    if (first > last) return {};
+    const std::uint64_t unit = in_bits ? 1 : 8;
+    return {static_cast<std::uint64_t>(first) * unit, static_cast<std::uint64_t>(last + 1) * unit};
+  }
+};
+
+// nullopt: the error was written.
+inline std::optional<RangeArguments> parse_range(Args args, resp::Writer& reply) {
+  RangeArguments range;
+  if (!args.empty()) range.start = arguments::integer(reply, args[0]);
+  if (!args.empty() && !range.start) return std::nullopt;
+  const bool has_unit = args.size() == 3;
+  range.in_bits = has_unit && equals_ignoring_case(args[2], "bit");
+  if (args.size() > 3 || (has_unit && !range.in_bits && !equals_ignoring_case(args[2], "byte"))) {
+    reply.error(arguments::kSyntaxError);
+    return std::nullopt;
+  }
+  if (args.size() > 1) range.end = arguments::integer(reply, args[1]);
+  if (args.size() > 1 && !range.end) return std::nullopt;
+  return range;
+}
+
+// ---- BITFIELD
+
+enum class Overflow : std::uint8_t { kWrap, kSaturate, kFail };
+
+// One GET, SET or INCRBY.
+struct FieldOperation {
+  enum class Kind : std::uint8_t { kGet, kSet, kIncrement };
+  Kind kind = Kind::kGet;
+  Overflow overflow = Overflow::kWrap;
+  bool is_signed = false;
+  unsigned width = 0;  // 1 to 64 bits
+  std::uint64_t offset = 0;
+  std::int64_t value = 0;
+
+  [[nodiscard]] std::uint64_t end() const { return offset + width; }
+};
+
+// i8 or u63. Returns false after an error.
+inline bool parse_type(std::string_view text, FieldOperation& operation, resp::Writer& reply) {
+  operation.is_signed = text.starts_with('i');
+  const bool has_sign = operation.is_signed || text.starts_with('u');
+  const auto width = has_sign ? resp::parse_integer(text.substr(1)) : std::nullopt;
+  if (width && *width >= 1 && *width <= (operation.is_signed ? 64 : 63)) {
+    operation.width = static_cast<unsigned>(*width);
+    return true;
+  }
+  reply.error(
+      "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but "
+      "i64 is.");
+  return false;
+}
+
+inline std::optional<Overflow> parse_overflow(std::string_view name, resp::Writer& reply) {
+  if (equals_ignoring_case(name, "wrap")) return Overflow::kWrap;
+  if (equals_ignoring_case(name, "sat")) return Overflow::kSaturate;
+  if (equals_ignoring_case(name, "fail")) return Overflow::kFail;
+  reply.error("ERR Invalid OVERFLOW type specified");
+  return std::nullopt;
+}
+
+// nullopt: this is not an operation, or it has too few arguments.
+inline std::optional<FieldOperation::Kind> kind_of(Args args) {
+  using Kind = FieldOperation::Kind;
+  const std::size_t values = args.size() - 1;
+  if (equals_ignoring_case(args[0], "get") && values >= 2) return Kind::kGet;
+  if (equals_ignoring_case(args[0], "set") && values >= 3) return Kind::kSet;
+  if (equals_ignoring_case(args[0], "incrby") && values >= 3) return Kind::kIncrement;
+  return std::nullopt;
+}
+
+// nullopt: the error was written.
+inline std::optional<std::vector<FieldOperation>> parse_operations(Args args, resp::Writer& reply) {
+  std::vector<FieldOperation> operations;
+  Overflow overflow = Overflow::kWrap;
+  while (!args.empty()) {
+    if (equals_ignoring_case(args[0], "overflow") && args.size() > 1) {
+      const auto parsed = parse_overflow(args[1], reply);
+      if (!parsed) return std::nullopt;
+      overflow = *parsed;
+      args = args.subspan(2);
+      continue;
+    }
+    const auto kind = kind_of(args);
+    if (!kind) {
+      reply.error(arguments::kSyntaxError);
+      return std::nullopt;
+    }
+    FieldOperation operation{*kind, overflow};
+    if (!parse_type(args[1], operation, reply)) return std::nullopt;
+    const auto offset = parse_offset(args[2], reply, operation.width);
+    if (!offset) return std::nullopt;
+    operation.offset = *offset;
+    const bool has_value = *kind != FieldOperation::Kind::kGet;
+    const auto value =
+        has_value ? arguments::integer(reply, args[3]) : std::optional(std::int64_t{0});
+    if (!value) return std::nullopt;
+    operation.value = *value;
+    operations.push_back(operation);
+    args = args.subspan(has_value ? 4 : 3);
+  }
+  return operations;
+}
+
+// Numbers of 64 bits, with or without a sign, and their sums.
+__extension__ using Wide = __int128;
+
+inline Wide read_field(std::string_view data, const FieldOperation& field) {
+  std::uint64_t bits = 0;
+  for (std::uint64_t bit = field.offset; bit < field.end(); ++bit) {
+    bits = bits << 1 | (bit_at(data, bit) ? 1U : 0U);
+  }
+  const bool is_negative = field.is_signed && (bits >> (field.width - 1) & 1U) != 0;
+  return Wide{bits} - (is_negative ? Wide{1} << field.width : 0);
+}
+
+inline void write_field(std::string& data, const FieldOperation& field, Wide value) {
+  for (std::uint64_t bit = field.end(); bit-- > field.offset; value >>= 1) {
+    set_bit(data, bit, (value & 1) != 0);
+  }
+}
+
+// The number to store: `value` if it fits, otherwise what OVERFLOW asks for. nullopt: nothing.
+inline std::optional<Wide> fitted(const FieldOperation& field, Wide value) {
+  const Wide count = Wide{1} << field.width;
+  const Wide least = field.is_signed ? -count / 2 : 0;
+  const Wide most = least + count - 1;
+  if (value >= least && value <= most) return value;
+  if (field.overflow == Overflow::kFail) return std::nullopt;
+  if (field.overflow == Overflow::kSaturate) return value < least ? least : most;
+  const Wide rest = value & (count - 1);
+  return rest > most ? rest - count : rest;
+}
+
+// Returns the reply: the new value of INCRBY, otherwise the old one; nullopt: it did not fit.
+inline std::optional<Wide> run(const FieldOperation& field, std::string& data) {
+  const Wide before = read_field(data, field);
+  if (field.kind == FieldOperation::Kind::kGet) return before;
+  // As in Redis, SET takes a negative number for a field without a sign as a very large one.
+  Wide next = field.is_signed ? Wide{field.value} : Wide{static_cast<std::uint64_t>(field.value)};
+  const bool increments = field.kind == FieldOperation::Kind::kIncrement;
+  if (increments) next = before + field.value;
+  const std::optional<Wide> stored = fitted(field, next);
+  if (stored) write_field(data, field, *stored);
+  return increments || !stored ? stored : before;
+}
+
+// Combines the bytes of `result` and `data`. The shorter one is padded with zeros.
+template <class Combine>
+void combine(std::string& result, std::string_view data, Combine with) {
+  const std::size_t size = std::max(result.size(), data.size());
+  result.resize(size, '\0');
+  char* const bytes = result.data();  // lets the compiler combine many bytes at once
+  for (std::size_t i = 0; i < data.size(); ++i)
+    bytes[i] = static_cast<char>(with(bytes[i], data[i]));
+  for (std::size_t i = data.size(); i < size; ++i)
+    bytes[i] = static_cast<char>(with(bytes[i], '\0'));
+}
+
+enum class BitOperation : std::uint8_t { kAnd, kOr, kXor, kNot };
+inline std::optional<BitOperation> operation_called(std::string_view name) {
+  if (equals_ignoring_case(name, "and")) return BitOperation::kAnd;
+  if (equals_ignoring_case(name, "or")) return BitOperation::kOr;
+  if (equals_ignoring_case(name, "xor")) return BitOperation::kXor;
+  if (equals_ignoring_case(name, "not")) return BitOperation::kNot;
+  return std::nullopt;
+}
+
+// `is_first`: there is no result yet.
+inline void apply(BitOperation operation, bool is_first, std::string_view data,
+                  std::string& result) {
+  if (is_first) result = data;
+  if (operation == BitOperation::kNot) {
+    for (char& byte : result) byte = static_cast<char>(~byte);
+  } else if (!is_first && operation == BitOperation::kAnd) {
+    combine(result, data, std::bit_and<>());
+  } else if (!is_first && operation == BitOperation::kOr) {
+    combine(result, data, std::bit_or<>());
+  } else if (!is_first) {
+    combine(result, data, std::bit_xor<>());
+  }
+}
+
+// Whether a BITFIELD has no SET and no INCRBY.
+inline bool only_reads(Args args) {
+  return std::none_of(args.begin() + 2, args.end(), [](std::string_view arg) {
+    return equals_ignoring_case(arg, "set") || equals_ignoring_case(arg, "incrby");
+  });
+}
+
+// ---- Reading ------------------------------------------------------------------------------------
+
+inline Lookup getbit(const ReadCall& call, resp::Writer& reply) {
+  const auto offset = parse_offset(call.args[2], reply);
+  if (!offset) return Lookup::kFound;
+  StoredValue value;
+  const Lookup lookup = call.get(call.args[1], value);
+  if (lookup == Lookup::kFound && !refuses(&value, reply)) {
+    reply.integer(bit_at(value.data, *offset) ? 1 : 0);
+  }
+  if (lookup == Lookup::kAbsent) reply.integer(0);
+  return call.answered(lookup);
+}
+
+// As in Redis, wrong arguments are no error if the key does not exist, and a range needs an end.
+inline Lookup bitcount(const ReadCall& call, resp::Writer& reply) {
+  StoredValue value;
+  const Lookup lookup = call.get(call.args[1], value);
+  if (lookup == Lookup::kAbsent) reply.integer(0);
+  if (lookup != Lookup::kFound || refuses(&value, reply)) return call.answered(lookup);
+  if (call.args.size() == 3) {
+    reply.error(arguments::kSyntaxError);
+    return lookup;
+  }
+  const auto range = parse_range(call.args.subspan(2), reply);
+  if (!range) return lookup;
+  const bool is_backwards =
+      range->start && *range->start < 0 && *range->end < 0 && *range->start > *range->end;
+  reply.integer(is_backwards ? 0 : count_ones(value.data, range->of(value.data)));
+  return lookup;
+}
+
+// Without an end, the first 0 may be the bit after the string.
+inline Lookup bitpos(const ReadCall& call, resp::Writer& reply) {
+  const auto wanted = arguments::integer(reply, call.args[2]);
+  if (wanted && *wanted != 0 && *wanted != 1) reply.error("ERR The bit argument must be 1 or 0.");
+  if (!wanted || *wanted < 0 || *wanted > 1) return Lookup::kFound;
+  StoredValue value;
+  const Lookup lookup = call.get(call.args[1], value);
+  if (lookup == Lookup::kAbsent) reply.integer(*wanted == 1 ? -1 : 0);
+  if (lookup != Lookup::kFound || refuses(&value, reply)) return call.answered(lookup);
+  const auto range = parse_range(call.args.subspan(3), reply);
+  if (!range) return lookup;
+  const Bits bits = range->of(value.data);
+  const auto found = find_bit(value.data, bits, *wanted == 1);
+  const bool is_behind = !found && *wanted == 0 && !range->end && bits.first < bits.end;
+  reply.integer(found       ? static_cast<std::int64_t>(*found)
+                : is_behind ? static_cast<std::int64_t>(bits.end)
+                            : -1);
+  return lookup;
+}
+
+inline Lookup bitfield_ro(const ReadCall& call, resp::Writer& reply) {
+  const auto operations = parse_operations(call.args.subspan(2), reply);
+  if (!operations) return Lookup::kFound;
+  for (const FieldOperation& operation : *operations) {
+    if (operation.kind == FieldOperation::Kind::kGet) continue;
+    reply.error("ERR BITFIELD_RO only supports the GET subcommand");
+    return Lookup::kFound;
+  }
+  StoredValue value;
+  const Lookup lookup = call.get(call.args[1], value);
+  if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
+  const bool is_there = lookup == Lookup::kFound;
+  if (is_there && refuses(&value, reply)) return lookup;
+  reply.array(operations->size());
+  for (const FieldOperation& operation : *operations) {
+    const std::string_view data = is_there ? value.data : std::string_view();
+    reply.integer(static_cast<std::int64_t>(read_field(data, operation)));
+  }
+  return Lookup::kFound;
+}
+
+// ---- Writing ------------------------------------------------------------------------------------
+
+inline void setbit(WriteCall& call) {
+  const auto bit = parse_offset(call.args[2], call.reply);
+  if (!bit) return;
+  const bool is_set = call.args[3] == "1";
+  if (!is_set && call.args[3] != "0") {
+    return call.reply.error("ERR bit is not an integer or out of range");
+  }
+  if (call.checking()) return;
+  const StoredValue* value = call.keys->get(call.args[1]);
+  if (refuses(value, call.reply)) return;
+  std::string data(value != nullptr ? value->data : std::string_view());
+  const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
+  const std::uint64_t size_bytes = *bit / 8 + 1;
+  const bool before = bit_at(data, *bit);
+  if (data.size() < size_bytes || before != is_set) {
+    if (!fits(call, size_bytes)) return;
+    data.resize(std::max<std::uint64_t>(data.size(), size_bytes), '\0');
+    set_bit(data, *bit, is_set);
+    call.keys->put(call.args[1], data, expires_at_ms);
+  }
+  call.reply.integer(before ? 1 : 0);
+}
+
+// SET and INCRBY make the string long enough for their fields, even if the new value does not fit.
+inline void bitfield(WriteCall& call) {
+  const auto operations = parse_operations(call.args.subspan(2), call.reply);
+  if (!operations || call.checking()) return;
+  const StoredValue* value = call.keys->get(call.args[1]);
+  if (refuses(value, call.reply)) return;
+  const std::string before(value != nullptr ? value->data : std::string_view());
+  const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
+  std::uint64_t size_bytes = before.size();
+  for (const FieldOperation& operation : *operations) {
+    if (operation.kind == FieldOperation::Kind::kGet) continue;
+    size_bytes = std::max(size_bytes, (operation.end() + 7) / 8);
+  }
+  if (size_bytes > before.size() && !fits(call, size_bytes)) return;
+  std::string data = before;
+  data.resize(size_bytes, '\0');
+  call.reply.array(operations->size());
+  for (const FieldOperation& operation : *operations) {
+    const auto result = run(operation, data);
+    result ? call.reply.integer(static_cast<std::int64_t>(*result)) : call.reply.null();
+  }
+  if (data != before) call.keys->put(call.args[1], data, expires_at_ms);
+}
+
+inline void bitop(WriteCall& call) {
+  const auto operation = operation_called(call.args[1]);
+  if (!operation) return call.reply.error(arguments::kSyntaxError);
+  if (*operation == BitOperation::kNot && call.args.size() != 4) {
+    return call.reply.error("ERR BITOP NOT must be called with a single source key.");
+  }
+  if (call.checking()) return;
+  std::vector<std::string_view> sources(call.args.begin() + 3, call.args.end());
+  if (*operation != BitOperation::kXor) sources = arguments::different(sources);
+  std::string result;
+  for (std::size_t i = 0; i < sources.size(); ++i) {
+    const StoredValue* value = call.keys->get(sources[i]);
+    if (refuses(value, call.reply)) return;
+    const std::string_view data = value != nullptr ? value->data : std::string_view();
+    if (!call.keys->rows().count_work(kLookupBytes + data.size())) return;
+    apply(*operation, i == 0, data, result);
+  }
+  if (!fits(call, result.size())) return;
+  if (result.empty()) {
+    (void)call.keys->erase(call.args[2]);
+  } else {
+    call.keys->put(call.args[2], result, std::nullopt);
+  }
+  call.reply.integer(static_cast<std::int64_t>(result.size()));
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kTable = in_group("bitmap", std::to_array<Command>({
+    {.name = "bitcount", .read = &bitcount, .arity = -2, .flags = kReadOnly,
+     .keys = {1, 1, 1, "RO access"}, .since = "2.6.0",
+     .complexity = "O(N) where N is the length of the range",
+     .summary = "Counts the bits that are 1",
+     .arguments = "key [index: start end [index_unit@7.0.0: BYTE | BIT]]"},
+    {.name = "bitfield", .write = &bitfield, .arity = -2, .flags = kWrite | kDenyOom,
+     .keys = {1, 1, 1, "RW access update variable_flags"}, .since = "3.2.0",
+     .complexity = "O(N) where N is the length of the value",
+     .summary = "Gets and changes integers of any width within a string",
+     .arguments = "key [(operation: (GET encoding_offset: encoding offset) | (write: [OVERFLOW "
+         "wrap_sat_fail: WRAP | SAT | FAIL] (write_operation: (SET encoding_offset_value: encoding "
+         "offset value=integer) | (INCRBY encoding_offset_increment: encoding offset increment)))) "
+         "...]", .only_reads = &only_reads},
+    {.name = "bitfield_ro", .read = &bitfield_ro, .arity = -2, .flags = kReadOnly | kFast,
+     .keys = {1, 1, 1, "RO access"}, .since = "6.0.0", .complexity = "O(1) for each integer",
+     .summary = "Gets integers of any width within a string",
+     .arguments = "key [(GET encoding_offset: encoding offset) ...]"},
+    {.name = "bitop", .write = &bitop, .arity = -4, .flags = kWrite | kDenyOom,
+     .keys = {2, -1, 1, "OW update"}, .since = "2.6.0",
+     .complexity = "O(N) where N is the length of all values",
+     .summary = "Stores the result of AND, OR, XOR or NOT for the bits of strings",
+     .arguments = "operation destkey=key key ..."},
+    {.name = "bitpos", .read = &bitpos, .arity = -3, .flags = kReadOnly,
+     .keys = {1, 1, 1, "RO access"}, .since = "2.8.7",
+     .complexity = "O(N) where N is the length of the range",
+     .summary = "Finds the first bit that is 0 or 1",
+     .arguments = "key bit=integer [index: start [end_index: end [index_unit@7.0.0: BYTE | BIT]]]"},
+    {.name = "getbit", .read = &getbit, .arity = 3, .flags = kReadOnly | kFast,
+     .keys = {1, 1, 1, "RO access"}, .since = "2.2.0", .complexity = "O(1)",
+     .summary = "Gets one bit of a string", .arguments = "key offset"},
+    {.name = "setbit", .write = &setbit, .arity = 4, .flags = kWrite | kDenyOom,
+     .keys = {1, 1, 1, "RW access update"}, .since = "2.2.0",
+     .complexity = "O(N) where N is the length of the value",
+     .summary = "Sets one bit of a string and returns the old one",
+     .arguments = "key offset value=integer"},
+}));
+// clang-format on
+
+}  // namespace seshat::bit_commands
+
+#endif  // SESHAT_KV_COMMANDS_BIT_HPP

@@ -1,0 +1,192 @@
+// seshat/kv/commands/blocking.hpp - BLPOP, BLMOVE, BZPOPMIN and others: pops that can wait.
+//
+// These functions never wait: they pop, or reply null. The server repeats the request when one of
+// its keys gains an element (server/blocked_clients.hpp). Replies are those of Redis 7.0.
+//
+// Threads: where entries are applied; waits_...() on any thread.
+#ifndef SESHAT_KV_COMMANDS_BLOCKING_HPP
+#define SESHAT_KV_COMMANDS_BLOCKING_HPP
+
+#include <array>
+#include <cmath>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+
+#include "seshat/kv/arguments.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/collection_calls.hpp"
+#include "seshat/kv/commands/list.hpp"
+#include "seshat/kv/commands/sorted_set.hpp"
+#include "seshat/resp.hpp"
+
+namespace seshat::blocking_commands {
+
+// Seconds as a decimal number, in milliseconds. nullopt: `problem` is the error.
+inline std::optional<std::uint64_t> timeout_ms(std::string_view text, std::string_view& problem) {
+  constexpr double kMostMs = 1e15;  // 30,000 years; Redis accepts some more
+  const std::optional<double> seconds = arguments::number(text);
+  const double ms = seconds ? std::ceil(*seconds * 1000) : 0;
+  problem = {};
+  if (!seconds) {
+    problem = "ERR timeout is not a float or out of range";
+  } else if (ms > kMostMs) {
+    problem = "ERR timeout is out of range";
+  } else if (ms < 0) {
+    problem = "ERR timeout is negative";
+  }
+  return problem.empty() ? std::optional(static_cast<std::uint64_t>(ms)) : std::nullopt;
+}
+
+// Returns false after an error.
+inline bool check_timeout(WriteCall& call, std::string_view text) {
+  std::string_view problem;
+  if (timeout_ms(text, problem)) return true;
+  call.reply.error(problem);
+  return false;
+}
+
+inline void pop_any(WriteCall& call, list_commands::End end) {
+  if (!check_timeout(call, call.args.back()) || call.checking()) return;
+  for (const std::string_view key : call.args.subspan(1, call.args.size() - 2)) {
+    if (call.waits_past(key, ValueType::kList)) continue;
+    list_commands::ChangedList list(call, key);
+    if (list.is_refused()) return;
+    if (!list.existed()) continue;
+    const auto popped = list_commands::pop_from(call, *list, end, 1);
+    list.save();
+    call.reply.array(2);
+    call.reply.bulk(key);
+    for (const std::string& element : popped) call.reply.bulk(element);
+    return;
+  }
+  call.reply.raw(kNullArrayReply);
+}
+
+inline void pop_scored(WriteCall& call, bool is_lowest) {
+  if (!check_timeout(call, call.args.back()) || call.checking()) return;
+  for (const std::string_view key : call.args.subspan(1, call.args.size() - 2)) {
+    if (call.waits_past(key, ValueType::kSortedSet)) continue;
+    sorted_set_commands::ChangedSortedSet set(call, key);
+    if (set.is_refused()) return;
+    if (!set.existed()) continue;
+    const auto popped = sorted_set_commands::pop_from(call, *set, is_lowest, 1);
+    set.save();
+    call.reply.array(3);
+    call.reply.bulk(key);
+    for (const auto& [member, score] : popped) {
+      call.reply.bulk(member);
+      call.reply.double_number(score);
+    }
+    return;
+  }
+  call.reply.raw(kNullArrayReply);
+}
+
+// See WaitFunction: the timeout is the last argument, or the first after the name.
+[[nodiscard]] inline std::optional<std::uint64_t> waits_last(Args args) {
+  std::string_view ignored;
+  return timeout_ms(args.back(), ignored);
+}
+
+[[nodiscard]] inline std::optional<std::uint64_t> waits_first(Args args) {
+  std::string_view ignored;
+  return timeout_ms(args[1], ignored);
+}
+
+inline void blpop(WriteCall& call) { pop_any(call, list_commands::End::kLeft); }
+inline void brpop(WriteCall& call) { pop_any(call, list_commands::End::kRight); }
+inline void bzpopmin(WriteCall& call) { pop_scored(call, true); }
+inline void bzpopmax(WriteCall& call) { pop_scored(call, false); }
+
+inline void blmove(WriteCall& call) {
+  const auto from = list_commands::end_of(call.args[3]);
+  const auto to = list_commands::end_of(call.args[4]);
+  if (!from || !to) return call.reply.error(arguments::kSyntaxError);
+  if (check_timeout(call, call.args[5])) list_commands::move(call, *from, *to);
+}
+
+inline void brpoplpush(WriteCall& call) {
+  using list_commands::End;
+  if (check_timeout(call, call.args[3])) {
+    list_commands::move(call, End::kRight, End::kLeft);
+  }
+}
+
+// Redis looks at the timeout last.
+inline void blmpop(WriteCall& call) {
+  const Args args = call.args.subspan(1);
+  const bool is_valid = pop_arguments(args, "left", "right", call.reply).has_value();
+  if (is_valid && check_timeout(call, call.args[1])) {
+    list_commands::pop_first(call, args);
+  }
+}
+
+inline void bzmpop(WriteCall& call) {
+  const Args args = call.args.subspan(1);
+  const bool is_valid = pop_arguments(args, "min", "max", call.reply).has_value();
+  if (is_valid && check_timeout(call, call.args[1])) {
+    sorted_set_commands::pop_first(call, args);
+  }
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kTable = in_group("list", std::to_array<Command>({
+    {.name = "blmove", .write = &blmove, .arity = 6,
+     .flags = kWrite | kDenyOom | kNoScript | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
+     .since = "6.2.0", .complexity = "O(1)",
+     .summary = "Moves an element from one list to another; waits until there is one",
+     .arguments = "source destination (wherefrom: LEFT | RIGHT) (whereto: LEFT | RIGHT) "
+         "timeout=double", .waits = &waits_last},
+    {.name = "blmpop", .write = &blmpop, .arity = -5, .flags = kWrite | kReturnsValues,
+     .keys = {0, 0, 0, "RW access delete", 2}, .since = "7.0.0",
+     .complexity = "O(N+M) where N is the number of keys and M the number of elements returned",
+     .summary = "Removes elements from the first list that has any, and returns them; waits until "
+         "there is one",
+     .arguments = "timeout=double numkeys key ... (where: LEFT | RIGHT) [COUNT count]",
+     .waits = &waits_first},
+    {.name = "blpop", .write = &blpop, .arity = -3, .flags = kWrite | kNoScript | kReturnsValues,
+     .keys = {1, -2, 1, "RW access delete"}, .since = "2.0.0",
+     .complexity = "O(N) where N is the number of keys",
+     .summary = "Removes the first element of a list and returns it; waits until there is one",
+     .arguments = "key ... timeout=double", .waits = &waits_last},
+    {.name = "brpop", .write = &brpop, .arity = -3, .flags = kWrite | kNoScript | kReturnsValues,
+     .keys = {1, -2, 1, "RW access delete"}, .since = "2.0.0",
+     .complexity = "O(N) where N is the number of keys",
+     .summary = "Removes the last element of a list and returns it; waits until there is one",
+     .arguments = "key ... timeout=double", .waits = &waits_last},
+    {.name = "brpoplpush", .write = &brpoplpush, .arity = 4,
+     .flags = kWrite | kDenyOom | kNoScript | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
+     .since = "2.2.0", .complexity = "O(1)",
+     .summary = "Moves the last element of a list to the beginning of another one; waits until "
+         "there is one", .arguments = "source destination timeout=double", .waits = &waits_last},
+    {.name = "bzmpop", .write = &bzmpop, .arity = -5, .flags = kWrite | kReturnsValues,
+     .keys = {0, 0, 0, "RW access delete", 2}, .group = "sorted-set", .since = "7.0.0",
+     .complexity = "O(K) + O(M log N) where K is the number of keys, N the size of the set and M "
+         "the number of members returned",
+     .summary = "Removes the members with the lowest or highest scores from a sorted set, and "
+         "returns them; waits until there is one",
+     .arguments = "timeout=double numkeys key ... (where: MIN | MAX) [COUNT count]",
+     .waits = &waits_first},
+    {.name = "bzpopmax", .write = &bzpopmax, .arity = -3,
+     .flags = kWrite | kNoScript | kFast | kReturnsValues, .keys = {1, -2, 1, "RW access delete"},
+     .group = "sorted-set", .since = "5.0.0",
+     .complexity = "O(log N) where N is the size of the set",
+     .summary = "Removes the member with the highest score and returns it; waits until there is "
+         "one", .arguments = "key ... timeout=double", .waits = &waits_last},
+    {.name = "bzpopmin", .write = &bzpopmin, .arity = -3,
+     .flags = kWrite | kNoScript | kFast | kReturnsValues, .keys = {1, -2, 1, "RW access delete"},
+     .group = "sorted-set", .since = "5.0.0",
+     .complexity = "O(log N) where N is the size of the set",
+     .summary = "Removes the member with the lowest score and returns it; waits until there is one",
+     .arguments = "key ... timeout=double", .waits = &waits_last},
+}));
+// clang-format on
+
+}  // namespace seshat::blocking_commands
+
+#endif  // SESHAT_KV_COMMANDS_BLOCKING_HPP

@@ -1,0 +1,523 @@
+// seshat/kv/commands/collection_calls.hpp - how commands read and change hashes, lists, sets, sorted sets
+// and streams.
+//
+//   read    answer_from(call, reply, [&](CollectionReader& in) {
+//             Collection* hash = in.open<ValueType::kHash>(call.args[1]);      null: there is none
+//             reply.integer(hash != nullptr ? hash->size() : 0);
+//           });
+//
+//   write   ChangedValue<ValueType::kHash> hash(call, call.args[1]);
+//           if (hash.is_refused()) return;                                     it has another type
+//           call.reply.integer(hash->put(field, value) ? 1 : 0);
+//           hash.save();
+//
+// Guarantees: A reply comes from one state of all keys that a command reads. If entries are applied
+//             during a read, it is repeated.
+// Threads:    reads may run wherever their map allows it, writes where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_COLLECTION_CALLS_HPP
+#define SESHAT_KV_COMMANDS_COLLECTION_CALLS_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <random>
+#include <set>
+#include <string>
+#include <string_view>
+#include <type_traits>
+#include <variant>
+#include <vector>
+
+#include "seshat/base/budget.hpp"
+#include "seshat/base/glob.hpp"
+#include "seshat/base/random.hpp"
+#include "seshat/collections/collection.hpp"
+#include "seshat/collections/sorted_set.hpp"
+#include "seshat/collections/stream.hpp"
+#include "seshat/kv/arguments.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/encodings.hpp"
+
+namespace seshat {
+
+using arguments::kWrongType;
+using collections::Collection;
+using collections::Direction;
+using collections::Element;
+using collections::SortedSet;
+
+namespace collection_calls_detail {
+
+inline Collection& collection_of(Collection& contents) { return contents; }
+inline Collection& collection_of(SortedSet& contents) { return contents.collection(); }
+inline Collection& collection_of(collections::Stream& contents) { return contents.collection(); }
+
+// Only streams stay when they are empty.
+template <class Contents>
+bool is_stored(const Contents& contents) {
+  return !contents.empty();
+}
+
+inline bool is_stored(const collections::Stream& /*contents*/) { return true; }
+
+}  // namespace collection_calls_detail
+
+template <ValueType kType>
+using Contents = std::conditional_t<
+    kType == ValueType::kSortedSet, SortedSet,
+    std::conditional_t<kType == ValueType::kStream, collections::Stream, Collection>>;
+
+// The memory for each element that a command keeps, in addition to the bytes of the element.
+inline constexpr std::uint64_t kElementBytes = 64;
+
+// ---- Reading ------------------------------------------------------------------------------------
+
+class CollectionReader {
+ public:
+  CollectionReader(const ReadCall& call, const resp::Writer& reply)
+      : call_(call), reply_(reply), begin_(reply.size()) {}
+
+  // Null: the key is absent, has another type, or can't be read. In the last two cases the reply
+  // will not be used. The result is valid as long as the reader.
+  template <ValueType kType>
+  [[nodiscard]] Contents<kType>* open(std::string_view key);
+  // The type of a key; nullopt: it is absent or can't be read.
+  [[nodiscard]] std::optional<ValueType> type_of(std::string_view key) {
+    StoredValue value;
+    const Lookup lookup = problem_ == Lookup::kFound ? call_.get(key, value) : problem_;
+    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) problem_ = lookup;
+    return lookup == Lookup::kFound ? std::optional(value.type) : std::nullopt;
+  }
+  // The value of a key that holds a string; nullopt: it does not, or can't be read.
+  [[nodiscard]] std::optional<std::string> text(std::string_view key) {
+    StoredValue value;
+    const Lookup lookup = problem_ == Lookup::kFound ? call_.get(key, value) : problem_;
+    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) problem_ = lookup;
+    if (problem_ != Lookup::kFound) return std::nullopt;
+    const bool is_found = lookup == Lookup::kFound;
+    opened_.push_back({std::string(key), is_found ? value.mod_index : Index{}, nullptr, nullptr});
+    if (!is_found || value.type != ValueType::kString) return std::nullopt;
+    return std::string(value.data);
+  }
+  // Whether the reply may become longer. If not, it will not be used, and the command should end.
+  [[nodiscard]] bool has_room() const {
+    const std::uint64_t most_bytes = call_.budget.memory_bytes;
+    return kept_bytes_ <= most_bytes && reply_.size() - begin_ <= most_bytes;
+  }
+  // Counts an element of this size that is kept in addition to the reply, and perhaps sorted.
+  // Returns has_room().
+  [[nodiscard]] bool keep(std::size_t size_bytes) {
+    kept_bytes_ += size_bytes + kElementBytes;
+    return spend(collections::kSortBytes) && has_room();
+  }
+  // Counts an element that is stored, compared with others, or searched for among them. Returns
+  // false if that takes too long: the reply will not be used, and the command should end.
+  [[nodiscard]] bool compare() { return spend(kLookupBytes); }
+
+  // Call it before the command takes longer than about a millisecond. If this returns false, the
+  // command should end: its reply will not be used, and it runs again on another thread.
+  [[nodiscard]] bool begin_long_work() {
+    if (call_.budget.is_urgent && problem_ == Lookup::kFound) problem_ = Lookup::kNotInMemory;
+    return !call_.budget.is_urgent;
+  }
+
+  // Counts work as the bytes that could be read in that time. Transactions and scripts have a limit
+  // for these. Returns false as compare() does.
+  [[nodiscard]] bool count_work(std::uint64_t bytes) {
+    call_.scratch.read_bytes += bytes;
+    return spend(bytes);
+  }
+
+  // ---- For answer_from()
+  // kFound: the reply can be used. kAbsent: a key has changed during the read.
+  [[nodiscard]] Lookup finish();
+  [[nodiscard]] bool has_wrong_type() const { return has_wrong_type_; }
+
+ private:
+  [[nodiscard]] bool spend(std::uint64_t work_bytes) {
+    const bool may_continue = call_.map.count_work(work_bytes);
+    if (!may_continue && problem_ == Lookup::kFound) problem_ = Lookup::kNotInMemory;
+    return may_continue;
+  }
+  struct Opened {
+    std::string key;
+    Index mod_index;  // 0: the key was absent
+    std::shared_ptr<void> contents;
+    Collection* collection;
+  };
+  template <ValueType kType>
+  Contents<kType>* add(std::string_view key, const StoredValue& value);
+  // Returns kAbsent if a key has changed since it was opened.
+  [[nodiscard]] Lookup look_again() const {
+    for (const Opened& opened : opened_) {
+      StoredValue value;
+      const Lookup lookup = call_.get(opened.key, value);
+      if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
+      const Index now = lookup == Lookup::kFound ? value.mod_index : Index{};
+      if (now != opened.mod_index) return Lookup::kAbsent;
+    }
+    return Lookup::kFound;
+  }
+
+  const ReadCall& call_;
+  const resp::Writer& reply_;
+  const std::size_t begin_;
+  std::vector<Opened> opened_;
+  Lookup problem_ = Lookup::kFound;
+  std::uint64_t kept_bytes_ = 0;
+  bool has_wrong_type_ = false;
+};
+
+// Runs `answer` until it has seen a single state, and then keeps its reply.
+template <class Answer>
+[[nodiscard]] Lookup answer_from(const ReadCall& call, resp::Writer& reply, Answer answer);
+
+// LLEN, HLEN, SCARD and ZCARD.
+template <ValueType kType>
+[[nodiscard]] Lookup reply_size(const ReadCall& call, resp::Writer& reply) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    auto* contents = in.open<kType>(call.args[1]);
+    reply.integer(contents != nullptr ? static_cast<std::int64_t>(contents->size()) : 0);
+  });
+}
+
+// HEXISTS and SISMEMBER.
+template <ValueType kType>
+[[nodiscard]] Lookup reply_whether_found(const ReadCall& call, resp::Writer& reply) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Collection* contents = in.open<kType>(call.args[1]);
+    reply.integer(contents != nullptr && contents->find(call.args[2]).found ? 1 : 0);
+  });
+}
+
+// ---- Writing ------------------------------------------------------------------------------------
+
+// Lets a write command read other keys. Returns false if its reply is an error now.
+template <class Read>
+[[nodiscard]] bool read_within(WriteCall& call, Read read);
+
+template <ValueType kType>
+class ChangedValue {
+ public:
+  // Opens what a key holds. If that has another type, the error is written.
+  ChangedValue(WriteCall& call, std::string_view key);
+  // Begins a new value, which replaces a value of any type. The key will not expire.
+  struct Replace {};
+  ChangedValue(WriteCall& call, std::string_view key, Replace) : call_(call), key_(key) {
+    open({});
+  }
+  // If a page could not be read, the entry must fail, even if the command has changed nothing.
+  ~ChangedValue() { check(); }
+  ChangedValue(const ChangedValue&) = delete;
+  ChangedValue& operator=(const ChangedValue&) = delete;
+
+  [[nodiscard]] bool is_refused() const { return contents_ == nullptr; }
+  // Whether the key was there before.
+  [[nodiscard]] bool existed() const { return existed_; }
+  [[nodiscard]] Contents<kType>& operator*() { return *contents_; }
+  [[nodiscard]] Contents<kType>* operator->() { return contents_.get(); }
+  // nullopt: the key will not expire. Otherwise, it keeps its time.
+  void expire_at(std::optional<std::uint64_t> ms) { expires_at_ms_ = ms; }
+  // Call it after changes. If the collection is empty, this removes the key.
+  void save() {
+    Collection& collection = collection_calls_detail::collection_of(*contents_);
+    std::string data;
+    if constexpr (kType == ValueType::kStream) {
+      data = contents_->encoded();
+      if (!contents_->is_dirty()) call_.keys->add_nothing();
+    } else {
+      data = collection.encoded();
+    }
+    if (!check()) return;
+    call_.keys->count_copied(collection.read_bytes() + collection.written_bytes());
+    if (collection_calls_detail::is_stored(*contents_)) {
+      call_.keys->put(key_, data, expires_at_ms_, kType);
+    } else {
+      (void)call_.keys->erase(key_);
+    }
+  }
+
+ private:
+  void open(std::string_view data) {
+    Batch& rows = call_.keys->rows();
+    auto new_id = [this] { return call_.keys->new_collection(key_); };
+    if constexpr (kType == ValueType::kSortedSet || kType == ValueType::kStream) {
+      contents_ = std::make_unique<Contents<kType>>(rows, data, new_id);
+    } else {
+      contents_ = std::make_unique<Collection>(rows, data, collections::order_of(kType), new_id);
+    }
+  }
+  bool check() {
+    if (contents_ == nullptr) return true;
+    const bool failed = collection_calls_detail::collection_of(*contents_).failed();
+    if (failed) call_.keys->fail();
+    return !failed;
+  }
+
+  WriteCall& call_;
+  const std::string key_;
+  bool existed_ = false;
+  std::optional<std::uint64_t> expires_at_ms_;
+  std::unique_ptr<Contents<kType>> contents_;
+};
+
+// HDEL and SREM.
+template <ValueType kType>
+void erase_elements(WriteCall& call) {
+  if (call.checking()) return;
+  ChangedValue<kType> contents(call, call.args[1]);
+  if (contents.is_refused()) return;
+  const std::uint64_t erased = contents->erase_all(call.args.subspan(2));
+  if (erased > 0) contents.save();
+  call.reply.integer(static_cast<std::int64_t>(erased));
+}
+
+// ---- Random choice ------------------------------------------------------------------------------
+
+// splitmix64: equal seeds give equal numbers, on every machine.
+class RandomNumbers {
+ public:
+  explicit RandomNumbers(std::uint64_t seed) : state_(seed) {}
+  explicit RandomNumbers(const ReadCall& call) : state_(call.random_seed) {
+    thread_local std::mt19937_64 any{std::random_device{}()};
+    if (state_ == 0) state_ = any();
+  }
+  [[nodiscard]] std::uint64_t below(std::uint64_t end) { return splitmix64(state_) % end; }
+  // Different numbers below `end`, in ascending order.
+  // Floyd's algorithm: one number for each result, however many there are to choose from.
+  [[nodiscard]] std::vector<std::uint64_t> different(std::uint64_t count, std::uint64_t end) {
+    std::set<std::uint64_t> chosen;
+    for (std::uint64_t last = end - std::min(count, end); last < end; ++last) {
+      if (!chosen.insert(below(last + 1)).second) chosen.insert(last);
+    }
+    return {chosen.begin(), chosen.end()};
+  }
+
+ private:
+  std::uint64_t state_;
+};
+
+// The arguments of HRANDFIELD, SRANDMEMBER and ZRANDMEMBER, and their replies.
+struct RandomChoice {
+  std::optional<std::int64_t> count = {};  // negative: elements may be chosen repeatedly
+  bool with_values = false;
+
+  // `option` asks for values too; empty: there is no such option. Returns false after an error.
+  [[nodiscard]] bool parse(const ReadCall& call, resp::Writer& reply, std::string_view option);
+  // Replies with visit(element) for each chosen element. `contents` may be null.
+  template <class Visit>
+  void answer(const ReadCall& call, resp::Writer& reply, CollectionReader& in, Collection* contents,
+              Visit visit) const;
+};
+
+// ---- Scans --------------------------------------------------------------------------------------
+
+// Calls next(contents, scan, found), which appends to `found` and returns the next cursor.
+template <ValueType kType, class Next>
+[[nodiscard]] Lookup answer_scan(const ReadCall& call, resp::Writer& reply, Next next);
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+template <ValueType kType>
+Contents<kType>* CollectionReader::add(std::string_view key, const StoredValue& value) {
+  std::shared_ptr<Contents<kType>> contents;
+  if constexpr (kType == ValueType::kSortedSet || kType == ValueType::kStream) {
+    contents = std::make_shared<Contents<kType>>(call_.map, value.data);
+  } else {
+    contents = std::make_shared<Collection>(call_.map, value.data, collections::order_of(kType));
+  }
+  Collection* collection = &collection_calls_detail::collection_of(*contents);
+  opened_.push_back({std::string(key), value.mod_index, contents, collection});
+  // A command can open a million small collections.
+  if (opened_.size() > 1 && collection->is_packed()) {
+    (void)keep(value.data.size() + collection->size() * kElementBytes);
+  }
+  return contents.get();
+}
+
+template <ValueType kType>
+Contents<kType>* CollectionReader::open(std::string_view key) {
+  if (problem_ != Lookup::kFound) return nullptr;
+  StoredValue value;
+  const Lookup lookup = call_.get(key, value);
+  if (lookup == Lookup::kAbsent) {
+    opened_.push_back({std::string(key), {}, nullptr, nullptr});
+    return nullptr;
+  }
+  if (lookup != Lookup::kFound) problem_ = lookup;
+  has_wrong_type_ = has_wrong_type_ || (lookup == Lookup::kFound && value.type != kType);
+  if (lookup != Lookup::kFound || value.type != kType) return nullptr;
+  return add<kType>(key, value);
+}
+
+inline Lookup CollectionReader::finish() {
+  bool has_pages = false;
+  for (const Opened& opened : opened_) {
+    if (opened.collection == nullptr) continue;
+    has_pages = has_pages || !opened.collection->is_packed();
+    call_.scratch.read_bytes += opened.collection->read_bytes();
+    if (problem_ == Lookup::kFound) problem_ = opened.collection->problem();
+  }
+  // A single row always comes from one state. Pages that changed during the read can look damaged.
+  if (problem_ != Lookup::kFound && problem_ != Lookup::kFailed) return problem_;
+  if (!has_pages && opened_.size() < 2) return problem_;
+  const std::uint64_t hits = call_.scratch.hits;
+  const std::uint64_t misses = call_.scratch.misses;
+  const Lookup lookup = look_again();
+  call_.scratch.hits = hits;
+  call_.scratch.misses = misses;
+  return lookup == Lookup::kFound ? problem_ : lookup;
+}
+
+template <class Answer>
+Lookup answer_from(const ReadCall& call, resp::Writer& reply, Answer answer) {
+  constexpr int kAttempts = 3;
+  const std::size_t begin = reply.size();
+  for (int attempt = 0; attempt < kAttempts; ++attempt) {
+    CollectionReader in(call, reply);
+    answer(in);
+    const Lookup lookup = in.finish();
+    if (lookup == Lookup::kFound && in.has_room() && !in.has_wrong_type()) return lookup;
+    reply.cut_back(begin);
+    if (lookup == Lookup::kAbsent) continue;
+    if (lookup != Lookup::kFound) return lookup;
+    if (in.has_wrong_type()) {
+      reply.error(kWrongType);
+    } else {
+      call.scratch.is_exceeded = true;
+      reply.error("ERR reply too large: ask for fewer elements at once");
+    }
+    return Lookup::kFound;
+  }
+  return Lookup::kNotInMemory;  // see ReplicatedStore::read_frozen()
+}
+
+// ---- Writing
+
+template <class Read>
+bool read_within(WriteCall& call, Read read) {
+  ReadScratch scratch;
+  const ReadTimes times{call.keys->now_ms(), call.keys->now_ms()};
+  ReadCall reading{call.keys->batch(), call.args, 0, scratch, times};
+  reading.first_key = kNoKey;
+  reading.database = call.keys->database();
+  reading.number = call.keys->database_number();
+  reading.budget = call.keys->rows().budget();
+  CollectionReader in(reading, call.reply);
+  const std::size_t begin = call.reply.size();
+  read(in);
+  const Lookup lookup = in.finish();
+  call.keys->count_copied(scratch.read_bytes);
+  if (!in.has_room()) call.keys->rows().exceed();
+  if (lookup != Lookup::kFound || !in.has_room()) {
+    call.keys->fail();
+    return false;
+  }
+  if (!in.has_wrong_type()) return true;
+  call.reply.cut_back(begin);
+  call.reply.error(kWrongType);
+  return false;
+}
+
+template <ValueType kType>
+ChangedValue<kType>::ChangedValue(WriteCall& call, std::string_view key) : call_(call), key_(key) {
+  const StoredValue* value = call.keys->get(key);
+  existed_ = value != nullptr;
+  if (existed_ && value->type != kType) {
+    call.reply.error(kWrongType);
+    return;
+  }
+  if (existed_) expires_at_ms_ = value->expires_at_ms;
+  open(existed_ ? value->data : std::string_view());
+}
+
+// ---- Random choice
+
+inline bool RandomChoice::parse(const ReadCall& call, resp::Writer& reply,
+                                std::string_view option) {
+  if (call.args.size() < 3) return true;
+  count = arguments::any_count(reply, call.args[2]);
+  if (!count) return false;
+  with_values =
+      call.args.size() == 4 && !option.empty() && equals_ignoring_case(call.args[3], option);
+  if (call.args.size() > (with_values ? 4U : 3U)) {
+    reply.error(arguments::kSyntaxError);
+    return false;
+  }
+  if (with_values && (*count < -arguments::kMost / 2 || *count > arguments::kMost / 2)) {
+    reply.error("ERR value is out of range");
+    return false;
+  }
+  return true;
+}
+
+template <class Visit>
+void RandomChoice::answer(const ReadCall& call, resp::Writer& reply, CollectionReader& in,
+                          Collection* contents, Visit visit) const {
+  if (contents == nullptr) return count ? reply.array(0) : reply.null();
+  if (contents->empty()) return;  // it can't be read
+  RandomNumbers random(call);
+  const std::uint64_t size = contents->size();
+  const auto show = [&](std::uint64_t first, std::uint64_t elements = 1) {
+    return contents->visit(first, elements, Direction::kForward, [&](const Element& element) {
+      if (with_values && reply.protocol() == resp::Protocol::kResp3) reply.array(2);
+      visit(element);
+      return in.has_room();
+    }) && in.has_room();
+  };
+  if (!count) {
+    (void)show(random.below(size));
+    return;
+  }
+  const bool repeats = *count < 0;
+  const auto wanted = static_cast<std::uint64_t>(repeats ? -*count : *count);
+  const std::uint64_t shown = repeats ? wanted : std::min(wanted, size);
+  const bool are_all = !repeats && shown == size;
+  if (!repeats && !are_all && !in.keep(shown * kElementBytes)) return;
+  const bool is_flat = with_values && reply.protocol() == resp::Protocol::kResp2;
+  reply.array(static_cast<std::size_t>(is_flat ? 2 * shown : shown));
+  if (repeats) {
+    for (std::uint64_t i = 0; i < shown && show(random.below(size)); ++i) {
+    }
+    return;
+  }
+  if (are_all) return (void)show(0, size);
+  for (const std::uint64_t rank : random.different(shown, size)) {
+    if (!show(rank)) return;
+  }
+}
+
+// As in Redis, wrong options are no error if the key does not exist.
+template <ValueType kType, class Next>
+Lookup answer_scan(const ReadCall& call, resp::Writer& reply, Next next) {
+  const auto cursor = arguments::cursor(reply, call.args[2]);
+  if (!cursor) return Lookup::kFound;
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    auto* contents = in.open<kType>(call.args[1]);
+    std::vector<std::string> found;
+    std::uint64_t next_cursor = 0;
+    if (contents != nullptr) {
+      arguments::ElementScan scan{*cursor};
+      if (!arguments::scan_options(reply, call.args.subspan(3), scan)) return;
+      scan.glob = GlobMatcher((call.budget.is_urgent ? 1 : 64) * GlobMatcher::kFewSteps);
+      next_cursor = next(*contents, scan, found);
+      if (!in.count_work(2 * scan.glob.steps())) return;
+      if (scan.glob.is_exhausted()) {
+        if (in.begin_long_work()) reply.error(kPatternTooSlow);
+        return;
+      }
+    }
+    reply.array(2);
+    reply.bulk(std::to_string(next_cursor));
+    reply.array(found.size());
+    for (const std::string& text : found) reply.bulk(text);
+  });
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_KV_COMMANDS_COLLECTION_CALLS_HPP

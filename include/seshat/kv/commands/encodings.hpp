@@ -1,0 +1,113 @@
+// seshat/kv/commands/encodings.hpp - TYPE and OBJECT ENCODING: what Redis calls a value.
+//
+// Seshat stores collections differently (collections/collection.hpp). But some clients and tests
+// look at the encoding, so it follows the default thresholds of Redis 7.0. Unlike in Redis, a
+// collection that has shrunk gets its first encoding back.
+//
+// Threads: any.
+#ifndef SESHAT_KV_COMMANDS_ENCODINGS_HPP
+#define SESHAT_KV_COMMANDS_ENCODINGS_HPP
+
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string_view>
+
+#include "seshat/base/glob.hpp"
+#include "seshat/collections/sorted_set.hpp"
+#include "seshat/format/records.hpp"
+#include "seshat/resp.hpp"
+
+namespace seshat {
+
+namespace collections {
+
+[[nodiscard]] constexpr Order order_of(ValueType type) {
+  if (type == ValueType::kList) return Order::kPosition;
+  if (type == ValueType::kStream) return Order::kKey;
+  return type == ValueType::kSortedSet ? Order::kScore : Order::kHash;
+}
+
+}  // namespace collections
+
+[[nodiscard]] constexpr std::string_view name_of(ValueType type) {
+  switch (type) {
+    case ValueType::kHash:
+      return "hash";
+    case ValueType::kList:
+      return "list";
+    case ValueType::kSet:
+      return "set";
+    case ValueType::kSortedSet:
+      return "zset";
+    case ValueType::kStream:
+      return "stream";
+    case ValueType::kString:
+      break;
+  }
+  return "string";
+}
+
+// nullopt: no type of Redis has this name.
+[[nodiscard]] inline std::optional<ValueType> type_called(std::string_view name) {
+  for (const ValueType type : {ValueType::kString, ValueType::kHash, ValueType::kList,
+                               ValueType::kSet, ValueType::kSortedSet, ValueType::kStream}) {
+    if (equals_ignoring_case(name, name_of(type))) return type;
+  }
+  return std::nullopt;
+}
+
+[[nodiscard]] inline std::string_view encoding_of_string(std::string_view data) {
+  constexpr std::size_t kEmbeddedSizeBytes = 44;
+  if (data.size() <= 20 && resp::parse_integer(data)) return "int";
+  return data.size() <= kEmbeddedSizeBytes ? "embstr" : "raw";
+}
+
+[[nodiscard]] inline std::string_view encoding_of(ValueType type,
+                                                  collections::Collection& collection) {
+  using collections::Direction;
+  using collections::Element;
+  constexpr std::uint64_t kMaxHashFields = 512;
+  constexpr std::uint64_t kMaxIntegers = 512;
+  constexpr std::uint64_t kMaxScoredMembers = 128;
+  constexpr std::size_t kMaxSizeBytes = 64;
+  const auto all = [&](std::uint64_t most, auto fits) {
+    bool all_fit = collection.size() <= most;
+    if (!all_fit) return false;
+    collection.visit(0, collection.size(), Direction::kForward,
+                     [&](const Element& element) { return all_fit = fits(element); });
+    return all_fit;
+  };
+  switch (type) {
+    case ValueType::kHash:
+      return all(kMaxHashFields,
+                 [](const Element& element) {
+                   return element.key.size() <= kMaxSizeBytes &&
+                          element.value.size() <= kMaxSizeBytes;
+                 })
+                 ? "listpack"
+                 : "hashtable";
+    case ValueType::kSet:
+      return all(kMaxIntegers,
+                 [](const Element& element) {
+                   return resp::parse_integer(element.key).has_value();
+                 })
+                 ? "intset"
+                 : "hashtable";
+    case ValueType::kSortedSet:
+      return all(kMaxScoredMembers,
+                 [](const Element& element) {
+                   return collections::SortedSet::member_of(element).size() <= kMaxSizeBytes;
+                 })
+                 ? "listpack"
+                 : "skiplist";
+    case ValueType::kStream:
+      return "stream";
+    default:
+      return "quicklist";
+  }
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_KV_COMMANDS_ENCODINGS_HPP

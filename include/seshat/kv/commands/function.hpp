@@ -1,0 +1,556 @@
+// seshat/kv/commands/function.hpp - FUNCTION, FCALL and FCALL_RO.
+//
+//   FUNCTION LOAD ──> the code runs once, and registers functions ──> rows (kv/function_store.hpp)
+//   FCALL         ──> as EVAL does (kv/commands/script.hpp), with a function of a stored library
+//
+// Every replica loads a library when its entry is applied, and gets the same functions.
+//
+// Threads: as kv/commands/script.hpp.
+#ifndef SESHAT_KV_COMMANDS_FUNCTION_HPP
+#define SESHAT_KV_COMMANDS_FUNCTION_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/backup/rdb_codec.hpp"
+#include "seshat/base/glob.hpp"
+#include "seshat/base/keyed_hash.hpp"
+#include "seshat/kv/apply.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/script.hpp"
+#include "seshat/kv/dumps.hpp"
+#include "seshat/kv/function_store.hpp"
+#include "seshat/kv/script_runs.hpp"
+#include "seshat/kv/script_store.hpp"
+#include "seshat/resp.hpp"
+#include "seshat/script.hpp"
+
+namespace seshat::function_commands {
+
+// ---- The code of a library ----------------------------------------------------------------------
+
+// What the first line of a library says: "#!lua name=mylib".
+struct Header {
+  std::string_view source;  // the code without that line, but with its end
+  std::string_view name;
+  std::string problem = {};
+};
+
+// Removes the first word from a line. Words may have quotes.
+inline std::string_view take_word(std::string_view& line) {
+  constexpr std::string_view kSpaces = " \t\r\v\f";
+  line.remove_prefix(std::min(line.find_first_not_of(kSpaces), line.size()));
+  const std::string_view word = line.substr(0, line.find_first_of(kSpaces));
+  line.remove_prefix(word.size());
+  return word;
+}
+
+inline std::string_view without_quotes(std::string_view text) {
+  const bool has_quotes = text.size() >= 2 && text.front() == text.back() &&
+                          (text.front() == '"' || text.front() == '\'');
+  return has_quotes ? text.substr(1, text.size() - 2) : text;
+}
+
+inline Header read_header(std::string_view code) {
+  constexpr std::string_view kName = "name=";
+  if (code.size() > script_commands::kMaxScriptBytes) {
+    return {{}, {}, "ERR the library is larger than 1 MB; load it as several libraries"};
+  }
+  if (!code.starts_with("#!")) return {{}, {}, "ERR Missing library metadata"};
+  const std::size_t end = code.find('\n');
+  if (end == code.npos) return {{}, {}, "ERR Invalid library metadata"};
+  Header header{code.substr(end), {}};
+  std::string_view line = code.substr(0, end);
+  const std::string_view engine = take_word(line).substr(2);
+  bool has_name = false;
+  for (std::string_view word = take_word(line); !word.empty(); word = take_word(line)) {
+    if (!equals_ignoring_case(word.substr(0, kName.size()), kName)) {
+      header.problem = "ERR Invalid metadata value given: " + std::string(word);
+      return header;
+    }
+    if (has_name) {
+      header.problem = "ERR Invalid metadata value, name argument was given multiple times";
+      return header;
+    }
+    has_name = true;
+    header.name = without_quotes(word.substr(kName.size()));
+  }
+  if (!has_name) {
+    header.problem = "ERR Library name was not given";
+  } else if (!script::is_function_name(header.name)) {
+    header.problem = script::kWrongFunctionName;
+  } else if (!equals_ignoring_case(engine, "lua")) {
+    header.problem = "ERR Engine '" + std::string(engine) + "' not found";
+  }
+  return header;
+}
+
+// The code of a library that was checked, with its name and functions.
+struct NewLibrary {
+  FunctionLibrary library;
+  std::string_view code;
+};
+
+#ifdef SESHAT_WITH_LUA
+
+// Runs the code. nullopt: an error was written, or this node can't apply the entry now. The event
+// loop checks only the header, and also gets nullopt.
+inline std::optional<NewLibrary> examine(WriteCall& call, std::string_view code) {
+  script::Interpreter& lua = script_commands::interpreter();
+  if (!lua.problem().empty()) {
+    if (!call.checking()) call.keys->fail();
+    call.reply.error("ERR functions can't run here: " + std::string(lua.problem()));
+    return std::nullopt;
+  }
+  const Header header = read_header(code);
+  if (!header.problem.empty()) {
+    call.reply.error(header.problem);
+    return std::nullopt;
+  }
+  if (call.checking() || !script_commands::may_compile(*call.keys)) return std::nullopt;
+  const std::string sha1 = *sha1_from_hex(sha1_hex(code));
+  const script::Interpreter::Library* const loaded = lua.load(sha1, header.source, call.reply);
+  (void)call.keys->rows().count_work(code.size() * script_commands::kWorkPerHashedByte +
+                                     lua.compilation().steps * kWorkPerStep);
+  if (loaded == nullptr) return std::nullopt;
+  if (!loaded->functions.empty()) {
+    return NewLibrary{{std::string(header.name), sha1, loaded->functions}, code};
+  }
+  call.reply.error("ERR No functions registered");
+  return std::nullopt;
+}
+
+#else
+
+inline std::optional<NewLibrary> examine(WriteCall& call, std::string_view /*code*/) {
+  if (!call.checking()) call.keys->fail();
+  call.reply.error(script::kNotAvailable);
+  return std::nullopt;
+}
+
+#endif
+
+// ---- Changes ------------------------------------------------------------------------------------
+
+// Returns false if an error was written. Then nothing has changed. `quote`: around names in errors.
+// With many shards, the same code may be loaded again: clients send it to every master.
+inline bool add_libraries(WriteCall& call, FunctionStore& store, std::vector<NewLibrary> added,
+                          bool replaces, std::string_view quote) {
+  for (const NewLibrary& next : added) {
+    const std::string& name = next.library.name;
+    const bool is_repeated =
+        call.entry->scope.kind != KeyScope::Kind::kAll && store.has_code(next.library.sha1);
+    if (store.erase(name) && !replaces && !is_repeated) {
+      const std::string quoted = std::string(quote) + name + std::string(quote);
+      call.reply.error("ERR Library " + quoted + " already exists");
+      return false;
+    }
+  }
+  HashSet<std::string> names = store.function_names();
+  for (NewLibrary& next : added) {
+    for (const script::LibraryFunction& function : next.library.functions) {
+      if (names.insert(to_upper(function.name)).second) continue;
+      call.reply.error("ERR Function " + function.name + " already exists");
+      return false;
+    }
+    store.add(std::move(next.library), next.code);
+  }
+  if (store.save()) return true;
+  call.reply.error("ERR too many functions: delete libraries that you do not need");
+  return false;
+}
+
+// The codes in a payload of FUNCTION DUMP. nullopt: an error was written.
+inline std::optional<std::vector<std::string>> codes_in(std::string_view payload,
+                                                        resp::Writer& reply) {
+  constexpr std::size_t kMaxBytes = 16 << 20;  // a small payload may be decompressed to a large one
+  std::vector<std::string> codes;
+  const auto records = dump_payloads::without_footer(payload);
+  if (!records) {
+    reply.error("ERR DUMP payload version or checksum are wrong");
+    return std::nullopt;
+  }
+  dump_payloads::Input input(*records, kMaxBytes);
+  for (std::size_t size_bytes = 0; !input->find_end() && size_bytes <= kMaxBytes;) {
+    if (input->read_byte() != backup::kRdbLibrary) {
+      reply.error("ERR given type is not a function");
+      return std::nullopt;
+    }
+    input->read_string(codes.emplace_back());
+    size_bytes += sizeof(std::string) + codes.back().size();  // empty ones need memory, too
+  }
+  if (input->is_fine() && input->find_end()) return codes;
+  reply.error("ERR Bad data format");
+  return std::nullopt;
+}
+
+// FUNCTION LOAD [REPLACE] code
+inline void load(WriteCall& call) {
+  const Args options = call.args.subspan(2, call.args.size() - 3);
+  for (const std::string_view option : options) {
+    if (equals_ignoring_case(option, "replace")) continue;
+    return call.reply.error("ERR Unknown option given: " + std::string(option));
+  }
+  auto added = examine(call, call.args.back());
+  if (!added) return;
+  const std::string name = added->library.name;
+  FunctionStore store(call.keys->rows());
+  if (store.failed()) return call.keys->fail();
+  if (add_libraries(call, store, {*std::move(added)}, !options.empty(), "'")) {
+    call.reply.bulk(name);
+  }
+}
+
+// FUNCTION DELETE library
+inline void remove(WriteCall& call) {
+  if (call.checking()) return;
+  FunctionStore store(call.keys->rows());
+  if (store.failed()) return call.keys->fail();
+  if (!store.erase(call.args[2])) return call.reply.error("ERR Library not found");
+  (void)store.save();
+  call.reply.simple_string("OK");
+}
+
+// FUNCTION FLUSH [ASYNC | SYNC]
+inline void flush(WriteCall& call) {
+  if (!script_commands::is_flush(call.args)) {
+    return call.reply.error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
+  }
+  if (call.checking()) return;
+  FunctionStore store(call.keys->rows());
+  if (store.failed()) return call.keys->fail();
+  store.erase_all();
+  (void)store.save();
+  call.reply.simple_string("OK");
+}
+
+// FUNCTION RESTORE payload [FLUSH | APPEND | REPLACE]
+inline void restore(WriteCall& call) {
+  const std::string_view policy = call.args.size() > 3 ? call.args[3] : "append";
+  const bool flushes = equals_ignoring_case(policy, "flush");
+  const bool replaces = equals_ignoring_case(policy, "replace");
+  if (call.args.size() > 4 || (!flushes && !replaces && !equals_ignoring_case(policy, "append"))) {
+    return call.reply.error(
+        "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.");
+  }
+  const auto codes = codes_in(call.args[2], call.reply);
+  if (!codes) return;
+  std::vector<NewLibrary> added;
+  for (const std::string& code : *codes) {
+    auto next = examine(call, code);
+    if (!next) return;
+    const std::string& name = next->library.name;
+    if (std::ranges::any_of(added, [&](const auto& other) { return other.library.name == name; })) {
+      return call.reply.error("ERR Library '" + name + "' already exists");
+    }
+    added.push_back(*std::move(next));
+  }
+  if (call.checking()) return;
+  FunctionStore store(call.keys->rows());
+  if (store.failed()) return call.keys->fail();
+  if (flushes) store.erase_all();
+  if (add_libraries(call, store, std::move(added), replaces, "")) {
+    call.reply.simple_string("OK");
+  }
+}
+
+// ---- Reads --------------------------------------------------------------------------------------
+
+// Returns kFound even if there are no libraries.
+inline Lookup read_all(const ReadCall& call, std::vector<FunctionLibrary>& libraries) {
+  const Lookup lookup = read_libraries(call.map, libraries);
+  return ReadCall::answered(lookup);
+}
+
+// Calls visit(code) for each library, until it returns false. If a library was replaced after the
+// list was read, this returns kNotInMemory, and the command runs again.
+template <class Visit>
+Lookup read_codes(const ReadCall& call, const std::vector<FunctionLibrary>& libraries,
+                  Visit visit) {
+  std::string code;
+  for (const FunctionLibrary& library : libraries) {
+    const Lookup lookup = read_library_code(call.map, library.sha1, code);
+    if (lookup == Lookup::kAbsent) return Lookup::kNotInMemory;
+    if (lookup != Lookup::kFound) return lookup;
+    if (!visit(std::string_view(code))) break;
+  }
+  return Lookup::kFound;
+}
+
+inline void refuse_large(const ReadCall& call, resp::Writer& reply) {
+  call.scratch.is_exceeded = true;
+  reply.error(
+      "ERR reply too large: ask for one library at a time, with FUNCTION LIST WITHCODE "
+      "LIBRARYNAME");
+}
+
+struct ListOptions {
+  std::optional<std::string_view> pattern;
+  bool with_code = false;
+};
+
+// nullopt: an error was written.
+inline std::optional<ListOptions> parse_list(Args args, resp::Writer& reply) {
+  ListOptions options;
+  for (std::size_t i = 2; i < args.size(); ++i) {
+    if (!options.with_code && equals_ignoring_case(args[i], "withcode")) {
+      options.with_code = true;
+    } else if (!options.pattern && equals_ignoring_case(args[i], "libraryname")) {
+      if (++i == args.size()) {
+        reply.error("ERR library name argument was not given");
+        return std::nullopt;
+      }
+      options.pattern = args[i];
+    } else {
+      reply.error("ERR Unknown argument " + std::string(args[i]));
+      return std::nullopt;
+    }
+  }
+  return options;
+}
+
+inline void reply_function(const script::LibraryFunction& function, resp::Writer& reply) {
+  reply.map(3);
+  reply.bulk("name");
+  reply.bulk(function.name);
+  reply.bulk("description");
+  function.description ? reply.bulk(*function.description) : reply.null();
+  reply.bulk("flags");
+  std::vector<std::string_view> flags;
+  for (const std::string_view flag : script::kFunctionFlags) {
+    if ((function.flags & script::function_flag(flag)) != 0) flags.push_back(flag);
+  }
+  reply.set(flags.size());
+  for (const std::string_view flag : flags) reply.simple_string(flag);
+}
+
+// FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]
+inline Lookup list(const ReadCall& call, resp::Writer& reply) {
+  const auto options = parse_list(call.args, reply);
+  if (!options) return Lookup::kFound;
+  std::vector<FunctionLibrary> libraries;
+  Lookup lookup = read_all(call, libraries);
+  if (lookup != Lookup::kFound) return lookup;
+  if (options->pattern) {
+    GlobMatcher glob(GlobMatcher::kFewSteps);
+    std::erase_if(libraries, [&](const FunctionLibrary& library) {
+      return !glob.matches(*options->pattern, library.name, Case::kInsensitive);
+    });
+    if (!call.map.count_work(glob.steps())) return Lookup::kNotInMemory;
+    if (glob.is_exhausted()) return script_commands::refuse(reply, kPatternTooSlow);
+  }
+  std::vector<std::string> codes;
+  std::size_t size_bytes = 0;
+  if (options->with_code) {
+    lookup = read_codes(call, libraries, [&](std::string_view code) {
+      codes.emplace_back(code);
+      size_bytes += code.size();
+      return size_bytes <= call.budget.memory_bytes;
+    });
+    if (lookup != Lookup::kFound) return lookup;
+  }
+  if (size_bytes > call.budget.memory_bytes) {
+    refuse_large(call, reply);
+    return Lookup::kFound;
+  }
+  reply.array(libraries.size());
+  for (std::size_t i = 0; i < libraries.size(); ++i) {
+    reply.map(options->with_code ? 4 : 3);
+    reply.bulk("library_name");
+    reply.bulk(libraries[i].name);
+    reply.bulk("engine");
+    reply.bulk("LUA");
+    reply.bulk("functions");
+    reply.array(libraries[i].functions.size());
+    for (const auto& function : libraries[i].functions) reply_function(function, reply);
+    if (!options->with_code) continue;
+    reply.bulk("library_code");
+    reply.bulk(codes[i]);
+  }
+  return Lookup::kFound;
+}
+
+inline Lookup stats(const ReadCall& call, resp::Writer& reply) {
+  std::vector<FunctionLibrary> libraries;
+  const Lookup lookup = read_all(call, libraries);
+  if (lookup != Lookup::kFound) return lookup;
+  std::size_t functions = 0;
+  for (const FunctionLibrary& library : libraries) functions += library.functions.size();
+  reply.map(2);
+  reply.bulk("running_script");
+  reply.null();  // a function ends before another command can run
+  reply.bulk("engines");
+  reply.map(1);
+  reply.bulk("LUA");
+  reply.map(2);
+  reply.bulk("libraries_count");
+  reply.integer(static_cast<std::int64_t>(libraries.size()));
+  reply.bulk("functions_count");
+  reply.integer(static_cast<std::int64_t>(functions));
+  return Lookup::kFound;
+}
+
+// The payload has the same form as that of DUMP (kv/dumps.hpp), with any number of libraries.
+inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
+  std::vector<FunctionLibrary> libraries;
+  Lookup lookup = read_all(call, libraries);
+  if (lookup != Lookup::kFound) return lookup;
+  std::string payload;
+  lookup = read_codes(call, libraries, [&](std::string_view code) {
+    backup::append_rdb_library(code, payload);
+    return payload.size() <= call.budget.memory_bytes;
+  });
+  if (lookup != Lookup::kFound) return lookup;
+  if (payload.size() > call.budget.memory_bytes) {
+    refuse_large(call, reply);
+    return Lookup::kFound;
+  }
+  dump_payloads::append_footer(payload);
+  reply.bulk(payload);
+  return Lookup::kFound;
+}
+
+// ---- FCALL --------------------------------------------------------------------------------------
+
+inline constexpr std::string_view kNotFound = "ERR Function not found";
+
+// Empty: the number of keys is right.
+inline std::string_view key_count_error(Args args) {
+  const bool is_number = resp::parse_integer(args[2]).has_value();
+  return is_number ? script_commands::key_count_error(args) : "ERR Bad number of keys provided";
+}
+
+// Empty: the command may call the function.
+inline std::string_view refusal_of(std::string_view command, const FoundFunction& function) {
+  return !function.is_read_only() && script_commands::is_read_form(command)
+             ? "ERR Can not execute a script with write flag using *_ro command."
+             : "";
+}
+
+#ifdef SESHAT_WITH_LUA
+
+inline script::Script script_of(Args args, const FoundFunction& function, std::string_view code) {
+  script::Script script = script_commands::script_of(args, function.sha1, read_header(code).source);
+  script.function = function.name;
+  return script;
+}
+
+inline void apply(WriteCall& call) {
+  const Batch& rows = call.keys->batch();
+  FoundFunction function;
+  const Lookup lookup = find_function(rows, call.args[1], function);
+  if (lookup == Lookup::kAbsent) return call.reply.error(kNotFound);
+  std::string code;
+  if (lookup != Lookup::kFound || read_library_code(rows, function.sha1, code) != Lookup::kFound) {
+    return call.keys->fail();
+  }
+  std::string_view refusal = key_count_error(call.args);
+  if (refusal.empty()) refusal = refusal_of(call.name, function);
+  if (!refusal.empty()) return call.reply.error(refusal);
+  script_commands::run_script(*call.entry, script_of(call.args, function, code),
+                              function.is_read_only());
+}
+
+// As script_commands::answer().
+inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
+  using script_commands::refuse;
+  const script_commands::RecordingMap map(call);
+  FoundFunction function;
+  const Lookup lookup = find_function(map, call.args[1], function);
+  if (lookup == Lookup::kAbsent) return refuse(reply, kNotFound);
+  if (lookup != Lookup::kFound) return lookup;
+  std::string_view refusal = key_count_error(call.args);
+  if (refusal.empty()) refusal = refusal_of(call.args[0], function);
+  if (!refusal.empty()) return refuse(reply, refusal);
+  std::string code;
+  // The library may have been replaced after its function was found.
+  if (const Lookup read = read_library_code(call.map, function.sha1, code);
+      read != Lookup::kFound) {
+    return read == Lookup::kAbsent ? Lookup::kNotInMemory : read;
+  }
+  return script_commands::answer(call, map, script_of(call.args, function, code),
+                                 function.is_read_only(), reply);
+}
+
+#else
+
+// Never called: see script_commands::apply().
+inline void apply(WriteCall& call) { call.keys->fail(); }
+
+inline Lookup answer(const ReadCall& /*call*/, resp::Writer& reply) {
+  reply.error(script::kNotAvailable);
+  return Lookup::kFound;
+}
+
+#endif
+
+inline void fcall(WriteCall& call) {
+  if (!call.checking()) return apply(call);
+  const std::string_view count_error = key_count_error(call.args);
+  if (!count_error.empty()) return call.reply.error(count_error);
+  if (!script::kIsAvailable) call.reply.error(script::kNotAvailable);
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kFunctionCommands = in_group("scripting", std::to_array<Command>({
+    {.name = "function|delete", .write = &remove, .arity = 3,
+     .flags = kWrite | kNoScript | kScripting, .since = "7.0.0", .complexity = "O(1)",
+     .summary = "Deletes a library with its functions", .arguments = "library-name",
+     .reach = Reach::kEverything},
+    {.name = "function|dump", .read = &dump, .arity = 2, .flags = kNoScript, .since = "7.0.0",
+     .complexity = "O(N) where N is the number of functions",
+     .summary = "Returns all libraries as bytes for FUNCTION RESTORE"},
+    {.name = "function|flush", .write = &flush, .arity = -2,
+     .flags = kWrite | kNoScript | kScripting, .since = "7.0.0",
+     .complexity = "O(N) where N is the number of functions deleted",
+     .summary = "Deletes all libraries", .arguments = "[async: ASYNC | SYNC]",
+     .reach = Reach::kEverything},
+    {.name = "function|kill", .read = &script_commands::kill, .arity = 2,
+     .flags = kNoScript | kNoMulti | kAllowBusy, .since = "7.0.0", .complexity = "O(1)",
+     .summary = "Always an error: functions end by themselves"},
+    {.name = "function|list", .read = &list, .arity = -2, .flags = kNoScript, .since = "7.0.0",
+     .complexity = "O(N) where N is the number of functions",
+     .summary = "Lists libraries and their functions",
+     .arguments = "[LIBRARYNAME library-name-pattern] [WITHCODE]"},
+    {.name = "function|load", .write = &load, .arity = -3,
+     .flags = kWrite | kDenyOom | kNoScript | kScripting, .since = "7.0.0",
+     .complexity = "O(N) where N is the length of the code",
+     .summary = "Stores a library of functions", .arguments = "[REPLACE] function-code",
+     .reach = Reach::kEverything},
+    {.name = "function|restore", .write = &restore, .arity = -3,
+     .flags = kWrite | kDenyOom | kNoScript | kScripting, .since = "7.0.0",
+     .complexity = "O(N) where N is the number of functions on the payload",
+     .summary = "Stores the libraries that FUNCTION DUMP has returned",
+     .arguments = "serialized-value [policy: FLUSH | APPEND | REPLACE]",
+     .reach = Reach::kEverything},
+    {.name = "function|stats", .read = &stats, .arity = 2, .flags = kNoScript | kAllowBusy,
+     .since = "7.0.0", .complexity = "O(1)", .summary = "Counts libraries and functions"},
+}));
+
+inline constexpr auto kTable = in_group("scripting", std::to_array<Command>({
+    {.name = "fcall", .read = &answer, .write = &fcall, .arity = -3,
+     .flags = kWrite | kNoScript | kScripting, .keys = {0, 0, 0, "RW access update", 2},
+     .since = "7.0.0", .complexity = "Depends on the function.", .summary = "Calls a function",
+     .arguments = "function numkeys [key ...] [arg ...]"},
+    {.name = "fcall_ro", .read = &answer, .write = &fcall, .arity = -3,
+     .flags = kReadOnly | kNoScript | kScripting, .keys = {0, 0, 0, "RO access", 2},
+     .since = "7.0.0", .complexity = "Depends on the function.",
+     .summary = "Calls a function that does not write",
+     .arguments = "function numkeys [key ...] [arg ...]"},
+    {.name = "function", .arity = -2, .since = "7.0.0", .complexity = "Depends on subcommand.",
+     .summary = "A container for commands about functions", .subcommands = kFunctionCommands},
+}));
+// clang-format on
+
+}  // namespace seshat::function_commands
+
+#endif  // SESHAT_KV_COMMANDS_FUNCTION_HPP

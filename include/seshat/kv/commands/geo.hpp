@@ -1,0 +1,550 @@
+// seshat/kv/commands/geo.hpp - GEOADD, GEOSEARCH and other commands for places on the earth.
+//
+//   GEOSEARCH bikes FROMLONLAT 15 37 BYRADIUS 200 km ASC COUNT 10 WITHDIST
+//
+// Places are members of a sorted set; their scores are those of kv/commands/geohash.hpp. Replies and errors
+// are those of Redis 7.0.
+//
+// Threads: functions that read run wherever their map allows it, others where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_GEO_HPP
+#define SESHAT_KV_COMMANDS_GEO_HPP
+
+#include <algorithm>
+#include <array>
+#include <charconv>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/glob.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/collection_calls.hpp"
+#include "seshat/kv/commands/geohash.hpp"
+#include "seshat/kv/commands/sorted_set.hpp"
+
+namespace seshat::geo_commands {
+
+inline std::string text_with_decimals(double number, int decimals) {
+  std::array<char, 400> bytes;  // for any double
+  char* const end = bytes.data() + bytes.size();
+  return {bytes.data(),
+          std::to_chars(bytes.data(), end, number, std::chars_format::fixed, decimals).ptr};
+}
+
+// A longitude or latitude as clients get it: with 17 decimals, but without zeros at the end.
+inline std::string coordinate_text(double degrees) {
+  std::string text = text_with_decimals(degrees, 17);
+  text.erase(text.find_last_not_of('0') + 1);
+  if (text.ends_with('.')) text.pop_back();
+  return text == "-0" ? "0" : text;
+}
+
+using geohash::Place;
+using sorted_set_commands::Scored;
+
+// ---- Arguments
+
+enum class Order : std::uint8_t { kNone, kNearestFirst, kFarthestFirst };
+
+struct GeoQuery {
+  geohash::Area area;
+  std::optional<std::string_view> member = {};  // whose place is the center
+  double unit_m = 1;
+  Order order = Order::kNone;
+  std::uint64_t count = 0;  // 0: all
+  bool any = false;         // the first that are found, not the nearest
+  bool with_distance = false;
+  bool with_score = false;
+  bool with_place = false;
+  std::optional<std::string_view> store = {};
+  bool stores_distance = false;
+};
+
+// Which options a command has.
+enum class Form : std::uint8_t { kRadius, kRadiusReadOnly, kSearch, kSearchStore };
+
+// Reads longitude and latitude. nullopt: the error was written.
+inline std::optional<Place> parse_place(Args texts, resp::Writer& reply) {
+  const auto longitude = arguments::number(texts[0]);
+  const auto latitude = longitude ? arguments::number(texts[1]) : std::nullopt;
+  if (!latitude) {
+    reply.error(arguments::kNotAFloat);
+    return std::nullopt;
+  }
+  const Place place{*longitude, *latitude};
+  if (place.is_valid()) return place;
+  reply.error("ERR invalid longitude,latitude pair " + std::to_string(place.longitude) + "," +
+              std::to_string(place.latitude));
+  return std::nullopt;
+}
+
+inline std::optional<double> parse_unit(std::string_view name, resp::Writer& reply) {
+  if (equals_ignoring_case(name, "m")) return 1;
+  if (equals_ignoring_case(name, "km")) return 1000;
+  if (equals_ignoring_case(name, "ft")) return 0.3048;
+  if (equals_ignoring_case(name, "mi")) return 1609.34;
+  reply.error("ERR unsupported unit provided. please use M, KM, FT, MI");
+  return std::nullopt;
+}
+
+// A radius and its unit. Returns false after an error.
+inline bool parse_radius(Args texts, GeoQuery& query, resp::Writer& reply) {
+  const auto radius = arguments::number(texts[0]);
+  if (!radius || *radius < 0) {
+    reply.error(radius ? "ERR radius cannot be negative" : "ERR need numeric radius");
+    return false;
+  }
+  const auto unit_m = parse_unit(texts[1], reply);
+  if (!unit_m) return false;
+  query.unit_m = *unit_m;
+  query.area.radius_m = *radius * *unit_m;
+  return true;
+}
+
+// Width, height and their unit.
+inline bool parse_box(Args texts, GeoQuery& query, resp::Writer& reply) {
+  const auto width = arguments::number(texts[0]);
+  const auto height = width ? arguments::number(texts[1]) : std::nullopt;
+  if (!height) {
+    reply.error(width ? "ERR need numeric height" : "ERR need numeric width");
+    return false;
+  }
+  if (*width < 0 || *height < 0) {
+    reply.error("ERR height or width cannot be negative");
+    return false;
+  }
+  const auto unit_m = parse_unit(texts[2], reply);
+  if (!unit_m) return false;
+  query.unit_m = *unit_m;
+  query.area.width_m = *width * *unit_m;
+  query.area.height_m = *height * *unit_m;
+  return true;
+}
+
+// Which of the options were given that GEOSEARCH has, but not GEORADIUS.
+struct SearchOptions {
+  bool has_center = false;
+  bool has_box = false;
+  bool has_radius = false;
+};
+
+// Reads an option with its values. Returns how many arguments it takes; 0: it is none of these, or
+// an error was written.
+inline std::size_t parse_search_option(Args options, SearchOptions& found, GeoQuery& query,
+                                       resp::Writer& reply) {
+  const std::string_view name = options[0];
+  const std::size_t values = options.size() - 1;
+  if (equals_ignoring_case(name, "frommember") && values >= 1 &&
+      (!found.has_center || query.member)) {
+    query.member = options[1];
+    found.has_center = true;
+    return 2;
+  }
+  if (equals_ignoring_case(name, "fromlonlat") && values >= 2 && !query.member) {
+    const auto place = parse_place(options.subspan(1), reply);
+    query.area.center = place.value_or(Place{});
+    found.has_center = true;
+    return place ? 3 : 0;
+  }
+  if (equals_ignoring_case(name, "byradius") && values >= 2 && !found.has_box) {
+    found.has_radius = true;
+    return parse_radius(options.subspan(1), query, reply) ? 3 : 0;
+  }
+  if (equals_ignoring_case(name, "bybox") && values >= 3 && !found.has_radius) {
+    found.has_box = true;
+    return parse_box(options.subspan(1), query, reply) ? 4 : 0;
+  }
+  return 0;
+}
+
+// Reads an option that is the same for all commands, with its value.
+inline std::size_t parse_common_option(Args options, Form form, GeoQuery& query,
+                                       resp::Writer& reply) {
+  const auto is = [&](std::string_view name) { return equals_ignoring_case(options[0], name); };
+  const auto set = [](bool& option) -> std::size_t {
+    option = true;
+    return 1;
+  };
+  if (is("withdist")) return set(query.with_distance);
+  if (is("withhash")) return set(query.with_score);
+  if (is("withcoord")) return set(query.with_place);
+  if (is("any")) return set(query.any);
+  if (is("asc") || is("desc")) {
+    query.order = is("asc") ? Order::kNearestFirst : Order::kFarthestFirst;
+    return 1;
+  }
+  if (is("storedist") && form == Form::kSearchStore) return set(query.stores_distance);
+  if (options.size() < 2) return 0;
+  if (is("count")) {
+    const auto count = arguments::integer(reply, options[1]);
+    if (count && *count <= 0) reply.error("ERR COUNT must be > 0");
+    if (!count || *count <= 0) return 0;
+    query.count = static_cast<std::uint64_t>(*count);
+    return 2;
+  }
+  if (form == Form::kRadius && (is("store") || is("storedist"))) {
+    query.store = options[1];
+    query.stores_distance = is("storedist");
+    return 2;
+  }
+  return 0;
+}
+
+// Why these options can't be combined; empty: they can.
+inline std::string conflict(const GeoQuery& query, Form form, const SearchOptions& found,
+                            std::string_view command) {
+  const bool is_search = form == Form::kSearch || form == Form::kSearchStore;
+  if (query.store && (query.with_distance || query.with_score || query.with_place)) {
+    return std::string("ERR ") + (is_search ? "GEOSEARCHSTORE" : "STORE option in GEORADIUS") +
+           " is not compatible with WITHDIST, WITHHASH and WITHCOORD options";
+  }
+  const std::string end = " can be specified for " + std::string(command);
+  if (is_search && !found.has_center) {
+    return "ERR exactly one of FROMMEMBER or FROMLONLAT" + end;
+  }
+  if (is_search && !found.has_box && !found.has_radius) {
+    return "ERR exactly one of BYRADIUS and BYBOX" + end;
+  }
+  return query.any && query.count == 0 ? "ERR the ANY argument requires COUNT argument" : "";
+}
+
+// Returns false after an error.
+inline bool parse_options(Args options, Form form, std::string_view command, GeoQuery& query,
+                          resp::Writer& reply) {
+  const bool is_search = form == Form::kSearch || form == Form::kSearchStore;
+  const std::size_t begin = reply.size();
+  SearchOptions found;
+  while (!options.empty()) {
+    std::size_t used = parse_common_option(options, form, query, reply);
+    if (used == 0 && is_search && reply.size() == begin) {
+      used = parse_search_option(options, found, query, reply);
+    }
+    if (used == 0) {
+      if (reply.size() == begin) reply.error(arguments::kSyntaxError);
+      return false;
+    }
+    options = options.subspan(used);
+  }
+  const std::string problem = conflict(query, form, found, command);
+  if (!problem.empty()) reply.error(problem);
+  // COUNT without ANY returns the nearest places, so they must be sorted.
+  if (query.count > 0 && !query.any && query.order == Order::kNone) {
+    query.order = Order::kNearestFirst;
+  }
+  return problem.empty();
+}
+
+// GEORADIUS key longitude latitude radius unit ...
+inline bool parse_around_place(Args args, Form form, GeoQuery& query, resp::Writer& reply) {
+  const auto place = parse_place(args.subspan(2), reply);
+  if (!place) return false;
+  query.area.center = *place;
+  return parse_radius(args.subspan(4), query, reply) &&
+         parse_options(args.subspan(6), form, args[0], query, reply);
+}
+
+// GEORADIUSBYMEMBER key member radius unit ...
+inline bool parse_around_member(Args args, Form form, GeoQuery& query, resp::Writer& reply) {
+  query.member = args[2];
+  return parse_radius(args.subspan(3), query, reply) &&
+         parse_options(args.subspan(5), form, args[0], query, reply);
+}
+
+// ---- Searching
+
+struct Found {
+  std::string member;
+  double score = 0;
+  Place place;
+  double distance_m = 0;
+};
+
+inline void sort_and_cut(std::vector<Found>& found, const GeoQuery& query) {
+  if (query.order != Order::kNone) {
+    const bool nearest_first = query.order == Order::kNearestFirst;
+    std::ranges::stable_sort(found, [&](const Found& a, const Found& b) {
+      return nearest_first ? a.distance_m < b.distance_m : b.distance_m < a.distance_m;
+    });
+  }
+  if (query.count > 0 && found.size() > query.count) found.resize(query.count);
+}
+
+// Finds the places in the area, in the order of the cells. With ANY, the search ends after COUNT
+// places. With COUNT alone, it keeps only the best places whenever it has found many more.
+inline std::vector<Found> search(CollectionReader& in, SortedSet& set, const GeoQuery& query) {
+  constexpr std::uint64_t kMany = 2000;  // places take 1 to 2 us each
+  constexpr std::uint64_t kBytesPerPlace = 1000;
+  constexpr std::size_t kMostExtra = 1000;
+  std::vector<Found> found;
+  std::size_t most_kept = 0;
+  std::uint64_t candidates = 0;
+  const std::uint64_t most = query.any ? query.count : arguments::kMost;
+  for (const geohash::Scores& scores : geohash::search_cells(query.area)) {
+    if (found.size() >= most) break;
+    const std::uint64_t first = set.count_below(scores.first);
+    const std::uint64_t end = set.count_below(scores.end);
+    if (end <= first) continue;
+    candidates += end - first;
+    if (!in.count_work((end - first) * kBytesPerPlace)) break;
+    if (candidates > kMany && !in.begin_long_work()) break;
+    set.visit(first, end - first, Direction::kForward, [&](std::string_view member, double score) {
+      const Place place = geohash::place_of(score);
+      const std::optional<double> distance_m = query.area.distance_to(place);
+      if (!distance_m) return true;
+      found.push_back({std::string(member), score, place, *distance_m});
+      if (query.count > 0 && found.size() / 2 > query.count + kMostExtra)
+        sort_and_cut(found, query);
+      const bool is_more = found.size() > most_kept;
+      most_kept = std::max(most_kept, found.size());
+      return (!is_more || in.keep(member.size() + sizeof(Found))) && found.size() < most;
+    });
+  }
+  return found;
+}
+
+// nullopt: the error was written.
+inline std::optional<std::vector<Found>> results(CollectionReader& in, std::string_view key,
+                                                 GeoQuery query, resp::Writer& reply) {
+  std::vector<Found> found;
+  SortedSet* set = in.open<ValueType::kSortedSet>(key);
+  if (set == nullptr) return found;
+  if (query.member) {
+    const auto score = set->score(*query.member);
+    if (!score) {
+      reply.error("ERR could not decode requested zset member");
+      return std::nullopt;
+    }
+    query.area.center = geohash::place_of(*score);
+  }
+  found = search(in, *set, query);
+  sort_and_cut(found, query);
+  return found;
+}
+
+// ---- Replies
+
+inline void reply_coordinate(resp::Writer& reply, double degrees) {
+  const std::string text = coordinate_text(degrees);
+  if (reply.protocol() == resp::Protocol::kResp2) return reply.bulk(text);
+  reply.raw("," + text + "\r\n");
+}
+
+inline void reply_place(resp::Writer& reply, const Place& place) {
+  reply.array(2);
+  reply_coordinate(reply, place.longitude);
+  reply_coordinate(reply, place.latitude);
+}
+
+inline void reply_distance(resp::Writer& reply, double distance) {
+  reply.bulk(text_with_decimals(distance, 4));
+}
+
+inline void reply_found(resp::Writer& reply, const Found& one, const GeoQuery& query) {
+  const std::size_t details =
+      (query.with_distance ? 1U : 0U) + (query.with_score ? 1U : 0U) + (query.with_place ? 1U : 0U);
+  if (details > 0) reply.array(1 + details);
+  reply.bulk(one.member);
+  if (query.with_distance) reply_distance(reply, one.distance_m / query.unit_m);
+  if (query.with_score) reply.integer(static_cast<std::int64_t>(geohash::bits_of(one.score)));
+  if (query.with_place) reply_place(reply, one.place);
+}
+
+using Parse = bool (*)(Args args, Form form, GeoQuery& query, resp::Writer& reply);
+
+// As in Redis, a key of another type is reported before a wrong option.
+inline Lookup reply_search(const ReadCall& call, resp::Writer& reply, Form form, Parse parse) {
+  GeoQuery query;
+  std::string problem;
+  resp::Writer parsing(problem, reply.protocol());
+  (void)parse(call.args, form, query, parsing);
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    if (!problem.empty()) {
+      (void)in.open<ValueType::kSortedSet>(call.args[1]);
+      return reply.raw(problem);
+    }
+    const auto found = results(in, call.args[1], query, reply);
+    if (!found) return;
+    reply.array(found->size());
+    for (const Found& one : *found) {
+      if (!in.has_room()) return;
+      reply_found(reply, one, query);
+    }
+  });
+}
+
+inline void search_and_store(WriteCall& call, Form form, Parse parse) {
+  GeoQuery query;
+  if (!parse(call.args, form, query, call.reply) || call.checking()) return;
+  const std::string_view source = call.args[form == Form::kSearchStore ? 2 : 1];
+  std::optional<std::vector<Found>> found;
+  const bool is_read = read_within(
+      call, [&](CollectionReader& in) { found = results(in, source, query, call.reply); });
+  if (!is_read || !found) return;
+  if (!query.store) {
+    call.reply.array(found->size());
+    for (const Found& one : *found) reply_found(call.reply, one, query);
+    return;
+  }
+  std::vector<Scored> members;
+  members.reserve(found->size());
+  for (Found& one : *found) {
+    const double score = query.stores_distance ? one.distance_m / query.unit_m : one.score;
+    members.push_back({std::move(one.member), score});
+  }
+  sorted_set_commands::store(call, *query.store, members);
+}
+
+inline bool parse_search(Args args, Form form, GeoQuery& query, resp::Writer& reply) {
+  const bool is_stored = form == Form::kSearchStore;
+  if (is_stored) query.store = args[1];
+  return parse_options(args.subspan(is_stored ? 3 : 2), form, args[0], query, reply);
+}
+
+// Calls visit(place) for each member, or visit(nullptr) if it does not exist. visit() writes the
+// reply.
+template <class Visit>
+Lookup reply_places(const ReadCall& call, resp::Writer& reply, Visit visit) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
+    reply.array(call.args.size() - 2);
+    for (const std::string_view member : call.args.subspan(2)) {
+      const auto score = set != nullptr ? set->score(member) : std::nullopt;
+      const Place place = geohash::place_of(score.value_or(0));
+      visit(score ? &place : nullptr);
+    }
+  });
+}
+
+// ---- Reading ------------------------------------------------------------------------------------
+
+inline Lookup geodist(const ReadCall& call, resp::Writer& reply) {
+  if (call.args.size() > 5) {
+    reply.error(arguments::kSyntaxError);
+    return Lookup::kFound;
+  }
+  std::optional<double> unit_m = 1;
+  if (call.args.size() == 5) unit_m = parse_unit(call.args[4], reply);
+  if (!unit_m) return Lookup::kFound;
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
+    const auto from = set != nullptr ? set->score(call.args[2]) : std::nullopt;
+    const auto to = from ? set->score(call.args[3]) : std::nullopt;
+    if (!to) return reply.null();
+    const double distance_m = geohash::distance_m(geohash::place_of(*from), geohash::place_of(*to));
+    reply_distance(reply, distance_m / *unit_m);
+  });
+}
+
+inline Lookup geohash(const ReadCall& call, resp::Writer& reply) {
+  return reply_places(call, reply, [&](const geohash::Place* place) {
+    place != nullptr ? reply.bulk(geohash::text_of(*place)) : reply.null();
+  });
+}
+
+inline Lookup geopos(const ReadCall& call, resp::Writer& reply) {
+  return reply_places(call, reply, [&](const geohash::Place* place) {
+    place != nullptr ? reply_place(reply, *place) : reply.null_array();
+  });
+}
+
+// ---- Writing ------------------------------------------------------------------------------------
+
+inline void geoadd(WriteCall& call) {
+  sorted_set_commands::AddOptions options;
+  const Args places = call.args.subspan(sorted_set_commands::parse_add(call.args, options, true));
+  if (places.empty() || places.size() % 3 != 0 || (options.nx && options.xx)) {
+    return call.reply.error(arguments::kSyntaxError);
+  }
+  std::vector<double> scores;
+  std::vector<std::string_view> pairs;  // as ZADD has them; their scores are not read
+  for (std::size_t i = 0; i < places.size(); i += 3) {
+    const auto place = parse_place(places.subspan(i), call.reply);
+    if (!place) return;
+    scores.push_back(geohash::score_of(*place));
+    pairs.insert(pairs.end(), {places[i], places[i + 2]});
+  }
+  if (!call.checking()) sorted_set_commands::add_all(call, pairs, scores, options);
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kTable = in_group("geo", std::to_array<Command>({
+    {.name = "geoadd", .write = &geoadd, .arity = -5, .flags = kWrite | kDenyOom,
+     .keys = {1, 1, 1, "RW update"}, .since = "3.2.0",
+     .complexity = "O(log N) for each member, where N is the size of the set",
+     .summary = "Adds members with their longitude and latitude, or moves them",
+     .arguments = "key [condition@6.2.0: NX | XX] [change='CH'@6.2.0] (longitude_latitude_member: "
+         "longitude=double latitude=double member) ..."},
+    {.name = "geodist", .read = &geodist, .arity = -4, .flags = kReadOnly,
+     .keys = {1, 1, 1, "RO access"}, .since = "3.2.0",
+     .complexity = "O(log N) where N is the size of the set",
+     .summary = "Returns the distance between two members",
+     .arguments = "key member1 member2 [unit: M | KM | FT | MI]"},
+    {.name = "geohash", .read = &geohash, .arity = -2, .flags = kReadOnly,
+     .keys = {1, 1, 1, "RO access"}, .since = "3.2.0",
+     .complexity = "O(M log N) where N is the size of the set and M the number of members returned",
+     .summary = "Returns the positions of members as geohashes, which other programs use, too",
+     .arguments = "key member ..."},
+    {.name = "geopos", .read = &geopos, .arity = -2, .flags = kReadOnly,
+     .keys = {1, 1, 1, "RO access"}, .since = "3.2.0",
+     .complexity = "O(M log N) where N is the size of the set and M the number of members returned",
+     .summary = "Returns the longitude and latitude of members", .arguments = "key member ...",
+     .resp2 = Resp2Form::kNullArrays},
+    {.name = "georadius", .write = &write_with<search_and_store, Form::kRadius, parse_around_place>,
+     .arity = -6, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "RO access", 0, 0, 6},
+     .since = "3.2.0",
+     .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
+         "the area", .summary = "Finds or stores the members within a distance from a point",
+     .arguments = "key longitude=double latitude=double radius=double (unit: M | KM | FT | MI) "
+         "[WITHCOORD] [WITHDIST] [WITHHASH] [count: COUNT count [ANY@6.2.0]] [order: ASC | DESC] "
+         "[STORE key] [STOREDIST key]"},
+    {.name = "georadius_ro", .read = &read_with<reply_search, Form::kRadiusReadOnly,
+     parse_around_place>, .arity = -6, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "3.2.10",
+     .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
+         "the area", .summary = "Finds the members within a distance from a point",
+     .arguments = "key longitude=double latitude=double radius=double (unit: M | KM | FT | MI) "
+         "[WITHCOORD] [WITHDIST] [WITHHASH] [count: COUNT count [ANY@6.2.0]] [order: ASC | DESC]"},
+    {.name = "georadiusbymember", .write = &write_with<search_and_store, Form::kRadius,
+     parse_around_member>, .arity = -5, .flags = kWrite | kDenyOom,
+     .keys = {1, 1, 1, "RO access", 0, 0, 5}, .since = "3.2.0",
+     .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
+         "the area", .summary = "Finds or stores the members within a distance from another member",
+     .arguments = "key member radius=double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] "
+         "[WITHHASH] [count: COUNT count [ANY]] [order: ASC | DESC] [STORE key] [STOREDIST key]"},
+    {.name = "georadiusbymember_ro", .read = &read_with<reply_search, Form::kRadiusReadOnly,
+     parse_around_member>, .arity = -5, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "3.2.10",
+     .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
+         "the area", .summary = "Finds the members within a distance from another member",
+     .arguments = "key member radius=double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] "
+         "[WITHHASH] [count: COUNT count [ANY]] [order: ASC | DESC]"},
+    {.name = "geosearch", .read = &read_with<reply_search, Form::kSearch, parse_search>,
+     .arity = -7, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
+     .since = "6.2.0",
+     .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
+         "the area", .summary = "Finds the members within a circle or a box",
+     .arguments = "key (from: FROMMEMBER member | (FROMLONLAT longitude_latitude: longitude=double "
+         "latitude=double)) (by: (circle: BYRADIUS radius=double (unit: M | KM | FT | MI)) | (box: "
+         "BYBOX width=double height=double (unit: M | KM | FT | MI))) [order: ASC | DESC] [count: "
+         "COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]"},
+    {.name = "geosearchstore", .write = &write_with<search_and_store, Form::kSearchStore,
+     parse_search>, .arity = -8, .flags = kWrite | kDenyOom, .keys = {1, 2, 1, "OW update"},
+     .since = "6.2.0",
+     .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
+         "the area", .summary = "Stores the members within a circle or a box",
+     .arguments = "destination source (from: FROMMEMBER member | (FROMLONLAT longitude_latitude: "
+         "longitude=double latitude=double)) (by: (circle: BYRADIUS radius=double (unit: M | KM | "
+         "FT | MI)) | (box: BYBOX width=double height=double (unit: M | KM | FT | MI))) [order: "
+         "ASC | DESC] [count: COUNT count [ANY]] [STOREDIST]"},
+}));
+// clang-format on
+
+}  // namespace seshat::geo_commands
+
+#endif  // SESHAT_KV_COMMANDS_GEO_HPP

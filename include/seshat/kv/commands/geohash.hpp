@@ -1,0 +1,278 @@
+// seshat/kv/commands/geohash.hpp - places on the earth as scores of a sorted set, and their distances.
+//
+//   score_of({13.361389, 38.115556}) ──> 3479099956230698
+//   search_cells(area) ──> at most 9 ranges of scores, in which everything in the area lies
+//
+// A score has 52 bits: 26 of the latitude and 26 of the longitude in turn, the longitude first. Its
+// first 2 n bits name one of the 4^n cells of a grid, so the places in a cell have consecutive
+// scores.
+//
+//   longitude   0 1 1 0 ...      each bit halves -180 to 180 degrees
+//   latitude     1 0 1 1 ...     each bit halves -85.05112878 to 85.05112878 degrees
+//
+// Scores, cells and distances are those of Redis 7.0, where the earth is a sphere with a radius of
+// 6372797.560856 m.
+//
+// Guarantees: equal results on every machine: sin, cos and asin are those of script/elementary.hpp.
+// Threads:    any.
+#ifndef SESHAT_KV_COMMANDS_GEOHASH_HPP
+#define SESHAT_KV_COMMANDS_GEOHASH_HPP
+
+#include <algorithm>
+#include <array>
+#include <cmath>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/script/elementary.hpp"
+
+namespace seshat::geohash {
+
+inline constexpr double kMaxLongitude = 180;
+inline constexpr double kMaxLatitude = 85.05112878;
+
+// In degrees.
+struct Place {
+  double longitude = 0;
+  double latitude = 0;
+
+  [[nodiscard]] bool is_valid() const {
+    return std::abs(longitude) <= kMaxLongitude && std::abs(latitude) <= kMaxLatitude;
+  }
+};
+
+// A circle, or a box whose sides point to the north and to the east.
+struct Area {
+  Place center;
+  std::optional<double> radius_m = {};  // nullopt: a box
+  double width_m = 0;
+  double height_m = 0;
+
+  // The distance from the center, in meters; nullopt: the place is outside.
+  [[nodiscard]] std::optional<double> distance_to(const Place& place) const;
+};
+
+// Scores from `first` up to `end`, which does not belong to the range.
+struct Scores {
+  double first = 0;
+  double end = 0;
+};
+
+inline constexpr int kMostSteps = 26;
+inline constexpr double kEarthRadiusMeters = 6372797.560856;
+inline constexpr double kRadian = 3.14159265358979323846 / 180.0;
+
+// 0110 ──> 00010100
+inline std::uint64_t spread(std::uint32_t number) {
+  std::uint64_t bits = number;
+  bits = (bits | bits << 16) & 0x0000ffff0000ffff;
+  bits = (bits | bits << 8) & 0x00ff00ff00ff00ff;
+  bits = (bits | bits << 4) & 0x0f0f0f0f0f0f0f0f;
+  bits = (bits | bits << 2) & 0x3333333333333333;
+  return (bits | bits << 1) & 0x5555555555555555;
+}
+
+inline std::uint32_t gather(std::uint64_t bits) {
+  bits &= 0x5555555555555555;
+  bits = (bits | bits >> 1) & 0x3333333333333333;
+  bits = (bits | bits >> 2) & 0x0f0f0f0f0f0f0f0f;
+  bits = (bits | bits >> 4) & 0x00ff00ff00ff00ff;
+  bits = (bits | bits >> 8) & 0x0000ffff0000ffff;
+  return static_cast<std::uint32_t>(bits | bits >> 16);
+}
+
+struct Range {
+  double min = 0;
+  double max = 0;
+};
+
+// One cell of a grid with 2^steps columns and as many rows. A longitude of exactly 180 degrees is
+// in a column after the last one.
+struct Cell {
+  std::uint32_t column = 0;
+  std::uint32_t row = 0;
+  int steps = 0;
+
+  [[nodiscard]] std::uint64_t bits() const { return spread(column) << 1 | spread(row); }
+  // The grid wraps around: the eastern neighbor of the last column is the first one.
+  [[nodiscard]] Cell neighbor(int east, int north) const {
+    const std::uint32_t last = (1U << steps) - 1;
+    Cell next = *this;
+    if (east != 0) next.column = (column + static_cast<std::uint32_t>(east)) & last;
+    if (north != 0) next.row = (row + static_cast<std::uint32_t>(north)) & last;
+    return next;
+  }
+  [[nodiscard]] Range longitudes() const { return part(column, kMaxLongitude); }
+  [[nodiscard]] Range latitudes() const { return part(row, kMaxLatitude); }
+  bool operator==(const Cell&) const = default;
+
+ private:
+  [[nodiscard]] Range part(std::uint32_t number, double most) const {
+    const auto cells = static_cast<double>(1U << steps);
+    const auto at = [&](double edge) { return -most + edge / cells * (most + most); };
+    return {at(number), at(number + 1.0)};
+  }
+};
+
+inline Cell cell_of(const Place& place, int steps, double max_latitude = kMaxLatitude) {
+  const auto cells = static_cast<double>(1U << steps);
+  const auto number = [&](double degrees, double most) {
+    return static_cast<std::uint32_t>((degrees + most) / (most + most) * cells);
+  };
+  return {number(place.longitude, kMaxLongitude), number(place.latitude, max_latitude), steps};
+}
+
+// Scores that no place has are converted as on x86.
+inline std::uint64_t bits_of(double score) {
+  constexpr double kEnd = 9223372036854775808.0;  // 2^63
+  if (score >= 0 && score < 2 * kEnd) return static_cast<std::uint64_t>(score);
+  if (score < 0 && score >= -kEnd) {
+    return static_cast<std::uint64_t>(static_cast<std::int64_t>(score));
+  }
+  return std::uint64_t{1} << 63;
+}
+
+inline double latitude_distance_m(double from, double to) {
+  return kEarthRadiusMeters * std::abs(to * kRadian - from * kRadian);
+}
+
+// Chooses a grid whose cells are about as large as the area.
+inline int steps_for(double radius_m, double latitude) {
+  constexpr double kHalfEquatorMeters = 20037726.37;
+  if (radius_m == 0) return kMostSteps;
+  int steps = -1;
+  for (; radius_m < kHalfEquatorMeters; radius_m *= 2) ++steps;
+  // Cells are narrower near the poles.
+  if (std::abs(latitude) > 66) --steps;
+  if (std::abs(latitude) > 80) --steps;
+  return std::clamp(steps, 1, kMostSteps);
+}
+
+// The smallest and largest coordinates of an area.
+struct Bounds {
+  Range longitudes;
+  Range latitudes;
+};
+
+inline Bounds bounds_of(const Area& area) {
+  const double height_m = area.radius_m.value_or(area.height_m / 2);
+  const double width_m = area.radius_m.value_or(area.width_m / 2);
+  const Place& center = area.center;
+  const double north = height_m / kEarthRadiusMeters / kRadian;
+  // The edge on which meridians are closer together
+  const double edge = center.latitude < 0 ? center.latitude - north : center.latitude + north;
+  const double east =
+      width_m / kEarthRadiusMeters / script::elementary::cos(edge * kRadian) / kRadian;
+  return {{center.longitude - east, center.longitude + east},
+          {center.latitude - north, center.latitude + north}};
+}
+
+// Whether the cell and its neighbors cover these bounds.
+inline bool covers(const Cell& cell, const Bounds& bounds) {
+  return cell.neighbor(0, 1).latitudes().max >= bounds.latitudes.max &&
+         cell.neighbor(0, -1).latitudes().min <= bounds.latitudes.min &&
+         cell.neighbor(1, 0).longitudes().max >= bounds.longitudes.max &&
+         cell.neighbor(-1, 0).longitudes().min <= bounds.longitudes.min;
+}
+
+// The place must be valid.
+[[nodiscard]] inline double score_of(const Place& place) {
+  return static_cast<double>(cell_of(place, kMostSteps).bits());
+}
+
+// The middle of the smallest cell that a score names.
+[[nodiscard]] inline Place place_of(double score) {
+  const std::uint64_t bits = bits_of(score);
+  const Cell cell{gather(bits >> 1), gather(bits), kMostSteps};
+  const Range longitudes = cell.longitudes();
+  const Range latitudes = cell.latitudes();
+  return {std::clamp((longitudes.min + longitudes.max) / 2, -kMaxLongitude, kMaxLongitude),
+          std::clamp((latitudes.min + latitudes.max) / 2, -kMaxLatitude, kMaxLatitude)};
+}
+
+// The geohash that other programs use: 11 letters and digits.
+// 5 bits for each character. There are only 52, so the last character is always 0.
+[[nodiscard]] inline std::string text_of(const Place& place) {
+  constexpr std::string_view kDigits = "0123456789bcdefghjkmnpqrstuvwxyz";
+  constexpr double kPole = 90;
+  const std::uint64_t bits = cell_of(place, kMostSteps, kPole).bits();
+  std::string text;
+  for (int shift = 47; shift > 0; shift -= 5) text += kDigits[bits >> shift & 31];
+  return text + '0';
+}
+
+// The haversine formula.
+[[nodiscard]] inline double distance_m(const Place& from, const Place& to) {
+  using script::elementary::asin;
+  using script::elementary::cos;
+  using script::elementary::sin;
+  const double east = sin((to.longitude * kRadian - from.longitude * kRadian) / 2);
+  if (east == 0) return latitude_distance_m(from.latitude, to.latitude);
+  const double from_latitude = from.latitude * kRadian;
+  const double to_latitude = to.latitude * kRadian;
+  const double north = sin((to_latitude - from_latitude) / 2);
+  const double square = north * north + cos(from_latitude) * cos(to_latitude) * east * east;
+  return 2.0 * kEarthRadiusMeters * asin(std::sqrt(square));
+}
+
+inline std::optional<double> Area::distance_to(const Place& place) const {
+  if (!radius_m) {
+    if (latitude_distance_m(place.latitude, center.latitude) > height_m / 2 ||
+        distance_m(place, {center.longitude, place.latitude}) > width_m / 2) {
+      return std::nullopt;
+    }
+    return distance_m(center, place);
+  }
+  // The difference of the latitudes alone is never more than the distance, and faster to compute.
+  const double least_m = latitude_distance_m(center.latitude, place.latitude);
+  constexpr double kRounding = 1.000001;
+  if (least_m > *radius_m * kRounding) return std::nullopt;
+  const double distance = distance_m(center, place);
+  return distance <= *radius_m ? std::optional(distance) : std::nullopt;
+}
+
+// In the order in which Redis searches them, because unsorted results are returned in that order.
+[[nodiscard]] inline std::vector<Scores> search_cells(const Area& area) {
+  const Bounds bounds = bounds_of(area);
+  const double radius_m = area.radius_m.value_or(
+      std::sqrt(area.width_m / 2 * (area.width_m / 2) + area.height_m / 2 * (area.height_m / 2)));
+  Cell center = cell_of(area.center, steps_for(radius_m, area.center.latitude));
+  if (center.steps > 1 && !covers(center, bounds)) {
+    center = cell_of(area.center, center.steps - 1);
+  }
+  // Neighbors on a side that the area does not reach are left out.
+  const auto is_needed = [&](int east, int north) {
+    if (center.steps < 2) return true;
+    const Range longitudes = center.longitudes();
+    const Range latitudes = center.latitudes();
+    return !(north < 0 && latitudes.min < bounds.latitudes.min) &&
+           !(north > 0 && latitudes.max > bounds.latitudes.max) &&
+           !(east < 0 && longitudes.min < bounds.longitudes.min) &&
+           !(east > 0 && longitudes.max > bounds.longitudes.max);
+  };
+  struct Step {
+    int east;
+    int north;
+  };
+  constexpr std::array<Step, 9> kOrder = {
+      {{0, 0}, {0, 1}, {0, -1}, {1, 0}, {-1, 0}, {1, 1}, {-1, 1}, {1, -1}, {-1, -1}}};
+  std::vector<Scores> found;
+  std::optional<Cell> last;  // in a coarse grid, two neighbors can be the same cell
+  for (const auto [east, north] : kOrder) {
+    const Cell cell = center.neighbor(east, north);
+    if (!is_needed(east, north) || cell == last) continue;
+    const int shift = 2 * (kMostSteps - cell.steps);
+    found.push_back({static_cast<double>(cell.bits() << shift),
+                     static_cast<double>((cell.bits() + 1) << shift)});
+    last = cell;
+  }
+  return found;
+}
+
+}  // namespace seshat::geohash
+
+#endif  // SESHAT_KV_COMMANDS_GEOHASH_HPP

@@ -1,0 +1,240 @@
+// seshat/kv/commands/hash.hpp - HSET, HGET, HGETALL and other commands for hashes.
+//
+// Replies and errors are those of Redis 7.0. Functions that write run twice: first to check the
+// arguments, then on every replica (docs/adding-a-command.md).
+//
+// Threads: functions that read run wherever their map allows it, others where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_HASH_HPP
+#define SESHAT_KV_COMMANDS_HASH_HPP
+
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/base/decimal.hpp"
+#include "seshat/base/glob.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/collection_calls.hpp"
+
+namespace seshat::hash_commands {
+
+using ChangedHash = ChangedValue<ValueType::kHash>;
+
+enum class Shown : std::uint8_t { kFields, kValues, kBoth };
+
+// HKEYS, HVALS and HGETALL.
+inline Lookup reply_all(const ReadCall& call, resp::Writer& reply, Shown shown) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Collection* hash = in.open<ValueType::kHash>(call.args[1]);
+    const auto size = static_cast<std::size_t>(hash != nullptr ? hash->size() : 0);
+    shown == Shown::kBoth ? reply.map(size) : reply.array(size);
+    if (hash == nullptr) return;
+    hash->visit(0, hash->size(), Direction::kForward, [&](const Element& element) {
+      if (shown != Shown::kValues) reply.bulk(element.key);
+      if (shown != Shown::kFields) reply.bulk(element.value);
+      return in.has_room();
+    });
+  });
+}
+
+// nullopt: an error was written.
+inline std::optional<std::int64_t> set_all(WriteCall& call) {
+  if (call.args.size() % 2 != 0) {
+    call.reply.error(wrong_arity_text(call.name));
+    return std::nullopt;
+  }
+  if (call.checking()) return std::nullopt;
+  ChangedHash hash(call, call.args[1]);
+  if (hash.is_refused()) return std::nullopt;
+  std::vector<Element> elements;
+  for (std::size_t i = 2; i < call.args.size(); i += 2) {
+    elements.push_back({call.args[i], call.args[i + 1]});
+  }
+  const std::uint64_t added = hash->put_all(elements);
+  hash.save();
+  return static_cast<std::int64_t>(added);
+}
+
+inline std::string value_or(Collection& hash, std::string_view field, std::string_view otherwise) {
+  return std::string(hash.find(field).found ? hash.value() : otherwise);
+}
+
+// ---- Reading ------------------------------------------------------------------------------------
+
+inline Lookup hget(const ReadCall& call, resp::Writer& reply) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Collection* hash = in.open<ValueType::kHash>(call.args[1]);
+    const bool found = hash != nullptr && hash->find(call.args[2]).found;
+    found ? reply.bulk(hash->value()) : reply.null();
+  });
+}
+
+inline Lookup hstrlen(const ReadCall& call, resp::Writer& reply) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Collection* hash = in.open<ValueType::kHash>(call.args[1]);
+    const bool found = hash != nullptr && hash->find(call.args[2]).found;
+    reply.integer(found ? static_cast<std::int64_t>(hash->value().size()) : 0);
+  });
+}
+
+inline Lookup hmget(const ReadCall& call, resp::Writer& reply) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Collection* hash = in.open<ValueType::kHash>(call.args[1]);
+    reply.array(call.args.size() - 2);
+    for (std::size_t i = 2; i < call.args.size() && in.has_room(); ++i) {
+      const bool found = hash != nullptr && hash->find(call.args[i]).found;
+      found ? reply.bulk(hash->value()) : reply.null();
+    }
+  });
+}
+
+inline Lookup hrandfield(const ReadCall& call, resp::Writer& reply) {
+  RandomChoice choice;
+  if (!choice.parse(call, reply, "withvalues")) return Lookup::kFound;
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Collection* hash = in.open<ValueType::kHash>(call.args[1]);
+    choice.answer(call, reply, in, hash, [&](const Element& element) {
+      reply.bulk(element.key);
+      if (choice.with_values) reply.bulk(element.value);
+    });
+  });
+}
+
+inline Lookup hscan(const ReadCall& call, resp::Writer& reply) {
+  return answer_scan<ValueType::kHash>(
+      call, reply, [](Collection& hash, auto& scan, std::vector<std::string>& found) {
+        return hash.scan(scan.cursor, scan.count, [&](const Element& element) {
+          if (!scan.matches(element.key)) return;
+          found.emplace_back(element.key);
+          found.emplace_back(element.value);
+        });
+      });
+}
+
+// ---- Writing ------------------------------------------------------------------------------------
+
+inline void hset(WriteCall& call) {
+  if (const auto added = set_all(call)) call.reply.integer(*added);
+}
+
+inline void hmset(WriteCall& call) {
+  if (set_all(call)) call.reply.simple_string("OK");
+}
+
+inline void hsetnx(WriteCall& call) {
+  if (call.checking()) return;
+  ChangedHash hash(call, call.args[1]);
+  if (hash.is_refused()) return;
+  const bool is_new = !hash->find(call.args[2]).found;
+  call.reply.integer(is_new ? 1 : 0);
+  if (!is_new) return;
+  hash->put(call.args[2], call.args[3]);
+  hash.save();
+}
+
+inline void hincrby(WriteCall& call) {
+  const auto increment = arguments::integer(call.reply, call.args[3]);
+  if (!increment || call.checking()) return;
+  ChangedHash hash(call, call.args[1]);
+  if (hash.is_refused()) return;
+  const auto before = resp::parse_integer(value_or(*hash, call.args[2], "0"));
+  if (!before) return call.reply.error("ERR hash value is not an integer");
+  std::int64_t total = 0;
+  if (__builtin_add_overflow(*before, *increment, &total)) {
+    return call.reply.error("ERR increment or decrement would overflow");
+  }
+  hash->put(call.args[2], std::to_string(total));
+  hash.save();
+  call.reply.integer(total);
+}
+
+inline void hincrbyfloat(WriteCall& call) {
+  const std::optional<Decimal> increment = Decimal::parse(call.args[3]);
+  if (!increment) return call.reply.error(arguments::kNotAFloat);
+  if (call.checking()) return;
+  ChangedHash hash(call, call.args[1]);
+  if (hash.is_refused()) return;
+  const auto before = Decimal::parse(value_or(*hash, call.args[2], "0"));
+  if (!before) return call.reply.error("ERR hash value is not a float");
+  const std::optional<Decimal> total = sum(*before, *increment);
+  if (!total) return call.reply.error("ERR increment would produce NaN or Infinity");
+  const std::string text = total->text();
+  hash->put(call.args[2], text);
+  hash.save();
+  call.reply.bulk(text);
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kTable = in_group("hash", std::to_array<Command>({
+    {.name = "hdel", .write = &erase_elements<ValueType::kHash>, .arity = -3,
+     .flags = kWrite | kFast, .keys = {1, 1, 1, "RW delete"}, .since = "2.0.0",
+     .complexity = "O(N) where N is the number of fields", .summary = "Removes fields from a hash",
+     .arguments = "key field ..."},
+    {.name = "hexists", .read = &reply_whether_found<ValueType::kHash>, .arity = 3,
+     .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"}, .since = "2.0.0", .complexity = "O(1)",
+     .summary = "Tells whether a hash has a field", .arguments = "key field"},
+    {.name = "hget", .read = &hget, .arity = 3, .flags = kReadOnly | kFast | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "2.0.0", .complexity = "O(1)",
+     .summary = "Gets the value of a field", .arguments = "key field"},
+    {.name = "hgetall", .read = &read_with<reply_all, Shown::kBoth>, .arity = 2,
+     .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
+     .complexity = "O(N) where N is the size of the hash",
+     .summary = "Gets all fields of a hash and their values", .arguments = "key"},
+    {.name = "hincrby", .write = &hincrby, .arity = 4, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW access update"}, .since = "2.0.0", .complexity = "O(1)",
+     .summary = "Adds to the number in a field", .arguments = "key field increment"},
+    {.name = "hincrbyfloat", .write = &hincrbyfloat, .arity = 4, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW access update"}, .since = "2.6.0", .complexity = "O(1)",
+     .summary = "Adds to the floating-point number in a field",
+     .arguments = "key field increment=double"},
+    {.name = "hkeys", .read = &read_with<reply_all, Shown::kFields>, .arity = 2,
+     .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
+     .complexity = "O(N) where N is the size of the hash", .summary = "Lists the fields of a hash",
+     .arguments = "key"},
+    {.name = "hlen", .read = &reply_size<ValueType::kHash>, .arity = 2, .flags = kReadOnly | kFast,
+     .keys = {1, 1, 1, "RO"}, .since = "2.0.0", .complexity = "O(1)",
+     .summary = "Counts the fields of a hash", .arguments = "key"},
+    {.name = "hmget", .read = &hmget, .arity = -3, .flags = kReadOnly | kFast | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
+     .complexity = "O(N) where N is the number of fields", .summary = "Gets the values of fields",
+     .arguments = "key field ..."},
+    {.name = "hmset", .write = &hmset, .arity = -4, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW update"}, .since = "2.0.0",
+     .complexity = "O(N) where N is the number of fields", .summary = "Sets the values of fields",
+     .arguments = "key (field_value: field value) ..."},
+    {.name = "hrandfield", .read = &hrandfield, .arity = -2, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "6.2.0",
+     .complexity = "O(N) where N is the number of fields returned",
+     .summary = "Returns random fields of a hash", .arguments = "key [options: count [WITHVALUES]]",
+     .resp2 = Resp2Form::kFlatPairs},
+    {.name = "hscan", .read = &hscan, .arity = -3, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "2.8.0", .complexity = "O(1) for each call",
+     .summary = "Lists the fields of a hash in several steps",
+     .arguments = "key cursor [MATCH pattern] [COUNT count]"},
+    {.name = "hset", .write = &hset, .arity = -4, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW update"}, .since = "2.0.0",
+     .complexity = "O(N) where N is the number of fields",
+     .summary = "Sets the values of fields and counts the new ones",
+     .arguments = "key (field_value: field value) ..."},
+    {.name = "hsetnx", .write = &hsetnx, .arity = 4, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW insert"}, .since = "2.0.0", .complexity = "O(1)",
+     .summary = "Sets the value of a field that does not exist", .arguments = "key field value"},
+    {.name = "hstrlen", .read = &hstrlen, .arity = 3, .flags = kReadOnly | kFast,
+     .keys = {1, 1, 1, "RO"}, .since = "3.2.0", .complexity = "O(1)",
+     .summary = "Returns the length of the value of a field", .arguments = "key field"},
+    {.name = "hvals", .read = &read_with<reply_all, Shown::kValues>, .arity = 2,
+     .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
+     .complexity = "O(N) where N is the size of the hash", .summary = "Lists the values of a hash",
+     .arguments = "key"},
+}));
+// clang-format on
+
+}  // namespace seshat::hash_commands
+
+#endif  // SESHAT_KV_COMMANDS_HASH_HPP

@@ -1,0 +1,557 @@
+// seshat/kv/commands/hyperloglog.hpp - PFADD, PFCOUNT, PFMERGE and PFDEBUG: a HyperLogLog estimates
+// how many different elements were added, with 12 KB.
+//
+//   HyperLogLog counter;  counter.add("ann");  counter.add("bob");  counter.count() ──> 2
+//
+// An element is hashed. 14 bits of the hash choose one of 16,384 registers. The register keeps the
+// longest run of zeros at the beginning of the other 50 bits, plus 1. Many different elements make
+// long runs likely, so the registers tell how many there were, with a standard error of 0.81 %.
+//
+// P. Flajolet et al., "HyperLogLog", 2007.
+// O. Ertl, "New cardinality estimation algorithms", arXiv:1702.01284.
+//
+// The bytes are those of Redis 7.0, so a value can be copied between both:
+//
+//   H Y L L   encoding   0 0 0   the last count   registers
+//
+// The encoding is 0 for dense and 1 for sparse registers. The count has 8 bytes, little-endian.
+//
+// The highest bit of the last count says that it is out of date. Dense registers have 6 bits each,
+// the lowest bits of a byte first. Sparse registers are runs of equal ones:
+//
+//   00nnnnnn             n + 1 registers are 0
+//   01nnnnnn nnnnnnnn    n + 1 registers are 0
+//   1vvvvvnn             n + 1 registers are v + 1
+//
+//   An empty value:  48 59 4c 4c  01  00 00 00  00 00 00 00 00 00 00 00  7f ff
+//
+// A value is sparse until it has more than 3,000 bytes, or a register above 32.
+//
+// Replies and errors are those of Redis 7.0. Unlike there, PFCOUNT only reads, so it does not store
+// what it has counted.
+//
+// Guarantees: never trusts the bytes; equal results on every machine.
+// Threads:    pfcount() runs wherever its map allows it, other commands where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_HYPERLOGLOG_HPP
+#define SESHAT_KV_COMMANDS_HYPERLOGLOG_HPP
+
+#include <algorithm>
+#include <array>
+#include <bit>
+#include <cmath>
+#include <cstddef>
+#include <cstdint>
+#include <limits>
+#include <memory>
+#include <optional>
+#include <span>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/budget.hpp"
+#include "seshat/base/bytes.hpp"
+#include "seshat/base/glob.hpp"
+#include "seshat/kv/arguments.hpp"
+#include "seshat/kv/command.hpp"
+
+namespace seshat {
+
+class HyperLogLog {
+ public:
+  static constexpr std::size_t kRegisters = 16'384;
+  using Registers = std::array<std::uint8_t, kRegisters>;
+  // Whether a string has the header of a HyperLogLog and a possible length. Its runs may still be
+  // damaged.
+  [[nodiscard]] static bool is_one(std::string_view bytes) {
+    if (bytes.size() < kHeaderBytes || !bytes.starts_with("HYLL")) return false;
+    const char encoding = bytes[kEncodingAt];
+    return encoding == 1 || (encoding == 0 && bytes.size() == kDenseBytes);
+  }
+
+  // Without elements.
+  HyperLogLog() : bytes_("HYLL\x01") {
+    bytes_.resize(kHeaderBytes, '\0');
+    append_run(0, kRegisters, bytes_);
+  }
+  // is_one(bytes) must hold.
+  explicit HyperLogLog(std::string_view bytes) : bytes_(bytes) {}
+
+  [[nodiscard]] const std::string& bytes() const { return bytes_; }
+  [[nodiscard]] bool is_sparse() const { return bytes_[kEncodingAt] != 0; }
+
+  enum class Change : std::uint8_t { kNone, kChanged, kDamaged };
+  [[nodiscard]] Change add(std::string_view element) { return add_all({&element, 1}); }
+  // Leads to the same bytes as add() for each element.
+  [[nodiscard]] Change add_all(std::span<const std::string_view> elements);
+  // Raises each register to at least this value. With `dense`, the value becomes dense in any case.
+  // Returns false if it is damaged.
+  [[nodiscard]] bool raise_to(const Registers& registers, bool dense) {
+    if (dense && !make_dense()) return false;
+    Start start;
+    for (std::size_t i = 0; i < kRegisters; ++i) {
+      if (registers[i] != 0 && raise(i, registers[i], start) == Change::kDamaged) return false;
+    }
+    forget_count();
+    return true;
+  }
+  // Returns false if the value is damaged.
+  [[nodiscard]] bool make_dense();
+  // Marks the last count as out of date.
+  void forget_count() { bytes_[kCountAt + 7] = static_cast<char>(bytes_[kCountAt + 7] | '\x80'); }
+
+ private:
+  friend class HyperLogLogView;
+  static constexpr std::size_t kEncodingAt = 4;
+  static constexpr std::size_t kCountAt = 8;
+  static constexpr std::size_t kHeaderBytes = 16;
+  static constexpr int kRegisterBits = 6;
+  static constexpr std::size_t kDenseBytes = kHeaderBytes + kRegisters * kRegisterBits / 8;
+  static constexpr std::size_t kMostSparseBytes = 3000;
+  static constexpr std::uint8_t kMostSparseValue = 32;
+  static constexpr std::size_t kMostInRun = 4;  // of a run that is not 0
+
+  struct Run {
+    std::uint8_t value = 0;
+    std::size_t length = 0;  // in registers
+    std::size_t bytes = 1;
+  };
+  // nullopt: its second byte is missing.
+  [[nodiscard]] static std::optional<Run> run_at(std::string_view bytes, std::size_t at) {
+    const unsigned first = static_cast<unsigned char>(bytes[at]);
+    if (first >= 0x80)
+      return Run{static_cast<std::uint8_t>((first >> 2 & 31U) + 1), (first & 3U) + 1};
+    if (first < 0x40) return Run{0, first + 1};
+    if (at + 1 == bytes.size()) return std::nullopt;
+    return Run{0, (first & 63U) * 256 + static_cast<unsigned char>(bytes[at + 1]) + 1, 2};
+  }
+  static void append_run(std::uint8_t value, std::size_t length, std::string& out);
+
+  // Where the search for a register begins. In ascending order, each register is found at once.
+  struct Start {
+    std::size_t previous = 0;  // the run before; 0: there is none
+    std::size_t at = kHeaderBytes;
+    std::size_t first = 0;  // the first register of the run at `at`
+  };
+  Change raise(std::size_t index, std::uint8_t value, Start& start) {
+    return is_sparse() ? raise_sparse(index, value, start) : raise_dense(index, value);
+  }
+  Change raise_sparse(std::size_t index, std::uint8_t value, Start& start);
+  Change raise_dense(std::size_t index, std::uint8_t value);
+  void join_runs(std::size_t at);
+
+  std::string bytes_;
+};
+
+// Reads a value without copying it.
+class HyperLogLogView {
+ public:
+  using Registers = HyperLogLog::Registers;
+  // HyperLogLog::is_one(bytes) must hold.
+  explicit HyperLogLogView(std::string_view bytes) : bytes_(bytes) {}
+
+  [[nodiscard]] bool is_sparse() const { return bytes_[HyperLogLog::kEncodingAt] != 0; }
+  // What was counted last, unless it is out of date.
+  [[nodiscard]] std::optional<std::uint64_t> last_count() const {
+    const std::uint64_t count = read_little_endian(bytes_.substr(HyperLogLog::kCountAt, 8));
+    return count >> 63 == 0 ? std::optional(count) : std::nullopt;
+  }
+  // Raises each register in `most` to that of this value. Returns false if it is damaged.
+  [[nodiscard]] bool merge_into(Registers& most) const;
+  // Calls visit(value, length) for each run of a sparse value. Returns false if it is damaged.
+  template <class Visit>
+  [[nodiscard]] bool visit_runs(Visit visit) const {
+    std::size_t registers = 0;
+    for (std::size_t at = HyperLogLog::kHeaderBytes; at < bytes_.size();) {
+      const auto run = HyperLogLog::run_at(bytes_, at);
+      if (!run || run->length > HyperLogLog::kRegisters - registers) return false;
+      visit(run->value, run->length);
+      registers += run->length;
+      at += run->bytes;
+    }
+    return registers == HyperLogLog::kRegisters;
+  }
+
+ private:
+  std::string_view bytes_;
+};
+
+namespace hyperloglog_detail {
+
+// MurmurHash64A by Austin Appleby.
+inline std::uint64_t hash_of(std::string_view bytes) {
+  constexpr std::uint64_t kSeed = 0xadc83b19;
+  constexpr std::uint64_t kFactor = 0xc6a4a7935bd1e995;
+  constexpr int kShift = 47;
+  std::uint64_t hash = kSeed ^ bytes.size() * kFactor;
+  std::size_t at = 0;
+  for (; at + 8 <= bytes.size(); at += 8) {
+    std::uint64_t part = load_little_endian<std::uint64_t>(bytes.data() + at) * kFactor;
+    part ^= part >> kShift;
+    hash = (hash ^ part * kFactor) * kFactor;
+  }
+  if (at < bytes.size()) hash = (hash ^ read_little_endian(bytes.substr(at))) * kFactor;
+  hash = (hash ^ hash >> kShift) * kFactor;
+  return hash ^ hash >> kShift;
+}
+
+struct Seen {
+  std::size_t index;
+  std::uint8_t value;
+};
+
+inline Seen seen_in(std::string_view element) {
+  constexpr int kIndexBits = 14;
+  const std::uint64_t hash = hash_of(element);
+  const std::uint64_t rest = hash >> kIndexBits | std::uint64_t{1} << (64 - kIndexBits);
+  return {static_cast<std::size_t>(hash % HyperLogLog::kRegisters),
+          static_cast<std::uint8_t>(std::countr_zero(rest) + 1)};
+}
+
+inline std::uint8_t dense_register(std::string_view registers, std::size_t index) {
+  const std::size_t bit = index * 6;
+  const std::size_t at = bit / 8;
+  unsigned both = static_cast<unsigned char>(registers[at]);
+  if (at + 1 < registers.size()) both |= static_cast<unsigned char>(registers[at + 1]) * 256U;
+  return static_cast<std::uint8_t>(both >> bit % 8 & 63U);
+}
+
+// Sigma and tau of Ertl's paper. Each adds terms until its sum no longer changes.
+inline double sigma(double x) {
+  if (x == 1) return std::numeric_limits<double>::infinity();
+  double sum = x;
+  double before = 0;
+  double power = 1;
+  do {
+    x *= x;
+    before = sum;
+    sum += x * power;
+    power += power;
+  } while (sum != before);
+  return sum;
+}
+
+inline double tau(double x) {
+  if (x == 0 || x == 1) return 0;
+  double sum = 1 - x;
+  double before = 0;
+  double power = 1;
+  do {
+    x = std::sqrt(x);
+    before = sum;
+    power /= 2;
+    sum -= (1 - x) * (1 - x) * power;
+  } while (sum != before);
+  return sum / 3;
+}
+
+}  // namespace hyperloglog_detail
+
+// Estimates how many different elements have led to these registers.
+[[nodiscard]] inline std::uint64_t estimated_count(const HyperLogLog::Registers& registers) {
+  constexpr int kHighest = 51;                        // of a register: 50 zeros and 1
+  constexpr double kAlpha = 0.721347520444481703680;  // 1 / (2 log 2)
+  constexpr auto kAll = static_cast<double>(HyperLogLog::kRegisters);
+  std::array<int, 64> with_value{};
+  for (const std::uint8_t value : registers) ++with_value[value & 63U];
+  double sum = kAll * hyperloglog_detail::tau((kAll - with_value[kHighest]) / kAll);
+  for (int value = kHighest - 1; value >= 1; --value) {
+    sum = (sum + with_value[static_cast<std::size_t>(value)]) / 2;
+  }
+  sum += kAll * hyperloglog_detail::sigma(with_value[0] / kAll);
+  const double count = std::round(kAlpha * kAll * kAll / sum);
+  constexpr double kEnd = 9223372036854775808.0;  // 2^63; only damaged registers lead there
+  return count < kEnd ? static_cast<std::uint64_t>(count) : 0;
+}
+
+// ---- Reading
+
+inline bool HyperLogLogView::merge_into(Registers& most) const {
+  std::size_t index = 0;
+  if (is_sparse()) {
+    return visit_runs([&](std::uint8_t value, std::size_t length) {
+      const std::size_t end = index + length;
+      for (; value != 0 && index < end; ++index) most[index] = std::max(most[index], value);
+      index = end;
+    });
+  }
+  // Three bytes have four registers.
+  for (std::size_t at = HyperLogLog::kHeaderBytes; at + 2 < bytes_.size(); at += 3) {
+    std::uint64_t bits = read_little_endian({bytes_.data() + at, 3});
+    for (const std::size_t end = index + 4; index < end; ++index, bits >>= 6) {
+      most[index] = std::max(most[index], static_cast<std::uint8_t>(bits & 63U));
+    }
+  }
+  return true;
+}
+
+// ---- Changing
+
+inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std::string& out) {
+  constexpr std::size_t kMostInByte = 64;
+  if (length == 0) return;
+  const std::size_t number = length - 1;
+  if (value > 0) {
+    out += static_cast<char>(0x80U | (value - 1U) << 2 | number);
+  } else if (length <= kMostInByte) {
+    out += static_cast<char>(number);
+  } else {
+    append_big_endian(out, 0x4000U | number, 2);
+  }
+}
+
+// Of many elements, most change nothing. A copy of the registers tells this faster than the runs.
+inline HyperLogLog::Change HyperLogLog::add_all(std::span<const std::string_view> elements) {
+  constexpr std::size_t kMany = 100;
+  const bool has_copy = elements.size() >= kMany;
+  const auto registers = has_copy ? std::make_unique<Registers>() : nullptr;
+  if (has_copy && !HyperLogLogView(bytes_).merge_into(*registers)) return Change::kDamaged;
+  Change all = Change::kNone;
+  for (const std::string_view element : elements) {
+    const auto [index, value] = hyperloglog_detail::seen_in(element);
+    if (has_copy && (*registers)[index] >= value) continue;
+    if (has_copy) (*registers)[index] = value;
+    Start start;
+    const Change change = raise(index, value, start);
+    if (change == Change::kDamaged) return change;
+    if (change == Change::kChanged) all = change;
+  }
+  if (all == Change::kChanged) forget_count();
+  return all;
+}
+
+inline bool HyperLogLog::make_dense() {
+  if (!is_sparse()) return true;
+  Registers registers{};
+  if (!HyperLogLogView(bytes_).merge_into(registers)) return false;
+  bytes_.resize(kHeaderBytes);
+  bytes_.resize(kDenseBytes, '\0');
+  bytes_[kEncodingAt] = 0;
+  for (std::size_t i = 0; i < kRegisters; ++i) {
+    if (registers[i] != 0) (void)raise_dense(i, registers[i]);
+  }
+  return true;
+}
+
+inline HyperLogLog::Change HyperLogLog::raise_dense(std::size_t index, std::uint8_t value) {
+  const std::string_view registers = std::string_view(bytes_).substr(kHeaderBytes);
+  if (hyperloglog_detail::dense_register(registers, index) >= value) return Change::kNone;
+  const std::size_t bit = index * kRegisterBits;
+  const std::size_t at = kHeaderBytes + bit / 8;
+  const unsigned mask = 63U << bit % 8;
+  const unsigned bits = unsigned{value} << bit % 8;
+  const auto set = [&](char& byte, unsigned shift) {
+    const unsigned others = static_cast<unsigned char>(byte) & ~(mask >> shift);
+    byte = static_cast<char>(others | (bits >> shift & 255U));
+  };
+  set(bytes_[at], 0);
+  if (mask > 255) set(bytes_[at + 1], 8);
+  return Change::kChanged;
+}
+
+// Replaces the run with the register by up to three others.
+inline HyperLogLog::Change HyperLogLog::raise_sparse(std::size_t index, std::uint8_t value,
+                                                     Start& start) {
+  Start place = start;  // of the run with the register
+  std::optional<Run> run;
+  for (;;) {
+    run = place.at < bytes_.size() ? run_at(bytes_, place.at) : std::nullopt;
+    if (!run) return Change::kDamaged;
+    if (index < place.first + run->length) break;
+    start = place;
+    place = {place.at, place.at + run->bytes, place.first + run->length};
+  }
+  if (run->value >= value) return Change::kNone;
+  std::string runs;
+  append_run(run->value, index - place.first, runs);
+  if (value <= kMostSparseValue) append_run(value, 1, runs);
+  append_run(run->value, place.first + run->length - 1 - index, runs);
+  const bool is_too_long =
+      runs.size() > run->bytes && bytes_.size() + runs.size() - run->bytes > kMostSparseBytes;
+  if (value > kMostSparseValue || is_too_long) {
+    return make_dense() ? raise_dense(index, value) : Change::kDamaged;
+  }
+  bytes_.replace(place.at, run->bytes, runs);
+  join_runs(place.previous != 0 ? place.previous : kHeaderBytes);
+  if (place.at == start.at) start = Start{};  // this run may have been joined with the one before
+  return Change::kChanged;
+}
+
+// Joins equal neighbors among the next five runs. Redis looks no further, and the bytes must agree.
+inline void HyperLogLog::join_runs(std::size_t at) {
+  constexpr int kLookedAt = 5;
+  for (int i = 0; i < kLookedAt && at < bytes_.size(); ++i) {
+    const auto run = run_at(bytes_, at);
+    if (!run) return;
+    const std::size_t next_at = at + run->bytes;
+    const auto next = next_at < bytes_.size() ? run_at(bytes_, next_at) : std::nullopt;
+    const bool are_equal = run->value != 0 && next && next->value == run->value &&
+                           run->length + next->length <= kMostInRun;
+    if (!are_equal) {
+      at = next_at;
+      continue;
+    }
+    std::string joined;
+    append_run(run->value, run->length + next->length, joined);
+    bytes_.replace(at, 2, joined);
+  }
+}
+
+}  // namespace seshat
+
+namespace seshat::hyperloglog_commands {
+
+inline constexpr std::string_view kDamaged = "INVALIDOBJ Corrupted HLL object detected";
+
+// Whether a value can't be used. Writes the error.
+inline bool refuses(const StoredValue& value, resp::Writer& reply) {
+  if (arguments::refuses(&value, reply)) return true;
+  if (HyperLogLog::is_one(value.data)) return false;
+  reply.error("WRONGTYPE Key is not a valid HyperLogLog string value.");
+  return true;
+}
+
+inline void save(const WriteCall& call, std::string_view key, const HyperLogLog& counter,
+                 std::optional<std::uint64_t> expires_at_ms) {
+  call.keys->put(key, counter.bytes(), expires_at_ms);
+}
+
+// One bulk string, such as "Z:10000 v:3,1 z:20". If the value is damaged, it shows the runs before
+// the damage.
+inline void reply_runs(resp::Writer& reply, HyperLogLogView counter) {
+  constexpr std::size_t kMostInByte = 64;
+  std::string text;
+  (void)counter.visit_runs([&](std::uint8_t value, std::size_t length) {
+    if (!text.empty()) text += ' ';
+    const std::string count = std::to_string(length);
+    text += value > 0               ? "v:" + std::to_string(value) + "," + count
+            : length <= kMostInByte ? "z:" + count
+                                    : "Z:" + count;
+  });
+  reply.bulk(text);
+}
+
+// The registers of several keys are merged first, so that nothing counts twice.
+inline Lookup pfcount(const ReadCall& call, resp::Writer& reply) {
+  const std::vector<std::string_view> keys = arguments::different(call.args.subspan(1));
+  const std::size_t begin = reply.size();
+  const auto registers = std::make_unique<HyperLogLog::Registers>();
+  std::optional<std::uint64_t> count;
+  const Lookup lookup = call.get_all(keys, [&](const StoredValue* value) {
+    if (value == nullptr) return true;
+    if (refuses(*value, reply)) return false;
+    const HyperLogLogView counter(value->data);
+    if (call.args.size() == 2) count = counter.last_count();
+    const bool is_sound = count || counter.merge_into(*registers);
+    if (!is_sound) reply.error(kDamaged);
+    return is_sound;
+  });
+  if (lookup != Lookup::kFound) {
+    reply.cut_back(begin);
+  } else if (reply.size() == begin) {
+    reply.integer(static_cast<std::int64_t>(count ? *count : estimated_count(*registers)));
+  }
+  return lookup;
+}
+
+inline void pfadd(WriteCall& call) {
+  if (call.checking()) return;
+  const StoredValue* value = call.keys->get(call.args[1]);
+  if (value != nullptr && refuses(*value, call.reply)) return;
+  HyperLogLog counter = value != nullptr ? HyperLogLog(value->data) : HyperLogLog();
+  const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
+  bool is_changed = value == nullptr;
+  if (is_changed) counter.forget_count();
+  const HyperLogLog::Change change = counter.add_all(call.args.subspan(2));
+  if (change == HyperLogLog::Change::kDamaged) return call.reply.error(kDamaged);
+  is_changed = is_changed || change == HyperLogLog::Change::kChanged;
+  if (!arguments::fits(call, counter.bytes().size())) return;
+  if (is_changed) save(call, call.args[1], counter, expires_at_ms);
+  call.reply.integer(is_changed ? 1 : 0);
+}
+
+// The destination is merged, too. It becomes dense if one of the values is.
+inline void pfmerge(WriteCall& call) {
+  if (call.checking()) return;
+  const auto registers = std::make_unique<HyperLogLog::Registers>();
+  bool is_dense = false;
+  HyperLogLog merged;
+  std::optional<std::uint64_t> expires_at_ms;
+  for (const std::string_view key : arguments::different(call.args.subspan(1))) {
+    const StoredValue* value = call.keys->get(key);
+    if (value == nullptr) continue;
+    if (refuses(*value, call.reply)) return;
+    if (!call.keys->rows().count_work(kLookupBytes + value->data.size())) return;
+    const HyperLogLogView counter(value->data);
+    is_dense = is_dense || !counter.is_sparse();
+    if (!counter.merge_into(*registers)) return call.reply.error(kDamaged);
+    if (key != call.args[1]) continue;
+    merged = HyperLogLog(value->data);
+    expires_at_ms = value->expires_at_ms;
+  }
+  if (!merged.raise_to(*registers, is_dense)) return call.reply.error(kDamaged);
+  if (!arguments::fits(call, merged.bytes().size())) return;
+  save(call, call.args[1], merged, expires_at_ms);
+  call.reply.simple_string("OK");
+}
+
+// PFDEBUG GETREG | DECODE | ENCODING | TODENSE key. As in Redis, GETREG makes the value dense.
+inline void pfdebug(WriteCall& call) {
+  if (call.checking()) return;
+  const std::string_view name = call.args[1];
+  const StoredValue* value = call.keys->get(call.args[2]);
+  if (value == nullptr) return call.reply.error("ERR The specified key does not exist");
+  if (refuses(*value, call.reply)) return;
+  const bool is_sparse = HyperLogLogView(value->data).is_sparse();
+  const bool wants_registers = equals_ignoring_case(name, "getreg");
+  if (equals_ignoring_case(name, "encoding")) {
+    return call.reply.simple_string(is_sparse ? "sparse" : "dense");
+  }
+  if (equals_ignoring_case(name, "decode")) {
+    if (!is_sparse) return call.reply.error("ERR HLL encoding is not sparse");
+    return reply_runs(call.reply, HyperLogLogView(value->data));
+  }
+  if (!wants_registers && !equals_ignoring_case(name, "todense")) {
+    return call.reply.error("ERR Unknown PFDEBUG subcommand '" + std::string(name) + "'");
+  }
+  HyperLogLog counter(value->data);
+  const auto expires_at_ms = value->expires_at_ms;
+  if (!counter.make_dense()) return call.reply.error(kDamaged);
+  if (!arguments::fits(call, counter.bytes().size())) return;
+  if (is_sparse) save(call, call.args[2], counter, expires_at_ms);
+  if (!wants_registers) return call.reply.integer(is_sparse ? 1 : 0);
+  HyperLogLog::Registers registers{};
+  (void)HyperLogLogView(counter.bytes()).merge_into(registers);
+  call.reply.array(registers.size());
+  for (const std::uint8_t one : registers) call.reply.integer(one);
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kTable = in_group("hyperloglog", std::to_array<Command>({
+    {.name = "pfadd", .write = &pfadd, .arity = -2, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW insert"}, .since = "2.8.9", .complexity = "O(1) for each element",
+     .summary = "Adds elements to a HyperLogLog, which estimates how many different ones there are",
+     .arguments = "key [element ...]"},
+    {.name = "pfcount", .read = &pfcount, .arity = -2, .flags = kReadOnly,
+     .keys = {1, -1, 1, "RW access"}, .since = "2.8.9",
+     .complexity = "O(N) where N is the number of keys",
+     .summary = "Estimates how many different elements were added to HyperLogLogs",
+     .arguments = "key ..."},
+    {.name = "pfdebug", .write = &pfdebug, .arity = 3, .flags = kWrite | kDenyOom | kAdmin,
+     .keys = {2, 2, 1, "RW access"}, .since = "2.8.9", .complexity = "O(1)",
+     .summary = "Shows the registers of a HyperLogLog (GETREG, DECODE) or its encoding (ENCODING), "
+         "or makes it dense (TODENSE)", .arguments = "subcommand key"},
+    {.name = "pfmerge", .write = &pfmerge, .arity = -2, .flags = kWrite | kDenyOom,
+     .keys = {1, -1, 1, "RW access insert"}, .since = "2.8.9",
+     .complexity = "O(N) where N is the number of keys",
+     .summary = "Adds to a HyperLogLog everything that was added to others",
+     .arguments = "destkey=key sourcekey=key ..."},
+}));
+// clang-format on
+
+}  // namespace seshat::hyperloglog_commands
+
+#endif  // SESHAT_KV_COMMANDS_HYPERLOGLOG_HPP

@@ -1,0 +1,583 @@
+// seshat/kv/commands/key.hpp - DEL, EXPIRE, RENAME and others for keys of any type.
+//
+// Replies and errors are those of Redis 7.0. SCAN and KEYS are in kv/commands/scan.hpp.
+//
+// Threads: functions that read run wherever their map allows it, others where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_KEY_HPP
+#define SESHAT_KV_COMMANDS_KEY_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <limits>
+#include <optional>
+#include <string>
+#include <string_view>
+
+#include "seshat/base/glob.hpp"
+#include "seshat/collections/collection.hpp"
+#include "seshat/kv/arguments.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/collection_calls.hpp"
+#include "seshat/kv/commands/encodings.hpp"
+
+namespace seshat::key_commands {
+
+using arguments::kNotAnInteger;
+using arguments::kSyntaxError;
+
+enum class Unit : std::uint8_t { kSeconds, kMilliseconds };
+
+enum class From : std::uint8_t { kNow, k1970 };
+
+// TTL, EXPIRETIME and others: -2 if the key is absent, -1 if it does not expire.
+inline Lookup reply_time(const ReadCall& call, resp::Writer& reply, From from, Unit unit) {
+  const std::uint64_t from_ms = from == From::kNow ? call.times().latest_ms() : 0;
+  StoredValue value;
+  const Lookup lookup = call.get(call.args[1], value);
+  if (lookup == Lookup::kAbsent) reply.integer(-2);
+  if (lookup != Lookup::kFound) return call.answered(lookup);
+  if (!value.expires_at_ms) {
+    reply.integer(-1);
+  } else {
+    const std::uint64_t ms = *value.expires_at_ms - std::min(*value.expires_at_ms, from_ms);
+    reply.integer(static_cast<std::int64_t>(unit == Unit::kSeconds ? (ms + 500) / 1000 : ms));
+  }
+  return Lookup::kFound;
+}
+
+struct ExpireFlags {
+  bool nx = false;
+  bool xx = false;
+  bool gt = false;
+  bool lt = false;
+};
+
+// Returns false after it has written an error.
+inline bool parse_flags(const WriteCall& call, ExpireFlags& flags) {
+  for (const std::string_view name : call.args.subspan(3)) {
+    if (equals_ignoring_case(name, "nx")) {
+      flags.nx = true;
+    } else if (equals_ignoring_case(name, "xx")) {
+      flags.xx = true;
+    } else if (equals_ignoring_case(name, "gt")) {
+      flags.gt = true;
+    } else if (equals_ignoring_case(name, "lt")) {
+      flags.lt = true;
+    } else {
+      call.reply.error("ERR Unsupported option " + std::string(name.substr(0, 128)));
+      return false;
+    }
+  }
+  if (flags.nx && (flags.xx || flags.gt || flags.lt)) {
+    call.reply.error("ERR NX and XX, GT or LT options at the same time are not compatible");
+    return false;
+  }
+  if (flags.gt && flags.lt) {
+    call.reply.error("ERR GT and LT options at the same time are not compatible");
+    return false;
+  }
+  return true;
+}
+
+// A key that does not expire counts as one that expires later than any other.
+inline bool flags_allow(const ExpireFlags& flags, const std::optional<std::uint64_t>& now_ms,
+                        std::int64_t next_ms) {
+  if (flags.nx && now_ms) return false;
+  if (flags.xx && !now_ms) return false;
+  if (flags.gt && (!now_ms || next_ms <= static_cast<std::int64_t>(*now_ms))) return false;
+  return !(flags.lt && now_ms && next_ms >= static_cast<std::int64_t>(*now_ms));
+}
+
+inline void set_time_to_live(WriteCall& call, ExpireTime::Kind kind) {
+  ExpireFlags flags;
+  if (!parse_flags(call, flags)) return;
+  const auto at_ms = any_expire_time(call, ExpireTime{kind, call.args[2]});
+  if (!at_ms || call.checking()) return;
+  const StoredValue* value = call.keys->get(call.args[1]);
+  if (value == nullptr || !flags_allow(flags, value->expires_at_ms, *at_ms)) {
+    return call.reply.integer(0);
+  }
+  call.reply.integer(1);
+  if (*at_ms <= 0) {
+    (void)call.keys->erase(call.args[1]);
+    return;
+  }
+  const std::string data(value->data);
+  call.keys->put(call.args[1], data, static_cast<std::uint64_t>(*at_ms), value->type);
+}
+
+// Copies the value and expiry time of a key to another name, in the selected database or in
+// `target`, which stays selected. Returns false if there is no such key.
+inline bool copy_value(Keyspace& keys, std::string_view from, std::string_view to,
+                       std::optional<std::uint32_t> target = {}) {
+  const StoredValue* value = keys.get(from);
+  if (value == nullptr) return false;
+  const ValueType type = value->type;
+  std::string data(value->data);
+  const std::optional<std::uint64_t> expires_at_ms = value->expires_at_ms;
+  if (target) keys.select(*target);
+  auto header = type != ValueType::kString ? collections::read_header(data) : std::nullopt;
+  if (header) {
+    if (copy_pages(keys.rows(), *header, keys.new_collection(to)) != Lookup::kFound) {
+      keys.fail();
+      return true;
+    }
+    data = write_header(*header, collections::order_of(type));
+  }
+  keys.put(to, data, expires_at_ms, type);
+  return true;
+}
+
+// ---- Databases
+
+inline constexpr std::string_view kSameObject = "ERR source and destination objects are the same";
+
+inline bool exists_database(const WriteCall& call, std::int64_t database) {
+  return database >= 0 && database < std::int64_t{call.databases};
+}
+
+// ---- Reading ------------------------------------------------------------------------------------
+
+inline Lookup exists(const ReadCall& call, resp::Writer& reply) {
+  std::int64_t count = 0;
+  const Lookup lookup = call.get_all(call.args.subspan(1), [&](const StoredValue* value) {
+    count += value != nullptr ? 1 : 0;
+    return true;
+  });
+  if (lookup == Lookup::kFound) reply.integer(count);
+  return lookup;
+}
+
+inline Lookup type(const ReadCall& call, resp::Writer& reply) {
+  StoredValue value;
+  const Lookup lookup = call.get(call.args[1], value);
+  if (lookup == Lookup::kFound) reply.simple_string(name_of(value.type));
+  if (lookup == Lookup::kAbsent) reply.simple_string("none");
+  return call.answered(lookup);
+}
+
+// Expired keys count until they are removed, as in Redis.
+inline Lookup dbsize(const ReadCall& call, resp::Writer& reply) {
+  std::uint64_t count = 0;
+  if (call.key_count) {
+    count = *call.key_count;
+  } else {
+    MachineState state;
+    const Lookup lookup = read_data_state(call.map, call.scratch.record, state);
+    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
+    count = counts_of(state, call.database).key_count;
+  }
+  reply.integer(static_cast<std::int64_t>(count));
+  return Lookup::kFound;
+}
+
+// Why a large collection could not be read. Pages that changed during the read can look damaged.
+// Then this returns kNotInMemory, so that the command reads again.
+inline Lookup problem_of(const Collection& collection, const ReadCall& call, std::string_view key,
+                         Index mod_index) {
+  if (collection.problem() != Lookup::kFailed) return collection.problem();
+  StoredValue now;
+  const bool is_same = call.get(key, now) == Lookup::kFound && now.mod_index == mod_index;
+  return is_same ? Lookup::kFailed : Lookup::kNotInMemory;
+}
+
+// The rule of Redis for size and content. Unlike in Redis, APPEND does not make a string "raw" for
+// good.
+inline Lookup object_encoding(const ReadCall& call, resp::Writer& reply) {
+  StoredValue value;
+  const Lookup lookup = call.get(call.args[2], value);
+  if (lookup == Lookup::kAbsent) reply.null();
+  if (lookup != Lookup::kFound) return call.answered(lookup);
+  if (value.type == ValueType::kString) {
+    reply.bulk(encoding_of_string(value.data));
+    return lookup;
+  }
+  Collection collection(call.map, value.data, collections::order_of(value.type));
+  const std::string_view encoding = encoding_of(value.type, collection);
+  if (collection.failed()) {
+    return problem_of(collection, call, call.args[2], value.mod_index);
+  }
+  reply.bulk(encoding);
+  return lookup;
+}
+
+inline Lookup object_refcount(const ReadCall& call, resp::Writer& reply) {
+  StoredValue value;
+  const Lookup lookup = call.get(call.args[2], value);
+  if (lookup == Lookup::kAbsent) reply.null();
+  if (lookup == Lookup::kFound) reply.integer(1);
+  return call.answered(lookup);
+}
+
+// The first sentence is that of Redis with its default settings. redis-cli --hotkeys shows it.
+inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
+  StoredValue value;
+  const Lookup lookup = call.get(call.args[2], value);
+  if (lookup == Lookup::kAbsent) reply.null();
+  if (lookup == Lookup::kFound) {
+    reply.error(
+        "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Seshat has no "
+        "such policy, because it never evicts keys. MONITOR shows which keys are used, and `seshat "
+        "top` the busiest commands.");
+  }
+  return call.answered(lookup);
+}
+
+// Never longer than the key was idle on this node: some programs delete idle keys.
+inline Lookup object_idletime(const ReadCall& call, resp::Writer& reply) {
+  StoredValue value;
+  const Lookup lookup = call.get(call.args[2], value);
+  if (lookup == Lookup::kAbsent) reply.null();
+  if (lookup == Lookup::kFound && call.uses != nullptr) {
+    reply.integer(call.uses->idle_s(call.number, call.args[2]));
+  } else if (lookup == Lookup::kFound) {
+    reply.error(
+        "ERR every node has its own idle times: use OBJECT IDLETIME outside of transactions and "
+        "scripts");
+  }
+  return call.answered(lookup);
+}
+
+// Estimates the size of the pages of a large collection from some elements. 0 `samples`: from all.
+inline std::uint64_t estimated_pages_bytes(Collection& collection, std::uint64_t samples) {
+  constexpr std::uint64_t kHeadBytes = 3;  // of an element
+  const std::uint64_t size = collection.size();
+  if (samples == 0 || samples > size) samples = size;
+  std::uint64_t sampled_bytes = 0;
+  const auto sample = [&](const Element& element) {
+    sampled_bytes += element.key.size() + element.value.size() + kHeadBytes;
+    return true;
+  };
+  if (samples == size) {
+    (void)collection.visit(0, size, Direction::kForward, sample);
+  } else {
+    for (std::uint64_t i = 0; i < samples; ++i) {
+      (void)collection.visit(i * size / samples, 1, Direction::kForward, sample);
+    }
+  }
+  // Pages are three quarters full on average. Sorted sets have a second tree.
+  const std::uint64_t trees = collection.members() != nullptr ? 2 : 1;
+  return sampled_bytes * size / samples * trees * 4 / 3;
+}
+
+// The size of its rows before compression.
+inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
+  constexpr std::int64_t kUsualSamples = 5;
+  std::optional<std::int64_t> samples = kUsualSamples;
+  if (call.args.size() != 3) {
+    const bool has_samples = call.args.size() == 5 && equals_ignoring_case(call.args[3], "samples");
+    samples = has_samples ? resp::parse_integer(call.args[4]) : std::nullopt;
+    if (!samples || *samples < 0) {
+      reply.error(has_samples && !samples ? kNotAnInteger : kSyntaxError);
+      return Lookup::kFound;
+    }
+  }
+  StoredValue value;
+  const Lookup lookup = call.get(call.args[2], value);
+  if (lookup == Lookup::kAbsent) reply.null();
+  if (lookup == Lookup::kFound) {
+    const std::size_t map_key_bytes = call.scratch.map_key.size();
+    const std::size_t index_bytes =
+        value.expires_at_ms ? map_key_bytes + kExpiryKeyHeadBytes - kValueKeyHeadBytes : 0;
+    std::uint64_t bytes = map_key_bytes + call.scratch.record.size() + index_bytes;
+    if (value.type != ValueType::kString && collections::read_header(value.data)) {
+      Collection collection(call.map, value.data, collections::order_of(value.type));
+      bytes += estimated_pages_bytes(collection, static_cast<std::uint64_t>(*samples));
+      if (collection.failed()) {
+        return problem_of(collection, call, call.args[2], value.mod_index);
+      }
+    }
+    reply.integer(static_cast<std::int64_t>(bytes));
+  }
+  return call.answered(lookup);
+}
+
+// Replies with four integers for each key: mod_index, there, seen_at and number of its WatchToken.
+inline Lookup watch(const ReadCall& call, resp::Writer& reply) {
+  const ReadTimes times = call.times();
+  const std::size_t begin = reply.size();
+  reply.array(4 * (call.args.size() - 1));
+  for (const std::string_view key : call.args.subspan(1)) {
+    WatchToken token;
+    const Lookup lookup = read_watch_token(call.map, key, times, token, call.number);
+    if (lookup != Lookup::kFound) {
+      reply.cut_back(begin);
+      return lookup;
+    }
+    reply.integer(static_cast<std::int64_t>(token.mod_index.value));
+    reply.integer(token.there ? 1 : 0);
+    reply.integer(static_cast<std::int64_t>(token.seen_at.value));
+    reply.integer(token.number);
+  }
+  return Lookup::kFound;
+}
+
+// ---- Writing ------------------------------------------------------------------------------------
+
+inline void del(WriteCall& call) {
+  if (call.checking()) return;
+  std::int64_t count = 0;
+  for (const std::string_view key : call.args.subspan(1)) count += call.keys->erase(key) ? 1 : 0;
+  call.reply.integer(count);
+}
+
+inline void persist(WriteCall& call) {
+  if (call.checking()) return;
+  const StoredValue* value = call.keys->get(call.args[1]);
+  if (value == nullptr || !value->expires_at_ms) return call.reply.integer(0);
+  const std::string data(value->data);
+  call.keys->put(call.args[1], data, std::nullopt, value->type);
+  call.reply.integer(1);
+}
+
+inline void rename(WriteCall& call) {
+  if (call.checking()) return;
+  const bool same = call.args[1] == call.args[2];
+  const bool there = same ? call.keys->get(call.args[1]) != nullptr
+                          : call.keys->rename(call.args[1], call.args[2]);
+  if (!there) return call.reply.error("ERR no such key");
+  call.reply.simple_string("OK");
+}
+
+inline void renamenx(WriteCall& call) {
+  if (call.checking()) return;
+  if (call.keys->get(call.args[1]) == nullptr) return call.reply.error("ERR no such key");
+  if (call.keys->get(call.args[2]) != nullptr) return call.reply.integer(0);
+  (void)call.keys->rename(call.args[1], call.args[2]);
+  call.reply.integer(1);
+}
+
+struct CopyOptions {
+  bool replace = false;
+  std::optional<std::uint32_t> database;
+};
+
+// Returns false after it has written an error.
+inline bool parse_copy(const WriteCall& call, CopyOptions& options) {
+  const auto refuse = [&](std::string_view text) {
+    call.reply.error(text);
+    return false;
+  };
+  for (std::size_t i = 3; i < call.args.size(); ++i) {
+    if (equals_ignoring_case(call.args[i], "replace")) {
+      options.replace = true;
+    } else if (equals_ignoring_case(call.args[i], "db") && i + 1 < call.args.size()) {
+      const auto database = arguments::parse_database(call.args[++i]);
+      if (!database) return refuse(arguments::database_error(call.args[i]));
+      if (!exists_database(call, *database)) return refuse("ERR DB index is out of range");
+      options.database = static_cast<std::uint32_t>(*database);
+    } else {
+      return refuse(kSyntaxError);
+    }
+  }
+  return true;
+}
+
+inline void copy(WriteCall& call) {
+  CopyOptions options;
+  if (!parse_copy(call, options)) return;
+  const std::uint32_t target = options.database.value_or(call.database);
+  if (call.args[1] == call.args[2] && target == call.database) {
+    return call.reply.error(kSameObject);
+  }
+  if (call.checking()) return;
+  Keyspace& keys = *call.keys;
+  if (keys.get(call.args[1]) == nullptr) return call.reply.integer(0);
+  keys.select(target);
+  const bool is_free = options.replace || keys.get(call.args[2]) == nullptr;
+  keys.select(call.database);
+  const bool copied = is_free && copy_value(keys, call.args[1], call.args[2], target);
+  keys.select(call.database);
+  call.reply.integer(copied ? 1 : 0);
+}
+
+// ---- Databases ----------------------------------------------------------------------------------
+
+// Constant time, whatever the number of keys: see kv/keyspace.hpp.
+
+inline void move(WriteCall& call) {
+  const auto database = arguments::parse_database(call.args[2]);
+  if (!database) return call.reply.error(arguments::database_error(call.args[2]));
+  if (!exists_database(call, *database)) {
+    return call.reply.error("ERR DB index is out of range");
+  }
+  const auto target = static_cast<std::uint32_t>(*database);
+  if (target == call.database) return call.reply.error(kSameObject);
+  if (call.checking()) return;
+  Keyspace& keys = *call.keys;
+  keys.select(target);
+  const bool is_free = keys.get(call.args[1]) == nullptr;
+  keys.select(call.database);
+  const bool moved = is_free && copy_value(keys, call.args[1], call.args[1], target);
+  keys.select(call.database);
+  if (moved) (void)keys.erase(call.args[1]);
+  call.reply.integer(moved ? 1 : 0);
+}
+
+inline void swapdb(WriteCall& call) {
+  const auto first = arguments::parse_database(call.args[1]);
+  if (!first) return call.reply.error("ERR invalid first DB index");
+  const auto second = arguments::parse_database(call.args[2]);
+  if (!second) return call.reply.error("ERR invalid second DB index");
+  if (!exists_database(call, *first) || !exists_database(call, *second)) {
+    return call.reply.error("ERR DB index is out of range");
+  }
+  if (call.checking()) return;
+  call.keys->swap(static_cast<std::uint32_t>(*first), static_cast<std::uint32_t>(*second));
+  call.reply.simple_string("OK");
+}
+
+// Returns false if there is nothing to do yet, or after it has written an error.
+inline bool may_flush(const WriteCall& call) {
+  const bool is_option = call.args.size() == 2 && (equals_ignoring_case(call.args[1], "async") ||
+                                                   equals_ignoring_case(call.args[1], "sync"));
+  if (call.args.size() > 1 && !is_option) {
+    call.reply.error(kSyntaxError);
+    return false;
+  }
+  return !call.checking();
+}
+
+inline void flushdb(WriteCall& call) {
+  if (!may_flush(call)) return;
+  call.keys->flush();
+  call.reply.simple_string("OK");
+}
+
+inline void flushall(WriteCall& call) {
+  if (!may_flush(call)) return;
+  call.keys->flush_all();
+  call.reply.simple_string("OK");
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kMemoryCommands = std::to_array<Command>({
+    {.name = "memory|usage", .read = &memory_usage, .arity = -3,
+     .flags = kReadOnly | kAsksAboutKeys, .keys = {2, 2, 1, "RO"}, .group = "server",
+     .since = "4.0.0", .complexity = "O(1)",
+     .summary = "Returns the size of a key with its value, in bytes",
+     .arguments = "key [SAMPLES count]"},
+});
+
+inline constexpr auto kObjectCommands = in_group("generic", std::to_array<Command>({
+    {.name = "object|encoding", .read = &object_encoding, .arity = 3,
+     .flags = kReadOnly | kAsksAboutKeys, .keys = {2, 2, 1, "RO"}, .since = "2.2.3",
+     .complexity = "O(1)", .summary = "Returns how Redis would store a value", .arguments = "key"},
+    {.name = "object|freq", .read = &object_freq, .arity = 3, .flags = kReadOnly | kAsksAboutKeys,
+     .keys = {2, 2, 1, "RO"}, .since = "4.0.0", .complexity = "O(1)",
+     .summary = "Always an error: uses are not counted, because nothing is evicted",
+     .arguments = "key"},
+    {.name = "object|idletime", .read = &object_idletime, .arity = 3,
+     .flags = kReadOnly | kAsksAboutKeys, .keys = {2, 2, 1, "RO"}, .since = "2.2.3",
+     .complexity = "O(1)",
+     .summary = "Returns how long a key has not been used on this node, in seconds",
+     .arguments = "key"},
+    {.name = "object|refcount", .read = &object_refcount, .arity = 3,
+     .flags = kReadOnly | kAsksAboutKeys, .keys = {2, 2, 1, "RO"}, .since = "2.2.3",
+     .complexity = "O(1)", .summary = "Always returns 1", .arguments = "key"},
+}));
+
+inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
+    {.name = "copy", .write = &copy, .arity = -3, .flags = kWrite | kDenyOom,
+     .keys = {1, 2, 1, "RW access"}, .since = "6.2.0", .complexity = "O(1)",
+     .summary = "Copies a value to another key, also of another database",
+     .arguments = "source destination [DB destination-db] [REPLACE]",
+     .reach = Reach::kTwoDatabases},
+    {.name = "dbsize", .read = &dbsize, .arity = 1, .flags = kReadOnly | kFast, .group = "server",
+     .since = "1.0.0", .complexity = "O(1)", .summary = "Counts the keys of the selected database",
+     .reach = Reach::kDatabase},
+    {.name = "del", .write = &del, .arity = -2, .flags = kWrite, .keys = {1, -1, 1, "RM delete"},
+     .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
+     .summary = "Deletes keys and returns how many existed", .arguments = "key ...",
+     .plain = OperationType::kDelete, .reach = Reach::kEachKey},
+    {.name = "exists", .read = &exists, .arity = -2, .flags = kReadOnly | kAsksAboutKeys | kFast,
+     .keys = {1, -1, 1, "RO"}, .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
+     .summary = "Counts the keys that exist", .arguments = "key ...", .reach = Reach::kEachKey},
+    {.name = "expire", .write = &write_with<set_time_to_live, ExpireTime::Kind::kSeconds>,
+     .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "1.0.0",
+     .complexity = "O(1)", .summary = "Sets when a key expires, in seconds from now",
+     .arguments = "key seconds [condition@7.0.0: NX | XX | GT | LT]"},
+    {.name = "expireat", .write = &write_with<set_time_to_live, ExpireTime::Kind::kAtSeconds>,
+     .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "1.2.0",
+     .complexity = "O(1)", .summary = "Sets when a key expires, in seconds since 1970",
+     .arguments = "key unix-time-seconds [condition@7.0.0: NX | XX | GT | LT]"},
+    {.name = "expiretime", .read = &read_with<reply_time, From::k1970, Unit::kSeconds>, .arity = 2,
+     .flags = kReadOnly | kAsksAboutKeys | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.0.0",
+     .complexity = "O(1)", .summary = "Returns when a key expires, in seconds since 1970",
+     .arguments = "key"},
+    {.name = "flushall", .write = &flushall, .arity = -1, .flags = kWrite | kDangerous,
+     .group = "server", .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Deletes all keys of all databases",
+     .arguments = "[async: ASYNC@4.0.0 | SYNC@6.2.0]", .reach = Reach::kEverything},
+    {.name = "flushdb", .write = &flushdb, .arity = -1, .flags = kWrite | kDangerous,
+     .group = "server", .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Deletes all keys of the selected database",
+     .arguments = "[async: ASYNC@4.0.0 | SYNC@6.2.0]", .reach = Reach::kDatabase},
+    {.name = "memory", .arity = -2, .group = "server", .since = "4.0.0",
+     .complexity = "Depends on subcommand.", .summary = "A container for commands about memory",
+     .subcommands = kMemoryCommands},
+    {.name = "move", .write = &move, .arity = 3, .flags = kWrite | kFast,
+     .keys = {1, 1, 1, "RW access delete"}, .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Moves a key to another database, unless it exists there", .arguments = "key db",
+     .reach = Reach::kTwoDatabases},
+    {.name = "object", .arity = -2, .since = "2.2.3", .complexity = "Depends on subcommand.",
+     .summary = "A container for commands about what keys hold", .subcommands = kObjectCommands},
+    {.name = "persist", .write = &persist, .arity = 2, .flags = kWrite | kFast,
+     .keys = {1, 1, 1, "RW update"}, .since = "2.2.0", .complexity = "O(1)",
+     .summary = "Removes the time to live of a key", .arguments = "key"},
+    {.name = "pexpire", .write = &write_with<set_time_to_live, ExpireTime::Kind::kMilliseconds>,
+     .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "2.6.0",
+     .complexity = "O(1)", .summary = "Sets when a key expires, in milliseconds from now",
+     .arguments = "key milliseconds [condition@7.0.0: NX | XX | GT | LT]"},
+    {.name = "pexpireat", .write = &write_with<set_time_to_live, ExpireTime::Kind::kAtMilliseconds>,
+     .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "2.6.0",
+     .complexity = "O(1)", .summary = "Sets when a key expires, in milliseconds since 1970",
+     .arguments = "key unix-time-milliseconds [condition@7.0.0: NX | XX | GT | LT]"},
+    {.name = "pexpiretime", .read = &read_with<reply_time, From::k1970, Unit::kMilliseconds>,
+     .arity = 2, .flags = kReadOnly | kAsksAboutKeys | kFast, .keys = {1, 1, 1, "RO access"},
+     .since = "7.0.0", .complexity = "O(1)",
+     .summary = "Returns when a key expires, in milliseconds since 1970", .arguments = "key"},
+    {.name = "pttl", .read = &read_with<reply_time, From::kNow, Unit::kMilliseconds>, .arity = 2,
+     .flags = kReadOnly | kAsksAboutKeys | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.6.0",
+     .complexity = "O(1)", .summary = "Returns the time to live of a key in milliseconds",
+     .arguments = "key"},
+    {.name = "rename", .write = &rename, .arity = 3, .flags = kWrite,
+     .keys = {1, 2, 1, "RW access"}, .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Renames a key", .arguments = "key newkey"},
+    {.name = "renamenx", .write = &renamenx, .arity = 3, .flags = kWrite | kFast,
+     .keys = {1, 2, 1, "RW access"}, .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Renames a key if the new name is not in use", .arguments = "key newkey"},
+    {.name = "swapdb", .write = &swapdb, .arity = 3, .flags = kWrite | kFast | kDangerous,
+     .group = "server", .since = "4.0.0", .complexity = "O(1)",
+     .summary = "Exchanges the keys of two databases", .arguments = "index1 index2",
+     .reach = Reach::kTwoDatabases},
+    {.name = "touch", .read = &exists, .arity = -2, .flags = kReadOnly | kFast,
+     .keys = {1, -1, 1, "RO"}, .since = "3.2.1", .complexity = "O(N) where N is the number of keys",
+     .summary = "Counts the keys that exist", .arguments = "key ...", .reach = Reach::kEachKey},
+    {.name = "ttl", .read = &read_with<reply_time, From::kNow, Unit::kSeconds>, .arity = 2,
+     .flags = kReadOnly | kAsksAboutKeys | kFast, .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
+     .complexity = "O(1)", .summary = "Returns the time to live of a key in seconds",
+     .arguments = "key"},
+    {.name = "type", .read = &type, .arity = 2, .flags = kReadOnly | kAsksAboutKeys | kFast,
+     .keys = {1, 1, 1, "RO"}, .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Returns the type of a value", .arguments = "key"},
+    {.name = "unlink", .write = &del, .arity = -2, .flags = kWrite | kFast,
+     .keys = {1, -1, 1, "RM delete"}, .since = "4.0.0",
+     .complexity = "O(N) where N is the number of keys", .summary = "Deletes keys, as DEL",
+     .arguments = "key ...", .plain = OperationType::kDelete, .reach = Reach::kEachKey},
+    {.name = "watch", .read = &watch, .arity = -2,
+     .flags = kReadOnly | kAsksAboutKeys | kNoScript | kLoading | kStale | kFast | kAllowBusy |
+        kRunsInMulti, .keys = {1, -1, 1, "RO"}, .group = "transactions", .since = "2.2.0",
+     .complexity = "O(N) where N is the number of keys",
+     .summary = "Makes EXEC do nothing if one of these keys changes", .arguments = "key ...",
+     .kind = CommandKind::kWatch},
+}));
+// clang-format on
+
+}  // namespace seshat::key_commands
+
+#endif  // SESHAT_KV_COMMANDS_KEY_HPP

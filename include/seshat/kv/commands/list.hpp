@@ -1,0 +1,414 @@
+// seshat/kv/commands/list.hpp - LPUSH, LRANGE, LMOVE and other commands for lists.
+//
+// Replies and errors are those of Redis 7.0. Functions that write run twice: first to check the
+// arguments, then on every replica (docs/adding-a-command.md).
+//
+// Threads: functions that read run wherever their map allows it, others where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_LIST_HPP
+#define SESHAT_KV_COMMANDS_LIST_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/base/glob.hpp"
+#include "seshat/config/key_event_classes.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/collection_calls.hpp"
+
+namespace seshat::list_commands {
+
+using ChangedList = ChangedValue<ValueType::kList>;
+enum class End : std::uint8_t { kLeft, kRight };
+
+inline std::optional<End> end_of(std::string_view name) {
+  if (equals_ignoring_case(name, "left")) return End::kLeft;
+  if (equals_ignoring_case(name, "right")) return End::kRight;
+  return std::nullopt;
+}
+
+inline void push_to(Collection& list, End end, std::string_view value) {
+  list.insert_at(end == End::kLeft ? 0 : list.size(), {}, value);
+}
+
+// Removes up to `count` elements from an end and returns them, the outermost one first.
+inline std::vector<std::string> pop_from(const WriteCall& call, Collection& list, End end,
+                                         std::uint64_t count) {
+  std::vector<std::string> popped;
+  count = std::min(count, list.size());
+  const bool is_left = end == End::kLeft;
+  const std::uint64_t first = is_left ? 0 : list.size() - count;
+  list.visit(first, count, is_left ? Direction::kForward : Direction::kBackward,
+             [&](const Element& element) {
+               popped.emplace_back(element.value);
+               return call.keys->rows().count_memory(element.value.size() + kElementBytes);
+             });
+  list.erase_range(first, count);
+  return popped;
+}
+
+inline void reply_all(resp::Writer& reply, const std::vector<std::string>& elements) {
+  reply.array(elements.size());
+  for (const std::string& element : elements) reply.bulk(element);
+}
+
+enum class IfAbsent : std::uint8_t { kCreate, kIgnore };
+
+inline void push(WriteCall& call, End end, IfAbsent if_absent) {
+  if (call.checking()) return;
+  ChangedList list(call, call.args[1]);
+  if (list.is_refused()) return;
+  if (!list.existed() && if_absent == IfAbsent::kIgnore) return call.reply.integer(0);
+  std::vector<std::string_view> values(call.args.begin() + 2, call.args.end());
+  if (end == End::kLeft) std::ranges::reverse(values);
+  list->insert_all_at(end == End::kLeft ? 0 : list->size(), values);
+  list.save();
+  call.reply.integer(static_cast<std::int64_t>(list->size()));
+}
+
+inline void pop(WriteCall& call, End end) {
+  if (call.args.size() > 3) return call.reply.error(wrong_arity_text(call.name));
+  const bool has_count = call.args.size() == 3;
+  std::optional<std::int64_t> count = 1;
+  if (has_count) count = arguments::at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
+  if (!count || call.checking()) return;
+  ChangedList list(call, call.args[1]);
+  if (list.is_refused()) return;
+  if (!list.existed()) return has_count ? call.reply.raw(kNullArrayReply) : call.reply.null();
+  if (*count == 0) return call.reply.array(0);
+  const auto popped = pop_from(call, *list, end, static_cast<std::uint64_t>(*count));
+  list.save();
+  if (has_count) return reply_all(call.reply, popped);
+  if (!popped.empty()) call.reply.bulk(popped.front());
+}
+
+inline void move(WriteCall& call, End from_end, End to_end) {
+  if (call.checking()) return;
+  if (call.waits_past(call.args[1], ValueType::kList)) return call.reply.null();
+  ChangedList from(call, call.args[1]);
+  if (from.is_refused()) return;
+  if (!from.existed()) return call.reply.null();
+  const bool rotates = call.args[1] == call.args[2];
+  std::string moved;
+  const auto take = [&] {
+    const auto popped = pop_from(call, *from, from_end, 1);
+    if (!popped.empty()) moved = popped.front();
+  };
+  if (rotates) {
+    take();
+    push_to(*from, to_end, moved);
+  } else {
+    ChangedList to(call, call.args[2]);
+    if (to.is_refused()) return;
+    take();
+    push_to(*to, to_end, moved);
+    to.save();
+  }
+  from.save();
+  call.reply.bulk(moved);
+}
+
+// LMPOP. Of BLMPOP, `args` begin with the timeout.
+inline void pop_first(WriteCall& call, Args args) {
+  const auto counted = pop_arguments(args, "left", "right", call.reply);
+  if (!counted || call.checking()) return;
+  const End end = counted->is_first ? End::kLeft : End::kRight;
+  for (const std::string_view key : counted->keys) {
+    if (call.waits_past(key, ValueType::kList)) continue;
+    ChangedList list(call, key);
+    if (list.is_refused()) return;
+    if (!list.existed()) continue;
+    const auto popped = pop_from(call, *list, end, counted->count);
+    list.save();
+    call.reply.array(2);
+    call.reply.bulk(key);
+    return reply_all(call.reply, popped);
+  }
+  call.reply.raw(kNullArrayReply);
+}
+
+// ---- LPOS
+
+struct Search {
+  std::int64_t rank = 1;  // the first match that counts; negative: from the end
+  std::optional<std::int64_t> count = {};
+  std::int64_t max_compared = 0;  // 0: all
+};
+
+inline bool parse_search(const ReadCall& call, resp::Writer& reply, Search& search) {
+  for (std::size_t i = 3; i < call.args.size(); i += 2) {
+    const bool has_next = i + 1 < call.args.size();
+    if (has_next && equals_ignoring_case(call.args[i], "rank")) {
+      const auto rank = arguments::any_count(reply, call.args[i + 1]);
+      if (!rank) return false;
+      search.rank = *rank;
+      if (*rank == 0) {
+        reply.error(
+            "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... "
+            "or use negative to start from the end of the list");
+        return false;
+      }
+    } else if (has_next && equals_ignoring_case(call.args[i], "count")) {
+      search.count = arguments::at_least(reply, call.args[i + 1], 0, "ERR COUNT can't be negative");
+      if (!search.count) return false;
+    } else if (has_next && equals_ignoring_case(call.args[i], "maxlen")) {
+      const auto most =
+          arguments::at_least(reply, call.args[i + 1], 0, "ERR MAXLEN can't be negative");
+      if (!most) return false;
+      search.max_compared = *most;
+    } else {
+      reply.error(arguments::kSyntaxError);
+      return false;
+    }
+  }
+  return true;
+}
+
+inline std::vector<std::uint64_t> positions(Collection& list, std::string_view value,
+                                            const Search& search) {
+  std::vector<std::uint64_t> found;
+  const bool forward = search.rank > 0;
+  const std::int64_t wanted = search.count.value_or(1);
+  std::int64_t to_skip = (forward ? search.rank : -search.rank) - 1;
+  std::int64_t compared = 0;
+  list.visit(0, list.size(), forward ? Direction::kForward : Direction::kBackward,
+             [&](const Element& element) {
+               const auto at = static_cast<std::uint64_t>(compared++);
+               if (element.value == value && to_skip-- <= 0) {
+                 found.push_back(forward ? at : list.size() - 1 - at);
+               }
+               const bool is_enough =
+                   wanted != 0 && found.size() >= static_cast<std::uint64_t>(wanted);
+               return !is_enough && compared != search.max_compared;
+             });
+  return found;
+}
+
+// ---- LREM
+
+// The positions of elements with this value, in ascending order. count > 0: the first ones;
+// count < 0: the last ones; 0: all.
+inline std::vector<std::uint64_t> to_remove(Collection& list, std::string_view value,
+                                            std::int64_t count) {
+  Search search;
+  search.rank = count < 0 ? -1 : 1;
+  search.count = count < 0 ? -std::max(count, -arguments::kMost) : count;
+  std::vector<std::uint64_t> found = positions(list, value, search);
+  std::ranges::sort(found);
+  return found;
+}
+
+// ---- Reading ------------------------------------------------------------------------------------
+
+// As in Redis, a wrong index is an error only if the key exists.
+inline Lookup lindex(const ReadCall& call, resp::Writer& reply) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Collection* list = in.open<ValueType::kList>(call.args[1]);
+    if (list == nullptr) return reply.null();
+    const auto index = arguments::integer(reply, call.args[2]);
+    if (!index) return;
+    const auto size = static_cast<std::int64_t>(list->size());
+    const std::int64_t at = *index < 0 ? *index + size : *index;
+    if (at < 0 || at >= size) return reply.null();
+    list->visit(static_cast<std::uint64_t>(at), 1, Direction::kForward,
+                [&](const Element& element) {
+                  reply.bulk(element.value);
+                  return true;
+                });
+  });
+}
+
+inline Lookup lrange(const ReadCall& call, resp::Writer& reply) {
+  const auto first = arguments::integer(reply, call.args[2]);
+  const auto last = first ? arguments::integer(reply, call.args[3]) : std::nullopt;
+  if (!last) return Lookup::kFound;
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Collection* list = in.open<ValueType::kList>(call.args[1]);
+    if (list == nullptr) return reply.array(0);
+    const arguments::Range range = arguments::range_of(*first, *last, list->size());
+    reply.array(static_cast<std::size_t>(range.count));
+    list->visit(range.first, range.count, Direction::kForward, [&](const Element& element) {
+      reply.bulk(element.value);
+      return in.has_room();
+    });
+  });
+}
+
+inline Lookup lpos(const ReadCall& call, resp::Writer& reply) {
+  Search search;
+  if (!parse_search(call, reply, search)) return Lookup::kFound;
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Collection* list = in.open<ValueType::kList>(call.args[1]);
+    std::vector<std::uint64_t> found;
+    if (list != nullptr) found = positions(*list, call.args[2], search);
+    if (!search.count && found.empty()) return reply.null();
+    if (search.count) reply.array(found.size());
+    for (const std::uint64_t at : found) reply.integer(static_cast<std::int64_t>(at));
+  });
+}
+
+// ---- Writing ------------------------------------------------------------------------------------
+
+inline void lmove(WriteCall& call) {
+  const auto from = end_of(call.args[3]);
+  const auto to = end_of(call.args[4]);
+  if (!from || !to) return call.reply.error(arguments::kSyntaxError);
+  move(call, *from, *to);
+}
+
+inline void lmpop(WriteCall& call) { pop_first(call, call.args); }
+
+inline void lset(WriteCall& call) {
+  if (call.checking()) return;
+  ChangedList list(call, call.args[1]);
+  if (list.is_refused()) return;
+  if (!list.existed()) return call.reply.error("ERR no such key");
+  const auto index = arguments::integer(call.reply, call.args[2]);
+  if (!index) return;
+  const auto size = static_cast<std::int64_t>(list->size());
+  const std::int64_t at = *index < 0 ? *index + size : *index;
+  if (at < 0 || at >= size) return call.reply.error("ERR index out of range");
+  list->replace_at(static_cast<std::uint64_t>(at), call.args[3]);
+  list.save();
+  call.reply.simple_string("OK");
+}
+
+inline void linsert(WriteCall& call) {
+  const bool after = equals_ignoring_case(call.args[2], "after");
+  if (!after && !equals_ignoring_case(call.args[2], "before")) {
+    return call.reply.error(arguments::kSyntaxError);
+  }
+  if (call.checking()) return;
+  ChangedList list(call, call.args[1]);
+  if (list.is_refused()) return;
+  if (!list.existed()) return call.reply.integer(0);
+  const auto pivots = positions(*list, call.args[3], {});
+  if (pivots.empty()) return call.reply.integer(-1);
+  list->insert_at(pivots.front() + (after ? 1 : 0), {}, call.args[4]);
+  list.save();
+  call.reply.integer(static_cast<std::int64_t>(list->size()));
+}
+
+inline void lrem(WriteCall& call) {
+  const auto count = arguments::integer(call.reply, call.args[2]);
+  if (!count || call.checking()) return;
+  ChangedList list(call, call.args[1]);
+  if (list.is_refused()) return;
+  const auto found = to_remove(*list, call.args[3], *count);
+  // Erases adjacent elements together, and begins at the end, so that earlier positions stay valid.
+  std::size_t end = found.size();
+  while (end > 0) {
+    std::size_t begin = end - 1;
+    while (begin > 0 && found[begin - 1] + 1 == found[begin]) --begin;
+    list->erase_range(found[begin], end - begin);
+    end = begin;
+  }
+  if (!found.empty()) list.save();
+  call.reply.integer(static_cast<std::int64_t>(found.size()));
+}
+
+inline void ltrim(WriteCall& call) {
+  const auto first = arguments::integer(call.reply, call.args[2]);
+  const auto last = first ? arguments::integer(call.reply, call.args[3]) : std::nullopt;
+  if (!last || call.checking()) return;
+  ChangedList list(call, call.args[1]);
+  if (list.is_refused()) return;
+  const arguments::Range kept = arguments::range_of(*first, *last, list->size());
+  if (list.existed() && kept.count < list->size()) {
+    const std::uint64_t end = kept.first + kept.count;
+    list->erase_range(end, list->size() - end);
+    list->erase_range(0, kept.first);
+    list.save();
+  } else if (list.existed()) {
+    call.keys->add_event(kListEvents, "ltrim", call.args[1]);
+  }
+  call.reply.simple_string("OK");
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kTable = in_group("list", std::to_array<Command>({
+    {.name = "lindex", .read = &lindex, .arity = 3, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
+     .complexity = "O(log N) where N is the size of the list",
+     .summary = "Gets an element by its position", .arguments = "key index"},
+    {.name = "linsert", .write = &linsert, .arity = 5, .flags = kWrite | kDenyOom,
+     .keys = {1, 1, 1, "RW insert"}, .since = "2.2.0",
+     .complexity = "O(N) where N is the position of the pivot",
+     .summary = "Inserts an element before or after another one",
+     .arguments = "key (where: BEFORE | AFTER) pivot element"},
+    {.name = "llen", .read = &reply_size<ValueType::kList>, .arity = 2, .flags = kReadOnly | kFast,
+     .keys = {1, 1, 1, "RO"}, .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Counts the elements of a list", .arguments = "key"},
+    {.name = "lmove", .write = &lmove, .arity = 5, .flags = kWrite | kDenyOom | kReturnsValues,
+     .keys = {1, 2, 1, "RW access delete"}, .since = "6.2.0", .complexity = "O(1)",
+     .summary = "Moves an element from one list to another and returns it",
+     .arguments = "source destination (wherefrom: LEFT | RIGHT) (whereto: LEFT | RIGHT)"},
+    {.name = "lmpop", .write = &lmpop, .arity = -4, .flags = kWrite | kReturnsValues,
+     .keys = {0, 0, 0, "RW access delete", 1}, .since = "7.0.0",
+     .complexity = "O(N) where N is the number of elements returned",
+     .summary = "Removes elements from the first list that has any, and returns them",
+     .arguments = "numkeys key ... (where: LEFT | RIGHT) [COUNT count]"},
+    {.name = "lpop", .write = &write_with<pop, End::kLeft>, .arity = -2,
+     .flags = kWrite | kFast | kReturnsValues, .keys = {1, 1, 1, "RW access delete"},
+     .since = "1.0.0", .complexity = "O(N) where N is the number of elements returned",
+     .summary = "Removes the first elements of a list and returns them",
+     .arguments = "key [count@6.2.0]"},
+    {.name = "lpos", .read = &lpos, .arity = -3, .flags = kReadOnly, .keys = {1, 1, 1, "RO access"},
+     .since = "6.0.6", .complexity = "O(N) where N is the size of the list",
+     .summary = "Finds the positions of an element",
+     .arguments = "key element [RANK rank] [COUNT num-matches] [MAXLEN len]"},
+    {.name = "lpush", .write = &write_with<push, End::kLeft, IfAbsent::kCreate>, .arity = -3,
+     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"}, .since = "1.0.0",
+     .complexity = "O(N) where N is the number of elements",
+     .summary = "Inserts elements at the beginning of a list", .arguments = "key element ..."},
+    {.name = "lpushx", .write = &write_with<push, End::kLeft, IfAbsent::kIgnore>, .arity = -3,
+     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"}, .since = "2.2.0",
+     .complexity = "O(N) where N is the number of elements",
+     .summary = "Inserts elements at the beginning of a list that exists",
+     .arguments = "key element ..."},
+    {.name = "lrange", .read = &lrange, .arity = 4, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
+     .complexity = "O(N) where N is the number of elements returned",
+     .summary = "Gets the elements between two positions", .arguments = "key start stop"},
+    {.name = "lrem", .write = &lrem, .arity = 4, .flags = kWrite, .keys = {1, 1, 1, "RW delete"},
+     .since = "1.0.0", .complexity = "O(N) where N is the size of the list",
+     .summary = "Removes elements with a value", .arguments = "key count element"},
+    {.name = "lset", .write = &lset, .arity = 4, .flags = kWrite | kDenyOom,
+     .keys = {1, 1, 1, "RW update"}, .since = "1.0.0",
+     .complexity = "O(log N) where N is the size of the list",
+     .summary = "Replaces the element at a position", .arguments = "key index element"},
+    {.name = "ltrim", .write = &ltrim, .arity = 4, .flags = kWrite, .keys = {1, 1, 1, "RW delete"},
+     .since = "1.0.0", .complexity = "O(log N) where N is the size of the list",
+     .summary = "Removes all elements that are not between two positions",
+     .arguments = "key start stop"},
+    {.name = "rpop", .write = &write_with<pop, End::kRight>, .arity = -2,
+     .flags = kWrite | kFast | kReturnsValues, .keys = {1, 1, 1, "RW access delete"},
+     .since = "1.0.0", .complexity = "O(N) where N is the number of elements returned",
+     .summary = "Removes the last elements of a list and returns them",
+     .arguments = "key [count@6.2.0]"},
+    {.name = "rpoplpush", .write = &write_with<move, End::kRight, End::kLeft>, .arity = 3,
+     .flags = kWrite | kDenyOom | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
+     .since = "1.2.0", .complexity = "O(1)",
+     .summary = "Moves the last element of a list to the beginning of another one and returns it",
+     .arguments = "source destination"},
+    {.name = "rpush", .write = &write_with<push, End::kRight, IfAbsent::kCreate>, .arity = -3,
+     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"}, .since = "1.0.0",
+     .complexity = "O(N) where N is the number of elements",
+     .summary = "Appends elements to a list", .arguments = "key element ..."},
+    {.name = "rpushx", .write = &write_with<push, End::kRight, IfAbsent::kIgnore>, .arity = -3,
+     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"}, .since = "2.2.0",
+     .complexity = "O(N) where N is the number of elements",
+     .summary = "Appends elements to a list that exists", .arguments = "key element ..."},
+}));
+// clang-format on
+
+}  // namespace seshat::list_commands
+
+#endif  // SESHAT_KV_COMMANDS_LIST_HPP

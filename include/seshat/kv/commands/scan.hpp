@@ -1,0 +1,417 @@
+// seshat/kv/commands/scan.hpp - SCAN, KEYS, RANDOMKEY and others that read all keys of a database.
+//
+// Replies and errors are those of Redis 7.0.
+//
+// Threads: the pool, where scans wait for the disk.
+#ifndef SESHAT_KV_COMMANDS_SCAN_HPP
+#define SESHAT_KV_COMMANDS_SCAN_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <random>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/glob.hpp"
+#include "seshat/base/hash.hpp"
+#include "seshat/base/random.hpp"
+#include "seshat/format/codec.hpp"
+#include "seshat/kv/arguments.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/encodings.hpp"
+#include "seshat/kv/keyspace.hpp"
+#include "seshat/resp.hpp"
+#include "seshat/slots.hpp"
+
+namespace seshat::key_commands {
+
+using arguments::kNotAnInteger;
+using arguments::kSyntaxError;
+
+// SCAN counts in positions (ValuePlace::position). This one comes after those of all keys.
+inline constexpr std::uint64_t kPositionsEnd = std::uint64_t{kSlotCount} << 48;
+
+// A cursor of SCAN stays below 2^53, because many clients keep it in a double:
+//
+//   slot: 14 bits   the first bits of the hash: 17   part: 6   kCursorMark: 16
+//
+// Slot and hash bits select a section of the rows. Nearly every section has one row or none, and is
+// returned as a whole. The keys of a crowded section, whose hashes may all be equal, are divided
+// into parts by another hash. The mark distinguishes these cursors from those of earlier releases,
+// which were positions of 62 bits. Few of those are below 2^53 (slots 0 to 31), and of these one in
+// 65,536 has the same mark.
+inline constexpr int kHashBits = 48;
+inline constexpr int kSectionHashBits = 17;
+inline constexpr int kPartBits = 6;
+inline constexpr int kMarkBits = 16;
+inline constexpr std::uint64_t kCursorMark = 0x5ca7;
+inline constexpr std::uint64_t kCursorEnd = 1ULL << 53;
+inline constexpr std::uint64_t kParts = 1ULL << kPartBits;
+inline constexpr std::uint64_t kSections = std::uint64_t{kSlotCount} << kSectionHashBits;
+inline constexpr std::uint64_t kSectionSize = 1ULL << (kHashBits - kSectionHashBits);
+static_assert(kSections << (kPartBits + kMarkBits) == kCursorEnd);
+// For a section that is returned as a whole.
+inline constexpr std::uint64_t kMaxSectionRows = 256;
+
+// Where a SCAN continues.
+struct ScanPlace {
+  std::uint64_t position = 0;
+  std::uint64_t part = 0;  // of the section at `position`; 0: the whole section may be returned
+
+  [[nodiscard]] std::uint64_t section() const { return position / kSectionSize; }
+};
+
+// Never 0, which means the end of the scan, except after the last section.
+inline std::uint64_t cursor_of(std::uint64_t section, std::uint64_t part) {
+  if (section >= kSections) return 0;
+  return ((section << kPartBits | part) << kMarkBits) | kCursorMark;
+}
+
+// The cursor with which a scan begins at this slot.
+inline std::uint64_t cursor_at(Slot slot) {
+  return cursor_of(std::uint64_t{slot} << kSectionHashBits, 0);
+}
+
+inline ScanPlace place_of(std::uint64_t cursor) {
+  const bool marked = (cursor & ((1ULL << kMarkBits) - 1)) == kCursorMark;
+  if (cursor < kCursorEnd && marked) {
+    const std::uint64_t place = cursor >> kMarkBits;
+    return {(place >> kPartBits) * kSectionSize, place % kParts};
+  }
+  // A position from an earlier release, which a double may have rounded by up to 512.
+  constexpr std::uint64_t kRounded = 512;
+  return {cursor < kCursorEnd ? cursor : cursor - kRounded, 0};
+}
+
+// Keys with equal positions, by accident or on purpose, usually differ in this hash.
+inline std::uint64_t part_of(std::string_view key) {
+  const std::uint64_t hash = fnv1a(key, kSplitmix64Step);
+  return ((hash ^ hash >> 32) * kSplitmix64Step) >> (64 - kPartBits);
+}
+
+// Finds the rows of one database, whose number in row keys may have changed since the request came.
+// So the scan begins with the MachineState, which it sees at the same moment as the rows.
+class DatabaseRows {
+ public:
+  DatabaseRows(std::uint32_t database, std::uint64_t from, std::uint64_t to)
+      : database_(database), from_(from), to_(to) {}
+
+  enum class Row : std::uint8_t { kMine, kSkip, kEnd, kDamaged };
+  // kMine: `place` describes the row. kSkip: continue at `skip_to`.
+  [[nodiscard]] Row look_at(std::string_view row, std::string_view record, ValuePlace& place,
+                            std::string& skip_to) {
+    if (!number_) return begin(row, record, skip_to);
+    const std::optional<ValuePlace> found = place_of_row(row);
+    if (!found) return Row::kDamaged;
+    place = *found;
+    const bool is_numbered = *number_ != 0;
+    if (row.starts_with(kNumberedValuePrefix) != is_numbered) return Row::kEnd;
+    if (place.copy == 0 && place.number == *number_) {
+      return place.position < to_ ? Row::kMine : Row::kEnd;
+    }
+    // Within a slot, databases are sorted by their numbers.
+    const std::uint64_t slot = place.position >> 48;
+    const bool comes_later = place.copy == 0 && place.number < *number_;
+    const std::uint64_t next = comes_later ? slot << 48 : (slot + 1) << 48;
+    if (next >= to_) return Row::kEnd;
+    skip_to = row_at(*number_, std::max(next, from_));
+    return Row::kSkip;
+  }
+
+ private:
+  // A group without a state has its first numbers.
+  [[nodiscard]] Row begin(std::string_view row, std::string_view record, std::string& skip_to) {
+    number_ = DatabaseStates::first_number(database_);
+    if (row == kDataStateKey) {
+      const Result<MachineState> state = codec::decode_machine_state(record);
+      if (!state) return Row::kDamaged;
+      number_ = state->databases.number(database_);
+    }
+    skip_to = row_at(*number_, from_);
+    return Row::kSkip;
+  }
+
+  const std::uint32_t database_;
+  const std::uint64_t from_;
+  const std::uint64_t to_;
+  std::optional<std::uint32_t> number_;
+};
+
+// Visits the keys of the selected database that exist, from one position to another. A damaged row
+// makes the scan fail. With a type, keys of other types count as absent.
+template <class Visit>
+Lookup for_each_key_from(const ReadCall& call, std::uint64_t from, std::uint64_t to, Visit visit,
+                         std::optional<ValueType> type = {}) {
+  bool damaged = false;
+  const std::uint64_t now_ms = call.times().latest_ms();
+  const ReadTimes times{now_ms, now_ms};
+  DatabaseRows rows(call.database, from, to);
+  ValuePlace place;
+  const Lookup lookup = call.map.scan_parts(
+      kDataStateKey, std::string(1, kNumberedValuePrefix + 1),
+      [&](std::string_view row, std::string_view record, std::string& skip_to) {
+        const DatabaseRows::Row kind = rows.look_at(row, record, place, skip_to);
+        damaged = kind == DatabaseRows::Row::kDamaged;
+        if (kind != DatabaseRows::Row::kMine) return kind == DatabaseRows::Row::kSkip;
+        const auto value = codec::decode_stored_value(record);
+        damaged = !value;
+        if (damaged) return false;
+        const bool there =
+            (!type || value->type == *type) && at_times(*value, times) == Lookup::kFound;
+        return visit(place.position, place.key, there);
+      });
+  return damaged ? Lookup::kFailed : lookup;
+}
+
+inline void reply_keys(const std::vector<std::string>& keys, resp::Writer& reply) {
+  reply.array(keys.size());
+  for (const std::string& key : keys) reply.bulk(key);
+}
+
+// The pattern of KEYS or SCAN. It may take about as long as it takes to read the keys.
+class KeyFilter {
+ public:
+  explicit KeyFilter(std::string_view pattern) : pattern_(pattern) {}
+
+  [[nodiscard]] bool matches(std::string_view key) {
+    glob_.allow(kStepsPerKey + kStepsPerByte * key.size());
+    return glob_.matches(pattern_, key);
+  }
+  [[nodiscard]] bool is_too_slow() const { return glob_.is_exhausted(); }
+
+ private:
+  static constexpr std::uint64_t kStepsPerKey = 256;
+  static constexpr std::uint64_t kStepsPerByte = 32;
+
+  std::string_view pattern_;
+  GlobMatcher glob_{16 * GlobMatcher::kFewSteps};
+};
+
+// COUNT is a hint. If it is larger, a page still has this size.
+inline constexpr std::uint64_t kMaxScanCount = 100'000;
+
+struct ScanOptions {
+  std::uint64_t cursor = 0;
+  std::uint64_t count = 10;
+  KeyFilter filter{"*"};
+  std::optional<ValueType> type = {};
+  bool only_other_types = false;  // TYPE names a type that Seshat does not have
+
+  [[nodiscard]] bool match(std::string_view key) {
+    return !only_other_types && filter.matches(key);
+  }
+};
+
+// Returns false after it has written an error.
+inline bool parse_scan(const ReadCall& call, resp::Writer& reply, ScanOptions& options) {
+  const auto cursor = arguments::cursor(reply, call.args[1]);
+  if (!cursor) return false;
+  options.cursor = *cursor;
+  for (std::size_t i = 2; i < call.args.size(); i += 2) {
+    const bool has_next = i + 1 < call.args.size();
+    if (has_next && equals_ignoring_case(call.args[i], "count")) {
+      const auto count = resp::parse_integer(call.args[i + 1]);
+      if (!count || *count < 1) {
+        reply.error(count ? kSyntaxError : kNotAnInteger);
+        return false;
+      }
+      options.count = std::min(static_cast<std::uint64_t>(*count), kMaxScanCount);
+    } else if (has_next && equals_ignoring_case(call.args[i], "match")) {
+      options.filter = KeyFilter(call.args[i + 1]);
+    } else if (has_next && equals_ignoring_case(call.args[i], "type")) {
+      options.type = type_called(call.args[i + 1]);
+      options.only_other_types = !options.type;
+    } else {
+      reply.error(kSyntaxError);
+      return false;
+    }
+  }
+  return true;
+}
+
+// What one call of SCAN returns.
+struct ScanPage {
+  std::uint64_t cursor;  // begins as the cursor of the request
+  std::vector<std::string> keys;
+};
+
+// Reads whole sections until there are enough rows. Returns true in `crowded` if the first section
+// has too many rows; nothing was read then.
+inline Lookup scan_sections(const ReadCall& call, ScanOptions& options, ScanPage& page,
+                            bool& crowded) {
+  std::uint64_t section = kSections;  // the current one
+  std::uint64_t rows = 0;             // in this section
+  std::uint64_t rows_before = 0;
+  std::size_t keys_before = 0;
+  const std::uint64_t from = place_of(std::exchange(page.cursor, 0)).position;
+  return for_each_key_from(
+      call, from, kPositionsEnd,
+      [&](std::uint64_t position, std::string_view key, bool there) {
+        if (const std::uint64_t next = position / kSectionSize; next != section) {
+          section = next;
+          rows_before += std::exchange(rows, 0);
+          keys_before = page.keys.size();
+        }
+        const bool is_crowded = ++rows > kMaxSectionRows;
+        if (is_crowded || rows_before >= options.count) {
+          page.keys.resize(keys_before);
+          page.cursor = cursor_of(section, 0);
+          crowded = is_crowded && rows_before == 0;
+          return false;
+        }
+        if (there && options.match(key)) page.keys.emplace_back(key);
+        return true;
+      },
+      options.type);
+}
+
+// Reads one part of a crowded section. This has to look at all rows of the section, so a complete
+// scan reads each of them once for each part.
+inline Lookup scan_part(const ReadCall& call, ScanOptions& options, ScanPage& page) {
+  const ScanPlace place = place_of(page.cursor);
+  const std::uint64_t section = place.section();
+  const bool is_last = place.part + 1 == kParts;
+  page.cursor = is_last ? cursor_of(section + 1, 0) : cursor_of(section, place.part + 1);
+  return for_each_key_from(
+      call, section * kSectionSize, (section + 1) * kSectionSize,
+      [&](std::uint64_t, std::string_view key, bool there) {
+        if (there && part_of(key) == place.part && options.match(key)) {
+          page.keys.emplace_back(key);
+        }
+        return true;
+      },
+      options.type);
+}
+
+// For CLUSTER COUNTKEYSINSLOT and GETKEYSINSLOT. nullopt: an error was written.
+inline std::optional<std::uint64_t> parse_slot(std::string_view text, resp::Writer& reply) {
+  const auto slot = resp::parse_integer(text);
+  if (slot && *slot >= 0 && *slot < kSlotCount) return static_cast<std::uint64_t>(*slot);
+  reply.error(slot ? "ERR Invalid slot" : kNotAnInteger);
+  return std::nullopt;
+}
+
+inline Lookup keys(const ReadCall& call, resp::Writer& reply) {
+  std::vector<std::string> found;
+  std::size_t found_bytes = 0;
+  KeyFilter filter(call.args[1]);
+  const auto take = [&](std::uint64_t, std::string_view key, bool there) {
+    if (!there || !filter.matches(key)) return !filter.is_too_slow();
+    found.emplace_back(key);
+    found_bytes += key.size() + sizeof(std::string);
+    return found_bytes <= call.budget.memory_bytes;
+  };
+  const Lookup lookup = for_each_key_from(call, 0, kPositionsEnd, take);
+  if (lookup != Lookup::kFound) return lookup;
+  if (filter.is_too_slow()) {
+    reply.error(kPatternTooSlow);
+  } else if (found_bytes > call.budget.memory_bytes) {
+    reply.error("ERR reply too large: ask for fewer keys, or use SCAN");
+  } else {
+    reply_keys(found, reply);
+  }
+  return lookup;
+}
+
+// A cursor says which keys may still be missing. It means the same on every replica, while keys
+// come and go. Some keys may be returned twice, as in Redis.
+inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
+  ScanOptions options;
+  if (!parse_scan(call, reply, options)) return Lookup::kFound;
+  ScanPage page{options.cursor, {}};
+  bool crowded = place_of(options.cursor).part > 0;
+  Lookup lookup = Lookup::kFound;
+  if (!crowded) lookup = scan_sections(call, options, page, crowded);
+  if (crowded && lookup == Lookup::kFound) lookup = scan_part(call, options, page);
+  if (lookup != Lookup::kFound) return lookup;
+  if (options.filter.is_too_slow()) {
+    reply.error(kPatternTooSlow);
+    return lookup;
+  }
+  reply.array(2);
+  reply.bulk(std::to_string(page.cursor));
+  reply_keys(page.keys, reply);
+  return lookup;
+}
+
+// Begins at a random place and searches all rows once.
+inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
+  thread_local std::mt19937_64 random{std::random_device{}()};
+  const std::uint64_t middle = random() % (std::uint64_t{kSlotCount} << kHashBits);
+  std::optional<std::string> found;
+  const auto take = [&](std::uint64_t, std::string_view key, bool there) {
+    if (there) found = std::string(key);
+    return !there;
+  };
+  Lookup lookup = for_each_key_from(call, middle, kPositionsEnd, take);
+  if (lookup == Lookup::kFound && !found) {
+    lookup = for_each_key_from(call, 0, middle, take);
+  }
+  if (lookup != Lookup::kFound) return lookup;
+  if (found) {
+    reply.bulk(*found);
+  } else {
+    reply.null();
+  }
+  return lookup;
+}
+
+[[nodiscard]] inline Lookup count_keys_in_slot(const ReadCall& call, resp::Writer& reply) {
+  const auto slot = parse_slot(call.args[2], reply);
+  if (!slot) return Lookup::kFound;
+  std::int64_t count = 0;
+  const Lookup lookup = for_each_key_from(call, *slot << 48, (*slot + 1) << 48,
+                                          [&](std::uint64_t, std::string_view, bool there) {
+                                            count += there ? 1 : 0;
+                                            return true;
+                                          });
+  if (lookup == Lookup::kFound) reply.integer(count);
+  return lookup;
+}
+
+[[nodiscard]] inline Lookup get_keys_in_slot(const ReadCall& call, resp::Writer& reply) {
+  const auto slot = parse_slot(call.args[2], reply);
+  if (!slot) return Lookup::kFound;
+  const auto most = resp::parse_integer(call.args[3]);
+  if (!most || *most < 0) {
+    reply.error(most ? "ERR Invalid number of keys" : kNotAnInteger);
+    return Lookup::kFound;
+  }
+  std::vector<std::string> found;
+  const Lookup lookup = for_each_key_from(call, *slot << 48, (*slot + 1) << 48,
+                                          [&](std::uint64_t, std::string_view key, bool there) {
+                                            if (found.size() >= static_cast<std::uint64_t>(*most))
+                                              return false;
+                                            if (there) found.emplace_back(key);
+                                            return true;
+                                          });
+  if (lookup == Lookup::kFound) reply_keys(found, reply);
+  return lookup;
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kScanTable = in_group("generic", std::to_array<Command>({
+    {.name = "keys", .read = &keys, .arity = 2, .flags = kReadOnly | kDangerous | kNoMulti,
+     .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
+     .summary = "Lists the keys that match a pattern", .arguments = "pattern",
+     .kind = CommandKind::kScan, .reach = Reach::kDatabase},
+    {.name = "randomkey", .read = &randomkey, .arity = 1, .flags = kReadOnly | kNoMulti,
+     .since = "1.0.0", .complexity = "O(1)", .summary = "Returns a random key",
+     .kind = CommandKind::kScan, .reach = Reach::kDatabase},
+    {.name = "scan", .read = &scan, .arity = -2, .flags = kReadOnly | kNoMulti, .since = "2.8.0",
+     .complexity = "O(1) for each call", .summary = "Lists keys in several steps",
+     .arguments = "cursor [MATCH pattern] [COUNT count] [TYPE@6.0.0 type]",
+     .kind = CommandKind::kScan, .reach = Reach::kDatabase},
+}));
+// clang-format on
+
+}  // namespace seshat::key_commands
+
+#endif  // SESHAT_KV_COMMANDS_SCAN_HPP

@@ -1,0 +1,290 @@
+// seshat/kv/commands/script.hpp - EVAL, EVALSHA and SCRIPT.
+//
+//   EVAL ──> check the arguments ─> answer(): it only reads ──────> reply
+//                               └─> log entry (kScripts) ──> eval() on every replica ──> reply
+//   EVAL_RO ──────────────────────> answer() ─────────────────────> reply
+//
+// Threads: checks and writes as in kv/command.hpp, but see kv/script_runs.hpp.
+#ifndef SESHAT_KV_COMMANDS_SCRIPT_HPP
+#define SESHAT_KV_COMMANDS_SCRIPT_HPP
+
+#include <array>
+#include <cstddef>
+#include <map>
+#include <mutex>
+#include <optional>
+#include <string>
+#include <string_view>
+
+#include "seshat/base/crypto.hpp"
+#include "seshat/kv/apply.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/script_runs.hpp"
+#include "seshat/kv/script_store.hpp"
+#include "seshat/resp.hpp"
+#include "seshat/script.hpp"
+
+namespace seshat::script_commands {
+
+// ---- EVAL, EVALSHA and their _RO forms ----------------------------------------------------------
+
+#ifdef SESHAT_WITH_LUA
+
+// The scripts of EVAL_RO, for EVALSHA_RO. They are in no log: as in Redis, each node has its own.
+// When they are too large together, all are removed, and clients send them again.
+//
+// Threads: any.
+class ScriptsOfReads {
+ public:
+  void add(const std::string& sha1, const std::string& body) {
+    const std::size_t size_bytes = body.size() + kSizeOfEmptyBytes;
+    const std::lock_guard lock(mutex_);
+    if (scripts_.contains(sha1) || size_bytes > kMaxSizeBytes) return;
+    if (size_bytes_ + size_bytes > kMaxSizeBytes) clear_locked();
+    size_bytes_ += size_bytes;
+    scripts_.emplace(sha1, body);
+  }
+  [[nodiscard]] bool find(const std::string& sha1, std::string& body) const {
+    const std::lock_guard lock(mutex_);
+    const auto found = scripts_.find(sha1);
+    if (found != scripts_.end()) body = found->second;
+    return found != scripts_.end();
+  }
+  void clear() {
+    const std::lock_guard lock(mutex_);
+    clear_locked();
+  }
+
+ private:
+  static constexpr std::size_t kMaxSizeBytes = 4 << 20;
+  static constexpr std::size_t kSizeOfEmptyBytes = 200;  // about what the map needs for an entry
+
+  void clear_locked() {
+    scripts_.clear();
+    size_bytes_ = 0;
+  }
+
+  mutable std::mutex mutex_;
+  std::map<std::string, std::string> scripts_;
+  std::size_t size_bytes_ = 0;
+};
+
+inline ScriptsOfReads& scripts_of_reads() {
+  static ScriptsOfReads scripts;
+  return scripts;
+}
+
+inline constexpr std::uint64_t kWorkPerHashedByte = 8;
+
+// Finds the script of EVALSHA, or takes that of EVAL. Returns false if the call has ended.
+inline bool find_script(WriteCall& call, std::string& sha1, std::string& body) {
+  if (!is_by_sha1(call.name)) {
+    if (call.args[1].size() > kMaxScriptBytes) {
+      call.reply.error(kScriptTooLarge);
+      return false;
+    }
+    if (!call.keys->rows().count_work(call.args[1].size() * kWorkPerHashedByte)) return false;
+    body = call.args[1];
+    sha1 = sha1_hex(body);
+    return true;
+  }
+  ScriptStore scripts(call.keys->rows());
+  sha1 = to_lower(call.args[1]);
+  const std::optional<std::string> bytes = sha1_from_hex(sha1);
+  if (bytes && scripts.find(*bytes, body) == Lookup::kFound) return true;
+  scripts.failed() ? call.keys->fail() : call.reply.error(kUnknownScript);
+  return false;
+}
+
+inline void apply(WriteCall& call) {
+  std::string body;
+  std::string sha1;
+  if (!find_script(call, sha1, body)) return;
+  const Header header = read_header(body);
+  if (!header.problem.empty()) return call.reply.error(header.problem);
+  const std::string_view count_error = key_count_error(call.args);
+  if (!count_error.empty()) return call.reply.error(count_error);
+  const bool is_compiled = run_script(*call.entry, script_of(call.args, sha1, header.source),
+                                      header.is_read_only || is_read_form(call.name));
+  if (!is_compiled || is_by_sha1(call.name)) return;
+  ScriptStore scripts(call.keys->rows());
+  scripts.add(*sha1_from_hex(sha1), body, ScriptStore::Source::kEval);
+  if (scripts.failed()) call.keys->fail();
+}
+
+// For SCRIPT LOAD. Returns false if the call has ended.
+inline bool compile(WriteCall& call, std::string_view body, std::string& sha1) {
+  if (!may_compile(*call.keys)) return false;
+  if (!interpreter().problem().empty()) {
+    call.keys->fail();
+    return false;
+  }
+  const Header header = read_header(body);
+  if (!header.problem.empty()) {
+    call.reply.error(header.problem);
+    return false;
+  }
+  sha1 = sha1_hex(body);
+  const bool is_compiled = interpreter().compile({sha1, header.source}, call.reply);
+  const std::uint64_t work_bytes =
+      body.size() * kWorkPerHashedByte + interpreter().compilation().steps * kWorkPerStep;
+  return call.keys->rows().count_work(work_bytes) && is_compiled;
+}
+
+// A script without writes needs no log entry, except to be stored at its first EVAL. Returns
+// kAbsent if it needs one.
+inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
+  const bool only_reads = is_read_form(call.args[0]);
+  const bool has_sha1 = is_by_sha1(call.args[0]);
+  if (call.args[1].size() > kMaxScriptBytes) return refuse(reply, kScriptTooLarge);
+  std::string body;
+  std::string sha1 = has_sha1 ? to_lower(call.args[1]) : sha1_hex(call.args[1]);
+  const std::optional<std::string> bytes = sha1_from_hex(sha1);
+  const Lookup stored = bytes ? read_script(call.map, *bytes, body) : Lookup::kAbsent;
+  if (stored != Lookup::kFound && stored != Lookup::kAbsent) return stored;
+  if (stored == Lookup::kAbsent) {
+    if (!only_reads) return stored;
+    if (!has_sha1) {
+      body = call.args[1];
+    } else if (!scripts_of_reads().find(sha1, body)) {
+      return refuse(reply, kUnknownScript);
+    }
+  }
+  const Header header = read_header(body);
+  if (!header.problem.empty()) return refuse(reply, header.problem);
+  const std::string_view count_error = key_count_error(call.args);
+  if (!count_error.empty()) return refuse(reply, count_error);
+  const Lookup lookup = answer(call, RecordingMap(call), script_of(call.args, sha1, header.source),
+                               header.is_read_only || only_reads, reply);
+  const bool is_new = stored == Lookup::kAbsent && !has_sha1;
+  if (is_new && interpreter().has_compiled(sha1)) scripts_of_reads().add(sha1, body);
+  return lookup;
+}
+
+#else
+
+// Never called: a node without Lua does not tell the others that it knows scripts.
+inline void apply(WriteCall& call) { call.keys->fail(); }
+inline bool compile(WriteCall& call, std::string_view /*body*/, std::string& /*sha1*/) {
+  call.keys->fail();
+  return false;
+}
+
+inline Lookup answer(const ReadCall& /*call*/, resp::Writer& reply) {
+  reply.error(script::kNotAvailable);
+  return Lookup::kFound;
+}
+
+#endif
+
+inline void eval(WriteCall& call) {
+  if (!call.checking()) return apply(call);
+  const std::string_view count_error = key_count_error(call.args);
+  if (!count_error.empty()) return call.reply.error(count_error);
+  if (!is_by_sha1(call.name)) {
+    call.reply.raw(why_not(call.args[1]));
+  } else if (!script::kIsAvailable) {
+    call.reply.error(script::kNotAvailable);
+  }
+}
+
+// ---- SCRIPT -------------------------------------------------------------------------------------
+
+inline void load(WriteCall& call) {
+  const std::string_view body = call.args[2];
+  if (call.checking()) return call.reply.raw(why_not(body));
+  std::string sha1;
+  if (!compile(call, body, sha1)) return;
+  ScriptStore scripts(call.keys->rows());
+  const bool fits = scripts.add(*sha1_from_hex(sha1), body, ScriptStore::Source::kLoad);
+  if (scripts.failed()) return call.keys->fail();
+  fits ? call.reply.bulk(sha1)
+       : call.reply.error(
+             "ERR too many scripts: remove them with SCRIPT FLUSH, and load again what "
+             "you need");
+}
+
+inline void flush(WriteCall& call) {
+  if (!is_flush(call.args)) {
+    return call.reply.error("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
+  }
+  if (call.checking()) return;
+  ScriptStore scripts(call.keys->rows());
+  scripts.erase_all();
+#ifdef SESHAT_WITH_LUA
+  scripts_of_reads().clear();
+#endif
+  if (scripts.failed()) return call.keys->fail();
+  call.reply.simple_string("OK");
+}
+
+inline Lookup exists(const ReadCall& call, resp::Writer& reply) {
+  const std::size_t begin = reply.size();
+  reply.array(call.args.size() - 2);
+  std::string body;
+  for (const std::string_view sha1 : call.args.subspan(2)) {
+    const std::optional<std::string> bytes = sha1_from_hex(sha1);
+    const Lookup lookup = bytes ? read_script(call.map, *bytes, body) : Lookup::kAbsent;
+    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) {
+      reply.cut_back(begin);
+      return lookup;
+    }
+    reply.integer(lookup == Lookup::kFound ? 1 : 0);
+  }
+  return Lookup::kFound;
+}
+
+// A script ends by itself within a second, on every replica at the same instruction.
+inline Lookup kill(const ReadCall& /*call*/, resp::Writer& reply) {
+  reply.error("NOTBUSY No scripts in execution right now.");
+  return Lookup::kFound;
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kScriptCommands = in_group("scripting", std::to_array<Command>({
+    {.name = "script|exists", .read = &exists, .arity = -3, .flags = kReadOnly | kNoScript,
+     .since = "2.6.0", .complexity = "O(N) where N is the number of scripts",
+     .summary = "Tells which scripts EVALSHA would find", .arguments = "sha1 ...",
+     .reach = Reach::kCode},
+    {.name = "script|flush", .write = &flush, .arity = -2, .flags = kWrite | kNoScript | kScripting,
+     .since = "2.6.0", .complexity = "O(N) where N is the number of scripts",
+     .summary = "Removes all scripts", .arguments = "[async@6.2.0: ASYNC | SYNC]",
+     .reach = Reach::kEverything},
+    {.name = "script|kill", .read = &kill, .arity = 2,
+     .flags = kReadOnly | kNoScript | kNoMulti | kAllowBusy, .since = "2.6.0", .complexity = "O(1)",
+     .summary = "Always an error: scripts end by themselves"},
+    {.name = "script|load", .write = &load, .arity = 3,
+     .flags = kWrite | kNoScript | kStale | kScripting, .since = "2.6.0",
+     .complexity = "O(N) where N is the length of the script",
+     .summary = "Stores a script for EVALSHA", .arguments = "script", .reach = Reach::kCode},
+}));
+
+inline constexpr auto kTable = in_group("scripting", std::to_array<Command>({
+    {.name = "eval", .read = &answer, .write = &eval, .arity = -3,
+     .flags = kWrite | kNoScript | kScripting, .keys = {0, 0, 0, "RW access update", 2},
+     .since = "2.6.0", .complexity = "Depends on the script.", .summary = "Runs a script",
+     .arguments = "script numkeys [key ...] [arg ...]"},
+    {.name = "eval_ro", .read = &answer, .write = &eval, .arity = -3,
+     .flags = kReadOnly | kNoScript | kScripting, .keys = {0, 0, 0, "RO access", 2},
+     .since = "7.0.0", .complexity = "Depends on the script.",
+     .summary = "Runs a script that may not write",
+     .arguments = "script numkeys [key ...] [arg ...]"},
+    {.name = "evalsha", .read = &answer, .write = &eval, .arity = -3,
+     .flags = kWrite | kNoScript | kScripting, .keys = {0, 0, 0, "RW access update", 2},
+     .since = "2.6.0", .complexity = "Depends on the script.", .summary = "Runs a stored script",
+     .arguments = "sha1 numkeys [key ...] [arg ...]"},
+    {.name = "evalsha_ro", .read = &answer, .write = &eval, .arity = -3,
+     .flags = kReadOnly | kNoScript | kScripting, .keys = {0, 0, 0, "RO access", 2},
+     .since = "7.0.0", .complexity = "Depends on the script.",
+     .summary = "Runs a stored script that may not write",
+     .arguments = "sha1 numkeys [key ...] [arg ...]"},
+    {.name = "script", .arity = -2, .since = "2.6.0", .complexity = "Depends on subcommand.",
+     .summary = "A container for commands about scripts", .subcommands = kScriptCommands},
+}));
+// clang-format on
+
+}  // namespace seshat::script_commands
+
+#endif  // SESHAT_KV_COMMANDS_SCRIPT_HPP

@@ -1,0 +1,338 @@
+// seshat/kv/commands/set.hpp - SADD, SMEMBERS, SINTER and other commands for sets.
+//
+// Replies and errors are those of Redis 7.0. Functions that write run twice: first to check the
+// arguments, then on every replica (docs/adding-a-command.md).
+//
+// Threads: functions that read run wherever their map allows it, others where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_SET_HPP
+#define SESHAT_KV_COMMANDS_SET_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/glob.hpp"
+#include "seshat/base/keyed_hash.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/collection_calls.hpp"
+
+namespace seshat::set_commands {
+
+using ChangedSet = ChangedValue<ValueType::kSet>;
+using Members = std::vector<std::string>;
+enum class Combine : std::uint8_t { kUnion, kIntersection, kDifference };
+
+// All members for which `wanted` returns true, until there are `most`.
+template <class Wanted>
+void collect(CollectionReader& in, Collection& set, std::size_t most, Members& found,
+             Wanted wanted) {
+  set.visit(0, set.size(), Direction::kForward, [&](const Element& element) {
+    if (!wanted(element.key)) return true;
+    found.emplace_back(element.key);
+    return found.size() < most && in.keep(element.key.size());
+  });
+}
+
+// Begins with the smallest set, and looks each member up in the others.
+inline Members intersection(CollectionReader& in, std::vector<Collection*> sets, std::size_t most) {
+  Members found;
+  if (std::ranges::find(sets, nullptr) != sets.end()) return found;
+  std::ranges::stable_sort(sets, {}, [](const Collection* set) { return set->size(); });
+  collect(in, *sets.front(), most, found, [&](std::string_view member) {
+    return std::all_of(sets.begin() + 1, sets.end(),
+                       [&](Collection* set) { return set->find(member).found; });
+  });
+  return found;
+}
+
+inline Members difference(CollectionReader& in, const std::vector<Collection*>& sets) {
+  Members found;
+  if (sets.front() == nullptr) return found;
+  collect(in, *sets.front(), arguments::kMost, found, [&](std::string_view member) {
+    return std::none_of(sets.begin() + 1, sets.end(),
+                        [&](Collection* set) { return set != nullptr && set->find(member).found; });
+  });
+  return found;
+}
+
+inline Members all_members(CollectionReader& in, std::vector<Collection*> sets) {
+  Members found;
+  std::erase(sets, nullptr);
+  HashSet<std::string> seen;  // not needed for a single set; its order is not used
+  for (Collection* set : sets) {
+    if (!in.has_room()) break;
+    collect(in, *set, arguments::kMost, found, [&](std::string_view member) {
+      return sets.size() == 1 || (in.compare() && seen.emplace(member).second);
+    });
+  }
+  return found;
+}
+
+// Opens all sets first, so that a key of another type is always an error.
+inline Members combine(CollectionReader& in, Args keys, Combine how,
+                       std::size_t most = arguments::kMost) {
+  std::vector<Collection*> sets;
+  if (how == Combine::kDifference) {
+    sets.push_back(in.open<ValueType::kSet>(keys.front()));
+    keys = keys.subspan(1);
+  }
+  for (const std::string_view key : arguments::different(keys)) {
+    sets.push_back(in.open<ValueType::kSet>(key));
+  }
+  if (how == Combine::kUnion) return all_members(in, std::move(sets));
+  return how == Combine::kDifference ? difference(in, sets)
+                                     : intersection(in, std::move(sets), most);
+}
+
+inline Lookup reply_combined(const ReadCall& call, resp::Writer& reply, Combine how) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    const Members members = combine(in, call.args.subspan(1), how);
+    reply.set(members.size());
+    for (const std::string& member : members) {
+      if (!in.has_room()) return;
+      reply.bulk(member);
+    }
+  });
+}
+
+// Returns how many of the members are new.
+template <class Names>
+std::uint64_t add_all(Collection& set, const Names& members) {
+  std::vector<Element> elements;
+  elements.reserve(members.size());
+  for (const std::string_view member : members) elements.push_back({member, {}});
+  return set.put_all(elements);
+}
+
+inline void store_combined(WriteCall& call, Combine how) {
+  if (call.checking()) return;
+  Members members;
+  if (!read_within(
+          call, [&](CollectionReader& in) { members = combine(in, call.args.subspan(2), how); })) {
+    return;
+  }
+  ChangedSet set(call, call.args[1], ChangedSet::Replace{});
+  add_all(*set, members);
+  set.save();
+  call.reply.integer(static_cast<std::int64_t>(members.size()));
+}
+
+// Removes random members and returns them.
+inline Members take_any(const WriteCall& call, Collection& set, std::uint64_t count) {
+  // One pass over the set is as fast as a search for each 32nd member.
+  constexpr std::uint64_t kSizePerSearch = 32;
+  Members taken;
+  const auto take = [&](const Element& element) {
+    taken.emplace_back(element.key);
+    return call.keys->rows().count_memory(element.key.size() + 2 * kElementBytes);
+  };
+  if (count == set.size()) {
+    set.visit(0, count, Direction::kForward, take);
+    set.erase_range(0, count);
+    return taken;
+  }
+  if (!call.keys->rows().count_memory(count * kElementBytes)) return taken;
+  RandomNumbers random(call.keys->next_random());
+  const std::vector<std::uint64_t> ranks = random.different(count, set.size());
+  if (count > set.size() / kSizePerSearch) {
+    auto next = ranks.begin();
+    std::uint64_t rank = 0;
+    set.visit(0, set.size(), Direction::kForward, [&](const Element& element) {
+      if (rank++ != *next) return true;
+      return take(element) && ++next != ranks.end();
+    });
+  } else {
+    for (const std::uint64_t rank : ranks) {
+      if (!set.visit(rank, 1, Direction::kForward, take)) break;
+    }
+  }
+  set.erase_all(std::vector<std::string_view>(taken.begin(), taken.end()));
+  return taken;
+}
+
+// ---- Reading ------------------------------------------------------------------------------------
+
+inline Lookup smismember(const ReadCall& call, resp::Writer& reply) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Collection* set = in.open<ValueType::kSet>(call.args[1]);
+    reply.array(call.args.size() - 2);
+    for (const std::string_view member : call.args.subspan(2)) {
+      reply.integer(set != nullptr && set->find(member).found ? 1 : 0);
+    }
+  });
+}
+
+inline Lookup smembers(const ReadCall& call, resp::Writer& reply) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Collection* set = in.open<ValueType::kSet>(call.args[1]);
+    reply.set(set != nullptr ? static_cast<std::size_t>(set->size()) : 0);
+    if (set == nullptr) return;
+    set->visit(0, set->size(), Direction::kForward, [&](const Element& element) {
+      reply.bulk(element.key);
+      return in.has_room();
+    });
+  });
+}
+
+inline Lookup srandmember(const ReadCall& call, resp::Writer& reply) {
+  RandomChoice choice;
+  if (call.args.size() > 3) {
+    reply.error(arguments::kSyntaxError);
+    return Lookup::kFound;
+  }
+  if (!choice.parse(call, reply, {})) return Lookup::kFound;
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Collection* set = in.open<ValueType::kSet>(call.args[1]);
+    choice.answer(call, reply, in, set, [&](const Element& element) { reply.bulk(element.key); });
+  });
+}
+
+inline Lookup sscan(const ReadCall& call, resp::Writer& reply) {
+  return answer_scan<ValueType::kSet>(
+      call, reply, [](Collection& set, auto& scan, std::vector<std::string>& found) {
+        return set.scan(scan.cursor, scan.count, [&](const Element& element) {
+          if (scan.matches(element.key)) found.emplace_back(element.key);
+        });
+      });
+}
+
+inline Lookup sintercard(const ReadCall& call, resp::Writer& reply) {
+  const auto counted = counted_arguments(call.args, 1, reply);
+  if (!counted) return Lookup::kFound;
+  const auto most = cardinality_limit(counted->options, reply);
+  if (!most) return Lookup::kFound;
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    const auto found = combine(in, counted->keys, Combine::kIntersection, *most);
+    reply.integer(static_cast<std::int64_t>(found.size()));
+  });
+}
+
+// ---- Writing ------------------------------------------------------------------------------------
+
+inline void sadd(WriteCall& call) {
+  if (call.checking()) return;
+  ChangedSet set(call, call.args[1]);
+  if (set.is_refused()) return;
+  const std::uint64_t added = add_all(*set, call.args.subspan(2));
+  if (added > 0) set.save();
+  call.reply.integer(static_cast<std::int64_t>(added));
+}
+
+inline void spop(WriteCall& call) {
+  const bool has_count = call.args.size() > 2;
+  if (call.args.size() > 3) return call.reply.error(arguments::kSyntaxError);
+  std::optional<std::int64_t> count = 1;
+  if (has_count) count = arguments::at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
+  if (!count || call.checking()) return;
+  ChangedSet set(call, call.args[1]);
+  if (set.is_refused()) return;
+  if (!has_count && set->empty()) return call.reply.null();
+  const auto taken =
+      take_any(call, *set, std::min(static_cast<std::uint64_t>(*count), set->size()));
+  if (has_count) call.reply.set(taken.size());
+  for (const std::string& member : taken) call.reply.bulk(member);
+  if (!taken.empty()) set.save();
+}
+
+inline void smove(WriteCall& call) {
+  if (call.checking()) return;
+  const std::string_view member = call.args[3];
+  ChangedSet from(call, call.args[1]);
+  if (from.is_refused()) return;
+  if (!from.existed()) return call.reply.integer(0);
+  if (call.args[1] == call.args[2]) return call.reply.integer(from->find(member).found ? 1 : 0);
+  ChangedSet to(call, call.args[2]);
+  if (to.is_refused()) return;
+  if (!from->erase(member)) return call.reply.integer(0);
+  from.save();
+  if (!to->find(member).found) {
+    to->put(member, {});
+    to.save();
+  }
+  call.reply.integer(1);
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kTable = in_group("set", std::to_array<Command>({
+    {.name = "sadd", .write = &sadd, .arity = -3, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW insert"}, .since = "1.0.0",
+     .complexity = "O(N) where N is the number of members",
+     .summary = "Adds members to a set and counts the new ones", .arguments = "key member ..."},
+    {.name = "scard", .read = &reply_size<ValueType::kSet>, .arity = 2, .flags = kReadOnly | kFast,
+     .keys = {1, 1, 1, "RO"}, .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Counts the members of a set", .arguments = "key"},
+    {.name = "sdiff", .read = &read_with<reply_combined, Combine::kDifference>, .arity = -2,
+     .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
+     .complexity = "O(N) where N is the number of members of all sets",
+     .summary = "Returns the members of the first set that no other set has",
+     .arguments = "key ..."},
+    {.name = "sdiffstore", .write = &write_with<store_combined, Combine::kDifference>, .arity = -3,
+     .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
+     .complexity = "O(N) where N is the number of members of all sets",
+     .summary = "Stores the members of the first set that no other set has",
+     .arguments = "destination key ..."},
+    {.name = "sinter", .read = &read_with<reply_combined, Combine::kIntersection>, .arity = -2,
+     .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
+     .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
+     .summary = "Returns the members that all sets have", .arguments = "key ..."},
+    {.name = "sintercard", .read = &sintercard, .arity = -3, .flags = kReadOnly,
+     .keys = {0, 0, 0, "RO access", 1}, .since = "7.0.0",
+     .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
+     .summary = "Counts the members that all sets have",
+     .arguments = "numkeys key ... [LIMIT limit]"},
+    {.name = "sinterstore", .write = &write_with<store_combined, Combine::kIntersection>,
+     .arity = -3, .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
+     .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
+     .summary = "Stores the members that all sets have", .arguments = "destination key ..."},
+    {.name = "sismember", .read = &reply_whether_found<ValueType::kSet>, .arity = 3,
+     .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"}, .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Tells whether a set has a member", .arguments = "key member"},
+    {.name = "smembers", .read = &smembers, .arity = 2, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
+     .complexity = "O(N) where N is the size of the set", .summary = "Returns all members of a set",
+     .arguments = "key"},
+    {.name = "smismember", .read = &smismember, .arity = -3, .flags = kReadOnly | kFast,
+     .keys = {1, 1, 1, "RO"}, .since = "6.2.0",
+     .complexity = "O(N) where N is the number of members",
+     .summary = "Tells which members a set has", .arguments = "key member ..."},
+    {.name = "smove", .write = &smove, .arity = 4, .flags = kWrite | kFast,
+     .keys = {1, 2, 1, "RW access delete"}, .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Moves a member from one set to another", .arguments = "source destination member"},
+    {.name = "spop", .write = &spop, .arity = -2, .flags = kWrite | kFast | kReturnsValues,
+     .keys = {1, 1, 1, "RW access delete"}, .since = "1.0.0",
+     .complexity = "O(N) where N is the number of members returned",
+     .summary = "Removes random members and returns them", .arguments = "key [count@3.2.0]"},
+    {.name = "srandmember", .read = &srandmember, .arity = -2, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
+     .complexity = "O(N) where N is the number of members returned",
+     .summary = "Returns random members", .arguments = "key [count@2.6.0]"},
+    {.name = "srem", .write = &erase_elements<ValueType::kSet>, .arity = -3,
+     .flags = kWrite | kFast, .keys = {1, 1, 1, "RW delete"}, .since = "1.0.0",
+     .complexity = "O(N) where N is the number of members", .summary = "Removes members from a set",
+     .arguments = "key member ..."},
+    {.name = "sscan", .read = &sscan, .arity = -3, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "2.8.0", .complexity = "O(1) for each call",
+     .summary = "Lists the members of a set in several steps",
+     .arguments = "key cursor [MATCH pattern] [COUNT count]"},
+    {.name = "sunion", .read = &read_with<reply_combined, Combine::kUnion>, .arity = -2,
+     .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
+     .complexity = "O(N) where N is the number of members of all sets",
+     .summary = "Returns the members that any set has", .arguments = "key ..."},
+    {.name = "sunionstore", .write = &write_with<store_combined, Combine::kUnion>, .arity = -3,
+     .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
+     .complexity = "O(N) where N is the number of members of all sets",
+     .summary = "Stores the members that any set has", .arguments = "destination key ..."},
+}));
+// clang-format on
+
+}  // namespace seshat::set_commands
+
+#endif  // SESHAT_KV_COMMANDS_SET_HPP

@@ -1,0 +1,243 @@
+// seshat/kv/commands/sort.hpp - SORT and SORT_RO, for lists, sets and sorted sets.
+//
+//   SORT jobs BY job:*->priority GET # GET job:*->name LIMIT 0 10 DESC
+//
+// A pattern names a key for each element, whose place is the star; `->` is followed by a field of a
+// hash. Replies and errors are those of Redis 7.0. ALPHA compares bytes, whatever the locale.
+//
+// Threads: sort_ro() runs wherever its map allows it, sort() where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_SORT_HPP
+#define SESHAT_KV_COMMANDS_SORT_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/glob.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/collection_calls.hpp"
+#include "seshat/kv/commands/sorted_set.hpp"
+
+namespace seshat::sort_commands {
+
+struct SortQuery {
+  bool is_descending = false;
+  bool is_alphabetic = false;
+  std::int64_t offset = 0;
+  std::int64_t limit = -1;                  // negative: no limit
+  std::optional<std::string_view> by = {};  // without a star: do not sort
+  std::vector<std::string_view> get = {};   // empty: the elements themselves
+  std::optional<std::string_view> store = {};
+
+  [[nodiscard]] bool keeps_order() const { return by && by->find('*') == by->npos; }
+};
+
+// Returns false after an error.
+inline bool parse(Args options, bool may_store, SortQuery& query, resp::Writer& reply) {
+  for (std::size_t i = 0; i < options.size(); ++i) {
+    const std::string_view name = options[i];
+    const std::size_t left = options.size() - i - 1;
+    if (equals_ignoring_case(name, "asc")) {
+      query.is_descending = false;
+    } else if (equals_ignoring_case(name, "desc")) {
+      query.is_descending = true;
+    } else if (equals_ignoring_case(name, "alpha")) {
+      query.is_alphabetic = true;
+    } else if (equals_ignoring_case(name, "limit") && left >= 2) {
+      const auto offset = arguments::integer(reply, options[i + 1]);
+      const auto limit = offset ? arguments::integer(reply, options[i + 2]) : std::nullopt;
+      if (!limit) return false;
+      query.offset = *offset;
+      query.limit = *limit;
+      i += 2;
+    } else if (may_store && equals_ignoring_case(name, "store") && left >= 1) {
+      query.store = options[++i];
+    } else if (equals_ignoring_case(name, "by") && left >= 1) {
+      query.by = options[++i];
+    } else if (equals_ignoring_case(name, "get") && left >= 1) {
+      query.get.push_back(options[++i]);
+    } else {
+      reply.error(arguments::kSyntaxError);
+      return false;
+    }
+  }
+  return true;
+}
+
+// What a pattern leads to for one element; nullopt: nothing, or another type.
+inline std::optional<std::string> look_up(CollectionReader& in, std::string_view pattern,
+                                          std::string_view element) {
+  if (pattern == "#") return std::string(element);
+  // The reader keeps the name of each key that it was asked for.
+  if (!in.keep(pattern.size() + element.size())) return std::nullopt;
+  const std::size_t star = pattern.find('*');
+  if (star == pattern.npos || !in.count_work(pattern.size())) return std::nullopt;
+  std::string_view end = pattern.substr(star + 1);
+  const std::size_t arrow = end.find("->");
+  const bool has_field = arrow != end.npos && arrow + 2 < end.size();
+  const std::string_view field = has_field ? end.substr(arrow + 2) : std::string_view();
+  if (has_field) end = end.substr(0, arrow);
+  std::string key(pattern.substr(0, star));
+  key += element;
+  key += end;
+  const auto type = in.type_of(key);
+  if (!has_field) return type == ValueType::kString ? in.text(key) : std::nullopt;
+  Collection* hash = type == ValueType::kHash ? in.open<ValueType::kHash>(key) : nullptr;
+  if (hash == nullptr || !hash->find(field).found) return std::nullopt;
+  return std::string(hash->value());
+}
+
+inline std::vector<std::string> elements_of(CollectionReader& in, std::string_view key,
+                                            bool is_descending) {
+  std::vector<std::string> elements;
+  const std::optional<ValueType> type = in.type_of(key);
+  if (!type) return elements;
+  if (type == ValueType::kSortedSet) {
+    SortedSet* set = in.open<ValueType::kSortedSet>(key);
+    if (set == nullptr) return elements;
+    set->visit(0, set->size(), is_descending ? Direction::kBackward : Direction::kForward,
+               [&](std::string_view member, double) {
+                 elements.emplace_back(member);
+                 return in.keep(member.size() + 2 * kElementBytes);
+               });
+    return elements;
+  }
+  const bool is_set = type == ValueType::kSet;
+  Collection* contents = is_set ? in.open<ValueType::kSet>(key) : in.open<ValueType::kList>(key);
+  if (contents == nullptr) return elements;
+  contents->visit(0, contents->size(), Direction::kForward, [&](const Element& element) {
+    elements.emplace_back(is_set ? element.key : element.value);
+    return in.keep(elements.back().size() + 2 * kElementBytes);
+  });
+  return elements;
+}
+
+// An element, and what it is sorted by.
+struct Sorted {
+  std::string element;
+  double number = 0;
+  std::optional<std::string> text = {};
+};
+
+inline bool comes_first(const SortQuery& query, const Sorted& a, const Sorted& b) {
+  if (query.is_alphabetic) return a.text < b.text;  // nullopt comes first
+  return a.number != b.number ? a.number < b.number : a.element < b.element;
+}
+
+// Returns false if something is not a number.
+inline bool sort_elements(CollectionReader& in, const SortQuery& query,
+                          std::vector<std::string>& elements) {
+  std::vector<Sorted> sorted;
+  sorted.reserve(elements.size());
+  for (std::string& element : elements) {
+    if (!in.has_room()) return true;  // the result will not be used
+    Sorted one{std::move(element)};
+    one.text = query.by ? look_up(in, *query.by, one.element) : std::optional(one.element);
+    if (one.text && !in.keep(one.text->size())) return true;
+    if (!query.is_alphabetic && one.text) {
+      const auto number = sorted_set_commands::bound_number(*one.text);
+      if (!number) return false;
+      one.number = *number;
+    }
+    sorted.push_back(std::move(one));
+  }
+  std::ranges::stable_sort(sorted, [&](const Sorted& a, const Sorted& b) {
+    return query.is_descending ? comes_first(query, b, a) : comes_first(query, a, b);
+  });
+  std::ranges::transform(sorted, elements.begin(),
+                         [](Sorted& one) { return std::move(one.element); });
+  return true;
+}
+
+// The elements that LIMIT leaves, or what GET finds for them. nullopt: an error was written.
+inline std::optional<std::vector<std::optional<std::string>>> results(CollectionReader& in,
+                                                                      std::string_view key,
+                                                                      SortQuery query,
+                                                                      resp::Writer& reply) {
+  // A set has no order to keep. Redis sorts it for scripts and for STORE, and promises nothing else.
+  if (query.keeps_order() && in.type_of(key) == ValueType::kSet) {
+    query.by.reset();
+    query.is_alphabetic = true;
+  }
+  std::vector<std::string> elements =
+      elements_of(in, key, query.is_descending && query.keeps_order());
+  if (!query.keeps_order() && !sort_elements(in, query, elements)) {
+    reply.error("ERR One or more scores can't be converted into double");
+    return std::nullopt;
+  }
+  const auto size = static_cast<std::int64_t>(elements.size());
+  const std::int64_t first = std::clamp<std::int64_t>(query.offset, 0, size);
+  const std::int64_t count = query.limit < 0 ? size - first : std::min(query.limit, size - first);
+  std::vector<std::optional<std::string>> found;
+  for (std::int64_t i = first; i < first + count; ++i) {
+    std::string& element = elements[static_cast<std::size_t>(i)];
+    for (const std::string_view pattern : query.get) {
+      found.push_back(look_up(in, pattern, element));
+      if (!in.keep(found.back() ? found.back()->size() : 0)) return std::nullopt;
+    }
+    if (query.get.empty()) found.emplace_back(std::move(element));
+  }
+  return found;
+}
+
+inline void reply_results(resp::Writer& reply,
+                          const std::vector<std::optional<std::string>>& found) {
+  reply.array(found.size());
+  for (const auto& one : found) one ? reply.bulk(*one) : reply.null();
+}
+
+inline Lookup sort_ro(const ReadCall& call, resp::Writer& reply) {
+  SortQuery query;
+  if (!parse(call.args.subspan(2), false, query, reply)) return Lookup::kFound;
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    const auto found = results(in, call.args[1], query, reply);
+    if (found) reply_results(reply, *found);
+  });
+}
+
+inline void sort(WriteCall& call) {
+  SortQuery query;
+  if (!parse(call.args.subspan(2), true, query, call.reply) || call.checking()) return;
+  std::optional<std::vector<std::optional<std::string>>> found;
+  const bool is_read = read_within(
+      call, [&](CollectionReader& in) { found = results(in, call.args[1], query, call.reply); });
+  if (!is_read || !found) return;
+  if (!query.store) return reply_results(call.reply, *found);
+  using ChangedList = ChangedValue<ValueType::kList>;
+  ChangedList list(call, *query.store, ChangedList::Replace{});
+  std::vector<std::string_view> values;
+  values.reserve(found->size());
+  for (const auto& one : *found) values.push_back(one ? std::string_view(*one) : "");
+  list->insert_all_at(0, values);
+  list.save();
+  call.reply.integer(static_cast<std::int64_t>(found->size()));
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
+    {.name = "sort", .write = &sort, .arity = -2, .flags = kWrite | kDangerous | kDenyOom,
+     .keys = {1, 1, 1, "RO access", 0, 0, 2}, .since = "1.0.0",
+     .complexity = "O(N log N) where N is the number of elements",
+     .summary = "Sorts the elements of a list, set or sorted set",
+     .arguments = "key [BY pattern] [LIMIT offset_count: offset count] [(GET pattern) ...] [order: "
+         "ASC | DESC] [sorting='ALPHA'] [STORE destination]", .reach = Reach::kPatterns},
+    {.name = "sort_ro", .read = &sort_ro, .arity = -2,
+     .flags = kReadOnly | kDangerous | kReturnsValues, .keys = {1, 1, 1, "RO access"},
+     .since = "7.0.0", .complexity = "O(N log N) where N is the number of elements",
+     .summary = "Sorts the elements of a list, set or sorted set",
+     .arguments = "key [BY pattern] [LIMIT offset_count: offset count] [(GET pattern) ...] [order: "
+         "ASC | DESC] [sorting='ALPHA']", .reach = Reach::kPatterns},
+}));
+// clang-format on
+
+}  // namespace seshat::sort_commands
+
+#endif  // SESHAT_KV_COMMANDS_SORT_HPP

@@ -1,0 +1,719 @@
+// seshat/kv/commands/sorted_set.hpp - ZADD, ZRANGE, ZRANK and other commands for sorted sets.
+//
+// Replies and errors are those of Redis 7.0. Functions that write run twice: first to check the
+// arguments, then on every replica (docs/adding-a-command.md). ZUNION, ZINTER and ZDIFF are in
+// kv/commands/sorted_set_algebra.hpp.
+//
+// Threads: functions that read run wherever their map allows it, others where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_SORTED_SET_HPP
+#define SESHAT_KV_COMMANDS_SORTED_SET_HPP
+
+#include <algorithm>
+#include <array>
+#include <charconv>
+#include <cmath>
+#include <cstddef>
+#include <cstdint>
+#include <limits>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <system_error>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/doubles.hpp"
+#include "seshat/base/glob.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/collection_calls.hpp"
+
+namespace seshat::sorted_set_commands {
+
+using ChangedSortedSet = ChangedValue<ValueType::kSortedSet>;
+struct Scored {
+  std::string member;
+  double score;
+};
+
+// ---- Ranges
+
+enum class By : std::uint8_t { kRank, kScore, kMember };
+
+// One end of a range of scores or members.
+struct Bound {
+  double score = 0;
+  std::string_view member = {};
+  bool is_exclusive = false;
+  int infinity = 0;  // of members: -1 is before all, 1 after all
+};
+
+struct RangeQuery {
+  By by = By::kRank;
+  bool is_reverse = false;
+  bool with_scores = false;
+  std::int64_t first = 0;  // ranks
+  std::int64_t last = 0;
+  Bound min;
+  Bound max;
+  std::int64_t offset = 0;
+  std::int64_t limit = -1;  // negative: no limit
+};
+
+// What strtod() accepts to its end, even nothing. As in Redis, a number that is too large is
+// infinite, and a zero byte ends the text.
+inline std::optional<double> bound_number(std::string_view text) {
+  text = text.substr(0, text.find('\0'));
+  while (!text.empty() && (text.front() == ' ' || (text.front() >= '\t' && text.front() <= '\r'))) {
+    text.remove_prefix(1);
+  }
+  if (text.empty()) return 0;
+  if (const auto number = arguments::number(text)) return number;
+  const bool negative = text.front() == '-';
+  if (negative || text.front() == '+') text.remove_prefix(1);
+  double number = 0;
+  const char* const end = text.data() + text.size();
+  const auto [stopped, error] = read_double(text, number);
+  if (error != std::errc::result_out_of_range || stopped != end) return std::nullopt;
+  const std::size_t exponent = text.find_first_of("eE");
+  const bool is_tiny =
+      exponent != std::string_view::npos && text.substr(exponent + 1).starts_with('-');
+  number = is_tiny ? 0 : std::numeric_limits<double>::infinity();
+  return negative ? -number : number;
+}
+
+inline bool parse_score(std::string_view text, Bound& bound) {
+  bound.is_exclusive = text.starts_with('(');
+  const auto score = bound_number(text.substr(bound.is_exclusive ? 1 : 0));
+  bound.score = score.value_or(0);
+  return score.has_value();
+}
+
+inline bool parse_member(std::string_view text, Bound& bound) {
+  if (text == "-" || text == "+") {
+    bound.infinity = text == "-" ? -1 : 1;
+    return true;
+  }
+  bound.is_exclusive = text.starts_with('(');
+  if (!bound.is_exclusive && !text.starts_with('[')) return false;
+  bound.member = text.substr(1);
+  return true;
+}
+
+// Reads both ends, given as `min` and `max`. Returns false after an error.
+inline bool parse_ends(std::string_view min, std::string_view max, RangeQuery& query,
+                       resp::Writer& reply) {
+  if (query.by == By::kRank) {
+    const auto first = arguments::integer(reply, min);
+    const auto last = first ? arguments::integer(reply, max) : std::nullopt;
+    if (!last) return false;
+    query.first = *first;
+    query.last = *last;
+    return true;
+  }
+  const bool by_score = query.by == By::kScore;
+  const auto parse = by_score ? parse_score : parse_member;
+  if (parse(min, query.min) && parse(max, query.max)) return true;
+  reply.error(by_score ? "ERR min or max is not a float"
+                       : "ERR min or max not valid string range item");
+  return false;
+}
+
+// What the name of a command has decided already.
+struct FixedRange {
+  std::optional<By> by = {};
+  std::optional<bool> is_reverse = {};
+  bool is_stored = false;  // there are no scores in the reply
+};
+
+inline bool parse_options(Args options, FixedRange fixed, RangeQuery& query, resp::Writer& reply) {
+  for (std::size_t i = 0; i < options.size(); ++i) {
+    const std::string_view name = options[i];
+    if (!fixed.is_stored && equals_ignoring_case(name, "withscores")) {
+      query.with_scores = true;
+    } else if (equals_ignoring_case(name, "limit") && i + 2 < options.size()) {
+      const auto offset = arguments::integer(reply, options[i + 1]);
+      const auto limit = offset ? arguments::integer(reply, options[i + 2]) : std::nullopt;
+      if (!limit) return false;
+      query.offset = *offset;
+      query.limit = *limit;
+      i += 2;
+    } else if (!fixed.is_reverse && equals_ignoring_case(name, "rev")) {
+      fixed.is_reverse = true;
+    } else if (!fixed.by && equals_ignoring_case(name, "bylex")) {
+      fixed.by = By::kMember;
+    } else if (!fixed.by && equals_ignoring_case(name, "byscore")) {
+      fixed.by = By::kScore;
+    } else {
+      reply.error(arguments::kSyntaxError);
+      return false;
+    }
+  }
+  query.by = fixed.by.value_or(By::kRank);
+  query.is_reverse = fixed.is_reverse.value_or(false);
+  return true;
+}
+
+// Reads what follows the key: two ends and options. nullopt: an error was written.
+inline std::optional<RangeQuery> parse_range(Args args, const FixedRange& fixed,
+                                             resp::Writer& reply) {
+  RangeQuery query;
+  if (!parse_options(args.subspan(2), fixed, query, reply)) return std::nullopt;
+  if (query.limit != -1 && query.by == By::kRank) {
+    reply.error(
+        "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX");
+    return std::nullopt;
+  }
+  if (query.with_scores && query.by == By::kMember) {
+    reply.error("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
+    return std::nullopt;
+  }
+  const bool is_swapped = query.is_reverse && query.by != By::kRank;
+  if (!parse_ends(args[is_swapped ? 1 : 0], args[is_swapped ? 0 : 1], query, reply)) {
+    return std::nullopt;
+  }
+  return query;
+}
+
+// How many members come before the beginning of a range, or before its end.
+inline std::uint64_t before_score(SortedSet& set, const Bound& bound, bool is_end) {
+  return bound.is_exclusive == is_end ? set.count_below(bound.score) : set.count_up_to(bound.score);
+}
+
+// Members are in order only if all have the same score.
+inline std::uint64_t before_member(SortedSet& set, const Bound& bound, bool is_end) {
+  if (bound.infinity != 0) return bound.infinity < 0 ? 0 : set.size();
+  double score = 0;
+  set.visit(0, 1, Direction::kForward, [&](std::string_view, double of_first) {
+    score = of_first;
+    return false;
+  });
+  std::string member(bound.member);
+  if (bound.is_exclusive != is_end) member += '\0';  // the next possible member
+  return set.count_below(score, member);
+}
+
+// The ranks that a query selects, in ascending order of scores.
+inline arguments::Range ranks_of(SortedSet& set, const RangeQuery& query) {
+  arguments::Range range;
+  if (query.by == By::kRank) {
+    range = arguments::range_of(query.first, query.last, set.size());
+    if (query.is_reverse) range.first = set.size() - range.first - range.count;
+    return range;
+  }
+  const auto before = query.by == By::kScore ? before_score : before_member;
+  range.first = before(set, query.min, false);
+  const std::uint64_t end = before(set, query.max, true);
+  range.count = end > range.first ? end - range.first : 0;
+  const auto offset = static_cast<std::uint64_t>(query.offset);  // a negative one is huge
+  const std::uint64_t left = range.count - std::min(offset, range.count);
+  const std::uint64_t count =
+      query.limit < 0 ? left : std::min(left, static_cast<std::uint64_t>(query.limit));
+  range.first += query.is_reverse ? left - count : range.count - left;
+  range.count = count;
+  return range;
+}
+
+inline Direction direction_of(bool is_reverse) {
+  return is_reverse ? Direction::kBackward : Direction::kForward;
+}
+
+// RESP3 has an array for each pair, RESP2 a flat one.
+inline void begin_pairs(resp::Writer& reply, std::uint64_t count, bool with_scores) {
+  const bool is_flat = with_scores && reply.protocol() == resp::Protocol::kResp2;
+  reply.array(static_cast<std::size_t>(is_flat ? 2 * count : count));
+}
+
+inline void reply_member(resp::Writer& reply, std::string_view member, double score,
+                         bool with_score) {
+  if (with_score && reply.protocol() == resp::Protocol::kResp3) reply.array(2);
+  reply.bulk(member);
+  if (with_score) reply.double_number(score);
+}
+
+inline Lookup reply_range(const ReadCall& call, resp::Writer& reply, const FixedRange& fixed) {
+  const auto query = parse_range(call.args.subspan(2), fixed, reply);
+  if (!query) return Lookup::kFound;
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
+    if (set == nullptr) return reply.array(0);
+    const arguments::Range range = ranks_of(*set, *query);
+    begin_pairs(reply, range.count, query->with_scores);
+    set->visit(range.first, range.count, direction_of(query->is_reverse),
+               [&](std::string_view member, double score) {
+                 reply_member(reply, member, score, query->with_scores);
+                 return in.has_room();
+               });
+  });
+}
+
+// The older forms of ZRANGE, whose names decide what a range is.
+inline Lookup reply_fixed_range(const ReadCall& call, resp::Writer& reply, By by,
+                                Direction direction) {
+  return reply_range(call, reply, {by, direction == Direction::kBackward});
+}
+
+// ZCOUNT, ZLEXCOUNT
+inline Lookup reply_count(const ReadCall& call, resp::Writer& reply, By by) {
+  RangeQuery query;
+  query.by = by;
+  if (!parse_ends(call.args[2], call.args[3], query, reply)) return Lookup::kFound;
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
+    reply.integer(set != nullptr ? static_cast<std::int64_t>(ranks_of(*set, query).count) : 0);
+  });
+}
+
+// ZREMRANGEBYSCORE and others
+inline void remove_range(WriteCall& call, By by) {
+  RangeQuery query;
+  query.by = by;
+  if (!parse_ends(call.args[2], call.args[3], query, call.reply) || call.checking()) return;
+  ChangedSortedSet set(call, call.args[1]);
+  if (set.is_refused()) return;
+  const arguments::Range range = ranks_of(*set, query);
+  set->erase_range(range.first, range.count);
+  if (range.count > 0) set.save();
+  call.reply.integer(static_cast<std::int64_t>(range.count));
+}
+
+// ---- Ranks
+
+inline Lookup reply_rank(const ReadCall& call, resp::Writer& reply, Direction from) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
+    const auto found = set != nullptr ? set->rank(call.args[2]) : std::nullopt;
+    if (!found) return reply.null();
+    const bool is_reverse = from == Direction::kBackward;
+    reply.integer(
+        static_cast<std::int64_t>(is_reverse ? set->size() - 1 - found->rank : found->rank));
+  });
+}
+
+// ---- ZADD
+
+struct AddOptions {
+  bool nx = false;
+  bool xx = false;
+  bool gt = false;
+  bool lt = false;
+  bool returns_changed = false;
+  bool increments = false;
+};
+
+// Returns the position of the first score. GEOADD has only some of these options.
+inline std::size_t parse_add(Args args, AddOptions& options, bool is_geoadd = false) {
+  std::size_t at = 2;
+  for (; at < args.size(); ++at) {
+    if (equals_ignoring_case(args[at], "nx")) {
+      options.nx = true;
+    } else if (equals_ignoring_case(args[at], "xx")) {
+      options.xx = true;
+    } else if (equals_ignoring_case(args[at], "ch")) {
+      options.returns_changed = true;
+    } else if (!is_geoadd && equals_ignoring_case(args[at], "incr")) {
+      options.increments = true;
+    } else if (!is_geoadd && equals_ignoring_case(args[at], "gt")) {
+      options.gt = true;
+    } else if (!is_geoadd && equals_ignoring_case(args[at], "lt")) {
+      options.lt = true;
+    } else {
+      break;
+    }
+  }
+  return at;
+}
+
+// The error for options that do not fit together; empty: they do.
+inline std::string_view add_problem(const AddOptions& options, std::size_t pairs) {
+  if (options.nx && options.xx) {
+    return "ERR XX and NX options at the same time are not compatible";
+  }
+  if ((options.gt && options.nx) || (options.lt && options.nx) || (options.gt && options.lt)) {
+    return "ERR GT, LT, and/or NX options at the same time are not compatible";
+  }
+  if (options.increments && pairs > 1) {
+    return "ERR INCR option supports a single increment-element pair";
+  }
+  return {};
+}
+
+// What ZADD has done with one member.
+struct Added {
+  bool is_new = false;
+  bool is_changed = false;
+  std::optional<double> score = {};  // nullopt: the options did not allow it
+  bool is_nan = false;
+};
+
+// If `new_members` is not null, a new member is only appended to it, and the caller adds it with
+// SortedSet::add_all().
+inline Added add(SortedSet& set, std::string_view member, double score, const AddOptions& options,
+                 std::vector<SortedSet::Scored>* new_members) {
+  const std::optional<double> before = set.score(member);
+  if (before ? options.nx : options.xx) return {};
+  if (before && options.increments) score += *before;
+  if (std::isnan(score)) return {false, false, {}, true};
+  if (before && ((options.lt && score >= *before) || (options.gt && score <= *before))) return {};
+  const bool is_changed = before && score != *before;
+  if (!before && new_members != nullptr) {
+    new_members->push_back({member, score});
+  } else if (!before || is_changed) {
+    set.put(member, score, before);
+  }
+  return {!before, is_changed, score};
+}
+
+// Whether SortedSet::add_all() is faster, and allowed: no member may be repeated.
+inline bool are_many_and_different(Args pairs) {
+  constexpr std::size_t kMany = 32;
+  if (pairs.size() < 2 * kMany) return false;
+  std::vector<std::string_view> members;
+  for (std::size_t i = 1; i < pairs.size(); i += 2) members.push_back(pairs[i]);
+  std::ranges::sort(members);
+  return std::ranges::adjacent_find(members) == members.end();
+}
+
+inline void add_all(WriteCall& call, Args pairs, const std::vector<double>& scores,
+                    const AddOptions& options) {
+  ChangedSortedSet set(call, call.args[1]);
+  if (set.is_refused()) return;
+  std::int64_t added = 0;
+  std::int64_t changed = 0;
+  Added last;
+  std::vector<SortedSet::Scored> new_members;
+  const bool adds_together = are_many_and_different(pairs);
+  for (std::size_t i = 0; i < scores.size(); ++i) {
+    last = add(*set, pairs[2 * i + 1], scores[i], options, adds_together ? &new_members : nullptr);
+    if (last.is_nan) return call.reply.error("ERR resulting score is not a number (NaN)");
+    added += last.is_new ? 1 : 0;
+    changed += last.is_changed ? 1 : 0;
+  }
+  set->add_all(new_members);
+  if (added + changed > 0) set.save();
+  if (!options.increments) {
+    call.reply.integer(options.returns_changed ? added + changed : added);
+  } else if (last.score) {
+    call.reply.double_number(*last.score);
+  } else {
+    call.reply.null();
+  }
+}
+
+// ---- ZPOPMIN and others
+
+inline std::vector<Scored> pop_from(const WriteCall& call, SortedSet& set, bool is_min,
+                                    std::uint64_t count) {
+  std::vector<Scored> popped;
+  count = std::min(count, set.size());
+  const std::uint64_t first = is_min ? 0 : set.size() - count;
+  set.visit(first, count, direction_of(!is_min), [&](std::string_view member, double score) {
+    popped.push_back({std::string(member), score});
+    return call.keys->rows().count_memory(member.size() + 2 * kElementBytes);
+  });
+  set.erase_range(first, count);
+  return popped;
+}
+
+inline void pop(WriteCall& call, bool is_min) {
+  if (call.args.size() > 3) return call.reply.error(arguments::kSyntaxError);
+  const bool has_count = call.args.size() == 3;
+  std::optional<std::int64_t> count = 1;
+  if (has_count) count = arguments::at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
+  if (!count || call.checking()) return;
+  ChangedSortedSet set(call, call.args[1]);
+  if (set.is_refused()) return;
+  const auto popped = pop_from(call, *set, is_min, static_cast<std::uint64_t>(*count));
+  if (!popped.empty()) set.save();
+  // Without a count, the reply is flat in RESP3, too.
+  if (has_count) {
+    begin_pairs(call.reply, popped.size(), true);
+  } else {
+    call.reply.array(2 * popped.size());
+  }
+  for (const Scored& one : popped) {
+    if (has_count) {
+      reply_member(call.reply, one.member, one.score, true);
+    } else {
+      call.reply.bulk(one.member);
+      call.reply.double_number(one.score);
+    }
+  }
+}
+
+// Replaces what a key holds.
+inline void store(WriteCall& call, std::string_view key, const std::vector<Scored>& members) {
+  ChangedSortedSet set(call, key, ChangedSortedSet::Replace{});
+  std::vector<SortedSet::Scored> added;
+  added.reserve(members.size());
+  for (const Scored& one : members) added.push_back({one.member, one.score});
+  set->add_all(added);
+  set.save();
+  call.reply.integer(static_cast<std::int64_t>(members.size()));
+}
+
+// ZMPOP. Of BZMPOP, `args` begin with the timeout.
+inline void pop_first(WriteCall& call, Args args) {
+  const auto counted = pop_arguments(args, "min", "max", call.reply);
+  if (!counted || call.checking()) return;
+  for (const std::string_view key : counted->keys) {
+    if (call.waits_past(key, ValueType::kSortedSet)) continue;
+    ChangedSortedSet set(call, key);
+    if (set.is_refused()) return;
+    if (!set.existed()) continue;
+    const auto popped = pop_from(call, *set, counted->is_first, counted->count);
+    set.save();
+    call.reply.array(2);
+    call.reply.bulk(key);
+    call.reply.array(popped.size());
+    for (const Scored& one : popped) {
+      call.reply.array(2);
+      call.reply.bulk(one.member);
+      call.reply.double_number(one.score);
+    }
+    return;
+  }
+  call.reply.raw(kNullArrayReply);
+}
+
+// ---- Reading ------------------------------------------------------------------------------------
+
+inline Lookup zscore(const ReadCall& call, resp::Writer& reply) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
+    const auto score = set != nullptr ? set->score(call.args[2]) : std::nullopt;
+    score ? reply.double_number(*score) : reply.null();
+  });
+}
+
+inline Lookup zmscore(const ReadCall& call, resp::Writer& reply) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
+    reply.array(call.args.size() - 2);
+    for (const std::string_view member : call.args.subspan(2)) {
+      const auto score = set != nullptr ? set->score(member) : std::nullopt;
+      score ? reply.double_number(*score) : reply.null();
+    }
+  });
+}
+
+inline Lookup zrange(const ReadCall& call, resp::Writer& reply) {
+  return reply_range(call, reply, {});
+}
+
+inline Lookup zrandmember(const ReadCall& call, resp::Writer& reply) {
+  RandomChoice choice;
+  if (!choice.parse(call, reply, "withscores")) return Lookup::kFound;
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
+    choice.answer(call, reply, in, set != nullptr ? &set->collection() : nullptr,
+                  [&](const Element& element) {
+                    reply.bulk(SortedSet::member_of(element));
+                    if (choice.with_values) reply.double_number(SortedSet::score_of(element));
+                  });
+  });
+}
+
+inline Lookup zscan(const ReadCall& call, resp::Writer& reply) {
+  return answer_scan<ValueType::kSortedSet>(
+      call, reply, [](SortedSet& set, auto& scan, std::vector<std::string>& found) {
+        return set.scan(scan.cursor, scan.count, [&](std::string_view member, double score) {
+          if (!scan.matches(member)) return;
+          found.emplace_back(member);
+          found.push_back(resp::number_text(score));
+        });
+      });
+}
+
+// ---- Writing ------------------------------------------------------------------------------------
+
+inline void zadd(WriteCall& call) {
+  AddOptions options;
+  const Args pairs = call.args.subspan(parse_add(call.args, options));
+  if (pairs.empty() || pairs.size() % 2 != 0) return call.reply.error(arguments::kSyntaxError);
+  const std::string_view problem = add_problem(options, pairs.size() / 2);
+  if (!problem.empty()) return call.reply.error(problem);
+  std::vector<double> scores;
+  for (std::size_t i = 0; i < pairs.size(); i += 2) {
+    const auto score = arguments::number(pairs[i]);
+    if (!score) return call.reply.error(arguments::kNotAFloat);
+    scores.push_back(*score);
+  }
+  if (!call.checking()) add_all(call, pairs, scores, options);
+}
+
+inline void zincrby(WriteCall& call) {
+  const auto increment = arguments::number(call.args[2]);
+  if (!increment) return call.reply.error(arguments::kNotAFloat);
+  if (call.checking()) return;
+  AddOptions options;
+  options.increments = true;
+  add_all(call, call.args.subspan(2), {*increment}, options);
+}
+
+inline void zrem(WriteCall& call) {
+  if (call.checking()) return;
+  ChangedSortedSet set(call, call.args[1]);
+  if (set.is_refused()) return;
+  std::int64_t removed = 0;
+  for (const std::string_view member : call.args.subspan(2)) removed += set->erase(member) ? 1 : 0;
+  if (removed > 0) set.save();
+  call.reply.integer(removed);
+}
+
+inline void zpopmin(WriteCall& call) { pop(call, true); }
+inline void zpopmax(WriteCall& call) { pop(call, false); }
+
+inline void zmpop(WriteCall& call) { pop_first(call, call.args); }
+
+inline void zrangestore(WriteCall& call) {
+  FixedRange fixed;
+  fixed.is_stored = true;
+  const auto query = parse_range(call.args.subspan(3), fixed, call.reply);
+  if (!query || call.checking()) return;
+  std::vector<Scored> found;
+  const bool is_read = read_within(call, [&](CollectionReader& in) {
+    SortedSet* set = in.open<ValueType::kSortedSet>(call.args[2]);
+    if (set == nullptr) return;
+    const arguments::Range range = ranks_of(*set, *query);
+    set->visit(range.first, range.count, Direction::kForward,
+               [&](std::string_view member, double score) {
+                 found.push_back({std::string(member), score});
+                 return in.keep(member.size());
+               });
+  });
+  if (is_read) store(call, call.args[1], found);
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kTable = in_group("sorted-set", std::to_array<Command>({
+    {.name = "zadd", .write = &zadd, .arity = -4, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW update"}, .since = "1.2.0",
+     .complexity = "O(log N) for each member, where N is the size of the set",
+     .summary = "Adds members to a sorted set or changes their scores",
+     .arguments = "key [condition@3.0.2: NX | XX] [comparison@6.2.0: GT | LT] [change='CH'@3.0.2] "
+         "[increment='INCR'@3.0.2] (score_member: score=double member) ..."},
+    {.name = "zcard", .read = &reply_size<ValueType::kSortedSet>, .arity = 2,
+     .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"}, .since = "1.2.0", .complexity = "O(1)",
+     .summary = "Counts the members of a sorted set", .arguments = "key"},
+    {.name = "zcount", .read = &read_with<reply_count, By::kScore>, .arity = 4,
+     .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
+     .complexity = "O(log N) where N is the size of the set",
+     .summary = "Counts the members with scores in a range",
+     .arguments = "key min=double max=double"},
+    {.name = "zincrby", .write = &zincrby, .arity = 4, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW access update"}, .since = "1.2.0",
+     .complexity = "O(log N) where N is the size of the set",
+     .summary = "Adds to the score of a member", .arguments = "key increment member"},
+    {.name = "zlexcount", .read = &read_with<reply_count, By::kMember>, .arity = 4,
+     .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.8.9",
+     .complexity = "O(log N) where N is the size of the set",
+     .summary = "Counts the members in a range of names", .arguments = "key min max"},
+    {.name = "zmpop", .write = &zmpop, .arity = -4, .flags = kWrite | kReturnsValues,
+     .keys = {0, 0, 0, "RW access delete", 1}, .since = "7.0.0",
+     .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
+     .summary = "Removes the members with the lowest or highest scores from the first sorted set "
+         "that has any, and returns them",
+     .arguments = "numkeys key ... (where: MIN | MAX) [COUNT count]"},
+    {.name = "zmscore", .read = &zmscore, .arity = -3, .flags = kReadOnly | kFast,
+     .keys = {1, 1, 1, "RO access"}, .since = "6.2.0",
+     .complexity = "O(N) where N is the number of members",
+     .summary = "Returns the scores of members", .arguments = "key member ..."},
+    {.name = "zpopmax", .write = &zpopmax, .arity = -2, .flags = kWrite | kFast | kReturnsValues,
+     .keys = {1, 1, 1, "RW access delete"}, .since = "5.0.0",
+     .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
+     .summary = "Removes the members with the highest scores and returns them",
+     .arguments = "key [count]", .resp2 = Resp2Form::kFlatPairs},
+    {.name = "zpopmin", .write = &zpopmin, .arity = -2, .flags = kWrite | kFast | kReturnsValues,
+     .keys = {1, 1, 1, "RW access delete"}, .since = "5.0.0",
+     .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
+     .summary = "Removes the members with the lowest scores and returns them",
+     .arguments = "key [count]", .resp2 = Resp2Form::kFlatPairs},
+    {.name = "zrandmember", .read = &zrandmember, .arity = -2, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "6.2.0",
+     .complexity = "O(N log M) where N is the number of members returned and M the size of the set",
+     .summary = "Returns random members of a sorted set",
+     .arguments = "key [options: count [WITHSCORES]]", .resp2 = Resp2Form::kFlatPairs},
+    {.name = "zrange", .read = &zrange, .arity = -4, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "1.2.0",
+     .complexity = "O(log N + M) where N is the size of the set and M the number of members "
+         "returned", .summary = "Returns members in a range of ranks, scores or names",
+     .arguments = "key start=string stop=string [sortby@6.2.0: BYSCORE | BYLEX] [REV@6.2.0] "
+         "[LIMIT@6.2.0 offset_count: offset count] [WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
+    {.name = "zrangebylex", .read = &read_with<reply_fixed_range, By::kMember, Direction::kForward>,
+     .arity = -4, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
+     .since = "2.8.9",
+     .complexity = "O(log N + M) where N is the size of the set and M the number of members "
+         "returned", .summary = "Returns members in a range of names",
+     .arguments = "key min max [LIMIT offset_count: offset count]"},
+    {.name = "zrangebyscore", .read = &read_with<reply_fixed_range, By::kScore,
+     Direction::kForward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "1.0.5",
+     .complexity = "O(log N + M) where N is the size of the set and M the number of members "
+         "returned", .summary = "Returns members with scores in a range",
+     .arguments = "key min=double max=double [WITHSCORES@2.0.0] [LIMIT offset_count: offset count]",
+     .resp2 = Resp2Form::kFlatPairs},
+    {.name = "zrangestore", .write = &zrangestore, .arity = -5, .flags = kWrite | kDenyOom,
+     .keys = {1, 2, 1, "OW update"}, .since = "6.2.0",
+     .complexity = "O(log N + M) where N is the size of the set and M the number of members "
+         "returned", .summary = "Stores members in a range of ranks, scores or names",
+     .arguments = "dst=key src=key min max [sortby: BYSCORE | BYLEX] [REV] [LIMIT offset_count: "
+         "offset count]"},
+    {.name = "zrank", .read = &read_with<reply_rank, Direction::kForward>, .arity = 3,
+     .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
+     .complexity = "O(log N) where N is the size of the set",
+     .summary = "Returns the rank of a member, from the lowest score", .arguments = "key member"},
+    {.name = "zrem", .write = &zrem, .arity = -3, .flags = kWrite | kFast,
+     .keys = {1, 1, 1, "RW delete"}, .since = "1.2.0",
+     .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
+     .summary = "Removes members from a sorted set", .arguments = "key member ..."},
+    {.name = "zremrangebylex", .write = &write_with<remove_range, By::kMember>, .arity = 4,
+     .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "2.8.9",
+     .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
+     .summary = "Removes members in a range of names", .arguments = "key min max"},
+    {.name = "zremrangebyrank", .write = &write_with<remove_range, By::kRank>, .arity = 4,
+     .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "2.0.0",
+     .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
+     .summary = "Removes members in a range of ranks", .arguments = "key start stop"},
+    {.name = "zremrangebyscore", .write = &write_with<remove_range, By::kScore>, .arity = 4,
+     .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "1.2.0",
+     .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
+     .summary = "Removes members with scores in a range", .arguments = "key min=double max=double"},
+    {.name = "zrevrange", .read = &read_with<reply_fixed_range, By::kRank, Direction::kBackward>,
+     .arity = -4, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
+     .since = "1.2.0",
+     .complexity = "O(log N + M) where N is the size of the set and M the number of members "
+         "returned", .summary = "Returns members in a range of ranks, from the highest score",
+     .arguments = "key start stop [WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
+    {.name = "zrevrangebylex", .read = &read_with<reply_fixed_range, By::kMember,
+     Direction::kBackward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "2.8.9",
+     .complexity = "O(log N + M) where N is the size of the set and M the number of members "
+         "returned", .summary = "Returns members in a range of names, in reverse order",
+     .arguments = "key max min [LIMIT offset_count: offset count]"},
+    {.name = "zrevrangebyscore", .read = &read_with<reply_fixed_range, By::kScore,
+     Direction::kBackward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "2.2.0",
+     .complexity = "O(log N + M) where N is the size of the set and M the number of members "
+         "returned", .summary = "Returns members with scores in a range, from the highest score",
+     .arguments = "key max=double min=double [WITHSCORES] [LIMIT offset_count: offset count]",
+     .resp2 = Resp2Form::kFlatPairs},
+    {.name = "zrevrank", .read = &read_with<reply_rank, Direction::kBackward>, .arity = 3,
+     .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
+     .complexity = "O(log N) where N is the size of the set",
+     .summary = "Returns the rank of a member, from the highest score", .arguments = "key member"},
+    {.name = "zscan", .read = &zscan, .arity = -3, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "2.8.0", .complexity = "O(1) for each call",
+     .summary = "Lists the members of a sorted set in several steps",
+     .arguments = "key cursor [MATCH pattern] [COUNT count]"},
+    {.name = "zscore", .read = &zscore, .arity = 3, .flags = kReadOnly | kFast,
+     .keys = {1, 1, 1, "RO access"}, .since = "1.2.0",
+     .complexity = "O(log N) where N is the size of the set",
+     .summary = "Returns the score of a member", .arguments = "key member"},
+}));
+// clang-format on
+
+}  // namespace seshat::sorted_set_commands
+
+#endif  // SESHAT_KV_COMMANDS_SORTED_SET_HPP

@@ -1,0 +1,336 @@
+// seshat/kv/commands/sorted_set_algebra.hpp - ZUNION, ZINTER, ZDIFF, and commands that store their results.
+//
+//   ZUNION 2 a b WEIGHTS 2 1 AGGREGATE MAX WITHSCORES
+//
+// Sets are accepted, too: each member has the score 1. Replies and errors are those of Redis 7.0.
+//
+// Threads: functions that read run wherever their map allows it, others where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_SORTED_SET_ALGEBRA_HPP
+#define SESHAT_KV_COMMANDS_SORTED_SET_ALGEBRA_HPP
+
+#include <algorithm>
+#include <array>
+#include <cmath>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <set>
+#include <string>
+#include <string_view>
+#include <tuple>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/keyed_hash.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/collection_calls.hpp"
+#include "seshat/kv/commands/sorted_set.hpp"
+
+namespace seshat::sorted_set_commands {
+
+enum class Combine : std::uint8_t { kUnion, kIntersection, kDifference };
+enum class Aggregate : std::uint8_t { kSum, kMin, kMax };
+
+struct CombineQuery {
+  Combine how = Combine::kUnion;
+  Args keys;
+  std::vector<double> weights;  // one for each key
+  Aggregate aggregate = Aggregate::kSum;
+  bool with_scores = false;
+  std::size_t most = arguments::kMost;
+};
+
+inline std::optional<Aggregate> aggregate_of(std::string_view name) {
+  if (equals_ignoring_case(name, "sum")) return Aggregate::kSum;
+  if (equals_ignoring_case(name, "min")) return Aggregate::kMin;
+  if (equals_ignoring_case(name, "max")) return Aggregate::kMax;
+  return std::nullopt;
+}
+
+// Returns false after an error.
+inline bool parse_weights(Args texts, CombineQuery& query, resp::Writer& reply) {
+  for (std::size_t i = 0; i < texts.size(); ++i) {
+    const auto weight = arguments::number(texts[i]);
+    if (!weight) {
+      reply.error("ERR weight value is not a float");
+      return false;
+    }
+    query.weights[i] = *weight;
+  }
+  return true;
+}
+
+inline bool parse_combine_options(Args options, bool is_stored, CombineQuery& query,
+                                  resp::Writer& reply) {
+  const bool is_weighted = query.how != Combine::kDifference;
+  const std::size_t keys = query.keys.size();
+  while (!options.empty()) {
+    std::size_t used = 0;
+    if (is_weighted && options.size() > keys && equals_ignoring_case(options[0], "weights")) {
+      if (!parse_weights(options.subspan(1, keys), query, reply)) return false;
+      used = 1 + keys;
+    } else if (is_weighted && options.size() > 1 && equals_ignoring_case(options[0], "aggregate")) {
+      const auto aggregate = aggregate_of(options[1]);
+      query.aggregate = aggregate.value_or(Aggregate::kSum);
+      used = aggregate ? 2 : 0;
+    } else if (!is_stored && equals_ignoring_case(options[0], "withscores")) {
+      query.with_scores = true;
+      used = 1;
+    }
+    if (used == 0) {
+      reply.error(arguments::kSyntaxError);
+      return false;
+    }
+    options = options.subspan(used);
+  }
+  return true;
+}
+
+// Reads the number at the front of `args` and the keys that follow; `options` is the rest.
+inline bool parse_keys(Args args, std::string_view name, CombineQuery& query, Args& options,
+                       resp::Writer& reply) {
+  const auto count = arguments::integer(reply, args[0]);
+  if (!count) return false;
+  if (*count < 1) {
+    reply.error("ERR at least 1 input key is needed for '" + to_lower(name) + "' command");
+    return false;
+  }
+  if (static_cast<std::uint64_t>(*count) > args.size() - 1) {
+    reply.error(arguments::kSyntaxError);
+    return false;
+  }
+  query.keys = args.subspan(1, static_cast<std::size_t>(*count));
+  query.weights.assign(query.keys.size(), 1);
+  options = args.subspan(1 + query.keys.size());
+  return true;
+}
+
+// ---- Sources
+
+// A set or a sorted set; neither: the key does not exist.
+struct Source {
+  Collection* set = nullptr;
+  SortedSet* scored = nullptr;
+  double weight = 1;
+
+  [[nodiscard]] std::uint64_t size() const {
+    return set != nullptr ? set->size() : scored != nullptr ? scored->size() : 0;
+  }
+  [[nodiscard]] std::optional<double> score(std::string_view member) const {
+    if (scored != nullptr) return scored->score(member);
+    return set != nullptr && set->find(member).found ? std::optional(1.0) : std::nullopt;
+  }
+  // In an order in which score() of other sources is fast.
+  template <class Visit>
+  void visit(Visit visit) const {
+    if (scored != nullptr) scored->visit_by_name(visit);
+    if (set == nullptr) return;
+    set->visit(0, set->size(), Direction::kForward,
+               [&](const Element& element) { return visit(element.key, 1.0); });
+  }
+  // As in Redis, infinity * 0 is 0.
+  [[nodiscard]] double weighted(double score) const {
+    const double value = weight * score;
+    return std::isnan(value) ? 0 : value;
+  }
+};
+
+inline double aggregated(Aggregate how, double total, double value) {
+  if (how == Aggregate::kMin) return std::min(total, value);
+  if (how == Aggregate::kMax) return std::max(total, value);
+  const double sum = total + value;
+  return std::isnan(sum) ? 0 : sum;  // infinity - infinity
+}
+
+// The smallest one comes first, because the order decides how sums are rounded. Only a difference
+// keeps the order of the keys. A key that is repeated with the same weight changes only sums.
+inline std::vector<Source> open_sources(CollectionReader& in, const CombineQuery& query) {
+  std::vector<Source> sources;
+  const bool is_difference = query.how == Combine::kDifference;
+  const bool sums = !is_difference && query.aggregate == Aggregate::kSum;
+  std::set<std::pair<std::string_view, double>> seen;
+  for (std::size_t i = 0; i < query.keys.size(); ++i) {
+    const bool is_minuend = is_difference && i == 0;
+    const bool is_new = is_minuend || seen.emplace(query.keys[i], query.weights[i]).second;
+    if (!is_new && !sums) continue;
+    Source source;
+    source.weight = query.weights[i];
+    if (in.type_of(query.keys[i]) == ValueType::kSet) {
+      source.set = in.open<ValueType::kSet>(query.keys[i]);
+    } else {
+      source.scored = in.open<ValueType::kSortedSet>(query.keys[i]);
+    }
+    sources.push_back(source);
+  }
+  if (!is_difference) std::ranges::stable_sort(sources, {}, &Source::size);
+  return sources;
+}
+
+// ---- Combining
+
+inline std::vector<Scored> union_of(CollectionReader& in, const std::vector<Source>& sources,
+                                    Aggregate how) {
+  std::vector<Scored> members;
+  HashMap<std::string, std::size_t> places;  // in `members`; its order is not used
+  for (const Source& source : sources) {
+    if (!in.has_room()) break;
+    source.visit([&](std::string_view member, double score) {
+      const double value = source.weighted(score);
+      const auto [place, is_new] = places.try_emplace(std::string(member), members.size());
+      if (is_new) {
+        members.push_back({place->first, value});
+        return in.keep(2 * member.size() + kElementBytes);
+      }
+      double& total = members[place->second].score;
+      total = aggregated(how, total, value);
+      return in.compare();
+    });
+  }
+  return members;
+}
+
+inline std::vector<Scored> intersection_of(CollectionReader& in, const std::vector<Source>& sources,
+                                           const CombineQuery& query) {
+  std::vector<Scored> members;
+  sources.front().visit([&](std::string_view member, double score) {
+    double total = sources.front().weighted(score);
+    for (std::size_t i = 1; i < sources.size(); ++i) {
+      const std::optional<double> other = sources[i].score(member);
+      if (!other) return true;
+      total = aggregated(query.aggregate, total, sources[i].weighted(*other));
+    }
+    members.push_back({std::string(member), total});
+    return members.size() < query.most && in.keep(member.size());
+  });
+  return members;
+}
+
+inline std::vector<Scored> difference_of(CollectionReader& in, const std::vector<Source>& sources) {
+  std::vector<Scored> members;
+  sources.front().visit([&](std::string_view member, double score) {
+    const bool is_elsewhere =
+        std::any_of(sources.begin() + 1, sources.end(),
+                    [&](const Source& source) { return source.score(member).has_value(); });
+    if (is_elsewhere) return true;
+    members.push_back({std::string(member), score});
+    return in.keep(member.size());
+  });
+  return members;
+}
+
+// In the order of a sorted set.
+inline std::vector<Scored> combined(CollectionReader& in, const CombineQuery& query) {
+  const std::vector<Source> sources = open_sources(in, query);
+  std::vector<Scored> members =
+      query.how == Combine::kUnion        ? union_of(in, sources, query.aggregate)
+      : query.how == Combine::kDifference ? difference_of(in, sources)
+                                          : intersection_of(in, sources, query);
+  std::ranges::sort(members, [](const Scored& a, const Scored& b) {
+    return std::tie(a.score, a.member) < std::tie(b.score, b.member);
+  });
+  return members;
+}
+
+inline Lookup reply_combined(const ReadCall& call, resp::Writer& reply, Combine how) {
+  CombineQuery query;
+  query.how = how;
+  Args options;
+  if (!parse_keys(call.args.subspan(1), call.args[0], query, options, reply)) return Lookup::kFound;
+  // As in Redis, a key of another type is reported before a wrong option.
+  std::string problem;
+  resp::Writer parsing(problem, reply.protocol());
+  (void)parse_combine_options(options, false, query, parsing);
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    const std::vector<Scored> members = combined(in, query);
+    if (!problem.empty()) return reply.raw(problem);
+    begin_pairs(reply, members.size(), query.with_scores);
+    for (const Scored& one : members) {
+      if (!in.has_room()) return;
+      reply_member(reply, one.member, one.score, query.with_scores);
+    }
+  });
+}
+
+inline void store_combined(WriteCall& call, Combine how) {
+  CombineQuery query;
+  query.how = how;
+  Args options;
+  if (!parse_keys(call.args.subspan(2), call.name, query, options, call.reply) ||
+      !parse_combine_options(options, true, query, call.reply) || call.checking()) {
+    return;
+  }
+  std::vector<Scored> members;
+  if (read_within(call, [&](CollectionReader& in) { members = combined(in, query); })) {
+    store(call, call.args[1], members);
+  }
+}
+
+inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
+  CombineQuery query;
+  query.how = Combine::kIntersection;
+  query.aggregate = Aggregate::kMin;  // scores don't matter
+  Args options;
+  if (!parse_keys(call.args.subspan(1), call.args[0], query, options, reply)) {
+    return Lookup::kFound;
+  }
+  std::string problem;
+  resp::Writer parsing(problem, reply.protocol());
+  query.most = cardinality_limit(options, parsing).value_or(1);
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    if (!problem.empty()) {
+      (void)open_sources(in, query);
+      return reply.raw(problem);
+    }
+    reply.integer(static_cast<std::int64_t>(combined(in, query).size()));
+  });
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kAlgebraTable = in_group("sorted-set", std::to_array<Command>({
+    {.name = "zdiff", .read = &read_with<reply_combined, Combine::kDifference>, .arity = -3,
+     .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
+     .complexity = "O(N log N) where N is the number of members of all sets",
+     .summary = "Returns the members of the first sorted set that no other one has",
+     .arguments = "numkeys key ... [WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
+    {.name = "zdiffstore", .write = &write_with<store_combined, Combine::kDifference>, .arity = -4,
+     .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "6.2.0",
+     .complexity = "O(N log N) where N is the number of members of all sets",
+     .summary = "Stores the members of the first sorted set that no other one has",
+     .arguments = "destination numkeys key ..."},
+    {.name = "zinter", .read = &read_with<reply_combined, Combine::kIntersection>, .arity = -3,
+     .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
+     .complexity = "O(N log N) where N is the number of members of all sets",
+     .summary = "Returns the members that all sorted sets have",
+     .arguments = "numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | MIN | MAX] "
+         "[WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
+    {.name = "zintercard", .read = &zintercard, .arity = -3, .flags = kReadOnly,
+     .keys = {0, 0, 0, "RO access", 1}, .since = "7.0.0",
+     .complexity = "O(N log N) where N is the number of members of all sets",
+     .summary = "Counts the members that all sorted sets have",
+     .arguments = "numkeys key ... [LIMIT limit]"},
+    {.name = "zinterstore", .write = &write_with<store_combined, Combine::kIntersection>,
+     .arity = -4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
+     .complexity = "O(N log N) where N is the number of members of all sets",
+     .summary = "Stores the members that all sorted sets have",
+     .arguments = "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | "
+         "MIN | MAX]"},
+    {.name = "zunion", .read = &read_with<reply_combined, Combine::kUnion>, .arity = -3,
+     .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
+     .complexity = "O(N log N) where N is the number of members of all sets",
+     .summary = "Returns the members that any sorted set has",
+     .arguments = "numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | MIN | MAX] "
+         "[WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
+    {.name = "zunionstore", .write = &write_with<store_combined, Combine::kUnion>, .arity = -4,
+     .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
+     .complexity = "O(N log N) where N is the number of members of all sets",
+     .summary = "Stores the members that any sorted set has",
+     .arguments = "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | "
+         "MIN | MAX]"},
+}));
+// clang-format on
+
+}  // namespace seshat::sorted_set_commands
+
+#endif  // SESHAT_KV_COMMANDS_SORTED_SET_ALGEBRA_HPP

@@ -1,0 +1,684 @@
+// seshat/kv/commands/stream.hpp - XADD, XRANGE, XREAD and other commands for the entries of streams.
+//
+// Replies and errors are those of Redis 7.0. Functions that write run twice: first to check the
+// arguments, then on every replica (docs/adding-a-command.md). The time in new ids is that of the log
+// entry, so all replicas choose the same ids.
+//
+// Threads: functions that read run wherever their map allows it, others where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_STREAM_HPP
+#define SESHAT_KV_COMMANDS_STREAM_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <limits>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/base/glob.hpp"
+#include "seshat/base/text.hpp"
+#include "seshat/collections/stream.hpp"
+#include "seshat/config/key_event_classes.hpp"
+#include "seshat/kv/arguments.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/collection_calls.hpp"
+#include "seshat/resp.hpp"
+
+namespace seshat::stream_arguments {
+
+using collections::StreamId;
+
+inline constexpr std::string_view kInvalidId =
+    "ERR Invalid stream ID specified as stream command argument";
+
+// The first or last id of a range. Also accepts - and +, and (5-1, which excludes 5-1 itself.
+enum class End : std::uint8_t { kFirst, kLast };
+
+// ---- Trimming
+
+// The options of XADD and XTRIM: MAXLEN | MINID [= | ~] threshold [LIMIT count].
+struct Trim {
+  enum class By : std::uint8_t { kNothing, kLength, kId };
+  By by = By::kNothing;
+  bool is_exact = true;
+  std::uint64_t max_length = 0;
+  StreamId min_id = {};
+  std::optional<std::uint64_t> limit = {};  // removes at most so many entries
+
+  // Returns how many entries to remove from the front.
+  [[nodiscard]] std::uint64_t excess(collections::Stream& stream) const;
+};
+
+// The arguments of XADD behind the key.
+struct Addition {
+  Trim trim = {};
+  bool creates_stream = true;
+  std::optional<StreamId> id = {};  // nullopt: *
+  bool has_sequence = true;         // not 5-*
+  std::size_t fields_at = 0;        // the position of the first field
+};
+
+// ---- XREAD and XREADGROUP
+
+struct Reading {
+  std::uint64_t count = 0;                     // 0: all entries
+  std::optional<std::uint64_t> block_ms = {};  // 0: forever; nullopt: do not wait
+  std::optional<std::string_view> group = {};
+  std::string_view consumer = {};
+  bool acknowledges = false;  // NOACK
+  Args keys = {};
+  Args ids = {};  // as many as keys
+};
+
+// Redis accepts what strtoull() does: also " 5", +5 and 007.
+inline std::optional<std::uint64_t> parse_number(std::string_view text) {
+  text.remove_prefix(std::min(text.find_first_not_of(" \t\n\v\f\r"), text.size()));
+  if (text.starts_with('+')) text.remove_prefix(1);
+  return seshat::parse_number<std::uint64_t>(text);
+}
+
+// Accepts 5-1, and also 5, which gets the sequence number `sequence`. nullopt: `text` is no id.
+[[nodiscard]] inline std::optional<StreamId> parse_id(std::string_view text,
+                                                      std::uint64_t sequence = 0) {
+  constexpr std::size_t kMaxSizeBytes = 127;
+  if (text.size() > kMaxSizeBytes) return std::nullopt;
+  const std::size_t dash = text.find('-');
+  const auto time_ms = parse_number(text.substr(0, dash));
+  if (!time_ms) return std::nullopt;
+  if (dash == std::string_view::npos) return StreamId{*time_ms, sequence};
+  const auto given = parse_number(text.substr(dash + 1));
+  if (!given) return std::nullopt;
+  return StreamId{*time_ms, *given};
+}
+
+// As parse_id(). nullopt: an error was written.
+[[nodiscard]] inline std::optional<StreamId> id(resp::Writer& reply, std::string_view text) {
+  const std::optional<StreamId> id = parse_id(text);
+  if (!id) reply.error(kInvalidId);
+  return id;
+}
+
+[[nodiscard]] inline std::optional<std::vector<StreamId>> ids(resp::Writer& reply, Args texts) {
+  std::vector<StreamId> ids;
+  for (const std::string_view text : texts) {
+    const std::optional<StreamId> id = stream_arguments::id(reply, text);
+    if (!id) return std::nullopt;
+    ids.push_back(*id);
+  }
+  return ids;
+}
+
+[[nodiscard]] inline std::optional<StreamId> bound(resp::Writer& reply, std::string_view text,
+                                                   End end) {
+  const bool is_first = end == End::kFirst;
+  const std::uint64_t sequence = is_first ? 0 : collections::kLastStreamId.sequence;
+  if (text == "-") return StreamId{};
+  if (text == "+") return collections::kLastStreamId;
+  const bool excludes = text.size() > 1 && text.starts_with('(');
+  std::optional<StreamId> id = parse_id(text.substr(excludes ? 1 : 0), sequence);
+  if (!id) {
+    reply.error(kInvalidId);
+  } else if (excludes) {
+    id = is_first ? next(*id) : previous(*id);
+    if (!id) {
+      reply.error(is_first ? "ERR invalid start ID for the interval"
+                           : "ERR invalid end ID for the interval");
+    }
+  }
+  return id;
+}
+
+// ---- Trimming
+
+// Approximate trimming removes whole groups of entries, as Redis does: this touches fewer pages, and
+// most appends then have nothing to remove.
+inline std::uint64_t Trim::excess(collections::Stream& stream) const {
+  if (by == By::kNothing) return 0;
+  const std::uint64_t length = stream.length();
+  std::uint64_t excess = 0;
+  if (by == By::kId) excess = stream.position_of(min_id);
+  if (by == By::kLength) excess = length - std::min(length, max_length);
+  if (is_exact) return excess;
+  const std::uint64_t most = limit.value_or(std::numeric_limits<std::uint64_t>::max());
+  if (excess == length && length <= most) return length;
+  excess = std::min(excess, most);
+  return excess - excess % collections::Stream::kTrimmedTogether;
+}
+
+// Reads the options of XADD and XTRIM one after the other.
+class TrimParser {
+ public:
+  TrimParser(Args args, resp::Writer& reply) : args_(args), reply_(reply) {}
+
+  [[nodiscard]] const Trim& trim() const { return trim_; }
+  [[nodiscard]] bool failed() const { return failed_; }
+  bool fail(std::string_view error) {
+    reply_.error(error);
+    failed_ = true;
+    return true;
+  }
+
+  // Reads the option at `at`, and moves `at` behind it. Returns false if it is no option for
+  // trimming; true also after an error: see failed().
+  [[nodiscard]] bool take(std::size_t& at) {
+    if (at + 1 >= args_.size()) return false;
+    const bool by_length = equals_ignoring_case(args_[at], "maxlen");
+    if (by_length || equals_ignoring_case(args_[at], "minid")) return take_threshold(at, by_length);
+    if (!equals_ignoring_case(args_[at], "limit")) return false;
+    const auto limit = arguments::integer(reply_, args_[at + 1]);
+    if (!limit) return failed_ = true;
+    if (*limit < 0) return fail("ERR The LIMIT argument must be >= 0.");
+    trim_.limit = static_cast<std::uint64_t>(*limit);
+    at += 2;
+    return true;
+  }
+
+  // Checks whether the options may be combined.
+  [[nodiscard]] std::optional<Trim> finish() {
+    constexpr std::uint64_t kDefaultLimit = 100 * collections::Stream::kTrimmedTogether;
+    const bool has_limit = trim_.limit.has_value();
+    if (trim_.limit.value_or(0) != 0 && trim_.by == Trim::By::kNothing) {
+      fail("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy");
+    } else if (has_limit && trim_.is_exact) {
+      fail("ERR syntax error, LIMIT cannot be used without the special ~ option");
+    }
+    if (failed_) return std::nullopt;
+    if (!has_limit && !trim_.is_exact) trim_.limit = kDefaultLimit;
+    if (trim_.limit == 0) trim_.limit.reset();
+    return trim_;
+  }
+
+ private:
+  bool take_threshold(std::size_t& at, bool by_length) {
+    if (trim_.by != Trim::By::kNothing) {
+      return fail("ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
+    }
+    trim_.by = by_length ? Trim::By::kLength : Trim::By::kId;
+    ++at;
+    trim_.is_exact = true;
+    if (at + 1 < args_.size() && (args_[at] == "~" || args_[at] == "=")) {
+      trim_.is_exact = args_[at++] == "=";
+    }
+    const std::string_view threshold = args_[at++];
+    if (by_length) {
+      const auto length = arguments::integer(reply_, threshold);
+      if (!length) return failed_ = true;
+      if (*length < 0) return fail("ERR The MAXLEN argument must be >= 0.");
+      trim_.max_length = static_cast<std::uint64_t>(*length);
+    } else {
+      const std::optional<StreamId> id = stream_arguments::id(reply_, threshold);
+      if (!id) return failed_ = true;
+      trim_.min_id = *id;
+    }
+    return true;
+  }
+
+  Args args_;
+  resp::Writer& reply_;
+  Trim trim_;
+  bool failed_ = false;
+};
+
+// nullopt: the error was written.
+[[nodiscard]] inline std::optional<Addition> addition(const WriteCall& call) {
+  const Args args = call.args;
+  TrimParser options(args, call.reply);
+  Addition addition;
+  std::size_t at = 2;
+  while (at < args.size() && args[at] != "*") {
+    if (options.take(at)) {
+      if (options.failed()) return std::nullopt;
+    } else if (equals_ignoring_case(args[at], "nomkstream")) {
+      addition.creates_stream = false;
+      ++at;
+    } else {
+      addition.has_sequence = !args[at].ends_with("-*");
+      const std::string_view id = args[at];
+      addition.id = stream_arguments::id(call.reply,
+                                         addition.has_sequence ? id : id.substr(0, id.size() - 2));
+      if (!addition.id) return std::nullopt;
+      break;
+    }
+  }
+  const std::optional<Trim> trim = options.finish();
+  if (!trim) return std::nullopt;
+  addition.trim = *trim;
+  addition.fields_at = at + 1;
+  if (args.size() < at + 3 || (args.size() - at) % 2 == 0) {
+    call.reply.error(wrong_arity_text(call.name));
+    return std::nullopt;
+  }
+  if (addition.id == StreamId{} && addition.has_sequence) {
+    call.reply.error("ERR The ID specified in XADD must be greater than 0-0");
+    return std::nullopt;
+  }
+  return addition;
+}
+
+[[nodiscard]] inline std::optional<Trim> trim(const WriteCall& call) {
+  TrimParser options(call.args, call.reply);
+  for (std::size_t at = 2; at < call.args.size();) {
+    if (!options.take(at)) options.fail(arguments::kSyntaxError);
+    if (options.failed()) return std::nullopt;
+  }
+  if (options.trim().by == Trim::By::kNothing && options.trim().limit.value_or(0) == 0) {
+    options.fail("ERR syntax error, XTRIM must be called with a trimming strategy");
+    return std::nullopt;
+  }
+  return options.finish();
+}
+
+// ---- XREAD and XREADGROUP
+
+inline std::optional<std::uint64_t> timeout_ms(resp::Writer& reply, std::string_view text) {
+  const auto timeout = arguments::at_least(reply, text, std::numeric_limits<std::int64_t>::min(),
+                                           "ERR timeout is not an integer or out of range");
+  if (timeout && *timeout < 0) reply.error("ERR timeout is negative");
+  if (!timeout || *timeout < 0) return std::nullopt;
+  return static_cast<std::uint64_t>(*timeout);
+}
+
+// `is_in_group`: it is XREADGROUP. nullopt: the error was written.
+[[nodiscard]] inline std::optional<Reading> reading(Args args, bool is_in_group,
+                                                    resp::Writer& reply) {
+  Reading reading;
+  const auto refuse = [&reply](std::string_view error) {
+    reply.error(error);
+    return std::nullopt;
+  };
+  for (std::size_t i = 1; i < args.size(); ++i) {
+    const std::size_t more = args.size() - i - 1;
+    if (equals_ignoring_case(args[i], "block") && more > 0) {
+      reading.block_ms = timeout_ms(reply, args[++i]);
+      if (!reading.block_ms) return std::nullopt;
+    } else if (equals_ignoring_case(args[i], "count") && more > 0) {
+      const auto count = arguments::integer(reply, args[++i]);
+      if (!count) return std::nullopt;
+      reading.count = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
+    } else if (equals_ignoring_case(args[i], "streams") && more > 0) {
+      if (more % 2 != 0) {
+        return refuse(
+            "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be "
+            "specified.");
+      }
+      reading.keys = args.subspan(i + 1, more / 2);
+      reading.ids = args.subspan(i + 1 + more / 2);
+      break;
+    } else if (equals_ignoring_case(args[i], "group") && more >= 2) {
+      if (!is_in_group) {
+        return refuse(
+            "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.");
+      }
+      reading.group = args[i + 1];
+      reading.consumer = args[i + 2];
+      i += 2;
+    } else if (equals_ignoring_case(args[i], "noack")) {
+      if (!is_in_group) {
+        return refuse(
+            "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.");
+      }
+      reading.acknowledges = true;
+    } else {
+      return refuse(arguments::kSyntaxError);
+    }
+  }
+  if (reading.keys.empty()) return refuse(arguments::kSyntaxError);
+  if (is_in_group && !reading.group) return refuse("ERR Missing GROUP option for XREADGROUP");
+  return reading;
+}
+
+inline std::optional<Reading> parsed(Args args) {
+  std::string unused;
+  resp::Writer reply(unused, resp::Protocol::kResp2);
+  return stream_arguments::reading(args, equals_ignoring_case(args[0], "xreadgroup"), reply);
+}
+
+// How long a request may wait, in milliseconds; 0: forever; nullopt: not at all.
+[[nodiscard]] inline std::optional<std::uint64_t> block_ms(Args args) {
+  const std::optional<Reading> reading = parsed(args);
+  return reading ? reading->block_ms : std::nullopt;
+}
+
+// The consumer group of XREADGROUP. Clients that read for different groups do not compete.
+[[nodiscard]] inline std::string_view group_of(Args args) {
+  const std::optional<Reading> reading = parsed(args);
+  return reading ? reading->group.value_or(std::string_view()) : std::string_view();
+}
+
+}  // namespace seshat::stream_arguments
+
+namespace seshat::stream_commands {
+
+// Reading
+
+// Writing
+
+// ---- For kv/commands/stream_group.hpp -----------------------------------------------------------
+
+using collections::Stream;
+using collections::StreamId;
+using ChangedStream = ChangedValue<ValueType::kStream>;
+
+inline void reply_id(resp::Writer& reply, const StreamId& id) { reply.bulk(text_of(id)); }
+
+// An entry: its id, and its fields with their values.
+inline void reply_entry(resp::Writer& reply, const StreamId& id, std::string_view fields) {
+  collections::Fields next(fields);
+  reply.array(2);
+  reply_id(reply, id);
+  reply.array(next.count());
+  for (std::size_t i = 0; i < next.count(); ++i) reply.bulk(next.next());
+}
+
+// All entries of a range. Returns false if the reply has become too large.
+inline bool reply_entries(resp::Writer& reply, Stream& stream, const Stream::Range& range,
+                          Direction direction, CollectionReader& in) {
+  reply.array(static_cast<std::size_t>(range.count));
+  return stream.visit(range, direction, [&](const StreamId& id, std::string_view fields) {
+    reply_entry(reply, id, fields);
+    return in.has_room();
+  });
+}
+
+// The reply of XREAD and XREADGROUP: a map in RESP3, and an array of pairs in RESP2.
+inline void begin_parts(resp::Writer& reply, std::size_t streams) {
+  reply.protocol() == resp::Protocol::kResp3 ? reply.map(streams) : reply.array(streams);
+}
+
+inline void begin_part(resp::Writer& reply, std::string_view key) {
+  if (reply.protocol() == resp::Protocol::kResp2) reply.array(2);
+  reply.bulk(key);
+}
+
+// ---- XRANGE
+
+// nullopt: an error was written. A negative count is 0.
+inline std::optional<std::uint64_t> count_option(Args options, resp::Writer& reply) {
+  std::int64_t count = arguments::kMost;
+  for (std::size_t i = 0; i < options.size(); i += 2) {
+    if (!equals_ignoring_case(options[i], "count") || i + 1 == options.size()) {
+      reply.error(arguments::kSyntaxError);
+      return std::nullopt;
+    }
+    const auto given = arguments::integer(reply, options[i + 1]);
+    if (!given) return std::nullopt;
+    count = std::max<std::int64_t>(*given, 0);
+  }
+  return static_cast<std::uint64_t>(count);
+}
+
+inline Lookup range(const ReadCall& call, resp::Writer& reply, Direction direction) {
+  using stream_arguments::End;
+  const bool forward = direction == Direction::kForward;
+  const auto first = stream_arguments::bound(reply, call.args[forward ? 2 : 3], End::kFirst);
+  if (!first) return Lookup::kFound;
+  const auto last = stream_arguments::bound(reply, call.args[forward ? 3 : 2], End::kLast);
+  if (!last) return Lookup::kFound;
+  const auto count = count_option(call.args.subspan(4), reply);
+  if (!count) return Lookup::kFound;
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Stream* stream = in.open<ValueType::kStream>(call.args[1]);
+    if (stream == nullptr) return reply.array(0);
+    if (*count == 0) return reply.null_array();
+    Stream::Range range = stream->between(*first, *last);
+    const std::uint64_t shown = std::min(range.count, *count);
+    if (!forward) range.first += range.count - shown;
+    range.count = shown;
+    reply_entries(reply, *stream, range, direction, in);
+  });
+}
+
+// ---- XREAD
+
+// Up to `count` entries after an id; 0: all of them.
+inline Stream::Range behind(Stream& stream, const StreamId& id, std::uint64_t count) {
+  const std::optional<StreamId> first = next(id);
+  Stream::Range range =
+      first ? stream.between(*first, collections::kLastStreamId) : Stream::Range{};
+  if (count != 0) range.count = std::min(range.count, count);
+  return range;
+}
+
+// Returns the id after which a client wants to read; nullopt: an error was written.
+inline std::optional<StreamId> read_from(std::string_view text, Stream* stream,
+                                         resp::Writer& reply) {
+  if (text == "$") return stream != nullptr ? stream->head().last_id : StreamId{};
+  if (text != ">") return stream_arguments::id(reply, text);
+  reply.error(
+      "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> "
+      "<consumer> option.");
+  return std::nullopt;
+}
+
+// The arguments for the next try of a request that waits. $ becomes the id that it stood for.
+inline std::vector<std::string> next_args(Args args, const std::vector<StreamId>& ids) {
+  std::vector<std::string> next(args.begin(), args.end() - static_cast<std::ptrdiff_t>(ids.size()));
+  for (const StreamId& id : ids) next.push_back(text_of(id));
+  return next;
+}
+
+// ---- Reading ------------------------------------------------------------------------------------
+
+inline Lookup xlen(const ReadCall& call, resp::Writer& reply) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Stream* stream = in.open<ValueType::kStream>(call.args[1]);
+    reply.integer(stream != nullptr ? static_cast<std::int64_t>(stream->length()) : 0);
+  });
+}
+
+inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
+  const auto reading = stream_arguments::reading(call.args, false, reply);
+  if (!reading) return Lookup::kFound;
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    struct Part {
+      std::string_view key;
+      Stream* stream;
+      Stream::Range range;
+    };
+    std::vector<Part> parts;
+    std::vector<StreamId> ids;
+    for (std::size_t i = 0; i < reading->keys.size(); ++i) {
+      const std::string_view key = reading->keys[i];
+      // As in Redis, a client keeps waiting if its stream is replaced by another type.
+      const bool is_gone = call.has_waited && in.type_of(key) != ValueType::kStream;
+      Stream* stream = is_gone ? nullptr : in.open<ValueType::kStream>(key);
+      if (in.has_wrong_type()) return;
+      const auto from = read_from(reading->ids[i], stream, reply);
+      if (!from) return;
+      ids.push_back(*from);
+      if (stream == nullptr) continue;
+      const Stream::Range range = behind(*stream, *from, reading->count);
+      if (range.count > 0) parts.push_back({key, stream, range});
+    }
+    if (parts.empty()) {
+      if (call.next_args != nullptr) *call.next_args = next_args(call.args, ids);
+      return reply.null_array();
+    }
+    begin_parts(reply, parts.size());
+    for (const Part& part : parts) {
+      begin_part(reply, part.key);
+      if (!reply_entries(reply, *part.stream, part.range, Direction::kForward, in)) return;
+    }
+  });
+}
+
+// ---- Writing ------------------------------------------------------------------------------------
+
+inline constexpr std::string_view kNotAboveTop =
+    "ERR The ID specified in XADD is equal or smaller than the target stream top item";
+
+// nullopt: the stream already has this id, or a higher one.
+inline std::optional<StreamId> new_id(const stream_arguments::Addition& addition,
+                                      const StreamId& last_id, std::uint64_t now_ms) {
+  if (!addition.id) {
+    return now_ms > last_id.time_ms ? StreamId{now_ms, 0} : next(last_id);
+  }
+  StreamId id = *addition.id;
+  if (!addition.has_sequence && id.time_ms == last_id.time_ms) {
+    if (last_id.sequence == collections::kLastStreamId.sequence) return std::nullopt;
+    id.sequence = last_id.sequence + 1;
+  }
+  return id > last_id ? std::optional(id) : std::nullopt;
+}
+
+inline void xadd(WriteCall& call) {
+  const auto addition = stream_arguments::addition(call);
+  if (!addition || call.checking()) return;
+  ChangedStream stream(call, call.args[1]);
+  if (stream.is_refused()) return;
+  if (!stream.existed() && !addition->creates_stream) return call.reply.null();
+  const StreamId& last_id = stream->head().last_id;
+  if (last_id == collections::kLastStreamId) {
+    return call.reply.error(
+        "ERR The stream has exhausted the last possible ID, unable to add more items");
+  }
+  const auto id = new_id(*addition, last_id, call.keys->now_ms());
+  if (!id) return call.reply.error(kNotAboveTop);
+  stream->append(*id, call.args.subspan(addition->fields_at));
+  const std::uint64_t excess = addition->trim.excess(*stream);
+  stream->erase_first(excess);
+  stream.save();
+  if (excess > 0) call.keys->add_event(kStreamEvents, "xtrim", call.args[1]);
+  reply_id(call.reply, *id);
+}
+
+// As in Redis, wrong ids are no error if the key does not exist.
+inline void xdel(WriteCall& call) {
+  if (call.checking()) return;
+  ChangedStream stream(call, call.args[1]);
+  if (stream.is_refused()) return;
+  if (!stream.existed()) return call.reply.integer(0);
+  const auto ids = stream_arguments::ids(call.reply, call.args.subspan(2));
+  if (!ids) return;
+  std::int64_t count = 0;
+  for (const StreamId& id : *ids) count += stream->erase(id) ? 1 : 0;
+  if (count > 0) stream.save();
+  call.reply.integer(count);
+}
+
+inline void xtrim(WriteCall& call) {
+  const auto trim = stream_arguments::trim(call);
+  if (!trim || call.checking()) return;
+  ChangedStream stream(call, call.args[1]);
+  if (stream.is_refused()) return;
+  const std::uint64_t excess = trim->excess(*stream);
+  if (excess > 0) {
+    stream->erase_first(excess);
+    stream.save();
+  }
+  call.reply.integer(static_cast<std::int64_t>(excess));
+}
+
+// The arguments of XSETID.
+struct NewHead {
+  StreamId last_id;
+  std::optional<std::uint64_t> added;
+  StreamId deleted_id;  // 0-0: unchanged
+};
+
+// nullopt: an error was written.
+inline std::optional<NewHead> new_head(const WriteCall& call) {
+  const auto refuse = [&](std::string_view error) {
+    call.reply.error(error);
+    return std::nullopt;
+  };
+  const auto last_id = stream_arguments::id(call.reply, call.args[2]);
+  if (!last_id) return std::nullopt;
+  NewHead head{*last_id, {}, {}};
+  for (std::size_t i = 3; i < call.args.size(); i += 2) {
+    const bool has_next = i + 1 < call.args.size();
+    if (has_next && equals_ignoring_case(call.args[i], "entriesadded")) {
+      const auto added = arguments::integer(call.reply, call.args[i + 1]);
+      if (!added) return std::nullopt;
+      if (*added < 0) return refuse("ERR entries_added must be positive");
+      head.added = static_cast<std::uint64_t>(*added);
+    } else if (has_next && equals_ignoring_case(call.args[i], "maxdeletedid")) {
+      const auto deleted_id = stream_arguments::id(call.reply, call.args[i + 1]);
+      if (!deleted_id) return std::nullopt;
+      if (*last_id < *deleted_id) {
+        return refuse(
+            "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id");
+      }
+      head.deleted_id = *deleted_id;
+    } else {
+      return refuse(arguments::kSyntaxError);
+    }
+  }
+  return head;
+}
+
+inline void xsetid(WriteCall& call) {
+  const auto next = new_head(call);
+  if (!next || call.checking()) return;
+  ChangedStream stream(call, call.args[1]);
+  if (stream.is_refused()) return;
+  if (!stream.existed()) return call.reply.error("ERR no such key");
+  Stream::Head& head = stream->head();
+  if (next->last_id < stream->top_id()) {
+    return call.reply.error(
+        "ERR The ID specified in XSETID is smaller than the target stream top item");
+  }
+  if (next->added && *next->added < head.length) {
+    return call.reply.error(
+        "ERR The entries_added specified in XSETID is smaller than the target stream length");
+  }
+  head.last_id = next->last_id;
+  if (next->added) head.added = *next->added;
+  if (next->deleted_id != StreamId{}) head.deleted_id = next->deleted_id;
+  stream.save();
+  call.reply.simple_string("OK");
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kTable = in_group("stream", std::to_array<Command>({
+    {.name = "xadd", .write = &xadd, .arity = -5, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
+     .complexity = "O(log N) where N is the number of entries",
+     .summary = "Appends an entry to a stream and returns its id",
+     .arguments = "key [NOMKSTREAM@6.2.0] [trim: (strategy: MAXLEN | MINID@6.2.0) [operator: "
+         "equal='=' | approximately='~'] threshold [LIMIT@6.2.0 count]] (id_or_auto: auto_id='*' | "
+         "id) (field_value: field value) ..."},
+    {.name = "xdel", .write = &xdel, .arity = -3, .flags = kWrite | kFast,
+     .keys = {1, 1, 1, "RW delete"}, .since = "5.0.0",
+     .complexity = "O(N log M) where N is the number of ids and M the number of entries",
+     .summary = "Deletes entries and returns how many there were", .arguments = "key id ..."},
+    {.name = "xlen", .read = &xlen, .arity = 2, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"},
+     .since = "5.0.0", .complexity = "O(1)", .summary = "Counts the entries of a stream",
+     .arguments = "key"},
+    {.name = "xrange", .read = &read_with<range, Direction::kForward>, .arity = -4,
+     .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "5.0.0",
+     .complexity = "O(N) where N is the number of entries returned",
+     .summary = "Returns the entries with ids in a range",
+     .arguments = "key start=string end=string [COUNT count]"},
+    {.name = "xread", .read = &xread, .arity = -4, .flags = kReadOnly | kReturnsValues,
+     .keys = {0, 0, 0, "RO access", 0, 1}, .since = "5.0.0",
+     .complexity = "O(N) where N is the number of entries returned",
+     .summary = "Returns the entries after the given ids; can wait until there is one",
+     .arguments = "[COUNT count] [BLOCK milliseconds] (STREAMS streams: key ... id ...)",
+     .waits = &stream_arguments::block_ms, .resp2 = Resp2Form::kPairsByKey},
+    {.name = "xrevrange", .read = &read_with<range, Direction::kBackward>, .arity = -4,
+     .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "5.0.0",
+     .complexity = "O(N) where N is the number of entries returned",
+     .summary = "Returns the entries with ids in a range, the last one first",
+     .arguments = "key end=string start=string [COUNT count]"},
+    {.name = "xsetid", .write = &xsetid, .arity = -3, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW update"}, .since = "5.0.0", .complexity = "O(1)",
+     .summary = "Sets the last id of a stream, for tools that copy streams",
+     .arguments = "key last-id [ENTRIESADDED@7.0.0 entries_added=integer] [MAXDELETEDID@7.0.0 "
+         "max_deleted_entry_id]"},
+    {.name = "xtrim", .write = &xtrim, .arity = -4, .flags = kWrite, .keys = {1, 1, 1, "RW delete"},
+     .since = "5.0.0", .complexity = "O(log N) where N is the number of entries",
+     .summary = "Deletes the oldest entries of a stream",
+     .arguments = "key (trim: (strategy: MAXLEN | MINID@6.2.0) [operator: equal='=' | "
+         "approximately='~'] threshold [LIMIT@6.2.0 count])"},
+}));
+// clang-format on
+
+}  // namespace seshat::stream_commands
+
+#endif  // SESHAT_KV_COMMANDS_STREAM_HPP

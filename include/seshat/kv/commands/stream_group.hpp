@@ -1,0 +1,695 @@
+// seshat/kv/commands/stream_group.hpp - XREADGROUP, XACK, XCLAIM and other commands for consumer groups.
+//
+// Replies and errors are those of Redis 7.0. Functions run twice: first to check the arguments,
+// then on every replica (docs/adding-a-command.md). The times at which entries are delivered and
+// consumers are seen come from the log entry. kv/commands/stream_info.hpp has the commands that
+// only read.
+//
+// A command that delivers entries stops when its reply has 8 MB. The client gets the rest with its
+// next command, as after COUNT.
+//
+// Threads: where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_STREAM_GROUP_HPP
+#define SESHAT_KV_COMMANDS_STREAM_GROUP_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <limits>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/glob.hpp"
+#include "seshat/collections/consumer_groups.hpp"
+#include "seshat/collections/stream.hpp"
+#include "seshat/config/key_event_classes.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/collection_calls.hpp"
+#include "seshat/kv/commands/stream.hpp"
+
+namespace seshat::stream_group_commands {
+
+using collections::ConsumerGroup;
+using collections::kLastStreamId;
+using collections::PendingEntry;
+using collections::Stream;
+using collections::StreamId;
+using stream_commands::ChangedStream;
+using stream_commands::reply_entry;
+using stream_commands::reply_id;
+
+// An array whose length is known only at its end.
+class OpenArray {
+ public:
+  explicit OpenArray(const resp::Writer& reply) : items_(bytes_, reply.protocol()) {}
+  // To write the next element.
+  [[nodiscard]] resp::Writer& next() {
+    ++count_;
+    return items_;
+  }
+  [[nodiscard]] std::size_t count() const { return count_; }
+  [[nodiscard]] std::size_t size_bytes() const { return bytes_.size(); }
+  // Whether a command that delivers entries should end.
+  [[nodiscard]] bool is_full() const { return bytes_.size() >= kMostBytes; }
+  void close(resp::Writer& reply) const {
+    reply.array(count_);
+    reply.raw(bytes_);
+  }
+
+ private:
+  static constexpr std::size_t kMostBytes = 8U << 20;
+  std::string bytes_;
+  resp::Writer items_;
+  std::size_t count_ = 0;
+};
+
+inline std::string no_key_or_group(std::string_view key, std::string_view group) {
+  return "NOGROUP No such key '" + std::string(key) + "' or consumer group '" + std::string(group) +
+         "'";
+}
+
+inline std::string no_group(std::string_view group, std::string_view key) {
+  return "NOGROUP No such consumer group '" + std::string(group) + "' for key name '" +
+         std::string(key) + "'";
+}
+
+inline std::string syntax_error(std::string_view command, std::string_view subcommand) {
+  constexpr std::size_t kMostShown = 128;
+  return "ERR unknown subcommand or wrong number of arguments for '" +
+         std::string(subcommand.substr(0, kMostShown)) + "'. Try " + std::string(command) +
+         " HELP.";
+}
+
+inline std::uint64_t elapsed_ms(std::uint64_t since_ms, std::uint64_t now_ms) {
+  return now_ms - std::min(since_ms, now_ms);
+}
+
+inline void reply_count(resp::Writer& reply, std::uint64_t count) {
+  reply.integer(static_cast<std::int64_t>(count));
+}
+
+// ---- XGROUP -------------------------------------------------------------------------------------
+
+inline constexpr std::string_view kNeedsKey =
+    "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use "
+    "the MKSTREAM option to create an empty stream automatically.";
+
+// The options of XGROUP CREATE and SETID.
+struct GroupOptions {
+  bool makes_stream = false;
+  ConsumerGroup::EntriesRead entries_read = {};
+};
+
+// nullopt: an error was written.
+inline std::optional<GroupOptions> group_options(const WriteCall& call, bool may_make_stream) {
+  GroupOptions options;
+  for (std::size_t i = 5; i < call.args.size(); ++i) {
+    if (may_make_stream && equals_ignoring_case(call.args[i], "mkstream")) {
+      options.makes_stream = true;
+    } else if (i + 1 < call.args.size() && equals_ignoring_case(call.args[i], "entriesread")) {
+      const auto entries = arguments::integer(call.reply, call.args[++i]);
+      if (!entries) return std::nullopt;
+      if (*entries < -1) {
+        call.reply.error("ERR value for ENTRIESREAD must be positive or -1");
+        return std::nullopt;
+      }
+      options.entries_read.reset();
+      if (*entries >= 0) options.entries_read = static_cast<std::uint64_t>(*entries);
+    } else {
+      call.reply.error(syntax_error("XGROUP", call.args[1]));
+      return std::nullopt;
+    }
+  }
+  return options;
+}
+
+// The stream and the group that a subcommand of XGROUP names.
+struct NamedGroup {
+  explicit NamedGroup(WriteCall& call) : stream(call, call.args[2]) {
+    if (stream.is_refused()) return;
+    if (stream.existed()) {
+      group.emplace(*stream, call.args[3]);
+    } else {
+      call.reply.error(kNeedsKey);
+    }
+  }
+  // Whether the group exists. If not, an error was written.
+  [[nodiscard]] bool has_group(const WriteCall& call) const {
+    if (!group) return false;
+    if (group->exists()) return true;
+    call.reply.error(no_group(call.args[3], call.args[2]));
+    return false;
+  }
+
+  ChangedStream stream;
+  std::optional<ConsumerGroup> group;  // nullopt: an error was written
+};
+
+inline void xgroup_create(WriteCall& call) {
+  constexpr std::size_t kMostArguments = 8;
+  const auto options = group_options(call, true);
+  if (!options || call.checking()) return;
+  ChangedStream stream(call, call.args[2]);
+  if (stream.is_refused()) return;
+  if (!stream.existed() && !options->makes_stream) return call.reply.error(kNeedsKey);
+  if (call.args.size() > kMostArguments) {
+    return call.reply.error(syntax_error("XGROUP", call.args[1]));
+  }
+  std::optional<StreamId> id = stream->head().last_id;
+  if (call.args[4] != "$") id = stream_arguments::id(call.reply, call.args[4]);
+  if (!id) return;
+  ConsumerGroup group(*stream, call.args[3]);
+  if (group.exists()) return call.reply.error("BUSYGROUP Consumer Group name already exists");
+  group.set(*id, options->entries_read);
+  stream.save();
+  call.reply.simple_string("OK");
+}
+
+inline void xgroup_setid(WriteCall& call) {
+  const auto options = group_options(call, false);
+  if (!options || call.checking()) return;
+  NamedGroup named(call);
+  if (!named.has_group(call)) return;
+  if (call.args.size() != 5 && call.args.size() != 7) {
+    return call.reply.error(syntax_error("XGROUP", call.args[1]));
+  }
+  std::optional<StreamId> id = named.stream->head().last_id;
+  if (call.args[4] == "-" || call.args[4] == "+") {
+    id = call.args[4] == "-" ? StreamId{} : kLastStreamId;
+  } else if (call.args[4] != "$") {
+    id = stream_arguments::id(call.reply, call.args[4]);
+  }
+  if (!id) return;
+  named.group->set(*id, options->entries_read);
+  named.stream.save();
+  call.reply.simple_string("OK");
+}
+
+inline void xgroup_destroy(WriteCall& call) {
+  if (call.checking()) return;
+  NamedGroup named(call);
+  if (!named.group) return;
+  const bool exists = named.group->exists();
+  if (exists) {
+    named.group->erase();
+    named.stream.save();
+  }
+  call.reply.integer(exists ? 1 : 0);
+}
+
+inline void xgroup_createconsumer(WriteCall& call) {
+  if (call.checking()) return;
+  NamedGroup named(call);
+  if (!named.has_group(call)) return;
+  const bool is_new = !named.group->consumer(call.args[4]);
+  if (is_new) {
+    named.group->add_consumer(call.args[4], call.keys->now_ms());
+    named.stream.save();
+  }
+  call.reply.integer(is_new ? 1 : 0);
+}
+
+inline void xgroup_delconsumer(WriteCall& call) {
+  if (call.checking()) return;
+  NamedGroup named(call);
+  if (!named.has_group(call)) return;
+  const bool existed = named.group->consumer(call.args[4]).has_value();
+  const std::uint64_t pending = named.group->erase_consumer(call.args[4]);
+  if (existed) named.stream.save();
+  reply_count(call.reply, pending);
+}
+
+// ---- XREADGROUP ---------------------------------------------------------------------------------
+
+// Reports the consumer that a command has created because it did not exist.
+class NewConsumer {
+ public:
+  // Before the command creates it.
+  NewConsumer(Keyspace& keys, ConsumerGroup& group, std::string_view name)
+      : keys_(keys), group_(group), name_(name), is_absent_(!group.consumer(name)) {}
+  void report(std::string_view key) {
+    if (!is_absent_ || !group_.consumer(name_)) return;
+    keys_.add_event(kStreamEvents, "xgroup-createconsumer", key);
+  }
+
+ private:
+  Keyspace& keys_;
+  ConsumerGroup& group_;
+  std::string_view name_;
+  bool is_absent_;
+};
+
+// Opens the group that XREADGROUP reads for in one of its streams. nullopt: an error was written.
+inline std::optional<ConsumerGroup> group_to_read_for(const WriteCall& call, ChangedStream& stream,
+                                                      const stream_arguments::Reading& reading,
+                                                      std::size_t i) {
+  if (stream.is_refused()) return std::nullopt;
+  std::optional<ConsumerGroup> group;
+  if (stream.existed()) group.emplace(*stream, *reading.group);
+  if (!group || !group->exists()) {
+    call.reply.error(call.has_waited
+                         ? "NOGROUP the consumer group this client was blocked on no longer exists"
+                         : no_key_or_group(reading.keys[i], *reading.group) +
+                               " in XREADGROUP with GROUP option");
+    return std::nullopt;
+  }
+  const std::string_view id = reading.ids[i];
+  if (id == "$") {
+    call.reply.error(
+        "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of "
+        "this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID "
+        "would just return an empty result set.");
+    return std::nullopt;
+  }
+  if (id != ">" && !stream_arguments::id(call.reply, id)) return std::nullopt;
+  return group;
+}
+
+// The id after which a consumer reads its pending entries again; nullopt: it wants new entries. As
+// in Redis, the last possible id means the same as >.
+inline std::optional<StreamId> read_again_from(std::string_view text) {
+  const std::optional<StreamId> id = stream_arguments::parse_id(text);
+  return id == kLastStreamId ? std::nullopt : id;
+}
+
+// Counts the entries that a group has read, as Redis does. It may lose count after XDEL.
+inline void count_read(Stream& stream, const StreamId& id, ConsumerGroup::EntriesRead& read) {
+  if (read && !stream.has_gap_from(id)) {
+    ++*read;
+  } else if (stream.head().added > 0) {
+    read = stream.added_up_to(id);
+  }
+}
+
+// Replies with entries that were not yet delivered to the group. Without any, nothing changes.
+inline void deliver_new(WriteCall& call, const stream_arguments::Reading& reading, Stream& stream,
+                        ConsumerGroup& group, OpenArray& entries) {
+  const Stream::Range range = stream_commands::behind(stream, group.last_id(), reading.count);
+  std::vector<StreamId> ids;
+  stream.visit(range, Direction::kForward, [&](const StreamId& id, std::string_view fields) {
+    reply_entry(entries.next(), id, fields);
+    ids.push_back(id);
+    return !entries.is_full();
+  });
+  if (ids.empty()) return;
+  ConsumerGroup::EntriesRead entries_read = group.entries_read();
+  for (const StreamId& id : ids) count_read(stream, id, entries_read);
+  group.set(ids.back(), entries_read);
+  const std::uint64_t now_ms = call.keys->now_ms();
+  const std::uint32_t consumer = group.add_consumer(reading.consumer, now_ms);
+  if (!reading.acknowledges) group.deliver(ids, consumer, now_ms);
+}
+
+// Replies with the pending entries of this consumer. If an entry is no longer in the stream, its
+// fields are null.
+inline void deliver_again(WriteCall& call, const stream_arguments::Reading& reading,
+                          const StreamId& behind, Stream& stream, ConsumerGroup& group,
+                          OpenArray& entries) {
+  const std::uint64_t now_ms = call.keys->now_ms();
+  const std::uint32_t consumer = group.add_consumer(reading.consumer, now_ms);
+  const std::optional<StreamId> first = next(behind);  // always there
+  std::vector<std::pair<StreamId, PendingEntry>> delivered;
+  const auto reply = [&](const StreamId& id, const PendingEntry& entry) {
+    resp::Writer& next = entries.next();
+    if (const auto fields = stream.fields_of(id)) {
+      reply_entry(next, id, *fields);
+      delivered.emplace_back(id, entry);
+    } else {
+      next.array(2);
+      reply_id(next, id);
+      next.null_array();
+    }
+    return entries.count() != reading.count && !entries.is_full();
+  };
+  if (first) group.visit_pending(*first, kLastStreamId, consumer, reply);
+  for (const auto& [id, entry] : delivered) {
+    group.assign(id, {consumer, now_ms, entry.deliveries + 1}, entry);
+  }
+}
+
+inline bool are_streams(Keyspace& keys, Args names) {
+  return std::ranges::all_of(names, [&](std::string_view name) {
+    const StoredValue* const value = keys.get(name);
+    return value != nullptr && value->type == ValueType::kStream;
+  });
+}
+
+inline void xreadgroup(WriteCall& call) {
+  const auto reading = stream_arguments::reading(call.args, true, call.reply);
+  if (!reading || call.checking()) return;
+  if (call.has_waited && !are_streams(*call.keys, reading->keys)) {
+    return call.reply.error("UNBLOCKED the stream key no longer exists");
+  }
+  const std::size_t streams = reading->keys.size();
+  for (std::size_t i = 0; i < streams && streams > 1; ++i) {  // nothing may change before an error
+    ChangedStream stream(call, reading->keys[i]);
+    if (!group_to_read_for(call, stream, *reading, i)) return;
+  }
+  std::string parts;
+  std::size_t count = 0;
+  for (std::size_t i = 0; i < streams; ++i) {
+    ChangedStream stream(call, reading->keys[i]);
+    auto group = group_to_read_for(call, stream, *reading, i);
+    if (!group) return;
+    OpenArray entries(call.reply);
+    NewConsumer new_consumer(*call.keys, *group, reading->consumer);
+    const std::optional<StreamId> behind = read_again_from(reading->ids[i]);
+    if (behind) {
+      deliver_again(call, *reading, *behind, *stream, *group, entries);
+    } else {
+      deliver_new(call, *reading, *stream, *group, entries);
+      if (entries.count() == 0) continue;
+    }
+    stream.save();
+    new_consumer.report(reading->keys[i]);
+    resp::Writer part(parts, call.reply.protocol());
+    stream_commands::begin_part(part, reading->keys[i]);
+    entries.close(part);
+    ++count;
+  }
+  if (count == 0) return call.reply.raw(kNullArrayReply);
+  stream_commands::begin_parts(call.reply, count);
+  call.reply.raw(parts);
+}
+
+// ---- Pending entries ----------------------------------------------------------------------------
+
+inline void xack(WriteCall& call) {
+  if (call.checking()) return;
+  ChangedStream stream(call, call.args[1]);
+  if (stream.is_refused()) return;
+  if (!stream.existed()) return call.reply.integer(0);
+  ConsumerGroup group(*stream, call.args[2]);
+  if (!group.exists()) return call.reply.integer(0);
+  const auto ids = stream_arguments::ids(call.reply, call.args.subspan(3));
+  if (!ids) return;
+  std::int64_t count = 0;
+  for (const StreamId& id : *ids) count += group.acknowledge(id) ? 1 : 0;
+  if (count > 0) stream.save();
+  call.reply.integer(count);
+}
+
+// ---- Claiming -----------------------------------------------------------------------------------
+
+struct Claim {
+  std::uint64_t min_idle_ms = 0;
+  bool only_ids = false;
+  bool force = false;  // also entries that are not pending
+  std::optional<std::uint64_t> delivered_ms = {};
+  std::optional<std::uint64_t> deliveries = {};
+};
+
+// Gives pending entries of a group to a consumer. The first one creates the consumer if necessary.
+class Claimer {
+ public:
+  Claimer(WriteCall& call, Stream& stream, ConsumerGroup& group, const Claim& claim)
+      : call_(call), stream_(stream), group_(group), claim_(claim), entries_(call.reply) {}
+
+  [[nodiscard]] OpenArray& entries() { return entries_; }
+  // Something in the stream's row has changed.
+  [[nodiscard]] bool has_changed() const { return has_changed_; }
+
+  enum class Result : std::uint8_t { kClaimed, kLeft, kGone };
+  // kGone: the entry was deleted from the stream, and so it is not pending any more.
+  Result claim(const StreamId& id, const std::optional<PendingEntry>& before) {
+    const auto fields = stream_.fields_of(id);
+    if (!fields) {
+      has_changed_ = group_.acknowledge(id) || has_changed_;
+      return Result::kGone;
+    }
+    const std::uint64_t now_ms = call_.keys->now_ms();
+    if (!before && !claim_.force) return Result::kLeft;
+    if (before && elapsed_ms(before->delivered_ms, now_ms) < claim_.min_idle_ms) {
+      return Result::kLeft;
+    }
+    claim_.only_ids ? reply_id(entries_.next(), id) : reply_entry(entries_.next(), id, *fields);
+    if (!consumer_) consumer_ = group_.add_consumer(call_.args[3], now_ms);
+    PendingEntry entry = before.value_or(PendingEntry{0, 0, 1});
+    entry.consumer = *consumer_;
+    entry.delivered_ms = claim_.delivered_ms.value_or(now_ms);
+    entry.deliveries = claim_.deliveries.value_or(entry.deliveries + (claim_.only_ids ? 0 : 1));
+    group_.assign(id, entry, before);
+    has_changed_ = true;
+    return Result::kClaimed;
+  }
+
+ private:
+  WriteCall& call_;
+  Stream& stream_;
+  ConsumerGroup& group_;
+  const Claim& claim_;
+  OpenArray entries_;
+  std::optional<std::uint32_t> consumer_;
+  bool has_changed_ = false;
+};
+
+// The min-idle-time of XCLAIM and XAUTOCLAIM. nullopt: an error was written.
+inline std::optional<std::uint64_t> min_idle(const WriteCall& call, std::string_view command) {
+  const auto idle = resp::parse_integer(call.args[4]);
+  if (idle) return static_cast<std::uint64_t>(std::max<std::int64_t>(*idle, 0));
+  call.reply.error("ERR Invalid min-idle-time argument for " + std::string(command));
+  return std::nullopt;
+}
+
+// The group that XCLAIM and XAUTOCLAIM name. nullopt: an error was written.
+inline std::optional<ConsumerGroup> group_to_claim_from(const WriteCall& call,
+                                                        ChangedStream& stream) {
+  if (stream.is_refused()) return std::nullopt;
+  std::optional<ConsumerGroup> group;
+  if (stream.existed()) group.emplace(*stream, call.args[2]);
+  if (group && group->exists()) return group;
+  call.reply.error(no_key_or_group(call.args[1], call.args[2]));
+  return std::nullopt;
+}
+
+struct ClaimArguments {
+  Claim claim = {};
+  std::vector<StreamId> ids = {};
+  StreamId last_id = {};
+};
+
+// Reads one option of XCLAIM and moves `at` behind it. Returns false if an error was written.
+inline bool claim_option(const WriteCall& call, std::size_t& at, ClaimArguments& parsed) {
+  const std::string_view name = call.args[at++];
+  const auto is = [&](std::string_view option) { return equals_ignoring_case(name, option); };
+  const bool has_next = at < call.args.size();
+  if (is("force") || is("justid")) {
+    (is("force") ? parsed.claim.force : parsed.claim.only_ids) = true;
+    return true;
+  }
+  if (has_next && is("lastid")) {
+    const auto last_id = stream_arguments::id(call.reply, call.args[at++]);
+    parsed.last_id = last_id.value_or(StreamId{});
+    return last_id.has_value();
+  }
+  if (!has_next || !(is("idle") || is("time") || is("retrycount"))) {
+    call.reply.error("ERR Unrecognized XCLAIM option '" + std::string(name) + "'");
+    return false;
+  }
+  const auto number = resp::parse_integer(call.args[at++]);
+  if (!number) {
+    const std::string_view shown = is("idle") ? "IDLE" : is("time") ? "TIME" : "RETRYCOUNT";
+    call.reply.error("ERR Invalid " + std::string(shown) + " option argument for XCLAIM");
+    return false;
+  }
+  const auto now_ms = static_cast<std::int64_t>(call.keys->now_ms());
+  if (is("retrycount")) {
+    parsed.claim.deliveries.reset();
+    if (*number >= 0) parsed.claim.deliveries = static_cast<std::uint64_t>(*number);
+    return true;
+  }
+  // Clients may compute the time from a clock that is ahead of this one.
+  std::int64_t delivered_ms = *number;
+  if (is("idle") && __builtin_sub_overflow(now_ms, *number, &delivered_ms)) delivered_ms = now_ms;
+  if (delivered_ms < 0 || delivered_ms > now_ms) delivered_ms = now_ms;
+  parsed.claim.delivered_ms = static_cast<std::uint64_t>(delivered_ms);
+  return true;
+}
+
+// The options begin at the first argument that is no id.
+inline void xclaim(WriteCall& call) {
+  if (call.checking()) return;
+  ChangedStream stream(call, call.args[1]);
+  auto group = group_to_claim_from(call, stream);
+  if (!group) return;
+  const auto min_idle_ms = min_idle(call, "XCLAIM");
+  if (!min_idle_ms) return;
+  ClaimArguments parsed;
+  parsed.claim.min_idle_ms = *min_idle_ms;
+  std::size_t at = 5;
+  for (; at < call.args.size(); ++at) {
+    const auto id = stream_arguments::parse_id(call.args[at]);
+    if (!id) break;
+    parsed.ids.push_back(*id);
+  }
+  while (at < call.args.size()) {
+    if (!claim_option(call, at, parsed)) return;
+  }
+  const bool moves_on = parsed.last_id > group->last_id();
+  if (moves_on) group->set(parsed.last_id, group->entries_read());
+  NewConsumer new_consumer(*call.keys, *group, call.args[3]);
+  Claimer claimer(call, *stream, *group, parsed.claim);
+  for (const StreamId& id : parsed.ids) {
+    if (claimer.entries().is_full()) break;
+    claimer.claim(id, group->pending(id));
+  }
+  if (moves_on || claimer.has_changed()) stream.save();
+  new_consumer.report(call.args[1]);
+  claimer.entries().close(call.reply);
+}
+
+// The arguments of XAUTOCLAIM.
+struct AutomaticClaim {
+  Claim claim = {};
+  StreamId first = {};
+  std::uint64_t count = 100;
+};
+
+// nullopt: an error was written.
+inline std::optional<AutomaticClaim> automatic_claim(const WriteCall& call) {
+  constexpr std::int64_t kMostCount = std::numeric_limits<std::int64_t>::max() / 16;
+  const auto min_idle_ms = min_idle(call, "XAUTOCLAIM");
+  if (!min_idle_ms) return std::nullopt;
+  AutomaticClaim parsed;
+  parsed.claim.min_idle_ms = *min_idle_ms;
+  const auto first =
+      stream_arguments::bound(call.reply, call.args[5], stream_arguments::End::kFirst);
+  if (!first) return std::nullopt;
+  parsed.first = *first;
+  for (std::size_t i = 6; i < call.args.size(); ++i) {
+    if (equals_ignoring_case(call.args[i], "count") && i + 1 < call.args.size()) {
+      const auto count = resp::parse_integer(call.args[++i]);
+      if (!count || *count < 1 || *count > kMostCount) {
+        call.reply.error("ERR COUNT must be > 0");
+        return std::nullopt;
+      }
+      parsed.count = static_cast<std::uint64_t>(*count);
+    } else if (equals_ignoring_case(call.args[i], "justid")) {
+      parsed.claim.only_ids = true;
+    } else {
+      call.reply.error(arguments::kSyntaxError);
+      return std::nullopt;
+    }
+  }
+  return parsed;
+}
+
+// Up to `count` pending entries from `first` on, and one more, whose id says where to continue.
+inline std::vector<std::pair<StreamId, PendingEntry>> next_pending(ConsumerGroup& group,
+                                                                   const StreamId& first,
+                                                                   std::uint64_t count) {
+  std::vector<std::pair<StreamId, PendingEntry>> found;
+  group.visit_pending(first, kLastStreamId, {}, [&](const StreamId& id, const PendingEntry& entry) {
+    found.emplace_back(id, entry);
+    return found.size() <= count;
+  });
+  return found;
+}
+
+// Looks at no more than ten times as many entries as it may claim.
+inline void xautoclaim(WriteCall& call) {
+  constexpr std::uint64_t kAttempts = 10;
+  constexpr std::uint64_t kAtOnce = 128;
+  const auto parsed = automatic_claim(call);
+  if (!parsed || call.checking()) return;
+  ChangedStream stream(call, call.args[1]);
+  auto group = group_to_claim_from(call, stream);
+  if (!group) return;
+  NewConsumer new_consumer(*call.keys, *group, call.args[3]);
+  Claimer claimer(call, *stream, *group, parsed->claim);
+  std::vector<StreamId> gone;
+  std::uint64_t attempts = kAttempts * parsed->count;
+  std::optional<StreamId> first = parsed->first;
+  const auto may_continue = [&] {
+    return attempts > 0 && claimer.entries().count() + gone.size() < parsed->count &&
+           !claimer.entries().is_full();
+  };
+  while (first && may_continue()) {
+    const auto pending = next_pending(*group, *first, std::min(attempts, kAtOnce));
+    first.reset();
+    for (const auto& [id, entry] : pending) {
+      // The last one only says where to continue.
+      const bool is_behind = &id == &pending.back().first && pending.size() > kAtOnce;
+      if (is_behind || !may_continue()) {
+        first = id;
+        break;
+      }
+      --attempts;
+      if (claimer.claim(id, entry) == Claimer::Result::kGone) gone.push_back(id);
+    }
+  }
+  if (claimer.has_changed()) stream.save();
+  new_consumer.report(call.args[1]);
+  call.reply.array(3);
+  reply_id(call.reply, first.value_or(StreamId{}));
+  claimer.entries().close(call.reply);
+  call.reply.array(gone.size());
+  for (const StreamId& id : gone) reply_id(call.reply, id);
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kXgroupCommands = in_group("stream", std::to_array<Command>({
+    {.name = "xgroup|create", .write = &xgroup_create, .arity = -5, .flags = kWrite | kDenyOom,
+     .keys = {2, 2, 1, "RW insert"}, .since = "5.0.0", .complexity = "O(1)",
+     .summary = "Creates a consumer group",
+     .arguments = "key groupname (id: id | new_id='$') [MKSTREAM] [ENTRIESREAD "
+         "entries_read=integer]"},
+    {.name = "xgroup|createconsumer", .write = &xgroup_createconsumer, .arity = 5,
+     .flags = kWrite | kDenyOom, .keys = {2, 2, 1, "RW insert"}, .since = "6.2.0",
+     .complexity = "O(1)", .summary = "Creates a consumer in a consumer group",
+     .arguments = "key groupname consumername"},
+    {.name = "xgroup|delconsumer", .write = &xgroup_delconsumer, .arity = 5, .flags = kWrite,
+     .keys = {2, 2, 1, "RW delete"}, .since = "5.0.0",
+     .complexity = "O(N) where N is the number of its pending entries",
+     .summary = "Deletes a consumer with its pending entries, and returns their number",
+     .arguments = "key groupname consumername"},
+    {.name = "xgroup|destroy", .write = &xgroup_destroy, .arity = 4, .flags = kWrite,
+     .keys = {2, 2, 1, "RW delete"}, .since = "5.0.0", .complexity = "O(1)",
+     .summary = "Deletes a consumer group", .arguments = "key groupname"},
+    {.name = "xgroup|setid", .write = &xgroup_setid, .arity = -5, .flags = kWrite,
+     .keys = {2, 2, 1, "RW update"}, .since = "5.0.0", .complexity = "O(1)",
+     .summary = "Sets which entry a consumer group was last given",
+     .arguments = "key groupname (id: id | new_id='$') [ENTRIESREAD entries_read=integer]"},
+}));
+
+inline constexpr auto kTable = in_group("stream", std::to_array<Command>({
+    {.name = "xack", .write = &xack, .arity = -4, .flags = kWrite | kFast,
+     .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
+     .complexity = "O(N log M) where N is the number of ids and M the number of pending entries",
+     .summary = "Acknowledges entries that a consumer group was given",
+     .arguments = "key group id ..."},
+    {.name = "xautoclaim", .write = &xautoclaim, .arity = -6,
+     .flags = kWrite | kFast | kReturnsValues, .keys = {1, 1, 1, "RW delete"}, .since = "6.2.0",
+     .complexity = "O(N log M) where N is the number of entries claimed and M the number of "
+         "pending entries",
+     .summary = "Gives entries that nobody has acknowledged for some time to another consumer",
+     .arguments = "key group consumer min-idle-time start=string [COUNT count] [JUSTID]"},
+    {.name = "xclaim", .write = &xclaim, .arity = -6, .flags = kWrite | kFast | kReturnsValues,
+     .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
+     .complexity = "O(N log M) where N is the number of ids and M the number of pending entries",
+     .summary = "Gives pending entries to another consumer",
+     .arguments = "key group consumer min-idle-time id ... [IDLE ms=integer] [TIME "
+         "unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]"},
+    {.name = "xgroup", .arity = -2, .since = "5.0.0", .complexity = "Depends on subcommand.",
+     .summary = "A container for commands about consumer groups", .subcommands = kXgroupCommands},
+    {.name = "xreadgroup", .write = &xreadgroup, .arity = -7, .flags = kWrite | kReturnsValues,
+     .keys = {0, 0, 0, "RO access", 0, 4}, .since = "5.0.0",
+     .complexity = "O(N log M) where N is the number of entries returned and M the number of "
+         "pending entries",
+     .summary = "Returns entries that nobody in the consumer group was given; can wait until there "
+         "is one",
+     .arguments = "(GROUP group_consumer: group consumer) [COUNT count] [BLOCK milliseconds] "
+         "[NOACK] (STREAMS streams: key ... id ...)", .waits = &stream_arguments::block_ms,
+     .shares_with = &stream_arguments::group_of, .resp2 = Resp2Form::kPairsByKey},
+}));
+// clang-format on
+
+}  // namespace seshat::stream_group_commands
+
+#endif  // SESHAT_KV_COMMANDS_STREAM_GROUP_HPP

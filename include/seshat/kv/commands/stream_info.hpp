@@ -1,0 +1,381 @@
+// seshat/kv/commands/stream_info.hpp - XPENDING and XINFO: what is in a stream and its consumer groups.
+//
+// Replies and errors are those of Redis 7.0. Idle times are computed with the clock of the node
+// that answers.
+//
+// Threads: wherever their map allows it.
+#ifndef SESHAT_KV_COMMANDS_STREAM_INFO_HPP
+#define SESHAT_KV_COMMANDS_STREAM_INFO_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+
+#include "seshat/base/glob.hpp"
+#include "seshat/collections/consumer_groups.hpp"
+#include "seshat/collections/stream.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/collection_calls.hpp"
+#include "seshat/kv/commands/stream.hpp"
+#include "seshat/kv/commands/stream_group.hpp"
+
+namespace seshat::stream_group_commands {
+
+// ---- XPENDING -----------------------------------------------------------------------------------
+
+// The arguments of XPENDING behind the group.
+struct PendingQuery {
+  std::uint64_t min_idle_ms = 0;
+  StreamId first = {};
+  StreamId last = {};
+  std::uint64_t count = 0;
+  std::optional<std::string_view> consumer = {};
+};
+
+// nullopt: an error was written.
+inline std::optional<PendingQuery> pending_query(Args args, resp::Writer& reply) {
+  const auto refuse = [&reply] {
+    reply.error(arguments::kSyntaxError);
+    return std::nullopt;
+  };
+  if (args.size() < 6 || args.size() > 9) return refuse();
+  PendingQuery query;
+  std::size_t at = 3;
+  if (equals_ignoring_case(args[3], "idle")) {
+    const auto idle = arguments::integer(reply, args[4]);
+    if (!idle) return std::nullopt;
+    if (args.size() < 8) return refuse();
+    query.min_idle_ms = static_cast<std::uint64_t>(std::max<std::int64_t>(*idle, 0));
+    at = 5;
+  }
+  const auto count = arguments::integer(reply, args[at + 2]);
+  if (!count) return std::nullopt;
+  query.count = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
+  const auto first = stream_arguments::bound(reply, args[at], stream_arguments::End::kFirst);
+  if (!first) return std::nullopt;
+  const auto last = stream_arguments::bound(reply, args[at + 1], stream_arguments::End::kLast);
+  if (!last) return std::nullopt;
+  query.first = *first;
+  query.last = *last;
+  if (at + 3 < args.size()) query.consumer = args[at + 3];
+  return query;
+}
+
+// Looks up names of consumers. Keeps the last one: the next entry often has the same consumer.
+class Names {
+ public:
+  explicit Names(ConsumerGroup& group) : group_(group) {}
+  [[nodiscard]] const std::string& of(std::uint32_t consumer) {
+    if (consumer != number_) name_ = group_.name_of(consumer);
+    number_ = consumer;
+    return name_;
+  }
+
+ private:
+  ConsumerGroup& group_;
+  std::uint32_t number_ = 0;  // no consumer has it
+  std::string name_;
+};
+
+inline void summarize_pending(ConsumerGroup& group, resp::Writer& reply) {
+  reply.array(4);
+  reply_count(reply, group.pending_count());
+  const std::size_t begin = reply.size();
+  for (const Direction end : {Direction::kForward, Direction::kBackward}) {
+    group.visit_pending(
+        {}, kLastStreamId, {},
+        [&](const StreamId& id, const PendingEntry&) {
+          reply_id(reply, id);
+          return false;
+        },
+        end);
+  }
+  if (reply.size() == begin) {
+    reply.null();
+    reply.null();
+    return reply.null_array();
+  }
+  OpenArray consumers(reply);
+  group.visit_consumers([&](std::string_view name, const collections::Consumer& consumer) {
+    const std::uint64_t count = group.pending_count(consumer.number);
+    if (count == 0) return true;
+    resp::Writer& next = consumers.next();
+    next.array(2);
+    next.bulk(name);
+    next.bulk(std::to_string(count));
+    return true;
+  });
+  consumers.close(reply);
+}
+
+inline void list_pending(const ReadCall& call, ConsumerGroup& group, const PendingQuery& query,
+                         resp::Writer& reply) {
+  ConsumerGroup::OfConsumer consumer;
+  if (query.consumer) {
+    const auto known = group.consumer(*query.consumer);
+    if (!known) return reply.array(0);
+    consumer = known->number;
+  }
+  const std::uint64_t now_ms = call.times().latest_ms();
+  Names names(group);
+  OpenArray entries(reply);
+  const auto show = [&](const StreamId& id, const PendingEntry& entry) {
+    const std::uint64_t idle_ms = elapsed_ms(entry.delivered_ms, now_ms);
+    if (idle_ms < query.min_idle_ms) return true;
+    resp::Writer& next = entries.next();
+    next.array(4);
+    reply_id(next, id);
+    next.bulk(names.of(entry.consumer));
+    reply_count(next, idle_ms);
+    reply_count(next, entry.deliveries);
+    return entries.count() < query.count && entries.size_bytes() <= call.budget.memory_bytes;
+  };
+  if (query.count > 0) group.visit_pending(query.first, query.last, consumer, show);
+  entries.close(reply);
+}
+
+inline Lookup xpending(const ReadCall& call, resp::Writer& reply) {
+  const bool is_summary = call.args.size() == 3;
+  std::optional<PendingQuery> query;
+  if (!is_summary) query = pending_query(call.args, reply);
+  if (!is_summary && !query) return Lookup::kFound;
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Stream* stream = in.open<ValueType::kStream>(call.args[1]);
+    std::optional<ConsumerGroup> group;
+    if (stream != nullptr) group.emplace(*stream, call.args[2]);
+    if (!group || !group->exists()) {
+      return reply.error(no_key_or_group(call.args[1], call.args[2]));
+    }
+    query ? list_pending(call, *group, *query, reply) : summarize_pending(*group, reply);
+  });
+}
+
+// ---- XINFO --------------------------------------------------------------------------------------
+
+inline void reply_optional(resp::Writer& reply, const std::optional<std::uint64_t>& count) {
+  count ? reply_count(reply, *count) : reply.null();
+}
+
+// How many entries were not yet delivered to the group; null: unknown.
+inline void reply_lag(Stream& stream, const ConsumerGroup& group, resp::Writer& reply) {
+  const std::uint64_t added = stream.head().added;
+  if (added == 0) return reply.integer(0);
+  ConsumerGroup::EntriesRead read = group.entries_read();
+  if (!read || stream.has_gap_from(group.last_id())) read = stream.added_up_to(group.last_id());
+  if (!read) return reply.null();
+  reply.integer(static_cast<std::int64_t>(added - *read));
+}
+
+// The fields with which both forms of XINFO STREAM begin. Seshat has no radix tree: it replies with
+// the numbers of nodes that Redis would have for small entries.
+inline void describe_head(Stream& stream, resp::Writer& reply) {
+  const Stream::Head& head = stream.head();
+  const std::uint64_t nodes =
+      (head.length + Stream::kTrimmedTogether - 1) / Stream::kTrimmedTogether;
+  reply.bulk("length");
+  reply_count(reply, head.length);
+  reply.bulk("radix-tree-keys");
+  reply_count(reply, nodes);
+  reply.bulk("radix-tree-nodes");
+  reply_count(reply, nodes + 1);
+  reply.bulk("last-generated-id");
+  reply_id(reply, head.last_id);
+  reply.bulk("max-deleted-entry-id");
+  reply_id(reply, head.deleted_id);
+  reply.bulk("entries-added");
+  reply_count(reply, head.added);
+  reply.bulk("recorded-first-entry-id");
+  reply_id(reply, stream.first_id());
+}
+
+inline void describe_briefly(Stream& stream, resp::Writer& reply) {
+  reply.map(10);
+  describe_head(stream, reply);
+  reply.bulk("groups");
+  reply_count(reply, group_count(stream));
+  for (const bool is_first : {true, false}) {
+    reply.bulk(is_first ? "first-entry" : "last-entry");
+    const std::size_t begin = reply.size();
+    const Stream::Range one{is_first ? 0 : stream.length() - 1, stream.length() > 0 ? 1U : 0U};
+    stream.visit(one, Direction::kForward, [&](const StreamId& id, std::string_view fields) {
+      reply_entry(reply, id, fields);
+      return false;
+    });
+    if (reply.size() == begin) reply.null();
+  }
+}
+
+// Up to `count` pending entries; 0: all.
+inline void describe_pending(CollectionReader& in, ConsumerGroup& group,
+                             ConsumerGroup::OfConsumer consumer, std::uint64_t count,
+                             resp::Writer& reply) {
+  reply.bulk("pel-count");
+  reply_count(reply, group.pending_count(consumer));
+  reply.bulk("pending");
+  Names names(group);
+  OpenArray entries(reply);
+  group.visit_pending({}, kLastStreamId, consumer,
+                      [&](const StreamId& id, const PendingEntry& entry) {
+                        resp::Writer& next = entries.next();
+                        next.array(consumer ? 3 : 4);
+                        reply_id(next, id);
+                        if (!consumer) next.bulk(names.of(entry.consumer));
+                        reply_count(next, entry.delivered_ms);
+                        reply_count(next, entry.deliveries);
+                        return entries.count() != count && in.keep(0);
+                      });
+  entries.close(reply);
+}
+
+inline void describe_group(CollectionReader& in, Stream& stream, std::string_view name,
+                           std::uint64_t count, resp::Writer& reply) {
+  ConsumerGroup group(stream, name);
+  reply.map(7);
+  reply.bulk("name");
+  reply.bulk(name);
+  reply.bulk("last-delivered-id");
+  reply_id(reply, group.last_id());
+  reply.bulk("entries-read");
+  reply_optional(reply, group.entries_read());
+  reply.bulk("lag");
+  reply_lag(stream, group, reply);
+  describe_pending(in, group, {}, count, reply);
+  reply.bulk("consumers");
+  OpenArray consumers(reply);
+  group.visit_consumers([&](std::string_view consumer, const collections::Consumer& known) {
+    resp::Writer& next = consumers.next();
+    next.map(4);
+    next.bulk("name");
+    next.bulk(consumer);
+    next.bulk("seen-time");
+    reply_count(next, known.seen_ms);
+    describe_pending(in, group, known.number, count, next);
+    return in.has_room();
+  });
+  consumers.close(reply);
+}
+
+inline void describe_fully(CollectionReader& in, Stream& stream, std::uint64_t count,
+                           resp::Writer& reply) {
+  reply.map(9);
+  describe_head(stream, reply);
+  reply.bulk("entries");
+  const std::uint64_t shown = count == 0 ? stream.length() : std::min(stream.length(), count);
+  stream_commands::reply_entries(reply, stream, {0, shown}, Direction::kForward, in);
+  reply.bulk("groups");
+  reply.array(static_cast<std::size_t>(group_count(stream)));
+  visit_groups(stream, [&](std::string_view name) {
+    describe_group(in, stream, name, count, reply);
+    return in.has_room();
+  });
+}
+
+// The count of XINFO STREAM key FULL [COUNT count]; nullopt: an error was written.
+inline std::optional<std::uint64_t> full_count(Args args, resp::Writer& reply) {
+  constexpr std::uint64_t kDefaultCount = 10;
+  const bool has_count = args.size() == 6 && equals_ignoring_case(args[4], "count");
+  if (!equals_ignoring_case(args[3], "full") || (args.size() != 4 && !has_count)) {
+    reply.error(syntax_error("XINFO", args[1]));
+    return std::nullopt;
+  }
+  if (!has_count) return kDefaultCount;
+  const auto count = arguments::integer(reply, args[5]);
+  if (!count) return std::nullopt;
+  return *count < 0 ? kDefaultCount : static_cast<std::uint64_t>(*count);
+}
+
+// As in Redis, wrong options are no error if the key does not exist.
+inline Lookup xinfo_stream(const ReadCall& call, resp::Writer& reply) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Stream* stream = in.open<ValueType::kStream>(call.args[2]);
+    if (stream == nullptr) return reply.error("ERR no such key");
+    if (call.args.size() == 3) return describe_briefly(*stream, reply);
+    if (const auto count = full_count(call.args, reply)) {
+      describe_fully(in, *stream, *count, reply);
+    }
+  });
+}
+
+inline Lookup xinfo_groups(const ReadCall& call, resp::Writer& reply) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Stream* stream = in.open<ValueType::kStream>(call.args[2]);
+    if (stream == nullptr) return reply.error("ERR no such key");
+    reply.array(static_cast<std::size_t>(group_count(*stream)));
+    visit_groups(*stream, [&](std::string_view name) {
+      ConsumerGroup group(*stream, name);
+      reply.map(6);
+      reply.bulk("name");
+      reply.bulk(name);
+      reply.bulk("consumers");
+      reply_count(reply, group.consumer_count());
+      reply.bulk("pending");
+      reply_count(reply, group.pending_count());
+      reply.bulk("last-delivered-id");
+      reply_id(reply, group.last_id());
+      reply.bulk("entries-read");
+      reply_optional(reply, group.entries_read());
+      reply.bulk("lag");
+      reply_lag(*stream, group, reply);
+      return in.has_room();
+    });
+  });
+}
+
+inline Lookup xinfo_consumers(const ReadCall& call, resp::Writer& reply) {
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Stream* stream = in.open<ValueType::kStream>(call.args[2]);
+    if (stream == nullptr) return reply.error("ERR no such key");
+    ConsumerGroup group(*stream, call.args[3]);
+    if (!group.exists()) return reply.error(no_group(call.args[3], call.args[2]));
+    const std::uint64_t now_ms = call.times().latest_ms();
+    reply.array(static_cast<std::size_t>(group.consumer_count()));
+    group.visit_consumers([&](std::string_view name, const collections::Consumer& consumer) {
+      reply.map(3);
+      reply.bulk("name");
+      reply.bulk(name);
+      reply.bulk("pending");
+      reply_count(reply, group.pending_count(consumer.number));
+      reply.bulk("idle");
+      reply_count(reply, elapsed_ms(consumer.seen_ms, now_ms));
+      return in.has_room();
+    });
+  });
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kXinfoCommands = in_group("stream", std::to_array<Command>({
+    {.name = "xinfo|consumers", .read = &xinfo_consumers, .arity = 4,
+     .flags = kReadOnly | kReturnsValues, .keys = {2, 2, 1, "RO access"}, .since = "5.0.0",
+     .complexity = "O(N) where N is the number of consumers",
+     .summary = "Lists the consumers of a consumer group", .arguments = "key groupname"},
+    {.name = "xinfo|groups", .read = &xinfo_groups, .arity = 3, .flags = kReadOnly | kReturnsValues,
+     .keys = {2, 2, 1, "RO access"}, .since = "5.0.0",
+     .complexity = "O(N) where N is the number of groups",
+     .summary = "Lists the consumer groups of a stream", .arguments = "key"},
+    {.name = "xinfo|stream", .read = &xinfo_stream, .arity = -3,
+     .flags = kReadOnly | kReturnsValues, .keys = {2, 2, 1, "RO access"}, .since = "5.0.0",
+     .complexity = "O(1), with FULL O(N) where N is the number of elements returned",
+     .summary = "Describes a stream", .arguments = "key [FULL full: [COUNT count]]"},
+}));
+
+inline constexpr auto kStreamInfoTable = in_group("stream", std::to_array<Command>({
+    {.name = "xinfo", .arity = -2, .since = "5.0.0", .complexity = "Depends on subcommand.",
+     .summary = "A container for commands that describe streams", .subcommands = kXinfoCommands},
+    {.name = "xpending", .read = &xpending, .arity = -3, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "5.0.0",
+     .complexity = "O(N) where N is the number of entries looked at, or of consumers",
+     .summary = "Lists entries that a consumer group was given and has not acknowledged",
+     .arguments = "key group [filters: [IDLE@6.2.0 min-idle-time=integer] start=string end=string "
+         "count [consumer]]", .resp2 = Resp2Form::kEndsWithNullArray},
+}));
+// clang-format on
+
+}  // namespace seshat::stream_group_commands
+
+#endif  // SESHAT_KV_COMMANDS_STREAM_INFO_HPP

@@ -1,0 +1,665 @@
+// seshat/kv/commands/string.hpp - GET, SET, INCR, LCS and other commands for strings.
+//
+// Replies and errors are those of Redis 7.0; IFEQ, IFNE and DELEX are those of Redis 8.4. Functions
+// that write run twice: first to check the arguments, then on every replica
+// (docs/adding-a-command.md).
+//
+// Threads: functions that read run wherever their map allows it, others where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_STRING_HPP
+#define SESHAT_KV_COMMANDS_STRING_HPP
+
+#include <algorithm>
+#include <array>
+#include <bit>
+#include <cstddef>
+#include <cstdint>
+#include <limits>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/base/decimal.hpp"
+#include "seshat/base/glob.hpp"
+#include "seshat/kv/arguments.hpp"
+#include "seshat/kv/command.hpp"
+
+namespace seshat {
+
+// What two strings have in common: "ohmytext" and "mynewtext" have "mytext".
+//
+// Each byte of the first string has a row in a table. Bit j of row i is 0 if the longest common
+// subsequence of the first i and j bytes is longer than that of i and j - 1 bytes. 64 bits are
+// computed at once.
+//
+// M. Crochemore et al., "A fast and practical bit-vector algorithm for the LCS problem", 2001.
+//
+// If there are several solutions, the result is that of Redis 7.0.
+class CommonSubsequence {
+ public:
+  // Positions of equal bytes in both strings.
+  struct Match {
+    std::size_t first;
+    std::size_t second;
+    std::size_t size;
+  };
+  // Whether the table is small enough: up to 32 MB. Filling it takes a few milliseconds.
+  [[nodiscard]] static bool is_possible(std::string_view first, std::string_view second) {
+    // Redis needs 4 bytes for each pair of bytes, and allows 512 MB.
+    constexpr std::size_t kMostPairs = 128U << 20;
+    return (first.size() + 1) <= kMostPairs / (second.size() + 1) &&
+           table_bytes(first, second) <= kMostBytes;
+  }
+  // Whether it takes less than a millisecond.
+  [[nodiscard]] static bool is_quick(std::string_view first, std::string_view second) {
+    return table_bytes(first, second) <= kQuickBytes;
+  }
+  [[nodiscard]] static std::size_t table_bytes(std::string_view first, std::string_view second) {
+    return first.size() * words_for(second) * sizeof(Word);
+  }
+
+  // The strings must live as long as this object.
+  CommonSubsequence(std::string_view first, std::string_view second)
+      : first_(first), second_(second), words_(words_for(second)), rows_(first.size() * words_) {
+    if (rows_.empty()) return;
+    // The positions of each byte value in the second string, if the first string contains it.
+    std::array<std::vector<Word>, 256> places;
+    for (const char c : first) places[static_cast<unsigned char>(c)].resize(words_);
+    for (std::size_t j = 0; j < second.size(); ++j) {
+      std::vector<Word>& of_byte = places[static_cast<unsigned char>(second[j])];
+      if (!of_byte.empty()) of_byte[j / kBits] |= Word{1} << j % kBits;
+    }
+    std::vector<Word> row(words_, ~Word{0});
+    for (std::size_t i = 0; i < first.size(); ++i) {
+      const std::vector<Word>& equal = places[static_cast<unsigned char>(first[i])];
+      Word carry = 0;
+      for (std::size_t k = 0; k < words_; ++k) {
+        const Word common = row[k] & equal[k];
+        const Word sum = row[k] + common;
+        const Word total = sum + carry;
+        carry = sum < common || total < sum ? 1 : 0;
+        row[k] = total | (row[k] & ~equal[k]);
+      }
+      std::ranges::copy(row, rows_.begin() + static_cast<std::ptrdiff_t>(i * words_));
+    }
+    for (std::size_t j = 1; j <= second.size(); ++j) size_ += grows_at(first.size(), j) ? 1U : 0U;
+  }
+  [[nodiscard]] std::size_t size() const { return size_; }
+  [[nodiscard]] std::string text() const {
+    std::string text;
+    std::vector<Match> found = matches();
+    std::ranges::reverse(found);
+    for (const Match& match : found) text += first_.substr(match.first, match.size);
+    return text;
+  }
+  // The last one first.
+  [[nodiscard]] std::vector<Match> matches() const {
+    std::vector<Match> found;
+    bool continues = false;
+    std::size_t i = first_.size();
+    std::size_t j = second_.size();
+    while (i > 0 && j > 0) {
+      if (first_[i - 1] != second_[j - 1]) {
+        grows_at(i, j) ? --i : --j;
+        continues = false;
+        continue;
+      }
+      --i;
+      --j;
+      if (!continues) found.push_back({i, j, 0});
+      continues = true;
+      found.back() = {i, j, found.back().size + 1};
+    }
+    return found;
+  }
+
+ private:
+  using Word = std::uint64_t;
+  static constexpr std::size_t kBits = 64;
+  static constexpr std::size_t kMostBytes = 32U << 20;
+  static constexpr std::size_t kQuickBytes = 512U << 10;
+  [[nodiscard]] static std::size_t words_for(std::string_view text) {
+    return (text.size() + kBits - 1) / kBits;
+  }
+  // Whether the subsequence of the first i and j bytes is longer than that of i and j - 1 bytes.
+  [[nodiscard]] bool grows_at(std::size_t i, std::size_t j) const {
+    return (rows_[(i - 1) * words_ + (j - 1) / kBits] >> (j - 1) % kBits & 1U) == 0;
+  }
+
+  const std::string_view first_;
+  const std::string_view second_;
+  const std::size_t words_;  // of a row
+  std::vector<Word> rows_;
+  std::size_t size_ = 0;
+};
+
+}  // namespace seshat
+
+namespace seshat::string_commands {
+
+using arguments::fits;
+using arguments::kNotAFloat;
+using arguments::kNotAnInteger;
+using arguments::kSyntaxError;
+using arguments::refuses;
+
+// ---- Options of SET and GETEX
+
+struct SetOptions {
+  bool nx = false;
+  bool xx = false;
+  bool get = false;
+  bool keep_ttl = false;
+  bool persist = false;
+  std::optional<std::string_view> if_equal;
+  std::optional<std::string_view> if_not_equal;
+  std::optional<ExpireTime> expire;
+};
+
+enum class OptionsOf : std::uint8_t { kSet, kGetex };
+
+// The rules of Redis: only one of a time, KEEPTTL and PERSIST, and only one condition.
+inline bool parse_options(Args args, std::size_t from, OptionsOf of, SetOptions& options) {
+  const bool is_set = of == OptionsOf::kSet;
+  for (std::size_t i = from; i < args.size(); ++i) {
+    const std::string_view name = args[i];
+    const bool has_next = i + 1 < args.size();
+    const bool no_condition =
+        !options.nx && !options.xx && !options.if_equal && !options.if_not_equal;
+    const bool no_other_ttl = !options.keep_ttl && !options.persist;
+    const std::optional<ExpireTime::Kind> kind = expire_kind_of(name);
+    if (is_set && equals_ignoring_case(name, "nx") && (options.nx || no_condition)) {
+      options.nx = true;
+    } else if (is_set && equals_ignoring_case(name, "xx") && (options.xx || no_condition)) {
+      options.xx = true;
+    } else if (is_set && equals_ignoring_case(name, "ifeq") && no_condition && has_next) {
+      options.if_equal = args[++i];
+    } else if (is_set && equals_ignoring_case(name, "ifne") && no_condition && has_next) {
+      options.if_not_equal = args[++i];
+    } else if (is_set && equals_ignoring_case(name, "get")) {
+      options.get = true;
+    } else if (is_set && equals_ignoring_case(name, "keepttl") && !options.expire) {
+      options.keep_ttl = true;
+    } else if (!is_set && equals_ignoring_case(name, "persist") && !options.expire) {
+      options.persist = true;
+    } else if (kind && has_next && no_other_ttl &&
+               (!options.expire || options.expire->kind == *kind)) {
+      options.expire = ExpireTime{*kind, args[++i]};
+    } else {
+      return false;
+    }
+  }
+  return true;
+}
+
+// Whether the conditions hold for the current value; null: the key does not exist.
+inline bool conditions_hold(const SetOptions& options, const StoredValue* value) {
+  if (options.nx) return value == nullptr;
+  if (options.xx) return value != nullptr;
+  if (options.if_equal) return value != nullptr && value->data == *options.if_equal;
+  if (options.if_not_equal) return value == nullptr || value->data != *options.if_not_equal;
+  return true;
+}
+
+inline void reply_value(resp::Writer& reply, const StoredValue* value) {
+  if (value == nullptr) return reply.null();
+  reply.bulk(value->data);
+}
+
+// SETEX and PSETEX.
+inline void set_with_time(WriteCall& call, ExpireTime::Kind kind) {
+  const auto expires_at_ms = expire_time(call, ExpireTime{kind, call.args[2]});
+  if (!expires_at_ms || call.checking()) return;
+  call.keys->put(call.args[1], call.args[3], expires_at_ms);
+  call.reply.simple_string("OK");
+}
+
+inline void add(WriteCall& call, std::int64_t increment) {
+  if (call.checking()) return;
+  std::int64_t number = 0;
+  std::optional<std::uint64_t> expires_at_ms;
+  if (const StoredValue* value = call.keys->get(call.args[1])) {
+    if (refuses(value, call.reply)) return;
+    const auto parsed = resp::parse_integer(value->data);
+    if (!parsed) return call.reply.error(kNotAnInteger);
+    number = *parsed;
+    expires_at_ms = value->expires_at_ms;
+  }
+  std::int64_t total = 0;
+  if (__builtin_add_overflow(number, increment, &total)) {
+    return call.reply.error("ERR increment or decrement would overflow");
+  }
+  call.keys->put(call.args[1], std::to_string(total), expires_at_ms);
+  call.reply.integer(total);
+}
+
+// ---- Reading ------------------------------------------------------------------------------------
+
+inline Lookup get(const ReadCall& call, resp::Writer& reply) {
+  StoredValue value;
+  const Lookup lookup = call.get(call.args[1], value);
+  if (lookup == Lookup::kFound && !refuses(&value, reply)) reply.bulk(value.data);
+  if (lookup == Lookup::kAbsent) reply.null();
+  return call.answered(lookup);
+}
+
+// If a value is not in memory, the part of the reply that was written is removed again.
+inline Lookup mget(const ReadCall& call, resp::Writer& reply) {
+  const std::size_t begin = reply.size();
+  bool fits = true;
+  reply.array(call.args.size() - 1);
+  const Lookup lookup = call.get_all(call.args.subspan(1), [&](const StoredValue* value) {
+    fits = reply.size() - begin <= call.budget.memory_bytes;
+    const bool is_string = value != nullptr && value->type == ValueType::kString;
+    if (fits) is_string ? reply.bulk(value->data) : reply.null();
+    return fits;
+  });
+  if (lookup == Lookup::kFound && fits) return lookup;
+  reply.cut_back(begin);
+  if (!fits) call.scratch.is_exceeded = true;
+  if (!fits) reply.error("ERR reply too large: ask for fewer keys at once");
+  return lookup;
+}
+
+inline Lookup strlen(const ReadCall& call, resp::Writer& reply) {
+  StoredValue value;
+  const Lookup lookup = call.get(call.args[1], value);
+  if (lookup == Lookup::kFound && !refuses(&value, reply)) {
+    reply.integer(static_cast<std::int64_t>(value.data.size()));
+  }
+  if (lookup == Lookup::kAbsent) reply.integer(0);
+  return call.answered(lookup);
+}
+
+inline Lookup getrange(const ReadCall& call, resp::Writer& reply) {
+  const auto first = resp::parse_integer(call.args[2]);
+  const auto last = resp::parse_integer(call.args[3]);
+  if (!first || !last) {
+    reply.error(kNotAnInteger);
+    return Lookup::kFound;
+  }
+  StoredValue value;
+  const Lookup lookup = call.get(call.args[1], value);
+  if (lookup == Lookup::kAbsent) reply.bulk("");
+  if (lookup != Lookup::kFound) return call.answered(lookup);
+  if (refuses(&value, reply)) return lookup;
+  const auto size = static_cast<std::int64_t>(value.data.size());
+  std::int64_t begin = *first;
+  std::int64_t end = *last;
+  const bool backwards = begin < 0 && end < 0 && begin > end;
+  if (begin < 0) begin = std::max<std::int64_t>(0, begin + size);
+  if (end < 0) end = std::max<std::int64_t>(0, end + size);
+  end = std::min(end, size - 1);
+  if (backwards || begin > end || size == 0) {
+    reply.bulk("");
+  } else {
+    reply.bulk(value.data.substr(static_cast<std::size_t>(begin),
+                                 static_cast<std::size_t>(end - begin + 1)));
+  }
+  return Lookup::kFound;
+}
+
+// ---- Setting ------------------------------------------------------------------------------------
+
+inline void set(WriteCall& call) {
+  SetOptions options;
+  if (!parse_options(call.args, 3, OptionsOf::kSet, options)) {
+    return call.reply.error(kSyntaxError);
+  }
+  std::optional<std::uint64_t> expires_at_ms;
+  if (options.expire) {
+    expires_at_ms = expire_time(call, *options.expire);
+    if (!expires_at_ms) return;
+  }
+  if (call.checking()) return;
+  const StoredValue* before = call.keys->get(call.args[1]);
+  const bool reads_value = options.get || options.if_equal || options.if_not_equal;
+  if (reads_value && refuses(before, call.reply)) return;
+  if (options.get) reply_value(call.reply, before);
+  if (!conditions_hold(options, before)) {
+    if (!options.get) call.reply.null();
+    return;
+  }
+  if (options.keep_ttl && before != nullptr) expires_at_ms = before->expires_at_ms;
+  call.keys->put(call.args[1], call.args[2], expires_at_ms);
+  if (!options.get) call.reply.simple_string("OK");
+}
+
+inline void setnx(WriteCall& call) {
+  if (call.checking()) return;
+  const bool absent = call.keys->get(call.args[1]) == nullptr;
+  if (absent) call.keys->put(call.args[1], call.args[2], std::nullopt);
+  call.reply.integer(absent ? 1 : 0);
+}
+
+inline void getset(WriteCall& call) {
+  if (call.checking()) return;
+  const StoredValue* before = call.keys->get(call.args[1]);
+  if (refuses(before, call.reply)) return;
+  reply_value(call.reply, before);
+  call.keys->put(call.args[1], call.args[2], std::nullopt);
+}
+
+inline void getdel(WriteCall& call) {
+  if (call.checking()) return;
+  const StoredValue* value = call.keys->get(call.args[1]);
+  if (refuses(value, call.reply)) return;
+  reply_value(call.reply, value);
+  if (value != nullptr) (void)call.keys->erase(call.args[1]);
+}
+
+// As in Redis, a wrong time is an error only if the key exists.
+inline void getex(WriteCall& call) {
+  SetOptions options;
+  if (!parse_options(call.args, 2, OptionsOf::kGetex, options)) {
+    return call.reply.error(kSyntaxError);
+  }
+  if (call.checking()) return;
+  const StoredValue* value = call.keys->get(call.args[1]);
+  if (value == nullptr) return call.reply.null();
+  if (refuses(value, call.reply)) return;
+  std::optional<std::uint64_t> expires_at_ms = value->expires_at_ms;
+  if (options.expire) {
+    expires_at_ms = expire_time(call, *options.expire);
+    if (!expires_at_ms) return;
+  }
+  if (options.persist) expires_at_ms.reset();
+  call.reply.bulk(value->data);
+  if (!options.expire && expires_at_ms == value->expires_at_ms) return;
+  const std::string data(value->data);
+  call.keys->put(call.args[1], data, expires_at_ms);
+}
+
+inline void delex(WriteCall& call) {
+  SetOptions options;
+  if (call.args.size() == 4 && equals_ignoring_case(call.args[2], "ifeq")) {
+    options.if_equal = call.args[3];
+  } else if (call.args.size() == 4 && equals_ignoring_case(call.args[2], "ifne")) {
+    options.if_not_equal = call.args[3];
+  } else if (call.args.size() != 2) {
+    return call.reply.error(kSyntaxError);
+  }
+  if (call.checking()) return;
+  const StoredValue* value = call.keys->get(call.args[1]);
+  if (call.args.size() > 2 && refuses(value, call.reply)) return;
+  const bool goes = value != nullptr && conditions_hold(options, value);
+  if (goes) (void)call.keys->erase(call.args[1]);
+  call.reply.integer(goes ? 1 : 0);
+}
+
+inline void mset(WriteCall& call) {
+  if (call.args.size() % 2 == 0) return call.reply.error(wrong_arity_text("mset"));
+  if (call.checking()) return;
+  for (std::size_t i = 1; i < call.args.size(); i += 2) {
+    call.keys->put(call.args[i], call.args[i + 1], std::nullopt);
+  }
+  call.reply.simple_string("OK");
+}
+
+inline void msetnx(WriteCall& call) {
+  if (call.args.size() % 2 == 0) return call.reply.error(wrong_arity_text("msetnx"));
+  if (call.checking()) return;
+  for (std::size_t i = 1; i < call.args.size(); i += 2) {
+    if (call.keys->get(call.args[i]) != nullptr) return call.reply.integer(0);
+  }
+  for (std::size_t i = 1; i < call.args.size(); i += 2) {
+    call.keys->put(call.args[i], call.args[i + 1], std::nullopt);
+  }
+  call.reply.integer(1);
+}
+
+// ---- Changing a part ----------------------------------------------------------------------------
+
+inline void append(WriteCall& call) {
+  if (call.checking()) return;
+  const StoredValue* value = call.keys->get(call.args[1]);
+  if (refuses(value, call.reply)) return;
+  std::string data(value != nullptr ? value->data : std::string_view());
+  const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
+  if (!fits(call, data.size() + call.args[2].size())) return;
+  data += call.args[2];
+  call.keys->put(call.args[1], data, expires_at_ms);
+  call.reply.integer(static_cast<std::int64_t>(data.size()));
+}
+
+inline void setrange(WriteCall& call) {
+  const auto offset = arguments::integer(call.reply, call.args[2]);
+  if (!offset) return;
+  if (*offset < 0) return call.reply.error("ERR offset is out of range");
+  if (call.checking()) return;
+  const std::string_view part = call.args[3];
+  const StoredValue* value = call.keys->get(call.args[1]);
+  if (refuses(value, call.reply)) return;
+  std::string data(value != nullptr ? value->data : std::string_view());
+  if (part.empty()) return call.reply.integer(static_cast<std::int64_t>(data.size()));
+  const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
+  const auto begin = static_cast<std::uint64_t>(*offset);
+  if (!fits(call, begin + part.size())) return;
+  if (data.size() < begin + part.size()) data.resize(begin + part.size(), '\0');
+  data.replace(begin, part.size(), part);
+  call.keys->put(call.args[1], data, expires_at_ms);
+  call.reply.integer(static_cast<std::int64_t>(data.size()));
+}
+
+// ---- Counting -----------------------------------------------------------------------------------
+
+inline void incrby(WriteCall& call) {
+  if (const auto increment = arguments::integer(call.reply, call.args[2])) add(call, *increment);
+}
+
+inline void decrby(WriteCall& call) {
+  const auto decrement = arguments::integer(call.reply, call.args[2]);
+  if (!decrement) return;
+  if (*decrement == std::numeric_limits<std::int64_t>::min()) {
+    return call.reply.error("ERR decrement would overflow");
+  }
+  add(call, -*decrement);
+}
+
+inline void incrbyfloat(WriteCall& call) {
+  const std::optional<Decimal> increment = Decimal::parse(call.args[2]);
+  if (!increment) return call.reply.error(kNotAFloat);
+  if (call.checking()) return;
+  const StoredValue* value = call.keys->get(call.args[1]);
+  if (refuses(value, call.reply)) return;
+  const std::optional<Decimal> before = Decimal::parse(value != nullptr ? value->data : "0");
+  if (!before) return call.reply.error(kNotAFloat);
+  const std::optional<Decimal> total = sum(*before, *increment);
+  if (!total) return call.reply.error("ERR increment would produce NaN or Infinity");
+  const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
+  const std::string text = total->text();
+  call.keys->put(call.args[1], text, expires_at_ms);
+  call.reply.bulk(text);
+}
+
+// ---- LCS ----------------------------------------------------------------------------------------
+
+struct LcsOptions {
+  bool only_size = false;
+  bool positions = false;
+  bool with_sizes = false;
+  std::int64_t least = 0;  // the size of the matches to return
+};
+
+// Returns false after an error.
+inline bool parse_lcs(Args options, LcsOptions& parsed, resp::Writer& reply) {
+  for (std::size_t i = 0; i < options.size(); ++i) {
+    if (equals_ignoring_case(options[i], "len")) {
+      parsed.only_size = true;
+    } else if (equals_ignoring_case(options[i], "idx")) {
+      parsed.positions = true;
+    } else if (equals_ignoring_case(options[i], "withmatchlen")) {
+      parsed.with_sizes = true;
+    } else if (equals_ignoring_case(options[i], "minmatchlen") && i + 1 < options.size()) {
+      const auto least = arguments::integer(reply, options[++i]);
+      if (!least) return false;
+      parsed.least = *least;
+    } else {
+      reply.error(kSyntaxError);
+      return false;
+    }
+  }
+  if (!parsed.only_size || !parsed.positions) return true;
+  reply.error("ERR If you want both the length and indexes, please just use IDX.");
+  return false;
+}
+
+inline void reply_matches(const CommonSubsequence& common, const LcsOptions& options,
+                          resp::Writer& reply) {
+  std::vector<CommonSubsequence::Match> matches = common.matches();
+  std::erase_if(matches, [&](const CommonSubsequence::Match& match) {
+    return static_cast<std::int64_t>(match.size) < options.least;
+  });
+  const auto reply_range = [&](std::size_t begin, std::size_t size) {
+    reply.array(2);
+    reply.integer(static_cast<std::int64_t>(begin));
+    reply.integer(static_cast<std::int64_t>(begin + size - 1));
+  };
+  reply.map(2);
+  reply.bulk("matches");
+  reply.array(matches.size());
+  for (const CommonSubsequence::Match& match : matches) {
+    reply.array(options.with_sizes ? 3 : 2);
+    reply_range(match.first, match.size);
+    reply_range(match.second, match.size);
+    if (options.with_sizes) reply.integer(static_cast<std::int64_t>(match.size));
+  }
+  reply.bulk("len");
+  reply.integer(static_cast<std::int64_t>(common.size()));
+}
+
+// Keys that do not exist are empty strings.
+inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
+  std::vector<std::string> texts;
+  bool are_strings = true;
+  const Lookup lookup = call.get_all(call.args.subspan(1, 2), [&](const StoredValue* value) {
+    are_strings = are_strings && (value == nullptr || value->type == ValueType::kString);
+    texts.emplace_back(value != nullptr ? value->data : std::string_view());
+    return true;
+  });
+  // With fewer than two texts, the limit of a transaction was exceeded, and the reply is not used.
+  if (lookup != Lookup::kFound || texts.size() < 2) return lookup;
+  if (call.budget.is_urgent && !CommonSubsequence::is_quick(texts[0], texts[1]))
+    return Lookup::kNotInMemory;
+  LcsOptions options;
+  if (!are_strings) {
+    reply.error("ERR The specified keys must contain string values");
+  } else if (!parse_lcs(call.args.subspan(3), options, reply)) {
+    return lookup;
+  } else if (!CommonSubsequence::is_possible(texts[0], texts[1])) {
+    reply.error("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");
+  } else if (!call.map.count_work(CommonSubsequence::table_bytes(texts[0], texts[1]))) {
+    return Lookup::kNotInMemory;
+  } else {
+    const CommonSubsequence common(texts[0], texts[1]);
+    // Transactions and scripts have a limit for what they read. The table takes about as long.
+    call.scratch.read_bytes += CommonSubsequence::table_bytes(texts[0], texts[1]);
+    if (options.positions) {
+      reply_matches(common, options, reply);
+    } else {
+      options.only_size ? reply.integer(static_cast<std::int64_t>(common.size()))
+                        : reply.bulk(common.text());
+    }
+  }
+  return lookup;
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kTable = in_group("string", std::to_array<Command>({
+    {.name = "append", .write = &append, .arity = 3, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW insert"}, .since = "2.0.0", .complexity = "O(1)",
+     .summary = "Appends to a value", .arguments = "key value"},
+    {.name = "decr", .write = &write_with<add, -1>, .arity = 2, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Subtracts 1 from a number", .arguments = "key"},
+    {.name = "decrby", .write = &decrby, .arity = 3, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Subtracts from a number", .arguments = "key decrement"},
+    {.name = "delex", .write = &delex, .arity = -2, .flags = kWrite | kFast,
+     .keys = {1, 1, 1, "RW access delete"}, .since = "8.4.0", .complexity = "O(1)",
+     .summary = "Deletes a key if its value is, or is not, the given one",
+     .arguments = "key [condition: IFEQ ifeq-value | IFNE ifne-value]"},
+    {.name = "get", .read = &get, .arity = 2, .flags = kReadOnly | kFast | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Gets the value of a key", .arguments = "key"},
+    {.name = "getdel", .write = &getdel, .arity = 2, .flags = kWrite | kFast | kReturnsValues,
+     .keys = {1, 1, 1, "RW access delete"}, .since = "6.2.0", .complexity = "O(1)",
+     .summary = "Gets the value of a key and deletes it", .arguments = "key"},
+    {.name = "getex", .write = &getex, .arity = -2, .flags = kWrite | kFast | kReturnsValues,
+     .keys = {1, 1, 1, "RW access update"}, .since = "6.2.0", .complexity = "O(1)",
+     .summary = "Gets the value of a key and sets when it expires",
+     .arguments = "key [expiration: EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT "
+         "unix-time-milliseconds | PERSIST]"},
+    {.name = "getrange", .read = &getrange, .arity = 4, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "2.4.0",
+     .complexity = "O(N) where N is the length of the result", .summary = "Gets a part of a value",
+     .arguments = "key start end"},
+    {.name = "getset", .write = &getset, .arity = 3,
+     .flags = kWrite | kDenyOom | kFast | kReturnsValues, .keys = {1, 1, 1, "RW access update"},
+     .since = "1.0.0", .complexity = "O(1)", .summary = "Gets the value of a key and sets another",
+     .arguments = "key value"},
+    {.name = "incr", .write = &write_with<add, 1>, .arity = 2, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Adds 1 to a number", .arguments = "key"},
+    {.name = "incrby", .write = &incrby, .arity = 3, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Adds to a number", .arguments = "key increment"},
+    {.name = "incrbyfloat", .write = &incrbyfloat, .arity = 3, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW access update"}, .since = "2.6.0", .complexity = "O(1)",
+     .summary = "Adds to a floating-point number", .arguments = "key increment=double"},
+    {.name = "lcs", .read = &lcs, .arity = -3, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 2, 1, "RO access"}, .since = "7.0.0",
+     .complexity = "O(N*M) where N and M are the lengths of the values",
+     .summary = "Finds the longest common subsequence of two strings",
+     .arguments = "key1=key key2=key [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]"},
+    {.name = "mget", .read = &mget, .arity = -2, .flags = kReadOnly | kFast | kReturnsValues,
+     .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
+     .complexity = "O(N) where N is the number of keys", .summary = "Gets the values of keys",
+     .arguments = "key ...", .reach = Reach::kEachKey},
+    {.name = "mset", .write = &mset, .arity = -3, .flags = kWrite | kDenyOom,
+     .keys = {1, -1, 2, "OW update"}, .since = "1.0.1",
+     .complexity = "O(N) where N is the number of keys",
+     .summary = "Sets the values of keys, all of them or none",
+     .arguments = "(key_value: key value) ...", .reach = Reach::kEachKey},
+    {.name = "msetnx", .write = &msetnx, .arity = -3, .flags = kWrite | kDenyOom,
+     .keys = {1, -1, 2, "OW insert"}, .since = "1.0.1",
+     .complexity = "O(N) where N is the number of keys",
+     .summary = "Sets the values of keys if none of them exists",
+     .arguments = "(key_value: key value) ..."},
+    {.name = "psetex", .write = &write_with<set_with_time, ExpireTime::Kind::kMilliseconds>,
+     .arity = 4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update"}, .since = "2.6.0",
+     .complexity = "O(1)",
+     .summary = "Sets the value of a key and when it expires, in milliseconds",
+     .arguments = "key milliseconds value"},
+    {.name = "set", .write = &set, .arity = -3, .flags = kWrite | kDenyOom | kReturnsValueWithGet,
+     .keys = {1, 1, 1, "RW access update variable_flags"}, .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Sets the value of a key",
+     .arguments = "key value [condition@2.6.12: NX | XX | IFEQ@8.4.0 ifeq-value | IFNE@8.4.0 "
+         "ifne-value] [GET@6.2.0] [expiration: EX@2.6.12 seconds | PX@2.6.12 milliseconds | "
+         "EXAT@6.2.0 unix-time-seconds | PXAT@6.2.0 unix-time-milliseconds | KEEPTTL@6.0.0]",
+     .plain = OperationType::kSet},
+    {.name = "setex", .write = &write_with<set_with_time, ExpireTime::Kind::kSeconds>, .arity = 4,
+     .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update"}, .since = "2.0.0",
+     .complexity = "O(1)", .summary = "Sets the value of a key and when it expires, in seconds",
+     .arguments = "key seconds value"},
+    {.name = "setnx", .write = &setnx, .arity = 3, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "OW insert"}, .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Sets the value of a key that does not exist", .arguments = "key value"},
+    {.name = "setrange", .write = &setrange, .arity = 4, .flags = kWrite | kDenyOom,
+     .keys = {1, 1, 1, "RW update"}, .since = "2.2.0", .complexity = "O(1)",
+     .summary = "Overwrites a part of a value", .arguments = "key offset value"},
+    {.name = "strlen", .read = &strlen, .arity = 2, .flags = kReadOnly | kFast,
+     .keys = {1, 1, 1, "RO"}, .since = "2.2.0", .complexity = "O(1)",
+     .summary = "Returns the length of a value", .arguments = "key"},
+    {.name = "substr", .read = &getrange, .arity = 4, .flags = kReadOnly | kReturnsValues,
+     .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
+     .complexity = "O(N) where N is the length of the result", .summary = "Gets a part of a value",
+     .arguments = "key start end"},
+}));
+// clang-format on
+
+}  // namespace seshat::string_commands
+
+#endif  // SESHAT_KV_COMMANDS_STRING_HPP

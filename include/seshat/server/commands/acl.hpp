@@ -1,0 +1,364 @@
+// seshat/server/commands/acl.hpp - ACL: users, and what they may do.
+//
+//   ACL SETUSER, DELUSER ──> change_of_users(): no passwords ──> Executor ──> log entry
+//   all others           ──> answered from the Users of this node
+//
+// Replies and errors are those of Redis 7.0. Users belong to the whole cluster (kv/users.hpp).
+// ACL LOG is about the clients of this node.
+//
+// Threads: the event loop.
+#ifndef SESHAT_SERVER_COMMANDS_ACL_HPP
+#define SESHAT_SERVER_COMMANDS_ACL_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <span>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/base/random.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/permissions.hpp"
+#include "seshat/kv/users.hpp"
+#include "seshat/resp.hpp"
+#include "seshat/server/access.hpp"
+#include "seshat/server/commands/connection.hpp"
+#include "seshat/server/control.hpp"
+
+namespace seshat::acl_commands {
+
+// ---- SETUSER, DELUSER ---------------------------------------------------------------------------
+
+// SETUSER and DELUSER. Executor runs them, because they need a log entry.
+inline void change_users(const LocalCall& call) {
+  call.reply().error("ERR users can't be changed here");
+}
+
+// Fills the arguments of the operation, or returns an error text. They contain hashes of passwords.
+//
+// The rules are tried on the user as this node knows it, so that a wrong one gets the error of
+// Redis. They are checked again when the entry is applied, because other changes may come first.
+inline std::string change_of_users(Args args, const Users& users, CommandTable commands,
+                                   std::vector<std::string>& arguments) {
+  const Args names = args.subspan(2);
+  const bool is_set = equals_ignoring_case(args[1], "setuser");
+  if (is_set && acl::has_spaces(names[0])) {
+    return "ERR Usernames can't contain spaces or null characters";
+  }
+  if (!is_set && std::ranges::find(names, acl::kDefaultUser) != names.end()) {
+    return "ERR The 'default' user cannot be removed";
+  }
+  for (const std::string_view name : is_set ? names.first(1) : names) {
+    if (!users.is_own(name)) continue;
+    return "ERR the user '" + std::string(name) +
+           "' is defined in client.acl_file of this node: change the file, and send ACL LOAD";
+  }
+  arguments = {is_set ? "set" : "delete"};
+  if (!is_set) {
+    arguments.insert(arguments.end(), names.begin(), names.end());
+    return {};
+  }
+  std::size_t unmatched = 0;
+  const std::optional<std::vector<std::string>> rules =
+      acl::join_selectors(names.subspan(1), unmatched);
+  if (!rules) {
+    return "ERR Unmatched parenthesis in acl selector starting at " + shown(names[1 + unmatched]) +
+           ".";
+  }
+  const Account* account = users.find(names[0]);
+  acl::User user = account == nullptr ? acl::User() : account->user;
+  const std::vector<std::string_view> given(rules->begin(), rules->end());
+  if (const auto error = acl::change_user(user, given, known_names(commands))) {
+    return "ERR Error in ACL SETUSER modifier '" + error->rule + "': " + std::string(error->why);
+  }
+  arguments.emplace_back(names[0]);
+  for (const std::string& rule : *rules) arguments.push_back(acl::without_password(rule));
+  return {};
+}
+
+// ---- Users --------------------------------------------------------------------------------------
+
+namespace detail {
+
+inline void reply_bulks(std::span<const std::string> texts, resp::Writer& reply) {
+  for (const std::string& text : texts) reply.bulk(text);
+}
+
+// Three keys and values.
+inline void reply_selector(const acl::Selector& selector, resp::Writer& reply) {
+  std::vector<std::string> keys;
+  std::vector<std::string> channels;
+  std::vector<std::string> commands;
+  for (const std::string& rule : acl::rules_of(selector)) {
+    if (rule == "resetchannels") continue;
+    const char first = rule[0];
+    (first == '&' ? channels : first == '+' || first == '-' ? commands : keys).push_back(rule);
+  }
+  reply.field("commands", joined(commands, " "));
+  reply.field("keys", joined(keys, " "));
+  reply.field("channels", joined(channels, " "));
+}
+
+}  // namespace detail
+
+inline void get_user(const LocalCall& call) {
+  const Account* account = call.server.access.users.find(call.args[2]);
+  resp::Writer reply = call.reply();
+  if (account == nullptr) return reply.null();
+  const acl::User& user = account->user;
+  const std::vector<std::string> flags = acl::flags_of(user);
+  reply.map(6);
+  reply.bulk("flags");
+  reply.set(flags.size());
+  detail::reply_bulks(flags, reply);
+  reply.bulk("passwords");
+  reply.array(user.passwords.size());
+  detail::reply_bulks(user.passwords, reply);
+  detail::reply_selector(user.selectors[0], reply);
+  reply.bulk("selectors");
+  reply.array(user.selectors.size() - 1);
+  for (std::size_t i = 1; i < user.selectors.size(); ++i) {
+    reply.map(3);
+    detail::reply_selector(user.selectors[i], reply);
+  }
+}
+
+inline void list_rules(const LocalCall& call) {
+  const Users& users = call.server.access.users;
+  std::vector<std::string> lines;
+  for (const std::string& name : users.names()) {
+    lines.push_back("user " + name + " " + acl::describe(users.find(name)->user));
+  }
+  resp::Writer reply = call.reply();
+  reply.array(lines.size());
+  detail::reply_bulks(lines, reply);
+}
+
+inline void list_names(const LocalCall& call) {
+  const std::vector<std::string> names = call.server.access.users.names();
+  resp::Writer reply = call.reply();
+  reply.array(names.size());
+  detail::reply_bulks(names, reply);
+}
+
+inline void who_am_i(const LocalCall& call) { call.reply().bulk(call.session.user); }
+
+// ---- LOAD, SAVE ---------------------------------------------------------------------------------
+
+inline void load(const LocalCall& call) {
+  if (const std::optional<std::string> problem = call.server.load_users()) {
+    return call.reply().error(*problem);
+  }
+  call.reply().simple_string("OK");
+}
+
+// Every change is on the disks of a majority before its reply.
+inline void save(const LocalCall& call) { call.reply().simple_string("OK"); }
+
+// ---- GENPASS ------------------------------------------------------------------------------------
+
+// ACL GENPASS [bits]
+inline void gen_pass(const LocalCall& call) {
+  constexpr std::int64_t kMaxBits = 4096;
+  if (call.args.size() > 3) return call.refuse_arguments();
+  const std::optional<std::int64_t> bits =
+      call.args.size() == 3 ? resp::parse_integer(call.args[2]) : 256;
+  if (!bits) return call.reply().error("ERR value is not an integer or out of range");
+  if (*bits <= 0 || *bits > kMaxBits) {
+    return call.reply().error(
+        "ERR ACL GENPASS argument must be the number of bits for the output password, a positive "
+        "number up to " +
+        std::to_string(kMaxBits));
+  }
+  call.reply().bulk(random_hex(static_cast<std::size_t>((*bits + 3) / 4)));
+}
+
+// ---- LOG ----------------------------------------------------------------------------------------
+
+// ACL LOG [count | RESET]
+inline void log(const LocalCall& call) {
+  AclLog& log = call.server.access.acl_log;
+  resp::Writer reply = call.reply();
+  if (call.args.size() > 3) return call.refuse_arguments();
+  std::int64_t count = 10;
+  if (call.args.size() == 3) {
+    if (equals_ignoring_case(call.args[2], "reset")) {
+      log.clear();
+      return reply.simple_string("OK");
+    }
+    const std::optional<std::int64_t> given = resp::parse_integer(call.args[2]);
+    if (!given) return reply.error("ERR value is not an integer or out of range");
+    count = std::max<std::int64_t>(*given, 0);
+  }
+  const std::size_t shown =
+      std::min<std::size_t>(static_cast<std::size_t>(count), log.entries().size());
+  const std::uint64_t now_ms = call.server.now_ms();
+  reply.array(shown);
+  for (std::size_t i = 0; i < shown; ++i) {
+    const AclLog::Entry& entry = log.entries()[i];
+    reply.map(7);
+    reply.field("count", entry.count);
+    reply.field("reason", entry.reason);
+    reply.field("context", entry.context);
+    reply.field("object", entry.object);
+    reply.field("username", entry.user);
+    reply.bulk("age-seconds");
+    reply.double_number(static_cast<double>(now_ms - std::min(entry.at_ms, now_ms)) / 1000);
+    reply.field("client-info", entry.client);
+  }
+}
+
+// ---- CAT, DRYRUN --------------------------------------------------------------------------------
+
+// ACL CAT [category]
+inline void cat(const LocalCall& call) {
+  const Args args = call.args;
+  resp::Writer reply = call.reply();
+  std::vector<std::string_view> names;
+  if (args.size() > 3) return call.refuse_arguments();
+  if (args.size() == 2) {
+    for (const std::string_view category : kCategories) names.push_back(category.substr(1));
+  } else {
+    const std::string category = "@" + to_lower(args[2]);
+    if (std::ranges::find(kCategories, category) == kCategories.end()) {
+      return reply.error("ERR Unknown category " + shown(args[2]));
+    }
+    permissions_detail::for_each_command(all_commands(), [&](const Command& command) {
+      if (is_in_category(command, category)) names.push_back(command.name);
+    });
+  }
+  reply.array(names.size());
+  for (const std::string_view name : names) reply.bulk(name);
+}
+
+// ACL DRYRUN user command [arg ...]
+inline void dry_run(const LocalCall& call) {
+  const Args args = call.args;
+  resp::Writer reply = call.reply();
+  const Args asked = args.subspan(3);
+  const Account* account = call.server.access.users.find(args[2]);
+  if (account == nullptr) {
+    return reply.error("ERR User " + shown(args[2]) + " not found");
+  }
+  const Command* command = named_by(find_command(all_commands(), asked[0]), asked);
+  if (command == nullptr) {
+    return reply.error("ERR Command " + shown(asked[0]) + " not found");
+  }
+  if (!arity_fits(*command, asked.size())) return reply.error(wrong_arity_text(command->name));
+  const Verdict verdict =
+      account->permissions ? account->permissions->check(*command, asked) : Verdict{};
+  const std::string begin = "This user has no permissions to ";
+  switch (verdict.denial) {
+    case Denial::kNothing:
+      return reply.simple_string("OK");
+    case Denial::kCommand:
+      return reply.bulk(begin + "run the '" + std::string(command->name) + "' command");
+    case Denial::kKey:
+      return reply.bulk(begin + "access the '" + std::string(asked[verdict.argument]) + "' key");
+    case Denial::kChannel:
+      return reply.bulk(begin + "access the '" + std::string(asked[verdict.argument]) +
+                        "' channel");
+  }
+}
+
+// ---- What users may not do ----------------------------------------------------------------------
+
+// The reason that ACL LOG shows.
+inline std::string_view reason_of(Denial denial) {
+  if (denial == Denial::kCommand) return "command";
+  return denial == Denial::kKey ? "key" : "channel";
+}
+
+// Adds an entry to ACL LOG. `context`: see connection_commands::log_denial().
+inline void log_denial(ServerControl& server, const Session& session, const Verdict& verdict,
+                       const Command& command, Args args, std::string_view context = {}) {
+  const std::string_view object =
+      verdict.denial == Denial::kCommand ? command.name : args[verdict.argument];
+  connection_commands::log_denial(server, session, reason_of(verdict.denial), object, session.user,
+                                  context);
+}
+
+// Adds an entry to ACL LOG if the script has ended because its user may not do something. Only the
+// replicas that run a script know what it has called, so the entry names the command that has
+// started it.
+inline void log_script_denial(ServerControl& server, const Session& session, const Command& command,
+                              std::string_view error) {
+  const Denial denial = script_commands::denial_in(error);
+  if (denial == Denial::kNothing) return;
+  connection_commands::log_denial(server, session, reason_of(denial), command.name, session.user,
+                                  "lua");
+}
+
+// The error for a request that its user may not run, with the name of the command.
+inline std::string no_permission_text(const Verdict& verdict, std::string_view command) {
+  const std::string begin = "NOPERM this user has no permissions to ";
+  if (verdict.denial == Denial::kCommand) {
+    return begin + "run the '" + std::string(command) + "' command";
+  }
+  return begin + "access one of the " + (verdict.denial == Denial::kKey ? "keys" : "channels") +
+         " used as arguments";
+}
+
+// ---- Tables -------------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kAclCommands = std::to_array<Command>({
+    {.name = "acl|cat", .local = &cat, .arity = -2, .flags = kAnytime, .group = "server",
+     .since = "6.0.0", .complexity = "O(N) where N is the number of commands",
+     .summary = "Lists the categories of commands, or the commands of one",
+     .arguments = "[categoryname]"},
+    {.name = "acl|deluser", .local = &change_users, .arity = -3,
+     .flags = kNoScript | kOperator | kNoMulti, .group = "server", .since = "6.0.0",
+     .complexity = "O(N) where N is the number of users",
+     .summary = "Removes users from the cluster, and closes their connections",
+     .arguments = "username ...", .kind = CommandKind::kChangeUsers},
+    {.name = "acl|dryrun", .local = &dry_run, .arity = -4, .flags = kNoScript | kOperator,
+     .group = "server", .since = "7.0.0", .complexity = "O(1)",
+     .summary = "Tells whether a user may run a command, without running it",
+     .arguments = "username command [arg ...]"},
+    {.name = "acl|genpass", .local = &gen_pass, .arity = -2, .flags = kAnytime, .group = "server",
+     .since = "6.0.0", .complexity = "O(1)", .summary = "Makes a random password",
+     .arguments = "[bits=integer]"},
+    {.name = "acl|getuser", .local = &get_user, .arity = 3, .flags = kNoScript | kOperator,
+     .group = "server", .since = "6.0.0",
+     .complexity = "O(N) where N is the number of rules of the user", .summary = "Describes a user",
+     .arguments = "username"},
+    {.name = "acl|list", .local = &list_rules, .arity = 2, .flags = kNoScript | kOperator,
+     .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of users",
+     .summary = "Lists the users with their rules, as in client.acl_file"},
+    {.name = "acl|load", .local = &load, .arity = 2, .flags = kNoScript | kOperator,
+     .group = "server", .since = "6.0.0",
+     .complexity = "O(N) where N is the number of users in the file",
+     .summary = "Reads client.acl_file of this node again"},
+    {.name = "acl|log", .local = &log, .arity = -2, .flags = kNoScript | kOperator,
+     .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of entries",
+     .summary = "Lists what clients of this node were refused",
+     .arguments = "[operation: count | RESET]"},
+    {.name = "acl|save", .local = &save, .arity = 2, .flags = kNoScript | kOperator,
+     .group = "server", .since = "6.0.0", .complexity = "O(1)",
+     .summary = "Has no effect, because every change of a user is stored at once"},
+    {.name = "acl|setuser", .local = &change_users, .arity = -3,
+     .flags = kNoScript | kOperator | kNoMulti, .group = "server", .since = "6.0.0",
+     .complexity = "O(N) where N is the number of rules",
+     .summary = "Creates or changes a user of the cluster", .arguments = "username [rule ...]",
+     .kind = CommandKind::kChangeUsers},
+    {.name = "acl|users", .local = &list_names, .arity = 2, .flags = kNoScript | kOperator,
+     .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of users",
+     .summary = "Lists the names of the users"},
+    {.name = "acl|whoami", .local = &who_am_i, .arity = 2, .flags = kAnytime, .group = "server",
+     .since = "6.0.0", .complexity = "O(1)", .summary = "Returns the user of this connection"},
+});
+inline constexpr auto kTable = std::to_array<Command>({
+    {.name = "acl", .arity = -2, .group = "server", .since = "6.0.0",
+     .complexity = "Depends on subcommand.", .summary = "A container for commands about users",
+     .subcommands = kAclCommands},
+});
+// clang-format on
+
+}  // namespace seshat::acl_commands
+
+#endif  // SESHAT_SERVER_COMMANDS_ACL_HPP

@@ -1,0 +1,492 @@
+// seshat/server/commands/admin.hpp - SESHAT.*: the state of the cluster, and changes to it.
+//
+//   MEMBERS, STATUS                              answered from what this node knows
+//   LEAVE, PROMOTE, TRANSFER-LEADER, SNAPSHOT    arguments ──> AdminRequest ──> the cluster
+//                                                CallReply ──> +OK, or an error: what to do
+//   BACKUP                                       server/requests/backup.hpp
+//   TRACE NEXT     the next request of this connection is traced; returns the id. If that is MULTI,
+//                  the trace is that of EXEC
+//   TRACE GET 17   this trace; an empty list while other nodes still work on the request; null if
+//                  there is none
+//   TRACE GET      the latest traces, also of samples and slow requests
+//
+// Every node accepts these commands. While no password is set, changes are accepted only from
+// clients on the node's own machine: see denial().
+//
+// Threads: the event loop.
+#ifndef SESHAT_SERVER_COMMANDS_ADMIN_HPP
+#define SESHAT_SERVER_COMMANDS_ADMIN_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstdint>
+#include <limits>
+#include <map>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/backup/record.hpp"
+#include "seshat/cluster/topology.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/server/control.hpp"
+
+namespace seshat::admin_commands {
+
+inline std::string_view state_name(MemberState state) {
+  switch (state) {
+    case MemberState::kActive:
+      return "active";
+    case MemberState::kJoining:
+      return "joining";
+    case MemberState::kLeaving:
+      return "leaving";
+    case MemberState::kRemoved:
+      return "removed";
+  }
+  return "unknown";
+}
+
+namespace detail {
+
+inline void number_if(resp::Writer& reply, std::string_view name,
+                      std::optional<std::uint64_t> value) {
+  if (value) return reply.field(name, *value);
+  reply.bulk(name);
+  reply.null();
+}
+
+inline void truth(resp::Writer& reply, std::string_view name, bool value) {
+  reply.bulk(name);
+  reply.boolean(value);
+}
+
+}  // namespace detail
+
+// ---- MEMBERS ------------------------------------------------------------------------------------
+
+// Replies with an array of maps, one for each member. The incarnation has 16 hex digits; times are
+// in milliseconds since 1970.
+inline void members(const LocalCall& call) {
+  const ClusterStatus cluster = call.server.cluster_status();
+  resp::Writer reply = call.reply();
+  reply.array(cluster.members.size());
+  for (const MemberStatus& member : cluster.members) {
+    reply.map(11);
+    reply.field("id", member.info.id.value);
+    reply.field("addr", member.info.addr);
+    reply.field("client-addr", member.info.client_addr);
+    reply.field("state", state_name(member.info.state));
+    reply.field("incarnation", hex_16(member.info.incarnation));
+    reply.field("joined-at-ms", member.info.joined_at_ms);
+    reply.field("max-record-version", member.info.max_record_version);
+    reply.field("max-operation-version", member.info.max_operation_version);
+    detail::truth(reply, "connected", member.connected);
+    detail::truth(reply, "self", member.is_self);
+    reply.field("zone", member.info.zone);
+  }
+}
+
+// ---- STATUS -------------------------------------------------------------------------------------
+
+// One row of STATUS.
+struct StatusRow {
+  const MemberStatus* member = nullptr;
+  GroupId group;
+  std::optional<GroupStatus> status = {};  // nullopt: no report has arrived
+  std::optional<std::uint64_t> lag = {};   // entries behind the leader's commit
+  std::string_view role = "unknown";       // while the node is not connected
+  std::string_view state = "unknown";
+};
+
+namespace detail {
+
+// The leader's commit index. Without a leader, the highest one that was reported.
+inline Index commit_of(const ClusterStatus& cluster, GroupId group) {
+  Index commit;
+  Index of_leader;
+  Term term_of_leader;
+  for (const MemberStatus& member : cluster.members) {
+    if (!member.status) continue;
+    for (const GroupStatus& status : member.status->groups) {
+      if (status.group != group) continue;
+      commit = std::max(commit, status.commit_index);
+      if (!member.connected || status.role != raft::Role::kLeader) continue;
+      if (status.term < term_of_leader) continue;
+      term_of_leader = status.term;
+      of_leader = status.commit_index;
+    }
+  }
+  return term_of_leader == Term{} ? commit : of_leader;
+}
+
+// The last report of a disconnected node says nothing about its role now.
+inline std::string_view role_of(const MemberStatus& member, const GroupStatus& status) {
+  if (!member.connected) return "unknown";
+  const bool learns = member.info.state == MemberState::kJoining;
+  if (learns && status.role == raft::Role::kFollower) return "learner";
+  return raft::role_name(status.role);
+}
+
+inline StatusRow row_of(const MemberStatus& member, GroupId group, Index commit) {
+  StatusRow row{&member, group};
+  row.state = member.connected ? state_name(member.info.state) : "down";
+  if (!member.status) return row;
+  const std::vector<GroupStatus>& groups = member.status->groups;
+  const auto found = std::find_if(groups.begin(), groups.end(),
+                                  [&](const GroupStatus& g) { return g.group == group; });
+  if (found == groups.end()) return row;
+  row.status = *found;
+  row.lag = commit > found->applied_index ? commit.value - found->applied_index.value : 0;
+  row.role = role_of(member, *found);
+  if (member.connected && found->restoring) row.state = "restoring";
+  return row;
+}
+
+inline void write_row(const StatusRow& row, resp::Writer& reply) {
+  const MemberStatus& member = *row.member;
+  const std::optional<GroupStatus>& status = row.status;
+  const auto known = [&](auto value_of) {
+    return status ? std::optional<std::uint64_t>(value_of(*status)) : std::nullopt;
+  };
+  reply.map(15);
+  reply.field("node", member.info.id.value);
+  reply.field("address",
+              member.info.client_addr.empty() ? member.info.addr : member.info.client_addr);
+  reply.field("group", row.group.value);
+  reply.field("role", row.role);
+  number_if(reply, "term", known([](const GroupStatus& s) { return s.term.value; }));
+  number_if(reply, "leader", known([](const GroupStatus& s) { return s.leader.value; }));
+  number_if(reply, "commit", known([](const GroupStatus& s) { return s.commit_index.value; }));
+  number_if(reply, "applied", known([](const GroupStatus& s) { return s.applied_index.value; }));
+  number_if(reply, "lag", row.lag);
+  number_if(reply, "log-entries", known([](const GroupStatus& s) {
+              return s.last_index < s.first_index ? 0
+                                                  : s.last_index.value - s.first_index.value + 1;
+            }));
+  number_if(reply, "log-bytes", known([](const GroupStatus& s) { return s.log_size_bytes; }));
+  number_if(reply, "snapshot", known([](const GroupStatus& s) { return s.snapshot_index.value; }));
+  reply.field("state", row.state);
+  reply.field("version", member.status ? member.status->version : "");
+  number_if(reply, "heard-ms-ago",
+            member.status ? std::optional(member.heard_ms_ago) : std::nullopt);
+}
+
+}  // namespace detail
+
+// All replicas of all members, sorted by node and then by group.
+inline std::vector<StatusRow> status_rows(const ClusterStatus& cluster) {
+  std::map<GroupId, Index> commits;
+  for (const MemberStatus& member : cluster.members) {
+    if (!member.status) continue;
+    for (const GroupStatus& status : member.status->groups) commits[status.group] = {};
+  }
+  // If no node has reported yet, every member is still shown.
+  if (commits.empty()) commits = {{kSystemGroup, {}}, {kFirstDataGroup, {}}};
+  for (auto& [group, commit] : commits) commit = detail::commit_of(cluster, group);
+  std::vector<StatusRow> rows;
+  for (const MemberStatus& member : cluster.members) {
+    if (member.info.state == MemberState::kRemoved) continue;
+    for (const auto& [group, commit] : commits) {
+      const StatusRow row = detail::row_of(member, group, commit);
+      if (!row.status || !row.status->lacks_replica || row.status->restoring) rows.push_back(row);
+    }
+  }
+  return rows;
+}
+
+// Replies with an array of maps, one for each group of each member. Unknown values are null. Names
+// may be added, but never removed.
+inline void status(const LocalCall& call) {
+  const ClusterStatus cluster = call.server.cluster_status();
+  const std::vector<StatusRow> rows = status_rows(cluster);
+  resp::Writer reply = call.reply();
+  reply.array(rows.size());
+  for (const StatusRow& row : rows) detail::write_row(row, reply);
+}
+
+// ---- SHARDS, FORWARD ----------------------------------------------------------------------------
+
+// Replies with an array of maps, one for each shard. Keys, bytes and writes are those of the
+// replica on this node, or else of the leader; null: there is neither.
+inline void shards(const LocalCall& call) {
+  const Topology topology = call.server.topology();
+  const auto known = [](NodeId node) {
+    return node == NodeId{} ? std::nullopt : std::optional(node.value);
+  };
+  resp::Writer reply = call.reply();
+  reply.array(topology.shards.size());
+  for (const ClusterShard& shard : topology.shards) {
+    const ShardUsage usage = call.server.usage_of(shard.id);
+    reply.map(11);
+    reply.field("shard", shard.id.value);
+    reply.field("first-slot", shard.slots.front().first);
+    reply.field("last-slot", shard.slots.back().last);
+    std::vector<std::uint32_t> databases;
+    for (std::uint32_t i = 1; i < call.session.databases; ++i) {
+      if (call.server.layout().shard_of(i, 0) == shard.id) databases.push_back(i);
+    }
+    reply.bulk("databases");
+    reply.array(databases.size());
+    for (const std::uint32_t database : databases) reply.integer(database);
+    detail::number_if(reply, "leader", known(shard.is_led ? shard.leader : NodeId{}));
+    detail::number_if(reply, "preferred-leader", known(shard.preferred_leader));
+    reply.bulk("replicas");
+    reply.array(shard.replicas.size());
+    for (const NodeId node : shard.replicas) reply.integer(node.value);
+    reply.bulk("wanted-replicas");
+    reply.array(shard.wanted_replicas.size());
+    for (const NodeId node : shard.wanted_replicas) reply.integer(node.value);
+    const bool is_known = shard.is_led || std::ranges::count(shard.replicas, topology.self) != 0;
+    const auto figure = [&](std::uint64_t value) {
+      return is_known ? std::optional(value) : std::nullopt;
+    };
+    detail::number_if(reply, "keys", figure(usage.keys));
+    detail::number_if(reply, "bytes", figure(usage.size_bytes));
+    detail::number_if(reply, "writes-per-sec", figure(usage.writes_per_sec));
+  }
+}
+
+inline void forward(const LocalCall& call) {
+  call.session.is_forwarded = true;
+  call.reply().simple_string("OK");
+}
+
+// ---- Changes ------------------------------------------------------------------------------------
+
+namespace detail {
+
+// Parses "COMMAND id" or, if `may_force`, "COMMAND id FORCE".
+inline std::optional<std::string> node_request(Args args, AdminAction action, bool may_force,
+                                               AdminRequest& request) {
+  request.action = action;
+  const auto id = resp::parse_integer(args[1]);
+  if (!id || *id < 1) {
+    return "ERR invalid node id " + shown(args[1]) + ": must be a number from 1 to " +
+           std::to_string(std::numeric_limits<std::int64_t>::max()) +
+           "; SESHAT.MEMBERS lists the members";
+  }
+  request.node = NodeId{static_cast<std::uint64_t>(*id)};
+  if (args.size() == 2) return std::nullopt;
+  request.force = may_force && args.size() == 3 && equals_ignoring_case(args[2], "force");
+  if (request.force) return std::nullopt;
+  const bool forced = equals_ignoring_case(args[2], "force");
+  return "ERR syntax error at " + shown(args[forced && args.size() > 3 ? 3 : 2]) + ": " +
+         to_upper(args[0]) + (may_force ? " node-id [FORCE]" : " node-id");
+}
+
+}  // namespace detail
+
+inline std::optional<std::string> leave(Args args, AdminRequest& request) {
+  return detail::node_request(args, AdminAction::kLeave, true, request);
+}
+
+inline std::optional<std::string> promote(Args args, AdminRequest& request) {
+  return detail::node_request(args, AdminAction::kPromote, true, request);
+}
+
+inline std::optional<std::string> transfer_leader(Args args, AdminRequest& request) {
+  if (args.size() == 2)
+    return detail::node_request(args, AdminAction::kTransferLeader, false, request);
+  const bool names_shard = args.size() == 4 && equals_ignoring_case(args[2], "shard");
+  const auto shard = names_shard ? parse_number<std::uint64_t>(args[3]) : std::nullopt;
+  if (!shard) return "ERR syntax error: SESHAT.TRANSFER-LEADER node-id [SHARD shard]";
+  request.shard = GroupId{*shard};
+  return detail::node_request(args.first(2), AdminAction::kPreferLeader, false, request);
+}
+
+inline std::optional<std::string> snapshot(Args, AdminRequest& request) {
+  request.action = AdminAction::kSnapshot;
+  return std::nullopt;
+}
+
+// ---- BACKUP -------------------------------------------------------------------------------------
+
+// BACKUP BEGIN replies with a map of what the backup contains. BACKUP READ replies with the next
+// records as one string (docs/backup.md), which is empty after the last one. BACKUP END, or the end
+// of the connection, ends it earlier.
+enum class BackupStep : std::uint8_t { kBegin, kRead, kEnd };
+
+inline std::optional<BackupStep> backup_step(Args args) {
+  if (equals_ignoring_case(args[1], "begin")) return BackupStep::kBegin;
+  if (equals_ignoring_case(args[1], "read")) return BackupStep::kRead;
+  if (equals_ignoring_case(args[1], "end")) return BackupStep::kEnd;
+  return std::nullopt;
+}
+
+// Replies to a wrong step; Executor runs the others.
+inline void backup(const LocalCall& call) {
+  call.reply().error("ERR syntax error at " + shown(call.args[1]) +
+                     ": SESHAT.BACKUP BEGIN | READ | END");
+}
+
+inline void reply_backup(const backup::Info& info, resp::Writer& reply, bool has_sql = false) {
+  reply.map(6 + (info.shards.empty() ? 0 : 1) + (has_sql ? 1 : 0));
+  if (has_sql) detail::truth(reply, "sql", true);
+  reply.field("cluster", info.cluster_id);
+  reply.field("index", info.index);
+  reply.field("term", info.term);
+  reply.field("taken-at-ms", info.taken_at_ms);
+  reply.field("keys", info.key_count);
+  reply.field("version", info.version);
+  if (info.shards.empty()) return;
+  reply.bulk("shards");
+  reply.array(info.shards.size());
+  for (const backup::ShardPosition& position : info.shards) {
+    reply.map(3);
+    reply.field("shard", position.shard);
+    reply.field("index", position.index);
+    reply.field("term", position.term);
+  }
+}
+
+// ---- Permissions, answers of the cluster --------------------------------------------------------
+
+// Why this client may not use the command; nullopt: it may.
+inline std::optional<std::string> denial(const Command& command, const Session& session) {
+  const bool changes = command.kind == CommandKind::kAdmin || command.kind == CommandKind::kSql;
+  if (!changes || session.gave_password) return std::nullopt;
+  if (comes_from_here(session.address, session.local_address)) return std::nullopt;
+  return "DENIED " + to_upper(command.name) +
+         " is allowed from this machine only while no password is set: log in to the machine of "
+         "any node and send it from there, to an address of that machine";
+}
+
+// Replies to the client. INPROGRESS means that the change may still happen; after any other error,
+// nothing was changed.
+inline void reply_call(const CallReply& reply, resp::Writer& writer) {
+  switch (reply.status) {
+    case CallStatus::kAccepted:
+      return writer.simple_string(reply.reason.empty() ? "OK" : reply.reason);
+    case CallStatus::kNotLeader:
+      return writer.error("CLUSTERDOWN no leader, election in progress");
+    case CallStatus::kNotReady:
+      return writer.error("TRYAGAIN " + reply.reason);
+    case CallStatus::kUnderWay:
+      return writer.error("INPROGRESS " + reply.reason);
+    case CallStatus::kDuplicateId:
+    case CallStatus::kWrongCluster:
+    case CallStatus::kRefused:
+      break;
+  }
+  writer.error("ERR " + (reply.reason.empty() ? std::string("refused") : reply.reason));
+}
+
+// ---- TRACE --------------------------------------------------------------------------------------
+
+namespace detail {
+
+inline void write_step(const TraceStep& step, resp::Writer& reply) {
+  reply.map(5);
+  reply.field("name", step.name);
+  reply.field("node", step.node.value);
+  reply.field("depth", step.depth);
+  reply.field("begin-us", step.begin_us);
+  reply.field("took-us", step.took_us);
+}
+
+inline void write_trace(const RequestTrace& trace, resp::Writer& reply) {
+  reply.map(7);
+  reply.field("id", trace.id);
+  reply.field("at-us", trace.at_us);
+  reply.field("command", trace.command);
+  reply.bulk("failed");
+  reply.boolean(trace.has_failed);
+  reply.field("group", trace.group.value);
+  reply.field("index", trace.index.value);
+  reply.bulk("steps");
+  reply.array(trace.steps.size());
+  for (const TraceStep& step : trace.steps) write_step(step, reply);
+}
+
+}  // namespace detail
+
+inline void trace_next(const LocalCall& call) {
+  if (call.session.next_trace == 0) call.session.next_trace = call.server.traces.new_id();
+  call.reply().integer(call.session.next_trace);
+}
+
+inline void get_traces(const LocalCall& call) {
+  std::optional<std::int64_t> id;
+  if (call.args.size() > 3) return call.reply().error("ERR syntax error");
+  if (call.args.size() == 3) {
+    id = resp::parse_integer(call.args[2]);
+    if (!id) return call.reply().error("ERR value is not an integer or out of range");
+  }
+  const RequestTraces& traces = call.server.traces;
+  std::vector<const RequestTrace*> found;
+  for (const RequestTrace& trace : traces.recent()) {
+    if (!id || trace.id == static_cast<std::uint64_t>(*id)) found.push_back(&trace);
+  }
+  resp::Writer reply = call.reply();
+  if (id && found.empty() && !traces.is_pending(static_cast<std::uint64_t>(*id))) {
+    return reply.null();
+  }
+  reply.array(found.size());
+  for (const RequestTrace* trace : found) detail::write_trace(*trace, reply);
+}
+
+// ---- Tables -------------------------------------------------------------------------------------
+
+inline constexpr std::uint32_t kAdminOfCluster = kDangerous | kNoScript | kOperator;
+
+// clang-format off
+inline constexpr auto kTraceCommands = std::to_array<Command>({
+    {.name = "seshat.trace|get", .local = &get_traces, .arity = -2, .flags = kOperator,
+     .group = "server", .since = "0.3.0", .complexity = "O(N) where N is the number of traces",
+     .summary = "Lists the latest traces of requests, or one of them", .arguments = "[trace-id]"},
+    {.name = "seshat.trace|next", .local = &trace_next, .arity = 2, .flags = kOperator,
+     .group = "server", .since = "0.3.0", .complexity = "O(1)",
+     .summary = "Traces the next request of this connection, and returns the id of the trace"},
+});
+inline constexpr auto kTable = std::to_array<Command>({
+    {.name = "seshat.backup", .local = &backup, .arity = 2, .flags = kAdminOfCluster | kNoMulti,
+     .group = "server", .since = "0.3.0",
+     .complexity = "O(N) where N is the number of keys, for all calls together",
+     .summary = "Reads all keys as they were at one moment, in several steps",
+     .arguments = "(step: BEGIN | READ | END)", .kind = CommandKind::kBackup},
+    {.name = "seshat.forward", .local = &forward, .arity = 1, .flags = kAbout | kNoScript | kFast,
+     .group = "connection", .since = "0.4.0", .complexity = "O(1)",
+     .summary = "Forwards the requests of this connection to their leaders, instead of MOVED"},
+    {.name = "seshat.leave", .admin = &leave, .arity = -2, .flags = kAdminOfCluster,
+     .group = "server", .since = "0.2.0",
+     .complexity = "Waits for two changes of the configuration of each group",
+     .summary = "Removes a member from the cluster", .arguments = "node-id [FORCE]"},
+    {.name = "seshat.members", .local = &members, .arity = 1, .flags = kAdminOfCluster,
+     .group = "server", .since = "0.2.0", .complexity = "O(N) where N is the number of members",
+     .summary = "Lists the members of the cluster"},
+    {.name = "seshat.promote", .admin = &promote, .arity = -2, .flags = kAdminOfCluster,
+     .group = "server", .since = "0.2.0",
+     .complexity = "Waits for two changes of the configuration of each group",
+     .summary = "Makes a learner a voter", .arguments = "node-id [FORCE]"},
+    {.name = "seshat.shards", .local = &shards, .arity = 1, .flags = kAdminOfCluster,
+     .group = "server", .since = "0.4.0", .complexity = "O(N) where N is the number of shards",
+     .summary = "Lists the shards with their leaders, sizes and load"},
+    {.name = "seshat.snapshot", .admin = &snapshot, .arity = 1, .flags = kAdminOfCluster,
+     .group = "server", .since = "0.2.0",
+     .complexity = "O(N) where N is the number of keys, in the background",
+     .summary = "Builds a snapshot of every group on this node"},
+    {.name = "seshat.sql", .arity = -2, .flags = kAdminOfCluster | kNoMulti | kSkipSlowlog,
+     .group = "server", .since = "0.4.0", .complexity = "Depends on the action",
+     .summary = "Shows and administers the PostgreSQL servers of the cluster",
+     .arguments = "action [argument...]", .kind = CommandKind::kSql},
+    {.name = "seshat.status", .local = &status, .arity = 1, .flags = kAdminOfCluster,
+     .group = "server", .since = "0.2.0",
+     .complexity = "O(N) where N is the number of members and groups",
+     .summary = "Shows the state of every group on every member"},
+    {.name = "seshat.trace", .arity = -2, .group = "server", .since = "0.3.0",
+     .complexity = "Depends on subcommand.",
+     .summary = "A container for commands about where requests spend their time",
+     .subcommands = kTraceCommands},
+    {.name = "seshat.transfer-leader", .admin = &transfer_leader, .arity = -2,
+     .flags = kAdminOfCluster, .group = "server", .since = "0.2.0",
+     .complexity = "Waits for an election in each group",
+     .summary = "Makes a member the leader, or that of one of many shards",
+     .arguments = "node-id [SHARD shard=integer]"},
+});
+// clang-format on
+
+}  // namespace seshat::admin_commands
+
+#endif  // SESHAT_SERVER_COMMANDS_ADMIN_HPP

@@ -1,0 +1,520 @@
+// seshat/server/commands/client.hpp - CLIENT: the clients of this node, and the own connection.
+//
+// Replies and errors are those of Redis 7.0.
+//
+// Threads: the event loop.
+#ifndef SESHAT_SERVER_COMMANDS_CLIENT_HPP
+#define SESHAT_SERVER_COMMANDS_CLIENT_HPP
+
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <set>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/kv/command.hpp"
+#include "seshat/server/commands/connection.hpp"
+#include "seshat/server/control.hpp"
+
+namespace seshat::client_commands {
+
+// ---- LIST ---------------------------------------------------------------------------------------
+
+namespace detail {
+
+// kNode: another node, which uses another port. So no client has this type.
+enum class ClientType : std::uint8_t { kNormal, kPubSub, kNode };
+
+// nullopt: Redis has no such type either.
+inline std::optional<ClientType> client_type(std::string_view name) {
+  constexpr std::array<std::pair<std::string_view, ClientType>, 5> kTypes = {{
+      {"normal", ClientType::kNormal},
+      {"pubsub", ClientType::kPubSub},
+      {"slave", ClientType::kNode},
+      {"replica", ClientType::kNode},
+      {"master", ClientType::kNode},
+  }};
+  for (const auto& [known, type] : kTypes) {
+    if (equals_ignoring_case(name, known)) return type;
+  }
+  return std::nullopt;
+}
+
+inline ClientType type_of(const Session& session) {
+  return session.subscriber.has_any() ? ClientType::kPubSub : ClientType::kNormal;
+}
+
+inline std::string unknown_type_text(std::string_view type) {
+  return "ERR Unknown client type '" + std::string(type.substr(0, 128)) + "'";
+}
+
+}  // namespace detail
+
+// CLIENT LIST [TYPE type | ID id [id ...]]
+inline void list(const LocalCall& call) {
+  const Args options = call.args.subspan(2);
+  std::optional<std::set<std::uint64_t>> ids;
+  std::optional<detail::ClientType> type;
+  if (options.size() == 2 && equals_ignoring_case(options[0], "type")) {
+    type = detail::client_type(options[1]);
+    if (!type) return call.reply().error(detail::unknown_type_text(options[1]));
+  } else if (options.size() > 1 && equals_ignoring_case(options[0], "id")) {
+    ids.emplace();
+    for (const std::string_view text : options.subspan(1)) {
+      const auto id = resp::parse_integer(text);
+      if (!id) return call.reply().error("ERR Invalid client ID");
+      if (*id > 0) ids->insert(static_cast<std::uint64_t>(*id));
+    }
+  } else if (!options.empty()) {
+    return call.reply().error("ERR syntax error");
+  }
+  std::string lines;
+  const std::uint64_t now_ms = call.server.now_ms();
+  call.server.for_each_session([&](const Session& session) {
+    if (ids && !ids->contains(session.id)) return;
+    if (type && detail::type_of(session) != *type) return;
+    lines += connection_commands::client_line(session, now_ms);
+  });
+  call.reply().verbatim("txt", lines);
+}
+
+// ---- KILL ---------------------------------------------------------------------------------------
+
+namespace detail {
+
+struct KillFilter {
+  std::optional<std::uint64_t> id;
+  std::optional<std::string_view> address;
+  std::optional<std::string_view> local_address;
+  std::optional<ClientType> type;
+  std::optional<std::string_view> user;
+  bool skip_me = true;
+
+  [[nodiscard]] bool matches(const Session& session, const Session& self) const {
+    if (id && session.id != *id) return false;
+    if (address && session.address != *address) return false;
+    if (local_address && session.local_address != *local_address) return false;
+    if (type && type_of(session) != *type) return false;
+    if (user && session.user != *user) return false;
+    return !skip_me || &session != &self;
+  }
+};
+
+// Parses an option and its value. Returns an error text, or an empty one.
+inline std::string parse_kill_option(std::string_view option, std::string_view value,
+                                     const Users& users, KillFilter& filter) {
+  const auto is = [&](std::string_view name) { return equals_ignoring_case(option, name); };
+  if (is("id")) {
+    const auto id = resp::parse_integer(value);
+    if (!id || *id < 1) return "ERR client-id should be greater than 0";
+    filter.id = static_cast<std::uint64_t>(*id);
+  } else if (is("type")) {
+    filter.type = client_type(value);
+    if (!filter.type) return unknown_type_text(value);
+  } else if (is("addr")) {
+    filter.address = value;
+  } else if (is("laddr")) {
+    filter.local_address = value;
+  } else if (is("user")) {
+    if (users.find(value) == nullptr) {
+      return "ERR No such user '" + std::string(value.substr(0, 128)) + "'";
+    }
+    filter.user = value;
+  } else if (is("skipme") && equals_ignoring_case(value, "yes")) {
+    filter.skip_me = true;
+  } else if (is("skipme") && equals_ignoring_case(value, "no")) {
+    filter.skip_me = false;
+  } else {
+    return "ERR syntax error";
+  }
+  return {};
+}
+
+inline std::size_t kill_matching(const LocalCall& call, const KillFilter& filter) {
+  return call.server.kill_sessions(
+      [&](const Session& session) { return filter.matches(session, call.session); }, call.session);
+}
+
+}  // namespace detail
+
+// CLIENT KILL ip:port, or CLIENT KILL option value [option value ...]
+inline void kill(const LocalCall& call) {
+  const Args options = call.args.subspan(2);
+  detail::KillFilter filter;
+  if (options.size() == 1) {  // the old form may kill the own connection
+    filter.address = options[0];
+    filter.skip_me = false;
+    if (detail::kill_matching(call, filter) == 0) return call.reply().error("ERR No such client");
+    return call.reply().simple_string("OK");
+  }
+  if (options.size() % 2 != 0) return call.reply().error("ERR syntax error");
+  for (std::size_t i = 0; i < options.size(); i += 2) {
+    const std::string error =
+        detail::parse_kill_option(options[i], options[i + 1], call.server.access.users, filter);
+    if (!error.empty()) return call.reply().error(error);
+  }
+  call.reply().integer(detail::kill_matching(call, filter));
+}
+
+// ---- REPLY, NO-EVICT ----------------------------------------------------------------------------
+
+// ON has a reply. OFF and SKIP have none, and Connection drops the replies after them.
+inline void reply(const LocalCall& call) {
+  Session& session = call.session;
+  if (equals_ignoring_case(call.args[2], "on")) {
+    session.replies_off = session.skips_reply = false;
+    return call.reply().simple_string("OK");
+  }
+  if (equals_ignoring_case(call.args[2], "off")) {
+    session.replies_off = true;
+  } else if (equals_ignoring_case(call.args[2], "skip")) {
+    session.skips_next_reply = !session.replies_off;
+  } else {
+    call.reply().error("ERR syntax error");
+  }
+}
+
+inline void no_evict(const LocalCall& call) {
+  const bool on = equals_ignoring_case(call.args[2], "on");
+  if (!on && !equals_ignoring_case(call.args[2], "off")) {
+    return call.reply().error("ERR syntax error");
+  }
+  call.session.no_evict = on;
+  call.reply().simple_string("OK");
+}
+
+// ---- PAUSE --------------------------------------------------------------------------------------
+
+// CLIENT PAUSE ms [WRITE | ALL]
+inline void pause(const LocalCall& call) {
+  if (call.args.size() > 4) return call.refuse_arguments();
+  AccessControl::Pause what = AccessControl::Pause::kAll;
+  if (call.args.size() == 4 && equals_ignoring_case(call.args[3], "write")) {
+    what = AccessControl::Pause::kWrites;
+  } else if (call.args.size() == 4 && !equals_ignoring_case(call.args[3], "all")) {
+    return call.reply().error("ERR CLIENT PAUSE mode must be WRITE or ALL");
+  }
+  const auto length_ms = resp::parse_integer(call.args[2]);
+  // Longer than any node runs, so that sums of times do not overflow.
+  constexpr std::int64_t kMaxMs = std::int64_t{1} << 52;
+  if (!length_ms || *length_ms > kMaxMs) {
+    return call.reply().error("ERR timeout is not an integer or out of range");
+  }
+  if (*length_ms < 0) return call.reply().error("ERR timeout is negative");
+  const std::uint64_t now_ms = call.server.now_ms();
+  call.server.access.pause(what, now_ms + static_cast<std::uint64_t>(*length_ms), now_ms);
+  call.server.pause_changed();
+  call.reply().simple_string("OK");
+}
+
+inline void unpause(const LocalCall& call) {
+  call.server.access.unpause();
+  call.server.pause_changed();
+  call.reply().simple_string("OK");
+}
+
+// ---- UNBLOCK ------------------------------------------------------------------------------------
+
+// CLIENT UNBLOCK id [TIMEOUT | ERROR]
+inline void unblock(const LocalCall& call) {
+  if (call.args.size() > 4) return call.refuse_arguments();
+  if (call.args.size() == 4 && !equals_ignoring_case(call.args[3], "timeout") &&
+      !equals_ignoring_case(call.args[3], "error")) {
+    return call.reply().error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
+  }
+  const auto id = resp::parse_integer(call.args[2]);
+  if (!id) return call.reply().error("ERR value is not an integer or out of range");
+  const bool with_error = call.args.size() == 4 && equals_ignoring_case(call.args[3], "error");
+  const bool was_waiting =
+      *id > 0 && call.server.unblock(static_cast<std::uint64_t>(*id), with_error);
+  call.reply().integer(was_waiting ? 1 : 0);
+}
+
+// ---- ID, INFO, GETNAME and others: the own connection -------------------------------------------
+
+inline void id(const LocalCall& call) { call.reply().integer(call.session.id); }
+
+inline void info(const LocalCall& call) {
+  call.reply().verbatim("txt",
+                        connection_commands::client_line(call.session, call.server.now_ms()));
+}
+
+inline void get_name(const LocalCall& call) {
+  if (call.session.name.empty()) return call.reply().null();
+  call.reply().bulk(call.session.name);
+}
+
+inline void set_name(const LocalCall& call) {
+  if (const auto error = connection_commands::name_error("Client names", call.args[2]);
+      !error.empty()) {
+    return call.reply().error(error);
+  }
+  call.session.name = call.args[2];
+  call.reply().simple_string("OK");
+}
+
+// Added in Redis 7.2. Client libraries send it when they connect.
+inline void set_info(const LocalCall& call) {
+  const std::string_view attribute = call.args[2];
+  const bool is_name = equals_ignoring_case(attribute, "lib-name");
+  if (!is_name && !equals_ignoring_case(attribute, "lib-ver")) {
+    return call.reply().error("ERR Unrecognized option '" + std::string(attribute.substr(0, 128)) +
+                              "'");
+  }
+  const std::string_view what = is_name ? "lib-name" : "lib-ver";
+  if (const auto error = connection_commands::name_error(what, call.args[3]); !error.empty()) {
+    return call.reply().error(error);
+  }
+  (is_name ? call.session.lib_name : call.session.lib_version) = call.args[3];
+  call.reply().simple_string("OK");
+}
+
+// ---- TRACKING, CACHING: keys that the client caches (server/tracking.hpp) -----------------------
+
+namespace detail {
+
+struct TrackingOptions {
+  std::uint64_t redirect = 0;
+  bool has_broadcast = false;
+  bool has_opt_in = false;
+  bool has_opt_out = false;
+  bool has_no_loop = false;
+  std::vector<std::string_view> prefixes;
+
+  [[nodiscard]] ClientTracking::Mode mode() const {
+    using Mode = ClientTracking::Mode;
+    if (has_broadcast) return Mode::kBroadcast;
+    if (has_opt_in) return Mode::kOptIn;
+    return has_opt_out ? Mode::kOptOut : Mode::kReads;
+  }
+};
+
+// Returns an error text, or an empty one.
+inline std::string parse_redirect(const LocalCall& call, std::string_view text,
+                                  TrackingOptions& options) {
+  if (options.redirect != 0) return "ERR A client can only redirect to a single other client";
+  const auto id = resp::parse_integer(text);
+  if (!id) return "ERR value is not an integer or out of range";
+  bool is_known = false;
+  call.server.for_each_session([&](const Session& session) {
+    is_known = is_known || (*id > 0 && session.id == static_cast<std::uint64_t>(*id));
+  });
+  if (!is_known) return "ERR The client ID you want redirect to does not exist";
+  options.redirect = static_cast<std::uint64_t>(*id);
+  return {};
+}
+
+inline std::string parse_tracking(const LocalCall& call, TrackingOptions& options) {
+  const Args args = call.args;
+  for (std::size_t i = 3; i < args.size(); ++i) {
+    const auto is = [&](std::string_view name) { return equals_ignoring_case(args[i], name); };
+    const bool has_next = i + 1 < args.size();
+    if (is("redirect") && has_next) {
+      std::string problem = parse_redirect(call, args[++i], options);
+      if (!problem.empty()) return problem;
+    } else if (is("prefix") && has_next) {
+      options.prefixes.push_back(args[++i]);
+    } else if (is("bcast")) {
+      options.has_broadcast = true;
+    } else if (is("optin")) {
+      options.has_opt_in = true;
+    } else if (is("optout")) {
+      options.has_opt_out = true;
+    } else if (is("noloop")) {
+      options.has_no_loop = true;
+    } else {
+      return "ERR syntax error";
+    }
+  }
+  return {};
+}
+
+// Why the options contradict each other or the client's current mode; empty: they do not.
+inline std::string_view conflict(const TrackingOptions& options, const ClientTracking& now) {
+  using Mode = ClientTracking::Mode;
+  if (!options.prefixes.empty() && !options.has_broadcast) {
+    return "ERR PREFIX option requires BCAST mode to be enabled";
+  }
+  if (now.is_on() && (now.mode == Mode::kBroadcast) != options.has_broadcast) {
+    return "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and "
+           "then re-enabling it with a different mode.";
+  }
+  if (options.has_broadcast && (options.has_opt_in || options.has_opt_out)) {
+    return "ERR OPTIN and OPTOUT are not compatible with BCAST";
+  }
+  if (options.has_opt_in && options.has_opt_out) {
+    return "ERR You can't specify both OPTIN mode and OPTOUT mode";
+  }
+  const bool switches = (options.has_opt_in && now.mode == Mode::kOptOut) ||
+                        (options.has_opt_out && now.mode == Mode::kOptIn);
+  return switches ? "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this "
+                    "client, and then re-enabling it with a different mode."
+                  : "";
+}
+
+}  // namespace detail
+
+// CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]
+inline void tracking(const LocalCall& call) {
+  detail::TrackingOptions options;
+  const std::string problem = detail::parse_tracking(call, options);
+  if (!problem.empty()) return call.reply().error(problem);
+  TrackedKeys& tracked = call.server.tracked_keys;
+  Session& session = call.session;
+  if (equals_ignoring_case(call.args[2], "off")) {
+    tracked.stop(session.id, session.tracking);
+    return call.reply().simple_string("OK");
+  }
+  if (!equals_ignoring_case(call.args[2], "on")) return call.reply().error("ERR syntax error");
+  if (!session.may_subscribe) {
+    return call.reply().error("ERR messages can't be received here; connect to the node instead");
+  }
+  const std::string_view conflict = detail::conflict(options, session.tracking);
+  if (!conflict.empty()) return call.reply().error(conflict);
+  ClientTracking next;
+  next.mode = options.mode();
+  next.skips_own = options.has_no_loop;
+  next.redirect = options.redirect;
+  next.prefixes = session.tracking.prefixes;
+  next.memory_bytes = session.tracking.memory_bytes;
+  if (options.has_broadcast) {
+    const std::string overlap = add_prefixes(options.prefixes, next);
+    if (!overlap.empty()) return call.reply().error(overlap);
+  }
+  tracked.changed(session.id, session.tracking, next);
+  session.tracking = std::move(next);
+  call.reply().simple_string("OK");
+}
+
+// CLIENT CACHING YES | NO
+inline void caching(const LocalCall& call) {
+  using Mode = ClientTracking::Mode;
+  const Mode mode = call.session.tracking.mode;
+  if (mode == Mode::kOff) {
+    return call.reply().error(
+        "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or "
+        "OPTOUT mode enabled");
+  }
+  const bool is_yes = equals_ignoring_case(call.args[2], "yes");
+  if (!is_yes && !equals_ignoring_case(call.args[2], "no")) {
+    return call.reply().error("ERR syntax error");
+  }
+  if (is_yes && mode != Mode::kOptIn) {
+    return call.reply().error(
+        "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.");
+  }
+  if (!is_yes && mode != Mode::kOptOut) {
+    return call.reply().error(
+        "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.");
+  }
+  call.session.tracking.follows_caching = true;
+  call.reply().simple_string("OK");
+}
+
+inline void get_redir(const LocalCall& call) {
+  call.reply().integer(redirect_of(call.session.tracking));
+}
+
+inline void tracking_info(const LocalCall& call) {
+  using Mode = ClientTracking::Mode;
+  const ClientTracking& tracking = call.session.tracking;
+  std::vector<std::string_view> flags = {tracking.is_on() ? "on" : "off"};
+  if (tracking.mode == Mode::kBroadcast) flags.emplace_back("bcast");
+  if (tracking.mode == Mode::kOptIn) flags.emplace_back("optin");
+  if (tracking.mode == Mode::kOptOut) flags.emplace_back("optout");
+  if (tracking.follows_caching) {
+    flags.emplace_back(tracking.mode == Mode::kOptIn ? "caching-yes" : "caching-no");
+  }
+  if (tracking.skips_own) flags.emplace_back("noloop");
+  if (tracking.is_redirect_broken) flags.emplace_back("broken_redirect");
+  resp::Writer reply = call.reply();
+  reply.map(3);
+  reply.bulk("flags");
+  reply.set(flags.size());
+  for (const std::string_view flag : flags) reply.bulk(flag);
+  reply.field("redirect", redirect_of(tracking));
+  reply.bulk("prefixes");
+  reply.array(tracking.prefixes.size());
+  for (const std::string& prefix : tracking.prefixes) reply.bulk(prefix);
+}
+
+// ---- Tables -------------------------------------------------------------------------------------
+
+inline constexpr std::uint32_t kClient = kNoScript | kAbout;
+
+// clang-format off
+inline constexpr auto kClientCommands = std::to_array<Command>({
+    {.name = "client|caching", .local = &caching, .arity = 3, .flags = kClient,
+     .group = "connection", .since = "6.0.0", .complexity = "O(1)",
+     .summary = "Says whether the client caches what its next command reads",
+     .arguments = "(mode: YES | NO)"},
+    {.name = "client|getname", .local = &get_name, .arity = 2, .flags = kClient,
+     .group = "connection", .since = "2.6.9", .complexity = "O(1)",
+     .summary = "Gets the name of the connection"},
+    {.name = "client|getredir", .local = &get_redir, .arity = 2, .flags = kClient,
+     .group = "connection", .since = "6.0.0", .complexity = "O(1)",
+     .summary = "Returns which client gets the messages of CLIENT TRACKING"},
+    {.name = "client|id", .local = &id, .arity = 2, .flags = kClient, .group = "connection",
+     .since = "5.0.0", .complexity = "O(1)", .summary = "Gets the id of the connection"},
+    {.name = "client|info", .local = &info, .arity = 2, .flags = kClient, .group = "connection",
+     .since = "6.2.0", .complexity = "O(1)", .summary = "Describes the connection"},
+    {.name = "client|kill", .local = &kill, .arity = -3, .flags = kClient | kAdmin,
+     .group = "connection", .since = "2.4.0",
+     .complexity = "O(N) where N is the number of connections",
+     .summary = "Closes connections of this node",
+     .arguments = "(filter: ip:port | (new-format: [ID@2.8.12 client-id] | [TYPE@2.8.12 "
+         "normal_master_slave_pubsub: NORMAL | MASTER@3.2.0 | SLAVE | REPLICA@5.0.0 | PUBSUB] | "
+         "[USER username] | [ADDR ip:port] | [LADDR@6.2.0 ip:port] | [SKIPME yes/no]) ...)"},
+    {.name = "client|list", .local = &list, .arity = -2, .flags = kClient | kAdmin,
+     .group = "connection", .since = "2.4.0",
+     .complexity = "O(N) where N is the number of connections",
+     .summary = "Lists the connections of this node",
+     .arguments = "[TYPE@5.0.0 normal_master_replica_pubsub: NORMAL | MASTER | REPLICA | PUBSUB] "
+         "[ID@6.2.0 id: client-id ...]"},
+    {.name = "client|no-evict", .local = &no_evict, .arity = 3, .flags = kClient | kAdmin,
+     .group = "connection", .since = "7.0.0", .complexity = "O(1)",
+     .summary = "Has no effect, except on CLIENT LIST", .arguments = "(enabled: ON | OFF)"},
+    {.name = "client|pause", .local = &pause, .arity = -3, .flags = kClient | kAdmin,
+     .group = "connection", .since = "2.9.50", .complexity = "O(1)",
+     .summary = "Delays the commands of all clients, or only their writes",
+     .arguments = "timeout [mode@6.2.0: WRITE | ALL]"},
+    {.name = "client|reply", .local = &reply, .arity = 3, .flags = kClient, .group = "connection",
+     .since = "3.2.0", .complexity = "O(1)", .summary = "Turns replies on or off, or skips one",
+     .arguments = "(on_off_skip: ON | OFF | SKIP)"},
+    {.name = "client|setinfo", .local = &set_info, .arity = 4, .flags = kClient,
+     .group = "connection", .since = "7.2.0", .complexity = "O(1)",
+     .summary = "Sets the name or version of the client library",
+     .arguments = "(attr: LIB-NAME libname | LIB-VER libver)"},
+    {.name = "client|setname", .local = &set_name, .arity = 3, .flags = kClient,
+     .group = "connection", .since = "2.6.9", .complexity = "O(1)",
+     .summary = "Sets the name of the connection", .arguments = "connection-name"},
+    {.name = "client|tracking", .local = &tracking, .arity = -3,
+     .flags = kClient | kNoMulti | kHearsChanges, .group = "connection", .since = "6.0.0",
+     .complexity = "O(1)", .summary = "Tells the client when keys have changed that it caches",
+     .arguments = "(status: ON | OFF) [REDIRECT client-id] [(PREFIX prefix) ...] [BCAST] [OPTIN] "
+         "[OPTOUT] [NOLOOP]"},
+    {.name = "client|trackinginfo", .local = &tracking_info, .arity = 2, .flags = kClient,
+     .group = "connection", .since = "6.2.0", .complexity = "O(1)",
+     .summary = "Shows what CLIENT TRACKING has turned on"},
+    {.name = "client|unblock", .local = &unblock, .arity = -3, .flags = kClient | kAdmin,
+     .group = "connection", .since = "5.0.0", .complexity = "O(1)",
+     .summary = "Ends the wait of another connection for keys",
+     .arguments = "client-id [timeout_error: TIMEOUT | ERROR]"},
+    {.name = "client|unpause", .local = &unpause, .arity = 2, .flags = kClient | kAdmin,
+     .group = "connection", .since = "6.2.0",
+     .complexity = "O(N) where N is the number of connections", .summary = "Ends a pause"},
+});
+inline constexpr auto kTable = std::to_array<Command>({
+    {.name = "client", .arity = -2, .group = "connection", .since = "2.4.0",
+     .complexity = "Depends on subcommand.", .summary = "A container for connection commands",
+     .subcommands = kClientCommands},
+});
+// clang-format on
+
+}  // namespace seshat::client_commands
+
+#endif  // SESHAT_SERVER_COMMANDS_CLIENT_HPP

@@ -1,0 +1,394 @@
+// seshat/server/commands/connection.hpp - PING, AUTH, HELLO, MULTI: commands about one connection.
+//
+// They are answered from the Session, without Raft. Replies and errors are those of Redis 7.0.
+//
+// Threads: the event loop.
+#ifndef SESHAT_SERVER_COMMANDS_CONNECTION_HPP
+#define SESHAT_SERVER_COMMANDS_CONNECTION_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+
+#include "seshat/kv/arguments.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/server/control.hpp"
+#include "seshat/server/subscriptions.hpp"
+#include "seshat/version.hpp"
+
+namespace seshat::connection_commands {
+
+// Clients choose what they send by this version.
+inline constexpr std::string_view kRedisVersion = "7.0.15";
+// The error for logging in as a user whom this node does not know yet.
+inline constexpr std::string_view kUsersUnknownText =
+    "LOADING this node is new and does not have the data and the users of its cluster yet; try "
+    "again, or ask another node";
+
+// ---- CLIENT LIST, ACL LOG -----------------------------------------------------------------------
+
+namespace detail {
+
+inline std::string client_flags(const Session& session) {
+  const ClientTracking& tracking = session.tracking;
+  const std::string flags =
+      std::string(session.is_monitor ? "O" : "") + (session.subscriber.has_any() ? "P" : "") +
+      (tracking.is_on() ? "t" : "") + (tracking.is_redirect_broken ? "R" : "") +
+      (tracking.mode == ClientTracking::Mode::kBroadcast ? "B" : "") +
+      (session.is_blocked ? "b" : "") + (session.read_only ? "r" : "") +
+      (session.close_after_reply ? "c" : "") + (session.no_evict ? "e" : "");
+  return flags.empty() ? "N" : flags;
+}
+
+}  // namespace detail
+
+// One line of CLIENT LIST. Fields of Redis that have no meaning here are 0.
+inline std::string client_line(const Session& session, std::uint64_t now_ms) {
+  const auto seconds = [&](std::uint64_t since_ms) {
+    return std::to_string((now_ms - std::min(since_ms, now_ms)) / 1000);
+  };
+  const auto count = [&](SubscriptionKind kind) {
+    return std::to_string(session.subscriber.count(kind));
+  };
+  return "id=" + std::to_string(session.id) + " addr=" + session.address +
+         " laddr=" + session.local_address + " name=" + session.name +
+         " age=" + seconds(session.connected_at_ms) + " idle=" + seconds(session.last_active_ms) +
+         " flags=" + detail::client_flags(session) + " db=" + std::to_string(session.database) +
+         " sub=" + count(SubscriptionKind::kChannel) +
+         " psub=" + count(SubscriptionKind::kPattern) +
+         " ssub=" + count(SubscriptionKind::kShardChannel) + " multi=-1" +
+         " qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0" +
+         " events=r cmd=" + std::string(session.last_command) + " user=" + session.user +
+         " redir=" + std::to_string(redirect_of(session.tracking)) +
+         " resp=" + (session.protocol == resp::Protocol::kResp3 ? "3" : "2") +
+         " lib-name=" + session.lib_name + " lib-ver=" + session.lib_version + "\n";
+}
+
+// Adds an entry to ACL LOG. `reason` and `context`: see AclLog::Entry. Without a context, it is the
+// one that the connection is in.
+inline void log_denial(ServerControl& server, const Session& session, std::string_view reason,
+                       std::string_view object, std::string_view user,
+                       std::string_view context = {}) {
+  const std::uint64_t now_ms = server.now_ms();
+  if (context.empty()) context = session.transaction.active() ? "multi" : "toplevel";
+  std::string client = client_line(session, now_ms);
+  client.pop_back();  // the end of the line
+  server.access.acl_log.add(
+      {reason, context, std::string(object), std::string(user), std::move(client), now_ms});
+}
+
+// ---- Users --------------------------------------------------------------------------------------
+
+// Makes the client the default user, as every client is before it logs in.
+inline void begin_as_default(Session& session, const AccessControl& access) {
+  session.authenticated = !access.needs_password();
+  session.user = kDefaultUser;
+  session.user_id = 0;
+  session.permissions = access.users.default_account().permissions;
+}
+
+// Gives the client the current permissions of its user. Returns false if the user was deleted.
+inline bool renew_permissions(Session& session, const AccessControl& access) {
+  const Account* account = access.users.find(session.user);
+  if (account == nullptr || account->id != session.user_id) return false;
+  session.permissions = account->permissions;
+  return true;
+}
+
+// Call this when the node has learned the users of its cluster. The client becomes the default
+// user. It has to log in again unless that user needs no password, or the client has already given
+// client.requirepass. Users of client.acl_file stay logged in.
+inline void users_known(Session& session, const AccessControl& access) {
+  if (access.users.is_own(session.user)) return;
+  const bool knows_password = session.gave_password && !access.password.empty() &&
+                              access.users.default_account().user.is_on;
+  begin_as_default(session, access);
+  session.authenticated = session.authenticated || knows_password;
+  session.gave_password = knows_password;
+}
+
+// ---- AUTH, HELLO --------------------------------------------------------------------------------
+
+namespace detail {
+
+// Logs the client in: its password was right, or it needs none.
+inline void use_account(Session& session, const AccessControl& access, std::string_view user,
+                        const Account& account) {
+  const bool needs_password =
+      user == kDefaultUser ? access.needs_password() : !account.user.has_no_password;
+  const bool is_same = session.authenticated && session.user == user;
+  session.authenticated = true;
+  session.gave_password = needs_password || (is_same && session.gave_password);
+  session.user = user;
+  session.user_id = account.id;
+  session.permissions = account.permissions;
+}
+
+// Logging in has failed. Returns the error for the client.
+inline std::string_view refuse_login(const LocalCall& call, std::string_view user) {
+  if (call.server.access.users.is_waiting()) return kUsersUnknownText;
+  log_denial(call.server, call.session, "auth", call.args[0], user);
+  return kWrongPassText;
+}
+
+}  // namespace detail
+
+// AUTH password, or AUTH user password. A wrong password does not log a client out, as in Redis.
+inline void auth(const LocalCall& call) {
+  const AccessControl& access = call.server.access;
+  if (call.args.size() > 3) return call.reply().error("ERR syntax error");
+  if (call.args.size() == 2 && !access.needs_password()) {
+    return call.reply().error(
+        "ERR AUTH <password> called without any password configured for the default user. Are you "
+        "sure your configuration is correct?");
+  }
+  const std::string_view user = call.args.size() == 3 ? call.args[1] : kDefaultUser;
+  const Account* account = access.log_in(user, call.args.back());
+  if (account == nullptr) return call.reply().error(detail::refuse_login(call, user));
+  detail::use_account(call.session, access, user, *account);
+  call.reply().simple_string("OK");
+}
+
+// Names stay in memory as long as the connection. Redis has no limit for them.
+inline constexpr std::size_t kMaxNameSizeBytes = 1024;
+
+// Returns an error text that begins with `what`, or an empty one. As in Redis, names are printable
+// and have no spaces.
+inline std::string name_error(std::string_view what, std::string_view name) {
+  const auto fits = [](char c) { return c >= '!' && c <= '~'; };
+  if (!std::all_of(name.begin(), name.end(), fits)) {
+    return "ERR " + std::string(what) + " cannot contain spaces, newlines or special characters.";
+  }
+  if (name.size() <= kMaxNameSizeBytes) return {};
+  return "ERR " + std::string(what) + " cannot be longer than " +
+         std::to_string(kMaxNameSizeBytes) + " bytes";
+}
+
+namespace detail {
+
+struct HelloOptions {
+  resp::Protocol protocol = resp::Protocol::kResp2;
+  std::optional<std::string_view> name;
+  std::string_view user;
+  const Account* account = nullptr;  // the password of `user` was right
+};
+
+// Fills `options`, or returns an error text.
+inline std::string parse_hello(const LocalCall& call, HelloOptions& options) {
+  const Args args = call.args;
+  if (args.size() < 2) return {};
+  const auto version = resp::parse_integer(args[1]);
+  if (!version) return "ERR Protocol version is not an integer or out of range";
+  if (*version != 2 && *version != 3) return "NOPROTO unsupported protocol version";
+  options.protocol = *version == 3 ? resp::Protocol::kResp3 : resp::Protocol::kResp2;
+  for (std::size_t i = 2; i < args.size(); ++i) {
+    if (equals_ignoring_case(args[i], "setname") && i + 1 < args.size()) {
+      options.name = args[++i];
+      if (auto error = name_error("Client names", *options.name); !error.empty()) return error;
+    } else if (equals_ignoring_case(args[i], "auth") && i + 2 < args.size()) {
+      options.user = args[i + 1];
+      options.account = call.server.access.log_in(options.user, args[i + 2]);
+      if (options.account == nullptr) return std::string(refuse_login(call, options.user));
+      i += 2;
+    } else {
+      return "ERR Syntax error in HELLO option '" + std::string(args[i].substr(0, 128)) + "'";
+    }
+  }
+  return {};
+}
+
+}  // namespace detail
+
+inline void hello(const LocalCall& call) {
+  detail::HelloOptions options;
+  options.protocol = call.session.protocol;
+  if (const auto error = detail::parse_hello(call, options); !error.empty()) {
+    return call.reply().error(error);
+  }
+  if (!call.session.authenticated && options.account == nullptr) {
+    return call.reply().error(
+        "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO "
+        "AUTH <user> <pass> option can be used to authenticate the client and select the RESP "
+        "protocol version at the same time");
+  }
+  if (options.account != nullptr) {
+    detail::use_account(call.session, call.server.access, options.user, *options.account);
+  }
+  call.session.protocol = options.protocol;
+  if (options.name) call.session.name = *options.name;
+  const Topology topology = call.server.topology();
+  const bool leads = topology.led_by(topology.self) != nullptr;
+  resp::Writer reply = call.reply();
+  reply.map(7);
+  reply.field("server", "redis");
+  reply.field("version", kRedisVersion);
+  reply.field("proto", options.protocol == resp::Protocol::kResp3 ? 3 : 2);
+  reply.field("id", call.session.id);
+  reply.field("mode", call.server.seems_standalone(call.session) ? "standalone" : "cluster");
+  reply.field("role", leads ? "master" : "replica");
+  reply.bulk("modules");
+  reply.array(0);
+}
+
+// ---- SELECT, PING, RESET and others -------------------------------------------------------------
+
+// The database that `SELECT text` would choose; nullopt: it would fail.
+inline std::optional<std::uint32_t> selectable(const Session& session, std::string_view text) {
+  const auto database = arguments::parse_database(text);
+  if (!database || *database < 0 || *database >= session.databases) return std::nullopt;
+  return static_cast<std::uint32_t>(*database);
+}
+
+inline void select(const LocalCall& call) {
+  if (!arguments::parse_database(call.args[1])) {
+    return call.reply().error(arguments::database_error(call.args[1]));
+  }
+  const auto database = selectable(call.session, call.args[1]);
+  if (!database) return call.reply().error("ERR DB index is out of range");
+  call.session.database = *database;
+  call.reply().simple_string("OK");
+}
+
+inline void ping(const LocalCall& call) {
+  if (call.args.size() > 2) return call.reply().error(wrong_arity_text(call.command.name));
+  if (call.session.only_listens()) {  // the reply must look like a message
+    resp::Writer reply = call.reply();
+    reply.array(2);
+    reply.bulk("pong");
+    return reply.bulk(call.args.size() == 2 ? call.args[1] : std::string_view());
+  }
+  if (call.args.size() == 2) return call.reply().bulk(call.args[1]);
+  call.reply().simple_string("PONG");
+}
+
+inline void echo(const LocalCall& call) { call.reply().bulk(call.args[1]); }
+
+inline void quit(const LocalCall& call) {
+  call.server.subscriptions.remove_all(call.session.id, call.session.subscriber);
+  call.server.tracked_keys.stop(call.session.id, call.session.tracking);
+  call.session.close_after_reply = true;
+  call.reply().simple_string("OK");
+}
+
+inline void reset(const LocalCall& call) {
+  call.session.protocol = resp::Protocol::kResp2;
+  call.session.name.clear();
+  begin_as_default(call.session, call.server.access);
+  call.session.gave_password = call.session.no_evict = call.session.replies_off = false;
+  call.session.is_monitor = false;
+  call.session.read_only = call.session.follows_moved = call.session.is_forwarded = false;
+  call.session.database = 0;
+  call.session.transaction.end();
+  call.server.subscriptions.remove_all(call.session.id, call.session.subscriber);
+  call.server.tracked_keys.stop(call.session.id, call.session.tracking);
+  call.reply().simple_string("RESET");
+}
+
+inline void read_only(const LocalCall& call) {
+  call.session.read_only = true;
+  call.reply().simple_string("OK");
+}
+
+inline void read_write(const LocalCall& call) {
+  call.session.read_only = false;
+  call.reply().simple_string("OK");
+}
+
+// Slots do not move between nodes yet, so ASK is never sent.
+inline void asking(const LocalCall& call) { call.reply().simple_string("OK"); }
+
+// ---- MULTI --------------------------------------------------------------------------------------
+
+inline void multi(const LocalCall& call) {
+  if (call.session.transaction.active()) {
+    return call.reply().error("ERR MULTI calls can not be nested");
+  }
+  call.session.transaction.begin();
+  call.reply().simple_string("OK");
+}
+
+// Transactions with keys are run by server/requests/transaction.hpp.
+inline void exec(const LocalCall& call) {
+  const TransactionQueue& transaction = call.session.transaction;
+  if (!transaction.active()) return call.reply().error("ERR EXEC without MULTI");
+  const bool broken = transaction.broken();
+  call.session.transaction.end();
+  if (broken) {
+    return call.reply().error("EXECABORT Transaction discarded because of previous errors.");
+  }
+  call.reply().array(0);
+}
+
+inline void discard(const LocalCall& call) {
+  if (!call.session.transaction.active()) return call.reply().error("ERR DISCARD without MULTI");
+  call.session.transaction.end();
+  call.reply().simple_string("OK");
+}
+
+inline void unwatch(const LocalCall& call) {
+  call.session.transaction.unwatch();
+  call.reply().simple_string("OK");
+}
+
+// ---- Table --------------------------------------------------------------------------------------
+
+inline constexpr std::uint32_t kAlways = kNoScript | kAbout | kFast | kNoAuth | kAllowBusy;
+
+// clang-format off
+inline constexpr auto kTable = std::to_array<Command>({
+    {.name = "asking", .local = &asking, .arity = 1, .flags = kFast | kAboutConnection,
+     .group = "cluster", .since = "3.0.0", .complexity = "O(1)",
+     .summary = "Announces that the next command follows an ASK"},
+    {.name = "auth", .local = &auth, .arity = -2, .flags = kAlways, .group = "connection",
+     .since = "1.0.0", .complexity = "O(1)", .summary = "Authenticates the connection",
+     .arguments = "[username@6.0.0] password"},
+    {.name = "discard", .local = &discard, .arity = 1,
+     .flags = kAnytime | kFast | kAllowBusy | kRunsInMulti | kForgetsWatches,
+     .group = "transactions", .since = "2.0.0", .complexity = "O(1)",
+     .summary = "Discards the queued commands"},
+    {.name = "echo", .local = &echo, .arity = 2, .flags = kAbout | kFast, .group = "connection",
+     .since = "1.0.0", .complexity = "O(1)", .summary = "Returns its argument",
+     .arguments = "message"},
+    {.name = "exec", .local = &exec, .arity = 1, .flags = kAnytime | kSkipSlowlog | kRunsInMulti,
+     .group = "transactions", .since = "1.2.0", .complexity = "O(1)",
+     .summary = "Executes the queued commands, all of them or none", .kind = CommandKind::kExec},
+    {.name = "hello", .local = &hello, .arity = -1, .flags = kAlways, .group = "connection",
+     .since = "6.0.0", .complexity = "O(1)",
+     .summary = "Chooses the protocol version, and authenticates",
+     .arguments = "[arguments: protover [AUTH username_password: username password] [SETNAME "
+         "clientname]]"},
+    {.name = "multi", .local = &multi, .arity = 1,
+     .flags = kAnytime | kFast | kAllowBusy | kRunsInMulti, .group = "transactions",
+     .since = "1.2.0", .complexity = "O(1)",
+     .summary = "Begins a transaction: EXEC runs the commands that follow"},
+    {.name = "ping", .local = &ping, .arity = -1, .flags = kFast | kAboutConnection | kForListeners,
+     .group = "connection", .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Returns PONG, or its argument", .arguments = "[message]"},
+    {.name = "quit", .local = &quit, .arity = -1, .flags = kAlways | kRunsInMulti | kForListeners,
+     .group = "connection", .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Closes the connection"},
+    {.name = "readonly", .local = &read_only, .arity = 1, .flags = kAbout | kFast,
+     .group = "cluster", .since = "3.0.0", .complexity = "O(1)",
+     .summary = "Allows reads on a follower (client.follower_reads)"},
+    {.name = "readwrite", .local = &read_write, .arity = 1, .flags = kAbout | kFast,
+     .group = "cluster", .since = "3.0.0", .complexity = "O(1)", .summary = "Ends READONLY"},
+    {.name = "reset", .local = &reset, .arity = 1,
+     .flags = kAlways | kRunsInMulti | kForgetsWatches | kForListeners, .group = "connection",
+     .since = "6.2.0", .complexity = "O(1)", .summary = "Resets the state of the connection"},
+    {.name = "select", .local = &select, .arity = 2, .flags = kAbout | kFast | kSelects,
+     .group = "connection", .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Chooses the database for the commands that follow", .arguments = "index"},
+    {.name = "unwatch", .local = &unwatch, .arity = 1,
+     .flags = kAnytime | kFast | kAllowBusy | kForgetsWatches, .group = "transactions",
+     .since = "2.2.0", .complexity = "O(1)", .summary = "Stops watching all keys"},
+});
+// clang-format on
+
+}  // namespace seshat::connection_commands
+
+#endif  // SESHAT_SERVER_COMMANDS_CONNECTION_HPP

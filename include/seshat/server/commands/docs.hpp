@@ -1,0 +1,182 @@
+// seshat/server/commands/docs.hpp - COMMAND, HELP, and errors about unknown commands.
+//
+// Replies have the layout of Redis 7.0.
+//
+// Threads: the event loop.
+#ifndef SESHAT_SERVER_COMMANDS_DOCS_HPP
+#define SESHAT_SERVER_COMMANDS_DOCS_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/text.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/command_info.hpp"
+#include "seshat/resp.hpp"
+#include "seshat/server/commands/syntax.hpp"
+#include "seshat/server/control.hpp"
+
+namespace seshat::command_docs {
+
+namespace detail {
+
+// Every key belongs to the one key specification that COMMAND shows.
+inline void document_arguments(const std::vector<Argument>& arguments, resp::Writer& reply) {
+  reply.array(arguments.size());
+  for (const Argument& argument : arguments) {
+    const bool is_key = argument.type == "key";
+    const bool has_flags = argument.is_optional || argument.is_multiple;
+    const auto count = [](bool is_shown) { return is_shown ? 1U : 0U; };
+    reply.map(2 + count(is_key) + count(!argument.token.empty()) + count(!argument.since.empty()) +
+              count(has_flags) + count(!argument.arguments.empty()));
+    reply.field("name", argument.name);
+    reply.field("type", argument.type);
+    if (is_key) {
+      reply.field("key_spec_index", 0);
+    }
+    if (!argument.token.empty()) reply.field("token", argument.token);
+    if (!argument.since.empty()) reply.field("since", argument.since);
+    if (has_flags) {
+      reply.bulk("flags");
+      reply.set(count(argument.is_optional) + count(argument.is_multiple) +
+                count(argument.repeats_token));
+      if (argument.is_optional) reply.simple_string("optional");
+      if (argument.is_multiple) reply.simple_string("multiple");
+      if (argument.repeats_token) reply.simple_string("multiple_token");
+    }
+    if (argument.arguments.empty()) continue;
+    reply.bulk("arguments");
+    document_arguments(argument.arguments, reply);
+  }
+}
+
+}  // namespace detail
+
+// One key and its value of the map that COMMAND DOCS answers.
+inline void document(const Command& command, resp::Writer& reply) {
+  const std::vector<Argument> arguments = parse_syntax(command.arguments);
+  reply.bulk(command.name);
+  reply.map(4 + (arguments.empty() ? 0U : 1U) + (command.subcommands.empty() ? 0U : 1U));
+  reply.field("summary", command.summary);
+  reply.field("since", command.since);
+  reply.field("group", command.group);
+  reply.field("complexity", command.complexity);
+  if (!arguments.empty()) {
+    reply.bulk("arguments");
+    detail::document_arguments(arguments, reply);
+  }
+  if (!command.subcommands.empty()) {
+    reply.bulk("subcommands");
+    reply.map(command.subcommands.size());
+    for (const Command& subcommand : command.subcommands) document(subcommand, reply);
+  }
+}
+
+// The reply of HELP, which every command with subcommands has.
+inline void help(const Command& container, resp::Writer& reply) {
+  reply.array(3 + 2 * container.subcommands.size());
+  reply.simple_string(to_upper(container.name) +
+                      " <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
+  for (const Command& subcommand : container.subcommands) {
+    const std::string usage = usage_of(parse_syntax(subcommand.arguments));
+    reply.simple_string(to_upper(subcommand.short_name) + (usage.empty() ? "" : " ") + usage);
+    reply.simple_string("    " + std::string(subcommand.summary) + ".");
+  }
+  reply.simple_string("HELP");
+  reply.simple_string("    Prints this help.");
+}
+
+namespace detail {
+
+// As Redis shows it: at most `most` bytes, up to the first 0.
+inline std::string shown(std::string_view text, std::size_t most) {
+  text = text.substr(0, most);
+  return std::string(text.substr(0, text.find('\0')));
+}
+
+}  // namespace detail
+
+// Redis 7.0, processCommand(): the first arguments, cut at 128 bytes in all.
+inline std::string unknown_command_text(Args args) {
+  std::string beginning;
+  for (std::size_t i = 1; i < args.size() && beginning.size() < 128; ++i) {
+    beginning += "'" + detail::shown(args[i], 128 - beginning.size()) + "' ";
+  }
+  return "ERR unknown command '" + detail::shown(args[0], 128) +
+         "', with args beginning with: " + beginning;
+}
+
+inline std::string unknown_subcommand_text(Args args) {
+  return "ERR unknown subcommand '" + std::string(args[1].substr(0, 128)) + "'. Try " +
+         to_upper(args[0]) + " HELP.";
+}
+
+// ---- COMMAND and its subcommands ----------------------------------------------------------------
+
+// For the functions of kv/command_info.hpp.
+template <auto kAnswer>
+void answer_with(const LocalCall& call) {
+  resp::Writer reply = call.reply();
+  kAnswer(all_commands(), call.args, reply);
+}
+
+inline void docs(const LocalCall& call) {
+  const Args names = call.args.subspan(2);
+  std::vector<const Command*> found;
+  for (const Command& command : all_commands()) {
+    if (names.empty()) found.push_back(&command);
+  }
+  for (const std::string_view name : names) {
+    const Command* command = find_full_name(all_commands(), name);
+    if (command != nullptr) found.push_back(command);
+  }
+  resp::Writer reply = call.reply();
+  reply.map(found.size());
+  for (const Command* command : found) document(*command, reply);
+}
+
+// ---- Tables -------------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kCommandCommands = std::to_array<Command>({
+    {.name = "command|count", .local = &answer_with<command_info::count>,
+     .arity = 2, .flags = kAbout, .group = "server",
+     .since = "2.8.13", .complexity = "O(1)", .summary = "Counts the commands"},
+    {.name = "command|docs", .local = &docs, .arity = -2, .flags = kAbout, .group = "server",
+     .since = "7.0.0", .complexity = "O(N) where N is the number of commands",
+     .summary = "Documents commands", .arguments = "[command-name ...]"},
+    {.name = "command|getkeys", .local = &answer_with<command_info::get_keys>,
+     .arity = -4, .flags = kAbout, .group = "server",
+     .since = "2.8.13", .complexity = "O(N) where N is the number of arguments",
+     .summary = "Finds the keys in a command", .arguments = "command arg ..."},
+    {.name = "command|getkeysandflags", .local = &answer_with<command_info::get_keys_and_flags>,
+     .arity = -4, .flags = kAbout,
+     .group = "server", .since = "7.0.0", .complexity = "O(N) where N is the number of arguments",
+     .summary = "Finds the keys in a command and what it does with them",
+     .arguments = "command arg ..."},
+    {.name = "command|info", .local = &answer_with<command_info::info>,
+     .arity = -2, .flags = kAbout, .group = "server",
+     .since = "2.8.13", .complexity = "O(N) where N is the number of commands",
+     .summary = "Describes commands", .arguments = "[command-name ...]"},
+    {.name = "command|list", .local = &answer_with<command_info::list>,
+     .arity = -2, .flags = kAbout, .group = "server",
+     .since = "7.0.0", .complexity = "O(N) where N is the number of commands",
+     .summary = "Lists the names of the commands",
+     .arguments = "[FILTERBY filterby: MODULE module-name | ACLCAT category | PATTERN pattern]"},
+});
+inline constexpr auto kTable = std::to_array<Command>({
+    {.name = "command", .local = &answer_with<command_info::all>,
+     .arity = -1, .flags = kAbout, .group = "server",
+     .since = "2.8.13", .complexity = "O(N) where N is the number of commands",
+     .summary = "Describes all commands", .subcommands = kCommandCommands},
+});
+// clang-format on
+
+}  // namespace seshat::command_docs
+
+#endif  // SESHAT_SERVER_COMMANDS_DOCS_HPP

@@ -1,0 +1,378 @@
+// seshat/server/commands/info.hpp - INFO and CLUSTER.
+//
+// Replies contain this node's own knowledge, without Raft. Replies have the layout of Redis 7.0.
+// A client that asks for SLOTS, SHARDS or NODES follows MOVED from then on, also with
+// client.on_follower = "auto".
+//
+// Threads: the event loop.
+#ifndef SESHAT_SERVER_COMMANDS_INFO_HPP
+#define SESHAT_SERVER_COMMANDS_INFO_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/scan.hpp"
+#include "seshat/node/metrics.hpp"
+#include "seshat/server/commands/connection.hpp"
+#include "seshat/server/control.hpp"
+#include "seshat/slots.hpp"
+#include "seshat/version.hpp"
+
+namespace seshat::info_commands {
+
+inline constexpr std::array<std::string_view, 13> kInfoSections = {
+    "server", "clients",      "memory",     "persistence",  "stats",   "raft",    "replication",
+    "cpu",    "commandstats", "errorstats", "latencystats", "cluster", "keyspace"};
+
+namespace detail {
+
+// Without a section, or with "default", INFO shows all sections except long ones. "all" and
+// "everything" include these.
+inline bool section_is_wanted(Args wanted, std::string_view section) {
+  const bool by_default = section != "commandstats" && section != "latencystats";
+  if (wanted.empty()) return by_default;
+  return std::any_of(wanted.begin(), wanted.end(), [&](std::string_view name) {
+    return equals_ignoring_case(name, section) || equals_ignoring_case(name, "all") ||
+           equals_ignoring_case(name, "everything") ||
+           (by_default && equals_ignoring_case(name, "default"));
+  });
+}
+
+// The lines that say what kind of server this is. The cluster client of redis-py 4 begins with INFO
+// without a section, and gives up unless that has cluster_enabled:1. Tools that only want to know
+// whether there is a cluster ask for the section.
+inline void append_identity(const LocalCall& call, std::string_view section, std::string& out) {
+  const bool is_standalone = call.server.seems_standalone(call.session);
+  if (section == "server") {
+    node_info::line(out, "redis_version", connection_commands::kRedisVersion);
+    node_info::line(out, "seshat_version", kVersion);
+    node_info::line(out, "redis_mode", is_standalone ? "standalone" : "cluster");
+  } else if (section == "cluster") {
+    node_info::line(out, "cluster_enabled", is_standalone && call.args.size() > 1 ? "0" : "1");
+  }
+}
+
+}  // namespace detail
+
+// Appends the section "stats" of INFO.
+inline void append_stats(const ServerControl& server, std::uint64_t keys_expired,
+                         std::string& out) {
+  using node_info::line;
+  const ServerStats& stats = server.stats;
+  const AclLog& denials = server.access.acl_log;
+  const std::uint64_t now_ms = server.now_ms();
+  line(out, "total_connections_received", stats.connections_received);
+  line(out, "rejected_connections", stats.connections_rejected);
+  line(out, "tls_handshakes_failed", stats.tls_handshakes_failed);
+  line(out, "total_commands_processed", stats.commands_processed);
+  line(out, "total_net_input_bytes", stats.bytes_read);
+  line(out, "total_net_output_bytes", stats.bytes_written);
+  line(out, "total_reads_processed", stats.reads);
+  line(out, "total_writes_processed", stats.writes);
+  line(out, "io_threaded_reads_processed", stats.threaded_reads);
+  line(out, "io_threaded_writes_processed", stats.threaded_writes);
+  line(out, "total_error_replies", stats.errors());
+  line(out, "acl_access_denied_auth", denials.count("auth"));
+  line(out, "acl_access_denied_cmd", denials.count("command"));
+  line(out, "acl_access_denied_key", denials.count("key"));
+  line(out, "acl_access_denied_channel", denials.count("channel"));
+  line(out, "keyspace_hits", stats.keyspace_hits);
+  line(out, "keyspace_misses", stats.keyspace_misses);
+  line(out, "cross_slot_commands", stats.cross_slot_commands);
+  const Subscriptions& subscriptions = server.subscriptions;
+  line(out, "pubsub_channels", subscriptions.count(SubscriptionKind::kChannel));
+  line(out, "pubsub_patterns", subscriptions.count(SubscriptionKind::kPattern));
+  line(out, "pubsubshard_channels", subscriptions.count(SubscriptionKind::kShardChannel));
+  line(out, "tracking_total_keys", server.tracked_keys.key_count());
+  line(out, "tracking_total_items", server.tracked_keys.item_count());
+  line(out, "tracking_total_prefixes", server.tracked_keys.prefix_count());
+  line(out, "expired_keys", keys_expired);
+  line(out, "evicted_keys", std::uint64_t{0});
+  line(out, "evicted_clients", stats.clients_evicted);
+  line(out, "client_output_buffer_limit_disconnections", stats.clients_over_output_limit);
+  line(out, "instantaneous_ops_per_sec",
+       stats.command_rate.per_sec(now_ms, stats.commands_processed));
+  line(out, "instantaneous_input_kbps",
+       process_info::kilobytes(stats.input_rate.per_sec(now_ms, stats.bytes_read)));
+  line(out, "instantaneous_output_kbps",
+       process_info::kilobytes(stats.output_rate.per_sec(now_ms, stats.bytes_written)));
+  line(out, "eventloop_max_duration_us", stats.longest_iteration_us);
+}
+
+// INFO [section ...]
+inline void info(const LocalCall& call) {
+  const Args wanted = call.args.subspan(1);
+  std::string text;
+  for (const std::string_view section : kInfoSections) {
+    if (!detail::section_is_wanted(wanted, section)) continue;
+    if (!text.empty()) text += "\r\n";
+    std::string title = section == "cpu" ? "CPU" : std::string(section);
+    title[0] = to_upper(title.substr(0, 1))[0];
+    text += "# " + title + "\r\n";
+    detail::append_identity(call, section, text);
+    call.server.append_info(section, text);
+  }
+  call.reply().verbatim("txt", text);
+}
+
+// ---- CLUSTER ------------------------------------------------------------------------------------
+
+inline void cluster_info(const LocalCall& call) {
+  const Topology topology = call.server.topology();
+  const std::string epoch = std::to_string(topology.epoch.value);
+  std::size_t led = 0;
+  std::size_t leaderless = 0;
+  for (const ClusterShard& shard : topology.shards) {
+    for (const SlotRange& range : shard.slots) {
+      (shard.is_led ? led : leaderless) += range.last - range.first + 1U;
+    }
+  }
+  const std::string assigned = std::to_string(led + leaderless);
+  const std::string size = std::to_string(topology.shards.size());
+  call.reply().verbatim(
+      "txt", "cluster_state:" + std::string(topology.ok ? "ok" : "fail") +
+                 "\r\ncluster_slots_assigned:" + assigned +
+                 "\r\ncluster_slots_ok:" + std::to_string(led) + "\r\ncluster_slots_pfail:0\r\n" +
+                 "cluster_slots_fail:" + std::to_string(leaderless) + "\r\ncluster_known_nodes:" +
+                 std::to_string(topology.nodes.size()) + "\r\ncluster_size:" + size +
+                 "\r\ncluster_current_epoch:" + epoch + "\r\ncluster_my_epoch:" + epoch +
+                 "\r\ncluster_stats_messages_sent:0\r\n" + "cluster_stats_messages_received:0\r\n" +
+                 "total_cluster_links_buffer_limit_exceeded:0\r\n");
+}
+
+inline void cluster_key_slot(const LocalCall& call) { call.reply().integer(slot_of(call.args[2])); }
+
+// Of the fields that Redis shows, only the direction and the node are known here.
+inline void cluster_links(const LocalCall& call) {
+  const Topology topology = call.server.topology();
+  std::vector<NodeId> connected;
+  for (const ClusterNode& node : topology.nodes) {
+    if (node.connected && node.id != topology.self) connected.push_back(node.id);
+  }
+  resp::Writer reply = call.reply();
+  reply.array(connected.size());
+  for (const NodeId node : connected) {
+    reply.map(2);
+    reply.field("direction", "to");
+    reply.field("node", cluster_node_name(node));
+  }
+}
+
+inline void cluster_my_id(const LocalCall& call) {
+  call.reply().bulk(cluster_node_name(call.server.topology().self));
+}
+
+namespace detail {
+
+inline const ClusterShard* shard_of(const Topology& topology, NodeId node) {
+  for (const ClusterShard& shard : topology.shards) {
+    if (std::find(shard.replicas.begin(), shard.replicas.end(), node) != shard.replicas.end()) {
+      return &shard;
+    }
+  }
+  return nullptr;
+}
+
+// Of all shards that the node leads; empty: it leads none.
+inline std::string slots_text(const Topology& topology, NodeId node) {
+  std::string text;
+  for (const ClusterShard& shard : topology.shards) {
+    if (shard.leader != node) continue;
+    for (const SlotRange& range : shard.slots) {
+      text += " " + std::to_string(range.first);
+      if (range.last != range.first) text += "-" + std::to_string(range.last);
+    }
+  }
+  return text;
+}
+
+// A line of CLUSTER NODES: id, ip:port@peer port, flags, its master, ping, pong, epoch, link,
+// slots. A node that leads no shard is a replica of the leader of its first shard.
+inline std::string node_line(const Topology& topology, const ClusterNode& node,
+                             const Session& session) {
+  const ClusterShard* shard = shard_of(topology, node.id);
+  const std::string slots = slots_text(topology, node.id);
+  const bool leads = !slots.empty();
+  const bool self = node.id == topology.self;
+  const bool up = self || node.connected;
+  std::string line = cluster_node_name(node.id) + " " + node.host + ":" +
+                     std::to_string(node.port_for(session.by_tls)) + "@" +
+                     std::to_string(node.peer_port) + " ";
+  line += self ? "myself," : "";
+  line += leads ? "master" : "slave";
+  line += up ? " " : ",fail? ";
+  line += leads || shard == nullptr || shard->leader == NodeId{} ? "-"
+                                                                 : cluster_node_name(shard->leader);
+  line += " 0 0 " + std::to_string(topology.epoch.value);
+  line += up ? " connected" : " disconnected";
+  return line + slots + "\n";
+}
+
+inline void slots_node(const ClusterNode& node, const Session& session, resp::Writer& reply) {
+  reply.array(4);
+  reply.bulk(node.host);
+  reply.integer(node.port_for(session.by_tls));
+  reply.bulk(cluster_node_name(node.id));
+  reply.map(0);  // no other addresses
+}
+
+// The leader comes first, then the followers that are connected. Nodes without a known client
+// address are left out, because clients can't use them.
+inline std::vector<const ClusterNode*> reachable(const Topology& topology,
+                                                 const ClusterShard& shard) {
+  std::vector<const ClusterNode*> nodes;
+  const auto add = [&](NodeId id) {
+    const ClusterNode* node = topology.find(id);
+    if (node != nullptr && !node->host.empty()) nodes.push_back(node);
+  };
+  add(shard.leader);
+  for (const NodeId id : shard.replicas) {
+    const ClusterNode* node = topology.find(id);
+    const bool up = node != nullptr && (node->connected || id == topology.self);
+    if (id != shard.leader && up) add(id);
+  }
+  return nodes;
+}
+
+inline void shards_node(const ClusterNode& node, bool leads, bool up, std::uint64_t offset,
+                        resp::Writer& reply) {
+  reply.map(node.tls_port != 0 ? 8 : 7);
+  reply.field("id", cluster_node_name(node.id));
+  reply.field("port", node.port);
+  if (node.tls_port != 0) {
+    reply.field("tls-port", node.tls_port);
+  }
+  reply.field("ip", node.host);
+  reply.field("endpoint", node.host);
+  reply.field("role", leads ? "master" : "replica");
+  reply.field("replication-offset", offset);
+  reply.field("health", up ? "online" : "fail");
+}
+
+inline bool has_address(const Topology& topology, NodeId id) {
+  const ClusterNode* node = topology.find(id);
+  return node != nullptr && !node->host.empty();
+}
+
+// For a client of Redis Cluster. A node that has just started may not know a leader. With one shard,
+// it names none, so that clients try again. With many, it names itself and redirects later, because
+// node-redis never asks again for a slot that is missing.
+inline Topology topology_for(const LocalCall& call) {
+  call.session.follows_moved = true;
+  Topology topology = call.server.topology();
+  for (ClusterShard& shard : topology.shards) {
+    const bool has_many = topology.shards.size() > 1;
+    if (has_many && !has_address(topology, shard.leader)) shard.leader = topology.self;
+  }
+  return topology;
+}
+
+}  // namespace detail
+
+inline void cluster_nodes(const LocalCall& call) {
+  const Topology topology = detail::topology_for(call);
+  std::string text;
+  for (const ClusterNode& node : topology.nodes) {
+    if (!node.host.empty()) text += detail::node_line(topology, node, call.session);
+  }
+  call.reply().verbatim("txt", text);
+}
+
+inline void cluster_slots(const LocalCall& call) {
+  const Topology topology = detail::topology_for(call);
+  std::vector<std::pair<SlotRange, const ClusterShard*>> ranges;
+  for (const ClusterShard& shard : topology.shards) {
+    if (!detail::has_address(topology, shard.leader)) continue;
+    for (const SlotRange& range : shard.slots) ranges.emplace_back(range, &shard);
+  }
+  resp::Writer reply = call.reply();
+  reply.array(ranges.size());
+  for (const auto& [range, shard] : ranges) {
+    const auto nodes = detail::reachable(topology, *shard);
+    reply.array(2 + nodes.size());
+    reply.integer(range.first);
+    reply.integer(range.last);
+    for (const ClusterNode* node : nodes) detail::slots_node(*node, call.session, reply);
+  }
+}
+
+inline void cluster_shards(const LocalCall& call) {
+  const Topology topology = detail::topology_for(call);
+  const ClusterStatus status = call.server.cluster_status();
+  resp::Writer reply = call.reply();
+  reply.array(topology.shards.size());
+  for (const ClusterShard& shard : topology.shards) {
+    reply.map(2);
+    reply.bulk("slots");
+    reply.array(2 * shard.slots.size());
+    for (const SlotRange& range : shard.slots) {
+      reply.integer(range.first);
+      reply.integer(range.last);
+    }
+    const auto nodes = detail::reachable(topology, shard);
+    reply.bulk("nodes");
+    reply.array(nodes.size());
+    for (const ClusterNode* node : nodes) {
+      const bool up = node->connected || node->id == topology.self;
+      detail::shards_node(*node, node->id == shard.leader, up,
+                          replication_offset(status, node->id, shard.id), reply);
+    }
+  }
+}
+
+// ---- Tables -------------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kClusterCommands = std::to_array<Command>({
+    {.name = "cluster|countkeysinslot", .read = &key_commands::count_keys_in_slot, .arity = 3,
+     .flags = kStale | kReadOnly | kNoMulti, .group = "cluster", .since = "3.0.0",
+     .complexity = "O(N) where N is the number of keys in the slot",
+     .summary = "Counts the keys in a slot", .arguments = "slot", .kind = CommandKind::kScan,
+     .reach = Reach::kSlot},
+    {.name = "cluster|getkeysinslot", .read = &key_commands::get_keys_in_slot, .arity = 4,
+     .flags = kStale | kReadOnly | kNoMulti, .group = "cluster", .since = "3.0.0",
+     .complexity = "O(N) where N is the number of keys asked for",
+     .summary = "Lists keys in a slot", .arguments = "slot count", .kind = CommandKind::kScan,
+     .reach = Reach::kSlot},
+    {.name = "cluster|info", .local = &cluster_info, .arity = 2, .flags = kStale,
+     .group = "cluster", .since = "3.0.0", .complexity = "O(1)",
+     .summary = "Describes the state of the cluster"},
+    {.name = "cluster|keyslot", .local = &cluster_key_slot, .arity = 3, .flags = kStale,
+     .group = "cluster", .since = "3.0.0", .complexity = "O(N) where N is the length of the key",
+     .summary = "Gets the hash slot of a key", .arguments = "key=string"},
+    {.name = "cluster|links", .local = &cluster_links, .arity = 2, .flags = kStale,
+     .group = "cluster", .since = "7.0.0", .complexity = "O(N) where N is the number of nodes",
+     .summary = "Lists the nodes that this node is connected to"},
+    {.name = "cluster|myid", .local = &cluster_my_id, .arity = 2, .flags = kStale,
+     .group = "cluster", .since = "3.0.0", .complexity = "O(1)",
+     .summary = "Gets the id of this node"},
+    {.name = "cluster|nodes", .local = &cluster_nodes, .arity = 2, .flags = kStale,
+     .group = "cluster", .since = "3.0.0", .complexity = "O(N) where N is the number of nodes",
+     .summary = "Lists the nodes and their slots"},
+    {.name = "cluster|shards", .local = &cluster_shards, .arity = 2, .flags = kStale,
+     .group = "cluster", .since = "7.0.0", .complexity = "O(N) where N is the number of nodes",
+     .summary = "Lists the shards and their nodes"},
+    {.name = "cluster|slots", .local = &cluster_slots, .arity = 2, .flags = kStale,
+     .group = "cluster", .since = "3.0.0", .complexity = "O(N) where N is the number of nodes",
+     .summary = "Maps slot ranges to nodes"},
+});
+inline constexpr auto kTable = std::to_array<Command>({
+    {.name = "cluster", .arity = -2, .group = "cluster", .since = "3.0.0",
+     .complexity = "Depends on subcommand.", .summary = "A container for cluster commands",
+     .subcommands = kClusterCommands},
+    {.name = "info", .local = &info, .arity = -1, .flags = kLoading | kStale | kDangerous,
+     .group = "server", .since = "1.0.0", .complexity = "O(1)", .summary = "Describes the node",
+     .arguments = "[section ...]"},
+});
+// clang-format on
+
+}  // namespace seshat::info_commands
+
+#endif  // SESHAT_SERVER_COMMANDS_INFO_HPP

@@ -1,0 +1,426 @@
+// seshat/server/commands/operator.hpp - CONFIG, SLOWLOG, LATENCY, MONITOR, BGSAVE and others.
+//
+// Replies and errors are those of Redis 7.0. If Seshat can't do what Redis does, the reply is an
+// error instead of OK (CONFIG REWRITE, SHUTDOWN ABORT).
+//
+// Threads: the event loop.
+#ifndef SESHAT_SERVER_COMMANDS_OPERATOR_HPP
+#define SESHAT_SERVER_COMMANDS_OPERATOR_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/glob.hpp"
+#include "seshat/base/histogram.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/server/control.hpp"
+
+namespace seshat::operator_commands {
+
+// ---- CONFIG -------------------------------------------------------------------------------------
+
+inline void config_get(const LocalCall& call) {
+  std::vector<std::pair<std::string, std::string>> found;
+  GlobMatcher glob(GlobMatcher::kFewSteps);
+  for (auto& setting : call.server.settings()) {
+    const bool is_standalone = call.server.seems_standalone(call.session);
+    if (is_standalone && setting.first == "cluster-enabled") setting.second = "no";
+    for (const std::string_view pattern : call.args.subspan(2)) {
+      if (!glob.matches(pattern, setting.first, Case::kInsensitive)) continue;
+      found.push_back(std::move(setting));
+      break;
+    }
+    if (glob.is_exhausted()) return call.reply().error(kPatternTooSlow);
+  }
+  resp::Writer reply = call.reply();
+  reply.map(found.size());
+  for (const auto& [name, value] : found) {
+    reply.field(name, value);
+  }
+}
+
+inline void config_set(const LocalCall& call) {
+  const Args pairs = call.args.subspan(2);
+  if (pairs.size() % 2 != 0) return call.reply().error("ERR syntax error");
+  const std::optional<std::string> problem = call.server.change_settings(pairs);
+  if (problem) return call.reply().error(*problem);
+  call.reply().simple_string("OK");
+}
+
+inline void config_reset_stat(const LocalCall& call) {
+  call.server.reset_statistics();
+  call.reply().simple_string("OK");
+}
+
+inline void config_rewrite(const LocalCall& call) {
+  call.reply().error(
+      "ERR Rewriting config file: not supported; changes by CONFIG SET last until this node stops. "
+      "Write them to its configuration file");
+}
+
+// ---- SLOWLOG ------------------------------------------------------------------------------------
+
+// SLOWLOG GET [count]: the newest entries, 10 by default; -1: all.
+inline void slow_log_get(const LocalCall& call) {
+  std::int64_t count = 10;
+  if (call.args.size() > 3) return call.refuse_arguments();
+  if (call.args.size() == 3) {
+    const auto given = resp::parse_integer(call.args[2]);
+    if (!given || *given < -1) {
+      return call.reply().error("ERR count should be greater than or equal to -1");
+    }
+    count = *given;
+  }
+  const auto& entries = call.server.stats.slow_log.entries();
+  const std::size_t shown =
+      count < 0 ? entries.size() : std::min(entries.size(), static_cast<std::size_t>(count));
+  resp::Writer reply = call.reply();
+  reply.array(shown);
+  for (std::size_t i = 0; i < shown; ++i) {
+    const SlowLog::Entry& entry = entries[i];
+    reply.array(6);
+    reply.integer(entry.id);
+    reply.integer(entry.at_secs);
+    reply.integer(entry.took_us);
+    reply.array(entry.arguments.size());
+    for (const std::string& argument : entry.arguments) reply.bulk(argument);
+    reply.bulk(entry.address);
+    reply.bulk(entry.name);
+  }
+}
+
+inline void slow_log_len(const LocalCall& call) {
+  call.reply().integer(call.server.stats.slow_log.entries().size());
+}
+
+inline void slow_log_reset(const LocalCall& call) {
+  call.server.stats.slow_log.clear();
+  call.reply().simple_string("OK");
+}
+
+// ---- LATENCY ------------------------------------------------------------------------------------
+
+// For each event: its name, the time and duration of its last sample, and its maximum duration in
+// ms.
+inline void latency_latest(const LocalCall& call) {
+  const auto& events = call.server.stats.latency.events();
+  resp::Writer reply = call.reply();
+  reply.array(events.size());
+  for (const auto& [name, event] : events) {
+    reply.array(4);
+    reply.bulk(name);
+    reply.integer(event.samples.back().at_secs);
+    reply.integer(event.samples.back().took_ms);
+    reply.integer(event.max_ms);
+  }
+}
+
+inline void latency_history(const LocalCall& call) {
+  const auto& events = call.server.stats.latency.events();
+  const auto found = events.find(call.args[2]);
+  resp::Writer reply = call.reply();
+  reply.array(found == events.end() ? 0 : found->second.samples.size());
+  if (found == events.end()) return;
+  for (const LatencyMonitor::Sample& sample : found->second.samples) {
+    reply.array(2);
+    reply.integer(sample.at_secs);
+    reply.integer(sample.took_ms);
+  }
+}
+
+// LATENCY HISTOGRAM [command ...]: for each command that was called, how many calls took less than
+// 1, 2, 4, ... µs. As in Redis, a limit is left out if the one before has the same number.
+inline void latency_histogram(const LocalCall& call) {
+  const Args asked = call.args.subspan(2);
+  const auto is_asked = [&](std::string_view name) {
+    const std::string_view container = name.substr(0, std::min(name.find('|'), name.size()));
+    return asked.empty() || std::any_of(asked.begin(), asked.end(), [&](std::string_view given) {
+             return equals_ignoring_case(given, name) || equals_ignoring_case(given, container);
+           });
+  };
+  std::vector<std::pair<std::string_view, const Histogram*>> shown;
+  for (const auto& [name, stats] : call.server.stats.commands()) {
+    if (stats.took.count() > 0 && is_asked(name)) shown.emplace_back(name, &stats.took);
+  }
+  resp::Writer reply = call.reply();
+  reply.map(shown.size());
+  for (const auto& [name, took] : shown) {
+    std::vector<std::pair<std::uint64_t, std::uint64_t>> limits;  // in µs, and how many were below
+    for (std::size_t exponent = 0; exponent < Histogram::kBuckets; ++exponent) {
+      const std::uint64_t below = took->count_below(exponent);
+      if (below > (limits.empty() ? 0 : limits.back().second)) {
+        limits.emplace_back(std::uint64_t{1} << exponent, below);
+      }
+    }
+    reply.bulk(name);
+    reply.map(2);
+    reply.bulk("calls");
+    reply.integer(took->count());
+    reply.bulk("histogram_usec");
+    reply.map(limits.size());
+    for (const auto& [limit_us, below] : limits) {
+      reply.integer(limit_us);
+      reply.integer(below);
+    }
+  }
+}
+
+// LATENCY RESET [event ...]: replies how many events were reset.
+inline void latency_reset(const LocalCall& call) {
+  LatencyMonitor& latency = call.server.stats.latency;
+  std::vector<std::string> names(call.args.begin() + 2, call.args.end());
+  if (names.empty()) {
+    for (const auto& [name, event] : latency.events()) names.push_back(name);
+  }
+  resp::Writer reply = call.reply();
+  reply.integer(static_cast<std::uint64_t>(std::count_if(
+      names.begin(), names.end(), [&](const std::string& name) { return latency.forget(name); })));
+}
+
+inline void latency_doctor(const LocalCall& call) {
+  const LatencyMonitor& latency = call.server.stats.latency;
+  std::string text;
+  if (latency.threshold_ms == 0) {
+    text =
+        "Latency monitoring is disabled on this node. \"CONFIG SET latency-monitor-threshold "
+        "<milliseconds>\" enables it.\n";
+  } else if (latency.events().empty()) {
+    text = "Nothing took " + std::to_string(latency.threshold_ms) + " ms or longer.\n";
+  }
+  for (const auto& [name, event] : latency.events()) {
+    std::uint64_t sum_ms = 0;
+    for (const LatencyMonitor::Sample& sample : event.samples) sum_ms += sample.took_ms;
+    text += name + ": " + std::to_string(event.samples.size()) + " seconds with a spike, mean " +
+            std::to_string(sum_ms / event.samples.size()) + " ms, longest ever " +
+            std::to_string(event.max_ms) + " ms.\n";
+  }
+  call.reply().verbatim("txt", text);
+}
+
+// ---- MONITOR, TIME, WAIT, SHUTDOWN --------------------------------------------------------------
+
+inline void monitor(const LocalCall& call) {
+  call.session.is_monitor = true;
+  std::vector<std::uint64_t>& watchers = call.server.monitor.watchers;
+  if (std::find(watchers.begin(), watchers.end(), call.session.id) == watchers.end()) {
+    watchers.push_back(call.session.id);
+  }
+  call.reply().simple_string("OK");
+}
+
+inline void time(const LocalCall& call) {
+  const std::uint64_t now_us = call.server.wall_us();
+  resp::Writer reply = call.reply();
+  reply.array(2);
+  reply.bulk(std::to_string(now_us / 1'000'000));
+  reply.bulk(std::to_string(now_us % 1'000'000));
+}
+
+// With many shards: the lowest number of those that the client has written to. Of a shard that
+// another node leads, this node knows only that a majority has the entries.
+inline std::optional<std::size_t> caught_up_replicas(const LocalCall& call) {
+  const ShardLayout layout = call.server.layout();
+  if (!layout.has_many()) return call.server.caught_up_replicas(kFirstDataGroup);
+  std::optional<std::size_t> lowest;
+  const std::uint64_t written = call.session.written_groups >> kFirstOfManyShards.value;
+  for (const ClusterShard& shard : call.server.topology().shards) {
+    const bool counts = written == 0 || (call.session.written_groups >> shard.id.value & 1) != 0;
+    if (!counts) continue;
+    const std::size_t count =
+        call.server.caught_up_replicas(shard.id).value_or(shard.replicas.size() / 2);
+    lowest = std::min(lowest.value_or(count), count);
+  }
+  return lowest;
+}
+
+// WAIT numreplicas timeout. Connection runs it after all earlier replies, and writes are
+// acknowledged only when a majority has them on disk. So there is nothing left to wait for. The
+// reply is the number of other voters that are known to have every committed entry.
+inline void wait(const LocalCall& call) {
+  const std::optional<std::size_t> replicas = caught_up_replicas(call);
+  if (!replicas) {
+    return call.reply().error(
+        "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if "
+        "a replica is configured to be writable (which is not the default) writes to replicas are "
+        "just local and are not propagated.");
+  }
+  if (!resp::parse_integer(call.args[1])) {
+    return call.reply().error("ERR value is not an integer or out of range");
+  }
+  const auto timeout_ms = resp::parse_integer(call.args[2]);
+  if (!timeout_ms) return call.reply().error("ERR timeout is not an integer or out of range");
+  if (*timeout_ms < 0) return call.reply().error("ERR timeout is negative");
+  call.reply().integer(*replicas);
+}
+
+// SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE], or SHUTDOWN ABORT. Acknowledged writes are on disk
+// already and requests under way are finished, so the options change nothing. As in Redis, there is
+// no reply: the connection ends with the node.
+inline void shutdown(const LocalCall& call) {
+  bool save = false;
+  bool no_save = false;
+  bool abort = false;
+  for (const std::string_view option : call.args.subspan(1)) {
+    const auto is = [&](std::string_view name) { return equals_ignoring_case(option, name); };
+    save = save || is("save");
+    no_save = no_save || is("nosave");
+    abort = abort || is("abort");
+    const bool known = is("save") || is("nosave") || is("now") || is("force") || is("abort");
+    if (!known) return call.reply().error("ERR syntax error");
+  }
+  if ((save && no_save) || (abort && call.args.size() > 2)) {
+    return call.reply().error("ERR syntax error");
+  }
+  if (!abort) {
+    call.session.awaits_exit = true;
+    return call.server.shut_down();
+  }
+  call.reply().error(
+      call.server.is_shutting_down
+          ? "ERR Shutdown can't be aborted any more: this node is transferring its leadership."
+          : "ERR No shutdown in progress.");
+}
+
+// ---- BGSAVE, SYNC -------------------------------------------------------------------------------
+
+// BGSAVE [SCHEDULE]. In Redis, SCHEDULE waits until no other child process writes a file. Seshat
+// has none, so a save always begins at once.
+inline void save_in_background(const LocalCall& call) {
+  if (call.args.size() > 2 ||
+      (call.args.size() == 2 && !equals_ignoring_case(call.args[1], "schedule"))) {
+    return call.reply().error("ERR syntax error");
+  }
+  if (call.server.save_status().is_running) {
+    return call.reply().error("ERR Background save already in progress");
+  }
+  call.server.begin_save();
+  const SaveStatus& status = call.server.save_status();
+  if (!status.is_running && !status.problem.empty()) return call.reply().error(status.problem);
+  call.reply().simple_string("Background saving started");
+}
+
+inline void last_save(const LocalCall& call) {
+  call.reply().integer(call.server.save_status().last_saved_at_secs);
+}
+
+// redis-cli --rdb FILE sends REPLCONF capa eof, REPLCONF rdb-only 1 and SYNC: it reads until a
+// mark, and wants only the file (server/requests/backup.hpp).
+inline void replconf(const LocalCall& call) {
+  const Args options = call.args.subspan(1);
+  for (std::size_t i = 0; i + 1 < options.size(); i += 2) {
+    const bool is_rdb_only = equals_ignoring_case(options[i], "rdb-only");
+    if (!is_rdb_only && !equals_ignoring_case(options[i], "capa")) {
+      return call.reply().error("ERR a node of Seshat can't have replicas that are Redis servers");
+    }
+    if (is_rdb_only) call.session.wants_only_dump = options[i + 1] == "1";
+  }
+  call.reply().simple_string("OK");
+}
+
+// Refuses. Executor runs SYNC if the client has sent REPLCONF rdb-only 1. Seshat does not send
+// later writes, as Redis does to a replica: that would ask for a full copy again and again.
+inline void sync(const LocalCall& call) {
+  call.reply().error(
+      "ERR a node of Seshat can't have replicas that are Redis servers; for a copy of its keys, "
+      "use redis-cli --rdb FILE of Redis 7, or seshat backup FILE.rdb");
+}
+
+// ---- Tables -------------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kConfigCommands = std::to_array<Command>({
+    {.name = "config|get", .local = &config_get, .arity = -3,
+     .flags = kNoScript | kLoading | kStale | kAdmin, .group = "server", .since = "2.0.0",
+     .complexity = "O(N) where N is the number of settings", .summary = "Gets settings by pattern",
+     .arguments = "(parameter: parameter) ..."},
+    {.name = "config|resetstat", .local = &config_reset_stat, .arity = 2,
+     .flags = kNoScript | kOperator, .group = "server", .since = "2.0.0", .complexity = "O(1)",
+     .summary = "Resets the statistics of INFO"},
+    {.name = "config|rewrite", .local = &config_rewrite, .arity = 2, .flags = kNoScript | kOperator,
+     .group = "server", .since = "2.8.0", .complexity = "O(1)",
+     .summary = "Always fails, because nodes do not write their configuration file"},
+    {.name = "config|set", .local = &config_set, .arity = -4, .flags = kNoScript | kOperator,
+     .group = "server", .since = "2.0.0", .complexity = "O(N) where N is the number of settings",
+     .summary = "Changes settings until this node ends",
+     .arguments = "(parameter_value: parameter value) ..."},
+});
+inline constexpr auto kLatencyCommands = std::to_array<Command>({
+    {.name = "latency|doctor", .local = &latency_doctor, .arity = 2, .flags = kNoScript | kOperator,
+     .group = "server", .since = "2.8.13", .complexity = "O(1)", .summary = "Reports slow events"},
+    {.name = "latency|histogram", .local = &latency_histogram, .arity = -2,
+     .flags = kOperator | kNoScript, .group = "server", .since = "7.0.0",
+     .complexity = "O(N) where N is the number of commands",
+     .summary = "Shows how long the calls of commands took", .arguments = "[command ...]"},
+    {.name = "latency|history", .local = &latency_history, .arity = 3,
+     .flags = kNoScript | kOperator, .group = "server", .since = "2.8.13", .complexity = "O(1)",
+     .summary = "Lists the slow occurrences of an event", .arguments = "event"},
+    {.name = "latency|latest", .local = &latency_latest, .arity = 2, .flags = kNoScript | kOperator,
+     .group = "server", .since = "2.8.13", .complexity = "O(1)",
+     .summary = "Lists the latest slow occurrence of each event"},
+    {.name = "latency|reset", .local = &latency_reset, .arity = -2, .flags = kNoScript | kOperator,
+     .group = "server", .since = "2.8.13", .complexity = "O(1)", .summary = "Removes slow events",
+     .arguments = "[event ...]"},
+});
+inline constexpr auto kSlowLogCommands = std::to_array<Command>({
+    {.name = "slowlog|get", .local = &slow_log_get, .arity = -2, .flags = kOperator,
+     .group = "server", .since = "2.2.12", .complexity = "O(N) where N is the number of entries",
+     .summary = "Lists the latest slow commands", .arguments = "[count]"},
+    {.name = "slowlog|len", .local = &slow_log_len, .arity = 2, .flags = kOperator,
+     .group = "server", .since = "2.2.12", .complexity = "O(1)",
+     .summary = "Counts the entries of the slow log"},
+    {.name = "slowlog|reset", .local = &slow_log_reset, .arity = 2, .flags = kOperator,
+     .group = "server", .since = "2.2.12", .complexity = "O(N) where N is the number of entries",
+     .summary = "Empties the slow log"},
+});
+inline constexpr auto kTable = std::to_array<Command>({
+    {.name = "bgsave", .local = &save_in_background, .arity = -1, .flags = kAdmin | kNoScript,
+     .group = "server", .since = "1.0.0",
+     .complexity = "O(N) where N is the number of keys, in the background",
+     .summary = "Writes all keys to dump.rdb in the data directory of the node",
+     .arguments = "[SCHEDULE@3.2.2]"},
+    {.name = "config", .arity = -2, .group = "server", .since = "2.0.0",
+     .complexity = "Depends on subcommand.", .summary = "A container for configuration commands",
+     .subcommands = kConfigCommands},
+    {.name = "lastsave", .local = &last_save, .arity = 1, .flags = kLoading | kStale | kFast,
+     .group = "server", .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Returns when the last BGSAVE succeeded, in seconds since 1970"},
+    {.name = "latency", .arity = -2, .group = "server", .since = "2.8.13",
+     .complexity = "Depends on subcommand.",
+     .summary = "A container for commands about slow events", .subcommands = kLatencyCommands},
+    {.name = "monitor", .local = &monitor, .arity = 1, .flags = kNoScript | kOperator | kNoMulti,
+     .group = "server", .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Shows the requests that clients send to this node"},
+    {.name = "replconf", .local = &replconf, .arity = -1,
+     .flags = kDangerous | kNoScript | kOperator | kAllowBusy, .group = "server", .since = "3.0.0",
+     .complexity = "O(1)", .summary = "Prepares SYNC"},
+    {.name = "shutdown", .local = &shutdown, .arity = -1,
+     .flags = kNoScript | kOperator | kNoMulti | kAllowBusy, .group = "server", .since = "1.0.0",
+     .complexity = "Waits for work in progress", .summary = "Stops this node",
+     .arguments = "[nosave_save: NOSAVE | SAVE] [NOW@7.0.0] [FORCE@7.0.0] [ABORT@7.0.0]"},
+    {.name = "slowlog", .arity = -2, .group = "server", .since = "2.2.12",
+     .complexity = "Depends on subcommand.",
+     .summary = "A container for commands about the slow log", .subcommands = kSlowLogCommands},
+    {.name = "sync", .local = &sync, .arity = 1,
+     .flags = kAdmin | kDangerous | kNoScript | kNoMulti | kWaitsForReplies, .group = "server",
+     .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
+     .summary = "Sends all keys as an RDB file, to redis-cli --rdb", .kind = CommandKind::kSync},
+    {.name = "time", .local = &time, .arity = 1, .flags = kLoading | kStale | kFast,
+     .group = "server", .since = "2.6.0", .complexity = "O(1)",
+     .summary = "Returns the time of this machine"},
+    {.name = "wait", .local = &wait, .arity = 3,
+     .flags = kNoScript | kAboutConnection | kWaitsForReplies, .group = "generic", .since = "3.0.0",
+     .complexity = "O(1)", .summary = "Counts the other voters that have all acknowledged writes",
+     .arguments = "numreplicas timeout"},
+});
+// clang-format on
+
+}  // namespace seshat::operator_commands
+
+#endif  // SESHAT_SERVER_COMMANDS_OPERATOR_HPP

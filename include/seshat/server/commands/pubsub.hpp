@@ -1,0 +1,325 @@
+// seshat/server/commands/pubsub.hpp - SUBSCRIBE, PUBLISH, PUBSUB and the commands like them.
+//
+//   SUBSCRIBE a b   ──> Subscriptions ──> a confirmation for each name
+//   PUBLISH a text  ──> ServerControl::publish() ──> the subscribers of all nodes
+//   PUBSUB NUMSUB a ──> count() here, and answer() on the other nodes ──> reply_counts()
+//
+// Messages are never logged: they reach the clients that have subscribed at that time, or nobody
+// (docs/consistency.md). Replies and errors are those of Redis 7.0. As there in cluster mode,
+// PUBLISH counts only the clients of this node. So does PUBSUB for clients that know several nodes,
+// because they add up the counts; for others, the cluster is one server.
+//
+// Threads: the event loop.
+#ifndef SESHAT_SERVER_COMMANDS_PUBSUB_HPP
+#define SESHAT_SERVER_COMMANDS_PUBSUB_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <functional>
+#include <map>
+#include <optional>
+#include <span>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/base/glob.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/server/control.hpp"
+#include "seshat/server/subscriptions.hpp"
+#include "seshat/slots.hpp"
+
+namespace seshat::pubsub_commands {
+
+// Names with their subscribers.
+using SubscriberCounts = std::map<std::string, std::uint64_t, std::less<>>;
+
+namespace detail {
+
+// The number in a confirmation: channels and patterns count together.
+inline std::int64_t subscription_count(const Subscriber& subscriber, SubscriptionKind kind) {
+  const std::size_t count = kind == SubscriptionKind::kShardChannel
+                                ? subscriber.count(SubscriptionKind::kShardChannel)
+                                : subscriber.count(SubscriptionKind::kChannel) +
+                                      subscriber.count(SubscriptionKind::kPattern);
+  return static_cast<std::int64_t>(count);
+}
+
+// `name`: nullopt if a client without subscriptions leaves all of them.
+inline void confirm(const LocalCall& call, SubscriptionKind kind,
+                    std::optional<std::string_view> name) {
+  resp::Writer reply = call.reply();
+  reply.push(3);
+  reply.bulk(call.command.name);
+  name ? reply.bulk(*name) : reply.null();
+  reply.integer(subscription_count(call.session.subscriber, kind));
+}
+
+// As in Redis Cluster, the names of one request must have the same slot.
+inline bool have_one_slot(Args names) {
+  for (const std::string_view name : names) {
+    if (slot_of(name) != slot_of(names[0])) return false;
+  }
+  return true;
+}
+
+// Why nobody may subscribe to this name; empty: it is allowed.
+inline std::string_view name_error(SubscriptionKind kind, std::string_view name) {
+  if (name.size() > kMaxChannelBytes) return kChannelTooLarge;
+  const bool is_slow = kind == SubscriptionKind::kPattern && !is_quick_pattern(name);
+  return is_slow ? "ERR pattern too slow: it may have at most 256 bytes after its first *" : "";
+}
+
+inline void subscribe(const LocalCall& call, SubscriptionKind kind) {
+  if (!call.session.may_subscribe) {
+    return call.reply().error("ERR messages can't be received here; connect to the node instead");
+  }
+  const Args names = call.args.subspan(1);
+  for (const std::string_view name : names) {
+    const std::string_view problem = name_error(kind, name);
+    if (!problem.empty()) return call.reply().error(problem);
+  }
+  if (kind == SubscriptionKind::kShardChannel && !have_one_slot(names)) {
+    return call.reply().error("CROSSSLOT Keys in request don't hash to the same slot");
+  }
+  Subscriptions& subscriptions = call.server.subscriptions;
+  for (const std::string_view name : names) {
+    subscriptions.add(call.session.id, call.session.subscriber, kind, name);
+    confirm(call, kind, name);
+  }
+}
+
+inline void unsubscribe(const LocalCall& call, SubscriptionKind kind) {
+  Subscriptions& subscriptions = call.server.subscriptions;
+  Subscriber& subscriber = call.session.subscriber;
+  const auto leave = [&](std::string_view name) {
+    subscriptions.remove(call.session.id, subscriber, kind, name);
+    confirm(call, kind, name);
+  };
+  for (const std::string_view name : call.args.subspan(1)) leave(name);
+  if (call.args.size() > 1) return;
+  const std::vector<std::string> names = subscriber.names(kind);
+  if (names.empty()) return confirm(call, kind, std::nullopt);
+  for (const std::string& name : names) leave(name);
+}
+
+inline void publish(const LocalCall& call, bool is_sharded) {
+  if (call.args[1].size() > kMaxChannelBytes) return call.reply().error(kChannelTooLarge);
+  const std::size_t receivers =
+      call.server.publish({call.args[1], call.args[2], is_sharded, {}, call.session.database});
+  call.reply().integer(receivers);
+}
+
+// What a subcommand of PUBSUB asks for: the names that match a pattern, or those in the request.
+struct Asked {
+  std::string_view subcommand;
+  SubscriptionKind kind;
+  bool by_pattern;
+};
+
+inline constexpr std::array kAsked = {
+    Asked{"channels", SubscriptionKind::kChannel, true},
+    Asked{"numpat", SubscriptionKind::kPattern, true},
+    Asked{"numsub", SubscriptionKind::kChannel, false},
+    Asked{"shardchannels", SubscriptionKind::kShardChannel, true},
+    Asked{"shardnumsub", SubscriptionKind::kShardChannel, false},
+};
+
+inline const Asked* find_asked(Args args) {
+  const auto found = std::ranges::find_if(kAsked, [&](const Asked& asked) {
+    return args.size() > 1 && equals_ignoring_case(args[1], asked.subcommand);
+  });
+  return found == kAsked.end() ? nullptr : &*found;
+}
+
+// Adds what answer() wrote. The text is checked, because the other node may have another version.
+inline void add_answer(std::string_view text, SubscriberCounts& counts) {
+  resp::ReplyParser parser;
+  if (parser.parse(text) != resp::Status::kComplete) return;
+  const resp::Value value = parser.take();
+  for (std::size_t i = 0; i + 1 < value.elements.size(); i += 2) {
+    const std::int64_t subscribers = value.elements[i + 1].integer;
+    if (subscribers > 0) {
+      counts[value.elements[i].text] += static_cast<std::uint64_t>(subscribers);
+    }
+  }
+}
+
+}  // namespace detail
+
+inline void subscribe(const LocalCall& call) {
+  detail::subscribe(call, SubscriptionKind::kChannel);
+}
+inline void psubscribe(const LocalCall& call) {
+  detail::subscribe(call, SubscriptionKind::kPattern);
+}
+inline void ssubscribe(const LocalCall& call) {
+  detail::subscribe(call, SubscriptionKind::kShardChannel);
+}
+inline void unsubscribe(const LocalCall& call) {
+  detail::unsubscribe(call, SubscriptionKind::kChannel);
+}
+inline void punsubscribe(const LocalCall& call) {
+  detail::unsubscribe(call, SubscriptionKind::kPattern);
+}
+inline void sunsubscribe(const LocalCall& call) {
+  detail::unsubscribe(call, SubscriptionKind::kShardChannel);
+}
+
+inline void publish(const LocalCall& call) { detail::publish(call, false); }
+inline void spublish(const LocalCall& call) { detail::publish(call, true); }
+
+// ---- PUBSUB -------------------------------------------------------------------------------------
+
+// Whether other nodes have a part of the answer. `args`: the words of a request.
+inline bool counts_subscribers(Args args) {
+  const detail::Asked* asked = detail::find_asked(args);
+  return asked != nullptr && !(asked->by_pattern && args.size() > 3);
+}
+
+// nullopt: the pattern takes too long.
+inline std::optional<SubscriberCounts> count(const Subscriptions& subscriptions, Args args) {
+  SubscriberCounts counts;
+  const detail::Asked* asked = detail::find_asked(args);
+  if (asked == nullptr) return counts;
+  const auto add = [&](std::string_view name) {
+    counts.emplace(name, subscriptions.subscribers(asked->kind, name));
+  };
+  if (asked->by_pattern) {
+    const auto pattern = args.size() > 2 ? std::optional(args[2]) : std::nullopt;
+    constexpr std::uint64_t kStepsPerName = 128;  // it takes as long to list one
+    GlobMatcher glob(GlobMatcher::kFewSteps + kStepsPerName * subscriptions.count(asked->kind));
+    const std::vector<std::string_view> names = subscriptions.names(asked->kind, pattern, glob);
+    if (glob.is_exhausted()) return std::nullopt;
+    std::ranges::for_each(names, add);
+  } else {
+    std::ranges::for_each(args.subspan(2), add);
+  }
+  return counts;
+}
+
+// Writes the reply of PUBSUB. `answers`: of the other nodes.
+inline void reply_counts(Args args, std::optional<SubscriberCounts> own,
+                         std::span<const std::string> answers, resp::Writer reply) {
+  if (!own) return reply.error(kPatternTooSlow);
+  SubscriberCounts& counts = *own;
+  for (const std::string& text : answers) detail::add_answer(text, counts);
+  const detail::Asked& asked = *detail::find_asked(args);
+  if (asked.kind == SubscriptionKind::kPattern) {
+    return reply.integer(counts.size());
+  }
+  if (asked.by_pattern) {
+    reply.array(counts.size());
+    for (const auto& [name, subscribers] : counts) reply.bulk(name);
+    return;
+  }
+  reply.array(2 * (args.size() - 2));
+  for (const std::string_view name : args.subspan(2)) {
+    reply.bulk(name);
+    reply.integer(counts.find(name)->second);
+  }
+}
+
+// All subcommands of PUBSUB, for the clients of this node.
+inline void pubsub(const LocalCall& call) {
+  const detail::Asked& asked = *detail::find_asked(call.args);
+  if (asked.by_pattern && call.args.size() > 3) return call.refuse_arguments();
+  reply_counts(call.args, count(call.server.subscriptions, call.args), {}, call.reply());
+}
+
+// Another node asks with the words of its request, as append_command() writes them.
+inline std::string answer(const Subscriptions& subscriptions, std::string_view rpc) {
+  resp::ReplyParser parser;
+  if (parser.parse(rpc) != resp::Status::kComplete) return {};
+  const resp::Value request = parser.take();
+  std::vector<std::string_view> args;
+  args.reserve(request.elements.size());
+  for (const resp::Value& word : request.elements) args.push_back(word.text);
+  const SubscriberCounts counts = count(subscriptions, args).value_or(SubscriberCounts());
+  std::string text;
+  resp::Writer writer(text, resp::Protocol::kResp2);
+  writer.array(2 * counts.size());
+  for (const auto& [name, subscribers] : counts) {
+    writer.bulk(name);
+    writer.integer(subscribers);
+  }
+  return text;
+}
+
+// ---- Tables -------------------------------------------------------------------------------------
+
+inline constexpr std::uint32_t kAboutSubscriptions = kPubSub | kLoading | kStale;
+inline constexpr std::uint32_t kPublishFlags = kAboutSubscriptions | kFast | kPublishes;
+inline constexpr std::uint32_t kUnsubscribeFlags = kAboutSubscriptions | kNoScript | kNotice;
+inline constexpr std::uint32_t kSubscribeFlags = kUnsubscribeFlags | kSubscribes;
+
+// clang-format off
+inline constexpr auto kPubSubCommands = std::to_array<Command>({
+    {.name = "pubsub|channels", .local = &pubsub, .arity = -2, .flags = kAboutSubscriptions,
+     .group = "pubsub", .since = "2.8.0", .complexity = "O(N) where N is the number of channels",
+     .summary = "Lists the channels that have subscribers", .arguments = "[pattern]",
+     .kind = CommandKind::kCountSubscribers},
+    {.name = "pubsub|numpat", .local = &pubsub, .arity = 2, .flags = kAboutSubscriptions,
+     .group = "pubsub", .since = "2.8.0", .complexity = "O(1)",
+     .summary = "Counts the patterns that clients have subscribed to",
+     .kind = CommandKind::kCountSubscribers},
+    {.name = "pubsub|numsub", .local = &pubsub, .arity = -2, .flags = kAboutSubscriptions,
+     .group = "pubsub", .since = "2.8.0",
+     .complexity = "O(N) where N is the number of channels asked for",
+     .summary = "Counts the subscribers of channels", .arguments = "[channel ...]",
+     .kind = CommandKind::kCountSubscribers},
+    {.name = "pubsub|shardchannels", .local = &pubsub, .arity = -2, .flags = kAboutSubscriptions,
+     .group = "pubsub", .since = "7.0.0",
+     .complexity = "O(N) where N is the number of shard channels",
+     .summary = "Lists the shard channels that have subscribers", .arguments = "[pattern]",
+     .kind = CommandKind::kCountSubscribers},
+    {.name = "pubsub|shardnumsub", .local = &pubsub, .arity = -2, .flags = kAboutSubscriptions,
+     .group = "pubsub", .since = "7.0.0",
+     .complexity = "O(N) where N is the number of shard channels asked for",
+     .summary = "Counts the subscribers of shard channels", .arguments = "[shardchannel ...]",
+     .kind = CommandKind::kCountSubscribers},
+});
+inline constexpr auto kTable = std::to_array<Command>({
+    {.name = "psubscribe", .local = &psubscribe, .arity = -2, .flags = kSubscribeFlags,
+     .group = "pubsub", .since = "2.0.0", .complexity = "O(N) where N is the number of patterns",
+     .summary = "Receives the messages of all channels whose names match patterns",
+     .arguments = "(pattern: pattern) ..."},
+    {.name = "publish", .local = &publish, .arity = 3, .flags = kPublishFlags, .group = "pubsub",
+     .since = "2.0.0",
+     .complexity = "O(N+M) where N is the number of subscribers and M the number of patterns",
+     .summary = "Sends a message to the subscribers of a channel on all nodes",
+     .arguments = "channel message"},
+    {.name = "pubsub", .arity = -2, .group = "pubsub", .since = "2.8.0",
+     .complexity = "Depends on subcommand.",
+     .summary = "A container for commands about subscriptions", .subcommands = kPubSubCommands},
+    {.name = "punsubscribe", .local = &punsubscribe, .arity = -1, .flags = kUnsubscribeFlags,
+     .group = "pubsub", .since = "2.0.0", .complexity = "O(N) where N is the number of patterns",
+     .summary = "Ends subscriptions to patterns, or to all of them", .arguments = "[pattern ...]"},
+    {.name = "spublish", .local = &spublish, .arity = 3, .flags = kPublishFlags,
+     .keys = {1, 1, 1, "not_key"}, .group = "pubsub", .since = "7.0.0",
+     .complexity = "O(N) where N is the number of subscribers",
+     .summary = "Sends a message to the subscribers of a shard channel",
+     .arguments = "shardchannel message"},
+    {.name = "ssubscribe", .local = &ssubscribe, .arity = -2, .flags = kSubscribeFlags,
+     .keys = {1, -1, 1, "not_key"}, .group = "pubsub", .since = "7.0.0",
+     .complexity = "O(N) where N is the number of shard channels",
+     .summary = "Receives the messages of shard channels", .arguments = "shardchannel ..."},
+    {.name = "subscribe", .local = &subscribe, .arity = -2, .flags = kSubscribeFlags,
+     .group = "pubsub", .since = "2.0.0", .complexity = "O(N) where N is the number of channels",
+     .summary = "Receives the messages of channels", .arguments = "channel ..."},
+    {.name = "sunsubscribe", .local = &sunsubscribe, .arity = -1, .flags = kUnsubscribeFlags,
+     .keys = {1, -1, 1, "not_key"}, .group = "pubsub", .since = "7.0.0",
+     .complexity = "O(N) where N is the number of shard channels",
+     .summary = "Ends subscriptions to shard channels, or to all of them",
+     .arguments = "[shardchannel ...]"},
+    {.name = "unsubscribe", .local = &unsubscribe, .arity = -1, .flags = kUnsubscribeFlags,
+     .group = "pubsub", .since = "2.0.0", .complexity = "O(N) where N is the number of channels",
+     .summary = "Ends subscriptions to channels, or to all of them", .arguments = "[channel ...]"},
+});
+// clang-format on
+
+}  // namespace seshat::pubsub_commands
+
+#endif  // SESHAT_SERVER_COMMANDS_PUBSUB_HPP

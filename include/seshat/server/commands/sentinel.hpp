@@ -1,0 +1,300 @@
+// seshat/server/commands/sentinel.hpp - ROLE and SENTINEL: how clients of Redis Sentinel find the
+// leader.
+//
+//   client ── SENTINEL GET-MASTER-ADDR-BY-NAME mymaster ──> any node ──> the leader's address
+//   client ── ROLE ──> the leader ──> "master"
+//
+// Such a client has a list of Sentinels and asks one of them for the master before it connects.
+// Here every node is a Sentinel, on its port for other clients. There is one master, the leader,
+// and any name stands for it. Only SENTINEL MASTERS is not given a name: it lists
+// client.master_names. With many shards, "db3" stands for the leader of database 3, and a node that
+// leads any shard is a master: it forwards what another node must do.
+//
+// While a leader is being elected, Connection delays these commands, so that the answer is the new
+// leader. Without a majority, there is no master: null, or the flags s_down and o_down. Clients
+// that have subscribed to +switch-master get a message when the leader changes
+// (MasterChanges in server/subscriptions.hpp).
+//
+// Replies have the fields of Redis 7.0. Those that have no meaning here are 0.
+//
+// Threads: the event loop.
+#ifndef SESHAT_SERVER_COMMANDS_SENTINEL_HPP
+#define SESHAT_SERVER_COMMANDS_SENTINEL_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/glob.hpp"
+#include "seshat/cluster/topology.hpp"
+#include "seshat/server/control.hpp"
+#include "seshat/server/subscriptions.hpp"
+
+namespace seshat::sentinel_commands {
+
+namespace detail {
+
+using Fields = std::vector<std::pair<std::string_view, std::string>>;
+
+// The shard that a name of a master stands for.
+inline const ClusterShard& shard_named(const LocalCall& call, const Topology& topology,
+                                       std::string_view name) {
+  static const ClusterShard kNone;
+  const GroupId id = MasterChanges::shard_named(call.server.layout(), name);
+  const auto found = std::ranges::find(topology.shards, id, &ClusterShard::id);
+  return found == topology.shards.end() ? kNone : *found;
+}
+
+// The leader; during an election, the last one. nullptr: no leader or no address is known.
+inline const ClusterNode* last_leader(const Topology& topology, const ClusterShard& shard) {
+  const ClusterNode* node = topology.find(shard.leader);
+  return node == nullptr || node->host.empty() ? nullptr : node;
+}
+
+inline const ClusterNode* leader(const Topology& topology, const ClusterShard& shard) {
+  return shard.is_led ? last_leader(topology, shard) : nullptr;
+}
+
+inline bool is_up(const Topology& topology, const ClusterNode& node) {
+  return node.connected || node.id == topology.self;
+}
+
+// The members whose address is known, except one.
+inline std::vector<const ClusterNode*> others(const Topology& topology, NodeId except) {
+  std::vector<const ClusterNode*> nodes;
+  for (const ClusterNode& node : topology.nodes) {
+    if (node.id != except && !node.host.empty()) nodes.push_back(&node);
+  }
+  return nodes;
+}
+
+inline void reply_fields(const Fields& fields, resp::Writer& reply) {
+  reply.map(fields.size());
+  for (const auto& [name, value] : fields) {
+    reply.field(name, value);
+  }
+}
+
+// The fields that masters, replicas and Sentinels have in common.
+inline Fields describe(const LocalCall& call, const ClusterNode* node, std::string name,
+                       std::string flags) {
+  const std::string port =
+      std::to_string(node == nullptr ? 0 : node->port_for(call.session.by_tls));
+  return {{"name", std::move(name)},
+          {"ip", node == nullptr ? "" : node->host},
+          {"port", port},
+          {"runid", node == nullptr ? "" : cluster_node_name(node->id)},
+          {"flags", std::move(flags)},
+          {"link-pending-commands", "0"},
+          {"link-refcount", "1"},
+          {"last-ping-sent", "0"},
+          {"last-ok-ping-reply", "0"},
+          {"last-ping-reply", "0"},
+          {"down-after-milliseconds", "0"}};
+}
+
+inline void add(Fields& fields, Fields more) {
+  std::ranges::move(more, std::back_inserter(fields));
+}
+
+inline void reply_master(const LocalCall& call, const Topology& topology, std::string_view name,
+                         resp::Writer& reply) {
+  const ClusterShard& shard = shard_named(call, topology, name);
+  const ClusterNode* node = last_leader(topology, shard);
+  const std::size_t followers = others(topology, node == nullptr ? NodeId{} : node->id).size();
+  const std::size_t sentinels = others(topology, topology.self).size();
+  const bool is_led = leader(topology, shard) != nullptr;
+  Fields fields =
+      describe(call, node, std::string(name), is_led ? "master" : "master,s_down,o_down");
+  add(fields, {{"info-refresh", "0"},
+               {"role-reported", "master"},
+               {"role-reported-time", "0"},
+               {"config-epoch", std::to_string(topology.epoch.value)},
+               {"num-slaves", std::to_string(followers)},
+               {"num-other-sentinels", std::to_string(sentinels)},
+               {"quorum", std::to_string(topology.nodes.size() / 2 + 1)},
+               {"failover-timeout", "0"},
+               {"parallel-syncs", "1"}});
+  reply_fields(fields, reply);
+}
+
+}  // namespace detail
+
+// ---- ROLE ---------------------------------------------------------------------------------------
+
+inline void role(const LocalCall& call) {
+  const Topology topology = call.server.topology();
+  const ClusterStatus status = call.server.cluster_status();
+  const ClusterShard* const led = topology.led_by(topology.self);
+  const ClusterShard& shard = led != nullptr ? *led : detail::shard_named(call, topology, {});
+  const ClusterNode* leader = detail::leader(topology, shard);
+  const auto offset =
+      static_cast<std::int64_t>(replication_offset(status, topology.self, shard.id));
+  resp::Writer reply = call.reply();
+  if (leader == nullptr || leader->id != topology.self) {
+    reply.array(5);
+    reply.bulk("slave");
+    reply.bulk(leader == nullptr ? "" : leader->host);
+    reply.integer(leader == nullptr ? 0 : leader->port_for(call.session.by_tls));
+    reply.bulk(leader == nullptr ? "connect" : "connected");
+    return reply.integer(offset);
+  }
+  auto followers = detail::others(topology, topology.self);
+  std::erase_if(followers, [](const ClusterNode* node) { return !node->connected; });
+  reply.array(3);
+  reply.bulk("master");
+  reply.integer(offset);
+  reply.array(followers.size());
+  for (const ClusterNode* follower : followers) {
+    reply.array(3);
+    reply.bulk(follower->host);
+    reply.bulk(std::to_string(follower->port_for(call.session.by_tls)));
+    reply.bulk(std::to_string(replication_offset(status, follower->id, shard.id)));
+  }
+}
+
+// ---- SENTINEL -----------------------------------------------------------------------------------
+
+inline void get_master_address(const LocalCall& call) {
+  call.server.master_changes.add_name(call.args[2]);
+  const Topology topology = call.server.topology();
+  const ClusterNode* leader =
+      detail::leader(topology, detail::shard_named(call, topology, call.args[2]));
+  resp::Writer reply = call.reply();
+  if (leader == nullptr) return reply.null_array();
+  reply.array(2);
+  reply.bulk(leader->host);
+  reply.bulk(std::to_string(leader->port_for(call.session.by_tls)));
+}
+
+inline void master(const LocalCall& call) {
+  resp::Writer reply = call.reply();
+  detail::reply_master(call, call.server.topology(), call.args[2], reply);
+}
+
+inline void masters(const LocalCall& call) {
+  const Topology topology = call.server.topology();
+  const std::vector<std::string_view> given = split(call.server.master_names, ", ");
+  std::vector<std::string> names(given.begin(), given.end());
+  for (std::uint32_t i = 1; call.server.layout().has_many() && i < call.session.databases; ++i) {
+    names.push_back("db" + std::to_string(i));
+  }
+  resp::Writer reply = call.reply();
+  reply.array(names.size());
+  for (const std::string_view name : names) detail::reply_master(call, topology, name, reply);
+}
+
+inline void replicas(const LocalCall& call) {
+  const Topology topology = call.server.topology();
+  const ClusterStatus status = call.server.cluster_status();
+  const ClusterShard& shard = detail::shard_named(call, topology, call.args[2]);
+  const ClusterNode* leader = detail::last_leader(topology, shard);
+  const auto nodes = detail::others(topology, leader == nullptr ? NodeId{} : leader->id);
+  const std::string master_port =
+      std::to_string(leader == nullptr ? 0 : leader->port_for(call.session.by_tls));
+  resp::Writer reply = call.reply();
+  reply.array(nodes.size());
+  for (const ClusterNode* node : nodes) {
+    const bool is_up = detail::is_up(topology, *node);
+    const std::string port = std::to_string(node->port_for(call.session.by_tls));
+    detail::Fields fields = detail::describe(call, node, node->host + ":" + port,
+                                             is_up ? "slave" : "s_down,slave,disconnected");
+    detail::add(fields, {{"info-refresh", "0"},
+                         {"role-reported", "slave"},
+                         {"role-reported-time", "0"},
+                         {"master-link-down-time", "0"},
+                         {"master-link-status", is_up && leader != nullptr ? "ok" : "err"},
+                         {"master-host", leader == nullptr ? "?" : leader->host},
+                         {"master-port", master_port},
+                         {"slave-priority", "100"},
+                         {"slave-repl-offset",
+                          std::to_string(replication_offset(status, node->id, shard.id))},
+                         {"replica-announced", "1"}});
+    detail::reply_fields(fields, reply);
+  }
+}
+
+// The other nodes. Clients add them to their list of Sentinels.
+inline void sentinels(const LocalCall& call) {
+  call.server.master_changes.add_name(call.args[2]);
+  const Topology topology = call.server.topology();
+  const auto nodes = detail::others(topology, topology.self);
+  resp::Writer reply = call.reply();
+  reply.array(nodes.size());
+  for (const ClusterNode* node : nodes) {
+    detail::Fields fields =
+        detail::describe(call, node, cluster_node_name(node->id),
+                         node->connected ? "sentinel" : "s_down,sentinel,disconnected");
+    detail::add(fields,
+                {{"last-hello-message", "0"}, {"voted-leader", "?"}, {"voted-leader-epoch", "0"}});
+    detail::reply_fields(fields, reply);
+  }
+}
+
+inline void check_quorum(const LocalCall& call) {
+  const Topology topology = call.server.topology();
+  const auto usable = static_cast<std::size_t>(std::ranges::count_if(
+      topology.nodes, [&](const ClusterNode& node) { return detail::is_up(topology, node); }));
+  const std::string count = std::to_string(usable) + " usable Sentinels. ";
+  if (usable > topology.nodes.size() / 2) {
+    return call.reply().simple_string("OK " + count +
+                                      "Quorum and failover authorization can be reached");
+  }
+  call.reply().error(
+      "NOQUORUM " + count +
+      "Not enough available Sentinels to reach the majority and authorize a failover");
+}
+
+inline void my_id(const LocalCall& call) {
+  call.reply().bulk(cluster_node_name(call.server.topology().self));
+}
+
+// ---- Tables -------------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kSentinelCommands = std::to_array<Command>({
+    {.name = "sentinel|ckquorum", .local = &check_quorum, .arity = 3, .flags = kAnytime,
+     .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
+     .summary = "Checks whether a majority of the nodes is connected", .arguments = "master-name"},
+    {.name = "sentinel|get-master-addr-by-name", .local = &get_master_address, .arity = 3,
+     .flags = kAnytime, .group = "sentinel", .since = "2.8.4",
+     .complexity = "O(N) where N is the number of nodes",
+     .summary = "Gets the address of the leader", .arguments = "master-name"},
+    {.name = "sentinel|master", .local = &master, .arity = 3, .flags = kAnytime,
+     .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
+     .summary = "Describes the leader", .arguments = "master-name"},
+    {.name = "sentinel|masters", .local = &masters, .arity = 2, .flags = kAnytime,
+     .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
+     .summary = "Describes the leader, once for each of client.master_names"},
+    {.name = "sentinel|myid", .local = &my_id, .arity = 2, .flags = kAnytime, .group = "sentinel",
+     .since = "6.2.0", .complexity = "O(1)", .summary = "Gets the id of this node"},
+    {.name = "sentinel|replicas", .local = &replicas, .arity = 3, .flags = kAnytime,
+     .group = "sentinel", .since = "5.0.0", .complexity = "O(N) where N is the number of nodes",
+     .summary = "Lists the followers", .arguments = "master-name"},
+    {.name = "sentinel|sentinels", .local = &sentinels, .arity = 3, .flags = kAnytime,
+     .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
+     .summary = "Lists the other nodes, because each node is a Sentinel",
+     .arguments = "master-name"},
+    {.name = "sentinel|slaves", .local = &replicas, .arity = 3, .flags = kAnytime,
+     .group = "sentinel", .since = "2.8.0", .complexity = "O(N) where N is the number of nodes",
+     .summary = "Lists the followers", .arguments = "master-name"},
+});
+inline constexpr auto kTable = std::to_array<Command>({
+    {.name = "role", .local = &role, .arity = 1, .flags = kAnytime | kFast | kDangerous,
+     .group = "server", .since = "2.8.12", .complexity = "O(1)",
+     .summary = "Tells whether this node leads, and which nodes follow or lead it"},
+    {.name = "sentinel", .arity = -2, .group = "sentinel", .since = "2.8.4",
+     .complexity = "Depends on subcommand.",
+     .summary = "A container for commands with which clients find the leader",
+     .subcommands = kSentinelCommands},
+});
+// clang-format on
+
+}  // namespace seshat::sentinel_commands
+
+#endif  // SESHAT_SERVER_COMMANDS_SENTINEL_HPP

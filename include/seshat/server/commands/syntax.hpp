@@ -1,0 +1,217 @@
+// seshat/server/commands/syntax.hpp - the arguments of a command, parsed from the text in its entry
+// of the table.
+//
+//   "key value [condition: NX | XX] [GET@6.2.0] [expiration: EX seconds | KEEPTTL@6.0.0]"
+//     ──> parse_syntax() ──> the nested arguments that COMMAND DOCS shows
+//                        ──> usage_of(): "key value [NX | XX] [GET] [EX seconds | KEEPTTL]"
+//
+//   key                an argument. kArgumentTypes has its type; all others are strings
+//   increment=double   an argument whose name has another type elsewhere
+//   NX                 a token: clients write this word. Tokens are in upper case
+//   auto='*'           a token that is no word, after its name
+//   EX seconds         an argument after its token
+//   name: NX | XX      a choice. Only COMMAND DOCS shows its name
+//   name: key value    several arguments that belong together
+//   GET@6.2.0          an argument that is newer than its command: since this version of Redis
+//   [...]  (...)       optional; a group
+//   key ...            one or more times
+//   GET pattern ...    the token once, then the argument one or more times
+//   (GET pattern) ...  both one or more times
+//
+// Threads: any; these are pure functions.
+#ifndef SESHAT_SERVER_COMMANDS_SYNTAX_HPP
+#define SESHAT_SERVER_COMMANDS_SYNTAX_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <iterator>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/glob.hpp"
+
+namespace seshat::command_docs {
+
+struct Argument {
+  std::string name;
+  std::string_view type;  // as Redis calls it
+  std::string_view token = {};
+  std::string_view since = {};
+  bool is_optional = false;
+  bool is_multiple = false;
+  bool repeats_token = false;
+  std::vector<Argument> arguments = {};  // of the types "oneof" and "block"
+};
+
+// Brackets must match, which a test checks for every command.
+[[nodiscard]] std::vector<Argument> parse_syntax(std::string_view syntax);
+// What a client writes after the name of the command.
+[[nodiscard]] std::string usage_of(const std::vector<Argument>& arguments);
+
+// The names of arguments that are not strings.
+inline constexpr std::array<std::pair<std::string_view, std::string_view>, 4> kArgumentTypes = {{
+    {"key", "key source destination newkey"},
+    {"integer",
+     "client-id count cursor db decrement destination-db end increment index index1 index2 len "
+     "limit milliseconds node-id num-matches numkeys numreplicas offset protover rank seconds slot "
+     "start stop timeout trace-id ttl weight"},
+    {"unix-time", "unix-time-seconds unix-time-milliseconds"},
+    {"pattern", "pattern"},
+}};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+namespace detail {
+
+inline std::string_view type_of(std::string_view name) {
+  for (const auto& [type, names] : kArgumentTypes) {
+    const std::vector<std::string_view> all = split(names, " ");
+    if (std::ranges::find(all, name) != all.end()) return type;
+  }
+  return "string";
+}
+
+class SyntaxParser {
+ public:
+  explicit SyntaxParser(std::string_view syntax) : rest_(syntax) { advance(); }
+
+  // Up to a closing bracket, a "|" or the end.
+  std::vector<Argument> sequence() {
+    std::vector<Argument> arguments;
+    while (!word_.empty() && !is("|") && !is(")") && !is("]")) arguments.push_back(argument());
+    return arguments;
+  }
+
+ private:
+  [[nodiscard]] bool is(std::string_view word) const { return word_ == word; }
+  [[nodiscard]] bool begins_within(char first, char last) const {
+    return !word_.empty() && word_.front() >= first && word_.front() <= last;
+  }
+
+  // Reads the next word: a bracket, or everything up to a bracket or space.
+  void advance() {
+    rest_.remove_prefix(std::min(rest_.find_first_not_of(' '), rest_.size()));
+    const std::size_t end = std::min(rest_.find_first_of(" []()"), rest_.size());
+    word_ = rest_.substr(0, end == 0 ? 1 : end);
+    rest_.remove_prefix(word_.size());
+  }
+
+  Argument argument() {
+    Argument read;
+    const bool is_group = is("(");
+    if (is("[") || is_group) {
+      const bool is_optional = is("[");
+      advance();
+      read = argument();
+      read.is_optional = read.is_optional || is_optional;
+      advance();  // the closing bracket
+    } else {
+      read = named();
+    }
+    if (is("...")) {
+      read.is_multiple = true;
+      read.repeats_token = is_group && !read.token.empty();
+      advance();
+    }
+    return read;
+  }
+
+  // An argument without brackets.
+  Argument named() {
+    Argument read;
+    if (begins_within('A', 'Z')) {
+      read.token = take(read);
+      if (!begins_within('a', 'z')) {
+        for (const char c : read.token) read.name += to_lower(c);
+        read.type = "pure-token";
+        return read;
+      }
+    }
+    const bool is_group = word_.ends_with(':');
+    const std::string_view word = take(read);
+    if (is_group) {
+      read.name = word;
+      group(read);
+      return read;
+    }
+    const std::size_t equals = word.find('=');
+    read.name = word.substr(0, equals);
+    read.type = equals == std::string_view::npos ? type_of(word) : word.substr(equals + 1);
+    if (read.type.starts_with('\'')) {
+      read.token = read.type.substr(1, read.type.size() - 2);
+      read.type = "pure-token";
+    }
+    return read;
+  }
+
+  void group(Argument& read) {
+    read.arguments = sequence();
+    read.type = is("|") ? "oneof" : "block";
+    while (is("|")) {
+      advance();
+      std::ranges::move(sequence(), std::back_inserter(read.arguments));
+    }
+  }
+
+  // Returns a word without the colon of a group, and without its version, which it stores.
+  std::string_view take(Argument& read) {
+    const std::string_view word = word_.substr(0, word_.size() - (word_.ends_with(':') ? 1 : 0));
+    advance();
+    const std::size_t at = word.find('@');
+    if (at == std::string_view::npos) return word;
+    read.since = word.substr(at + 1);
+    return word.substr(0, at);
+  }
+
+  std::string_view rest_;
+  std::string_view word_;  // the next one; empty at the end
+};
+
+inline std::string usage_of(const Argument& argument);
+
+inline std::string joined(const std::vector<Argument>& arguments, std::string_view separator) {
+  std::string text;
+  for (const Argument& argument : arguments) {
+    if (!text.empty()) text += separator;
+    text += usage_of(argument);
+  }
+  return text;
+}
+
+inline std::string usage_of(const Argument& argument) {
+  const bool is_choice = argument.type == "oneof";
+  std::string text = argument.name;
+  if (is_choice || argument.type == "block") {
+    text = joined(argument.arguments, is_choice ? " | " : " ");
+  }
+  const bool is_bare = argument.is_optional && !argument.is_multiple && argument.token.empty();
+  if (is_choice && !is_bare) text = "(" + text + ")";
+  const auto repeat = [&] { text += is_choice ? " ..." : " [" + text + " ...]"; };
+  if (argument.is_multiple && !argument.repeats_token) repeat();
+  if (argument.type == "pure-token") {
+    text = argument.token;
+  } else if (!argument.token.empty()) {
+    text = std::string(argument.token) + " " + text;
+  }
+  if (argument.repeats_token) repeat();
+  return argument.is_optional ? "[" + text + "]" : text;
+}
+
+}  // namespace detail
+
+inline std::vector<Argument> parse_syntax(std::string_view syntax) {
+  return detail::SyntaxParser(syntax).sequence();
+}
+
+inline std::string usage_of(const std::vector<Argument>& arguments) {
+  return detail::joined(arguments, " ");
+}
+
+}  // namespace seshat::command_docs
+
+#endif  // SESHAT_SERVER_COMMANDS_SYNTAX_HPP

@@ -1,0 +1,238 @@
+// seshat/server/requests/admission.hpp - decides whether a request may run, and whether it may run now.
+//
+//   args ──> admit() ──> kRun      its command is right, and its user may run it
+//                    ├─> kRefuse   reply() is the error, or the HELP of a command
+//                    └─> kWait     until must_wait() is false
+//
+// A write waits until earlier reads are served, so that they don't see it. Some commands wait for
+// all earlier replies, and writes that may be slow wait for each other. CLIENT PAUSE, a full Raft
+// log or an election delays requests, too. So does the first subscription of a node, until the other
+// nodes send their messages to it.
+//
+// Threads: the event loop.
+#ifndef SESHAT_SERVER_REQUESTS_ADMISSION_HPP
+#define SESHAT_SERVER_REQUESTS_ADMISSION_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <optional>
+#include <string>
+
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/replicated_store.hpp"
+#include "seshat/resp.hpp"
+#include "seshat/server/access.hpp"
+#include "seshat/server/commands.hpp"
+#include "seshat/server/commands/acl.hpp"
+#include "seshat/server/commands/connection.hpp"
+#include "seshat/server/control.hpp"
+#include "seshat/server/requests.hpp"
+#include "seshat/server/requests/multi_shard.hpp"
+#include "seshat/server/requests/routing.hpp"
+
+namespace seshat {
+
+class Admission {
+ public:
+  explicit Admission(Requests& requests)
+      : requests_(requests),
+        session_(requests.session),
+        server_(requests.host.control()),
+        access_(server_.access),
+        store_(requests.host.store()) {}
+
+  enum class Answer : std::uint8_t { kRun, kRefuse, kWait };
+  [[nodiscard]] Answer admit(Args args) {
+    reply_.clear();
+    resp::Writer reply(reply_, session_.protocol);
+    command_ = check_request(args, requests_.host.limits(), session_, reply);
+    waits_for_ = WaitsFor::kNothing;
+    if (command_ != nullptr && session_.permissions != nullptr) {
+      if (requests_.selects_under_way > 0) {
+        waits_for_ = WaitsFor::kReplies;  // ACL SETUSER may be about to permit this request
+      } else if (awaits_users(*command_, args)) {
+        waits_for_ = WaitsFor::kPause;
+      } else if (!check_permission(*command_, args)) {
+        command_ = nullptr;
+      }
+    }
+    if (command_ != nullptr && waits_for_ == WaitsFor::kNothing) {
+      waits_for_ = why_delayed(*command_, args);
+      const bool may_publish = command_->has(kPublishes) || command_->has(kScripting) ||
+                               command_->kind == CommandKind::kExec;
+      if (may_publish && waits_for_ == WaitsFor::kNothing) waits_for_ = order_messages(*command_);
+    }
+    if (is_paused() && server_.is_shutting_down) return refuse_while_stopping();
+    if (waits_for_ != WaitsFor::kNothing) return Answer::kWait;
+    return command_ != nullptr ? Answer::kRun : Answer::kRefuse;
+  }
+  // After admit(): the command to run; null: it was refused.
+  [[nodiscard]] const Command* command() const { return command_; }
+  [[nodiscard]] const std::string& reply() const { return reply_; }
+
+  // Whether the last request that was told to wait must still do so.
+  [[nodiscard]] bool must_wait() const {
+    switch (waits_for_) {
+      case WaitsFor::kNothing:
+        return false;
+      case WaitsFor::kReads:
+        return requests_.reads_under_way > 0;
+      case WaitsFor::kReplies:
+        return !requests_.replies.empty();
+      case WaitsFor::kSlowWrites:
+        return !requests_.slow_writes.has_room(*command_);
+      case WaitsFor::kPause:
+        return true;
+    }
+    return false;
+  }
+  [[nodiscard]] bool is_paused() const { return waits_for_ == WaitsFor::kPause; }
+  void end_pause() {
+    if (is_paused()) waits_for_ = WaitsFor::kNothing;
+  }
+
+ private:
+  enum class WaitsFor : std::uint8_t { kNothing, kReads, kReplies, kSlowWrites, kPause };
+
+  // The pause might outlast this node. The client has to use another one.
+  [[nodiscard]] Answer refuse_while_stopping() {
+    waits_for_ = WaitsFor::kNothing;
+    command_ = nullptr;
+    requests_.refuse_while_stopping(resp::Writer(reply_, session_.protocol));
+    return Answer::kRefuse;
+  }
+  [[nodiscard]] WaitsFor why_delayed(const Command& command, Args args) const {
+    const bool depends_on_reply =
+        requests_.selects_under_way > 0 || requests_.repeats_write() || requests_.is_blocked();
+    if (depends_on_reply) return WaitsFor::kReplies;
+    const bool may_write = command.is_write() || command.kind == CommandKind::kExec;
+    if (requests_.reads_under_way > 0) {
+      // What is read after WATCH must not be older than what WATCH has seen.
+      const bool follows_watch = command.is_read() && requests_.watches_under_way > 0;
+      if (may_write || command.has(kForgetsWatches) || follows_watch) return WaitsFor::kReads;
+    }
+    if (command.has(kWaitsForReplies) && !requests_.replies.empty()) return WaitsFor::kReplies;
+    if (may_write && !requests_.slow_writes.has_room(command) && !session_.queues(command)) {
+      return WaitsFor::kSlowWrites;
+    }
+    const bool is_delayed =
+        access_.delays(may_write) ||
+        ((may_write || access_.awaits_leader) && awaits_group(command, args, may_write)) ||
+        (command.has(kPublishes) && !server_.may_publish()) ||
+        (subscribes(command) && !server_.hear_other_nodes()) ||
+        (command.has(kHearsChanges) && !hear_changes());
+    return is_delayed ? WaitsFor::kPause : WaitsFor::kNothing;
+  }
+  [[nodiscard]] bool subscribes(const Command& command) const {
+    if (command.kind != CommandKind::kExec) return command.has(kSubscribes);
+    return std::ranges::any_of(session_.transaction.commands(),
+                               [](const auto& queued) { return queued.command->has(kSubscribes); });
+  }
+  // When the messages of a request are sent
+  struct Messages {
+    bool with_entry = false;  // by a script
+    bool with_reply = false;  // by a transaction
+    bool at_once = false;
+  };
+  [[nodiscard]] Messages messages_of(const Command& command) const {
+    if (session_.queues(command)) return {};
+    if (command.kind != CommandKind::kExec) {
+      return {command.has(kScripting) && command.is_write(), false, command.has(kPublishes)};
+    }
+    bool has_script = false;
+    bool publishes = false;
+    bool has_entry = false;
+    for (const auto& [queued, words] : session_.transaction.commands()) {
+      has_script = has_script || queued->has(kScripting);
+      publishes = publishes || queued->has(kPublishes);
+      has_entry = has_entry || queued->is_about_keys();
+    }
+    return {has_script, publishes, publishes && !has_entry};
+  }
+  // In a pipeline, a request waits if its messages could overtake those of an earlier one.
+  [[nodiscard]] WaitsFor order_messages(const Command& command) {
+    if (requests_.replies.empty()) unsent_ = {};
+    const Messages next = messages_of(command);
+    const bool overtakes = (next.at_once && (unsent_.with_entry || unsent_.with_reply)) ||
+                           (next.with_entry && unsent_.with_reply);
+    if (overtakes) return WaitsFor::kReplies;
+    unsent_.with_entry = unsent_.with_entry || next.with_entry;
+    unsent_.with_reply = unsent_.with_reply || next.with_reply;
+    return WaitsFor::kNothing;
+  }
+  // Whether a group of the request has a full log, or elects a leader. Other groups do not matter.
+  [[nodiscard]] bool awaits_group(const Command& command, Args args, bool may_write) const {
+    const auto awaits = [&](const Route& to) {
+      return (may_write && store_.pause_if_full(to.group)) ||
+             (access_.awaits_leader && store_.awaits_leader(to.group) && needs_leader(command, to));
+    };
+    const ShardLayout layout = requests_.layout;
+    if (!layout.has_many()) return awaits({kFirstDataGroup});
+    if (command.group == "sentinel" || MultiShardRequest::is_needed(requests_, command, args)) {
+      return std::ranges::any_of(
+          MultiShardRequest::possible_groups(layout, command, args),
+          [&](GroupId group) { return awaits({.group = group, .is_forwarded = true}); });
+    }
+    Router router(layout, session_);
+    command.kind == CommandKind::kExec ? router.add(session_.transaction)
+                                       : router.add(command, args);
+    return router.error().empty() && awaits(router.route());
+  }
+  // Whether the request must wait during an election. A client that can be redirected repeats its
+  // requests itself. Clients of Redis Sentinel want to know the new leader, not the last one.
+  [[nodiscard]] bool needs_leader(const Command& command, const Route& to) const {
+    if (command.group == "sentinel") return true;
+    const bool touches_keys = command.is_write() || command.kind == CommandKind::kExec ||
+                              (command.is_read() && !session_.read_only);
+    return touches_keys && !session_.queues(command) && requests_.forwards(to);
+  }
+  // Whether the store reports all changes from now on. False: it does so after the entries that it
+  // is applying now.
+  [[nodiscard]] bool hear_changes() const {
+    bool hears_all = true;
+    for (const GroupId shard : requests_.layout.shards()) {
+      hears_all = store_.report_changed_keys(shard) && hears_all;
+    }
+    if (!hears_all) server_.tracked_keys.awaits_reports = true;
+    return hears_all;
+  }
+  // Whether the request waits until this node knows the users of its cluster. Before that, only
+  // users of client.acl_file can log in.
+  [[nodiscard]] bool awaits_users(const Command& command, Args args) const {
+    if (!access_.awaits_users || access_.users.is_own(session_.user)) return false;
+    const bool logs_in = command.name == "auth" || (command.name == "hello" && args.size() > 2);
+    return logs_in || !session_.permissions->check(command, args).is_allowed();
+  }
+  // False: the error is in reply_.
+  [[nodiscard]] bool check_permission(const Command& command, Args args) {
+    const Verdict verdict = session_.permissions->check(command, args);
+    if (verdict.is_allowed()) return true;
+    if (access_.users.is_waiting() && !access_.users.is_own(session_.user)) {
+      resp::Writer(reply_, session_.protocol).error(why_users_unknown());
+      return false;
+    }
+    resp::Writer(reply_, session_.protocol)
+        .error(acl_commands::no_permission_text(verdict, command.name));
+    acl_commands::log_denial(server_, session_, verdict, command, args);
+    return false;
+  }
+  // If there is no leader, the error says that instead.
+  [[nodiscard]] std::string why_users_unknown() const {
+    std::string text = store_.refusal_text(kFirstDataGroup, 0, Refusal::kNoQuorum, session_.by_tls);
+    return text.starts_with("MOVED ") ? std::string(connection_commands::kUsersUnknownText) : text;
+  }
+
+  Requests& requests_;
+  Session& session_;
+  ServerControl& server_;
+  AccessControl& access_;
+  ReplicatedStore& store_;
+  const Command* command_ = nullptr;
+  std::string reply_;  // kept for its memory
+  WaitsFor waits_for_ = WaitsFor::kNothing;
+  Messages unsent_;  // of the requests that may still be under way
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_SERVER_REQUESTS_ADMISSION_HPP

@@ -1,0 +1,153 @@
+// seshat/server/requests/backup.hpp - the backup that one connection reads.
+//
+//   SESHAT.BACKUP BEGIN, READ, ..., READ, END   server/commands/admin.hpp
+//   SYNC                                        $EOF:<mark> CR LF, an RDB file, <mark>
+//
+// A connection reads one backup at a time. BEGIN, SYNC and the end of the connection end the
+// previous one.
+//
+// Threads: the event loop.
+#ifndef SESHAT_SERVER_REQUESTS_BACKUP_HPP
+#define SESHAT_SERVER_REQUESTS_BACKUP_HPP
+
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <string>
+#include <string_view>
+#include <utility>
+
+#include "seshat/backup/rdb_file.hpp"
+#include "seshat/backup/record.hpp"
+#include "seshat/base/random.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/kv/replicated_store.hpp"
+#include "seshat/resp.hpp"
+#include "seshat/server/commands/admin.hpp"
+#include "seshat/server/reply_queue.hpp"
+
+namespace seshat {
+
+// Converts the records of a backup to the bytes that SYNC sends.
+class SyncFile {
+ public:
+  explicit SyncFile(const backup::Info& info)
+      : bytes_("$EOF:" + mark_ + "\r\n"), writer_(info, [this](std::string_view bytes) {
+          bytes_ += bytes;
+          return Result<void>();
+        }) {}
+  SyncFile(const SyncFile&) = delete;
+  SyncFile& operator=(const SyncFile&) = delete;
+
+  // Returns the next bytes to send. No records: the end of the file.
+  [[nodiscard]] Result<std::string> add(std::string_view records) {
+    const bool is_end = records.empty();
+    for (backup::Record record; !records.empty();) {
+      if (backup::take_record(records, record) != backup::Taken::kRecord) {
+        return Error{"a record can't be read"};
+      }
+      if (Result<void> added = writer_.add(record); !added) return added.error();
+    }
+    if (is_end) {
+      if (Result<void> finished = writer_.finish(); !finished) return finished.error();
+      bytes_ += mark_;
+    }
+    return std::exchange(bytes_, {});
+  }
+
+ private:
+  // Random: otherwise, a client could store the mark in a value, and the file of another client
+  // would seem to end there.
+  const std::string mark_ = random_id();
+  std::string bytes_;  // not returned yet
+  backup::RdbWriter writer_;
+};
+
+class BackupReplies {
+ public:
+  // Called when the reply is complete, perhaps before the function that it was passed to returns.
+  // Until then, the reply must exist.
+  using Done = std::function<void()>;
+
+  explicit BackupReplies(ReplicatedStore& store) : store_(store) {}
+
+  // SESHAT.BACKUP
+  void run(admin_commands::BackupStep step, QueuedReply& reply, const Done& done) {
+    switch (step) {
+      case admin_commands::BackupStep::kBegin:
+        return begin(
+            reply,
+            [this, &reply](const backup::Info& info) {
+              resp::Writer writer = reply.writer();
+              admin_commands::reply_backup(info, writer, store_.has_sql());
+            },
+            done);
+      case admin_commands::BackupStep::kRead:
+        return store_.read_backup(id_, [&reply, done](const Result<std::string>& records) {
+          records ? reply.writer().bulk(*records) : reply.writer().error(records.error().text);
+          done();
+        });
+      case admin_commands::BackupStep::kEnd:
+        end();
+        reply.writer().simple_string("OK");
+        return done();
+    }
+  }
+
+  // SYNC. If is_syncing() when the reply is complete, it is empty, and send_more() must follow
+  // until the file has ended.
+  void sync(QueuedReply& reply, const Done& done) {
+    begin(
+        reply, [this](const backup::Info& info) { file_ = std::make_unique<SyncFile>(info); },
+        done);
+  }
+  [[nodiscard]] bool is_syncing() const { return file_ != nullptr; }
+  // After an error, the file ends without its mark, so that the client notices.
+  void send_more(QueuedReply& reply, const Done& done) {
+    store_.read_backup(id_, [this, &reply, done](const Result<std::string>& records) {
+      Result<std::string> bytes = records ? file_->add(*records) : records.error();
+      if (!bytes || records->empty()) {
+        end();
+        file_.reset();
+      }
+      if (bytes) reply.reply = *std::move(bytes);
+      done();
+    });
+  }
+
+  // The connection has ended.
+  void close() {
+    is_closed_ = true;
+    end();
+  }
+
+ private:
+  using Begun = std::function<void(const backup::Info&)>;
+
+  void begin(QueuedReply& reply, const Begun& begun, const Done& done) {
+    end();
+    store_.begin_backup([this, &reply, begun, done](const Result<BackupStart>& start) {
+      if (start) {
+        end();  // of another request that was answered in the meantime
+        id_ = start->id;
+        begun(start->info);
+      } else {
+        reply.writer().error(start.error().text);
+      }
+      if (is_closed_) end();
+      done();
+    });
+  }
+  void end() {
+    if (id_ != 0) store_.end_backup(std::exchange(id_, 0));
+  }
+
+  ReplicatedStore& store_;
+  std::uint64_t id_ = 0;            // of the backup; 0: there is none
+  std::unique_ptr<SyncFile> file_;  // null: SYNC sends none
+  bool is_closed_ = false;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_SERVER_REQUESTS_BACKUP_HPP

@@ -1,0 +1,273 @@
+// seshat/server/requests/executor.hpp - executes the requests of one connection, after Connection has
+// checked them.
+//
+//   execute() ──> read          read.hpp ─────────────────> ReplyQueue
+//             ──> write         write.hpp ────────────────>     ^
+//             ──> EXEC, script  transaction.hpp ────────────────┤
+//             ──> many shards   multi_shard.hpp ────────────────┤
+//             ──> backup        backup.hpp ─────────────────────┤
+//             ──> a change of users, a request to the cluster ──┤
+//             ──> all others: the server answers at once ───────┘
+//
+// Threads: the event loop.
+#ifndef SESHAT_SERVER_REQUESTS_EXECUTOR_HPP
+#define SESHAT_SERVER_REQUESTS_EXECUTOR_HPP
+
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/cluster/replica.hpp"
+#include "seshat/format/records.hpp"
+#include "seshat/kv.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/transaction.hpp"
+#include "seshat/resp.hpp"
+#include "seshat/server/commands.hpp"
+#include "seshat/server/commands/acl.hpp"
+#include "seshat/server/commands/admin.hpp"
+#include "seshat/server/commands/pubsub.hpp"
+#include "seshat/server/control.hpp"
+#include "seshat/server/requests.hpp"
+#include "seshat/server/requests/backup.hpp"
+#include "seshat/server/requests/multi_shard.hpp"
+#include "seshat/server/requests/read.hpp"
+#include "seshat/server/requests/transaction.hpp"
+#include "seshat/server/requests/write.hpp"
+
+namespace seshat {
+
+// ACL SETUSER and DELUSER. Later requests wait, because they may log in as this user.
+class UsersRequest final : public LoggedRequest {
+ public:
+  UsersRequest(Requests& of_connection, const Command* its_command)
+      : LoggedRequest(of_connection, its_command) {
+    ++requests.selects_under_way;
+  }
+
+  void readable() override { finish_change(); }
+  void failed(Refusal refusal) override {
+    is_applied_ ? finish_change() : LoggedRequest::failed(refusal);
+  }
+  void ending() override {
+    --requests.selects_under_way;
+    LoggedRequest::ending();
+  }
+
+ private:
+  // If another node has proposed the change, this node may not have applied it yet. The reply waits
+  // for that, so that the client can use the change at once.
+  void answer(const Outcome& outcome) override {
+    resp::Writer to = writer();
+    kv::reply_outcome(outcome, command, to);
+    if (mark.forwarded_id == 0) return finish_change();
+    is_applied_ = true;
+    requests.host.store().read(route.group, requests.last_write(route.group), true, *this);
+  }
+  void finish_change() {
+    requests.host.renew_users();
+    requests.finish(*this);
+  }
+
+  bool is_applied_ = false;  // on the leader
+};
+
+class Executor {
+ public:
+  explicit Executor(Requests& requests) : requests_(requests), backups_(requests.host.store()) {}
+  Executor(const Executor&) = delete;
+  Executor& operator=(const Executor&) = delete;
+
+  // Executes a request that check_request() has accepted, or queues it after MULTI.
+  void execute(const Command& command, Args args) {
+    Session& session = requests_.session;
+    session.last_command = command.name;
+    // As in Redis, commands of administrators are not shown.
+    ServerControl& server = requests_.host.control();
+    if (server.monitor.is_on() && !command.has(kAdmin)) {
+      server.monitor.show(server.wall_us(), session.address, args, session.database);
+    }
+    if (session.queues(command)) return transactions_.queue(command, args);
+    switch (command.kind) {
+      case CommandKind::kRead:
+      case CommandKind::kScan:
+      case CommandKind::kWatch:
+        return run_read(command, args);
+      case CommandKind::kWrite:
+        return run_write(command, args);
+      case CommandKind::kAdmin:
+        return run_admin(command, args);
+      case CommandKind::kSql:
+        return run_sql(command, args);
+      case CommandKind::kChangeUsers:
+        return change_users(command, args);
+      case CommandKind::kExec:
+        if (session.transaction.has_work()) return transactions_.run(command);
+        break;
+      case CommandKind::kBackup:
+        if (const auto step = admin_commands::backup_step(args)) return run_backup(command, *step);
+        break;
+      case CommandKind::kSync:
+        if (session.wants_only_dump) return run_sync(command);
+        break;
+      case CommandKind::kCountSubscribers:
+        if (pubsub_commands::counts_subscribers(args) && requests_.forwards()) {
+          return count_subscribers(command, args);
+        }
+        break;
+      case CommandKind::kLocal:
+      case CommandKind::kContainer:
+        break;
+    }
+    run_local(command, args);
+  }
+  // Sends the error (or help text) that check_request() wrote instead of accepting the request.
+  // After MULTI, an error makes EXEC refuse the whole transaction.
+  void refuse(Args args, std::string_view reply) {
+    TransactionQueue& transaction = requests_.session.transaction;
+    if (reply.starts_with('-')) {  // not for HELP
+      transaction.break_off();
+      ServerStats& stats = requests_.host.control().stats;
+      stats.count_error(reply.substr(1));
+      const Command* refused = named_command(args);
+      stats.count_refused(refused == nullptr ? std::string_view() : refused->name);
+    }
+    if (reply.empty() || !equals_ignoring_case(args[0], "exec")) {
+      return requests_.reply_at_once([&](std::string& out) { out += reply; });
+    }
+    transaction.end();
+    reply.remove_prefix(reply.starts_with("-ERR ") ? 5 : 1);
+    reply.remove_suffix(2);
+    requests_.reply_error("EXECABORT Transaction discarded because of: " + std::string(reply));
+  }
+  // Whether SYNC is sending a file. Then call continue_sync() whenever all replies are complete and
+  // the client has read enough. After the end of the file, the connection is closed.
+  [[nodiscard]] bool is_syncing() const { return backups_.is_syncing(); }
+  void continue_sync() {
+    Request& request = requests_.add(nullptr, requests_.host.limits().max_value_size_bytes);
+    backups_.send_more(request, [this, &request] {
+      if (!backups_.is_syncing()) requests_.session.close_after_reply = true;
+      requests_.finish(request);
+    });
+  }
+  // The client is gone: requests under way are finished without replies.
+  void disconnected() {
+    backups_.close();
+    requests_.disconnected();
+  }
+
+ private:
+  void run_local(const Command& command, Args args) {
+    const auto run = [&](std::string& out) {
+      command.local(LocalCall{command, args, requests_.session, requests_.host.control(), out});
+    };
+    requests_.reply_at_once(run, command.has(kNotice));
+  }
+  void run_read(const Command& command, Args args) {
+    if (is_multi_shard(command, args)) return run_parts(command, args);
+    if (const std::optional<Route> to = requests_.route(command, args))
+      reads_.run(command, args, *to);
+  }
+  void run_write(const Command& command, Args args) {
+    if (const Command* reads = kv::read_form(command, args)) return run_read(*reads, args);
+    const bool has_parts = is_multi_shard(command, args);
+    const std::optional<Route> to = has_parts ? std::nullopt : requests_.route(command, args);
+    if (!to && !has_parts) return;
+    if (command.has(kDenyOom) && requests_.host.store().disk_is_full()) {
+      return requests_.reply_error(kDiskFull);
+    }
+    const std::string problem =
+        kv::check_write(command, args, requests_.host.limits(), requests_.session.database);
+    if (!problem.empty()) {
+      return requests_.reply_at_once([&](std::string& out) { out += problem; });
+    }
+    has_parts ? run_parts(command, args) : propose(command, args, *to);
+  }
+  void propose(const Command& command, Args args, const Route& to) {
+    command.has(kScripting) ? transactions_.run_script(command, args, to)
+                            : writes_.run(command, args, to);
+  }
+  [[nodiscard]] bool is_multi_shard(const Command& command, Args args) const {
+    return requests_.layout.has_many() && MultiShardRequest::is_needed(requests_, command, args);
+  }
+  void run_parts(const Command& command, Args args) {
+    if (command.reach == Reach::kEachKey) ++requests_.host.control().stats.cross_slot_commands;
+    requests_.add<MultiShardRequest>(&command, 0).run(args, [&](Args own, const Route& to) {
+      command.is_read() ? reads_.run(command, own, to) : propose(command, own, to);
+    });
+  }
+  // This client sees the cluster as one server, so the counts of all nodes are added up.
+  void count_subscribers(const Command& command, Args args) {
+    Request& request = requests_.add(&command, TransactionQueue::size_of(args));
+    request.args.assign(args.begin(), args.end());
+    std::string rpc;
+    resp::append_command(rpc, args);
+    requests_.host.control().ask_other_nodes(rpc, [&request](const auto& answers) {
+      const std::vector<std::string_view> words(request.args.begin(), request.args.end());
+      const Subscriptions& subscriptions = request.requests.host.control().subscriptions;
+      pubsub_commands::reply_counts(words, pubsub_commands::count(subscriptions, words), answers,
+                                    request.writer());
+      request.requests.finish(request);
+    });
+  }
+  // The answer may come before administer() returns, or long after the client has disconnected.
+  void run_admin(const Command& command, Args args) {
+    if (const auto denied = admin_commands::denial(command, requests_.session)) {
+      return requests_.reply_error(*denied);
+    }
+    AdminRequest asked;
+    if (const auto problem = command.admin(args, asked)) return requests_.reply_error(*problem);
+    Request& request = requests_.add(&command, TransactionQueue::size_of(args));
+    requests_.host.store().administer(asked, [&request](const CallReply& reply) {
+      resp::Writer writer = request.writer();
+      admin_commands::reply_call(reply, writer);
+      request.requests.finish(request);
+    });
+  }
+  void run_sql(const Command& command, Args args) {
+    if (const auto denied = admin_commands::denial(command, requests_.session)) {
+      return requests_.reply_error(*denied);
+    }
+    Request& request = requests_.add(&command, TransactionQueue::size_of(args));
+    requests_.host.control().administer_sql(args.subspan(1), [&request](const std::string& reply) {
+      resp::Writer writer = request.writer();
+      kv::reply_resp3(reply, nullptr, writer);
+      request.requests.finish(request);
+    });
+  }
+  void change_users(const Command& command, Args args) {
+    const Users& users = requests_.host.control().access.users;
+    std::vector<std::string> arguments;
+    const std::string problem =
+        acl_commands::change_of_users(args, users, all_commands(), arguments);
+    if (!problem.empty()) return requests_.reply_error(problem);
+    Operation operation;
+    operation.type = OperationType::kUsers;
+    operation.arguments.assign(arguments.begin(), arguments.end());
+    if (!requests_.check_known_to_all(operation.type)) return;
+    auto& request = requests_.add<UsersRequest>(&command, TransactionQueue::size_of(args));
+    request.route = {.group = kFirstDataGroup,
+                     .is_forwarded = requests_.layout.has_many() || requests_.session.is_forwarded};
+    request.propose(std::move(operation));
+  }
+  void run_backup(const Command& command, admin_commands::BackupStep step) {
+    Request& request = requests_.add(&command, requests_.host.limits().max_value_size_bytes);
+    backups_.run(step, request, [this, &request] { requests_.finish(request); });
+  }
+  void run_sync(const Command& command) {
+    Request& request = requests_.add(&command, 0);
+    backups_.sync(request, [this, &request] { requests_.finish(request); });
+  }
+
+  Requests& requests_;
+  Reads reads_{requests_};
+  Writes writes_{requests_, reads_};
+  Transactions transactions_{requests_, reads_};
+  BackupReplies backups_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_SERVER_REQUESTS_EXECUTOR_HPP

@@ -1,0 +1,525 @@
+// seshat/server/requests/read.hpp - GET and other commands that only read.
+//
+//   run() ──> this node may serve reads, and the rows are in memory ──> reply at once
+//         └─> ReadRequest: wait for Raft ──> memory ──> the disk (other threads) ──> reply
+//                  │                            └── a key is about to expire: a log entry first
+//                  └── this node has no replica: the leader reads (server/requests/remote_reads.hpp)
+//
+// Guarantees: A read sees the earlier writes of its connection. Connection makes sure that it does
+//             not see later ones.
+// Threads:    the event loop. What waits for the disk runs on the store's threads, and uses only
+//             its own request.
+#ifndef SESHAT_SERVER_REQUESTS_READ_HPP
+#define SESHAT_SERVER_REQUESTS_READ_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <thread>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/budget.hpp"
+#include "seshat/cluster/replica.hpp"
+#include "seshat/format/codec.hpp"
+#include "seshat/format/records.hpp"
+#include "seshat/kv.hpp"
+#include "seshat/kv/applied_reports.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/replicated_store.hpp"
+#include "seshat/kv/transaction.hpp"
+#include "seshat/resp.hpp"
+#include "seshat/server/requests.hpp"
+
+namespace seshat {
+
+// A read that a node without a replica sends to the leader.
+struct RemoteRead {
+  std::string command;  // its full name
+  std::vector<std::string> args;
+  bool is_resp3 = false;
+  std::uint32_t database = 0;
+  Slot slot = 0;
+  KeyScope scope;
+  std::string permissions;  // for scripts
+  bool may_wait = false;
+  bool has_waited = false;
+};
+// An empty reply: a read that may wait has found nothing, and has `args` from now on.
+struct RemoteReply {
+  std::string reply;
+  std::vector<std::string> args;
+};
+
+namespace codec {
+
+void describe(auto& field, Is<RemoteRead> auto& read) {
+  field(1, read.command);
+  field(2, read.args);
+  field(3, read.is_resp3);
+  field(4, read.database);
+  field(5, read.slot);
+  field(6, read.scope.kind);
+  field(7, read.scope.slot);
+  field(8, read.permissions);
+  field(9, read.may_wait);
+  field(10, read.has_waited);
+}
+
+void describe(auto& field, Is<RemoteReply> auto& answer) {
+  field(1, answer.reply);
+  field(2, answer.args);
+}
+
+}  // namespace codec
+
+// Executes the reads of one connection.
+class Reads {
+ public:
+  explicit Reads(Requests& requests) : requests_(requests) {}
+
+  void run(const Command& command, Args args, const Route& to);
+  // Returns kFound if `reply` is complete. A large read would delay heartbeats, so it counts as
+  // kNotInMemory. `next_args` and `has_waited` as in ReadCall.
+  [[nodiscard]] Lookup look_up_cached(const Command& command, const Route& route, Args args,
+                                      resp::Writer& reply,
+                                      std::vector<std::string>* next_args = nullptr,
+                                      bool has_waited = false);
+  // Whether these keys are certainly absent, so that a log entry would change nothing. False: they
+  // may exist.
+  [[nodiscard]] bool are_absent(const Route& route, const std::vector<std::string>& keys);
+  [[nodiscard]] const DatabaseNumbers& databases(GroupId group);
+  // For OBJECT IDLETIME, of the group that databases() was called for; null: not recorded.
+  [[nodiscard]] KeyUses* key_uses() const { return key_uses_; }
+
+ private:
+  [[nodiscard]] bool check_watch(std::size_t keys);
+
+  Requests& requests_;
+  ReadScratch scratch_;
+  // Of the group that was read last, so that not every read asks the store
+  GroupId databases_of_;
+  const DatabaseNumbers* databases_ = nullptr;
+  KeyUses* key_uses_ = nullptr;
+};
+
+// A read that could not be answered at once.
+class ReadRequest : public Request {
+ public:
+  ReadRequest(Requests& of_connection, const Command* its_command, Reads& reads)
+      : Request(of_connection, its_command), reads_(reads) {}
+
+  // As in Redis, a follower answers DBSIZE without READONLY. It asks the leader how far it must be.
+  void wait_until_readable() {
+    if (replica_number() == 0) return ask_leader();
+    const bool reads_here =
+        requests.session.read_only || (command != nullptr && command->name == "dbsize");
+    requests.host.store().read(route.group, requests.last_write(route.group), reads_here, *this);
+  }
+  // If a read fails in one of these ways, the next one is tried.
+  enum class View : std::uint8_t {
+    kBrief,     // like kLive, but it may read only as much as on the event loop
+    kLive,      // the rows may change during the read
+    kSnapshot,  // they don't change
+  };
+  // On another thread, so that the event loop does not wait for the disk.
+  void read_from_disk() { read_from_disk(command->has(kScripting) ? View::kLive : View::kBrief); }
+  void read_from_disk(View view);
+  // A key has expired by the leader's clock, but not yet in the replicated state. A log entry
+  // advances the time of that state; then the read is repeated.
+  void wait_for_time(OperationType type = OperationType::kTime);
+
+  // ---- Request
+  // Of wait_for_time() or ask_leader().
+  void done(const Outcome& outcome) override {
+    if (requests.is_disconnected) return requests.finish(*this);
+    std::exchange(asks_leader_, false) ? take_reply(outcome.reply) : wait_until_readable();
+  }
+  void readable() override;
+  void failed(Refusal refusal) override;
+  void run_again() override { wait_until_readable(); }
+  void ending() override;
+
+ private:
+  // While a read waits for one key to expire, others may expire. This limits how often it waits.
+  static constexpr int kMaxWaitsForTime = 16;
+
+  [[nodiscard]] bool is_watch() const { return command->kind == CommandKind::kWatch; }
+  [[nodiscard]] Budget budget_for(View view) const;
+  [[nodiscard]] std::uint64_t replica_number() const {
+    return requests.host.store().replica_number(route.group);
+  }
+  void ask_leader();
+  void take_reply(std::string_view answer);
+  // The reply is complete, but it may be empty.
+  void reply_found() {
+    if (is_watch() && begin_keeping_removals()) return;
+    if (may_wait() && is_null(reply)) {
+      reply.clear();
+      if (!next_args_.empty()) args = std::exchange(next_args_, {});
+      return begin_waiting();
+    }
+    requests.note(*this, RequestEvent::Kind::kReply);
+    requests.finish(*this);
+  }
+  [[nodiscard]] bool begin_keeping_removals();
+  // Moves the watched keys from the reply to the session, and replies OK.
+  void finish_watch() {
+    TransactionQueue& transaction = requests.session.transaction;
+    if (!reply.starts_with('*')) return transaction.fail_watch();
+    for (WatchedKey& watched : watched_keys(args, reply, route.database)) {
+      transaction.watch(std::move(watched));
+    }
+    reply.clear();
+    writer().simple_string("OK");
+  }
+
+  Reads& reads_;
+  std::vector<std::string> next_args_;  // see ReadCall
+  std::uint64_t replica_ = 0;           // that is being read from disk
+  bool asks_leader_ = false;
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+namespace read_detail {
+
+// What a request may read and reply on the event loop: a few milliseconds. Larger ones are done on
+// the pool.
+inline constexpr std::size_t kMaxBytesAtOnce = 1 << 20;
+// This takes a second or two, in which other reads may have to wait.
+inline constexpr std::uint64_t kMaxBytesOnPool = 2ULL << 30;
+
+// Frees a large buffer, so that a connection does not keep it forever after reading one large
+// value.
+inline void free_large(ReadScratch& scratch) {
+  constexpr std::size_t kKeptSizeBytes = 4096;
+  if (scratch.record.capacity() > kKeptSizeBytes) std::string().swap(scratch.record);
+}
+
+inline int first_key_of(const Command& command) {
+  return command.keys.first > 0 ? command.keys.first : kNoKey;
+}
+
+}  // namespace read_detail
+
+// How many stored values the reply may contain. Room for them is reserved before the request runs.
+[[nodiscard]] inline std::size_t values_in_reply(const Command& command, Args args) {
+  const auto is_get = [](std::string_view arg) { return equals_ignoring_case(arg, "get"); };
+  const bool has_get = command.has(kReturnsValueWithGet) && args.size() > 3 &&
+                       std::any_of(args.begin() + 3, args.end(), is_get);
+  if (!command.has(kReturnsValues)) return has_get || command.is_read() ? 1 : 0;
+  std::size_t keys = 0;
+  for_each_key(command, args, [&](std::string_view) { ++keys; });
+  return std::max<std::size_t>(keys, 1);
+}
+
+// ---- Reads --------------------------------------------------------------------------------------
+
+inline void Reads::run(const Command& command, Args args, const Route& to) {
+  ConnectionHost& host = requests_.host;
+  const bool is_readable =
+      host.store().readable(to.group, requests_.last_write(to.group), requests_.session.read_only);
+  const bool is_watch = command.kind == CommandKind::kWatch;
+  if (is_watch && !check_watch(args.size() - 1)) return;
+  const std::optional<std::uint64_t> wait_ms = wait_ms_of(requests_, command, args);
+  // The usual case: everything is in memory, and the reply goes straight to the output.
+  const bool is_usual = !is_watch && !wait_ms && command.kind != CommandKind::kScan;
+  if (!is_watch && !wait_ms) requests_.remember_keys(command, args);
+  Lookup lookup = Lookup::kFound;
+  if (is_readable && is_usual && requests_.replies.empty()) {
+    resp::Writer reply(requests_.replies.direct_output(), requests_.session.protocol);
+    lookup = look_up_cached(command, to, args, reply);
+    if (lookup == Lookup::kFound) return;
+  }
+  const std::size_t args_bytes = TransactionQueue::size_of(args);
+  const std::size_t values = values_in_reply(command, args);
+  WaitingRequest<ReadRequest>* waiting = nullptr;
+  if (wait_ms) {
+    waiting = &requests_.add<WaitingRequest<ReadRequest>>(&command, args_bytes, values, *this);
+  }
+  ReadRequest& request =
+      waiting ? *waiting : requests_.add<ReadRequest>(&command, args_bytes, values, *this);
+  request.route = to;
+  request.args.assign(args.begin(), args.end());
+  requests_.replies.set_memory(request, args_bytes);
+  ++requests_.reads_under_way;
+  if (is_watch) ++requests_.watches_under_way;
+  if (waiting != nullptr) {
+    waiting->begin(*wait_ms);
+    // Changes of keys are reported completely only after another log entry.
+    if (!host.store().report_gained_keys(to.group)) return request.wait_for_time();
+  } else {
+    requests_.keep_before_messages(request);
+  }
+  // look_up_cached() could not serve this read, so it is not called again.
+  if (lookup == Lookup::kNotInMemory && host.has_memory()) return request.read_from_disk();
+  is_readable ? request.readable() : request.wait_until_readable();
+}
+
+// Returns false after an error.
+inline bool Reads::check_watch(std::size_t keys) {
+  TransactionQueue& transaction = requests_.session.transaction;
+  if (transaction.active()) {
+    requests_.reply_error("ERR WATCH inside MULTI is not allowed");
+    return false;
+  }
+  if (transaction.may_watch(keys)) return true;
+  transaction.fail_watch();
+  requests_.reply_error("ERR too many watched keys: at most " +
+                        std::to_string(TransactionQueue::kMaxWatched) + " on a connection");
+  return false;
+}
+
+inline Lookup Reads::look_up_cached(const Command& command, const Route& route, Args args,
+                                    resp::Writer& reply, std::vector<std::string>* next_args,
+                                    bool has_waited) {
+  ConnectionHost& host = requests_.host;
+  const GroupTimes times{host.store(), route.group, requests_.session.read_only};
+  scratch_.hits = scratch_.misses = scratch_.read_bytes = 0;
+  scratch_.is_exceeded = false;
+  const DatabaseNumbers& numbers = databases(route.group);
+  const std::uint64_t version = numbers.version();
+  const std::uint32_t number = numbers.number(route.database);
+  // The commands of a script note which keys it really uses.
+  if (!command.has(kScripting)) note_uses(key_uses_, command, args, number);
+  const std::size_t begin = reply.size();
+  constexpr std::size_t kMost = read_detail::kMaxBytesAtOnce;
+  const LimitedMap map(host.store().cached(route.group), kMost);
+  ReadCall call{map, args, route.slot, scratch_, times};
+  call.first_key = read_detail::first_key_of(command);
+  call.budget = {std::min(kMost, host.max_reply_bytes()), kMost, true};
+  call.database = route.database;
+  call.number = number;
+  call.next_args = next_args;
+  call.has_waited = has_waited;
+  call.uses = key_uses_;
+  call.numbers = &numbers;
+  if (command.has(kScripting)) {
+    call.permissions = requests_.permissions();
+    call.scope = route.scope;
+    call.max_script_memory_bytes = host.limits().max_script_memory_bytes;
+  }
+  Lookup lookup = command.read(call, reply);
+  if (scratch_.is_exceeded || (lookup == Lookup::kFound && !numbers.is_unchanged(version))) {
+    reply.cut_back(begin);
+    lookup = Lookup::kNotInMemory;  // read_from_disk() can wait for the end of the change
+  }
+  if (lookup == Lookup::kFound) {
+    host.control().stats.keyspace_hits += scratch_.hits;
+    host.control().stats.keyspace_misses += scratch_.misses;
+  }
+  read_detail::free_large(scratch_);
+  return lookup;
+}
+
+inline bool Reads::are_absent(const Route& route, const std::vector<std::string>& keys) {
+  constexpr std::size_t kMostKeys = 128;  // more would delay the event loop
+  if (keys.size() > kMostKeys) return false;
+  const DatabaseNumbers& numbers = databases(route.group);
+  const std::uint64_t version = numbers.version();
+  StoredValue value;
+  for (const std::string& key : keys) {
+    const Lookup lookup =
+        read_value(requests_.host.store().cached(route.group), numbers.number(route.database),
+                   slot_of(key), key, scratch_, value);
+    if (lookup != Lookup::kAbsent) return false;
+  }
+  return numbers.is_unchanged(version);
+}
+
+inline const DatabaseNumbers& Reads::databases(GroupId group) {
+  if (databases_ == nullptr || databases_of_ != group) {
+    databases_ = &requests_.host.store().databases(group);
+    key_uses_ = requests_.host.store().key_uses(group);
+    databases_of_ = group;
+  }
+  return *databases_;
+}
+
+// ---- ReadRequest --------------------------------------------------------------------------------
+
+inline void ReadRequest::readable() {
+  if (requests.is_disconnected) return requests.finish(*this);
+  if (replica_number() == 0) return ask_leader();
+  if (!requests.host.has_memory()) {
+    return requests.host.store().post([this] { wait_until_readable(); });
+  }
+  if (command->kind == CommandKind::kScan) return read_from_disk(View::kSnapshot);
+  requests.note(*this, RequestEvent::Kind::kReadMemory);
+  const std::vector<std::string_view> words(args.begin(), args.end());
+  resp::Writer to = writer();
+  switch (reads_.look_up_cached(*command, route, words, to, may_wait() ? &next_args_ : nullptr,
+                                has_waited())) {
+    case Lookup::kNotInMemory:
+      return read_from_disk();
+    case Lookup::kDue:
+      return wait_for_time();
+    case Lookup::kFailed:
+      to.error("ERR storage failure");
+      break;
+    default:
+      break;
+  }
+  reply_found();
+}
+
+inline Budget ReadRequest::budget_for(View view) const {
+  const std::uint64_t reply_bytes = requests.host.max_reply_bytes();
+  if (view != View::kBrief) return {reply_bytes, read_detail::kMaxBytesOnPool};
+  const std::uint64_t brief_bytes =
+      read_detail::kMaxBytesAtOnce + requests.host.limits().max_value_size_bytes;
+  return {std::min(reply_bytes, brief_bytes), brief_bytes, true};
+}
+
+// A large collection that always changes during the read is read again from a snapshot.
+//
+// If FLUSHDB or SWAPDB came in between, or a snapshot was installed, the request begins again. Its
+// map was chosen after `version`, so no change is missed. Scans find their rows by themselves. It also
+// begins again if the replica was moved away, because it may have read the empty one.
+inline void ReadRequest::read_from_disk(View view) {
+  if (replica_number() == 0) return ask_leader();
+  if (replica_ == 0) replica_ = replica_number();
+  requests.note(*this, RequestEvent::Kind::kReadDisk);
+  ReplicatedStore& store = requests.host.store();
+  const bool is_scan = command->kind == CommandKind::kScan;
+  const DatabaseNumbers& numbers = reads_.databases(route.group);
+  const Budget budget = budget_for(view);
+  auto work = [this, &store, view, is_scan, budget, &numbers, version = numbers.version(),
+               times = store.times(route.group, requests.session.read_only),
+               uses = reads_.key_uses(),
+               script_bytes = requests.host.limits().max_script_memory_bytes,
+               permissions = std::string(command->has(kScripting) ? requests.permissions() : "")](
+                  const OrderedMap& map) {
+    resp::Writer to = writer();
+    const std::size_t begin = to.size();
+    const std::vector<std::string_view> words(args.begin(), args.end());
+    ReadScratch scratch;
+    const LimitedMap limited(map, budget.work_bytes);
+    ReadCall call{limited, words, route.slot, scratch, times};
+    call.first_key = read_detail::first_key_of(*command);
+    call.budget = view == View::kBrief ? budget : Budget{budget.memory_bytes};
+    call.database = route.database;
+    call.number = numbers.number(route.database);
+    call.next_args = may_wait() ? &next_args_ : nullptr;
+    call.has_waited = has_waited();
+    call.uses = uses;
+    call.numbers = &numbers;
+    call.permissions = permissions;
+    call.scope = route.scope;
+    call.max_script_memory_bytes = script_bytes;
+    call.is_frozen = view == View::kSnapshot;
+    const Lookup lookup = command->read(call, to);
+    if (!is_scan && !numbers.is_unchanged(version)) {
+      to.cut_back(begin);
+      std::this_thread::yield();
+      return store.post([this, view] { read_from_disk(view); });
+    }
+    if (view == View::kBrief && (scratch.is_exceeded || lookup == Lookup::kNotInMemory)) {
+      to.cut_back(begin);
+      return store.post([this] { read_from_disk(View::kLive); });
+    }
+    if (lookup == Lookup::kDue) return store.post([this] { wait_for_time(); });
+    if (lookup == Lookup::kNotInMemory && view == View::kLive && !limited.is_exceeded()) {
+      return store.post([this] { read_from_disk(View::kSnapshot); });
+    }
+    if (lookup != Lookup::kFound) {
+      to.error(limited.is_exceeded() ? kv::kReadTooLarge : "ERR storage failure");
+    }
+    store.post([this, hits = scratch.hits, misses = scratch.misses] {
+      if (std::exchange(replica_, 0) != replica_number()) {
+        reply.clear();
+        return wait_until_readable();
+      }
+      requests.host.control().stats.keyspace_hits += hits;
+      requests.host.control().stats.keyspace_misses += misses;
+      reply_found();
+    });
+  };
+  if (view == View::kBrief) return store.read_briefly(route.group, std::move(work));
+  if (view == View::kLive) return store.read_from_disk(route.group, std::move(work));
+  is_scan ? store.scan_disk(route.group, std::move(work))
+          : store.read_frozen(route.group, std::move(work));
+}
+
+inline void ReadRequest::wait_for_time(OperationType type) {
+  if (++waits_for_time > kMaxWaitsForTime) return failed(Refusal::kNotLeader);
+  if (!requests.is_known_to_all(type)) {
+    writer().error(requests.why_not_known_to_all());
+    return requests.finish(*this);
+  }
+  requests.note(*this, RequestEvent::Kind::kExpire);
+  Operation operation;
+  operation.type = type;
+  (void)requests.host.store().propose(route.group, std::move(operation), *this);
+}
+
+inline void ReadRequest::ask_leader() {
+  std::string question;
+  codec::append(question,
+                RemoteRead{std::string(command->name), args, protocol == resp::Protocol::kResp3,
+                           route.database, route.slot, route.scope,
+                           std::string(command->has(kScripting) ? requests.permissions() : ""),
+                           may_wait(), has_waited()});
+  asks_leader_ = true;
+  requests.host.store().ask_leader(route.group, requests.last_write(route.group),
+                                   std::move(question), *this);
+}
+
+inline void ReadRequest::take_reply(std::string_view answer) {
+  RemoteReply taken;
+  if (!codec::read(answer, taken)) return failed(Refusal::kNotLeader);
+  if (!taken.reply.empty()) {
+    reply = std::move(taken.reply);
+    return reply_found();
+  }
+  if (!may_wait() || !arity_fits(*command, taken.args.size())) return failed(Refusal::kNotLeader);
+  args = std::move(taken.args);
+  begin_waiting();
+}
+
+inline void ReadRequest::failed(Refusal refusal) {
+  asks_leader_ = false;
+  // The entry that a read waited for changes no key, so its outcome does not matter.
+  if (refusal == Refusal::kUnknown) refusal = Refusal::kNotLeader;
+  if (keep_waiting(refusal)) return;
+  const bool is_asked_here = requests.session.read_only && !route.is_forwarded;
+  const bool may_repeat =
+      refusal == Refusal::kNotLeader && !is_asked_here && requests.forwards(route);
+  if (!requests.repeat_later(*this, may_repeat)) refuse(refusal);
+}
+
+inline void ReadRequest::ending() {
+  --requests.reads_under_way;
+  if (is_watch()) {
+    --requests.watches_under_way;
+    finish_watch();
+  }
+  std::vector<std::string>().swap(args);
+}
+
+// ---- WATCH --------------------------------------------------------------------------------------
+
+// Replicas remember which keys were removed only after an absent key was watched for the first
+// time. This proposes that they start, and WATCH is then repeated. Returns false if they already
+// do.
+inline bool ReadRequest::begin_keeping_removals() {
+  if (!reply.starts_with('*') || waits_for_time >= kMaxWaitsForTime) return false;
+  if (!requests.is_known_to_all(OperationType::kKeepRemovals)) return false;
+  const auto is_unsure = [](const WatchedKey& watched) {
+    return !watched.token.there && watched.token.seen_at == Index{};
+  };
+  if (std::ranges::none_of(watched_keys(args, reply), is_unsure)) return false;
+  reply.clear();
+  wait_for_time(OperationType::kKeepRemovals);
+  return true;
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_SERVER_REQUESTS_READ_HPP

@@ -1,0 +1,115 @@
+// seshat/server/requests/remote_reads.hpp - executes reads for clients of nodes that have no replica.
+//
+//   the client's node    ReadRequest ── RemoteRead ──>  answer() ──> a ReadRequest of its own
+//                        the reply  <── RemoteReply ──────────────────┘
+//
+// The client's node has checked the permissions. It also keeps watched keys, and waits for keys.
+//
+// Threads: the event loop.
+#ifndef SESHAT_SERVER_REQUESTS_REMOTE_READS_HPP
+#define SESHAT_SERVER_REQUESTS_REMOTE_READS_HPP
+
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "seshat/cluster/replica.hpp"
+#include "seshat/format/codec.hpp"
+#include "seshat/kv.hpp"
+#include "seshat/kv/replicated_store.hpp"
+#include "seshat/server/commands.hpp"
+#include "seshat/server/control.hpp"
+#include "seshat/server/requests.hpp"
+#include "seshat/server/requests/read.hpp"
+
+namespace seshat {
+
+class RemoteReads final : public RemoteReader, private ConnectionHost {
+ public:
+  explicit RemoteReads(ConnectionHost& server) : server_(server) {}
+
+  void answer(GroupId group, const std::string& question, Waiter& waiter) override {
+    RemoteRead read;
+    const bool is_whole = codec::read(question, read) && read.database < kMaxDatabases;
+    const Command* command = is_whole ? find_full_name(all_commands(), read.command) : nullptr;
+    if (command == nullptr || !command->is_read() || !arity_fits(*command, read.args.size())) {
+      return waiter.failed(Refusal::kNotLeader);
+    }
+    ConnectionHost& host = *this;
+    const std::uint64_t id = ++last_id_;
+    Client& client = clients_.try_emplace(id, host, id, std::move(read), waiter).first->second;
+    auto& request = client.requests.add<Served>(command, 0, 0, client);
+    request.route = {group, client.read.slot, client.read.database, client.read.scope, true};
+    request.args = std::move(client.read.args);
+    request.readable();
+  }
+  // Call it in each iteration of the event loop.
+  void forget_answered() {
+    for (const std::uint64_t id : answered_) clients_.erase(id);
+    answered_.clear();
+  }
+
+ private:
+  // Stands for the client during one read.
+  struct Client {
+    Client(ConnectionHost& host, std::uint64_t id, RemoteRead its_read, Waiter& its_waiter)
+        : read(std::move(its_read)), waiter(its_waiter), requests(host, session, replies) {
+      session.id = id;
+      session.protocol = read.is_resp3 ? resp::Protocol::kResp3 : resp::Protocol::kResp2;
+      session.database = read.database;
+      requests.remote_permissions = read.permissions;
+    }
+
+    RemoteRead read;
+    Waiter& waiter;
+    Session session;
+    Requests::Replies replies;
+    Requests requests;
+    Reads reads{requests};
+  };
+
+  class Served final : public ReadRequest {
+   public:
+    Served(Requests& of_client, const Command* its_command, Client& client)
+        : ReadRequest(of_client, its_command, client.reads), client_(client) {}
+
+    [[nodiscard]] bool may_wait() const override { return client_.read.may_wait; }
+    [[nodiscard]] bool has_waited() const override { return client_.read.has_waited; }
+    void begin_waiting() override { requests.finish(*this); }
+    void failed(Refusal refusal) override {
+      refusal_ = refusal;
+      requests.finish(*this);
+    }
+    void ending() override {
+      if (refusal_) return client_.waiter.failed(*refusal_);
+      if (!reply.empty()) args.clear();
+      Outcome outcome{Outcome::Kind::kReply};
+      codec::append(outcome.reply, RemoteReply{std::exchange(reply, {}), std::move(args)});
+      client_.waiter.done(outcome);
+    }
+
+   private:
+    Client& client_;
+    std::optional<Refusal> refusal_;
+  };
+
+  [[nodiscard]] ReplicatedStore& store() override { return server_.store(); }
+  [[nodiscard]] ServerControl& control() override { return server_.control(); }
+  [[nodiscard]] const kv::Limits& limits() const override { return server_.limits(); }
+  [[nodiscard]] bool has_memory() const override { return server_.has_memory(); }
+  [[nodiscard]] std::size_t max_reply_bytes() const override { return server_.max_reply_bytes(); }
+  void wants_attention(std::uint64_t id) override { answered_.push_back(id); }
+
+  ConnectionHost& server_;
+  std::map<std::uint64_t, Client> clients_;
+  std::uint64_t last_id_ = 0;
+  std::vector<std::uint64_t> answered_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_SERVER_REQUESTS_REMOTE_READS_HPP

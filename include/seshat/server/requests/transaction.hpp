@@ -1,0 +1,268 @@
+// seshat/server/requests/transaction.hpp - MULTI and EXEC, and scripts.
+//
+//   MULTI, commands ──> queue() ──> EXEC ──> one log entry with the watched keys and the commands
+//                                            that access keys ──> done() ──> all replies
+//
+// Local commands, such as PING, run after the entry was applied. In the log, a script is a
+// transaction of one command, so the limits of transactions apply to it.
+//
+// Threads: the event loop.
+#ifndef SESHAT_SERVER_REQUESTS_TRANSACTION_HPP
+#define SESHAT_SERVER_REQUESTS_TRANSACTION_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/config/profile.hpp"
+#include "seshat/format/records.hpp"
+#include "seshat/kv.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/transaction.hpp"
+#include "seshat/resp.hpp"
+#include "seshat/server/access.hpp"
+#include "seshat/server/commands/acl.hpp"
+#include "seshat/server/commands/connection.hpp"
+#include "seshat/server/control.hpp"
+#include "seshat/server/requests.hpp"
+#include "seshat/server/requests/read.hpp"
+#include "seshat/server/requests/write.hpp"
+
+namespace seshat {
+
+// EXEC
+class TransactionRequest final : public LoggedRequest {
+ public:
+  using Commands = std::vector<TransactionQueue::Queued>;
+
+  TransactionRequest(Requests& of_connection, const Command* exec, Commands commands)
+      : LoggedRequest(of_connection, exec),
+        commands_(std::move(commands)),
+        changes_session_(std::ranges::any_of(commands_, [](const auto& queued) {
+          // kNoAuth: AUTH and HELLO
+          return (queued.command->flags & (kSelects | kNoAuth | kNotice)) != 0;
+        })) {
+    if (changes_session_) ++requests.selects_under_way;
+  }
+
+  [[nodiscard]] const Commands& commands() const { return commands_; }
+  void ending() override {
+    if (changes_session_) --requests.selects_under_way;
+    Commands().swap(commands_);
+    LoggedRequest::ending();
+  }
+  void answer(const Outcome& outcome) override {
+    if (outcome.kind == Outcome::Kind::kReply) {
+      reply_all(outcome.reply);
+    } else {
+      resp::Writer to = writer();
+      kv::reply_outcome(outcome, command, to);
+    }
+    requests.finish(*this);
+  }
+
+ private:
+  [[nodiscard]] bool may_be(const Outcome& outcome) const override {
+    const auto count = std::ranges::count_if(
+        commands_, [](const auto& queued) { return queued.command->is_about_keys(); });
+    return kv::is_outcome(outcome, true, static_cast<std::size_t>(count));
+  }
+  // The client has disconnected or gets an error. The messages of the transaction are sent all the
+  // same.
+  void lost_replies() override {
+    for (const auto& [queued, words] : commands_) {
+      if (!queued->has(kPublishes)) continue;
+      const std::vector<std::string_view> arguments(words.begin(), words.end());
+      std::string unused_reply;
+      queued->local({*queued, arguments, requests.session, requests.host.control(), unused_reply});
+    }
+  }
+  // `replies` are those of the commands that access keys. Local commands run now.
+  void reply_all(std::string_view replies) {
+    // The limit of the entry does not include local replies, such as that of COMMAND.
+    constexpr std::size_t kMaxLocalBytes = 8 << 20;
+    // Commands such as CONFIG GET can take a millisecond, and reply little.
+    constexpr std::size_t kBytesOfSlowCommand = 32 << 10;
+    constexpr std::size_t kArrayHeaderBytes = 32;
+    reply.reserve(replies.size() + kArrayHeaderBytes);
+    writer().array(commands_.size());
+    std::size_t local_bytes = 0;
+    for (const auto& [queued, words] : commands_) {
+      const std::size_t begin = reply.size();
+      resp::Writer to = writer();
+      if (queued->is_about_keys()) {
+        kv::reply_resp3(take_first_reply(replies), queued, to);
+      } else if (local_bytes > kMaxLocalBytes) {
+        to.error("ERR transaction too large: this command was not run");
+      } else {
+        run_local(*queued, words);
+        local_bytes += reply.size() - begin;
+        if (!queued->has(kFast) && !queued->has(kNotice)) local_bytes += kBytesOfSlowCommand;
+      }
+      const std::string_view own = std::string_view(reply).substr(begin);
+      if (own.starts_with('-')) requests.host.control().stats.count_error(own.substr(1));
+    }
+  }
+  void run_local(const Command& queued, const TransactionQueue::Words& words) {
+    Session& session = requests.session;
+    const std::vector<std::string_view> arguments(words.begin(), words.end());
+    // A subscription lasts, so the user must still have the permission now.
+    if (queued.has(kSubscribes) && session.permissions) {
+      const Verdict verdict = session.permissions->check(queued, arguments);
+      if (!verdict.is_allowed()) {
+        return writer().error(acl_commands::no_permission_text(verdict, queued.name));
+      }
+    }
+    if (queued.has(kNotice)) requests.replies.precedes_messages(*this);
+    queued.local({queued, arguments, session, requests.host.control(), reply});
+    if (queued.name == "hello") protocol = session.protocol;  // also for the replies that follow
+  }
+
+  Commands commands_;
+  // Later requests may get another database, user or protocol, or find the client subscribed.
+  const bool changes_session_;
+};
+
+// Executes the transactions and scripts of one connection.
+class Transactions {
+ public:
+  Transactions(Requests& requests, Reads& reads) : requests_(requests), reads_(reads) {}
+
+  // After MULTI: queues the command instead of executing it.
+  void queue(const Command& command, Args args) {
+    TransactionQueue& transaction = requests_.session.transaction;
+    const std::size_t max_bytes = requests_.host.limits().max_request_size_bytes;
+    std::string problem;
+    const bool mutes = command.name == "client|reply";  // it would leave gaps in the reply of EXEC
+    if (command.kind == CommandKind::kAdmin || command.has(kNoMulti) || mutes) {
+      problem = "ERR Command not allowed inside a transaction";
+    } else if (command.has(kDenyOom) && requests_.host.store().disk_is_full()) {
+      problem = kDiskFull;
+    } else if (transaction.size_bytes() + TransactionQueue::size_of(args) > max_bytes) {
+      problem = "ERR request too large: " +
+                config::explain_limit("limits.max_request_size_bytes", max_bytes);
+    }
+    if (!problem.empty()) {
+      transaction.break_off();
+      return requests_.reply_error(problem);
+    }
+    transaction.queue(command, args);
+    requests_.reply_at_once([&](std::string& out) { out += "+QUEUED\r\n"; });
+  }
+  // EXEC of a transaction that has something to do.
+  void run(const Command& exec) {
+    Session& session = requests_.session;
+    TransactionQueue transaction = std::exchange(session.transaction, {});
+    const std::optional<Route> to = requests_.route(transaction);
+    if (!to) return;
+    const std::string denied = denial_in(transaction);
+    if (!denied.empty()) return requests_.reply_error(denied);
+    const auto is_about_keys = [](const auto& queued) { return queued.command->is_about_keys(); };
+    const bool needs_entry = !transaction.watched().empty() ||
+                             std::ranges::any_of(transaction.commands(), is_about_keys);
+    std::vector<std::string> numbers;
+    Operation operation = operation_of(transaction, *to, numbers);
+    if (needs_entry && !requests_.check_known_to_all(operation.type)) return;
+    const std::size_t size_bytes = transaction.size_bytes();
+    const std::size_t memory_bytes = transaction.memory_bytes();
+    const std::size_t values = values_in_replies(transaction);  // before the commands are taken
+    auto& request =
+        requests_.add<TransactionRequest>(&exec, size_bytes, values, transaction.take_commands());
+    requests_.replies.set_memory(request, memory_bytes);
+    request.route = *to;
+    if (!needs_entry) return request.answer({Outcome::Kind::kReply, 0, {}});
+    for (const auto& [queued, words] : request.commands()) {
+      const std::vector<std::string_view> args(words.begin(), words.end());
+      if (queued->is_about_keys()) requests_.remember_keys(*queued, args);
+    }
+    requests_.keep_before_messages(request);
+    request.propose(std::move(operation));
+  }
+  // Most scripts that only read need no log entry.
+  void run_script(const Command& command, Args args, const Route& to) {
+    requests_.remember_keys(command, args);
+    const bool may_read = command.read != nullptr && requests_.replies.empty();
+    if (may_read && requests_.host.store().readable(to.group, requests_.last_write(to.group),
+                                                    requests_.session.read_only)) {
+      resp::Writer reply(requests_.replies.direct_output(), requests_.session.protocol);
+      if (reads_.look_up_cached(command, to, args, reply) == Lookup::kFound) return;
+    }
+    TransactionQueue script;
+    script.queue(command, args);
+    std::vector<std::string> numbers;
+    Operation operation = operation_of(script, to, numbers);
+    if (!requests_.check_known_to_all(operation.type)) return;
+    auto& request = requests_.add<WriteRequest>(&command, script.size_bytes(), 1);
+    request.route = to;
+    requests_.keep_before_messages(request);
+    request.propose(std::move(operation));
+  }
+
+ private:
+  // The permissions may have changed since the commands were queued.
+  [[nodiscard]] std::string denial_in(const TransactionQueue& transaction) const {
+    const Session& session = requests_.session;
+    if (!session.permissions) return {};
+    for (const auto& [command, words] : transaction.commands()) {
+      const std::vector<std::string_view> args(words.begin(), words.end());
+      const Verdict verdict = session.permissions->check(*command, args);
+      if (verdict.is_allowed()) continue;
+      acl_commands::log_denial(requests_.host.control(), session, verdict, *command, args, "multi");
+      return "EXECABORT Transaction discarded because of: " +
+             acl_commands::no_permission_text(verdict, command->name);
+    }
+    return {};
+  }
+  // Its arguments point into `transaction` and `numbers`.
+  [[nodiscard]] Operation operation_of(const TransactionQueue& transaction, const Route& to,
+                                       std::vector<std::string>& numbers) const {
+    const kv::Limits& limits = requests_.host.limits();
+    std::vector<PlacedCommand> commands;
+    std::uint32_t database = requests_.session.database;
+    bool has_scripts = false;
+    for (const auto& [command, words] : transaction.commands()) {
+      if (command->has(kSelects)) {
+        database = connection_commands::selectable(requests_.session, words[1]).value_or(database);
+      }
+      if (!command->is_about_keys()) continue;
+      commands.push_back({database, &words});
+      has_scripts = has_scripts || command->has(kScripting);
+    }
+    Operation operation;
+    operation.type = has_scripts ? OperationType::kScripts : OperationType::kTransaction;
+    operation.max_value_size_bytes = limits.max_value_size_bytes;
+    operation.max_transaction_size_bytes = std::min<std::uint64_t>(
+        limits.max_transaction_size_bytes, requests_.host.max_reply_bytes());
+    if (has_scripts) {
+      operation.max_key_size_bytes = limits.max_key_size_bytes;
+      operation.permissions = requests_.permissions();
+      operation.scope = to.scope;
+    }
+    operation.arguments = write_transaction(transaction.watched(), commands, numbers);
+    return operation;
+  }
+  // Not more than the queue of replies has room for.
+  [[nodiscard]] std::size_t values_in_replies(const TransactionQueue& transaction) const {
+    const std::size_t enough =
+        Requests::Replies::kMaxReservedBytes / requests_.value_room_bytes() + 1;
+    std::size_t values = 0;
+    for (const auto& [command, words] : transaction.commands()) {
+      if (values >= enough) break;
+      const std::vector<std::string_view> args(words.begin(), words.end());
+      values += values_in_reply(*command, args);
+    }
+    return values;
+  }
+
+  Requests& requests_;
+  Reads& reads_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_SERVER_REQUESTS_TRANSACTION_HPP

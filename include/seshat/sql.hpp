@@ -1,0 +1,63 @@
+// seshat/sql.hpp - SQL on one node: a PostgreSQL server, and the ports for its clients.
+//
+//   psql ──> Session ──> on the leader: its PostgreSQL ── WAL ──> sql::Group ──> all nodes
+//                   └──> elsewhere: a tunnel to the leader
+//
+// sql/ has the rules, sql/postgres/ knows PostgreSQL's programs and files, and sql/server/ connects both
+// to clients. See docs/sql.md.
+//
+// Threads: all of this runs on threads of its own. The event loop makes the calls below, and none of
+//          them blocks, except the destructor, which stops PostgreSQL.
+// Build:   with SESHAT_SEPARATE_UNITS, src/units/sql.cpp has the implementation.
+#ifndef SESHAT_SQL_HPP
+#define SESHAT_SQL_HPP
+
+#include <functional>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "seshat/base/log.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/config/keys.hpp"
+#include "seshat/sql/group.hpp"
+#include "seshat/sql/keys.hpp"
+#include "seshat/sql/metrics.hpp"
+#include "seshat/tls.hpp"
+
+namespace seshat {
+
+class SqlServer {
+ public:
+  // All of this must outlive the server.
+  struct Environment {
+    const Config& config;
+    sql::Group& group;
+    sql::Keys& keys;
+    std::shared_ptr<const tls::Context> tls;  // may be null if sql.tls is "no"
+  };
+
+  virtual ~SqlServer() = default;
+  // SESHAT.SQL. `words` follow the name of the command. `done` gets the reply in RESP3, on any
+  // thread.
+  virtual void administer(std::vector<std::string> words,
+                          std::function<void(std::string)> done) = 0;
+  [[nodiscard]] virtual sql::Metrics metrics() const = 0;
+  // Hands the primary over, if this node has it. Call it until it returns true: within 25 seconds.
+  [[nodiscard]] virtual bool prepare_stop() = 0;
+  // For new connections.
+  virtual void set_tls(std::shared_ptr<const tls::Context> tls) = 0;
+};
+
+// Opens the ports. A template, so that it can be compiled in another translation unit.
+template <class = void>
+[[nodiscard]] Result<std::unique_ptr<SqlServer>> open_sql_server(SqlServer::Environment environment,
+                                                                 const Logger& logger);
+
+}  // namespace seshat
+
+#ifndef SESHAT_SEPARATE_UNITS
+#include "seshat/sql/server/service.hpp"
+#endif
+
+#endif  // SESHAT_SQL_HPP

@@ -1,0 +1,100 @@
+// seshat/sql/postgres/archive.hpp - keeps all committed WAL in sql.archive_dir, for `seshat restore --until`.
+//
+//   DIR/<database>/node-2/000000020000000100000003   WAL files and histories, as in pg_wal
+//   DIR/<database>/node-2/next-piece                 all earlier pieces are synced
+//
+// Each node writes the pieces of the log, whatever its server does. So a change of the primary leaves
+// no gap, and the archive never has WAL that was undone. What a node has missed stays zero, and
+// sql/postgres/point_in_time.hpp takes it from the folders of other nodes.
+//
+// Threads: one calls run(), which blocks on the disks. Any thread calls the rest.
+#ifndef SESHAT_SQL_POSTGRES_ARCHIVE_HPP
+#define SESHAT_SQL_POSTGRES_ARCHIVE_HPP
+
+#include <algorithm>
+#include <atomic>
+#include <chrono>
+#include <cstdint>
+#include <filesystem>
+#include <mutex>
+#include <optional>
+#include <string>
+#include <utility>
+
+#include "seshat/base/clock.hpp"
+#include "seshat/base/log.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/sql/group.hpp"
+#include "seshat/sql/postgres/directory.hpp"
+#include "seshat/sql/postgres/wal_files.hpp"
+#include "seshat/sql/reports.hpp"
+
+namespace seshat::postgres {
+
+class Archive {
+ public:
+  static constexpr std::chrono::milliseconds kInterval{500};
+
+  // `directory`: sql.archive_dir; empty: there is no archive.
+  Archive(std::string directory, sql::Group& group, Logger logger)
+      : directory_(std::move(directory)),
+        group_(group),
+        logger_(std::move(logger)),
+        next_piece_(directory_.empty() ? sql::Report::kNeedsNothing : 0) {}
+
+  void run() {
+    const sql::View view = group_.view();
+    if (!view.log.is_established || view.log.next <= next_piece_) return;
+    const Result<void> done = write(view);
+    const std::lock_guard lock(mutex_);
+    problem_ = done ? "" : "the WAL can't be archived in sql.archive_dir: " + done.error().text;
+  }
+  [[nodiscard]] std::uint64_t next_piece() const { return next_piece_; }
+  // Empty: there is none.
+  [[nodiscard]] std::string problem() const {
+    const std::lock_guard lock(mutex_);
+    return problem_;
+  }
+
+ private:
+  // The folder is opened each time, because its file system may have been mounted again.
+  [[nodiscard]] Result<void> write(const sql::View& view) {
+    Result<Directory> folder = Directory::open(directory_);
+    for (const std::string& name :
+         {std::to_string(view.log.database.token), "node-" + std::to_string(view.self.value)}) {
+      if (folder) folder = Directory::open(folder->name_of(name));
+    }
+    if (!folder) return folder.error();
+    std::uint64_t next = std::max(next_piece_.load(), number_of(folder->read("next-piece")));
+    if (next != 0 && next < view.log.first) {
+      logger_.warn(
+          "this node's archive lacks some WAL; the archives of other nodes may have it, or else "
+          "make a new backup");
+    }
+    WalFiles files(*folder, "");
+    for (next = std::max(next, view.log.first); next < view.log.next;) {
+      const auto pieces = group_.read(next);
+      if (!pieces) return pieces.error();
+      if (pieces->empty()) break;
+      for (const sql::Piece& piece : *pieces) {
+        if (Result<void> written = files.write(piece); !written) return written;
+      }
+      next += pieces->size();
+    }
+    Result<void> done = files.sync();
+    if (done) done = folder->write("next-piece", std::to_string(next), Directory::Sync::kYes);
+    if (done) next_piece_ = next;
+    return done;
+  }
+
+  const std::string directory_;
+  sql::Group& group_;
+  const Logger logger_;
+  std::atomic<std::uint64_t> next_piece_;
+  mutable std::mutex mutex_;
+  std::string problem_;
+};
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_ARCHIVE_HPP

@@ -1,0 +1,165 @@
+// seshat/sql/postgres/base_backup.hpp - produces the bytes of FILE.sql.tar (backup/sql_file.hpp), on any node.
+//
+//   read() ...   pg_basebackup's archive, then the WAL files that are complete
+//   pause()      stops the outbox, and chooses the moment of the backup
+//   resume()
+//   read() ...   the WAL up to that moment; after it, the last file has zeros
+//
+// A temporary replication slot keeps the WAL on the primary in the meantime.
+//
+// Threads: every function blocks its caller.
+#ifndef SESHAT_SQL_POSTGRES_BASE_BACKUP_HPP
+#define SESHAT_SQL_POSTGRES_BASE_BACKUP_HPP
+
+#include <sys/socket.h>
+
+#include <algorithm>
+#include <array>
+#include <chrono>
+#include <cstddef>
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+
+#include "seshat/backup/sql_file.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/home.hpp"
+#include "seshat/sql/postgres/program.hpp"
+#include "seshat/sql/postgres/settings.hpp"
+#include "seshat/sql/postgres/wal_files.hpp"
+
+namespace seshat::postgres {
+
+class BaseBackup {
+ public:
+  // `name` must differ from that of other backups, and consist of letters and digits.
+  [[nodiscard]] static Result<std::unique_ptr<BaseBackup>> begin(const Home& home,
+                                                                 const std::string& bin,
+                                                                 const std::string& name,
+                                                                 sql::Token database) {
+    auto primary = Connection::open(home, {Port::kPrimary});
+    if (!primary) return primary.error();
+    const auto slot = (*primary)->row(
+        "SELECT lsn, pg_walfile_name(pg_current_wal_insert_lsn()) FROM "
+        "pg_create_physical_replication_slot('backup_" +
+            name + "', true, true)",
+        2);
+    if (!slot) return slot.error();
+    std::array<int, 2> ends{};
+    if (::socketpair(AF_UNIX, SOCK_STREAM, 0, ends.data()) != 0)
+      return system_error("no backup can begin");
+    auto backup = std::make_unique<BaseBackup>(*std::move(primary), FileHandle(ends[0]));
+    const FileHandle theirs(ends[1]);
+    backup->timeline_ = static_cast<std::uint32_t>(from_hex((*slot)[1].substr(0, 8)));
+    backup->next_ = lsn_of((*slot)[0]) / kSegmentBytes * kSegmentBytes;
+    backup->hold(backup::tar_member(
+        backup::kOriginName, std::to_string(database) + " " + text_of(backup->next_) + "\n"));
+    backup->program_.emplace(
+        home,
+        Program::Options{{bin + "/pg_basebackup", "--pgdata=-", "--format=tar", "--wal-method=none",
+                          "--no-manifest", "--checkpoint=fast", "--host=" + home.their_path(),
+                          "--port=" + std::to_string(static_cast<int>(Port::kPrimary)),
+                          "--username=" + std::string(kAdmin)},
+                         {},
+                         theirs.fd()});
+    backup->program_->send(0);  // waits until it has its end of the pair
+    return backup;
+  }
+  BaseBackup(std::unique_ptr<Connection> primary, FileHandle archive)
+      : primary_(std::move(primary)), archive_(std::move(archive)) {}
+
+  // Empty: there is no more, before or after the pause.
+  [[nodiscard]] Result<std::string> read() {
+    constexpr std::size_t kPieceBytes = 1 << 20;
+    Result<void> taken;
+    if (waiting_.empty() && program_) taken = read_archive(kPieceBytes);
+    if (waiting_.empty() && taken) taken = read_segment();
+    if (!taken) return taken.error();
+    std::string piece = waiting_.substr(sent_bytes_, kPieceBytes);
+    sent_bytes_ += piece.size();
+    if (sent_bytes_ == waiting_.size()) hold({});
+    return piece;
+  }
+
+  [[nodiscard]] Result<void> pause(const Home& home) {
+    auto paused = Connection::open(home, {Port::kPrimary, std::string(kKeysDatabase)});
+    if (!paused) return paused.error();
+    pause_ = *std::move(paused);
+    const auto now = primary_->row("SELECT pg_current_wal_insert_lsn()");
+    if (!now) return now.error();
+    end_ = lsn_of(now->front());
+    return primary_->await_log();
+  }
+  // This fails if the pause has ended early, with its connection.
+  [[nodiscard]] Result<void> resume() {
+    const std::unique_ptr<Connection> paused = std::move(pause_);
+    return paused ? paused->run("") : Error{"this backup has not paused"};
+  }
+  [[nodiscard]] bool is_complete() const { return end_ && next_ >= *end_ && waiting_.empty(); }
+
+ private:
+  void hold(std::string bytes) {
+    waiting_ = std::move(bytes);
+    sent_bytes_ = 0;
+  }
+
+  [[nodiscard]] Result<void> read_archive(std::size_t size_bytes) {
+    while (waiting_.size() < size_bytes) {
+      const std::string_view bytes = archive_.read();
+      if (bytes.empty()) return end_archive();
+      waiting_ += bytes;
+    }
+    return {};
+  }
+  [[nodiscard]] Result<void> end_archive() {
+    Result<void> ended =
+        program_->wait(std::chrono::seconds(10)).value_or(Error{"pg_basebackup does not end"});
+    if (!ended) return ended;
+    program_.reset();
+    if (timeline_ == 1) return {};
+    const Result<std::string> history =
+        primary_->read_wal_file(history_name(timeline_), kSegmentBytes);
+    if (!history) return history.error();
+    waiting_ += backup::tar_member("pg_wal/" + history_name(timeline_), *history);
+    return {};
+  }
+
+  // The slot may begin before this timeline. The backup does not.
+  [[nodiscard]] Result<void> read_segment() {
+    const auto flushed = primary_->row("SELECT pg_current_wal_flush_lsn()");
+    if (!flushed) return flushed.error();
+    const Lsn end = end_.value_or(lsn_of(flushed->front()) / kSegmentBytes * kSegmentBytes);
+    while (waiting_.empty() && next_ < end) {
+      const std::string name = segment_name(timeline_, next_);
+      Result<std::string> bytes =
+          primary_->read_wal_file(name, std::min(end - next_, kSegmentBytes));
+      if (!bytes) return bytes.error();
+      next_ += kSegmentBytes;
+      if (bytes->empty() && !has_segment_) continue;
+      if (bytes->empty()) return Error{"the primary does not have the WAL file " + name};
+      has_segment_ = true;
+      bytes->resize(kSegmentBytes);
+      hold(backup::tar_member("pg_wal/" + name, *bytes));
+    }
+    return {};
+  }
+
+  const std::unique_ptr<Connection> primary_;
+  std::unique_ptr<Connection> pause_;  // see Session::pause_outbox
+  Socket archive_;
+  std::optional<Program> program_;  // until its archive has ended
+  std::uint32_t timeline_ = 0;
+  Lsn next_ = 0;            // the next WAL file begins here
+  std::optional<Lsn> end_;  // the moment of the backup
+  bool has_segment_ = false;
+  std::string waiting_;
+  std::size_t sent_bytes_ = 0;  // of waiting_
+};
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_BASE_BACKUP_HPP

@@ -1,0 +1,236 @@
+// seshat/sql/postgres/connection.hpp - Seshat's own connection to a PostgreSQL server, as its superuser.
+//
+// Threads: every function blocks its caller. Any thread may call socket().close() to end that.
+#ifndef SESHAT_SQL_POSTGRES_CONNECTION_HPP
+#define SESHAT_SQL_POSTGRES_CONNECTION_HPP
+
+#include <array>
+#include <charconv>
+#include <chrono>
+#include <cstddef>
+#include <cstdint>
+#include <cstdio>
+#include <memory>
+#include <optional>
+#include <span>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/result.hpp"
+#include "seshat/base/text.hpp"
+#include "seshat/pgwire.hpp"
+#include "seshat/sql/postgres/home.hpp"
+#include "seshat/sql/postgres/pipe.hpp"
+#include "seshat/sql/wal_log.hpp"
+
+namespace seshat::postgres {
+
+// It needs no password. Only the node can reach the socket, and it refuses this name to clients.
+inline constexpr std::string_view kAdmin = "seshat_admin";
+
+// "16/B374D848"
+[[nodiscard]] inline std::string text_of(sql::Lsn position) {
+  std::array<char, 24> text{};
+  std::snprintf(text.data(), text.size(), "%X/%X", static_cast<unsigned>(position >> 32),
+                static_cast<unsigned>(position));
+  return text.data();
+}
+// Of the digits at the beginning; 0: there are none.
+[[nodiscard]] inline std::uint64_t from_hex(std::string_view text) {
+  std::uint64_t number = 0;
+  std::from_chars(text.data(), text.data() + text.size(), number, 16);
+  return number;
+}
+[[nodiscard]] inline sql::Lsn lsn_of(std::string_view text) {
+  return from_hex(text) << 32 | from_hex(text.substr(text.find('/') + 1));
+}
+
+// As a name with '"', or as a text with '\''.
+[[nodiscard]] inline std::string in_quotes(std::string_view text, char quote = '\'') {
+  std::string out(1, quote);
+  for (const char c : text.substr(0, text.find('\0'))) out.append(c == quote ? 2 : 1, c);
+  return out + quote;
+}
+
+// The result of seshat.encoded(), split at its spaces: "x4745" ──> "GE".
+[[nodiscard]] inline std::vector<std::string> decoded(std::span<const std::string_view> words) {
+  const auto digit = [](char c) { return c <= '9' ? c - '0' : c - 'a' + 10; };
+  std::vector<std::string> all;
+  for (const std::string_view word : words) {
+    std::string& bytes = all.emplace_back();
+    for (std::size_t i = 1; i + 1 < word.size(); i += 2) {
+      bytes += static_cast<char>(digit(word[i]) * 16 + digit(word[i + 1]));
+    }
+  }
+  return all;
+}
+
+// Of a column; 0 for NULL.
+[[nodiscard]] inline std::uint64_t number_of(std::string_view text) {
+  return parse_number<std::uint64_t>(text).value_or(0);
+}
+
+// Reads whole messages from a pipe.
+class Messages {
+ public:
+  Messages(Pipe& pipe, std::size_t max_bytes, std::string received = {})
+      : pipe_(pipe), scanner_(max_bytes), received_(std::move(received)), unread_(received_) {}
+  Messages(const Messages&) = delete;
+  Messages& operator=(const Messages&) = delete;
+
+  // False: the pipe has ended, or the message is too long.
+  [[nodiscard]] bool next() {
+    while (unread_.empty() || !scanner_.next(unread_)) {
+      unread_ = pipe_.read();
+      if (unread_.empty()) return false;
+    }
+    return !scanner_.is_cut();
+  }
+  [[nodiscard]] char type() const { return scanner_.type(); }
+  [[nodiscard]] std::string_view body() const { return scanner_.body(); }
+  [[nodiscard]] std::string_view unread() const { return unread_; }
+
+ private:
+  Pipe& pipe_;
+  pgwire::Scanner scanner_;
+  const std::string received_;
+  std::string_view unread_;
+};
+
+class Connection {
+ public:
+  using Row = std::vector<std::string>;  // NULL is empty
+  using Rows = std::vector<Row>;
+  struct Options {
+    Port port = Port::kServer;
+    std::string database = "postgres";
+    bool is_for_replication = false;
+    std::chrono::milliseconds timeout = {};  // for each answer; 0: none
+    std::uint32_t major = 0;  // the server's version; needed for the database of a user
+  };
+
+  // The owner of a database can set defaults for its sessions, which must not apply here.
+  // `code` gets the SQLSTATE if the server refuses.
+  [[nodiscard]] static Result<std::unique_ptr<Connection>> open(const Home& home,
+                                                                const Options& options,
+                                                                std::string* code = nullptr) {
+    Result<std::shared_ptr<Socket>> socket = home.connect(options.port);
+    if (!socket) return socket.error();
+    auto connection = std::make_unique<Connection>(*std::move(socket));
+    pgwire::Parameters parameters = {{"user", std::string(kAdmin)},
+                                     {"database", options.database},
+                                     {"application_name", "seshat"},
+                                     {"client_encoding", "SQL_ASCII"},
+                                     {"default_transaction_isolation", "read committed"},
+                                     {"default_transaction_read_only", "off"},
+                                     {"idle_in_transaction_session_timeout", "0"},
+                                     {"idle_session_timeout", "0"},
+                                     {"local_preload_libraries", ""},
+                                     {"lock_timeout", "0"},
+                                     {"post_auth_delay", "0"},
+                                     {"role", "none"},
+                                     {"search_path", "pg_catalog, pg_temp"},
+                                     {"standard_conforming_strings", "on"},
+                                     {"statement_timeout", "0"},
+                                     {"synchronous_commit", "on"}};
+    if (options.is_for_replication) parameters["replication"] = "true";
+    if (options.major >= 17) parameters["transaction_timeout"] = "0";
+    constexpr std::chrono::seconds kStartTimeout{15};
+    connection->socket().set_timeout(kStartTimeout);
+    Result<Rows> begun = connection->ask(pgwire::startup(parameters));
+    if (code != nullptr) *code = connection->code();
+    if (begun && options.major != 0) {
+      begun = connection->query(
+          "SELECT set_config(name, boot_val, false) FROM pg_settings WHERE source = 'database'");
+    }
+    if (!begun) return begun.error();
+    connection->socket().set_timeout(options.timeout);
+    return connection;
+  }
+  explicit Connection(std::shared_ptr<Socket> socket) : socket_(std::move(socket)) {}
+  ~Connection() { socket_->write_now(pgwire::Body().message('X')); }
+  Connection(const Connection&) = delete;
+  Connection& operator=(const Connection&) = delete;
+
+  // The rows of all statements. Also returns when the server begins to stream.
+  [[nodiscard]] Result<Rows> query(std::string_view text) {
+    return ask(pgwire::Body().text(text).message('Q'));
+  }
+  // The SQLSTATE of the last query; empty: the server has sent no error.
+  [[nodiscard]] const std::string& code() const { return code_; }
+  [[nodiscard]] Result<void> run(std::string_view text) {
+    const Result<Rows> rows = query(text);
+    return rows ? Result<void>() : rows.error();
+  }
+  // The first row, which must have at least this many columns.
+  [[nodiscard]] Result<Row> row(std::string_view text, std::size_t columns = 1) {
+    Result<Rows> rows = query(text);
+    if (!rows) return rows.error();
+    if (rows->empty() || rows->front().size() < columns) return Error{"PostgreSQL has sent no row"};
+    return std::move(rows->front());
+  }
+  // Returns when the log has all WAL that the primary has written so far: a commit waits for that.
+  [[nodiscard]] Result<void> await_log() {
+    return run("SELECT pg_logical_emit_message(true, 'seshat', '')");
+  }
+  // Commits without waiting for the log. Returns how far the server's WAL is on its disk then.
+  [[nodiscard]] Result<sql::Lsn> commit_locally() {
+    const Result<Rows> rows = query(
+        "BEGIN; SET LOCAL synchronous_commit = local; SELECT pg_logical_emit_message(true, "
+        "'seshat', ''); COMMIT; SELECT pg_current_wal_flush_lsn()");
+    if (!rows) return rows.error();
+    return lsn_of(rows->at(1).at(0));
+  }
+  // The beginning of a file in pg_wal. Empty: there is no such file.
+  [[nodiscard]] Result<std::string> read_wal_file(const std::string& name,
+                                                  std::uint64_t size_bytes = sql::kSegmentBytes) {
+    const auto found =
+        row("SELECT 'x' || encode(pg_read_binary_file(" + in_quotes("pg_wal/" + name) + ", 0, " +
+            std::to_string(size_bytes) + ", true), 'hex')");
+    if (!found) return found.error();
+    const std::array<std::string_view, 1> word = {found->front()};
+    return std::move(decoded(word).front());
+  }
+
+  [[nodiscard]] Socket& socket() { return *socket_; }
+  [[nodiscard]] const std::shared_ptr<Socket>& shared_socket() const { return socket_; }
+  [[nodiscard]] Messages& messages() { return messages_; }
+
+ private:
+  static constexpr std::size_t kMaxMessageBytes = 1 << 30;
+
+  [[nodiscard]] Result<Rows> ask(const std::string& request) {
+    Rows rows;
+    std::optional<Error> error;
+    code_.clear();
+    for (const bool is_sent = socket_->write(request); is_sent && messages_.next();) {
+      const char type = messages_.type();
+      if (type == 'D') rows.push_back(row_of(messages_.body()));
+      if (type == 'E') error = Error{std::string(pgwire::field_of(messages_.body(), 'M'))};
+      if (type == 'E') code_ = pgwire::field_of(messages_.body(), 'C');
+      if (type == 'Z' || type == 'W')
+        return error ? Result<Rows>(*error) : Result<Rows>(std::move(rows));
+    }
+    socket_->close();
+    return error.value_or(Error{"PostgreSQL does not answer"});
+  }
+  [[nodiscard]] static Row row_of(std::string_view body) {
+    pgwire::Reader in(body);
+    Row row(in.number(2));
+    for (std::string& value : row) {
+      const std::uint64_t size_bytes = in.number(4);
+      if (size_bytes != 0xffffffff) value = in.bytes(size_bytes);
+    }
+    return row;
+  }
+
+  std::shared_ptr<Socket> socket_;
+  Messages messages_{*socket_, kMaxMessageBytes};
+  std::string code_;
+};
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_CONNECTION_HPP

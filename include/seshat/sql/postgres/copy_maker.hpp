@@ -1,0 +1,308 @@
+// seshat/sql/postgres/copy_maker.hpp - makes this node's copy of the database.
+//
+//   create   initdb, or the files of `seshat restore`
+//   clone    pg_basebackup from the leader's server
+//   rewind   pg_rewind on a duplicate: takes from the primary only what has changed since the fork
+//
+// The copy is made in sql/next, so an interruption leaves the old one as it was.
+//
+// The primary's files may contain changes whose WAL the log does not have yet. So a copy ends with a
+// commit on the primary, and waits until the log has it. One connection lasts from the beginning until
+// then, which proves that it was the same server all the time.
+//
+// Threads: a thread of its own does the work.
+#ifndef SESHAT_SQL_POSTGRES_COPY_MAKER_HPP
+#define SESHAT_SQL_POSTGRES_COPY_MAKER_HPP
+
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <atomic>
+#include <chrono>
+#include <cstddef>
+#include <cstdint>
+#include <functional>
+#include <future>
+#include <memory>
+#include <mutex>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <thread>
+#include <utility>
+#include <vector>
+
+#include "seshat/backup/sql_file.hpp"
+#include "seshat/base/log.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/base/thread.hpp"
+#include "seshat/config/keys.hpp"
+#include "seshat/sql/group.hpp"
+#include "seshat/sql/postgres.hpp"
+#include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/home.hpp"
+#include "seshat/sql/postgres/installation.hpp"
+#include "seshat/sql/postgres/program.hpp"
+#include "seshat/sql/postgres/schema.hpp"
+#include "seshat/sql/postgres/settings.hpp"
+#include "seshat/sql/postgres/wal_files.hpp"
+
+namespace seshat::postgres {
+
+[[nodiscard]] inline std::string tar_program() {
+  return ::access("/usr/bin/tar", X_OK) == 0 ? "/usr/bin/tar" : "/bin/tar";
+}
+
+// Makes the data directory `folder` from the file of `seshat restore`.
+[[nodiscard]] inline Result<void> unpack_backup(const Home& home, const std::string& folder,
+                                                const std::atomic<bool>& is_cancelled) {
+  home.make_directory(folder);
+  return run(
+      home,
+      {{tar_program(), "-x", "-m", "--ignore-zeros", "-f", "-", "-C", home.their_path(folder)},
+       std::string(backup::kRestoredSqlFile)},
+      is_cancelled);
+}
+
+class CopyMaker {
+ public:
+  using Method = sql::Postgres::Method;
+  struct Environment {
+    const Config::Sql& config;
+    const Home& home;
+    Installation installation;
+    Logger logger;
+    const sql::Group& group;
+    std::uint64_t reserve_bytes;  // of the disk, which must stay free
+  };
+
+  CopyMaker(Environment environment, const sql::Postgres::CopyPlan& plan)
+      : environment_(std::move(environment)),
+        home_(environment_.home),
+        plan_(plan),
+        result_(std::async(std::launch::async, [this] {
+          name_this_thread("seshat-copy");
+          for (const char* leftover : {"next", "old"}) home_.remove(leftover);
+          Result<Lsn> made = make();
+          if (!made) home_.remove("next");
+          return made;
+        })) {}
+  ~CopyMaker() { cancel(); }  // then result_ waits for the thread
+  CopyMaker(const CopyMaker&) = delete;
+  CopyMaker& operator=(const CopyMaker&) = delete;
+
+  void cancel() {
+    const std::lock_guard lock(mutex_);
+    is_cancelled_ = true;
+    if (primary_) primary_->socket().close();
+  }
+  // Once: the position up to which the copy has the WAL. nullopt: the work continues.
+  [[nodiscard]] std::optional<Result<Lsn>> take_result() {
+    if (result_.wait_for(std::chrono::seconds(0)) != std::future_status::ready) return std::nullopt;
+    return result_.get();
+  }
+
+ private:
+  using Arguments = std::vector<std::string>;
+
+  [[nodiscard]] Result<Lsn> make() {
+    const Method method = plan_.method;
+    if (method == Method::kCreate) {
+      const Result<void> made = home_.has(backup::kRestoredSqlFile)
+                                    ? unpack_backup(home_, "next", is_cancelled_)
+                                    : create();
+      for (const std::string_view name : {backup::kSealName, backup::kOriginName})
+        home_.remove("next/" + std::string(name));
+      const Result<void> synced = made ? run("initdb", {"--sync-only", data()}) : made;
+      return synced ? Result<Lsn>(0) : synced.error();
+    }
+    if (Result<void> reached = reach_primary(); !reached) return reached.error();
+    Result<Lsn> copied = method == Method::kRewind ? rewind() : clone();
+    if (!copied && method == Method::kRewind && !is_cancelled_ && primary_->run("SELECT")) {
+      environment_.logger.warn("clones the database, because it can't be rewound",
+                               {{"reason", copied.error().text}});
+      copied = clone();
+    }
+    if (!copied) return copied;
+    if (Result<void> logged = plan_.from_replica ? fetch_wal() : await_log(); !logged)
+      return logged.error();
+    const Result<void> marked = home_.write("next/standby.signal", {}, Home::Sync::kYes);
+    return marked ? copied : marked.error();
+  }
+
+  [[nodiscard]] std::string data() const { return "--pgdata=" + home_.their_path("next"); }
+  [[nodiscard]] std::string source() const {
+    return "host=" + in_quotes(home_.their_path()) +
+           " port=" + std::to_string(static_cast<int>(Port::kPrimary)) +
+           " dbname=postgres user=" + std::string(kAdmin);
+  }
+  [[nodiscard]] Result<void> run(const std::string& program, Arguments arguments,
+                                 std::string input = {}) {
+    arguments.insert(arguments.begin(), program.starts_with('/')
+                                            ? program
+                                            : environment_.installation.bin + "/" + program);
+    const auto log = [&](std::string_view line) {
+      environment_.logger.debug(program, {{"text", line}});
+    };
+    return postgres::run(home_, {std::move(arguments), std::move(input), -1, log}, is_cancelled_);
+  }
+
+  // Another collation could sort differently on another node, and damage indexes.
+  [[nodiscard]] Result<void> create() {
+    Arguments arguments = {data(),          "--username=" + std::string(kAdmin),
+                           "--auth=reject", "--encoding=UTF8",
+                           "--locale=C",    "--data-checksums",
+                           "--no-sync"};
+#ifdef __linux__
+    arguments.emplace_back("--lc-ctype=C.UTF-8");
+#endif
+    if (Result<void> made = run("initdb", std::move(arguments)); !made) return made;
+    const std::string schema = schema_upgrade(0) + "\n";
+    Result<void> done = run_script("template1", std::string(kFirstRoles)
+                                                    .append(kRoles)
+                                                    .append(schema)
+                                                    .append(kDatabases)
+                                                    .append(cluster_upgrade_end()));
+    return done ? run_script("template0", schema) : done;
+  }
+  [[nodiscard]] Result<void> run_script(const std::string& database, const std::string& script) {
+    if (Result<void> written = home_.write("script", script, Home::Sync::kNo); !written)
+      return written;
+    Result<void> done = run("postgres",
+                            {"--single", "-D", home_.their_path("next"), "-F", "-j", "-c",
+                             "exit_on_error=on", database},
+                            "script");
+    home_.remove("script");
+    return done;
+  }
+
+  [[nodiscard]] Result<void> reach_primary() {
+    Result<std::unique_ptr<Connection>> opened = Connection::open(home_, {Port::kPrimary});
+    if (!opened) return Error{"the primary can't be reached: " + opened.error().text};
+    {
+      const std::lock_guard lock(mutex_);
+      if (is_cancelled_) return Error{"it was cancelled"};
+      primary_ = *std::move(opened);
+    }
+    if (plan_.from_replica) return {};
+    const auto row = primary_->row(
+        "SELECT pg_walfile_name(pg_current_wal_lsn()), pg_current_wal_flush_lsn()", 2);
+    if (!row) return row.error();
+    if (from_hex((*row)[0].substr(0, 8)) != plan_.timeline.number)
+      return Error{"the primary has changed"};
+    began_at_ = lsn_of((*row)[1]);
+    return {};
+  }
+
+  [[nodiscard]] Result<void> await_log() {
+    const Result<Lsn> end = primary_->commit_locally();
+    if (!end) return end.error();
+    for (;; std::this_thread::sleep_for(std::chrono::milliseconds(10))) {
+      const sql::WalLog log = environment_.group.view().log;
+      if (log.current() != plan_.timeline) return Error{"the primary has changed"};
+      if (log.end >= *end) return {};
+      if (Result<void> alive = primary_->run("SELECT"); !alive) return alive;
+    }
+  }
+
+  // A replica would stream only what it has replayed, but the log may end inside a record.
+  [[nodiscard]] Result<void> fetch_wal() {
+    const auto place = [](Lsn position) { return in_quotes(segment_name(0, position).substr(8)); };
+    const auto names = primary_->query(
+        "SELECT name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{8}[.]history$' OR (name ~ "
+        "'^[0-9A-F]{24}$' AND substr(name, 9) BETWEEN " +
+        place(first_needed()) + " AND " + place(environment_.group.view().log.end) + ")");
+    if (!names) return names.error();
+    for (const Connection::Row& row : *names) {
+      const Result<std::string> bytes = primary_->read_wal_file(row.at(0));
+      if (!bytes || bytes->empty()) return Error{"the leader did not send the WAL file " + row[0]};
+      if (Result<void> done = home_.write("next/pg_wal/" + row[0], *bytes, Home::Sync::kYes); !done)
+        return done;
+    }
+    const auto is_replica = primary_->row("SELECT pg_is_in_recovery()");
+    const bool is_same = is_replica && is_replica->front() == "t" &&
+                         environment_.group.view().log.current() == plan_.timeline;
+    return is_same ? Result<void>() : Error{"the primary has changed"};
+  }
+
+  [[nodiscard]] Result<void> make_room() {
+    const auto size = primary_->row("SELECT sum(pg_database_size(oid)) FROM pg_database");
+    if (!size) return size.error();
+    const std::uint64_t needed_bytes =
+        number_of(size->front()) + 2 * kSegmentBytes + environment_.reserve_bytes;
+    if (home_.free_bytes() >= needed_bytes) return {};
+    if (!plan_.may_delete_old || home_.free_bytes() + home_.size_bytes("data") < needed_bytes) {
+      return Error{"a new copy of the database and limits.min_free_disk_mb need " +
+                   std::to_string(needed_bytes >> 20) +
+                   " MB of free disk space: make room, or delete " + home_.name_of("data") +
+                   " if it is stale"};
+    }
+    environment_.logger.warn(
+        "deletes its stale copy of the database to make room; a majority has a current one");
+    Result<void> moved = home_.rename("data", "old");
+    home_.remove("old");
+    return moved;
+  }
+
+  // Some file systems share the blocks of both.
+  [[nodiscard]] Result<void> duplicate() {
+    if (home_.free_bytes() < home_.size_bytes("data") + environment_.reserve_bytes) {
+      return Error{"the disk has no room for a duplicate"};
+    }
+    return run("/bin/cp", {"-Rp", home_.their_path("data"), home_.their_path("next")});
+  }
+
+  [[nodiscard]] Result<Lsn> clone() {
+    home_.remove("next");
+    if (Result<void> room = make_room(); !room) return room.error();
+    const Result<void> done =
+        run("pg_basebackup", {data(), "--dbname=" + source(), "--checkpoint=fast",
+                              plan_.from_replica ? "--wal-method=none" : "--wal-method=stream",
+                              "--manifest-checksums=NONE"});
+    if (!done) return done.error();
+    const Lsn end = position_after(home_.read("next/backup_manifest"), "\"End-LSN\": \"");
+    home_.remove("next/backup_manifest");
+    return end;
+  }
+
+  // pg_rewind sees the new timeline only after a checkpoint. It copies the primary's WAL files, and
+  // does not check that they reach back far enough.
+  [[nodiscard]] Result<Lsn> rewind() {
+    Result<void> done = duplicate();
+    home_.remove("next/postmaster.pid");
+    if (done) done = write_settings(environment_.config, home_, "next");
+    if (done) done = primary_->run("CHECKPOINT");
+    if (done)
+      done = run("pg_rewind",
+                 {"--target-pgdata=" + home_.their_path("next"), "--source-server=" + source()});
+    if (!done) return done.error();
+    const Lsn first = first_needed();
+    const bool has_history = home_.has("next/pg_wal/" + history_name(plan_.timeline.number));
+    if (first == 0 || !has_history ||
+        !WalFiles(home_, "next/pg_wal/").covers(plan_.timeline.number, first, began_at_)) {
+      return Error{"the primary does not have the WAL since the fork any more (wal_keep_size)"};
+    }
+    return began_at_;
+  }
+  [[nodiscard]] Lsn first_needed() const {
+    return position_after(home_.read("next/backup_label"), "START WAL LOCATION: ");
+  }
+  // 0: there is no such label.
+  [[nodiscard]] static Lsn position_after(std::string_view text, std::string_view label) {
+    const std::size_t at = text.rfind(label);
+    return at == std::string_view::npos ? 0 : lsn_of(text.substr(at + label.size()));
+  }
+
+  const Environment environment_;
+  const Home& home_;
+  const sql::Postgres::CopyPlan plan_;
+  Lsn began_at_ = 0;  // the end of the primary's WAL
+  std::mutex mutex_;  // guards changes of the next two
+  std::atomic<bool> is_cancelled_{false};
+  std::unique_ptr<Connection> primary_;
+  std::future<Result<Lsn>> result_;
+};
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_COPY_MAKER_HPP

@@ -1,0 +1,83 @@
+// seshat/sql/postgres/databases.hpp - opens the databases of this node's primary, and upgrades their schema.
+//
+// Nothing here waits for the log: the next primary repeats what was lost.
+//
+// Threads: every function blocks its caller.
+#ifndef SESHAT_SQL_POSTGRES_DATABASES_HPP
+#define SESHAT_SQL_POSTGRES_DATABASES_HPP
+
+#include <chrono>
+#include <cstdint>
+#include <memory>
+#include <string>
+
+#include "seshat/base/result.hpp"
+#include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/home.hpp"
+#include "seshat/sql/postgres/schema.hpp"
+
+namespace seshat::postgres {
+
+[[nodiscard]] inline Result<std::unique_ptr<Connection>> open_control(const Home& home) {
+  auto control = Connection::open(home, {.timeout = std::chrono::seconds(15)});
+  if (!control) return control;
+  if (Result<void> set = (*control)->run("SET synchronous_commit = local"); !set)
+    return set.error();
+  return control;
+}
+
+// A connection to a database whose schema is current. Null: it was dropped. A database that allows no
+// connections is opened for a moment, because it may have commands of at_commit.
+[[nodiscard]] inline Result<std::unique_ptr<Connection>> open_database(const Home& home,
+                                                                       Connection& control,
+                                                                       std::uint64_t oid,
+                                                                       std::uint32_t major) {
+  const auto found = control.query(
+      "SELECT datname, datallowconn FROM pg_database WHERE datconnlimit <> -2 AND oid = " +
+      std::to_string(oid));
+  if (!found) return found.error();
+  if (found->empty()) return std::unique_ptr<Connection>();
+  const std::string& name = found->front().at(0);
+  const auto failure = [&](const Error& error) {
+    return Error{"the database " + name + " can't be opened: " + error.text};
+  };
+  const auto allow = [&](const char* how) {
+    return found->front().at(1) == "t" ? Result<void>()
+                                       : control.run("ALTER DATABASE " + in_quotes(name, '"') +
+                                                     " ALLOW_CONNECTIONS " + how);
+  };
+  if (Result<void> allowed = allow("true"); !allowed) return failure(allowed.error());
+  auto opened =
+      Connection::open(home, {Port::kServer, name, false, std::chrono::seconds(15), major});
+  if (Result<void> closed = allow("false"); !closed) return failure(closed.error());
+  if (!opened) return failure(opened.error());
+  const auto row = (*opened)->row(std::string(kSchemaVersionQuery) + ", seshat.origin()", 2);
+  if (!row) return failure(row.error());
+  if (number_of((*row)[1]) != oid) return failure({"it was renamed"});
+  const std::uint64_t version = number_of((*row)[0]);
+  if (version > kSchemaVersion)
+    return failure({"a newer version of seshat has upgraded it: use that version"});
+  if (version < kSchemaVersion) {
+    const Result<void> done =
+        (*opened)->run("SET LOCAL synchronous_commit = local; " + schema_upgrade(version));
+    if (!done) return failure(done.error());
+  }
+  (*opened)->socket().set_timeout({});
+  return opened;
+}
+
+// Upgrades the roles and template0, if they are from an older version.
+[[nodiscard]] inline Result<void> upgrade_cluster(const Home& home, Connection& control,
+                                                  std::uint32_t major) {
+  const auto row = control.row(
+      std::string(kClusterVersionQuery) + ", oid FROM pg_database WHERE datname = 'template0'", 2);
+  if (!row) return row.error();
+  if (number_of((*row)[0]) >= kSchemaVersion) return {};
+  if (Result<void> done = control.run(kRoles); !done) return done;
+  const auto opened = open_database(home, control, number_of((*row)[1]), major);
+  return opened ? control.run(cluster_upgrade_end()) : opened.error();
+}
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_DATABASES_HPP

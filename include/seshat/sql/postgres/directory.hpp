@@ -1,0 +1,190 @@
+// seshat/sql/postgres/directory.hpp - the files in a directory that may belong to another user.
+//
+// That user could replace any name by a link. So a node that runs as root uses these files only with
+// the rights of their owner.
+//
+// Threads: any. Every function blocks on the disk.
+#ifndef SESHAT_SQL_POSTGRES_DIRECTORY_HPP
+#define SESHAT_SQL_POSTGRES_DIRECTORY_HPP
+
+#include <fcntl.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <cerrno>
+#include <cstdint>
+#include <filesystem>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/backup/disk_file.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/sql/postgres/installation.hpp"
+#include "seshat/sql/postgres/pipe.hpp"
+
+namespace seshat::postgres {
+
+// While it exists, this thread opens files as `account`. Only Linux has accounts (find_account).
+class ActingAs {
+ public:
+  explicit ActingAs(const std::optional<Account>& account) {
+    if (account) before_ = change_to(*account);
+  }
+  ~ActingAs() {
+    if (before_) change_to(*before_);
+  }
+  ActingAs(const ActingAs&) = delete;
+  ActingAs& operator=(const ActingAs&) = delete;
+
+ private:
+  // Returns the previous one. The C library would change the groups of all threads.
+  static Account change_to(Account account) {
+#ifdef __linux__
+    const int error = errno;
+    ::syscall(SYS_setgroups, 0, nullptr);
+    account.group = static_cast<gid_t>(::syscall(SYS_setfsgid, account.group));
+    account.user = static_cast<uid_t>(::syscall(SYS_setfsuid, account.user));
+    errno = error;
+#endif
+    return account;
+  }
+
+  std::optional<Account> before_;
+};
+
+class Directory {
+ public:
+  // Creates it if necessary, and gives it to `account`.
+  [[nodiscard]] static Result<Directory> open(const std::filesystem::path& path,
+                                              std::optional<Account> account = {}) {
+    Directory opened;
+    opened.account_ = account;
+    std::error_code ignored;
+    opened.name_ = std::filesystem::absolute(path, ignored).lexically_normal().string();
+    const bool is_new = ::mkdir(opened.name_.c_str(), 0700) == 0;
+    if (!is_new && errno != EEXIST) return system_error(opened.name_ + " can't be created");
+    opened.handle_ = FileHandle(::open(opened.name_.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
+    if (opened.fd() < 0) return system_error(opened.name_ + " can't be opened");
+    if (Result<void> synced = backup::sync_directory(path / ".."); is_new && !synced)
+      return synced.error();
+    if (account && ::fchown(opened.fd(), account->user, account->group) != 0) {
+      return system_error(opened.name_ + " can't be given to sql.user");
+    }
+    opened.path_ = "/proc/self/fd/" + std::to_string(opened.fd());
+    if (!opened.has(".")) opened.path_ = opened.name_;
+    return opened;
+  }
+
+  // The path of a file in it: for messages, and for use under as_owner().
+  [[nodiscard]] std::string name_of(std::string_view file) const { return name_ + "/" += file; }
+  [[nodiscard]] std::string path(std::string_view file) const { return path_ + "/" += file; }
+  [[nodiscard]] int fd() const { return handle_.fd(); }
+  // nullopt: the user of this process.
+  [[nodiscard]] const std::optional<Account>& account() const { return account_; }
+  [[nodiscard]] ActingAs as_owner() const { return ActingAs(account_); }
+
+  // As open(). It follows no link, and waits for no named pipe.
+  [[nodiscard]] FileHandle open_file(std::string_view file, int flags) const {
+    const ActingAs owner = as_owner();
+    return FileHandle(
+        ::open(path(file).c_str(), flags | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0600));
+  }
+  [[nodiscard]] bool has(std::string_view file) const {
+    const ActingAs owner = as_owner();
+    struct ::stat status{};
+    return ::lstat(path(file).c_str(), &status) == 0;
+  }
+  // Its last 16 MB. Empty if it can't be read.
+  [[nodiscard]] std::string read(std::string_view file) const {
+    const FileHandle in = open_file(file, O_RDONLY);
+    const off_t end = ::lseek(in.fd(), 0, SEEK_END);
+    const off_t size = std::clamp<off_t>(end, 0, 16 << 20);
+    std::string bytes(static_cast<std::size_t>(size), '\0');
+    return ::pread(in.fd(), bytes.data(), bytes.size(), end - size) == size ? bytes : std::string();
+  }
+  // The names in a directory.
+  [[nodiscard]] std::vector<std::string> list(std::string_view directory) const {
+    const ActingAs owner = as_owner();
+    std::vector<std::string> names;
+    std::error_code error;
+    for (std::filesystem::directory_iterator at(path(directory), error), end; !error && at != end;
+         at.increment(error)) {
+      names.push_back(at->path().filename().string());
+    }
+    return names;
+  }
+  // Of a file, or of all files in a directory.
+  [[nodiscard]] std::uint64_t size_bytes(std::string_view directory) const {
+    const ActingAs owner = as_owner();
+    const auto size_of = [](const char* file) {
+      struct ::stat status{};
+      return ::lstat(file, &status) == 0 ? static_cast<std::uint64_t>(status.st_blocks) * 512 : 0;
+    };
+    std::uint64_t sum = size_of(path(directory).c_str());
+    std::error_code error;
+    for (std::filesystem::recursive_directory_iterator at(path(directory), error), end;
+         !error && at != end; at.increment(error)) {
+      sum += size_of(at->path().c_str());
+    }
+    return sum;
+  }
+  // Without the blocks that are reserved for root.
+  [[nodiscard]] std::uint64_t free_bytes() const {
+    struct ::statvfs disk{};
+    return ::fstatvfs(fd(), &disk) == 0 ? std::uint64_t{disk.f_bavail} * disk.f_frsize : 0;
+  }
+
+  // If one of these two fails, a later step fails.
+  void make_directory(std::string_view directory) const {
+    const ActingAs owner = as_owner();
+    ::mkdir(path(directory).c_str(), 0700);
+  }
+  void remove(std::string_view file) const {
+    const ActingAs owner = as_owner();
+    std::error_code ignored;
+    std::filesystem::remove_all(path(file), ignored);
+  }
+
+  enum class Sync : std::uint8_t { kNo, kYes };
+  [[nodiscard]] Result<void> rename(std::string_view from, std::string_view to,
+                                    Sync sync = Sync::kYes) const {
+    const ActingAs owner = as_owner();
+    if (::rename(path(from).c_str(), path(to).c_str()) != 0)
+      return system_error(name_of(to) + " can't be written");
+    if (sync == Sync::kNo) return {};
+    return backup::sync_directory(std::filesystem::path(path(to)).parent_path());
+  }
+  // The file appears when it is complete. Zeros fill it up to `size_bytes`.
+  [[nodiscard]] Result<void> write(const std::string& file, std::string_view contents, Sync sync,
+                                   std::size_t size_bytes = 0) const {
+    const std::string partial = file + ".new";
+    remove(partial);
+    const FileHandle out = open_file(partial, O_WRONLY | O_CREAT | O_EXCL);
+    if (out.fd() < 0) return system_error(name_of(file) + " can't be written");
+    if (Result<void> done = backup::write_all(out.fd(), contents, name_of(file)); !done)
+      return done;
+    const auto size = static_cast<off_t>(std::max(size_bytes, contents.size()));
+    if (::ftruncate(out.fd(), size) != 0 || (sync == Sync::kYes && !backup::sync_file(out.fd()))) {
+      return system_error(name_of(file) + " can't be written");
+    }
+    return rename(partial, file, sync);
+  }
+
+ private:
+  Directory() = default;
+
+  std::string name_;
+  std::string path_;
+  FileHandle handle_;
+  std::optional<Account> account_;
+};
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_DIRECTORY_HPP

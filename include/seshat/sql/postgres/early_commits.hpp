@@ -1,0 +1,49 @@
+// seshat/sql/postgres/early_commits.hpp - notices when the server shows a commit that the log may lack.
+//
+// A commit waits for the log before anybody sees it. But if its statement is cancelled or times out,
+// or its session is terminated, PostgreSQL stops waiting, shows the commit, and reports it as done.
+// Before that, it writes a warning to its own log. Clients can hide their copy of the warning, but not
+// this one. If the main process dies, the others stop waiting without a warning.
+//
+// Threads: any.
+#ifndef SESHAT_SQL_POSTGRES_EARLY_COMMITS_HPP
+#define SESHAT_SQL_POSTGRES_EARLY_COMMITS_HPP
+
+#include <atomic>
+#include <cstdint>
+#include <mutex>
+#include <optional>
+#include <string_view>
+
+#include "seshat/sql/postgres/log_line.hpp"
+#include "seshat/sql/postgres/program.hpp"
+
+namespace seshat::postgres {
+
+class EarlyCommits {
+ public:
+  // Null: no server runs. When this returns, the previous one is not used any more.
+  void watch(Program* server) {
+    const std::lock_guard lock(mutex_);
+    server_ = server;
+  }
+  void note(const LogLine& line) {
+    if (line.is_early_commit()) ++count_;
+  }
+
+  // How many there were until now. nullopt: the server has ended, so nothing is certain.
+  [[nodiscard]] std::optional<std::uint64_t> count() {
+    const std::lock_guard lock(mutex_);
+    if (server_ == nullptr || !server_->catch_up()) return std::nullopt;
+    return count_.load();
+  }
+
+ private:
+  std::mutex mutex_;
+  Program* server_ = nullptr;
+  std::atomic<std::uint64_t> count_{0};
+};
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_EARLY_COMMITS_HPP

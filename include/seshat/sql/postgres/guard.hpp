@@ -1,0 +1,144 @@
+// seshat/sql/postgres/guard.hpp - ends sessions that would stop the other users of this node's server.
+//
+// PostgreSQL has no limits for these things, or only for each process. The guard keeps its connection,
+// because a server whose lock table is full takes no new one.
+//
+// Threads: one owner; run() blocks on the server.
+#ifndef SESHAT_SQL_POSTGRES_GUARD_HPP
+#define SESHAT_SQL_POSTGRES_GUARD_HPP
+
+#include <algorithm>
+#include <chrono>
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/clock.hpp"
+#include "seshat/base/log.hpp"
+#include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/home.hpp"
+#include "seshat/sql/postgres/schema.hpp"
+
+namespace seshat::postgres {
+
+class Guard {
+ public:
+  static constexpr std::chrono::milliseconds kInterval{100};
+
+  // `reserve_bytes`: limits.min_free_disk_mb.
+  Guard(const Home& home, std::uint64_t reserve_bytes, Logger logger)
+      : home_(home), reserve_bytes_(reserve_bytes), logger_(std::move(logger)) {}
+
+  // Call it every kInterval while the server runs. `lacks_locks`: a new connection has found the lock
+  // table full. Returns whether a session has held up new connections.
+  bool run(bool lacks_locks) {
+    protect_disk();
+    if (lacks_locks) end_sessions(kMostLocks, "the lock table is full, and it has most locks");
+    if (clock_.now_ms() < check_at_ms_) return false;
+    if (end_sessions(kLoginBlockers, "it waits for a lock that stops all logins")) return true;
+    check_at_ms_ = clock_.now_ms() + 1'000;
+    end_sessions(kLockHoarders,
+                 "its user takes most of the lock table (max_locks_per_transaction)");
+    end_sessions(kBlockers, "it holds a lock that the node needs");
+    end_sessions(
+        "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_start < statement_timestamp() - "
+        "interval '1 s' AND NOT " +
+            is_admitted(),
+        "its user is locked or removed");
+    return false;
+  }
+
+ private:
+  // Queries lock catalogs, which needs room in the lock table, and may have to wait. This transaction
+  // takes these locks in advance. It has no snapshot between queries, so it does not hold up VACUUM.
+  static constexpr std::string_view kKeepLocks = R"sql(SET track_activities = off; BEGIN;
+    SELECT count(pg_get_object_address(CASE relkind WHEN 'r' THEN 'table' ELSE 'index' END, ARRAY[relname::text], '{}'))
+    FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 'i'))sql";
+  // Some statements wait for their lock before they check privileges, and others queue behind them.
+  static constexpr std::string_view kLoginBlockers = R"sql(
+    SELECT pid FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
+    WHERE NOT granted AND mode = 'AccessExclusiveLock' AND (
+      locktype = 'relation' AND relation < 16384
+        AND database IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
+      OR locktype = 'object' AND classid = 'pg_database'::regclass
+        AND NOT pg_has_role(usesysid, (SELECT datdba FROM pg_database WHERE oid = objid), 'MEMBER')))sql";
+  static constexpr std::string_view kMostLocks = R"sql(
+    SELECT pid FROM pg_lock_status() WHERE pid <> pg_backend_pid() GROUP BY pid
+    HAVING count(*) > current_setting('max_locks_per_transaction')::int ORDER BY count(*) DESC LIMIT 1)sql";
+  // A user may hold half of the table in advisory locks, or all of it in idle sessions. Beyond that,
+  // it loses each session that has more than its share.
+  static constexpr std::string_view kLockHoarders = R"sql(
+    SELECT pid FROM (
+      SELECT pid, count(*) AS own,
+        sum(sum(CASE WHEN locktype = 'advisory' THEN 2 WHEN state <> 'active'
+          AND state_change < statement_timestamp() - interval '2 s' THEN 1 END)) OVER (PARTITION BY usesysid) AS weight
+      FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid) GROUP BY pid, usesysid) AS held,
+      int8(current_setting('max_locks_per_transaction')) AS share
+    WHERE own > share AND weight > share * current_setting('max_connections')::int)sql";
+  // 10 is the oid of the first superuser.
+  static constexpr std::string_view kBlockers = R"sql(
+    SELECT unnest(pg_blocking_pids(pid)) FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
+    WHERE usesysid = 10 AND application_name = 'seshat' AND waitstart < statement_timestamp() - interval '3 s')sql";
+  static constexpr std::string_view kWriters =
+      "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_xid IS NOT NULL";
+
+  // Temporary files go before the reserve is touched. A client can override read-only transactions,
+  // which it needs in order to delete data. It loses its session if the disk keeps filling.
+  void protect_disk() {
+    const std::uint64_t free_bytes = home_.free_bytes();
+    if (free_bytes < reserve_bytes_ + reserve_bytes_ / 2) {
+      end_sessions("SELECT " + largest_temporary_owner(), "its temporary files fill the disk");
+    }
+    const std::uint64_t step_bytes = reserve_bytes_ / 8;
+    mark_bytes_ = std::min(std::max(mark_bytes_, free_bytes), reserve_bytes_ - 2 * step_bytes);
+    if (free_bytes + step_bytes >= mark_bytes_) return;
+    if (end_sessions(kWriters, "it writes although the disk is nearly full"))
+      mark_bytes_ = free_bytes;
+  }
+  // Files and folders are named pgsql_tmp<pid>.<number>. "0": no process has a megabyte.
+  [[nodiscard]] std::string largest_temporary_owner() const {
+    const std::string folder = "data/base/pgsql_tmp/";
+    std::map<std::uint64_t, std::uint64_t> sizes = {{0, 1 << 20}};
+    for (const std::string& name : home_.list(folder)) {
+      const std::vector<std::string_view> numbers = split(name, "pgsql_tm.");
+      if (!numbers.empty()) sizes[number_of(numbers[0])] += home_.size_bytes(folder + name);
+    }
+    return std::to_string(
+        std::ranges::max_element(sizes, {}, [](const auto& each) { return each.second; })->first);
+  }
+
+  // Returns whether there were any.
+  bool end_sessions(std::string_view pids, const char* reason) {
+    if (!connection_) {
+      auto opened = Connection::open(home_, {.timeout = std::chrono::seconds(5)});
+      if (!opened || !(*opened)->run(kKeepLocks)) return false;
+      connection_ = *std::move(opened);
+    }
+    const auto ended = connection_->query(
+        "SELECT WHERE pg_stat_clear_snapshot() IS NULL; "
+        "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) WHERE usesysid <> "
+        "10 AND backend_type = 'client backend' AND pid IN (" +
+        std::string(pids) + ")");
+    if (!ended) connection_.reset();
+    if (!ended) return false;
+    for (const Connection::Row& row : *ended)
+      logger_.warn("ends an SQL session", {{"pid", row.at(0)}, {"reason", reason}});
+    return !ended->empty();
+  }
+
+  const Home& home_;
+  const std::uint64_t reserve_bytes_;
+  const Logger logger_;
+  const BootClock clock_{};
+  std::unique_ptr<Connection> connection_;
+  std::uint64_t check_at_ms_ = 0;
+  std::uint64_t mark_bytes_ = 0;  // of free space; writers may use a little more than that
+};
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_GUARD_HPP

@@ -1,0 +1,200 @@
+// seshat/sql/postgres/installation.hpp - finds the programs of PostgreSQL, and the user who runs them.
+//
+// Threads: every function blocks its caller.
+#ifndef SESHAT_SQL_POSTGRES_INSTALLATION_HPP
+#define SESHAT_SQL_POSTGRES_INSTALLATION_HPP
+
+#include <pwd.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <cstdio>
+#include <cstdlib>
+#include <filesystem>
+#include <fstream>
+#include <optional>
+#include <set>
+#include <sstream>
+#include <string>
+#include <string_view>
+#include <system_error>
+#include <vector>
+
+#include "seshat/base/result.hpp"
+#include "seshat/base/text.hpp"
+#include "seshat/sql/postgres/log_line.hpp"
+
+namespace seshat::postgres {
+
+// Older replicas reuse WAL files, and could replace one that Seshat is writing.
+inline constexpr std::uint32_t kOldestMajor = 15;
+
+struct Installation {
+  std::string bin;      // the directory with the programs
+  std::string version;  // "15.8"
+  std::uint32_t major = 0;
+};
+
+struct Account {
+  uid_t user = 0;
+  gid_t group = 0;
+};
+
+// Empty if it can't be read.
+[[nodiscard]] inline std::string contents_of(const std::string& path) {
+  std::ifstream file(path, std::ios::binary);
+  std::ostringstream contents;
+  contents << file.rdbuf();
+  return contents.str();
+}
+
+namespace detail {
+
+// "15" of "15.8" or "18beta1"; 0: none.
+[[nodiscard]] inline std::uint32_t leading_number(std::string_view text) {
+  return parse_number<std::uint32_t>(text.substr(0, text.find_first_not_of("0123456789")))
+      .value_or(0);
+}
+
+// The program prints, for example, "postgres (PostgreSQL) 15.8 (Debian 15.8-1)".
+[[nodiscard]] inline std::optional<Installation> installation_in(const std::string& bin) {
+  if (::access((bin + "/postgres").c_str(), X_OK) != 0 || bin.find('\'') != std::string::npos) {
+    return std::nullopt;
+  }
+  FILE* program = ::popen(("'" + bin + "/postgres' --version 2>/dev/null").c_str(), "r");
+  if (program == nullptr) return std::nullopt;
+  std::array<char, 256> line{};
+  const std::size_t size = std::fread(line.data(), 1, line.size(), program);
+  ::pclose(program);
+  const std::vector<std::string_view> words = split({line.data(), size}, " \n");
+  if (words.size() < 3 || leading_number(words[2]) == 0) return std::nullopt;
+  return Installation{std::filesystem::absolute(bin).string(), std::string(words[2]),
+                      leading_number(words[2])};
+}
+
+// PATH, and the places of Debian, Red Hat and Homebrew.
+[[nodiscard]] inline std::vector<std::string> usual_places() {
+  std::vector<std::string> places;
+  const char* path = std::getenv("PATH");
+  for (const std::string_view each : split(path != nullptr ? path : "", ":")) {
+    if (each.starts_with('/')) places.emplace_back(each);
+  }
+  for (int major = 40; major >= 10; --major) {
+    for (const char* prefix :
+         {"/usr/lib/postgresql/", "/usr/pgsql-", "/opt/homebrew/opt/postgresql@"}) {
+      places.push_back(prefix + std::to_string(major) + "/bin");
+    }
+  }
+  return places;
+}
+
+// See sql/postgres/early_commits.hpp. A small file only starts the real program, and can't be checked.
+[[nodiscard]] inline bool warns_of_early_commits(const std::string& bin) {
+  const std::string program = contents_of(bin + "/postgres");
+  const auto has = [&](std::string_view text) { return program.find(text) != std::string::npos; };
+  return program.size() < (1 << 20) || std::ranges::all_of(kEarlyCommitWarnings, has);
+}
+
+[[nodiscard]] inline std::string why_unfit(const Installation& found, std::uint32_t major) {
+  const std::string has = found.bin + " has PostgreSQL " + found.version;
+  const std::string advice = ", or set sql.postgres_dir to the directory with its programs";
+  if (major != 0 && found.major != major) {
+    const std::string needed = "PostgreSQL " + std::to_string(major);
+    return has + ", but the database was made with " + needed + ": install " + needed + advice;
+  }
+  if (found.major < kOldestMajor) {
+    return has + ", which is too old: install " + std::to_string(kOldestMajor) + " or newer" +
+           advice;
+  }
+  constexpr std::array kPrograms = {"initdb", "pg_basebackup", "pg_controldata", "pg_rewind",
+                                    "pg_waldump"};
+  const auto missing = std::ranges::find_if(kPrograms, [&](const char* program) {
+    return ::access((found.bin + "/" + program).c_str(), X_OK) != 0;
+  });
+  if (missing == kPrograms.end()) {
+    if (warns_of_early_commits(found.bin)) return {};
+    return has +
+           ", which reports cancelled commits in a way that Seshat does not know: install a "
+           "version from 15 to 18" +
+           advice;
+  }
+  return has + ", but not its program " + *missing + ": install that" + advice;
+}
+
+}  // namespace detail
+
+// The version that has made a data directory; 0: there is none.
+[[nodiscard]] inline std::uint32_t major_of_data(const std::string& directory) {
+  return detail::leading_number(contents_of(directory + "/PG_VERSION"));
+}
+
+// `bin`: sql.postgres_dir. `major`: the version that is needed; 0: any that is new enough.
+[[nodiscard]] inline Result<Installation> find_installation(const std::string& bin,
+                                                            std::uint32_t major) {
+  std::string problem;
+  for (const std::string& place : bin.empty() ? detail::usual_places() : std::vector{bin}) {
+    const std::optional<Installation> found = detail::installation_in(place);
+    if (!found) continue;
+    const std::string why = detail::why_unfit(*found, major);
+    if (why.empty()) return *found;
+    if (problem.empty()) problem = why;
+  }
+  if (!problem.empty()) return Error{problem};
+  if (!bin.empty())
+    return Error{"sql.postgres_dir " + bin + " has no program `postgres` that runs"};
+  return Error{
+      "PostgreSQL is not installed: install its server (scripts/deps.sh --run --with-sql does that "
+      "on Debian and Ubuntu), or set sql.postgres_dir to the directory with its programs"};
+}
+
+// The extensions whose files are installed, separated by spaces. They are in share/, at one of the
+// places that Debian, other packages, and a build from source use.
+[[nodiscard]] inline std::string extensions_of(const Installation& installation) {
+  std::error_code error;
+  const std::filesystem::path root =
+      std::filesystem::canonical(installation.bin + "/postgres", error).parent_path().parent_path();
+  const std::string major = std::to_string(installation.major);
+  std::set<std::string> names;
+  for (const std::string& place :
+       {"../../../share/postgresql/" + major, "share/postgresql@" + major,
+        std::string("share/postgresql"), std::string("share/pgsql"), std::string("share")}) {
+    for (std::filesystem::directory_iterator at(root / place / "extension", error), end;
+         !error && at != end; at.increment(error)) {
+      if (at->path().extension() == ".control") names.insert(at->path().stem().string());
+    }
+    if (!names.empty()) break;
+  }
+  return joined(std::vector(names.begin(), names.end()), " ");
+}
+
+// "de_DE.UTF-8" and "de_DE.utf8" name the same locale.
+[[nodiscard]] inline std::string normal_locale(std::string_view name) {
+  std::string normal = to_lower(name);
+  std::erase(normal, '-');
+  return normal;
+}
+
+// PostgreSQL refuses to run as root. `name`: sql.user. nullopt: it runs as the user of this process.
+[[nodiscard]] inline Result<std::optional<Account>> find_account(const std::string& name) {
+  if (::geteuid() != 0) return std::optional<Account>();
+#ifndef __linux__
+  return Error{"on this system, a node with SQL can't run as root: start it as another user"};
+#endif
+  for (const std::string& each :
+       name.empty() ? std::vector<std::string>{"postgres", "nobody"} : std::vector{name}) {
+    passwd entry{};
+    passwd* found = nullptr;
+    std::array<char, 4096> texts{};
+    ::getpwnam_r(each.c_str(), &entry, texts.data(), texts.size(), &found);
+    if (found != nullptr && entry.pw_uid != 0)
+      return std::optional(Account{entry.pw_uid, entry.pw_gid});
+  }
+  return Error{"PostgreSQL can't run as root: set sql.user to the name of another existing user"};
+}
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_INSTALLATION_HPP

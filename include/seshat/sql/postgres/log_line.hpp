@@ -1,0 +1,113 @@
+// seshat/sql/postgres/log_line.hpp - one line of the server's log.
+//
+//   @4711|57P01|client backend|FATAL:  terminating connection due to administrator command
+//
+// Messages contain text that clients choose, but PostgreSQL indents each of their further lines. So
+// only the beginning of a line can be trusted. The prefix begins with a line break, because a process
+// may write into the middle of another one's long message.
+//
+// Threads: any.
+#ifndef SESHAT_SQL_POSTGRES_LOG_LINE_HPP
+#define SESHAT_SQL_POSTGRES_LOG_LINE_HPP
+
+#include <algorithm>
+#include <array>
+#include <string>
+#include <string_view>
+
+#include "seshat/base/log.hpp"
+#include "seshat/base/text.hpp"
+
+namespace seshat::postgres {
+
+inline constexpr std::string_view kLogLinePrefix = "\\n@%p|%e|%b|";
+
+// The warnings of a commit that has stopped waiting for the log (syncrep.c).
+inline constexpr std::array<std::string_view, 2> kEarlyCommitWarnings = {
+    "canceling wait for synchronous replication due to user request",
+    "canceling the wait for synchronous replication and terminating connection due to "
+    "administrator command"};
+
+// A line without the prefix has only `text`.
+struct LogLine {
+  std::string_view text;
+  std::string_view pid = {};
+  std::string_view code = {};  // an SQLSTATE
+  std::string_view process = {};
+
+  [[nodiscard]] bool is_early_commit() const {
+    constexpr std::string_view kWarning = "WARNING:  ";
+    return !pid.empty() && text.starts_with(kWarning) &&
+           std::ranges::count(kEarlyCommitWarnings, text.substr(kWarning.size())) != 0;
+  }
+  // Recovery has failed, and not for lack of resources or because of a setting.
+  [[nodiscard]] bool shows_damage() const {
+    return process == "startup" && (text.starts_with("FATAL:") || text.starts_with("PANIC:")) &&
+           (code.starts_with("XX") || code.starts_with("58") || code == "55000" || code == "42809");
+  }
+  [[nodiscard]] bool shows_crashed_backend() const {
+    return process == "postmaster" && text == "LOG:  terminating any other active server processes";
+  }
+};
+
+[[nodiscard]] inline LogLine parse_log_line(std::string_view line) {
+  if (!line.starts_with('@')) return {line};
+  LogLine parsed{line.substr(1)};
+  for (std::string_view* field : {&parsed.pid, &parsed.code, &parsed.process}) {
+    const std::size_t end = parsed.text.find('|');
+    if (end == std::string_view::npos) return {line};
+    *field = parsed.text.substr(0, end);
+    parsed.text.remove_prefix(end + 1);
+  }
+  return parsed;
+}
+
+// The beginning of `text`, up to where it could quote a password.
+[[nodiscard]] inline std::string_view before_secrets(std::string_view text) {
+  if (text.starts_with("FATAL:  password authentication failed")) return text;
+  return text.substr(0, std::min(text.find(" at or near \""), to_lower(text).find("password")));
+}
+
+// The level at which the node logs a line of the server.
+[[nodiscard]] inline LogLevel level_of(std::string_view line) {
+  // What a server says at each start and promotion, or while it waits for WAL.
+  constexpr auto kRoutine =
+      std::to_array<std::string_view>({"invalid record length",
+                                       "invalid magic number",
+                                       "unexpected pageaddr",
+                                       "invalid resource manager",
+                                       "incorrect prev-link",
+                                       "incorrect resource manager",
+                                       "contrecord",
+                                       "the database system is",
+                                       "database system ",
+                                       "starting PostgreSQL",
+                                       "listening on",
+                                       "standby mode",
+                                       "redo ",
+                                       "consistent recovery state",
+                                       "timeline",
+                                       "promote request",
+                                       "archive recovery complete",
+                                       "last completed transaction",
+                                       "shutdown request",
+                                       "aborting any active",
+                                       "shutting down",
+                                       "primary_conninfo",
+                                       "will regularly poll",
+                                       "standby \"seshat\"",
+                                       "on standby connection",
+                                       "_REPLICATION",
+                                       "replication slot \"seshat\"",
+                                       "logical replication launcher",
+                                       "backup recovery",
+                                       "If this has occurred more than once"});
+  const auto has = [&](std::string_view part) { return line.find(part) != std::string_view::npos; };
+  if (line.starts_with("PANIC:")) return LogLevel::kError;
+  if (line.starts_with("FATAL:") && !has("the database system is")) return LogLevel::kWarn;
+  return std::ranges::any_of(kRoutine, has) ? LogLevel::kDebug : LogLevel::kInfo;
+}
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_LOG_LINE_HPP

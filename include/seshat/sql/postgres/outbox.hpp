@@ -1,0 +1,442 @@
+// seshat/sql/postgres/outbox.hpp - runs the commands of at_commit in all databases of this node's primary.
+//
+//   at_commit() ── announce() ──> the worker of its database ──> OutboxDelivery
+//   COMMIT ────── await() <──────────────┘
+//
+// DROP DATABASE waits while a worker is connected. So a database has a worker from a call of at_commit
+// until its outbox is empty. Each database also gets one at the start, for what the last primary has
+// left. Sessions hold back DROP DATABASE until this scan has ended.
+//
+// Bounds:  max_workers databases at a time, each with kMaxTransactions. Beyond them, at_commit fails.
+// Threads: any; each worker has a thread, and so has the scan. A database in trouble delays no other.
+#ifndef SESHAT_SQL_POSTGRES_OUTBOX_HPP
+#define SESHAT_SQL_POSTGRES_OUTBOX_HPP
+
+#include <algorithm>
+#include <atomic>
+#include <chrono>
+#include <condition_variable>
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <mutex>
+#include <optional>
+#include <set>
+#include <string>
+#include <system_error>
+#include <thread>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/clock.hpp"
+#include "seshat/base/log.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/base/thread.hpp"
+#include "seshat/sql/keys.hpp"
+#include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/databases.hpp"
+#include "seshat/sql/postgres/home.hpp"
+#include "seshat/sql/postgres/outbox_delivery.hpp"
+
+namespace seshat::postgres {
+
+using Oid = std::uint64_t;  // of a database
+using Pid = std::uint64_t;  // of a session's process
+
+class Outbox {
+ public:
+  struct Counts {
+    std::atomic<std::uint64_t> executed{0};
+    std::atomic<std::uint64_t> failed{0};
+  };
+  struct Environment {
+    const Home& home;
+    sql::Keys& keys;
+    Counts& counts;
+    Logger logger;
+    sql::Database database;
+    std::size_t max_workers;
+  };
+  // One call of at_commit.
+  struct Call {
+    Oid oid = 0;
+    Xid xid = 0;
+    Pid pid = 0;
+    bool waits = true;  // seshat.wait
+  };
+
+  Outbox(Environment environment, const std::set<Oid>& databases)
+      : environment_(std::move(environment)), unscanned_(databases), scanner_([this] { scan(); }) {}
+  ~Outbox() { stop(); }
+  Outbox(const Outbox&) = delete;
+  Outbox& operator=(const Outbox&) = delete;
+  // Ends all waits and threads. One caller at a time.
+  void stop();
+
+  // Returns when the database can't be dropped any more.
+  [[nodiscard]] Result<void> announce(const Call& call);
+  // Call it when a session may have committed; with pid 0 for any session. Waits for its commands,
+  // and returns a warning for the client, or an empty text. nullopt: the outbox has stopped.
+  [[nodiscard]] std::optional<std::string> await(Oid oid, Pid pid);
+
+  [[nodiscard]] bool is_scanned() const { return is_scanned_; }
+  // False: the outbox has stopped.
+  [[nodiscard]] bool await_scan() {
+    std::unique_lock lock(mutex_);
+    changed_.wait(lock, [this] { return is_scanned_ || is_stopping_; });
+    return !is_stopping_;
+  }
+  // Scans one database ahead of the others, which upgrades its schema.
+  [[nodiscard]] Result<void> scan(Oid oid) {
+    std::unique_lock lock(mutex_);
+    return unscanned_.contains(oid) ? connect(lock, oid) : Result<void>();
+  }
+
+  // For a backup: until resume(), each command is either executed and deleted, or not begun. Call
+  // resume() after a failure, too.
+  [[nodiscard]] bool pause() {
+    std::unique_lock lock(mutex_);
+    changed_.wait(lock, [this] { return is_scanned_ || is_stopping_; });
+    ++pauses_;
+    const auto has_batch = [](const auto& each) { return each.second->may_have_batch; };
+    return changed_.wait_for(lock, kPatience, [&] {
+      return is_stopping_ || std::ranges::none_of(workers_, has_batch);
+    }) && !is_stopping_;
+  }
+  void resume() {
+    const std::lock_guard lock(mutex_);
+    --pauses_;
+    for (const auto& [oid, worker] : workers_) worker->alarm->ring();
+  }
+
+  // Committed transactions whose commands have not run.
+  [[nodiscard]] std::uint64_t waiting() const {
+    const std::lock_guard lock(mutex_);
+    std::uint64_t count = 0;
+    for (const auto& [oid, worker] : workers_) count += worker->committed.size();
+    return count;
+  }
+  // Empty: there is none.
+  [[nodiscard]] std::string problem() const {
+    const std::lock_guard lock(mutex_);
+    return problems_.empty() ? "" : problems_.begin()->second;
+  }
+
+ private:
+  static constexpr std::chrono::seconds kPatience{10};
+  static constexpr std::chrono::milliseconds kPollInterval{100};
+  static constexpr std::uint64_t kShardSilenceMs = 5'000;
+  static constexpr std::uint64_t kQuietMs = 1'000;
+  static constexpr std::size_t kMaxTransactions = 1'000'000;
+
+  using Lock = std::unique_lock<std::mutex>;
+
+  // Wakes one thread. Shards may ring it after the outbox has ended.
+  class Alarm {
+   public:
+    void ring() {
+      const std::lock_guard lock(mutex_);
+      has_rung_ = true;
+      changed_.notify_one();
+    }
+    void wait(std::chrono::milliseconds time) {
+      Lock lock(mutex_);
+      changed_.wait_for(lock, time, [this] { return has_rung_; });
+      has_rung_ = false;
+    }
+
+   private:
+    std::mutex mutex_;
+    std::condition_variable changed_;
+    bool has_rung_ = false;
+  };
+  // The transactions of one session that it has not waited for yet.
+  struct Client {
+    std::map<Xid, bool> waits;
+    std::string error;
+  };
+  struct Worker {
+    // When a shard for which this transaction waits has last completed a batch.
+    [[nodiscard]] std::uint64_t progress_ms(Xid xid) {
+      std::uint64_t at_ms = 0;
+      if (!shards.contains(xid)) return at_ms;
+      for (const raft::GroupId shard : shards[xid]) at_ms = std::max(at_ms, progress_at_ms[shard]);
+      return at_ms;
+    }
+
+    std::set<Xid> open;
+    std::set<Xid> committed;
+    std::map<Pid, Client> clients;
+    std::map<Xid, std::set<raft::GroupId>> shards;  // that have rows of a committed transaction
+    std::map<raft::GroupId, std::uint64_t> progress_at_ms;
+    std::uint64_t used_at_ms = 0;
+    std::uint64_t snapshots_begun = 0;
+    std::uint64_t snapshots_ended = 0;
+    std::uint64_t failures = 0;
+    bool is_connected = false;
+    bool may_have_batch = false;
+    bool has_ended = false;
+    std::shared_ptr<Socket> socket;
+    std::shared_ptr<Alarm> alarm = std::make_shared<Alarm>();
+    std::thread thread;
+  };
+
+  void scan();
+  [[nodiscard]] Result<void> connect(Lock& lock, Oid oid, const Call* call = nullptr);
+  void work(Oid oid, Worker& worker);
+  [[nodiscard]] Result<void> deliver(Lock& lock, Oid oid, Worker& worker, Connection& connection);
+  [[nodiscard]] Result<void> find_commits(Lock& lock, Worker& worker, OutboxDelivery& delivery);
+  void note(Worker& worker, const OutboxDelivery::Progress& progress);
+  template <class Work>
+  static auto unlocked(Lock& lock, Work work) {
+    lock.unlock();
+    auto result = work();
+    lock.lock();
+    return result;
+  }
+
+  const Environment environment_;
+  const BootClock clock_{};
+  std::atomic<bool> is_scanned_{false};
+
+  mutable std::mutex mutex_;  // guards the rest, and each Worker
+  std::condition_variable changed_;
+  bool is_stopping_ = false;
+  std::size_t pauses_ = 0;
+  std::set<Oid> unscanned_;
+  std::map<Oid, std::string> problems_;
+  std::map<Oid, std::shared_ptr<Worker>> workers_;
+  std::vector<std::shared_ptr<Worker>> ended_;  // their threads are not joined yet
+  Alarm stop_alarm_;
+  std::thread scanner_;
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+inline void Outbox::stop() {
+  Lock lock(mutex_);
+  is_stopping_ = true;
+  for (const auto& [oid, worker] : workers_) {
+    if (worker->socket) worker->socket->close();
+    worker->alarm->ring();
+  }
+  stop_alarm_.ring();
+  changed_.notify_all();
+  changed_.wait(lock, [this] { return workers_.empty(); });
+  for (const auto& worker : std::exchange(ended_, {})) worker->thread.join();
+  lock.unlock();
+  if (scanner_.joinable()) scanner_.join();
+}
+
+// A database that can't be opened is tried again until it can, or is dropped.
+inline void Outbox::scan() {
+  name_this_thread("seshat-outbox");
+  for (Lock lock(mutex_); !is_stopping_; lock.lock()) {
+    for (const Oid oid : std::set(unscanned_)) {
+      if (unscanned_.contains(oid)) (void)connect(lock, oid);
+    }
+    is_scanned_ = !is_stopping_;
+    changed_.notify_all();
+    if (unscanned_.empty()) return;
+    lock.unlock();
+    stop_alarm_.wait(kPatience);
+  }
+}
+
+// ---- Sessions -----------------------------------------------------------------------------------
+
+inline Result<void> Outbox::announce(const Call& call) {
+  Lock lock(mutex_);
+  const auto has_room = [&] {
+    const auto found = workers_.find(call.oid);
+    return is_stopping_ ||
+           (found == workers_.end() ? workers_.size() < environment_.max_workers
+                                    : found->second->committed.size() < kMaxTransactions);
+  };
+  if (!changed_.wait_for(lock, kPatience, has_room))
+    return Error{"too many commands wait for their shards"};
+  return connect(lock, call.oid, &call);
+}
+
+inline Result<void> Outbox::connect(Lock& lock, Oid oid, const Call* call) {
+  if (is_stopping_) return Error{"the primary is changing"};
+  for (const auto& ended : std::exchange(ended_, {})) ended->thread.join();
+  if (!workers_.contains(oid)) {
+    const auto added = std::make_shared<Worker>();
+    try {
+      added->thread = std::thread([this, oid, &worker = *added] { work(oid, worker); });
+    } catch (const std::system_error&) {
+      return Error{"the node can't start another thread"};
+    }
+    workers_[oid] = added;
+  }
+  const std::shared_ptr<Worker> worker = workers_[oid];
+  if (call != nullptr) {
+    worker->used_at_ms = clock_.now_ms();
+    worker->open.insert(call->xid);
+    Client& client = worker->clients[call->pid];
+    client.waits[call->xid] |= call->waits;
+  }
+  const std::uint64_t failures = worker->failures;
+  changed_.wait_for(lock, kPatience, [&] {
+    return worker->is_connected || worker->has_ended || worker->failures != failures;
+  });
+  if (worker->is_connected) return {};
+  return Error{problems_.contains(oid) ? problems_[oid]
+                                       : "the node can't connect to this database"};
+}
+
+// A commit waits as long as one of its shards makes progress.
+inline std::optional<std::string> Outbox::await(Oid oid, Pid pid) {
+  Lock lock(mutex_);
+  if (is_stopping_) return std::nullopt;
+  const auto found = workers_.find(oid);
+  if (found == workers_.end()) return "";
+  const std::shared_ptr<Worker> worker = found->second;
+  if (pid != 0 && !worker->clients.contains(pid)) return "";
+  Client client = pid != 0 ? worker->clients[pid] : Client();
+  for (const auto* xids : {&worker->open, &worker->committed}) {
+    for (auto at = xids->begin(); pid == 0 && at != xids->end(); ++at) client.waits[*at] = true;
+  }
+  worker->alarm->ring();
+  const std::uint64_t snapshots = worker->snapshots_begun;
+  const auto is_pending = [&](const auto& each) {
+    return each.second &&
+           (worker->committed.contains(each.first) ||
+            (worker->snapshots_ended <= snapshots && worker->open.contains(each.first)));
+  };
+  std::string warning;
+  for (std::uint64_t since_ms = clock_.now_ms();
+       warning.empty() && std::ranges::any_of(client.waits, is_pending);) {
+    if (is_stopping_) return std::nullopt;
+    changed_.wait_for(lock, kPollInterval);
+    for (const auto& [xid, waits] : client.waits)
+      since_ms = std::max(since_ms, worker->progress_ms(xid));
+    if (clock_.now_ms() < since_ms + kShardSilenceMs) continue;
+    warning =
+        "the transaction has ended, but commands of at_commit have not run yet, because their "
+        "shard takes no writes or a backup begins; they will run later";
+  }
+  Client& rest = worker->clients[pid];
+  if (warning.empty()) warning = std::exchange(rest.error, {});
+  std::erase_if(rest.waits, [&](const auto& each) { return !worker->open.contains(each.first); });
+  if (rest.waits.empty()) worker->clients.erase(pid);
+  return warning;
+}
+
+// ---- Workers ------------------------------------------------------------------------------------
+
+// A connection that has failed stays until it is replaced, so that nobody drops its database.
+inline void Outbox::work(Oid oid, Worker& worker) {
+  name_this_thread("seshat-outbox");
+  std::unique_ptr<Connection> connection;
+  Lock lock(mutex_);
+  while (!is_stopping_) {
+    auto opened = unlocked(lock, [&] {
+      auto control = open_control(environment_.home);
+      return control ? open_database(environment_.home, **control, oid, environment_.database.major)
+                     : std::move(control);
+    });
+    Result<void> done = opened ? Result<void>() : opened.error();
+    if (opened) connection = *std::move(opened);
+    if (done && connection && !is_stopping_) done = deliver(lock, oid, worker, *connection);
+    if (done || is_stopping_) {
+      unscanned_.erase(oid);
+      problems_.erase(oid);
+      break;
+    }
+    problems_[oid] = done.error().text;
+    worker.is_connected = false;
+    ++worker.failures;
+    changed_.notify_all();
+    if (!connection && worker.open.empty()) break;
+    lock.unlock();
+    std::this_thread::sleep_for(2 * kPollInterval);
+    lock.lock();
+  }
+  worker.has_ended = true;
+  worker.socket.reset();
+  ended_.push_back(workers_.extract(oid).mapped());
+  changed_.notify_all();
+}
+
+// Returns when the outbox of the database is empty and quiet.
+inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connection& connection) {
+  worker.socket = connection.shared_socket();
+  OutboxDelivery delivery({connection, environment_.keys,
+                           std::to_string(environment_.database.token) + "/" + std::to_string(oid),
+                           [alarm = worker.alarm] { alarm->ring(); }});
+  worker.is_connected = true;
+  const bool had_batch = std::exchange(worker.may_have_batch, true);
+  unscanned_.erase(oid);
+  problems_.erase(oid);
+  changed_.notify_all();
+  Result<std::set<Xid>> found = unlocked(lock, [&] { return delivery.load(); });
+  if (!found) worker.may_have_batch = had_batch;
+  if (!found) return found.error();
+  worker.open.merge(*found);
+  worker.open.insert(worker.committed.begin(), worker.committed.end());
+  while (!is_stopping_) {
+    if (Result<void> done = find_commits(lock, worker, delivery); !done) return done;
+    const bool may_claim = pauses_ == 0;
+    worker.may_have_batch = worker.may_have_batch || may_claim;
+    const auto progress = unlocked(lock, [&] { return delivery.advance(may_claim); });
+    if (!progress) return progress.error();
+    worker.may_have_batch = delivery.has_batch();
+    note(worker, *progress);
+    changed_.notify_all();
+    if (worker.open.empty() && worker.committed.empty() &&
+        clock_.now_ms() > worker.used_at_ms + kQuietMs)
+      break;
+    lock.unlock();
+    worker.alarm->wait(kPollInterval);
+    lock.lock();
+  }
+  return {};
+}
+
+// The snapshot comes first: every transaction that has ended in it was announced before.
+inline Result<void> Outbox::find_commits(Lock& lock, Worker& worker, OutboxDelivery& delivery) {
+  if (worker.open.empty()) return {};
+  ++worker.snapshots_begun;
+  const Result<Snapshot> snapshot = unlocked(lock, [&] { return delivery.snapshot(); });
+  if (!snapshot) return snapshot.error();
+  std::vector<Xid> ended;
+  std::erase_if(worker.open, [&](Xid xid) {
+    if (snapshot->has_ended(xid)) ended.push_back(xid);
+    return snapshot->has_ended(xid);
+  });
+  worker.committed.insert(ended.begin(), ended.end());
+  worker.snapshots_ended = worker.snapshots_begun;
+  return unlocked(lock, [&] { return delivery.enqueue(ended); });
+}
+
+inline void Outbox::note(Worker& worker, const OutboxDelivery::Progress& progress) {
+  environment_.counts.executed += progress.rows - progress.errors.size();
+  environment_.counts.failed += progress.errors.size();
+  for (const raft::GroupId shard : progress.shards) worker.progress_at_ms[shard] = clock_.now_ms();
+  for (const auto& [xid, shard] : progress.parts_queued) worker.shards[xid].insert(shard);
+  for (const auto& [xid, shard] : progress.parts_finished) worker.shards[xid].erase(shard);
+  for (const auto& [xid, error] : progress.errors) {
+    const std::string text = "a command of at_commit has failed; it stays in seshat.outbox";
+    environment_.logger.warn(text, {{"xid", xid}, {"reason", error}});
+    worker.used_at_ms = clock_.now_ms();  // so that its session finds the error
+    for (auto& [pid, client] : worker.clients) {
+      if (client.waits.contains(xid) && client.waits[xid]) client.error = text + ": " += error;
+    }
+  }
+  for (const Xid xid : progress.finished) {
+    worker.committed.erase(xid);
+    worker.shards.erase(xid);
+    for (auto& [pid, client] : worker.clients) client.waits.erase(xid);
+  }
+  std::erase_if(worker.clients, [](const auto& each) {
+    return each.second.waits.empty() && each.second.error.empty();
+  });
+}
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_OUTBOX_HPP

@@ -1,0 +1,368 @@
+// seshat/sql/postgres/outbox_delivery.hpp - executes the commands in the table seshat.outbox of one database.
+//
+//   1. When a transaction has committed, its rows join the queues of their shards.
+//   2. The first rows of a queue get a batch number, in a commit. That waits for the log, so these rows
+//      and their number survive any change of the leader.
+//   3. The shard executes each row of the batch once (kv/outbox.hpp).
+//   4. The rows are deleted. A row whose command has failed stays, with its error.
+//
+// Each shard has one batch at a time, and does not wait for other shards. A batch number is a
+// transaction id, which rises. A transaction takes a turn (seshat.commits) just before it commits, so
+// it comes after all transactions that it has seen or waited for.
+//
+// Only load() scans the table. Later queries name their transactions, so deleted rows cost nothing,
+// even while an old snapshot keeps them.
+//
+// Threads: one owner; every function blocks on the server. After an error, make a new object.
+#ifndef SESHAT_SQL_POSTGRES_OUTBOX_DELIVERY_HPP
+#define SESHAT_SQL_POSTGRES_OUTBOX_DELIVERY_HPP
+
+#include <algorithm>
+#include <chrono>
+#include <cstdint>
+#include <deque>
+#include <functional>
+#include <future>
+#include <map>
+#include <memory>
+#include <set>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/clock.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/base/text.hpp"
+#include "seshat/sql/keys.hpp"
+#include "seshat/sql/postgres/connection.hpp"
+
+namespace seshat::postgres {
+
+using Xid = std::uint64_t;  // a transaction id, with its epoch
+
+// Which transactions had ended at one moment.
+struct Snapshot {
+  Xid next = 0;
+  std::set<Xid> running = {};
+
+  [[nodiscard]] bool has_ended(Xid xid) const { return xid < next && !running.contains(xid); }
+};
+
+class OutboxDelivery {
+ public:
+  struct Environment {
+    Connection& connection;
+    sql::Keys& keys;
+    std::string source;          // see sql::Keys::Batch
+    std::function<void()> wake;  // a shard has answered; any thread, also after the destructor
+  };
+  struct Progress {
+    std::vector<Xid> finished;
+    std::vector<std::pair<Xid, std::string>> errors;
+    std::set<raft::GroupId> shards;  // that have completed a batch
+    std::uint64_t rows = 0;
+    std::vector<std::pair<Xid, raft::GroupId>> parts_queued;
+    std::vector<std::pair<Xid, raft::GroupId>> parts_finished;
+  };
+
+  explicit OutboxDelivery(Environment environment)
+      : environment_(std::move(environment)), connection_(environment_.connection) {}
+
+  // Call it first. Returns the transactions that have rows or are prepared.
+  [[nodiscard]] Result<std::set<Xid>> load();
+  // "10:20:10,14": the oldest running transaction, the next one, and all running ones.
+  [[nodiscard]] Result<Snapshot> snapshot() {
+    const auto row = connection_.row("SELECT pg_current_snapshot()");
+    if (!row) return row.error();
+    const std::vector<std::string_view> numbers = split(row->front(), ":,");
+    Snapshot snapshot{number_of(numbers.at(1))};
+    for (std::size_t i = 2; i < numbers.size(); ++i) snapshot.running.insert(number_of(numbers[i]));
+    return snapshot;
+  }
+  // Step 1, for all transactions that have ended in one snapshot.
+  [[nodiscard]] Result<void> enqueue(const std::vector<Xid>& ended);
+  // Steps 2 to 4, as far as they need not wait for a shard.
+  [[nodiscard]] Result<Progress> advance(bool may_claim);
+  [[nodiscard]] bool has_batch() const {
+    return std::ranges::any_of(shards_,
+                               [](const auto& each) { return !each.second.batch.empty(); });
+  }
+
+ private:
+  using Executed = sql::Keys::Executed;
+
+  static constexpr std::uint64_t kBatchRows = 500;
+  static constexpr std::uint64_t kBatchBytes = 512 << 10;
+  // Within a batch, a row's place has the number of its part above its id.
+  static constexpr int kIdBits = 48;
+  static constexpr std::string_view kColumns =
+      " shard, batch, part, id, xid, database, seshat.encoded(command) ";
+
+  // The rows of one transaction for one shard that are in no batch yet.
+  struct Part {
+    Xid xid;
+    std::uint64_t rows;
+    std::uint64_t largest_bytes;
+    std::uint64_t after_id = 0;
+  };
+  struct Claimed {
+    Xid xid;
+    std::uint64_t id;
+    sql::KeyCommand command;
+    std::string error = {};
+  };
+  struct Shard {
+    std::deque<Part> queue;
+    std::uint64_t number = 0;                // of the batch
+    std::map<std::uint64_t, Claimed> batch;  // by place
+    std::deque<std::uint64_t> unexecuted;    // places
+    std::size_t rows_at_once = kBatchRows;
+    std::shared_ptr<std::promise<Executed>> promise;  // a node that stops drops its callbacks
+    std::future<Executed> answer;
+    std::uint64_t retry_at_ms = 0;
+  };
+
+  [[nodiscard]] static raft::GroupId shard_of(const std::string& text) {
+    return raft::GroupId{static_cast<std::uint32_t>(number_of(text))};
+  }
+  [[nodiscard]] static sql::KeyCommand command_of(const Connection::Row& row) {
+    return {static_cast<std::uint32_t>(number_of(row.at(5))), decoded(split(row.at(6), " "))};
+  }
+  [[nodiscard]] static std::string where(Xid xid, raft::GroupId shard) {
+    return " WHERE xid = " + std::to_string(xid) + " AND shard = " + std::to_string(shard.value) +
+           " AND error IS NULL AND id ";
+  }
+  [[nodiscard]] static std::string array_of(const std::vector<std::uint64_t>& numbers) {
+    std::string text;
+    for (const std::uint64_t number : numbers)
+      text.append(text.empty() ? "" : ",") += std::to_string(number);
+    return "('{" + text + "}'::bigint[])";
+  }
+
+  [[nodiscard]] Result<void> correct_shards(std::set<Xid>& found);
+  [[nodiscard]] Result<void> claim();
+  void take_claimed(const Connection::Rows& rows);
+  void receive(Shard& shard);
+  void send(raft::GroupId id, Shard& shard);
+  [[nodiscard]] std::string complete(raft::GroupId id, Shard& shard);
+
+  const Environment environment_;
+  Connection& connection_;
+  const BootClock clock_{};
+  std::map<raft::GroupId, Shard> shards_;
+  std::map<Xid, std::uint64_t> rows_left_;
+  bool has_unlogged_claim_ = false;
+  Progress progress_;
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+// CREATE DATABASE copies the rows of its template, which are executed there.
+inline Result<std::set<Xid>> OutboxDelivery::load() {
+  const auto prepared = connection_.query(
+      "SET ROLE seshat_owner; SET jit = off; SET max_parallel_workers_per_gather = 0; SET "
+      "synchronous_commit = off; "
+      "DELETE FROM seshat.outbox WHERE error IS NULL AND origin <> (SELECT seshat.origin()); "
+      "DELETE FROM seshat.commits c WHERE NOT EXISTS (SELECT FROM seshat.outbox WHERE xid = "
+      "c.xid); "
+      "SELECT x FROM pg_snapshot_xip(pg_current_snapshot()) AS x, pg_prepared_xacts WHERE x::xid = "
+      "transaction AND database = current_database()");
+  if (!prepared) return prepared.error();
+  std::set<Xid> found;
+  for (const Connection::Row& row : *prepared) found.insert(number_of(row.at(0)));
+  if (Result<void> corrected = correct_shards(found); !corrected) return corrected.error();
+  const auto claimed =
+      connection_.query("SELECT" + std::string(kColumns) +
+                        "FROM seshat.outbox WHERE error IS NULL AND batch IS NOT NULL; SET "
+                        "enable_seqscan = off; SET enable_bitmapscan = off; SET enable_sort = off");
+  if (!claimed) return claimed.error();
+  take_claimed(*claimed);
+  for (const Connection::Row& row : *claimed) ++rows_left_[number_of(row.at(4))];
+  has_unlogged_claim_ = !claimed->empty();
+  return found;
+}
+
+// A restored cluster may have other shards than the one that has made the rows.
+inline Result<void> OutboxDelivery::correct_shards(std::set<Xid>& found) {
+  std::string statements = "BEGIN; DECLARE waiting CURSOR FOR SELECT" + std::string(kColumns) +
+                           "FROM seshat.outbox WHERE error IS NULL; ";
+  for (;;) {
+    const auto rows = connection_.query(std::exchange(statements, {}) + "FETCH 16 FROM waiting");
+    if (!rows) return rows.error();
+    if (rows->empty()) return connection_.run("COMMIT");
+    for (const Connection::Row& row : *rows) {
+      found.insert(number_of(row.at(4)));
+      const Result<raft::GroupId> shard = environment_.keys.check(command_of(row));
+      if (!shard || *shard == shard_of(row[0])) continue;
+      statements += "UPDATE seshat.outbox SET shard = " + std::to_string(shard->value) +
+                    where(number_of(row[4]), shard_of(row[0])) + "= " + row[3] + "; ";
+    }
+  }
+}
+
+inline Result<void> OutboxDelivery::enqueue(const std::vector<Xid>& ended) {
+  if (ended.empty()) return {};
+  const auto parts = connection_.query(
+      "SELECT xid, shard, count(*), max(size) FROM seshat.outbox o WHERE xid = ANY " +
+      array_of(ended) +
+      " AND batch IS NULL GROUP BY xid, shard ORDER BY (SELECT max(turn) FROM seshat.commits WHERE "
+      "xid = o.xid) NULLS FIRST, xid");
+  if (!parts) return parts.error();
+  for (const Connection::Row& row : *parts) {
+    const Part part{number_of(row.at(0)), number_of(row.at(2)), number_of(row.at(3)) + 1};
+    shards_[shard_of(row[1])].queue.push_back(part);
+    rows_left_[part.xid] += part.rows;
+    progress_.parts_queued.emplace_back(part.xid, shard_of(row[1]));
+  }
+  for (const Xid xid : ended) {
+    if (!rows_left_.contains(xid)) progress_.finished.push_back(xid);
+  }
+  return {};
+}
+
+// If a deletion is lost in a crash, its batch is only sent again. So it need not wait for the log.
+inline Result<OutboxDelivery::Progress> OutboxDelivery::advance(bool may_claim) {
+  std::string deletions;
+  for (auto& [id, shard] : shards_) {
+    receive(shard);
+    if (!shard.batch.empty() && shard.unexecuted.empty()) deletions += complete(id, shard);
+  }
+  Result<void> done;
+  if (std::exchange(has_unlogged_claim_, false)) {
+    done = connection_.run(
+        "SET LOCAL synchronous_commit = on; SELECT pg_logical_emit_message(true, 'seshat', '')");
+  }
+  if (done && !deletions.empty()) {
+    done = connection_.run(deletions + "DELETE FROM seshat.commits WHERE xid = ANY " +
+                           array_of(progress_.finished));
+    environment_.wake();  // clients get their replies before the next claim
+  } else if (done && may_claim) {
+    done = claim();
+  }
+  if (!done) return done.error();
+  for (auto& [id, shard] : shards_) send(id, shard);
+  return std::exchange(progress_, {});
+}
+
+inline Result<void> OutboxDelivery::claim() {
+  std::string statements;
+  for (auto& [id, shard] : shards_) {
+    std::uint64_t rows = 0;
+    std::uint64_t size_bytes = 0;
+    while (shard.batch.empty() && !shard.queue.empty() && rows < kBatchRows &&
+           size_bytes < kBatchBytes) {
+      Part& part = shard.queue.front();
+      const std::uint64_t count = std::min(
+          {part.rows, kBatchRows - rows, (kBatchBytes - size_bytes) / part.largest_bytes + 1});
+      const std::string rest =
+          where(part.xid, id) + "> " + std::to_string(part.after_id) + " AND batch IS NULL";
+      statements += "UPDATE seshat.outbox SET batch = pg_current_xact_id()::text::bigint, part = " +
+                    std::to_string(rows) + rest;
+      if (count < part.rows) {
+        statements += " AND id < (SELECT id FROM seshat.outbox" + rest +
+                      " ORDER BY id LIMIT 1 OFFSET " + std::to_string(count) + ")";
+      }
+      statements.append(" RETURNING").append(kColumns).append("; ");
+      rows += count;
+      size_bytes += count * part.largest_bytes;
+      part.rows -= count;
+      if (part.rows == 0) shard.queue.pop_front();
+    }
+  }
+  if (statements.empty()) return {};
+  const auto claimed = connection_.query("SET LOCAL synchronous_commit = on; " + statements);
+  if (!claimed) return claimed.error();
+  take_claimed(*claimed);
+  return {};
+}
+
+// Limits may have changed since at_commit has checked a command.
+inline void OutboxDelivery::take_claimed(const Connection::Rows& rows) {
+  for (const Connection::Row& row : rows) {
+    Shard& shard = shards_[shard_of(row.at(0))];
+    Claimed claimed{number_of(row.at(4)), number_of(row.at(3)), command_of(row)};
+    const std::uint64_t place = number_of(row[2]) << kIdBits | claimed.id;
+    if (!shard.queue.empty() && shard.queue.front().xid == claimed.xid) {
+      shard.queue.front().after_id = std::max(shard.queue.front().after_id, claimed.id);
+    }
+    if (const auto checked = environment_.keys.check(claimed.command); checked) {
+      shard.unexecuted.insert(std::ranges::upper_bound(shard.unexecuted, place), place);
+    } else {
+      claimed.error = checked.error().text;
+    }
+    shard.number = number_of(row[1]);
+    shard.batch.emplace(place, std::move(claimed));
+  }
+}
+
+inline void OutboxDelivery::send(raft::GroupId id, Shard& shard) {
+  if (shard.unexecuted.empty() || shard.answer.valid() || clock_.now_ms() < shard.retry_at_ms)
+    return;
+  shard.rows_at_once = std::min(shard.rows_at_once, shard.unexecuted.size());
+  sql::Keys::Batch batch{id, environment_.source, shard.number, {}};
+  for (std::size_t i = 0; i < shard.rows_at_once; ++i) {
+    batch.rows.push_back({shard.unexecuted[i], shard.batch.at(shard.unexecuted[i]).command});
+  }
+  shard.promise = std::make_shared<std::promise<Executed>>();
+  shard.answer = shard.promise->get_future();
+  environment_.keys.execute(std::move(batch),
+                            [promise = shard.promise, wake = environment_.wake](Executed result) {
+                              promise->set_value(std::move(result));
+                              wake();
+                            });
+}
+
+// Rows that are too much for one log entry are sent in halves.
+inline void OutboxDelivery::receive(Shard& shard) {
+  constexpr std::uint64_t kRetryMs = 50;
+  if (!shard.answer.valid() ||
+      shard.answer.wait_for(std::chrono::seconds(0)) != std::future_status::ready)
+    return;
+  Executed executed = shard.answer.get();
+  if (executed.status == Executed::Status::kTryAgain) {
+    shard.retry_at_ms = clock_.now_ms() + kRetryMs;
+    return;
+  }
+  if (executed.status == Executed::Status::kTooLarge) {
+    if (shard.rows_at_once > 1) return void(shard.rows_at_once /= 2);
+    executed.errors[shard.unexecuted.front()] = "ERR command too large; nothing was done";
+  }
+  for (auto& [place, error] : executed.errors) {
+    if (shard.batch.contains(place)) shard.batch.at(place).error = std::move(error);
+  }
+  for (std::size_t i = 0; i < shard.rows_at_once; ++i) shard.unexecuted.pop_front();
+}
+
+// Returns the statements that remove the batch.
+inline std::string OutboxDelivery::complete(raft::GroupId id, Shard& shard) {
+  std::string statements;
+  std::map<Xid, std::vector<std::uint64_t>> ids;
+  for (auto& [place, row] : std::exchange(shard.batch, {})) {
+    ++progress_.rows;
+    ids[row.xid].push_back(row.id);
+    if (--rows_left_[row.xid] == 0) {
+      rows_left_.erase(row.xid);
+      progress_.finished.push_back(row.xid);
+    }
+    if (row.error.empty()) continue;
+    std::ranges::replace_if(row.error, [](char c) { return c < ' ' || c > '~'; }, '?');
+    statements += "UPDATE seshat.outbox SET error = " + in_quotes(row.error) + where(row.xid, id) +
+                  "= " + std::to_string(row.id) + "; ";
+    progress_.errors.emplace_back(row.xid, row.error);
+  }
+  for (const auto& [xid, of_xid] : ids) {
+    if (shard.queue.empty() || shard.queue.front().xid != xid)
+      progress_.parts_finished.emplace_back(xid, id);
+    statements += "DELETE FROM seshat.outbox" + where(xid, id) + "BETWEEN " +
+                  std::to_string(of_xid.front()) + " AND " + std::to_string(of_xid.back()) + "; ";
+  }
+  shard.rows_at_once = kBatchRows;
+  progress_.shards.insert(id);
+  return statements;
+}
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_OUTBOX_DELIVERY_HPP

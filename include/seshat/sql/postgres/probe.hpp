@@ -1,0 +1,115 @@
+// seshat/sql/postgres/probe.hpp - finds out whether this node's primary serves, as a client would.
+//
+// A probe makes a new connection, commits, and expects that commit in the log. A server that is full
+// says so, and a server that is busy logs other commits. Both count as serving.
+//
+// Threads: one calls run(), which may block for as long as the server hangs. Any thread calls the rest.
+#ifndef SESHAT_SQL_POSTGRES_PROBE_HPP
+#define SESHAT_SQL_POSTGRES_PROBE_HPP
+
+#include <algorithm>
+#include <atomic>
+#include <chrono>
+#include <cstdint>
+#include <mutex>
+#include <string>
+#include <string_view>
+
+#include "seshat/base/clock.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/sql/group.hpp"
+#include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/home.hpp"
+
+namespace seshat::postgres {
+
+class Probe {
+ public:
+  static constexpr std::chrono::milliseconds kInterval{1'500};
+  static constexpr std::uint64_t kPatienceMs = 6'000;
+
+  struct Failure {
+    std::uint64_t for_ms = 0;
+    std::string reason = {};
+  };
+
+  Probe(const Home& home, const Clock& clock) : home_(home), clock_(clock) {}
+
+  void run() {
+    std::unique_lock lock(mutex_);
+    connecting_.begin(clock_.now_ms(), "it takes no new connections");
+    lock.unlock();
+    std::string code;
+    auto connection = Connection::open(home_, {.timeout = std::chrono::seconds(15)}, &code);
+    if (const Result<void> attached =
+            connection ? (*connection)->run(kAttachMemory) : Result<void>();
+        !attached) {
+      code = (*connection)->code();
+      connection = attached.error();
+    }
+    lock.lock();
+    lacks_locks_ = code == "53200";
+    if (connection || is_full(code)) connecting_ = {};
+    if (!connection) return void(connecting_.reason = connection.error().text);
+    writing_.begin(clock_.now_ms(), "it completes no commit");
+    lock.unlock();
+    const Result<sql::Lsn> written = (*connection)->commit_locally();
+    lock.lock();
+    if (written ? *written <= logged_ : is_full((*connection)->code())) writing_ = {};
+  }
+
+  // Whether a probe has found the lock table full since the last call.
+  [[nodiscard]] bool take_lacks_locks() { return lacks_locks_.exchange(false); }
+  // A client was the reason for the wait so far. It could do the same to the next primary.
+  void excuse() {
+    const std::lock_guard lock(mutex_);
+    for (Wait* wait : {&connecting_, &writing_}) {
+      if (wait->since_ms != 0) wait->since_ms = clock_.now_ms();
+    }
+  }
+
+  // Call it often, with the end of the log.
+  [[nodiscard]] Failure check(sql::Lsn logged) {
+    const std::lock_guard lock(mutex_);
+    if (logged > logged_) writing_ = {};
+    logged_ = std::max(logged_, logged);
+    const std::uint64_t now_ms = clock_.now_ms();
+    const Wait& longest =
+        connecting_.age_ms(now_ms) > writing_.age_ms(now_ms) ? connecting_ : writing_;
+    return {longest.age_ms(now_ms), longest.reason};
+  }
+
+ private:
+  // Statistics are in segments of shared memory, which systemd may remove. A client of another
+  // database may need other segments than the probe, so this visits all entries.
+  static constexpr std::string_view kAttachMemory =
+      "SET stats_fetch_consistency = snapshot; SELECT pg_stat_get_db_xact_commit(0)";
+
+  struct Wait {
+    void begin(std::uint64_t now_ms, const char* what) {
+      if (since_ms == 0) *this = {now_ms, what};
+    }
+    [[nodiscard]] std::uint64_t age_ms(std::uint64_t now_ms) const {
+      return since_ms == 0 ? 0 : now_ms - since_ms;
+    }
+    std::uint64_t since_ms = 0;  // 0: nothing is awaited
+    std::string reason;
+  };
+
+  // Insufficient resources, or a limit.
+  [[nodiscard]] static bool is_full(const std::string& code) {
+    return code.starts_with("53") || code.starts_with("54");
+  }
+
+  const Home& home_;
+  const Clock& clock_;
+  std::atomic<bool> lacks_locks_{false};
+  std::mutex mutex_;  // guards the rest
+  Wait connecting_;
+  Wait writing_;
+  sql::Lsn logged_ = 0;
+};
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_PROBE_HPP

@@ -1,0 +1,286 @@
+// seshat/sql/postgres/program.hpp - runs one program of PostgreSQL, and reads what it prints.
+//
+// Guarantees: On Linux, the program gets SIGQUIT when this process ends, even by kill -9. It inherits
+//             no file of the node, and no variable that could change what it does.
+// Threads:    any. Each program has a thread that reads its output.
+#ifndef SESHAT_SQL_POSTGRES_PROGRAM_HPP
+#define SESHAT_SQL_POSTGRES_PROGRAM_HPP
+
+#include <fcntl.h>
+#include <grp.h>
+#include <poll.h>
+#include <sys/ioctl.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <array>
+#include <atomic>
+#include <cerrno>
+#include <chrono>
+#include <condition_variable>
+#include <csignal>
+#include <cstddef>
+#include <cstdlib>
+#include <filesystem>
+#include <functional>
+#include <mutex>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <thread>
+#include <utility>
+#include <vector>
+
+#ifdef __linux__
+#include <sys/prctl.h>
+#include <sys/syscall.h>
+#endif
+
+#include "seshat/base/result.hpp"
+#include "seshat/base/thread.hpp"
+#include "seshat/sql/postgres/home.hpp"
+#include "seshat/sql/postgres/log_line.hpp"
+#include "seshat/sql/postgres/pipe.hpp"
+
+namespace seshat::postgres {
+
+class Program {
+ public:
+  struct Options {
+    std::vector<std::string> arguments;  // the path of the program first
+    std::string input = {};              // a file in the home; empty: none
+    int output = -1;                     // gets the standard output, instead of `on_line`
+    std::function<void(std::string_view)> on_line = {};  // one call at a time, on any thread
+  };
+
+  Program(const Home& home, Options options)
+      : home_(home), options_(std::move(options)), thread_([this] { run(); }) {}
+  ~Program() {
+    send(SIGKILL);
+    thread_.join();
+  }
+  Program(const Program&) = delete;
+  Program& operator=(const Program&) = delete;
+
+  void send(int signal) {
+    std::unique_lock lock(mutex_);
+    changed_.wait(lock, [this] { return pid_ != 0 || result_; });
+    if (!result_) ::kill(pid_, signal);
+  }
+  // nullopt: the program or one of its children still runs after `time`. An error has the last
+  // complaint that it has printed.
+  [[nodiscard]] std::optional<Result<void>> wait(std::chrono::milliseconds time) {
+    std::unique_lock lock(mutex_);
+    if (time.count() != 0) changed_.wait_for(lock, time, [this] { return result_.has_value(); });
+    return result_;
+  }
+
+  // Passes all lines that are printed by now to `on_line`. Returns whether the program still runs.
+  [[nodiscard]] bool catch_up() {
+    {
+      const std::lock_guard lock(output_mutex_);
+      int waiting = 0;
+      if (::ioctl(output_.fd(), FIONREAD, &waiting) != 0) return false;
+      while (waiting > 0) waiting -= std::max(read_some(), 1);
+    }
+    const std::lock_guard lock(mutex_);
+    siginfo_t ending{};
+    return !result_ &&
+           ::waitid(P_PID, static_cast<id_t>(pid_), &ending, WEXITED | WNOWAIT | WNOHANG) == 0 &&
+           ending.si_pid == 0;
+  }
+
+ private:
+  // Everything that the child needs. It may not allocate memory.
+  struct Plan {
+    std::vector<char*> arguments;
+    std::vector<char*> variables;
+    std::array<std::pair<int, int>, 5> files;  // ours, and its number in the child
+    std::optional<Account> account;
+    pid_t parent;
+    int most_files;
+  };
+
+  [[nodiscard]] std::string name() const {
+    return std::filesystem::path(options_.arguments.front()).filename().string();
+  }
+
+  void run() {
+    name_this_thread("seshat-program");
+    std::array<int, 2> ends{-1, -1};
+    const bool has_pipe = ::pipe(ends.data()) == 0;
+    {
+      const std::lock_guard lock(output_mutex_);
+      output_ = FileHandle(ends[0]);
+      ::fcntl(ends[0], F_SETFL, O_NONBLOCK);
+    }
+    const pid_t pid = has_pipe ? spawn(FileHandle(ends[1])) : -1;
+    if (pid < 0) return end(system_error(name() + " can't be started"));
+    {
+      const std::lock_guard lock(mutex_);
+      pid_ = pid;
+    }
+    changed_.notify_all();
+    read_all();
+    siginfo_t ending{};
+    while (::waitid(P_PID, static_cast<id_t>(pid), &ending, WEXITED | WNOWAIT) != 0 &&
+           errno == EINTR) {
+    }
+    if (ending.si_code == CLD_EXITED && ending.si_status == 0) {
+      end({});
+    } else {
+      const std::string how =
+          ending.si_code == CLD_EXITED ? " has ended with code " : " was killed by signal ";
+      end(Error{name() + how + std::to_string(ending.si_status) + (complaint_.empty() ? "" : ": ") +
+                complaint_});
+    }
+    ::waitpid(pid, nullptr, 0);  // only now may another process get this pid
+  }
+  void end(Result<void> result) {
+    const std::lock_guard lock(mutex_);
+    result_ = std::move(result);
+    changed_.notify_all();
+  }
+
+  void read_all() {
+    for (pollfd watched{output_.fd(), POLLIN, 0};;) {
+      ::poll(&watched, 1, -1);
+      const std::lock_guard lock(output_mutex_);
+      if (read_some() == 0) return;
+    }
+  }
+  // Returns as read(). A long line is cut.
+  int read_some() {
+    constexpr std::size_t kMaxLineBytes = 2000;
+    std::array<char, 4096> bytes{};
+    const ssize_t size = ::read(output_.fd(), bytes.data(), bytes.size());
+    for (const char c : std::string_view(bytes.data(), std::max<ssize_t>(size, 0))) {
+      if (c != '\n' && line_.size() < kMaxLineBytes) line_ += c;
+      if (c == '\n' && !line_.empty()) take_line(std::exchange(line_, {}));
+    }
+    return static_cast<int>(size);
+  }
+  void take_line(const std::string& line) {
+    constexpr std::array kSigns = {"FATAL: ",       "PANIC: ",
+                                   "error: ",       "tar: ",
+                                   "cp: ",          "outside the valid range",
+                                   "requires a ",   "terminated by signal",
+                                   "invalid value", "unrecognized configuration"};
+    // These only repeat that something else went wrong, or concern one client.
+    constexpr std::array kEchoes = {"the database system is", "contains errors",
+                                    "authentication failed",  "does not exist",
+                                    "terminating connection", "connection to client"};
+    const auto has = [&](const char* part) { return line.find(part) != std::string::npos; };
+    const LogLine parsed = parse_log_line(line);
+    const bool is_of_client =
+        parsed.process == "client backend" && !parsed.text.starts_with("PANIC");
+    if (!is_of_client && line[0] != '\t' && std::ranges::any_of(kSigns, has) &&
+        std::ranges::none_of(kEchoes, has))
+      complaint_ = parsed.text;
+    if (options_.on_line) options_.on_line(line);
+  }
+
+  [[nodiscard]] pid_t spawn(const FileHandle& output) {
+    const std::string input_path =
+        options_.input.empty() ? "/dev/null" : home_.path(options_.input);
+    const FileHandle input(
+        ::open(input_path.c_str(), O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
+    if (input.fd() < 0) return -1;
+    std::vector<std::string> variables = {"LC_ALL=C", "PATH=/usr/bin:/bin", "TZ=UTC"};
+    if (const char* libraries = std::getenv("LD_LIBRARY_PATH")) {
+      variables.push_back(std::string("LD_LIBRARY_PATH=") + libraries);
+    }
+    Plan plan{pointers_to(options_.arguments),
+              pointers_to(variables),
+              {{{input.fd(), 0},
+                {options_.output >= 0 ? options_.output : output.fd(), 1},
+                {output.fd(), 2},
+                {home_.lock_fd(), Home::kLockFd},
+                {home_.fd(), Home::kDirectoryFd}}},
+              home_.account(),
+              ::getpid(),
+              static_cast<int>(std::clamp(::sysconf(_SC_OPEN_MAX), 1024L, 1L << 20))};
+    sigset_t all{};
+    sigfillset(&all);
+    ::pthread_sigmask(SIG_BLOCK, &all, nullptr);
+    return start_child(plan);
+  }
+  [[nodiscard]] static std::vector<char*> pointers_to(std::vector<std::string>& texts) {
+    std::vector<char*> pointers(texts.size() + 1);
+    std::ranges::transform(texts, pointers.begin(), [](std::string& text) { return text.data(); });
+    return pointers;
+  }
+
+  // fork() would stop all threads of a large node while it copies their page tables.
+  [[gnu::noinline]] static pid_t start_child(Plan& plan) {
+#ifdef __linux__
+    const pid_t pid = ::vfork();  // NOLINT(bugprone-unsafe-functions)
+#else
+    const pid_t pid = ::fork();
+#endif
+    if (pid == 0) become_program(plan);
+    return pid;
+  }
+  [[noreturn, gnu::noinline]] static void become_program(Plan& plan) {
+    for (int signal = 1; signal < NSIG; ++signal) std::signal(signal, SIG_DFL);
+    ::setsid();  // Ctrl-C is for the node, which stops the program itself
+    for (auto& [ours, theirs] : plan.files) ours = ::fcntl(ours, F_DUPFD, Home::kDirectoryFd + 1);
+    for (int fd = 3; fd <= Home::kDirectoryFd; ++fd) ::close(fd);
+    for (const auto& [ours, theirs] : plan.files) ::dup2(ours, theirs);
+    close_from(Home::kDirectoryFd + 1, plan.most_files);
+    if (::chdir("/") == 0 && give_up_rights(plan)) {
+      sigset_t none{};
+      sigemptyset(&none);
+      ::sigprocmask(SIG_SETMASK, &none, nullptr);
+      ::execve(plan.arguments[0], plan.arguments.data(), plan.variables.data());
+    }
+    constexpr std::string_view kText = "error: sql.user can't run this program\n";
+    ::_exit(::write(2, kText.data(), kText.size()) < 0 ? 126 : 127);
+  }
+  static void close_from(int first, int end) {
+#ifdef SYS_close_range
+    if (::syscall(SYS_close_range, first, ~0U, 0) == 0) return;
+#endif
+    for (int fd = first; fd < end; ++fd) ::close(fd);
+  }
+  // After vfork(), the C library would change the user of all threads of the node.
+  [[nodiscard]] static bool give_up_rights(const Plan& plan) {
+    const std::optional<Account>& to = plan.account;
+#ifdef __linux__
+    const bool is_changed =
+        !to || (::syscall(SYS_setgroups, 0, nullptr) == 0 &&
+                ::syscall(SYS_setgid, to->group) == 0 && ::syscall(SYS_setuid, to->user) == 0);
+    return is_changed && ::prctl(PR_SET_PDEATHSIG, SIGQUIT) == 0 && ::getppid() == plan.parent;
+#else
+    return !to ||
+           (::setgroups(0, nullptr) == 0 && ::setgid(to->group) == 0 && ::setuid(to->user) == 0);
+#endif
+  }
+
+  const Home& home_;
+  Options options_;
+  std::mutex output_mutex_;  // guards the next three
+  FileHandle output_;
+  std::string line_;
+  std::string complaint_;
+  std::mutex mutex_;
+  std::condition_variable changed_;
+  pid_t pid_ = 0;
+  std::optional<Result<void>> result_;
+  std::thread thread_;
+};
+
+// Runs a program to its end, or until `is_cancelled`.
+[[nodiscard]] inline Result<void> run(const Home& home, Program::Options options,
+                                      const std::atomic<bool>& is_cancelled) {
+  Program program(home, std::move(options));
+  while (!is_cancelled) {
+    if (auto result = program.wait(std::chrono::milliseconds(20))) return *result;
+  }
+  return Error{"it was cancelled"};
+}
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_PROGRAM_HPP

@@ -1,0 +1,241 @@
+// seshat/sql/postgres/schema.hpp - Seshat's roles, and the schema `seshat` that every database has.
+//
+//   seshat_owner     owns the outbox and the functions, and nothing else
+//   seshat_keys      may use the keys
+//   seshat_users     marks the users of `seshat sql user`; seshat_readers those of `seshat sql reader`
+//   seshat_operator  is a member of all these users, and sees and ends any query
+//
+// The functions reach the keys through dblink's library, which comes with PostgreSQL
+// (sql/server/key_queries.hpp). They are members of the extension plpgsql, which every database has.
+// So pg_dump leaves them out, and a dump can be restored anywhere.
+//
+// The comment of the schema is its version. To change the schema, add a step to kSchemaSteps. A
+// primary upgrades each database before it lets a client in.
+//
+// These scripts are also for `postgres --single -j`, where an empty line ends a transaction.
+#ifndef SESHAT_SQL_POSTGRES_SCHEMA_HPP
+#define SESHAT_SQL_POSTGRES_SCHEMA_HPP
+
+#include <array>
+#include <cstdint>
+#include <string>
+#include <string_view>
+
+namespace seshat::postgres {
+
+inline constexpr std::string_view kFirstRoles = R"sql(
+CREATE ROLE seshat_keys;
+CREATE ROLE seshat_local LOGIN CREATEDB IN ROLE seshat_keys;
+)sql";
+
+// Can be repeated. A role with an administrator was made by a user, who must not keep its name.
+inline constexpr std::string_view kRoles = R"sql(DO $$
+DECLARE each record;
+BEGIN
+  FOR each IN SELECT name, to_regrole(name)::oid AS id
+      FROM unnest('{seshat_owner,seshat_users,seshat_readers,seshat_operator}'::text[]) AS name LOOP
+    IF EXISTS (SELECT FROM pg_auth_members WHERE roleid = each.id AND admin_option) THEN
+      EXECUTE format('ALTER ROLE %I RENAME TO %I', each.name, 'renamed_' || gen_random_uuid());
+    END IF;
+    IF to_regrole(each.name) IS NULL THEN EXECUTE format('CREATE ROLE %I', each.name); END IF;
+  END LOOP;
+  GRANT pg_monitor, pg_read_all_data, pg_signal_backend TO seshat_operator;
+  FOR each IN SELECT rolname FROM pg_roles r WHERE rolcreatedb AND NOT rolsuper
+      AND NOT EXISTS (SELECT FROM pg_auth_members WHERE roleid = r.oid) LOOP
+    EXECUTE format('GRANT seshat_users TO %I; GRANT %1$I TO seshat_operator', each.rolname);
+  END LOOP;
+END $$;
+)sql";
+
+// Step n makes version n + 1 of version n. Never change a step.
+inline constexpr std::array<std::string_view, 2> kSchemaSteps = {
+    R"sql(CREATE SCHEMA seshat;
+CREATE SEQUENCE seshat.outbox_ids;
+CREATE TABLE seshat.outbox (
+  id bigint PRIMARY KEY DEFAULT nextval('seshat.outbox_ids'),
+  database integer NOT NULL,
+  command text[] NOT NULL,
+  size integer NOT NULL,
+  origin oid NOT NULL,
+  batch bigint,
+  error text
+) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000);
+CREATE INDEX outbox_waiting ON seshat.outbox (id) WHERE error IS NULL;
+CREATE FUNCTION seshat.links() RETURNS text[] AS '$libdir/dblink', 'dblink_get_connections' LANGUAGE c;
+CREATE FUNCTION seshat.link(text, text) RETURNS text AS '$libdir/dblink', 'dblink_connect' LANGUAGE c;
+CREATE FUNCTION seshat.send(text, text) RETURNS SETOF record AS '$libdir/dblink', 'dblink_record' LANGUAGE c;
+ALTER EXTENSION plpgsql ADD SCHEMA seshat;
+ALTER EXTENSION plpgsql ADD SEQUENCE seshat.outbox_ids;
+ALTER EXTENSION plpgsql ADD TABLE seshat.outbox;
+)sql",
+    R"sql(DROP INDEX seshat.outbox_waiting;
+ALTER TABLE seshat.outbox DROP CONSTRAINT outbox_pkey, ADD xid bigint NOT NULL DEFAULT 0,
+  ADD shard integer NOT NULL DEFAULT 0, ADD part bigint NOT NULL DEFAULT 0, ADD PRIMARY KEY (xid, shard, id),
+  SET (vacuum_truncate = off), OWNER TO seshat_owner;
+CREATE TABLE seshat.commits (xid bigint, turn bigint, PRIMARY KEY (xid, turn))
+  WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000, vacuum_truncate = off);
+ALTER TABLE seshat.commits OWNER TO seshat_owner;
+ALTER SEQUENCE seshat.outbox_ids OWNER TO seshat_owner;
+ALTER EXTENSION plpgsql ADD TABLE seshat.commits;
+CREATE FUNCTION seshat.take_turn() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN END';
+CREATE CONSTRAINT TRIGGER take_turn AFTER INSERT ON seshat.outbox INITIALLY DEFERRED
+  FOR EACH ROW EXECUTE FUNCTION seshat.take_turn();
+)sql"};
+inline constexpr std::uint64_t kSchemaVersion = kSchemaSteps.size();
+
+// Each upgrade ends with this. A user can make PL/pgSQL compile a function with the user's own
+// search_path, so the types of variables name their schema. Only connect() runs as the superuser,
+// because dblink demands that. It takes no input, and its names are bound when it is created.
+inline constexpr std::string_view kFunctions =
+    R"sql(CREATE OR REPLACE FUNCTION seshat.connect() RETURNS text
+  SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+  RETURN seshat.link('seshat', format('host=%L port=5433 user=keys dbname=keys',
+                                      current_setting('unix_socket_directories')));
+CREATE OR REPLACE FUNCTION seshat.setting(name text, otherwise text) RETURNS text
+  RETURN coalesce(nullif(current_setting(name, true), ''), otherwise);
+CREATE OR REPLACE FUNCTION seshat.database() RETURNS integer
+  RETURN seshat.setting('seshat.database', '0')::integer;
+CREATE OR REPLACE FUNCTION seshat.origin() RETURNS oid STABLE LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN (SELECT oid FROM pg_database WHERE datname = current_database());
+END $$;
+CREATE OR REPLACE FUNCTION seshat.encoded(words text[]) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE word pg_catalog.text; line pg_catalog.text := '';
+BEGIN
+  FOREACH word IN ARRAY words LOOP
+    IF word IS NULL THEN RAISE 'an argument of the command is NULL' USING ERRCODE = '22004'; END IF;
+    line := line || ' x' || encode(convert_to(word, 'UTF8'), 'hex');
+  END LOOP;
+  RETURN line;
+END $$;
+CREATE OR REPLACE FUNCTION seshat.ask(verb text, words text[]) RETURNS SETOF text LANGUAGE plpgsql AS $$
+BEGIN
+  IF NOT coalesce('seshat' = ANY (seshat.links()), false) THEN PERFORM seshat.connect(); END IF;
+  RETURN QUERY SELECT convert_from(value, 'UTF8')
+    FROM seshat.send('seshat', verb || ' ' || seshat.database() || seshat.encoded(words)) AS reply(value bytea);
+END $$;
+CREATE OR REPLACE FUNCTION seshat.call(VARIADIC command text[]) RETURNS SETOF text LANGUAGE plpgsql
+  SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  RETURN QUERY SELECT seshat.ask('READ', command);
+END $$;
+CREATE OR REPLACE FUNCTION seshat.at_commit(VARIADIC command text[]) RETURNS void LANGUAGE plpgsql
+  SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE here pg_catalog.oid := seshat.origin();
+BEGIN
+  INSERT INTO seshat.outbox (xid, shard, database, command, size, origin)
+    SELECT pg_current_xact_id()::text::bigint, reply::integer, seshat.database(), command,
+      octet_length(array_to_string(command, ' ')), here
+    FROM seshat.ask(concat_ws(' ', 'AT_COMMIT', here, pg_current_xact_id(), pg_backend_pid(),
+                              seshat.setting('seshat.wait', 'on')::boolean), command) AS reply;
+END $$;
+CREATE OR REPLACE FUNCTION seshat.take_turn() RETURNS trigger LANGUAGE plpgsql
+  SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  -- This runs for each row when the transaction commits. One turn is enough for all of them.
+  IF NEW.id > seshat.setting('seshat.turn', '0')::bigint THEN
+    INSERT INTO seshat.commits
+      VALUES (NEW.xid, set_config('seshat.turn', nextval('seshat.outbox_ids')::text, true)::bigint);
+  END IF;
+  RETURN NULL;
+END $$;
+CREATE OR REPLACE FUNCTION seshat.forget_errors() RETURNS void
+  SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+  BEGIN ATOMIC DELETE FROM seshat.outbox WHERE error IS NOT NULL; END;
+CREATE OR REPLACE FUNCTION seshat.get(key text) RETURNS text STRICT LANGUAGE sql AS $$
+  SELECT seshat.call('GET', key) $$;
+CREATE OR REPLACE FUNCTION seshat.hash(key text) RETURNS TABLE (field text, value text) STRICT LANGUAGE sql AS $$
+  SELECT reply[i], reply[i + 1] FROM (SELECT ARRAY(SELECT seshat.call('HGETALL', key)) OFFSET 0) AS r(reply),
+    generate_series(1, cardinality(reply), 2) AS i $$;
+CREATE OR REPLACE FUNCTION seshat.list(key text) RETURNS TABLE (index bigint, value text) STRICT LANGUAGE sql AS $$
+  SELECT place - 1, element FROM seshat.call('LRANGE', key, '0', '-1') WITH ORDINALITY AS r(element, place) $$;
+CREATE OR REPLACE FUNCTION seshat.set(key text) RETURNS TABLE (member text) STRICT LANGUAGE sql AS $$
+  SELECT seshat.call('SMEMBERS', key) $$;
+CREATE OR REPLACE FUNCTION seshat.sorted_set(key text) RETURNS TABLE (member text, score float8) STRICT LANGUAGE sql AS $$
+  SELECT reply[i], reply[i + 1]::float8
+    FROM (SELECT ARRAY(SELECT seshat.call('ZRANGE', key, '0', '-1', 'WITHSCORES')) OFFSET 0) AS r(reply),
+    generate_series(1, cardinality(reply), 2) AS i $$;
+DO $$
+DECLARE each record;
+BEGIN
+  FOR each IN SELECT oid::regprocedure AS id, prosecdef AND proname <> 'connect' AS is_definer
+      FROM pg_proc WHERE pronamespace = 'seshat'::regnamespace LOOP
+    IF each.is_definer THEN EXECUTE format('ALTER FUNCTION %s OWNER TO seshat_owner', each.id); END IF;
+  END LOOP;
+END $$;
+REVOKE ALL ON ALL FUNCTIONS IN SCHEMA seshat FROM PUBLIC;
+GRANT USAGE ON SCHEMA seshat TO seshat_keys, seshat_owner;
+GRANT SELECT ON seshat.outbox TO seshat_keys;
+GRANT EXECUTE ON FUNCTION seshat.call, seshat.at_commit, seshat.get, seshat.hash, seshat.list, seshat.set,
+  seshat.sorted_set, seshat.forget_errors TO seshat_keys;
+GRANT EXECUTE ON FUNCTION seshat.links, seshat.connect, seshat.send, seshat.setting, seshat.database,
+  seshat.origin, seshat.encoded, seshat.ask TO seshat_owner;
+-- pg_dump leaves out only the privileges that an object had when it joined the extension.
+DO $$
+DECLARE each record;
+BEGIN
+  FOR each IN SELECT what, EXISTS (SELECT FROM pg_depend WHERE classid = catalog AND objid = id AND deptype = 'e') AS has_joined
+      FROM (SELECT 'SCHEMA seshat', tableoid, oid FROM pg_namespace WHERE nspname = 'seshat'
+        UNION ALL SELECT CASE relkind WHEN 'r' THEN 'TABLE ' ELSE 'SEQUENCE ' END || oid::regclass, tableoid, oid
+          FROM pg_class WHERE relnamespace = 'seshat'::regnamespace AND relkind IN ('r', 'S')
+        UNION ALL SELECT 'FUNCTION ' || oid::regprocedure, tableoid, oid
+          FROM pg_proc WHERE pronamespace = 'seshat'::regnamespace) AS objects(what, catalog, id) LOOP
+    IF each.has_joined THEN EXECUTE 'ALTER EXTENSION plpgsql DROP ' || each.what; END IF;
+    EXECUTE 'ALTER EXTENSION plpgsql ADD ' || each.what;
+  END LOOP;
+END $$;
+)sql";
+
+// The oids of the roles that `seshat sql` has made, with seshat_local.
+inline constexpr std::string_view kManagedRoles =
+    "(SELECT member FROM pg_auth_members WHERE roleid IN (SELECT oid FROM pg_authid WHERE rolname "
+    "IN ('seshat_users', 'seshat_readers', 'seshat_operator')))";
+
+// A condition for a row of pg_stat_get_activity(). From version 16 on, users can make roles. Such a role
+// is admitted only while its maker is. The superuser (oid 10) has made the maker its administrator.
+[[nodiscard]] inline std::string is_admitted() {
+  return "usesysid IN (WITH RECURSIVE admitted AS (SELECT oid FROM pg_authid WHERE rolcanlogin AND "
+         "(current_setting('server_version_num')::int < 160000 OR oid IN " +
+         std::string(kManagedRoles) +
+         ") UNION SELECT roleid FROM pg_auth_members, admitted WHERE member = admitted.oid AND "
+         "admin_option AND grantor = 10) "
+         "SELECT oid FROM admitted JOIN pg_authid USING (oid) WHERE rolcanlogin)";
+}
+
+// Version 1 has no comments.
+inline constexpr std::string_view kSchemaVersionQuery =
+    "SELECT coalesce(obj_description('seshat'::regnamespace, 'pg_namespace'), '1')";
+// Of the roles and of template0.
+inline constexpr std::string_view kClusterVersionQuery =
+    "SELECT coalesce(shobj_description('seshat_keys'::regrole, 'pg_authid'), '1')";
+
+// One transaction. `version`: what the database has; 0: no schema.
+[[nodiscard]] inline std::string schema_upgrade(std::uint64_t version) {
+  std::string script;
+  for (; version < kSchemaVersion; ++version) script += kSchemaSteps.at(version);
+  return script.append(kFunctions) + "COMMENT ON SCHEMA seshat IS '" +
+         std::to_string(kSchemaVersion) + "';\n";
+}
+
+// The database `keys` only reserves its name. Tools that visit all databases skip it.
+[[nodiscard]] inline std::string cluster_upgrade_end() {
+  return "ALTER DATABASE keys ALLOW_CONNECTIONS false; ALTER DATABASE template0 ALLOW_CONNECTIONS "
+         "false; COMMENT ON ROLE seshat_keys IS '" +
+         std::to_string(kSchemaVersion) + "';\n";
+}
+
+// For a new template1 that has the schema.
+inline constexpr std::string_view kDatabases = R"sql(
+DROP DATABASE postgres;
+
+CREATE DATABASE postgres STRATEGY file_copy;
+
+CREATE DATABASE app OWNER seshat_local STRATEGY file_copy;
+
+CREATE DATABASE keys STRATEGY file_copy;
+
+)sql";
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_SCHEMA_HPP

@@ -1,0 +1,416 @@
+// seshat/sql/postgres/server.hpp - the PostgreSQL server of this node. It implements sql/postgres.hpp.
+//
+// Threads: the keeper's; see sql/postgres.hpp.
+#ifndef SESHAT_SQL_POSTGRES_SERVER_HPP
+#define SESHAT_SQL_POSTGRES_SERVER_HPP
+
+#include <sys/utsname.h>
+
+#include <algorithm>
+#include <array>
+#include <atomic>
+#include <chrono>
+#include <csignal>
+#include <cstddef>
+#include <cstdint>
+#include <future>
+#include <map>
+#include <memory>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <tuple>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/clock.hpp"
+#include "seshat/base/log.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/base/text.hpp"
+#include "seshat/config/keys.hpp"
+#include "seshat/sql/postgres.hpp"
+#include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/copy_maker.hpp"
+#include "seshat/sql/postgres/early_commits.hpp"
+#include "seshat/sql/postgres/home.hpp"
+#include "seshat/sql/postgres/installation.hpp"
+#include "seshat/sql/postgres/log_line.hpp"
+#include "seshat/sql/postgres/program.hpp"
+#include "seshat/sql/postgres/settings.hpp"
+#include "seshat/sql/postgres/wal_files.hpp"
+#include "seshat/sql/postgres/wal_stream.hpp"
+
+namespace seshat::postgres {
+
+class Server final : public sql::Postgres {
+ public:
+  Server(const Config& config, Home& home, const sql::Group& group, EarlyCommits& early_commits,
+         Logger logger)
+      : config_(config.sql),
+        reserve_bytes_(config.limits.min_free_disk_mb << 20),
+        home_(home),
+        group_(group),
+        early_commits_(early_commits),
+        logger_(std::move(logger)) {}
+  // A clean shutdown spares the next start a recovery.
+  ~Server() override {
+    early_commits_.watch(nullptr);
+    maker_.reset();
+    stream_.reset();
+    control_.reset();
+    for (const int signal : {SIGINT, SIGQUIT}) {
+      if (!program_) return;
+      program_->send(signal);
+      if (program_->wait(std::chrono::seconds(10))) return;
+    }
+  }
+  Server(const Server&) = delete;
+  Server& operator=(const Server&) = delete;
+
+  [[nodiscard]] const Result<Installation>& installation() const { return installation_; }
+
+  [[nodiscard]] Result<sql::Database> check(const sql::Database& database) override;
+  [[nodiscard]] Status poll() override;
+  [[nodiscard]] Cause cause() override {
+    if (program_) (void)program_->catch_up();
+    return cause_;
+  }
+  [[nodiscard]] bool is_disk_low() override { return home_.free_bytes() < reserve_bytes_; }
+
+  [[nodiscard]] sql::Copy load() override {
+    if (!finish_install()) return {};
+    const Result<sql::Copy> copy = sql::decode<sql::Copy>(home_.read("copy"));
+    return copy && home_.has("data/PG_VERSION") ? *copy : sql::Copy{};
+  }
+  [[nodiscard]] Result<void> save(const sql::Copy& copy) override {
+    if (Result<void> synced = files_.sync(); !synced) return synced;
+    return home_.write("copy", sql::encode(copy), Home::Sync::kYes);
+  }
+  [[nodiscard]] Result<void> write(const sql::Piece& piece) override { return files_.write(piece); }
+  // A promotion removes this file before it writes any WAL.
+  [[nodiscard]] bool is_still_replica() override {
+    if (!home_.has("data/standby.signal")) return false;
+    files_.remove_unborn_timelines();
+    return true;
+  }
+
+  void make_copy(const CopyPlan& plan) override {
+    cause_ = Cause::kOther;
+    if (Result<void> finished = finish_install(); !finished) return fail(finished.error());
+    maker_.emplace(
+        CopyMaker::Environment{config_, home_, *installation_, logger_, group_, reserve_bytes_},
+        plan);
+    activity_ = Activity::kCopying;
+  }
+  [[nodiscard]] Result<void> install_copy(const sql::Copy& copy) override {
+    (void)files_.sync();  // closes a file of the old copy
+    const Result<void> decided = home_.write("next-copy", sql::encode(copy), Home::Sync::kYes);
+    return decided ? finish_install() : decided;
+  }
+  void demote(const sql::WalLog& log) override;
+  void start(sql::Copy::Kind as) override;
+  [[nodiscard]] Result<Replay> replay(const sql::WalLog& log) override;
+  void end_queries() override {
+    (void)ask(
+        "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_get_activity(NULL) "
+        "WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()",
+        1);
+  }
+  void promote() override {
+    goal_ = Activity::kPrimary;
+    activity_ = Activity::kStarting;
+    end_queries();
+    const auto asked = ask("SELECT pg_promote(false)", 1);
+    if (!asked) fail(asked.error());
+  }
+  [[nodiscard]] Result<Origin> origin() override;
+  void stream(std::shared_ptr<sql::WalFeed> feed) override {
+    stream_.reset();
+    auto connection = Connection::open(home_, {Port::kServer, "postgres", true, kTimeout});
+    if (!connection) return fail(connection.error());
+    stream_.emplace(*std::move(connection), std::move(feed));
+  }
+  // On a full disk, this may need several attempts.
+  void set_read_only(bool is_read_only) override {
+    if (is_read_only == is_read_only_ || !program_ ||
+        !write_settings(config_, home_, "data", minimums_, is_read_only))
+      return;
+    is_read_only_ = is_read_only;
+    program_->send(SIGHUP);
+  }
+  [[nodiscard]] bool checkpoint() override {
+    if (checkpoint_) return checkpoint_->socket().is_readable({});
+    auto opened = Connection::open(home_, {});
+    if (!opened) return true;
+    checkpoint_ = *std::move(opened);
+    return !checkpoint_->socket().write(pgwire::Body().text("CHECKPOINT").message('Q'));
+  }
+  void shut_down() override {
+    control_.reset();
+    checkpoint_.reset();
+    activity_ = Activity::kShuttingDown;
+    if (program_) program_->send(SIGINT);
+  }
+  void stop() override;
+
+ private:
+  static constexpr std::chrono::seconds kTimeout{15};
+  static constexpr std::uint64_t kSearchIntervalMs = 3'000;
+  static constexpr std::uint64_t kKillAfterMs = 8'000;
+
+  void fail(const Error& error) {
+    stop();
+    failure_ = error;
+  }
+  [[nodiscard]] Result<Connection::Row> ask(std::string_view query, std::size_t columns) {
+    if (!control_) {
+      auto opened = Connection::open(home_, {Port::kServer, "postgres", false, kTimeout});
+      if (!opened) return opened.error();
+      control_ = *std::move(opened);
+    }
+    return control_->row(query, columns);
+  }
+  void take_line(std::string_view line);
+  [[nodiscard]] Result<void> finish_install();
+  [[nodiscard]] std::map<std::string, std::string> read_control_file();
+  [[nodiscard]] Minimums needed_by_replica();
+  void watch_start();
+
+  const Config::Sql& config_;
+  const std::uint64_t reserve_bytes_;
+  Home& home_;
+  const sql::Group& group_;
+  EarlyCommits& early_commits_;
+  const Logger logger_;
+  BootClock clock_;
+  Result<Installation> installation_ = Error{};
+  std::uint32_t searched_major_ = 0;
+  std::uint64_t search_at_ms_ = 0;
+  WalFiles files_{home_};
+
+  Activity activity_ = Activity::kStopped;
+  Activity goal_ = Activity::kReplica;  // while it starts
+  std::uint64_t kill_at_ms_ = 0;
+  bool is_read_only_ = false;
+  Minimums minimums_;
+  std::string awaited_;         // the last line in which the server has said that it waits for WAL
+  std::atomic<int> waits_{0};   // how often it has repeated that line
+  bool hides_message_ = false;  // its further lines may contain a password
+  std::atomic<Cause> cause_{Cause::kOther};
+  std::future<void> deletion_;  // of sql/old
+  std::optional<Error> failure_;
+  std::optional<CopyMaker> maker_;
+  std::optional<Program> program_;
+  std::unique_ptr<Connection> control_;
+  std::unique_ptr<Connection> checkpoint_;
+  std::optional<WalStream> stream_;
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+inline Result<sql::Database> Server::check(const sql::Database& database) {
+  const bool is_new_version = database.major != 0 && database.major != searched_major_;
+  if (is_new_version || (!installation_ && clock_.now_ms() >= search_at_ms_)) {
+    installation_ = find_installation(config_.postgres_dir, database.major);
+    searched_major_ = database.major;
+    search_at_ms_ = clock_.now_ms() + kSearchIntervalMs;
+  }
+  if (!installation_) return installation_.error();
+  if (!home_.try_lock()) {
+    return Error{"programs of an earlier start still run; `fuser " + home_.name_of("lock") +
+                 "` shows them"};
+  }
+  utsname system{};
+  ::uname(&system);
+  const std::string platform = system.machine;
+  if (database.token == 0 || database.platform == platform)
+    return sql::Database{0, installation_->major, platform};
+  return Error{"the database was made on " + database.platform + ", and can't run on " + platform};
+}
+
+inline Server::Status Server::poll() {
+  const bool was_wanted = activity_ != Activity::kStopping;
+  std::optional<Lsn> copied_to;
+  if (const auto made = maker_ ? maker_->take_result() : std::nullopt) {
+    maker_.reset();
+    if (was_wanted && *made) copied_to = **made;
+    if (was_wanted && !*made) failure_ = made->error();
+  }
+  if (const auto ended = program_ ? program_->wait({}) : std::nullopt) {
+    stream_.reset();
+    control_.reset();
+    early_commits_.watch(nullptr);
+    program_.reset();
+    checkpoint_.reset();
+    const bool is_planned = activity_ == Activity::kShuttingDown && *ended;
+    if (was_wanted && !is_planned)
+      failure_ = *ended ? Error{"something has stopped PostgreSQL"} : ended->error();
+  }
+  if (!maker_ && !program_) {
+    activity_ = Activity::kStopped;
+    return {activity_, std::exchange(failure_, std::nullopt), copied_to};
+  }
+  if (activity_ == Activity::kStarting) watch_start();
+  if (!was_wanted && program_ && clock_.now_ms() >= kill_at_ms_) program_->send(SIGKILL);
+  return {activity_};
+}
+
+// No program of the server runs, so its lock files are old. A process that nobody has reaped would
+// seem to hold them. A slot on a replica would keep its WAL for ever.
+inline void Server::start(sql::Copy::Kind as) {
+  for (const std::string& file :
+       {std::string("data/postmaster.pid"), Home::socket(Port::kServer) + ".lock",
+        std::string("data/promote")}) {
+    home_.remove(file);
+  }
+  goal_ = as == sql::Copy::Kind::kPrimary ? Activity::kPrimary : Activity::kReplica;
+  is_read_only_ = false;
+  cause_ = home_.has("data/PG_VERSION") ? Cause::kOther : Cause::kData;
+  home_.remove("next");
+  minimums_ = goal_ == Activity::kReplica ? needed_by_replica() : Minimums{};
+  Result<void> prepared = write_settings(config_, home_, "data", minimums_);
+  if (prepared && goal_ == Activity::kReplica) {
+    home_.remove("data/pg_replslot/seshat");
+    if (!home_.has("data/standby.signal")) {
+      cause_ = Cause::kData;
+      prepared = Error{home_.name_of("data/standby.signal") + " is missing"};
+    }
+  }
+  if (!prepared) return fail(prepared.error());
+  waits_ = 0;
+  program_.emplace(
+      home_, Program::Options{{installation_->bin + "/postgres", "-D", home_.their_path("data")},
+                              {},
+                              -1,
+                              [this](std::string_view line) { take_line(line); }});
+  early_commits_.watch(&*program_);
+  activity_ = Activity::kStarting;
+}
+
+inline void Server::take_line(std::string_view line) {
+  const LogLine parsed = parse_log_line(line);
+  early_commits_.note(parsed);
+  if (parsed.shows_damage()) cause_ = Cause::kData;
+  if (parsed.shows_crashed_backend() && cause_ == Cause::kOther) cause_ = Cause::kBackend;
+  if (parsed.process == "startup" && parsed.text.starts_with("LOG:  waiting for WAL")) {
+    waits_ = std::exchange(awaited_, line) == line ? waits_ + 1 : 0;
+    return;
+  }
+  if (parsed.pid.empty() && hides_message_) return;
+  std::string text(before_secrets(parsed.text));
+  hides_message_ = text.size() < parsed.text.size();
+  if (hides_message_) text += "...";
+  logger_.log(level_of(text), "PostgreSQL", {{"text", text}, {"pid", parsed.pid}});
+}
+
+// Each step can be repeated after a crash.
+inline Result<void> Server::finish_install() {
+  if (deletion_.valid() && !home_.has("next-copy")) return {};
+  Result<void> done;
+  if (home_.has("next-copy")) {
+    if (home_.has("next") && home_.has("data")) done = home_.rename("data", "old");
+    if (done && home_.has("next")) done = home_.rename("next", "data");
+    if (done) done = home_.rename("next-copy", "copy");
+  }
+  if (done) deletion_ = std::async(std::launch::async, [this] { home_.remove("old"); });
+  return done;
+}
+
+// The checkpoint of a clean shutdown is the last record.
+inline void Server::demote(const sql::WalLog& log) {
+  auto control = read_control_file();
+  const Lsn last = lsn_of(control["Latest checkpoint location"]);
+  if (control["Database cluster state"] != "shut down" || last >= log.end ||
+      files_.is_incomplete(log.current().number, last, log.end))
+    return;
+  (void)home_.write("data/standby.signal", {}, Home::Sync::kYes);  // else it will be rewound
+}
+
+// The values by their labels.
+inline std::map<std::string, std::string> Server::read_control_file() {
+  std::map<std::string, std::string> values;
+  const auto take = [&](std::string_view line) {
+    const auto has = [&](const char* part) { return line.find(part) != std::string_view::npos; };
+    if (has("CRC checksum") || has("global/pg_control")) cause_ = Cause::kData;
+    const std::size_t colon = line.find(':');
+    const std::size_t value = line.find_first_not_of(": ", colon);
+    if (value != std::string_view::npos) values.emplace(line.substr(0, colon), line.substr(value));
+  };
+  (void)run(home_,
+            {{installation_->bin + "/pg_controldata", home_.their_path("data")}, {}, -1, take},
+            false);
+  return values;
+}
+
+// A replica needs at least the limits that its primary has, which its control file records.
+inline Minimums Server::needed_by_replica() {
+  auto control = read_control_file();
+  return {{"max_connections", number_of(control["max_connections setting"])},
+          {"max_locks_per_transaction", number_of(control["max_locks_per_xact setting"])},
+          {"max_prepared_transactions", number_of(control["max_prepared_xacts setting"])},
+          {"max_worker_processes", number_of(control["max_worker_processes setting"])}};
+}
+
+// The last line of postmaster.pid says when the server takes connections.
+inline void Server::watch_start() {
+  constexpr int kMaxWaits = 500;  // ten seconds
+  if (!control_ && waits_ > kMaxWaits) {
+    cause_ = Cause::kData;
+    return fail({"the replica lacks WAL that it needs to start"});
+  }
+  if (!control_ && home_.read("data/postmaster.pid").find("\nready") == std::string::npos) return;
+  const auto row = ask("SELECT pg_is_in_recovery()", 1);
+  if (!row) return fail(row.error());
+  if ((*row)[0] == (goal_ == Activity::kReplica ? "t" : "f")) activity_ = goal_;
+}
+
+inline void Server::stop() {
+  activity_ = Activity::kStopping;
+  kill_at_ms_ = clock_.now_ms() + kKillAfterMs;
+  if (maker_) maker_->cancel();
+  if (program_) {
+    program_->send(SIGQUIT);
+    program_->send(SIGCONT);
+  }
+  stream_.reset();
+  control_.reset();
+}
+
+// A server that is promoted does not look for WAL again. So it is not enough that the files are
+// complete: it must have replayed them, up to a record that the log has only a part of.
+inline Result<Server::Replay> Server::replay(const sql::WalLog& log) {
+  const auto row =
+      ask("SELECT pg_last_wal_replay_lsn(), EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE "
+          "backend_type = 'startup' AND wait_event = 'RecoveryRetrieveRetryInterval'), "
+          "pg_is_wal_replay_paused()",
+          3);
+  if (!row) return row.error();
+  if ((*row)[2] == "t") return Error{"the replica restarts, because the primary has higher limits"};
+  Replay replay{lsn_of((*row)[0]), (*row)[1] == "t"};
+  replay.is_complete = replay.position >= log.end ||
+                       (replay.is_waiting && replay.position > log.current().begins_at &&
+                        files_.is_incomplete(log.current().number, replay.position, log.end));
+  return replay;
+}
+
+inline Result<Server::Origin> Server::origin() {
+  const auto row = ask(
+      "SELECT pg_walfile_name(pg_current_wal_insert_lsn()), pg_current_wal_flush_lsn(), redo_lsn "
+      "FROM pg_control_checkpoint()",
+      3);
+  if (!row) return row.error();
+  Origin origin;
+  origin.timeline = static_cast<std::uint32_t>(from_hex((*row)[0].substr(0, 8)));
+  origin.flushed = lsn_of((*row)[1]);
+  origin.checkpoint = lsn_of((*row)[2]);
+  origin.history = home_.read(std::string(kWalDirectory) + history_name(origin.timeline));
+  const Forks forks = forks_of(origin.history);
+  if (!forks.empty()) std::tie(origin.parent, origin.fork) = *forks.rbegin();
+  return origin;
+}
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_SERVER_HPP

@@ -1,0 +1,102 @@
+// seshat/sql/postgres/settings.hpp - the configuration files of the server. Each start writes them again.
+//
+// Threads: none inside.
+#ifndef SESHAT_SQL_POSTGRES_SETTINGS_HPP
+#define SESHAT_SQL_POSTGRES_SETTINGS_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <map>
+#include <string>
+#include <string_view>
+
+#include "seshat/base/result.hpp"
+#include "seshat/base/text.hpp"
+#include "seshat/config/keys.hpp"
+#include "seshat/config/sql_settings.hpp"
+#include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/home.hpp"
+#include "seshat/sql/postgres/log_line.hpp"
+
+namespace seshat::postgres {
+
+// Local clients get this role while no user has a password (sql/server/session.hpp).
+inline constexpr std::string_view kLocalUser = "seshat_local";
+// That role owns this database. `seshat sql user app` gives the role this name, and a password.
+inline constexpr std::string_view kFirstDatabase = "app";
+inline constexpr std::string_view kKeysDatabase = "keys";
+
+// Beyond sql.max_connections: for users who have hardly any connection, and for clients that log in.
+inline constexpr std::uint64_t kSpareConnections = 8;
+inline constexpr std::uint64_t kLoginConnections = 16;
+
+using Minimums = std::map<std::string, std::uint64_t>;  // by the names of settings
+
+// Later lines win: Seshat's defaults, then sql.settings, then what must not change.
+[[nodiscard]] inline std::string server_settings(const Config::Sql& sql, const Home& home,
+                                                 const Minimums& minimums, bool is_read_only) {
+  // The node limits its clients itself. Each of them may keep the outbox of another database busy.
+  // The rest is for the node, and for processes that are ending.
+  constexpr std::uint64_t kReservedConnections = 16;
+  const std::uint64_t connections =
+      2 * (sql.max_connections + kSpareConnections) + kLoginConnections + 3 * kReservedConnections;
+  config::SqlSettings settings = {
+      {"client_connection_check_interval", "1s"},  // else a long query outlives its server
+      {"default_text_search_config", "pg_catalog.english"},
+      {"jit", "off"},  // seshat.service forbids memory that is writable and executable
+      {"log_checkpoints", "off"},
+      {"max_locks_per_transaction", "64"},
+      {"max_worker_processes", "8"},
+      {"max_standby_archive_delay", std::to_string(sql.max_replica_delay_ms)},
+      {"search_path", "\"$user\", public, extensions"},
+      {"timezone", "UTC"},
+      {"wal_keep_size", "512MB"},  // pg_rewind needs the WAL since the last common checkpoint
+      {"wal_retrieve_retry_interval", "20ms"}};
+  const Result<config::SqlSettings> given = config::parse_sql_settings(sql.settings);
+  if (given) settings.insert(settings.end(), given->begin(), given->end());
+  settings.insert(
+      settings.end(),
+      {{"listen_addresses", ""},
+       {"log_error_verbosity", "terse"},  // details and statements may contain passwords
+       {"log_line_prefix", std::string(kLogLinePrefix)},
+       {"log_min_error_statement", "panic"},
+       {"max_connections", std::to_string(connections)},
+       {"max_replication_slots", "32"},
+       {"max_wal_senders", "32"},
+       {"port", std::to_string(static_cast<int>(Port::kServer))},
+       {"restart_after_crash", "off"},  // the keeper does that, and logs the WAL first
+       {"superuser_reserved_connections", std::to_string(kReservedConnections)},
+       {"synchronous_standby_names", "seshat"},
+       {"unix_socket_directories", home.their_path()},
+       {"wal_sender_timeout", "0"}});
+  for (const auto& [name, least] : minimums) {
+    const auto own = std::ranges::find(settings.rbegin(), settings.rend(), name,
+                                       &config::SqlSettings::value_type::first);
+    const bool is_enough =
+        own != settings.rend() && parse_number<std::uint64_t>(own->second) >= least;
+    if (!is_enough) settings.emplace_back(name, std::to_string(least));
+  }
+  if (is_read_only) settings.emplace_back("default_transaction_read_only", "on");
+  std::string text = "# Seshat writes this file at each start. Use sql.settings to change it.\n";
+  for (const auto& [name, value] : settings)
+    text.append(name).append(" = ").append(in_quotes(value)) += '\n';
+  return text;
+}
+
+// `folder`: the data directory in `home`.
+[[nodiscard]] inline Result<void> write_settings(const Config::Sql& sql, const Home& home,
+                                                 const std::string& folder,
+                                                 const Minimums& minimums = {},
+                                                 bool is_read_only = false) {
+  const std::string admin(kAdmin);
+  const std::string access = "local replication " + admin + " trust\nlocal all " + admin + "," +
+                             std::string(kLocalUser) + " trust\nlocal all all scram-sha-256\n";
+  if (Result<void> done = home.write(folder + "/pg_hba.conf", access, Home::Sync::kNo); !done)
+    return done;
+  return home.write(folder + "/postgresql.conf", server_settings(sql, home, minimums, is_read_only),
+                    Home::Sync::kNo);
+}
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_SETTINGS_HPP

@@ -1,0 +1,72 @@
+// seshat/sql/postgres/settings_check.hpp - lets PostgreSQL check sql.settings, on an empty database in a temporary folder.
+//
+// Threads: every function blocks its caller, for about a second.
+#ifndef SESHAT_SQL_POSTGRES_SETTINGS_CHECK_HPP
+#define SESHAT_SQL_POSTGRES_SETTINGS_CHECK_HPP
+
+#include <unistd.h>
+
+#include <cstdlib>
+#include <filesystem>
+#include <string>
+
+#include "seshat/base/result.hpp"
+#include "seshat/config/keys.hpp"
+#include "seshat/sql/postgres/home.hpp"
+#include "seshat/sql/postgres/installation.hpp"
+#include "seshat/sql/postgres/program.hpp"
+#include "seshat/sql/postgres/settings.hpp"
+
+namespace seshat::postgres {
+
+namespace detail {
+
+// The first run checks the values and how they fit together. The second one begins a session.
+[[nodiscard]] inline Result<std::string> try_settings(const Config::Sql& config, const Home& home,
+                                                      const std::string& bin) {
+  const std::string data = home.their_path("data");
+  Result<void> done = run(home,
+                          {{bin + "/initdb", "--no-sync", "--locale=C", "--encoding=UTF8",
+                            "--username=" + std::string(kAdmin), data}},
+                          false);
+  if (done) done = write_settings(config, home, "data");
+  if (!done) return done.error();
+  done = run(home, {{bin + "/postgres", "-C", "shared_memory_size", "-D", data}}, false);
+  if (done) {
+    done = run(home,
+               {{bin + "/postgres", "--single", "-D", data, "-F", "-B", "128", "-c",
+                 "huge_pages=off", "postgres"}},
+               false);
+  }
+  if (done) return std::string();
+  const std::string& text = done.error().text;
+  return "PostgreSQL refuses sql.settings: " + text.substr(0, text.find(" in file \""));
+}
+
+}  // namespace detail
+
+// Returns what is wrong with the settings, or an empty text. An error: they could not be checked.
+[[nodiscard]] inline Result<std::string> check_settings(const Config& config) {
+  if (!config.sql.enabled || config.sql.settings.empty()) return std::string();
+  const auto unchecked = [](const Error& why) {
+    return Error{"sql.settings was not checked: " + why.text};
+  };
+  const auto found =
+      find_installation(config.sql.postgres_dir, major_of_data(config.node.data_dir + "/sql/data"));
+  if (!found) return unchecked(found.error());
+  std::error_code error;
+  std::string folder = std::filesystem::temp_directory_path(error) / "seshat-check-XXXXXX";
+  if (::mkdtemp(folder.data()) == nullptr)
+    return unchecked(system_error(folder + " can't be created (set TMPDIR)"));
+  const Result<Home> home = Home::open(folder, config.sql.user);
+  const Result<std::string> said =
+      home ? detail::try_settings(config.sql, *home, found->bin) : home.error();
+  if (home) home->remove("data");
+  ::rmdir((folder + "/sql").c_str());
+  ::rmdir(folder.c_str());
+  return said ? said : unchecked(said.error());
+}
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_SETTINGS_CHECK_HPP

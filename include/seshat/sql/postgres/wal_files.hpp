@@ -1,0 +1,207 @@
+// seshat/sql/postgres/wal_files.hpp - writes the pieces of the log into pg_wal, where a replica finds them.
+//
+//   pg_wal/00000002 00000001 0000003A    16 MB of timeline 2, from position 1/3A000000 on
+//   pg_wal/00000002.history              where timeline 2 and its ancestors have forked
+//
+// A file consists of pages of 8 KB, each with a header. Records continue across pages, and each
+// begins with its length. The file with a fork begins with the WAL of the parent timeline.
+//
+// Guarantees: Writing a piece again changes nothing, and no file is ever cut.
+// Threads:    one owner.
+#ifndef SESHAT_SQL_POSTGRES_WAL_FILES_HPP
+#define SESHAT_SQL_POSTGRES_WAL_FILES_HPP
+
+#include <fcntl.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <string>
+#include <string_view>
+#include <utility>
+
+#include "seshat/backup/disk_file.hpp"
+#include "seshat/base/bytes.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/base/text.hpp"
+#include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/home.hpp"
+#include "seshat/sql/wal_log.hpp"
+
+namespace seshat::postgres {
+
+using sql::kSegmentBytes;
+using sql::Lsn;
+
+inline constexpr Lsn kPageBytes = 8192;
+inline constexpr std::string_view kWalDirectory = "data/pg_wal/";
+
+[[nodiscard]] inline std::string segment_name(std::uint32_t timeline, Lsn position) {
+  std::string name;
+  append_hex(name, timeline, 8);
+  append_hex(name, position >> 32, 8);
+  append_hex(name, (position & 0xffffffff) / kSegmentBytes, 8);
+  return to_upper(name);
+}
+[[nodiscard]] inline std::string history_name(std::uint32_t timeline) {
+  return segment_name(timeline, 0).substr(0, 8) + ".history";
+}
+
+// Where each ancestor of a timeline ends.
+using Forks = std::map<std::uint32_t, Lsn>;
+
+// Each line of a history file has a timeline, its end, and a reason.
+[[nodiscard]] inline Forks forks_of(std::string_view history) {
+  Forks forks;
+  for (const std::string_view line : split(history, "\n")) {
+    const std::vector<std::string_view> words = split(line, "\t");
+    const auto timeline = words.size() < 2 ? std::nullopt : parse_number<std::uint32_t>(words[0]);
+    if (timeline) forks[*timeline] = lsn_of(words[1]);
+  }
+  return forks;
+}
+
+// The position after the page header, if there is one at `position`.
+[[nodiscard]] constexpr Lsn after_header(Lsn position) {
+  if (position % kPageBytes != 0) return position;
+  return position + (position % kSegmentBytes == 0 ? 40 : 24);
+}
+// Where a record of this length ends, without its padding.
+[[nodiscard]] constexpr Lsn record_end(Lsn position, std::uint64_t length) {
+  while (length > 0) {
+    position = after_header(position);
+    const std::uint64_t part = std::min(length, kPageBytes - position % kPageBytes);
+    position += part;
+    length -= part;
+  }
+  return position;
+}
+
+class WalFiles {
+ public:
+  // `folder`: the place of the files in `home`, with a slash at its end.
+  explicit WalFiles(const Directory& home, std::string_view folder = kWalDirectory)
+      : home_(home), folder_(folder) {}
+
+  [[nodiscard]] Result<void> write(const sql::Piece& piece) {
+    if (piece.beginning && piece.beginning->parent != 0) {
+      if (Result<void> forked = fork(piece); !forked) return forked;
+    }
+    Lsn position = piece.offset;
+    for (std::string_view rest = piece.bytes; !rest.empty();) {
+      if (Result<void> opened = open(file_of(piece.timeline, position)); !opened) return opened;
+      const Lsn offset = position % kSegmentBytes;
+      const ssize_t size = ::pwrite(file_.fd(), rest.data(),
+                                    std::min<std::size_t>(rest.size(), kSegmentBytes - offset),
+                                    static_cast<off_t>(offset));
+      if (size <= 0) return system_error(home_.name_of(name_) + " can't be written");
+      rest.remove_prefix(static_cast<std::size_t>(size));
+      position += static_cast<Lsn>(size);
+    }
+    return {};
+  }
+
+  // Also closes the file, because the server or a clone may remove it.
+  [[nodiscard]] Result<void> sync() {
+    const FileHandle file = std::exchange(file_, FileHandle());
+    const std::string name = std::exchange(name_, {});
+    if (file.fd() < 0 || backup::sync_file(file.fd())) return {};
+    return system_error(home_.name_of(name) + " can't be synced");
+  }
+
+  // Whether the record at `position` ends after `end`. False if that is not certain.
+  [[nodiscard]] bool is_incomplete(std::uint32_t timeline, Lsn position, Lsn end) const {
+    constexpr std::uint64_t kRecordHeaderBytes = 24;
+    if (record_end(position, kRecordHeaderBytes) > end) return true;
+    const std::string length =
+        read(file_of(timeline, position), after_header(position) % kSegmentBytes, 4);
+    if (length.size() != 4 || record_end(position, read_little_endian(length)) <= end) return false;
+    // After a crash, a primary gives up an incomplete record, and writes others where it would
+    // have continued. The header of that page then lacks the flag for a continued record.
+    for (Lsn page = position - position % kPageBytes + kPageBytes; after_header(page) <= end;
+         page += kPageBytes) {
+      const std::string flags = read(file_of(timeline, page), page % kSegmentBytes + 2, 2);
+      if (flags.empty() || (read_little_endian(flags) & 1) == 0) return false;
+    }
+    return true;
+  }
+
+  // Whether the files have the WAL that leads to `timeline`, from `first` up to `end`. Of several
+  // timelines in one file, the latest has the WAL of all.
+  [[nodiscard]] bool covers(std::uint32_t timeline, Lsn first, Lsn end) const {
+    const Forks forks = forks_of(home_.read(folder_ + history_name(timeline)));
+    for (Lsn position = first - first % kSegmentBytes; position < end; position += kSegmentBytes) {
+      const auto ancestor = std::ranges::find_if(
+          forks, [&](const auto& fork) { return fork.second >= position + kSegmentBytes; });
+      if (!home_.has(file_of(ancestor == forks.end() ? timeline : ancestor->first, position)))
+        return false;
+    }
+    return true;
+  }
+
+  // A promotion that was interrupted may have left the first file of a timeline that never began.
+  // Another server may use the same number, and fork elsewhere.
+  void remove_unborn_timelines() const {
+    for (const std::string& name : home_.list(folder_)) {
+      const auto timeline = static_cast<std::uint32_t>(from_hex(name.substr(0, 8)));
+      if (name.size() != 24 || timeline <= 1) continue;
+      if (!home_.has(folder_ + history_name(timeline))) {
+        home_.remove(folder_ + name);
+      }
+    }
+  }
+
+ private:
+  [[nodiscard]] std::string file_of(std::uint32_t timeline, Lsn position) const {
+    return folder_ + segment_name(timeline, position);
+  }
+  // Empty if it can't be read.
+  [[nodiscard]] std::string read(const std::string& name, Lsn offset,
+                                 std::size_t size_bytes) const {
+    const FileHandle file = home_.open_file(name, O_RDONLY);
+    std::string bytes(size_bytes, '\0');
+    const ssize_t size = ::pread(file.fd(), bytes.data(), size_bytes, static_cast<off_t>(offset));
+    return size == static_cast<ssize_t>(size_bytes) ? bytes : std::string();
+  }
+
+  [[nodiscard]] Result<void> open(const std::string& name) {
+    if (name == name_) return {};
+    if (Result<void> synced = sync(); !synced) return synced;
+    if (!home_.has(name)) {
+      if (Result<void> made = home_.write(name, {}, Home::Sync::kYes, kSegmentBytes); !made)
+        return made;
+    }
+    file_ = home_.open_file(name, O_WRONLY);
+    if (file_.fd() < 0) return system_error(home_.name_of(name) + " can't be opened");
+    name_ = name;
+    return {};
+  }
+
+  // The server switches to a timeline as soon as it sees its history, so that comes last. If the
+  // parent's file is gone, the server has passed the fork long ago.
+  [[nodiscard]] Result<void> fork(const sql::Piece& piece) {
+    const std::string name = file_of(piece.timeline, piece.offset);
+    if (!home_.has(name)) {
+      const std::string parent = file_of(piece.beginning->parent, piece.offset);
+      const std::size_t shared_bytes = home_.has(parent) ? piece.offset % kSegmentBytes : 0;
+      const std::string shared = read(parent, 0, shared_bytes);
+      if (shared.size() != shared_bytes)
+        return system_error(home_.name_of(parent) + " can't be read");
+      if (Result<void> made = home_.write(name, shared, Home::Sync::kYes, kSegmentBytes); !made)
+        return made;
+    }
+    return home_.write(folder_ + history_name(piece.timeline), piece.beginning->history,
+                       Home::Sync::kYes);
+  }
+
+  const Directory& home_;
+  const std::string folder_;
+  FileHandle file_;
+  std::string name_;  // of file_
+};
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_WAL_FILES_HPP

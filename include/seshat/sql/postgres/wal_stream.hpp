@@ -1,0 +1,98 @@
+// seshat/sql/postgres/wal_stream.hpp - receives the WAL of the primary, as a synchronous standby would.
+//
+//   server ── XLogData ──> WalFeed::add()        WalFeed ── standby status update ──> server
+//
+// See https://www.postgresql.org/docs/current/protocol-replication.html. A replication slot keeps the
+// WAL that the log does not have yet.
+//
+// Threads: a thread of its own reads. The event loop sends the acknowledgements.
+#ifndef SESHAT_SQL_POSTGRES_WAL_STREAM_HPP
+#define SESHAT_SQL_POSTGRES_WAL_STREAM_HPP
+
+#include <atomic>
+#include <chrono>
+#include <memory>
+#include <string>
+#include <thread>
+#include <utility>
+
+#include "seshat/base/result.hpp"
+#include "seshat/base/thread.hpp"
+#include "seshat/pgwire.hpp"
+#include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/wal_feed.hpp"
+
+namespace seshat::postgres {
+
+class WalStream {
+ public:
+  // `connection` is for replication. Any error breaks the feed.
+  WalStream(std::unique_ptr<Connection> connection, std::shared_ptr<sql::WalFeed> feed)
+      : connection_(std::move(connection)), feed_(std::move(feed)), thread_([this] {
+          name_this_thread("seshat-wal");
+          if (begin()) receive();
+          feed_->break_off();
+        }) {}
+  ~WalStream() {
+    feed_->break_off();
+    connection_->socket().close();
+    thread_.join();
+  }
+  WalStream(const WalStream&) = delete;
+  WalStream& operator=(const WalStream&) = delete;
+
+ private:
+  static constexpr std::chrono::milliseconds kPingInterval{1000};
+  static constexpr int kMaxSilentPings = 15;
+
+  [[nodiscard]] static std::string status_update(sql::Lsn logged, bool wants_reply) {
+    pgwire::Body body;
+    body.bytes("r").number(logged, 8).number(logged, 8).number(logged,
+                                                               8);  // written, flushed, applied
+    return body.number(0, 8).number(wants_reply ? 1 : 0, 1).message('d');
+  }
+
+  [[nodiscard]] bool begin() {
+    position_ = feed_->first().offset;
+    (void)connection_->run("CREATE_REPLICATION_SLOT seshat PHYSICAL RESERVE_WAL");  // it may exist
+    const Result<void> begun =
+        connection_->run("START_REPLICATION SLOT seshat PHYSICAL " + text_of(position_) +
+                         " TIMELINE " + std::to_string(feed_->first().timeline));
+    if (!begun) return false;
+    feed_->on_safe([this](sql::Lsn safe) {
+      connection_->socket().write_now(status_update(safe, wants_reply_.exchange(false)));
+    });
+    return true;
+  }
+
+  void receive() {
+    Messages& messages = connection_->messages();
+    for (int silent_pings = 0; !feed_->is_broken() && silent_pings < kMaxSilentPings;) {
+      if (!feed_->await_room(kPingInterval)) continue;
+      if (messages.unread().empty() && !connection_->socket().is_readable(kPingInterval)) {
+        ++silent_pings;
+        wants_reply_ = true;
+        feed_->repeat();
+        continue;
+      }
+      silent_pings = 0;
+      if (!messages.next() || messages.type() == 'E' || messages.type() == 'c') return;
+      pgwire::Reader in(messages.body());
+      if (messages.type() != 'd' || in.bytes(1) != "w") continue;
+      if (in.number(8) != position_) return;
+      in.bytes(16);  // the end of the server's WAL, and its clock
+      position_ += in.rest().size();
+      if (!in.rest().empty()) feed_->add(in.rest());
+    }
+  }
+
+  const std::unique_ptr<Connection> connection_;
+  const std::shared_ptr<sql::WalFeed> feed_;
+  sql::Lsn position_ = 0;
+  std::atomic<bool> wants_reply_{false};
+  std::thread thread_;
+};
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_WAL_STREAM_HPP

@@ -1,0 +1,307 @@
+// seshat/sql/server/commands.hpp - the actions of SESHAT.SQL.
+//
+//   STATUS   LOG [count]   CLONE   EXTENSION name database
+//   USERS    USER name password    READER name database password    OPERATOR name password
+//   KEYS name ON|OFF   LOCK name   UNLOCK name   REMOVE name [FORCE]
+//   BACKUP BEGIN | READ id | PAUSE id | RESUME id
+//
+// They work on any node, because they reach the primary as clients do.
+//
+// Threads: any. Every function blocks its caller, until the primary answers or is gone.
+#ifndef SESHAT_SQL_SERVER_COMMANDS_HPP
+#define SESHAT_SQL_SERVER_COMMANDS_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <deque>
+#include <functional>
+#include <map>
+#include <memory>
+#include <mutex>
+#include <span>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/clock.hpp"
+#include "seshat/base/random.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/base/text.hpp"
+#include "seshat/resp.hpp"
+#include "seshat/sql/postgres/base_backup.hpp"
+#include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/extensions.hpp"
+#include "seshat/sql/postgres/home.hpp"
+#include "seshat/sql/postgres/program.hpp"
+#include "seshat/sql/postgres/settings.hpp"
+#include "seshat/sql/server/status.hpp"
+#include "seshat/sql/server/users.hpp"
+
+namespace seshat::sql_server {
+
+class Commands {
+ public:
+  struct Environment {
+    const postgres::Home& home;
+    const SharedStatus& status;
+    const Clock& clock;
+    std::function<void()> ask_for_clone;
+  };
+
+  explicit Commands(Environment environment) : environment_(std::move(environment)) {}
+
+  // Returns the reply in RESP3.
+  [[nodiscard]] std::string run(const std::vector<std::string>& words) {
+    std::string out;
+    resp::Writer reply(out, resp::Protocol::kResp3);
+    const std::string action = to_lower(words.at(0));
+    const SharedStatus::Now now = environment_.status.now();
+    if (action == "status" && words.size() == 1) {
+      write_status(*now, reply);
+    } else if (action == "users" && words.size() == 1 && now->admits_clients()) {
+      write_users(reply);
+    } else if (const Result<std::string> text = act(action, std::span(words).subspan(1), *now);
+               text) {
+      reply.bulk(*text);
+    } else {
+      reply.error((now->admits_clients() ? "ERR " : "TRYAGAIN ") + text.error().text);
+    }
+    return out;
+  }
+
+  // Ends backups that nobody reads, because they hold WAL, and perhaps the outbox.
+  void drop_idle_backups() {
+    const std::lock_guard lock(mutex_);
+    std::erase_if(backups_, [this](const auto& each) {
+      return each.second.backup.use_count() == 1 &&
+             environment_.clock.now_ms() > each.second.used_at_ms + kIdleMs;
+    });
+  }
+
+ private:
+  static constexpr std::uint64_t kIdleMs = 30'000;
+
+  using Connection = postgres::Connection;
+  using Words = std::span<const std::string>;
+  struct Backup {
+    std::shared_ptr<postgres::BaseBackup> backup;
+    std::uint64_t used_at_ms = 0;
+  };
+
+  [[nodiscard]] Result<std::string> act(const std::string& action, Words words, const Status& now) {
+    if (!now.admits_clients()) return Error{now.why_not_serving()};
+    if (action == "extension" && words.size() == 2) return install(words[0], words[1], now);
+    if (action == "log" && words.size() <= 1)
+      return explain_wal(words.empty() ? "20" : words[0], now);
+    if (action == "clone" && words.empty()) return clone(now);
+    if (action == "backup" && words.size() == 1 && to_lower(words[0]) == "begin")
+      return begin_backup(now);
+    if (action == "backup" && words.size() == 2)
+      return continue_backup(to_lower(words[0]), words[1]);
+    return change_user(action, words);
+  }
+  [[nodiscard]] std::uint32_t version() const {
+    return environment_.status.now()->view.log.database.major;
+  }
+  [[nodiscard]] Result<std::unique_ptr<Connection>> open(const std::string& database) const {
+    if (database == postgres::kKeysDatabase) return Error{"keys is not an SQL database"};
+    return Connection::open(environment_.home,
+                            {postgres::Port::kPrimary, database, false, {}, version()});
+  }
+
+  static void write_status(const Status& now, resp::Writer& reply);
+  void write_users(resp::Writer& reply) const;
+  [[nodiscard]] Result<std::string> change_user(const std::string& action, Words words) const;
+  [[nodiscard]] Result<std::string> install(const std::string& name, const std::string& database,
+                                            const Status& now) const;
+  [[nodiscard]] Result<std::string> explain_wal(const std::string& count, const Status& now) const;
+  [[nodiscard]] Result<std::string> clone(const Status& now) const;
+  [[nodiscard]] Result<std::string> begin_backup(const Status& now);
+  [[nodiscard]] Result<std::string> continue_backup(const std::string& step, const std::string& id);
+
+  const Environment environment_;
+  std::mutex mutex_;
+  std::map<std::string, Backup> backups_;  // by id
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+inline void Commands::write_status(const Status& now, resp::Writer& reply) {
+  std::vector<NodeId> members = now.view.members;
+  std::ranges::sort(members);
+  reply.array(members.size());
+  for (const NodeId node : members) {
+    const sql::Report& report = now.report_of(node);
+    const bool is_heard = now.reports.contains(node);
+    const bool has_position =
+        is_heard && report.position != 0 &&
+        (report.state == sql::State::kPrimary || report.state == sql::State::kReplica);
+    reply.map(has_position ? 7 : 4);
+    reply.field("node", node.value);
+    reply.field("state", is_heard ? name_of(report.state) : "silent");
+    reply.field("version", report.version);
+    reply.field("problem", is_heard ? report.problem
+                                    : "it is down or cut off, or it lacks sql.enabled = true");
+    if (!has_position) continue;
+    reply.field("timeline", now.view.log.current().number);
+    reply.field("wal", postgres::text_of(report.position));
+    reply.field("lag-bytes", report.lag_bytes);
+  }
+}
+
+inline void Commands::write_users(resp::Writer& reply) const {
+  const auto primary = open("postgres");
+  const auto rows = primary ? Users(**primary, {}, version()).list() : primary.error();
+  if (!rows) return reply.error("ERR " + rows.error().text);
+  reply.array(rows->size());
+  for (const Connection::Row& row : *rows) {
+    reply.map(6);
+    reply.field("name", row.at(0));
+    reply.field("kind", row.at(1));
+    reply.field("keys", row.at(2) == "t" ? "yes" : "no");
+    reply.field("locked", row.at(3) == "t" ? "yes" : "no");
+    reply.field("connections", postgres::number_of(row.at(4)));
+    reply.field("databases", row.at(5));
+  }
+}
+
+inline Result<std::string> Commands::change_user(const std::string& action, Words words) const {
+  const auto primary = open("postgres");
+  if (!primary) return primary.error();
+  Users users(**primary, [this](const std::string& database) { return open(database); }, version());
+  const std::string how = words.size() == 2 ? to_lower(words[1]) : "";
+  if (action == "user" && words.size() == 2) return users.set_owner(words[0], words[1]);
+  if (action == "reader" && words.size() == 3)
+    return users.set_reader(words[0], words[1], words[2]);
+  if (action == "operator" && words.size() == 2) return users.set_operator(words[0], words[1]);
+  if (action == "keys" && (how == "on" || how == "off"))
+    return users.allow_keys(words[0], how == "on");
+  if ((action == "lock" || action == "unlock") && words.size() == 1)
+    return users.lock(words[0], action == "lock");
+  if (action == "remove" && (words.size() == 1 || how == "force"))
+    return users.remove(words[0], how == "force");
+  return Error{
+      "syntax error: SESHAT.SQL STATUS | USERS | USER name password | READER name database "
+      "password | OPERATOR name password | KEYS name ON|OFF | "
+      "LOCK name | UNLOCK name | REMOVE name [FORCE] | EXTENSION name database | LOG [count] | "
+      "CLONE | BACKUP step [id]"};
+}
+
+// A node without the files would lose the extension when its server becomes the primary.
+inline Result<std::string> Commands::install(const std::string& name, const std::string& database,
+                                             const Status& now) const {
+  for (const NodeId node : now.view.members) {
+    const auto refusal = [&](const char* problem, const char* advice) {
+      return Error{"node " + std::to_string(node.value) + problem + name + advice +
+                   "; nothing was done"};
+    };
+    if (!now.reports.contains(node)) return refusal(" is silent, so it may lack the files of ", "");
+    if (std::ranges::count(split(now.report_of(node).extensions, " "), name) == 0) {
+      return refusal(" lacks the files of the extension ", ": install its package on every node");
+    }
+  }
+  const auto primary = open(database);
+  if (!primary) return primary.error();
+  const Result<void> done = postgres::install_extension(**primary, name);
+  if (!done) return done.error();
+  return "the database " + database + " has the extension " + name;
+}
+
+// pg_waldump reads this node's files. It reports an error if the last record is incomplete.
+// Without the names of files, it begins with any file, and fails if that one is still empty.
+inline Result<std::string> Commands::explain_wal(const std::string& count,
+                                                 const Status& now) const {
+  constexpr sql::Lsn kLookBackBytes = 1 << 20;
+  const auto wanted = parse_number<std::size_t>(count);
+  if (!wanted || *wanted == 0 || *wanted > 10'000)
+    return Error{"the count must be from 1 to 10000"};
+  if (now.own().database == 0 || now.bin.empty())
+    return Error{"this node has no copy of the database: ask another one"};
+  const sql::WalLog& log = now.view.log;
+  const postgres::WalFiles files(environment_.home);
+  // A file may end early, with a switch to the next one. So reading begins at the start of a file.
+  const auto file_before = [&](sql::Lsn distance) {
+    const sql::Lsn position = log.end - std::min(log.end, distance);
+    return std::max(log.current().begins_at, position - position % sql::kSegmentBytes);
+  };
+  const sql::Lsn first = file_before(
+      files.covers(log.current().number, file_before(kLookBackBytes), log.end) ? kLookBackBytes
+                                                                               : 1);
+  std::deque<std::string> lines;
+  const auto keep = [&](std::string_view line) {
+    if (line.starts_with("rmgr:")) lines.emplace_back(line);
+    if (lines.size() > *wanted) lines.pop_front();
+  };
+  const Result<void> done = postgres::run(
+      environment_.home,
+      {{now.bin + "/pg_waldump", "--path=" + environment_.home.their_path("data/pg_wal"),
+        "--timeline=" + std::to_string(log.current().number), "--start=" + postgres::text_of(first),
+        "--end=" + postgres::text_of(log.end), postgres::segment_name(log.current().number, first),
+        postgres::segment_name(log.current().number, log.end - 1)},
+       {},
+       -1,
+       keep},
+      false);
+  if (!done && lines.empty()) return done.error();
+  std::string text = "the SQL group has committed " + std::to_string(log.next) +
+                     " pieces of WAL, up to " + postgres::text_of(log.end) + " of timeline " +
+                     std::to_string(log.current().number);
+  for (const std::string& line : lines) text.append("\n").append(line);
+  return text;
+}
+
+inline Result<std::string> Commands::clone(const Status& now) const {
+  if (now.view.leader == now.view.self) {
+    return Error{
+        "this node has the primary: name another node with --addr, or use seshat transfer-leader "
+        "first"};
+  }
+  environment_.ask_for_clone();
+  return std::string(
+      "this node begins to clone the database; `seshat sql status` shows when it is a replica "
+      "again");
+}
+
+inline Result<std::string> Commands::begin_backup(const Status& now) {
+  constexpr std::size_t kMaxBackups = 4;
+  if (now.bin.empty()) return Error{now.own().problem};
+  {
+    const std::lock_guard lock(mutex_);
+    if (backups_.size() >= kMaxBackups) return Error{"too many backups are under way on this node"};
+  }
+  const std::string id = random_hex(16);
+  auto backup =
+      postgres::BaseBackup::begin(environment_.home, now.bin, id, now.view.log.database.token);
+  if (!backup) return backup.error();
+  const std::lock_guard lock(mutex_);
+  backups_[id] = {*std::move(backup), environment_.clock.now_ms()};
+  return id;
+}
+
+inline Result<std::string> Commands::continue_backup(const std::string& step,
+                                                     const std::string& id) {
+  std::unique_lock lock(mutex_);
+  const auto found = backups_.find(id);
+  if (found == backups_.end() || found->second.backup.use_count() != 1)
+    return Error{"this backup has ended, or is in use"};
+  const std::shared_ptr<postgres::BaseBackup> backup = found->second.backup;
+  lock.unlock();
+  Result<std::string> bytes = std::string();
+  Result<void> done = Error{"a step of a backup is BEGIN, READ, PAUSE or RESUME"};
+  if (step == "pause") done = backup->pause(environment_.home);
+  if (step == "resume") done = backup->resume();
+  if (step == "read") bytes = backup->read();
+  if (step != "read" && !done) bytes = done.error();
+  lock.lock();
+  backups_[id].used_at_ms = environment_.clock.now_ms();
+  if (!bytes || (step == "read" && bytes->empty() && backup->is_complete())) backups_.erase(id);
+  return bytes;
+}
+
+}  // namespace seshat::sql_server
+
+#endif  // SESHAT_SQL_SERVER_COMMANDS_HPP

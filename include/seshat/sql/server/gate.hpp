@@ -1,0 +1,69 @@
+// seshat/sql/server/gate.hpp - decides when the replies of this node's primary may go to their clients.
+//
+// A reply leaves only if both are true after it was produced:
+// 1. The log has every commit that the server has shown (sql/postgres/early_commits.hpp).
+// 2. No other node has led. So no read is stale.
+//
+// Threads: any. It may block its caller.
+#ifndef SESHAT_SQL_SERVER_GATE_HPP
+#define SESHAT_SQL_SERVER_GATE_HPP
+
+#include <atomic>
+#include <chrono>
+#include <cstdint>
+#include <future>
+#include <memory>
+#include <mutex>
+#include <optional>
+
+#include "seshat/sql/group.hpp"
+#include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/early_commits.hpp"
+#include "seshat/sql/postgres/home.hpp"
+
+namespace seshat::sql_server {
+
+class Gate {
+ public:
+  Gate(sql::Group& group, const postgres::Home& home, postgres::EarlyCommits& early_commits)
+      : group_(group), home_(home), early_commits_(early_commits) {}
+
+  // Call it after the reply was read. False: it must never be sent.
+  [[nodiscard]] bool may_reply(sql::Term term, const std::atomic<bool>& is_ended) {
+    return !is_ended && has_logged_all() && still_leads(term, is_ended);
+  }
+
+  // Only the second rule, for Seshat itself: a clone must continue while commits wait for it.
+  [[nodiscard]] bool still_leads(sql::Term term, const std::atomic<bool>& is_ended) {
+    if (group_.has_lease(term)) return true;
+    const auto promise = std::make_shared<std::promise<bool>>();
+    std::future<bool> leads = promise->get_future();
+    group_.confirm(term, [promise](bool is_confirmed) { promise->set_value(is_confirmed); });
+    while (!is_ended &&
+           leads.wait_for(std::chrono::milliseconds(100)) != std::future_status::ready) {
+    }
+    return !is_ended && leads.get();
+  }
+
+ private:
+  [[nodiscard]] bool has_logged_all() {
+    const std::optional<std::uint64_t> count = early_commits_.count();
+    if (!count || *count <= logged_) return count.has_value();
+    const std::lock_guard one_for_all(mutex_);
+    if (*count <= logged_) return true;
+    const auto connection = postgres::Connection::open(home_, {});
+    if (!connection || !(*connection)->await_log()) return false;
+    logged_ = *count;
+    return true;
+  }
+
+  sql::Group& group_;
+  const postgres::Home& home_;
+  postgres::EarlyCommits& early_commits_;
+  std::mutex mutex_;
+  std::atomic<std::uint64_t> logged_{0};  // of the early commits
+};
+
+}  // namespace seshat::sql_server
+
+#endif  // SESHAT_SQL_SERVER_GATE_HPP

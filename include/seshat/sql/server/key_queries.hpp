@@ -1,0 +1,210 @@
+// seshat/sql/server/key_queries.hpp - answers commands about keys in the protocol of PostgreSQL.
+//
+//   psql -d keys          HGETALL cart:7;                        any command about keys; SELECT 3
+//   seshat.call()         READ 0 x474554 x6b                     the database, and the words in hex
+//   seshat.at_commit()    AT_COMMIT 16384 731 4711 t 0 x44454c   first the fields of Outbox::Call
+//
+// A reply is one column, with a row for each value. A value that is no UTF-8 is shown as \x and its
+// bytes in hex. For AT_COMMIT, the row is the shard of the command.
+//
+// Threads: every function blocks its caller.
+#ifndef SESHAT_SQL_SERVER_KEY_QUERIES_HPP
+#define SESHAT_SQL_SERVER_KEY_QUERIES_HPP
+
+#include <algorithm>
+#include <atomic>
+#include <chrono>
+#include <cstddef>
+#include <cstdint>
+#include <functional>
+#include <future>
+#include <memory>
+#include <span>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/bytes.hpp"
+#include "seshat/base/log.hpp"
+#include "seshat/base/text.hpp"
+#include "seshat/pgwire.hpp"
+#include "seshat/resp.hpp"
+#include "seshat/sql/keys.hpp"
+#include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/outbox.hpp"
+#include "seshat/sql/postgres/pipe.hpp"
+
+namespace seshat::sql_server {
+
+// Whether PostgreSQL accepts these bytes as a text in UTF-8.
+[[nodiscard]] inline bool is_text(std::string_view bytes) {
+  while (!bytes.empty()) {
+    const std::size_t length = log_detail::utf8_length(bytes);
+    if (length == 0 || bytes.front() == '\0') return false;
+    bytes.remove_prefix(length);
+  }
+  return true;
+}
+
+// As PostgreSQL writes a bytea.
+[[nodiscard]] inline std::string as_bytea(std::string_view bytes) {
+  std::string text = "\\x";
+  for (const char c : bytes) append_hex(text, static_cast<unsigned char>(c), 2);
+  return text;
+}
+
+class KeyQueries {
+ public:
+  using Announce = std::function<Result<void>(const postgres::Outbox::Call&)>;
+
+  struct Environment {
+    sql::Keys& keys;
+    std::size_t max_query_bytes;
+    const std::atomic<bool>& is_ended;
+    Announce announce;  // for the functions of sql/postgres/schema.hpp; null: a person asks
+    std::function<bool()> is_allowed = {};  // whether that person still may use keys
+  };
+
+  explicit KeyQueries(Environment environment) : environment_(std::move(environment)) {}
+
+  // What a server says to a client that needs no password.
+  [[nodiscard]] static std::string greeting() {
+    return pgwire::Body().number(0, 4).message('R') +
+           pgwire::Body().text("client_encoding").text("UTF8").message('S') + ready();
+  }
+
+  // Returns when the client has left. `received`: bytes that were read already.
+  void serve(postgres::Pipe& client, std::string received) {
+    postgres::Messages messages(client, environment_.max_query_bytes, std::move(received));
+    while (messages.next() && messages.type() != 'X') {
+      if (environment_.is_allowed && !environment_.is_allowed()) {
+        return (void)client.write(
+            pgwire::error("FATAL", "57P01",
+                          "the primary or the rights of this user have changed: connect again"));
+      }
+      std::string reply;
+      if (messages.type() == 'Q') reply = answer(pgwire::Reader(messages.body()).text()) + ready();
+      if (messages.type() == 'S') {
+        reply = pgwire::error("ERROR", "0A000",
+                              "the database keys takes only simple queries; in "
+                              "other databases, use seshat.call()") +
+                ready();
+      }
+      if (!client.write(reply)) return;
+    }
+  }
+
+ private:
+  [[nodiscard]] static std::string ready() { return pgwire::Body().bytes("I").message('Z'); }
+  [[nodiscard]] static std::string complete(std::string_view tag) {
+    return pgwire::Body().text(tag).message('C');
+  }
+  [[nodiscard]] static std::string refusal(std::string_view error) {
+    const std::string_view code = error.substr(0, error.find(' '));
+    const bool may_pass = code == "CLUSTERDOWN" || code == "NOQUORUM" || code == "LOADING";
+    if (code == "ERR") error.remove_prefix(std::min(error.size(), code.size() + 1));
+    return pgwire::error("ERROR",
+                         may_pass              ? "57P03"
+                         : code == "WRONGTYPE" ? "42809"
+                                               : "22023",
+                         is_text(error) ? std::string(error) : as_bytea(error));
+  }
+
+  [[nodiscard]] std::string answer(std::string_view query) {
+    return environment_.announce ? answer_function(query) : answer_person(query);
+  }
+
+  // dblink sets the encoding if that of its database is not UTF-8.
+  [[nodiscard]] std::string answer_function(std::string_view query) {
+    const std::vector<std::string_view> words = split(query, " ");
+    const bool is_read = !words.empty() && words[0] == "READ";
+    const std::size_t head = is_read ? 2 : 6;
+    if (words.size() < head || (!is_read && words[0] != "AT_COMMIT")) return complete("SET");
+    sql::KeyCommand command{parse_number<std::uint32_t>(words[head - 1]).value_or(~0U),
+                            postgres::decoded(std::span(words).subspan(head))};
+    if (is_read) return run(std::move(command), false);
+    const Result<raft::GroupId> shard = environment_.keys.check(command);
+    if (!shard) return refusal(shard.error().text);
+    if (environment_.keys.lacks_lua_for(command)) return refusal("scripts need Lua on every node");
+    using postgres::number_of;
+    const Result<void> announced = environment_.announce(
+        {number_of(words[1]), number_of(words[2]), number_of(words[3]), words[4] == "t"});
+    if (!announced) {
+      return pgwire::error("ERROR", "57P03",
+                           "at_commit has done nothing: " + announced.error().text);
+    }
+    return table_of({.kind = resp::Kind::kBulkString, .text = std::to_string(shard->value)});
+  }
+
+  [[nodiscard]] std::string answer_person(std::string_view query) {
+    std::string line(query.substr(0, query.find_last_not_of("; \t\r\n") + 1));
+    std::ranges::replace(line, '\n', ' ');
+    line += "\r\n";
+    resp::RequestParser parser;
+    const resp::Status status = parser.parse(line);
+    if (status == resp::Status::kError) return refusal(parser.error());
+    if (status != resp::Status::kComplete) return pgwire::Body().message('I');
+    const auto args = parser.args();
+    if (args.size() != 2 || !equals_ignoring_case(args[0], "select")) {
+      return run({database_, {args.begin(), args.end()}}, true);
+    }
+    const auto database = parse_number<std::uint32_t>(args[1]);
+    if (!database) return refusal("SELECT takes the number of a database; this is not SQL");
+    database_ = *database;
+    return complete("OK");
+  }
+
+  [[nodiscard]] std::string run(sql::KeyCommand command, bool may_write) {
+    const auto promise = std::make_shared<std::promise<std::string>>();
+    std::future<std::string> future = promise->get_future();
+    environment_.keys.run(std::move(command), may_write,
+                          [promise](std::string reply) { promise->set_value(std::move(reply)); });
+    while (future.wait_for(std::chrono::milliseconds(100)) != std::future_status::ready) {
+      if (environment_.is_ended) return refusal("CLUSTERDOWN this connection has ended");
+    }
+    resp::ReplyParser parser(resp::Limits::none());
+    if (parser.parse(future.get()) != resp::Status::kComplete) return refusal("there was no reply");
+    const resp::Value& reply = parser.value();
+    return reply.kind == resp::Kind::kError ? refusal(reply.text) : table_of(reply);
+  }
+
+  [[nodiscard]] std::string table_of(const resp::Value& reply) const {
+    constexpr std::uint32_t kTextType = 25;
+    pgwire::Body column;
+    column.number(1, 2)
+        .text("value")
+        .number(0, 6)
+        .number(kTextType, 4)
+        .number(~0ULL, 6)
+        .number(0, 2);
+    std::string out = column.message('T');
+    const std::size_t rows = append_rows(reply, out);
+    return out + complete("SELECT " + std::to_string(rows));
+  }
+  // Returns how many.
+  std::size_t append_rows(const resp::Value& value, std::string& out) const {
+    if (value.kind == resp::Kind::kArray) {
+      std::size_t rows = 0;
+      for (const resp::Value& element : value.elements) rows += append_rows(element, out);
+      return rows;
+    }
+    std::string text =
+        value.kind == resp::Kind::kInteger ? std::to_string(value.integer) : value.text;
+    if (!is_text(text)) text = as_bytea(text);
+    if (environment_.announce) text = as_bytea(text);  // the function converts it to its encoding
+    const bool is_null = value.kind == resp::Kind::kNull || value.kind == resp::Kind::kNullArray;
+    pgwire::Body row;
+    is_null ? row.number(1, 2).number(~0ULL, 4)
+            : row.number(1, 2).number(text.size(), 4).bytes(text);
+    out += row.message('D');
+    return 1;
+  }
+
+  const Environment environment_;
+  std::uint32_t database_ = 0;
+};
+
+}  // namespace seshat::sql_server
+
+#endif  // SESHAT_SQL_SERVER_KEY_QUERIES_HPP

@@ -1,0 +1,111 @@
+// seshat/sql/server/logins.hpp - decides who may stay connected after PostgreSQL has checked the password.
+//
+// PostgreSQL lets every user into every new database. Here, a user must own it, be an operator, or have
+// the privilege CONNECT by name.
+//
+// Threads: any. Queries block, and share one connection to this node's server.
+#ifndef SESHAT_SQL_SERVER_LOGINS_HPP
+#define SESHAT_SQL_SERVER_LOGINS_HPP
+
+#include <atomic>
+#include <chrono>
+#include <cstdint>
+#include <memory>
+#include <mutex>
+#include <set>
+#include <string>
+
+#include "seshat/base/result.hpp"
+#include "seshat/sql/group.hpp"
+#include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/home.hpp"
+#include "seshat/sql/postgres/schema.hpp"
+#include "seshat/sql/postgres/settings.hpp"
+
+namespace seshat::sql_server {
+
+class Logins {
+ public:
+  struct Rights {
+    std::uint64_t database = 0;  // its oid
+    bool may_connect = false;
+    bool may_use_keys = false;
+    bool is_admitted = false;  // see postgres::is_admitted
+    bool is_managed = false;   // `seshat sql` has made it
+  };
+
+  Logins(const postgres::Home& home, std::uint64_t max_connections)
+      : home_(home), max_connections_(max_connections) {}
+
+  // A user who has deleted its own password still counts.
+  [[nodiscard]] Result<bool> has_passwords(sql::Term term) {
+    if (has_passwords_in_ == term.value) return true;
+    Result<bool> has =
+        exists("pg_authid WHERE rolpassword IS NOT NULL OR rolname <> 'seshat_local' AND oid IN " +
+               std::string(postgres::kManagedRoles));
+    if (has && *has) has_passwords_in_ = term.value;
+    return has;
+  }
+  [[nodiscard]] Result<bool> has_database(const std::string& name) {
+    return exists("pg_database WHERE datname = " + postgres::in_quotes(name));
+  }
+  // Of the session whose process has this pid.
+  [[nodiscard]] Result<Rights> rights_of(std::uint64_t pid) {
+    const auto row = ask(
+        R"sql(
+      SELECT datid, datname = 'postgres' OR pg_get_userbyid(usesysid) = 'seshat_local' AND datdba = 10
+        OR pg_has_role(usesysid, datdba, 'USAGE') OR pg_has_role(usesysid, to_regrole('seshat_operator'), 'USAGE')
+        OR EXISTS (SELECT FROM aclexplode(datacl)
+                   WHERE privilege_type = 'CONNECT' AND pg_has_role(usesysid, nullif(grantee, 0), 'USAGE')),
+        pg_has_role(usesysid, 'seshat_keys', 'USAGE'), )sql" +
+        postgres::is_admitted() + ", usesysid IN " + std::string(postgres::kManagedRoles) +
+        " FROM pg_database, pg_stat_get_activity(" + std::to_string(pid) + ") WHERE oid = datid");
+    if (!row) return row.error();
+    return Rights{postgres::number_of(row->at(0)), row->at(1) == "t", row->at(2) == "t",
+                  row->at(3) == "t", row->at(4) == "t"};
+  }
+
+  // Counts a connection until leave(). False: there are too many. One user can't take the spare ones.
+  [[nodiscard]] bool enter(const std::string& user, bool is_managed) {
+    const std::lock_guard lock(users_mutex_);
+    const std::uint64_t spare =
+        is_managed && users_.count(user) < 2 ? postgres::kSpareConnections : 0;
+    if (users_.size() >= max_connections_ + spare) return false;
+    users_.insert(user);
+    return true;
+  }
+  void leave(const std::string& user) {
+    const std::lock_guard lock(users_mutex_);
+    users_.erase(users_.find(user));
+  }
+
+ private:
+  [[nodiscard]] Result<bool> exists(const std::string& rows) {
+    const auto row = ask("SELECT EXISTS (SELECT FROM " + rows + ")");
+    if (!row) return row.error();
+    return row->front() == "t";
+  }
+  // The server may have restarted since the last query.
+  [[nodiscard]] Result<postgres::Connection::Row> ask(const std::string& query) {
+    const std::lock_guard lock(connection_mutex_);
+    if (connection_) {
+      if (auto row = connection_->row(query)) return row;
+    }
+    auto opened = postgres::Connection::open(home_, {.timeout = std::chrono::seconds(15)});
+    if (!opened) return opened.error();
+    connection_ = *std::move(opened);
+    return connection_->row(query);
+  }
+
+  const postgres::Home& home_;
+  const std::uint64_t max_connections_;
+  std::atomic<std::uint64_t> has_passwords_in_{0};  // a term
+  std::mutex connection_mutex_;
+  std::unique_ptr<postgres::Connection> connection_;
+  std::mutex users_mutex_;
+  std::multiset<std::string> users_;
+};
+
+}  // namespace seshat::sql_server
+
+#endif  // SESHAT_SQL_SERVER_LOGINS_HPP

@@ -1,0 +1,91 @@
+// seshat/sql/server/primary.hpp - what exists while this node's server is the primary.
+//
+// Threads: any. Functions block on the server.
+#ifndef SESHAT_SQL_SERVER_PRIMARY_HPP
+#define SESHAT_SQL_SERVER_PRIMARY_HPP
+
+#include <algorithm>
+#include <functional>
+#include <memory>
+#include <mutex>
+#include <set>
+#include <string>
+#include <utility>
+
+#include "seshat/base/clock.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/sql/postgres/databases.hpp"
+#include "seshat/sql/postgres/outbox.hpp"
+#include "seshat/sql/postgres/probe.hpp"
+
+namespace seshat::sql_server {
+
+class Primary {
+ public:
+  [[nodiscard]] static Result<std::shared_ptr<Primary>> start(
+      const postgres::Outbox::Environment& environment, const Clock& clock) {
+    const auto control = postgres::open_control(environment.home);
+    if (!control) return control.error();
+    const Result<void> upgraded =
+        postgres::upgrade_cluster(environment.home, **control, environment.database.major);
+    if (!upgraded) return upgraded.error();
+    const auto rows =
+        (*control)->query("SELECT oid FROM pg_database WHERE datname NOT IN ('template0', 'keys')");
+    if (!rows) return rows.error();
+    std::set<postgres::Oid> databases;
+    for (const auto& row : *rows) databases.insert(postgres::number_of(row.at(0)));
+    return std::make_shared<Primary>(environment, clock, databases);
+  }
+  Primary(const postgres::Outbox::Environment& environment, const Clock& clock,
+          const std::set<postgres::Oid>& databases)
+      : outbox(environment, databases),
+        probe(environment.home, clock),
+        home_(environment.home),
+        accepted_(databases) {}
+
+  // Gets the name of a locale. Returns why it can't be used, or an empty text.
+  using LocaleCheck = std::function<std::string(const std::string&)>;
+
+  // Clients may enter a new database only after accept_new().
+  [[nodiscard]] bool is_accepted(postgres::Oid oid) {
+    const std::lock_guard lock(mutex_);
+    return accepted_.contains(oid);
+  }
+  // PostgreSQL can't be told to refuse a locale. So this drops a new database again if another
+  // node could not open it. `condition` selects rows of pg_database.
+  [[nodiscard]] Result<void> accept_new(const std::string& condition,
+                                        const LocaleCheck& why_unusable) {
+    const auto control = postgres::open_control(home_);
+    if (!control) return control.error();
+    const auto rows = (*control)->query(
+        "SELECT oid, datname, datcollate, datctype FROM pg_database WHERE " + condition);
+    if (!rows) return rows.error();
+    for (const auto& row : *rows) {
+      const postgres::Oid oid = postgres::number_of(row.at(0));
+      const std::string why = std::max(why_unusable(row.at(2)), why_unusable(row.at(3)));
+      std::unique_lock lock(mutex_);
+      if (why.empty() && !refused_.contains(oid)) accepted_.insert(oid);
+      if (accepted_.contains(oid)) continue;
+      refused_.insert(oid);
+      lock.unlock();
+      const Result<void> dropped =
+          (*control)->run("DROP DATABASE " + postgres::in_quotes(row[1], '"') + " (FORCE)");
+      return Error{"the database " + row[1] +
+                   (dropped ? " was not created: " : " can't be used: ") + why};
+    }
+    return {};
+  }
+
+  postgres::Outbox outbox;
+  postgres::Probe probe;
+
+ private:
+  const postgres::Home& home_;
+  std::mutex mutex_;  // guards the rest
+  std::set<postgres::Oid> accepted_;
+  std::set<postgres::Oid> refused_;
+};
+
+}  // namespace seshat::sql_server
+
+#endif  // SESHAT_SQL_SERVER_PRIMARY_HPP

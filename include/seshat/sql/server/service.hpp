@@ -1,0 +1,432 @@
+// seshat/sql/server/service.hpp - the implementation of sql.hpp.
+//
+//   sql::Group ── view, reports ──> the keeper's thread ──> postgres::Server, Primary
+//                                         │ SharedStatus
+//   ports, tunnels ─────────────────> Sessions              SESHAT.SQL ──> Commands
+//
+// Threads: the keeper's thread may wait for the disk and for PostgreSQL. While it does, the watchdog
+//          publishes in its place. The probe, the guard and the archive have a thread each. The event
+//          loop only leaves messages here.
+#ifndef SESHAT_SQL_SERVER_SERVICE_HPP
+#define SESHAT_SQL_SERVER_SERVICE_HPP
+
+#include <atomic>
+#include <chrono>
+#include <condition_variable>
+#include <cstdint>
+#include <functional>
+#include <future>
+#include <list>
+#include <map>
+#include <memory>
+#include <mutex>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <thread>
+#include <tuple>
+#include <utility>
+#include <vector>
+
+#include "seshat/backup/sql_file.hpp"
+#include "seshat/base/clock.hpp"
+#include "seshat/base/log.hpp"
+#include "seshat/base/random.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/base/thread.hpp"
+#include "seshat/base/work_pool.hpp"
+#include "seshat/sql.hpp"
+#include "seshat/sql/keeper.hpp"
+#include "seshat/sql/postgres/archive.hpp"
+#include "seshat/sql/postgres/guard.hpp"
+#include "seshat/sql/postgres/home.hpp"
+#include "seshat/sql/postgres/outbox.hpp"
+#include "seshat/sql/postgres/server.hpp"
+#include "seshat/sql/server/commands.hpp"
+#include "seshat/sql/server/gate.hpp"
+#include "seshat/sql/server/logins.hpp"
+#include "seshat/sql/server/primary.hpp"
+#include "seshat/sql/server/sessions.hpp"
+#include "seshat/sql/server/status.hpp"
+#include "seshat/sql/server/tunnels.hpp"
+
+namespace seshat::sql_server {
+
+class Service final : public SqlServer, private sql::Group::Listener {
+ public:
+  Service(Environment environment, postgres::Home home, const Logger& logger)
+      : environment_(std::move(environment)),
+        home_(std::move(home)),
+        logger_(logger.of(LogPart::kNode)) {}
+  ~Service() override;
+  Service(const Service&) = delete;
+  Service& operator=(const Service&) = delete;
+
+  [[nodiscard]] Result<void> start() {
+    if (Result<void> listening = sessions_.listen(); !listening) return listening;
+    environment_.group.listen(this);
+    operators_.start(2, "seshat-sql-ask");
+    thread_ = std::thread([this] { run(); });
+    start_watchers();
+    return {};
+  }
+
+  void administer(std::vector<std::string> words, std::function<void(std::string)> done) override {
+    if (equals_ignoring_case(words.at(0), "status")) return done(commands_.run(words));
+    operators_.post(
+        [this, words = std::move(words), done = std::move(done)] { done(commands_.run(words)); });
+  }
+  [[nodiscard]] sql::Metrics metrics() const override;
+  [[nodiscard]] bool prepare_stop() override;
+  void set_tls(std::shared_ptr<const tls::Context> tls) override {
+    sessions_.set_tls(std::move(tls));
+  }
+
+ private:
+  static constexpr std::chrono::milliseconds kShortestStep{4};  // so that WAL is written in batches
+  static constexpr std::chrono::milliseconds kLongestStep{100};
+
+  // ---- sql::Group::Listener
+  void view_changed() override {
+    const std::lock_guard lock(mutex_);
+    if (!std::exchange(has_changed_, true)) changed_.notify_one();
+  }
+  void received(NodeId from, std::string_view bytes) override {
+    Result<Message> message = sql::decode<Message>(bytes);
+    if (!message) return;
+    if (message->kind == Message::Kind::kReport) return take_report(from, message->report);
+    if (auto tunnel = tunnels_.receive(from, *message)) {
+      const std::string host =
+          message->caller == Caller::kNode ? "" : "via a node: " + message->bytes;
+      sessions_.add({std::move(tunnel),
+                     Session::Entrance::kTunnel,
+                     message->caller,
+                     message->term,
+                     {},
+                     host});
+    }
+  }
+  void disconnected(NodeId node) override {
+    tunnels_.disconnected(node);
+    take_report(node, std::nullopt);
+  }
+  void take_report(NodeId node, const std::optional<sql::Report>& report) {
+    const std::lock_guard lock(mutex_);
+    report ? reports_.heard(node, *report, clock_.now_ms()) : reports_.disconnected(node);
+    has_changed_ = has_new_reports_ = true;
+    changed_.notify_one();
+  }
+
+  // ---- The keeper's thread
+  void run();
+  void step(sql::Keeper& keeper, const postgres::Server& server);
+  void describe_installation(sql::Report& report, const postgres::Installation& installation);
+
+  // ---- That thread or the watchdog
+  void start_watchers();
+  void publish();
+  void replace_hung_server(const Status& now, const sql::Reports& reports, sql::Report& own);
+  void log_changes(const sql::Report& report, const Status& now);
+
+  const Environment environment_;
+  postgres::Home home_;
+  const Logger logger_;
+  const BootClock clock_{};
+  postgres::Outbox::Counts counts_;
+  SharedStatus status_;
+  Tunnels tunnels_{environment_.group, clock_};
+  postgres::EarlyCommits early_commits_;
+  Gate gate_{environment_.group, home_, early_commits_};
+  Logins logins_{home_, environment_.config.sql.max_connections};
+  postgres::Guard guard_{home_, environment_.config.limits.min_free_disk_mb << 20, logger_};
+  postgres::Archive archive_{environment_.config.sql.archive_dir, environment_.group, logger_};
+  std::atomic<bool> wants_clone_{false};
+  std::atomic<bool> wants_restart_{false};
+  std::atomic<bool> prepares_stop_{false};
+  std::uint64_t stop_at_ms_ = 0;  // the event loop's
+  const Session::Environment for_sessions_{
+      environment_.config, home_,  status_, tunnels_, gate_,
+      environment_.keys,   clock_, logins_, logger_,  prepares_stop_};
+  Sessions sessions_{for_sessions_, environment_.tls};
+  Commands commands_{{home_, status_, clock_, [this] { wants_clone_ = true; }}};
+  WorkPool operators_;
+
+  // Used by the keeper's thread
+  std::shared_ptr<Primary> primary_;
+  bool may_have_backup_ = true;  // of `seshat restore`
+  std::string extensions_;
+  std::uint64_t extensions_at_ms_ = 0;
+  std::string locales_;
+  std::uint64_t locales_at_ms_ = 0;
+
+  std::mutex publish_mutex_;  // guards this block
+  Status stepped_;            // by the keeper's last step, with only its own report
+  std::atomic<std::uint64_t> stepped_at_ms_{0};
+  sql::Report sent_;
+  std::uint64_t report_at_ms_ = 0;
+  std::string logged_problem_;
+  bool was_ready_ = false;
+
+  std::mutex mutex_;      // guards the next four
+  sql::Reports reports_;  // of the other nodes
+  bool has_new_reports_ = false;
+  bool has_changed_ = false;
+  bool is_stopping_ = false;
+  std::condition_variable changed_;
+  std::thread thread_;
+  std::list<PeriodicThread> watchers_;
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+// Sessions and commands that wait for PostgreSQL end when it has stopped.
+inline Service::~Service() {
+  environment_.group.listen(nullptr);
+  prepares_stop_ = true;
+  status_.close();
+  {
+    const std::lock_guard lock(mutex_);
+    is_stopping_ = true;
+  }
+  changed_.notify_one();
+  if (thread_.joinable()) thread_.join();
+  sessions_.close();
+  watchers_.clear();
+  operators_.stop();
+}
+
+inline bool Service::prepare_stop() {
+  constexpr std::uint64_t kHandoverMs = 25'000;
+  if (!prepares_stop_.exchange(true)) {
+    const SharedStatus::Now now = status_.now();
+    const auto can_take_over = [&](NodeId voter) {
+      return voter != now->view.self && now->report_of(voter).can_lead;
+    };
+    if (!now->view.log.is_established || std::ranges::none_of(now->view.voters, can_take_over))
+      return true;
+    stop_at_ms_ = clock_.now_ms() + kHandoverMs;
+    environment_.group.request_transfer(NodeId{});
+    view_changed();
+  }
+  return !environment_.group.view().transfer_to || clock_.now_ms() >= stop_at_ms_;
+}
+
+inline void Service::start_watchers() {
+  watchers_.emplace_back().start("seshat-watchdog", kLongestStep, [this] {
+    if (stepped_at_ms_ != 0 && clock_.now_ms() > stepped_at_ms_ + 2 * kLongestStep.count())
+      publish();
+  });
+  watchers_.emplace_back().start("seshat-probe", postgres::Probe::kInterval, [this] {
+    if (const auto primary = status_.now()->primary) primary->probe.run();
+  });
+  watchers_.emplace_back().start("seshat-guard", postgres::Guard::kInterval, [this] {
+    const SharedStatus::Now now = status_.now();
+    if (now->own().state == sql::State::kReplica) guard_.run(false);
+    if (now->primary && guard_.run(now->primary->probe.take_lacks_locks()))
+      now->primary->probe.excuse();
+  });
+  if (environment_.config.sql.archive_dir.empty()) return;
+  watchers_.emplace_back().start("seshat-archive", postgres::Archive::kInterval,
+                                 [this] { archive_.run(); });
+}
+
+inline void Service::run() {
+  name_this_thread("seshat-keeper");
+  postgres::Server server(environment_.config, home_, environment_.group, early_commits_, logger_);
+  sql::Keeper keeper(environment_.group, server, {system_random});
+  std::unique_lock lock(mutex_);
+  while (!is_stopping_) {
+    has_changed_ = false;
+    if (std::exchange(has_new_reports_, false)) {
+      keeper.reports() = reports_;
+      keeper.reports().heard(keeper.view().self, keeper.report(), clock_.now_ms());
+    }
+    lock.unlock();
+    step(keeper, server);
+    std::this_thread::sleep_for(kShortestStep);
+    lock.lock();
+    if (!keeper.is_busy())
+      changed_.wait_for(lock, kLongestStep, [this] { return has_changed_ || is_stopping_; });
+  }
+  lock.unlock();
+  if (primary_) primary_->outbox.stop();
+}
+
+// A primary serves only while its outbox runs, because that must hear of every at_commit.
+inline void Service::step(sql::Keeper& keeper, const postgres::Server& server) {
+  if (wants_clone_.exchange(false)) keeper.ask_for_clone();
+  if (wants_restart_.exchange(false) && primary_)
+    keeper.restart({"the primary has stopped serving"});
+  keeper.set_archives_from(archive_.next_piece());
+  keeper.step(clock_.now_ms());
+  const sql::View& view = keeper.view();
+  if (keeper.report().primary_in != Term{} && !primary_) {
+    const std::size_t workers =
+        environment_.config.sql.max_connections + postgres::kSpareConnections;
+    auto started = Primary::start(
+        {home_, environment_.keys, counts_, logger_, view.log.database, workers}, clock_);
+    if (!started) keeper.restart({"the outbox can't start: " + started.error().text});
+    if (started) primary_ = *std::move(started);
+  }
+  sql::Report report = keeper.report();
+  const auto ended = report.primary_in == Term{} ? std::exchange(primary_, nullptr) : nullptr;
+  if (server.installation()) describe_installation(report, *server.installation());
+  {
+    const std::lock_guard lock(publish_mutex_);
+    stepped_ = {view,
+                {{view.self, report}},
+                server.installation() ? server.installation()->bin : "",
+                keeper.failures(),
+                keeper.commits_wait(),
+                primary_};
+    stepped_at_ms_ = clock_.now_ms();
+  }
+  publish();
+  if (ended) ended->outbox.stop();
+  commands_.drop_idle_backups();
+  if (report.admits_clients && std::exchange(may_have_backup_, false))
+    home_.remove(backup::kRestoredSqlFile);
+}
+
+inline void Service::describe_installation(sql::Report& report,
+                                           const postgres::Installation& installation) {
+  if (clock_.now_ms() >= extensions_at_ms_) {
+    extensions_at_ms_ = clock_.now_ms() + 4 * sql::Reports::kIntervalMs;
+    extensions_ = postgres::extensions_of(installation);
+  }
+  if (clock_.now_ms() >= locales_at_ms_) {
+    locales_at_ms_ = clock_.now_ms() + 10'000;
+    locales_.clear();
+    const auto add = [this](std::string_view name) {
+      locales_ += postgres::normal_locale(name) + " ";
+    };
+    if (!postgres::run(home_, {{"/usr/bin/locale", "-a"}, {}, -1, add}, false)) locales_.clear();
+  }
+  report.version = installation.version;
+  report.extensions = extensions_;
+  report.locales = locales_;
+}
+
+// Tells the sessions and the other nodes. It never waits for the disk or for PostgreSQL.
+inline void Service::publish() {
+  const std::lock_guard lock(publish_mutex_);
+  const std::uint64_t now_ms = clock_.now_ms();
+  const sql::Reports reports = [this] {
+    const std::lock_guard reading(mutex_);
+    return reports_;
+  }();
+  Status now = stepped_;
+  now.view = environment_.group.view();
+  sql::Report& own = now.reports[now.view.self];
+  if (!now.view.leads || own.primary_in != now.view.term) own.primary_in = {};
+  replace_hung_server(now, reports, own);
+  own.can_lead = own.can_lead && !prepares_stop_;
+  if (own.problem.empty()) own.problem = archive_.problem();
+  if (own.problem.empty() && now.primary) own.problem = now.primary->outbox.problem();
+  std::vector<NodeId> candidates;
+  for (const NodeId node : now.view.members) {
+    if (const sql::Report* report = reports.of(node, now_ms)) now.reports[node] = *report;
+    if (now.report_of(node).can_lead && now.report_of(node).is_current) candidates.push_back(node);
+  }
+  environment_.group.set_candidates(std::move(candidates));
+  sessions_.check(now);
+  log_changes(own, now);
+  status_.publish(now);
+  const auto essence = [](const sql::Report& report) {
+    return std::tie(report.state, report.problem, report.database, report.can_lead,
+                    report.primary_in, report.admits_clients, report.replica_in, report.source_in,
+                    report.is_current);
+  };
+  if (now_ms < report_at_ms_ && essence(own) == essence(sent_)) return;
+  report_at_ms_ = now_ms + sql::Reports::kIntervalMs;
+  sent_ = own;
+  for (const NodeId node : now.view.members) {
+    if (node != now.view.self) environment_.group.send(node, sql::encode(Message{.report = own}));
+  }
+  tunnels_.tick();
+}
+
+// A primary is judged by its probe, and any other server by whether it keeps the keeper waiting. If
+// no other node can take over, a restart is the only cure, and it comes later.
+inline void Service::replace_hung_server(const Status& now, const sql::Reports& reports,
+                                         sql::Report& own) {
+  constexpr std::uint64_t kRestartMs = 20'000;
+  const std::uint64_t now_ms = clock_.now_ms();
+  const bool is_primary = own.primary_in != Term{};
+  const postgres::Probe::Failure failure =
+      is_primary
+          ? now.primary->probe.check(now.view.log.end)
+          : postgres::Probe::Failure{now_ms - stepped_at_ms_, "it or its disk does not answer"};
+  if (failure.for_ms < postgres::Probe::kPatienceMs) return;
+  own.problem = "PostgreSQL does not serve: " + failure.reason;
+  own.admits_clients = own.can_lead = own.is_current = false;
+  const NodeId to = reports.successor(now.view, false, now_ms);
+  const bool is_replaced =
+      to != NodeId{} && (!is_primary || reports.has_majority(now.view, 0, now_ms));
+  if (is_replaced && now.view.leader == now.view.self) environment_.group.transfer_leadership(to);
+  if (is_primary && (is_replaced || failure.for_ms > kRestartMs)) wants_restart_ = true;
+}
+
+inline void Service::log_changes(const sql::Report& report, const Status& now) {
+  if (report.problem != logged_problem_ && !report.problem.empty()) {
+    logger_.warn("SQL has a problem on this node", {{"reason", report.problem}});
+  }
+  logged_problem_ = report.problem;
+  const bool is_step = report.state == sql::State::kWaiting ||
+                       report.state == sql::State::kStarting ||
+                       report.state == sql::State::kUnusable;
+  if (report.state != sent_.state) {
+    logger_.log(is_step ? LogLevel::kDebug : LogLevel::kInfo, "PostgreSQL has a new state",
+                {{"state", name_of(report.state)}});
+  }
+  if (now.admits_clients() && !std::exchange(was_ready_, true)) {
+    logger_.info("ready for SQL clients", {{"address", environment_.config.sql.addr}});
+  }
+}
+
+inline sql::Metrics Service::metrics() const {
+  const SharedStatus::Now now = status_.now();
+  const sql::WalLog& log = now->view.log;
+  const auto has_copy = [&](const sql::Report& report) {
+    return report.database != 0 && report.database == log.database.token;
+  };
+  sql::Metrics metrics;
+  metrics.not_serving = now->why_not_serving();
+  metrics.is_primary = now->own().state == sql::State::kPrimary;
+  metrics.primary = now->admits_clients() ? now->view.leader.value : 0;
+  // While SQL is being enabled node by node, the group has no term.
+  if (now->view.self == NodeId{} || (now->view.term != Term{} && !now->own().is_current)) {
+    metrics.not_current =
+        "this node has no current copy of the SQL database; see seshat sql status";
+  }
+  metrics.commits_wait = now->commits_wait;
+  metrics.archive_fails = !archive_.problem().empty();
+  metrics.outbox_waiting = now->primary ? now->primary->outbox.waiting() : 0;
+  metrics.has_copy = has_copy(now->own());
+  for (const auto& [node, report] : now->reports) metrics.copies += has_copy(report) ? 1 : 0;
+  metrics.wal_end_bytes = log.end;
+  metrics.kept_wal_bytes = log.kept_bytes();
+  metrics.replay_lag_bytes = now->own().lag_bytes;
+  metrics.connections = sessions_.count();
+  metrics.failures = now->failures;
+  metrics.outbox_executed = counts_.executed;
+  metrics.outbox_failed = counts_.failed;
+  return metrics;
+}
+
+}  // namespace seshat::sql_server
+
+template <class>
+seshat::Result<std::unique_ptr<seshat::SqlServer>> seshat::open_sql_server(
+    SqlServer::Environment environment, const Logger& logger) {
+  auto home = postgres::Home::open(environment.config.node.data_dir, environment.config.sql.user);
+  if (!home) return home.error();
+  auto service =
+      std::make_unique<sql_server::Service>(std::move(environment), *std::move(home), logger);
+  if (Result<void> started = service->start(); !started) return started.error();
+  return std::unique_ptr<SqlServer>(std::move(service));
+}
+
+#endif  // SESHAT_SQL_SERVER_SERVICE_HPP

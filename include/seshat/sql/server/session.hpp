@@ -1,0 +1,569 @@
+// seshat/sql/server/session.hpp - one connection of a PostgreSQL client.
+//
+//   first packets: TLS, then a startup or a request to cancel
+//       │
+//       ├── this node has the primary ──> who may log in ──> its socket; replies pass the Gate
+//       ├── another node has it ────────> a tunnel, and there another Session
+//       └── sql.replica_addr ───────────> who may log in ──> this node's replica
+//
+// PostgreSQL checks passwords and answers all queries. The session copies the bytes, and holds the
+// reply to a commit until its commands of at_commit have run.
+//
+// Threads: PostgreSQL has a process for each connection, so a session can afford two threads, one for
+//          each direction. Any thread may call the functions after run().
+#ifndef SESHAT_SQL_SERVER_SESSION_HPP
+#define SESHAT_SQL_SERVER_SESSION_HPP
+
+#include <atomic>
+#include <chrono>
+#include <cstddef>
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <mutex>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <thread>
+#include <utility>
+
+#include "seshat/base/clock.hpp"
+#include "seshat/base/log.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/base/text.hpp"
+#include "seshat/config/keys.hpp"
+#include "seshat/pgwire.hpp"
+#include "seshat/sql/keys.hpp"
+#include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/home.hpp"
+#include "seshat/sql/postgres/pipe.hpp"
+#include "seshat/sql/postgres/settings.hpp"
+#include "seshat/sql/server/gate.hpp"
+#include "seshat/sql/server/key_queries.hpp"
+#include "seshat/sql/server/logins.hpp"
+#include "seshat/sql/server/primary.hpp"
+#include "seshat/sql/server/status.hpp"
+#include "seshat/sql/server/tls_pipe.hpp"
+#include "seshat/sql/server/tunnels.hpp"
+#include "seshat/tls.hpp"
+
+namespace seshat::sql_server {
+
+class Session {
+ public:
+  using Pipe = postgres::Pipe;
+  enum class Entrance : std::uint8_t {
+    kPort,         // sql.addr
+    kReplicaPort,  // sql.replica_addr
+    kTunnel,
+    kPrimarySocket,  // of sql/postgres/home.hpp
+    kKeysSocket,     // the same
+  };
+  struct Arrival {
+    std::shared_ptr<Pipe> client;
+    Entrance entrance = Entrance::kPort;
+    Caller caller = Caller::kClient;
+    Term term = {};                                // of a tunnel
+    std::shared_ptr<const tls::Context> tls = {};  // null: clients can't use TLS
+    std::string host = {};                         // of the client; empty for Seshat itself
+    std::uint16_t port = 0;
+  };
+  // What all sessions share.
+  struct Environment {
+    const Config& config;
+    const postgres::Home& home;
+    const SharedStatus& status;
+    Tunnels& tunnels;
+    Gate& gate;
+    sql::Keys& keys;
+    const Clock& clock;
+    Logins& logins;
+    const Logger& logger;
+    const std::atomic<bool>& is_stopping;
+  };
+
+  Session(const Environment& environment, Arrival arrival)
+      : environment_(environment),
+        arrival_(std::move(arrival)),
+        client_(arrival_.client),
+        caller_(arrival_.caller),
+        deadline_ms_(environment.clock.now_ms() + kFirstPacketMs) {}
+
+  void run() {
+    if (const std::optional<Refusal> refusal = serve()) {
+      (void)client_->write(pgwire::error("FATAL", refusal->code, refusal->text));
+    }
+    client_->finish();
+    abort();
+  }
+  // Call it after run().
+  void leave() {
+    if (counted_user_) environment_.logins.leave(*counted_user_);
+  }
+
+  // Ends the session if its server has lost its role, or if the client has sent nothing.
+  void check(const Status& now) {
+    const std::lock_guard lock(mutex_);
+    const bool has_lost_role =
+        (route_ == Route::kPrimary && (now.primary != primary_ || now.own().primary_in != term_)) ||
+        (route_ == Route::kSource && now.own().source_in != term_) ||
+        (route_ == Route::kTunnel && now.view.term > term_) ||
+        (route_ == Route::kReplica && (now.view.leads || now.own().state != sql::State::kReplica));
+    const bool has_lost_access =
+        is_trusted_ && environment_.keys.access() == sql::Keys::Access::kRestricted;
+    const bool must_stop = now.view.is_stopping && server_ != nullptr;
+    if ((has_lost_role || has_lost_access || must_stop) && !is_ended_.exchange(true)) {
+      deadline_ms_ = environment_.clock.now_ms() + kLastWordsMs;
+      server_->close();
+    }
+    if (deadline_ms_ != 0 && environment_.clock.now_ms() > deadline_ms_) arrival_.client->close();
+  }
+  void abort() {
+    const std::lock_guard lock(mutex_);
+    is_ended_ = true;
+    if (server_) server_->close();
+    arrival_.client->close();
+  }
+
+  [[nodiscard]] bool has_logged_in() const { return has_logged_in_; }
+
+ private:
+  enum class Route : std::uint8_t { kNone, kPrimary, kTunnel, kReplica, kSource };
+  struct Refusal {
+    std::string_view code;
+    std::string text;
+  };
+  using Ending = std::optional<Refusal>;  // the last words for the client
+  using Kind = pgwire::FirstPacket::Kind;
+
+  static constexpr std::uint64_t kFirstPacketMs = 10'000;
+  static constexpr std::uint64_t kLastWordsMs = 1'000;
+  static constexpr std::uint64_t kLoginMs = 60'000;
+
+  static constexpr std::chrono::milliseconds kElectionTime{3'000};  // a new client waits this long
+
+  [[nodiscard]] static Refusal lost_server() {
+    return {"57P01",
+            "the primary has changed or can't be reached: connect again. A COMMIT that was "
+            "under way may have succeeded"};
+  }
+  [[nodiscard]] static Refusal not_now(const std::string& why) {
+    return {"57P03", why + "; see `seshat sql status`"};
+  }
+  [[nodiscard]] KeyQueries key_queries(KeyQueries::Announce announce,
+                                       std::function<bool()> is_allowed = {}) const {
+    const std::size_t max_bytes = 3 * environment_.config.limits.max_request_size_bytes;
+    return KeyQueries(
+        {environment_.keys, max_bytes, is_ended_, std::move(announce), std::move(is_allowed)});
+  }
+  [[nodiscard]] bool is_at_port() const {
+    return arrival_.entrance == Entrance::kPort || arrival_.entrance == Entrance::kReplicaPort;
+  }
+  void set_deadline(std::uint64_t at_ms) {
+    const std::lock_guard lock(mutex_);
+    if (!is_ended_) deadline_ms_ = at_ms;
+  }
+  [[nodiscard]] Result<void> accept_new(const std::string& condition) const {
+    return primary_->accept_new(condition,
+                                [now = environment_.status.now()](const std::string& locale) {
+                                  return now->why_unusable(locale);
+                                });
+  }
+
+  [[nodiscard]] Ending serve();
+  [[nodiscard]] Ending read_first_packet();
+  [[nodiscard]] Ending connect();
+  [[nodiscard]] Ending admit();
+  [[nodiscard]] Ending cancel();
+  [[nodiscard]] Ending serve_functions();
+  [[nodiscard]] Ending serve_node();
+  [[nodiscard]] Ending serve_client();
+  [[nodiscard]] Ending pause_outbox();
+  [[nodiscard]] Ending log_in();
+  [[nodiscard]] Ending authorize();
+  [[nodiscard]] bool may_pass_request(std::string_view bytes);
+  [[nodiscard]] std::optional<std::string> complete_reply();
+  [[nodiscard]] Ending relay();
+  [[nodiscard]] bool pass_replies(std::string_view bytes);
+
+  const Environment& environment_;
+  const Arrival arrival_;
+  std::shared_ptr<Pipe> client_;  // with TLS, if the client has asked for it
+  Caller caller_;
+  pgwire::FirstPacket packet_;
+  bool is_for_keys_ = false;  // the database `keys`
+  postgres::Pid pid_ = 0;
+  postgres::Oid database_ = 0;  // 0: this node has not checked the client
+  std::string login_error_;     // of PostgreSQL
+  std::optional<std::string> counted_user_;
+  std::string last_request_bytes_;
+  std::optional<Refusal> last_words_;
+  std::atomic<bool> is_trusted_{false};  // it has logged in at a port without a password
+  std::string received_;                 // after the first packets
+  pgwire::Scanner replies_{512};
+  std::atomic<bool> has_logged_in_{false};
+  std::atomic<bool> has_said_goodbye_{false};
+
+  std::mutex mutex_;  // guards changes of the rest
+  std::atomic<bool> is_ended_{false};
+  Route route_ = Route::kNone;
+  Term term_;
+  std::shared_ptr<Primary> primary_;  // for Route::kPrimary
+  std::shared_ptr<Pipe> server_;
+  std::uint64_t deadline_ms_;  // 0: none
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+inline Session::Ending Session::serve() {
+  if (Ending ending = read_first_packet(); ending || packet_.kind == Kind::kIncomplete)
+    return ending;
+  set_deadline(caller_ == Caller::kNode ? 0 : environment_.clock.now_ms() + kLoginMs);
+  if (arrival_.entrance == Entrance::kKeysSocket) return serve_functions();
+  if (Ending ending = connect()) return ending;
+  if (packet_.kind == Kind::kCancel) return cancel();
+  pgwire::Parameters& parameters = packet_.parameters;
+  if (parameters["database"].empty()) parameters["database"] = parameters["user"];
+  is_for_keys_ = route_ != Route::kTunnel && parameters["database"] == postgres::kKeysDatabase;
+  return caller_ == Caller::kNode ? serve_node() : serve_client();
+}
+
+inline Session::Ending Session::serve_functions() {
+  const auto announce = [this](const postgres::Outbox::Call& call) {
+    const std::shared_ptr<Primary> primary = environment_.status.now()->primary;
+    return primary ? primary->outbox.announce(call) : Error{"this node has no primary"};
+  };
+  if (client_->write(KeyQueries::greeting())) key_queries(announce).serve(*client_, received_);
+  return std::nullopt;
+}
+
+inline Session::Ending Session::serve_node() {
+  if (is_for_keys_ && primary_) return pause_outbox();
+  if (!server_->write(pgwire::startup(packet_.parameters, packet_.version))) return lost_server();
+  return relay();
+}
+
+// A backup connects to the database `keys`. The outbox pauses until its first query.
+inline Session::Ending Session::pause_outbox() {
+  const bool is_paused = primary_->outbox.pause();
+  if (is_paused && client_->write(KeyQueries::greeting()) && !client_->read().empty() &&
+      environment_.gate.may_reply(term_, is_ended_)) {
+    (void)client_->write(pgwire::Body().bytes("I").message('Z'));
+  }
+  primary_->outbox.resume();
+  return is_paused ? Ending() : not_now("commands of at_commit are waiting for their shards");
+}
+
+// For the database `keys`, PostgreSQL only checks the password. Then this node takes over.
+inline Session::Ending Session::serve_client() {
+  const std::string user = packet_.parameters["user"].substr(0, 63);
+  const std::string database = packet_.parameters["database"].substr(0, 63);
+  Ending ending = route_ == Route::kTunnel ? std::nullopt : admit();
+  if (!ending) ending = log_in();
+  if (ending) login_error_ = ending->text;
+  const std::string address = arrival_.host + ":" + std::to_string(arrival_.port);
+  if (is_at_port() && !login_error_.empty()) {
+    environment_.logger.warn("refused an SQL client",
+                             {{"address", address}, {"user", user}, {"reason", login_error_}});
+  }
+  if (!has_logged_in_) return ending;
+  if (is_at_port()) {
+    environment_.logger.info(
+        "an SQL client has logged in",
+        {{"address", address}, {"user", user}, {"database", database}, {"pid", pid_}});
+  }
+  set_deadline(0);
+  if (!is_for_keys_) return relay();
+  const auto is_allowed = [this] {
+    const Result<Logins::Rights> rights = environment_.logins.rights_of(pid_);
+    return !is_ended_ && rights && rights->may_use_keys;
+  };
+  key_queries(nullptr, is_allowed).serve(*client_, received_);
+  return std::nullopt;
+}
+
+// A client may ask for GSS, and then for TLS. Bytes that follow at once would not be encrypted.
+inline Session::Ending Session::read_first_packet() {
+  Refusal invalid{"08P01",
+                  "this is not the first packet of a PostgreSQL client. This port is "
+                  "for SQL; Redis clients use node.client_addr"};
+  constexpr char kTlsHandshake = 0x16;  // sslnegotiation=direct
+  bool has_tls = false;
+  for (int requests = 0;;) {
+    if (requests == 0 && !has_tls && arrival_.tls && received_.starts_with(kTlsHandshake)) {
+      client_ = std::make_shared<TlsPipe>(client_, arrival_.tls, std::exchange(received_, {}));
+      has_tls = true;
+    }
+    packet_ = pgwire::first_packet(received_);
+    if (packet_.kind == Kind::kInvalid) return invalid;
+    if (packet_.kind == Kind::kIncomplete) {
+      const std::string_view bytes = client_->read();
+      if (bytes.empty()) return std::nullopt;
+      received_ += bytes;
+      continue;
+    }
+    received_.erase(0, packet_.size_bytes);
+    if (packet_.kind != Kind::kTls && packet_.kind != Kind::kGss) break;
+    if (!received_.empty() || has_tls || ++requests > 2) return invalid;
+    has_tls = packet_.kind == Kind::kTls && arrival_.tls != nullptr;
+    (void)client_->write(has_tls ? "S" : "N");
+    if (has_tls) client_ = std::make_shared<TlsPipe>(client_, arrival_.tls);
+  }
+  const bool needs_tls = is_at_port() && environment_.config.sql.tls == Config::SqlTls::kRequired;
+  if (!needs_tls || has_tls || packet_.kind == Kind::kCancel) return std::nullopt;
+  return Refusal{"28000",
+                 "this node takes only connections with TLS (sql.tls): use sslmode=require"};
+}
+
+inline Session::Ending Session::connect() {
+  const bool reads_here = arrival_.entrance == Entrance::kReplicaPort;
+  const auto route_in = [&](const Status& now) {
+    const bool is_open =
+        caller_ == Caller::kNode ? now.has_primary() || now.has_source() : now.admits_clients();
+    const bool is_old = arrival_.entrance == Entrance::kTunnel && now.view.term != arrival_.term;
+    if (is_old || (is_at_port() && environment_.keys.access() == sql::Keys::Access::kUnknown))
+      return Route::kNone;
+    if (is_open && now.view.leader == now.view.self)
+      return now.has_primary() ? Route::kPrimary : Route::kSource;
+    if (reads_here) {
+      const bool has_replica =
+          now.own().state == sql::State::kReplica && now.view.log.is_established;
+      return has_replica && !now.view.leads ? Route::kReplica : Route::kNone;
+    }
+    return is_open && arrival_.entrance != Entrance::kTunnel ? Route::kTunnel : Route::kNone;
+  };
+  const auto is_stopping = [this] { return is_at_port() && environment_.is_stopping; };
+  const SharedStatus::Now now = environment_.status.await(kElectionTime, [&](const Status& status) {
+    const bool is_old = arrival_.entrance == Entrance::kTunnel && status.view.term > arrival_.term;
+    return route_in(status) != Route::kNone || is_old || is_stopping();
+  });
+  if (is_stopping()) return Refusal{"57P03", "this node is stopping: connect to another one"};
+  const Route route = route_in(*now);
+  if (route == Route::kNone) {
+    const std::string why = reads_here
+                                ? "this node's server is " + std::string(name_of(now->own().state))
+                                : now->why_not_serving();
+    return not_now(why.empty() ? "this node is starting, or the primary has just changed" : why);
+  }
+  if (is_at_port() && environment_.keys.access() != sql::Keys::Access::kOpen)
+    caller_ = Caller::kClient;
+  std::shared_ptr<Pipe> server;
+  if (route == Route::kTunnel) {
+    server = environment_.tunnels.open(now->view.leader, now->view.term, caller_, arrival_.host);
+  } else {
+    auto socket = environment_.home.connect(postgres::Port::kServer);
+    if (!socket) return Refusal{"57P03", socket.error().text};
+    server = *std::move(socket);
+  }
+  const std::lock_guard lock(mutex_);
+  route_ = route;
+  term_ = now->view.term;
+  server_ = std::move(server);
+  if (route == Route::kPrimary) primary_ = now->primary;
+  return is_ended_ ? Ending(not_now("this node is stopping, or has too many connections"))
+                   : std::nullopt;
+}
+
+// While no user has a password, a local client may use any name. Clients name their user as the
+// database if they are told no other.
+inline Session::Ending Session::admit() {
+  pgwire::Parameters& parameters = packet_.parameters;
+  const std::string user = parameters["user"];
+  if (user == postgres::kAdmin || user == postgres::kLocalUser) {
+    return Refusal{
+        "28000", "the user " + user + " is for Seshat itself; `seshat sql user NAME` makes others"};
+  }
+  if (parameters.contains("replication")) {  // it would take a slot that clones need
+    return Refusal{"0A000",
+                   "connections for replication are for Seshat itself; see `seshat backup`"};
+  }
+  // A process would keep its slot for this time, even without its client. Of several spellings, the
+  // one in lower case is sent last.
+  parameters["post_auth_delay"] = "0";
+  if (is_for_keys_) parameters["database"] = "postgres";
+  if (arrival_.entrance == Entrance::kReplicaPort && route_ == Route::kPrimary) {
+    parameters["default_transaction_read_only"] = "on";
+  }
+  const Result<bool> has_passwords = environment_.logins.has_passwords(term_);
+  if (!has_passwords) return not_now(has_passwords.error().text);
+  if (*has_passwords) return std::nullopt;
+  if (caller_ != Caller::kLocalClient) {
+    return Refusal{"28000",
+                   "this client needs a password, but no SQL user has one yet: run `seshat "
+                   "sql user NAME` on a node"};
+  }
+  if (parameters["database"] == user) {
+    const Result<bool> exists = environment_.logins.has_database(user);
+    if (exists && !*exists) parameters["database"] = postgres::kFirstDatabase;
+  }
+  parameters["user"] = postgres::kLocalUser;
+  return std::nullopt;
+}
+
+// The client gets no answer, but waits until the connection is closed.
+inline Session::Ending Session::cancel() {
+  if (server_->write(pgwire::cancel(packet_.cancel_key))) (void)server_->read();
+  return std::nullopt;
+}
+
+// Only the answers to PostgreSQL's questions pass, so no query runs before authorize().
+inline Session::Ending Session::log_in() {
+  constexpr std::size_t kMaxBytes = 64 << 10;
+  postgres::Messages replies(*server_, kMaxBytes);
+  postgres::Messages answers(*client_, kMaxBytes, std::exchange(received_, {}));
+  const auto bytes_of = [](const postgres::Messages& from) {
+    return pgwire::Body().bytes(from.body()).message(from.type());
+  };
+  (void)server_->write(pgwire::startup(packet_.parameters, packet_.version));
+  std::string unsent;
+  bool has_password = false;
+  while (replies.type() != 'Z') {
+    if (!replies.next()) return not_now("the primary is changing");
+    const std::uint64_t number = pgwire::Reader(replies.body()).number(4);
+    if (replies.type() == 'K') pid_ = number;
+    unsent += bytes_of(replies);
+    if (replies.type() == 'E') {
+      login_error_ = pgwire::field_of(replies.body(), 'M');
+      if (pgwire::field_of(replies.body(), 'C') == "57P01")
+        return not_now("the primary is changing");
+      (void)client_->write(unsent);
+      return std::nullopt;
+    }
+    if (replies.type() != 'R' || (number != 10 && number != 11))
+      continue;  // the two steps of SCRAM
+    has_password = true;
+    if (!client_->write(std::exchange(unsent, {})) || !answers.next()) return std::nullopt;
+    (void)server_->write(bytes_of(answers));
+  }
+  if (Ending ending = authorize()) return ending;
+  received_ = answers.unread();
+  is_trusted_ = is_at_port() && !has_password;
+  has_logged_in_ = true;
+  if (!client_->write(unsent) || !pass_replies(replies.unread())) has_logged_in_ = false;
+  return std::nullopt;
+}
+
+inline Session::Ending Session::authorize() {
+  const std::string user = packet_.parameters["user"].substr(0, 63);  // as PostgreSQL cuts it
+  const Result<Logins::Rights> rights = route_ == Route::kTunnel
+                                            ? Logins::Rights{.is_managed = true}
+                                            : environment_.logins.rights_of(pid_);
+  if (!rights) return not_now(rights.error().text);
+  if (!environment_.logins.enter(user, rights->is_managed))
+    return Refusal{"53300", "this node has too many SQL connections (sql.max_connections)"};
+  counted_user_ = user;
+  if (route_ == Route::kTunnel) return std::nullopt;  // the leader has checked the rest
+  if (!rights->is_admitted)
+    return Refusal{"28000", "the maker of the role " + user + " is locked or gone"};
+  if (is_for_keys_ && !rights->may_use_keys)
+    return Refusal{"42501", "permission denied for the keys: see `seshat sql keys`"};
+  if (!rights->may_connect) {
+    return Refusal{"42501",
+                   "permission denied for this database: its owner must GRANT CONNECT to " + user +
+                       " by name"};
+  }
+  if (!primary_) return std::nullopt;
+  database_ = rights->database;
+  Result<void> ready = primary_->outbox.scan(database_);
+  if (ready && !primary_->is_accepted(database_))
+    ready = accept_new("oid = " + std::to_string(database_));
+  return ready ? Ending() : not_now(ready.error().text);
+}
+
+// Until the outbox has scanned all databases, none may be dropped or copied. These statements can't
+// run in a function, so their text passes here.
+inline bool Session::may_pass_request(std::string_view bytes) {
+  constexpr std::string_view kKeyword = "database";
+  if (!primary_ || primary_->outbox.is_scanned()) return true;
+  const std::string text = last_request_bytes_ + to_lower(bytes);
+  last_request_bytes_ = text.substr(text.size() - std::min(text.size(), kKeyword.size()));
+  return text.find(kKeyword) == std::string::npos || primary_->outbox.await_scan();
+}
+
+inline Session::Ending Session::relay() {
+  std::thread requests([this] {
+    const std::string goodbye = pgwire::Body().message('X');
+    std::string_view bytes = received_.empty() ? client_->read() : received_;
+    for (; !bytes.empty(); bytes = client_->read()) {
+      has_said_goodbye_ = bytes.ends_with(goodbye);
+      if (!may_pass_request(bytes) || !server_->write(bytes)) break;
+    }
+    server_->finish();
+  });
+  bool may_speak = true;  // the client has only whole messages, and the last one was no error
+  for (std::string_view bytes = server_->read(); !bytes.empty() && pass_replies(bytes);
+       bytes = server_->read()) {
+    may_speak = replies_.is_between_messages() && replies_.type() != 'E';
+  }
+  if (may_speak && (is_ended_ || !has_said_goodbye_)) {
+    const Refusal last = last_words_.value_or(lost_server());
+    (void)client_->write(pgwire::error("FATAL", last.code, last.text));
+  }
+  client_->finish();
+  abort();
+  requests.join();
+  return std::nullopt;
+}
+
+// Waits for what the server's last message promises. Returns a notice for the client, or an empty
+// text. nullopt: the message must not be sent.
+inline std::optional<std::string> Session::complete_reply() {
+  const auto notice = [](std::string_view code, const std::string& text) {
+    return text.empty() ? text : pgwire::error("WARNING", code, text);
+  };
+  const char type = replies_.type();
+  if (type == 'E' &&
+      pgwire::field_of(replies_.body(), 'C') == "25006") {  // a read-only transaction
+    const std::string why = environment_.status.now()->own().problem;
+    return notice("53100", why.starts_with("transactions are read-only") ? why : "");
+  }
+  const std::string_view tag = type == 'C' ? pgwire::Reader(replies_.body()).text() : "";
+  if (tag == "CREATE DATABASE") {
+    const Result<void> accepted =
+        accept_new("pg_has_role((SELECT usesysid FROM pg_stat_get_activity(" +
+                   std::to_string(pid_) + ")), datdba, 'MEMBER')");
+    if (accepted) return "";
+    last_words_ = {"22023", accepted.error().text};
+    return std::nullopt;
+  }
+  const bool may_have_committed =
+      (type == 'Z' && replies_.body() == "I") || tag.starts_with("COMMIT");
+  if (!may_have_committed) return "";
+  const std::optional<std::string> warning =
+      primary_->outbox.await(database_, tag == "COMMIT PREPARED" ? 0 : pid_);
+  return warning ? std::optional(notice("01000", *warning)) : std::nullopt;
+}
+
+// A notice goes before its message, unless the client has the beginning of that already.
+inline bool Session::pass_replies(std::string_view bytes) {
+  std::string with_notices;
+  std::size_t copied = 0;  // of `bytes`, to with_notices
+  for (std::string_view rest = bytes; !rest.empty();) {
+    const bool begins_here = replies_.is_between_messages();
+    const std::size_t begin = bytes.size() - rest.size();
+    if (!replies_.next(rest) || database_ == 0) continue;
+    const std::optional<std::string> notice = complete_reply();
+    if (!notice) {
+      is_ended_ = true;
+      return false;
+    }
+    if (notice->empty()) continue;
+    const std::size_t place = begins_here ? begin : bytes.size() - rest.size();
+    with_notices.append(bytes.substr(copied, place - copied)).append(*notice);
+    copied = place;
+  }
+  Gate& gate = environment_.gate;
+  if (primary_ && !bytes.empty() &&
+      !(caller_ == Caller::kNode ? gate.still_leads(term_, is_ended_)
+                                 : gate.may_reply(term_, is_ended_))) {
+    is_ended_ = true;
+    return false;
+  }
+  return client_->write(with_notices.empty() ? bytes : with_notices.append(bytes.substr(copied)));
+}
+
+}  // namespace seshat::sql_server
+
+#endif  // SESHAT_SQL_SERVER_SESSION_HPP

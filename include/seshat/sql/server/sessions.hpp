@@ -1,0 +1,267 @@
+// seshat/sql/server/sessions.hpp - accepts connections, and owns their sessions.
+//
+// Bounds:  sql.max_connections clients and a few more. When there are that many, a connection that
+//          has not logged in makes room. Logins limits those that have.
+// Threads: a thread of its own accepts connections. Any thread may call the rest.
+#ifndef SESHAT_SQL_SERVER_SESSIONS_HPP
+#define SESHAT_SQL_SERVER_SESSIONS_HPP
+
+#include <netinet/tcp.h>
+#include <algorithm>
+#include <asio/ip/tcp.hpp>
+#include <atomic>
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <mutex>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <system_error>
+#include <thread>
+#include <utility>
+
+#include "seshat/base/acceptors.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/base/thread.hpp"
+#include "seshat/base/unauthenticated.hpp"
+#include "seshat/config/file_shares.hpp"
+#include "seshat/config/keys.hpp"
+#include "seshat/config/sql_settings.hpp"
+#include "seshat/pgwire.hpp"
+#include "seshat/sql/postgres/home.hpp"
+#include "seshat/sql/postgres/pipe.hpp"
+#include "seshat/sql/server/session.hpp"
+#include "seshat/tls.hpp"
+
+namespace seshat::sql_server {
+
+class Sessions {
+ public:
+  using Entrance = Session::Entrance;
+
+  Sessions(const Session::Environment& environment, std::shared_ptr<const tls::Context> tls)
+      : environment_(environment), tls_(std::move(tls)) {
+    const std::size_t files = file_shares(environment.config).sql;
+    max_outside_ =
+        std::min<std::size_t>(environment.config.sql.max_connections + postgres::kSpareConnections +
+                                  postgres::kLoginConnections,
+                              std::max<std::size_t>(files * 2 / 5, 4));
+  }
+  ~Sessions() {
+    close();
+    for (auto& [id, running] : running_) running.thread.join();
+  }
+  Sessions(const Sessions&) = delete;
+  Sessions& operator=(const Sessions&) = delete;
+
+  [[nodiscard]] Result<void> listen();
+  // Ends all sessions, and takes no more.
+  void close() {
+    is_closed_ = true;
+    acceptors_.stop();
+    const std::lock_guard lock(mutex_);
+    for (const auto& [id, running] : running_) running.session->abort();
+  }
+
+  // Seshat itself has no limit.
+  void add(Session::Arrival arrival);
+  // Call it after each step of the keeper.
+  void check(const Status& now) {
+    const std::lock_guard lock(mutex_);
+    forget_ended();
+    for (const auto& [id, running] : running_) running.session->check(now);
+  }
+  void set_tls(std::shared_ptr<const tls::Context> tls) {
+    const std::lock_guard lock(mutex_);
+    tls_ = std::move(tls);
+  }
+  // Of the clients at the ports and in tunnels.
+  [[nodiscard]] std::size_t count() const { return outside_; }
+
+ private:
+  struct Running {
+    std::unique_ptr<Session> session;
+    bool is_outside = false;
+    std::atomic<bool> has_ended{false};
+    std::thread thread;
+  };
+
+  // `key`: the name of the setting that has `addr`, for the error.
+  [[nodiscard]] Result<void> listen_on(const std::string& addr, const std::string& key,
+                                       Entrance entrance);
+  void take_client(Acceptors::Socket& socket, Entrance entrance);
+  void keep_alive(Acceptors::Socket& socket) const;
+  // mutex_ is held, in both.
+  void forget_ended();
+  [[nodiscard]] bool make_room();
+
+  [[nodiscard]] static std::string host_of(const Acceptors::Protocol::endpoint& address) {
+    const std::string host = Acceptors::as_tcp(address).address().to_string();
+    return host.starts_with("::ffff:") ? host.substr(7) : host;
+  }
+  [[nodiscard]] static std::shared_ptr<postgres::Socket> released(Acceptors::Socket& socket) {
+    asio::error_code ignored;
+    return std::make_shared<postgres::Socket>(postgres::FileHandle(socket.release(ignored)));
+  }
+
+  const Session::Environment& environment_;
+  std::size_t max_outside_ = 0;
+  Acceptors acceptors_;
+  std::atomic<bool> is_closed_{false};
+
+  std::mutex mutex_;  // guards changes of the rest
+  std::shared_ptr<const tls::Context> tls_;
+  std::map<std::uint64_t, Running> running_;
+  std::uint64_t next_id_ = 0;
+  std::atomic<std::size_t> outside_{0};
+  UnauthenticatedConnections unauthenticated_;
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+inline Result<void> Sessions::listen() {
+  using postgres::Port;
+  const Config::Sql& config = environment_.config.sql;
+  Result<void> listens = listen_on(config.addr, "sql.addr", Entrance::kPort);
+  if (listens && !config.replica_addr.empty()) {
+    listens = listen_on(config.replica_addr, "sql.replica_addr", Entrance::kReplicaPort);
+  }
+  if (!listens) return listens;
+  for (const Port port : {Port::kPrimary, Port::kKeys}) {
+    const std::string name = postgres::Home::socket(port);
+    const std::string path = environment_.home.path(name);
+    const auto entrance = port == Port::kKeys ? Entrance::kKeysSocket : Entrance::kPrimarySocket;
+    const postgres::ActingAs owner = environment_.home.as_owner();
+    listens = acceptors_.listen_unix(path, [this, entrance](int, Acceptors::Socket& socket) {
+      add({released(socket), entrance, Caller::kNode});
+    });
+    if (!listens) {
+      return Error{"can't listen on " + path + " in node.data_dir: " + listens.error().text};
+    }
+  }
+  acceptors_.start("seshat-sql-port");
+  return {};
+}
+
+inline Result<void> Sessions::listen_on(const std::string& addr, const std::string& key,
+                                        Entrance entrance) {
+  const HostPort address = split_address(addr).value_or(HostPort{});
+  const Result<std::uint16_t> port = acceptors_.listen_tcp(
+      address.host, std::to_string(address.port),
+      [this, entrance](int, Acceptors::Socket& socket) { take_client(socket, entrance); });
+  if (port) return {};
+  return Error{
+      "can't listen on " + key + " " + addr + ": " + port.error().text +
+      "; choose another address, or stop the program that uses it, such as another PostgreSQL"};
+}
+
+inline void Sessions::take_client(Acceptors::Socket& socket, Entrance entrance) {
+  asio::error_code error;
+  const std::string host = host_of(socket.remote_endpoint(error));
+  if (error) return;  // the client has disconnected
+  const std::string own = host_of(socket.local_endpoint(error));
+  socket.set_option(asio::ip::tcp::no_delay(true), error);
+  keep_alive(socket);
+  const std::uint16_t port = Acceptors::as_tcp(socket.remote_endpoint(error)).port();
+  const bool is_here = host == own || (is_loopback_host(host) && is_loopback_host(own));
+  add({released(socket),
+       entrance,
+       is_here ? Caller::kLocalClient : Caller::kClient,
+       {},
+       {},
+       host,
+       port});
+}
+
+// By default, a client whose machine has vanished loses its locks after two minutes.
+inline void Sessions::keep_alive(Acceptors::Socket& socket) const {
+  asio::error_code ignored;
+  socket.set_option(Acceptors::Socket::keep_alive(true), ignored);
+  const auto given = config::parse_sql_settings(environment_.config.sql.settings);
+  const auto set = [&](int option, std::string_view name, int value) {
+    for (std::size_t i = 0; given && i < given->size(); ++i) {
+      if ((*given)[i].first == name)
+        value = config::tcp_setting(name, (*given)[i].second).value_or(0);
+    }
+    if (value != 0) ::setsockopt(socket.native_handle(), IPPROTO_TCP, option, &value, sizeof value);
+  };
+#ifdef TCP_KEEPIDLE
+  set(TCP_KEEPIDLE, "tcp_keepalives_idle", 60);
+#else
+  set(TCP_KEEPALIVE, "tcp_keepalives_idle", 60);
+#endif
+  set(TCP_KEEPINTVL, "tcp_keepalives_interval", 10);
+  set(TCP_KEEPCNT, "tcp_keepalives_count", 6);
+#ifdef TCP_USER_TIMEOUT
+  set(TCP_USER_TIMEOUT, "tcp_user_timeout", 0);
+#endif
+}
+
+// A new socket has room for the refusal, so writing it does not block.
+inline void Sessions::add(Session::Arrival arrival) {
+  const std::string host = arrival.host;
+  const std::shared_ptr<postgres::Pipe> client = arrival.client;
+  const auto refuse = [&] {
+    (void)client->write(
+        is_closed_ ? pgwire::error("FATAL", "57P03", "this node is stopping")
+                   : pgwire::error("FATAL", "53300",
+                                   "this node has too many SQL connections (sql.max_connections)"));
+    client->close();
+  };
+  const std::lock_guard lock(mutex_);
+  const bool is_outside = !host.empty();
+  if (is_closed_ || (is_outside && !make_room())) return refuse();
+  if (environment_.config.has_sql_tls() && is_outside && arrival.entrance != Entrance::kTunnel)
+    arrival.tls = tls_;
+  const std::uint64_t id = next_id_++;
+  Running& running = running_[id];
+  running.session = std::make_unique<Session>(environment_, std::move(arrival));
+  try {
+    running.thread = std::thread([&running] {
+      name_this_thread("seshat-sql");
+      try {
+        running.session->run();
+      } catch (const std::system_error&) {  // it got no second thread
+        running.session->abort();
+      }
+      running.session->leave();
+      running.has_ended = true;
+    });
+  } catch (const std::system_error&) {
+    running_.erase(id);
+    return refuse();
+  }
+  running.is_outside = is_outside;
+  if (is_outside) ++outside_;
+  if (is_outside) unauthenticated_.add(id, host);
+}
+
+inline void Sessions::forget_ended() {
+  for (auto at = running_.begin(); at != running_.end();) {
+    Running& running = at->second;
+    const bool has_ended = running.has_ended;
+    if (has_ended || running.session->has_logged_in()) unauthenticated_.remove(at->first);
+    if (has_ended) running.thread.join();
+    if (has_ended && running.is_outside) --outside_;
+    at = has_ended ? running_.erase(at) : std::next(at);
+  }
+}
+
+// A session that waits for a primary ends only a moment after abort(), so there is a second limit.
+inline bool Sessions::make_room() {
+  if (outside_ >= max_outside_) forget_ended();
+  if (outside_ < max_outside_) return true;
+  const std::optional<UnauthenticatedConnections::Id> oldest = unauthenticated_.next_to_close();
+  if (!oldest || outside_ >= max_outside_ + 64) return false;
+  unauthenticated_.remove(*oldest);
+  running_.at(*oldest).session->abort();
+  return true;
+}
+
+}  // namespace seshat::sql_server
+
+#endif  // SESHAT_SQL_SERVER_SESSIONS_HPP

@@ -1,0 +1,70 @@
+// seshat/sql/server/tls_pipe.hpp - TLS around another Pipe, for a client that has asked for it.
+//
+// Threads: as for every Pipe. The first read() does the handshake; write only after it.
+#ifndef SESHAT_SQL_SERVER_TLS_PIPE_HPP
+#define SESHAT_SQL_SERVER_TLS_PIPE_HPP
+
+#include <cstddef>
+#include <memory>
+#include <mutex>
+#include <string>
+#include <string_view>
+#include <utility>
+
+#include "seshat/sql/postgres/pipe.hpp"
+#include "seshat/tls.hpp"
+
+namespace seshat::sql_server {
+
+class TlsPipe final : public postgres::Pipe {
+ public:
+  // `received`: bytes that were read from `sealed` already.
+  TlsPipe(std::shared_ptr<Pipe> sealed, std::shared_ptr<const tls::Context> context,
+          std::string received = {})
+      : sealed_(std::move(sealed)),
+        context_(std::move(context)),
+        session_(*context_),
+        received_(std::move(received)) {}
+
+  [[nodiscard]] std::string_view read() override {
+    std::size_t end = 0;
+    while (end == 0 && !session_.has_ended()) {
+      const std::string first = std::exchange(received_, {});
+      const std::string_view bytes = first.empty() ? sealed_->read() : first;
+      if (bytes.empty()) break;
+      const std::lock_guard lock(mutex_);
+      const bool was_established = session_.is_established();
+      (void)session_.open(bytes, plain_, end);
+      if (!was_established && !sealed_->write(std::exchange(session_.output(), {}))) break;
+    }
+    return {plain_.data(), end};
+  }
+  [[nodiscard]] bool write(std::string_view bytes) override {
+    std::string sealed(bytes);
+    std::unique_lock lock(mutex_);
+    if (!session_.is_established() || !session_.seal(sealed)) return false;
+    lock.unlock();
+    return sealed_->write(sealed);
+  }
+  // Without this message, clients report that the connection was cut.
+  void finish() override {
+    std::unique_lock lock(mutex_);
+    session_.close();
+    const std::string last = std::exchange(session_.output(), {});
+    lock.unlock();
+    if (sealed_->write(last)) sealed_->finish();
+  }
+  void close() override { sealed_->close(); }
+
+ private:
+  const std::shared_ptr<Pipe> sealed_;
+  const std::shared_ptr<const tls::Context> context_;
+  std::mutex mutex_;  // guards session_
+  tls::Session session_;
+  std::string received_;
+  std::string plain_;
+};
+
+}  // namespace seshat::sql_server
+
+#endif  // SESHAT_SQL_SERVER_TLS_PIPE_HPP

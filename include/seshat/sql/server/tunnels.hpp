@@ -1,0 +1,218 @@
+// seshat/sql/server/tunnels.hpp - carries SQL connections from any node to the leader.
+//
+// A tunnel is a Pipe over the connections between nodes, so it needs no port, and has their secret
+// and their TLS. These connections may lose messages. Each message has a number, and a tunnel ends
+// when one is missing, as a TCP connection would end.
+//
+// Bounds:  a writer waits while kWindowBytes are unread at the other end.
+// Threads: any. The event loop calls receive() and disconnected().
+#ifndef SESHAT_SQL_SERVER_TUNNELS_HPP
+#define SESHAT_SQL_SERVER_TUNNELS_HPP
+
+#include <condition_variable>
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <mutex>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+
+#include "seshat/base/clock.hpp"
+#include "seshat/base/random.hpp"
+#include "seshat/sql/group.hpp"
+#include "seshat/sql/postgres/pipe.hpp"
+#include "seshat/sql/reports.hpp"
+
+namespace seshat::sql_server {
+
+using sql::NodeId;
+using sql::Term;
+
+// Who uses a connection. Nodes send each other these numbers: never change them.
+enum class Caller : std::uint8_t {
+  kClient = 0,
+  kLocalClient = 1,  // on the machine of a node whose Redis clients need no password
+  kNode = 2,         // Seshat itself, or a program that it runs
+};
+
+// What the SQL servers of two nodes send each other. The same holds for its numbers.
+struct Message {
+  enum class Kind : std::uint8_t { kReport = 0, kOpen = 1, kData = 2, kFinish = 3, kClose = 4 };
+
+  Kind kind = Kind::kReport;
+  std::optional<sql::Report> report = {};
+  std::uint64_t tunnel = 0;
+  std::uint64_t number = 0;
+  std::uint64_t read_bytes = 0;  // that the sender has taken out of the tunnel so far
+  std::string bytes = {};        // of kData, and may be empty; of kOpen, the client's host
+  Term term = {};                // of kOpen: the one in which the receiver leads
+  Caller caller = Caller::kClient;
+};
+
+void describe(auto& field, codec::Is<Message> auto& message) {
+  field(2, message.kind);
+  field(3, message.report);
+  field(4, message.tunnel);
+  field(5, message.number);
+  field(6, message.read_bytes);
+  field(7, message.bytes);
+  field(8, message.term);
+  field(9, message.caller);
+}
+
+class Tunnel final : public postgres::Pipe {
+ public:
+  static constexpr std::size_t kWindowBytes = 256 << 10;
+  static constexpr std::uint64_t kPingMs = 1'000;
+  static constexpr std::uint64_t kSilenceMs = 10'000;
+
+  Tunnel(sql::Group& group, NodeId peer, std::uint64_t id, const Clock& clock)
+      : group_(group), peer_(peer), id_(id), clock_(clock), heard_at_ms_(clock.now_ms()) {}
+
+  void open(Term term, Caller caller, const std::string& host) {
+    const std::lock_guard lock(mutex_);
+    send({.kind = Message::Kind::kOpen, .bytes = host, .term = term, .caller = caller});
+  }
+
+  [[nodiscard]] std::string_view read() override {
+    std::unique_lock lock(mutex_);
+    changed_.wait(lock, [this] { return !received_.empty() || is_finished_ || is_closed_; });
+    taken_ = std::exchange(received_, {});
+    read_bytes_ += taken_.size();
+    if (read_bytes_ - reported_bytes_ >= kWindowBytes / 4) send({Message::Kind::kData});
+    return taken_;
+  }
+  [[nodiscard]] bool write(std::string_view bytes) override {
+    std::unique_lock lock(mutex_);
+    while (!bytes.empty() && !is_closed_) {
+      const std::string_view part = bytes.substr(0, kWindowBytes / 4);
+      changed_.wait(lock, [&] {
+        return is_closed_ || written_bytes_ + part.size() - peer_read_bytes_ <= kWindowBytes;
+      });
+      written_bytes_ += part.size();
+      send({.kind = Message::Kind::kData, .bytes = std::string(part)});
+      bytes.remove_prefix(part.size());
+    }
+    return !is_closed_;
+  }
+  void finish() override {
+    const std::lock_guard lock(mutex_);
+    send({Message::Kind::kFinish});
+  }
+  // What has arrived can still be read.
+  void close() override {
+    const std::lock_guard lock(mutex_);
+    end();
+  }
+
+  void receive(const Message& message) {
+    const std::lock_guard lock(mutex_);
+    const bool fits = received_.size() + message.bytes.size() <= kWindowBytes;
+    if (is_closed_ || message.number != expected_++ || !fits ||
+        message.kind == Message::Kind::kClose)
+      return end();
+    heard_at_ms_ = clock_.now_ms();
+    if (message.kind == Message::Kind::kData) received_ += message.bytes;
+    peer_read_bytes_ = message.read_bytes;
+    is_finished_ = is_finished_ || message.kind == Message::Kind::kFinish;
+    changed_.notify_all();
+  }
+  // A ping shows whether the last message was lost. Returns false if the tunnel is closed.
+  [[nodiscard]] bool tick() {
+    const std::lock_guard lock(mutex_);
+    const std::uint64_t now_ms = clock_.now_ms();
+    if (now_ms - heard_at_ms_ > kSilenceMs) end();
+    if (now_ms - sent_at_ms_ >= kPingMs) send({Message::Kind::kData});
+    return !is_closed_;
+  }
+
+ private:
+  // mutex_ is held, here and in end().
+  void send(Message message) {
+    if (is_closed_) return;
+    message.tunnel = id_;
+    message.number = next_++;
+    message.read_bytes = reported_bytes_ = read_bytes_;
+    sent_at_ms_ = clock_.now_ms();
+    group_.send(peer_, sql::encode(message));
+  }
+  void end() {
+    send({Message::Kind::kClose});
+    is_closed_ = true;
+    changed_.notify_all();
+  }
+
+  sql::Group& group_;
+  const NodeId peer_;
+  const std::uint64_t id_;
+  const Clock& clock_;
+  std::string taken_;  // the reader's
+
+  std::mutex mutex_;  // guards the rest
+  std::condition_variable changed_;
+  std::string received_;
+  std::uint64_t next_ = 0;
+  std::uint64_t expected_ = 0;
+  std::uint64_t read_bytes_ = 0;
+  std::uint64_t reported_bytes_ = 0;
+  std::uint64_t written_bytes_ = 0;
+  std::uint64_t peer_read_bytes_ = 0;
+  std::uint64_t heard_at_ms_;
+  std::uint64_t sent_at_ms_ = 0;
+  bool is_finished_ = false;
+  bool is_closed_ = false;
+};
+
+class Tunnels {
+ public:
+  Tunnels(sql::Group& group, const Clock& clock) : group_(group), clock_(clock) {}
+
+  [[nodiscard]] std::shared_ptr<Tunnel> open(NodeId leader, Term term, Caller caller,
+                                             const std::string& host) {
+    const std::uint64_t id = system_random();
+    auto tunnel = std::make_shared<Tunnel>(group_, leader, id, clock_);
+    const std::lock_guard lock(mutex_);
+    tunnels_[{leader, id}] = tunnel;
+    tunnel->open(term, caller, host);
+    return tunnel;
+  }
+
+  // Returns the tunnel if the message has opened one.
+  [[nodiscard]] std::shared_ptr<Tunnel> receive(NodeId from, const Message& message) {
+    const std::lock_guard lock(mutex_);
+    const auto [place, is_new] = tunnels_.try_emplace({from, message.tunnel});
+    // If the message is no kOpen, its number is wrong, and the new tunnel answers with kClose.
+    if (is_new && message.kind != Message::Kind::kClose) {
+      place->second = std::make_shared<Tunnel>(group_, from, message.tunnel, clock_);
+    }
+    if (place->second == nullptr) {
+      tunnels_.erase(place);
+      return nullptr;
+    }
+    place->second->receive(message);
+    return is_new && message.kind == Message::Kind::kOpen ? place->second : nullptr;
+  }
+  void disconnected(NodeId node) {
+    const std::lock_guard lock(mutex_);
+    for (const auto& [key, tunnel] : tunnels_) {
+      if (key.first == node) tunnel->close();
+    }
+  }
+  void tick() {
+    const std::lock_guard lock(mutex_);
+    std::erase_if(tunnels_, [](const auto& each) { return !each.second->tick(); });
+  }
+
+ private:
+  sql::Group& group_;
+  const Clock& clock_;
+  std::mutex mutex_;
+  std::map<std::pair<NodeId, std::uint64_t>, std::shared_ptr<Tunnel>> tunnels_;
+};
+
+}  // namespace seshat::sql_server
+
+#endif  // SESHAT_SQL_SERVER_TUNNELS_HPP
