@@ -10,7 +10,7 @@ usage: scripts/deps.sh [--build-only | --run | --test | --check] [--with-sql] [-
                 packaged, also OpenSSL, libmicrohttpd and Lua 5.1, which are optional
   --run         also what `make run` and `make cluster` need: redis-cli and Python
   --test        also what `make test` needs: Catch2
-  --check       also what `make check` needs: nanopb, redis-py, hiredis, clang's tools, valgrind (the default)
+  --check       also what `make check` needs: redis-py, hiredis, clang's tools, valgrind (the default)
   --with-sql    also PostgreSQL, for sql.enabled; --check includes it
   --with-node   also Node.js and npm, for the tests of JavaScript clients and of the page; npm is large
   --with-apps   also PHP, Ruby and applications that use Redis, for `make apps-test`; these are many
@@ -24,10 +24,10 @@ END
 
 # package, or package=command if the command is enough, however it was installed
 build_packages=(make=make g++=g++ pkg-config=pkg-config libasio-dev librocksdb-dev libzstd-dev libgrpc++-dev
-  libprotobuf-dev libssl-dev libmicrohttpd-dev libtomlplusplus-dev liblua5.1-0-dev)
+  libprotobuf-dev libssl-dev libmicrohttpd-dev libtomlplusplus-dev libnanopb-dev nanopb liblua5.1-0-dev)
 run_packages=(redis-tools=redis-cli python3=python3)
 test_packages=(catch2)
-check_packages=(libnanopb-dev nanopb redis-tools=redis-benchmark python3 python3-redis python3-yaml python3-psycopg2 clang=clang++
+check_packages=(redis-tools=redis-benchmark python3 python3-redis python3-yaml python3-psycopg2 clang=clang++
   clang-format-19=clang-format-19 clang-tidy=clang-tidy openssl=openssl iproute2=ip mount=mount e2fsprogs=mkfs.ext4 xz-utils=xz
   curl=curl dpkg-dev=dpkg-shlibdeps procps=pgrep
   valgrind=valgrind libhiredis-dev cmake=cmake prometheus=prometheus
@@ -143,6 +143,8 @@ missing_elsewhere() {
   done
   compiler=${CXX:-$(command -v g++ || command -v clang++ || true)}
   if [ -z "$compiler" ]; then echo "g++ 12 or clang 14, or newer"; return; fi
+  command -v nanopb_generator >/dev/null || command -v nanopb_generator.py >/dev/null || echo "nanopb's generator"
+  have_header pb.h || have_header nanopb/pb.h || echo "nanopb (pb.h)"
   have_header asio.hpp || echo "asio (asio.hpp)"
   have_header toml++/toml.h || echo "toml++ (toml++/toml.h)"
   if [ $with_sql = yes ] && ! have_postgres; then echo "the server of PostgreSQL 15 or newer, with dblink (contrib)"; fi
@@ -152,8 +154,6 @@ missing_elsewhere() {
   if [ $level -lt $test ]; then return; fi
   have_header catch2/catch.hpp || have_header catch2/catch_all.hpp || echo "Catch2 (catch2/)"
   if [ $level -lt $check ]; then return; fi
-  command -v nanopb_generator >/dev/null || command -v nanopb_generator.py >/dev/null || echo "nanopb's generator"
-  have_header pb.h || have_header nanopb/pb.h || echo "nanopb (pb.h)"
   for tool in redis-cli redis-benchmark python3 clang++ clang-tidy cmake prometheus; do
     command -v $tool >/dev/null || echo "$tool"
   done
@@ -168,13 +168,13 @@ names_elsewhere() {
 
 Package names (not tested):
   Fedora    make gcc-c++ pkgconf-pkg-config asio-devel rocksdb-devel libzstd-devel grpc-devel protobuf-devel
-            openssl-devel libmicrohttpd-devel tomlplusplus-devel catch-devel;
-            tests: nanopb-devel nanopb-generator redis python3-redis python3-pyyaml hiredis-devel clang
+            openssl-devel libmicrohttpd-devel tomlplusplus-devel catch-devel nanopb-devel nanopb-generator;
+            tests: redis python3-redis python3-pyyaml hiredis-devel clang
             clang-tools-extra compiler-rt valgrind golang-github-prometheus
-  Arch      base-devel asio rocksdb zstd grpc protobuf openssl libmicrohttpd tomlplusplus catch2;
-            tests: nanopb (AUR) redis python-redis python-yaml hiredis clang compiler-rt valgrind prometheus
-  Homebrew  make pkgconf asio rocksdb zstd grpc protobuf openssl libmicrohttpd tomlplusplus catch2;
-            tests: nanopb redis hiredis llvm prometheus
+  Arch      base-devel asio rocksdb zstd grpc protobuf openssl libmicrohttpd tomlplusplus catch2 nanopb (AUR);
+            tests: redis python-redis python-yaml hiredis clang compiler-rt valgrind prometheus
+  Homebrew  make pkgconf asio rocksdb zstd grpc protobuf openssl libmicrohttpd tomlplusplus catch2 nanopb;
+            tests: redis hiredis llvm prometheus
             (build with `gmake CPPFLAGS=-I$(brew --prefix)/include LDFLAGS=-L$(brew --prefix)/lib`)
 Lua scripts (EVAL) also need the source of Lua 5.1.5: see "Systems" in README.md.
 END

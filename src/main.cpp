@@ -79,22 +79,17 @@ int serve(const seshat::Settings& settings, const seshat::ReloadSettings& reload
   logger.set_levels(seshat::log_levels(line.config));
   logger.limit_repeats();
   for (const seshat::Problem& warning : line.warnings) logger.warn(warning.text());
-  for (;;) {
-    std::signal(SIGHUP, SIG_IGN);  // NOLINT(cert-err33-c): until the server handles it
-    auto server = seshat::open_server(line.config, settings.credentials, logger, reload);
-    if (!server) {
-      logger.error("could not start", {{"reason", server.error().text}});
-      return 1;
-    }
-    if (!(*server)->run()) {
-      // Storage has failed. End without destructors, because they would wait for the disk.
-      queue.flush();
-      std::_Exit(1);
-    }
-    if (!(*server)->must_reopen()) return 0;
-    server->reset();
-    for (const int signal : {SIGTERM, SIGINT}) end_process_1_on(signal);
+  auto server = seshat::open_server(line.config, settings.credentials, logger, reload);
+  if (!server) {
+    logger.error("could not start", {{"reason", server.error().text}});
+    return 1;
   }
+  if (!(*server)->run()) {
+    // Storage has failed. End without destructors, because they would wait for the disk.
+    queue.flush();
+    std::_Exit(1);
+  }
+  return 0;
 }
 
 // The program that reads our output may end, and a terminal may refuse output of background processes. The

@@ -148,7 +148,7 @@ class Parser {
     if (subcommand.is_restore && options_.data_dir.empty() != options_.into_cluster) {
       refuse("say either --data-dir DIR or --into HOST:PORT");
     }
-    if (options_.shards != 1 && options_.into_cluster) {
+    if (options_.shards != 0 && options_.into_cluster) {
       refuse("--shards is for --data-dir: a running cluster has its shards already");
     }
   }
@@ -362,7 +362,7 @@ namespace detail {
 inline bool is_system_group(const resp::Value& row) { return number(row, "group") == 0U; }
 
 inline std::string group_cell(const resp::Value& row) {
-  if (number(row, "group") == kSqlGroup.value) return "sql";
+  if (cell(row, "kind") == "sql") return "sql";
   return is_system_group(row) ? "system" : cell(row, "group");
 }
 

@@ -97,17 +97,18 @@ class Peers final : public Network {
   // The message is lost, and counted, if the queue is full or the stream is down.
   void send(GroupId group, raft::Message message) override;
   PeerLink::Pushed forward(NodeId to, Forwarded forwarded) override {
-    const auto found = peers_->find(to);
-    if (found == peers_->end()) return PeerLink::Pushed::kLost;
-    const std::lock_guard lock(found->second->mutex);
-    return found->second->link.push(std::move(forwarded));
+    return push(to, std::move(forwarded));
   }
-  void publish(NodeId to, Published&& published) override {
-    const auto found = peers_->find(to);
-    if (found == peers_->end()) return;
-    const std::lock_guard lock(found->second->mutex);
-    static_cast<void>(found->second->link.push(std::move(published)));
+  PeerLink::Pushed send_encoded(NodeId to, EncodedMessage message) override {
+    return push(to, std::move(message));
   }
+  [[nodiscard]] std::size_t queued_bytes(NodeId to, MessageKind kind) const override {
+    const auto found = peers_->find(to);
+    if (found == peers_->end()) return 0;
+    const std::lock_guard lock(found->second->mutex);
+    return found->second->link.queued_bytes(kind);
+  }
+  void publish(NodeId to, Published&& published) override { push(to, std::move(published)); }
   void send_status(NodeStatus status) override;
   void flush() override {
     for (const auto& [id, peer] : *peers_) {
@@ -138,6 +139,13 @@ class Peers final : public Network {
   [[nodiscard]] int port() const { return listener_->port(); }
 
  private:
+  PeerLink::Pushed push(NodeId to, auto message) {
+    const auto found = peers_->find(to);
+    if (found == peers_->end()) return PeerLink::Pushed::kLost;
+    const std::lock_guard lock(found->second->mutex);
+    return found->second->link.push(std::move(message));
+  }
+
   explicit Peers(std::shared_ptr<peer_detail::Core> core)
       : core_(std::move(core)),
         listener_(std::make_unique<peer_detail::Listener>(core_)),

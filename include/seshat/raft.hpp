@@ -443,6 +443,13 @@ class Raft {
     if (configuration_index() != Index{} || !configuration().voters.empty()) return;
     configurations_.back().configuration.voters = {config_.id};
   }
+  // For a group whose majority is lost for good: makes this node its only voter. Entries that it
+  // lacks are lost, even committed ones. The owner must keep the other members away forever.
+  void recover_alone(std::uint64_t now_ms) {
+    constexpr std::uint64_t kMostMissedTerms = 1'000'000;
+    become_follower(now_ms, Term{current_term_.value + kMostMissedTerms}, {});
+    append_configuration({{config_.id}, {}, {}});
+  }
   // The log on disk now begins at `first_index`.
   void compacted(Index first_index) { first_index_ = std::max(first_index_, first_index); }
   // Leader: a snapshot up to `last_included_index` is being sent to `peer`.

@@ -31,9 +31,6 @@ class Server {
   // completes the requests under way, within a few seconds. Returns an error if the node had to
   // stop because its storage failed.
   [[nodiscard]] virtual Result<void> run() = 0;
-  // After run(): the node has learned that the cluster which it joins has many shards. Destroy this
-  // server, and open another one with the same settings.
-  [[nodiscard]] virtual bool must_reopen() const = 0;
 
   // ---- For programs that embed the server
   // `answer` gets the replies to `requests` (RESP) on the event loop. If the server ends first, it

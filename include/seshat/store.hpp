@@ -14,7 +14,7 @@
 //              fetch ──────────> ┌──────┐ ── on_fetched
 //              read_from_disk ─> │ pool │ ── the caller's work
 //                                └──────┘
-//              read_briefly ───> [ readers ] ── the caller's work; rows that the applier will need
+//              brief reads ────> [ readers ] ── the caller's work; rows that the applier will need
 //
 // Log writes: the storage thread puts all waiting writes of all groups into one RocksDB batch,
 // makes it durable with SyncWAL, and reports it. Writes that arrive in the meantime form the next
@@ -137,8 +137,8 @@ class Store final : public Storage {
     identity_.removed = true;
     queue_.add(identity_);
   }
-  void set_shards(std::uint32_t shards) override {
-    identity_.shards = shards;
+  void set_recovers(std::vector<GroupId> shards) override {
+    identity_.recovers = std::move(shards);
     queue_.add(identity_);
   }
   void set_ends_on_damage(bool ends) override { ends_on_damage_ = ends; }
@@ -148,18 +148,14 @@ class Store final : public Storage {
     const Result<void> rejected = dir.reject(text);
     return rejected ? text : text + ". Do not start it before: " + rejected.error().text;
   }
+  [[nodiscard]] Result<void> open_groups(const std::vector<GroupInfo>& groups) override;
   [[nodiscard]] Result<raft::Restored> restore(GroupId id, StateMachine& machine) override {
     return find(id).restore(machine, kRestoredTailSizeBytes);
   }
   void start(StoreEvents& events) override;
   [[nodiscard]] const OrderedMap& cached(GroupId group) const override { return find(group).data; }
-  void read_from_disk(GroupId group, std::function<void(const OrderedMap&)> work) override {
-    read_on(pool_, find(group), std::move(work));
-  }
-  void read_briefly(GroupId group, std::function<void(const OrderedMap&)> work) override {
-    read_on(readers_, find(group), std::move(work));
-  }
-  void scan_disk(GroupId group, std::function<void(const OrderedMap&)> work) override;
+  void read_from_disk(GroupId group, DiskRead how,
+                      std::function<void(const OrderedMap&)> work) override;
   void freeze(GroupId group, const Frozen& done) override;
   [[nodiscard]] StoreStats stats() const override {
     StoreStats stats = counters_.read();
@@ -232,22 +228,6 @@ class Store final : public Storage {
 
   explicit Store(StoreOptions options) : database_(std::move(options)) {}
 
-  // open()
-  [[nodiscard]] Result<void> open_groups() {
-    for (const GroupId id : database_.groups()) {
-      const auto on_damage = [this, id](const rocksdb::Status& status) {
-        if (!ends_on_damage_) return;
-        fail("group " + std::to_string(id.value) + " could not be read: " + status.ToString());
-      };
-      Group& group = groups_.emplace_back(id, database_, on_damage);
-      if (Result<void> loaded = group.load(); !loaded) return loaded;
-    }
-    return {};
-  }
-
-  static void read_on(WorkPool& pool, const Group& group,
-                      std::function<void(const OrderedMap&)> work);
-
   // The storage thread
   void run_storage() {
     name_this_thread("seshat-storage");
@@ -308,7 +288,7 @@ class Store final : public Storage {
   void apply_to_machine(Group& group, const std::vector<raft::Entry>& entries,
                         const AwaitedEntries& awaited) {
     std::unique_lock turn(applying_, std::defer_lock);
-    if (is_one_of_many(group.id)) turn.lock();
+    if (group.kind == GroupKind::kData) turn.lock();
     const Stopwatch watch;
     Result<std::vector<Outcome>> outcomes = group.apply_from_disk(entries, awaited, readers_);
     turn = {};
@@ -398,9 +378,10 @@ class Store final : public Storage {
     if (Result<void> synced = database_.mark().sync(); !synced) fail(synced.error().text);
   }
 
-  [[nodiscard]] const Group& find(GroupId group) const;
-  [[nodiscard]] Group& find(GroupId group) {
-    return const_cast<Group&>(std::as_const(*this).find(group));
+  [[nodiscard]] Group& find(GroupId id) const {
+    Group* group = groups_.find(id);
+    raft::require(group != nullptr, "the store has not opened this group");
+    return *group;
   }
   void fail(const std::string& what) {
     if (reports_.fail(what + " (" + database_.path() + ")")) writer_.give_up();
@@ -424,13 +405,14 @@ class Store final : public Storage {
 
   // Set before the threads start, then constant
   StoreDatabase database_;
-  std::deque<Group> groups_;  // destroyed before the database
+  StoreGroups groups_;  // destroyed before the database
   std::unique_ptr<SnapshotDirectory> shelf_;
 
   NodeIdentity identity_;  // used by the owner
   std::atomic<bool> is_new_{true};
   std::atomic<bool> ends_on_damage_{true};
 
+  std::mutex opening_;  // held while groups are added
   StoreQueue queue_;
 
   // Used by the storage thread
@@ -478,7 +460,11 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
   store.identity_ = database.identity();
   store.ends_on_damage_ = database.options().ends_on_damage;
   store.is_new_ = database.holds_nothing();
-  if (Result<void> found = store.open_groups(); !found) return found.error();
+  for (const GroupId id : database.options().groups) {
+    const GroupKind kind = id == kSystemGroup ? GroupKind::kSystem : GroupKind::kData;
+    if (Result<void> found = store.open_groups({{.id = id, .kind = kind}}); !found)
+      return found.error();
+  }
   store.shelf_ =
       std::make_unique<SnapshotDirectory>(*database.options().env, database.dir().snapshots());
   if (Result<void> listed = store.shelf_->open(); !listed) return listed.error();
@@ -487,16 +473,47 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
   return made;
 }
 
+inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
+  const std::lock_guard one_at_a_time(opening_);
+  if (stopping_) return Error{"the storage is stopping"};
+  std::vector<GroupId> missing;
+  std::size_t shards = 0;
+  for (const GroupInfo& group : groups) {
+    if (!database_.has(group.id)) missing.push_back(group.id);
+    if (!group.slots.empty() || !group.databases.empty()) ++shards;
+  }
+  const StoreOptions& options = database_.options();
+  database_.set_shares(std::max(shards, database_.shares()));
+  writer_.set_limit_bytes(
+      std::min(options.write_buffer_size_bytes / 4,
+               StoreWriter::limit_for(options.write_behind_size_bytes / database_.shares())));
+  if (!missing.empty()) {
+    const std::lock_guard no_sync(sync_call_mutex_);
+    if (Result<void> marked = database_.mark().exclude_releases_without_shards(); !marked)
+      return marked;
+    if (Result<void> created = database_.create_groups(missing); !created) return created;
+  }
+  for (const GroupInfo& info : groups) {
+    if (groups_.find(info.id) != nullptr) continue;
+    auto group = std::make_unique<Group>(
+        info, database_, [this, id = info.id](const rocksdb::Status& status) {
+          if (ends_on_damage_)
+            fail("group " + std::to_string(id.value) + " could not be read: " + status.ToString());
+        });
+    if (Result<void> loaded = group->load(); !loaded) return loaded;
+    if (reports_.has_started()) group->applier.start(1, "seshat-apply");
+    groups_.add(std::move(group));
+  }
+  return {};
+}
+
 // ---- Starting and stopping ----------------------------------------------------------------------
 
 inline void Store::start(StoreEvents& events) {
   reports_.start(events);
   const StoreOptions& options = database_.options();
-  const std::size_t write_behind_bytes =
-      options.write_behind_size_bytes / database_.layout().count();
   writer_.start(
-      {options.write_behind_ms,
-       std::min(options.write_buffer_size_bytes / 4, StoreWriter::limit_for(write_behind_bytes))},
+      {options.write_behind_ms},
       {[this] { queue_.wake_storage(); },
        // What was written becomes durable with the next sync, which housekeeping starts if no log
        // write does.
@@ -520,13 +537,16 @@ inline Store::~Store() {
   stop();
   if (database_.is_open() && !failed() && reports_.has_started()) flush();
   queue_.forget_installs();  // an uninstalled snapshot is dropped at the next start
-  groups_.clear();
+  groups_.close();
   database_.close();  // its threads may report failures until here
 }
 
 // In the order of the data flow, so that each thread can finish its queue.
 inline void Store::stop() {
-  stopping_ = true;
+  {
+    const std::lock_guard no_new_groups(opening_);
+    stopping_ = true;
+  }
   for (Group& group : groups_) group.applier.stop();
   queue_.stop();
   if (storage_thread_.joinable()) storage_thread_.join();
@@ -541,14 +561,6 @@ inline void Store::stop() {
 
 // ---- Calls of the event loop --------------------------------------------------------------------
 
-inline const Store::Group& Store::find(GroupId id) const {
-  if (id.value < groups_.size() && groups_[id.value].id == id) return groups_[id.value];
-  for (const Group& group : groups_) {
-    if (group.id == id) return group;
-  }
-  raft::broken_invariant("the store was not opened with this group");
-}
-
 // Entries of the system group always go to its applier.
 inline std::optional<std::vector<Outcome>> Store::apply_now(GroupId id,
                                                             const std::vector<raft::Entry>& entries,
@@ -562,13 +574,18 @@ inline std::optional<std::vector<Outcome>> Store::apply_now(GroupId id,
   return outcomes;
 }
 
-inline void Store::scan_disk(GroupId id, std::function<void(const OrderedMap&)> work) {
-  Group& group = find(id);
-  pool_.post([this, &group, work = std::move(work)] {
-    if (!writer_.write_out(group)) return work(FailedMap());
-    const std::shared_ptr<const StoreGeneration> generation = group.data.now();
-    work(generation->on_disk());
-  });
+inline void Store::read_from_disk(GroupId id, DiskRead how,
+                                  std::function<void(const OrderedMap&)> work) {
+  if (how == DiskRead::kFrozen) {
+    return freeze(
+        id, [work = std::move(work)](const auto& map) { map ? work(*map) : work(FailedMap()); });
+  }
+  (how == DiskRead::kBrief ? readers_ : pool_)
+      .post([this, &group = find(id), how, work = std::move(work)] {
+        if (how == DiskRead::kScan && !writer_.write_out(group)) return work(FailedMap());
+        const std::shared_ptr<const StoreGeneration> generation = group.data.now();
+        work(generation->on_disk());
+      });
 }
 
 inline void Store::freeze(GroupId id, const Frozen& done) {
@@ -578,14 +595,6 @@ inline void Store::freeze(GroupId id, const Frozen& done) {
       frozen = frozen_map(db(), group.data.now(), database_.of(group.id).dead_databases->hold());
     });
     done(is_written && !failed() ? std::move(frozen) : nullptr);
-  });
-}
-
-inline void Store::read_on(WorkPool& pool, const Group& group,
-                           std::function<void(const OrderedMap&)> work) {
-  pool.post([&group, work = std::move(work)] {
-    const std::shared_ptr<const StoreGeneration> generation = group.data.now();
-    work(generation->on_disk());
   });
 }
 
@@ -668,14 +677,14 @@ inline std::uint64_t Store::sync(const Round& round) {
   // Everything written before this point is included in the sync.
   unsynced_ = false;
   const std::uint64_t sequence = db().GetLatestSequenceNumber();
-  std::vector<std::uint64_t> applied;
-  applied.reserve(groups_.size());
-  for (const Group& group : groups_) applied.push_back(group.written);
+  std::array<std::uint64_t, kMaxGroups> applied{};
+  for (const Group& group : groups_) applied[group.id.value] = group.written;
   if (!sync_wal_alone()) return 0;
   if (!round.writes.empty() || !round.cuts.empty()) unsynced_since_ms_ = 0;
   counters_.count(&StoreStats::syncs);
-  for (std::size_t i = 0; i < applied.size(); ++i) {
-    if (applied[i] > groups_[i].applied_durable) groups_[i].applied_durable = applied[i];
+  for (Group& group : groups_) {
+    if (applied[group.id.value] > group.applied_durable)
+      group.applied_durable = applied[group.id.value];
   }
   if (!round.writes.empty()) is_new_ = false;
   for (const auto& last : round.last_writes()) {
@@ -689,7 +698,7 @@ inline std::uint64_t Store::sync(const Round& round) {
 
 // Fetched entries are already applied, so they are neither changed nor waiting to be written.
 inline void Store::fetch(GroupId id, raft::Fetch fetch) {
-  pool_.post_first([this, &group = std::as_const(*this).find(id), fetch] {
+  pool_.post_first([this, &group = find(id), fetch] {
     Result<StoreLog::Fetched> fetched = group.log.read(fetch);
     if (!fetched) {  // a node that can't read its log must not lead
       return fail("group " + std::to_string(group.id.value) + ": " + fetched.error().text);
@@ -755,32 +764,6 @@ inline void Store::install_snapshot(GroupId id, std::shared_ptr<SnapshotWriter> 
 }
 
 // ---- The store of a daemon ----------------------------------------------------------------------
-
-namespace store_detail {
-
-inline StoreOptions store_options(const Config& config) {
-  StoreOptions options;
-  options.data_dir = config.node.data_dir;
-  options.node_id = NodeId{config.node.id};
-  options.groups = {kSystemGroup, kFirstDataGroup};
-  if (config.sql.enabled) options.groups.push_back(kSqlGroup);
-  options.origin = first_origin(founding_settings(config));
-  options.layout = founding_settings(config).layout;
-  options.memory_size_bytes = config.storage.memory_mb << 20;
-  options.row_cache_size_bytes = config.storage.row_cache_mb << 20;
-  options.block_cache_size_bytes = config.storage.block_cache_mb << 20;
-  const MemoryShares shares = memory_shares(config.storage.memory_mb);
-  options.write_buffer_size_bytes = (shares.write_buffers_mb << 20) / 3 * 2;
-  options.write_behind_size_bytes = shares.write_behind_mb << 20;
-  options.reader_threads =
-      reader_threads(config.storage.memory_mb, config.limits.max_value_size_bytes);
-  options.max_open_files = file_shares(config).store;
-  options.min_free_disk_mb = config.limits.min_free_disk_mb;
-  options.ends_on_damage = config.joins() || config.cluster.initial_members.size() > 1;
-  return options;
-}
-
-}  // namespace store_detail
 
 template <class>
 Result<std::unique_ptr<Storage>> open_storage(const Config& config) {

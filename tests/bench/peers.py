@@ -16,6 +16,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "support"))
 
+from nodes import Process, founders  # noqa: E402
 from ports import free_port  # noqa: E402
 from waiting import eventually  # noqa: E402
 
@@ -108,10 +109,7 @@ class Peer:
 
     def started(self, name, command):
         """One process, its output in a file; in a session of its own, so that Ctrl-C reaches only us."""
-        with open(self.data_dir / f"{name}.log", "ab") as log:
-            return subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
-            )
+        return Process(command, self.data_dir / f"{name}.log", start_new_session=True).start().process
 
     def stop(self):
         for process in self.processes:
@@ -177,23 +175,11 @@ class Seshat(Peer):
             raise Missing(f"{cls.program} is not there: run `make`")
 
     def start(self):
-        self.ports = [free_port() for _ in range(self.nodes)]
-        self.peer_ports = [free_port() for _ in range(self.nodes)]
-        members = ",".join(f"{i + 1}=127.0.0.1:{port}" for i, port in enumerate(self.peer_ports))
-        for i in range(self.nodes):
-            self.run(
-                f"node-{i + 1}",
-                [
-                    self.program,
-                    f"--node.id={i + 1}",
-                    f"--node.client_addr=127.0.0.1:{self.ports[i]}",
-                    f"--node.internal_addr=127.0.0.1:{self.peer_ports[i]}",
-                    f"--node.data_dir={self.data_dir}/node-{i + 1}",
-                    f"--cluster.initial_members={members}",
-                    f"--raft.read_mode={self.read_mode}",
-                    *self.flags,
-                ],
-            )
+        nodes = founders(self.nodes, self.data_dir, f"--raft.read_mode={self.read_mode}", *self.flags, program=self.program)
+        self.ports, self.peer_ports = [node.port for node in nodes], [node.peer_port for node in nodes]
+        self.http_ports = [node.http_port for node in nodes]
+        for node in nodes:
+            self.run(node.log.stem, node.command)
         self.port = wait_for("leader", self.leader)
 
     def leader(self):

@@ -83,13 +83,15 @@ class Member final : public ReplicatedStore,
     replica_.read(after.index, waiter);
   }
   [[nodiscard]] const OrderedMap& cached(GroupId) const override { return map_; }
-  void read_from_disk(GroupId, std::function<void(const OrderedMap&)>) override { std::abort(); }
+  void read_from_disk(GroupId, DiskRead, std::function<void(const OrderedMap&)>) override {
+    std::abort();
+  }
   void post(std::function<void()>) override { std::abort(); }
   [[nodiscard]] std::string refusal_text(GroupId, std::optional<Slot>, Refusal,
                                          bool) const override {
     return "REFUSED";
   }
-  [[nodiscard]] bool disk_is_full() const override { return false; }
+  [[nodiscard]] bool disk_is_full(GroupId) const override { return false; }
   void administer(AdminRequest, std::function<void(CallReply)>) override { std::abort(); }
 
  private:

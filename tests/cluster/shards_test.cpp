@@ -9,7 +9,8 @@
 
 #include "harness.hpp"
 #include "history.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/cluster/topology.hpp"
+#include "seshat/format/shard_map.hpp"
 
 namespace seshat::tests::shards_test {
 namespace {
@@ -62,7 +63,7 @@ std::map<int, int> leaders(const Cluster& cluster, int at) {
 }
 
 // Waits until all nodes agree that they have equal shares of the replicas and of the leaders.
-bool is_multi_shard_evenly(const Cluster& cluster, int copies = 3) {
+bool is_balanced(const Cluster& cluster, int copies = 3) {
   const auto count = static_cast<int>(cluster.nodes().size());
   return eventually(60s, [&] {
     const std::vector<Placed> all = placement(cluster, cluster.nodes().front());
@@ -85,7 +86,7 @@ std::vector<std::string> keys_of_all_shards() {
   std::map<GroupId, std::string> keys;
   for (int i = 0; keys.size() < kShards; ++i) {
     const std::string key = "key" + std::to_string(i);
-    keys.try_emplace(ShardLayout(kShards).shard_of(0, slot_of(key)), key);
+    keys.try_emplace(RoutingTable(founding_map(kShards)).shard_of(0, slot_of(key)), key);
   }
   std::vector<std::string> all;
   for (const auto& [shard, key] : keys) all.push_back(key);
@@ -156,7 +157,7 @@ constexpr const char* kLibrary =
 
 TEST_CASE("every shard survives kill -9 of a node under load, and returns to it", "[shards]") {
   Cluster cluster(with_shards());
-  REQUIRE(is_multi_shard_evenly(cluster));
+  REQUIRE(is_balanced(cluster));
   RecordedLoad load(cluster);
   REQUIRE(load.await_writes(300));
   const int victim = cluster.leader();
@@ -169,7 +170,7 @@ TEST_CASE("every shard survives kill -9 of a node under load, and returns to it"
          " ms after kill -9");
   REQUIRE(load.await_writes(300));
   cluster.start(victim);
-  CHECK(is_multi_shard_evenly(cluster));
+  CHECK(is_balanced(cluster));
   CHECK(SteadyClock::now() - killed > 10s);
   check_load(load, cluster);
 }
@@ -178,19 +179,19 @@ TEST_CASE("a node that joins takes its share of the replicas, and one that leave
           "[shards]") {
   Cluster cluster(
       with_shards({.spares = 1, .settings = {{"raft.snapshot_interval_entries", "1000"}}}));
-  REQUIRE(is_multi_shard_evenly(cluster));
+  REQUIRE(is_balanced(cluster));
   fill(cluster, 1, 500);
   RecordedLoad load(cluster);
   cluster.set_settings(4, {{"cluster.shards", "1"}});
   cluster.join(4, 1);
   REQUIRE(cluster.has_members({1, 2, 3, 4}));
-  CHECK(is_multi_shard_evenly(cluster));
+  CHECK(is_balanced(cluster));
   const auto deleted = [&](int node) { return cluster.log_contains(node, "deleted its replica"); };
   CHECK(std::ranges::all_of(std::array{1, 2, 3}, deleted));
   cluster.kill(2);  // it must remember which replicas are empty
   cluster.start(2);
   REQUIRE(cluster.leave(1, 3).done());
-  CHECK(is_multi_shard_evenly(cluster));
+  CHECK(is_balanced(cluster));
   for (int group = 2; group < 2 + kShards; ++group) {
     CHECK(cluster.configured(4, group, "voters") == std::set{2, 3, 4});
   }
@@ -200,7 +201,7 @@ TEST_CASE("a node that joins takes its share of the replicas, and one that leave
 
 TEST_CASE("an operator moves one shard, and sees all of them", "[shards]") {
   Cluster cluster(with_shards());
-  REQUIRE(is_multi_shard_evenly(cluster));
+  REQUIRE(is_balanced(cluster));
   fill(cluster, 1, 100);
   const int to = 1 + static_cast<int>(cluster.figure(1, "raft", "raft_group_5_leader") % 3);
   const Finished moved = cluster.admin(2, {"transfer-leader", std::to_string(to), "--shard", "5"});
@@ -243,7 +244,7 @@ TEST_CASE("a restart keeps the number of shards, whatever the settings say", "[s
 TEST_CASE("clients of Redis Cluster are redirected only in database 0, and see each key once",
           "[shards]") {
   Cluster cluster(with_shards());
-  REQUIRE(is_multi_shard_evenly(cluster));
+  REQUIRE(is_balanced(cluster));
   fill(cluster, 1, 200);
   std::multiset<std::string> keys;
   int size = 0;
@@ -264,6 +265,54 @@ TEST_CASE("clients of Redis Cluster are redirected only in database 0, and see e
   CHECK(size == 200);
   CHECK(keys.size() == 200);
   CHECK(std::set(keys.begin(), keys.end()).size() == 200);
+}
+
+TEST_CASE("a handover hides no key from a scan, and doubles no event or message", "[shards]") {
+  Cluster cluster(with_shards({.settings = {{"client.notify_keyspace_events", "\"E$\""}}}));
+  REQUIRE(is_balanced(cluster));
+  fill(cluster, 1, 200);
+  const std::string key = keys_of_all_shards().front();
+  const int from = placement(cluster, 1).front().leader;
+  const int to = from % 3 + 1;
+  const auto scan = [&](int node) {
+    Client client = cluster.client(node);
+    return scan_all(client);
+  };
+  Client subscriber = cluster.client(from);
+  REQUIRE(subscriber.ask("SSUBSCRIBE", key) == "ssubscribe " + key + " :1");
+  std::multiset<std::string> keys = scan(to);
+  REQUIRE(cluster.admin(1, {"transfer-leader", std::to_string(to), "--shard", "2"}).done());
+  for (const int node : {from, to % 3 + 1}) keys.merge(scan(node));
+  CHECK(std::set(keys.begin(), keys.end()).size() == 200);
+  CHECK(subscriber.receive() == "sunsubscribe " + key + " :0");
+  CHECK_THAT(subscriber.ask("SSUBSCRIBE", key), StartsWith("-MOVED"));
+  for (const int node : cluster.nodes()) {
+    Client listener = cluster.client(node);
+    REQUIRE(listener.ask("READONLY") == "+OK");
+    REQUIRE_FALSE(is_error(listener.ask("GET", key)));  // it has applied the earlier writes
+    REQUIRE_FALSE(is_error(listener.ask("PSUBSCRIBE", "*")));
+    REQUIRE(cluster.client(to).ask("SET", key, "1") == "+OK");
+    REQUIRE_FALSE(is_error(cluster.client(to).ask(
+        "EVAL", "redis.call('SET', KEYS[1], 2, 'NX') redis.call('PUBLISH', 'end', '')", "1", key)));
+    CHECK_THAT(listener.receive(),
+               StartsWith(node == to ? "pmessage * __keyevent@0__:set" : "pmessage * end"));
+  }
+}
+
+TEST_CASE("a full disk refuses writes only in its own shards", "[shards]") {
+  Cluster cluster(one_copy());
+  REQUIRE(is_balanced(cluster, 1));
+  cluster.kill(3);
+  cluster.set_settings(3, {{"limits.min_free_disk_mb", "1048576"}});
+  cluster.start(3);
+  REQUIRE(is_balanced(cluster, 1));
+  const std::vector<Placed> placed = placement(cluster, 1);
+  const std::vector<std::string> keys = keys_of_all_shards();
+  Client client = forwarded(cluster, 1);
+  for (std::size_t i = 0; i < keys.size(); ++i) {
+    CHECK_THAT(client.ask("SET", keys[i], "1"),
+               StartsWith(placed[i].leader == 3 ? "-ERR disk full" : "+OK"));
+  }
 }
 
 TEST_CASE("plain clients use keys of all shards in one command", "[shards]") {
@@ -291,7 +340,8 @@ TEST_CASE("plain clients use keys of all shards in one command", "[shards]") {
         std::vector<std::string>{"+OK", ":0", "(nil)", "+OK", ":1", "+OK", ":0"});
 }
 
-TEST_CASE("a transaction or script stays in its slot, or in its whole database", "[shards]") {
+TEST_CASE("a transaction or script stays in its slot, or in its single-shard database",
+          "[shards]") {
   Cluster cluster(one_node());
   Client client = forwarded(cluster, 1);
   const auto exec = [&](std::vector<Arguments> commands) {
@@ -325,7 +375,7 @@ TEST_CASE("a transaction or script stays in its slot, or in its whole database",
 
 TEST_CASE("every shard has the scripts and functions that were loaded once", "[shards]") {
   Cluster cluster(with_shards());
-  REQUIRE(is_multi_shard_evenly(cluster));
+  REQUIRE(is_balanced(cluster));
   Client client = forwarded(cluster, 1);
   const std::string sha1 = client.ask("SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])");
   for (const int node : cluster.nodes()) {
@@ -350,7 +400,7 @@ TEST_CASE("every shard has the scripts and functions that were loaded once", "[s
 TEST_CASE("waiting, caching and listening clients hear of every shard, on any node", "[shards]") {
   const int copies = GENERATE(3, 1);
   Cluster cluster(copies == 1 ? one_copy() : with_shards());
-  REQUIRE(is_multi_shard_evenly(cluster, copies));
+  REQUIRE(is_balanced(cluster, copies));
   Client writer = forwarded(cluster, 1);
   Client worker = forwarded(cluster, 2);
   Client cache = forwarded(cluster, 3);
@@ -394,7 +444,7 @@ TEST_CASE("waiting, caching and listening clients hear of every shard, on any no
 
 TEST_CASE("a node reads, watches and waits for keys of which it has no replica", "[shards]") {
   Cluster cluster(one_copy());
-  REQUIRE(is_multi_shard_evenly(cluster, 1));
+  REQUIRE(is_balanced(cluster, 1));
   fill(cluster, 1, 200);
   check_filled(cluster, 2, 200);
   Client client = forwarded(cluster, 2);
@@ -422,7 +472,7 @@ TEST_CASE("a node reads, watches and waits for keys of which it has no replica",
 
 TEST_CASE("a script that reads on another node has the permissions of its user", "[shards]") {
   Cluster cluster(one_copy());
-  REQUIRE(is_multi_shard_evenly(cluster, 1));
+  REQUIRE(is_balanced(cluster, 1));
   Client client = forwarded(cluster, 1);
   REQUIRE(client.ask("ACL", "SETUSER", "ann", "on", ">secret", "~own", "+@all") == "+OK");
   REQUIRE(client.ask("AUTH", "ann", "secret") == "+OK");
@@ -435,7 +485,7 @@ TEST_CASE("a script that reads on another node has the permissions of its user",
 
 TEST_CASE("a dead node takes only its own shards with it", "[shards]") {
   Cluster cluster(one_copy());
-  REQUIRE(is_multi_shard_evenly(cluster, 1));
+  REQUIRE(is_balanced(cluster, 1));
   Client client = forwarded(cluster, 1);
   const std::vector<Placed> placed = placement(cluster, 1);
   cluster.kill(3);
@@ -444,6 +494,10 @@ TEST_CASE("a dead node takes only its own shards with it", "[shards]") {
     const std::string expected = placed[i].leader == 3 ? "-NOQUORUM" : "(nil)";
     CHECK(eventually(10s, [&] { return client.ask("GET", keys[i]).starts_with(expected); }));
   }
+  // New clients of Redis Cluster can connect, and are not given a part of the keys for all.
+  CHECK_THAT(client.ask("CLUSTER", "INFO"), ContainsSubstring("cluster_state:ok"));
+  CHECK_THAT(client.ask("CLUSTER", "SLOTS"), !ContainsSubstring(cluster_node_name(NodeId{3})));
+  CHECK_THAT(cluster.client(1).ask("SCAN", "0"), StartsWith("-NOQUORUM"));
   CHECK_FALSE(cluster.admin(1, {"backup", (cluster.dir() / "backup").string()}).done());
 }
 
@@ -452,7 +506,7 @@ TEST_CASE("a founder that never started can leave a cluster with many shards", "
   for (const int node : {1, 2}) cluster.start(node);
   fill(cluster, 1, 10);
   CHECK(cluster.leave(3, 1).done());
-  CHECK(is_multi_shard_evenly(cluster, 2));
+  CHECK(is_balanced(cluster, 2));
 }
 
 TEST_CASE("the replicas of a shard are in different zones", "[shards]") {
@@ -472,7 +526,7 @@ TEST_CASE("the replicas of a shard are in different zones", "[shards]") {
 
 TEST_CASE("a backup of many shards is restored into another number of shards", "[shards]") {
   Cluster source(one_copy());
-  REQUIRE(is_multi_shard_evenly(source, 1));
+  REQUIRE(is_balanced(source, 1));
   fill(source, 1, 300);
   REQUIRE(forwarded(source, 1).ask("FUNCTION", "LOAD", kLibrary) == "lib");
   const std::string file = (source.dir() / "backup").string();
@@ -485,7 +539,9 @@ TEST_CASE("a backup of many shards is restored into another number of shards", "
   };
   Cluster fresh(with_shards({.nodes = 1, .started = false, .settings = {{"cluster.shards", "1"}}}));
   const std::string dir = fresh.data_dir(1).string();
-  CHECK_THAT(restore({"--data-dir", dir}).output, ContainsSubstring("Give it more with --shards"));
+  CHECK(restore({"--data-dir", dir + "-as-before"}).done());  // database 1023 needs its shards
+  CHECK_THAT(restore({"--data-dir", dir, "--shards", "1"}).output,
+             ContainsSubstring("Give it more with --shards"));
   REQUIRE(restore({"--data-dir", dir, "--shards", "5"}).done());
   fresh.start(1);
   check_filled(fresh, 1, 300);
@@ -497,7 +553,7 @@ TEST_CASE("a backup of many shards is restored into another number of shards", "
 
 TEST_CASE("one survivor becomes a cluster with all shards", "[shards]") {
   Cluster cluster(with_shards({.spares = 1}));
-  REQUIRE(is_multi_shard_evenly(cluster));
+  REQUIRE(is_balanced(cluster));
   fill(cluster, 1, 300);
   check_filled(cluster, 3, 300);  // so that it has everything
   cluster.kill(cluster.nodes());
@@ -513,14 +569,14 @@ TEST_CASE("one survivor becomes a cluster with all shards", "[shards]") {
                StartsWith("a snapshot of every group was built: "));
   cluster.join(4, 3);
   REQUIRE(cluster.has_members({3, 4}));
-  REQUIRE(is_multi_shard_evenly(cluster, 2));
+  REQUIRE(is_balanced(cluster, 2));
   check_filled(cluster, 4, 300);
   CHECK(cluster.figure(4, "persistence", "store_snapshots_installed") >= kShards);
 }
 
 TEST_CASE("a shard that has lost two of its three nodes continues on the third", "[shards]") {
   Cluster cluster(with_shards({.nodes = 6}));
-  REQUIRE(is_multi_shard_evenly(cluster));
+  REQUIRE(is_balanced(cluster));
   fill(cluster, 1, 300);
   const std::vector<Placed> placed = placement(cluster, 1);
   std::set<int> lost = placed.front().replicas;
@@ -561,7 +617,12 @@ TEST_CASE("a shard that has lost two of its three nodes continues on the third",
     CHECK_THAT(run(shards, 30s).output, ContainsSubstring("Done"));
     cluster.start(node);
   }
-  CHECK(is_multi_shard_evenly(cluster));
+  REQUIRE(eventually(30s, [&] { return leaders(cluster, at)[0] == 0; }));
+  for (const int node : lost) {
+    cluster.start(node);
+    CHECK(cluster.log_contains(node, "was removed from its cluster"));
+  }
+  CHECK(is_balanced(cluster));
   check_filled(cluster, at, 300);
 }
 

@@ -90,8 +90,9 @@ class Node final : public ReplicatedStore {
  public:
   Node(Options options, Chance& chance) : options_(options), chance_(chance) {}
 
-  [[nodiscard]] ShardLayout layout() const override {
-    return ShardLayout(options_.many_shards ? 3 : 1);
+  [[nodiscard]] const RoutingTable& routing() const override {
+    static const RoutingTable kThree(founding_map(3));
+    return options_.many_shards ? kThree : ReplicatedStore::routing();
   }
   [[nodiscard]] bool forwards(bool follows_moved) const override {
     return options_.many_shards && !follows_moved;
@@ -125,7 +126,7 @@ class Node final : public ReplicatedStore {
   [[nodiscard]] const DatabaseNumbers& databases(GroupId id) const override {
     return groups_[id].machine.databases();
   }
-  void read_from_disk(GroupId id, std::function<void(const OrderedMap&)> work) override {
+  void read_from_disk(GroupId id, DiskRead, std::function<void(const OrderedMap&)> work) override {
     disk_reads_.emplace_back(id, std::move(work));
   }
   void post(std::function<void()> work) override { posted_.push_back(std::move(work)); }
@@ -133,7 +134,9 @@ class Node final : public ReplicatedStore {
                                          bool) const override {
     return "REFUSED " + std::to_string(slot.value_or(0));
   }
-  [[nodiscard]] bool disk_is_full() const override { return options_.tight && chance_.one_in(8); }
+  [[nodiscard]] bool disk_is_full(GroupId) const override {
+    return options_.tight && chance_.one_in(8);
+  }
   void administer(AdminRequest, std::function<void(CallReply)> done) override {
     posted_.emplace_back(
         [done = std::move(done)] { done(tests::call_reply(CallStatus::kAccepted)); });

@@ -2,30 +2,24 @@
 and a Seshat of one or several nodes. `stop()` ends exactly the process that was started."""
 
 import itertools
-import os
 import re
 import shutil
+import signal
 import subprocess
 import time
 
+from nodes import Node, Process, founders
 from ports import free_port
 from resp import Connection
 
-ROOT = os.path.join(os.path.dirname(os.path.abspath(__file__)), "../..")
 START_LIMIT_S = 20
 
 
 class Server:
-    def __init__(self, name, command, directory, port, executable=None, password=None, nodes=1):
-        """Nodes of a cluster listen on `port` and the ports after it. `self.port` is then that of the leader."""
-        self.name, self.port, self.log = name, port, os.path.join(directory, f"{name}.log")
-        self._ports, self._password = range(port, port + nodes), password
-        with open(self.log, "ab") as log:
-            self._process = subprocess.Popen(
-                command, executable=executable, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-                cwd=directory,
-            )
-        self.pid = self._process.pid
+    def __init__(self, name, processes, password=None):
+        """`self.port` is that of the leader."""
+        self.name, self._processes, self._password = name, [each.start() for each in processes], password
+        self.log, self.pid = str(processes[0].log), processes[0].process.pid
         try:
             self._await_writes()
         except BaseException:
@@ -34,18 +28,17 @@ class Server:
 
     def _await_writes(self):
         deadline = time.monotonic() + START_LIMIT_S
-        for port in itertools.cycle(self._ports):
-            if self._process.poll() is not None:
-                raise OSError(f"{self.name} ended with {self._process.returncode}: see {self.log}")
+        for process in itertools.cycle(self._processes):
+            process.check()
             try:
-                connection = Connection(port)
+                connection = Connection(process.port)
                 if self._password:
                     connection.call("AUTH", self._password)
                 reply = connection.call("SET", "started", "1")
                 connection.call("DEL", "started")
                 connection.close()
                 if reply == ("+", b"OK"):
-                    self.port = port
+                    self.port = process.port
                     return
             except OSError:
                 pass
@@ -54,13 +47,8 @@ class Server:
             time.sleep(0.02)
 
     def stop(self):
-        if self._process.poll() is None:
-            self._process.terminate()
-            try:
-                self._process.wait(8)
-            except subprocess.TimeoutExpired:
-                self._process.kill()
-                self._process.wait()
+        for process in self._processes:
+            process.stop(signal.SIGTERM)
 
 
 def redis_executable():
@@ -80,25 +68,22 @@ def redis_version():
     return found[1] if found else None
 
 
+class RedisProcess(Process):
+    def __init__(self, directory, port, *options):
+        self.port = port
+        command = ["redis-server", "--bind", "127.0.0.1", "--port", port, "--save", "", "--dir", directory, *options]
+        super().__init__(command, f"{directory}/redis-{port}.log", executable=redis_executable(), cwd=directory)
+
+
 def redis_server(directory, *options, name="redis", password=None):
-    port = free_port()
-    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
-    command += ["--appendonly", "no", "--cluster-enabled", "no", "--dir", directory, *options]
-    command += ["--requirepass", password] if password else []
-    return Server(name, command, directory, port, redis_executable(), password)
+    options += ("--requirepass", password) if password else ()
+    return Server(name, [RedisProcess(directory, free_port(), *options)], password)
 
 
 def seshat(directory, binary, *options, password=None):
-    port = free_port()
-    command = [binary, "--data-dir", os.path.join(directory, "data")]
-    command += ["--client-addr", f"127.0.0.1:{port}", "--limits.min_free_disk_mb", "0"]
-    command += [*options, *(["--client.requirepass", password] if password else [])]
-    return Server("seshat", command, directory, port, password=password)
+    options += ("--client.requirepass", password) if password else ()
+    return Server("seshat", [Node(1, directory, *options, program=binary, data="data")], password)
 
 
 def seshat_cluster(directory, binary, nodes):
-    port, peer_port = free_port(), free_port()
-    command = [os.path.join(ROOT, "scripts/cluster"), "--binary", binary, "--nodes", str(nodes)]
-    command += ["--data-dir", os.path.join(directory, "nodes")]
-    command += ["--client-port", str(port), "--peer-port", str(peer_port)]
-    return Server("cluster", command, directory, port, nodes=nodes)
+    return Server("cluster", founders(nodes, directory, program=binary))

@@ -192,8 +192,8 @@ inline std::optional<MemberState> Administrator::wanted(NodeId node) const {
 // As known to the leader of the system group; null: there is no leader, or no record yet.
 inline const Membership* Administrator::record() {
   const Process* system = cluster_.leading(kSystemGroup);
-  if (system == nullptr || !system->node().membership().record()) return nullptr;
-  return &system->node().membership();
+  if (system == nullptr || !system->node().parts().cluster.membership().record()) return nullptr;
+  return &system->node().parts().cluster.membership();
 }
 
 inline void Administrator::step() {
@@ -305,7 +305,8 @@ inline bool Administrator::may_wipe(NodeId node) {
   for (const NodeId voter : voters_) {
     if (voter != node && !knows_itself(voter)) return false;
   }
-  const bool has_other_copies = !scenario_.layout.has_many() || scenario_.replication_factor >= 3;
+  const bool has_other_copies =
+      !scenario_.routing.is_sharded(0) || scenario_.replication_factor >= 3;
   return !has(voters_, node) || (voters_.size() >= 3 && has_other_copies);
 }
 
@@ -315,9 +316,9 @@ inline bool Administrator::is_settled(GroupId group) {
   if (leader == nullptr) return false;
   const raft::Raft& raft = leader->raft(group);
   raft::Configuration wanted{voters_, {}, learners_};
-  if (group >= kFirstOfManyShards) {
+  if (group > kFirstDataGroup) {
     const Process* system = cluster_.leading(kSystemGroup);
-    const Placement* placement = system == nullptr ? nullptr : &system->node().placement();
+    const Placement* placement = system == nullptr ? nullptr : &system->node().parts().placement();
     if (placement == nullptr || !placement->map() || !placement->map()->leaving.empty())
       return false;
     wanted = {placement->planned(group)->replicas, {}, {}};

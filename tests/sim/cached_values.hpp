@@ -25,17 +25,17 @@ class CachedValues {
  public:
   // At the end of an iteration. `group`: what the process has applied of this shard.
   void look(Node& node, GroupId shard, const GroupImage& group) {
-    const std::uint64_t replica = node.replica_number(shard);
+    const std::uint64_t replica = node.store().replica_number(shard);
     if (std::exchange(replica_number_, replica) != replica || replica == 0) has_read_ = false;
-    if (!node.report_changed_keys(shard)) return;
-    const ChangedKeys changed = node.take_changed_keys(shard);
+    if (!node.store().reports().report_changed_keys(shard)) return;
+    const ChangedKeys changed = node.store().reports().take_changed_keys(shard);
     has_read_ = has_read_ && !changed.has_all();
     for (const auto& [key, index] : changed.keys()) forgotten_.insert(key);
     // The disk may be ahead of the node, which then reports the latest changes later.
-    const bool is_known = std::as_const(node).replica(shard).raft().last_applied() == group.applied;
+    const bool is_known = node.parts().replica(shard).raft().last_applied() == group.applied;
     if (!is_known || ++looks_ % kLooksForEachRead != 0) return;
     Rows now = rows_of(shard, group.records);
-    if (has_read_) check(node.id(), now);
+    if (has_read_) check(node.parts().cluster.id(), now);
     cached_ = std::move(now);
     forgotten_.clear();
     has_read_ = true;

@@ -393,7 +393,7 @@ inline void Checks::check_leaving(const Records& system) const {
   if (!record || !*record) return;
   for (const auto& [node, info] : (*record)->members) {
     for (const auto& [id, group] : groups_) {
-      const bool is_gone = info.state == MemberState::kRemoved && id >= kFirstOfManyShards;
+      const bool is_gone = info.state == MemberState::kRemoved && id > kFirstDataGroup;
       must(!is_gone || !members(id).is_voter(node), "a voter of a shard has left",
            [&, gone = node] { return name(gone); });
     }

@@ -259,7 +259,7 @@ inline Faults::Undo Faults::cut_for(const Fault& fault, NodeId victim) {
 
 inline Faults::Undo Faults::hinder_shard(const Fault& fault) {
   const ShardFault of_shard{
-      GroupId{kFirstOfManyShards.value + fault.raw % scenario_.layout.count()},
+      scenario_.routing.shards()[fault.raw % scenario_.routing.shards().size()],
       fault.kind == FaultKind::kCutShard ? ShardFault::kMessages : ShardFault::kEntries};
   cluster_.begin(of_shard);
   return [this, of_shard] { cluster_.end(of_shard); };

@@ -19,7 +19,7 @@
 #include <vector>
 
 #include "linearizability/commands.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/script.hpp"
 #include "sim/queues.hpp"
@@ -100,7 +100,8 @@ inline Question Spread::change(std::vector<std::string> words, test::History par
     const bool was_refused =
         !error.empty() && !is_unknown(error.substr(names.size() + kAnswered.size()));
     for (test::HistoryOperation part : parts) {
-      const GroupId shard = ShardLayout(kShards).shard_of(0, slot_of(part.key));
+      static const RoutingTable kRouting(founding_map(kShards));
+      const GroupId shard = kRouting.shard_of(0, slot_of(part.key));
       const bool has_failed =
           names.find(part.key) != std::string::npos ||
           names.find("shard " + std::to_string(shard.value)) != std::string::npos;

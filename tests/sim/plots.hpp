@@ -264,7 +264,7 @@ inline Scenario draw_many_shards(std::uint64_t seed) {
   Random random = Random(seed).fork(0x54a2);
   const bool spreads = seed % 8 == 0;
   Scenario scenario = spreads ? plot_detail::spread(random.fork(1), seed) : draw_one_shard(seed);
-  scenario.layout = ShardLayout(3);
+  scenario.routing = RoutingTable(founding_map(3));
   if (random.chance(200) && !spreads) scenario.replication_factor = 1;
   if (!spreads) scenario.queue_database = static_cast<std::uint32_t>(random.between(1, 3));
   for (std::uint64_t left = random.below(3); left > 0; --left) {
@@ -281,7 +281,7 @@ inline Scenario draw_scenario(std::uint64_t seed) {
 
 // `kind`: the name of a plot, or of something that other scenarios contain. nullopt: it is neither.
 inline std::optional<bool> is_of_kind(const Scenario& scenario, std::string_view kind) {
-  if (kind == "shards") return scenario.layout.has_many();
+  if (kind == "shards") return scenario.routing.is_sharded(0);
   if (kind == "spread") return scenario.spreads;
   if (kind == "members") return scenario.members_change();
   if (kind == "snapshots") return scenario.compaction.interval_entries > 0;

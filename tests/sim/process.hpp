@@ -75,7 +75,7 @@ class Process {
   void change_members(GroupId group, std::vector<NodeId> voters, std::vector<NodeId> learners,
                       std::function<bool()> may_change);
   void begin_stop() {
-    node_->post([this] { node_->begin_shutdown(); });
+    node_->store().post([this] { node_->begin_shutdown(); });
   }
   [[nodiscard]] bool may_stop() const { return node_->may_stop() && storage_->idle(); }
   void pause() { life_->pause(); }
@@ -86,7 +86,7 @@ class Process {
   // ---- for the checks
   [[nodiscard]] NodeId id() const { return machine_.id; }
   [[nodiscard]] const Node& node() const { return *node_; }
-  [[nodiscard]] const raft::Raft& raft(GroupId group) const { return node().replica(group).raft(); }
+  [[nodiscard]] const raft::Raft& raft(GroupId group) const { return watch_.raft(group); }
   // If the run is recorded: the state of its groups.
   void record_state();
   [[nodiscard]] std::optional<Checks::Lease> lease(GroupId group) const {
@@ -170,13 +170,14 @@ inline Logger Process::logger() {
 
 inline NodeEnvironment Process::environment() {
   const Environment& with = environment_;
-  const NodeIdentity fresh{machine_.id,
-                           machine_.incarnation(with.scenario.seed),
-                           {},
-                           first_origin(founding_settings(config_)),
-                           false,
-                           {},
-                           with.scenario.layout.recorded()};
+  const NodeIdentity fresh{
+      machine_.id,
+      machine_.incarnation(with.scenario.seed),
+      {},
+      first_origin(founding_settings(config_)),
+      false,
+      {},
+      static_cast<std::uint32_t>(config_.joins() ? 1 : with.scenario.routing.shards().size())};
   auto storage = std::make_unique<SimulatedStorage>(
       SimulatedStorage::Environment{with.world, with.scenario, machine_.disk, machine_.snapshots,
                                     life_, watch_},
@@ -204,7 +205,7 @@ inline Result<void> Process::start() {
       Node::start(config_, environment(), logger(), {.wake = wake, .run_loop = wake});
   if (!node) return node.error();
   node_ = *std::move(node);
-  store_.emplace(*node_, watch_);
+  store_.emplace(node_->store(), watch_);
   requests_.emplace(*node_, machine_.disk, *store_);
   sessions_.emplace(environment_.world, *store_);
   node_->set_remote_reader(&sessions_->remote_reader());
@@ -279,8 +280,8 @@ inline void Process::flush() {
   sessions_->turn();
   node_->end_iteration();
   if (sessions_->serve_blocked()) wake();
-  if (!environment_.checks.leaves_to_others(machine_.id)) {
-    for (const GroupId shard : node_->layout().shards()) {
+  if (!environment_.checks.leaves_to_others(machine_.id) && node_->store().routing().is_known()) {
+    for (const GroupId shard : node_->store().routing().shards()) {
       cached_values_[shard].look(*node_, shard, machine_.disk.written().groups.at(shard));
     }
   }
@@ -339,7 +340,7 @@ inline void Process::notice_end() {
 // ---- Clients
 
 inline void Process::serve(Request request) {
-  node_->post([this, request = std::move(request)] {
+  node_->store().post([this, request = std::move(request)] {
     if (events_) events_->set_client_request(request.number);
     requests_->execute(request);
     if (events_) events_->set_client_request(0);
@@ -347,23 +348,23 @@ inline void Process::serve(Request request) {
 }
 
 inline void Process::serve(SessionRequest request) {
-  node_->post([this, request = std::move(request)] { sessions_->serve(request); });
+  node_->store().post([this, request = std::move(request)] { sessions_->serve(request); });
 }
 
 inline void Process::administer(const AdminRequest& request,
                                 std::function<void(const CallReply&)> done) {
-  node_->post([this, request, done = std::move(done)] { node_->administer(request, done); });
+  node_->store().post(
+      [this, request, done = std::move(done)] { node_->store().administer(request, done); });
 }
 
 // The checks look before and after, to judge each commit by the configuration of that moment.
 inline void Process::change_members(GroupId group, std::vector<NodeId> voters,
                                     std::vector<NodeId> learners,
                                     std::function<bool()> may_change) {
-  node_->post([this, group, voters, learners, may_change] {
+  node_->store().post([this, group, voters, learners, may_change] {
     if (!may_change()) return;
     look();
-    // Node offers no such function.
-    (void)const_cast<Replica&>(node().replica(group)).change_members(voters, learners);
+    (void)node().parts().replica(group).change_members(voters, learners);
     look();
   });
 }

@@ -24,7 +24,7 @@ namespace seshat::sim {
 
 class WatchedStore final : public ReplicatedStore {
  public:
-  WatchedStore(Node& node, NodeWatch& watch) : node_(node), watch_(watch) {}
+  WatchedStore(ReplicatedStore& node, NodeWatch& watch) : node_(node), watch_(watch) {}
 
   WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
     Request& request = begin(group, waiter);
@@ -42,13 +42,15 @@ class WatchedStore final : public ReplicatedStore {
   }
 
   // ---- unchanged
-  [[nodiscard]] ShardLayout layout() const override { return node_.layout(); }
-  [[nodiscard]] bool leads(GroupId group) const override { return node_.leads(group); }
+  [[nodiscard]] const RoutingTable& routing() const override { return node_.routing(); }
+  [[nodiscard]] std::optional<bool> leads(GroupId group) const override {
+    return node_.leads(group);
+  }
   [[nodiscard]] std::uint64_t replica_number(GroupId group) const override {
     return node_.replica_number(group);
   }
-  void ask_leader(GroupId group, WriteMark after, std::string question, Waiter& waiter) override {
-    node_.ask_leader(group, after, std::move(question), waiter);
+  void read_remotely(GroupId group, WriteMark after, std::string body, Waiter& waiter) override {
+    node_.read_remotely(group, after, std::move(body), waiter);
   }
   [[nodiscard]] bool forwards(bool follows_moved) const override {
     return node_.forwards(follows_moved);
@@ -56,12 +58,7 @@ class WatchedStore final : public ReplicatedStore {
   [[nodiscard]] bool redirects(GroupId group, bool follows_moved) const override {
     return node_.redirects(group, follows_moved);
   }
-  [[nodiscard]] bool report_gained_keys(GroupId group) override {
-    return node_.report_gained_keys(group);
-  }
-  [[nodiscard]] GainedKeys take_gained_keys(GroupId group) override {
-    return node_.take_gained_keys(group);
-  }
+  [[nodiscard]] KeyReports& reports() override { return node_.reports(); }
   [[nodiscard]] bool awaits_leader(GroupId group) const override {
     return node_.awaits_leader(group);
   }
@@ -72,11 +69,9 @@ class WatchedStore final : public ReplicatedStore {
     return node_.databases(group);
   }
   [[nodiscard]] KeyUses* key_uses(GroupId group) override { return node_.key_uses(group); }
-  void read_from_disk(GroupId group, std::function<void(const OrderedMap&)> work) override {
-    node_.read_from_disk(group, std::move(work));
-  }
-  void scan_disk(GroupId group, std::function<void(const OrderedMap&)> work) override {
-    node_.scan_disk(group, std::move(work));
+  void read_from_disk(GroupId group, DiskRead how,
+                      std::function<void(const OrderedMap&)> work) override {
+    node_.read_from_disk(group, how, std::move(work));
   }
   [[nodiscard]] ReadTimes times(GroupId group, bool read_only) const override {
     return node_.times(group, read_only);
@@ -89,7 +84,9 @@ class WatchedStore final : public ReplicatedStore {
                                          bool by_tls) const override {
     return node_.refusal_text(group, slot, refusal, by_tls);
   }
-  [[nodiscard]] bool disk_is_full() const override { return node_.disk_is_full(); }
+  [[nodiscard]] bool disk_is_full(GroupId group) const override {
+    return node_.disk_is_full(group);
+  }
   [[nodiscard]] bool pause_if_full(GroupId group) override { return node_.pause_if_full(group); }
   void administer(AdminRequest request, std::function<void(CallReply)> done) override {
     node_.administer(request, std::move(done));
@@ -133,7 +130,7 @@ class WatchedStore final : public ReplicatedStore {
     return requests_.emplace_back(watch_, group, waiter);
   }
 
-  Node& node_;
+  ReplicatedStore& node_;
   NodeWatch& watch_;
   std::list<Request> requests_;
   std::uint64_t begun_ = 0;
@@ -174,7 +171,7 @@ class Requests {
     Pending(Requests& of, Request what)
         : requests(of),
           request(std::move(what)),
-          group(of.node_.layout().shard_of(0, slot_of(request.key))) {}
+          group(of.store_.routing().shard_of(0, slot_of(request.key))) {}
     void done(const Outcome& outcome) override {
       Reply reply;
       reply.kind = Reply::Kind::kDone;
@@ -207,6 +204,7 @@ class Requests {
 inline void Requests::execute(Request request) {
   std::erase_if(pending_, [](const Pending& pending) { return pending.is_answered; });
   Pending& pending = pending_.emplace_back(*this, std::move(request));
+  if (!store_.routing().is_known()) return pending.failed(Refusal::kNotLeader);
   const Request& asked = pending.request;
   WriteMark& last_write = last_writes_[{asked.connection, pending.group}];
   if (asked.action == ClientAction::kGet) {
@@ -244,7 +242,7 @@ inline void Requests::refuse(Pending& pending, Refusal refusal) {
   Reply reply;
   const bool appended = refusal == Refusal::kTimeout || refusal == Refusal::kUnknown;
   reply.kind = appended ? Reply::Kind::kUnknown : Reply::Kind::kRefused;
-  reply.leader = node_.leader(pending.group);
+  reply.leader = node_.view().leader(pending.group);
   WriteMark& last_write = last_writes_[{pending.request.connection, pending.group}];
   if (refusal == Refusal::kUnknown && last_write.forwarded_id == 0) last_write = {};
   pending.finish(reply);

@@ -16,7 +16,7 @@
 #include <string_view>
 #include <vector>
 
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "seshat/raft.hpp"
 #include "sim/world.hpp"
 
@@ -195,13 +195,13 @@ struct Scenario {
   std::uint64_t queue_clients = 0;  // see queues.hpp and consumer_groups.hpp
   bool forwards = false;            // followers send requests to the leader
   std::int64_t max_wall_jump_ms = 30'000;
-  ShardLayout layout{};
+  RoutingTable routing{};
   std::uint64_t replication_factor = 3;  // of many shards
   std::uint32_t queue_database = 0;      // of `queue_clients`
   bool spreads = false;                  // they send the requests of multi_shard.hpp instead
 
   [[nodiscard]] std::vector<GroupId> groups() const {
-    std::vector<GroupId> all = layout.data_groups();
+    std::vector<GroupId> all = routing.data_groups();
     all.insert(all.begin(), kSystemGroup);
     return all;
   }

@@ -23,7 +23,7 @@ class ShardTrials {
         cluster_(cluster),
         patience_us_(patience_us),
         database_(static_cast<std::uint32_t>(1 + world.random(0x7a1a).below(3))),
-        shard_(scenario.layout.shard_of(database_, 0)) {}
+        shard_(scenario.routing.shard_of(database_, 0)) {}
 
   // The log of a leader is full, and nothing commits. The node must still serve the other shards.
   void fill_log();
@@ -61,9 +61,9 @@ inline void ShardTrials::fill_log() {
 
 inline void ShardTrials::hold_back_preferred_leader() {
   constexpr std::uint64_t kSteadyUs = PreferredLeaders::kSteadyMs * kMillisecond;
-  const Topology topology = cluster_.process(await_leader())->node().topology();
+  const Topology topology = cluster_.process(await_leader())->node().view().topology();
   const NodeId preferred =
-      topology.shards.at(shard_.value - kFirstOfManyShards.value).preferred_leader;
+      std::ranges::find(topology.shards, shard_, &ClusterShard::id)->preferred_leader;
   const ShardFault fault{shard_, ShardFault::kEntries, preferred};
   cluster_.begin(fault);
   cluster_.end_process(preferred);

@@ -326,7 +326,7 @@ inline void Simulation::read_all() {
   };
   for (std::uint64_t i = 0; i < scenario_.keys; ++i) {
     const std::string key = "k" + std::to_string(i);
-    scenario_.layout.has_many() ? read_from_shard(key) : read(key, {"GET", key}, 0);
+    scenario_.routing.is_sharded(0) ? read_from_shard(key) : read(key, {"GET", key}, 0);
   }
   for (std::uint64_t family = 0; family < scenario_.families; ++family) {
     for (const char name : test::kFamilyKeys) {
@@ -370,7 +370,7 @@ inline void Simulation::ask_until_answered(
                  [this, words, database, reply] { ask_until_answered(words, database, reply); });
   };
   const raft::Raft* leading =
-      cluster_.leader_of(scenario_.layout.shard_of(database, slot_of(words[1])));
+      cluster_.leader_of(scenario_.routing.shard_of(database, slot_of(words[1])));
   if (leading == nullptr) return again();
   SessionRequest request;
   request.client = 1'000'000;
@@ -389,7 +389,7 @@ inline void Simulation::ask_until_answered(
 inline void Simulation::check_end() {
   const bool is_confirmed = std::ranges::any_of(cluster_.places(), [](const auto& place) {
     return place->process &&
-           place->process->node().state_check().confirmed(kFirstDataGroup) != Index{};
+           place->process->node().parts().state_check.confirmed(kFirstDataGroup) != Index{};
   });
   if (is_confirmed) ++world_.counters().confirmed;
   const test::LinearizabilityChecker checker(max_checker_steps_, cluster_.leader_time());
@@ -407,7 +407,7 @@ inline void Simulation::check_end() {
 
 // The hash tags select one of three shards each.
 inline void Simulation::expect_write(const char* when) {
-  if (!scenario_.layout.has_many()) return expect_write("probe", when);
+  if (!scenario_.routing.is_sharded(0)) return expect_write("probe", when);
   for (const char* key : {"probe{k0}", "probe{k1}", "probe{k2}"}) expect_write(key, when);
 }
 
@@ -449,7 +449,7 @@ inline bool Simulation::minority_may_break() const {
     if (members.is_joint() || members.voters.size() < 3) return false;
     // A minority of all nodes may be the majority of a shard.
     const bool is_on_all = members.voters.size() == checks_.members(kSystemGroup).voters.size();
-    if (group >= kFirstOfManyShards && !is_on_all) return false;
+    if (group > kFirstDataGroup && !is_on_all) return false;
   }
   return true;
 }
@@ -480,7 +480,7 @@ inline bool Simulation::converged(GroupId group) const {
   for (const auto& node : cluster_.places()) {
     if (!leading->configuration().has(node->machine.id)) {
       const bool is_active = checks_.members(kSystemGroup).is_voter(node->machine.id);
-      if (group < kFirstOfManyShards || !is_active || !node->process) continue;
+      if (group <= kFirstDataGroup || !is_active || !node->process) continue;
       const raft::Raft& former = node->process->raft(group);
       if (!former.is_empty() && former.last_applied() != Index{}) return false;
       continue;

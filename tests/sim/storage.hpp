@@ -63,9 +63,10 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] Result<void> record_origin(const Origin& origin) override;
   void set_cluster_id(std::string cluster_id) override;
   void set_removed() override;
-  void set_shards(std::uint32_t /*shards*/) override {
-    throw Violation("other shards", "every node has the right number from its first start");
+  void set_recovers(std::vector<GroupId> shards) override {
+    identity_.recovers = std::move(shards);
   }
+  [[nodiscard]] Result<void> open_groups(const std::vector<GroupInfo>&) override { return {}; }
   void set_ends_on_damage(bool /*ends*/) override {}
   // The run ends here: see Cluster::failed().
   [[nodiscard]] std::string reject_data(const std::string& why) override { return why; }
@@ -77,8 +78,8 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] bool idle() const { return !storage_busy_ && !syncing_ && !unsynced_; }
 
   [[nodiscard]] const OrderedMap& cached(GroupId group) const override { return cached_.at(group); }
-  void read_from_disk(GroupId group, std::function<void(const OrderedMap&)> work) override;
-  void scan_disk(GroupId group, std::function<void(const OrderedMap&)> work) override;
+  void read_from_disk(GroupId group, DiskRead how,
+                      std::function<void(const OrderedMap&)> work) override;
   [[nodiscard]] StoreStats stats() const override { return {}; }
 
   // LogStore and Applier
@@ -475,18 +476,10 @@ inline void SimulatedStorage::fail(const std::string& what) {
 
 // ---- The pool
 
-// Runs later, so it sees everything that has been applied by now.
-inline void SimulatedStorage::scan_disk(GroupId group,
-                                        std::function<void(const OrderedMap&)> work) {
-  after(stretched(random_.scattered(50, 100 * kMillisecond)),
-        [this, group, work = std::move(work)] {
-          if (!failed_) work(RecordMap(written(group).records));
-        });
-}
-
-inline void SimulatedStorage::read_from_disk(GroupId group,
+inline void SimulatedStorage::read_from_disk(GroupId group, DiskRead how,
                                              std::function<void(const OrderedMap&)> work) {
-  after(stretched(random_.scattered(20, 2 * kMillisecond)), [this, group, work = std::move(work)] {
+  const std::uint64_t most_us = (how >= DiskRead::kScan ? 100 : 2) * kMillisecond;
+  after(stretched(random_.scattered(20, most_us)), [this, group, work = std::move(work)] {
     if (failed_) return work(FailedMap());
     work(RecordMap(written(group).records));
   });

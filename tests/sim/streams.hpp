@@ -64,6 +64,14 @@ class SimulatedNetwork final : public Network {
   void set_peers(const std::map<NodeId, std::string>& dial) override;
   void send(GroupId group, raft::Message message) override;
   PeerLink::Pushed forward(NodeId to, Forwarded forwarded) override;
+  PeerLink::Pushed send_encoded(NodeId to, EncodedMessage message) override {
+    Peer& peer = peers_[to];
+    if (peer.out == 0) return PeerLink::Pushed::kLost;
+    peer.has_forwarded = true;
+    peer.forwarded.encoded.push_back(std::move(message));
+    return PeerLink::Pushed::kQueued;
+  }
+  [[nodiscard]] std::size_t queued_bytes(NodeId, MessageKind) const override { return 0; }
   void send_status(NodeStatus status) override;
   void flush() override;
   void forget_heartbeats(GroupId /*group*/) override {}

@@ -35,7 +35,7 @@ class NodeWatch final : public StorageObserver, public NetworkObserver {
         checks_(checks),
         life_(machine.lives) {}
 
-  void started(const Node& node);
+  void started(Node& node);
 
   // ---- the loop
   // The node is about to handle everything that has arrived.
@@ -77,7 +77,19 @@ class NodeWatch final : public StorageObserver, public NetworkObserver {
   // Since the last call it asked for votes of clients' data; pre-votes are none.
   [[nodiscard]] bool asked_for_votes() { return std::exchange(asked_for_votes_, false); }
 
+  // A group that the node has not opened yet is empty.
+  [[nodiscard]] const raft::Raft& raft(GroupId group) const {
+    static const raft::Raft kEmpty = [] {
+      raft::Config config;
+      config.id = NodeId{99};
+      return raft::Raft(config, {}, 0);
+    }();
+    const seshat::Group* open = node_->parts().groups.find(group);
+    return open != nullptr ? open->raft() : kEmpty;
+  }
+
  private:
+  void note_new_groups();
   struct Group {
     // Check quorum (thesis 6.2): when this life began to lead, and when each peer last answered.
     Term leads_in;
@@ -115,7 +127,6 @@ class NodeWatch final : public StorageObserver, public NetworkObserver {
   }
 
   [[nodiscard]] std::string name() const { return "n" + std::to_string(machine_.id.value); }
-  [[nodiscard]] const raft::Raft& raft(GroupId group) const { return node_->replica(group).raft(); }
   void take_answers();
   void take_installed();
   void check_quorum(GroupId id, Group& group);
@@ -129,7 +140,7 @@ class NodeWatch final : public StorageObserver, public NetworkObserver {
   const Machine& machine_;
   Checks& checks_;
   const std::uint64_t life_;
-  const Node* node_ = nullptr;
+  Node* node_ = nullptr;
   std::map<GroupId, Group> groups_;
   std::vector<Arrived> arrived_;
   std::vector<Arrived> taken_;
@@ -142,9 +153,15 @@ class NodeWatch final : public StorageObserver, public NetworkObserver {
 
 // ---- Steps
 
-inline void NodeWatch::started(const Node& node) {
+inline void NodeWatch::started(Node& node) {
   node_ = &node;
-  for (const GroupId group : scenario_.groups()) {
+  note_new_groups();
+}
+
+inline void NodeWatch::note_new_groups() {
+  if (groups_.size() == node_->parts().groups.replicas().size()) return;
+  for (const auto& [group, replica] : node_->parts().groups.replicas()) {
+    if (groups_.contains(group)) continue;
     groups_[group] = {};
     checks_.started(machine_.id, group, raft(group));
     if (!world_.tracing()) continue;
@@ -154,6 +171,7 @@ inline void NodeWatch::started(const Node& node) {
 }
 
 inline void NodeWatch::look() {
+  note_new_groups();
   take_answers();
   take_installed();
   for (auto& [id, group] : groups_) {
@@ -169,17 +187,17 @@ inline void NodeWatch::turn_ended() {
     if (!node_->failure()) checks_.pumped(machine_.id, raft(group));  // else it does nothing more
     checks_.may_be_cut(machine_.id, raft(group));
   }
-  const std::uint64_t expired = node_->keys_expired();
+  const std::uint64_t expired = node_->view().keys_expired();
   world_.counters().removals += expired - std::exchange(keys_expired_, expired);
   check_cuts();
-  const std::string& cluster = node_->membership().cluster_id();
+  const std::string& cluster = node_->parts().cluster.membership().cluster_id();
   if (!cluster.empty()) checks_.belongs_to(machine_.id, cluster);
 }
 
 // Answers of unknown senders don't count: the node ignores them, too.
 inline void NodeWatch::take_answers() {
   for (const Arrived& answer : taken_) {
-    if (!node_->membership().is_peer(answer.from, answer.incarnation)) continue;
+    if (!node_->parts().cluster.membership().is_peer(answer.from, answer.incarnation)) continue;
     Group& group = groups_[answer.group];
     group.answered_at_tick[answer.from] = ticks_;
     if (answer.term != group.leads_in) continue;
@@ -239,7 +257,7 @@ bool NodeWatch::majority_answered(const raft::Raft& raft, Answered answered) con
   const raft::Configuration& members = raft.configuration();
   for (const std::vector<NodeId>* voters : {&members.voters, &members.outgoing}) {
     std::size_t count = 0;
-    for (const NodeId voter : *voters) count += voter == machine_.id || answered(voter) ? 1 : 0;
+    for (NodeId voter : *voters) count += voter == machine_.id || answered(voter) ? 1 : 0;
     if (!voters->empty() && count <= voters->size() / 2) return false;
   }
   return true;
@@ -249,7 +267,7 @@ bool NodeWatch::majority_answered(const raft::Raft& raft, Answered answered) con
 inline void NodeWatch::check_clock() {
   const raft::Raft& data = raft(kFirstDataGroup);
   if (!data.is_leader()) return;
-  const ReadTimes times = node_->times(kFirstDataGroup, false);
+  const ReadTimes times = node_->store().times(kFirstDataGroup, false);
   checks_.stamped({machine_.id, life_, data.current_term(), machine_.clock.now_ms(),
                    machine_.clock.wall_ms(), times.state_ms, times.now_ms});
 }
@@ -314,7 +332,7 @@ inline void NodeWatch::check_read_round(const Asked& asked) const {
 inline raft::Payload NodeWatch::proposed(GroupId group, Index index, Operation operation) {
   if (index == Index{}) return nullptr;
   check_clock();
-  operation.time_ms = node_->times(group, false).now_ms;
+  operation.time_ms = node_->store().times(group, false).now_ms;
   const raft::Payload data = raft(group).log().at(index).data;
   if (data && operation.type == OperationType::kScripts) {
     operation.max_script_memory_bytes = codec::decode_operation(*data)->max_script_memory_bytes;

@@ -14,13 +14,13 @@ import time
 import urllib.request
 from pathlib import Path
 
+import nodes
 import psycopg2
+from nodes import HOST, SESHAT
 from ports import free_port
 from resp import Connection
 from waiting import eventually
 
-HOST = "127.0.0.1"
-SESHAT = os.path.abspath(os.environ.get("SESHAT_BIN", "./seshat"))
 if "SESHAT_PG_BIN" in os.environ:  # the programs of another PostgreSQL
     os.environ["PATH"] = os.environ["SESHAT_PG_BIN"] + os.pathsep + os.environ["PATH"]
 
@@ -75,34 +75,21 @@ def signal_all(pids, number):
             os.kill(pid, number)
 
 
-class Node:
+class Node(nodes.Node):
+    """Its settings are in a file, so that SIGHUP can change them."""
+
     def __init__(self, number, directory, settings):
-        self.id, self.settings, self.process = number, dict(settings), None
-        self.port, self.peer_port, self.sql_port, self.replica_port, self.http_port = (free_port() for _ in range(5))
-        self.disk = directory / str(number)
+        super().__init__(number, directory, data=f"{number}/data")
+        self.settings, self.sql_port, self.replica_port = dict(settings), free_port(), free_port()
+        self.disk, self.config = self.data.parent, directory / f"{number}.toml"
         self.disk.mkdir()
-        self.data, self.config, self.log = self.disk / "data", directory / f"{number}.toml", directory / f"{number}.log"
+        self.command = [SESHAT, "--config", self.config]
 
     def write_config(self, **tables):
-        settings = {
-            "node.id": self.id, "node.data_dir": str(self.data), "node.client_addr": f"{HOST}:{self.port}",
-            "node.internal_addr": f"{HOST}:{self.peer_port}", "admin.http_addr": f"{HOST}:{self.http_port}",
-            "limits.min_free_disk_mb": 0, "sql.enabled": True, "sql.addr": f"{HOST}:{self.sql_port}",
-            "sql.replica_addr": f"{HOST}:{self.replica_port}", **self.settings}  # fmt: skip
+        settings = {**self.own_settings(), "sql.enabled": True, "sql.addr": f"{HOST}:{self.sql_port}",
+                    "sql.replica_addr": f"{HOST}:{self.replica_port}", **self.settings}  # fmt: skip
         lines = [f"{key} = {json.dumps(value)}" for key, value in settings.items()]
         self.config.write_text("\n".join(lines + [f"cluster.{key} = {text}" for key, text in tables.items() if text]) + "\n")
-
-    def start(self):
-        with open(self.log, "ab") as log:
-            self.process = subprocess.Popen([SESHAT, "--config", self.config], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-
-    def runs(self):
-        return self.process is not None and self.process.poll() is None
-
-    def stop(self, how=signal.SIGKILL):
-        """Returns the exit code."""
-        self.process.send_signal(how)
-        return self.process.wait(60)
 
     def postmaster(self):
         """The pid of its PostgreSQL; None: none runs."""
@@ -171,10 +158,6 @@ class Node:
         with contextlib.closing(Connection(self.port)) as connection:
             connection.call("SESHAT.FORWARD")
             return connection.call(*command)[1]
-
-    def seshat(self, *words, **variables):
-        return subprocess.run([SESHAT, *map(str, words), "--addr", f"{HOST}:{self.port}"], capture_output=True, text=True,
-                              check=False, env={**os.environ, **variables})  # fmt: skip
 
     def status(self):
         """By node: what `seshat sql status` says. Empty: this node does not answer."""

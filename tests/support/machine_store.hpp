@@ -21,7 +21,7 @@
 
 namespace seshat::tests {
 
-class MachineStore final : public ReplicatedStore {
+class MachineStore final : public ReplicatedStore, public KeyReports {
  public:
   // Commits and applies everything that was proposed, in as few batches as possible. Returns the number of entries.
   std::size_t commit() {
@@ -66,6 +66,7 @@ class MachineStore final : public ReplicatedStore {
   [[nodiscard]] bool redirects(GroupId /*group*/, bool /*follows_moved*/) const override {
     return refusal == Refusal::kNotLeader && !forwards_writes;
   }
+  [[nodiscard]] KeyReports& reports() override { return *this; }
   [[nodiscard]] bool report_gained_keys(GroupId /*group*/) override {
     return machine.gains().listen();
   }
@@ -85,7 +86,8 @@ class MachineStore final : public ReplicatedStore {
     return machine.databases();
   }
   [[nodiscard]] KeyUses* key_uses(GroupId /*group*/) override { return &machine.uses(); }
-  void read_from_disk(GroupId /*group*/, std::function<void(const OrderedMap&)> work) override {
+  void read_from_disk(GroupId /*group*/, DiskRead,
+                      std::function<void(const OrderedMap&)> work) override {
     work(map);
   }
   void post(std::function<void()> work) override { work(); }
@@ -97,7 +99,7 @@ class MachineStore final : public ReplicatedStore {
   [[nodiscard]] bool all_know_operations(std::uint32_t /*version*/) const override {
     return !has_old_nodes;
   }
-  [[nodiscard]] bool disk_is_full() const override { return false; }
+  [[nodiscard]] bool disk_is_full(GroupId) const override { return false; }
   void administer(AdminRequest /*request*/, std::function<void(CallReply)> done) override {
     done(call_reply(CallStatus::kAccepted));
   }

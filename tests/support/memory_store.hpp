@@ -77,7 +77,7 @@ inline CallReply call_reply(CallStatus status, std::string reason = {}) {
 }
 
 // Proposals and reads wait in the order they came until the test lets them go.
-class MemoryStore final : public ReplicatedStore {
+class MemoryStore final : public ReplicatedStore, public BackupSource {
  public:
   struct Proposed {
     GroupId group;
@@ -98,7 +98,7 @@ class MemoryStore final : public ReplicatedStore {
     std::function<void(CallReply)> done;
   };
 
-  [[nodiscard]] ShardLayout layout() const override { return shards; }
+  [[nodiscard]] const RoutingTable& routing() const override { return shards; }
   WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (refusal) {
       waiter.failed(*refusal);
@@ -123,10 +123,10 @@ class MemoryStore final : public ReplicatedStore {
     return forwards_what_is_not_redirected && !follows_moved;
   }
   [[nodiscard]] const OrderedMap& cached(GroupId) const override { return memory; }
-  void read_from_disk(GroupId, std::function<void(const OrderedMap&)> work) override {
+  void read_from_disk(GroupId, DiskRead how, std::function<void(const OrderedMap&)> work) override {
+    if (how == DiskRead::kFrozen) return work(frozen);
     disk_reads.push_back(std::move(work));
   }
-  void read_frozen(GroupId, std::function<void(const OrderedMap&)> work) override { work(frozen); }
   [[nodiscard]] bool all_know_operations(std::uint32_t version) const override {
     return version <= known_operations;
   }
@@ -136,7 +136,7 @@ class MemoryStore final : public ReplicatedStore {
     return "REFUSED " + std::to_string(slot.value_or(0)) + " " +
            std::to_string(static_cast<int>(refused));
   }
-  [[nodiscard]] bool disk_is_full() const override { return disk_full; }
+  [[nodiscard]] bool disk_is_full(GroupId) const override { return disk_full; }
   [[nodiscard]] bool pause_if_full(GroupId group) override {
     return log_full || group == full_group;
   }
@@ -145,14 +145,14 @@ class MemoryStore final : public ReplicatedStore {
     administered.push_back({request, std::move(done)});
   }
 
-  void begin_backup(const std::function<void(Result<BackupStart>)>& done) override {
+  [[nodiscard]] BackupSource& backups() override { return *this; }
+  void begin(const std::function<void(Result<BackupStart>)>& done) override {
     backups_to_begin.push_back(done);
   }
-  void read_backup(std::uint64_t /*id*/,
-                   const std::function<void(Result<std::string>)>& done) override {
+  void read(std::uint64_t /*id*/, const std::function<void(Result<std::string>)>& done) override {
     done(backup_pieces.empty() ? std::string() : take(backup_pieces));
   }
-  void end_backup(std::uint64_t id) override { ended_backups.push_back(id); }
+  void end(std::uint64_t id) override { ended_backups.push_back(id); }
 
   // Removals are remembered by key, so that a WATCH need not ask for that first.
   void keep_removals(Index since = Index{1}) {
@@ -190,7 +190,7 @@ class MemoryStore final : public ReplicatedStore {
   bool forwards_what_is_not_redirected = false;  // client.on_follower = "auto"
   bool disk_full = false;
   bool log_full = false;
-  ShardLayout shards;
+  RoutingTable shards;
   std::optional<GroupId> full_group;                   // its log
   std::uint32_t known_operations = kOperationVersion;  // to every node
   std::optional<Refusal> refusal;

@@ -122,6 +122,14 @@ class HashedBatch final : public Batch {
   std::uint64_t hash_ = 0;
 };
 
+// What a read from disk needs.
+enum class DiskRead : std::uint8_t {
+  kBrief,   // few lookups and little memory, so that many can run in parallel
+  kLive,    // any lookups; the rows may change in between
+  kScan,    // OrderedMap::scan() sees all entries that are applied now
+  kFrozen,  // the same, and the rows do not change
+};
+
 }  // namespace seshat
 
 #endif  // SESHAT_BASE_ORDERED_MAP_HPP

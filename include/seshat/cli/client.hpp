@@ -338,7 +338,7 @@ struct Options {
   std::uint64_t keep = 0;        // 0: keep all backups
   std::string data_dir;          // for a new cluster
   std::uint64_t id = 1;          // of its node
-  std::uint64_t shards = 1;      // of that cluster
+  std::uint64_t shards = 0;      // of that cluster; 0: not given
   bool into_cluster = false;     // the one at `address`
   std::string until;             // empty: the moment of the backup
   Config::Sql sql;               // for `until`

@@ -146,7 +146,7 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
   };
   const Result<StoppedNode> node = examine_stopped_node(data_dir);
   if (!node) return refuse(node.error().text);
-  if (node->stuck_shards.empty()) {
+  if (!node->has_lost_nodes) {
     return refuse(
         "no shard depends on this node alone. Start the node, run seshat leave for all other "
         "members of the shard, also for learners, and stop it again. Nothing was changed");
@@ -155,9 +155,12 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
   for (const GroupId id : node->stuck_shards) {
     shards += (shards.empty() ? "" : ", ") + std::to_string(id.value);
   }
-  out << "Node " << node->identity.id.value << " has the last replica of these shards: " << shards
+  out << "Node " << node->identity.id.value << " has the last replica of these shards: "
+      << (shards.empty() ? "none that it knows of" : shards)
       << "\n\n- Writes that had not reached this node are lost, even if they were acknowledged.\n"
-         "- The lost nodes must never start again with their data.\n\n";
+         "- It continues any shard whose other replicas are all on nodes that were asked to "
+         "leave.\n"
+         "- These nodes are refused from then on. If they return earlier, nothing is lost.\n\n";
   if (!yes) {
     out << "Nothing was changed. To continue with these replicas, copy the directory first, then\n"
            "repeat this command with --yes.\n";

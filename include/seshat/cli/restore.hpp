@@ -37,7 +37,7 @@
 #include "seshat/cli/table.hpp"
 #include "seshat/config.hpp"
 #include "seshat/config/credentials.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server.hpp"
 #include "seshat/sql/postgres/point_in_time.hpp"
@@ -234,12 +234,13 @@ class NewCluster final : public backup::Sink {
 // ---- Starting -----------------------------------------------------------------------------------
 
 inline Result<std::unique_ptr<NewCluster>> NewCluster::make(const NewClusterOptions& options) {
-  const ShardLayout layout(static_cast<std::uint32_t>(options.shards));
-  if (options.contents.highest_database >= layout.max_databases()) {
+  const RoutingTable routing(founding_map(static_cast<std::uint32_t>(options.shards)));
+  if (options.contents.highest_database >= routing.databases()) {
     return Error{"the data has keys in database " +
                  std::to_string(options.contents.highest_database) + ", but a cluster with " +
-                 layout.text() + " has only " + std::to_string(layout.max_databases()) +
-                 ", from 0 on" + (layout.has_many() ? "" : ". Give it more with --shards") +
+                 shards_text(options.shards) + " has only " + std::to_string(routing.databases()) +
+                 ", from 0 on" +
+                 (routing.databases() == kMaxDatabases ? "" : ". Give it more with --shards") +
                  "; nothing was written"};
   }
   std::unique_ptr<NewCluster> cluster(new NewCluster(options.data_dir));
@@ -370,7 +371,10 @@ inline Answer restore(const Options& options, std::ostream& err, BackupSummary& 
     }
     return restore_into_cluster(options, *file, *contents, err);
   }
-  auto cluster = NewCluster::make({options.data_dir, options.id, *contents, options.shards});
+  const std::uint64_t shards =
+      options.shards != 0 ? options.shards
+                          : std::clamp<std::uint64_t>(summary.info.shards.size(), 1, kMaxShards);
+  auto cluster = NewCluster::make({options.data_dir, options.id, *contents, shards});
   if (!cluster) return refusal(cluster.error().text);
   const auto sql_bytes = read_sql_backup(options.argument, summary.info, (*cluster)->place());
   if (!sql_bytes) return refusal(sql_bytes.error().text + "; nothing was written");

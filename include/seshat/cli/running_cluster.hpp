@@ -286,11 +286,12 @@ class RunningCluster final : public backup::Sink {
         continue;
       }
       std::vector<HostPort> members;
-      if (!slots.reply.elements.empty()) {
-        for (const resp::Value& member : slots.reply.elements.front().elements) {
-          if (member.elements.size() < 2) continue;  // the range of slots
-          members.push_back(
-              {member.elements[0].text, static_cast<std::uint16_t>(member.elements[1].integer)});
+      for (const resp::Value& range : slots.reply.elements) {
+        for (const resp::Value& member : range.elements) {
+          if (member.elements.size() < 2) continue;  // its first or last slot
+          const HostPort address{member.elements[0].text,
+                                 static_cast<std::uint16_t>(member.elements[1].integer)};
+          if (std::ranges::count(members, address) == 0) members.push_back(address);
         }
       }
       if (members.empty()) continue;

@@ -35,9 +35,7 @@ inline std::string list_cell(const resp::Value& row, std::string_view name, std:
   return text;
 }
 
-inline bool is_of_many_shards(const resp::Value& row) {
-  return is_one_of_many(GroupId{number(row, "group").value_or(0)});
-}
+inline bool is_of_many_shards(const resp::Value& row) { return cell(row, "kind") == "shard"; }
 
 }  // namespace detail
 

@@ -282,7 +282,7 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
     {"--data-dir", "DIR", "the data directory of the new cluster's node; it must be empty",
      &Subcommand::is_restore},
     {"--id", "ID", "with --data-dir: the id of that node; default: 1", &Subcommand::is_restore},
-    {"--shards", "NUMBER", "with --data-dir: how many shards the new cluster has; default: 1",
+    {"--shards", "NUMBER", "with --data-dir: how many shards; default: as in the backup, or 1",
      &Subcommand::is_restore},
     {"--until", "TIME",
      "with --data-dir: continue the SQL database up to this time, such as\n"

@@ -325,9 +325,10 @@ class Pages {
   [[nodiscard]] std::string next() {
     const std::optional<resp::Value> status = ask_for_status();
     if (!status) return "No node answers: " + node_at(options_.address).problem() + "\n";
+    const bool has_shards = has_many_shards(*status);
     Table table({{"NODE", Align::kRight},
                  {"ADDRESS"},
-                 {"ROLE"},
+                 {has_shards ? "LEADS" : "ROLE"},
                  {"OPS/S", Align::kRight},
                  {"P50", Align::kRight},
                  {"P99", Align::kRight},
@@ -337,7 +338,6 @@ class Pages {
     commands_.clear();
     problems_.clear();
     leader_ = {};
-    const bool has_shards = has_many_shards(*status);
     // The leader is asked first. Otherwise a follower would seem to lack what came in between.
     std::map<std::uint64_t, std::vector<std::string>> rows;
     for (const bool leads : {true, false}) {
@@ -346,7 +346,7 @@ class Pages {
         if ((detail::cell(row, "role") == "leader") != leads) continue;
         const std::uint64_t id = detail::number(row, "node").value_or(0);
         std::vector<std::string>& cells = rows[id] = cells_of(row);
-        if (has_shards && cells[2] != "down") cells[2] = "leads " + shards_led_by(*status, id);
+        if (has_shards && cells[2] != "down") cells[2] = shards_led_by(*status, id);
       }
     }
     for (auto& [id, cells] : rows) table.add(std::move(cells));
@@ -387,9 +387,8 @@ class Pages {
 
   // Empty: the cluster has no SQL.
   [[nodiscard]] std::string sql_text(const resp::Value& status) {
-    const bool has_sql = std::ranges::any_of(status.elements, [](const resp::Value& row) {
-      return detail::number(row, "group") == kSqlGroup.value;
-    });
+    const bool has_sql = std::ranges::any_of(
+        status.elements, [](const resp::Value& row) { return detail::cell(row, "kind") == "sql"; });
     if (!has_sql) return {};
     const auto nodes = asked_->ask("seshat.sql", {"SESHAT.SQL", "STATUS"});
     if (!nodes) return "\nThe state of SQL is unknown: " + asked_->problem() + "\n";

@@ -36,7 +36,7 @@
 #include "seshat/cluster/placement.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "seshat/raft.hpp"
 
 namespace seshat {
@@ -60,17 +60,20 @@ class ClusterChanges {
     std::uint64_t answer_timeout_ms = 30'000;  // a longer change continues without its caller
   };
 
-  // `placement`: null with one shard.
+  // `placement`: null if no group is placed.
   ClusterChanges(Options options, Membership& membership, const std::map<GroupId, Replica*>& groups,
                  const Clock& clock, OtherNodes& other_nodes, Placement* placement = nullptr)
       : options_(options),
         membership_(membership),
-        replicas_(groups.begin(), groups.lower_bound(kFirstOfManyShards)),
-        shards_(groups.lower_bound(kFirstOfManyShards), groups.lower_bound(kSqlGroup)),
-        sql_(groups.contains(kSqlGroup) ? groups.at(kSqlGroup) : nullptr),
         placement_(placement),
         clock_(clock),
-        other_nodes_(other_nodes) {}
+        other_nodes_(other_nodes) {
+    for (const auto& [id, replica] : groups) add(*replica);
+  }
+  void add(Replica& replica) {
+    if (replica.kind() == GroupKind::kSql) sql_ = &replica;
+    if (sql_ != &replica) (replica.is_placed() ? shards_ : replicas_)[replica.group()] = &replica;
+  }
 
   // ---- requests
   // From an administrator of this node. Forwarded to the leader if necessary.
@@ -92,7 +95,8 @@ class ClusterChanges {
   [[nodiscard]] std::optional<ClusterMembership> next_record(std::uint64_t time_ms);
   // On that leader: what was requested for the map of shards.
   [[nodiscard]] Placement::Overrides overrides() const {
-    Placement::Overrides overrides{preferences_};
+    Placement::Overrides overrides;
+    for (const auto& [shard, request] : preferences_) overrides.leaders[shard] = request.first;
     for (const auto& [node, wanted] : states_) {
       if (wanted.state == MemberState::kLeaving) overrides.leaving.push_back(node);
     }
@@ -322,7 +326,7 @@ class ClusterChanges {
   }
   // Only voters are given replicas.
   [[nodiscard]] bool is_without_shards(NodeId node) const {
-    if (placement_ == nullptr || membership_.state(node) != MemberState::kActive) return true;
+    if (shards_.empty() || membership_.state(node) != MemberState::kActive) return true;
     return gives_replicas_away(node) && placement_->shards_on(node).empty();
   }
   [[nodiscard]] std::string progress_text(NodeId node) const {
@@ -347,8 +351,8 @@ class ClusterChanges {
   Options options_;
   Membership& membership_;
   std::map<GroupId, Replica*> replicas_;  // of the groups that every node has
-  std::map<GroupId, Replica*> shards_;    // if there are many
-  Replica* sql_;                          // joins replicas_ when it has members; null: no SQL
+  std::map<GroupId, Replica*> shards_;    // the placed ones
+  Replica* sql_ = nullptr;                // joins replicas_ when it has members; null: no SQL
   Placement* placement_;
   // What this node knew about the system group when it became the leader of another group.
   struct Led {
@@ -363,7 +367,8 @@ class ClusterChanges {
   // Requests to this leader that are not in the record yet.
   std::map<NodeId, Hello> joining_;
   std::map<NodeId, Wanted> states_;
-  std::map<GroupId, NodeId> preferences_;
+  std::map<GroupId, std::pair<NodeId, std::uint64_t>>
+      preferences_;  // with the epoch of the request
   std::deque<Waiting> waiting_;
   bool removed_ = false;
   std::uint64_t next_transfer_ms_ = 0;
@@ -489,13 +494,11 @@ inline std::optional<std::string> ClusterChanges::why_not_promote(NodeId node, b
 inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer answer) {
   const NodeId node = request.node;
   const GroupId shard = request.shard;
-  const ShardLayout layout(membership_.self().shards);
-  if (!layout.has_many()) {
-    return answer({CallStatus::kRefused, "this cluster has one shard, so do not name it"});
-  }
-  if (!layout.is_shard(shard)) {
-    return answer({CallStatus::kRefused, "there is no shard " + std::to_string(shard.value) +
-                                             "; seshat shards lists them"});
+  if (!shards_.contains(shard)) {
+    return answer({CallStatus::kRefused, shards_.empty()
+                                             ? "this cluster has one shard, so do not name it"
+                                             : "there is no shard " + std::to_string(shard.value) +
+                                                   "; seshat shards lists them"});
   }
   if (!placement_->map()) {
     return answer({CallStatus::kNotReady, "the cluster is still being founded"});
@@ -508,7 +511,12 @@ inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer an
   if (placement_->leader(shard) == NodeId{}) {
     return answer({CallStatus::kNotReady, "this shard has no leader now; see seshat shards"});
   }
-  preferences_[shard] = node;
+  if (!placement_->has_room(node)) {
+    return answer(
+        {CallStatus::kRefused, "node " + std::to_string(node.value) +
+                                   " has less than limits.min_free_disk_mb of disk space"});
+  }
+  preferences_[shard] = {node, placement_->map()->epoch};
   const auto progress = [this, node, shard] {
     if (placement_->planned(shard)->preferred_leader != node) return Progress::kRequested;
     return placement_->leader(shard) == node ? Progress::kDone : Progress::kTransferring;
@@ -545,7 +553,7 @@ inline void ClusterChanges::transfer(const AdminRequest& request, bool everywher
   };
   progress();
   wait_for(to, progress, [this, answer = std::move(answer)](CallReply reply) {
-    if (reply.status == CallStatus::kAccepted && membership_.self().shards != 0) {
+    if (reply.status == CallStatus::kAccepted && !shards_.empty()) {
       reply.reason =
           "the node now leads groups 0 and 1, which have no keys; for a shard, add --shard";
     }
@@ -578,7 +586,8 @@ inline ClusterChanges::Progress ClusterChanges::transfer_group(Replica& replica,
 // ---- Execution ----------------------------------------------------------------------------------
 
 inline void ClusterChanges::tick() {
-  if (sql_ != nullptr && !sql_->raft().configuration().voters.empty()) replicas_[kSqlGroup] = sql_;
+  if (sql_ != nullptr && !sql_->raft().configuration().voters.empty())
+    replicas_[sql_->group()] = sql_;
   record_commits();
   for (const auto& [id, replica] : replicas_) {
     if (replica->raft().is_leader()) reconcile(id, *replica);
@@ -638,7 +647,7 @@ inline std::optional<ClusterMembership> ClusterChanges::next_record(std::uint64_
 inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
   // A founder that never started has reported no version, but all nodes of many shards know it.
   const bool all_know = membership_.all_know_record_version(kConfigurationRecordVersion);
-  if (!all_know && !is_one_of_many(group)) return;
+  if (!all_know && !replica.is_placed()) return;
   const raft::Raft& raft = replica.raft();
   if (raft.configuration_index() == Index{}) {
     // Records the founding members in the log. From now on, configuration files do not matter.
@@ -654,7 +663,7 @@ inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
   const bool up_to_date =
       of_system.is_current() && of_system.last_applied() == of_system.commit_index();
   if (!hear_system_leader(group, raft)) return;
-  if (up_to_date && is_one_of_many(group)) return placement_->follow_map(replica);
+  if (up_to_date && replica.is_placed()) return placement_->follow_map(replica);
   if (!up_to_date || (group != kSystemGroup && !system_matches_record())) return;
   raft::Configuration roles = membership_.roles();
   if (roles.voters.empty()) return;
@@ -686,9 +695,10 @@ inline void ClusterChanges::answer_waiting() {
     preferences_.clear();
   }
   std::erase_if(preferences_, [this](const auto& wanted) {
-    const ShardInfo& shard = *placement_->planned(wanted.first);
-    return shard.preferred_leader == wanted.second ||
-           std::ranges::count(shard.replicas, wanted.second) == 0;
+    const GroupInfo& shard = *placement_->planned(wanted.first);
+    const auto [node, epoch] = wanted.second;
+    return (shard.preferred_leader == node && shard.preferred_in > epoch) ||
+           std::ranges::count(shard.replicas, node) == 0;
   });
   std::deque<Waiting> still;
   for (Waiting& waiting : std::exchange(waiting_, {})) {

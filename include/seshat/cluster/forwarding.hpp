@@ -8,17 +8,18 @@
 //        ──────────────── ForwardedRequest{id, after_id} ──> waits until it may read (ReadIndex)
 //   applied up to there? waiter.readable() <── ForwardedReply{id, index, its clock} ──┘
 //
-//   ask_leader(): a read of a node that has no replica
-//        ──────────────── ForwardedRequest{id, question} ──> waits until it may read, and executes it
-//   waiter.done(outcome) <── ForwardedReply{id, outcome} ────┘
+//   read_remotely(): a read of a node that has no replica
+//        ──────────────── RpcRequest{id, body} ──> waits until it may read, and executes it
+//   waiter.done(outcome) <── RpcReply{id, body} ────┘
 //
 // Guarantees: Requests of one node arrive in order or are lost, and are never sent twice. A leader
 // accepts only requests that were sent to it in its current term. A write that was sent but not
 // answered may have been applied: kUnknown or kTimeout. A write that was refused or never sent was
 // not applied. A read sees the earlier writes of its connection, answered or not.
-// Bounds:     at most kMaxWaiting own requests with kMaxWaitingSizeBytes of operations, and
+// Bounds:     for each group, kMaxWaiting own requests with kMaxWaitingSizeBytes of operations, and
 //             kMaxWaiting requests from each other node. Further ones are refused with kBusy. To
-//             avoid that, the owner delays writes while is_full().
+//             avoid that, the owner delays writes while is_full(). A leader executes remote reads
+//             only as fast as their replies leave.
 // Threads:    the loop.
 // Needs:      cluster/replica.hpp, format/records.hpp. The owner sends the messages (Host).
 #ifndef SESHAT_CLUSTER_FORWARDING_HPP
@@ -28,6 +29,7 @@
 #include <compare>
 #include <cstddef>
 #include <cstdint>
+#include <deque>
 #include <map>
 #include <memory>
 #include <optional>
@@ -37,6 +39,7 @@
 #include <vector>
 
 #include "seshat/cluster/replica.hpp"
+#include "seshat/format/protobuf.hpp"
 #include "seshat/format/records.hpp"
 
 namespace seshat {
@@ -68,11 +71,14 @@ class Forwarding {
     [[nodiscard]] virtual std::optional<Leadership> remote_leader(GroupId /*group*/) const {
       return std::nullopt;
     }
-    // See ask_leader() and ask_node(). The answer is Outcome::reply.
-    virtual void answer_question(GroupId /*group*/, const std::string& /*question*/,
-                                 Waiter& waiter) {
+    // ---- RPCs. The reply is Outcome::reply.
+    virtual Sent send_rpc(NodeId /*to*/, EncodedMessage&& /*message*/) { return Sent::kNo; }
+    virtual void serve_rpc(MessageKind /*kind*/, GroupId /*group*/, const std::string& /*body*/,
+                           Waiter& waiter) {
       waiter.failed(Refusal::kNotLeader);
     }
+    // Few replies of remote reads wait to be sent to this node.
+    [[nodiscard]] virtual bool has_room_for_reply(NodeId /*to*/) const { return true; }
 
    protected:
     ~Host() = default;
@@ -91,6 +97,8 @@ class Forwarding {
   Forwarding(const Forwarding&) = delete;
   Forwarding& operator=(const Forwarding&) = delete;
 
+  void add(Replica& replica) { replicas_[replica.group()] = &replica; }
+
   // ---- on the follower
   // Returns an id, for reads that must see this write. 0: it was refused, and waiter.failed() was
   // called.
@@ -102,16 +110,20 @@ class Forwarding {
     if (waits) batch.after_id = std::max(batch.after_id, after_id);
     batch.readers.push_back(&waiter);
   }
-  // The leader answers when its state is new enough for a linearizable read. A question changes
-  // nothing, so it is refused as a read is.
-  void ask_leader(GroupId group, std::uint64_t after_id, std::string question, Waiter& waiter) {
+  // The leader executes it when its state is new enough. It has another queue than writes, so it
+  // leaves only when the write `after_id` is answered.
+  void read_remotely(GroupId group, std::uint64_t after_id, std::string body, Waiter& waiter) {
+    if (writes_.contains(after_id)) {
+      sent_.at(after_id).later_reads.emplace_back(std::move(body), &waiter);
+      return;
+    }
     const Leadership to = leadership(group);
     if (to.leader == NodeId{}) return waiter.failed(no_leader_refusal(group));
-    ask(to.leader, {0, group, std::move(question), after_id, to.term}, timeout_ms_, waiter);
+    call(to.leader, MessageKind::kRemoteRead, {0, group, body, after_id, to.term}, timeout_ms_,
+         waiter);
   }
-  // Any node answers, at once.
-  void ask_node(NodeId node, std::string question, std::uint64_t timeout_ms, Waiter& waiter) {
-    ask(node, {0, kSystemGroup, std::move(question), 0, Term{}}, timeout_ms, waiter);
+  void call_backup(NodeId node, std::string_view body, std::uint64_t timeout_ms, Waiter& waiter) {
+    call(node, MessageKind::kBackupRequest, {0, {}, body, 0, {}}, timeout_ms, waiter);
   }
   // The latest time of the current leader's clock that this node has received; 0: none.
   [[nodiscard]] std::uint64_t heard_time_ms(GroupId group) const {
@@ -129,31 +141,40 @@ class Forwarding {
     return answered == answered_index_.end() ? Index{} : answered->second;
   }
   // True: propose() would refuse with kBusy.
-  [[nodiscard]] bool is_full() const {
-    return sent_.size() >= kMaxWaiting || sent_size_bytes_ >= kMaxWaitingSizeBytes;
+  [[nodiscard]] bool is_full(GroupId group) const {
+    const auto load = loads_.find(group);
+    return load != loads_.end() &&
+           (load->second.count >= kMaxWaiting || load->second.size_bytes >= kMaxWaitingSizeBytes);
   }
+  [[nodiscard]] bool has_queued_reads() const { return !remote_reads_.empty(); }
   // Requests of this node without an answer.
   [[nodiscard]] std::size_t waiting() const { return sent_.size() + batches_.size(); }
 
   // ---- events
-  void receive(NodeId from, const ForwardedRequest& request);
+  void receive(NodeId from, const ForwardedRequest& request) { serve(from, request, std::nullopt); }
   void receive(NodeId from, ForwardedReply reply) {
     const auto found = sent_.find(reply.id);
     if (found == sent_.end() || found->second.to != from) return;  // it has timed out
     auto request = take(found);
     finish(request.mapped(), reply);
+    for (auto& [body, reader] : request.mapped().later_reads) {
+      read_remotely(request.mapped().group, reply.id, std::move(body), *reader);
+    }
   }
+  // A request or reply of an RPC.
+  void receive(NodeId from, const EncodedMessage& message);
   // A stream to or from the peer broke, so that requests and answers may be lost.
   void peer_down(NodeId peer) {
     fail_where([&](const SentRequest& request) { return request.to == peer; }, Refusal::kUnknown);
   }
   void leadership_changed(GroupId group);
   void tick();
-  // Sends the reads of this iteration.
+  // Sends the reads of this iteration, and executes those of other nodes.
   void end_iteration() {
     for (auto& [of, batch] : std::exchange(batches_, {})) {
       send_reads(of.first, std::move(batch));
     }
+    if (has_queued_reads()) run_remote_reads();
   }
   // Call it when this node has failed or is stopping. Refuses all waiting requests.
   void abandon(Refusal of_unsent_reads = Refusal::kStorage) {
@@ -171,9 +192,10 @@ class Forwarding {
     std::uint64_t deadline_ms = 0;
     std::size_t size_bytes = 0;
     bool leader_is_gone = false;  // there is a new leader, so the deadline is shorter
-    bool is_question = false;
-    Waiter* writer = nullptr;        // of a write or a question
-    std::vector<Waiter*> readers{};  // of a read
+    bool is_rpc = false;
+    Waiter* writer = nullptr;                                    // of a write or an RPC
+    std::vector<Waiter*> readers{};                              // of a read
+    std::vector<std::pair<std::string, Waiter*>> later_reads{};  // see read_remotely()
   };
   using SentMap = std::map<std::uint64_t, SentRequest>;
   // Reads of one group that leave in one request. Reads of connections with an unanswered write are
@@ -188,8 +210,7 @@ class Forwarding {
         : owner(owner), from(from), id(id), group(group), is_read(is_read) {}
     void done(const Outcome& outcome) override { owner.answer(*this, outcome); }
     void readable() override {
-      question.empty() ? owner.answer_read(*this)
-                       : owner.host_.answer_question(group, std::exchange(question, {}), *this);
+      rpc ? owner.remote_reads_[{from, group}].waiting.push_back(this) : owner.answer_read(*this);
     }
     void failed(Refusal refusal) override { owner.answer(*this, refusal); }
     [[nodiscard]] Traced traced() const override { return trace; }
@@ -198,7 +219,10 @@ class Forwarding {
     std::uint64_t id;
     GroupId group;
     bool is_read;
-    std::string question;
+    std::optional<MessageKind> rpc;
+    std::string body;               // of an RPC
+    std::uint64_t deadline_ms = 0;  // of a remote read: its sender has given up by then
+    bool is_running = false;
     Index index;   // of a write
     Traced trace;  // if the other node wants to know the steps
   };
@@ -208,11 +232,19 @@ class Forwarding {
     std::uint64_t id;
     friend auto operator<=>(const AskedKey&, const AskedKey&) = default;
   };
+  struct RemoteReads {
+    std::deque<Asked*> waiting;
+    std::size_t running = 0;
+  };
+  struct Load {
+    std::size_t count = 0;
+    std::size_t size_bytes = 0;
+  };
   using AskedMap = std::map<AskedKey, std::unique_ptr<Asked>>;
 
   [[nodiscard]] const raft::Raft& raft(GroupId group) const { return replicas_.at(group)->raft(); }
   [[nodiscard]] Leadership leadership(GroupId group) const {
-    const auto remote = group < kFirstOfManyShards ? std::nullopt : host_.remote_leader(group);
+    const auto remote = host_.remote_leader(group);
     return remote ? *remote : replicas_.at(group)->leadership();
   }
   [[nodiscard]] bool has_listener() const {
@@ -241,19 +273,22 @@ class Forwarding {
     }
     return least_us;
   }
-  SentRequest& note_sent(std::uint64_t id, GroupId group, NodeId to) {
-    SentRequest& sent = sent_[id];
-    sent.to = to;
-    sent.group = group;
-    sent.term = leadership(group).term;
-    sent.deadline_ms = clock_.now_ms() + timeout_ms_;
-    return sent;
+  SentRequest& note_sent(std::uint64_t id, GroupId group, NodeId to, Term term,
+                         std::size_t size_bytes = 0) {
+    Load& load = loads_[group];
+    load = {load.count + 1, load.size_bytes + size_bytes};
+    // A large one needs time for the network and two disks.
+    const std::uint64_t deadline_ms = clock_.now_ms() + timeout_ms_ + size_bytes / kSlowBytesPerMs;
+    return sent_[id] = {to, group, term, deadline_ms, size_bytes};
   }
   void send_reads(GroupId group, ReadBatch batch);
-  void ask(NodeId to, ForwardedRequest request, std::uint64_t timeout_ms, Waiter& waiter);
+  void call(NodeId to, MessageKind kind, RpcRequest request, std::uint64_t timeout_ms,
+            Waiter& waiter);
+  void serve(NodeId from, const ForwardedRequest& request, std::optional<MessageKind> rpc);
+  void run_remote_reads();
   void finish(SentRequest& request, ForwardedReply& reply);
   static void fail(SentRequest& request, Refusal of_write, Refusal of_reads) {
-    if (request.is_question && of_write != Refusal::kReplyTooLarge) of_write = of_reads;
+    if (request.is_rpc && of_write != Refusal::kReplyTooLarge) of_write = of_reads;
     if (request.writer != nullptr) return request.writer->failed(of_write);
     for (Waiter* reader : request.readers) reader->failed(of_reads);
   }
@@ -263,7 +298,8 @@ class Forwarding {
   template <class Which>
   void fail_where(Which which, Refusal of_write);
   [[nodiscard]] SentMap::node_type take(SentMap::iterator at) {
-    sent_size_bytes_ -= at->second.size_bytes;
+    Load& load = loads_[at->second.group];
+    load = {load.count - 1, load.size_bytes - at->second.size_bytes};
     writes_.erase(at->first);
     return sent_.extract(at);
   }
@@ -275,11 +311,15 @@ class Forwarding {
     const auto& [key, asked] = *--behind;
     return key.from == up_to.from && key.group == up_to.group ? asked->index : Index{};
   }
-  void refuse(NodeId to, std::uint64_t id, Refusal refusal) {
-    ForwardedReply reply;
-    reply.id = id;
-    reply.refusal = static_cast<std::uint32_t>(refusal);
-    (void)host_.send_forwarded(to, std::move(reply));
+  Sent send_reply(NodeId to, std::optional<MessageKind> rpc, ForwardedReply reply) {
+    if (!rpc) return host_.send_forwarded(to, std::move(reply));
+    return host_.send_rpc(
+        to,
+        {rpc == MessageKind::kRemoteRead ? MessageKind::kRemoteReply : MessageKind::kBackupReply,
+         protobuf::encode<proto::RpcReply>(RpcReply{reply.id, reply.refusal, reply.reply})});
+  }
+  void refuse(NodeId to, std::optional<MessageKind> rpc, std::uint64_t id, Refusal refusal) {
+    (void)send_reply(to, rpc, {id, static_cast<std::uint32_t>(refusal), {}});
   }
   void answer(Asked& asked, const Outcome& outcome) {
     ForwardedReply reply;
@@ -308,30 +348,33 @@ class Forwarding {
   void send_answer(Asked& asked, ForwardedReply reply) {
     const AskedKey key{asked.from, asked.group, asked.id};
     if (asked.trace) reply.steps = listener_->end_forwarded(asked.trace, asked.group, asked.index);
+    const std::optional<MessageKind> rpc = asked.rpc;
+    if (asked.is_running) --remote_reads_[{key.from, key.group}].running;
     (asked.is_read ? asked_reads_ : asked_writes_).erase(key);  // this deletes `asked`
-    --asked_count_[key.from];
+    --asked_count_[{key.from, key.group}];
     reply.id = key.id;
-    if (host_.send_forwarded(key.from, std::move(reply)) != Sent::kTooLarge) return;
-    refuse(key.from, key.id, Refusal::kReplyTooLarge);
+    if (send_reply(key.from, rpc, std::move(reply)) != Sent::kTooLarge) return;
+    refuse(key.from, rpc, key.id, Refusal::kReplyTooLarge);
   }
 
-  const std::map<GroupId, Replica*> replicas_;
+  std::map<GroupId, Replica*> replicas_;
   const Clock& clock_;
   const std::uint64_t timeout_ms_;
   std::uint64_t last_id_;
   Host& host_;
   RaftListener* const listener_;
 
-  SentMap sent_;                    // by id, which is the order of sending
-  std::set<std::uint64_t> writes_;  // ids of the writes in sent_
-  std::size_t sent_size_bytes_ = 0;
+  SentMap sent_;                                           // by id, which is the order of sending
+  std::set<std::uint64_t> writes_;                         // ids of the writes in sent_
+  std::map<GroupId, Load> loads_;                          // of sent_
   std::map<std::pair<GroupId, bool>, ReadBatch> batches_;  // bool: after an unanswered write
   std::map<GroupId, std::uint64_t> heard_time_ms_;
   std::map<GroupId, Index> answered_index_;
 
   AskedMap asked_writes_;
   AskedMap asked_reads_;
-  std::map<NodeId, std::size_t> asked_count_;
+  std::map<std::pair<NodeId, GroupId>, std::size_t> asked_count_;
+  std::map<std::pair<NodeId, GroupId>, RemoteReads> remote_reads_;
 };
 
 // =================================================================================================
@@ -348,7 +391,7 @@ inline std::uint64_t Forwarding::propose(GroupId group, std::string operation, W
     return std::uint64_t{0};
   };
   if (to == NodeId{}) return refuse(no_leader_refusal(group));
-  if (is_full()) return refuse(Refusal::kBusy);
+  if (is_full(group)) return refuse(Refusal::kBusy);
   const std::uint64_t id = ++last_id_;
   ForwardedRequest request{id, group, std::move(operation), 0, term};
   if (has_listener()) request.steps_from_us = steps_from_us({&waiter});
@@ -361,12 +404,8 @@ inline std::uint64_t Forwarding::propose(GroupId group, std::string operation, W
       break;
   }
   if (has_listener()) report(RequestEvent::Kind::kForward, group, waiter);
-  sent_size_bytes_ += size_bytes;
   writes_.insert(id);
-  SentRequest& sent = note_sent(id, group, to);
-  sent.size_bytes = size_bytes;
-  sent.deadline_ms += size_bytes / kSlowBytesPerMs;  // for the network and two disks
-  sent.writer = &waiter;
+  note_sent(id, group, to, term, size_bytes).writer = &waiter;
   return id;
 }
 
@@ -381,7 +420,7 @@ inline void Forwarding::send_reads(GroupId group, ReadBatch batch) {
   if (host_.remote_leader(group)) return refuse(Refusal::kNotLeader);  // its replica was moved
   const NodeId to = raft(group).leader();
   if (to == NodeId{}) return refuse(no_leader_refusal(group));
-  if (sent_.size() >= kMaxWaiting) return refuse(Refusal::kBusy);
+  if (loads_[group].count >= kMaxWaiting) return refuse(Refusal::kBusy);
   const std::uint64_t id = ++last_id_;
   ForwardedRequest request{id, group, {}, batch.after_id, raft(group).current_term()};
   if (has_listener()) request.steps_from_us = steps_from_us(batch.readers);
@@ -393,24 +432,34 @@ inline void Forwarding::send_reads(GroupId group, ReadBatch batch) {
       report(RequestEvent::Kind::kAskLeader, group, *reader);
     }
   }
-  note_sent(id, group, to).readers = std::move(batch.readers);
+  note_sent(id, group, to, raft(group).current_term()).readers = std::move(batch.readers);
 }
 
-inline void Forwarding::ask(NodeId to, ForwardedRequest request, std::uint64_t timeout_ms,
-                            Waiter& waiter) {
-  if (sent_.size() >= kMaxWaiting) return waiter.failed(Refusal::kBusy);
+inline void Forwarding::call(NodeId to, MessageKind kind, RpcRequest request,
+                             std::uint64_t timeout_ms, Waiter& waiter) {
+  if (loads_[request.group].count >= kMaxWaiting) return waiter.failed(Refusal::kBusy);
   request.id = ++last_id_;
-  request.is_question = true;
-  const SentRequest sent{.to = to,
-                         .group = request.group,
-                         .term = request.term,
-                         .deadline_ms = clock_.now_ms() + timeout_ms,
-                         .is_question = true,
-                         .writer = &waiter};
-  const Sent result = host_.send_forwarded(to, std::move(request));
+  const Sent result = host_.send_rpc(to, {kind, protobuf::encode<proto::RpcRequest>(request)});
   if (result == Sent::kTooLarge) return waiter.failed(Refusal::kRequestTooLarge);
   if (result == Sent::kNo) return waiter.failed(Refusal::kNotLeader);
-  sent_.emplace(last_id_, sent);
+  SentRequest& sent = note_sent(request.id, request.group, to, request.term);
+  sent.deadline_ms = clock_.now_ms() + timeout_ms;
+  sent.is_rpc = true;
+  sent.writer = &waiter;
+}
+
+inline void Forwarding::receive(NodeId from, const EncodedMessage& message) {
+  if (message.kind == MessageKind::kRemoteRead || message.kind == MessageKind::kBackupRequest) {
+    RpcRequest rpc;
+    if (!protobuf::decode<proto::RpcRequest>(message.bytes, rpc)) return;
+    return serve(from, {rpc.id, rpc.group, std::string(rpc.body), rpc.after_id, rpc.term},
+                 message.kind);
+  }
+  RpcReply rpc;
+  if (!protobuf::decode<proto::RpcReply>(message.bytes, rpc)) return;
+  receive(from,
+          ForwardedReply{
+              .id = rpc.id, .refusal = rpc.refusal, .index = {}, .reply = std::string(rpc.body)});
 }
 
 inline void Forwarding::finish(SentRequest& request, ForwardedReply& reply) {
@@ -452,6 +501,8 @@ void Forwarding::fail_where(Which which, Refusal of_write) {
       const bool too_late = of_write == Refusal::kTimeout;
       fail(request.mapped(), of_write,
            too_late ? Refusal::kTimeout : no_leader_refusal(request.mapped().group));
+      for (const auto& read : request.mapped().later_reads)
+        read.second->failed(Refusal::kNotLeader);
     }
     at = sent_.upper_bound(id);
   }
@@ -486,18 +537,19 @@ inline void Forwarding::tick() {
 
 // ---- The leader ---------------------------------------------------------------------------------
 
-inline void Forwarding::receive(NodeId from, const ForwardedRequest& request) {
+inline void Forwarding::serve(NodeId from, const ForwardedRequest& request,
+                              std::optional<MessageKind> rpc) {
   const AskedKey key{from, request.group, request.id};
-  const bool is_read = request.operation.empty() || request.is_question;
-  const bool is_for_any_node = request.is_question && request.group == kSystemGroup;
+  const bool is_read = request.operation.empty() || rpc;
+  const bool is_for_any_node = rpc == MessageKind::kBackupRequest;
   AskedMap& all = is_read ? asked_reads_ : asked_writes_;
   const bool is_in_term =
       replicas_.contains(request.group) && request.term == raft(request.group).current_term();
   const bool served =
       (is_in_term || is_for_any_node) && host_.serves_forwarded() && !all.contains(key);
-  if (!served) return refuse(from, request.id, Refusal::kNotLeader);
-  std::size_t& count = asked_count_[from];
-  if (count >= kMaxWaiting) return refuse(from, request.id, Refusal::kBusy);
+  if (!served) return refuse(from, rpc, request.id, Refusal::kNotLeader);
+  std::size_t& count = asked_count_[{from, request.group}];
+  if (count >= kMaxWaiting) return refuse(from, rpc, request.id, Refusal::kBusy);
   ++count;
   Asked& asked =
       *(all[key] = std::make_unique<Asked>(*this, from, request.id, request.group, is_read));
@@ -510,13 +562,35 @@ inline void Forwarding::receive(NodeId from, const ForwardedRequest& request) {
     if (waits != asked_writes_.end()) waits->second->index = index;
     return;
   }
-  asked.question = request.operation;
-  if (is_for_any_node) return host_.answer_question(kSystemGroup, request.operation, asked);
+  asked.rpc = rpc;
+  if (is_for_any_node) return host_.serve_rpc(*rpc, request.group, request.operation, asked);
+  asked.body = request.operation;
+  asked.deadline_ms = clock_.now_ms() + timeout_ms_;
   Replica& replica = *replicas_.at(request.group);
   const Index after =
       request.after_id == 0 ? Index{} : index_of({from, request.group, request.after_id});
   if (replica.readable(after)) return asked.readable();
   replica.read(after, asked);
+}
+
+// A reply may be a million times as large as its request.
+inline void Forwarding::run_remote_reads() {
+  constexpr std::size_t kMaxRunning = 4;  // for each node and group
+  for (auto& [of, reads] : remote_reads_) {
+    while (!reads.waiting.empty() && reads.running < kMaxRunning &&
+           host_.has_room_for_reply(of.first)) {
+      Asked& asked = *reads.waiting.front();
+      reads.waiting.pop_front();
+      asked.is_running = true;
+      ++reads.running;
+      clock_.now_ms() > asked.deadline_ms ? asked.failed(Refusal::kTimeout)
+                                          : host_.serve_rpc(MessageKind::kRemoteRead, asked.group,
+                                                            std::exchange(asked.body, {}), asked);
+    }
+  }
+  std::erase_if(remote_reads_, [](const auto& each) {
+    return each.second.waiting.empty() && each.second.running == 0;
+  });
 }
 
 }  // namespace seshat

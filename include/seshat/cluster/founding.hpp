@@ -26,7 +26,7 @@
 #include "seshat/base/result.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 
 namespace seshat {
 
@@ -36,14 +36,14 @@ struct FoundingSettings {
   std::string addr;                               // the address for peers; empty: no peer port
   std::map<NodeId, std::string> initial_members;  // empty: not given
   std::string join_addr;                          // empty: not given
-  ShardLayout layout{};                           // one shard: perhaps not given
+  std::uint32_t shards = 1;                       // 1: perhaps not given
 };
 [[nodiscard]] inline FoundingSettings founding_settings(const Config& config) {
   FoundingSettings settings;
   settings.id = NodeId{config.node.id};
   settings.addr = config.node.advertise_addr;
   settings.join_addr = config.cluster.join_addr;
-  settings.layout = ShardLayout(static_cast<std::uint32_t>(config.cluster.shards));
+  settings.shards = static_cast<std::uint32_t>(config.cluster.shards);
   for (const auto& member : config.cluster.initial_members) {
     settings.initial_members[NodeId{member.id}] = member.addr;
   }
@@ -56,7 +56,7 @@ struct FoundingPast {
   std::string cluster_id;                   // empty: not in a cluster yet
   std::optional<ClusterMembership> record;  // of the system group
   bool is_empty = true;                     // no log, no vote
-  ShardLayout layout{};
+  std::size_t shards = 1;                   // 0: not known yet
 
   [[nodiscard]] bool has_cluster() const { return !cluster_id.empty() || record; }
 };
@@ -128,12 +128,14 @@ inline std::string ignored(const Origin& origin, const FoundingSettings& setting
 }
 
 inline std::string other_shards(const FoundingPast& past, const FoundingSettings& settings) {
-  const std::string setting = "cluster.shards = " + std::to_string(settings.layout.count());
+  const std::string setting = "cluster.shards = " + std::to_string(settings.shards);
   if (past.has_cluster()) {
-    return setting + " is ignored, because this cluster was founded with " + past.layout.text() +
+    return setting + " is ignored, because this cluster was founded with " +
+           shards_text(past.shards) +
            ". To change that, restore a backup into a new cluster (seshat restore --shards)";
   }
-  return setting + " contradicts how this node was first started: with " + past.layout.text() +
+  return setting + " contradicts how this node was first started: with " +
+         shards_text(past.shards) +
          ". If that was a mistake, delete the data directory (node.data_dir) and start it again";
 }
 
@@ -171,7 +173,7 @@ inline Result<ResolvedOrigin> resolve_origin(const FoundingPast& past,
                                              const FoundingSettings& settings) {
   if (!past.origin.is_recorded()) return founding_detail::resolve_older(past, settings);
   ResolvedOrigin resolved{past.origin, {}};
-  if (settings.layout.has_many() && settings.layout != past.layout) {
+  if (settings.shards != 1 && past.shards != 0 && settings.shards != past.shards) {
     const std::string problem = founding_detail::other_shards(past, settings);
     if (!past.has_cluster()) return Error{problem};
     resolved.warning = problem;
@@ -223,8 +225,7 @@ class Joining {
 
   // The members; set when this node has joined.
   [[nodiscard]] const std::optional<ClusterMembership>& membership() const { return membership_; }
-  // How many shards the cluster has, if it has refused this node for that reason; otherwise 0.
-  [[nodiscard]] std::uint32_t other_shards() const { return other_shards_; }
+  [[nodiscard]] const ShardMap& map() const { return map_; }
   // Set when this node can't join: the reason, and what to do.
   [[nodiscard]] const std::optional<std::string>& failure() const { return failure_; }
 
@@ -248,6 +249,7 @@ class Joining {
     switch (answer->status) {
       case CallStatus::kAccepted:
         if (answer->membership) membership_ = *answer->membership;
+        map_ = completed(answer->map.value_or(ShardMap{}));
         if (!membership_)
           failure_ = addr + " accepted this node, but did not send the list of members";
         return;
@@ -265,7 +267,6 @@ class Joining {
       case CallStatus::kWrongCluster:
       case CallStatus::kRefused:
         failure_ = "the cluster refused this node: " + answer->reason;
-        other_shards_ = answer->shards;
         return;
     }
   }
@@ -289,7 +290,7 @@ class Joining {
   std::size_t attempts_ = 0;
   std::size_t asked_ = 0;      // how many of addrs_ were asked in this attempt
   std::size_t redirects_ = 0;  // in this attempt
-  std::uint32_t other_shards_ = 0;
+  ShardMap map_;
   bool asking_ = false;
   std::string last_problem_;
   std::optional<ClusterMembership> membership_;

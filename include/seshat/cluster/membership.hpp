@@ -33,7 +33,7 @@
 
 #include "seshat/base/hash.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "seshat/raft.hpp"
 
 namespace seshat {
@@ -63,10 +63,19 @@ class Membership {
   [[nodiscard]] std::optional<std::string> why_refused(const Hello& hello) const;
   // Whether this node was removed from the cluster and still has the data directory from before.
   [[nodiscard]] bool was_removed(const Hello& hello) const {
+    if (is_fenced(hello.incarnation)) return true;
     if (!record_) return false;
     const auto member = record_->members.find(hello.node_id);
     return member != record_->members.end() && member->second.state == MemberState::kRemoved &&
            member->second.incarnation == hello.incarnation;
+  }
+  [[nodiscard]] bool is_fenced(std::uint64_t incarnation) const {
+    return std::ranges::count(fenced_, incarnation) != 0;
+  }
+  void set_map(const ShardMap& map) {
+    fenced_ = map.fenced;
+    self_.shards = static_cast<std::uint32_t>(map.shards.size());
+    set_addresses(addresses_);
   }
   // Two nodes that join at the same time refuse each other until their logs have arrived. These
   // two functions recognize that. Only a member can have told the peer the id of the cluster.
@@ -189,13 +198,18 @@ class Membership {
 
  private:
   // The hash is FNV-1a over "id=addr," and the number of many shards. Nodes compare it while the cluster has no id yet.
+  [[nodiscard]] bool has_other_shards(const Hello& hello) const {
+    const std::uint32_t shards =
+        hello.max_protocol_version < kForwardingProtocolVersion ? 1 : hello.shards;
+    return shards != 0 && self_.shards != 0 && shards != self_.shards;
+  }
   void set_addresses(std::map<NodeId, std::string> addresses) {
     addresses_ = std::move(addresses);
     self_.members_hash = kFnv1aStart;
     for (const auto& [id, addr] : addresses_) {
       self_.members_hash = fnv1a(std::to_string(id.value) + "=" + addr + ",", self_.members_hash);
     }
-    if (self_.shards == 0) return;
+    if (self_.shards <= 1) return;
     self_.members_hash = fnv1a("shards=" + std::to_string(self_.shards), self_.members_hash);
   }
   // Records what the node reports.
@@ -258,6 +272,7 @@ class Membership {
   std::map<NodeId, Hello> peers_;  // the last accepted Hello of each
   std::set<NodeId> refused_by_;    // peers that refused this node and have not accepted it since
   std::map<NodeId, std::uint64_t> silent_secs_;  // of peers that may be forgotten
+  std::vector<std::uint64_t> fenced_;
   std::optional<ClusterMembership> record_;
 };
 
@@ -291,9 +306,8 @@ inline std::optional<std::string> Membership::why_refused(const Hello& hello) co
   if (hello.node_id == self_.node_id) {
     return who + " has the same node.id as this node: give each node its own node.id";
   }
-  if (hello.shards != self_.shards) {
-    return who + " has " + ShardLayout(hello.shards).text() + ", this node " +
-           ShardLayout(self_.shards).text() +
+  if (has_other_shards(hello)) {
+    return who + " has " + shards_text(hello.shards) + ", this node " + shards_text(self_.shards) +
            ": give all founders the same cluster.shards, and an empty data directory to those "
            "that had another number";
   }
@@ -472,13 +486,12 @@ inline CallReply Membership::answer_join(const Hello& hello) const {
                 std::to_string(hello.node_id.value) + ")"};
   }
   if (auto taken = check_address(hello)) return *std::move(taken);
-  if (hello.shards != self_.shards) {
+  if (has_other_shards(hello)) {
     return {.status = CallStatus::kRefused,
-            .reason = "the cluster has " + ShardLayout(self_.shards).text() + ", but " + who +
-                      " has " + ShardLayout(hello.shards).text() +
-                      ": start it with the same version of seshat, without cluster.shards, and "
-                      "with an empty node.data_dir",
-            .shards = ShardLayout(self_.shards).count()};
+            .reason = "the cluster has " + shards_text(self_.shards) + ", but " + who + " has " +
+                      shards_text(hello.shards) +
+                      ": start it with the same version of seshat, and "
+                      "with an empty node.data_dir"};
   }
   if (hello.max_record_version < kConfigurationRecordVersion) {
     return {CallStatus::kNotReady,

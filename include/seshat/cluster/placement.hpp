@@ -1,4 +1,4 @@
-// seshat/cluster/placement.hpp - where the replicas of many shards are, and how they move.
+// seshat/cluster/placement.hpp - where the replicas of placed shards are, and how they move.
 //
 //   1. The leader of the system group records where they should be    wanted_map()
 //   2. The leader of a shard adds a new node as a learner             follow_map()
@@ -10,6 +10,9 @@
 // Every node has a Replica object for every shard. Where the node is no member, the object is empty
 // and gets no messages. The reports of step 4 tell such a node where to send requests.
 //
+// If the majority of a shard is lost for good, an operator lets its last replica recover(). The map
+// first fences the lost nodes, and names one survivor. Only then does that node continue alone.
+//
 // Guarantees: A node counts as removed from a shard only if a leader has committed that, at or after
 //             the end of this node's log. So it has no entry that the shard still needs.
 //             A node leaves the cluster only when no shard has it, or can still add it.
@@ -19,8 +22,10 @@
 #define SESHAT_CLUSTER_PLACEMENT_HPP
 
 #include <algorithm>
+#include <array>
 #include <cstddef>
 #include <cstdint>
+#include <deque>
 #include <functional>
 #include <iterator>
 #include <map>
@@ -36,7 +41,7 @@
 #include "seshat/cluster/replica_choice.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "seshat/raft.hpp"
 
 namespace seshat {
@@ -45,6 +50,7 @@ class Placement {
  public:
   struct Environment {
     const Membership& membership;
+    const RoutingTable& routing;
     const Clock& clock;
     std::function<bool(NodeId)> reaches;  // true for this node
     PreferredLeaders::StatusOf status_of;
@@ -54,18 +60,18 @@ class Placement {
   struct Overrides {
     std::map<GroupId, NodeId> leaders = {};
     std::vector<NodeId> leaving = {};
+    bool wants_sql = false;
   };
 
   explicit Placement(Environment environment)
       : environment_(std::move(environment)), preferred_leaders_(environment_.status_of) {}
 
-  // Of all groups. Call it before any other function except set_map().
-  void set_replicas(const std::map<GroupId, Replica*>& replicas) {
-    replicas_ = replicas;
-    for (const auto& [id, replica] : replicas) {
-      if (is_one_of_many(id)) shards_.emplace_back().replica = replica;
-    }
-    (void)refresh();
+  // Call it for each group of the map.
+  void add(Replica& replica) {
+    replicas_[replica.group()] = &replica;
+    if (!replica.is_placed()) return;
+    by_id_.at(replica.group().value) = &shards_.emplace_back();
+    shards_.back().replica = &replica;
   }
 
   // ---- the map
@@ -74,8 +80,8 @@ class Placement {
   // On the leader of the system group: what to record, if it differs from map().
   [[nodiscard]] ShardMap wanted_map(const Overrides& overrides) const;
   // Null: no map is recorded yet.
-  [[nodiscard]] const ShardInfo* planned(GroupId shard) const {
-    return map_ ? &map_->shards.at(shard.value - layout().first_shard().value) : nullptr;
+  [[nodiscard]] const GroupInfo* planned(GroupId shard) const {
+    return map_ ? &*std::ranges::find(map_->shards, shard, &GroupInfo::id) : nullptr;
   }
   [[nodiscard]] bool is_leaving(NodeId node) const { return map_ && has(map_->leaving, node); }
   // On that leader: the shards that still have the node, or whose leader may still add it.
@@ -94,10 +100,13 @@ class Placement {
   void follow_map(Replica& replica);
   // See PreferredLeaders.
   void follow_preference(Replica& replica, bool is_unused) {
-    if (!is_one_of_many(replica.group()) || !map_) return;
+    if (!is_placed(replica.group()) || !map_) return;
     preferred_leaders_.tick(replica, planned(replica.group())->preferred_leader, is_unused,
-                            environment_.clock.now_ms());
+                            environment_.clock.now_ms(), planned(replica.group())->preferred_in);
   }
+
+  // Call it every tick while the shard has no leader. True: this node now continues alone.
+  [[nodiscard]] bool recover(GroupId id);
 
   // ---- reports
   void add_to(NodeStatus& own) const;
@@ -110,14 +119,20 @@ class Placement {
   [[nodiscard]] std::vector<GroupId> refresh();
 
   // ---- what this node knows, for any group
+  [[nodiscard]] bool is_placed(GroupId group) const {
+    return group.value < kMaxGroups && by_id_[group.value] != nullptr;
+  }
+  [[nodiscard]] bool places_replicas() const { return !shards_.empty(); }
+  // A node has room until it reports otherwise.
+  [[nodiscard]] bool has_room(NodeId node) const { return !low_disks_.contains(node); }
   // 0: this node has no replica. A replica that returns has another number than before.
   [[nodiscard]] std::uint64_t replica_number(GroupId group) const {
-    if (!is_one_of_many(group)) return 1;
+    if (!is_placed(group)) return 1;
     return of(group).has_replica ? of(group).replicas_so_far : 0;
   }
   [[nodiscard]] bool has_replica(GroupId group) const { return replica_number(group) != 0; }
   [[nodiscard]] bool is_removed(GroupId group) const {
-    return is_one_of_many(group) && of(group).is_removed;
+    return is_placed(group) && of(group).is_removed;
   }
   // nullopt: this node has a replica.
   [[nodiscard]] std::optional<Leadership> remote_leader(GroupId group) const {
@@ -129,13 +144,17 @@ class Placement {
   // Of a shard without a replica here.
   [[nodiscard]] ShardUsage reported_usage(GroupId shard) const { return of(shard).usage; }
   // Adds the shards and their leaders.
-  void add_to(Topology& topology) const;
+  void add_to(Topology& topology, bool has_gateway) const;
 
  private:
   static constexpr std::uint64_t kCheckIntervalMs = 100;
   // A handover that fails delays writes, so it is not repeated at once.
   static constexpr std::uint64_t kRepeatHandoverMs = 3'000;
 
+  struct Holder {
+    Index commit_index;
+    bool wants_recovery = false;
+  };
   struct Shard {
     [[nodiscard]] GroupId id() const { return replica->group(); }
 
@@ -148,7 +167,8 @@ class Placement {
     raft::Position members_at;    // the leader had committed this entry, and they were in force
     Index knew_map_until;  // the leader had applied this entry of the system group; 0: they change
     ShardUsage usage;
-    std::set<NodeId> holders;  // nodes that say they have a replica, for operators
+    std::map<NodeId, Holder> holders;  // nodes that say they have a replica
+    bool wants_recovery = false;
     // Set by refresh()
     bool has_replica = false;
     bool is_removed = false;
@@ -167,15 +187,11 @@ class Placement {
            raft.configuration_index() <= raft.commit_index() && !raft.configuration().is_joint();
   }
   [[nodiscard]] NodeId self() const { return environment_.membership.self().node_id; }
-  [[nodiscard]] ShardLayout layout() const {
-    return ShardLayout(environment_.membership.self().shards);
-  }
-  [[nodiscard]] const Shard& of(GroupId shard) const {
-    return shards_.at(shard.value - kFirstOfManyShards.value);
-  }
+  [[nodiscard]] const Shard& of(GroupId shard) const { return *by_id_.at(shard.value); }
   [[nodiscard]] Index system_applied() const {
     return replicas_.at(kSystemGroup)->raft().last_applied();
   }
+  [[nodiscard]] std::uint64_t next_epoch() const { return system_applied().value + 1; }
   // Whether the members are from a leader that knows the present map.
   [[nodiscard]] bool is_reported(const Shard& shard) const {
     return shard.knew_map_until != Index{} && shard.knew_map_until >= system_applied();
@@ -186,14 +202,18 @@ class Placement {
   }
   [[nodiscard]] std::vector<NodeId> voters() const;
   void place(ShardMap& map, const Overrides& overrides) const;
+  void choose_survivors(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] std::vector<NodeId> ready_members(const raft::Raft& raft, GroupId id,
                                                   Index required) const;
+  [[nodiscard]] ClusterShard view_of(const GroupInfo& info) const;
   [[nodiscard]] Leadership reported_leadership(const Shard& shard) const;
 
   const Environment environment_;
   PreferredLeaders preferred_leaders_;
   std::map<GroupId, Replica*> replicas_;
-  std::vector<Shard> shards_;  // empty with one shard
+  std::deque<Shard> shards_;  // the placed ones
+  std::array<Shard*, kMaxGroups> by_id_{};
+  std::set<NodeId> low_disks_;
   std::optional<ShardMap> map_;
   std::vector<std::uint64_t> last_state_;  // at the last call of take_dirty()
 };
@@ -213,18 +233,19 @@ inline std::vector<NodeId> Placement::voters() const {
   return voters;
 }
 
-// The only shard of a cluster has a replica on every node.
 inline ShardMap Placement::wanted_map(const Overrides& overrides) const {
-  ShardMap map = map_.value_or(ShardMap{{}, environment_.replication_factor});
-  if (!map_) {
-    for (const GroupId id : layout().shards())
-      map.shards.push_back({id, {layout().slots_of(id)}, {}});
+  ShardMap map = map_ ? *map_ : environment_.routing.map();
+  if (map.replication_factor == 0) map.replication_factor = environment_.replication_factor;
+  if (places_replicas() && environment_.membership.record()) place(map, overrides);
+  for (GroupInfo& shard : map.shards) {
+    if (!shard.is_placed) shard.replicas = voters();
   }
-  if (!layout().has_many()) {
-    map.shards.front().replicas = voters();
-  } else if (environment_.membership.record()) {
-    place(map, overrides);
+  if (overrides.wants_sql &&
+      std::ranges::count(map.other_groups, GroupKind::kSql, &GroupInfo::kind) == 0) {
+    map.other_groups.push_back(
+        {.id = {groups_of(map).back().id.value + 1}, .kind = GroupKind::kSql});
   }
+  if (map != map_) map.epoch = next_epoch();
   return map;
 }
 
@@ -232,7 +253,8 @@ inline ShardMap Placement::wanted_map(const Overrides& overrides) const {
 inline void Placement::place(ShardMap& map, const Overrides& overrides) const {
   ReplicaHosts hosts;
   for (const auto& [node, info] : environment_.membership.record()->members) {
-    if (info.state == MemberState::kActive) hosts[node] = {info.zone, environment_.reaches(node)};
+    if (info.state == MemberState::kActive)
+      hosts[node] = {info.zone, environment_.reaches(node), has_room(node)};
   }
   std::vector<NodeId> leaving = std::exchange(map.leaving, {});
   leaving.insert(leaving.end(), overrides.leaving.begin(), overrides.leaving.end());
@@ -246,19 +268,66 @@ inline void Placement::place(ShardMap& map, const Overrides& overrides) const {
       std::ranges::all_of(hosts, [](const auto& host) { return host.second.is_reachable; });
   if (is_stable) move_one_replica(map, hosts);
   if (!map_ || map.shards != map_->shards) balance_leaders(map.shards);
-  for (ShardInfo& shard : map.shards) {
-    const auto override_of = overrides.leaders.find(shard.id);
-    if (override_of == overrides.leaders.end() || !has(shard.replicas, override_of->second))
-      continue;
-    shard.preferred_leader = override_of->second;
+  for (GroupInfo& shard : map.shards) {
+    const auto chosen = overrides.leaders.find(shard.id);
+    if (chosen == overrides.leaders.end() || !has(shard.replicas, chosen->second)) continue;
+    shard.preferred_leader = chosen->second;
+    shard.preferred_in = next_epoch();
   }
+  choose_survivors(map, hosts);
+}
+
+// ---- A lost majority ----------------------------------------------------------------------------
+
+// All nodes that stay must have reported, because another one may have a newer replica.
+inline void Placement::choose_survivors(ShardMap& map, const ReplicaHosts& hosts) const {
+  for (GroupInfo& info : map.shards) {
+    const Shard& shard = of(info.id);
+    if (!hosts.contains(info.survivor) || is_as_planned(shard)) info.survivor = {};
+    if (map.leaving.empty() || leader(info.id) != NodeId{}) continue;
+    std::tuple<Index, bool, NodeId> newest;
+    for (const auto& [node, host] : hosts) {
+      if (node != self() && !environment_.status_of(node)) return;
+      const auto holder = shard.holders.find(node);
+      if (holder == shard.holders.end()) continue;
+      newest = std::max(newest, {holder->second.commit_index, holder->second.wants_recovery, node});
+    }
+    if (!std::get<bool>(newest)) continue;
+    if (info.survivor == NodeId{}) info.survivor = std::get<NodeId>(newest);
+    for (const NodeId node : map.leaving) {
+      const std::uint64_t incarnation =
+          environment_.membership.record()->members.at(node).incarnation;
+      if (!environment_.reaches(node) && std::ranges::count(map.fenced, incarnation) == 0)
+        map.fenced.push_back(incarnation);
+    }
+  }
+}
+
+// The replica may have missed changes, so its members may include nodes that have left, or that
+// have given their replica away.
+inline bool Placement::recover(GroupId id) {
+  Shard& shard = *by_id_.at(id.value);
+  const raft::Configuration& members = shard.replica->raft().configuration();
+  const Membership& membership = environment_.membership;
+  shard.wants_recovery = false;
+  if (!map_ || !shard.has_replica || members == raft::Configuration{{self()}, {}, {}}) return false;
+  bool are_fenced = true;
+  for (const auto& [node, info] : membership.record()->members) {
+    if (node == self() || !members.has(node) || info.state != MemberState::kActive) continue;
+    if (environment_.status_of(node) && !shard.holders.contains(node)) continue;
+    if (!is_leaving(node) || environment_.reaches(node)) return false;
+    are_fenced = are_fenced && membership.is_fenced(info.incarnation);
+  }
+  shard.wants_recovery = !are_fenced || planned(id)->survivor != self();
+  if (!shard.wants_recovery) shard.replica->recover_alone();
+  return !shard.wants_recovery;
 }
 
 // ---- The leader of a shard ----------------------------------------------------------------------
 
 // A leader that removed itself would lose the writes that are under way, so it hands over first.
 inline void Placement::follow_map(Replica& replica) {
-  Shard& shard = shards_.at(replica.group().value - kFirstOfManyShards.value);
+  Shard& shard = *by_id_.at(replica.group().value);
   const raft::Raft& raft = replica.raft();
   const std::uint64_t now_ms = environment_.clock.now_ms();
   if (!map_ || !has_settled_members(raft) || now_ms < shard.next_check_ms) return;
@@ -310,21 +379,23 @@ inline std::vector<NodeId> Placement::ready_members(const raft::Raft& raft, Grou
 
 inline void Placement::add_to(NodeStatus& own) const {
   for (GroupStatus& status : own.groups) {
-    if (!is_one_of_many(status.group)) continue;
+    if (!is_placed(status.group)) continue;
     const raft::Raft& raft = of(status.group).replica->raft();
     status.lacks_replica = !has_replica(status.group);
+    status.wants_recovery = of(status.group).wants_recovery;
     if (has_settled_members(raft)) status.members = raft.configuration();
   }
 }
 
 inline void Placement::heard(NodeId from, const NodeStatus& status) {
+  status.disk_low ? void(low_disks_.insert(from)) : void(low_disks_.erase(from));
   const auto system = std::ranges::find(status.groups, kSystemGroup, &GroupStatus::group);
   if (system == status.groups.end()) return;
   for (Shard& shard : shards_) {
     const auto group = std::ranges::find(status.groups, shard.id(), &GroupStatus::group);
     if (group == status.groups.end()) continue;
     shard.holders.erase(from);
-    if (!group->lacks_replica) shard.holders.insert(from);
+    if (!group->lacks_replica) shard.holders[from] = {group->commit_index, group->wants_recovery};
     if (group->term < shard.term) continue;
     if (group->role != raft::Role::kLeader) {
       if (from == shard.last_leader) shard.still_leads = false;
@@ -333,6 +404,7 @@ inline void Placement::heard(NodeId from, const NodeStatus& status) {
     shard.last_leader = from;
     shard.term = group->term;
     shard.still_leads = true;
+    shard.wants_recovery = false;
     shard.usage = group->usage.value_or(shard.usage);
     const raft::Position position{group->term, group->commit_index};
     if (position < shard.members_at) continue;
@@ -383,32 +455,35 @@ inline Leadership Placement::reported_leadership(const Shard& shard) const {
   return {{}, shard.term, !voters.empty() && reached < raft::majority_of(voters.size())};
 }
 
-inline void Placement::add_to(Topology& topology) const {
-  topology.ok = true;
+inline ClusterShard Placement::view_of(const GroupInfo& info) const {
+  const Replica& replica = *replicas_.at(info.id);
+  ClusterShard shard{info.slots,
+                     replica.last_leader(),
+                     leader(info.id) != NodeId{},
+                     info.replicas,
+                     info.id,
+                     info.preferred_leader,
+                     info.replicas,
+                     info.is_placed};
+  if (info.is_placed) shard.replicas = replica.raft().configuration().voters;
+  if (has_replica(info.id)) return shard;
+  shard.leader = of(info.id).last_leader;
+  shard.replicas = of(info.id).members.voters;
+  if (!shard.replicas.empty()) return shard;
+  for (const auto& [node, holder] : of(info.id).holders) shard.replicas.push_back(node);
+  return shard;
+}
+
+inline void Placement::add_to(Topology& topology, bool has_gateway) const {
   const ShardMap map = map_ ? *map_ : wanted_map({});
-  for (const ShardInfo& info : map.shards) {
-    const Replica& replica = *replicas_.at(info.id);
-    ClusterShard shard{info.slots,
-                       replica.last_leader(),
-                       leader(info.id) != NodeId{},
-                       info.replicas,
-                       info.id,
-                       info.preferred_leader,
-                       info.replicas};
-    Term term = replica.raft().current_term();
-    if (!has_replica(info.id)) {
-      shard.leader = of(info.id).last_leader;
-      shard.replicas = of(info.id).members.voters;
-      const std::set<NodeId>& holders = of(info.id).holders;
-      if (shard.replicas.empty()) shard.replicas.assign(holders.begin(), holders.end());
-      term = of(info.id).term;
-    } else if (layout().has_many()) {
-      shard.replicas = replica.raft().configuration().voters;
-    }
-    topology.epoch = std::max(topology.epoch, term);
-    topology.ok = topology.ok && shard.is_led;
-    topology.shards.push_back(std::move(shard));
+  for (const GroupInfo& info : map.shards) {
+    topology.shards.push_back(view_of(info));
+    const Term term =
+        has_replica(info.id) ? replicas_.at(info.id)->raft().current_term() : of(info.id).term;
+    topology.epoch.value += term.value;
+    topology.ok = topology.ok || topology.shards.back().is_led;
   }
+  if (has_gateway) topology.gateway = view_of({kFirstDataGroup, {{0, kSlotCount - 1}}, voters()});
 }
 
 }  // namespace seshat

@@ -29,27 +29,27 @@ namespace seshat {
 
 namespace leaders_detail {
 
-inline std::ptrdiff_t led_by(const std::vector<ShardInfo>& shards, NodeId node) {
-  return std::ranges::count(shards, node, &ShardInfo::preferred_leader);
+inline std::ptrdiff_t led_by(const std::vector<GroupInfo>& shards, NodeId node) {
+  return std::ranges::count(shards, node, &GroupInfo::preferred_leader);
 }
 
-inline NodeId least_busy(const std::vector<ShardInfo>& shards, const std::vector<NodeId>& nodes) {
+inline NodeId least_busy(const std::vector<GroupInfo>& shards, const std::vector<NodeId>& nodes) {
   return std::ranges::min(nodes, {}, [&](NodeId node) { return led_by(shards, node); });
 }
 
 // Takes a shard from the last node of `path`, and gives one to a node that has at most `most`. If
 // that node has no replica of the shard, nodes in between each get one shard and pass another on.
-inline bool pass_on(std::vector<ShardInfo>& shards, std::vector<NodeId>& path,
+inline bool pass_on(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
                     std::ptrdiff_t most) {
   const NodeId from = path.back();
-  for (ShardInfo& shard : shards) {
+  for (GroupInfo& shard : shards) {
     if (shard.preferred_leader != from) continue;
     const NodeId to = least_busy(shards, shard.replicas);
     if (led_by(shards, to) > most) continue;
     shard.preferred_leader = to;
     return true;
   }
-  for (ShardInfo& shard : shards) {
+  for (GroupInfo& shard : shards) {
     for (const NodeId to : shard.replicas) {
       if (shard.preferred_leader != from || std::ranges::count(path, to) != 0) continue;
       path.push_back(to);  // it stays there, so that each node is tried once
@@ -65,8 +65,8 @@ inline bool pass_on(std::vector<ShardInfo>& shards, std::vector<NodeId>& path,
 
 // Changes few preferences, so that each shard prefers one of its replicas, and no node is preferred
 // for two shards more than another, as far as the replicas allow that. Each shard must have one.
-inline void balance_leaders(std::vector<ShardInfo>& shards) {
-  for (ShardInfo& shard : shards) {
+inline void balance_leaders(std::vector<GroupInfo>& shards) {
+  for (GroupInfo& shard : shards) {
     const bool has_replica = std::ranges::count(shard.replicas, shard.preferred_leader) != 0;
     if (!has_replica) shard.preferred_leader = leaders_detail::least_busy(shards, shard.replicas);
   }
@@ -76,7 +76,7 @@ inline void balance_leaders(std::vector<ShardInfo>& shards) {
     return leaders_detail::pass_on(shards, path, leaders_detail::led_by(shards, node) - 2);
   };
   do {
-    std::ranges::transform(shards, nodes.begin(), &ShardInfo::preferred_leader);
+    std::ranges::transform(shards, nodes.begin(), &GroupInfo::preferred_leader);
     std::ranges::stable_sort(nodes, {},
                              [&](NodeId node) { return -leaders_detail::led_by(shards, node); });
   } while (std::ranges::any_of(nodes, is_relieved));
@@ -93,27 +93,32 @@ class PreferredLeaders {
   explicit PreferredLeaders(StatusOf status_of) : status_of_(std::move(status_of)) {}
 
   // Call it every tick, for each shard. `is_unused`: no client has written to the shard, so a
-  // handover disturbs nobody.
-  void tick(Replica& replica, NodeId preferred, bool is_unused, std::uint64_t now_ms) {
+  // handover disturbs nobody. `preferred_in`: see GroupInfo.
+  void tick(Replica& replica, NodeId preferred, bool is_unused, std::uint64_t now_ms,
+            std::uint64_t preferred_in = 0) {
     const raft::Raft& raft = replica.raft();
     if (!raft.is_leader()) {
       leading_.erase(replica.group());
       return;
     }
     Leading& leading =
-        leading_.try_emplace(replica.group(), Leading{preferred, now_ms}).first->second;
+        leading_.try_emplace(replica.group(), Leading{preferred, preferred_in, now_ms})
+            .first->second;
     if (std::exchange(leading.preferred, preferred) != preferred) leading.is_new_choice = true;
+    if (std::exchange(leading.preferred_in, preferred_in) != preferred_in)
+      leading.is_requested = true;
+    if (preferred == raft.id()) leading.is_requested = false;
     if (preferred == raft.id() || raft.transferring() || now_ms < leading.next_check_ms) return;
     leading.next_check_ms = now_ms + kCheckIntervalMs;
     if (!may_lead(replica, leading, now_ms)) {
       leading.steady_since_ms = now_ms;
       return;
     }
-    const bool is_due =
-        is_unused || leading.is_new_choice || now_ms - leading.steady_since_ms >= kSteadyMs;
+    const bool is_due = is_unused || leading.is_requested || leading.is_new_choice ||
+                        now_ms - leading.steady_since_ms >= kSteadyMs;
     if (!is_due) return;
     replica.request_transfer(preferred);
-    leading = {preferred, now_ms, now_ms + kSteadyMs};  // in case it fails
+    leading = {preferred, preferred_in, now_ms, now_ms + kSteadyMs};  // in case it fails
   }
 
  private:
@@ -123,9 +128,11 @@ class PreferredLeaders {
 
   struct Leading {
     NodeId preferred;
+    std::uint64_t preferred_in = 0;
     std::uint64_t steady_since_ms = 0;
     std::uint64_t next_check_ms = 0;
     bool is_new_choice = false;
+    bool is_requested = false;  // by an operator
     // The preferred node must have applied `required`. That was committed at least kMaxLagMs ago.
     std::optional<Index> required = {};
     Index required_next = {};
@@ -144,7 +151,8 @@ class PreferredLeaders {
     const auto peer = std::ranges::find(peers, leading.preferred, &raft::PeerStatus::id);
     if (peer == peers.end() || !peer->reachable || peer->needs_snapshot) return false;
     const std::optional<NodeStatus> status = status_of_(leading.preferred);
-    if (!status || status->declines_to_lead || status->disk_low) return false;
+    if (!status || status->is_stopping || status->disk_low) return false;
+    if (status->disk_has_stalled && !leading.is_requested) return false;
     const auto group = std::ranges::find(status->groups, replica.group(), &GroupStatus::group);
     return group != status->groups.end() && !group->has_forgotten && !group->restoring &&
            group->applied_index >= *leading.required && raft.configuration().is_voter(peer->id);

@@ -83,9 +83,6 @@ class Publishing {
     [[nodiscard]] virtual bool is_connected(NodeId node) const = 0;
     // With their addresses.
     [[nodiscard]] virtual const std::map<NodeId, std::string>& other_nodes() const = 0;
-    // The body of a kShardReport.
-    virtual void receive_report(std::string_view /*body*/) {}
-    virtual void receive_sql(NodeId /*from*/, std::string_view /*body*/) {}
 
    protected:
     ~Host() = default;
@@ -223,8 +220,6 @@ class Publishing {
       const auto shared = std::make_shared<const std::string>(std::move(answer));
       return host_.send_published(from, {PublishedKind::kCountReply, head.number, 0, shared});
     }
-    if (head.kind == PublishedKind::kShardReport) return host_.receive_report(body);
-    if (head.kind == PublishedKind::kSql) return host_.receive_sql(from, body);
     if (head.kind == PublishedKind::kCountReply) {
       return take_answer(from, head.number, std::move(body));
     }
@@ -289,15 +284,13 @@ inline bool Publishing::publish(bool is_sharded, std::string_view channel, std::
   const MessageId id{self_, last_sent_.id.number + 1};
   if (shard == GroupId{}) shard = group_of_last_script_;
   const MessageId after = if_recent(last_of_scripts_[shard]);
-  const GroupId after_group = shard < kFirstOfManyShards ? GroupId{} : shard;
   last_sent_ = {id, clock_.now_ms()};
   std::shared_ptr<const std::string> body;  // made when the first node needs it
   for (const auto& [node, addr] : host_.other_nodes()) {
     if (unwanted_by_.contains(node)) continue;
     if (!body) body = std::make_shared<const std::string>(std::string(channel).append(text));
     const PublishedKind kind = is_sharded ? PublishedKind::kShardMessage : PublishedKind::kMessage;
-    host_.send_published(node,
-                         {kind, id.number, channel.size(), body, Index{after.number}, after_group});
+    host_.send_published(node, {kind, id.number, channel.size(), body, Index{after.number}, shard});
   }
   if (has_subscribers()) return order_.admit(id, after, is_sharded, channel, text);
   order_.pass(id);
@@ -343,8 +336,7 @@ inline void Publishing::take(NodeId from, PublishedPart& part) {
       return ask_to_pause(from);
     case PublishedKind::kCountRequest:
     case PublishedKind::kCountReply:
-    case PublishedKind::kShardReport:
-    case PublishedKind::kSql:
+
       break;
   }
   if (std::optional<std::string> body = complete(from, part)) {

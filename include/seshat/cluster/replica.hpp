@@ -175,7 +175,9 @@ class Replica {
     Applier& applier;
     SnapshotSender& snapshots;
     LeadershipObserver& observer;
-    RaftListener* listener = nullptr;  // null: none
+    RaftListener* listener = nullptr;   // null: none
+    GroupKind kind = GroupKind::kData;  // as in the map, and so is the next one
+    bool is_placed = false;
   };
 
   Replica(GroupId group, raft::Config config, raft::Restored restored,
@@ -260,6 +262,9 @@ class Replica {
   }
 
   void found_alone() { raft_.found_alone(); }
+  void recover_alone() { raft_.recover_alone(environment_.clock.now_ms()); }
+  [[nodiscard]] GroupKind kind() const { return environment_.kind; }
+  [[nodiscard]] bool is_placed() const { return environment_.is_placed; }
 
   // ---- compaction and snapshots; see raft::Raft
   void on_compacted(Index first_index) { raft_.compacted(first_index); }

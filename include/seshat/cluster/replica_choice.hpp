@@ -6,7 +6,8 @@
 //                         the same number on each node
 //
 // Only the number of replicas counts, not their size or load. A replica moves only to a node that
-// has at least two fewer, or to a better zone. So it never moves back and forth.
+// has at least two fewer, or to a better zone. So it never moves back and forth. It moves to a
+// full disk only if there is no other.
 //
 // Threads: any. Needs: format/records.hpp.
 #ifndef SESHAT_CLUSTER_REPLICA_CHOICE_HPP
@@ -28,12 +29,13 @@ namespace seshat {
 struct ReplicaHost {
   std::string zone = {};  // empty: it shares none with other nodes
   bool is_reachable = true;
+  bool has_room = true;  // on its disk
 };
 using ReplicaHosts = std::map<NodeId, ReplicaHost>;
 
 namespace choice_detail {
 
-inline bool has(const ShardInfo& shard, NodeId node) {
+inline bool has(const GroupInfo& shard, NodeId node) {
   return std::ranges::count(shard.replicas, node) != 0;
 }
 
@@ -42,7 +44,7 @@ inline std::ptrdiff_t replicas_on(const ShardMap& map, NodeId node) {
 }
 
 // How many replicas of the shard, apart from that of `except`, are in the zone of `node`.
-inline std::ptrdiff_t in_zone_of(const ShardInfo& shard, NodeId node, NodeId except,
+inline std::ptrdiff_t in_zone_of(const GroupInfo& shard, NodeId node, NodeId except,
                                  const ReplicaHosts& hosts) {
   const std::string& zone = hosts.at(node).zone;
   return std::ranges::count_if(shard.replicas, [&](NodeId other) {
@@ -50,7 +52,7 @@ inline std::ptrdiff_t in_zone_of(const ShardInfo& shard, NodeId node, NodeId exc
   });
 }
 
-inline void add(ShardInfo& shard, NodeId node) {
+inline void add(GroupInfo& shard, NodeId node) {
   shard.replicas.insert(std::ranges::upper_bound(shard.replicas, node), node);
 }
 
@@ -58,13 +60,14 @@ inline void add(ShardInfo& shard, NodeId node) {
 
 // A cluster with fewer hosts than the replication factor has a replica on each of them.
 inline void complete_replicas(ShardMap& map, const ReplicaHosts& hosts) {
-  for (ShardInfo& shard : map.shards) {
+  for (GroupInfo& shard : map.shards) {
     std::erase_if(shard.replicas, [&](NodeId node) { return !hosts.contains(node); });
   }
   const std::size_t wanted = std::min<std::size_t>(map.replication_factor, hosts.size());
-  for (ShardInfo& shard : map.shards) {
+  for (GroupInfo& shard : map.shards) {
     const auto cost = [&](const auto& host) {
       return std::tuple(choice_detail::has(shard, host.first), !host.second.is_reachable,
+                        !host.second.has_room,
                         choice_detail::in_zone_of(shard, host.first, {}, hosts),
                         choice_detail::replicas_on(map, host.first));
     };
@@ -80,11 +83,11 @@ inline bool move_one_replica(ShardMap& map, const ReplicaHosts& hosts) {
   for (const auto& [node, host] : hosts) counts[node] = choice_detail::replicas_on(map, node);
   // Zones come first. Of equal moves, one is chosen that needs no other leader.
   std::tuple<std::ptrdiff_t, std::ptrdiff_t, bool> best_gain = {0, 1, true};
-  std::tuple<ShardInfo*, NodeId, NodeId> best = {};
-  for (ShardInfo& shard : map.shards) {
+  std::tuple<GroupInfo*, NodeId, NodeId> best = {};
+  for (GroupInfo& shard : map.shards) {
     for (const NodeId from : shard.replicas) {
       for (const auto& [to, count] : counts) {
-        if (choice_detail::has(shard, to)) continue;
+        if (choice_detail::has(shard, to) || !hosts.at(to).has_room) continue;
         const std::tuple gain(choice_detail::in_zone_of(shard, from, from, hosts) -
                                   choice_detail::in_zone_of(shard, to, from, hosts),
                               counts[from] - count, from != shard.preferred_leader);

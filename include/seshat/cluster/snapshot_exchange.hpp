@@ -272,11 +272,11 @@ class SnapshotExchange final : public SnapshotSender {
   }
   void remove_unused();
 
-  // The snapshot for a replica of one of many shards must include the last change of the members.
+  // The snapshot for a replica of a placed shard must include the last change of the members.
   // See "Empty replicas" in raft.hpp. nullopt: that change is not applied yet.
   [[nodiscard]] std::optional<Index> least_index_for(Route route) const {
     const raft::Raft& raft = find(route.first)->raft();
-    if (!is_one_of_many(route.first)) return Index{};
+    if (!find(route.first)->is_placed()) return Index{};
     if (raft.last_applied() >= raft.configuration_index()) return raft.configuration_index();
     return raft.configuration().is_voter(route.second) ? std::optional(Index{}) : std::nullopt;
   }

@@ -46,14 +46,17 @@ struct ClusterShard {
   GroupId id = kFirstDataGroup;
   NodeId preferred_leader = {};              // 0: none
   std::vector<NodeId> wanted_replicas = {};  // differs from `replicas` while one is being moved
+  bool is_placed = false;
 };
 
 struct Topology {
   NodeId self;
   Term epoch;
-  bool ok = false;  // every shard has a leader
+  bool ok = false;  // some shard has a leader
   std::vector<ClusterNode> nodes;
   std::vector<ClusterShard> shards;
+  // If nodes forward requests: the group of the users, as if it had all slots.
+  std::optional<ClusterShard> gateway = {};
 
   // The first shard that `node` leads; null: none.
   [[nodiscard]] const ClusterShard* led_by(NodeId node) const {
@@ -66,6 +69,34 @@ struct Topology {
     return found == nodes.end() ? nullptr : &*found;
   }
 };
+
+// The cluster as clients of Redis Cluster are shown it. They assume that a node is either a master,
+// or a replica of all slots of one master. Otherwise they miss keys, or count them several times.
+//
+//   any node can serve all slots   one master; all other nodes are its replicas
+//   shards are placed              every node is the master of the shards that it leads; no replicas
+//
+// Many clients give up if a slot has no master that they can reach. So another master stands in for
+// the dead leader of a shard, and refuses or redirects its requests.
+[[nodiscard]] inline Topology for_cluster_clients(Topology topology) {
+  if (topology.gateway) topology.shards = {*topology.gateway};
+  const auto led = std::ranges::find_if(topology.shards, &ClusterShard::is_led);
+  const NodeId stand_in = led != topology.shards.end() ? led->leader : topology.self;
+  for (ClusterShard& shard : std::exchange(topology.shards, {})) {
+    const ClusterNode* leader = topology.find(shard.leader);
+    const bool is_up = leader != nullptr && !leader->host.empty() &&
+                       (shard.is_led || leader->connected || leader->id == topology.self);
+    if (shard.is_placed && !is_up) shard.leader = stand_in;
+    if (shard.is_placed) shard.replicas = {shard.leader};
+    const auto same = std::ranges::find(topology.shards, shard.leader, &ClusterShard::leader);
+    if (same == topology.shards.end()) {
+      topology.shards.push_back(std::move(shard));
+    } else {
+      same->slots.insert(same->slots.end(), shard.slots.begin(), shard.slots.end());
+    }
+  }
+  return topology;
+}
 
 // 40 hex digits, always the same for a node, as Redis Cluster names its nodes: "seshat-node-" in
 // hex, then the id.

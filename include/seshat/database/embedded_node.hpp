@@ -177,9 +177,6 @@ class EmbeddedNode final : public Database::Node {
       was_closed = is_closing_;
       if (!ended) {
         stopped_because_ = ended.error().text;
-      } else if (server->must_reopen()) {
-        stopped_because_ =
-            "it has learned how many shards its cluster has: open it again, or set cluster.shards";
       } else if (!was_closed) {
         stopped_because_ = "it was removed from its cluster, or told to shut down";
       }

@@ -1,8 +1,8 @@
 // seshat/format/codec.hpp - converts records and operations to bytes and back.
 //
-// The format is Protocol Buffers, defined in proto/seshat.proto, without libprotobuf and without
-// generated C++ classes. describe() lists the fields of each record, for both directions
-// (format/fields.hpp). Messages between nodes are in peer/codec.hpp.
+// The format is Protocol Buffers, defined in proto/seshat.proto. nanopb converts most records
+// (format/protobuf.hpp). Those on the path of each request have a faster encoder, for which
+// describe() lists their fields (format/fields.hpp). Messages between nodes are in peer/codec.hpp.
 //
 // A log entry with two bytes of data:
 //
@@ -15,7 +15,7 @@
 // read. A record with a newer version is refused with an explanation. A decoded std::string_view
 // refers to the input.
 //
-// When you add a field to proto/seshat.proto, add it to describe().
+// When you add a field to a fast record, add it to describe(), too.
 // tests/unit/format/wire_codec_test.cpp compares the bytes with those of nanopb.
 //
 // Threads: any.
@@ -35,7 +35,9 @@
 
 #include "seshat/base/result.hpp"
 #include "seshat/format/fields.hpp"
+#include "seshat/format/protobuf.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "seshat/format/wire.hpp"
 #include "seshat/raft.hpp"
 
@@ -83,11 +85,6 @@ void encode(const StoredValue& value, std::string& out);
 
 // ---- Fields -------------------------------------------------------------------------------------
 
-// The longest texts, in bytes, and the most elements of a list. They limit the memory that a message
-// can take.
-inline constexpr std::size_t kMaxAddr = 300;
-inline constexpr std::size_t kMaxClusterId = 64;
-inline constexpr std::size_t kMaxVersionText = 40;
 inline constexpr std::size_t kMaxIds = 1024;
 // More than the numbers of a value or an operation take.
 inline constexpr std::size_t kRecordHeadBytes = 64;
@@ -135,97 +132,14 @@ void describe(auto& field, Is<Operation> auto& operation) {
   field(16, operation.scope.slot);
 }
 
-void describe(auto& field, Is<NodeInfo> auto& info) {
-  field(1, info.id);
-  field(2, info.incarnation);
-  field(3, info.addr, kMaxAddr);
-  field(4, info.client_addr, kMaxAddr);
-  field(5, info.state);
-  field(6, info.joined_at_ms);
-  field(7, info.max_record_version);
-  field(8, info.max_operation_version);
-  field(9, info.promoted_at_ms);
-  field(10, info.client_tls_port);
-  field(11, info.http_addr, kMaxAddr);
-  field(12, info.zone, kMaxAddr);
-}
-
-void describe(auto& field, Is<ClusterMembership> auto& membership) {
-  field.version(1);
-  field(2, membership.members);
-  field(3, membership.membership_version);
-  field(4, membership.cluster_id, kMaxClusterId);
-  field(5, membership.recovered_from, kMaxClusterId);
-  field(6, membership.sql_founder);
-}
-
-void describe(auto& field, Is<SlotRange> auto& range) {
-  field(1, range.first);
-  field(2, range.last);
-}
-
-void describe(auto& field, Is<ShardInfo> auto& shard) {
-  field(1, shard.id);
-  field(2, shard.slots);
-  field(3, shard.replicas, kMaxIds);
-  field(4, shard.state);
-  field(5, shard.preferred_leader);
-}
-
-void describe(auto& field, Is<ShardMap> auto& map) {
-  field.version(1);
-  field(2, map.shards);
-  field(3, map.replication_factor);
-  field(4, map.leaving, kMaxIds);
-}
-
-void describe(auto& field, Is<NodeIdentity> auto& identity) {
-  field.version(1);
-  field(2, identity.id);
-  field(3, identity.incarnation);
-  field(4, identity.cluster_id, kMaxClusterId);
-  field(5, identity.origin.founders, kMaxAddr);
-  field(6, identity.origin.join_addr, kMaxAddr);
-  field(7, identity.removed);
-  field(8, identity.written_by, kMaxVersionText);
-  field(9, identity.shards);
-}
-
-void describe(auto& field, Is<SnapshotMetadata> auto& metadata) {
-  field.version(kConfigurationRecordVersion);
-  field(2, metadata.snapshot.last_included_index);
-  field(3, metadata.snapshot.last_included_term);
-  field(4, metadata.membership);
-  field(5, metadata.created_at_ms);
-  field(6, metadata.size_bytes);
-  field(7, metadata.group);
-  field(8, metadata.snapshot.configuration);
-  field(9, metadata.snapshot.configuration_index);
-  field(10, metadata.row_count);
-  field.fixed(11, metadata.checksum);
-}
-
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-// Whether the values of a record make sense.
-template <class Record>
-[[nodiscard]] bool is_valid(const Record&) {
-  return true;
-}
 [[nodiscard]] inline bool is_valid(const ClusterMembership& membership) {
   return std::ranges::all_of(membership.members, [](const auto& member) {
     const auto& [id, info] = member;
     return id != NodeId{} && info.id == id && info.state <= MemberState::kRemoved;
-  });
-}
-[[nodiscard]] inline bool is_valid(const ShardMap& map) {
-  const auto exists = [](const SlotRange& range) {
-    return range.first <= range.last && range.last < kSlotCount;
-  };
-  return std::ranges::all_of(map.shards, [&](const ShardInfo& shard) {
-    return shard.state == ShardState::kActive && std::ranges::all_of(shard.slots, exists);
   });
 }
 [[nodiscard]] inline bool is_valid(const SnapshotMetadata& metadata) {
@@ -269,12 +183,11 @@ template <class Record>
   return out;
 }
 
-template <class Record>
-Result<Record> decoded(const char* name, std::string_view bytes) {
-  std::uint32_t version = 0;
+template <class Message, class Record>
+Result<Record> decoded(std::string_view bytes) {
   Record record;
-  const bool ok = read(bytes, record, version) && is_valid(record);
-  if (auto fault = fault_of(name, version, ok)) return *fault;
+  const bool ok = protobuf::decode<Message>(bytes, record) && is_valid(record);
+  if (auto fault = fault_of(Message::kName, record.version, ok)) return *fault;
   return record;
 }
 
@@ -408,7 +321,11 @@ inline Result<std::vector<raft::Entry>> decode_entries(std::string_view bytes) {
 inline std::string encode(const raft::HardState& state) { return detail::encoded(state); }
 
 inline Result<raft::HardState> decode_hard_state(std::string_view bytes) {
-  return detail::decoded<raft::HardState>("RaftHardState", bytes);
+  std::uint32_t version = 0;
+  raft::HardState state;
+  const bool ok = read(bytes, state, version);
+  if (auto fault = detail::fault_of("RaftHardState", version, ok)) return *fault;
+  return state;
 }
 
 // ---- Values and state machines ------------------------------------------------------------------
@@ -507,29 +424,35 @@ inline Result<MachineState> decode_machine_state(std::string_view bytes) {
 // ---- The cluster --------------------------------------------------------------------------------
 
 inline std::string encode(const ClusterMembership& membership) {
-  return detail::encoded(membership);
+  return protobuf::encode<proto::ClusterMembership>(membership);
 }
 
 inline Result<ClusterMembership> decode_membership(std::string_view bytes) {
-  return detail::decoded<ClusterMembership>("ClusterMembership", bytes);
+  return detail::decoded<proto::ClusterMembership, ClusterMembership>(bytes);
 }
 
-inline std::string encode(const ShardMap& shard_map) { return detail::encoded(shard_map); }
+inline std::string encode(const ShardMap& shard_map) {
+  return protobuf::encode<proto::ShardMap>(shard_map);
+}
 
 inline Result<ShardMap> decode_shard_map(std::string_view bytes) {
-  return detail::decoded<ShardMap>("ShardMap", bytes);
+  return detail::decoded<proto::ShardMap, ShardMap>(bytes);
 }
 
-inline std::string encode(const SnapshotMetadata& metadata) { return detail::encoded(metadata); }
+inline std::string encode(const SnapshotMetadata& metadata) {
+  return protobuf::encode<proto::SnapshotMetadata>(metadata);
+}
 
 inline Result<SnapshotMetadata> decode_snapshot_metadata(std::string_view bytes) {
-  return detail::decoded<SnapshotMetadata>("SnapshotMetadata", bytes);
+  return detail::decoded<proto::SnapshotMetadata, SnapshotMetadata>(bytes);
 }
 
-inline std::string encode(const NodeIdentity& identity) { return detail::encoded(identity); }
+inline std::string encode(const NodeIdentity& identity) {
+  return protobuf::encode<proto::NodeIdentity>(identity);
+}
 
 inline Result<NodeIdentity> decode_identity(std::string_view bytes) {
-  return detail::decoded<NodeIdentity>("NodeIdentity", bytes);
+  return detail::decoded<proto::NodeIdentity, NodeIdentity>(bytes);
 }
 
 // ---- Operations ---------------------------------------------------------------------------------

@@ -1,4 +1,6 @@
-// seshat/format/fields.hpp - describes the fields of a record once, for writing and for reading.
+// seshat/format/fields.hpp - the fast encoder, for the records on the path of each request.
+//
+// nanopb would take 70 % of the time of a SET. All other records use it (format/protobuf.hpp).
 //
 //   void describe(auto& field, Is<Point> auto& point) {     in namespace seshat::codec
 //     field(1, point.x);
@@ -21,7 +23,6 @@
 #include <cstddef>
 #include <cstdint>
 #include <limits>
-#include <map>
 #include <optional>
 #include <span>
 #include <string>
@@ -55,25 +56,6 @@ template <class Record>
   return read(bytes, record, version);
 }
 
-// What a record is before it is read. Specialize it for records with other defaults than 0.
-template <class Record>
-[[nodiscard]] Record blank() {
-  return {};
-}
-
-// An element of a map is a record with two fields.
-template <class Key, class Value>
-struct MapElement {
-  Key& key;
-  Value& value;
-  std::size_t max_size = kNoLimit;
-};
-template <class Key, class Value>
-void describe(auto& field, const MapElement<Key, Value>& element) {
-  field(1, element.key);
-  field(2, element.value, element.max_size);
-}
-
 // raft::Index and the like.
 template <class T>
 concept TypedNumber =
@@ -83,6 +65,11 @@ concept PlainNumber = std::is_arithmetic_v<T> || std::is_enum_v<T>;
 template <class T>
 concept Text = std::same_as<T, std::string> || std::same_as<T, std::string_view>;
 
+[[nodiscard]] constexpr std::uint64_t number_of(TypedNumber auto number) { return number.value; }
+[[nodiscard]] constexpr std::uint64_t number_of(PlainNumber auto number) {
+  return static_cast<std::uint64_t>(number);
+}
+
 // `Out` is a wire::Writer, or a wire::Size that counts the bytes.
 template <class Out>
 class FieldWriter {
@@ -90,13 +77,10 @@ class FieldWriter {
   explicit FieldWriter(Out& out) : out_(out) {}
 
   template <class T>
-  void operator()(std::uint32_t field, const T& value, std::size_t max_size = kNoLimit) {
-    if constexpr (PlainNumber<T>) {
-      out_.number(field, static_cast<std::uint64_t>(value));
-    } else if constexpr (TypedNumber<T>) {
-      out_.number(field, value.value);
+  void operator()(std::uint32_t field, const T& value) {
+    if constexpr (PlainNumber<T> || TypedNumber<T>) {
+      out_.number(field, number_of(value));
     } else if constexpr (Text<T>) {
-      raft::require(value.size() <= max_size, "a text is longer than its field");
       out_.bytes(field, value);
     } else {
       record(field, value);
@@ -104,10 +88,6 @@ class FieldWriter {
   }
   void operator()(std::uint32_t field, const std::optional<std::uint64_t>& value) {
     out_.number(field, value);
-  }
-  template <class Record>
-  void operator()(std::uint32_t field, const std::optional<Record>& value) {
-    if (value) record(field, *value);
   }
   template <class T>
   void operator()(std::uint32_t field, const std::vector<T>& all, std::size_t /*max_size*/ = 0) {
@@ -125,24 +105,13 @@ class FieldWriter {
       }
     }
   }
-  template <class Key, class Value>
-  void operator()(std::uint32_t field, const std::map<Key, Value>& all,
-                  std::size_t max_size = kNoLimit) {
-    for (const auto& [key, value] : all) {
-      record(field, MapElement<const Key, const Value>{key, value, max_size});
-    }
-  }
   template <class Record>
   void operator()(std::uint32_t field, const Record* value) {
     if (value != nullptr) record(field, *value);
   }
-  void fixed(std::uint32_t field, std::uint64_t value) { out_.fixed(field, value); }
+  void encoded(std::uint32_t field, std::string_view record) { out_.element(field, record); }
   // The version of a record is always its first field.
   void version(std::uint32_t value) { out_.number(1, std::uint64_t{value}); }
-  // A text for people. It is cut if it is too long.
-  void reason(std::uint32_t field, std::string_view text, std::size_t max_size) {
-    out_.bytes(field, text.substr(0, max_size));
-  }
 
  private:
   template <class Record>
@@ -176,14 +145,12 @@ class FieldReader {
       next();
     }
   }
-  void fixed(std::uint32_t field, std::uint64_t& value) {
-    while (field_ == field) {
-      in_.take_fixed(value);
-      next();
+  // Calls take(field, bytes) while fields of this range come next. It returns whether they are valid.
+  void encoded(std::uint32_t first, std::uint32_t last, auto take) {
+    for (std::string_view bytes; field_ >= first && field_ <= last; next()) {
+      in_.take(bytes);
+      if (in_.ok() && !take(field_, bytes)) in_.refuse();
     }
-  }
-  void reason(std::uint32_t field, std::string& text, std::size_t max_size) {
-    (*this)(field, text, max_size);
   }
   // Takes the version that the record has, whatever it would be written with.
   void version(std::uint32_t /*written*/) { (*this)(1, version_); }
@@ -237,11 +204,6 @@ class FieldReader {
     value = static_cast<std::int64_t>(number);
   }
   void take(std::optional<std::uint64_t>& value, std::size_t) { in_.take(value.emplace()); }
-  template <class Record>
-  void take(std::optional<Record>& value, std::size_t) {
-    if (!value) value = blank<Record>();
-    take_record(*value);
-  }
   template <class T>
   void take(std::vector<T>& all, std::size_t max_size) {
     if constexpr (TypedNumber<T>) {
@@ -256,14 +218,6 @@ class FieldReader {
       if (in_.ok() && !read_into(all, bytes, *this)) in_.refuse();
     }
     if (all.size() > max_size) in_.refuse();
-  }
-  template <class Key, class Value>
-  void take(std::map<Key, Value>& all, std::size_t max_size) {
-    Key key{};
-    Value value = blank<Value>();
-    const MapElement<Key, Value> element{key, value, max_size};
-    take_record(element);
-    all.insert_or_assign(key, std::move(value));
   }
   template <class Record>
   void take_record(Record& record) {
@@ -308,7 +262,7 @@ bool read(std::string_view bytes, Record&& record, std::uint32_t& version) {
 
 template <class Record>
 bool read_into(std::vector<Record>& all, std::string_view bytes, const FieldReader& /*by*/) {
-  Record record = blank<Record>();
+  Record record;
   if (!read(bytes, record)) return false;
   all.push_back(std::move(record));
   return true;

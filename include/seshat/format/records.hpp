@@ -47,11 +47,11 @@ inline constexpr std::uint32_t kOperationVersion = 4;
 #endif
 inline constexpr std::uint32_t kDatabasesOperationVersion = 4;
 inline constexpr std::uint32_t kScriptOperationVersion = 5;
-// The versions of the peer protocol that this program speaks. 2 added snapshots and calls, 5
+// The versions of the peer protocol that this program speaks. 2 added snapshots and calls, 6
 // forwarding to the leader, a sign of life for the opposite stream, and large values in pieces.
 inline constexpr std::uint32_t kMinProtocolVersion = 1;
-inline constexpr std::uint32_t kProtocolVersion = 5;
-inline constexpr std::uint32_t kForwardingProtocolVersion = 5;
+inline constexpr std::uint32_t kProtocolVersion = 6;
+inline constexpr std::uint32_t kForwardingProtocolVersion = 6;
 
 // What to do with data that has such a version.
 inline constexpr std::string_view kUnreleasedAdvice =
@@ -67,17 +67,12 @@ inline constexpr std::string_view kUnreleasedAdvice =
   return version <= 2 || version >= kForwardingProtocolVersion;
 }
 
+// Every cluster has these two: the members and the map, and the users. The ShardMap says which other
+// groups there are, and which groups have the keys.
 inline constexpr GroupId kSystemGroup{0};
 inline constexpr GroupId kFirstDataGroup{1};
-// See format/shard_layout.hpp.
-inline constexpr GroupId kFirstOfManyShards{2};
 inline constexpr std::uint32_t kMaxShards = 32;
-// Only nodes with sql.enabled have it. See node/sql_group.hpp.
-inline constexpr GroupId kSqlGroup{40};
-
-[[nodiscard]] constexpr bool is_one_of_many(GroupId group) {
-  return group >= kFirstOfManyShards && group < kSqlGroup;
-}
+inline constexpr std::size_t kMaxGroups = 64;  // all ids are below it
 
 // ---- Values -------------------------------------------------------------------------------------
 
@@ -212,7 +207,7 @@ struct MessageId {
 };
 // The source of the messages that scripts publish in a group. No node has such an id.
 [[nodiscard]] constexpr NodeId from_log(GroupId group) {
-  return NodeId{group < kFirstOfManyShards ? 0 : 1ULL << 63 | group.value};
+  return NodeId{group <= kFirstDataGroup ? 0 : 1ULL << 63 | group.value};
 }
 
 // The keys that scripts may use (kv/key_scope.hpp). These numbers must never change.
@@ -291,10 +286,11 @@ struct ClusterMembership {
   // The incarnation of the node that begins the SQL group. 0: none.
   std::uint64_t sql_founder = 0;
 
+  std::uint32_t version = 1;
   friend bool operator==(const ClusterMembership&, const ClusterMembership&) = default;
 };
 
-enum class ShardState : std::uint8_t { kActive = 0 };
+enum class GroupKind : std::uint8_t { kData = 0, kSystem = 1, kSql = 2 };
 
 struct SlotRange {
   Slot first = 0;
@@ -303,21 +299,30 @@ struct SlotRange {
   friend bool operator==(const SlotRange&, const SlotRange&) = default;
 };
 
-struct ShardInfo {
+struct GroupInfo {
   GroupId id;
-  std::vector<SlotRange> slots;
-  std::vector<NodeId> replicas;  // that it should have, in ascending order
-  ShardState state = ShardState::kActive;
-  NodeId preferred_leader = {};  // 0: none
-
-  friend bool operator==(const ShardInfo&, const ShardInfo&) = default;
+  std::vector<SlotRange> slots = {};  // of database 0
+  std::vector<NodeId> replicas = {};  // that a shard should have, in ascending order
+  NodeId preferred_leader = {};       // 0: none
+  GroupKind kind = GroupKind::kData;
+  // cluster/placement.hpp chooses its replicas. Otherwise every member has one.
+  bool is_placed = false;
+  std::vector<std::uint32_t> databases = {};  // of which it has all keys; never 0
+  std::uint64_t preferred_in = 0;  // the epoch in which an operator last chose its leader
+  NodeId survivor = {};  // its majority is lost, and this node may continue alone; 0: none
+  friend bool operator==(const GroupInfo&, const GroupInfo&) = default;
 };
 
+// See format/shard_map.hpp.
 struct ShardMap {
-  std::vector<ShardInfo> shards;
+  std::vector<GroupInfo> shards;  // the groups that have keys
   std::uint32_t replication_factor = 0;
   std::vector<NodeId> leaving = {};  // they leave the cluster as soon as they have no replicas
 
+  std::uint64_t epoch = 0;  // the index of the log entry that has recorded it
+  std::vector<GroupInfo> other_groups = {};
+  std::vector<std::uint64_t> fenced = {};  // incarnations of lost nodes, which all others refuse
+  std::uint32_t version = 1;
   friend bool operator==(const ShardMap&, const ShardMap&) = default;
 };
 
@@ -331,6 +336,7 @@ struct SnapshotMetadata {
   std::uint64_t row_count = 0;
   std::uint64_t checksum = 0;  // of all rows, see format/snapshot_rows.hpp
 
+  std::uint32_t version = kConfigurationRecordVersion;
   friend bool operator==(const SnapshotMetadata&, const SnapshotMetadata&) = default;
 };
 
@@ -346,9 +352,7 @@ struct Origin {
   friend bool operator==(const Origin&, const Origin&) = default;
 };
 
-// Identifies a data directory. It is written before the node opens a port. Only the cluster id,
-// the version, and the information whether the node was removed change later; and the number of
-// shards, before a node joins.
+// Identifies a data directory. It is written before the node opens a port.
 struct NodeIdentity {
   NodeId id;
   std::uint64_t incarnation = 0;
@@ -357,8 +361,10 @@ struct NodeIdentity {
   bool removed = false;
   // The newest version of Seshat that has opened the directory. Empty: up to 0.3.0.
   std::string written_by = {};
-  std::uint32_t shards = 0;  // 0: one
+  std::uint32_t shards = 0;            // that a founder begins with; 0: one
+  std::vector<GroupId> recovers = {};  // `seshat recover --shards` lets it continue these alone
 
+  std::uint32_t version = 1;
   friend bool operator==(const NodeIdentity&, const NodeIdentity&) = default;
 };
 
@@ -385,7 +391,7 @@ struct Hello {
   std::string http_addr;              // as in NodeInfo
   // The node that is dialed. Another node at this address refuses. 0: sent by an older release.
   NodeId to;
-  std::uint32_t shards = 0;  // 0: one
+  std::uint32_t shards = 0;  // 0: it does not know the map yet, or is an older release
   std::string zone = {};     // as in NodeInfo
 
   friend bool operator==(const Hello&, const Hello&) = default;
@@ -438,13 +444,14 @@ struct GroupStatus {
   bool restoring = false;                 // a snapshot is being received or installed
   std::vector<StateDigest> digests = {};  // the oldest first
   bool has_forgotten = false;             // see raft::Raft::has_forgotten
-  // From the leader of one of many shards. `members`: only while no change of them is under way.
+  // From the leader of a placed shard. `members`: only while no change of them is under way.
   std::optional<raft::Configuration> members = {};
   std::optional<ShardUsage> usage = {};
   // This node has no replica. It may want reports from the leader (node/shard_reports.hpp).
   bool lacks_replica = false;
   bool wants_gained_keys = false;
   bool wants_changed_keys = false;
+  bool wants_recovery = false;  // see GroupInfo::survivor
 
   friend bool operator==(const GroupStatus&, const GroupStatus&) = default;
 };
@@ -455,7 +462,8 @@ struct NodeStatus {
   std::string version = {};  // of its program
   std::vector<GroupStatus> groups = {};
   std::uint64_t max_script_memory_bytes = 0;  // that it can afford; 0: unknown
-  bool declines_to_lead = false;              // it is stopping, or its disk has stalled lately
+  bool is_stopping = false;
+  bool disk_has_stalled = false;  // lately
 
   friend bool operator==(const NodeStatus&, const NodeStatus&) = default;
 };
@@ -481,9 +489,6 @@ struct ForwardedRequest {
   Term term;                   // the leader's term; in another term it refuses
   // Not 0: the leader reports its steps if it needs at least this long.
   std::uint32_t steps_from_us = 0;
-  // `operation` is not proposed, but answered: a read of a node without a replica, or in group 0,
-  // a step of a backup.
-  bool is_question = false;
 
   friend bool operator==(const ForwardedRequest&, const ForwardedRequest&) = default;
 };
@@ -515,8 +520,6 @@ enum class PublishedKind : std::uint8_t {
   kResumed = 4,       // the answer: it gets all messages from now on
   kCountRequest = 5,  // about the receiver's subscribers (server/commands/pubsub.hpp)
   kCountReply = 6,
-  kShardReport = 7,  // for a node without a replica (node/shard_reports.hpp)
-  kSql = 8,          // a message of sql::Group
 };
 
 // What a node sends to another one. Several nodes share the body.
@@ -526,7 +529,7 @@ struct Published {
   std::size_t channel_size_bytes = 0;                 // the body begins with the channel's name
   std::shared_ptr<const std::string> body = nullptr;  // null: it has none
   Index after_entry = {};    // subscribers get it after the messages of this log entry
-  GroupId after_group = {};  // of that entry; 0: the only shard
+  GroupId after_group = {};  // of that entry
 };
 
 // A Published as it travels. A long body is cut, so that heartbeats do not wait behind it.
@@ -543,6 +546,42 @@ struct PublishedPart {
   friend bool operator==(const PublishedPart&, const PublishedPart&) = default;
 };
 
+// ---- Messages that their senders encode ---------------------------------------------------------
+
+// Each kind has its own field in a frame, with this number, and its own queue (peer/link.hpp).
+enum class MessageKind : std::uint8_t {
+  kRemoteRead = 11,
+  kRemoteReply = 12,
+  kBackupRequest = 13,
+  kBackupReply = 14,
+  kShardReport = 15,
+  kSqlReport = 16,
+  kSqlTunnel = 17,
+  kFirst = kRemoteRead,
+  kLast = kSqlTunnel,
+};
+
+struct EncodedMessage {
+  MessageKind kind;
+  std::string bytes;
+  friend bool operator==(const EncodedMessage&, const EncodedMessage&) = default;
+};
+
+// A remote read or a step of a backup. The numbers are those of a ForwardedRequest.
+struct RpcRequest {
+  std::uint64_t id = 0;
+  GroupId group;
+  std::string_view body;
+  std::uint64_t after_id = 0;
+  Term term;
+};
+
+struct RpcReply {
+  std::uint64_t id = 0;
+  std::uint32_t refusal = 0;
+  std::string_view body;
+};
+
 // One message on a stream: a handshake, or all queued messages.
 struct Frame {
   std::optional<Hello> hello;
@@ -556,6 +595,7 @@ struct Frame {
   std::uint64_t body_size_bytes = 0;
   std::string piece;
   std::vector<PublishedPart> published = {};
+  std::vector<EncodedMessage> encoded = {};
 };
 
 // ---- Calls: a request and a reply, outside the streams ------------------------------------------
@@ -610,7 +650,7 @@ struct CallReply {
   std::string leader_addr = {};  // kNotLeader: the leader's address for other nodes
   std::string client_addr = {};  // ... and for clients
   std::optional<ClusterMembership> membership = {};  // for a node that joins
-  std::uint32_t shards = 0;  // it was refused, because the cluster has this many; 0: another reason
+  std::optional<ShardMap> map = {};                  // the same; 0.2.0 sends none
 
   friend bool operator==(const CallReply&, const CallReply&) = default;
 };

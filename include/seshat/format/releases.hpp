@@ -1,7 +1,7 @@
 // seshat/format/releases.hpp - the formats of each version, to tell whether an older version could
 // read what a newer one has written.
 //
-//   can_read("0.2.0", "0.4.0")     false: 0.4.0 writes newer records and operations
+//   can_read("0.2.0", "0.5.0")     false: 0.5.0 writes newer records and operations
 //
 // Whenever a format changes, the version has to change, too (version.hpp). The static_assert below
 // and tests/unit/format/releases_test.cpp fail otherwise.
@@ -32,7 +32,7 @@ struct Release {
 inline constexpr auto kReleases = std::to_array<Release>({
     {"0.1.0", 1, 1, 1},
     {"0.2.0", 2, 1, 2},
-    {"0.4.0", 6, 5, 5},
+    {"0.5.0", 6, 5, 6},
 });
 
 static_assert(

@@ -69,9 +69,6 @@ class Size {
   void head(std::uint32_t field, std::size_t size_bytes) {
     size_bytes_ += varint_size_bytes(tag(field, Type::kBytes)) + varint_size_bytes(size_bytes);
   }
-  void fixed(std::uint32_t field, std::uint64_t value) {
-    if (value != 0) size_bytes_ += varint_size_bytes(tag(field, Type::kFixed64)) + sizeof(value);
-  }
   // Counts bytes that the caller knows.
   void skip(std::size_t size_bytes) { size_bytes_ += size_bytes; }
 
@@ -117,7 +114,6 @@ class Writer {
   void head(std::uint32_t field, std::size_t size_bytes) {
     varints(tag(field, Type::kBytes), size_bytes);
   }
-  void fixed(std::uint32_t field, std::uint64_t value);  // always 8 bytes, but omits 0
   void flush();
 
  private:
@@ -171,7 +167,6 @@ class Reader {
     if (type_ != Type::kBytes) return refuse();
     value = bytes_;
   }
-  void take_fixed(std::uint64_t& value);
   // Calls visit(number) for each of the numbers that the field has. A field with many numbers may
   // be repeated, or contain them all.
   template <class Visit>
@@ -242,15 +237,6 @@ class Reader {
   gathered_size_bytes_ = 0;
 }
 
-inline void Writer::fixed(std::uint32_t field, std::uint64_t value) {
-  if (value == 0) return;
-  if (gathered_size_bytes_ + kMaxVarintSizeBytes + sizeof(value) > kGatheredSizeBytes) flush();
-  varint(tag(field, Type::kFixed64));
-  for (std::size_t i = 0; i < sizeof(value); ++i) {
-    gathered_[gathered_size_bytes_++] = static_cast<char>(value >> 8 * i);
-  }
-}
-
 // ---- Reader -------------------------------------------------------------------------------------
 
 inline bool Reader::next() {
@@ -266,14 +252,6 @@ inline bool Reader::next() {
   if (field_ != 0 && content()) return true;
   refuse();
   return false;
-}
-
-inline void Reader::take_fixed(std::uint64_t& value) {
-  if (type_ != Type::kFixed64) return refuse();
-  value = 0;
-  for (std::size_t i = 0; i < sizeof(value); ++i) {
-    value |= std::uint64_t{static_cast<unsigned char>(bytes_[i])} << 8 * i;
-  }
 }
 
 template <class Visit>

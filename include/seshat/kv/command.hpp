@@ -253,6 +253,7 @@ enum CommandFlag : std::uint32_t {
   kDangerous = 1U << 12,
   kPubSub = 1U << 13,
   // Properties that COMMAND does not show
+  kOnFollowers = 1U << 15,          // as in Redis, a follower answers it without READONLY
   kReturnsValues = 1U << 16,        // its reply may contain a stored value for each key
   kReturnsValueWithGet = 1U << 17,  // the same if GET is among its options
   kAsksAboutKeys = 1U << 18,        // does not count as a use of its keys: see kv/key_uses.hpp
@@ -272,16 +273,29 @@ enum CommandFlag : std::uint32_t {
   kPublishes = 1U << 30,  // PUBLISH and SPUBLISH
 };
 
-// What a command uses. It matters only in a cluster with many shards (kv/key_scope.hpp).
+// What a command uses. It decides how the command is split over shards, like Redis' request_policy.
 enum class Reach : std::uint8_t {
-  kKeys,          // the keys that it names
-  kEachKey,       // the same, but it can be divided into one command for each shard
-  kPatterns,      // also keys that patterns lead to
-  kSlot,          // all keys of the slot that it names
-  kDatabase,      // all keys of the selected database
-  kTwoDatabases,  // perhaps keys of another database
-  kCode,          // some scripts, of which each shard has a copy
-  kEverything,    // all keys, scripts or functions of the cluster
+  kKeys,            // the keys that it names
+  kEachKey,         // the same, but it can be divided into one command for each shard
+  kPatterns,        // also keys that patterns lead to
+  kSlot,            // all keys of the slot that it names
+  kDatabase,        // all keys of the selected database
+  kTwoDatabases,    // keys of another database, too
+  kDatabaseOption,  // the same, if it has the option DB
+  kCode,            // some scripts, of which each shard has a copy
+  kEverything,      // all keys, scripts or functions of the cluster
+};
+
+// How the replies of several shards become one, like Redis' response_policy.
+enum class Merge : std::uint8_t {
+  kAllSucceeded,  // the first error, or else any reply
+  kOneSucceeded,  // the same, but "not found" is no error if another shard succeeds
+  kSum,
+  kLogicalAnd,   // of arrays, element by element
+  kConcatenate,  // arrays
+  kByKey,        // arrays, in the order of the request's keys
+  kRandom,       // one that is not null
+  kCursor,       // one shard at a time; the cursor says which
 };
 
 // How the reply in RESP2 differs from that in RESP3, apart from what all types have in common.
@@ -366,6 +380,7 @@ struct Command {
   OnlyReadsFunction only_reads = nullptr;
   Resp2Form resp2 = Resp2Form::kUsual;
   Reach reach = Reach::kKeys;
+  Merge merge = Merge::kAllSucceeded;
   std::string_view short_name = name_after_bar(name);  // "list" of "client|list"
 
   [[nodiscard]] constexpr bool has(CommandFlag flag) const { return (flags & flag) != 0; }

@@ -52,6 +52,22 @@ inline std::vector<std::string_view> flag_names(const Command& command) {
   return names;
 }
 
+// https://redis.io/docs/latest/develop/reference/command-tips/ . Clients concatenate by default.
+inline std::vector<std::string> tips(const Command& command) {
+  constexpr std::array<std::string_view, 8> kMerges = {
+      "all_succeeded", "one_succeeded", "agg_sum", "agg_logical_and", "", "", "special", "special"};
+  const Reach reach = command.reach;
+  const bool is_for_all =
+      reach == Reach::kDatabase || reach == Reach::kCode || reach == Reach::kEverything;
+  if (!is_for_all && reach != Reach::kEachKey) return {};
+  const std::string split = command.merge == Merge::kCursor ? "special"
+                            : is_for_all                    ? "all_shards"
+                                                            : "multi_shard";
+  const std::string merge(kMerges[static_cast<std::size_t>(command.merge)]);
+  if (merge.empty()) return {"request_policy:" + split};
+  return {"request_policy:" + split, "response_policy:" + merge};
+}
+
 template <class Names>
 void simple_strings(const Names& names, resp::Writer& reply) {
   reply.set(names.size());
@@ -144,7 +160,7 @@ inline void describe(const Command& command, resp::Writer& reply) {
   reply.integer(command.keys.last);
   reply.integer(command.keys.step);
   detail::simple_strings(categories(command), reply);
-  reply.set(0);  // tips
+  detail::simple_strings(detail::tips(command), reply);
   detail::describe_keys(command, reply);
   if (command.subcommands.empty()) return reply.set(0);
   reply.array(command.subcommands.size());

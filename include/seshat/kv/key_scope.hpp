@@ -46,10 +46,9 @@ inline constexpr std::string_view kSortPatterns =
   return is_in;
 }
 
-// MOVE and SWAPDB always do, COPY with the option DB.
-[[nodiscard]] inline bool names_database(const Command& command, Args args) {
+[[nodiscard]] inline bool names_database(Args args) {
   const auto is_option = [](std::string_view word) { return equals_ignoring_case(word, "db"); };
-  return command.name != "copy" || std::ranges::any_of(args.subspan(3), is_option);
+  return std::ranges::any_of(args.subspan(3), is_option);
 }
 
 // Whether SORT looks up other keys.
@@ -76,7 +75,9 @@ inline constexpr std::string_view kSortPatterns =
     case Reach::kCode:
       return is_single_shard ? "" : kManyShards;
     case Reach::kTwoDatabases:
-      return names_database(command, args) ? kTwoDatabases : "";
+      return kTwoDatabases;
+    case Reach::kDatabaseOption:
+      return names_database(args) ? kTwoDatabases : "";
     case Reach::kEverything:
       return kManyShards;
   }

@@ -3,7 +3,7 @@
 //   propose() ──> log entry ──> applied by every replica ──> Waiter::done(outcome)
 //   read()    ──> this node may serve the read           ──> Waiter::readable(): look at cached()
 //
-// node.hpp implements this interface over Raft and RocksDB; tests implement it in memory.
+// node/client_store.hpp implements this interface over Raft and RocksDB; tests implement it in memory.
 //
 // Threads: the event loop, unless a function says otherwise.
 #ifndef SESHAT_KV_REPLICATED_STORE_HPP
@@ -19,7 +19,7 @@
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/users.hpp"
@@ -57,25 +57,70 @@ struct SaveStatus {
 class RemoteReader {
  public:
   // The state of the group is new enough now. The answer is Outcome::reply.
-  virtual void answer(GroupId group, const std::string& question, Waiter& waiter) = 0;
+  virtual void answer(GroupId group, const std::string& body, Waiter& waiter) = 0;
 
  protected:
   ~RemoteReader() = default;
 };
 
+template <class T>
+T& shared_default() {
+  static T object;
+  return object;
+}
+
+// What applied entries have changed (node/shard_reports.hpp).
+class KeyReports {
+ public:
+  virtual ~KeyReports() = default;
+  // See AppliedReports::listen(), take() and ignore(). While this node is cut off or far behind,
+  // take_changed_keys() reports repeatedly that any key may have changed.
+  [[nodiscard]] virtual bool report_gained_keys(GroupId /*group*/) { return true; }
+  [[nodiscard]] virtual GainedKeys take_gained_keys(GroupId /*group*/) { return {}; }
+  [[nodiscard]] virtual bool report_changed_keys(GroupId /*group*/) { return true; }
+  [[nodiscard]] virtual ChangedKeys take_changed_keys(GroupId /*group*/) { return {}; }
+  virtual void ignore_changed_keys(GroupId /*group*/) {}
+};
+
+// See node/backups.hpp. `done` is called once, on the event loop, perhaps before the call returns.
+// Errors are those for the client, such as "ERR busy: ...".
+class BackupSource {
+ public:
+  virtual ~BackupSource() = default;
+  // The backup contains every write that was acknowledged before this call.
+  virtual void begin(const std::function<void(Result<BackupStart>)>& done) {
+    done(Error{"ERR backups are not available here"});
+  }
+  // Returns the next records (backup/record.hpp); empty: there are no more.
+  virtual void read(std::uint64_t /*id*/, const std::function<void(Result<std::string>)>& done) {
+    done(Error{"ERR backups are not available here"});
+  }
+  virtual void end(std::uint64_t /*id*/) {}
+};
+
 class ReplicatedStore {
  public:
   virtual ~ReplicatedStore() = default;
-  // Which group has which keys. It never changes.
-  [[nodiscard]] virtual ShardLayout layout() const { return ShardLayout(); }
-  [[nodiscard]] virtual bool leads(GroupId /*group*/) const { return true; }
+  // The table stays at this address, and follows the map.
+  [[nodiscard]] virtual const RoutingTable& routing() const {
+    return shared_default<RoutingTable>();
+  }
+  [[nodiscard]] virtual KeyReports& reports() { return shared_default<KeyReports>(); }
+  [[nodiscard]] virtual BackupSource& backups() { return shared_default<BackupSource>(); }
+  // nullopt: no leader is known.
+  [[nodiscard]] virtual std::optional<bool> leads(GroupId /*group*/) const { return true; }
+  // Whether a client of Redis Cluster may take this node for the master of the shard, although
+  // another one leads it. The client has not been told the masters for `ms`.
+  [[nodiscard]] virtual bool was_master(GroupId /*group*/, std::uint64_t /*ms*/) const {
+    return false;
+  }
   // See Placement::replica_number. Without a replica, cached() and the reads from disk have no keys,
-  // and reads must use ask_leader().
+  // and reads must use read_remotely().
   [[nodiscard]] virtual std::uint64_t replica_number(GroupId /*group*/) const { return 1; }
-  // The leader gives `question` to its RemoteReader. waiter.done() gets the answer.
-  // NOLINTNEXTLINE(performance-unnecessary-value-param): the node moves the question.
-  virtual void ask_leader(GroupId /*group*/, WriteMark /*after*/, std::string /*question*/,
-                          Waiter& waiter) {
+  // The leader gives `body` to its RemoteReader. waiter.done() gets the answer.
+  // NOLINTNEXTLINE(performance-unnecessary-value-param): the node moves the body.
+  virtual void read_remotely(GroupId /*group*/, WriteMark /*after*/, std::string /*body*/,
+                             Waiter& waiter) {
     waiter.failed(Refusal::kNotLeader);
   }
   // While some group elects a leader (LocalNode::await_leader): whether this one does.
@@ -94,13 +139,6 @@ class ReplicatedStore {
   [[nodiscard]] virtual bool redirects(GroupId /*group*/, bool /*follows_moved*/) const {
     return false;
   }
-  // See AppliedReports::listen(), take() and ignore(). While this node is cut off or far behind,
-  // take_changed_keys() reports repeatedly that any key may have changed.
-  [[nodiscard]] virtual bool report_gained_keys(GroupId /*group*/) { return true; }
-  [[nodiscard]] virtual GainedKeys take_gained_keys(GroupId /*group*/) { return {}; }
-  [[nodiscard]] virtual bool report_changed_keys(GroupId /*group*/) { return true; }
-  [[nodiscard]] virtual ChangedKeys take_changed_keys(GroupId /*group*/) { return {}; }
-  virtual void ignore_changed_keys(GroupId /*group*/) {}
   // The users that have changed since the last call, as far as this node has applied the log.
   [[nodiscard]] virtual ChangedUsers take_changed_users() { return {}; }
   // Whether this node has the users of its cluster. A new node has them when it has caught up for
@@ -110,26 +148,13 @@ class ReplicatedStore {
   [[nodiscard]] virtual const OrderedMap& cached(GroupId group) const = 0;
   // The numbers of the databases in the row keys of this group. Any thread may use the result.
   [[nodiscard]] virtual const DatabaseNumbers& databases(GroupId /*group*/) const {
-    static const DatabaseNumbers kFirst;
-    return kFirst;
+    return shared_default<DatabaseNumbers>();
   }
   // For OBJECT IDLETIME; null: uses of keys are not recorded. Any thread may use the result.
   [[nodiscard]] virtual KeyUses* key_uses(GroupId /*group*/) { return nullptr; }
   // Runs `work` on the pool, where lookups wait for the disk.
-  virtual void read_from_disk(GroupId group, std::function<void(const OrderedMap&)> work) = 0;
-  // The same for work that reads little, and needs little memory. More of it runs in parallel.
-  virtual void read_briefly(GroupId group, std::function<void(const OrderedMap&)> work) {
-    read_from_disk(group, std::move(work));
-  }
-  // The same for OrderedMap::scan(), which sees all that was applied before this call.
-  virtual void scan_disk(GroupId group, std::function<void(const OrderedMap&)> work) {
-    read_from_disk(group, std::move(work));
-  }
-  // The same for a read that was repeated too often because its rows kept changing: `work` gets a
-  // map that does not change.
-  virtual void read_frozen(GroupId group, std::function<void(const OrderedMap&)> work) {
-    scan_disk(group, std::move(work));
-  }
+  virtual void read_from_disk(GroupId group, DiskRead how,
+                              std::function<void(const OrderedMap&)> work) = 0;
   // The times by which a read of this group decides whether a key has expired. `read_only` as in
   // read().
   [[nodiscard]] virtual ReadTimes times(GroupId /*group*/, bool /*read_only*/) const { return {}; }
@@ -140,8 +165,8 @@ class ReplicatedStore {
   // The error text for a refused request to `group`. The client is redirected only if there is a `slot`; with `by_tls`, to a port for TLS.
   [[nodiscard]] virtual std::string refusal_text(GroupId group, std::optional<Slot> slot,
                                                  Refusal refusal, bool by_tls) const = 0;
-  // Fewer nodes than a majority have enough free disk space, so data may not grow.
-  [[nodiscard]] virtual bool disk_is_full() const = 0;
+  // Fewer replicas than a majority have enough free disk space, so data may not grow.
+  [[nodiscard]] virtual bool disk_is_full(GroupId group) const = 0;
   // True: uncommitted writes fill the memory of the group's log, or too many forwarded writes wait for
   // the leader. Further writes stay in the input buffers of their connections until
   // Connection::pause_changed().
@@ -150,18 +175,6 @@ class ReplicatedStore {
   // loop, perhaps before this returns.
   virtual void administer(AdminRequest request, std::function<void(CallReply)> done) = 0;
 
-  // ---- Backups (node/backups.hpp). `done` is called once, on the event loop, perhaps before the
-  // call returns. Errors are those for the client, such as "ERR busy: ...".
-  // The backup contains every write that was acknowledged before this call.
-  virtual void begin_backup(const std::function<void(Result<BackupStart>)>& done) {
-    done(Error{"ERR backups are not available here"});
-  }
-  // Returns the next records (backup/record.hpp); empty: there are no more.
-  virtual void read_backup(std::uint64_t /*id*/,
-                           const std::function<void(Result<std::string>)>& done) {
-    done(Error{"ERR backups are not available here"});
-  }
-  virtual void end_backup(std::uint64_t /*id*/) {}
   // Whether there is an SQL database, too, which needs a backup of its own.
   [[nodiscard]] virtual bool has_sql() const { return false; }
 };

@@ -49,7 +49,7 @@
 #include "seshat/collections/stream.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "seshat/kv/apply.hpp"
 #include "seshat/kv/commands/encodings.hpp"
 #include "seshat/kv/dumps.hpp"
@@ -209,27 +209,7 @@ struct BackupStep {
   std::string piece = {};
 };
 
-namespace codec {
-
-void describe(auto& field, Is<backup::ShardPosition> auto& position) {
-  field(1, position.shard);
-  field(2, position.index);
-  field(3, position.term);
-}
-
-void describe(auto& field, Is<BackupStep> auto& step) {
-  field(1, step.kind);
-  field(2, step.id);
-  field(3, step.shards, kMaxShards);
-  field(4, step.problem);
-  field(5, step.positions, kMaxShards);
-  field(6, step.key_count);
-  field(7, step.piece);
-}
-
-}  // namespace codec
-
-class Backups {
+class Backups final : public BackupSource {
  public:
   static constexpr std::size_t kMaxBackups = 2;
   static constexpr std::size_t kMaxParts = 64;  // of backups that are read from other nodes
@@ -245,11 +225,12 @@ class Backups {
     std::function<void(GroupId, Waiter&)> catch_up;
     std::function<std::string(GroupId, Refusal)> refusal_text;
     std::function<std::string()> cluster_id;
-    // See Placement::remote_leader and Forwarding::ask_node.
+    // See Placement::remote_leader and Forwarding::call_backup.
     std::function<std::optional<Leadership>(GroupId)> remote_leader = [](GroupId) {
       return std::nullopt;
     };
-    std::function<void(NodeId, std::string request, Waiter&)> ask = {};
+    std::function<void(NodeId, const std::string& request, Waiter&)> call = {};
+    const RoutingTable& routing = shared_default<RoutingTable>();
   };
   using Begun = std::function<void(Result<BackupStart>)>;
   using Read = std::function<void(Result<std::string>)>;
@@ -258,14 +239,16 @@ class Backups {
   Backups(const Backups&) = delete;
   Backups& operator=(const Backups&) = delete;
 
-  // See ReplicatedStore.
-  void begin(const Begun& done) {
+  void begin(const Begun& done) override {
+    if (is_stopping_) return done(Error{"ERR this node is stopping; back up another node"});
+    if (!environment_.routing.is_known())
+      return done(Error{environment_.refusal_text(kFirstDataGroup, Refusal::kNotLeader)});
     if (readings_.size() - count_of_parts() >= kMaxBackups) {
       return done(
           Error{"ERR busy: " + std::to_string(kMaxBackups) +
                 " backups are being read from this node; wait for them, or ask another node"});
     }
-    begin(layout().data_groups(), done);
+    begin(environment_.routing.data_groups(), done);
   }
   void begin(const std::vector<GroupId>& groups, const Begun& done) {
     const std::uint64_t id = ++last_id_;
@@ -281,7 +264,7 @@ class Backups {
     for (Group& group : reading.groups) environment_.catch_up(group.id, group);
     caught_up(reading);
   }
-  void read(std::uint64_t id, const Read& done) {
+  void read(std::uint64_t id, const Read& done) override {
     const auto found = readings_.find(id);
     if (found == readings_.end() || found->second.is_busy || found->second.has_ended) {
       return done(
@@ -299,7 +282,8 @@ class Backups {
       });
     });
   }
-  void end(std::uint64_t id) {
+  void begin_stop() { is_stopping_ = true; }
+  void end(std::uint64_t id) override {
     const auto found = readings_.find(id);
     if (found == readings_.end()) return;
     found->second.has_ended = true;
@@ -311,7 +295,7 @@ class Backups {
       auto& [id, reading] = *at++;
       if (now_ms - reading.kept_at_ms > kMaxIdleMs / 4) {
         reading.kept_at_ms = now_ms;
-        for (const auto& [node, its_id] : reading.parts) ask(node, {Step::kKeep, its_id});
+        for (const auto& [node, its_id] : reading.parts) call(node, {Step::kKeep, its_id});
       }
       if (!reading.is_busy && now_ms - reading.used_at_ms > kMaxIdleMs) end(id);
     }
@@ -326,7 +310,8 @@ class Backups {
     Request(NodeId its_node, Answered then) : node(its_node), answered(std::move(then)) {}
     void done(const Outcome& outcome) override {
       BackupStep step;
-      codec::read(outcome.reply, step) ? end(std::move(step)) : failed(Refusal::kUnknown);
+      protobuf::decode<proto::BackupStep>(outcome.reply, step) ? end(std::move(step))
+                                                               : failed(Refusal::kUnknown);
     }
     void readable() override {}
     void failed(Refusal /*refusal*/) override {
@@ -376,8 +361,9 @@ class Backups {
     bool has_ended = false;
   };
 
-  [[nodiscard]] ShardLayout layout() const {
-    return ShardLayout(environment_.storage.identity().shards);
+  [[nodiscard]] bool is_placed(GroupId id) const {
+    const GroupInfo* group = environment_.routing.find(id);
+    return group != nullptr && group->is_placed;
   }
   // Only a whole backup has group 1.
   [[nodiscard]] std::size_t count_of_parts() const {
@@ -385,11 +371,11 @@ class Backups {
       return reading.second.groups.front().id != kFirstDataGroup;
     }));
   }
-  void ask(NodeId node, const BackupStep& step, Answered answered = {}) {
+  void call(NodeId node, const BackupStep& step, Answered answered = {}) {
     std::erase_if(requests_, [](const Request& request) { return request.has_ended; });
-    std::string request;
-    codec::append(request, step);
-    environment_.ask(node, std::move(request), requests_.emplace_back(node, std::move(answered)));
+
+    environment_.call(node, protobuf::encode<proto::BackupStep>(step),
+                      requests_.emplace_back(node, std::move(answered)));
   }
   void begin_on(NodeId node, const std::vector<GroupId>& shards, Reading& reading);
   void read_elsewhere(Reading& reading, const Read& done);
@@ -423,9 +409,12 @@ class Backups {
     problem.empty() ? answer(std::move(start)) : answer(Error{problem});
   }
   [[nodiscard]] backup::Info info_of(const Reading& reading) const {
-    backup::Info info = layout().has_many() ? reading.of_parts : reading.groups.front().info;
+    backup::Info info = reading.of_parts;
     for (const Group& group : reading.groups) {
-      if (group.id < kFirstOfManyShards) continue;
+      if (!is_placed(group.id)) {
+        if (!environment_.routing.find(group.id)->slots.empty()) info = group.info;
+        continue;
+      }
       info.key_count += group.info.key_count;
       info.shards.push_back({group.id.value, group.info.index, group.info.term});
     }
@@ -448,7 +437,7 @@ class Backups {
     reading.is_busy = false;
     reading.used_at_ms = environment_.clock.now_ms();
     if (!reading.has_ended) return;
-    for (const auto& [node, its_id] : reading.parts) ask(node, {Step::kEnd, its_id});
+    for (const auto& [node, its_id] : reading.parts) call(node, {Step::kEnd, its_id});
     // The pool destroys the frozen map, because that may delete files.
     for (Group& group : reading.groups) {
       if (group.records != nullptr) run([records = std::move(group.records)] {});
@@ -470,6 +459,7 @@ class Backups {
   std::uint64_t last_id_ = environment_.clock.wall_ms() << 10;
   WorkPool pool_;  // one thread, from the first backup on
   bool has_thread_ = false;
+  bool is_stopping_ = false;
 };
 
 // ---- Shards on other nodes ----------------------------------------------------------------------
@@ -479,7 +469,7 @@ inline void Backups::begin_on(NodeId node, const std::vector<GroupId>& shards, R
     reading.problem = environment_.refusal_text(shards.front(), Refusal::kNotLeader);
     return caught_up(reading);
   }
-  ask(node, {Step::kBegin, 0, shards}, [this, node, &reading](const BackupStep& answer) {
+  call(node, {Step::kBegin, 0, shards}, [this, node, &reading](const BackupStep& answer) {
     if (!answer.problem.empty()) reading.problem = answer.problem;
     if (answer.problem.empty()) reading.parts[node] = answer.id;
     reading.of_parts.key_count += answer.key_count;
@@ -495,28 +485,27 @@ inline void Backups::read_elsewhere(Reading& reading, const Read& done) {
     return done(std::string());
   }
   const NodeId node = reading.parts.begin()->first;
-  ask(node, {Step::kRead, reading.parts.at(node)}, [this, node, &reading, done](BackupStep answer) {
-    if (answer.problem.empty() && answer.piece.empty()) {
-      ask(node, {Step::kEnd, reading.parts.extract(node).mapped()});
-      return read_elsewhere(reading, done);
-    }
-    reading.has_ended = reading.has_ended || !answer.problem.empty();
-    settle(reading);
-    answer.problem.empty() ? done(std::move(answer.piece)) : done(Error{answer.problem});
-  });
+  call(node, {Step::kRead, reading.parts.at(node)},
+       [this, node, &reading, done](BackupStep answer) {
+         if (answer.problem.empty() && answer.piece.empty()) {
+           call(node, {Step::kEnd, reading.parts.extract(node).mapped()});
+           return read_elsewhere(reading, done);
+         }
+         reading.has_ended = reading.has_ended || !answer.problem.empty();
+         settle(reading);
+         answer.problem.empty() ? done(std::move(answer.piece)) : done(Error{answer.problem});
+       });
 }
 
 inline void Backups::answer(const std::string& request, Waiter& waiter) {
   const auto reply = [&waiter](const BackupStep& answer) {
-    Outcome outcome{Outcome::Kind::kReply};
-    codec::append(outcome.reply, answer);
-    waiter.done(outcome);
+    waiter.done({Outcome::Kind::kReply, 0, protobuf::encode<proto::BackupStep>(answer)});
   };
   const auto is_here = [this](GroupId id) {
-    return layout().is_shard(id) && !environment_.remote_leader(id);
+    return is_placed(id) && !environment_.remote_leader(id);
   };
   BackupStep step;
-  if (!codec::read(request, step) || !layout().has_many() ||
+  if (!protobuf::decode<proto::BackupStep>(request, step) ||
       !std::ranges::all_of(step.shards, is_here)) {
     return reply({.problem = "ERR a replica was just moved away; try again"});
   }

@@ -5,7 +5,7 @@
 //   the system group's records ───────────────>┘        └──> on the leader: the next record
 //
 // The system group is a Raft group of all nodes. It has two records: the members of the cluster,
-// and the slots of each shard. Its leader keeps them up to date, and ClusterChanges changes the
+// and the map of groups. Its leader keeps them up to date, and ClusterChanges changes the
 // configuration of every group to match them.
 //
 // Threads: the loop.
@@ -32,19 +32,24 @@
 #include "seshat/cluster/founding.hpp"
 #include "seshat/cluster/membership.hpp"
 #include "seshat/cluster/placement.hpp"
+#include "seshat/cluster/publishing.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/format/codec.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "seshat/kv/state_machine.hpp"
 #include "seshat/node/environment.hpp"
+#include "seshat/node/forgetting_log.hpp"
+#include "seshat/node/group.hpp"
 #include "seshat/peer/network.hpp"
 #include "seshat/slots.hpp"
 
 namespace seshat {
 
-class ClusterMember final : private ClusterChanges::OtherNodes {
+class ClusterMember final : public Group,
+                            public Publishing::Host,
+                            private ClusterChanges::OtherNodes {
  public:
   struct Environment {
     const Config& config;
@@ -56,6 +61,8 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
     std::function<void(std::function<void()>)> post;
     // Stops the node. `what`: the reason; `headline`: the message in the log.
     std::function<void(std::string, std::string_view)> fail;
+    // Starts those that do not run yet. The storage has opened them.
+    std::function<Result<void>(const std::vector<GroupInfo>&)> start_groups;
   };
 
   static constexpr std::string_view kBrokenPromise =
@@ -72,30 +79,34 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   [[nodiscard]] Result<void> resolve_origin();
   // `network`: null without a peer port.
   void connect(Network* network) { network_ = network; }
-  // `shards`: the replicas of all other groups.
-  void start(const raft::Config& config, raft::Restored restored, std::uint64_t request_timeout_ms,
-             const Replica::Environment& environment, std::map<GroupId, Replica*> shards);
+  void start(Start with) override;
+  // For each group that has started.
+  void add(Replica& replica);
+  // Opens the groups of the map that this node knows. Blocks on the disk.
+  [[nodiscard]] Result<void> open_groups();
   // Returns an error if this node has peers but no peer port.
   [[nodiscard]] Result<void> check_peer_port() const;
   // Starts to join a cluster. On a member, checks that cluster.join_addr belongs to this cluster.
   void join();
 
   // ---- the event loop
-  void tick();
-  // Call it when the system group has applied entries or installed a snapshot.
-  void read_records();
+  void tick() override;
+  [[nodiscard]] StateMachine& machine() override { return machine_; }
+  void state_changed() override { read_records(); }
+  void add_to(GroupStatus& status) const override { status.digests = machine_.digests().read(); }
   // Updates the Hello for new connections, and whether this node may vote.
   void refresh_self();
-  // Logs which members have forgotten entries since the last call, and which have caught up.
-  void log_forgetting();
-  void begin_stop() { is_stopping_ = true; }
+  void log_forgetting() { forgetting_.log(replicas_); }
 
   // See PeerEvents.
   void greet(const Hello& hello, const std::function<void(HelloReply)>& answer);
   void peer_up(NodeId peer, const Hello& hello);
   void peer_refused(NodeId peer, const HelloReply& refusal);
   void handle(const CallRequest& request, std::function<void(CallReply)> answer) {
-    changes_->handle(request, std::move(answer));
+    changes_->handle(request, [this, answer = std::move(answer)](CallReply reply) {
+      if (reply.membership) reply.map = routing_.map();
+      answer(std::move(reply));
+    });
   }
   void heard_status(NodeId peer, NodeStatus status) {
     placement_.heard(peer, status);
@@ -108,11 +119,7 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   // ---- state
   [[nodiscard]] NodeId id() const { return membership_.self().node_id; }
   [[nodiscard]] const Membership& membership() const { return membership_; }
-  [[nodiscard]] Replica& replica() { return *replica_; }
-  [[nodiscard]] const Replica& replica() const { return *replica_; }
   [[nodiscard]] const PeerStatuses& peer_statuses() const { return peer_statuses_; }
-  // What entries of the system group have written here, for comparison with other nodes.
-  [[nodiscard]] std::vector<StateDigest> digests() const { return machine_.digests().read(); }
   [[nodiscard]] bool is_connected(NodeId node) const override {
     return network_ != nullptr && network_->is_connected(node);
   }
@@ -142,8 +149,6 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   [[nodiscard]] bool is_joining() const { return joining_ != nullptr; }
   // This node was removed from its cluster and can stop.
   [[nodiscard]] bool was_removed() const { return was_removed_; }
-  // The cluster that this node joins has many shards. The node must be opened again to get them.
-  [[nodiscard]] bool must_reopen() const { return must_reopen_; }
   [[nodiscard]] bool may_vote() const { return may_vote_; }
   // The address that this node dials for `member`.
   [[nodiscard]] std::string dial_addr(NodeId member) const {
@@ -156,7 +161,19 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   }
   // These addresses for all other members.
   [[nodiscard]] std::map<NodeId, std::string> dialed() const;
-  [[nodiscard]] ShardLayout layout() const { return ShardLayout(membership_.self().shards); }
+  [[nodiscard]] const std::map<NodeId, std::string>& other_nodes() const override {
+    return peer_statuses_.dialed();
+  }
+  void send_published(NodeId to, Published published) override {
+    if (network_ != nullptr) network_->publish(to, std::move(published));
+  }
+  PeerLink::Pushed send(NodeId to, EncodedMessage message) {
+    return network_ != nullptr ? network_->send_encoded(to, std::move(message))
+                               : PeerLink::Pushed::kLost;
+  }
+
+  // By the newest map that this node knows.
+  [[nodiscard]] const RoutingTable& routing() const { return routing_; }
   [[nodiscard]] Placement& placement() { return placement_; }
   [[nodiscard]] const Placement& placement() const { return placement_; }
   [[nodiscard]] ClusterStatus status(const NodeStatus& own) const;
@@ -191,6 +208,7 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
     History history;
     std::uint64_t membership_version = 0;
     bool knows_cluster = false;
+    bool knows_map = false;
     friend bool operator==(const HelloState&, const HelloState&) = default;
   };
 
@@ -225,6 +243,24 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
     const History now = history();
     return membership_.hello(now.log_is_empty, now.voted_for_another);
   }
+  // Any thread.
+  [[nodiscard]] std::vector<GroupInfo> own_groups(const ShardMap& map) const {
+    std::vector<GroupInfo> groups = groups_of(map);
+    std::erase_if(groups, [this](const GroupInfo& group) {
+      return group.kind == GroupKind::kSql && !environment_.config.sql.enabled;
+    });
+    return groups;
+  }
+  // A node that has joined gets the older maps from the log.
+  [[nodiscard]] Result<void> follow(const ShardMap& map) {
+    if (map.epoch < routing_.map().epoch) return {};
+    const RoutingTable before = std::exchange(routing_, RoutingTable(map));
+    Result<void> opened = open_groups();
+    if (!opened) routing_ = before;
+    return opened;
+  }
+  void recover_shards();
+  void read_records();
   void set_records(const Result<std::optional<ClusterMembership>>& membership,
                    const Result<std::optional<ShardMap>>& shard_map);
   // A new record may refuse a peer that was accepted earlier.
@@ -261,27 +297,19 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
     }
     logger_.warn("refused a peer", {{"peer", peer.node_id}, {"reason", problem}});
   }
-  void log_forgotten(GroupId group, NodeId member, const raft::Raft& raft);
   void check_cluster();
   void continue_joining() {
-    if (!joining_ || must_reopen_) return;
+    if (!joining_) return;
     joining_->tick(environment_.clock.now_ms(), own_hello());
-    if (adopt_shards(joining_->other_shards())) return;
     if (joining_->failure()) return environment_.fail(*joining_->failure(), kCouldNotJoin);
     if (!joining_->membership()) return;
+    if (Result<void> opened = follow(joining_->map()); !opened)
+      return environment_.fail(opened.error().text, kCouldNotJoin);
     membership_.set_joined(*joining_->membership());
     environment_.storage.set_cluster_id(membership_.cluster_id());
     logger_.info("joined the cluster, as a learner until it has caught up",
                  {{"cluster", membership_.cluster_id()}});
     end_joining();
-  }
-  [[nodiscard]] bool adopt_shards(std::uint32_t shards) {
-    const bool may_adopt = !layout().has_many() && environment_.storage.is_new();
-    if (!may_adopt || shards < 2 || shards > kMaxShards) return false;
-    logger_.info("creating the shards of the cluster", {{"shards", shards}});
-    environment_.storage.set_shards(shards);
-    must_reopen_ = true;
-    return true;
   }
   void end_joining() {
     joining_.reset();
@@ -297,13 +325,21 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
     if (const auto next = membership_.proposal(fresh_cluster_id_, stamp_ms())) {
       return propose(OperationType::kSetMembership, codec::encode(*next));
     }
+    if (!placement_.map()) return propose_map();  // before a node can join
     if (const auto next = changes_->next_record(stamp_ms())) {
       return propose(OperationType::kSetMembership, codec::encode(*next));
     }
     if (const auto next = with_sql_founder()) {
       return propose(OperationType::kSetMembership, codec::encode(*next));
     }
-    const ShardMap wanted = placement_.wanted_map(changes_->overrides());
+    propose_map();
+  }
+  // An older leader would remove a group that it does not know.
+  void propose_map() {
+    Placement::Overrides overrides = changes_->overrides();
+    overrides.wants_sql = environment_.config.sql.enabled &&
+                          membership_.all_know_record_version(kDatabasesRecordVersion);
+    const ShardMap wanted = placement_.wanted_map(overrides);
     if (placement_.map() != wanted) propose(OperationType::kSetShardMap, codec::encode(wanted));
   }
   // Whether all other members have just reported an SQL group without entries.
@@ -311,14 +347,12 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
     return std::ranges::all_of(membership_.members(), [this](const auto& member) {
       if (member.first == id()) return true;
       const NodeStatus status = fresh_status(member.first).value_or(NodeStatus{});
-      const auto sql = std::ranges::find(status.groups, kSqlGroup, &GroupStatus::group);
+      const auto sql = std::ranges::find(status.groups, sql_->group(), &GroupStatus::group);
       return sql != status.groups.end() && sql->last_index == Index{};
     });
   }
   [[nodiscard]] bool lacks_sql_members() const {
-    const auto sql = replicas_.find(kSqlGroup);
-    return sql != replicas_.end() && sql->second->raft().configuration().voters.empty() &&
-           membership_.record();
+    return sql_ != nullptr && sql_->raft().configuration().voters.empty() && membership_.record();
   }
   // This leader names itself, also if the founder has left before it began.
   [[nodiscard]] std::optional<ClusterMembership> with_sql_founder() const {
@@ -336,7 +370,7 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   void found_sql() {
     if (lacks_sql_members() &&
         membership_.record()->sql_founder == membership_.self().incarnation && others_await_sql()) {
-      replicas_.at(kSqlGroup)->found_alone();
+      sql_->found_alone();
     }
   }
   void propose(OperationType type, const std::string& record) {
@@ -358,8 +392,10 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
   Logger logger_;
   Membership membership_;
   SystemMachine machine_;
-  std::unique_ptr<Replica> replica_;
   std::map<GroupId, Replica*> replicas_;  // of all groups
+  Replica* sql_ = nullptr;
+  RoutingTable routing_{founding_map(1), false};
+  const std::uint64_t started_ms_ = environment_.clock.now_ms();
   std::unique_ptr<ClusterChanges> changes_;
   Network* network_ = nullptr;
 
@@ -374,18 +410,16 @@ class ClusterMember final : private ClusterChanges::OtherNodes {
 
   PeerStatuses peer_statuses_;
   Placement placement_{
-      {membership_, environment_.clock, [this](NodeId node) { return reaches(node); },
+      {membership_, routing_, environment_.clock, [this](NodeId node) { return reaches(node); },
        [this](NodeId node) { return fresh_status(node); },
        static_cast<std::uint32_t>(environment_.config.cluster.replication_factor)}};
-  std::map<GroupId, std::vector<NodeId>> logged_forgetting_;
-  std::set<GroupId> unlogged_forgetting_;  // of this node; see log_forgetting()
+  ForgettingLog forgetting_{logger_, environment_.config.node.data_dir};
   std::uint64_t next_forget_ms_ = 0;
   std::optional<HelloState> hello_state_;  // of the last Hello
+  bool has_met_majority_ = false;          // since it started
   bool has_voted_ = false;
   bool may_vote_ = false;
   bool was_removed_ = false;
-  bool must_reopen_ = false;
-  bool is_stopping_ = false;
 };
 
 // =================================================================================================
@@ -406,7 +440,7 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
                         static_cast<std::uint16_t>(environment_.config.client.tls_advertise_port),
                     .http_addr = environment_.http_addr,
                     .to = {},
-                    .shards = environment_.storage.identity().shards,
+
                     .zone = environment_.config.node.zone},
                    environment_.storage.is_new()},
                   {}),
@@ -418,7 +452,10 @@ inline Result<raft::Restored> ClusterMember::restore() {
   Result<raft::Restored> restored = environment_.storage.restore(kSystemGroup, machine_);
   if (!restored) return restored;
   if (machine_.restored_membership()) membership_.set_record(*machine_.restored_membership());
-  placement_.set_map(machine_.restored_shard_map());
+  const NodeIdentity& identity = environment_.storage.identity();
+  if (machine_.restored_shard_map()) placement_.set_map(completed(*machine_.restored_shard_map()));
+  if (placement_.map() || !identity.origin.joins())
+    routing_ = RoutingTable(placement_.map().value_or(founding_map(identity.shards)));
   return restored;
 }
 
@@ -432,7 +469,7 @@ inline Result<void> ClusterMember::resolve_origin() {
                  "(seshat join)"};
   }
   const FoundingPast past{identity.origin, identity.cluster_id, membership_.record(),
-                          storage.is_new(), layout()};
+                          storage.is_new(), routing_.is_known() ? routing_.shards().size() : 0};
   const Result<ResolvedOrigin> settled =
       seshat::resolve_origin(past, founding_settings(environment_.config));
   if (!settled) return settled.error();
@@ -446,22 +483,29 @@ inline Result<void> ClusterMember::resolve_origin() {
   return {};
 }
 
-inline void ClusterMember::start(const raft::Config& config, raft::Restored restored,
-                                 std::uint64_t request_timeout_ms,
-                                 const Replica::Environment& environment,
-                                 std::map<GroupId, Replica*> shards) {
-  replica_ = std::make_unique<Replica>(kSystemGroup, config, std::move(restored),
-                                       request_timeout_ms, environment);
-  replicas_ = std::move(shards);
-  replicas_[kSystemGroup] = replica_.get();
+inline void ClusterMember::start(Start with) {
+  Group::start(std::move(with));
   ClusterChanges::OtherNodes& other_nodes = *this;
   changes_ = std::make_unique<ClusterChanges>(
       ClusterChanges::Options{.auto_promote = environment_.config.cluster.auto_promote},
-      membership_, replicas_, environment_.clock, other_nodes,
-      layout().has_many() ? &placement_ : nullptr);
+      membership_, replicas_, environment_.clock, other_nodes, &placement_);
   peer_statuses_.set(dialed());
-  placement_.set_replicas(replicas_);
+}
+
+inline void ClusterMember::add(Replica& replica) {
+  replicas_[replica.group()] = &replica;
+  if (replica.kind() == GroupKind::kSql) sql_ = &replica;
+  changes_->add(replica);
+  placement_.add(replica);
+}
+
+inline Result<void> ClusterMember::open_groups() {
+  const std::vector<GroupInfo> groups = own_groups(routing_.map());
+  if (Result<void> opened = environment_.storage.open_groups(groups); !opened) return opened;
+  if (Result<void> started = environment_.start_groups(groups); !started) return started;
+  if (routing_.is_known()) membership_.set_map(routing_.map());
   refresh_self();  // may_vote_ must be correct before the first message
+  return {};
 }
 
 // Without this check, a member without a peer port would start and never find a leader.
@@ -536,76 +580,53 @@ inline void ClusterMember::tick() {
   if (!is_reading_) changes_->tick();
   if (replica_->raft().is_leader()) propose_records();
   found_sql();
+  recover_shards();
   const std::uint64_t now_ms = environment_.clock.now_ms();
   if (network_ == nullptr || now_ms < next_forget_ms_) return;
   next_forget_ms_ = now_ms + kStatusIntervalMs;
   forget_silent_peers();
 }
 
+// The lost nodes may have returned. So the request ends as soon as a shard has any leader.
+inline void ClusterMember::recover_shards() {
+  constexpr std::uint64_t kPatienceMs = 3'000;
+  std::vector<GroupId> shards = environment_.storage.identity().recovers;
+  const auto has_leader = [this](GroupId id) {
+    return placement_.is_placed(id) && placement_.leader(id) != NodeId{};
+  };
+  if (std::erase_if(shards, has_leader) != 0) environment_.storage.set_recovers(shards);
+  for (const GroupId id : shards) {
+    const bool is_due =
+        environment_.clock.now_ms() >= started_ms_ + kPatienceMs && placement_.is_placed(id);
+    if (!is_due || !placement_.recover(id)) continue;
+    logger_.warn("continues a shard alone; the lost nodes are fenced", {{"group", id}});
+  }
+}
+
+// Lost nodes that return are a minority of the cluster, but may be the majority of a shard. They
+// must not elect its leader before they could learn that they are fenced.
 inline void ClusterMember::refresh_self() {
   for (const auto& [group, replica] : replicas_) {
     has_voted_ = has_voted_ || (may_vote_ && replica->raft().voted_for() != NodeId{});
   }
+  has_met_majority_ = has_met_majority_ || reaches_majority(*replica_);
   may_vote_ = membership_.may_vote(kSystemGroup, has_voted_);
   const bool in_data_groups = membership_.may_vote(kFirstDataGroup, has_voted_);
   for (const auto& [group, replica] : replicas_) {
     const bool in_group = group == kSystemGroup ? may_vote_ : in_data_groups;
-    replica->set_may_vote(in_group && !placement_.is_removed(group));
+    const bool may_be_fenced = replica->is_placed() && !has_met_majority_;
+    replica->set_may_vote(in_group && !may_be_fenced && !placement_.is_removed(group));
   }
   if (network_ == nullptr) return;
   const HelloState now{history(),
                        membership_.record() ? membership_.record()->membership_version : 0,
-                       !membership_.cluster_id().empty()};
+                       !membership_.cluster_id().empty(), routing_.is_known()};
   if (now == hello_state_) return;
   hello_state_ = now;
   network_->set_hello(own_hello());
 }
 
 // ---- Members that have forgotten entries --------------------------------------------------------
-
-// The line about this node promises that it will not vote, so it waits until a crash can't undo that.
-inline void ClusterMember::log_forgetting() {
-  for (const auto& [group, replica] : replicas_) {
-    const raft::Raft& raft = replica->raft();
-    if (raft.has_forgotten() && !raft.is_hard_state_durable()) {
-      unlogged_forgetting_.insert(group);
-      continue;
-    }
-    std::vector<NodeId> now = raft.members_that_forgot();
-    // If it has caught up by the same write, the next call logs that.
-    if (unlogged_forgetting_.erase(group) != 0 && !raft.has_forgotten()) now.push_back(id());
-    if (now.empty() && logged_forgetting_.empty()) continue;
-    const std::vector<NodeId> before = std::exchange(logged_forgetting_[group], now);
-    if (now.empty()) logged_forgetting_.erase(group);
-    for (const NodeId member : now) {
-      if (std::ranges::count(before, member) == 0) log_forgotten(group, member, raft);
-    }
-    for (const NodeId member : before) {
-      if (std::ranges::count(now, member) != 0) continue;
-      if (member == id()) {
-        logger_.info("this node has caught up, and votes again", {{"group", group}});
-      } else if (raft.is_leader() && raft.configuration().has(member)) {
-        logger_.info("a member has caught up, and counts again",
-                     {{"group", group}, {"peer", member}});
-      }
-    }
-  }
-}
-
-inline void ClusterMember::log_forgotten(GroupId group, NodeId member, const raft::Raft& raft) {
-  if (member == id()) {
-    logger_.warn(
-        "this node has forgotten entries that it had acknowledged, and does not vote until a "
-        "leader has sent them again. Unless it was started from an old copy of its data, check "
-        "its disk",
-        {{"group", group}, {"data_dir", environment_.config.node.data_dir}});
-  } else {
-    logger_.warn(
-        "a member has forgotten entries that it had acknowledged, and counts for no commit until "
-        "it has them again. Keep the other nodes running until then",
-        {{"group", group}, {"peer", member}, {"last_index", raft.log().last_index()}});
-  }
-}
 
 // A leader knows it sooner than the member's next status report could tell.
 inline bool ClusterMember::has_forgotten(NodeId node, const Replica& replica) const {
@@ -689,8 +710,14 @@ inline void ClusterMember::read_records() {
     return;
   }
   is_reading_ = true;
-  environment_.storage.read_from_disk(kSystemGroup, [this](const OrderedMap& map) {
-    environment_.post([this, membership = read_membership(map), shard_map = read_shard_map(map)] {
+  environment_.storage.read_from_disk(kSystemGroup, DiskRead::kLive, [this](const OrderedMap& map) {
+    Result<std::optional<ShardMap>> shard_map = read_shard_map(map);
+    if (shard_map && *shard_map) {  // new groups are created here, so that the loop does not wait
+      *shard_map = completed(**shard_map);
+      const Result<void> opened = environment_.storage.open_groups(own_groups(**shard_map));
+      if (!opened) shard_map = opened.error();
+    }
+    environment_.post([this, membership = read_membership(map), shard_map] {
       set_records(membership, shard_map);
     });
   });
@@ -702,7 +729,11 @@ inline void ClusterMember::set_records(const Result<std::optional<ClusterMembers
   if (std::exchange(reads_again_, false)) read_records();
   if (!membership) return environment_.fail(membership.error().text, kBrokenPromise);
   if (!shard_map) return environment_.fail(shard_map.error().text, kBrokenPromise);
-  if (*shard_map) placement_.set_map(*shard_map);
+  if (*shard_map && *shard_map != placement_.map()) {
+    if (Result<void> opened = follow(**shard_map); !opened)
+      return environment_.fail(opened.error().text, kBrokenPromise);
+    placement_.set_map(*shard_map);
+  }
   if (!*membership) return;
   const ClusterMembership& record = **membership;
   if (!membership_.cluster_id().empty() && membership_.cluster_id() != record.cluster_id) {
@@ -782,7 +813,8 @@ inline Topology ClusterMember::topology() const {
     node.connected = is_connected(member);
     topology.nodes.push_back(std::move(node));
   }
-  placement_.add_to(topology);
+  placement_.add_to(topology,
+                    environment_.config.client.on_follower != Config::OnFollower::kRedirect);
   return topology;
 }
 

@@ -1,7 +1,7 @@
 // seshat/node/elections.hpp - which groups have no leader that this node can reach, but should have
 // one soon. Requests that would be forwarded wait for these groups, instead of failing.
 //
-// Threads: the loop. Needs: node/cluster_member.hpp, node/shards.hpp.
+// Threads: the loop. Needs: node/cluster_member.hpp, node/groups.hpp.
 #ifndef SESHAT_NODE_ELECTIONS_HPP
 #define SESHAT_NODE_ELECTIONS_HPP
 
@@ -17,7 +17,7 @@
 #include "seshat/config/keys.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/node/cluster_member.hpp"
-#include "seshat/node/shards.hpp"
+#include "seshat/node/groups.hpp"
 
 namespace seshat {
 
@@ -27,15 +27,15 @@ class Elections {
       : config_(config), clock_(clock), cluster_(cluster) {}
 
   // Returns whether any group is awaited. `may_wait`: false if the node is stopping.
-  [[nodiscard]] bool update(const Shards& shards, bool may_wait) {
+  [[nodiscard]] bool update(const Groups& groups, bool may_wait) {
     // Each iteration of the loop calls this, and most shards have the same leader as another one.
     connected_.assign(1, cluster_.id());
-    const bool may_forward =
-        shards.layout().has_many() || config_.client.on_follower != Config::OnFollower::kRedirect;
     std::uint64_t awaited = 0;
-    for (const auto& shard : shards.all()) {
+    for (const auto& shard : groups.shards()) {
       const Replica& replica = shard->replica();
       const std::optional<Leadership> remote = cluster_.placement().remote_leader(shard->id());
+      const bool may_forward = cluster_.routing().is_sharded(0) ||
+                               config_.client.on_follower != Config::OnFollower::kRedirect;
       if (remote ? remote->leader != NodeId{} : is_led(replica.raft(), may_forward)) {
         leaderless_since_ms_.erase(shard->id());
       } else if (may_wait && may_be_led_soon(replica, remote)) {

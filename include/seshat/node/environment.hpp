@@ -60,6 +60,10 @@ struct NodeEnvironment {
   // The node sets `id`, `voters` and `seed` itself.
   raft::Config raft;
   std::string http_addr = {};  // for the other nodes; empty: this node has no HTTP endpoint
+  // Prepares for so many further threads that run scripts.
+  std::function<Result<void>(std::size_t)> reserve_appliers = [](std::size_t) {
+    return Result<void>();
+  };
 };
 
 }  // namespace seshat

@@ -15,71 +15,16 @@
 #include <vector>
 
 #include "seshat/base/result.hpp"
-#include "seshat/cluster/forwarding.hpp"
-#include "seshat/cluster/replica.hpp"
-#include "seshat/cluster/snapshot_exchange.hpp"
-#include "seshat/cluster/topology.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/apply.hpp"
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/replicated_store.hpp"
-#include "seshat/node/cluster_member.hpp"
-#include "seshat/node/metrics.hpp"
-#include "seshat/node/shard.hpp"
-#include "seshat/node/shards.hpp"
-#include "seshat/node/sql_group.hpp"
-#include "seshat/node/state_check.hpp"
+#include "seshat/node/parts.hpp"
 #include "seshat/raft.hpp"
-#include "seshat/store/storage.hpp"
 #include "seshat/version.hpp"
 
-namespace seshat {
-
-struct NodeParts {
-  const Config& config;
-  const ClusterMember& cluster;
-  const Storage& storage;
-  const Shards& shards;
-  const std::map<GroupId, Replica*>& replicas;  // of all groups
-  const SnapshotExchange& exchange;
-  const Forwarding& forwarding;
-  const SaveStatus& save;
-  const StateCheck& state_check;
-  const SqlGroup* sql;  // null: none
-  bool has_failed;
-  std::uint64_t now_ms;
-
-  [[nodiscard]] bool has_replica(GroupId group) const {
-    return cluster.placement().has_replica(group);
-  }
-  // Redis clients do not depend on the SQL group.
-  [[nodiscard]] bool has_keys_or_members(GroupId group) const {
-    return group != kSqlGroup && has_replica(group);
-  }
-};
-
-}  // namespace seshat
-
 namespace seshat::node_info {
-
-// Appends the lines that a node adds to a section, such as "raft".
-void append(std::string& out, std::string_view section, const NodeParts& node);
-// The status that the node sends to its peers.
-[[nodiscard]] NodeStatus status_of(const NodeParts& node);
-[[nodiscard]] NodeMetrics metrics_of(const NodeParts& node);
-// See LocalNode::waits_for.
-[[nodiscard]] std::string waits_for(const NodeParts& node);
-// Memory for caches, write buffers and Raft logs.
-[[nodiscard]] std::uint64_t data_memory_bytes(const NodeParts& node);
-// The error text for a refused request; see ReplicatedStore.
-[[nodiscard]] std::string refusal_text(const NodeParts& node, GroupId group,
-                                       std::optional<Slot> slot, Refusal refusal, bool by_tls);
-[[nodiscard]] ShardUsage usage_of(const NodeParts& node, GroupId shard);
-
-// =================================================================================================
-// Bodies
-// =================================================================================================
 
 inline std::string numbers(const std::vector<NodeId>& nodes) {
   std::string text;
@@ -131,13 +76,13 @@ inline void append_group(std::string& out, const Replica& replica, const LogStat
 // The section "replication", in the fields of Redis. It describes the first shard that this node
 // leads, or else the first one that it has.
 inline void append_replication(std::string& out, const NodeParts& node) {
-  std::vector<GroupId> shards = node.shards.layout().shards();
+  std::vector<GroupId> shards = node.cluster.routing().shards();
   std::erase_if(shards, [&](GroupId id) { return !node.has_replica(id); });
   if (shards.empty()) shards = {kFirstDataGroup};
   const auto led =
-      std::ranges::find_if(shards, [&](GroupId id) { return node.shards[id].raft().is_leader(); });
+      std::ranges::find_if(shards, [&](GroupId id) { return node.groups[id].raft().is_leader(); });
   const GroupId shard = led != shards.end() ? *led : shards.front();
-  const raft::Raft& raft = node.shards[shard].raft();
+  const raft::Raft& raft = node.groups[shard].raft();
   const ClusterMember& cluster = node.cluster;
   line(out, "role", raft.is_leader() ? "master" : "slave");
   line(out, "connected_slaves", raft.is_leader() ? cluster.connected_peers() : 0);
@@ -147,7 +92,7 @@ inline void append_replication(std::string& out, const NodeParts& node) {
     line(out, "master_host", leader ? leader->host : "");
     line(out, "master_port", leader ? leader->port : 0);
     line(out, "master_link_status", leader ? "up" : "down");
-    line(out, "master_sync_in_progress", node.exchange.is_restoring(shard) ? 1 : 0);
+    line(out, "master_sync_in_progress", node.exchange->is_restoring(shard) ? 1 : 0);
     line(out, "slave_repl_offset", raft.last_applied().value);
     return line(out, "slave_read_only", 1);
   }
@@ -167,10 +112,10 @@ inline void append_replication(std::string& out, const NodeParts& node) {
 // The section "keyspace", for the shards that this node has.
 inline void append_keyspace(std::string& out, const NodeParts& node) {
   std::map<std::uint32_t, DatabaseState> databases;
-  for (const GroupId shard : node.shards.layout().shards()) {
+  for (const GroupId shard : node.cluster.routing().shards()) {
     if (!node.has_replica(shard)) continue;
     const Result<MachineState> state =
-        detail::read_state(node.storage.cached(shard), kDataStateKey);
+        detail::read_state(node.storage->cached(shard), kDataStateKey);
     if (!state) return;
     state->databases.for_each([&](std::uint32_t i, const DatabaseState&) {
       const DatabaseState counts = counts_of(*state, i);
@@ -188,21 +133,21 @@ inline void append_keyspace(std::string& out, const NodeParts& node) {
 
 inline std::uint64_t log_memory_bytes(const NodeParts& node) {
   std::uint64_t size_bytes = 0;
-  for (const auto& [group, replica] : node.replicas) {
+  for (const auto& [group, replica] : node.groups.replicas()) {
     size_bytes += replica->raft().log().size_bytes();
   }
   return size_bytes;
 }
 
 inline std::uint64_t data_memory_bytes(const NodeParts& node) {
-  const StoreStats stats = node.storage.stats();
+  const StoreStats stats = node.storage->stats();
   return stats.row_cache_bytes + stats.block_cache_bytes + stats.write_buffers_bytes +
          stats.write_behind_bytes + log_memory_bytes(node);
 }
 
 // How storage.memory_mb is used.
 inline void append_memory(std::string& out, const NodeParts& node) {
-  const StoreStats stats = node.storage.stats();
+  const StoreStats stats = node.storage->stats();
   line(out, "mem_row_cache", stats.row_cache_bytes);
   line(out, "mem_block_cache", stats.block_cache_bytes);
   line(out, "mem_write_buffers", stats.write_buffers_bytes);
@@ -231,34 +176,35 @@ inline void append_raft(std::string& out, const NodeParts& node) {
   const Membership& membership = node.cluster.membership();
   line(out, "raft_node_id", node.cluster.id().value);
   line(out, "raft_cluster_id", membership.cluster_id());
-  line(out, "raft_shards", node.shards.layout().count());
+  line(out, "raft_shards", node.cluster.routing().shards().size());
   line(out, "raft_may_vote", node.cluster.may_vote() ? 1 : 0);
   line(out, "raft_wiped", membership.was_wiped() ? 1 : 0);
-  line(out, "raft_forwarded_waiting", node.forwarding.waiting());
-  const Batching& batching = node.shards.batching();
+  line(out, "raft_forwarded_waiting", node.forwarding->waiting());
+  const Batching& batching = node.groups.batching();
   line(out, "raft_short_of_cpu", batching.allowed() ? 1 : 0);
   line(out, "raft_delayed_batches", batching.rounds());
-  for (const auto& [group, replica] : node.replicas) {
+  for (const auto& [group, replica] : node.groups.replicas()) {
     if (!node.has_replica(group)) continue;
-    append_group(out, *replica, node.storage.log_stats(group), node.now_ms);
+    append_group(out, *replica, node.storage->log_stats(group), node.clock.now_ms());
     line(out, "raft_group_" + std::to_string(group.value) + "_confirmed_index",
          node.state_check.confirmed(group).value);
   }
-  line(out, "applied_steps", node.shards.sum(&Shard::applied_steps));
+  line(out, "applied_steps", node.groups.sum(&Shard::applied_steps));
 }
 
 inline void append_persistence(std::string& out, const NodeParts& node) {
-  const bool restoring = std::ranges::any_of(node.replicas, [&](const auto& group) {
-    return node.has_keys_or_members(group.first) && node.exchange.is_restoring(group.first);
+  const bool restoring = std::ranges::any_of(node.groups.replicas(), [&](const auto& group) {
+    return node.has_keys_or_members(group.first) && node.exchange->is_restoring(group.first);
   });
   line(out, "loading", restoring ? 1 : 0);
-  append_store(out, node.storage.stats(), node.storage.disk_low());
-  const SaveStatus& save = node.save;
+  append_store(out, node.storage->stats(), node.storage->disk_low());
+  const SaveStatus& save = node.save->status();
   const auto seconds = [](bool is_known, std::uint64_t took_ms) {
     return is_known ? std::to_string(took_ms / 1000) : "-1";
   };
   line(out, "rdb_bgsave_in_progress", save.is_running ? 1 : 0);
-  line(out, "rdb_current_bgsave_time_sec", seconds(save.is_running, node.now_ms - save.began_ms));
+  line(out, "rdb_current_bgsave_time_sec",
+       seconds(save.is_running, node.clock.now_ms() - save.began_ms));
   line(out, "rdb_last_bgsave_time_sec",
        seconds(save.last_took_ms.has_value(), save.last_took_ms.value_or(0)));
   line(out, "rdb_last_save_time", save.last_saved_at_secs);
@@ -275,14 +221,22 @@ inline void append(std::string& out, std::string_view section, const NodeParts& 
   if (section == "keyspace") return append_keyspace(out, node);
 }
 
+inline ShardUsage usage_of(const NodeParts& node, GroupId shard) {
+  if (!node.has_replica(shard)) return node.cluster.placement().reported_usage(shard);
+  const auto state = detail::read_state(node.storage->cached(shard), kDataStateKey);
+  return {state ? state->key_count : 0, node.storage->size_bytes(shard),
+          node.groups[shard].entries_per_sec()};
+}
+
+// The status that the node sends to its peers.
 inline NodeStatus status_of(const NodeParts& node) {
   NodeStatus status;
-  status.disk_low = node.storage.disk_low();
+  status.disk_low = node.storage->disk_low();
   status.version = kVersion;
-  for (const auto& [id, replica] : node.replicas) {
+  for (const auto& [id, replica] : node.groups.replicas()) {
     const raft::Raft& raft = replica->raft();
-    const LogStats log = node.storage.log_stats(id);
-    const auto snapshot = node.storage.newest_snapshot(id);
+    const LogStats log = node.storage->log_stats(id);
+    const auto snapshot = node.storage->newest_snapshot(id);
     GroupStatus& group = status.groups.emplace_back();
     group.group = id;
     group.role = raft.role();
@@ -295,26 +249,15 @@ inline NodeStatus status_of(const NodeParts& node) {
     group.log_size_bytes = log.size_bytes;
     if (snapshot) group.snapshot_index = snapshot->snapshot.last_included_index;
     group.has_forgotten = raft.has_forgotten();
-    group.restoring = node.exchange.is_restoring(id);
-    if (id == kSqlGroup) {
-      node.sql->add_to(group);
-      continue;
-    }
-    group.digests = id == kSystemGroup ? node.cluster.digests() : node.shards[id].digests();
-    if (id >= kFirstOfManyShards && raft.is_leader()) group.usage = usage_of(node, id);
+    group.restoring = node.exchange->is_restoring(id);
+    node.groups.find(id)->add_to(group);
+    if (replica->is_placed() && raft.is_leader()) group.usage = usage_of(node, id);
   }
   node.cluster.placement().add_to(status);
   return status;
 }
 
 // ---- Metrics ------------------------------------------------------------------------------------
-
-inline ShardUsage usage_of(const NodeParts& node, GroupId shard) {
-  if (!node.has_replica(shard)) return node.cluster.placement().reported_usage(shard);
-  const auto state = detail::read_state(node.storage.cached(shard), kDataStateKey);
-  return {state ? state->key_count : 0, node.storage.size_bytes(shard),
-          node.shards[shard].entries_per_sec()};
-}
 
 inline GroupMetrics group_metrics(const NodeParts& node, const Replica& replica) {
   const raft::Raft& raft = replica.raft();
@@ -325,13 +268,13 @@ inline GroupMetrics group_metrics(const NodeParts& node, const Replica& replica)
   group.has_leader = raft.leader() != NodeId{} ? 1 : 0;
   group.commit_index = raft.commit_index().value;
   group.applied_index = raft.last_applied().value;
-  group.log_size_bytes = node.storage.log_stats(group.id).size_bytes;
+  group.log_size_bytes = node.storage->log_stats(group.id).size_bytes;
   group.log_memory_bytes = raft.log().size_bytes();
   group.pending_proposals = replica.pending_proposals();
   group.failed_proposals = replica.failed_proposals();
   group.leader_changes = replica.leader_changes();
-  if (raft.has_lease(node.now_ms)) {
-    group.lease_left_ms = std::max(raft.lease_until_ms(), node.now_ms) - node.now_ms;
+  if (const std::uint64_t now_ms = node.clock.now_ms(); raft.has_lease(now_ms)) {
+    group.lease_left_ms = std::max(raft.lease_until_ms(), now_ms) - now_ms;
   }
   if (group.id != kSystemGroup) group.keys = usage_of(node, group.id).keys;
   return group;
@@ -359,8 +302,9 @@ inline std::string why_no_majority(const ClusterMember& cluster, const Replica& 
 
 inline std::string why_not_serving(const NodeParts& node, const Replica& replica) {
   const std::string name = "group " + std::to_string(replica.group().value);
-  if (node.cluster.is_joining()) return "this node is joining the cluster";
-  if (node.exchange.is_restoring(replica.group())) {
+  if (node.cluster.is_joining() || !node.cluster.routing().is_known())
+    return "this node is joining the cluster";
+  if (node.exchange->is_restoring(replica.group())) {
     return "this node is restoring a snapshot of " + name;
   }
   if (replica.raft().has_forgotten()) {
@@ -384,23 +328,24 @@ inline std::string missing_members(const ClusterMember& cluster) {
 
 inline std::string waits_for(const NodeParts& node) {
   const ClusterMember& cluster = node.cluster;
-  if (cluster.is_joining()) return "the node at " + node.storage.identity().origin.join_addr;
+  if (cluster.is_joining()) return "the node at " + node.storage->identity().origin.join_addr;
   const auto lacks_leader = [&](const auto& group) {
-    return group.first != kSqlGroup && cluster.placement().leader(group.first) == NodeId{};
+    return group.second->kind() != GroupKind::kSql &&
+           cluster.placement().leader(group.first) == NodeId{};
   };
-  if (std::ranges::any_of(node.replicas, lacks_leader)) {
+  if (std::ranges::any_of(node.groups.replicas(), lacks_leader)) {
     const std::string missing = missing_members(cluster);
-    const bool has_majority = cluster.reaches_majority(*node.replicas.at(kSystemGroup));
+    const bool has_majority = cluster.reaches_majority(*node.groups.replicas().at(kSystemGroup));
     return has_majority || missing.empty() ? "an election" : "a majority; missing: " + missing;
   }
   const auto state = cluster.membership().state(cluster.id());
   const bool is_new = state ? *state == MemberState::kJoining && node.config.cluster.auto_promote
-                            : node.storage.identity().origin.joins();
-  const bool is_behind = std::ranges::any_of(node.replicas, [&](const auto& group) {
+                            : node.storage->identity().origin.joins();
+  const bool is_behind = std::ranges::any_of(node.groups.replicas(), [&](const auto& group) {
     return node.has_keys_or_members(group.first) && !why_not_serving(node, *group.second).empty();
   });
   const std::string leader =
-      "node " + std::to_string(node.shards[kFirstDataGroup].raft().leader().value);
+      "node " + std::to_string(node.groups[kFirstDataGroup].raft().leader().value);
   if (is_behind || (is_new && !state)) return "the data of " + leader + ", the leader";
   return is_new ? leader + ", the leader, to make this node a voter" : "";
 }
@@ -411,14 +356,14 @@ inline NodeMetrics metrics_of(const NodeParts& node) {
   const Topology topology = node.cluster.topology();
   metrics.shards_with_leader =
       static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::is_led));
-  for (const auto& [id, replica] : node.replicas) {
+  for (const auto& [id, replica] : node.groups.replicas()) {
     if (!node.has_keys_or_members(id)) continue;
     metrics.groups.push_back(group_metrics(node, *replica));
     // A shard without a leader would make every node unready, although the others can be served.
     const bool is_leaderless = replica->raft().leader() == NodeId{};
-    if (id >= kFirstOfManyShards && is_leaderless && metrics.shards_with_leader > 0) continue;
+    if (replica->is_placed() && is_leaderless && metrics.shards_with_leader > 0) continue;
     if (id != kSystemGroup) {
-      const Shard& shard = node.shards[id];
+      const Shard& shard = node.groups[id];
       metrics.behind_ms = std::max(metrics.behind_ms, shard.behind_ms());
       metrics.entries_behind += shard.known_commit_index() - shard.raft().last_applied();
     }
@@ -432,10 +377,10 @@ inline NodeMetrics metrics_of(const NodeParts& node) {
   metrics.members = topology.nodes.size();
   metrics.reachable_members = static_cast<std::size_t>(std::ranges::count_if(
       topology.nodes, [&](const ClusterNode& member) { return node.cluster.reaches(member.id); }));
-  metrics.keys_expired = node.shards.sum(&Shard::keys_expired);
+  metrics.keys_expired = node.groups.sum(&Shard::keys_expired);
   metrics.state_differences = node.state_check.differences();
-  metrics.store = node.storage.stats();
-  metrics.disk_low = node.storage.disk_low();
+  metrics.store = node.storage->stats();
+  metrics.disk_low = node.storage->disk_low();
   return metrics;
 }
 
@@ -464,7 +409,7 @@ inline std::string refusal_text(const NodeParts& node, GroupId group, std::optio
       return "ERR timeout";
     case Refusal::kUnknown:
       return std::string("ERR outcome unknown: ") +
-             (node.has_failed ? "storage failed" : "leadership was lost") +
+             (node.failure ? "storage failed" : "leadership was lost") +
              " while this write was in flight; it may or may not have happened";
     case Refusal::kLogFull:
       return "ERR busy: the Raft log is full, because the disk or other nodes are too slow "
@@ -478,9 +423,11 @@ inline std::string refusal_text(const NodeParts& node, GroupId group, std::optio
     case Refusal::kRequestTooLarge:
       return "ERR request too large to be forwarded to the leader; nothing was done";
     case Refusal::kNoQuorum:
-      if (!node.has_replica(group) || !node.cluster.reaches_majority(*node.replicas.at(group))) {
-        const std::string nodes =
-            group < kFirstOfManyShards ? "nodes" : "nodes of shard " + std::to_string(group.value);
+      if (!node.has_replica(group) ||
+          !node.cluster.reaches_majority(*node.groups.replicas().at(group))) {
+        const std::string nodes = !node.placement().is_placed(group)
+                                      ? "nodes"
+                                      : "nodes of shard " + std::to_string(group.value);
         return "NOQUORUM a majority of the " + nodes + " can't be reached; nothing was done";
       }
       if (!node.cluster.may_vote()) return node.cluster.not_voting_text();
@@ -491,12 +438,67 @@ inline std::string refusal_text(const NodeParts& node, GroupId group, std::optio
   const NodeId leader = node.cluster.placement().leader(group);
   std::string moved = slot ? moved_text(node, *slot, leader, by_tls) : "";
   if (!moved.empty()) return moved;
-  if (node.has_replica(group) && node.exchange.is_restoring(group)) {
+  if (node.has_replica(group) && node.exchange->is_restoring(group)) {
     return "LOADING this node is restoring a snapshot and does not know the leader";
   }
   return "CLUSTERDOWN no leader, election in progress";
 }
 
 }  // namespace seshat::node_info
+
+namespace seshat {
+
+class PartsView final : public NodeView {
+ public:
+  explicit PartsView(const NodeParts& node) : node_(node) {}
+
+  void for_each_group(const std::function<void(GroupId, const raft::Raft&)>& visit) const override {
+    for (const auto& [id, replica] : node_.groups.replicas()) {
+      if (node_.has_keys_or_members(id)) visit(id, replica->raft());
+    }
+  }
+  [[nodiscard]] const Clock& clock() const override { return node_.clock; }
+  [[nodiscard]] Topology topology() const override { return node_.cluster.topology(); }
+  [[nodiscard]] ClusterStatus cluster_status() const override {
+    return node_.cluster.status(node_info::status_of(node_));
+  }
+  [[nodiscard]] ShardUsage usage_of(GroupId group) const override {
+    return node_info::usage_of(node_, group);
+  }
+  [[nodiscard]] std::optional<std::size_t> caught_up_replicas(GroupId group) const override {
+    return node_.groups[group].caught_up_replicas();
+  }
+  void append_info(std::string_view section, std::string& out) const override {
+    node_info::append(out, section, node_);
+  }
+  [[nodiscard]] bool is_starting_alone() const override {
+    return !node_.cluster.is_joining() && node_.cluster.membership().members().size() <= 1 &&
+           std::any_of(node_.groups.replicas().begin(), node_.groups.replicas().end(),
+                       [](const auto& entry) {
+                         return entry.second->kind() != GroupKind::kSql &&
+                                entry.second->raft().leader() == NodeId{};
+                       });
+  }
+  [[nodiscard]] NodeId leader(GroupId group) const override {
+    return node_.placement().leader(group);
+  }
+  [[nodiscard]] std::uint64_t keys_expired() const override {
+    return node_.groups.sum(&Shard::keys_expired);
+  }
+  [[nodiscard]] std::string waits_for() const override { return node_info::waits_for(node_); }
+  [[nodiscard]] NodeMetrics metrics() const override {
+    NodeMetrics metrics = node_info::metrics_of(node_);
+    metrics.round_trips = node_.round_trips.times();
+    return metrics;
+  }
+  [[nodiscard]] std::uint64_t data_memory_bytes() const override {
+    return node_info::data_memory_bytes(node_);
+  }
+
+ private:
+  const NodeParts& node_;
+};
+
+}  // namespace seshat
 
 #endif  // SESHAT_NODE_INFO_HPP

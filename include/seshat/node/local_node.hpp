@@ -34,7 +34,33 @@ namespace seshat {
 
 inline constexpr std::uint64_t kTickIntervalMs = 25;  // while leadership is not settled
 
-class LocalNode : public ReplicatedStore {
+// What a node tells about itself and its cluster (node/info.hpp).
+class NodeView {
+ public:
+  virtual ~NodeView() = default;
+  // This node is the only member, and will lead in a moment.
+  [[nodiscard]] virtual bool is_starting_alone() const = 0;
+  // What this node waits for before it can serve clients; empty: nothing.
+  [[nodiscard]] virtual std::string waits_for() const = 0;
+  // The node that leads the group; 0: unknown.
+  [[nodiscard]] virtual NodeId leader(GroupId group) const = 0;
+  [[nodiscard]] virtual const Clock& clock() const = 0;
+  [[nodiscard]] virtual Topology topology() const = 0;
+  [[nodiscard]] virtual ClusterStatus cluster_status() const = 0;
+  [[nodiscard]] virtual ShardUsage usage_of(GroupId shard) const = 0;
+  // How many other voters have all committed entries; nullopt: this node does not lead.
+  [[nodiscard]] virtual std::optional<std::size_t> caught_up_replicas(GroupId group) const = 0;
+  // How many expired keys this node has removed as the leader.
+  [[nodiscard]] virtual std::uint64_t keys_expired() const = 0;
+  virtual void append_info(std::string_view section, std::string& out) const = 0;
+  [[nodiscard]] virtual NodeMetrics metrics() const = 0;
+  // Memory for caches, write buffers and Raft logs.
+  [[nodiscard]] virtual std::uint64_t data_memory_bytes() const = 0;
+  virtual void for_each_group(
+      const std::function<void(GroupId, const raft::Raft&)>& visit) const = 0;
+};
+
+class LocalNode {
  public:
   // One of them is called when drain() has work.
   struct Callbacks {
@@ -43,14 +69,20 @@ class LocalNode : public ReplicatedStore {
     std::function<void()> run_loop;
   };
 
+  virtual ~LocalNode() = default;
+  [[nodiscard]] virtual ReplicatedStore& store() = 0;
+  [[nodiscard]] virtual const NodeView& view() const = 0;
+
   // ---- the event loop
+  // Whether this node can't reach the leader of some data group now, but an election should end soon.
+  [[nodiscard]] virtual bool await_leader() = 0;
   virtual void tick() = 0;
   // When to call tick() again. The interval is long while the node is idle.
   [[nodiscard]] virtual std::uint64_t tick_interval_ms() const = 0;
   // Handles the events of the disk and of other nodes.
   virtual void drain() = 0;
   virtual void end_iteration() = 0;
-  // See Shards::set_short_of_cpu.
+  // See Groups::set_short_of_cpu.
   virtual void set_short_of_cpu(bool is_short) = 0;
   // Call end_iteration() at this time at the latest, so that delayed proposals are sent.
   [[nodiscard]] virtual std::optional<std::chrono::steady_clock::time_point> batch_deadline()
@@ -72,8 +104,6 @@ class LocalNode : public ReplicatedStore {
   // ---- operators
   // Records when the steps of log entries happen.
   [[nodiscard]] virtual RaftRecorder& recorder() = 0;
-  virtual void for_each_group(
-      const std::function<void(GroupId, const raft::Raft&)>& visit) const = 0;
   // See Network::set_security.
   virtual void set_security(PeerSecurity security) = 0;
   // See cluster.dial.
@@ -90,30 +120,7 @@ class LocalNode : public ReplicatedStore {
   [[nodiscard]] virtual const std::optional<std::string>& failure() const = 0;
   // This node was removed from its cluster and can stop.
   [[nodiscard]] virtual bool was_removed() const = 0;
-  // It has learned that the cluster which it joins has many shards. Destroy it, and open it again.
-  [[nodiscard]] virtual bool must_reopen() const = 0;
 
-  // ---- state
-  // This node is the only member, and will lead in a moment.
-  [[nodiscard]] virtual bool is_starting_alone() const = 0;
-  // What this node waits for before it can serve clients; empty: nothing.
-  [[nodiscard]] virtual std::string waits_for() const = 0;
-  // The node that leads the group; 0: unknown.
-  [[nodiscard]] virtual NodeId leader(GroupId group) const = 0;
-  // Whether this node can't reach the leader of some data group now, but an election should end soon.
-  [[nodiscard]] virtual bool await_leader() = 0;
-  [[nodiscard]] virtual const Clock& clock() const = 0;
-  [[nodiscard]] virtual Topology topology() const = 0;
-  [[nodiscard]] virtual ClusterStatus cluster_status() const = 0;
-  [[nodiscard]] virtual ShardUsage usage_of(GroupId shard) const = 0;
-  // How many other voters have all committed entries; nullopt: this node does not lead.
-  [[nodiscard]] virtual std::optional<std::size_t> caught_up_replicas(GroupId group) const = 0;
-  // How many expired keys this node has removed as the leader.
-  [[nodiscard]] virtual std::uint64_t keys_expired() const = 0;
-  virtual void append_info(std::string_view section, std::string& out) const = 0;
-  [[nodiscard]] virtual NodeMetrics metrics() const = 0;
-  // Memory for caches, write buffers and Raft logs.
-  [[nodiscard]] virtual std::uint64_t data_memory_bytes() const = 0;
   // BGSAVE. Only if none is running.
   virtual void begin_save() = 0;
   [[nodiscard]] virtual const SaveStatus& save_status() const = 0;

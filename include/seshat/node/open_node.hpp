@@ -71,14 +71,15 @@ Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSec
   if (!script::reserve_threads(kThreadsWithScripts)) return Error{node_detail::kNoRoomForScripts};
   Result<std::unique_ptr<Storage>> storage = open_storage(config);
   if (!storage) return storage.error();
-  const std::size_t appliers = (*storage)->identity().shards;  // of many shards
-  if (!script::reserve_threads(kThreadsWithScripts + appliers))
-    return Error{node_detail::kNoRoomForScripts};
   NodeEnvironment environment{.storage = *std::move(storage),
                               .connect = {},
                               .clock = clock,
                               .raft = node_detail::raft_defaults(config),
                               .http_addr = std::move(http_addr)};
+  environment.reserve_appliers = [](std::size_t appliers) -> Result<void> {
+    if (script::reserve_threads(kThreadsWithScripts + appliers)) return {};
+    return Error{node_detail::kNoRoomForScripts};
+  };
   if (config.listens_for_peers()) {
     environment.connect = [&](const NetworkSettings& settings, PeerEvents& events) {
       return open_network(config, security,

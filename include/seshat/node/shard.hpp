@@ -32,12 +32,13 @@
 #include "seshat/kv/users.hpp"
 #include "seshat/node/delays.hpp"
 #include "seshat/node/environment.hpp"
+#include "seshat/node/group.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/store/storage.hpp"
 
 namespace seshat {
 
-class Shard {
+class Shard final : public Group {
  public:
   struct Environment {
     Storage& storage;
@@ -58,19 +59,14 @@ class Shard {
       environment_.post([this, events = std::move(events)] { report(events); });
     });
   }
-  Shard(const Shard&) = delete;
-  Shard& operator=(const Shard&) = delete;
 
-  // ---- starting: restore() first, then start(), then any other function
-  [[nodiscard]] Result<raft::Restored> restore() {
-    Result<raft::Restored> restored = environment_.storage.restore(id_, machine_);
-    if (restored) restored->is_empty = machine_.was_dropped();
-    return restored;
-  }
-  void start(const raft::Config& config, raft::Restored restored, std::uint64_t request_timeout_ms,
-             const Replica::Environment& environment) {
-    replica_ = std::make_unique<Replica>(id_, config, std::move(restored), request_timeout_ms,
-                                         environment);
+  [[nodiscard]] StateMachine& machine() override { return machine_; }
+  void start(Start with) override {
+    // An earlier node with this id may have been a voter, so the first entries would mislead it.
+    const bool is_new = with.restored.base_index == Index{} && with.restored.entries.empty() &&
+                        environment_.storage.identity().origin.joins();
+    with.restored.is_empty = machine_.was_dropped() || (is_new && with.environment.is_placed);
+    Group::start(std::move(with));
     last_restored_ = raft().log().last_index();
     current_at_ms_ = measured_at_ms_ = environment_.clock.now_ms();
     measured_index_ = raft().last_applied();
@@ -79,12 +75,9 @@ class Shard {
   [[nodiscard]] KeyEventClasses key_event_classes() const { return machine_.event_classes(); }
 
   [[nodiscard]] GroupId id() const { return id_; }
-  [[nodiscard]] Replica& replica() { return *replica_; }
-  [[nodiscard]] const Replica& replica() const { return *replica_; }
-  [[nodiscard]] const raft::Raft& raft() const { return replica_->raft(); }
 
   // ---- the event loop
-  void tick() {
+  void tick() override {
     machine_.uses().set_now(environment_.clock.now_ms());
     lag_.note(environment_.clock.now_ms(), raft().leader() != NodeId{}, known_commit_index(),
               raft().last_applied());
@@ -92,8 +85,27 @@ class Shard {
     remove_expired();
     measure_load();
   }
-  // Refuses proposals from now on.
-  void begin_stop() { is_stopping_ = true; }
+  void end_iteration(bool holds_proposals) override {
+    replica_->pump(holds_proposals);
+    if (raft().is_leader()) led_term_ = raft().current_term();
+    if (!std::exchange(was_leader_, raft().is_leader()) || was_leader_) return;
+    led_until_ms_ = environment_.clock.now_ms();
+    has_led_keys_ = state_time_ms() != 0;
+  }
+  void add_to(GroupStatus& status) const override { status.digests = machine_.digests().read(); }
+
+  // Whether this node was the leader that appended the entry.
+  [[nodiscard]] bool has_appended(Index index) const {
+    return raft().log().knows(index) ? raft().log().term_at(index) == led_term_
+                                     : raft().is_leader();
+  }
+  // See ReplicatedStore::was_master.
+  [[nodiscard]] bool has_led_within(std::uint64_t ms) const {
+    constexpr std::uint64_t kLongestScanMs = 15 * 60'000ULL;
+    const std::uint64_t ago_ms = environment_.clock.now_ms() - led_until_ms_;
+    return was_leader_ ||
+           (led_until_ms_ != 0 && ago_ms <= std::max(ms, has_led_keys_ ? kLongestScanMs : 0));
+  }
 
   // ---- clients
   // Stamps and proposes `operation`; see Replica::propose.
@@ -106,8 +118,6 @@ class Shard {
                                   machine_.time_ms());
   }
   [[nodiscard]] std::uint64_t applied_steps() const { return machine_.applied_steps(); }
-  // What entries have written here, for comparison with other nodes.
-  [[nodiscard]] std::vector<StateDigest> digests() const { return machine_.digests().read(); }
   // What clients of this node wait for.
   [[nodiscard]] bool report_gained_keys() { return machine_.gains().listen(); }
   [[nodiscard]] GainedKeys take_gained_keys() {
@@ -177,10 +187,12 @@ class Shard {
         environment_.clock.now_ms(), leader_time_ms(), machine_.earliest_new_expiry_ms());
     if (!scan) return;
     machine_.forget_new_expiries();  // the scan finds these keys
-    environment_.storage.scan_disk(id_, [this, scan = *scan](const OrderedMap& map) {
-      ExpiredKeys found = expired_keys(map, scan);
-      environment_.post([this, scan, found = std::move(found)] { propose_removal(scan, found); });
-    });
+    environment_.storage.read_from_disk(
+        id_, DiskRead::kScan, [this, scan = *scan](const OrderedMap& map) {
+          ExpiredKeys found = expired_keys(map, scan);
+          environment_.post(
+              [this, scan, found = std::move(found)] { propose_removal(scan, found); });
+        });
   }
   void propose_removal(const ExpiryScan& scan, const ExpiredKeys& found) {
     expiry_.found(scan, found, environment_.clock.now_ms());
@@ -193,7 +205,6 @@ class Shard {
   const std::uint64_t max_steps_;  // as in Operation
   Environment environment_;
   KeyValueMachine machine_;
-  std::unique_ptr<Replica> replica_;
   mutable LeaderClock leader_clock_;
   Expiry expiry_;
   ApplyLag lag_;
@@ -202,7 +213,10 @@ class Shard {
   std::uint64_t measured_at_ms_ = 0;
   Index measured_index_;
   std::uint64_t entries_per_sec_ = 0;
-  bool is_stopping_ = false;
+  Term led_term_;
+  std::uint64_t led_until_ms_ = 0;
+  bool was_leader_ = false;
+  bool has_led_keys_ = false;
   bool writes_paused_ = false;
 };
 

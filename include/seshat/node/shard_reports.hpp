@@ -13,7 +13,7 @@
 //             late, when the leader changes, and when a replica comes or goes. Events are delivered
 //             at most once and in order, but may be lost, as published messages may.
 // Threads:    the loop.
-// Needs:      cluster/placement.hpp, cluster/publishing.hpp, node/shards.hpp.
+// Needs:      cluster/placement.hpp, cluster/publishing.hpp, node/groups.hpp.
 #ifndef SESHAT_NODE_SHARD_REPORTS_HPP
 #define SESHAT_NODE_SHARD_REPORTS_HPP
 
@@ -35,7 +35,8 @@
 #include "seshat/format/records.hpp"
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/key_events.hpp"
-#include "seshat/node/shards.hpp"
+#include "seshat/node/cluster_member.hpp"
+#include "seshat/node/groups.hpp"
 
 namespace seshat {
 
@@ -55,76 +56,45 @@ struct ShardReport {
   std::vector<KeyEvent> events = {};  // of whole entries
 };
 
-namespace codec {
-
-void describe(auto& field, Is<ShardReport::Gain> auto& gained) {
-  field(1, gained.database);
-  field(2, gained.key);
-  field(3, gained.gain.elements);
-  field(4, gained.gain.is_more);
-}
-
-void describe(auto& field, Is<KeyEvent> auto& event) {
-  field(1, event.index);
-  field(2, event.name);
-  field(3, event.key);
-  field(4, event.database);
-  field(5, event.kind);
-  field(6, event.after.source);
-  field(7, event.after.number);
-}
-
-void describe(auto& field, Is<ShardReport> auto& report) {
-  field(1, report.group);
-  field(2, report.term);
-  field(3, report.number);
-  field(4, report.has_all_gained);
-  field(5, report.has_all_changed);
-  field(6, report.gained);
-  field(7, report.changed);
-  field(8, report.events);
-}
-
-}  // namespace codec
-
-class ShardReports {
+class ShardReports final : public KeyReports {
  public:
-  ShardReports(Shards& shards, const Placement& placement, Publishing& publishing,
-               Publishing::Host& network, const Clock& clock)
+  // `redirects`: clients of Redis Cluster subscribe on every master.
+  ShardReports(Groups& shards, ClusterMember& cluster, Publishing& publishing, const Clock& clock,
+               bool redirects)
       : shards_(shards),
-        placement_(placement),
+        placement_(cluster.placement()),
         publishing_(publishing),
-        network_(network),
+        cluster_(cluster),
         clock_(clock),
-        groups_(shards.all().size()) {}
+        redirects_(redirects) {}
 
-  // ---- for the clients of this node; see ReplicatedStore
-  [[nodiscard]] bool report_gained_keys(GroupId id) {
+  // ---- for the clients of this node
+  [[nodiscard]] bool report_gained_keys(GroupId id) override {
     want(id, &Wants::gained, true);
     return shards_[id].report_gained_keys();
   }
-  [[nodiscard]] bool report_changed_keys(GroupId id) {
-    Group& group = of(id);
+  [[nodiscard]] bool report_changed_keys(GroupId id) override {
+    OfShard& group = of(id);
     if (!group.own.changed && !placement_.has_replica(id)) {
       group.awaits_changes_until_ms = clock_.now_ms() + kMaxStartMs;
     }
     want(id, &Wants::changed, true);
     return shards_[id].report_changed_keys() && !awaits_changes(group);
   }
-  void ignore_changed_keys(GroupId id) {
-    Group& group = of(id);
+  void ignore_changed_keys(GroupId id) override {
+    OfShard& group = of(id);
     if (group.own.changed) group.changed = {};
     want(id, &Wants::changed, false);
     const auto wants = [](const auto& listener) { return listener.second.wants.changed; };
     if (std::ranges::none_of(group.listeners, wants)) shards_[id].ignore_changed_keys();
   }
-  [[nodiscard]] GainedKeys take_gained_keys(GroupId id) {
-    if (id < kFirstOfManyShards) return shards_[id].take_gained_keys();
+  [[nodiscard]] GainedKeys take_gained_keys(GroupId id) override {
+    if (!placement_.is_placed(id)) return shards_[id].take_gained_keys();
     collect(id);
     return std::exchange(of(id).gained, {});
   }
-  [[nodiscard]] ChangedKeys take_changed_keys(GroupId id) {
-    if (id < kFirstOfManyShards) return shards_[id].take_changed_keys();
+  [[nodiscard]] ChangedKeys take_changed_keys(GroupId id) override {
+    if (!placement_.is_placed(id)) return shards_[id].take_changed_keys();
     collect(id);
     return std::exchange(of(id).changed, {});
   }
@@ -136,7 +106,7 @@ class ShardReports {
   void heard(NodeId from, const NodeStatus& status);
   // Call it when Placement::refresh() has returned this shard.
   void placement_changed(GroupId id) {
-    Group& group = of(id);
+    OfShard& group = of(id);
     const std::uint64_t number = placement_.replica_number(id);
     if (std::exchange(group.replica_number, number) != number) group.has_missed = true;
     is_dirty_ = is_dirty_ || (number == 0 && group.own != Wants{});  // for a new leader
@@ -144,7 +114,7 @@ class ShardReports {
   void tick();
   void end_iteration() {
     if (!has_listeners_) return;
-    for (const auto& shard : shards_.all()) {
+    for (const auto& shard : shards_.shards()) {
       if (!of(shard->id()).listeners.empty()) collect(shard->id());
     }
   }
@@ -178,7 +148,7 @@ class ShardReports {
     std::uint64_t number = 0;  // of the last report
     std::uint64_t sent_ms = 0;
   };
-  struct Group {
+  struct OfShard {
     Wants own;
     GainedKeys gained;  // until the clients of this node take them
     ChangedKeys changed;
@@ -195,7 +165,7 @@ class ShardReports {
     std::uint64_t awaits_changes_until_ms = 0;
   };
 
-  [[nodiscard]] Group& of(GroupId id) { return groups_.at(id.value - kFirstDataGroup.value); }
+  [[nodiscard]] OfShard& of(GroupId id) { return groups_.at(id.value); }
   void want(GroupId id, bool Wants::* what, bool is_wanted) {
     const bool has_changed = std::exchange(of(id).own.*what, is_wanted) != is_wanted;
     if (!has_changed || placement_.has_replica(id)) return;
@@ -203,7 +173,7 @@ class ShardReports {
     of(id).heard_ms = clock_.now_ms();
   }
   // The first client that caches values waits for the first report, which it need not be told of.
-  [[nodiscard]] bool awaits_changes(const Group& group) const {
+  [[nodiscard]] bool awaits_changes(const OfShard& group) const {
     return clock_.now_ms() < group.awaits_changes_until_ms;
   }
   // False: entries are being applied that will not be reported.
@@ -214,24 +184,22 @@ class ShardReports {
   void collect(GroupId id);
   [[nodiscard]] static ShardReport report_of(const GainedKeys& gained, const ChangedKeys& changed,
                                              Wants wants);
-  void keep(Group& group, GainedKeys&& gained, ChangedKeys&& changed) {
+  void keep(OfShard& group, GainedKeys&& gained, ChangedKeys&& changed) {
     if (group.own.gained && !gained.empty()) group.gained.add(std::move(gained));
     if (group.own.changed && !changed.empty()) group.changed.add(std::move(changed));
   }
   void send(NodeId to, const ShardReport& report) {
-    std::string body;
-    codec::append(body, report);
-    network_.send_published(to, {PublishedKind::kShardReport, 0, 0,
-                                 std::make_shared<const std::string>(std::move(body))});
+    cluster_.send(to, {MessageKind::kShardReport, protobuf::encode<proto::ShardReport>(report)});
   }
   void deliver(GroupId id, std::span<const KeyEvent> events);
 
-  Shards& shards_;
+  Groups& shards_;
   const Placement& placement_;
   Publishing& publishing_;
-  Publishing::Host& network_;
+  ClusterMember& cluster_;
   const Clock& clock_;
-  std::vector<Group> groups_;  // from group 1 on
+  const bool redirects_;
+  std::array<OfShard, kMaxGroups> groups_;
   bool has_listeners_ = false;
   bool is_dirty_ = false;
 };
@@ -243,7 +211,7 @@ class ShardReports {
 // ---- Keys ---------------------------------------------------------------------------------------
 
 inline void ShardReports::collect(GroupId id) {
-  Group& group = of(id);
+  OfShard& group = of(id);
   if (group.has_missed && listen(id, group.own)) {
     group.has_missed = false;
     group.gained.has_all = group.own.gained;
@@ -298,10 +266,10 @@ inline ShardReport ShardReports::report_of(const GainedKeys& gained, const Chang
 // Changes before the first report of a leader were not reported.
 inline void ShardReports::receive(std::string_view body) {
   ShardReport report;
-  if (!codec::read(body, report) || report.group < kFirstOfManyShards) return;
-  if (!shards_.layout().is_shard(report.group)) return;
+  if (!protobuf::decode<proto::ShardReport>(body, report) || !placement_.is_placed(report.group))
+    return;
   deliver(report.group, report.events);
-  Group& group = of(report.group);
+  OfShard& group = of(report.group);
   if (report.number == 0 || placement_.has_replica(report.group)) return;
   const bool follows = report.term == group.term && report.number == group.number + 1;
   group.term = report.term;
@@ -321,7 +289,7 @@ inline void ShardReports::receive(std::string_view body) {
 
 inline void ShardReports::heard(NodeId from, const NodeStatus& status) {
   for (const GroupStatus& theirs : status.groups) {
-    if (theirs.group < kFirstOfManyShards || !shards_.layout().is_shard(theirs.group)) continue;
+    if (!placement_.is_placed(theirs.group)) continue;
     std::map<NodeId, Listener>& listeners = of(theirs.group).listeners;
     const Wants wants{theirs.wants_gained_keys, theirs.wants_changed_keys};
     if (wants == Wants{} || !shards_[theirs.group].raft().is_leader()) {
@@ -337,15 +305,14 @@ inline void ShardReports::heard(NodeId from, const NodeStatus& status) {
 }
 
 inline void ShardReports::tick() {
-  if (!shards_.layout().has_many()) return;
   const std::uint64_t now_ms = clock_.now_ms();
   has_listeners_ = false;
-  for (const auto& shard : shards_.all()) {
-    Group& group = of(shard->id());
+  for (const auto& shard : shards_.shards()) {
+    OfShard& group = of(shard->id());
     const bool leads = shard->raft().is_leader();
     if (leads) group.sends_events_until_ms = now_ms + kOverlapMs;
     std::erase_if(group.listeners, [&](const auto& listener) {
-      return !leads || !network_.is_connected(listener.first);
+      return !leads || !cluster_.is_connected(listener.first);
     });
     has_listeners_ = has_listeners_ || !group.listeners.empty();
     if (placement_.has_replica(shard->id()) || now_ms < group.heard_ms + kMaxSilenceMs) continue;
@@ -361,9 +328,9 @@ inline void ShardReports::applied(GroupId id, std::span<const KeyEvent> events) 
   deliver(id, events);
   const raft::Raft& raft = shards_[id].raft();
   const bool sends = raft.is_leader() || clock_.now_ms() < of(id).sends_events_until_ms;
-  if (id < kFirstOfManyShards || !sends) return;
+  if (!placement_.is_placed(id) || !sends) return;
   std::vector<NodeId> receivers;
-  for (const auto& [node, addr] : network_.other_nodes()) {
+  for (const auto& [node, addr] : cluster_.other_nodes()) {
     if (!raft.configuration().is_voter(node)) receivers.push_back(node);
   }
   while (!receivers.empty() && !events.empty()) {
@@ -383,6 +350,9 @@ inline void ShardReports::deliver(GroupId id, std::span<const KeyEvent> events) 
   of(id).delivered = std::max(before, events.back().index);
   for (const KeyEvent& event : events) {
     if (event.index <= before) continue;
+    const bool only_on_master = redirects_ && event.kind == KeyEvent::Kind::kChange &&
+                                cluster_.routing().is_sharded(event.database);
+    if (only_on_master && !shards_[id].has_appended(event.index)) continue;
     visit_notifications(event, shards_[id].key_event_classes(), [&](const auto&... message) {
       publishing_.publish_here(id, event.index, event.after, message...);
     });

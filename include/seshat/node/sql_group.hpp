@@ -28,12 +28,13 @@
 #include "seshat/cluster/callback_waiters.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/node/group.hpp"
 #include "seshat/node/sql_machine.hpp"
 #include "seshat/sql/group.hpp"
 
 namespace seshat {
 
-class SqlGroup final : public sql::Group {
+class SqlGroup final : public Group, public sql::Group {
  public:
   // Any thread may call `post` and `read`.
   struct Environment {
@@ -41,57 +42,53 @@ class SqlGroup final : public sql::Group {
     const Clock& clock;
     std::function<void(std::function<void()>)> post;  // runs work on the loop
     // Runs work with the rows of the group, on a thread that may wait for the disk.
-    std::function<void(std::function<void(const OrderedMap&)>)> read;
-    std::function<void(NodeId, std::string)> send;
+    std::function<void(GroupId, std::function<void(const OrderedMap&)>)> read;
+    std::function<void(NodeId, EncodedMessage)> send;
   };
 
   explicit SqlGroup(Environment environment) : environment_(std::move(environment)) {
     view_.self = environment_.self;
   }
-  SqlGroup(const SqlGroup&) = delete;
-  SqlGroup& operator=(const SqlGroup&) = delete;
 
-  // ---- starting: restore machine(), then call start()
-  [[nodiscard]] SqlMachine& machine() { return machine_; }
-  void start(raft::Config config, raft::Restored restored, std::uint64_t request_timeout_ms,
-             Replica::Environment environment) {
+  [[nodiscard]] SqlMachine& machine() override { return machine_; }
+  void start(Start with) override {
     constexpr std::size_t kLogMemoryBytes = 16 << 20;
-    config.voters.clear();
-    config.max_log_memory_size_bytes = kLogMemoryBytes;
-    config.applied_tail_size_bytes = kLogMemoryBytes / 4;
-    environment.listener = nullptr;  // the live page shows only keys
-    replica_ = std::make_unique<Replica>(kSqlGroup, config, std::move(restored), request_timeout_ms,
-                                         environment);
+    with.config.voters.clear();
+    with.config.max_log_memory_size_bytes = kLogMemoryBytes;
+    with.config.applied_tail_size_bytes = kLogMemoryBytes / 4;
+    with.environment.listener = nullptr;  // the live page shows only keys
+    id_ = with.id;
+    seshat::Group::start(std::move(with));
     replica_->plan_transfers({[this](NodeId to) { request_transfer(to); },
                               [this] { return view().transfer_to.has_value(); },
                               [this](NodeId node) { return is_candidate(node); }});
     publish();
   }
-  [[nodiscard]] Replica& replica() { return *replica_; }
 
   // ---- the event loop
-  // `roles`: those of the members of the cluster.
-  void tick(const raft::Configuration& roles, bool disk_low);
+  void tick() override;
+  // Call it every tick, even before start(). `roles`: those of the members of the cluster.
+  void observe(const raft::Configuration& roles, bool disk_low);
   // What is published here must be visible before any message leaves: with a vote or a transfer,
   // this node gives up its lease.
-  void end_iteration() {
+  void end_iteration(bool /*holds_proposals*/) override {
     if (lease_was_used_.exchange(false)) (void)replica_->readable({});  // keeps the lease alive
     publish();
     replica_->pump();
     publish();
     release_copied();
   }
-  void begin_stop() {
+  void begin_stop() override {
     const std::lock_guard lock(mutex_);
     view_.is_stopping = is_stopping_ = true;
   }
-  void receive(NodeId from, std::string_view message) {
+  void receive(NodeId from, const EncodedMessage& message) {
     tell([&](Listener& listener) { listener.received(from, message); });
   }
   void peer_down(NodeId peer) {
     tell([&](Listener& listener) { listener.disconnected(peer); });
   }
-  void add_to(GroupStatus& status) const {
+  void add_to(GroupStatus& status) const override {
     status.digests = machine_.digests().read();
     const std::lock_guard lock(mutex_);
     status.restoring = status.restoring || (view_.log.database.token != 0 && !has_copy_);
@@ -110,17 +107,18 @@ class SqlGroup final : public sql::Group {
   }
   void propose(Term term, std::string entry, Done done) override {
     environment_.post([this, term, entry = std::move(entry), done = std::move(done)]() mutable {
-      if (is_stopping_ || raft().current_term() != term) return done(false);
+      if (is_stopping_ || !replica_ || raft().current_term() != term) return done(false);
       (void)replica_->propose(std::move(entry), waiters_.add([done](const Outcome* outcome) {
         done(outcome != nullptr && outcome->integer == 1);
       }));
     });
   }
   [[nodiscard]] Result<std::vector<sql::Piece>> read(std::uint64_t first) override {
+    if (id_.load() == GroupId{}) return std::vector<sql::Piece>();
     constexpr std::size_t kMaxBytes = 4 << 20;
     const auto pieces = std::make_shared<std::promise<Result<std::vector<sql::Piece>>>>();
     auto result = pieces->get_future();
-    environment_.read([pieces, first](const OrderedMap& map) {
+    environment_.read(id_, [pieces, first](const OrderedMap& map) {
       pieces->set_value(SqlMachine::read(map, first, kMaxBytes));
     });
     return result.get();
@@ -132,7 +130,7 @@ class SqlGroup final : public sql::Group {
   }
   void confirm(Term term, Done done) override {
     environment_.post([this, term, done = std::move(done)] {
-      if (raft().current_term() != term) return done(false);
+      if (!replica_ || raft().current_term() != term) return done(false);
       replica_->read({}, waiters_.add([done](const Outcome* read) { done(read != nullptr); }));
     });
   }
@@ -158,10 +156,12 @@ class SqlGroup final : public sql::Group {
     transfer_until_ms_ = environment_.clock.now_ms() + kRequestMs;
   }
   void transfer_leadership(NodeId to) override {
-    environment_.post([this, to] { replica_->transfer_leadership(to); });
+    environment_.post([this, to] {
+      if (replica_) replica_->transfer_leadership(to);
+    });
   }
   void set_has_copy(bool has_copy) override { has_copy_ = has_copy; }
-  void send(NodeId to, std::string message) override {
+  void send(NodeId to, EncodedMessage message) override {
     environment_.post([this, to, message = std::move(message)]() mutable {
       environment_.send(to, std::move(message));
     });
@@ -173,7 +173,6 @@ class SqlGroup final : public sql::Group {
     std::function<void()> done;
   };
 
-  [[nodiscard]] const raft::Raft& raft() const { return replica_->raft(); }
   // mutex_ is held. A leader's first entry follows all entries of earlier leaders.
   [[nodiscard]] bool leads() const {
     return view_.leader == view_.self && applied_term_ == view_.term;
@@ -203,10 +202,9 @@ class SqlGroup final : public sql::Group {
   const Environment environment_;
   SqlMachine machine_{[this](const sql::WalLog& log, Term term) { committed(log, term); }};
   CallbackWaiters waiters_;
-  std::unique_ptr<Replica> replica_;
   Index announced_;  // the commit index at the last tick
-  bool is_stopping_ = false;
 
+  std::atomic<GroupId> id_{GroupId{}};  // 0: it is not open
   std::atomic<bool> lease_was_used_{false};
   std::atomic<bool> has_copy_{false};
 
@@ -229,11 +227,14 @@ class SqlGroup final : public sql::Group {
 
 // Replicas replay only what is committed. Without this, the last commit of a burst would wait for a
 // heartbeat.
-inline void SqlGroup::tick(const raft::Configuration& roles, bool disk_low) {
+inline void SqlGroup::tick() {
   if (raft().is_leader() && announced_ != raft().commit_index()) {
     announced_ = raft().commit_index();
     for (const raft::PeerStatus& peer : raft().peers()) replica_->send_commit_index(peer.id);
   }
+}
+
+inline void SqlGroup::observe(const raft::Configuration& roles, bool disk_low) {
   const std::lock_guard lock(mutex_);
   view_.voters = view_.members = roles.voters;
   view_.members.insert(view_.members.end(), roles.learners.begin(), roles.learners.end());

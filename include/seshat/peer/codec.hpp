@@ -46,79 +46,9 @@ void encode(const SnapshotReply& reply, std::string& out);
 
 // ---- Fields -------------------------------------------------------------------------------------
 
-inline constexpr std::size_t kMaxReason = 1000;
 // Limits for one frame: empty requests would use far more memory than bytes on the wire.
 inline constexpr std::size_t kMaxForwarded = 65'536;
 inline constexpr std::size_t kMaxSteps = 256;  // a trace has about twenty
-
-void describe(auto& field, Is<Hello> auto& hello) {
-  field(1, hello.min_protocol_version);
-  field(2, hello.cluster_id, kMaxClusterId);
-  field.fixed(3, hello.members_hash);
-  field(4, hello.node_id);
-  field(5, hello.incarnation);
-  field(6, hello.empty);
-  field(7, hello.client_addr, kMaxAddr);
-  field(8, hello.max_record_version);
-  field(9, hello.max_operation_version);
-  field(10, hello.max_protocol_version);
-  field(11, hello.addr, kMaxAddr);
-  field(12, hello.membership_version);
-  field(13, hello.client_tls_port);
-  field(14, hello.to);
-  field(15, hello.log_is_empty);
-  field(16, hello.http_addr, kMaxAddr);
-  field(17, hello.shards);
-  field(18, hello.zone, kMaxAddr);
-}
-
-void describe(auto& field, Is<HelloReply> auto& reply) {
-  field(1, reply.accepted);
-  field.reason(2, reply.reason, kMaxReason);
-  field(3, reply.self);
-  field(4, reply.removed);
-}
-
-void describe(auto& field, Is<StateDigest> auto& digest) {
-  field(1, digest.first);
-  field(2, digest.last);
-  field.fixed(3, digest.hash);
-}
-
-void describe(auto& field, Is<ShardUsage> auto& usage) {
-  field(1, usage.keys);
-  field(2, usage.size_bytes);
-  field(3, usage.writes_per_sec);
-}
-
-void describe(auto& field, Is<GroupStatus> auto& status) {
-  field(1, status.group);
-  field(2, status.role);
-  field(3, status.term);
-  field(4, status.leader);
-  field(5, status.commit_index);
-  field(6, status.applied_index);
-  field(7, status.first_index);
-  field(8, status.last_index);
-  field(9, status.log_size_bytes);
-  field(10, status.snapshot_index);
-  field(11, status.restoring);
-  field(12, status.digests, kMaxIds);
-  field(13, status.has_forgotten);
-  field(14, status.members);
-  field(15, status.usage);
-  field(16, status.lacks_replica);
-  field(17, status.wants_gained_keys);
-  field(18, status.wants_changed_keys);
-}
-
-void describe(auto& field, Is<NodeStatus> auto& status) {
-  field(1, status.disk_low);
-  field(2, status.version, kMaxVersionText);
-  field(3, status.groups, kMaxIds);
-  field(4, status.max_script_memory_bytes);
-  field(5, status.declines_to_lead);
-}
 
 void describe(auto& field, Is<ForwardedRequest> auto& request) {
   field(1, request.id);
@@ -127,7 +57,6 @@ void describe(auto& field, Is<ForwardedRequest> auto& request) {
   field(4, request.after_id);
   field(5, request.term);
   field(6, request.steps_from_us);
-  field(7, request.is_question);
 }
 
 void describe(auto& field, Is<TraceStep> auto& step) {
@@ -159,60 +88,6 @@ void describe(auto& field, Is<PublishedPart> auto& published) {
   field(6, published.part);
   field(7, published.after_entry);
   field(8, published.after_group);
-}
-
-void describe(auto& field, Is<JoinRequest> auto& request) { field(1, request.hello); }
-
-void describe(auto& field, Is<AdminRequest> auto& request) {
-  field(1, request.action);
-  field(2, request.node);
-  field(3, request.force);
-  field(4, request.shard);
-}
-
-void describe(auto& field, Is<CallRequest> auto& request) {
-  field(1, request.from);
-  field(2, request.cluster_id, kMaxClusterId);
-  field(3, request.join);
-  field(4, request.admin);
-}
-
-void describe(auto& field, Is<SnapshotChunk> auto& chunk) {
-  field(1, chunk.number);
-  field(2, chunk.rows);
-  field.fixed(3, chunk.checksum);
-  field(4, chunk.last);
-}
-
-void describe(auto& field, Is<SnapshotReply> auto& reply) {
-  field(1, reply.status);
-  field.reason(2, reply.reason, kMaxReason);
-  field(3, reply.after_key);
-  field(4, reply.index);
-  field(5, reply.received_chunk);
-}
-
-// On the wire, each field that is left out is 0.
-template <>
-inline Hello blank() {
-  Hello hello;
-  hello.min_protocol_version = hello.max_protocol_version = 0;
-  hello.max_record_version = hello.max_operation_version = 0;
-  return hello;
-}
-template <>
-inline HelloReply blank() {
-  HelloReply reply;
-  reply.self = blank<Hello>();
-  return reply;
-}
-template <>
-inline JoinRequest blank() {
-  return {blank<Hello>()};
-}
-template <>
-inline AdminRequest blank() {
-  return {AdminAction{0}, {}, false};
 }
 
 // =================================================================================================
@@ -259,8 +134,7 @@ struct MessageNumbers {
 
 // Written: std::span<const raft::Entry> and a pointer. Read: a vector and a configuration.
 template <class Entries, class Configuration>
-struct FlatMessage {
-  MessageNumbers numbers;
+struct FlatMessage : MessageNumbers {
   Entries entries = {};
   Configuration configuration = {};
 };
@@ -270,30 +144,29 @@ using ReadMessage = FlatMessage<std::vector<raft::Entry>, raft::Configuration>;
 template <class Message>
   requires Is<Message, WrittenMessage> || Is<Message, ReadMessage>
 void describe(auto& field, Message& message) {
-  auto& numbers = message.numbers;
-  field(1, numbers.type);
-  field(2, numbers.group);
-  field(3, numbers.from);
-  field(4, numbers.to);
-  field(5, numbers.term);
-  field(6, numbers.log_index);
-  field(7, numbers.log_term);
-  field(8, numbers.commit_index);
-  field(9, numbers.round);
-  field(10, numbers.withhold_ms);
-  field(11, numbers.conflict_index);
-  field(12, numbers.success);
-  field(13, numbers.pre_vote);
-  field(14, numbers.transfer);
+  field(1, message.type);
+  field(2, message.group);
+  field(3, message.from);
+  field(4, message.to);
+  field(5, message.term);
+  field(6, message.log_index);
+  field(7, message.log_term);
+  field(8, message.commit_index);
+  field(9, message.round);
+  field(10, message.withhold_ms);
+  field(11, message.conflict_index);
+  field(12, message.success);
+  field(13, message.pre_vote);
+  field(14, message.transfer);
   field(15, message.entries);
-  field(16, numbers.compactable_index);
+  field(16, message.compactable_index);
   field(17, message.configuration);
-  field(18, numbers.configuration_index);
-  field(19, numbers.asks_for_times);
-  field(20, numbers.held_us);
-  field(21, numbers.sync_us);
-  field(22, numbers.catch_up_index);
-  field(23, numbers.is_empty);
+  field(18, message.configuration_index);
+  field(19, message.asks_for_times);
+  field(20, message.held_us);
+  field(21, message.sync_us);
+  field(22, message.catch_up_index);
+  field(23, message.is_empty);
 }
 
 namespace detail {
@@ -304,63 +177,63 @@ inline void complete(Hello& hello) {
 }
 
 inline void fill(WrittenMessage& out, const raft::RequestVote& body) {
-  out.numbers.type = MessageType::kRequestVote;
-  out.numbers.log_index = body.last_log_index;
-  out.numbers.log_term = body.last_log_term;
-  out.numbers.pre_vote = body.pre_vote;
-  out.numbers.transfer = body.transfer;
+  out.type = MessageType::kRequestVote;
+  out.log_index = body.last_log_index;
+  out.log_term = body.last_log_term;
+  out.pre_vote = body.pre_vote;
+  out.transfer = body.transfer;
 }
 
 inline void fill(WrittenMessage& out, const raft::RequestVoteReply& body) {
-  out.numbers.type = MessageType::kRequestVoteReply;
-  out.numbers.success = body.granted;
-  out.numbers.pre_vote = body.pre_vote;
+  out.type = MessageType::kRequestVoteReply;
+  out.success = body.granted;
+  out.pre_vote = body.pre_vote;
 }
 
 inline void fill(WrittenMessage& out, const raft::AppendEntries& body) {
-  out.numbers.type = MessageType::kAppendEntries;
-  out.numbers.log_index = body.prev_log_index;
-  out.numbers.log_term = body.prev_log_term;
-  out.numbers.commit_index = body.commit_index;
-  out.numbers.round = body.round;
+  out.type = MessageType::kAppendEntries;
+  out.log_index = body.prev_log_index;
+  out.log_term = body.prev_log_term;
+  out.commit_index = body.commit_index;
+  out.round = body.round;
   out.entries = body.entries;
-  out.numbers.compactable_index = body.compactable_index;
-  out.numbers.asks_for_times = body.asks_for_times;
-  out.numbers.catch_up_index = body.catch_up_index;
+  out.compactable_index = body.compactable_index;
+  out.asks_for_times = body.asks_for_times;
+  out.catch_up_index = body.catch_up_index;
 }
 
 inline void fill(WrittenMessage& out, const raft::AppendEntriesReply& body) {
-  out.numbers.type = MessageType::kAppendEntriesReply;
-  out.numbers.success = body.success;
-  out.numbers.log_index = body.success ? body.match_index : body.rejected_index;
-  out.numbers.log_term = body.conflict_term;
-  out.numbers.round = body.round;
-  out.numbers.withhold_ms = body.withhold_ms;
-  out.numbers.conflict_index = body.conflict_index;
-  out.numbers.held_us = body.times.held_us;
-  out.numbers.sync_us = body.times.sync_us;
-  out.numbers.is_empty = body.is_empty;
+  out.type = MessageType::kAppendEntriesReply;
+  out.success = body.success;
+  out.log_index = body.success ? body.match_index : body.rejected_index;
+  out.log_term = body.conflict_term;
+  out.round = body.round;
+  out.withhold_ms = body.withhold_ms;
+  out.conflict_index = body.conflict_index;
+  out.held_us = body.times.held_us;
+  out.sync_us = body.times.sync_us;
+  out.is_empty = body.is_empty;
 }
 
 inline void fill(WrittenMessage& out, const raft::TimeoutNow&) {
-  out.numbers.type = MessageType::kTimeoutNow;
+  out.type = MessageType::kTimeoutNow;
 }
 
 inline void fill(WrittenMessage& out, const raft::InstallSnapshot& body) {
-  out.numbers.type = MessageType::kInstallSnapshot;
-  out.numbers.log_index = body.snapshot.last_included_index;
-  out.numbers.log_term = body.snapshot.last_included_term;
+  out.type = MessageType::kInstallSnapshot;
+  out.log_index = body.snapshot.last_included_index;
+  out.log_term = body.snapshot.last_included_term;
   out.configuration = &body.snapshot.configuration;
-  out.numbers.configuration_index = body.snapshot.configuration_index;
+  out.configuration_index = body.snapshot.configuration_index;
 }
 
 // The result refers to `message`.
 inline WrittenMessage flat(const PeerMessage& message) {
   WrittenMessage out;
-  out.numbers.group = message.group;
-  out.numbers.from = message.message.from;
-  out.numbers.to = message.message.to;
-  out.numbers.term = message.message.term;
+  out.group = message.group;
+  out.from = message.message.from;
+  out.to = message.message.to;
+  out.term = message.message.term;
   std::visit([&](const auto& body) { fill(out, body); }, message.message.body);
   return out;
 }
@@ -378,8 +251,7 @@ inline raft::AppendEntriesReply append_reply_of(const MessageNumbers& in) {
   return reply;
 }
 
-inline bool set_body(ReadMessage& message, raft::Message& out) {
-  const MessageNumbers& in = message.numbers;
+inline bool set_body(ReadMessage& in, raft::Message& out) {
   switch (in.type) {
     case MessageType::kRequestVote:
       out.body = raft::RequestVote{in.log_index, in.log_term, in.pre_vote, in.transfer};
@@ -388,10 +260,9 @@ inline bool set_body(ReadMessage& message, raft::Message& out) {
       out.body = raft::RequestVoteReply{in.success, in.pre_vote};
       return true;
     case MessageType::kAppendEntries:
-      out.body =
-          raft::AppendEntries{in.log_index,      in.log_term,          in.commit_index,
-                              in.round,          in.compactable_index, std::move(message.entries),
-                              in.asks_for_times, in.catch_up_index};
+      out.body = raft::AppendEntries{in.log_index,      in.log_term,          in.commit_index,
+                                     in.round,          in.compactable_index, std::move(in.entries),
+                                     in.asks_for_times, in.catch_up_index};
       return true;
     case MessageType::kAppendEntriesReply:
       out.body = append_reply_of(in);
@@ -401,7 +272,7 @@ inline bool set_body(ReadMessage& message, raft::Message& out) {
       return true;
     case MessageType::kInstallSnapshot:
       out.body = raft::InstallSnapshot{
-          {in.log_index, in.log_term, std::move(message.configuration), in.configuration_index}};
+          {in.log_index, in.log_term, std::move(in.configuration), in.configuration_index}};
       return true;
     default:
       return false;
@@ -410,10 +281,10 @@ inline bool set_body(ReadMessage& message, raft::Message& out) {
 
 // False: the type is unknown to this program.
 inline bool take_message(ReadMessage& in, PeerMessage& message) {
-  message.group = in.numbers.group;
-  message.message.from = in.numbers.from;
-  message.message.to = in.numbers.to;
-  message.message.term = in.numbers.term;
+  message.group = in.group;
+  message.message.from = in.from;
+  message.message.to = in.to;
+  message.message.term = in.term;
   return set_body(in, message.message);
 }
 
@@ -435,17 +306,40 @@ inline bool read_into(std::vector<PeerMessage>& messages, std::string_view bytes
   return true;
 }
 
-void describe(auto& field, Is<Frame> auto& frame) {
-  field(1, frame.hello);
-  field(2, frame.hello_reply);
+// A field of a frame that nanopb converts.
+template <class Message, class Out>
+void by_nanopb(FieldWriter<Out>& field, std::uint32_t number, const auto& record) {
+  if (record) field.encoded(number, protobuf::encode<Message>(*record));
+}
+
+template <class Message>
+void by_nanopb(FieldReader& field, std::uint32_t number, auto& record) {
+  field.encoded(number, number, [&](std::uint32_t, std::string_view bytes) {
+    return protobuf::decode<Message>(bytes, record.emplace());
+  });
+}
+
+template <Is<Frame> Record>
+void describe(auto& field, Record& frame) {
+  by_nanopb<proto::Hello>(field, 1, frame.hello);
+  by_nanopb<proto::HelloReply>(field, 2, frame.hello_reply);
   field(3, frame.messages);
-  field(4, frame.status);
+  by_nanopb<proto::NodeStatus>(field, 4, frame.status);
   field(5, frame.forwarded, kMaxForwarded);
   field(6, frame.forwarded_replies, kMaxForwarded);
   field(7, frame.heard);
   field(8, frame.body_size_bytes);
   field(9, frame.piece);
   field(10, frame.published, kMaxForwarded);
+  if constexpr (std::is_const_v<Record>) {
+    for (const auto& [kind, bytes] : frame.encoded) field.encoded(number_of(kind), bytes);
+  } else {
+    field.encoded(number_of(MessageKind::kFirst), number_of(MessageKind::kLast),
+                  [&](std::uint32_t number, std::string_view bytes) {
+                    frame.encoded.push_back({static_cast<MessageKind>(number), std::string(bytes)});
+                    return frame.encoded.size() <= kMaxForwarded;
+                  });
+  }
 }
 
 namespace detail {
@@ -478,26 +372,19 @@ inline Result<Frame> decode_frame(std::string_view bytes) {
   }
   // Kinds that only newer nodes know are skipped.
   std::erase_if(frame.published,
-                [](const PublishedPart& part) { return part.kind > PublishedKind::kSql; });
+                [](const PublishedPart& part) { return part.kind > PublishedKind::kCountReply; });
   return frame;
 }
 
 // ---- Calls --------------------------------------------------------------------------------------
 
-void describe(auto& field, Is<CallReply> auto& reply) {
-  field(1, reply.status);
-  field.reason(2, reply.reason, kMaxReason);
-  field(3, reply.leader_addr, kMaxAddr);
-  field(4, reply.client_addr, kMaxAddr);
-  field(5, reply.membership);
-  field(6, reply.shards);
+inline void encode(const CallRequest& request, std::string& out) {
+  out += protobuf::encode<proto::CallRequest>(request);
 }
-
-inline void encode(const CallRequest& request, std::string& out) { append(out, request); }
 
 inline Result<CallRequest> decode_call_request(std::string_view bytes) {
   CallRequest request;
-  if (!read(bytes, request)) {
+  if (!protobuf::decode<proto::CallRequest>(bytes, request)) {
     return detail::undecodable("CallRequest", "it is incomplete or damaged");
   }
   const AdminAction action = request.admin ? request.admin->action : AdminAction::kLeave;
@@ -508,12 +395,14 @@ inline Result<CallRequest> decode_call_request(std::string_view bytes) {
   return request;
 }
 
-inline void encode(const CallReply& reply, std::string& out) { append(out, reply); }
+inline void encode(const CallReply& reply, std::string& out) {
+  out += protobuf::encode<proto::CallReply>(reply);
+}
 
 inline Result<CallReply> decode_call_reply(std::string_view bytes) {
   CallReply reply;
-  reply.status = CallStatus::kAccepted;
-  if (!read(bytes, reply) || (reply.membership && !is_valid(*reply.membership))) {
+  if (!protobuf::decode<proto::CallReply>(bytes, reply) || (reply.map && !is_valid(*reply.map)) ||
+      (reply.membership && !is_valid(*reply.membership))) {
     return detail::undecodable("CallReply", "it is incomplete or damaged");
   }
   if (reply.status <= CallStatus::kUnderWay) return reply;
@@ -522,72 +411,56 @@ inline Result<CallReply> decode_call_reply(std::string_view bytes) {
 
 // ---- Snapshots ----------------------------------------------------------------------------------
 
-void describe(auto& field, const SnapshotOffer& offer) {
-  const WrittenMessage message = detail::flat(offer.message);
-  field(1, message);
-  field(2, offer.cluster_id, kMaxClusterId);
-  field(3, offer.metadata);
-}
-
-struct ReadOffer {
-  ReadMessage message;
+struct FlatOffer {
+  FlatMessage<std::vector<std::string_view>, std::optional<raft::Configuration>> message;
   std::string cluster_id;
-  std::string_view metadata;
+  SnapshotMetadata metadata;
 };
 
-void describe(auto& field, ReadOffer& offer) {
-  field(1, offer.message);
-  field(2, offer.cluster_id, kMaxClusterId);
-  field(3, offer.metadata);
-}
-
-struct ReadSnapshotFrame {
-  std::optional<ReadOffer> offer;
+struct FlatSnapshotFrame {
+  std::optional<FlatOffer> offer;
   std::optional<SnapshotChunk> chunk;
 };
 
-void describe(auto& field, ReadSnapshotFrame& frame) {
-  field(1, frame.offer);
-  field(2, frame.chunk);
-}
-
 inline void encode(const SnapshotOffer& offer, std::string& out) {
-  wire::Writer writer(out, 0);
-  FieldWriter<wire::Writer> field(writer);
-  field(1, offer);
+  const WrittenMessage message = detail::flat(offer.message);
+  FlatOffer flat{{message}, offer.cluster_id, offer.metadata};
+  if (message.configuration != nullptr) flat.message.configuration = *message.configuration;
+  out += protobuf::encode<proto::SnapshotFrame>(FlatSnapshotFrame{std::move(flat), {}});
 }
 
 inline void encode(const SnapshotChunk& chunk, std::string& out) {
-  wire::Writer writer(out, chunk.rows.size());
-  FieldWriter<wire::Writer> field(writer);
-  field(2, chunk);
+  out += protobuf::encode<proto::SnapshotFrame>(FlatSnapshotFrame{{}, chunk});
 }
 
 inline Result<SnapshotFrame> decode_snapshot_frame(std::string_view bytes) {
-  ReadSnapshotFrame in;
-  if (!read(bytes, in)) return detail::undecodable("SnapshotFrame", "it is incomplete or damaged");
+  FlatSnapshotFrame in;
+  if (!protobuf::decode<proto::SnapshotFrame>(bytes, in))
+    return detail::undecodable("SnapshotFrame", "it is incomplete or damaged");
   if (in.offer.has_value() == in.chunk.has_value()) {
     return detail::undecodable("SnapshotFrame", "it must contain either an offer or a chunk");
   }
   if (in.chunk) return SnapshotFrame(*std::move(in.chunk));
-  SnapshotOffer offer;
-  const bool is_known = detail::take_message(in.offer->message, offer.message);
-  if (!is_known || !std::holds_alternative<raft::InstallSnapshot>(offer.message.message.body)) {
+  SnapshotOffer offer{{}, std::move(in.offer->cluster_id), std::move(in.offer->metadata)};
+  ReadMessage message{
+      in.offer->message, {}, in.offer->message.configuration.value_or(raft::Configuration{})};
+  if (message.type != MessageType::kInstallSnapshot ||
+      !detail::take_message(message, offer.message)) {
     return detail::undecodable("SnapshotFrame", "its offer is not an InstallSnapshot");
   }
-  Result<SnapshotMetadata> metadata = decode_snapshot_metadata(in.offer->metadata);
-  if (!metadata) return metadata.error();
-  offer.cluster_id = std::move(in.offer->cluster_id);
-  offer.metadata = *std::move(metadata);
+  const auto fault =
+      detail::fault_of("SnapshotMetadata", offer.metadata.version, is_valid(offer.metadata));
+  if (fault) return *fault;
   return SnapshotFrame(std::move(offer));
 }
 
-inline void encode(const SnapshotReply& reply, std::string& out) { append(out, reply); }
+inline void encode(const SnapshotReply& reply, std::string& out) {
+  out += protobuf::encode<proto::SnapshotReply>(reply);
+}
 
 inline Result<SnapshotReply> decode_snapshot_reply(std::string_view bytes) {
   SnapshotReply reply;
-  reply.status = SnapshotReply::Status::kGoOn;
-  if (!read(bytes, reply)) {
+  if (!protobuf::decode<proto::SnapshotReply>(bytes, reply)) {
     return detail::undecodable("SnapshotReply", "it is incomplete or damaged");
   }
   if (reply.status <= SnapshotReply::Status::kRefused) return reply;

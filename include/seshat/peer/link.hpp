@@ -14,12 +14,14 @@
 //           order, and so do forwarded requests. A large value is split into pieces, and small
 //           messages may go between them, so an urgent message waits for one piece at most.
 //           Published messages keep their order, too, and get a small share of each frame.
+//           Each MessageKind has its own queue and share, so a flood of one delays no other.
 // Time:     milliseconds, passed in by the caller.
 // Threads:  none inside; peer/stream.hpp calls a PeerLink under a lock. Needs: format/records.hpp.
 #ifndef SESHAT_PEER_LINK_HPP
 #define SESHAT_PEER_LINK_HPP
 
 #include <algorithm>
+#include <array>
 #include <cstddef>
 #include <cstdint>
 #include <deque>
@@ -61,13 +63,16 @@ inline std::shared_ptr<const std::string> body_of(const raft::Message& message) 
 
 // Puts the value into the only message of `frame`. False: that message has no place for it.
 [[nodiscard]] inline bool give_body(Frame& frame, std::string body) {
-  const bool alone =
-      frame.messages.size() + frame.forwarded.size() + frame.forwarded_replies.size() == 1;
+  const bool alone = frame.messages.size() + frame.forwarded.size() +
+                         frame.forwarded_replies.size() + frame.encoded.size() ==
+                     1;
   if (!alone) return false;
   if (!frame.forwarded.empty()) {
     frame.forwarded.front().operation = std::move(body);
   } else if (!frame.forwarded_replies.empty()) {
     frame.forwarded_replies.front().reply = std::move(body);
+  } else if (!frame.encoded.empty()) {
+    frame.encoded.front().bytes = std::move(body);
   } else {
     auto* append = std::get_if<raft::AppendEntries>(&frame.messages.front().message.body);
     if (append == nullptr || append->entries.size() != 1) return false;
@@ -133,6 +138,13 @@ struct PeerQueueLimits {
   // The same for published messages. A peer that is too slow misses some of them.
   std::size_t max_published = 65536;
   std::size_t max_published_size_bytes = 32u << 20;
+  // In the order of MessageKind.
+  std::array<std::size_t, 7> max_encoded_size_bytes = {
+      32u << 20,  128u << 20,  // remote reads, and their replies
+      1u << 20,   32u << 20,   // requests for backups, and their replies
+      16u << 20,  1u << 20,    // reports of shards, and of SQL
+      256u << 20,              // the windows of 1,000 SQL tunnels
+  };
 };
 
 struct PeerStats {
@@ -225,7 +237,21 @@ class PeerLink {
   enum class Pushed : std::uint8_t { kQueued, kLost, kTooLarge };
   Pushed push(PeerMessage message);
   // The caller must report an item that was not queued to the client that waits for it.
-  Pushed push(Forwarded forwarded);
+  Pushed push(Forwarded forwarded) {
+    if (lanes_[0].items.size() >= limits_.max_forwarded) return Pushed::kLost;
+    return std::visit(
+        [this](auto& item) {
+          return push(lanes_[0], limits_.max_forwarded_size_bytes, std::move(item));
+        },
+        forwarded);
+  }
+  Pushed push(EncodedMessage message) {
+    const std::size_t lane = lane_of(message.kind);
+    return push(lanes_.at(lane), limits_.max_encoded_size_bytes.at(lane - 1), std::move(message));
+  }
+  [[nodiscard]] std::size_t queued_bytes(MessageKind kind) const {
+    return lanes_.at(lane_of(kind)).size_bytes;
+  }
   // Published messages are lost while the peer is down or too slow.
   Pushed push(Published published);
   // The next frame to send: messages, and the status if it is due. nullopt: nothing to send.
@@ -278,6 +304,14 @@ class PeerLink {
     std::size_t size_bytes = 0;
   };
 
+  using Item = std::variant<ForwardedRequest, ForwardedReply, EncodedMessage>;
+  // The queue of forwarded requests and replies, or of one MessageKind.
+  struct Lane {
+    std::deque<std::pair<Item, std::size_t>> items;  // with their sizes
+    std::size_t size_bytes = 0;
+  };
+  static constexpr std::size_t kLanes = 8;
+  static constexpr std::size_t kEntries = kLanes;  // in body_lane_
   struct Heartbeat {
     PeerMessage message;
     std::optional<std::uint64_t> since_ms = {};  // when repeat_heartbeats() first saw it
@@ -291,18 +325,29 @@ class PeerLink {
 
   [[nodiscard]] std::size_t share_bytes() const { return limits_.frame_size_bytes / 4; }
   [[nodiscard]] bool goes_in_pieces(const Queued& queued) const;
-  [[nodiscard]] bool goes_in_pieces(const Forwarded& forwarded) const;
-  // Whether such messages may be sent now, between the pieces of a large value.
-  [[nodiscard]] bool has_entries() const {
-    const bool behind_body = body_ && !body_is_forwarded_;
-    return !queue_.empty() && !behind_body && !goes_in_pieces(queue_.front());
+  [[nodiscard]] static std::size_t lane_of(MessageKind kind) {
+    return 1 + static_cast<std::size_t>(kind) - static_cast<std::size_t>(MessageKind::kFirst);
   }
-  [[nodiscard]] bool has_forwarded() const {
-    const bool behind_body = body_ && body_is_forwarded_;
-    return !forwarded_.empty() && !behind_body && !goes_in_pieces(forwarded_.front());
+  [[nodiscard]] static std::string& value_of(Item& item) {
+    if (auto* request = std::get_if<ForwardedRequest>(&item)) return request->operation;
+    if (auto* reply = std::get_if<ForwardedReply>(&item)) return reply->reply;
+    return std::get<EncodedMessage>(item).bytes;
+  }
+  Pushed push(Lane& lane, std::size_t max_size_bytes, Item item);
+  static void move_first(Lane& lane, Frame& frame);
+  // Whether the next message of a lane, or of kEntries, goes in pieces.
+  [[nodiscard]] bool has_large(std::size_t lane) const {
+    if (lane == kEntries) return !queue_.empty() && goes_in_pieces(queue_.front());
+    return takes_pieces_ && !lanes_[lane].items.empty() &&
+           lanes_[lane].items.front().second > share_bytes();
+  }
+  // Whether such messages may be sent now, between the pieces of a large value.
+  [[nodiscard]] bool has_small(std::size_t lane) const {
+    const bool is_empty = lane == kEntries ? queue_.empty() : lanes_[lane].items.empty();
+    return !is_empty && !(body_ && body_lane_ == lane) && !has_large(lane);
   }
   [[nodiscard]] bool overtakes_entries(const PeerMessage& message) const {
-    return (body_ && !body_is_forwarded_) ||
+    return (body_ && body_lane_ == kEntries) ||
            std::any_of(queue_.begin(), queue_.end(),
                        [&](const Queued& queued) { return queued.message.group == message.group; });
   }
@@ -328,9 +373,9 @@ class PeerLink {
   [[nodiscard]] Frame take_small(std::size_t& size_bytes) {
     Frame frame;
     take_urgent(frame, size_bytes);
-    if (has_forwarded()) take_forwarded(frame, size_bytes);
+    for (std::size_t lane = 0; lane < kLanes; ++lane) size_bytes += take_share(lane, frame);
     take_published(frame, size_bytes);
-    if (has_entries()) take_messages(frame, size_bytes);
+    if (has_small(kEntries)) take_messages(frame, size_bytes);
     if (std::exchange(speak_, false)) {
       frame.status = status_;
       frame.heard = std::exchange(heard_, false);
@@ -340,17 +385,28 @@ class PeerLink {
   }
   void take_urgent(Frame& frame, std::size_t& size_bytes);
   void take_messages(Frame& frame, std::size_t& size_bytes) {
+    bool has_entries = false;
     while (!queue_.empty() && !goes_in_pieces(queue_.front())) {
       Queued& next = queue_.front();
       const bool fits = size_bytes + next.size_bytes <= limits_.frame_size_bytes;
-      if (!fits && !frame.messages.empty()) break;
+      if (!fits && has_entries) break;
+      has_entries = true;
       size_bytes += next.size_bytes;
       stats_.queued_size_bytes -= next.size_bytes;
       frame.messages.push_back(std::move(next.message));
       queue_.pop_front();
     }
   }
-  void take_forwarded(Frame& frame, std::size_t& size_bytes);
+  // Returns the size of what it took: a share of a frame, or one message.
+  [[nodiscard]] std::size_t take_share(std::size_t lane, Frame& frame) {
+    std::size_t size_bytes = 0;
+    for (; has_small(lane); move_first(lanes_[lane], frame)) {
+      const std::size_t next_bytes = lanes_[lane].items.front().second;
+      if (size_bytes != 0 && kFrameHeadBytes + size_bytes + next_bytes > share_bytes()) break;
+      size_bytes += next_bytes;
+    }
+    return size_bytes;
+  }
   void take_published(Frame& frame, std::size_t& size_bytes);
 
   // Doubles from the minimum to the maximum, and subtracts a random part of up to a fifth.
@@ -363,9 +419,8 @@ class PeerLink {
   PeerQueueLimits limits_;
   std::deque<PeerMessage> urgent_;  // without entries
   std::deque<Queued> queue_;        // with entries
-  std::deque<Forwarded> forwarded_;
+  std::array<Lane, kLanes> lanes_;
   std::map<GroupId, Heartbeat> heartbeats_;  // the latest of each group
-  std::size_t forwarded_size_bytes_ = 0;
   std::deque<Published> published_;
   std::size_t published_size_bytes_ = 0;
   std::size_t published_sent_bytes_ = 0;  // of the body of the first one
@@ -374,7 +429,7 @@ class PeerLink {
   bool takes_pieces_ = false;
   std::shared_ptr<const std::string> body_;
   std::size_t body_sent_bytes_ = 0;
-  bool body_is_forwarded_ = false;
+  std::size_t body_lane_ = kEntries;
   bool small_goes_next_ = true;
   std::optional<NodeStatus> status_;
   bool speak_ = false;
@@ -393,7 +448,6 @@ class PeerLink {
 
 // Approximate size of `message` in memory and on the wire.
 [[nodiscard]] std::size_t message_size_bytes(const raft::Message& message);
-[[nodiscard]] std::size_t forwarded_size_bytes(const Forwarded& forwarded);
 [[nodiscard]] std::size_t published_size_bytes(const Published& published);
 
 // =================================================================================================
@@ -406,14 +460,6 @@ inline std::size_t message_size_bytes(const raft::Message& message) {
     for (const raft::Entry& entry : append->entries) size_bytes += entry.size_bytes();
   }
   return size_bytes;
-}
-
-inline std::size_t forwarded_size_bytes(const Forwarded& forwarded) {
-  constexpr std::size_t kStepSizeBytes = 64;
-  const auto* request = std::get_if<ForwardedRequest>(&forwarded);
-  if (request != nullptr) return 64 + request->operation.size();
-  const auto& reply = std::get<ForwardedReply>(forwarded);
-  return 64 + reply.reply.size() + reply.steps.size() * kStepSizeBytes;
 }
 
 inline std::size_t published_size_bytes(const Published& published) {
@@ -459,14 +505,14 @@ inline void PeerLink::repeat_heartbeats(std::uint64_t now_ms) {
   count_queued();
 }
 
-inline PeerLink::Pushed PeerLink::push(Forwarded forwarded) {
-  const std::size_t size_bytes = forwarded_size_bytes(forwarded);
+inline PeerLink::Pushed PeerLink::push(Lane& lane, std::size_t max_size_bytes, Item item) {
+  const auto* reply = std::get_if<ForwardedReply>(&item);
+  const std::size_t size_bytes =
+      value_of(item).size() + 64 * (1 + (reply != nullptr ? reply->steps.size() : 0));
   if (size_bytes > limits_.max_message_size_bytes) return Pushed::kTooLarge;
-  const bool full = forwarded_.size() >= limits_.max_forwarded ||
-                    forwarded_size_bytes_ >= limits_.max_forwarded_size_bytes;
-  if (!stats_.up || full) return Pushed::kLost;
-  forwarded_.push_back(std::move(forwarded));
-  forwarded_size_bytes_ += size_bytes;
+  if (!stats_.up || lane.size_bytes >= max_size_bytes) return Pushed::kLost;
+  lane.items.emplace_back(std::move(item), size_bytes);
+  lane.size_bytes += size_bytes;
   return Pushed::kQueued;
 }
 
@@ -490,17 +536,15 @@ inline bool PeerLink::goes_in_pieces(const Queued& queued) const {
   return peer_detail::body_of(queued.message.message) != nullptr;
 }
 
-inline bool PeerLink::goes_in_pieces(const Forwarded& forwarded) const {
-  return takes_pieces_ && forwarded_size_bytes(forwarded) > share_bytes();
-}
-
 inline std::optional<Frame> PeerLink::take(std::size_t& size_bytes) {
   size_bytes = kFrameHeadBytes;
   if (!stats_.up) return std::nullopt;
-  const bool large = body_ || (!queue_.empty() && goes_in_pieces(queue_.front())) ||
-                     (!forwarded_.empty() && goes_in_pieces(forwarded_.front()));
-  const bool small =
-      !urgent_.empty() || has_entries() || has_forwarded() || speak_ || !published_.empty();
+  bool large = body_ != nullptr;
+  bool small = !urgent_.empty() || speak_ || !published_.empty();
+  for (std::size_t lane = 0; lane <= kEntries; ++lane) {
+    large = large || has_large(lane);
+    small = small || has_small(lane);
+  }
   if (!large && !small) return std::nullopt;
   small_goes_next_ = small && (!large || small_goes_next_);
   return std::exchange(small_goes_next_, !small_goes_next_) ? take_small(size_bytes)
@@ -510,22 +554,14 @@ inline std::optional<Frame> PeerLink::take(std::size_t& size_bytes) {
 // Takes a large message and leaves its value to be sent in pieces.
 inline Frame PeerLink::begin_body() {
   Frame frame;
-  const bool entry_waits = !queue_.empty() && goes_in_pieces(queue_.front());
-  const bool forwarded_waits = !forwarded_.empty() && goes_in_pieces(forwarded_.front());
-  body_is_forwarded_ = forwarded_waits && !(entry_waits && body_is_forwarded_);  // alternate
-  if (body_is_forwarded_) {
-    forwarded_size_bytes_ -= forwarded_size_bytes(forwarded_.front());
-    std::string value;
-    if (auto* request = std::get_if<ForwardedRequest>(&forwarded_.front())) {
-      value = std::exchange(request->operation, {});
-      frame.forwarded.push_back(std::move(*request));
-    } else {
-      auto& reply = std::get<ForwardedReply>(forwarded_.front());
-      value = std::exchange(reply.reply, {});
-      frame.forwarded_replies.push_back(std::move(reply));
-    }
-    forwarded_.pop_front();
-    body_ = std::make_shared<const std::string>(std::move(value));
+  do {
+    body_lane_ = (body_lane_ + 1) % (kLanes + 1);  // they take turns
+  } while (!has_large(body_lane_));
+  if (body_lane_ != kEntries) {
+    Lane& lane = lanes_[body_lane_];
+    body_ =
+        std::make_shared<const std::string>(std::exchange(value_of(lane.items.front().first), {}));
+    move_first(lane, frame);
   } else {
     stats_.queued_size_bytes -= queue_.front().size_bytes;
     frame.messages.push_back(std::move(queue_.front().message));
@@ -548,20 +584,15 @@ inline void PeerLink::take_urgent(Frame& frame, std::size_t& size_bytes) {
   urgent_.clear();
 }
 
-inline void PeerLink::take_forwarded(Frame& frame, std::size_t& size_bytes) {
-  while (!forwarded_.empty() && !goes_in_pieces(forwarded_.front())) {
-    const std::size_t next_size_bytes = forwarded_size_bytes(forwarded_.front());
-    const bool fits = size_bytes + next_size_bytes <= share_bytes();
-    if (!fits && frame.forwarded.size() + frame.forwarded_replies.size() != 0) return;
-    size_bytes += next_size_bytes;
-    forwarded_size_bytes_ -= next_size_bytes;
-    if (auto* request = std::get_if<ForwardedRequest>(&forwarded_.front())) {
-      frame.forwarded.push_back(std::move(*request));
-    } else {
-      frame.forwarded_replies.push_back(std::get<ForwardedReply>(std::move(forwarded_.front())));
-    }
-    forwarded_.pop_front();
-  }
+inline void PeerLink::move_first(Lane& lane, Frame& frame) {
+  auto& [item, size_bytes] = lane.items.front();
+  if (auto* each = std::get_if<ForwardedRequest>(&item))
+    frame.forwarded.push_back(std::move(*each));
+  if (auto* each = std::get_if<ForwardedReply>(&item))
+    frame.forwarded_replies.push_back(std::move(*each));
+  if (auto* each = std::get_if<EncodedMessage>(&item)) frame.encoded.push_back(std::move(*each));
+  lane.size_bytes -= size_bytes;
+  lane.items.pop_front();
 }
 
 // Takes up to an eighth of a frame. The rest is for log entries.
@@ -610,8 +641,7 @@ inline void PeerLink::down(std::uint64_t now_ms) {
   heartbeats_.clear();
   queue_.clear();
   body_.reset();
-  forwarded_.clear();
-  forwarded_size_bytes_ = 0;
+  lanes_.fill(Lane());
   published_.clear();
   published_size_bytes_ = published_sent_bytes_ = 0;
   down_at_ms_ = now_ms;

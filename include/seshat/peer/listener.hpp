@@ -174,7 +174,8 @@ inline std::optional<std::string> Incoming::receive() {
   if (!*whole) return std::nullopt;  // more pieces follow
   frame = **std::move(whole);
   core_->drop_foreign(peer_, *frame);
-  const bool forwards = !frame->forwarded.empty() || !frame->forwarded_replies.empty();
+  const bool forwards =
+      !frame->forwarded.empty() || !frame->forwarded_replies.empty() || !frame->encoded.empty();
   if (frame->messages.empty() && !forwards && !frame->status && frame->published.empty()) {
     return std::nullopt;  // only a keepalive frame
   }

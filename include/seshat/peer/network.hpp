@@ -45,6 +45,9 @@ class Network : public Transport, public SnapshotTransport {
   // repeated. kLost: the stream is down or its queue is full. kTooLarge: it exceeds the size limit.
   // After on_peer_down, queued items may be lost.
   virtual PeerLink::Pushed forward(NodeId to, Forwarded forwarded) = 0;
+  // The same for the other kinds of messages. Those of one kind keep their order.
+  virtual PeerLink::Pushed send_encoded(NodeId to, EncodedMessage message) = 0;
+  [[nodiscard]] virtual std::size_t queued_bytes(NodeId to, MessageKind kind) const = 0;
   // Queues a published message; flush() sends it. It is lost if the stream breaks, or if too many
   // are waiting.
   virtual void publish(NodeId /*to*/, Published&& /*published*/) {}

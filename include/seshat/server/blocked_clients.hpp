@@ -373,7 +373,7 @@ inline bool BlockedClients::serve(ReplicatedStore& store, std::uint64_t now_ms) 
     const bool is_new = (now[0] && !before[0]) || (now[1] && !before[1]);
     before = now;
     if (is_new) redirect(group);
-    const GainedKeys gained = store.take_gained_keys(group);
+    const GainedKeys gained = store.reports().take_gained_keys(group);
     if (gained.has_all) wake_all(group);
     for (const auto* entry : gained.in_turn()) wake(entry->first, entry->second.elements);
   }

@@ -12,7 +12,9 @@
 #include <string>
 #include <utility>
 
+#include "seshat/base/log.hpp"
 #include "seshat/config/client_limits.hpp"
+#include "seshat/node/metrics.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server/client_sockets.hpp"
 #include "seshat/server/connection.hpp"
@@ -111,6 +113,55 @@ struct Client final : ClientSocket {
     return connection.is_blocked() && unconsumed().size() < (may_reallocate ? 1 : kMaxInputBytes);
   }
 
+  // Does not read while the client has too many requests under way, so that TCP slows it down. After
+  // the last request that is executed (QUIT, or an error of the protocol), what the client sends is
+  // discarded: it may send everything before it reads a reply.
+  [[nodiscard]] bool begin_read(bool saves_memory) {
+    if (reading || closed || has_ended) return false;
+    const bool discards = is_lingering || connection.closing();
+    if (discards) input_begin = input_end;
+    if (!discards && !connection.may_consume() && !may_leave()) return false;
+    if (saves_memory && unconsumed().empty()) shrink_input(*this);
+    make_room(*this);
+    input_bytes = input.size();
+    reading = true;
+    return true;
+  }
+  void take_output(ServerStats& stats) {
+    shared = tls ? nullptr : connection.take_shared_output();
+    if (shared) {
+      sending.clear();
+    } else {
+      connection.take_output(sending);
+    }
+    // TLS holds a second, encrypted copy until it is sent.
+    sending_bytes = sending.capacity() * (tls ? 2 : 1);
+    // A client that pools connections must see the end together with the last reply. Otherwise it may
+    // send another request on this connection.
+    finishes = connection.closing() && connection.idle() && connection.output().empty();
+    stats.bytes_written += shared ? shared->size() : sending.size();
+    ++stats.writes;
+    if (thread != nullptr) ++stats.threaded_writes;
+  }
+  [[nodiscard]] bool has_input() const {
+    asio::error_code ignored;
+    return !unconsumed().empty() || socket.available(ignored) != 0;
+  }
+  // A client that waits for a reply or for messages is not idle. One that does not read its replies is.
+  [[nodiscard]] std::uint64_t idle_ms(std::uint64_t now_ms) {
+    if (connection.is_awaited() || connection.session().subscriber.has_any()) return 0;
+    const std::uint64_t total = total_sent_bytes.load(std::memory_order_relaxed);
+    if (std::exchange(seen_sent_bytes, total) != total) last_io_ms = now_ms;
+    return now_ms - std::min(last_io_ms, now_ms);
+  }
+  void log_tls_problem(std::string_view what, ServerStats& stats, const Logger& logger) const {
+    const bool in_handshake = !tls->is_established();
+    if (in_handshake) ++stats.tls_handshakes_failed;
+    logger.warn(
+        in_handshake ? "a client's TLS handshake failed" : "a client broke its TLS connection",
+        {{"from", connection.session().address}, {"reason", what}});
+  }
+
   Connection connection;
   CountedBytes memory;  // without text that is shared with other clients
   // The buffer sizes before the current read or write, which owns the buffer.
@@ -133,6 +184,37 @@ struct Client final : ClientSocket {
   std::uint64_t over_soft_since_ms = 0;  // 0: replies are below the soft limit
 };
 using ClientPtr = std::shared_ptr<Client>;
+
+[[nodiscard]] inline kv::Limits client_limits(const Config& config, const RoutingTable& routing) {
+  kv::Limits limits;
+  limits.max_key_size_bytes = config.limits.max_key_size_bytes;
+  limits.max_value_size_bytes = config.limits.max_value_size_bytes;
+  limits.max_request_size_bytes = config.limits.max_request_size_bytes;
+  limits.max_transaction_size_bytes = kv::max_transaction_size(limits.max_value_size_bytes);
+  limits.max_script_memory_bytes = script_memory_bytes(config.storage.memory_mb);
+  limits.databases =
+      std::min(static_cast<std::uint32_t>(config.client.databases), routing.databases());
+  return limits;
+}
+
+inline void append_clients_info(const HashMap<std::uint64_t, ClientPtr>& clients, std::size_t most,
+                                std::size_t blocked, const ServerControl& server,
+                                std::string& out) {
+  std::size_t input_bytes = 0;
+  std::size_t output_bytes = 0;
+  for (const auto& [id, client] : clients) {
+    if (client->connection.is_paused()) ++blocked;
+    input_bytes = std::max(input_bytes, client->input_bytes);
+    output_bytes =
+        std::max(output_bytes, client->sending_bytes + client->connection.output_bytes());
+  }
+  node_info::line(out, "connected_clients", clients.size());
+  node_info::line(out, "maxclients", most);
+  node_info::line(out, "client_recent_max_input_buffer", input_bytes);
+  node_info::line(out, "client_recent_max_output_buffer", output_bytes);
+  node_info::line(out, "blocked_clients", blocked);
+  node_info::line(out, "tracking_clients", server.tracked_keys.clients().size());
+}
 
 }  // namespace seshat
 

@@ -83,6 +83,16 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
 
   // Takes the limits that can change while the node runs from `config`.
   void use(const Config& config);
+  // The node has joined. Earlier clients may have been told of other databases and slots.
+  void use_first_map(const Config& config) {
+    limits_ = client_limits(config, store().routing());
+    if (!store().routing().is_sharded(0)) return;
+    for (const ClientPtr& client : open_clients()) close(client);
+  }
+  // Call it when a shard has another leader.
+  void end_moved_subscriptions() {
+    for (const ClientPtr& client : open_clients()) client->connection.end_moved_subscriptions();
+  }
   // Gives all clients the permissions that their users have now.
   void renew_permissions();
 
@@ -124,7 +134,9 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   }
   void pause_changed();
   // The section "clients" of INFO.
-  void append_info(std::string& out) const;
+  void append_info(std::string& out) const {
+    append_clients_info(clients_, max_clients_, blocked_.count(), environment_.control, out);
+  }
   [[nodiscard]] std::size_t max_clients() const { return max_clients_; }
   [[nodiscard]] std::size_t count() const { return clients_.size(); }
   // Those that wait for keys.
@@ -229,7 +241,11 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
 
   // Serving
   void handle(SocketEvent& event);
-  void read_next(const ClientPtr& client);
+  void read_next(const ClientPtr& client) {
+    // Large buffers of idle clients would leave no memory for the requests of others.
+    if (client->begin_read(max_memory_bytes_ != 0 && memory_bytes() > max_memory_bytes_ / 4))
+      threads_.read(client);
+  }
   void handle_read(const ClientPtr& client, const asio::error_code& error, std::size_t size);
   // For writes that had to wait for the client or were made by an I/O thread.
   void handle_written(const ClientPtr& client, const asio::error_code& error) {
@@ -242,7 +258,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     client->is_delayed = client->has_too_much_output();
     if (!client->is_delayed) {
       client->input_begin += client->connection.consume(client->unconsumed());
-      if (ends_connections_ && !has_input(*client)) client->connection.end_for_shutdown();
+      if (ends_connections_ && !client->has_input()) client->connection.end_for_shutdown();
     }
     if (client->awaits_admission && client->is_admitted()) forget_unauthenticated(*client);
     check_memory(client);
@@ -269,15 +285,12 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   [[nodiscard]] bool is_silent(const Client& client) const {
     return now_ms() >= client.last_io_ms + kSilenceMs;
   }
-  [[nodiscard]] static bool has_input(const Client& client) {
-    asio::error_code ignored;
-    return !client.unconsumed().empty() || client.socket.available(ignored) != 0;
-  }
   void linger(const ClientPtr& client);
   // Reading or writing has failed, perhaps because the client broke TLS.
   void close_broken(const ClientPtr& client) {
     const std::string problem = client->tls ? client->tls->problem() : std::string();
-    if (!client->closed && !problem.empty()) log_tls_problem(*client, problem);
+    if (!client->closed && !problem.empty())
+      client->log_tls_problem(problem, control().stats, environment_.logger);
     close(client);
   }
   void close(const ClientPtr& client);
@@ -293,7 +306,6 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     close(client);
   }
   void schedule_idle_check();
-  void close_idle();
   [[nodiscard]] bool serve_blocked();
 
   [[nodiscard]] std::uint64_t now_ms() const { return environment_.loop.now_ms(); }
@@ -303,13 +315,6 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
       if (!client->closed) clients.push_back(client);
     }
     return clients;
-  }
-  void log_tls_problem(const Client& client, std::string_view what) {
-    const bool in_handshake = !client.tls->is_established();
-    if (in_handshake) ++environment_.control.stats.tls_handshakes_failed;
-    environment_.logger.warn(
-        in_handshake ? "a client's TLS handshake failed" : "a client broke its TLS connection",
-        {{"from", client.connection.session().address}, {"reason", what}});
   }
 
   const Environment environment_;
@@ -366,13 +371,7 @@ inline Clients::Clients(Environment environment, const Config& config)
       pause_timer_(environment.loop),
       idle_timer_(environment.loop),
       blocked_timer_(environment.loop) {
-  limits_.max_key_size_bytes = config.limits.max_key_size_bytes;
-  limits_.max_value_size_bytes = config.limits.max_value_size_bytes;
-  limits_.max_request_size_bytes = config.limits.max_request_size_bytes;
-  limits_.max_transaction_size_bytes = kv::max_transaction_size(limits_.max_value_size_bytes);
-  limits_.max_script_memory_bytes = script_memory_bytes(config.storage.memory_mb);
-  limits_.databases = std::min(static_cast<std::uint32_t>(config.client.databases),
-                               environment_.store.layout().max_databases());
+  limits_ = client_limits(config, environment_.store.routing());
   ends_when_unknown_ = config.client.on_unknown_outcome == Config::OnUnknownOutcome::kDisconnect;
   resp_limits_.max_request_size_bytes = config.limits.max_request_size_bytes;
   if (!environment_.store.check_users()) {
@@ -515,7 +514,8 @@ inline void Clients::check_handshakes() {
     const bool is_done =
         !client || client->closed || (client->tls->is_established() && !client->is_refused);
     if (!is_done && due_ms > now_ms()) return schedule_handshake_check();
-    if (!is_done && !client->is_refused) log_tls_problem(*client, "the handshake timed out");
+    if (!is_done && !client->is_refused)
+      client->log_tls_problem("the handshake timed out", control().stats, environment_.logger);
     if (!is_done) close(client);
     handshakes_.pop_front();
   }
@@ -533,23 +533,6 @@ inline void Clients::handle(SocketEvent& event) {
     case SocketEvent::What::kClosed:
       return client->free_buffers();
   }
-}
-
-// Does not read while the client has too many requests under way, so that TCP slows it down. After
-// the last request that is executed (QUIT, or an error of the protocol), what the client sends is
-// discarded: it may send everything before it reads a reply.
-inline void Clients::read_next(const ClientPtr& client) {
-  if (client->reading || client->closed || client->has_ended) return;
-  const bool discards = client->is_lingering || client->connection.closing();
-  if (discards) client->input_begin = client->input_end;
-  if (!discards && !client->connection.may_consume() && !client->may_leave()) return;
-  // Large buffers of idle clients would leave no memory for the requests of others.
-  const bool saves_memory = max_memory_bytes_ != 0 && memory_bytes() > max_memory_bytes_ / 4;
-  if (saves_memory && client->unconsumed().empty()) shrink_input(*client);
-  make_room(*client);
-  client->input_bytes = client->input.size();
-  client->reading = true;
-  threads_.read(client);
 }
 
 inline void Clients::handle_read(const ClientPtr& client, const asio::error_code& error,
@@ -638,23 +621,8 @@ inline void Clients::serve(const ClientPtr& client) {
 }
 
 inline void Clients::write_output(const ClientPtr& client) {
-  Connection& connection = client->connection;
-  if (client->writing || connection.output().empty()) return;
-  client->shared = client->tls ? nullptr : connection.take_shared_output();
-  if (client->shared) {
-    client->sending.clear();
-  } else {
-    connection.take_output(client->sending);
-  }
-  // TLS holds a second, encrypted copy until it is sent.
-  client->sending_bytes = client->sending.capacity() * (client->tls ? 2 : 1);
-  // A client that pools connections must see the end together with the last reply. Otherwise it may
-  // send another request on this connection.
-  client->finishes = connection.closing() && connection.idle() && connection.output().empty();
-  environment_.control.stats.bytes_written +=
-      client->shared ? client->shared->size() : client->sending.size();
-  ++environment_.control.stats.writes;
-  if (client->thread != nullptr) ++environment_.control.stats.threaded_writes;
+  if (client->writing || client->connection.output().empty()) return;
+  client->take_output(environment_.control.stats);
   asio::error_code error;
   client->writing = true;
   client->writing = !threads_.write(client, error);
@@ -781,28 +749,13 @@ inline void Clients::schedule_idle_check() {
   idle_timer_.stop();
   if ((idle_timeout_ms_ == 0 && !has_soft_excess_) || is_stopping_) return;
   idle_timer_.start(std::chrono::seconds(1), [this] {
-    close_idle();
     has_soft_excess_ = false;  // check_memory() sets it again
     for (const ClientPtr& client : open_clients()) {
+      if (idle_timeout_ms_ != 0 && client->idle_ms(now_ms()) > idle_timeout_ms_) close(client);
       if (!client->closed && client->over_soft_since_ms != 0) check_memory(client);
     }
     schedule_idle_check();
   });
-}
-
-// A client that waits for a reply or for messages is not idle. A client that does not read its
-// replies is.
-inline void Clients::close_idle() {
-  if (idle_timeout_ms_ == 0) return;
-  for (const ClientPtr& client : open_clients()) {
-    const bool listens = client->connection.session().subscriber.has_any();
-    if (client->connection.is_awaited() || listens) continue;
-    const std::uint64_t sent_bytes = client->total_sent_bytes.load(std::memory_order_relaxed);
-    if (std::exchange(client->seen_sent_bytes, sent_bytes) != sent_bytes) {
-      client->last_io_ms = now_ms();
-    }
-    if (now_ms() - std::min(client->last_io_ms, now_ms()) > idle_timeout_ms_) close(client);
-  }
 }
 
 // ---- Commands -----------------------------------------------------------------------------------
@@ -847,24 +800,6 @@ inline void Clients::resume_paused() {
     client->connection.pause_changed();
     enqueue(client);
   }
-}
-
-inline void Clients::append_info(std::string& out) const {
-  std::uint64_t paused = 0;
-  std::uint64_t largest_input_bytes = 0;
-  std::uint64_t largest_output_bytes = 0;
-  for (const auto& [id, client] : clients_) {
-    if (client->connection.is_paused()) ++paused;
-    largest_input_bytes = std::max<std::uint64_t>(largest_input_bytes, client->input_bytes);
-    largest_output_bytes = std::max<std::uint64_t>(
-        largest_output_bytes, client->sending_bytes + client->connection.output_bytes());
-  }
-  node_info::line(out, "connected_clients", clients_.size());
-  node_info::line(out, "maxclients", max_clients_);
-  node_info::line(out, "client_recent_max_input_buffer", largest_input_bytes);
-  node_info::line(out, "client_recent_max_output_buffer", largest_output_bytes);
-  node_info::line(out, "blocked_clients", paused + blocked_.count());
-  node_info::line(out, "tracking_clients", environment_.control.tracked_keys.clients().size());
 }
 
 }  // namespace seshat

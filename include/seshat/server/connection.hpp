@@ -111,6 +111,21 @@ class Connection {
 
   // ---- State
   [[nodiscard]] const Session& session() const { return session_; }
+  // Tells the client to subscribe to these shard channels on their new master, as Redis does.
+  void end_moved_subscriptions() {
+    constexpr SubscriptionKind kKind = SubscriptionKind::kShardChannel;
+    for (const std::string& channel : session_.subscriber.names(kKind)) {
+      if (closing() || !is_channel_elsewhere(requests_.host.store(), session_, channel)) continue;
+      const std::array<std::string_view, 2> args = {"sunsubscribe", channel};
+      requests_.reply_at_once(
+          [&](std::string& out) {
+            pubsub_commands::sunsubscribe(
+                {*named_command(args), args, session_, requests_.host.control(), out});
+          },
+          true);
+      requests_.host.wants_attention(session_.id);
+    }
+  }
   // Whether every request is answered.
   [[nodiscard]] bool idle() const { return replies_.empty(); }
   // How many requests could not be answered at once, and how many of these are answered now.

@@ -24,7 +24,7 @@
 #include "seshat/cluster/raft_events.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/permissions.hpp"
 #include "seshat/kv/replicated_store.hpp"
@@ -60,6 +60,7 @@ struct Session {
   bool awaits_exit = false;              // SHUTDOWN
   std::uint64_t connected_at_ms = 0;     // by ServerControl::now_ms()
   std::uint64_t last_active_ms = 0;
+  std::uint64_t told_masters_ms = 0;       // when it last asked for the slots
   std::string_view last_command = "NULL";  // a name from the table of commands
   std::string user{acl::kDefaultUser};
   std::uint64_t user_id = 0;                       // Account::id
@@ -119,7 +120,9 @@ class ServerControl {
   // ---- The cluster
   [[nodiscard]] virtual Topology topology() const = 0;
   [[nodiscard]] virtual ClusterStatus cluster_status() const = 0;
-  [[nodiscard]] virtual ShardLayout layout() const { return ShardLayout(); }
+  [[nodiscard]] virtual const RoutingTable& routing() const {
+    return shared_default<RoutingTable>();
+  }
   [[nodiscard]] virtual ShardUsage usage_of(GroupId /*shard*/) const { return {}; }
   // How many other voters are known to have every committed entry on disk; nullopt: this node does
   // not lead.

@@ -36,7 +36,7 @@ class InProcessClients final : private ConnectionHost {
     session.id = next_id_++;
     session.address = session.local_address = "127.0.0.1:0";
     session.may_subscribe = false;
-    session.databases = server_.store().layout().max_databases();
+    session.databases = server_.store().routing().databases();
     const std::uint64_t id = session.id;
     ConnectionHost& host = *this;
     clients_.try_emplace(id, host, limits, std::move(session), std::move(requests),

@@ -50,17 +50,18 @@ class Invalidations {
   // Tells clients about the entries that were applied since the last call. Call it after the
   // waiters of these entries were called.
   void serve(ReplicatedStore& store) {
-    if (shards_.empty()) shards_ = store.layout().shards();
+    const std::vector<GroupId>& shards = store.routing().shards();
     if (!held_.empty()) send_held();
     if (tracked_.clients().empty()) {
       tracked_.forget_writers();
       tracked_.forget_all();
       tracked_.uncacheable.clear();
       if (tracked_.awaits_reports) return;
-      for (const GroupId shard : shards_) store.ignore_changed_keys(shard);
+      for (const GroupId shard : shards) store.reports().ignore_changed_keys(shard);
       return;
     }
-    for (const GroupId shard : shards_) tell_changes(shard, store.take_changed_keys(shard));
+    for (const GroupId shard : shards)
+      tell_changes(shard, store.reports().take_changed_keys(shard));
     tracked_.forget_writers();
     for (const auto& [client, key] : std::exchange(kept_, {})) tracked_.remember(client, key);
     if (!tracked_.uncacheable.empty()) tell_uncacheable();
@@ -173,7 +174,6 @@ class Invalidations {
 
   TrackedKeys& tracked_;
   Host& host_;
-  std::vector<GroupId> shards_;
   std::vector<Held> held_;
   // Keys that clients have changed themselves (NOLOOP). These clients still cache them.
   std::vector<std::pair<std::uint64_t, std::string>> kept_;

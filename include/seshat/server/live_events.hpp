@@ -50,7 +50,7 @@ namespace seshat {
                                                 const Clients& clients) {
   const ServerStats& stats = server.stats;
   ServerMetrics metrics;
-  metrics.node = node.metrics();
+  metrics.node = node.view().metrics();
   metrics.commands.reserve(stats.commands().size());
   for (const auto& [name, command] : stats.commands()) {
     if (command.took.count() == 0) continue;  // all were refused
@@ -110,7 +110,7 @@ class LiveEvents final : private EventSink {
       environment_.stats.on_answered = {};
       return writer_.reset();
     }
-    const Clock& clock = environment_.node.clock();
+    const Clock& clock = environment_.node.view().clock();
     EventSink& sink = *this;
     writer_.emplace(
         environment_.id, [&clock] { return EventWriter::Time{wall_clock_us(), clock.now_ms()}; },
@@ -121,7 +121,7 @@ class LiveEvents final : private EventSink {
     };
     totals_ = totals();
     ticked_ms_ = now_ms;
-    const Topology topology = environment_.node.topology();
+    const Topology topology = environment_.node.view().topology();
     tell_members(topology);
     write_overview(topology, 0);
   }
@@ -129,7 +129,7 @@ class LiveEvents final : private EventSink {
     const std::uint64_t passed_ms = now_ms - ticked_ms_;
     if (passed_ms < kIntervalMs) return;
     ticked_ms_ = now_ms;
-    const Topology topology = environment_.node.topology();
+    const Topology topology = environment_.node.view().topology();
     tell_members(topology);
     if (writer_) write_overview(topology, passed_ms);
   }
@@ -235,7 +235,7 @@ class LiveEvents final : private EventSink {
     write_left_out();
     environment_.endpoint.events().begin_overview();
     write_cluster(topology);
-    environment_.node.for_each_group(
+    environment_.node.view().for_each_group(
         [&](GroupId group, const raft::Raft& raft) { writer_->write_state(group, raft); });
     if (passed_ms != 0) write_figures(passed_ms);
   }
@@ -282,7 +282,7 @@ class LiveEvents final : private EventSink {
     environment_.clients.for_each_session(
         [&](const Session& session) { clients += session.name.starts_with(kToolPrefix) ? 0 : 1; });
     line.add("clients", clients);
-    line.add("lag", environment_.node.metrics().entries_behind);
+    line.add("lag", environment_.node.view().metrics().entries_behind);
     line.add("all_writes", totals_.writes);
     if (const auto metrics = environment_.sql_metrics()) {
       line.add("sql", role_of(*metrics)).add("sql_primary", metrics->primary);

@@ -37,10 +37,6 @@
 #include <variant>
 #include <vector>
 
-#if __has_include(<unistd.h>)
-#include <unistd.h>
-#endif
-
 #include "seshat/admin.hpp"
 #include "seshat/base/clock.hpp"
 #include "seshat/base/log.hpp"
@@ -71,6 +67,7 @@
 #include "seshat/server/in_process.hpp"
 #include "seshat/server/live_events.hpp"
 #include "seshat/server/message_backlog.hpp"
+#include "seshat/server/reload.hpp"
 #include "seshat/server/sql_keys.hpp"
 #include "seshat/server/stats.hpp"
 #include "seshat/server/subscriptions.hpp"
@@ -102,7 +99,6 @@ class RedisServer final : public Server,
     });
   }
   void stop() override;
-  [[nodiscard]] bool must_reopen() const override { return must_reopen_; }
 
  private:
   static constexpr std::uint64_t kShutdownTimeoutMs = 5000;
@@ -154,13 +150,14 @@ class RedisServer final : public Server,
   // Updates access.awaits_leader. When an election has ended, or has taken too long, the requests
   // that waited for it continue.
   void note_election() {
+    if (routing().is_known() && !std::exchange(knows_map_, true)) clients_->use_first_map(live_);
     const bool awaited = std::exchange(access.awaits_leader, node_->await_leader());
     if (awaited && !access.awaits_leader) clients_->resume_paused();
   }
   void announce_leaders();
 
   // ---- EventLoop::Owner
-  [[nodiscard]] std::uint64_t clock_ms() const override { return node_->clock().now_ms(); }
+  [[nodiscard]] std::uint64_t clock_ms() const override { return node_->view().clock().now_ms(); }
   void take_work() override {
     node_->drain();
     note_election();
@@ -185,7 +182,7 @@ class RedisServer final : public Server,
     return access.has_refused_requests ? std::min(interval_ms, kTickIntervalMs) : interval_ms;
   }
   [[nodiscard]] bool is_done() const override {
-    if (node_->failure() || node_->must_reopen()) return true;
+    if (node_->failure()) return true;
     if (!is_shutting_down) return false;
     return clock_ms() >= shutdown_deadline_ms_ || (clients_->have_left() && node_->may_stop());
   }
@@ -194,12 +191,16 @@ class RedisServer final : public Server,
   }
 
   // ---- ServerControl
-  [[nodiscard]] Topology topology() const override { return node_->topology(); }
-  [[nodiscard]] ClusterStatus cluster_status() const override { return node_->cluster_status(); }
-  [[nodiscard]] ShardLayout layout() const override { return node_->layout(); }
-  [[nodiscard]] ShardUsage usage_of(GroupId shard) const override { return node_->usage_of(shard); }
+  [[nodiscard]] Topology topology() const override { return node_->view().topology(); }
+  [[nodiscard]] ClusterStatus cluster_status() const override {
+    return node_->view().cluster_status();
+  }
+  [[nodiscard]] const RoutingTable& routing() const override { return node_->store().routing(); }
+  [[nodiscard]] ShardUsage usage_of(GroupId shard) const override {
+    return node_->view().usage_of(shard);
+  }
   [[nodiscard]] std::optional<std::size_t> caught_up_replicas(GroupId group) const override {
-    return node_->caught_up_replicas(group);
+    return node_->view().caught_up_replicas(group);
   }
   void begin_save() override { node_->begin_save(); }
   [[nodiscard]] const SaveStatus& save_status() const override { return node_->save_status(); }
@@ -227,7 +228,7 @@ class RedisServer final : public Server,
   void administer_sql(Args words, const std::function<void(std::string)>& done) override {
     if (!sql_) return ServerControl::administer_sql(words, done);
     sql_->administer({words.begin(), words.end()}, [this, done](std::string reply) {
-      node_->post([done, reply = std::move(reply)] { done(reply); });
+      node_->store().post([done, reply = std::move(reply)] { done(reply); });
     });
   }
   void shut_down() override { begin_shutdown(); }
@@ -244,7 +245,7 @@ class RedisServer final : public Server,
   void pause_changed() override { clients_->pause_changed(); }
   std::size_t publish(const PublishedMessage& message) override {
     const GroupId shard =
-        message.database == 0 ? GroupId{} : layout().shard_of(message.database, 0);
+        message.database == 0 ? GroupId{} : routing().shard_of(message.database, 0);
     const bool is_next =
         node_->publishing().publish(message.is_sharded, message.channel, message.text, shard);
     return is_next ? backlog_.deliver(message) : backlog_.count(message);
@@ -267,7 +268,6 @@ class RedisServer final : public Server,
   [[nodiscard]] std::string answer(std::string_view rpc) const override {
     return pubsub_commands::answer(subscriptions, rpc);
   }
-  void append_server_info(std::string& out) const;
   [[nodiscard]] std::shared_ptr<const ServerMetrics> metrics() const;
 
   // ---- Settings
@@ -283,8 +283,6 @@ class RedisServer final : public Server,
   }
   void allow_clients(std::size_t wanted);
   void reload();
-  void log_changes(const ReadAgain& read);
-  [[nodiscard]] std::size_t use_credentials(Credentials now);
 
   const Config& config_;  // at the start
   Config last_read_;      // as last read from its file
@@ -318,7 +316,7 @@ class RedisServer final : public Server,
   const std::string run_id_ = random_id();  // shows clients that the node was started again
   bool accepts_clients_ = false;
   bool was_ready_ = false;
-  bool must_reopen_ = false;
+  bool knows_map_ = false;
   std::string logged_wait_;  // what the node waits for until then
   std::uint64_t logged_wait_ms_ = 0;
   std::uint64_t shutdown_deadline_ms_ = 0;
@@ -441,7 +439,8 @@ inline Result<void> RedisServer::open() {
   started_ms_ = clock_ms();
   traces.start(node_->recorder());
   export_traces();
-  clients_.emplace(Clients::Environment{loop_, *node_, *this, credentials_, logger_}, config_);
+  clients_.emplace(Clients::Environment{loop_, node_->store(), *this, credentials_, logger_},
+                   config_);
   use_settings();
   node_->publishing().set_subscribers(this);
   node_->set_remote_reader(&clients_->remote_reader());
@@ -471,7 +470,7 @@ inline Result<void> RedisServer::open_sql() {
     }
     return {};
   }
-  sql_keys_.emplace(*this, *node_, static_cast<const ConnectionHost&>(*clients_).limits());
+  sql_keys_.emplace(*this, node_->store(), clients_->limits(), config_.client.databases);
   auto opened = open_sql_server({config_, *group, *sql_keys_, credentials_.sql_clients}, logger_);
   if (!opened) return opened.error();
   sql_ = *std::move(opened);
@@ -494,10 +493,9 @@ inline Result<void> RedisServer::run() {
     flush();
     return Error{*node_->failure()};
   }
-  must_reopen_ = node_->must_reopen() && !is_shutting_down;
   sql_.reset();
   node_.reset();  // returns when everything is on disk
-  if (!must_reopen_) logger_.info("stopped");
+  logger_.info("stopped");
   return {};
 }
 
@@ -526,13 +524,14 @@ inline void RedisServer::flush() {
 
 // To clients of Redis Sentinel. The address of a new member may not be known before a later tick.
 inline void RedisServer::announce_leaders() {
-  for (GroupId shard = layout().first_shard(); layout().is_shard(shard); ++shard.value) {
-    const NodeId leader = node_->leader(shard);
+  for (const GroupId shard : routing().shards()) {
+    const NodeId leader = node_->view().leader(shard);
     if (leader == NodeId{} || leader == master_changes.leader(shard)) continue;
-    const Topology topology = node_->topology();
+    const Topology topology = node_->view().topology();
     const ClusterNode* node = topology.find(leader);
     if (node == nullptr || node->host.empty()) continue;
-    const MasterChanges::Texts texts = master_changes.new_leader(layout(), shard, *node);
+    clients_->end_moved_subscriptions();
+    const MasterChanges::Texts texts = master_changes.new_leader(routing(), shard, *node);
     for (const std::string& text : texts.plain) {
       (void)backlog_.deliver({kMasterChannel, text, false, false});
     }
@@ -566,7 +565,7 @@ inline void RedisServer::tick_sql() {
       static_cast<tls::Verify>(config_.client.tls_auth_clients) == tls::Verify::kYes;
   const bool is_restricted = access.needs_password() || needs_certificate ||
                              access.users.default_account().permissions != nullptr;
-  const Access if_open = node_->check_users() ? Access::kOpen : Access::kUnknown;
+  const Access if_open = node_->store().check_users() ? Access::kOpen : Access::kUnknown;
   sql_keys_->tick(is_restricted ? Access::kRestricted : if_open);
   if (awaits_sql_handover_) begin_shutdown();
 }
@@ -577,10 +576,11 @@ inline void RedisServer::tick_sql() {
 // them only then.
 inline void RedisServer::accept_clients() {
   const bool has_waited = now_ms() - started_ms_ > config_.raft.election_timeout_max_ms;
-  if (!accepts_clients_ && !has_waited && node_->is_starting_alone()) return;
+  if (!accepts_clients_ && !has_waited && node_->view().is_starting_alone()) return;
   if (!std::exchange(accepts_clients_, true)) {
     const std::uint64_t used_bytes = process_memory().used_bytes;
-    stats.used_memory_startup_bytes = used_bytes - std::min(used_bytes, node_->data_memory_bytes());
+    stats.used_memory_startup_bytes =
+        used_bytes - std::min(used_bytes, node_->view().data_memory_bytes());
   }
   if (!was_ready_ && !is_shutting_down) report_readiness();
   for (ClientListener* listener : {&plain_listener_, &tls_listener_}) {
@@ -590,7 +590,7 @@ inline void RedisServer::accept_clients() {
 
 // Clients can connect earlier: they get an error that says why, and tools can ask for the status.
 inline void RedisServer::report_readiness() {
-  const std::string wait = node_->waits_for();
+  const std::string wait = node_->view().waits_for();
   const bool is_first_report = logged_wait_.empty();
   if (wait.empty()) {
     was_ready_ = true;
@@ -719,72 +719,22 @@ inline void RedisServer::reload() {
     ReadAgain read = read_again(config_, last_read_, line.config, std::move(live_));
     last_read_ = line.config;
     live_ = std::move(read.live);
-    log_changes(read);
+    log_changes(logger_, live_, read);
     allow_clients(live_.limits.max_concurrent_client_connections);
     use_settings();
     node_->set_dial(live_.cluster.dial);
     if (Result<void> users = read_own_users(); !users) {
       logger_.error("the users of this node were not changed", {{"reason", users.error().text}});
     }
-    const std::size_t changes = read.changed.size() + use_credentials(std::move(now.credentials));
+    if (http_ && now.credentials.http != credentials_.http) http_->set_tls(now.credentials.http);
+    const std::size_t changes =
+        read.changed.size() + renew_credentials(logger_, credentials_, std::move(now.credentials));
+    if (sql_) sql_->set_tls(credentials_.sql_clients);
+    node_->set_security(credentials_.peers);
     logger_.info("the configuration was reloaded", {{"changes", std::uint64_t{changes}}});
     logger_.set_levels(log_levels(live_));
   })();
   systemd::notify_ready();
-}
-
-inline void RedisServer::log_changes(const ReadAgain& read) {
-  for (const config::Key* key : read.changed) {
-    const bool is_secret = key->is_secret || key->path == "client.requirepass";
-    const config::Value value = key->get(live_);
-    const auto* text = std::get_if<std::string>(&value);
-    logger_.info("a setting has changed", {{"key", key->path},
-                                           {"value", is_secret         ? "(secret)"
-                                                     : text != nullptr ? *text
-                                                                       : config::show(value)}});
-  }
-  for (const config::Key* key : read.need_restart) {
-    logger_.warn("a changed setting needs a restart", {{"key", key->path}});
-  }
-}
-
-// Returns the number of changes. TLS can't be switched on or off while the node runs.
-inline std::size_t RedisServer::use_credentials(Credentials now) {
-  std::size_t changes = 0;
-  const auto note = [&](bool has_changed, std::string_view what) {
-    if (has_changed) logger_.info(what);
-    changes += has_changed ? 1 : 0;
-  };
-  if (credentials_.clients && now.clients) {
-    note(now.clients_hash != credentials_.clients_hash,
-         "new client connections use the new certificate, key and authorities");
-    credentials_.clients = std::move(now.clients);
-    credentials_.clients_hash = now.clients_hash;
-  }
-  if (credentials_.sql_clients && now.sql_clients) {
-    credentials_.sql_clients = std::move(now.sql_clients);
-    if (sql_) sql_->set_tls(credentials_.sql_clients);
-  }
-  if (http_ && now.http != credentials_.http) {
-    note(true, "the HTTP endpoint uses the new certificate, key and authorities");
-    credentials_.http = now.http;
-    http_->set_tls(std::move(now.http));
-  }
-  PeerSecurity peers = credentials_.peers;
-  peers.secrets = std::move(now.peers.secrets);
-  note(
-      peers.secrets != credentials_.peers.secrets,
-      "new connections between nodes use the new secrets: the first one is sent, all are accepted");
-  if (peers.has_tls() && now.peers.has_tls()) {
-    now.peers.secrets = peers.secrets;
-    note(now.peers != peers,
-         "new connections between nodes use the new certificate, key and authorities");
-    peers = std::move(now.peers);
-    credentials_.peers_expire_at_secs = now.peers_expire_at_secs;
-  }
-  credentials_.peers = peers;
-  node_->set_security(std::move(peers));
-  return changes;
 }
 
 inline std::optional<std::string> RedisServer::change_settings(
@@ -814,42 +764,30 @@ inline std::optional<std::string> RedisServer::change_settings(
 // ---- INFO ---------------------------------------------------------------------------------------
 
 inline void RedisServer::append_info(std::string_view section, std::string& out) const {
-  if (section == "server") return append_server_info(out);
+  if (section == "server") {
+    const ClientListener& listener =
+        plain_listener_.acceptor.is_open() ? plain_listener_ : tls_listener_;
+    asio::error_code closed;  // while the node stops
+    return info_commands::append_server(run_id_, listener.acceptor.local_endpoint(closed).port(),
+                                        clients_->has_io_threads(), (now_ms() - started_ms_) / 1000,
+                                        out);
+  }
   if (section == "clients") clients_->append_info(out);
   if (section == "memory") {
     process_info::append_memory(out, {.peak_bytes = stats.used_memory_peak_bytes,
                                       .startup_bytes = stats.used_memory_startup_bytes,
-                                      .data_bytes = node_->data_memory_bytes(),
+                                      .data_bytes = node_->view().data_memory_bytes(),
                                       .clients_bytes = clients_->memory_bytes(),
                                       .limit_bytes = config_.storage.memory_mb << 20});
     node_info::line(out, "mem_clients_normal", clients_->memory_bytes());
   }
-  if (section == "stats") return info_commands::append_stats(*this, node_->keys_expired(), out);
+  if (section == "stats")
+    return info_commands::append_stats(*this, node_->view().keys_expired(), out);
   if (section == "cpu") return process_info::append_cpu(out);
   if (section == "commandstats") return stats.append_command_stats(out);
   if (section == "errorstats") return stats.append_error_stats(out);
   if (section == "latencystats") return stats.append_latency_stats(out);
-  node_->append_info(section, out);
-}
-
-inline void RedisServer::append_server_info(std::string& out) const {
-  using node_info::line;
-  process_info::append_os(out);
-  line(out, "arch_bits", sizeof(void*) * 8);
-  line(out, "multiplexing_api", "asio");
-  line(out, "io_threads_active", std::uint64_t{clients_->has_io_threads() ? 1U : 0U});
-#if __has_include(<unistd.h>)
-  line(out, "process_id", static_cast<std::uint64_t>(getpid()));
-#endif
-  line(out, "run_id", run_id_);
-  const ClientListener& listener =
-      plain_listener_.acceptor.is_open() ? plain_listener_ : tls_listener_;
-  asio::error_code closed;  // while the node stops
-  line(out, "tcp_port", listener.acceptor.local_endpoint(closed).port());
-  line(out, "server_time_usec", wall_us());
-  const std::uint64_t uptime_secs = (now_ms() - started_ms_) / 1000;
-  line(out, "uptime_in_seconds", uptime_secs);
-  line(out, "uptime_in_days", uptime_secs / 86'400);
+  node_->view().append_info(section, out);
 }
 
 // ---- server.hpp ---------------------------------------------------------------------------------

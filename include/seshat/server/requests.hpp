@@ -262,7 +262,7 @@ class Requests {
       : host(its_host),
         session(its_session),
         replies(its_replies),
-        layout(its_host.store().layout()),
+        routing(its_host.store().routing()),
         value_room_(its_host.limits().max_value_size_bytes) {}
   Requests(const Requests&) = delete;
   Requests& operator=(const Requests&) = delete;
@@ -299,10 +299,10 @@ class Requests {
   // ---- Routing
   // See server/requests/routing.hpp. nullopt: an error was sent.
   [[nodiscard]] std::optional<Route> route(const Command& command, Args args) {
-    return route(Router(layout, session).add(command, args));
+    return route(Router(routing, session).add(command, args));
   }
   [[nodiscard]] std::optional<Route> route(const TransactionQueue& transaction) {
-    return route(Router(layout, session).add(transaction));
+    return route(Router(routing, session).add(transaction));
   }
   // Whether a follower forwards the requests of this client, instead of redirecting it.
   [[nodiscard]] bool forwards() const {
@@ -399,7 +399,7 @@ class Requests {
   ConnectionHost& host;
   Session& session;
   Replies& replies;
-  const ShardLayout layout;
+  const RoutingTable& routing;
   // Connection delays some requests while these are not 0.
   std::size_t reads_under_way = 0;
   std::size_t watches_under_way = 0;  // included in reads_under_way

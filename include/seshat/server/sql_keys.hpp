@@ -12,6 +12,7 @@
 #include <atomic>
 #include <cstdint>
 #include <functional>
+#include <mutex>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -32,10 +33,16 @@ namespace seshat {
 
 class SqlKeys final : public sql::Keys {
  public:
-  SqlKeys(Server& server, ReplicatedStore& store, const kv::Limits& limits)
-      : server_(server), store_(store), layout_(store.layout()), limits_(limits) {}
+  SqlKeys(Server& server, ReplicatedStore& store, const kv::Limits& limits, std::uint64_t databases)
+      : server_(server),
+        store_(store),
+        databases_(static_cast<std::uint32_t>(databases)),
+        limits_(limits) {}
 
   void tick(Access access) {
+    const std::lock_guard lock(mutex_);
+    if (routing_.map().epoch != store_.routing().map().epoch) routing_ = store_.routing();
+    limits_.databases = std::min(databases_, routing_.databases());
     access_ = access;
     has_lua_ = store_.all_know_operations(kScriptOperationVersion);
   }
@@ -46,7 +53,9 @@ class SqlKeys final : public sql::Keys {
 
   void run(sql::KeyCommand asked, bool may_write, std::function<void(std::string)> done) override {
     const std::vector<std::string_view> args(asked.words.begin(), asked.words.end());
+    std::unique_lock lock(mutex_);
     const Result<const Command*> command = find(asked.database, args);
+    lock.unlock();
     std::string problem = command ? "" : command.error().text;
     if (command && (*command)->is_write() && !may_write) {
       problem = "ERR '" + std::string((*command)->name) + "' changes keys: use seshat.at_commit()";
@@ -68,13 +77,14 @@ class SqlKeys final : public sql::Keys {
   }
 
   [[nodiscard]] Result<GroupId> check(const sql::KeyCommand& asked) const override {
+    const std::lock_guard lock(mutex_);
     const std::vector<std::string_view> args(asked.words.begin(), asked.words.end());
     if (TransactionQueue::size_of(args) > limits_.max_request_size_bytes) {
       return Error{"ERR request too large: see limits.max_request_size_bytes"};
     }
     if (outbox::is_publish(args) && asked.database < limits_.databases) {
       if (args[1].size() > kMaxChannelBytes) return Error{std::string(kChannelTooLarge)};
-      return layout_.shard_of(asked.database, slot_of(args[1]));
+      return routing_.shard_of(asked.database, slot_of(args[1]));
     }
     const Result<const Command*> found = find(asked.database, args);
     if (!found) return found.error();
@@ -89,16 +99,17 @@ class SqlKeys final : public sql::Keys {
     const std::string problem = kv::check_write(command, args, limits_, asked.database);
     if (!problem.empty()) return Error{problem.substr(1, problem.size() - 3)};
     const Slot slot = keys.empty() ? 0 : slot_of(keys.front());
-    if (layout_.has_many()) {
-      const std::string_view why = key_scope::why_not_in_shard(command, args, asked.database != 0);
+    if (routing_.scope_of(asked.database) != KeyScope::Kind::kAll) {
+      const std::string_view why =
+          key_scope::why_not_in_shard(command, args, !routing_.is_sharded(asked.database));
       if (!why.empty()) return Error{std::string(why)};
-      if (asked.database == 0 && !key_scope::is_in_slot(command, args, slot)) {
+      if (routing_.is_sharded(asked.database) && !key_scope::is_in_slot(command, args, slot)) {
         return Error{
             "CROSSSLOT the keys have different slots: call at_commit for each, give them a hash "
             "tag, or set seshat.database to a single-shard database"};
       }
     }
-    return layout_.shard_of(asked.database, slot);
+    return routing_.shard_of(asked.database, slot);
   }
 
   void execute(Batch batch, std::function<void(Executed)> done) override {
@@ -111,7 +122,7 @@ class SqlKeys final : public sql::Keys {
         operation.type = OperationType::kOutboxScripts;
         operation.max_key_size_bytes = limits_.max_key_size_bytes;
         operation.max_transaction_size_bytes = limits_.max_transaction_size_bytes;
-        if (layout_.has_many()) operation.scope.kind = KeyScope::Kind::kNone;
+        if (routing_.is_sharded(0)) operation.scope.kind = KeyScope::Kind::kNone;
       }
       operation.max_value_size_bytes = limits_.max_value_size_bytes;
       operation.arguments.assign(arguments.begin(), arguments.end());
@@ -139,9 +150,7 @@ class SqlKeys final : public sql::Keys {
     if (!arity_fits(*command, args.size())) {
       return Error{"ERR wrong number of arguments for '" + name + "' command"};
     }
-    const auto is_block = [](std::string_view word) { return equals_ignoring_case(word, "block"); };
-    const bool may_wait = name.starts_with('b') || std::ranges::any_of(args, is_block);
-    if (command->waits != nullptr && may_wait) {
+    if (command->waits != nullptr && command->waits(args)) {
       return Error{"ERR '" + name + "' may wait for keys, which SQL can't do"};
     }
     return command;
@@ -166,8 +175,10 @@ class SqlKeys final : public sql::Keys {
 
   Server& server_;
   ReplicatedStore& store_;
-  const ShardLayout layout_;
-  const kv::Limits limits_;
+  mutable std::mutex mutex_;  // held while tick() changes the next ones, or other threads read them
+  RoutingTable routing_ = store_.routing();
+  const std::uint32_t databases_;
+  kv::Limits limits_;
   CallbackWaiters waiters_;
   std::atomic<Access> access_{Access::kUnknown};
   std::atomic<bool> has_lua_{false};

@@ -32,7 +32,7 @@
 #include "seshat/base/text.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "seshat/resp.hpp"
 
 namespace seshat {
@@ -253,10 +253,10 @@ class MasterChanges {
     if (names_.size() < kMaxNames && name.size() <= kMaxNameSizeBytes) names_.emplace(name);
   }
   // "db3" names the shard of database 3. Any other name stands for the first shard.
-  [[nodiscard]] static GroupId shard_named(ShardLayout layout, std::string_view name) {
+  [[nodiscard]] static GroupId shard_named(const RoutingTable& routing, std::string_view name) {
     const auto database =
         name.starts_with("db") ? parse_number<std::uint32_t>(name.substr(2)) : std::nullopt;
-    return layout.shard_of(database.value_or(0), 0);
+    return routing.shard_of(database.value_or(0), 0);
   }
   // The node that was last passed to new_leader().
   [[nodiscard]] NodeId leader(GroupId shard) const { return leaders_[shard.value].id; }
@@ -267,7 +267,8 @@ class MasterChanges {
     std::vector<std::string> tls;
   };
   // There are none for the first leader.
-  [[nodiscard]] Texts new_leader(ShardLayout layout, GroupId shard, const ClusterNode& node) {
+  [[nodiscard]] Texts new_leader(const RoutingTable& routing, GroupId shard,
+                                 const ClusterNode& node) {
     const ClusterNode before = std::exchange(leaders_[shard.value], node);
     Texts texts;
     if (before.id == NodeId{}) return texts;
@@ -275,7 +276,7 @@ class MasterChanges {
       return " " + of.host + " " + std::to_string(of.port_for(by_tls));
     };
     for (const std::string& name : names_) {
-      if (shard_named(layout, name) != shard) continue;
+      if (shard_named(routing, name) != shard) continue;
       texts.plain.push_back(name + address(before, false) + address(node, false));
       texts.tls.push_back(name + address(before, true) + address(node, true));
     }
@@ -284,7 +285,7 @@ class MasterChanges {
 
  private:
   std::set<std::string, std::less<>> names_;
-  std::array<ClusterNode, kFirstOfManyShards.value + kMaxShards> leaders_;  // by group
+  std::array<ClusterNode, kMaxGroups> leaders_;  // by group
 };
 
 }  // namespace seshat

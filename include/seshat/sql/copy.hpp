@@ -16,6 +16,7 @@ namespace seshat::sql {
 
 // The record that a node keeps on disk, next to the files of its server.
 struct Copy {
+  using Message = proto::SqlCopy;
   // These numbers must never change.
   enum class Kind : std::uint8_t { kNone = 0, kReplica = 1, kPrimary = 2 };
 
@@ -23,17 +24,10 @@ struct Copy {
   Token database = 0;
   Token timeline = 0;            // that a primary has begun, or was about to begin
   std::uint64_t next_piece = 0;  // the WAL files have all earlier pieces, and are synced
+  std::uint32_t version = kFormatVersion;
 
   friend bool operator==(const Copy&, const Copy&) = default;
 };
-
-void describe(auto& field, codec::Is<Copy> auto& copy) {
-  field.version(kFormatVersion);
-  field(2, copy.kind);
-  field(3, copy.database);
-  field(4, copy.timeline);
-  field(5, copy.next_piece);
-}
 
 enum class CopyRole : std::uint8_t {
   kUnknown,  // this node has restarted, and has not applied the log up to the copy yet

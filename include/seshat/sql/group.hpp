@@ -15,6 +15,7 @@
 #include <vector>
 
 #include "seshat/base/result.hpp"
+#include "seshat/format/records.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/sql/wal_log.hpp"
 
@@ -46,7 +47,7 @@ class Group {
   class Listener {
    public:
     virtual void view_changed() = 0;  // but not for each piece on the leader
-    virtual void received(NodeId from, std::string_view message) = 0;
+    virtual void received(NodeId from, const EncodedMessage& message) = 0;
     virtual void disconnected(NodeId node) = 0;
 
    protected:
@@ -82,8 +83,8 @@ class Group {
   // A new node becomes a voter only when it has a copy of the database. A node leaves only when a
   // majority of the others has one.
   virtual void set_has_copy(bool has_copy) = 0;
-  // Messages to a node keep their order, but they may be lost.
-  virtual void send(NodeId to, std::string message) = 0;
+  // Messages of one kind keep their order, but they may be lost.
+  virtual void send(NodeId to, EncodedMessage message) = 0;
 
  protected:
   ~Group() = default;

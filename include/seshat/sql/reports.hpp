@@ -68,28 +68,6 @@ struct Report {
   friend bool operator==(const Report&, const Report&) = default;
 };
 
-void describe(auto& field, codec::Is<Report> auto& report) {
-  field(1, report.state);
-  field(2, report.problem);
-  field(3, report.database);
-  field(4, report.needs_from);
-  field(5, report.can_lead);
-  field(6, report.disk_low);
-  field(7, report.primary_in);
-  field(8, report.timeline);
-  field(9, report.admits_clients);
-  field(10, report.position);
-  field(11, report.version);
-  field(12, report.extensions);
-  field(13, report.lag_bytes);
-  field(14, report.replica_in);
-  field(15, report.source_in);
-  field(16, report.can_resume);
-  field(17, report.is_current);
-  field(18, report.archives_from);
-  field(19, report.locales);
-}
-
 class Reports {
  public:
   static constexpr std::uint64_t kIntervalMs = 500;

@@ -27,7 +27,7 @@
 #include <vector>
 
 #include "seshat/base/result.hpp"
-#include "seshat/format/fields.hpp"
+#include "seshat/format/protobuf.hpp"
 
 namespace seshat::sql {
 
@@ -36,6 +36,7 @@ using Lsn = std::uint64_t;
 // A random number other than 0 that identifies a database or a timeline.
 using Token = std::uint64_t;
 
+inline constexpr std::uint32_t kFormatVersion = 1;
 inline constexpr Lsn kSegmentBytes = 16 << 20;  // of one WAL file
 
 // What initdb or a restore has made.
@@ -75,13 +76,16 @@ struct Piece {
 
 // An entry of the Raft log. One field is set.
 struct Entry {
+  using Message = proto::SqlEntry;
   std::optional<Piece> piece = {};
   std::uint64_t trim_before = 0;  // earlier pieces are deleted
   Token establishes = 0;          // a majority has a copy of this database
+  std::uint32_t version = kFormatVersion;
 };
 
 // Everything but the pieces themselves.
 struct WalLog {
+  using Message = proto::SqlWalLog;
   static constexpr std::size_t kMaxTimelines = 64;
 
   Database database;
@@ -92,6 +96,7 @@ struct WalLog {
   std::uint64_t next = 0;           // the number that the next piece must have
   Lsn start = 0;                    // of the oldest piece
   Lsn end = 0;
+  std::uint32_t version = kFormatVersion;
 
   [[nodiscard]] Timeline current() const {
     return timelines.empty() ? Timeline{} : timelines.back();
@@ -127,72 +132,21 @@ struct WalLog {
   friend bool operator==(const WalLog&, const WalLog&) = default;
 };
 
-// ---- Bytes (format/fields.hpp) ------------------------------------------------------------------
-
-void describe(auto& field, codec::Is<Database> auto& database) {
-  field(1, database.token);
-  field(2, database.major);
-  field(3, database.platform);
-}
-
-void describe(auto& field, codec::Is<Timeline> auto& timeline) {
-  field(1, timeline.token);
-  field(2, timeline.number);
-  field(3, timeline.begins_at);
-}
-
-void describe(auto& field, codec::Is<Beginning> auto& beginning) {
-  field(1, beginning.database);
-  field(2, beginning.parent);
-  field(3, beginning.history);
-}
-
-void describe(auto& field, codec::Is<Piece> auto& piece) {
-  field(1, piece.number);
-  field(2, piece.token);
-  field(3, piece.timeline);
-  field(4, piece.offset);
-  field(5, piece.bytes);
-  field(6, piece.beginning);
-}
-
-inline constexpr std::uint32_t kFormatVersion = 1;
-
-void describe(auto& field, codec::Is<Entry> auto& entry) {
-  field.version(kFormatVersion);
-  field(2, entry.piece);
-  field(3, entry.trim_before);
-  field(4, entry.establishes);
-}
-
-void describe(auto& field, codec::Is<WalLog> auto& log) {
-  field.version(kFormatVersion);
-  field(2, log.database);
-  field(3, log.is_established);
-  field(4, log.timelines);
-  field(5, log.first);
-  field(6, log.next);
-  field(7, log.start);
-  field(8, log.end);
-}
-
+// For an Entry, a WalLog or a Copy.
 template <class Record>
 [[nodiscard]] std::string encode(const Record& record) {
-  std::string bytes;
-  codec::append(bytes, record);
-  return bytes;
+  return protobuf::encode<typename Record::Message>(record);
 }
 
 template <class Record>
 [[nodiscard]] Result<Record> decode(std::string_view bytes) {
   Record record;
-  std::uint32_t version = 0;
-  const bool is_whole = codec::read(bytes, record, version);
-  if (version > kFormatVersion) {
+  const bool ok = protobuf::decode<typename Record::Message>(bytes, record);
+  if (std::exchange(record.version, kFormatVersion) > kFormatVersion) {
     return Error{
         "a newer version of seshat has written a record of the SQL group: use that version"};
   }
-  if (!is_whole) return Error{"a record of the SQL group is damaged"};
+  if (!ok) return Error{"a record of the SQL group is damaged"};
   return record;
 }
 

@@ -6,7 +6,7 @@
 //
 // If open() returns an Error, the directory is unchanged.
 //
-// Threads: open() and the destructor: one owner. Afterwards this object is constant, and RocksDB
+// Threads: open() and the destructor: one owner. Afterwards only groups are added, and RocksDB
 //          may be used by any thread; mark() by one thread at a time.
 #ifndef SESHAT_STORE_DATABASE_HPP
 #define SESHAT_STORE_DATABASE_HPP
@@ -42,7 +42,7 @@
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/releases.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "seshat/store/compaction.hpp"
 #include "seshat/store/data_dir.hpp"
 #include "seshat/store/file_cache.hpp"
@@ -106,16 +106,13 @@ class StoreDatabase {
     identity_.origin = std::move(origin);
     return write_identity();
   }
-  [[nodiscard]] ShardLayout layout() const { return ShardLayout(identity_.shards); }
-  // The groups that the options name, and those of many shards.
-  [[nodiscard]] std::vector<GroupId> groups() const {
-    std::vector<GroupId> groups = options_.groups;
-    if (layout().has_many()) std::ranges::copy(layout().shards(), std::back_inserter(groups));
-    return groups;
-  }
-  // Whether the directory contains the group, even if the options do not name it.
-  [[nodiscard]] bool has(GroupId group) const { return groups_.contains(group); }
-  [[nodiscard]] const OfGroup& of(GroupId group) const { return groups_.at(group); }
+  // Among how many shards memory is divided.
+  [[nodiscard]] std::size_t shares() const { return shares_; }
+  void set_shares(std::size_t shares) { shares_ = shares; }
+  [[nodiscard]] bool has(GroupId group) const { return (present_ >> group.value & 1) != 0; }
+  [[nodiscard]] const OfGroup& of(GroupId group) const { return *groups_.at(group.value); }
+  // Creates the families of groups that it does not have. One thread at a time; it blocks on the disk.
+  [[nodiscard]] Result<void> create_groups(const std::vector<GroupId>& missing);
   // One of kFixed.
   [[nodiscard]] rocksdb::ColumnFamilyHandle& family(store_detail::Family family) const {
     return *fixed_[family];
@@ -125,7 +122,7 @@ class StoreDatabase {
     std::vector<rocksdb::ColumnFamilyHandle*> families;
     families.reserve(kFixed.size() + groups_.size());
     for (const store_detail::Family family : kFixed) families.push_back(fixed_[family]);
-    for (const auto& [id, group] : groups_) families.push_back(group.log);
+    for (const auto& [id, group] : groups()) families.push_back(group.log);
     return families;
   }
   // Of its tables, and of what will become tables.
@@ -137,7 +134,7 @@ class StoreDatabase {
   // The current family of a state. Call it once for each, and destroy the result before the
   // database.
   [[nodiscard]] rocksdb::ColumnFamilyHandle* take_generation(GroupId group) {
-    return std::exchange(groups_.at(group).rows, nullptr);
+    return std::exchange(groups_.at(group.value)->rows, nullptr);
   }
   // Any thread; blocks on the disk. Creates an empty family for a state, which is not used yet.
   [[nodiscard]] Result<rocksdb::ColumnFamilyHandle*> make_generation(GroupId group);
@@ -194,17 +191,14 @@ class StoreDatabase {
     std::atomic<std::uint64_t> compactions_{0};
   };
 
-  [[nodiscard]] Result<void> check_groups() const {
-    for (const GroupId group : options_.groups) {
-      if (group <= kFirstDataGroup || group == kSqlGroup) continue;
-      return Error{"group " + std::to_string(group.value) +
-                   " can't be named: the number of shards decides whether it exists"};
-    }
-    return {};
-  }
   OfGroup& add_group(GroupId id);
-  [[nodiscard]] Result<void> create_shards();
-  [[nodiscard]] Result<void> create_groups(const std::vector<GroupId>& missing);
+  [[nodiscard]] std::vector<std::pair<GroupId, OfGroup&>> groups() const {
+    std::vector<std::pair<GroupId, OfGroup&>> groups;
+    for (GroupId id; id.value < kMaxGroups; ++id.value) {
+      if (has(id)) groups.emplace_back(id, *groups_[id.value]);
+    }
+    return groups;
+  }
   [[nodiscard]] Result<void> open_dir();
   [[nodiscard]] Result<std::vector<rocksdb::ColumnFamilyDescriptor>> find_families();
   // Checks that no synced data is missing, without changing anything.
@@ -248,7 +242,7 @@ class StoreDatabase {
     identity_.id = options_.node_id;
     identity_.origin = options_.origin;
     identity_.written_by = kVersion;
-    identity_.shards = options_.layout.recorded();
+    identity_.shards = options_.shards;
     while (identity_.incarnation == 0) identity_.incarnation = system_random();
     if (Result<void> written = write_identity(); !written) return written;
     if (Result<void> advanced = mark_->advance(db_->GetLatestSequenceNumber()); !advanced) {
@@ -285,7 +279,9 @@ class StoreDatabase {
   std::unique_ptr<rocksdb::DB> db_;
   std::shared_mutex families_mutex_;
   std::array<rocksdb::ColumnFamilyHandle*, store_detail::kFamilyNames.size()> fixed_{};  // kFixed
-  std::map<GroupId, OfGroup> groups_;
+  std::array<std::unique_ptr<OfGroup>, kMaxGroups> groups_;
+  std::atomic<std::uint64_t> present_{0};  // a bit for each of them that other threads may use
+  std::atomic<std::size_t> shares_{1};
   std::vector<rocksdb::ColumnFamilyHandle*> unused_;
   std::atomic<std::uint64_t> next_generation_{1};  // for all states
   NodeIdentity identity_;
@@ -296,7 +292,6 @@ class StoreDatabase {
 // =================================================================================================
 
 inline Result<void> StoreDatabase::open(OnFailure on_failure) {
-  if (Result<void> known = check_groups(); !known) return known;
   if (Result<void> ours = open_dir(); !ours) return ours;
   db_options_ = store_detail::database_options(options_);
   wal_env_ = env_with_wal_room(*options_.env);
@@ -308,20 +303,17 @@ inline Result<void> StoreDatabase::open(OnFailure on_failure) {
   const std::vector<std::string> empty_wals = find_empty_wals(*options_.env, dir_->database());
   if (Result<void> opened = open_rocksdb(); !opened) return opened;
   if (Result<void> ours = open_identity(); !ours) return ours;
-  if (Result<void> created = create_shards(); !created || options_.read_only) return created;
-  if (std::ranges::count(options_.groups, kSqlGroup) != 0 && !has(kSqlGroup)) {
-    if (Result<void> created = create_groups({kSqlGroup}); !created) return created;
-  }
+  if (options_.read_only) return {};
   for (const std::string& wal : empty_wals) options_.env->DeleteFile(wal).PermitUncheckedError();
   for (rocksdb::ColumnFamilyHandle* family : fixed_families()) merge_small_tables(*db_, *family);
-  for (const auto& [id, group] : groups_) merge_small_tables(*db_, *group.rows);
+  for (const auto& [id, group] : groups()) merge_small_tables(*db_, *group.rows);
   return {};
 }
 
 inline void StoreDatabase::close() {
   if (db_ == nullptr) return;
   unused_.insert(unused_.end(), fixed_.begin(), fixed_.end());
-  for (const auto& [id, group] : groups_) unused_.insert(unused_.end(), {group.log, group.rows});
+  for (const auto& [id, group] : groups()) unused_.insert(unused_.end(), {group.log, group.rows});
   for (rocksdb::ColumnFamilyHandle* family : unused_) {
     if (family != nullptr) db_->DestroyColumnFamilyHandle(family).PermitUncheckedError();
   }
@@ -361,14 +353,17 @@ inline Result<std::vector<rocksdb::ColumnFamilyDescriptor>> StoreDatabase::find_
     descriptors.emplace_back(store_detail::kFamilyNames[family],
                              store_detail::family_options(family, options_, block_cache_));
   }
-  for (GroupId id = kSystemGroup; id <= kSqlGroup; ++id.value) {
+  for (GroupId id = kSystemGroup; id.value < kMaxGroups; ++id.value) {
     const std::string log = store_detail::log_family_name(id);
     const auto is_generation = [&](const std::string& name) {
       return store_detail::generation_of(name, id).has_value();
     };
     const bool has_rows = std::ranges::any_of(existing, is_generation);
-    if (id >= kFirstOfManyShards && !has_rows && std::ranges::count(existing, log) == 0) continue;
+    if (!store_detail::has_fixed_families(id) && !has_rows &&
+        std::ranges::count(existing, log) == 0)
+      continue;
     const OfGroup& group = add_group(id);
+    present_ |= std::uint64_t{1} << id.value;
     descriptors.emplace_back(log, group.log_options);
     if (!has_rows)
       descriptors.emplace_back(store_detail::generation_name(id, 0), group.rows_options);
@@ -379,17 +374,21 @@ inline Result<std::vector<rocksdb::ColumnFamilyDescriptor>> StoreDatabase::find_
       if (*generation >= next_generation_) next_generation_ = *generation + 1;
     }
   }
+  if (descriptors.size() < existing.size()) {
+    return refused("it has Raft groups of another build of seshat. " +
+                   std::string(kUnreleasedAdvice));
+  }
   return descriptors;
 }
 
 // Each group has its own filters: a number of a database may be dead in one group, and in use in
 // another.
 inline StoreDatabase::OfGroup& StoreDatabase::add_group(GroupId id) {
-  const auto [place, is_new] = groups_.try_emplace(id);
-  OfGroup& group = place->second;
-  if (!is_new) return group;
+  std::unique_ptr<OfGroup>& place = groups_.at(id.value);
+  if (place) return *place;
+  OfGroup& group = *(place = std::make_unique<OfGroup>());
   const auto options_for = [&](store_detail::Family of_system, store_detail::Family of_data) {
-    if (id < kFirstOfManyShards) {
+    if (store_detail::has_fixed_families(id)) {
       return store_detail::family_options(id == kSystemGroup ? of_system : of_data, options_,
                                           block_cache_);
     }
@@ -404,34 +403,30 @@ inline StoreDatabase::OfGroup& StoreDatabase::add_group(GroupId id) {
   return group;
 }
 
-// Creates the families that a new directory lacks. After a crash, the next start continues.
-inline Result<void> StoreDatabase::create_shards() {
-  if (!layout().has_many()) return {};
-  std::vector<GroupId> missing = layout().shards();
-  std::erase_if(missing, [this](GroupId id) { return groups_.contains(id); });
-  if (missing.empty()) return {};
-  if (!holds_nothing() || options_.read_only) {
-    return refused("shard " + std::to_string(missing.front().value) + " is missing. " +
-                   rebuild_advice(path()));
-  }
-  return create_groups(missing);
-}
-
 inline Result<void> StoreDatabase::create_groups(const std::vector<GroupId>& missing) {
-  if (Result<void> marked = mark_->exclude_releases_without_shards(); !marked) return marked;
   std::vector<rocksdb::ColumnFamilyDescriptor> descriptors;
+  rocksdb::WriteBatch created;
   for (const GroupId id : missing) {
+    const std::string key = store_detail::generation_key(id);
+    if (std::string name; db_->Get(rocksdb::ReadOptions(), key, &name).ok()) {
+      return refused("group " + std::to_string(id.value) + " is missing. " +
+                     rebuild_advice(path()));
+    }
+    created.Put(key, store_detail::generation_name(id, 0)).PermitUncheckedError();
     const OfGroup& group = add_group(id);
     descriptors.emplace_back(store_detail::log_family_name(id), group.log_options);
     descriptors.emplace_back(store_detail::generation_name(id, 0), group.rows_options);
   }
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
-  const rocksdb::Status status = db_->CreateColumnFamilies(descriptors, &handles);
+  const std::unique_lock lock(families_mutex_);
+  rocksdb::Status status = db_->CreateColumnFamilies(descriptors, &handles);
+  if (status.ok()) status = db_->Write(rocksdb::WriteOptions(), &created);
   unused_.insert(unused_.end(), handles.begin(), handles.end());
   if (!status.ok()) return refused("its Raft groups can't be created: " + status.ToString());
   for (const GroupId id : missing) {
-    groups_.at(id).log = take(store_detail::log_family_name(id));
-    groups_.at(id).rows = take(store_detail::generation_name(id, 0));
+    groups_.at(id.value)->log = take(store_detail::log_family_name(id));
+    groups_.at(id.value)->rows = take(store_detail::generation_name(id, 0));
+    present_ |= std::uint64_t{1} << id.value;
   }
   return {};
 }
@@ -461,7 +456,7 @@ inline Result<void> StoreDatabase::sort_families() {
   for (const store_detail::Family family : kFixed) {
     fixed_[family] = take(store_detail::kFamilyNames[family]);
   }
-  for (auto& [id, group] : groups_) {
+  for (auto& [id, group] : groups()) {
     group.log = take(store_detail::log_family_name(id));
     std::string name;
     const rocksdb::Status status =
@@ -542,8 +537,8 @@ inline void StoreDatabase::measure(const std::vector<rocksdb::ColumnFamilyHandle
 // entries.
 inline bool StoreDatabase::holds_nothing() const {
   std::vector families = {fixed_[store_detail::kSystemState], fixed_[store_detail::kDataState]};
-  for (const auto& [id, group] : groups_) families.push_back(group.rows);
-  for (const auto& [id, group] : groups_) families.push_back(group.log);
+  for (const auto& [id, group] : groups()) families.push_back(group.rows);
+  for (const auto& [id, group] : groups()) families.push_back(group.log);
   for (rocksdb::ColumnFamilyHandle* family : families) {
     const std::unique_ptr<rocksdb::Iterator> at(db_->NewIterator(rocksdb::ReadOptions(), family));
     at->SeekToFirst();

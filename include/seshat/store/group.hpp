@@ -10,10 +10,10 @@
 
 #include <rocksdb/write_batch.h>
 
+#include <array>
 #include <atomic>
 #include <cstddef>
 #include <cstdint>
-#include <deque>
 #include <memory>
 #include <optional>
 #include <string>
@@ -38,7 +38,7 @@ class StoreGroup {
  public:
   // Takes the current generation from `database`. `on_damage` is called when a read finds damaged
   // data.
-  StoreGroup(GroupId group, StoreDatabase& database, StoreMap::OnDamage on_damage);
+  StoreGroup(const GroupInfo& group, StoreDatabase& database, StoreMap::OnDamage on_damage);
 
   [[nodiscard]] Result<void> load() {
     if (Result<void> loaded = log.load(); !loaded) return inconsistent(loaded.error().text);
@@ -89,6 +89,7 @@ class StoreGroup {
   }
 
   const GroupId id;
+  const GroupKind kind;
   StoreLog log;
   GenerationMap data;
   // Used by the thread that applies
@@ -119,8 +120,8 @@ class StoreGroup {
       rocksdb::ColumnFamilyHandle& family) const {
     constexpr std::size_t kSqlCacheBytes = 1 << 20;  // its rows are read once
     const std::size_t cache_bytes =
-        id == kSqlGroup ? kSqlCacheBytes
-                        : database_.options().row_cache_size_bytes / database_.layout().count();
+        kind == GroupKind::kSql ? kSqlCacheBytes
+                                : database_.options().row_cache_size_bytes / database_.shares();
     return std::make_shared<const StoreGeneration>(database_.db(), family, cache_bytes,
                                                    database_.without_waiting(), on_damage_);
   }
@@ -152,14 +153,16 @@ class StoreGroup {
 // Bodies
 // =================================================================================================
 
-inline StoreGroup::StoreGroup(GroupId group, StoreDatabase& database, StoreMap::OnDamage on_damage)
-    : id(group),
-      log(database.db(), *database.of(group).log, database.family(state_family(group)),
-          database.of(group).floor,
-          group < kFirstOfManyShards ? "" : ":" + std::to_string(group.value)),
+inline StoreGroup::StoreGroup(const GroupInfo& group, StoreDatabase& database,
+                              StoreMap::OnDamage on_damage)
+    : id(group.id),
+      kind(group.kind),
+      log(database.db(), *database.of(id).log, database.family(state_family(id)),
+          database.of(id).floor,
+          store_detail::has_fixed_families(id) ? "" : ":" + std::to_string(id.value)),
       database_(database),
       on_damage_(std::move(on_damage)) {
-  data.switch_to(generation_in(*database.take_generation(group)));
+  data.switch_to(generation_in(*database.take_generation(id)));
 }
 
 inline Result<raft::Restored> StoreGroup::restore_log(const MachineState& state,
@@ -242,11 +245,36 @@ inline std::shared_ptr<StoreGroup::RowsAhead> StoreGroup::read_ahead(
   return rows;
 }
 
-// ---- Installing a snapshot ----------------------------------------------------------------------
+// The open groups. One thread may add one while others use them.
+class StoreGroups {
+ public:
+  struct Iterator {
+    const std::atomic<StoreGroup*>* at;
+    StoreGroup& operator*() const { return **at; }
+    void operator++() { ++at; }
+    bool operator!=(std::nullptr_t) const { return *at != nullptr; }
+  };
+  [[nodiscard]] Iterator begin() const { return {in_order_.data()}; }
+  [[nodiscard]] static std::nullptr_t end() { return nullptr; }
+  // Null: it is not open.
+  [[nodiscard]] StoreGroup* find(GroupId id) const { return by_id_.at(id.value); }
+
+  void add(std::unique_ptr<StoreGroup> group) {
+    in_order_[owned_.size()] = by_id_.at(group->id.value) = group.get();
+    owned_.push_back(std::move(group));
+  }
+  // No other function may be called afterwards.
+  void close() { owned_.clear(); }
+
+ private:
+  std::vector<std::unique_ptr<StoreGroup>> owned_;
+  std::array<std::atomic<StoreGroup*>, kMaxGroups + 1> in_order_{};
+  std::array<std::atomic<StoreGroup*>, kMaxGroups> by_id_{};
+};
 
 // All column families of the database. `generations` keeps those of the states alive.
 [[nodiscard]] inline std::vector<rocksdb::ColumnFamilyHandle*> all_families(
-    const StoreDatabase& database, const std::deque<StoreGroup>& groups,
+    const StoreDatabase& database, const StoreGroups& groups,
     std::vector<std::shared_ptr<const StoreGeneration>>& generations) {
   std::vector<rocksdb::ColumnFamilyHandle*> families = database.fixed_families();
   for (const StoreGroup& group : groups) {

@@ -35,7 +35,7 @@ class StoreHousekeeping {
   // Queues long work, which is dropped if the store ends or fails first.
   using Post = std::function<void(std::function<void()>)>;
 
-  StoreHousekeeping(StoreDatabase& database, const std::deque<StoreGroup>& groups, Post post)
+  StoreHousekeeping(StoreDatabase& database, const StoreGroups& groups, Post post)
       : database_(database), groups_(groups), post_(std::move(post)) {}
 
   // Lets compactions remove the rows of an emptied database, once it is durable that it was emptied.
@@ -57,7 +57,7 @@ class StoreHousekeeping {
 
   void merge_level_0() {
     // RocksDB counts for all families together, so each shard gets an equal share.
-    const std::uint32_t shards = database_.layout().count();
+    const std::size_t shards = database_.shares();
     const std::uint64_t small_bytes = database_.options().small_data_size_bytes / shards;
     const std::uint64_t misses =
         db().GetDBOptions().statistics->getTickerCount(rocksdb::BLOOM_FILTER_USEFUL) / shards;
@@ -93,7 +93,7 @@ class StoreHousekeeping {
   [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
 
   StoreDatabase& database_;
-  const std::deque<StoreGroup>& groups_;
+  const StoreGroups& groups_;
   const Post post_;
   std::map<GroupId, std::uint64_t>
       filter_misses_seen_;  // when a merge was last queued or impossible

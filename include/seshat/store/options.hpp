@@ -39,8 +39,10 @@
 #include <string>
 #include <vector>
 
+#include "seshat/cluster/founding.hpp"
+#include "seshat/config/file_shares.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 
 namespace seshat {
 
@@ -49,10 +51,9 @@ struct StoreOptions {
   NodeId node_id;
   // Only look at an existing directory: no file in it changes. `node_id` is not checked.
   bool read_only = false;
-  // Of groups 0 and 1, those to open. The groups of many shards are always opened.
-  std::vector<GroupId> groups;
-  Origin origin;         // recorded in a new directory
-  ShardLayout layout{};  // the same
+  std::vector<GroupId> groups;  // to open at once; see Storage::open_groups
+  Origin origin;                // recorded in a new directory
+  std::uint32_t shards = 0;     // the same
   // Memory of the whole process above which the row cache shrinks. 0: no limit.
   std::size_t memory_size_bytes = 0;
   std::size_t row_cache_size_bytes = 16u << 20;  // divided among the shards
@@ -99,15 +100,15 @@ inline constexpr std::array<const char*, 7> kFamilyNames{
     "default",         "system_raft_log", "system_raft_state", "system_data", "data_raft_log",
     "data_raft_state", "data_kv"};
 
+// Every data directory has the families of these groups, as in 0.2.0.
+[[nodiscard]] inline bool has_fixed_families(GroupId group) { return group <= kFirstDataGroup; }
 [[nodiscard]] inline std::string log_family_name(GroupId group) {
-  if (group == kSqlGroup) return "sql_log";
-  if (group >= kFirstOfManyShards) return "shard_" + std::to_string(group.value) + "_log";
+  if (!has_fixed_families(group)) return "group_" + std::to_string(group.value) + "_log";
   return kFamilyNames[group == kSystemGroup ? kSystemLog : kDataLog];
 }
 // Of its first generation. Older releases delete unknown families that begin with "data_kv.".
 [[nodiscard]] inline std::string rows_family_name(GroupId group) {
-  if (group == kSqlGroup) return "sql_wal";
-  if (group >= kFirstOfManyShards) return "shard_" + std::to_string(group.value) + "_kv";
+  if (!has_fixed_families(group)) return "group_" + std::to_string(group.value) + "_rows";
   return kFamilyNames[group == kSystemGroup ? kSystemData : kDataKv];
 }
 
@@ -298,6 +299,28 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, bool disk_low) {
                              family_options(static_cast<Family>(i), options, cache));
   }
   return descriptors;
+}
+
+// Those of a daemon.
+inline StoreOptions store_options(const Config& config) {
+  StoreOptions options;
+  options.data_dir = config.node.data_dir;
+  options.node_id = NodeId{config.node.id};
+  options.groups = {kSystemGroup, kFirstDataGroup};
+  options.origin = first_origin(founding_settings(config));
+  options.shards = founding_settings(config).shards;
+  options.memory_size_bytes = config.storage.memory_mb << 20;
+  options.row_cache_size_bytes = config.storage.row_cache_mb << 20;
+  options.block_cache_size_bytes = config.storage.block_cache_mb << 20;
+  const MemoryShares shares = memory_shares(config.storage.memory_mb);
+  options.write_buffer_size_bytes = (shares.write_buffers_mb << 20) / 3 * 2;
+  options.write_behind_size_bytes = shares.write_behind_mb << 20;
+  options.reader_threads =
+      reader_threads(config.storage.memory_mb, config.limits.max_value_size_bytes);
+  options.max_open_files = file_shares(config).store;
+  options.min_free_disk_mb = config.limits.min_free_disk_mb;
+  options.ends_on_damage = config.joins() || config.cluster.initial_members.size() > 1;
+  return options;
 }
 
 }  // namespace store_detail

@@ -50,8 +50,9 @@ class Recovery {
 
  private:
   struct DataGroup {
-    raft::Restored log;
-    MachineState state;
+    GroupInfo info;
+    raft::Restored log = {};
+    MachineState state = {};
   };
 
   explicit Recovery(StoreOptions options) : database_(std::move(options)) {}
@@ -61,22 +62,31 @@ class Recovery {
     identity_ = database_.identity();
     if (Result<void> loaded = load_group(kSystemGroup, system_, system_state_); !loaded)
       return loaded;
-    std::vector<GroupId> groups = database_.layout().data_groups();
-    if (database_.has(kSqlGroup)) groups.push_back(kSqlGroup);
-    for (const GroupId id : groups) {
-      DataGroup& data = data_[id];
-      if (Result<void> loaded = load_group(id, data.log, data.state); !loaded) return loaded;
-    }
     const auto membership = read_membership(groups_.front().data.now()->on_disk());
     const auto map = read_shard_map(groups_.front().data.now()->on_disk());
     if (!membership || !map)
       return database_.refused((map ? membership.error() : map.error()).text);
     membership_ = *membership;
     shard_map_ = *map;
+    for (const raft::Entry& entry : system_.entries) read_newer_map(entry);
+    shard_map_ = completed(shard_map_.value_or(founding_map(identity_.shards)));
+    for (const GroupInfo& info : groups_of(*shard_map_)) {
+      if (info.id == kSystemGroup) continue;
+      DataGroup& data = data_[info.id] = {info};
+      if (!database_.has(info.id)) continue;
+      if (Result<void> loaded = load_group(info.id, data.log, data.state); !loaded) return loaded;
+    }
     return {};
   }
+  // After a crash, the last map may be only in the log.
+  void read_newer_map(const raft::Entry& entry) {
+    if (!entry.data || entry.index <= system_state_.applied_index) return;
+    const Result<Operation> operation = codec::decode_operation(*entry.data);
+    if (!operation || operation->type != OperationType::kSetShardMap) return;
+    if (const auto map = codec::decode_shard_map(operation->arguments.at(0))) shard_map_ = *map;
+  }
   [[nodiscard]] Result<void> load_group(GroupId id, raft::Restored& restored, MachineState& state) {
-    StoreGroup& group = groups_.emplace_back(id, database_, nullptr);
+    StoreGroup& group = groups_.emplace_back(GroupInfo{id}, database_, nullptr);
     if (Result<void> loaded = group.load(); !loaded) return loaded;
     const auto applied =
         detail::read_state(group.data.now()->on_disk(), store_detail::state_key(id));
@@ -178,22 +188,16 @@ inline Result<StoppedNode> Recovery::recover(const StoreOptions& options) {
 
 inline Result<StoppedNode> Recovery::recover_shards(StoreOptions options) {
   Result<StoppedNode> before = examine(options);
-  if (!before || before->stuck_shards.empty()) return before;
+  if (!before || !before->has_lost_nodes) return before;
   options.node_id = before->identity.id;
   options.groups = {kSystemGroup, kFirstDataGroup};
   options.block_cache_size_bytes = 8 << 20;
   Recovery recovery(std::move(options));
   if (Result<void> loaded = recovery.load(); !loaded) return loaded.error();
   rocksdb::WriteBatch batch;
-  rocksdb::Status status;
-  for (StoreGroup& group : recovery.groups_) {
-    const bool is_stuck = std::ranges::count(before->stuck_shards, group.id) != 0;
-    if (!status.ok() || !is_stuck) continue;
-    // The other nodes may have heard of terms that this one has missed.
-    constexpr std::uint64_t kMostMissedTerms = 1'000'000;
-    recovery.data_.at(group.id).log.hard_state.term.value += kMostMissedTerms;
-    status = recovery.add_data_group(group, batch);
-  }
+  recovery.identity_.recovers = RoutingTable(*recovery.shard_map_).shards();
+  const rocksdb::Status status =
+      batch.Put(StoreDatabase::kIdentityKey, codec::encode(recovery.identity_));
   if (Result<void> written = recovery.write(batch, status); !written) return written.error();
   return recovery.contents();
 }
@@ -206,17 +210,17 @@ inline StoppedNode Recovery::contents() const {
   node.identity = identity_;
   if (membership_) node.membership = *membership_;
   node.is_only_voter = is_only_voter();
+  node.has_lost_nodes = !shard_map_->leaving.empty();
   for (const auto& [id, data] : data_) {
-    if (id == kSqlGroup) continue;
+    if (data.info.kind != GroupKind::kData) continue;
     const raft::Restored& log = data.log;
     const raft::Configuration members = recovery_detail::newest_configuration(log);
     node.was_learner =
         node.was_learner || (!members.voters.empty() && !members.is_voter(identity_.id));
     const Index last = recovery_detail::last_index(log);
     const bool is_missing = data.state.is_dropped || last == Index{};
-    if (id >= kFirstOfManyShards && is_missing) node.missing_shards.push_back(id);
-    if (id >= kFirstOfManyShards && !is_missing && is_stuck(members))
-      node.stuck_shards.push_back(id);
+    if (data.info.is_placed && is_missing) node.missing_shards.push_back(id);
+    if (data.info.is_placed && !is_missing && is_stuck(members)) node.stuck_shards.push_back(id);
     node.last.value += last.value;
     node.last_term = std::max(node.last_term, recovery_detail::last_term(log));
     node.applied.value += log.applied_index.value;
@@ -230,9 +234,12 @@ inline StoppedNode Recovery::contents() const {
 
 // Another survivor, even a learner, may have applied entries that this node lacks.
 inline bool Recovery::is_stuck(const raft::Configuration& members) const {
-  if (!shard_map_ || !members.is_voter(identity_.id)) return false;
+  if (!membership_ || !members.is_voter(identity_.id)) return false;
   const auto is_lost = [this](NodeId node) {
-    return node != identity_.id && std::ranges::count(shard_map_->leaving, node) != 0;
+    const auto member = membership_->members.find(node);
+    const bool has_left =
+        member != membership_->members.end() && member->second.state >= MemberState::kLeaving;
+    return node != identity_.id && (has_left || std::ranges::count(shard_map_->leaving, node) != 0);
   };
   const auto is_lost_or_self = [&](NodeId node) { return node == identity_.id || is_lost(node); };
   return std::ranges::all_of(members.voters, is_lost_or_self) &&
@@ -254,7 +261,9 @@ inline bool Recovery::is_only_voter() const {
   return std::all_of(groups_.begin(), groups_.end(), [&](const StoreGroup& group) {
     const raft::Configuration members = recovery_detail::newest_configuration(
         group.id == kSystemGroup ? system_ : data_.at(group.id).log);
-    if (members.voters.empty()) return founded_alone || group.id == kSqlGroup;
+    if (members.voters.empty())
+      return founded_alone ||
+             (group.id != kSystemGroup && data_.at(group.id).info.kind == GroupKind::kSql);
     return members.voters == self && !members.is_joint();
   });
 }
@@ -330,14 +339,13 @@ inline rocksdb::Status Recovery::add_system_group(rocksdb::WriteBatch& batch) {
   };
   put(kSystemStateKey, codec::encode(system_state_));
   put(kMembershipKey, codec::encode(*membership_));
-  if (shard_map_) {
-    shard_map_->leaving.clear();
-    for (ShardInfo& shard : shard_map_->shards) {
-      shard.replicas = {identity_.id};
-      if (shard.preferred_leader != NodeId{}) shard.preferred_leader = identity_.id;
-    }
-    put(kShardMapKey, codec::encode(*shard_map_));
+  ++shard_map_->epoch;
+  shard_map_->leaving.clear();
+  for (GroupInfo& shard : shard_map_->shards) {
+    shard.replicas = {identity_.id};
+    if (shard.preferred_leader != NodeId{}) shard.preferred_leader = identity_.id;
   }
+  put(kShardMapKey, codec::encode(*shard_map_));
   system_.entries.clear();
   system_.base_index = system_.applied_index = system_.configuration_index = end.index;
   system_.base_term = end.term;

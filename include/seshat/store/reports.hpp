@@ -91,8 +91,7 @@ class StoreCounters {
 class StoreMeter {
  public:
   // `database` is open.
-  StoreMeter(const StoreDatabase& database, const std::deque<StoreGroup>& groups,
-             StoreCounters& counters)
+  StoreMeter(const StoreDatabase& database, const StoreGroups& groups, StoreCounters& counters)
       : database_(database),
         groups_(groups),
         counters_(counters),
@@ -137,16 +136,15 @@ class StoreMeter {
     }
     if (row_cache_limit_bytes_ != before_bytes) {
       for (const StoreGroup& group : groups_) {
-        if (group.id == kSystemGroup) continue;
-        group.data.now()->cache().set_limit_bytes(row_cache_limit_bytes_ /
-                                                  database_.layout().count());
+        if (group.kind != GroupKind::kData) continue;
+        group.data.now()->cache().set_limit_bytes(row_cache_limit_bytes_ / database_.shares());
       }
     }
     if (used_bytes > options.memory_size_bytes) give_back_free_memory();
   }
 
   const StoreDatabase& database_;
-  const std::deque<StoreGroup>& groups_;
+  const StoreGroups& groups_;
   StoreCounters& counters_;
   std::atomic<bool> disk_low_{false};
   std::size_t row_cache_limit_bytes_;

@@ -37,6 +37,7 @@ struct StoppedNode {
   std::vector<GroupId> missing_shards = {};
   // All other members of these were asked to leave.
   std::vector<GroupId> stuck_shards = {};
+  bool has_lost_nodes = false;  // some members were asked to leave, and still have replicas
 
   // The log of the data. With many shards: the sums of their indexes, and the highest term.
   Index applied;    // up to here, its effects are in the data on disk
@@ -55,8 +56,8 @@ template <class = void>
 [[nodiscard]] Result<StoppedNode> examine_stopped_node(const std::string& data_dir);
 
 // Can be repeated after a crash at any moment. Returns the new state. Changes nothing if
-// `is_only_voter`. `only_shards`: the node stays in its cluster, and becomes the only voter of its
-// `stuck_shards`.
+// `is_only_voter`. `only_shards`: the node stays in its cluster, and only records
+// NodeIdentity::recovers. The running cluster does the rest (cluster/placement.hpp).
 template <class = void>
 [[nodiscard]] Result<StoppedNode> recover_stopped_node(const std::string& data_dir,
                                                        bool only_shards = false);

@@ -95,8 +95,7 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Call it after start(). Durable soon afterwards.
   virtual void set_cluster_id(std::string cluster_id) = 0;
   virtual void set_removed() = 0;
-  // Only while is_new(), and with one shard. The new groups exist when the disk is opened again.
-  virtual void set_shards(std::uint32_t shards) = 0;
+  virtual void set_recovers(std::vector<GroupId> shards) = 0;
   // Whether damaged data ends the node, because other nodes have a copy.
   virtual void set_ends_on_damage(bool ends) = 0;
   // Prevents all later starts with this data, which is wrong for the reason `why`. That is durable
@@ -104,7 +103,10 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   [[nodiscard]] virtual std::string reject_data(const std::string& why) = 0;
 
   // ---- starting and stopping
-  // Call it before start(). Restores `machine`, which applies the group's entries from now on, and
+  // Opens those of the groups that are not open, and creates them if necessary. It blocks on the
+  // disk then. Any thread, also after start().
+  [[nodiscard]] virtual Result<void> open_groups(const std::vector<GroupInfo>& groups) = 0;
+  // Call it once for an open group. Restores `machine`, which applies the group's entries from now on, and
   // returns the state for raft::Raft.
   [[nodiscard]] virtual Result<raft::Restored> restore(GroupId group, StateMachine& machine) = 0;
   virtual void start(StoreEvents& events) = 0;
@@ -115,13 +117,8 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Never waits for the disk: lookups return kNotInMemory instead.
   [[nodiscard]] virtual const OrderedMap& cached(GroupId group) const = 0;
   // Runs `work` on a thread that may wait for the disk.
-  virtual void read_from_disk(GroupId group, std::function<void(const OrderedMap&)> work) = 0;
-  // The same for work that reads little, and needs little memory. More of it runs in parallel.
-  virtual void read_briefly(GroupId group, std::function<void(const OrderedMap&)> work) {
-    read_from_disk(group, std::move(work));
-  }
-  // The same for OrderedMap::scan(), which then sees all entries that are applied now.
-  virtual void scan_disk(GroupId group, std::function<void(const OrderedMap&)> work) = 0;
+  virtual void read_from_disk(GroupId group, DiskRead how,
+                              std::function<void(const OrderedMap&)> work) = 0;
   // Calls `done`, on any thread, with a map of the group's data that no longer changes. It includes
   // all entries that are applied now. nullptr: the storage has failed, or can't do this.
   // Use and destroy the map on a thread that may wait for the disk, and before the storage is

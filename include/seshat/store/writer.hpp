@@ -96,7 +96,6 @@ class StoreWriter {
   using Clock = std::chrono::steady_clock;
   struct Options {
     std::uint64_t interval_ms = 0;  // how long changes are collected, on average
-    std::size_t limit_bytes = 0;  // this many changes are written without waiting for the interval
   };
   struct Callbacks {
     std::function<void()> wake;  // makes the storage thread call begin_due()
@@ -105,6 +104,8 @@ class StoreWriter {
     std::function<void(const rocksdb::Status&)> on_failed;
   };
   static constexpr std::chrono::hours kNever{24};
+  // This many changes of a group are written without waiting for the interval. Any thread.
+  void set_limit_bytes(std::size_t limit_bytes) { limit_bytes_ = limit_bytes; }
   // The limit_bytes at which unwritten changes take at most `size_bytes` of memory, including the
   // batch that is being written.
   [[nodiscard]] static constexpr std::size_t limit_for(std::size_t size_bytes) {
@@ -125,7 +126,7 @@ class StoreWriter {
       group.unwritten_since_ns = now_ns();
       callbacks_.wake();  // begin_due() then returns the new due time
     }
-    if (group.data.now()->buffer().size_bytes() >= options_.limit_bytes) request_write(group);
+    if (group.data.now()->buffer().size_bytes() >= limit_bytes_) request_write(group);
   }
   // Any thread. Makes the applied changes of `group` due now.
   void request_write(StoreGroup& group) {
@@ -134,7 +135,7 @@ class StoreWriter {
   // Whether applying must wait, because too many changes are not written yet: the disk is slower
   // than the clients.
   [[nodiscard]] bool is_full(const StoreGroup& group) const {
-    return group.data.now()->buffer().size_bytes() >= kMaxFillFactor * options_.limit_bytes;
+    return group.data.now()->buffer().size_bytes() >= kMaxFillFactor * limit_bytes_;
   }
   // If the buffer is full, waits until its changes are being written. note_applied() has asked for
   // that.
@@ -144,8 +145,7 @@ class StoreWriter {
     changed_.wait(lock, [&] { return !is_full(group) || gave_up_; });
   }
   // Starts to write the changes that are due. Returns the time at which to call it again.
-  [[nodiscard]] Clock::time_point begin_due(StoreDatabase& database,
-                                            std::deque<StoreGroup>& groups);
+  [[nodiscard]] Clock::time_point begin_due(StoreDatabase& database, StoreGroups& groups);
   // Waits until no write of `group` is in progress.
   void finish(const StoreGroup& group) {
     std::unique_lock lock(mutex_);
@@ -210,6 +210,7 @@ class StoreWriter {
                                            const StoreBuffer::Frozen& frozen);
 
   Options options_;
+  std::atomic<std::size_t> limit_bytes_{0};
   Callbacks callbacks_;
   std::mutex mutex_;  // guards the members below, and `writing` of each group
   std::condition_variable changed_;
@@ -225,7 +226,7 @@ class StoreWriter {
 // The system group changes rarely and is read before a log is replayed, so its changes are due at
 // once.
 inline StoreWriter::Clock::time_point StoreWriter::begin_due(StoreDatabase& database,
-                                                             std::deque<StoreGroup>& groups) {
+                                                             StoreGroups& groups) {
   const Clock::time_point now = Clock::now();
   Clock::time_point next = now + kNever;
   for (StoreGroup& group : groups) {

@@ -56,7 +56,7 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
       : group({id,
                *this,
                [this](auto work) { posted_.push_back(std::move(work)); },
-               [this](const auto& work) { work(rows_); },
+               [this](GroupId, const auto& work) { work(rows_); },
                {}}),
         keeper(group, postgres, {[&world] { return world.random(); }, 200 + world.below(4000)}),
         world_(world),
@@ -67,7 +67,7 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
     raft::Config config;
     config.id = id;
     config.seed = world.random();
-    group.start(config, disk, 5000, {*this, *this, *this, *this, *this, *this});
+    group.start({GroupId{2}, config, disk, 5000, {*this, *this, *this, *this, *this, *this}});
     if (id == NodeId{1}) group.replica().found_alone();
   }
 
@@ -85,12 +85,13 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
     if (world_.now_ms >= tick_at_ms_) {
       tick_at_ms_ = world_.now_ms + 25;
       replica.tick();
-      group.tick({members_, {}, {}}, false);
+      group.tick();
+      group.observe({members_, {}, {}}, false);
       const bool is_recorded = replica.raft().configuration_index() != Index{};
       if (replica.raft().is_leader())
         (void)replica.change_members(is_recorded ? members_ : std::vector{id_}, {});
     }
-    group.end_iteration();
+    group.end_iteration(false);
   }
   void run_keeper() {
     keeper.step(world_.now_ms);

@@ -1,6 +1,7 @@
 // What a node that does not lead is asked, by way of the leader: three replicas in virtual time, and a
 // channel between their Forwardings that the test plays.
 #include "seshat/cluster/forwarding.hpp"
+#include "seshat/cluster/callback_waiters.hpp"
 
 #include <cstddef>
 #include <cstdint>
@@ -46,6 +47,8 @@ class Channel {
       notice_leaders();
       busy = !wire.empty() && !holds_wire;
       while (!wire.empty() && !holds_wire) deliver_next();
+      busy = busy || !rpcs_.empty();
+      for (const auto& deliver : std::exchange(rpcs_, {})) deliver();
     }
   }
   void deliver_next() {
@@ -78,6 +81,8 @@ class Channel {
   bool holds_wire = false;
   bool answers_fit = true;
   bool serves = true;
+  bool has_room = true;
+  std::vector<Waiter*> remote_reads;  // that a leader has begun
   std::uint64_t leader_time_ms = 77;
 
  private:
@@ -98,6 +103,15 @@ class Channel {
       channel.wire.push_back({self, to, std::move(forwarded)});
       return Forwarding::Sent::kYes;
     }
+    Forwarding::Sent send_rpc(NodeId to, EncodedMessage&& message) override {
+      channel.rpcs_.emplace_back(
+          [this, to, message] { channel.forwarding(to.value).receive(self, message); });
+      return Forwarding::Sent::kYes;
+    }
+    void serve_rpc(MessageKind, GroupId, const std::string&, Waiter& waiter) override {
+      channel.remote_reads.push_back(&waiter);
+    }
+    [[nodiscard]] bool has_room_for_reply(NodeId) const override { return channel.has_room; }
     Index propose_forwarded(GroupId, const std::string& operation, Waiter& waiter) override {
       return channel.group.replica(self.value).propose(operation, waiter);
     }
@@ -113,6 +127,7 @@ class Channel {
 
   std::vector<std::unique_ptr<End>> ends_;
   std::size_t requests_ = 0;
+  std::vector<std::function<void()>> rpcs_;
 };
 
 // A group with a leader, and one that follows it.
@@ -464,6 +479,48 @@ TEST_CASE("a node that can promise nothing more says so to all who wait", "[forw
   CHECK(write.last == Refusal::kUnknown);
   CHECK(read.last == Refusal::kStorage);
   CHECK(three.here().waiting() == 0);
+}
+
+TEST_CASE("a remote read does not overtake the write before it", "[forwarding]") {
+  Three three;
+  CallbackWaiters waiters;
+  Forwarding& follower = three.forwarding(three.follower);
+  three.holds_wire = true;
+  const std::uint64_t id = follower.propose(kFirstDataGroup, "write", waiters.add([](auto) {}));
+  follower.read_remotely(kFirstDataGroup, id, "read", waiters.add([](auto) {}));
+  three.run_for(100);
+  CHECK(three.remote_reads.empty());
+  three.holds_wire = false;
+  three.run_for(100);
+  CHECK(three.remote_reads.size() == 1);
+}
+
+TEST_CASE("a leader runs few remote reads at a time, and none while its replies wait",
+          "[forwarding]") {
+  Three three;
+  CallbackWaiters waiters;
+  for (int i = 0; i < 30; ++i)
+    three.forwarding(three.follower)
+        .read_remotely(kFirstDataGroup, 0, "read", waiters.add([](auto) {}));
+  three.run_for(100);
+  REQUIRE(three.remote_reads.size() == 4);
+  three.has_room = false;
+  for (Waiter* read : std::exchange(three.remote_reads, {})) read->done({});
+  three.run_for(100);
+  CHECK(three.remote_reads.empty());
+  three.has_room = true;
+  three.run_for(100);
+  CHECK(three.remote_reads.size() == 4);
+}
+
+TEST_CASE("writes that wait for one group leave room for the others", "[forwarding]") {
+  Three three;
+  CallbackWaiters waiters;
+  Forwarding& follower = three.forwarding(three.follower);
+  follower.propose(kFirstDataGroup, std::string(Forwarding::kMaxWaitingSizeBytes, 'x'),
+                   waiters.add([](auto) {}));
+  CHECK(follower.is_full(kFirstDataGroup));
+  CHECK_FALSE(follower.is_full(GroupId{2}));
 }
 
 }  // namespace seshat::forwarding_test

@@ -14,14 +14,14 @@ namespace {
 using Ids = std::vector<std::uint64_t>;
 
 Ids spread(const Ids& preferred, const Ids& voters) {
-  std::vector<ShardInfo> shards(preferred.size());
+  std::vector<GroupInfo> shards(preferred.size());
   for (std::size_t i = 0; i < shards.size(); ++i) shards[i].preferred_leader = NodeId{preferred[i]};
   std::vector<NodeId> nodes;
   for (const std::uint64_t voter : voters) nodes.push_back(NodeId{voter});
-  for (ShardInfo& shard : shards) shard.replicas = nodes;
+  for (GroupInfo& shard : shards) shard.replicas = nodes;
   balance_leaders(shards);
   Ids result;
-  for (const ShardInfo& shard : shards) result.push_back(shard.preferred_leader.value);
+  for (const GroupInfo& shard : shards) result.push_back(shard.preferred_leader.value);
   return result;
 }
 
@@ -34,7 +34,7 @@ struct Handover {
   }
   [[nodiscard]] bool begins_within(std::uint64_t ms, bool is_unused = false) {
     for (const std::uint64_t until_ms = now_ms + ms; now_ms < until_ms; now_ms += 25) {
-      leaders.tick(leader, preferred, is_unused, now_ms);
+      leaders.tick(leader, preferred, is_unused, now_ms, preferred_in);
     }
     return leader.raft().transferring();
   }
@@ -45,6 +45,7 @@ struct Handover {
   std::optional<NodeStatus> status = NodeStatus{};
   PreferredLeaders leaders{[this](NodeId) { return status; }};
   std::uint64_t now_ms = 0;
+  std::uint64_t preferred_in = 0;
 };
 
 }  // namespace
@@ -72,9 +73,17 @@ TEST_CASE("a shard stays away from a node that is behind, stopping, or has forgo
   Handover handover;
   const int problem = GENERATE(0, 1, 2);
   if (problem == 0) handover.status->groups[0].applied_index = {};
-  if (problem == 1) handover.status->declines_to_lead = true;
+  if (problem == 1) handover.status->is_stopping = true;
   if (problem == 2) handover.status->groups[0].has_forgotten = true;
   CHECK_FALSE(handover.begins_within(30'000, true));
+}
+
+TEST_CASE("after a disk has stalled, a shard returns only if an operator asks for it") {
+  Handover handover;
+  handover.status->disk_has_stalled = true;
+  CHECK_FALSE(handover.begins_within(30'000));
+  handover.preferred_in = 7;
+  CHECK(handover.begins_within(200));
 }
 
 TEST_CASE("an unused shard moves at once, and so does one whose preference has changed") {

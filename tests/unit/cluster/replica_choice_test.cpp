@@ -36,7 +36,7 @@ int settle(ShardMap& map, const ReplicaHosts& on) {
 }
 
 ShardMap founded_on(const ReplicaHosts& on, std::size_t shards = 12) {
-  ShardMap map{std::vector<ShardInfo>(shards), 3};
+  ShardMap map{std::vector<GroupInfo>(shards), 3};
   settle(map, on);
   return map;
 }
@@ -44,7 +44,7 @@ ShardMap founded_on(const ReplicaHosts& on, std::size_t shards = 12) {
 // Of the nodes that have any, in their order.
 Counts counts(const ShardMap& map, bool only_leaders = false) {
   std::map<NodeId, int> of_node;
-  for (const ShardInfo& shard : map.shards) {
+  for (const GroupInfo& shard : map.shards) {
     for (const NodeId node : shard.replicas) {
       of_node[node] += !only_leaders || node == shard.preferred_leader ? 1 : 0;
     }
@@ -85,7 +85,7 @@ TEST_CASE("each zone gets one replica of a shard, even if it has fewer nodes tha
   const ReplicaHosts on = hosts_in({"a", "a", "b", "b", "c"});
   settle(map, on);
   CHECK(counts(map) == Counts{6, 6, 6, 6, 12});
-  for (const ShardInfo& shard : map.shards) {
+  for (const GroupInfo& shard : map.shards) {
     std::set<std::string> zones;
     for (const NodeId node : shard.replicas) zones.insert(on.at(node).zone);
     CHECK(zones.size() == 3);
@@ -95,9 +95,16 @@ TEST_CASE("each zone gets one replica of a shard, even if it has fewer nodes tha
 TEST_CASE("a node that can't be reached gets no replica while others can take it") {
   ReplicaHosts on = hosts(4);
   on[NodeId{1}].is_reachable = false;
-  ShardMap map{std::vector<ShardInfo>(12), 3};
+  ShardMap map{std::vector<GroupInfo>(12), 3};
   complete_replicas(map, on);
   CHECK(counts(map) == Counts(3, 12));
+}
+
+TEST_CASE("no replica moves to a full disk") {
+  ShardMap map = founded_on(hosts(3));
+  ReplicaHosts on = hosts(4);
+  on[NodeId{4}].has_room = false;
+  CHECK_FALSE(move_one_replica(map, on));
 }
 
 }  // namespace seshat::replica_choice_test

@@ -15,7 +15,6 @@
 
 #include "support/catch.hpp"
 #include "unit/format/codec_samples.hpp"
-#include "unit/format/nanopb_codec.hpp"
 
 namespace seshat::codec_test {
 namespace {
@@ -299,19 +298,15 @@ TEST_CASE("hard state, machine state and identity come back", "[codec]") {
   CHECK(*codec::decode_identity(codec::encode(begun)) == begun);
 }
 
-TEST_CASE("rare records have the bytes that nanopb writes, and both read them", "[codec]") {
+TEST_CASE("rare records come back with their longest texts", "[codec]") {
   NodeIdentity identity{NodeId{9}, ~0ULL, std::string(64, 'f')};
   identity.origin = {{{{1}, "a:7379"}, {{9}, std::string(300, 'b')}}, "b:7379"};
   identity.removed = true;
-  identity.written_by = "0.4.0";
+  identity.written_by = "0.5.0";
   const SnapshotMetadata metadata{
       GroupId{1}, {Index{9}, Term{2}, joint(), Index{3}}, membership(), 4, 5, 6, ~7ULL};
-  CHECK(codec::encode(membership()) == reference::encoded(membership()));
-  CHECK(codec::encode(shard_map()) == reference::encoded(shard_map()));
-  CHECK(codec::encode(identity) == reference::encoded(identity));
-  CHECK(codec::encode(metadata) == reference::encoded(metadata));
-  CHECK(*reference::decode_identity(codec::encode(identity)) == identity);
-  CHECK(*codec::decode_snapshot_metadata(reference::encoded(metadata)) == metadata);
+  CHECK(*codec::decode_identity(codec::encode(identity)) == identity);
+  CHECK(*codec::decode_snapshot_metadata(codec::encode(metadata)) == metadata);
 }
 
 TEST_CASE("membership and shard map come back", "[codec]") {

@@ -11,7 +11,6 @@
 
 #include "support/catch.hpp"
 #include "unit/format/codec_samples.hpp"
-#include "unit/format/nanopb_codec.hpp"
 
 namespace seshat::peer_codec_test {
 namespace {
@@ -117,18 +116,6 @@ TEST_CASE("calls come back: each question and each answer", "[codec]") {
     reply.status = static_cast<CallStatus>(status);
     CHECK(*codec::decode_call_reply(encoded(reply)) == reply);
   }
-}
-
-TEST_CASE("calls and snapshots have the bytes that nanopb writes", "[codec]") {
-  const auto is_same = [](const auto& message) {
-    return encoded(message) == reference::encoded(message);
-  };
-  CHECK(is_same(join_request()));
-  CHECK(is_same(admin_request()));
-  CHECK(is_same(call_reply()));
-  CHECK(is_same(offer()));
-  CHECK(is_same(chunk()));
-  CHECK(is_same(snapshot_reply()));
 }
 
 TEST_CASE("the offer of a snapshot comes back whole", "[codec]") {

@@ -50,6 +50,41 @@ TEST_CASE("a long message is cut into parts, between which other messages go", "
   CHECK(parts.back() == PublishedPart{PublishedKind::kMessage, 0, 1, 5, 0, "cnext"});
 }
 
+TEST_CASE("floods of all other kinds neither drop nor delay a message of SQL", "[published]") {
+  PeerLink link({.max_forwarded = 100, .max_published = 100}, 1);
+  link.up(0, true);
+  const std::string text(100'000, 'x');
+  const auto flood = [&](const auto& each) {
+    while (link.push(each) == PeerLink::Pushed::kQueued) continue;
+  };
+  flood(message(text));
+  flood(Forwarded(ForwardedRequest{1, GroupId{1}, text, 0, {}}));
+  flood(EncodedMessage{MessageKind::kShardReport, text});
+  const EncodedMessage sql{MessageKind::kSqlTunnel, "SELECT 1"};
+  CHECK(link.push(sql) == PeerLink::Pushed::kQueued);
+  std::size_t size_bytes = 0;
+  CHECK(link.take(size_bytes)->encoded.back() == sql);
+}
+
+TEST_CASE("a large reply keeps its place among its kind, and other kinds overtake it",
+          "[published]") {
+  PeerLink link({}, 1);
+  link.up(0, true);
+  const EncodedMessage large{MessageKind::kRemoteReply, std::string(3 << 20, 'x')};
+  const EncodedMessage next{MessageKind::kRemoteReply, "next"};
+  const EncodedMessage other{MessageKind::kSqlReport, "other"};
+  for (const EncodedMessage& each : {large, next, other}) link.push(each);
+  peer_detail::Assembly assembly(4 << 20);
+  std::vector<EncodedMessage> received;
+  for (std::size_t size_bytes = 0; const std::optional<Frame> frame = link.take(size_bytes);) {
+    std::string bytes;
+    codec::encode(*frame, bytes);
+    const std::optional<Frame> whole = *assembly.take(*codec::decode_frame(bytes));
+    if (whole) received.insert(received.end(), whole->encoded.begin(), whole->encoded.end());
+  }
+  CHECK(received == std::vector{other, large, next});
+}
+
 TEST_CASE("the queue of published messages is bounded, and empty after a broken connection",
           "[published]") {
   PeerLink link({.max_published = 3, .max_published_size_bytes = 1'000}, 1);

@@ -24,7 +24,8 @@ using seshat::tests::MemoryStore;
 
 class Host final : public ConnectionHost {
  public:
-  explicit Host(const kv::Limits& limits, ShardLayout layout = ShardLayout()) : kv_limits(limits) {
+  explicit Host(const kv::Limits& limits, RoutingTable layout = RoutingTable())
+      : kv_limits(limits) {
     db.shards = layout;
   }
   [[nodiscard]] ReplicatedStore& store() override { return db; }
@@ -47,7 +48,7 @@ struct Client {
   Client() : Client(session_of(7)) {}
   explicit Client(Session session, const kv::Limits& limits = {})
       : host(limits), connection(host, resp::Limits{}, std::move(session)) {}
-  explicit Client(ShardLayout layout)
+  explicit Client(RoutingTable layout)
       : host({}, layout), connection(host, resp::Limits{}, session_of(7)) {}
   static Session session_of(std::uint64_t id) {
     Session session;
@@ -209,7 +210,7 @@ TEST_CASE("replies keep the order of requests, errors among them", "[connection]
 }
 
 TEST_CASE("answers that come out of order leave in order", "[connection]") {
-  Client client(ShardLayout(2));
+  Client client(RoutingTable(founding_map(2)));
   client.send("SET {user1000}a 1\r\nSET foo 2\r\n");  // slots of two groups
   REQUIRE(client.db.proposed.size() == 2);
   std::swap(client.db.proposed[0], client.db.proposed[1]);
@@ -232,7 +233,7 @@ TEST_CASE("a read waits for the connection's own writes", "[connection]") {
 }
 
 TEST_CASE("a read waits for its own group's writes and no other's", "[connection]") {
-  Client client(ShardLayout(2));
+  Client client(RoutingTable(founding_map(2)));
   client.send("SET {user1000}a 1\r\nGET foo\r\n");
   CHECK(client.db.reads.empty());  // nothing was written in foo's group
   client.db.apply_next();
@@ -366,7 +367,7 @@ TEST_CASE("a read waits for the later write, whatever became of the one before i
 }
 
 TEST_CASE("keys of several groups are refused before anything is done", "[connection]") {
-  Client client(ShardLayout(2));
+  Client client(RoutingTable(founding_map(2)));
   const std::string crossed = "-" + std::string(key_scope::kCrossSlot) + "\r\n";
   CHECK(client.send("DEL {user1000}a foo\r\nEXISTS foo {user1000}a\r\n").got() ==
         crossed + crossed);
@@ -375,7 +376,7 @@ TEST_CASE("keys of several groups are refused before anything is done", "[connec
 }
 
 TEST_CASE("a shard whose log is full delays only its own writes", "[connection]") {
-  Client client(ShardLayout(2));
+  Client client(RoutingTable(founding_map(2)));
   client.db.full_group = GroupId{3};
   client.send("SET {user1000}a 1\r\nSET foo 2\r\n");
   REQUIRE(client.db.proposed.size() == 1);
@@ -384,7 +385,7 @@ TEST_CASE("a shard whose log is full delays only its own writes", "[connection]"
 }
 
 TEST_CASE("FLUSHALL is answered after the last shard", "[connection]") {
-  Client client(ShardLayout(2));
+  Client client(RoutingTable(founding_map(2)));
   client.send("FLUSHALL\r\nPING\r\n");
   REQUIRE(client.db.proposed.size() == 2);
   client.db.apply_next();
@@ -394,7 +395,7 @@ TEST_CASE("FLUSHALL is answered after the last shard", "[connection]") {
 }
 
 TEST_CASE("if a part of MSET fails, the error names its keys", "[connection]") {
-  Client client(ShardLayout(2));
+  Client client(RoutingTable(founding_map(2)));
   client.db.forwards_what_is_not_redirected = true;
   client.send("MSET foo 1 {user1000}a 2 {foo}b 3\r\n");
   REQUIRE(client.db.proposed.size() == 2);
@@ -409,7 +410,7 @@ TEST_CASE("if a part of MSET fails, the error names its keys", "[connection]") {
 
 TEST_CASE("if all parts of MSET fail, the error is one that leaves the outcome open",
           "[connection]") {
-  Client client(ShardLayout(2));
+  Client client(RoutingTable(founding_map(2)));
   client.db.forwards_what_is_not_redirected = true;
   client.send("MSET foo 1 {user1000}a 2\r\n");
   const bool is_first = GENERATE(true, false);
@@ -419,7 +420,7 @@ TEST_CASE("if all parts of MSET fail, the error is one that leaves the outcome o
 }
 
 TEST_CASE("a part that no leader has accepted is repeated before later requests", "[connection]") {
-  Client client(ShardLayout(2));
+  Client client(RoutingTable(founding_map(2)));
   client.db.forwards_what_is_not_redirected = true;
   client.send("DEL foo {user1000}a\r\n");
   client.db.fail_next(Refusal::kNotLeader);
@@ -433,7 +434,7 @@ TEST_CASE("a part that no leader has accepted is repeated before later requests"
 }
 
 TEST_CASE("a client may leave while parts of its request are under way", "[connection]") {
-  Client client(ShardLayout(2));
+  Client client(RoutingTable(founding_map(2)));
   client.send("FLUSHDB\r\n");
   client.db.apply_next();
   client.connection.disconnected();
@@ -634,7 +635,7 @@ TEST_CASE(
     "a transaction over several groups is refused; an empty one is answered "
     "immediately",
     "[connection]") {
-  Client client(ShardLayout(2));
+  Client client(RoutingTable(founding_map(2)));
   client.send("MULTI\r\nSET a 1\r\nSET b 1\r\nEXEC\r\nMULTI\r\nPING\r\nEXEC\r\n");
   CHECK_THAT(client.got(), ContainsSubstring("\r\n-CROSSSLOT "));
   client.send("MULTI\r\nEXEC\r\n");
@@ -1052,7 +1053,7 @@ TEST_CASE("while memory is short, a read that waited waits on", "[connection]") 
 }
 
 TEST_CASE("while memory is short, reads of a pipeline wait", "[connection]") {
-  Client client(ShardLayout(2));  // so that the read does not wait for the write
+  Client client(RoutingTable(founding_map(2)));  // so that the read does not wait for the write
   client.db.memory.set("k", "v");
   client.host.memory_is_there = false;
   client.send("SET x 1\r\nGET k\r\n");

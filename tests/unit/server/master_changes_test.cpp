@@ -25,7 +25,7 @@ ClusterNode node(std::uint64_t id, std::uint16_t tls_port) {
 }
 
 MasterChanges::Texts lead(MasterChanges& changes, const ClusterNode& leader) {
-  return changes.new_leader(ShardLayout(), kFirstDataGroup, leader);
+  return changes.new_leader(RoutingTable(), kFirstDataGroup, leader);
 }
 
 }  // namespace

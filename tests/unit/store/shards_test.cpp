@@ -5,7 +5,7 @@
 #include <string_view>
 #include <vector>
 
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "support/store_harness.hpp"
 
 namespace seshat::store_shards_test {
@@ -17,21 +17,21 @@ namespace {
 constexpr GroupId kFirst{2};
 constexpr GroupId kSecond{3};
 
-// A store with two shards.
+// A store with two shards, which it opens while it runs.
 struct TwoShards {
   explicit TwoShards(const TemporaryDir& dir) {
     StoreOptions options = options_for(dir / "data");
-    options.layout = ShardLayout(2);
     options.write_behind_ms = 10;
     auto opened = Store::open(options);
     REQUIRE(opened);
     store = *std::move(opened);
+    store->start(listener);
+    REQUIRE(store->open_groups(groups_of(founding_map(2))));
     for (const GroupId shard : {kFirst, kSecond}) {
       auto found = store->restore(shard, machines.emplace_back());
       REQUIRE(found);
       restored.push_back(*std::move(found));
     }
-    store->start(listener);
   }
   // As the entry with this index.
   void run(GroupId shard, std::uint64_t index, std::uint32_t database,
@@ -68,15 +68,25 @@ struct TwoShards {
 }  // namespace
 
 TEST_CASE("every slot belongs to the shard whose range contains it") {
-  const ShardLayout layout(GENERATE(1U, 2U, 3U, 12U, 31U, 32U));
+  const RoutingTable routing(founding_map(GENERATE(1U, 2U, 3U, 12U, 31U, 32U)));
   std::uint32_t next = 0;
-  for (const GroupId shard : layout.shards()) {
-    const SlotRange range = layout.slots_of(shard);
+  for (const GroupId shard : routing.shards()) {
+    const SlotRange range = routing.find(shard)->slots.at(0);
     CHECK(range.first == next);
-    CHECK((layout.shard_of(0, range.first) == shard && layout.shard_of(0, range.last) == shard));
+    CHECK((routing.shard_of(0, range.first) == shard && routing.shard_of(0, range.last) == shard));
     next = range.last + 1U;
   }
   CHECK(next == kSlotCount);
+}
+
+TEST_CASE("requests follow the map, whatever the numbers of its groups are") {
+  ShardMap map = founding_map(2);
+  map.shards = {{.id = {9}, .slots = {{0, 9}, {20, 16383}}, .databases = {2}},
+                {.id = {40}, .slots = {{10, 19}}, .databases = {1}}};
+  const RoutingTable routing(*codec::decode_shard_map(codec::encode(map)));
+  CHECK((routing.shard_of(0, 9) == GroupId{9} && routing.shard_of(0, 20) == GroupId{9}));
+  CHECK((routing.shard_of(0, 10) == GroupId{40} && routing.shard_of(1, 0) == GroupId{40}));
+  CHECK(routing.databases() == 3);
 }
 
 TEST_CASE("each shard has its own log, term and rows after a restart", "[store]") {

@@ -400,7 +400,7 @@ TEST_CASE("nothing waits for a disk that stands still", "[store]") {
   for (std::uint64_t id = 2; id <= 100; ++id) node->append(kData, write(id, entries(1, id, id)));
   node->apply(kData, {entry(1, 2, set_operation("k", "w"))}, {});
   node->fetch(kData, raft::Fetch{NodeId{2}, Index{1}, 100, Index{1}});
-  node->read_from_disk(kData, [](const OrderedMap&) {});
+  node->read_from_disk(kData, DiskRead::kLive, [](const OrderedMap&) {});
   node->set_cluster_id("0123");
   std::string value;
   CHECK(node->cached(kData).get("nothing", value) == Lookup::kAbsent);
@@ -677,7 +677,8 @@ TEST_CASE("work for the disk that was queued is done before the store is gone", 
   std::atomic<int> done{0};
   {
     Node node(disk);
-    for (int i = 0; i < 50; ++i) node->read_from_disk(kData, [&](const OrderedMap&) { ++done; });
+    for (int i = 0; i < 50; ++i)
+      node->read_from_disk(kData, DiskRead::kLive, [&](const OrderedMap&) { ++done; });
     for (std::uint64_t id = 1; id <= 50; ++id) {
       node->append(kData, write(id, entries(1, id, id)));
     }

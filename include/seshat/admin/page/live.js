@@ -165,6 +165,7 @@ class Live {
   settle() {
     const isDead = id => this.processes?.some(({ node, state }) => node === id && state === "dead");
     for (const event of this.order.take(Date.now())) {
+      if ((event.group ?? this.run.group) !== this.run.group) continue; // another one is shown by now
       if (event.kind === "left_out" && event.count > kFewLeftOut) this.partialUntil = Date.now() + 5000;
       // The crash event already covers this.
       if (event.kind !== "unreachable" || !isDead(event.node)) this.run.model.push(event);

@@ -393,7 +393,7 @@ Lookup answer_from(const ReadCall& call, resp::Writer& reply, Answer answer) {
     }
     return Lookup::kFound;
   }
-  return Lookup::kNotInMemory;  // see ReplicatedStore::read_frozen()
+  return Lookup::kNotInMemory;  // see DiskRead::kFrozen
 }
 
 // ---- Writing

@@ -505,7 +505,7 @@ inline constexpr auto kFunctionCommands = in_group("scripting", std::to_array<Co
     {.name = "function|delete", .write = &remove, .arity = 3,
      .flags = kWrite | kNoScript | kScripting, .since = "7.0.0", .complexity = "O(1)",
      .summary = "Deletes a library with its functions", .arguments = "library-name",
-     .reach = Reach::kEverything},
+     .reach = Reach::kEverything, .merge = Merge::kOneSucceeded},
     {.name = "function|dump", .read = &dump, .arity = 2, .flags = kNoScript, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions",
      .summary = "Returns all libraries as bytes for FUNCTION RESTORE"},

@@ -401,14 +401,14 @@ inline constexpr auto kScanTable = in_group("generic", std::to_array<Command>({
     {.name = "keys", .read = &keys, .arity = 2, .flags = kReadOnly | kDangerous | kNoMulti,
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Lists the keys that match a pattern", .arguments = "pattern",
-     .kind = CommandKind::kScan, .reach = Reach::kDatabase},
+     .kind = CommandKind::kScan, .reach = Reach::kDatabase, .merge = Merge::kConcatenate},
     {.name = "randomkey", .read = &randomkey, .arity = 1, .flags = kReadOnly | kNoMulti,
      .since = "1.0.0", .complexity = "O(1)", .summary = "Returns a random key",
-     .kind = CommandKind::kScan, .reach = Reach::kDatabase},
+     .kind = CommandKind::kScan, .reach = Reach::kDatabase, .merge = Merge::kRandom},
     {.name = "scan", .read = &scan, .arity = -2, .flags = kReadOnly | kNoMulti, .since = "2.8.0",
      .complexity = "O(1) for each call", .summary = "Lists keys in several steps",
      .arguments = "cursor [MATCH pattern] [COUNT count] [TYPE@6.0.0 type]",
-     .kind = CommandKind::kScan, .reach = Reach::kDatabase},
+     .kind = CommandKind::kScan, .reach = Reach::kDatabase, .merge = Merge::kCursor},
 }));
 // clang-format on
 

@@ -247,7 +247,7 @@ inline constexpr auto kScriptCommands = in_group("scripting", std::to_array<Comm
     {.name = "script|exists", .read = &exists, .arity = -3, .flags = kReadOnly | kNoScript,
      .since = "2.6.0", .complexity = "O(N) where N is the number of scripts",
      .summary = "Tells which scripts EVALSHA would find", .arguments = "sha1 ...",
-     .reach = Reach::kCode},
+     .reach = Reach::kCode, .merge = Merge::kLogicalAnd},
     {.name = "script|flush", .write = &flush, .arity = -2, .flags = kWrite | kNoScript | kScripting,
      .since = "2.6.0", .complexity = "O(N) where N is the number of scripts",
      .summary = "Removes all scripts", .arguments = "[async@6.2.0: ASYNC | SYNC]",

@@ -617,7 +617,7 @@ inline constexpr auto kTable = in_group("string", std::to_array<Command>({
     {.name = "mget", .read = &mget, .arity = -2, .flags = kReadOnly | kFast | kReturnsValues,
      .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys", .summary = "Gets the values of keys",
-     .arguments = "key ...", .reach = Reach::kEachKey},
+     .arguments = "key ...", .reach = Reach::kEachKey, .merge = Merge::kByKey},
     {.name = "mset", .write = &mset, .arity = -3, .flags = kWrite | kDenyOom,
      .keys = {1, -1, 2, "OW update"}, .since = "1.0.1",
      .complexity = "O(N) where N is the number of keys",

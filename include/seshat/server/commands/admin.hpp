@@ -144,13 +144,18 @@ inline StatusRow row_of(const MemberStatus& member, GroupId group, Index commit)
   return row;
 }
 
-inline void write_row(const StatusRow& row, resp::Writer& reply) {
+inline std::string_view kind_text(const GroupInfo* group) {
+  if (group == nullptr || group->is_placed) return "shard";
+  return std::array{"data", "system", "sql"}.at(static_cast<std::size_t>(group->kind));
+}
+
+inline void write_row(const StatusRow& row, const RoutingTable& routing, resp::Writer& reply) {
   const MemberStatus& member = *row.member;
   const std::optional<GroupStatus>& status = row.status;
   const auto known = [&](auto value_of) {
     return status ? std::optional<std::uint64_t>(value_of(*status)) : std::nullopt;
   };
-  reply.map(15);
+  reply.map(16);
   reply.field("node", member.info.id.value);
   reply.field("address",
               member.info.client_addr.empty() ? member.info.addr : member.info.client_addr);
@@ -171,6 +176,7 @@ inline void write_row(const StatusRow& row, resp::Writer& reply) {
   reply.field("version", member.status ? member.status->version : "");
   number_if(reply, "heard-ms-ago",
             member.status ? std::optional(member.heard_ms_ago) : std::nullopt);
+  reply.field("kind", kind_text(routing.find(row.group)));
 }
 
 }  // namespace detail
@@ -203,7 +209,7 @@ inline void status(const LocalCall& call) {
   const std::vector<StatusRow> rows = status_rows(cluster);
   resp::Writer reply = call.reply();
   reply.array(rows.size());
-  for (const StatusRow& row : rows) detail::write_row(row, reply);
+  for (const StatusRow& row : rows) detail::write_row(row, call.server.routing(), reply);
 }
 
 // ---- SHARDS, FORWARD ----------------------------------------------------------------------------
@@ -225,7 +231,7 @@ inline void shards(const LocalCall& call) {
     reply.field("last-slot", shard.slots.back().last);
     std::vector<std::uint32_t> databases;
     for (std::uint32_t i = 1; i < call.session.databases; ++i) {
-      if (call.server.layout().shard_of(i, 0) == shard.id) databases.push_back(i);
+      if (call.server.routing().shard_of(i, 0) == shard.id) databases.push_back(i);
     }
     reply.bulk("databases");
     reply.array(databases.size());
@@ -447,7 +453,7 @@ inline constexpr auto kTable = std::to_array<Command>({
      .summary = "Reads all keys as they were at one moment, in several steps",
      .arguments = "(step: BEGIN | READ | END)", .kind = CommandKind::kBackup},
     {.name = "seshat.forward", .local = &forward, .arity = 1, .flags = kAbout | kNoScript | kFast,
-     .group = "connection", .since = "0.4.0", .complexity = "O(1)",
+     .group = "connection", .since = "0.5.0", .complexity = "O(1)",
      .summary = "Forwards the requests of this connection to their leaders, instead of MOVED"},
     {.name = "seshat.leave", .admin = &leave, .arity = -2, .flags = kAdminOfCluster,
      .group = "server", .since = "0.2.0",
@@ -461,14 +467,14 @@ inline constexpr auto kTable = std::to_array<Command>({
      .complexity = "Waits for two changes of the configuration of each group",
      .summary = "Makes a learner a voter", .arguments = "node-id [FORCE]"},
     {.name = "seshat.shards", .local = &shards, .arity = 1, .flags = kAdminOfCluster,
-     .group = "server", .since = "0.4.0", .complexity = "O(N) where N is the number of shards",
+     .group = "server", .since = "0.5.0", .complexity = "O(N) where N is the number of shards",
      .summary = "Lists the shards with their leaders, sizes and load"},
     {.name = "seshat.snapshot", .admin = &snapshot, .arity = 1, .flags = kAdminOfCluster,
      .group = "server", .since = "0.2.0",
      .complexity = "O(N) where N is the number of keys, in the background",
      .summary = "Builds a snapshot of every group on this node"},
     {.name = "seshat.sql", .arity = -2, .flags = kAdminOfCluster | kNoMulti | kSkipSlowlog,
-     .group = "server", .since = "0.4.0", .complexity = "Depends on the action",
+     .group = "server", .since = "0.5.0", .complexity = "Depends on the action",
      .summary = "Shows and administers the PostgreSQL servers of the cluster",
      .arguments = "action [argument...]", .kind = CommandKind::kSql},
     {.name = "seshat.status", .local = &status, .arity = 1, .flags = kAdminOfCluster,

@@ -8,6 +8,7 @@
 #ifndef SESHAT_SERVER_COMMANDS_INFO_HPP
 #define SESHAT_SERVER_COMMANDS_INFO_HPP
 
+#include <unistd.h>
 #include <algorithm>
 #include <array>
 #include <cstddef>
@@ -17,6 +18,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/base/clock.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/commands/scan.hpp"
 #include "seshat/node/metrics.hpp"
@@ -60,6 +62,21 @@ inline void append_identity(const LocalCall& call, std::string_view section, std
 }
 
 }  // namespace detail
+
+inline void append_server(std::string_view run_id, std::uint16_t port, bool has_io_threads,
+                          std::uint64_t uptime_secs, std::string& out) {
+  using node_info::line;
+  process_info::append_os(out);
+  line(out, "arch_bits", sizeof(void*) * 8);
+  line(out, "multiplexing_api", "asio");
+  line(out, "io_threads_active", std::uint64_t{has_io_threads ? 1U : 0U});
+  line(out, "process_id", static_cast<std::uint64_t>(getpid()));
+  line(out, "run_id", run_id);
+  line(out, "tcp_port", port);
+  line(out, "server_time_usec", wall_clock_us());
+  line(out, "uptime_in_seconds", uptime_secs);
+  line(out, "uptime_in_days", uptime_secs / 86'400);
+}
 
 // Appends the section "stats" of INFO.
 inline void append_stats(const ServerControl& server, std::uint64_t keys_expired,
@@ -135,7 +152,7 @@ inline void cluster_info(const LocalCall& call) {
     }
   }
   const std::string assigned = std::to_string(led + leaderless);
-  const std::string size = std::to_string(topology.shards.size());
+  const std::string size = std::to_string(for_cluster_clients(topology).shards.size());
   call.reply().verbatim(
       "txt", "cluster_state:" + std::string(topology.ok ? "ok" : "fail") +
                  "\r\ncluster_slots_assigned:" + assigned +
@@ -194,12 +211,13 @@ inline std::string slots_text(const Topology& topology, NodeId node) {
 }
 
 // A line of CLUSTER NODES: id, ip:port@peer port, flags, its master, ping, pong, epoch, link,
-// slots. A node that leads no shard is a replica of the leader of its first shard.
+// slots.
 inline std::string node_line(const Topology& topology, const ClusterNode& node,
                              const Session& session) {
   const ClusterShard* shard = shard_of(topology, node.id);
   const std::string slots = slots_text(topology, node.id);
-  const bool leads = !slots.empty();
+  const bool leads =
+      !slots.empty() || std::ranges::any_of(topology.shards, &ClusterShard::is_placed);
   const bool self = node.id == topology.self;
   const bool up = self || node.connected;
   std::string line = cluster_node_name(node.id) + " " + node.host + ":" +
@@ -261,17 +279,10 @@ inline bool has_address(const Topology& topology, NodeId id) {
   return node != nullptr && !node->host.empty();
 }
 
-// For a client of Redis Cluster. A node that has just started may not know a leader. With one shard,
-// it names none, so that clients try again. With many, it names itself and redirects later, because
-// node-redis never asks again for a slot that is missing.
 inline Topology topology_for(const LocalCall& call) {
   call.session.follows_moved = true;
-  Topology topology = call.server.topology();
-  for (ClusterShard& shard : topology.shards) {
-    const bool has_many = topology.shards.size() > 1;
-    if (has_many && !has_address(topology, shard.leader)) shard.leader = topology.self;
-  }
-  return topology;
+  call.session.told_masters_ms = call.server.now_ms();
+  return for_cluster_clients(call.server.topology());
 }
 
 }  // namespace detail
@@ -292,6 +303,7 @@ inline void cluster_slots(const LocalCall& call) {
     if (!detail::has_address(topology, shard.leader)) continue;
     for (const SlotRange& range : shard.slots) ranges.emplace_back(range, &shard);
   }
+  std::ranges::sort(ranges, {}, [](const auto& each) { return each.first.first; });
   resp::Writer reply = call.reply();
   reply.array(ranges.size());
   for (const auto& [range, shard] : ranges) {

@@ -223,14 +223,14 @@ inline void time(const LocalCall& call) {
   reply.bulk(std::to_string(now_us % 1'000'000));
 }
 
-// With many shards: the lowest number of those that the client has written to. Of a shard that
+// The lowest number of the shards that the client has written to. Of a shard that
 // another node leads, this node knows only that a majority has the entries.
 inline std::optional<std::size_t> caught_up_replicas(const LocalCall& call) {
-  const ShardLayout layout = call.server.layout();
-  if (!layout.has_many()) return call.server.caught_up_replicas(kFirstDataGroup);
   std::optional<std::size_t> lowest;
-  const std::uint64_t written = call.session.written_groups >> kFirstOfManyShards.value;
+  const std::uint64_t written =
+      call.session.written_groups >> call.server.routing().shards().front().value;
   for (const ClusterShard& shard : call.server.topology().shards) {
+    if (!shard.is_placed) return call.server.caught_up_replicas(shard.id);
     const bool counts = written == 0 || (call.session.written_groups >> shard.id.value & 1) != 0;
     if (!counts) continue;
     const std::size_t count =

@@ -45,7 +45,7 @@ using Fields = std::vector<std::pair<std::string_view, std::string>>;
 inline const ClusterShard& shard_named(const LocalCall& call, const Topology& topology,
                                        std::string_view name) {
   static const ClusterShard kNone;
-  const GroupId id = MasterChanges::shard_named(call.server.layout(), name);
+  const GroupId id = MasterChanges::shard_named(call.server.routing(), name);
   const auto found = std::ranges::find(topology.shards, id, &ClusterShard::id);
   return found == topology.shards.end() ? kNone : *found;
 }
@@ -181,8 +181,9 @@ inline void masters(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const std::vector<std::string_view> given = split(call.server.master_names, ", ");
   std::vector<std::string> names(given.begin(), given.end());
-  for (std::uint32_t i = 1; call.server.layout().has_many() && i < call.session.databases; ++i) {
-    names.push_back("db" + std::to_string(i));
+  for (std::uint32_t i = 1; i < call.session.databases; ++i) {
+    if (call.server.routing().scope_of(i) == KeyScope::Kind::kDatabase)
+      names.push_back("db" + std::to_string(i));
   }
   resp::Writer reply = call.reply();
   reply.array(names.size());

@@ -166,14 +166,14 @@ class Admission {
       return (may_write && store_.pause_if_full(to.group)) ||
              (access_.awaits_leader && store_.awaits_leader(to.group) && needs_leader(command, to));
     };
-    const ShardLayout layout = requests_.layout;
-    if (!layout.has_many()) return awaits({kFirstDataGroup});
+    const RoutingTable& routing = requests_.routing;
+    if (routing.scope_of(0) == KeyScope::Kind::kAll) return awaits({routing.shard_of(0, 0)});
     if (command.group == "sentinel" || MultiShardRequest::is_needed(requests_, command, args)) {
       return std::ranges::any_of(
-          MultiShardRequest::possible_groups(layout, command, args),
+          MultiShardRequest::possible_groups(routing, command, args),
           [&](GroupId group) { return awaits({.group = group, .is_forwarded = true}); });
     }
-    Router router(layout, session_);
+    Router router(routing, session_);
     command.kind == CommandKind::kExec ? router.add(session_.transaction)
                                        : router.add(command, args);
     return router.error().empty() && awaits(router.route());
@@ -190,8 +190,8 @@ class Admission {
   // is applying now.
   [[nodiscard]] bool hear_changes() const {
     bool hears_all = true;
-    for (const GroupId shard : requests_.layout.shards()) {
-      hears_all = store_.report_changed_keys(shard) && hears_all;
+    for (const GroupId shard : requests_.routing.shards()) {
+      hears_all = store_.reports().report_changed_keys(shard) && hears_all;
     }
     if (!hears_all) server_.tracked_keys.awaits_reports = true;
     return hears_all;

@@ -83,7 +83,7 @@ class BackupReplies {
             },
             done);
       case admin_commands::BackupStep::kRead:
-        return store_.read_backup(id_, [&reply, done](const Result<std::string>& records) {
+        return store_.backups().read(id_, [&reply, done](const Result<std::string>& records) {
           records ? reply.writer().bulk(*records) : reply.writer().error(records.error().text);
           done();
         });
@@ -104,7 +104,7 @@ class BackupReplies {
   [[nodiscard]] bool is_syncing() const { return file_ != nullptr; }
   // After an error, the file ends without its mark, so that the client notices.
   void send_more(QueuedReply& reply, const Done& done) {
-    store_.read_backup(id_, [this, &reply, done](const Result<std::string>& records) {
+    store_.backups().read(id_, [this, &reply, done](const Result<std::string>& records) {
       Result<std::string> bytes = records ? file_->add(*records) : records.error();
       if (!bytes || records->empty()) {
         end();
@@ -126,7 +126,7 @@ class BackupReplies {
 
   void begin(QueuedReply& reply, const Begun& begun, const Done& done) {
     end();
-    store_.begin_backup([this, &reply, begun, done](const Result<BackupStart>& start) {
+    store_.backups().begin([this, &reply, begun, done](const Result<BackupStart>& start) {
       if (start) {
         end();  // of another request that was answered in the meantime
         id_ = start->id;
@@ -139,7 +139,7 @@ class BackupReplies {
     });
   }
   void end() {
-    if (id_ != 0) store_.end_backup(std::exchange(id_, 0));
+    if (id_ != 0) store_.backups().end(std::exchange(id_, 0));
   }
 
   ReplicatedStore& store_;

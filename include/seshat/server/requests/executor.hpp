@@ -118,6 +118,13 @@ class Executor {
         }
         break;
       case CommandKind::kLocal:
+        if (command.has(kSubscribes) && command.keys.first != 0 &&
+            is_channel_elsewhere(requests_.host.store(), session, args[1])) {
+          const Slot slot = slot_of(args[1]);
+          return requests_.reply_error(requests_.refusal_text(
+              {requests_.routing.shard_of(0, slot), slot}, Refusal::kNotLeader));
+        }
+        break;
       case CommandKind::kContainer:
         break;
     }
@@ -166,16 +173,22 @@ class Executor {
     requests_.reply_at_once(run, command.has(kNotice));
   }
   void run_read(const Command& command, Args args) {
-    if (is_multi_shard(command, args)) return run_parts(command, args);
+    if (MultiShardRequest::is_needed(requests_, command, args)) return run_parts(command, args);
     if (const std::optional<Route> to = requests_.route(command, args))
       reads_.run(command, args, *to);
   }
   void run_write(const Command& command, Args args) {
     if (const Command* reads = kv::read_form(command, args)) return run_read(*reads, args);
-    const bool has_parts = is_multi_shard(command, args);
+    const bool has_parts = MultiShardRequest::is_needed(requests_, command, args);
     const std::optional<Route> to = has_parts ? std::nullopt : requests_.route(command, args);
     if (!to && !has_parts) return;
-    if (command.has(kDenyOom) && requests_.host.store().disk_is_full()) {
+    const auto is_full = [this](GroupId group) {
+      return requests_.host.store().disk_is_full(group);
+    };
+    if (command.has(kDenyOom) &&
+        (to ? is_full(to->group)
+            : std::ranges::any_of(
+                  MultiShardRequest::possible_groups(requests_.routing, command, args), is_full))) {
       return requests_.reply_error(kDiskFull);
     }
     const std::string problem =
@@ -188,9 +201,6 @@ class Executor {
   void propose(const Command& command, Args args, const Route& to) {
     command.has(kScripting) ? transactions_.run_script(command, args, to)
                             : writes_.run(command, args, to);
-  }
-  [[nodiscard]] bool is_multi_shard(const Command& command, Args args) const {
-    return requests_.layout.has_many() && MultiShardRequest::is_needed(requests_, command, args);
   }
   void run_parts(const Command& command, Args args) {
     if (command.reach == Reach::kEachKey) ++requests_.host.control().stats.cross_slot_commands;
@@ -248,8 +258,9 @@ class Executor {
     operation.arguments.assign(arguments.begin(), arguments.end());
     if (!requests_.check_known_to_all(operation.type)) return;
     auto& request = requests_.add<UsersRequest>(&command, TransactionQueue::size_of(args));
-    request.route = {.group = kFirstDataGroup,
-                     .is_forwarded = requests_.layout.has_many() || requests_.session.is_forwarded};
+    request.route = {
+        .group = kFirstDataGroup,
+        .is_forwarded = requests_.routing.is_sharded(0) || requests_.session.is_forwarded};
     request.propose(std::move(operation));
   }
   void run_backup(const Command& command, admin_commands::BackupStep step) {

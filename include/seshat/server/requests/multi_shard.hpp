@@ -3,10 +3,7 @@
 //   MGET a b c ──> MGET a c ──> shard 2 ──┐
 //              └─> MGET b ────> shard 5 ──┴──> one reply, after the last part
 //
-//   in parts   MGET, MSET, DEL, UNLINK, EXISTS, TOUCH   if the client's commands are forwarded
-//   a copy     DBSIZE, KEYS, RANDOMKEY, FLUSHDB         in database 0
-//              FLUSHALL, and changes of scripts and functions
-//   one shard  SCAN                                     the cursor says which
+// The table of commands says how each is split and merged (Reach and Merge in kv/command.hpp).
 //
 // Each part is an ordinary request, and is atomic. The whole request is not: a part may fail while
 // the others succeed. The error is then "ERR partly done", and names what has failed.
@@ -30,7 +27,7 @@
 
 #include "seshat/base/random.hpp"
 #include "seshat/base/text.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/commands/scan.hpp"
 #include "seshat/resp.hpp"
@@ -46,10 +43,10 @@ class MultiShardRequest final : public Request {
 
   using Request::Request;
 
-  // Whether a cluster with many shards executes this request in parts.
+  // Whether this request is executed in parts.
   [[nodiscard]] static bool is_needed(const Requests& requests, const Command& command, Args args);
   // The groups that such a request may use.
-  [[nodiscard]] static std::vector<GroupId> possible_groups(ShardLayout layout,
+  [[nodiscard]] static std::vector<GroupId> possible_groups(const RoutingTable& routing,
                                                             const Command& command, Args args);
   // The request may be deleted when this returns.
   void run(Args words, const RunPart& run_part);
@@ -72,8 +69,7 @@ class MultiShardRequest final : public Request {
   };
   using Replies = std::vector<resp::Value>;  // of the parts, in their order
 
-  [[nodiscard]] bool is(std::string_view name) const { return command->name == name; }
-  [[nodiscard]] ShardLayout layout() const { return requests.layout; }
+  [[nodiscard]] const RoutingTable& routing() const { return requests.routing; }
   // Whether the connection waits for nothing but this request and its parts.
   [[nodiscard]] bool is_alone() const {
     return &requests.replies.front() == this && requests.replies.size() <= 1 + parts_.size();
@@ -81,6 +77,17 @@ class MultiShardRequest final : public Request {
 
   // ---- Dividing
   void divide_keys(Args words);
+  // A client of Redis Cluster reads from every master, so each answers only for its own shards.
+  // Writes go to all shards, because one could be missed while its leader changes.
+  [[nodiscard]] bool is_for_own_shards() const {
+    return command->reach == Reach::kDatabase && command->is_read() && !requests.forwards();
+  }
+  [[nodiscard]] std::optional<GroupId> shard_without_master() const {
+    for (const GroupId shard : routing().shards()) {
+      if (is_for_own_shards() && !requests.host.store().leads(shard).has_value()) return shard;
+    }
+    return std::nullopt;
+  }
   [[nodiscard]] std::vector<GroupId> groups_for_copies() const;
   void choose_shard_to_scan(std::string_view cursor);
   [[nodiscard]] std::vector<std::string_view> arguments_of(const Part& part, Args words) const;
@@ -92,7 +99,7 @@ class MultiShardRequest final : public Request {
   [[nodiscard]] std::string error_of(const Replies& replies) const;
   [[nodiscard]] resp::Value merged(Replies replies) const;
   [[nodiscard]] resp::Value merged_values(Replies replies) const;
-  void allow_missing_library(Replies& replies) const;
+  void ignore_repetition(Replies& replies) const;
 
   std::deque<Part> parts_;
   std::size_t unfinished_ = 0;
@@ -106,15 +113,17 @@ class MultiShardRequest final : public Request {
 
 inline bool MultiShardRequest::is_needed(const Requests& requests, const Command& command,
                                          Args args) {
-  const bool is_multi_shard = requests.session.database == 0;
+  if (command.reach == Reach::kKeys || requests.routing.scope_of(0) == KeyScope::Kind::kAll)
+    return false;
+  const bool is_sharded = requests.routing.is_sharded(requests.session.database);
   switch (command.reach) {
     case Reach::kEachKey:
-      return is_multi_shard && args.size() > 2 && requests.forwards() &&
+      return is_sharded && args.size() > 2 && requests.forwards() &&
              !key_scope::is_in_slot(command, args, slot_of(args[1]));
     case Reach::kDatabase:
-      return is_multi_shard;
+      return is_sharded;
     case Reach::kCode:
-      return is_multi_shard || command.is_write();
+      return is_sharded || command.is_write();
     case Reach::kEverything:
       return true;
     default:
@@ -122,12 +131,12 @@ inline bool MultiShardRequest::is_needed(const Requests& requests, const Command
   }
 }
 
-inline std::vector<GroupId> MultiShardRequest::possible_groups(ShardLayout layout,
+inline std::vector<GroupId> MultiShardRequest::possible_groups(const RoutingTable& routing,
                                                                const Command& command, Args args) {
-  if (command.reach != Reach::kEachKey) return layout.data_groups();
+  if (command.reach != Reach::kEachKey) return routing.data_groups();
   std::vector<GroupId> shards;
   for_each_key(command, args, [&](std::string_view key) {
-    const GroupId shard = layout.shard_of(0, slot_of(key));
+    const GroupId shard = routing.shard_of(0, slot_of(key));
     if (std::ranges::find(shards, shard) == shards.end()) shards.push_back(shard);
   });
   return shards;
@@ -136,7 +145,11 @@ inline std::vector<GroupId> MultiShardRequest::possible_groups(ShardLayout layou
 inline void MultiShardRequest::run(Args words, const RunPart& run_part) {
   if (command->reach == Reach::kEachKey) {
     divide_keys(words);
-  } else if (is("scan")) {
+  } else if (const auto shard = shard_without_master()) {
+    writer().error(
+        requests.refusal_text({.group = *shard, .is_forwarded = true}, Refusal::kNoQuorum));
+    return requests.finish(*this);
+  } else if (command->merge == Merge::kCursor) {
     choose_shard_to_scan(words[1]);
   } else {
     for (const GroupId group : groups_for_copies()) parts_.emplace_back(*this, group);
@@ -155,7 +168,7 @@ inline void MultiShardRequest::run(Args words, const RunPart& run_part) {
 inline void MultiShardRequest::divide_keys(Args words) {
   std::map<GroupId, Part*> of_shard;
   for_each_key_position(*command, words, [&](std::size_t at) {
-    const GroupId shard = layout().shard_of(0, slot_of(words[at]));
+    const GroupId shard = routing().shard_of(0, slot_of(words[at]));
     Part*& part = of_shard[shard];
     if (part == nullptr) part = &parts_.emplace_back(*this, shard);
     part->positions.push_back(at);
@@ -163,16 +176,20 @@ inline void MultiShardRequest::divide_keys(Args words) {
   });
 }
 
-// A client of Redis Cluster reads from every master, so each answers for the shards that it leads.
-// Writes go to all shards, because one could be missed while its leader changes.
+// A scan over all masters takes a while, and may return a key twice. So it includes the shards that
+// this node has handed over lately: the client may have passed their new leader, or not know it.
 inline std::vector<GroupId> MultiShardRequest::groups_for_copies() const {
-  if (command->group == "scripting") return layout().data_groups();
-  std::vector<GroupId> shards = layout().shards();
-  const auto is_led_here = [this](GroupId shard) { return requests.host.store().leads(shard); };
-  if (command->is_write() || requests.forwards() || std::ranges::none_of(shards, is_led_here)) {
-    return shards;
-  }
-  std::erase_if(shards, std::not_fn(is_led_here));
+  if (command->group == "scripting") return routing().data_groups();
+  std::vector<GroupId> shards = routing().shards();
+  if (!is_for_own_shards()) return shards;
+  const ReplicatedStore& store = requests.host.store();
+  const std::uint64_t unaware_ms =
+      requests.host.control().now_ms() -
+      std::max(requests.session.connected_at_ms, requests.session.told_masters_ms);
+  std::erase_if(shards, [&](GroupId shard) {
+    return store.leads(shard) != true &&
+           !(command->merge == Merge::kCursor && store.was_master(shard, unaware_ms));
+  });
   return shards;
 }
 
@@ -183,10 +200,12 @@ inline void MultiShardRequest::choose_shard_to_scan(std::string_view cursor) {
   const std::uint64_t number = parse_number<std::uint64_t>(cursor).value_or(0);
   const std::uint64_t slot = key_commands::place_of(number).position >> key_commands::kHashBits;
   const bool has_begun = number != 0 && slot < kSlotCount;
-  const GroupId shard = has_begun ? layout().shard_of(0, static_cast<Slot>(slot)) : shards.front();
+  if (!has_begun && shards.empty()) return;
+  const GroupId shard = has_begun ? routing().shard_of(0, static_cast<Slot>(slot)) : shards.front();
   parts_.emplace_back(*this, shard);
   const auto next = std::ranges::upper_bound(shards, shard);
-  if (next != shards.end()) next_cursor_ = key_commands::cursor_at(layout().slots_of(*next).first);
+  if (next != shards.end())
+    next_cursor_ = key_commands::cursor_at(routing().find(*next)->slots.front().first);
 }
 
 inline std::vector<std::string_view> MultiShardRequest::arguments_of(const Part& part,
@@ -230,16 +249,16 @@ inline void MultiShardRequest::merge() {
     raft::require(status == resp::Status::kComplete, "the reply of a part is incomplete");
     replies.push_back(parser.take());
   }
-  if (is("function|delete")) allow_missing_library(replies);
+  if (command->merge == Merge::kOneSucceeded) ignore_repetition(replies);
   resp::Writer to = writer();
-  const std::string error = error_of(replies);
+  const std::string error = replies.empty() ? "" : error_of(replies);
   error.empty() ? resp::write(to, merged(std::move(replies))) : to.error(error);
 }
 
-// Some shards may lack the library, if an earlier attempt has failed. All of them may, if a client
-// of Redis Cluster has sent the command to another master before.
-inline void MultiShardRequest::allow_missing_library(Replies& replies) const {
-  const auto is_missing = [](const auto& reply) { return reply.text == "ERR Library not found"; };
+// Some shards may have done it already, in an earlier attempt. All of them may, if a client of Redis
+// Cluster has sent the command to another master before.
+inline void MultiShardRequest::ignore_repetition(Replies& replies) const {
+  const auto is_missing = [](const auto& reply) { return reply.text.ends_with(" not found"); };
   if (requests.forwards() && std::ranges::all_of(replies, is_missing)) return;
   std::ranges::replace_if(replies, is_missing,
                           resp::Value{.kind = resp::Kind::kSimpleString, .text = "OK"});
@@ -276,22 +295,38 @@ inline std::string MultiShardRequest::error_of(const Replies& replies) const {
   return text + ". One part has answered: " + first->text;
 }
 
+// A master without shards has no replies.
 inline resp::Value MultiShardRequest::merged(Replies replies) const {
-  if (is("randomkey")) {
-    std::erase_if(replies, [](const auto& reply) { return reply.kind != resp::Kind::kBulkString; });
-    return replies.empty() ? resp::Value{} : std::move(replies[system_random() % replies.size()]);
-  }
-  if (is("mget")) return merged_values(std::move(replies));
-  resp::Value all = std::move(replies.front());
-  if (is("scan") && all.elements[0].text == "0")
-    all.elements[0].text = std::to_string(next_cursor_);
-  for (std::size_t i = 1; i < replies.size(); ++i) {
-    all.integer += replies[i].integer;
-    if (is("keys")) std::ranges::move(replies[i].elements, std::back_inserter(all.elements));
-    if (!is("script|exists")) continue;
-    for (std::size_t at = 0; at < all.elements.size(); ++at) {
-      all.elements[at].integer &= replies[i].elements[at].integer;
-    }
+  resp::Value all{.kind = resp::Kind::kArray};
+  switch (command->merge) {
+    case Merge::kAllSucceeded:
+    case Merge::kOneSucceeded:
+      return std::move(replies.front());
+    case Merge::kByKey:
+      return merged_values(std::move(replies));
+    case Merge::kRandom:
+      std::erase_if(replies,
+                    [](const auto& reply) { return reply.kind != resp::Kind::kBulkString; });
+      return replies.empty() ? resp::Value{} : std::move(replies[system_random() % replies.size()]);
+    case Merge::kSum:
+      all.kind = resp::Kind::kInteger;
+      for (const resp::Value& reply : replies) all.integer += reply.integer;
+      break;
+    case Merge::kConcatenate:
+      for (resp::Value& reply : replies)
+        std::ranges::move(reply.elements, std::back_inserter(all.elements));
+      break;
+    case Merge::kLogicalAnd:
+      all = replies.front();
+      for (const resp::Value& reply : replies) {
+        for (std::size_t i = 0; i < all.elements.size(); ++i)
+          all.elements[i].integer &= reply.elements[i].integer;
+      }
+      break;
+    case Merge::kCursor:
+      all.elements = {{.kind = resp::Kind::kBulkString, .text = "0"}, {.kind = resp::Kind::kArray}};
+      if (!replies.empty()) all = std::move(replies.front());
+      if (all.elements[0].text == "0") all.elements[0].text = std::to_string(next_cursor_);
   }
   return all;
 }

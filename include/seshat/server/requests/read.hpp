@@ -54,28 +54,6 @@ struct RemoteReply {
   std::vector<std::string> args;
 };
 
-namespace codec {
-
-void describe(auto& field, Is<RemoteRead> auto& read) {
-  field(1, read.command);
-  field(2, read.args);
-  field(3, read.is_resp3);
-  field(4, read.database);
-  field(5, read.slot);
-  field(6, read.scope.kind);
-  field(7, read.scope.slot);
-  field(8, read.permissions);
-  field(9, read.may_wait);
-  field(10, read.has_waited);
-}
-
-void describe(auto& field, Is<RemoteReply> auto& answer) {
-  field(1, answer.reply);
-  field(2, answer.args);
-}
-
-}  // namespace codec
-
 // Executes the reads of one connection.
 class Reads {
  public:
@@ -112,31 +90,28 @@ class ReadRequest : public Request {
   ReadRequest(Requests& of_connection, const Command* its_command, Reads& reads)
       : Request(of_connection, its_command), reads_(reads) {}
 
-  // As in Redis, a follower answers DBSIZE without READONLY. It asks the leader how far it must be.
+  // A follower that reads its own copy asks the leader how far it must be.
   void wait_until_readable() {
-    if (replica_number() == 0) return ask_leader();
+    if (replica_number() == 0) return read_remotely();
     const bool reads_here =
-        requests.session.read_only || (command != nullptr && command->name == "dbsize");
+        requests.session.read_only || (command != nullptr && command->has(kOnFollowers));
     requests.host.store().read(route.group, requests.last_write(route.group), reads_here, *this);
   }
-  // If a read fails in one of these ways, the next one is tried.
-  enum class View : std::uint8_t {
-    kBrief,     // like kLive, but it may read only as much as on the event loop
-    kLive,      // the rows may change during the read
-    kSnapshot,  // they don't change
-  };
-  // On another thread, so that the event loop does not wait for the disk.
-  void read_from_disk() { read_from_disk(command->has(kScripting) ? View::kLive : View::kBrief); }
-  void read_from_disk(View view);
+  // On another thread, so that the event loop does not wait for the disk. If a brief read
+  // fails, a live one is tried, and then a frozen one.
+  void read_from_disk() {
+    read_from_disk(command->has(kScripting) ? DiskRead::kLive : DiskRead::kBrief);
+  }
+  void read_from_disk(DiskRead view);
   // A key has expired by the leader's clock, but not yet in the replicated state. A log entry
   // advances the time of that state; then the read is repeated.
   void wait_for_time(OperationType type = OperationType::kTime);
 
   // ---- Request
-  // Of wait_for_time() or ask_leader().
+  // Of wait_for_time() or read_remotely().
   void done(const Outcome& outcome) override {
     if (requests.is_disconnected) return requests.finish(*this);
-    std::exchange(asks_leader_, false) ? take_reply(outcome.reply) : wait_until_readable();
+    std::exchange(is_remote_, false) ? take_reply(outcome.reply) : wait_until_readable();
   }
   void readable() override;
   void failed(Refusal refusal) override;
@@ -148,11 +123,11 @@ class ReadRequest : public Request {
   static constexpr int kMaxWaitsForTime = 16;
 
   [[nodiscard]] bool is_watch() const { return command->kind == CommandKind::kWatch; }
-  [[nodiscard]] Budget budget_for(View view) const;
+  [[nodiscard]] Budget budget_for(DiskRead view) const;
   [[nodiscard]] std::uint64_t replica_number() const {
     return requests.host.store().replica_number(route.group);
   }
-  void ask_leader();
+  void read_remotely();
   void take_reply(std::string_view answer);
   // The reply is complete, but it may be empty.
   void reply_found() {
@@ -180,7 +155,7 @@ class ReadRequest : public Request {
   Reads& reads_;
   std::vector<std::string> next_args_;  // see ReadCall
   std::uint64_t replica_ = 0;           // that is being read from disk
-  bool asks_leader_ = false;
+  bool is_remote_ = false;
 };
 
 // =================================================================================================
@@ -253,7 +228,7 @@ inline void Reads::run(const Command& command, Args args, const Route& to) {
   if (waiting != nullptr) {
     waiting->begin(*wait_ms);
     // Changes of keys are reported completely only after another log entry.
-    if (!host.store().report_gained_keys(to.group)) return request.wait_for_time();
+    if (!host.store().reports().report_gained_keys(to.group)) return request.wait_for_time();
   } else {
     requests_.keep_before_messages(request);
   }
@@ -346,11 +321,11 @@ inline const DatabaseNumbers& Reads::databases(GroupId group) {
 
 inline void ReadRequest::readable() {
   if (requests.is_disconnected) return requests.finish(*this);
-  if (replica_number() == 0) return ask_leader();
+  if (replica_number() == 0) return read_remotely();
   if (!requests.host.has_memory()) {
     return requests.host.store().post([this] { wait_until_readable(); });
   }
-  if (command->kind == CommandKind::kScan) return read_from_disk(View::kSnapshot);
+  if (command->kind == CommandKind::kScan) return read_from_disk(DiskRead::kFrozen);
   requests.note(*this, RequestEvent::Kind::kReadMemory);
   const std::vector<std::string_view> words(args.begin(), args.end());
   resp::Writer to = writer();
@@ -369,9 +344,9 @@ inline void ReadRequest::readable() {
   reply_found();
 }
 
-inline Budget ReadRequest::budget_for(View view) const {
+inline Budget ReadRequest::budget_for(DiskRead view) const {
   const std::uint64_t reply_bytes = requests.host.max_reply_bytes();
-  if (view != View::kBrief) return {reply_bytes, read_detail::kMaxBytesOnPool};
+  if (view != DiskRead::kBrief) return {reply_bytes, read_detail::kMaxBytesOnPool};
   const std::uint64_t brief_bytes =
       read_detail::kMaxBytesAtOnce + requests.host.limits().max_value_size_bytes;
   return {std::min(reply_bytes, brief_bytes), brief_bytes, true};
@@ -382,8 +357,8 @@ inline Budget ReadRequest::budget_for(View view) const {
 // If FLUSHDB or SWAPDB came in between, or a snapshot was installed, the request begins again. Its
 // map was chosen after `version`, so no change is missed. Scans find their rows by themselves. It also
 // begins again if the replica was moved away, because it may have read the empty one.
-inline void ReadRequest::read_from_disk(View view) {
-  if (replica_number() == 0) return ask_leader();
+inline void ReadRequest::read_from_disk(DiskRead view) {
+  if (replica_number() == 0) return read_remotely();
   if (replica_ == 0) replica_ = replica_number();
   requests.note(*this, RequestEvent::Kind::kReadDisk);
   ReplicatedStore& store = requests.host.store();
@@ -403,7 +378,7 @@ inline void ReadRequest::read_from_disk(View view) {
     const LimitedMap limited(map, budget.work_bytes);
     ReadCall call{limited, words, route.slot, scratch, times};
     call.first_key = read_detail::first_key_of(*command);
-    call.budget = view == View::kBrief ? budget : Budget{budget.memory_bytes};
+    call.budget = view == DiskRead::kBrief ? budget : Budget{budget.memory_bytes};
     call.database = route.database;
     call.number = numbers.number(route.database);
     call.next_args = may_wait() ? &next_args_ : nullptr;
@@ -413,20 +388,20 @@ inline void ReadRequest::read_from_disk(View view) {
     call.permissions = permissions;
     call.scope = route.scope;
     call.max_script_memory_bytes = script_bytes;
-    call.is_frozen = view == View::kSnapshot;
+    call.is_frozen = view == DiskRead::kFrozen;
     const Lookup lookup = command->read(call, to);
     if (!is_scan && !numbers.is_unchanged(version)) {
       to.cut_back(begin);
       std::this_thread::yield();
       return store.post([this, view] { read_from_disk(view); });
     }
-    if (view == View::kBrief && (scratch.is_exceeded || lookup == Lookup::kNotInMemory)) {
+    if (view == DiskRead::kBrief && (scratch.is_exceeded || lookup == Lookup::kNotInMemory)) {
       to.cut_back(begin);
-      return store.post([this] { read_from_disk(View::kLive); });
+      return store.post([this] { read_from_disk(DiskRead::kLive); });
     }
     if (lookup == Lookup::kDue) return store.post([this] { wait_for_time(); });
-    if (lookup == Lookup::kNotInMemory && view == View::kLive && !limited.is_exceeded()) {
-      return store.post([this] { read_from_disk(View::kSnapshot); });
+    if (lookup == Lookup::kNotInMemory && view == DiskRead::kLive && !limited.is_exceeded()) {
+      return store.post([this] { read_from_disk(DiskRead::kFrozen); });
     }
     if (lookup != Lookup::kFound) {
       to.error(limited.is_exceeded() ? kv::kReadTooLarge : "ERR storage failure");
@@ -441,10 +416,7 @@ inline void ReadRequest::read_from_disk(View view) {
       reply_found();
     });
   };
-  if (view == View::kBrief) return store.read_briefly(route.group, std::move(work));
-  if (view == View::kLive) return store.read_from_disk(route.group, std::move(work));
-  is_scan ? store.scan_disk(route.group, std::move(work))
-          : store.read_frozen(route.group, std::move(work));
+  store.read_from_disk(route.group, is_scan ? DiskRead::kScan : view, std::move(work));
 }
 
 inline void ReadRequest::wait_for_time(OperationType type) {
@@ -459,21 +431,19 @@ inline void ReadRequest::wait_for_time(OperationType type) {
   (void)requests.host.store().propose(route.group, std::move(operation), *this);
 }
 
-inline void ReadRequest::ask_leader() {
-  std::string question;
-  codec::append(question,
-                RemoteRead{std::string(command->name), args, protocol == resp::Protocol::kResp3,
-                           route.database, route.slot, route.scope,
-                           std::string(command->has(kScripting) ? requests.permissions() : ""),
-                           may_wait(), has_waited()});
-  asks_leader_ = true;
-  requests.host.store().ask_leader(route.group, requests.last_write(route.group),
-                                   std::move(question), *this);
+inline void ReadRequest::read_remotely() {
+  std::string body = protobuf::encode<proto::RemoteRead>(RemoteRead{
+      std::string(command->name), args, protocol == resp::Protocol::kResp3, route.database,
+      route.slot, route.scope, std::string(command->has(kScripting) ? requests.permissions() : ""),
+      may_wait(), has_waited()});
+  is_remote_ = true;
+  requests.host.store().read_remotely(route.group, requests.last_write(route.group),
+                                      std::move(body), *this);
 }
 
 inline void ReadRequest::take_reply(std::string_view answer) {
   RemoteReply taken;
-  if (!codec::read(answer, taken)) return failed(Refusal::kNotLeader);
+  if (!protobuf::decode<proto::RemoteReply>(answer, taken)) return failed(Refusal::kNotLeader);
   if (!taken.reply.empty()) {
     reply = std::move(taken.reply);
     return reply_found();
@@ -484,7 +454,7 @@ inline void ReadRequest::take_reply(std::string_view answer) {
 }
 
 inline void ReadRequest::failed(Refusal refusal) {
-  asks_leader_ = false;
+  is_remote_ = false;
   // The entry that a read waited for changes no key, so its outcome does not matter.
   if (refusal == Refusal::kUnknown) refusal = Refusal::kNotLeader;
   if (keep_waiting(refusal)) return;

@@ -32,10 +32,11 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
  public:
   explicit RemoteReads(ConnectionHost& server) : server_(server) {}
 
-  void answer(GroupId group, const std::string& question, Waiter& waiter) override {
+  void answer(GroupId group, const std::string& body, Waiter& waiter) override {
     RemoteRead read;
-    const bool is_whole = codec::read(question, read) && read.database < kMaxDatabases;
-    const Command* command = is_whole ? find_full_name(all_commands(), read.command) : nullptr;
+    const bool ok =
+        protobuf::decode<proto::RemoteRead>(body, read) && read.database < kMaxDatabases;
+    const Command* command = ok ? find_full_name(all_commands(), read.command) : nullptr;
     if (command == nullptr || !command->is_read() || !arity_fits(*command, read.args.size())) {
       return waiter.failed(Refusal::kNotLeader);
     }
@@ -88,7 +89,8 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
       if (refusal_) return client_.waiter.failed(*refusal_);
       if (!reply.empty()) args.clear();
       Outcome outcome{Outcome::Kind::kReply};
-      codec::append(outcome.reply, RemoteReply{std::exchange(reply, {}), std::move(args)});
+      outcome.reply = protobuf::encode<proto::RemoteReply>(
+          RemoteReply{std::exchange(reply, {}), std::move(args)});
       client_.waiter.done(outcome);
     }
 

@@ -20,7 +20,7 @@
 #include <vector>
 
 #include "seshat/format/records.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/key_scope.hpp"
 #include "seshat/kv/transaction.hpp"
@@ -42,8 +42,11 @@ struct Route {
 // Collects what a request uses.
 class Router {
  public:
-  Router(ShardLayout layout, const Session& session)
-      : layout_(layout), session_(session), database_(session.database) {}
+  Router(const RoutingTable& routing, const Session& session)
+      : routing_(routing),
+        session_(session),
+        database_(session.database),
+        is_scoped_(routing.scope_of(database_) != KeyScope::Kind::kAll) {}
 
   // A request of one command.
   Router& add(const Command& command, Args args) {
@@ -71,15 +74,17 @@ class Router {
   [[nodiscard]] bool crosses_slots() const { return has_other_slot_ && database_ == 0; }
   // Why no single group can execute the request; empty: route() can.
   [[nodiscard]] std::string_view error() const {
-    if (!layout_.has_many() || !error_.empty()) return error_;
+    if (!routing_.is_known())
+      return "CLUSTERDOWN no leader is known, because this node is joining the cluster";
+    if (!is_scoped_ || !error_.empty()) return error_;
     return crosses_slots() ? key_scope::kCrossSlot : "";
   }
   [[nodiscard]] Route route() const {
     using Kind = KeyScope::Kind;
     const Slot slot = slot_.value_or(0);
-    if (!layout_.has_many()) return {kFirstDataGroup, slot, database_, {}, session_.is_forwarded};
-    const GroupId shard = layout_.shard_of(database_, slot);
-    if (database_ != 0) return {shard, slot, database_, {Kind::kDatabase}, true};
+    const GroupId shard = routing_.shard_of(database_, slot);
+    if (!is_scoped_) return {shard, slot, database_, {}, session_.is_forwarded};
+    if (!routing_.is_sharded(database_)) return {shard, slot, database_, {Kind::kDatabase}, true};
     if (!slot_) return {kFirstDataGroup, slot, database_, {Kind::kNone}, true};
     return {shard, slot, database_, {Kind::kSlot, slot}, session_.is_forwarded};
   }
@@ -87,14 +92,15 @@ class Router {
  private:
   void add_command(std::uint32_t database, const Command& command, Args args) {
     for_each_key(command, args, [this](std::string_view key) { add_slot(slot_of(key)); });
-    if (!layout_.has_many()) return;
+    if (!is_scoped_) return;
     add_database(database);
     if (command.reach == Reach::kKeys) return;
     if (command.reach == Reach::kSlot) add_slot_named(args[2]);
-    if (error_.empty()) error_ = key_scope::why_not_in_shard(command, args, database != 0);
+    if (error_.empty())
+      error_ = key_scope::why_not_in_shard(command, args, !routing_.is_sharded(database));
   }
   void add_database(std::uint32_t database) {
-    if (!layout_.has_many()) return;
+    if (!is_scoped_) return;
     if (has_database_ && database != database_) error_ = key_scope::kTwoDatabases;
     has_database_ = true;
     database_ = database;
@@ -109,14 +115,23 @@ class Router {
     if (slot >= 0 && slot < kSlotCount) add_slot(static_cast<Slot>(slot));
   }
 
-  const ShardLayout layout_;
+  const RoutingTable& routing_;
   const Session& session_;
   std::uint32_t database_;
+  const bool is_scoped_;  // no group has all keys
   std::optional<Slot> slot_;
   bool has_database_ = false;
   bool has_other_slot_ = false;
   std::string_view error_;
 };
+
+// As in Redis Cluster, a shard channel belongs to the master of its slot. A client that follows that
+// master would otherwise be subscribed twice.
+[[nodiscard]] inline bool is_channel_elsewhere(const ReplicatedStore& store, const Session& session,
+                                               std::string_view channel) {
+  return store.routing().is_sharded(session.database) && !session.is_forwarded &&
+         store.redirects(store.routing().shard_of(0, slot_of(channel)), true);
+}
 
 }  // namespace seshat
 

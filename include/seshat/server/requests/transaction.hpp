@@ -141,7 +141,9 @@ class Transactions {
     const bool mutes = command.name == "client|reply";  // it would leave gaps in the reply of EXEC
     if (command.kind == CommandKind::kAdmin || command.has(kNoMulti) || mutes) {
       problem = "ERR Command not allowed inside a transaction";
-    } else if (command.has(kDenyOom) && requests_.host.store().disk_is_full()) {
+    } else if (command.has(kDenyOom) &&
+               requests_.host.store().disk_is_full(
+                   Router(requests_.routing, requests_.session).add(command, args).route().group)) {
       problem = kDiskFull;
     } else if (transaction.size_bytes() + TransactionQueue::size_of(args) > max_bytes) {
       problem = "ERR request too large: " +

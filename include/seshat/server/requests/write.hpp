@@ -196,7 +196,7 @@ class Writes {
   [[nodiscard]] bool check_absent(const WriteRequest& request) {
     ReplicatedStore& store = requests_.host.store();
     const GroupId group = request.route.group;
-    const bool is_reported = store.report_gained_keys(group);  // asks for them, too
+    const bool is_reported = store.reports().report_gained_keys(group);  // asks for them, too
     const std::vector<std::string_view> words(request.args.begin(), request.args.end());
     return request.command->shares_with == nullptr &&  // XREADGROUP may fail
            is_reported && store.readable(group, requests_.last_write(group), false) &&

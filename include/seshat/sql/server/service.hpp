@@ -91,19 +91,18 @@ class Service final : public SqlServer, private sql::Group::Listener {
     const std::lock_guard lock(mutex_);
     if (!std::exchange(has_changed_, true)) changed_.notify_one();
   }
-  void received(NodeId from, std::string_view bytes) override {
-    Result<Message> message = sql::decode<Message>(bytes);
-    if (!message) return;
-    if (message->kind == Message::Kind::kReport) return take_report(from, message->report);
-    if (auto tunnel = tunnels_.receive(from, *message)) {
+  void received(NodeId from, const EncodedMessage& encoded) override {
+    if (sql::Report report; encoded.kind == MessageKind::kSqlReport) {
+      if (protobuf::decode<proto::SqlReport>(encoded.bytes, report)) take_report(from, report);
+      return;
+    }
+    Message message;
+    if (!protobuf::decode<proto::SqlTunnel>(encoded.bytes, message)) return;
+    if (auto tunnel = tunnels_.receive(from, message)) {
       const std::string host =
-          message->caller == Caller::kNode ? "" : "via a node: " + message->bytes;
-      sessions_.add({std::move(tunnel),
-                     Session::Entrance::kTunnel,
-                     message->caller,
-                     message->term,
-                     {},
-                     host});
+          message.caller == Caller::kNode ? "" : "via a node: " + message.bytes;
+      sessions_.add(
+          {std::move(tunnel), Session::Entrance::kTunnel, message.caller, message.term, {}, host});
     }
   }
   void disconnected(NodeId node) override {
@@ -343,7 +342,9 @@ inline void Service::publish() {
   report_at_ms_ = now_ms + sql::Reports::kIntervalMs;
   sent_ = own;
   for (const NodeId node : now.view.members) {
-    if (node != now.view.self) environment_.group.send(node, sql::encode(Message{.report = own}));
+    if (node != now.view.self)
+      environment_.group.send(node,
+                              {MessageKind::kSqlReport, protobuf::encode<proto::SqlReport>(own)});
   }
   tunnels_.tick();
 }

@@ -38,12 +38,11 @@ enum class Caller : std::uint8_t {
   kNode = 2,         // Seshat itself, or a program that it runs
 };
 
-// What the SQL servers of two nodes send each other. The same holds for its numbers.
+// What the two ends of a tunnel send each other. The same holds for its numbers.
 struct Message {
-  enum class Kind : std::uint8_t { kReport = 0, kOpen = 1, kData = 2, kFinish = 3, kClose = 4 };
+  enum class Kind : std::uint8_t { kOpen = 1, kData = 2, kFinish = 3, kClose = 4 };
 
-  Kind kind = Kind::kReport;
-  std::optional<sql::Report> report = {};
+  Kind kind = Kind::kData;
   std::uint64_t tunnel = 0;
   std::uint64_t number = 0;
   std::uint64_t read_bytes = 0;  // that the sender has taken out of the tunnel so far
@@ -51,17 +50,6 @@ struct Message {
   Term term = {};                // of kOpen: the one in which the receiver leads
   Caller caller = Caller::kClient;
 };
-
-void describe(auto& field, codec::Is<Message> auto& message) {
-  field(2, message.kind);
-  field(3, message.report);
-  field(4, message.tunnel);
-  field(5, message.number);
-  field(6, message.read_bytes);
-  field(7, message.bytes);
-  field(8, message.term);
-  field(9, message.caller);
-}
 
 class Tunnel final : public postgres::Pipe {
  public:
@@ -137,7 +125,7 @@ class Tunnel final : public postgres::Pipe {
     message.number = next_++;
     message.read_bytes = reported_bytes_ = read_bytes_;
     sent_at_ms_ = clock_.now_ms();
-    group_.send(peer_, sql::encode(message));
+    group_.send(peer_, {MessageKind::kSqlTunnel, protobuf::encode<proto::SqlTunnel>(message)});
   }
   void end() {
     send({Message::Kind::kClose});

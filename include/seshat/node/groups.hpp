@@ -1,16 +1,17 @@
-// seshat/node/shards.hpp - the data groups of one node, and what they do together.
+// seshat/node/groups.hpp - the Raft groups that a node has opened, and what they do together.
 //
 //   end_iteration()   all groups that this node leads send their new proposals at the same time, or
 //                     wait for more (node/delays.hpp). So they share one sync and one message.
 //   append()          all groups share one disk, so a large write delays each of them.
 //
 // Threads: the loop. Needs: node/shard.hpp.
-#ifndef SESHAT_NODE_SHARDS_HPP
-#define SESHAT_NODE_SHARDS_HPP
+#ifndef SESHAT_NODE_GROUPS_HPP
+#define SESHAT_NODE_GROUPS_HPP
 
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
+#include <deque>
 #include <memory>
 #include <optional>
 #include <utility>
@@ -18,28 +19,38 @@
 
 #include "seshat/cluster/replica.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/format/shard_layout.hpp"
+#include "seshat/format/shard_map.hpp"
 #include "seshat/node/delays.hpp"
 #include "seshat/node/shard.hpp"
 #include "seshat/raft.hpp"
 
 namespace seshat {
 
-class Shards final : public LogStore {
+class Groups final : public LogStore {
  public:
-  // `max_steps`: see Shard.
-  Shards(ShardLayout layout, std::uint64_t max_steps, const Shard::Environment& environment)
-      : layout_(layout), storage_(environment.storage), clock_(environment.clock) {
-    for (const GroupId group : layout.data_groups()) {
-      shards_.push_back(std::make_unique<Shard>(group, max_steps, environment));
-    }
+  Groups(Storage& storage, const NodeClock& clock) : storage_(storage), clock_(clock) {}
+
+  Shard& make_shard(GroupId id, std::uint64_t max_steps, const Shard::Environment& environment) {
+    return owned_.emplace_back(id, max_steps, environment);
+  }
+  // When it has started.
+  void add(Group& group) {
+    all_.push_back(by_id_.at(group.replica().group().value) = &group);
+    replicas_[group.replica().group()] = &group.replica();
+    if (group.replica().kind() == GroupKind::kData)
+      shards_.push_back(&(*this)[group.replica().group()]);
+    if (is_stopping_) group.begin_stop();
   }
 
-  [[nodiscard]] ShardLayout layout() const { return layout_; }
-  // Group 1, and the groups of many shards.
-  [[nodiscard]] const std::vector<std::unique_ptr<Shard>>& all() const { return shards_; }
-  [[nodiscard]] Shard& operator[](GroupId group) const {
-    return *shards_.at(group.value - kFirstDataGroup.value);
+  // Null: it is not open.
+  [[nodiscard]] Group* find(GroupId id) const {
+    return id.value < kMaxGroups ? by_id_[id.value] : nullptr;
+  }
+  [[nodiscard]] const std::map<GroupId, Replica*>& replicas() const { return replicas_; }
+  // The data groups.
+  [[nodiscard]] const std::vector<Shard*>& shards() const { return shards_; }
+  [[nodiscard]] Shard& operator[](GroupId id) const {
+    return static_cast<Shard&>(*by_id_.at(id.value));
   }
   // Of a function of Shard.
   [[nodiscard]] std::uint64_t sum(std::uint64_t (Shard::*value)() const) const {
@@ -51,7 +62,7 @@ class Shards final : public LogStore {
   // ---- the event loop
   void end_iteration() {
     const bool holds_proposals = delays_proposals();
-    for (const auto& shard : shards_) shard->replica().pump(holds_proposals);
+    for (Group* group : all_) group->end_iteration(holds_proposals);
   }
   // Call end_iteration() at this time at the latest, so that delayed proposals are sent.
   [[nodiscard]] std::optional<Batching::Clock::time_point> batch_deadline() const {
@@ -63,12 +74,12 @@ class Shards final : public LogStore {
   // Refuses proposals from now on.
   void begin_stop() {
     is_stopping_ = true;
-    for (const auto& shard : shards_) shard->begin_stop();
+    for (Group* group : all_) group->begin_stop();
   }
 
   // ---- LogStore
   void append(GroupId group, raft::Write write) override {
-    if (layout_.has_many()) warn_of_large(write);
+    warn_of_large(group, write);
     storage_.append(group, std::move(write));
   }
   void fetch(GroupId group, raft::Fetch fetch) override { storage_.fetch(group, fetch); }
@@ -89,18 +100,23 @@ class Shards final : public LogStore {
     if (std::exchange(led_, led) != led) batching_.reset();
     return led != 0 && batching_.waits(log, clock_.steady_now());
   }
-  void warn_of_large(const raft::Write& write) {
+  void warn_of_large(GroupId group, const raft::Write& write) {
     constexpr std::size_t kLargeBytes = 1 << 20;
     std::size_t size_bytes = 0;
     for (const raft::Entry& entry : write.entries) size_bytes += entry.size_bytes();
     if (size_bytes < kLargeBytes) return;
-    for (const auto& shard : shards_) shard->replica().expect_busy_disk(size_bytes);
+    for (const auto& shard : shards_) {
+      if (shard->id() != group) shard->replica().expect_busy_disk(size_bytes);
+    }
   }
 
-  const ShardLayout layout_;
   Storage& storage_;
   const NodeClock& clock_;
-  std::vector<std::unique_ptr<Shard>> shards_;
+  std::deque<Shard> owned_;
+  std::vector<Shard*> shards_;
+  std::vector<Group*> all_;
+  std::array<Group*, kMaxGroups> by_id_{};
+  std::map<GroupId, Replica*> replicas_;
   Batching batching_;
   std::uint64_t led_ = 0;
   bool is_stopping_ = false;
@@ -108,4 +124,4 @@ class Shards final : public LogStore {
 
 }  // namespace seshat
 
-#endif  // SESHAT_NODE_SHARDS_HPP
+#endif  // SESHAT_NODE_GROUPS_HPP

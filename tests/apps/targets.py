@@ -7,15 +7,13 @@
 
 import os
 import re
-import subprocess
 import threading
 
 import waiting
+from nodes import HOST, Process, ask, founders
 from ports import free_port
-from servers import redis_executable
-from resp import Connection
+from servers import RedisProcess, redis_executable
 
-HOST = "127.0.0.1"
 START_LIMIT_S = 90
 SENTINEL_FILE = """port {port}
 bind 127.0.0.1
@@ -24,36 +22,6 @@ sentinel monitor mymaster 127.0.0.1 {master} 1
 sentinel down-after-milliseconds mymaster 3600000
 """
 
-_ports = threading.Lock()
-
-
-def new_port():
-    with _ports:
-        return free_port()
-
-
-class Process:
-    def __init__(self, name, directory, command, executable=None):
-        self.name, self._command, self._executable = name, command, executable
-        self._log = os.path.join(directory, f"{name}.log")
-        self._directory = directory
-        self.start()
-
-    def start(self):
-        with open(self._log, "ab") as log:
-            self._process = subprocess.Popen(
-                self._command, executable=self._executable, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-                cwd=self._directory,
-            )
-
-    def kill(self):
-        self._process.kill()
-        self._process.wait()
-
-    def check(self):
-        if self._process.poll() is not None:
-            raise OSError(f"{self.name} ended with {self._process.returncode}: see {self._log}")
-
 
 def eventually(call, what):
     """Repeats `call` until it returns a true value, and returns that."""
@@ -61,17 +29,6 @@ def eventually(call, what):
     if not found:
         raise OSError(f"{what} after {START_LIMIT_S} s")
     return found
-
-
-def ask(port, *command):
-    """The reply, or None if there is none."""
-    try:
-        connection = Connection(port)
-        reply = connection.call(*command)
-        connection.close()
-        return reply
-    except OSError:
-        return None
 
 
 class Servers:
@@ -85,8 +42,8 @@ class Servers:
             self.stop()
             raise
 
-    def _run(self, *arguments):
-        self._processes.append(Process(*arguments))
+    def _run(self, process):
+        self._processes.append(process.start())
         return self._processes[-1]
 
     def stop(self):
@@ -100,14 +57,12 @@ class Redis(Servers):
 
     def _start(self, count):
         self.commands = set()  # what the application sent, and what its scripts called
-        self._port, sentinel = new_port(), new_port()
-        self._server = self._run("redis", self._directory, [
-            "redis-server", "--bind", HOST, "--port", str(self._port), "--save", "", "--appendonly", "yes",
-            "--appendfsync", "always", "--dir", self._directory], redis_executable())
+        self._port, sentinel = free_port(), free_port()
+        self._server = self._run(RedisProcess(self._directory, self._port, "--appendonly", "yes", "--appendfsync", "always"))
         file = os.path.join(self._directory, "sentinel.conf")
         with open(file, "w") as out:
             out.write(SENTINEL_FILE.format(port=sentinel, directory=self._directory, master=self._port))
-        self._run("sentinel", self._directory, ["redis-sentinel", file], redis_executable())
+        self._run(Process(["redis-sentinel", file], f"{self._directory}/sentinel.log", executable=redis_executable()))
         self.addresses = [f"{HOST}:{self._port}"] * count
         self.sentinels = [f"{HOST}:{sentinel}"]
         eventually(self._serves, "redis-server takes no writes")
@@ -132,16 +87,8 @@ class Seshat(Servers):
     """Every node is its own Sentinel."""
 
     def _start(self, binary, count, *flags):
-        peers = [f"{HOST}:{new_port()}" for _ in range(count)]
-        members = ",".join(f"{number}={peer}" for number, peer in enumerate(peers, 1))
-        self._nodes = {}  # by the port for clients
-        for number, peer in enumerate(peers, 1):
-            port = new_port()
-            self._nodes[port] = self._run(f"node-{number}", self._directory, [
-                binary, "--id", str(number), "--data-dir", os.path.join(self._directory, f"data-{number}"),
-                "--client-addr", f"{HOST}:{port}", "--internal-addr", peer,
-                "--cluster.initial_members", members, "--admin.http_addr", "",
-                "--limits.min_free_disk_mb", "0", "--applications", *flags])
+        nodes = founders(count, self._directory, "--applications", *flags, program=binary)
+        self._nodes = {node.port: self._run(node) for node in nodes}
         self._leader = eventually(self._find_leader, "the nodes do not agree who leads")
         ports = sorted(self._nodes, key=lambda port: port == self._leader)
         self.addresses = self.sentinels = [f"{HOST}:{port}" for port in ports]

@@ -1,0 +1,110 @@
+// seshat/config/address.hpp - addresses of the form "host:port".
+//
+// Threads: any.
+#ifndef SESHAT_CONFIG_ADDRESS_HPP
+#define SESHAT_CONFIG_ADDRESS_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+
+#include "seshat/base/text.hpp"
+
+namespace seshat {
+
+struct HostPort {
+  std::string host;  // a name or an IP address; IPv6 without brackets
+  std::uint16_t port = 0;
+  friend bool operator==(const HostPort&, const HostPort&) = default;
+};
+
+// Splits "host:port". IPv6 addresses need brackets: "[::1]:6379" gives {"::1", 6379}. Returns
+// nullopt if the host is no valid name or address, or if the port is not between 1 and 65535. Does
+// not resolve names.
+[[nodiscard]] std::optional<HostPort> split_address(std::string_view address);
+
+// The inverse of split_address.
+[[nodiscard]] std::string join_address(std::string_view host, std::uint16_t port);
+
+// 0.0.0.0, :: and their longer forms: valid for listening, but not for connecting.
+[[nodiscard]] bool is_wildcard_host(std::string_view host);
+
+// localhost, 127.0.0.0/8, ::1.
+[[nodiscard]] bool is_loopback_host(std::string_view host);
+
+namespace config::detail {
+
+[[nodiscard]] inline bool consists_of(std::string_view text, std::string_view characters) {
+  return !text.empty() && text.find_first_not_of(characters) == std::string_view::npos;
+}
+
+// Four numbers from 0 to 255, separated by dots.
+[[nodiscard]] inline bool is_ipv4(std::string_view text) {
+  int parts = 0;
+  while (true) {
+    const std::size_t dot = std::min(text.find('.'), text.size());
+    if (dot > 3 || !parse_number<std::uint8_t>(text.substr(0, dot))) return false;
+    ++parts;
+    if (dot == text.size()) return parts == 4;
+    text.remove_prefix(dot + 1);
+  }
+}
+
+// A host name (letters, digits, '-', '_', '.') or an IPv4 address.
+[[nodiscard]] inline bool is_name_or_ipv4(std::string_view host) {
+  if (host.size() > 253) return false;
+  if (consists_of(host, "0123456789.")) return is_ipv4(host);
+  return consists_of(host, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.");
+}
+
+// Checks only the characters; the resolver does the rest. A zone such as "%eth0" may follow (RFC
+// 4007).
+[[nodiscard]] inline bool looks_like_ipv6(std::string_view host) {
+  const std::size_t percent = std::min(host.find('%'), host.size());
+  const std::string_view address = host.substr(0, percent);
+  const std::string_view zone = host.substr(percent);
+  if (!zone.empty() && !is_name_or_ipv4(zone.substr(1))) return false;
+  return address.size() <= 45 && std::ranges::count(address, ':') >= 2 &&
+         consists_of(address, "0123456789abcdefABCDEF:.");
+}
+
+}  // namespace config::detail
+
+inline std::optional<HostPort> split_address(std::string_view address) {
+  const std::size_t colon = address.rfind(':');
+  if (colon == std::string_view::npos) return std::nullopt;
+  std::string_view host = address.substr(0, colon);
+  if (host.starts_with('[') && host.ends_with(']')) {
+    host = host.substr(1, host.size() - 2);
+    if (!config::detail::looks_like_ipv6(host)) return std::nullopt;
+  } else if (!config::detail::is_name_or_ipv4(host)) {
+    return std::nullopt;
+  }
+  const auto port = parse_number<std::uint16_t>(address.substr(colon + 1));
+  if (port.value_or(0) == 0) return std::nullopt;
+  return HostPort{std::string(host), *port};
+}
+
+inline std::string join_address(std::string_view host, std::uint16_t port) {
+  const bool ipv6 = host.find(':') != std::string_view::npos;
+  return (ipv6 ? "[" + std::string(host) + "]" : std::string(host)) + ":" + std::to_string(port);
+}
+
+inline bool is_wildcard_host(std::string_view host) {
+  return host == "0.0.0.0" ||
+         (host.find(':') != std::string_view::npos && config::detail::consists_of(host, "0:."));
+}
+
+inline bool is_loopback_host(std::string_view host) {
+  if (host == "localhost") return true;
+  if (host.starts_with("127.")) return config::detail::is_ipv4(host);
+  // ::1 in any form: zeros and colons, followed by 1.
+  return host.find(':') != std::string_view::npos && host.ends_with('1') &&
+         config::detail::consists_of(host.substr(0, host.size() - 1), "0:");
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_CONFIG_ADDRESS_HPP

@@ -1,0 +1,229 @@
+// seshat/format/protobuf.hpp - the adapter for nanopb: converts C++ records to Protocol Buffers and back.
+//
+//   std::string bytes = protobuf::encode<proto::ShardMap>(map);
+//   if (!protobuf::decode<proto::ShardMap>(bytes, map)) return damaged;
+//
+//   C++ record <── bind() ──> nanopb's struct <── pb_encode(), pb_decode() ──> bytes
+//
+// scripts/build-proto generates the structs and bind() from proto/seshat.proto. A field without a
+// member of its name does not compile.
+//
+// Bounds:  those of proto/seshat.options; a longer text is cut when it is written, and refused when
+//          it is read. Lists of numbers and of messages have at most kMaxElements.
+// Threads: any. Needs: nanopb (-lprotobuf-nanopb).
+#ifndef SESHAT_FORMAT_PROTOBUF_HPP
+#define SESHAT_FORMAT_PROTOBUF_HPP
+
+#include <pb_decode.h>
+#include <pb_encode.h>
+
+#include <cstring>
+#include <map>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+
+#include "seshat/format/fields.hpp"
+#include "seshat/format/proto.hpp"
+
+namespace seshat::protobuf {
+
+inline constexpr std::size_t kMaxElements = 65'536;
+
+namespace detail {
+
+template <class T>
+concept Optional = requires(T value) { value.has_value(); };
+template <class T>
+concept Map = requires { typename T::mapped_type; };
+template <class Key, class Value>
+struct MapEntry {
+  Key key;
+  Value value;
+};
+
+// In all three classes, `Message` is void unless the field is a message.
+struct Writer {
+  template <class Message>
+  static bool write(pb_ostream_t* out, const auto& record, decltype(pb_encode)* encode) {
+    typename Message::Struct c{};
+    const Writer writer;
+    Message::bind(writer, c, record);
+    return encode(out, Message::kFields, &c);
+  }
+  template <class Message, class T>
+  static bool element(pb_ostream_t* out, const pb_field_t* field, const T& value) {
+    if (!pb_encode_tag_for_field(out, field)) return false;
+    if constexpr (codec::Text<T>) {
+      return pb_encode_string(out, reinterpret_cast<const pb_byte_t*>(value.data()), value.size());
+    } else if constexpr (std::is_void_v<Message>) {
+      return pb_encode_varint(out, codec::number_of(value));
+    } else if constexpr (requires { value.second; }) {
+      using Entry = MapEntry<typename T::first_type, const typename T::second_type&>;
+      return write<Message>(out, Entry{value.first, value.second}, pb_encode_submessage);
+    } else {
+      return write<Message>(out, value, pb_encode_submessage);
+    }
+  }
+
+  template <class Message, class C, class T>
+  void field(C& c, const T& value) const {
+    if constexpr (std::same_as<C, pb_callback_t>) {
+      if (value.empty()) return;
+      c.arg = const_cast<T*>(&value);
+      c.funcs.encode = [](pb_ostream_t* out, const pb_field_t* field, void* const* arg) {
+        const T& all = *static_cast<const T*>(*arg);
+        if constexpr (codec::Text<T>) {
+          return element<Message>(out, field, all);
+        } else {
+          return std::all_of(all.begin(), all.end(),
+                             [&](const auto& each) { return element<Message>(out, field, each); });
+        }
+      };
+    } else if constexpr (std::is_array_v<C>) {
+      value.copy(c, sizeof(c) - 1);
+    } else if constexpr (std::is_void_v<Message>) {
+      c = static_cast<C>(codec::number_of(value));
+    } else {
+      Message::bind(*this, c, value);
+    }
+  }
+  template <class Message, class T>
+  void field(bool& has, auto& c, const T& value) const {
+    if constexpr (Optional<T>) {
+      if (value) field<Message>(has, c, *value);
+    } else {
+      has = true;
+      field<Message>(c, value);
+    }
+  }
+};
+
+// After pb_decode(): copies what is in the struct.
+struct Taker {
+  template <class Message, class C, class T>
+  void field(C& c, T& value) {
+    if constexpr (std::is_array_v<C>) {
+      value = c;
+    } else if constexpr (std::is_enum_v<C>) {
+      std::uint32_t number = 0;  // which the enum may not have
+      std::memcpy(&number, &c, sizeof(number));
+      field<void>(number, value);
+    } else if constexpr (codec::TypedNumber<T>) {
+      value.value = c;
+    } else if constexpr (std::is_arithmetic_v<C>) {
+      value = static_cast<T>(c);
+      ok = ok && codec::number_of(value) == c;
+    } else if constexpr (!std::same_as<C, pb_callback_t>) {
+      Message::bind(*this, c, value);
+    }
+  }
+  template <class Message, class T>
+  void field(bool has, auto& c, T& value) {
+    if constexpr (Optional<T>) {
+      has ? field<Message>(c, *value) : value.reset();
+    } else {
+      field<Message>(c, value);
+    }
+  }
+
+  bool ok = true;  // every number has fitted
+};
+
+inline bool read_input(pb_istream_t* in, pb_byte_t* out, std::size_t count) {
+  std::memcpy(out, in->state, count);
+  in->state = static_cast<char*>(in->state) + count;
+  return true;
+}
+
+// Before pb_decode(): sets the callbacks for texts and lists.
+struct Reader {
+  template <class Message>
+  static bool read(pb_istream_t* in, auto& record) {
+    typename Message::Struct c{};
+    const Reader reader;
+    Message::bind(reader, c, record);
+    Taker taker{pb_decode_noinit(in, Message::kFields, &c)};
+    Message::bind(taker, c, record);
+    return taker.ok;
+  }
+  // If the input has a number in the place of bytes, nanopb passes a stream of its own.
+  template <class Message, class T>
+  static bool element(pb_istream_t* in, T& value) {
+    if constexpr (codec::Text<T>) {
+      if (in->callback != read_input) return false;
+      value = T(static_cast<const char*>(in->state), in->bytes_left);
+      in->state = static_cast<char*>(in->state) + std::exchange(in->bytes_left, 0);
+      return true;
+    } else if constexpr (std::is_void_v<Message>) {
+      std::uint64_t number = 0;
+      Taker taker{pb_decode_varint(in, &number)};
+      taker.field<void>(number, value);
+      return taker.ok;
+    } else {
+      return in->callback == read_input && read<Message>(in, value);
+    }
+  }
+
+  template <class Message, class C, class T>
+  void field(C& c, T& value) const {
+    if constexpr (std::same_as<C, pb_callback_t>) {
+      c.arg = &value;
+      c.funcs.decode = [](pb_istream_t* in, const pb_field_t* /*field*/, void** arg) {
+        T& all = *static_cast<T*>(*arg);
+        if constexpr (codec::Text<T>) {
+          return element<Message>(in, all);
+        } else if constexpr (Map<T>) {
+          MapEntry<typename T::key_type, typename T::mapped_type> entry;
+          const bool ok = element<Message>(in, entry);
+          all.insert_or_assign(entry.key, std::move(entry.value));
+          return ok && all.size() <= kMaxElements;
+        } else {
+          const bool fits = codec::Text<typename T::value_type> || all.size() < kMaxElements;
+          return fits && element<Message>(in, all.emplace_back());
+        }
+      };
+    } else if constexpr (!std::is_void_v<Message>) {
+      Message::bind(*this, c, value);
+    }
+  }
+  template <class Message, class T>
+  void field(bool /*has*/, auto& c, T& value) const {
+    if constexpr (Optional<T>) {
+      field<Message>(c, value.emplace());
+    } else {
+      field<Message>(c, value);
+    }
+  }
+};
+
+}  // namespace detail
+
+template <class Message>
+[[nodiscard]] std::string encode(const auto& record) {
+  std::string bytes;
+  pb_ostream_t out = pb_ostream_from_buffer(nullptr, SIZE_MAX);
+  out.state = &bytes;
+  out.callback = [](pb_ostream_t* to, const pb_byte_t* data, std::size_t count) {
+    static_cast<std::string*>(to->state)->append(reinterpret_cast<const char*>(data), count);
+    return true;
+  };
+  raft::require(detail::Writer::write<Message>(&out, record, pb_encode),
+                "nanopb can't encode a record");
+  return bytes;
+}
+
+// `record` must be new. False: the bytes are incomplete or invalid, and `record` has the fields
+// before the damage. A std::string_view in it refers to `bytes`.
+template <class Message>
+[[nodiscard]] bool decode(std::string_view bytes, auto& record) {
+  pb_istream_t in =
+      pb_istream_from_buffer(reinterpret_cast<const pb_byte_t*>(bytes.data()), bytes.size());
+  in.callback = detail::read_input;
+  return detail::Reader::read<Message>(&in, record);
+}
+
+}  // namespace seshat::protobuf
+
+#endif  // SESHAT_FORMAT_PROTOBUF_HPP

@@ -1,0 +1,274 @@
+// seshat/node/client_store.hpp - a node as its clients use it: runs a request here, or on its leader.
+//
+//   server ──> ReplicatedStore ──┬──> Shard, if this node leads or may read
+//                                └──> Forwarding ──> Forwarding::Host of the leader ──> Shard
+//
+// Threads: the loop, except post().
+#ifndef SESHAT_NODE_CLIENT_STORE_HPP
+#define SESHAT_NODE_CLIENT_STORE_HPP
+
+#include "seshat/node/info.hpp"
+#include "seshat/node/parts.hpp"
+
+namespace seshat {
+
+class ClientStore final : public ReplicatedStore, public Forwarding::Host {
+ public:
+  explicit ClientStore(NodeParts& node) : node_(node) {}
+
+  // A member that restarts has the users as they were when it stopped. One that was still joining
+  // may have only some of them.
+  void start() {
+    const ClusterMember& cluster = node_.cluster;
+    knows_users_ = node_.replica(kFirstDataGroup).raft().last_applied() != Index{} &&
+                   !cluster.is_joining() &&
+                   cluster.membership().state(cluster.id()) != MemberState::kJoining;
+  }
+  void set_remote_reader(RemoteReader* reader) { remote_reader_ = reader; }
+  // See LocalNode::end_write_pause.
+  [[nodiscard]] bool end_write_pause() {
+    const auto has_room = [this](GroupId group) { return !node_.forwarding->is_full(group); };
+    bool may_continue = std::erase_if(paused_, has_room) != 0;
+    for (const auto& shard : node_.groups.shards())
+      may_continue = shard->end_write_pause() || may_continue;
+    return node_.elections.take_end() || may_continue;
+  }
+  // Calls the waiter when this node has applied every write that is acknowledged now. Unlike
+  // read(), this does not depend on client.follower_reads.
+  void catch_up(GroupId group, Waiter& waiter) {
+    if (may_forward(group)) return node_.forwarding->read(group, 0, waiter);
+    node_.replica(group).read({}, waiter);
+  }
+
+  // ---- ReplicatedStore
+  [[nodiscard]] const RoutingTable& routing() const override { return node_.cluster.routing(); }
+  [[nodiscard]] KeyReports& reports() override { return node_.reports; }
+  [[nodiscard]] BackupSource& backups() override { return *node_.backups; }
+  [[nodiscard]] std::optional<bool> leads(GroupId group) const override {
+    if (node_.placement().leader(group) == NodeId{}) return std::nullopt;
+    return node_.groups[group].raft().is_leader();
+  }
+  // A preferred leader may have led before it was restarted.
+  [[nodiscard]] bool was_master(GroupId group, std::uint64_t ms) const override {
+    return routing().find(group)->preferred_leader == node_.cluster.id() ||
+           node_.groups[group].has_led_within(ms);
+  }
+  [[nodiscard]] std::uint64_t replica_number(GroupId group) const override {
+    return node_.placement().replica_number(group);
+  }
+  void read_remotely(GroupId group, WriteMark after, std::string body, Waiter& waiter) override {
+    if (node_.stopping || node_.failure || !forwards(waiter))
+      return waiter.failed(Refusal::kNotLeader);
+    node_.forwarding->read_remotely(group, after.forwarded_id, std::move(body), waiter);
+  }
+  [[nodiscard]] bool awaits_leader(GroupId group) const override {
+    return node_.elections.is_awaited(group);
+  }
+  // Operations that a read needs are always forwarded (Executor::wait_for_time).
+  WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
+    if (operation.type == OperationType::kScripts)
+      operation.after_message = node_.publishing.last_sent();
+    const bool is_for_read =
+        operation.type == OperationType::kTime || operation.type == OperationType::kKeepRemovals;
+    if (!node_.stopping && may_forward(group) && (is_for_read || forwards(waiter))) {
+      return {{}, node_.forwarding->propose(group, codec::encode(operation), waiter)};
+    }
+    if (!node_.placement().has_replica(group)) {
+      waiter.failed(remote_refusal(group));
+      return {};
+    }
+    limit_scripts(operation);
+    return {node_.groups[group].propose(std::move(operation), waiter)};
+  }
+  [[nodiscard]] bool readable(GroupId group, WriteMark after, bool read_only) override {
+    return node_.groups[group].replica().readable(after.index) ||
+           (read_only && serves_stale(group, after));
+  }
+  void read(GroupId group, WriteMark after, bool read_only, Waiter& waiter) override {
+    if (!node_.placement().has_replica(group)) return waiter.failed(remote_refusal(group));
+    const bool reads_here =
+        read_only && node_.config.client.follower_reads != Config::FollowerReads::kOff;
+    if (!node_.stopping && may_forward(group) && (reads_here || forwards(waiter))) {
+      return node_.forwarding->read(group, after.forwarded_id, waiter);
+    }
+    node_.replica(group).read(after.index, waiter);
+  }
+  // A gateway stands for all shards (cluster/topology.hpp), so MOVED would contradict it.
+  [[nodiscard]] bool forwards(bool follows_moved) const override {
+    using OnFollower = Config::OnFollower;
+    const OnFollower on_follower = node_.config.client.on_follower;
+    return on_follower == OnFollower::kForward ||
+           (on_follower == OnFollower::kAuto && (!follows_moved || routing().is_sharded(0)));
+  }
+  [[nodiscard]] bool redirects(GroupId group, bool follows_moved) const override {
+    return may_forward(group) && !forwards(follows_moved);
+  }
+  [[nodiscard]] ChangedUsers take_changed_users() override {
+    return node_.groups[kFirstDataGroup].take_changed_users();
+  }
+  // A new node knows all users when it has applied the entries that were committed when it first
+  // knew the current commit index.
+  [[nodiscard]] bool check_users() override {
+    if (knows_users_) return true;
+    const raft::Raft& raft = node_.replica(kFirstDataGroup).raft();
+    if (!users_complete_at_ && raft.is_current()) users_complete_at_ = raft.commit_index();
+    knows_users_ = users_complete_at_ && raft.last_applied() >= *users_complete_at_;
+    return knows_users_;
+  }
+  [[nodiscard]] const OrderedMap& cached(GroupId group) const override {
+    return node_.storage->cached(group);
+  }
+  [[nodiscard]] const DatabaseNumbers& databases(GroupId group) const override {
+    return node_.groups[group].databases();
+  }
+  [[nodiscard]] KeyUses* key_uses(GroupId group) override {
+    return &node_.groups[group].key_uses();
+  }
+  [[nodiscard]] ReadTimes times(GroupId group, bool read_only) const override {
+    if (group == kSystemGroup) return {};
+    const Shard& data = node_.groups[group];
+    const std::uint64_t state_ms = data.state_time_ms();
+    if (data.raft().is_leader()) return {state_ms, data.leader_time_ms()};
+    const bool stale = read_only && reads_stale();
+    return {state_ms, stale ? state_ms : node_.forwarding->heard_time_ms(group)};
+  }
+  [[nodiscard]] bool all_know_operations(std::uint32_t version) const override {
+    return node_.cluster.membership().all_know_operation_version(version);
+  }
+  [[nodiscard]] std::string refusal_text(GroupId group, std::optional<Slot> slot, Refusal refusal,
+                                         bool by_tls) const override {
+    return node_info::refusal_text(node_, group, slot, refusal, by_tls);
+  }
+  void administer(AdminRequest request, std::function<void(CallReply)> done) override {
+    if (request.action == AdminAction::kSnapshot) return node_.exchange->take_all(done);
+    node_.cluster.administer(request, std::move(done));
+  }
+  [[nodiscard]] bool has_sql() const override { return node_.sql != nullptr; }
+  void read_from_disk(GroupId group, DiskRead how,
+                      std::function<void(const OrderedMap&)> work) override {
+    node_.storage->read_from_disk(group, how, std::move(work));
+  }
+  void post(std::function<void()> work) override { node_.mailbox.push(std::move(work)); }
+  // A node that is still joining knows no voters.
+  [[nodiscard]] bool disk_is_full(GroupId group) const override {
+    const std::vector<NodeId>& voters = node_.placement().has_replica(group)
+                                            ? node_.groups[group].raft().configuration().voters
+                                            : routing().find(group)->replicas;
+    const auto with_room = std::ranges::count_if(voters, [this](NodeId voter) {
+      return voter == node_.cluster.id() ? !node_.storage->disk_low()
+                                         : node_.placement().has_room(voter);
+    });
+    return !voters.empty() &&
+           static_cast<std::size_t>(with_room) < raft::majority_of(voters.size());
+  }
+  // A leader is limited by its log in memory, a follower by the requests that it has forwarded.
+  [[nodiscard]] bool pause_if_full(GroupId group) override {
+    Shard& data = node_.groups[group];
+    if (data.raft().is_leader() || !node_.forwarding->is_full(group)) return data.pause_if_full();
+    paused_.insert(group);
+    return true;
+  }
+
+ private:
+  // ---- Forwarding::Host
+  Forwarding::Sent send_forwarded(NodeId to, Forwarded forwarded) override {
+    const std::optional<Hello> peer = node_.cluster.membership().peer(to);
+    const bool knows = peer && peer->max_protocol_version >= kForwardingProtocolVersion;
+    if (!node_.network || !knows) return Forwarding::Sent::kNo;
+    return sent(node_.network->forward(to, std::move(forwarded)));
+  }
+  Index propose_forwarded(GroupId group, const std::string& bytes, Waiter& waiter) override {
+    Result<Operation> operation = codec::decode_operation(bytes);
+    // Accepts only what a client of this node could propose.
+    const kv::Limits limits{
+        node_.config.limits.max_key_size_bytes, node_.config.limits.max_value_size_bytes,
+        node_.config.limits.max_request_size_bytes,
+        kv::max_transaction_size(node_.config.limits.max_value_size_bytes), routing().databases()};
+    const bool is_served = operation && bytes.size() <= node_.max_operation_size_bytes() &&
+                           all_know_operations(operation_version_of(operation->type)) &&
+                           kv::is_proposable(*operation, limits);
+    if (!is_served) {
+      waiter.failed(Refusal::kNotLeader);
+      return {};
+    }
+    limit_scripts(*operation);
+    return node_.groups[group].propose(*std::move(operation), waiter);
+  }
+  [[nodiscard]] std::uint64_t leader_time_ms(GroupId group) const override {
+    return times(group, false).latest_ms();
+  }
+  [[nodiscard]] bool serves_forwarded() const override { return !node_.stopping && !node_.failure; }
+  [[nodiscard]] std::optional<Leadership> remote_leader(GroupId group) const override {
+    return node_.placement().remote_leader(group);
+  }
+  Forwarding::Sent send_rpc(NodeId to, EncodedMessage&& message) override {
+    return sent(node_.cluster.send(to, std::move(message)));
+  }
+  void serve_rpc(MessageKind kind, GroupId group, const std::string& body,
+                 Waiter& waiter) override {
+    if (kind == MessageKind::kBackupRequest) return node_.backups->answer(body, waiter);
+    remote_reader_ != nullptr ? remote_reader_->answer(group, body, waiter)
+                              : waiter.failed(Refusal::kNotLeader);
+  }
+  [[nodiscard]] bool has_room_for_reply(NodeId to) const override {
+    return node_.network->queued_bytes(to, MessageKind::kRemoteReply) < 8 << 20;
+  }
+
+  [[nodiscard]] static Forwarding::Sent sent(PeerLink::Pushed pushed) {
+    if (pushed == PeerLink::Pushed::kQueued) return Forwarding::Sent::kYes;
+    return pushed == PeerLink::Pushed::kTooLarge ? Forwarding::Sent::kTooLarge
+                                                 : Forwarding::Sent::kNo;
+  }
+  // Every node runs the script, so the one with the least memory sets the limit.
+  void limit_scripts(Operation& operation) const {
+    if (!has_scripts(operation.type)) return;
+    std::uint64_t limit_bytes = script_memory_bytes(node_.config.storage.memory_mb);
+    for (const auto& [node, addr] : node_.cluster.other_nodes()) {
+      const auto* heard = node_.cluster.peer_statuses().last_heard(node);
+      const std::uint64_t other_bytes =
+          heard != nullptr ? heard->status.max_script_memory_bytes : 0;
+      if (other_bytes != 0) limit_bytes = std::min(limit_bytes, other_bytes);
+    }
+    operation.max_script_memory_bytes = limit_bytes;
+  }
+  [[nodiscard]] bool reads_stale() const {
+    return node_.config.client.follower_reads == Config::FollowerReads::kStale;
+  }
+  // This node is a follower, and its state is new enough for a read with follower_reads = "stale".
+  // The state must include the earlier writes of the same connection. Otherwise the leader is
+  // asked.
+  [[nodiscard]] bool serves_stale(GroupId group, WriteMark after) const {
+    if (!reads_stale()) return false;
+    const raft::Raft& raft = node_.replica(group).raft();
+    const bool has_state = !node_.failure && !node_.cluster.is_joining() &&
+                           !node_.exchange->is_restoring(group) &&
+                           node_.placement().has_replica(group);
+    const bool forwarded = after.forwarded_id != 0;
+    const Index written =
+        std::max(after.index, forwarded ? node_.forwarding->answered_index(group) : Index{});
+    return has_state && !raft.is_leader() && raft.last_applied() >= written &&
+           !(forwarded && node_.forwarding->is_under_way(after.forwarded_id));
+  }
+  [[nodiscard]] bool forwards(const Waiter& waiter) const {
+    return waiter.is_forwarded() || forwards(waiter.follows_moved());
+  }
+  // This node is a follower and knows the leader.
+  [[nodiscard]] bool may_forward(GroupId group) const {
+    return !node_.groups[group].raft().is_leader() && node_.placement().leader(group) != NodeId{} &&
+           !node_.failure;
+  }
+  [[nodiscard]] Refusal remote_refusal(GroupId group) const {
+    return node_.placement().remote_leader(group)->lacks_quorum ? Refusal::kNoQuorum
+                                                                : Refusal::kNotLeader;
+  }
+
+  NodeParts& node_;
+  RemoteReader* remote_reader_ = nullptr;
+  bool knows_users_ = false;
+  std::optional<Index> users_complete_at_;  // see check_users()
+  std::set<GroupId> paused_;                // too many of their writes are forwarded
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_NODE_CLIENT_STORE_HPP

@@ -1,0 +1,74 @@
+// seshat/node/forgetting_log.hpp - logs which members have forgotten entries, and which have caught up.
+//
+// Threads: the loop.
+#ifndef SESHAT_NODE_FORGETTING_LOG_HPP
+#define SESHAT_NODE_FORGETTING_LOG_HPP
+
+#include <map>
+#include <set>
+#include <string>
+
+#include "seshat/base/log.hpp"
+#include "seshat/cluster/replica.hpp"
+
+namespace seshat {
+
+class ForgettingLog {
+ public:
+  ForgettingLog(const Logger& logger, const std::string& data_dir)
+      : logger_(logger), data_dir_(data_dir) {}
+
+  // The line about this node promises that it will not vote, so it waits until a crash can't undo that.
+  void log(const std::map<GroupId, Replica*>& replicas) {
+    for (const auto& [group, replica] : replicas) {
+      const raft::Raft& raft = replica->raft();
+      if (raft.has_forgotten() && !raft.is_hard_state_durable()) {
+        unlogged_.insert(group);
+        continue;
+      }
+      std::vector<NodeId> now = raft.members_that_forgot();
+      // If it has caught up by the same write, the next call logs that.
+      if (unlogged_.erase(group) != 0 && !raft.has_forgotten()) now.push_back(raft.id());
+      if (now.empty() && logged_.empty()) continue;
+      const std::vector<NodeId> before = std::exchange(logged_[group], now);
+      if (now.empty()) logged_.erase(group);
+      for (const NodeId member : now) {
+        if (std::ranges::count(before, member) == 0) log_forgotten(group, member, raft);
+      }
+      for (const NodeId member : before) {
+        if (std::ranges::count(now, member) != 0) continue;
+        if (member == raft.id()) {
+          logger_.info("this node has caught up, and votes again", {{"group", group}});
+        } else if (raft.is_leader() && raft.configuration().has(member)) {
+          logger_.info("a member has caught up, and counts again",
+                       {{"group", group}, {"peer", member}});
+        }
+      }
+    }
+  }
+
+ private:
+  void log_forgotten(GroupId group, NodeId member, const raft::Raft& raft) {
+    if (member == raft.id()) {
+      logger_.warn(
+          "this node has forgotten entries that it had acknowledged, and does not vote until a "
+          "leader has sent them again. Unless it was started from an old copy of its data, check "
+          "its disk",
+          {{"group", group}, {"data_dir", data_dir_}});
+    } else {
+      logger_.warn(
+          "a member has forgotten entries that it had acknowledged, and counts for no commit until "
+          "it has them again. Keep the other nodes running until then",
+          {{"group", group}, {"peer", member}, {"last_index", raft.log().last_index()}});
+    }
+  }
+
+  const Logger& logger_;
+  const std::string& data_dir_;
+  std::map<GroupId, std::vector<NodeId>> logged_;
+  std::set<GroupId> unlogged_;  // of this node
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_NODE_FORGETTING_LOG_HPP

@@ -1,0 +1,62 @@
+// seshat/node/group.hpp - what a node needs of a Raft group, whatever its kind.
+//
+//   GroupKind::kSystem   ClusterMember   node/cluster_member.hpp
+//   GroupKind::kData     Shard           node/shard.hpp
+//   GroupKind::kSql      SqlGroup        node/sql_group.hpp
+//
+// A new kind implements this class, and gets a case in Node::make_group(). The leader of the system
+// group adds it to the map (Placement::wanted_map). Every node then opens it.
+//
+// Threads: the loop.
+#ifndef SESHAT_NODE_GROUP_HPP
+#define SESHAT_NODE_GROUP_HPP
+
+#include <memory>
+#include <utility>
+
+#include "seshat/cluster/replica.hpp"
+#include "seshat/cluster/state_machine.hpp"
+
+namespace seshat {
+
+class Group {
+ public:
+  struct Start {
+    GroupId id;
+    raft::Config config;
+    raft::Restored restored;
+    std::uint64_t request_timeout_ms;
+    Replica::Environment environment;
+  };
+
+  Group() = default;
+  Group(const Group&) = delete;
+  Group& operator=(const Group&) = delete;
+  virtual ~Group() = default;
+
+  // The storage restores machine(). Then start() is called, before any other function.
+  [[nodiscard]] virtual StateMachine& machine() = 0;
+  virtual void start(Start with) {
+    replica_ = std::make_unique<Replica>(with.id, with.config, std::move(with.restored),
+                                         with.request_timeout_ms, with.environment);
+  }
+  virtual void tick() = 0;
+  // `holds_proposals`: see Batching.
+  virtual void end_iteration(bool /*holds_proposals*/) { replica_->pump(); }
+  // The storage has applied entries, or installed a snapshot.
+  virtual void state_changed() {}
+  // Refuses proposals from now on.
+  virtual void begin_stop() { is_stopping_ = true; }
+  virtual void add_to(GroupStatus& status) const = 0;
+
+  [[nodiscard]] Replica& replica() const { return *replica_; }
+  [[nodiscard]] const raft::Raft& raft() const { return replica_->raft(); }
+
+ protected:
+  std::unique_ptr<Replica> replica_;
+  bool is_stopping_ = false;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_NODE_GROUP_HPP

@@ -1,0 +1,172 @@
+// seshat/node/inbox.hpp - passes the events of the disk and of other nodes to the parts of a node.
+//
+// The loop handles them in Node::drain(), those of one thread in order. Waking another thread is the
+// largest cost of a small request. So after a batch of events, the thread runs an iteration of the
+// loop itself, unless it is busy or another thread already does (server/event_loop.hpp).
+//
+// Threads: any thread calls the public functions; the loop runs what they post.
+#ifndef SESHAT_NODE_INBOX_HPP
+#define SESHAT_NODE_INBOX_HPP
+
+#include "seshat/node/parts.hpp"
+
+namespace seshat {
+
+class Inbox final : public StoreEvents, public PeerEvents {
+ public:
+  explicit Inbox(NodeParts& node) : node_(node) {}
+
+  // ---- StoreEvents
+  void on_synced(GroupId group, std::uint64_t write_id) override {
+    node_.mailbox.leave([this, group, write_id] { node_.replica(group).on_synced(write_id); });
+  }
+  void on_applied(GroupId group, Index last, std::vector<Outcome> outcomes) override {
+    node_.mailbox.leave([this, group, last, outcomes = std::move(outcomes)] {
+      node_.replica(group).on_applied(last, outcomes);
+      node_.groups.find(group)->state_changed();
+    });
+  }
+  void on_batch_end(bool has_time) override {
+    if (node_.mailbox.claim()) has_time ? node_.callbacks.run_loop() : node_.callbacks.wake();
+  }
+  void on_fetched(GroupId group, NodeId peer, Term prev_log_term,
+                  std::vector<raft::Entry> entries) override {
+    node_.post([this, group, peer, prev_log_term, entries = std::move(entries)] {
+      node_.replica(group).on_fetched(peer, prev_log_term, entries);
+    });
+  }
+  void on_log_cut(GroupId group, Index first_index) override {
+    node_.post([this, group, first_index] { node_.exchange->handle_log_cut(group, first_index); });
+  }
+  void on_installed(GroupId group, const MachineState& /*state*/) override {
+    node_.post([this, group] {
+      node_.exchange->installed(group);
+      node_.groups.find(group)->state_changed();
+      node_.refresh_placement();
+    });
+  }
+  void on_storage_failed(std::string what) override {
+    node_.post([this, what = std::move(what)] {
+      node_.fail("storage failure: " + what, ClusterMember::kBrokenPromise);
+    });
+  }
+
+  // ---- PeerEvents
+  // Raft repeats its messages, so further frames are dropped when too many wait. But if one contains
+  // a forwarded request or reply, a client waits for it. Closing the connection to the peer makes
+  // both nodes fail the requests that are under way. SQL has its own bounds, and is never dropped.
+  void on_frame(NodeId from, std::uint64_t incarnation, Frame frame) override {
+    for (EncodedMessage& message : frame.encoded) {
+      if (!is_sql(message)) continue;
+      node_.mailbox.leave([this, from, incarnation, message = std::move(message)] {
+        if (node_.cluster.membership().is_peer(from, incarnation)) receive(from, message);
+      });
+    }
+    std::erase_if(frame.encoded, is_sql);
+    const bool forwards =
+        !frame.forwarded.empty() || !frame.forwarded_replies.empty() || !frame.encoded.empty();
+    const bool accepted = node_.mailbox.leave_droppable(
+        [this, from, incarnation, frame = std::move(frame)]() mutable {
+          receive(from, incarnation, frame);
+        });
+    if (accepted || !forwards) return;
+    node_.post([this, from] {
+      node_.logger.warn(
+          "disconnecting a peer that forwards more requests than this node can process",
+          {{"peer", from}});
+      node_.network->disconnect(from, "it forwarded more requests than this node can process");
+    });
+  }
+  void on_batch_end() override {
+    if (node_.mailbox.claim()) node_.callbacks.run_loop();
+  }
+  void on_hello(Hello hello, std::function<void(HelloReply)> answer) override {
+    node_.post([this, hello = std::move(hello), answer = std::move(answer)] {
+      node_.cluster.greet(hello, answer);
+    });
+  }
+  void on_peer_up(NodeId peer, Hello hello) override {
+    node_.post([this, peer, hello = std::move(hello)] { node_.cluster.peer_up(peer, hello); });
+  }
+  void on_peer_refused(NodeId peer, HelloReply refusal) override {
+    node_.post(
+        [this, peer, refusal = std::move(refusal)] { node_.cluster.peer_refused(peer, refusal); });
+  }
+  void on_peer_down(NodeId peer, std::string reason) override {
+    node_.post([this, peer, reason = std::move(reason)] { peer_down(peer, reason); });
+  }
+  void on_call(CallRequest request, std::function<void(CallReply)> answer) override {
+    node_.post([this, request = std::move(request), answer = std::move(answer)] {
+      node_.cluster.handle(request, answer);
+    });
+  }
+  void on_snapshot_offer(SnapshotOffer offer, std::function<void(SnapshotAnswer)> answer) override {
+    node_.post([this, offer = std::move(offer), answer = std::move(answer)] {
+      if (!node_.failure) node_.exchange->offered(offer, answer);
+    });
+  }
+  void on_snapshot_received(GroupId group, std::shared_ptr<SnapshotWriter> writer,
+                            std::function<void(SnapshotReply)> done) override {
+    node_.post([this, group, writer = std::move(writer), done = std::move(done)] {
+      if (!node_.failure) node_.exchange->received(group, writer, done);
+    });
+  }
+  void on_snapshot_broken(GroupId group, std::shared_ptr<SnapshotWriter> writer,
+                          std::string reason) override {
+    node_.post([this, group, writer = std::move(writer), reason = std::move(reason)] {
+      node_.exchange->broken(group, writer, reason);
+    });
+  }
+  void on_snapshot_failed(GroupId group, std::shared_ptr<SnapshotWriter> writer,
+                          std::string reason) override {
+    node_.post([this, group, writer = std::move(writer), reason = std::move(reason)] {
+      node_.exchange->failed(group, writer, reason);
+    });
+  }
+
+ private:
+  // A node that lost its disk and joined again has the same id as before. A late acknowledgement from
+  // the old process must not count for the new one: the new disk does not have these entries.
+  void receive(NodeId from, std::uint64_t incarnation, Frame& frame) {
+    if (!node_.cluster.membership().is_peer(from, incarnation)) return;
+    for (const PeerMessage& message : frame.messages) {
+      node_.round_trips.received(from, message, [this] { return node_.clock.steady_now(); });
+      if (const Group* group = node_.groups.find(message.group))
+        group->replica().receive(message.message);
+    }
+    for (const ForwardedRequest& request : frame.forwarded) {
+      node_.forwarding->receive(from, request);
+    }
+    for (ForwardedReply& reply : frame.forwarded_replies) {
+      node_.forwarding->receive(from, std::move(reply));
+    }
+    for (PublishedPart& part : frame.published) node_.publishing.receive(from, std::move(part));
+    for (const EncodedMessage& message : frame.encoded) receive(from, message);
+    if (!frame.status) return;
+    node_.reports.heard(from, *frame.status);
+    node_.cluster.heard_status(from, *std::move(frame.status));
+    node_.refresh_placement();
+  }
+  void peer_down(NodeId peer, const std::string& reason) {
+    node_.logger.debug("peer is down", {{"peer", peer}, {"reason", reason}});
+    for (const auto& [id, replica] : node_.groups.replicas()) replica->unreachable(peer);
+    node_.forwarding->peer_down(peer);
+    node_.publishing.peer_down(peer);
+    if (node_.sql) node_.sql->peer_down(peer);
+    node_.refresh_placement();
+  }
+  void receive(NodeId from, const EncodedMessage& message) {
+    if (message.kind == MessageKind::kShardReport) return node_.reports.receive(message.bytes);
+    if (!is_sql(message)) return node_.forwarding->receive(from, message);
+    if (node_.sql) node_.sql->receive(from, message);
+  }
+  [[nodiscard]] static bool is_sql(const EncodedMessage& message) {
+    return message.kind == MessageKind::kSqlReport || message.kind == MessageKind::kSqlTunnel;
+  }
+
+  NodeParts& node_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_NODE_INBOX_HPP

@@ -1,0 +1,97 @@
+// seshat/node/parts.hpp - the parts of one node. node.hpp starts and drives them.
+//
+// Threads: the loop. Any thread may use `post` and `mailbox`.
+#ifndef SESHAT_NODE_PARTS_HPP
+#define SESHAT_NODE_PARTS_HPP
+
+#include <functional>
+#include <memory>
+#include <optional>
+#include <string>
+
+#include "seshat/base/mailbox.hpp"
+#include "seshat/cluster/forwarding.hpp"
+#include "seshat/cluster/snapshot_exchange.hpp"
+#include "seshat/node/backups.hpp"
+#include "seshat/node/elections.hpp"
+#include "seshat/node/local_node.hpp"
+#include "seshat/node/shard_reports.hpp"
+#include "seshat/node/sql_group.hpp"
+#include "seshat/node/state_check.hpp"
+
+namespace seshat {
+
+struct NodeParts {
+  // How many frames from peers may wait for the event loop. Later ones are dropped.
+  static constexpr std::size_t kMaxWaitingFrames = 4096;
+
+  NodeParts(const Config& its_config, NodeEnvironment& environment, const Logger& its_logger,
+            LocalNode::Callbacks its_callbacks,
+            decltype(ClusterMember::Environment::start_groups) start_groups)
+      : config(its_config),
+        logger(its_logger.of(LogPart::kNode).with({{"node", config.node.id}})),
+        clock(environment.clock),
+        callbacks(std::move(its_callbacks)),
+        storage(std::move(environment.storage)),
+        cluster({config, environment.http_addr, *storage, clock, environment.random, post,
+                 std::bind_front(&NodeParts::fail, this), std::move(start_groups)},
+                logger) {}
+
+  [[nodiscard]] Replica& replica(GroupId group) const { return *groups.replicas().at(group); }
+  [[nodiscard]] const Placement& placement() const { return cluster.placement(); }
+  [[nodiscard]] bool has_replica(GroupId group) const { return placement().has_replica(group); }
+  // Redis clients do not depend on the SQL group.
+  [[nodiscard]] bool has_keys_or_members(GroupId group) const {
+    return replica(group).kind() != GroupKind::kSql && has_replica(group);
+  }
+  // The largest log entry: a request, the overhead of its arguments, and watched keys.
+  [[nodiscard]] std::size_t max_operation_size_bytes() const {
+    return 2 * config.limits.max_request_size_bytes +
+           TransactionQueue::kMaxWatched * config.limits.max_key_size_bytes;
+  }
+  void fail(std::string what, std::string_view headline) {
+    if (failure) return;
+    logger.error(headline, {{"reason", what}});
+    failure = std::move(what);
+    for (const auto& [id, replica] : groups.replicas()) replica->abandon();
+    if (forwarding) forwarding->abandon();
+    if (backups) backups->begin_stop();
+  }
+  void refresh_placement() {
+    for (const GroupId id : cluster.placement().refresh()) {
+      forwarding->leadership_changed(id);
+      reports.placement_changed(id);
+      if (!placement().has_replica(id)) replica(id).refuse_waiting();
+    }
+  }
+
+  const Config& config;
+  Logger logger;
+  const NodeClock& clock;
+  RaftRecorder recorder{[this] { return clock.steady_now(); }, NodeId{config.node.id}};
+  const LocalNode::Callbacks callbacks;
+  Mailbox<std::function<void()>> mailbox{callbacks.wake, kMaxWaitingFrames};
+  const std::function<void(std::function<void()>)> post{
+      [this](std::function<void()> work) { mailbox.push(std::move(work)); }};
+  std::unique_ptr<Storage> storage;
+  ClusterMember cluster;
+  Groups groups{*storage, clock};
+  Elections elections{config, clock, cluster};
+  std::unique_ptr<SqlGroup> sql;     // null without sql.enabled
+  std::unique_ptr<Network> network;  // null: no peer port
+  std::unique_ptr<SnapshotExchange> exchange;
+  std::unique_ptr<Forwarding> forwarding;
+  Publishing publishing{cluster.id(), clock, max_operation_size_bytes(), cluster};
+  ShardReports reports{groups, cluster, publishing, clock,
+                       config.client.on_follower == Config::OnFollower::kRedirect};
+  std::unique_ptr<Backups> backups;
+  std::unique_ptr<BackgroundSave> save;
+  RoundTrips round_trips;
+  StateCheck state_check{logger};
+  bool stopping = false;
+  std::optional<std::string> failure;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_NODE_PARTS_HPP

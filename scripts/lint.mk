@@ -1,0 +1,118 @@
+# The rules of `make lint`, which checks only what has changed. The Makefile includes them.
+
+# Every header comes first, stands alone and may be included twice; those that are made to be copied
+# compile in an empty folder with nothing but the standard library; two files that include everything link.
+# clang reads a header in two thirds of the time of g++.
+HEADER_CXX := $(or $(CLANGXX),$(CXX))
+H        := build/headers/$(notdir $(lastword $(HEADER_CXX)))
+# Without Lua, the headers of script/ can't be compiled, and nothing includes them.
+CHOSEN   := $(if $(SHORT_LINT),$(wildcard include/seshat/*.hpp),$(HEADERS))
+ALONE    := $(filter-out $(if $(filter yes,$(LUA)),,$(H)/script/%),$(CHOSEN:include/seshat/%.hpp=$(H)/%.ok))
+COPIED   := $(COPYABLE:include/seshat/%.hpp=$(H)/copied/%.ok)
+HEADER_N := $(words $(ALONE) $(COPIED) $(H)/two_units)
+
+header-test: $(ALONE) $(COPIED) $(H)/two_units
+	@$(H)/two_units
+	@printf '%s\n' "==> header tests: first, alone and twice; by copy; two units that include everything" \
+	  "$(HEADER_N) passed, 0 failed, 0 skipped"
+
+$(H)/%.ok: include/seshat/%.hpp $(B)/flags | $(GEN_HDRS)
+	@mkdir -p $(@D)
+	@echo "  ALONE $<"
+	@printf '#include "seshat/%s"\n' $*.hpp $*.hpp > $(@:.ok=.cpp)
+	@$(HEADER_CXX) $(CXX_COMMON) $(SEPARATE) $(CPPFLAGS) -Werror $(COLOUR) -fsyntax-only -MMD -MP \
+	  -MF $(@:.ok=.d) -MT $@ $(@:.ok=.cpp)
+	@touch $@
+
+$(H)/copied/%.ok: include/seshat/%.hpp $(B)/flags
+	@rm -rf $(@:.ok=) && mkdir -p $(@:.ok=) && cp $< $(@:.ok=)/
+	@echo "  COPY  $<"
+	@printf '#include "%s"\n' $(<F) $(<F) > $(@:.ok=)/copy.cpp
+	@cd $(@:.ok=) && $(HEADER_CXX) -std=c++20 $(WARNINGS) -Werror $(COLOUR) -fsyntax-only copy.cpp
+	@touch $@
+
+# The object is linked twice on purpose.
+$(H)/two_units: tests/headers/everything.cpp tests/headers/main.cpp $(HEADERS) $(B)/flags | $(GEN_HDRS)
+	@mkdir -p $(@D)
+	@echo "  TWICE $<"
+	@$(HEADER_CXX) $(CXX_COMMON) $(CPPFLAGS) -Werror $(COLOUR) -c $< -o $@.o
+	@$(HEADER_CXX) $(LDFLAGS) tests/headers/main.cpp $@.o $@.o -o $@ $(LINK_LIBS)
+
+-include $(ALONE:.ok=.d)
+
+# ---- Lint and format -----------------------------------------------------------------------------
+
+# Programs that `make check` does not run. Only clang checks them.
+NOT_RUN  := $(SIM_DRIVER) $(SQL_DRIVER) $(FUZZ_DRIVER) $(BENCH_SRCS) $(MICRO_UNITY)
+# src/main.cpp is compiled as one unit here, so it contains all that src/units/ has.
+FOR_CLANG := src/main.cpp $(LIBRARY_SRCS) $(if $(SHORT_LINT),$(NOT_RUN),$(CXX_SRCS))
+CLANG_OK := $(if $(CLANGXX),$(patsubst %.cpp,build/lint/clang/%.ok,$(sort $(FOR_CLANG))))
+# Compiled without TLS, HTTP and Lua.
+PLAIN_OK := $(if $(CLANGXX),build/lint/plain/src/main.ok)
+# The short form leaves out one check, for which clang-tidy 19 needs ten minutes.
+TIDY_DIR := build/lint/tidy$(if $(SHORT_LINT),-short)
+TIDY_OK  := $(patsubst %.cpp,$(TIDY_DIR)/%.ok,$(wildcard src/*.cpp))
+
+.PHONY: lint prepare lint-format lint-layers lint-werror lint-clang lint-tidy format
+lint: ## check format, layers, clang-tidy and compiler warnings
+	@$(MAKE) prepare
+	@$(MAKE) -k lint-format lint-layers lint-werror lint-clang lint-tidy header-test
+	@echo "lint: clean"
+
+# Made first, because the parallel makes of `lint` would otherwise make these at the same time.
+prepare: $(GEN_HDRS) $(B)/flags
+
+HAS_FORMATTER = [[ $$($(CLANG_FORMAT) --version 2>/dev/null) == *'version 19.'* ]]
+NO_FORMATTER := it needs clang-format 19, because other versions format some lines differently
+
+lint-format:
+	@if $(HAS_FORMATTER); then $(CLANG_FORMAT) --dry-run -Werror --style=file $(FORMAT_SRCS); \
+	else echo "skipped the check of the format: $(NO_FORMATTER)"; fi
+
+lint-layers:
+	@$(PYTHON) scripts/check-layers --self-test
+	@$(PYTHON) scripts/check-layers
+	@$(PYTHON) scripts/check-testing
+
+lint-werror:
+	@$(MAKE) WERROR=1 objects
+
+.PHONY: objects
+objects: $(call objects,$(filter-out $(NOT_RUN),$(CXX_SRCS)))
+
+lint-clang: $(CLANG_OK) $(PLAIN_OK)
+lint-tidy: $(TIDY_OK)
+
+tidy = $(CLANG_TIDY) --quiet $(if $(SHORT_LINT),--checks=-performance-unnecessary-value-param) $(1) \
+         -- -x c++ $(CXX_COMMON) 2> >(grep -v 'warnings generated' >&2)
+
+build/lint/clang/%.ok: %.cpp $(B)/flags | $(GEN_HDRS)
+	@mkdir -p $(@D)
+	@echo "  CLANG $<"
+	@$(CLANGXX) $(CXX_COMMON) $(if $(filter src/main.cpp,$<),,$(SEPARATE)) -Werror $(COLOUR) -fsyntax-only \
+	  -MMD -MP -MF $(@:.ok=.d) -MT $@ $<
+	@touch $@
+
+build/lint/plain/%.ok: %.cpp $(B)/flags | $(GEN_HDRS)
+	@mkdir -p $(@D)
+	@echo "  PLAIN $<"
+	@$(CLANGXX) $(filter-out -DSESHAT_WITH_%,$(CXX_COMMON)) -Werror $(COLOUR) -fsyntax-only \
+	  -MMD -MP -MF $(@:.ok=.d) -MT $@ $<
+	@touch $@
+
+$(TIDY_DIR)/%.ok: %.cpp .clang-tidy $(B)/flags | $(GEN_HDRS)
+	@mkdir -p $(@D)
+	@echo "  TIDY  $<"
+	@$(CXX) $(CXX_COMMON) -MM -MP -MF $(@:.ok=.d) -MT $@ $<
+	@$(call tidy,$<)
+	@touch $@
+
+# One header alone: make tidy/store/queue
+tidy/%: include/seshat/%.hpp $(B)/flags | $(GEN_HDRS)
+	@$(call tidy,$<)
+
+-include $(CLANG_OK:.ok=.d) $(PLAIN_OK:.ok=.d) $(TIDY_OK:.ok=.d)
+
+format: ## format all sources with clang-format 19
+	@$(HAS_FORMATTER) || { echo "make format: $(NO_FORMATTER)" >&2; exit 1; }
+	@$(CLANG_FORMAT) -i --style=file $(FORMAT_SRCS)
