@@ -29,7 +29,6 @@
 #include "seshat/admin/event_feed.hpp"
 #include "seshat/admin/metrics.hpp"
 #include "seshat/admin/pages.hpp"
-#include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/config/peer_security.hpp"
 

@@ -10,7 +10,6 @@
 #define SESHAT_KV_HPP
 
 #include <algorithm>
-#include <array>
 #include <cstddef>
 #include <cstdint>
 #include <iterator>

@@ -147,7 +147,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   NodeParts node_;
   ClientStore store_{node_};
   Inbox inbox_{node_};
-  PartsView view_{node_};
+  node_info::View view_{node_};
   NoTransport no_transport_;
   const std::uint64_t seed_ = environment_.random();
   KeyEventClasses key_event_classes_ = 0;

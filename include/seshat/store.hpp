@@ -69,7 +69,6 @@
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
-#include <deque>
 #include <functional>
 #include <memory>
 #include <mutex>
@@ -84,10 +83,8 @@
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
 #include "seshat/base/work_pool.hpp"
-#include "seshat/cluster/founding.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/cluster/state_machine.hpp"
-#include "seshat/config/file_shares.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/config/memory_shares.hpp"
 #include "seshat/format/codec.hpp"
@@ -98,7 +95,6 @@
 #include "seshat/store/generation.hpp"
 #include "seshat/store/group.hpp"
 #include "seshat/store/housekeeping.hpp"
-#include "seshat/store/map.hpp"
 #include "seshat/store/options.hpp"
 #include "seshat/store/queue.hpp"
 #include "seshat/store/reports.hpp"

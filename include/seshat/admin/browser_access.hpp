@@ -20,7 +20,6 @@
 #include <gnutls/gnutls.h>
 
 #include <array>
-#include <charconv>
 #include <cstddef>
 #include <cstdint>
 #include <string>

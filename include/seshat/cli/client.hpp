@@ -48,7 +48,6 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/cli/subcommands.hpp"
 #include "seshat/cli/table.hpp"

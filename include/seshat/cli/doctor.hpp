@@ -45,7 +45,6 @@
 #include "seshat/cli/client.hpp"
 #include "seshat/cli/findings.hpp"
 #include "seshat/cli/subcommands.hpp"
-#include "seshat/cli/table.hpp"
 #include "seshat/config/credentials.hpp"
 #include "seshat/config/file_shares.hpp"
 #include "seshat/kv/leader_clock.hpp"

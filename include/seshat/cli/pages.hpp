@@ -23,7 +23,6 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/base/text.hpp"
 #include "seshat/cli/subcommands.hpp"
 #include "seshat/config.hpp"
 #include "seshat/version.hpp"

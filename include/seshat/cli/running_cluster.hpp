@@ -32,7 +32,6 @@
 #include "seshat/base/result.hpp"
 #include "seshat/cli/client.hpp"
 #include "seshat/cli/subcommands.hpp"
-#include "seshat/config.hpp"
 #include "seshat/format/databases.hpp"
 #include "seshat/resp.hpp"
 

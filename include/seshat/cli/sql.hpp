@@ -4,9 +4,7 @@
 #ifndef SESHAT_CLI_SQL_HPP
 #define SESHAT_CLI_SQL_HPP
 
-#include <algorithm>
 #include <array>
-#include <cstddef>
 #include <memory>
 #include <ostream>
 #include <string>

@@ -36,7 +36,6 @@
 #include "seshat/cluster/placement.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/format/shard_map.hpp"
 #include "seshat/raft.hpp"
 
 namespace seshat {

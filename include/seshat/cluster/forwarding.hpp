@@ -140,11 +140,11 @@ class Forwarding {
     const auto answered = answered_index_.find(group);
     return answered == answered_index_.end() ? Index{} : answered->second;
   }
-  // True: propose() would refuse with kBusy.
+  // True: further writes should wait. If the leader fails, the loop ends all of them in one go.
   [[nodiscard]] bool is_full(GroupId group) const {
     const auto load = loads_.find(group);
-    return load != loads_.end() &&
-           (load->second.count >= kMaxWaiting || load->second.size_bytes >= kMaxWaitingSizeBytes);
+    return load != loads_.end() && (load->second.count >= kMaxWaiting / 16 ||
+                                    load->second.size_bytes >= kMaxWaitingSizeBytes);
   }
   [[nodiscard]] bool has_queued_reads() const { return !remote_reads_.empty(); }
   // Requests of this node without an answer.
@@ -391,7 +391,9 @@ inline std::uint64_t Forwarding::propose(GroupId group, std::string operation, W
     return std::uint64_t{0};
   };
   if (to == NodeId{}) return refuse(no_leader_refusal(group));
-  if (is_full(group)) return refuse(Refusal::kBusy);
+  const Load& load = loads_[group];
+  if (load.count >= kMaxWaiting || load.size_bytes >= kMaxWaitingSizeBytes)
+    return refuse(Refusal::kBusy);
   const std::uint64_t id = ++last_id_;
   ForwardedRequest request{id, group, std::move(operation), 0, term};
   if (has_listener()) request.steps_from_us = steps_from_us({&waiter});

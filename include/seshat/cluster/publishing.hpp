@@ -17,8 +17,7 @@
 // not answer within kResumeTimeoutMs. Nothing is logged or repeated. Messages also keep their
 // order with those of scripts (cluster/message_order.hpp).
 // Cost:    a node without subscribers receives at most kManyMessages in a second.
-// Bounds:  one incomplete message for each node, of up to `max_size_bytes`. The queues are those of
-//          peer/link.hpp.
+// Bounds:  those of the queues in peer/link.hpp.
 // Threads: the loop.
 // Needs:   base/clock.hpp, cluster/message_order.hpp, format/records.hpp. The owner sends the
 //          messages (Host).
@@ -30,7 +29,6 @@
 #include <cstdint>
 #include <functional>
 #include <map>
-#include <memory>
 #include <optional>
 #include <set>
 #include <string>
@@ -70,7 +68,7 @@ class Publishing {
   // receives more unwanted messages than this in a second.
   static constexpr std::uint64_t kManyMessages = 1'000;
   static constexpr std::uint64_t kAnswerTimeoutMs = 1'000;
-  // If more parts of messages wait for deliver(), they are delivered at once.
+  // If more messages wait for deliver(), they are delivered at once.
   static constexpr std::size_t kMaxReceived = 4096;
 
   using Answers = std::vector<std::string>;
@@ -88,9 +86,8 @@ class Publishing {
     ~Host() = default;
   };
 
-  // `max_size_bytes`: of a channel's name and a text together.
-  Publishing(NodeId self, const Clock& clock, std::size_t max_size_bytes, Host& host)
-      : self_(self), clock_(clock), max_size_bytes_(max_size_bytes), host_(host) {}
+  Publishing(NodeId self, const Clock& clock, Host& host)
+      : self_(self), clock_(clock), host_(host) {}
   Publishing(const Publishing&) = delete;
   Publishing& operator=(const Publishing&) = delete;
 
@@ -124,7 +121,7 @@ class Publishing {
 
   // Asks the other nodes that are connected. `done` gets the answers that come within
   // kAnswerTimeoutMs, perhaps before this returns.
-  void ask(std::string request, std::function<void(const Answers&)> done);
+  void ask(const std::string& request, std::function<void(const Answers&)> done);
 
   // Whether all connected nodes send their messages to this one. If not, they are asked to: try
   // again when take_change() is true. Call it before a client subscribes.
@@ -141,15 +138,15 @@ class Publishing {
   // arrived from clients are executed: a program may publish on another node right after it has
   // sent SUBSCRIBE to this one.
   void deliver() {
-    for (auto& [from, part] : std::exchange(received_, {})) take(from, part);
+    for (auto& [from, message] : std::exchange(received_, {})) take(from, message);
     order_.release();
   }
   // Whether messages wait for deliver().
   [[nodiscard]] bool has_messages() const { return !received_.empty() || order_.may_release(); }
 
   // ---- events
-  void receive(NodeId from, PublishedPart part) {
-    received_.emplace_back(from, std::move(part));
+  void receive(NodeId from, Published message) {
+    received_.emplace_back(from, std::move(message));
     if (received_.size() > kMaxReceived) deliver();
   }
   // A stream to or from this node has ended.
@@ -212,25 +209,7 @@ class Publishing {
     }
     return ++unwanted_ > kManyMessages && (!wanted_ms_ || now_ms >= *wanted_ms_ + kKeepMs);
   }
-  void take(NodeId from, PublishedPart& part);
-  [[nodiscard]] std::optional<std::string> complete(NodeId from, PublishedPart& part);
-  void receive_whole(NodeId from, const PublishedPart& head, std::string body) {
-    if (head.kind == PublishedKind::kCountRequest) {
-      std::string answer = subscribers_ == nullptr ? std::string() : subscribers_->answer(body);
-      const auto shared = std::make_shared<const std::string>(std::move(answer));
-      return host_.send_published(from, {PublishedKind::kCountReply, head.number, 0, shared});
-    }
-    if (head.kind == PublishedKind::kCountReply) {
-      return take_answer(from, head.number, std::move(body));
-    }
-    const bool is_sharded = head.kind == PublishedKind::kShardMessage;
-    const std::string_view channel = std::string_view(body).substr(0, head.channel_size_bytes);
-    const std::string_view text = std::string_view(body).substr(head.channel_size_bytes);
-    const MessageId after{from_log(head.after_group), head.after_entry.value};
-    if (order_.admit({from, head.number}, after, is_sharded, channel, text)) {
-      subscribers_->deliver(is_sharded, channel, text);
-    }
-  }
+  void take(NodeId from, Published& message);
   void take_answer(NodeId node, std::uint64_t number, std::string answer) {
     const auto request = requests_.find(number);
     if (request == requests_.end() || request->second.awaited.erase(node) == 0) return;
@@ -253,7 +232,6 @@ class Publishing {
 
   const NodeId self_;
   const Clock& clock_;
-  const std::size_t max_size_bytes_;
   Host& host_;
   LocalSubscribers* subscribers_ = nullptr;
   MessageOrder order_{clock_,
@@ -261,10 +239,9 @@ class Publishing {
   Sent last_sent_;
   std::map<GroupId, Sent> last_of_scripts_;
   GroupId group_of_last_script_ = kFirstDataGroup;
-  std::vector<std::pair<NodeId, PublishedPart>> received_;  // for deliver()
-  std::set<NodeId> unwanted_by_;                            // they have asked this node to pause
+  std::vector<std::pair<NodeId, Published>> received_;  // for deliver()
+  std::set<NodeId> unwanted_by_;                        // they have asked this node to pause
   std::map<NodeId, Paused> paused_;
-  std::map<NodeId, std::string> incomplete_;  // bodies of which some parts have arrived
   std::map<std::uint64_t, Request> requests_;
   std::uint64_t last_number_ = 0;
   std::uint64_t unwanted_ = 0;  // messages without a subscriber, since unwanted_ms_
@@ -285,12 +262,11 @@ inline bool Publishing::publish(bool is_sharded, std::string_view channel, std::
   if (shard == GroupId{}) shard = group_of_last_script_;
   const MessageId after = if_recent(last_of_scripts_[shard]);
   last_sent_ = {id, clock_.now_ms()};
-  std::shared_ptr<const std::string> body;  // made when the first node needs it
   for (const auto& [node, addr] : host_.other_nodes()) {
     if (unwanted_by_.contains(node)) continue;
-    if (!body) body = std::make_shared<const std::string>(std::string(channel).append(text));
     const PublishedKind kind = is_sharded ? PublishedKind::kShardMessage : PublishedKind::kMessage;
-    host_.send_published(node, {kind, id.number, channel.size(), body, Index{after.number}, shard});
+    host_.send_published(node, {kind, id.number, channel.size(), std::string(channel).append(text),
+                                Index{after.number}, shard});
   }
   if (has_subscribers()) return order_.admit(id, after, is_sharded, channel, text);
   order_.pass(id);
@@ -299,8 +275,7 @@ inline bool Publishing::publish(bool is_sharded, std::string_view channel, std::
 
 // ---- Requests ----------------------------------------------------------------------------------
 
-inline void Publishing::ask(std::string request, std::function<void(const Answers&)> done) {
-  const auto body = std::make_shared<const std::string>(std::move(request));
+inline void Publishing::ask(const std::string& request, std::function<void(const Answers&)> done) {
   const std::uint64_t number = ++last_number_;
   Request& asked = requests_[number];
   asked.until_ms = clock_.now_ms() + kAnswerTimeoutMs;
@@ -308,66 +283,47 @@ inline void Publishing::ask(std::string request, std::function<void(const Answer
   for (const auto& [node, addr] : host_.other_nodes()) {
     if (!host_.is_connected(node)) continue;
     asked.awaited.insert(node);
-    host_.send_published(node, {PublishedKind::kCountRequest, number, 0, body});
+    host_.send_published(node, {PublishedKind::kCountRequest, number, 0, request});
   }
   end_requests(number);
 }
 
 // ---- Receiving ----------------------------------------------------------------------------------
 
-inline void Publishing::take(NodeId from, PublishedPart& part) {
-  switch (part.kind) {
+inline void Publishing::take(NodeId from, Published& message) {
+  switch (message.kind) {
     case PublishedKind::kPause:
       unwanted_by_.insert(from);
       return;
     case PublishedKind::kResume:
       unwanted_by_.erase(from);
-      return host_.send_published(from, {PublishedKind::kResumed, part.number});
+      return host_.send_published(from, {PublishedKind::kResumed, message.number});
     case PublishedKind::kResumed: {
       const auto paused = paused_.find(from);
-      if (paused != paused_.end() && paused->second.number == part.number) paused_.erase(paused);
+      if (paused != paused_.end() && paused->second.number == message.number) paused_.erase(paused);
       return;
     }
+    case PublishedKind::kCountRequest:
+      return host_.send_published(
+          from, {PublishedKind::kCountReply, message.number, 0,
+                 subscribers_ != nullptr ? subscribers_->answer(message.body) : ""});
+    case PublishedKind::kCountReply:
+      return take_answer(from, message.number, std::move(message.body));
     case PublishedKind::kMessage:
     case PublishedKind::kShardMessage:
-      if (has_subscribers()) break;
-      incomplete_.erase(from);
-      order_.pass({from, part.number});
-      return ask_to_pause(from);
-    case PublishedKind::kCountRequest:
-    case PublishedKind::kCountReply:
-
       break;
   }
-  if (std::optional<std::string> body = complete(from, part)) {
-    receive_whole(from, part, *std::move(body));
+  if (message.channel_size_bytes > message.body.size()) return;
+  if (!has_subscribers()) {
+    order_.pass({from, message.number});
+    return ask_to_pause(from);
   }
-}
-
-// Returns the body when its last part has come. Parts arrive in order. If one was lost, the rest of
-// its body is ignored.
-inline std::optional<std::string> Publishing::complete(NodeId from, PublishedPart& part) {
-  const bool is_valid =
-      part.channel_size_bytes <= part.size_bytes && part.size_bytes <= max_size_bytes_;
-  if (part.offset == 0 && part.part.size() == part.size_bytes) {
-    incomplete_.erase(from);
-    return is_valid ? std::optional(std::move(part.part)) : std::nullopt;
-  }
-  if (part.offset == 0) incomplete_[from] = {};
-  const auto found = incomplete_.find(from);
-  if (found == incomplete_.end()) return std::nullopt;
-  std::string& body = found->second;
-  const bool continues = part.offset == body.size() && is_valid && !part.part.empty() &&
-                         part.part.size() <= part.size_bytes - part.offset;
-  if (!continues) {
-    incomplete_.erase(found);
-    return std::nullopt;
-  }
-  body += part.part;
-  if (body.size() < part.size_bytes) return std::nullopt;
-  std::string whole = std::move(body);
-  incomplete_.erase(found);
-  return whole;
+  const bool is_sharded = message.kind == PublishedKind::kShardMessage;
+  const std::string_view channel(message.body.data(), message.channel_size_bytes);
+  const std::string_view text = std::string_view(message.body).substr(channel.size());
+  const MessageId after{from_log(message.after_group), message.after_entry.value};
+  if (order_.admit({from, message.number}, after, is_sharded, channel, text))
+    subscribers_->deliver(is_sharded, channel, text);
 }
 
 // ---- Who wants messages -------------------------------------------------------------------------
@@ -400,7 +356,6 @@ inline void Publishing::peer_down(NodeId peer) {
   deliver();  // what this peer has sent belongs to the stream that has ended
   order_.forget(peer);
   unwanted_by_.erase(peer);
-  incomplete_.erase(peer);
   for (auto& [number, request] : requests_) request.awaited.erase(peer);
   end_requests();
 }

@@ -18,8 +18,6 @@
 #include <map>
 #include <string>
 #include <tuple>
-#include <utility>
-#include <vector>
 
 #include "seshat/format/records.hpp"
 

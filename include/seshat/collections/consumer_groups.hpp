@@ -32,7 +32,6 @@
 
 #include "seshat/collections/collection.hpp"
 #include "seshat/collections/page.hpp"
-#include "seshat/collections/page_rows.hpp"
 #include "seshat/collections/stream.hpp"
 #include "seshat/collections/tree.hpp"
 

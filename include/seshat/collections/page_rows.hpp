@@ -12,7 +12,6 @@
 #ifndef SESHAT_COLLECTIONS_PAGE_ROWS_HPP
 #define SESHAT_COLLECTIONS_PAGE_ROWS_HPP
 
-#include <algorithm>
 #include <cstddef>
 #include <cstdint>
 #include <string>

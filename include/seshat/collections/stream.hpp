@@ -33,7 +33,6 @@
 #include "seshat/base/ordered_map.hpp"
 #include "seshat/collections/collection.hpp"
 #include "seshat/collections/page.hpp"
-#include "seshat/collections/page_rows.hpp"
 #include "seshat/collections/tree.hpp"
 
 namespace seshat::collections {

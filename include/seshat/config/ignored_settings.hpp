@@ -24,7 +24,6 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/base/glob.hpp"
 #include "seshat/base/text.hpp"
 #include "seshat/config/client_limits.hpp"
 #include "seshat/config/live_settings.hpp"

@@ -15,7 +15,7 @@
 // read. A record with a newer version is refused with an explanation. A decoded std::string_view
 // refers to the input.
 //
-// When you add a field to a fast record, add it to describe(), too.
+// Most of these lists are generated. Where one is written out, a new field must be added to it.
 // tests/unit/format/wire_codec_test.cpp compares the bytes with those of nanopb.
 //
 // Threads: any.
@@ -38,50 +38,9 @@
 #include "seshat/format/protobuf.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
-#include "seshat/format/wire.hpp"
 #include "seshat/raft.hpp"
 
 namespace seshat::codec {
-
-// ---- Persisted records --------------------------------------------------------------------------
-
-// Appends a VersionedLogEntry to `out`. Programs that know only versions below `least_version` will
-// refuse it.
-void encode(const raft::Entry& entry, std::string& out, std::uint32_t least_version = 1);
-[[nodiscard]] Result<raft::Entry> decode_entry(std::string_view bytes);
-
-// Appends consecutive entries to `out`, as one VersionedLogEntry.
-void encode(std::span<const raft::Entry> entries, std::string& out);
-[[nodiscard]] Result<std::vector<raft::Entry>> decode_entries(std::string_view bytes);
-
-[[nodiscard]] std::string encode(const raft::HardState& state);
-[[nodiscard]] Result<raft::HardState> decode_hard_state(std::string_view bytes);
-
-// Replaces `out` with a StoredValue.
-void encode(const StoredValue& value, std::string& out);
-[[nodiscard]] Result<StoredValue> decode_stored_value(std::string_view bytes);
-
-[[nodiscard]] std::string encode(const MachineState& state);
-[[nodiscard]] Result<MachineState> decode_machine_state(std::string_view bytes);
-
-[[nodiscard]] std::string encode(const ClusterMembership& membership);
-[[nodiscard]] Result<ClusterMembership> decode_membership(std::string_view bytes);
-
-[[nodiscard]] std::string encode(const ShardMap& shard_map);
-[[nodiscard]] Result<ShardMap> decode_shard_map(std::string_view bytes);
-
-[[nodiscard]] std::string encode(const SnapshotMetadata& metadata);
-[[nodiscard]] Result<SnapshotMetadata> decode_snapshot_metadata(std::string_view bytes);
-
-[[nodiscard]] std::string encode(const NodeIdentity& identity);
-[[nodiscard]] Result<NodeIdentity> decode_identity(std::string_view bytes);
-
-// ---- Operations ---------------------------------------------------------------------------------
-
-[[nodiscard]] std::string encode(const Operation& operation);
-[[nodiscard]] Result<Operation> decode_operation(std::string_view bytes);
-// Decodes into an existing operation, and reuses its memory.
-[[nodiscard]] Result<void> decode_operation_into(Operation& operation, std::string_view bytes);
 
 // ---- Fields -------------------------------------------------------------------------------------
 
@@ -90,51 +49,23 @@ inline constexpr std::size_t kMaxIds = 1024;
 inline constexpr std::size_t kRecordHeadBytes = 64;
 
 void describe(auto& field, Is<raft::Configuration> auto& configuration) {
-  field(1, configuration.voters, kMaxIds);
-  field(2, configuration.outgoing, kMaxIds);
-  field(3, configuration.learners, kMaxIds);
+  proto::RaftConfiguration::describe(field, configuration, kMaxIds);
 }
 
 void describe(auto& field, Is<raft::HardState> auto& state) {
   field.version(1);
-  field(2, state.term);
-  field(3, state.vote);
-  field(4, state.commit);
-  field(5, state.catch_up_to.term);
-  field(6, state.catch_up_to.index);
+  proto::RaftHardState::describe(field, state);
 }
 
 void describe(auto& field, Is<StoredValue> auto& value) {
   field.version(value.type == ValueType::kString ? 1 : kDatabasesRecordVersion);
-  field(2, value.type);
-  field(3, value.data);
-  field(4, value.created_at_ms);
-  field(5, value.expires_at_ms);
-  field(6, value.mod_index);
+  proto::StoredValue::describe(field, value);
 }
 
 void describe(auto& field, Is<Operation> auto& operation) {
   field.version(operation_version_of(operation.type));
-  field(2, operation.type);
-  field(3, operation.time_ms);
-  field(4, operation.arguments);
-  field(5, operation.max_value_size_bytes);
-  field(6, operation.max_transaction_size_bytes);
-  field(7, operation.max_key_size_bytes);
-  field(8, operation.permissions);
-  field(9, operation.database);
-  field(10, operation.has_waited);
-  field(11, operation.max_steps);
-  field(12, operation.after_message.source);
-  field(13, operation.after_message.number);
-  field(14, operation.max_script_memory_bytes);
-  field(15, operation.scope.kind);
-  field(16, operation.scope.slot);
+  proto::Operation::describe(field, operation);
 }
-
-// =================================================================================================
-// Bodies
-// =================================================================================================
 
 [[nodiscard]] inline bool is_valid(const ClusterMembership& membership) {
   return std::ranges::all_of(membership.members, [](const auto& member) {
@@ -232,24 +163,12 @@ struct EntryFields {
   Index index;
   raft::EntryType type = raft::EntryType::kNormal;
   std::string_view data;
+  std::vector<std::string_view> followed_by;
 };
 
 void describe(auto& field, EntryFields& entry) {
   field.version(1);
-  field(2, entry.term);
-  field(3, entry.index);
-  field(4, entry.type);
-  field(5, entry.data);
-}
-
-struct EntryRowFields {
-  EntryFields entry;
-  std::vector<std::string_view> followed_by;
-};
-
-void describe(auto& field, EntryRowFields& row) {
-  describe(field, row.entry);
-  field(6, row.followed_by);
+  proto::VersionedLogEntry::describe(field, entry);
 }
 
 namespace detail {
@@ -274,7 +193,8 @@ inline Result<raft::Entry> entry_of(const EntryFields& fields, std::uint32_t ver
 
 }  // namespace detail
 
-inline void encode(const raft::Entry& entry, std::string& out, std::uint32_t least_version) {
+// Appends a VersionedLogEntry. Programs that know only versions below `least_version` will refuse it.
+inline void encode(const raft::Entry& entry, std::string& out, std::uint32_t least_version = 1) {
   append(out, EntryRow{entry, std::max(version_of(entry), least_version)}, entry.size_bytes());
 }
 
@@ -293,6 +213,7 @@ inline bool read_into(std::vector<raft::Entry>& entries, std::string_view bytes,
   return true;
 }
 
+// Appends consecutive entries, as one VersionedLogEntry.
 inline void encode(std::span<const raft::Entry> entries, std::string& out) {
   if (entries.size() == 1) return encode(entries.front(), out);
   std::size_t size_hint = 0;
@@ -302,9 +223,9 @@ inline void encode(std::span<const raft::Entry> entries, std::string& out) {
 
 inline Result<std::vector<raft::Entry>> decode_entries(std::string_view bytes) {
   std::uint32_t version = 0;
-  EntryRowFields row;
+  EntryFields row;
   const bool ok = read(bytes, row, version);
-  Result<raft::Entry> entry = detail::entry_of(row.entry, version, ok);
+  Result<raft::Entry> entry = detail::entry_of(row, version, ok);
   if (!entry) return entry.error();
   std::vector<raft::Entry> entries{*std::move(entry)};
   for (const std::string_view following : row.followed_by) {
@@ -352,10 +273,7 @@ struct PlacedDatabase {
 };
 
 void describe(auto& field, Is<PlacedDatabase> auto& placed) {
-  field(1, placed.database);
-  field(2, placed.state.number);
-  field(3, placed.state.key_count);
-  field(4, placed.state.expiring_count);
+  proto::DatabaseState::describe(field, placed);
 }
 
 void describe(auto& field, const MachineState& state) {
@@ -381,27 +299,13 @@ void describe(auto& field, const MachineState& state) {
   field(15, state.is_dropped);
 }
 
-struct MachineStateFields {
-  MachineState state;
+struct MachineStateFields : MachineState {
   std::vector<PlacedDatabase> databases;
 };
 
 void describe(auto& field, MachineStateFields& fields) {
-  MachineState& state = fields.state;
   field.version(1);
-  field(2, state.applied_index);
-  field(3, state.applied_term);
-  field(4, state.key_count);
-  field(5, state.time_ms);
-  field(6, state.configuration_index);
-  field(7, state.configuration);
-  field(8, state.expiring_count);
-  field(10, state.removals_since);
-  field(11, fields.databases);
-  field(12, state.next_database_number);
-  field(13, state.last_creation);
-  field(14, state.creation_before_flush);
-  field(15, state.is_dropped);
+  proto::MachineState::describe(field, fields);
 }
 
 inline std::string encode(const MachineState& state) { return detail::encoded(state); }
@@ -410,7 +314,7 @@ inline Result<MachineState> decode_machine_state(std::string_view bytes) {
   std::uint32_t version = 0;
   MachineStateFields fields;
   bool ok = read(bytes, fields, version);
-  MachineState& state = fields.state;
+  MachineState& state = fields;
   for (const PlacedDatabase& placed : fields.databases) {
     ok = ok && placed.database < kMaxDatabases;
     if (ok) state.databases[placed.database] = placed.state;
@@ -468,12 +372,7 @@ inline std::string encode(const Operation& operation) {
   return out;
 }
 
-inline Result<Operation> decode_operation(std::string_view bytes) {
-  Operation operation;
-  if (Result<void> read = decode_operation_into(operation, bytes); !read) return read.error();
-  return operation;
-}
-
+// Reuses the memory of `operation`.
 inline Result<void> decode_operation_into(Operation& operation, std::string_view bytes) {
   std::uint32_t version = 0;
   operation.arguments.clear();
@@ -485,6 +384,12 @@ inline Result<void> decode_operation_into(Operation& operation, std::string_view
   }
   if (operation_version_of(operation.type) == 0) return detail::unreleased("Operation");
   return {};
+}
+
+inline Result<Operation> decode_operation(std::string_view bytes) {
+  Operation operation;
+  if (Result<void> read = decode_operation_into(operation, bytes); !read) return read.error();
+  return operation;
 }
 
 }  // namespace seshat::codec

@@ -94,7 +94,7 @@ class FieldWriter {
     (*this)(field, std::span(all));
   }
   template <class T>
-  void operator()(std::uint32_t field, std::span<const T> all) {
+  void operator()(std::uint32_t field, std::span<const T> all, std::size_t /*max_size*/ = 0) {
     for (const T& value : all) {
       if constexpr (TypedNumber<T>) {
         out_.number(field, std::optional(value.value));

@@ -18,8 +18,6 @@
 #include <pb_encode.h>
 
 #include <cstring>
-#include <map>
-#include <optional>
 #include <string>
 #include <string_view>
 #include <utility>

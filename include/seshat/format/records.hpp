@@ -11,7 +11,6 @@
 #include <cstddef>
 #include <cstdint>
 #include <map>
-#include <memory>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -522,28 +521,15 @@ enum class PublishedKind : std::uint8_t {
   kCountReply = 6,
 };
 
-// What a node sends to another one. Several nodes share the body.
+// What a node sends to another one.
 struct Published {
   PublishedKind kind = PublishedKind::kMessage;
   std::uint64_t number = 0;  // of a message; of a kResume or kCountRequest, and of its answer
-  std::size_t channel_size_bytes = 0;                 // the body begins with the channel's name
-  std::shared_ptr<const std::string> body = nullptr;  // null: it has none
+  std::uint64_t channel_size_bytes = 0;  // the body begins with the channel's name
+  std::string body = {};
   Index after_entry = {};    // subscribers get it after the messages of this log entry
   GroupId after_group = {};  // of that entry
-};
-
-// A Published as it travels. A long body is cut, so that heartbeats do not wait behind it.
-struct PublishedPart {
-  PublishedKind kind = PublishedKind::kMessage;
-  std::uint64_t number = 0;
-  std::uint64_t channel_size_bytes = 0;
-  std::uint64_t size_bytes = 0;  // of the whole body
-  std::uint64_t offset = 0;      // where `part` begins in it
-  std::string part = {};
-  Index after_entry = {};
-  GroupId after_group = {};
-
-  friend bool operator==(const PublishedPart&, const PublishedPart&) = default;
+  friend bool operator==(const Published&, const Published&) = default;
 };
 
 // ---- Messages that their senders encode ---------------------------------------------------------
@@ -594,7 +580,7 @@ struct Frame {
   // Later frames contain a large value of the only message in this frame. This is its size.
   std::uint64_t body_size_bytes = 0;
   std::string piece;
-  std::vector<PublishedPart> published = {};
+  std::vector<Published> published = {};
   std::vector<EncodedMessage> encoded = {};
 };
 

@@ -5,11 +5,9 @@
 #define SESHAT_KV_APPLY_HPP
 
 #include <cstdint>
-#include <optional>
 #include <span>
 #include <string>
 #include <string_view>
-#include <utility>
 #include <vector>
 
 #include "seshat/cluster/state_machine.hpp"

@@ -25,7 +25,6 @@
 #include <variant>
 #include <vector>
 
-#include "seshat/base/glob.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/key_uses.hpp"
 #include "seshat/kv/keyspace.hpp"

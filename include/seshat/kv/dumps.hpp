@@ -29,7 +29,6 @@
 #include "seshat/backup/record.hpp"
 #include "seshat/base/bytes.hpp"
 #include "seshat/base/crc.hpp"
-#include "seshat/base/glob.hpp"
 #include "seshat/collections/collection.hpp"
 #include "seshat/collections/consumer_groups.hpp"
 #include "seshat/collections/sorted_set.hpp"

@@ -25,10 +25,8 @@
 
 #include "seshat/base/budget.hpp"
 #include "seshat/base/bytes.hpp"
-#include "seshat/base/hash.hpp"
 #include "seshat/base/ordered_map.hpp"
 #include "seshat/base/random.hpp"
-#include "seshat/base/result.hpp"
 #include "seshat/collections/collection.hpp"
 #include "seshat/collections/page_rows.hpp"
 #include "seshat/format/codec.hpp"

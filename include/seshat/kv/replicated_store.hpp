@@ -13,7 +13,6 @@
 #include <functional>
 #include <optional>
 #include <string>
-#include <utility>
 
 #include "seshat/backup/record.hpp"
 #include "seshat/base/result.hpp"

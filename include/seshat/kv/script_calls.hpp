@@ -16,7 +16,6 @@
 #include <string>
 #include <string_view>
 
-#include "seshat/base/glob.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/command_info.hpp"
 #include "seshat/kv/permissions.hpp"

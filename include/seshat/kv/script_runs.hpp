@@ -35,7 +35,6 @@
 #include <vector>
 
 #include "seshat/base/hash.hpp"
-#include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/apply.hpp"
 #include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"

@@ -12,12 +12,10 @@
 #define SESHAT_KV_SCRIPT_STORE_HPP
 
 #include <cstddef>
-#include <cstdint>
 #include <optional>
 #include <string>
 #include <string_view>
 
-#include "seshat/base/glob.hpp"
 #include "seshat/kv/keyspace.hpp"
 
 namespace seshat {

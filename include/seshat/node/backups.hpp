@@ -27,7 +27,6 @@
 #include <filesystem>
 #include <functional>
 #include <iterator>
-#include <list>
 #include <map>
 #include <memory>
 #include <optional>
@@ -44,6 +43,7 @@
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
 #include "seshat/base/work_pool.hpp"
+#include "seshat/cluster/callback_waiters.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/collections/collection.hpp"
 #include "seshat/collections/stream.hpp"
@@ -54,7 +54,6 @@
 #include "seshat/kv/commands/encodings.hpp"
 #include "seshat/kv/dumps.hpp"
 #include "seshat/kv/function_store.hpp"
-#include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/node/environment.hpp"
 #include "seshat/store/storage.hpp"
@@ -306,27 +305,6 @@ class Backups final : public BackupSource {
  private:
   using Step = BackupStep::Kind;
   using Answered = std::function<void(BackupStep)>;
-  struct Request final : Waiter {
-    Request(NodeId its_node, Answered then) : node(its_node), answered(std::move(then)) {}
-    void done(const Outcome& outcome) override {
-      BackupStep step;
-      protobuf::decode<proto::BackupStep>(outcome.reply, step) ? end(std::move(step))
-                                                               : failed(Refusal::kUnknown);
-    }
-    void readable() override {}
-    void failed(Refusal /*refusal*/) override {
-      end({.problem = "ERR node " + std::to_string(node.value) +
-                      ", which has some shards of the backup, does not answer; try again"});
-    }
-    void end(BackupStep step) {
-      if (answered) answered(std::move(step));
-      has_ended = true;
-    }
-
-    NodeId node;
-    Answered answered;
-    bool has_ended = false;
-  };
   struct Reading;
   struct Group final : Waiter {
     Group(Reading& of, GroupId its_id) : reading(of), id(its_id) {}
@@ -371,11 +349,16 @@ class Backups final : public BackupSource {
       return reading.second.groups.front().id != kFirstDataGroup;
     }));
   }
-  void call(NodeId node, const BackupStep& step, Answered answered = {}) {
-    std::erase_if(requests_, [](const Request& request) { return request.has_ended; });
-
-    environment_.call(node, protobuf::encode<proto::BackupStep>(step),
-                      requests_.emplace_back(node, std::move(answered)));
+  void call(NodeId node, const BackupStep& step, const Answered& answered = {}) {
+    Waiter& waiter = waiters_.add([node, answered](const Outcome* outcome) {
+      BackupStep reply;
+      if (outcome == nullptr || !protobuf::decode<proto::BackupStep>(outcome->reply, reply)) {
+        reply.problem = "ERR node " + std::to_string(node.value) +
+                        ", which has some shards of the backup, does not answer; try again";
+      }
+      if (answered) answered(std::move(reply));
+    });
+    environment_.call(node, protobuf::encode<proto::BackupStep>(step), waiter);
   }
   void begin_on(NodeId node, const std::vector<GroupId>& shards, Reading& reading);
   void read_elsewhere(Reading& reading, const Read& done);
@@ -454,7 +437,7 @@ class Backups final : public BackupSource {
 
   Environment environment_;
   std::map<std::uint64_t, Reading> readings_;
-  std::list<Request> requests_;
+  CallbackWaiters waiters_;
   // Other nodes may still use the ids of an earlier process.
   std::uint64_t last_id_ = environment_.clock.wall_ms() << 10;
   WorkPool pool_;  // one thread, from the first backup on

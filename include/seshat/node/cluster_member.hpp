@@ -28,6 +28,7 @@
 
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
+#include "seshat/cluster/callback_waiters.hpp"
 #include "seshat/cluster/cluster_changes.hpp"
 #include "seshat/cluster/founding.hpp"
 #include "seshat/cluster/membership.hpp"
@@ -43,7 +44,6 @@
 #include "seshat/node/forgetting_log.hpp"
 #include "seshat/node/group.hpp"
 #include "seshat/peer/network.hpp"
-#include "seshat/slots.hpp"
 
 namespace seshat {
 
@@ -144,8 +144,6 @@ class ClusterMember final : public Group,
   // Whether this node seems to be connected to a majority of the group's voters. Those that have
   // forgotten entries do not count.
   [[nodiscard]] bool reaches_majority(const Replica& replica) const;
-  // The error for clients while may_vote() is false.
-  [[nodiscard]] std::string not_voting_text() const;
   [[nodiscard]] bool is_joining() const { return joining_ != nullptr; }
   // This node was removed from its cluster and can stop.
   [[nodiscard]] bool was_removed() const { return was_removed_; }
@@ -184,19 +182,6 @@ class ClusterMember final : public Group,
   static constexpr std::string_view kCouldNotJoin = "stopping: this node can't join the cluster";
   // ClusterChanges answers within its own timeout; this adds time for the network.
   static constexpr std::uint64_t kCallTimeoutMs = 45'000;
-
-  // The waiter for this node's proposals to the system group. There is one at a time.
-  class Proposal final : public Waiter {
-   public:
-    [[nodiscard]] bool is_under_way() const { return is_under_way_; }
-    void begin() { is_under_way_ = true; }
-    void done(const Outcome&) override { is_under_way_ = false; }
-    void readable() override {}
-    void failed(Refusal) override { is_under_way_ = false; }
-
-   private:
-    bool is_under_way_ = false;
-  };
 
   // The parts of this node's Hello that change. Compared in every iteration of the event loop.
   struct History {
@@ -321,18 +306,12 @@ class ClusterMember final : public Group,
   void propose_records() {
     const raft::Raft& raft = replica_->raft();
     const bool is_settled = raft.last_applied() == raft.log().last_index() && !is_reading_;
-    if (proposal_.is_under_way() || is_stopping_ || !is_settled) return;
-    if (const auto next = membership_.proposal(fresh_cluster_id_, stamp_ms())) {
-      return propose(OperationType::kSetMembership, codec::encode(*next));
-    }
-    if (!placement_.map()) return propose_map();  // before a node can join
-    if (const auto next = changes_->next_record(stamp_ms())) {
-      return propose(OperationType::kSetMembership, codec::encode(*next));
-    }
-    if (const auto next = with_sql_founder()) {
-      return propose(OperationType::kSetMembership, codec::encode(*next));
-    }
-    propose_map();
+    if (is_proposing_ || is_stopping_ || !is_settled) return;
+    std::optional<ClusterMembership> next = membership_.proposal(fresh_cluster_id_, stamp_ms());
+    if (!next && !placement_.map()) return propose_map();  // before a node can join
+    if (!next) next = changes_->next_record(stamp_ms());
+    if (!next) next = with_sql_founder();
+    next ? propose(OperationType::kSetMembership, codec::encode(*next)) : propose_map();
   }
   // An older leader would remove a group that it does not know.
   void propose_map() {
@@ -374,12 +353,9 @@ class ClusterMember final : public Group,
     }
   }
   void propose(OperationType type, const std::string& record) {
-    Operation operation;
-    operation.type = type;
-    operation.arguments = {record};
-    operation.time_ms = stamp_ms();
-    proposal_.begin();
-    (void)replica_->propose(codec::encode(operation), proposal_);
+    is_proposing_ = true;
+    (void)replica_->propose(codec::encode(Operation{type, stamp_ms(), {record}}),
+                            waiters_.add([this](const Outcome*) { is_proposing_ = false; }));
   }
   // The time of day, but never lower than in an earlier call.
   [[nodiscard]] std::uint64_t stamp_ms() {
@@ -403,9 +379,10 @@ class ClusterMember final : public Group,
   std::map<NodeId, std::function<void()>> early_hellos_;  // answers to handshakes until then
 
   std::string fresh_cluster_id_;
-  Proposal proposal_;
-  bool is_reading_ = false;   // the records are being read from disk
-  bool reads_again_ = false;  // they have changed since, so read them again
+  CallbackWaiters waiters_;
+  bool is_proposing_ = false;  // one record at a time
+  bool is_reading_ = false;    // the records are being read from disk
+  bool reads_again_ = false;   // they have changed since, so read them again
   std::uint64_t last_stamp_ms_ = 0;
 
   PeerStatuses peer_statuses_;
@@ -626,8 +603,6 @@ inline void ClusterMember::refresh_self() {
   network_->set_hello(own_hello());
 }
 
-// ---- Members that have forgotten entries --------------------------------------------------------
-
 // A leader knows it sooner than the member's next status report could tell.
 inline bool ClusterMember::has_forgotten(NodeId node, const Replica& replica) const {
   if (std::ranges::count(replica.raft().members_that_forgot(), node) != 0) return true;
@@ -765,14 +740,6 @@ inline bool ClusterMember::reaches_majority(const Replica& replica) const {
       return false;
   }
   return !members.voters.empty();
-}
-
-inline std::string ClusterMember::not_voting_text() const {
-  std::string text = "CLUSTERDOWN no leader, and this node may not vote yet";
-  const std::optional<NodeId> vote_blocked_by = membership_.vote_blocked_by();
-  if (!vote_blocked_by) return text + ": the cluster has not accepted it";
-  return text + ": it is new, and node " + std::to_string(vote_blocked_by->value) +
-         " has data; if you do not need that data, start that node with an empty data directory";
 }
 
 inline ClusterStatus ClusterMember::status(const NodeStatus& own) const {

@@ -8,18 +8,15 @@
 #ifndef SESHAT_NODE_GROUPS_HPP
 #define SESHAT_NODE_GROUPS_HPP
 
-#include <algorithm>
 #include <cstddef>
 #include <cstdint>
 #include <deque>
-#include <memory>
 #include <optional>
 #include <utility>
 #include <vector>
 
 #include "seshat/cluster/replica.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/format/shard_map.hpp"
 #include "seshat/node/delays.hpp"
 #include "seshat/node/shard.hpp"
 #include "seshat/raft.hpp"

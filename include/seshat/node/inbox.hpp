@@ -140,7 +140,7 @@ class Inbox final : public StoreEvents, public PeerEvents {
     for (ForwardedReply& reply : frame.forwarded_replies) {
       node_.forwarding->receive(from, std::move(reply));
     }
-    for (PublishedPart& part : frame.published) node_.publishing.receive(from, std::move(part));
+    for (Published& each : frame.published) node_.publishing.receive(from, std::move(each));
     for (const EncodedMessage& message : frame.encoded) receive(from, message);
     if (!frame.status) return;
     node_.reports.heard(from, *frame.status);

@@ -17,8 +17,6 @@
 #include "seshat/base/result.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/kv/apply.hpp"
-#include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/node/parts.hpp"
 #include "seshat/raft.hpp"
@@ -139,12 +137,6 @@ inline std::uint64_t log_memory_bytes(const NodeParts& node) {
   return size_bytes;
 }
 
-inline std::uint64_t data_memory_bytes(const NodeParts& node) {
-  const StoreStats stats = node.storage->stats();
-  return stats.row_cache_bytes + stats.block_cache_bytes + stats.write_buffers_bytes +
-         stats.write_behind_bytes + log_memory_bytes(node);
-}
-
 // How storage.memory_mb is used.
 inline void append_memory(std::string& out, const NodeParts& node) {
   const StoreStats stats = node.storage->stats();
@@ -210,15 +202,6 @@ inline void append_persistence(std::string& out, const NodeParts& node) {
   line(out, "rdb_last_save_time", save.last_saved_at_secs);
   line(out, "rdb_last_bgsave_status", save.problem.empty() ? "ok" : "err");
   line(out, "aof_enabled", 1);  // the Raft log, as in CONFIG GET appendonly
-}
-
-inline void append(std::string& out, std::string_view section, const NodeParts& node) {
-  if (section == "raft") return append_raft(out, node);
-  if (section == "clients") return line(out, "cluster_connections", node.cluster.connected_peers());
-  if (section == "memory") return append_memory(out, node);
-  if (section == "replication") return append_replication(out, node);
-  if (section == "persistence") return append_persistence(out, node);
-  if (section == "keyspace") return append_keyspace(out, node);
 }
 
 inline ShardUsage usage_of(const NodeParts& node, GroupId shard) {
@@ -326,64 +309,6 @@ inline std::string missing_members(const ClusterMember& cluster) {
   return text;
 }
 
-inline std::string waits_for(const NodeParts& node) {
-  const ClusterMember& cluster = node.cluster;
-  if (cluster.is_joining()) return "the node at " + node.storage->identity().origin.join_addr;
-  const auto lacks_leader = [&](const auto& group) {
-    return group.second->kind() != GroupKind::kSql &&
-           cluster.placement().leader(group.first) == NodeId{};
-  };
-  if (std::ranges::any_of(node.groups.replicas(), lacks_leader)) {
-    const std::string missing = missing_members(cluster);
-    const bool has_majority = cluster.reaches_majority(*node.groups.replicas().at(kSystemGroup));
-    return has_majority || missing.empty() ? "an election" : "a majority; missing: " + missing;
-  }
-  const auto state = cluster.membership().state(cluster.id());
-  const bool is_new = state ? *state == MemberState::kJoining && node.config.cluster.auto_promote
-                            : node.storage->identity().origin.joins();
-  const bool is_behind = std::ranges::any_of(node.groups.replicas(), [&](const auto& group) {
-    return node.has_keys_or_members(group.first) && !why_not_serving(node, *group.second).empty();
-  });
-  const std::string leader =
-      "node " + std::to_string(node.groups[kFirstDataGroup].raft().leader().value);
-  if (is_behind || (is_new && !state)) return "the data of " + leader + ", the leader";
-  return is_new ? leader + ", the leader, to make this node a voter" : "";
-}
-
-inline NodeMetrics metrics_of(const NodeParts& node) {
-  NodeMetrics metrics;
-  metrics.id = node.cluster.id();
-  const Topology topology = node.cluster.topology();
-  metrics.shards_with_leader =
-      static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::is_led));
-  for (const auto& [id, replica] : node.groups.replicas()) {
-    if (!node.has_keys_or_members(id)) continue;
-    metrics.groups.push_back(group_metrics(node, *replica));
-    // A shard without a leader would make every node unready, although the others can be served.
-    const bool is_leaderless = replica->raft().leader() == NodeId{};
-    if (replica->is_placed() && is_leaderless && metrics.shards_with_leader > 0) continue;
-    if (id != kSystemGroup) {
-      const Shard& shard = node.groups[id];
-      metrics.behind_ms = std::max(metrics.behind_ms, shard.behind_ms());
-      metrics.entries_behind += shard.known_commit_index() - shard.raft().last_applied();
-    }
-    if (metrics.no_majority.empty()) {
-      metrics.no_majority = why_no_majority(node.cluster, *replica);
-    }
-    if (metrics.not_serving.empty()) {
-      metrics.not_serving = why_not_serving(node, *replica);
-    }
-  }
-  metrics.members = topology.nodes.size();
-  metrics.reachable_members = static_cast<std::size_t>(std::ranges::count_if(
-      topology.nodes, [&](const ClusterNode& member) { return node.cluster.reaches(member.id); }));
-  metrics.keys_expired = node.groups.sum(&Shard::keys_expired);
-  metrics.state_differences = node.state_check.differences();
-  metrics.store = node.storage->stats();
-  metrics.disk_low = node.storage->disk_low();
-  return metrics;
-}
-
 // ---- Refusals -----------------------------------------------------------------------------------
 
 // Redirects a client to the leader. Empty if its address is not known.
@@ -400,6 +325,14 @@ inline std::string moved_text(const NodeParts& node, Slot slot, NodeId leader, b
            std::to_string(tls_port != 0 ? tls_port : address.port);
   }
   return "MOVED " + std::to_string(leader.value);
+}
+
+inline std::string not_voting_text(const Membership& membership) {
+  std::string text = "CLUSTERDOWN no leader, and this node may not vote yet";
+  const std::optional<NodeId> vote_blocked_by = membership.vote_blocked_by();
+  if (!vote_blocked_by) return text + ": the cluster has not accepted it";
+  return text + ": it is new, and node " + std::to_string(vote_blocked_by->value) +
+         " has data; if you do not need that data, start that node with an empty data directory";
 }
 
 inline std::string refusal_text(const NodeParts& node, GroupId group, std::optional<Slot> slot,
@@ -430,7 +363,7 @@ inline std::string refusal_text(const NodeParts& node, GroupId group, std::optio
                                       : "nodes of shard " + std::to_string(group.value);
         return "NOQUORUM a majority of the " + nodes + " can't be reached; nothing was done";
       }
-      if (!node.cluster.may_vote()) return node.cluster.not_voting_text();
+      if (!node.cluster.may_vote()) return not_voting_text(node.cluster.membership());
       break;
     case Refusal::kNotLeader:
       break;
@@ -444,13 +377,9 @@ inline std::string refusal_text(const NodeParts& node, GroupId group, std::optio
   return "CLUSTERDOWN no leader, election in progress";
 }
 
-}  // namespace seshat::node_info
-
-namespace seshat {
-
-class PartsView final : public NodeView {
+class View final : public NodeView {
  public:
-  explicit PartsView(const NodeParts& node) : node_(node) {}
+  explicit View(const NodeParts& node) : node_(node) {}
 
   void for_each_group(const std::function<void(GroupId, const raft::Raft&)>& visit) const override {
     for (const auto& [id, replica] : node_.groups.replicas()) {
@@ -469,7 +398,13 @@ class PartsView final : public NodeView {
     return node_.groups[group].caught_up_replicas();
   }
   void append_info(std::string_view section, std::string& out) const override {
-    node_info::append(out, section, node_);
+    if (section == "raft") return append_raft(out, node_);
+    if (section == "clients")
+      return line(out, "cluster_connections", node_.cluster.connected_peers());
+    if (section == "memory") return append_memory(out, node_);
+    if (section == "replication") return append_replication(out, node_);
+    if (section == "persistence") return append_persistence(out, node_);
+    if (section == "keyspace") return append_keyspace(out, node_);
   }
   [[nodiscard]] bool is_starting_alone() const override {
     return !node_.cluster.is_joining() && node_.cluster.membership().members().size() <= 1 &&
@@ -485,20 +420,75 @@ class PartsView final : public NodeView {
   [[nodiscard]] std::uint64_t keys_expired() const override {
     return node_.groups.sum(&Shard::keys_expired);
   }
-  [[nodiscard]] std::string waits_for() const override { return node_info::waits_for(node_); }
+  [[nodiscard]] std::string waits_for() const override {
+    const ClusterMember& cluster = node_.cluster;
+    if (cluster.is_joining()) return "the node at " + node_.storage->identity().origin.join_addr;
+    const auto lacks_leader = [&](const auto& group) {
+      return group.second->kind() != GroupKind::kSql &&
+             cluster.placement().leader(group.first) == NodeId{};
+    };
+    if (std::ranges::any_of(node_.groups.replicas(), lacks_leader)) {
+      const std::string missing = missing_members(cluster);
+      const bool has_majority = cluster.reaches_majority(*node_.groups.replicas().at(kSystemGroup));
+      return has_majority || missing.empty() ? "an election" : "a majority; missing: " + missing;
+    }
+    const auto state = cluster.membership().state(cluster.id());
+    const bool is_new = state ? *state == MemberState::kJoining && node_.config.cluster.auto_promote
+                              : node_.storage->identity().origin.joins();
+    const bool is_behind = std::ranges::any_of(node_.groups.replicas(), [&](const auto& group) {
+      return node_.has_keys_or_members(group.first) &&
+             !why_not_serving(node_, *group.second).empty();
+    });
+    const std::string leader =
+        "node " + std::to_string(node_.groups[kFirstDataGroup].raft().leader().value);
+    if (is_behind || (is_new && !state)) return "the data of " + leader + ", the leader";
+    return is_new ? leader + ", the leader, to make this node a voter" : "";
+  }
   [[nodiscard]] NodeMetrics metrics() const override {
-    NodeMetrics metrics = node_info::metrics_of(node_);
+    NodeMetrics metrics;
+    metrics.id = node_.cluster.id();
+    const Topology topology = node_.cluster.topology();
+    metrics.shards_with_leader =
+        static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::is_led));
+    for (const auto& [id, replica] : node_.groups.replicas()) {
+      if (!node_.has_keys_or_members(id)) continue;
+      metrics.groups.push_back(group_metrics(node_, *replica));
+      // A shard without a leader would make every node unready, although the others can be served.
+      const bool is_leaderless = replica->raft().leader() == NodeId{};
+      if (replica->is_placed() && is_leaderless && metrics.shards_with_leader > 0) continue;
+      if (id != kSystemGroup) {
+        const Shard& shard = node_.groups[id];
+        metrics.behind_ms = std::max(metrics.behind_ms, shard.behind_ms());
+        metrics.entries_behind += shard.known_commit_index() - shard.raft().last_applied();
+      }
+      if (metrics.no_majority.empty()) {
+        metrics.no_majority = why_no_majority(node_.cluster, *replica);
+      }
+      if (metrics.not_serving.empty()) {
+        metrics.not_serving = why_not_serving(node_, *replica);
+      }
+    }
+    metrics.members = topology.nodes.size();
+    metrics.reachable_members = static_cast<std::size_t>(std::ranges::count_if(
+        topology.nodes,
+        [&](const ClusterNode& member) { return node_.cluster.reaches(member.id); }));
+    metrics.keys_expired = node_.groups.sum(&Shard::keys_expired);
+    metrics.state_differences = node_.state_check.differences();
+    metrics.store = node_.storage->stats();
+    metrics.disk_low = node_.storage->disk_low();
     metrics.round_trips = node_.round_trips.times();
     return metrics;
   }
   [[nodiscard]] std::uint64_t data_memory_bytes() const override {
-    return node_info::data_memory_bytes(node_);
+    const StoreStats stats = node_.storage->stats();
+    return stats.row_cache_bytes + stats.block_cache_bytes + stats.write_buffers_bytes +
+           stats.write_behind_bytes + log_memory_bytes(node_);
   }
 
  private:
   const NodeParts& node_;
 };
 
-}  // namespace seshat
+}  // namespace seshat::node_info
 
 #endif  // SESHAT_NODE_INFO_HPP

@@ -18,8 +18,6 @@
 #include <string_view>
 
 #include "seshat/base/clock.hpp"
-#include "seshat/base/log.hpp"
-#include "seshat/base/result.hpp"
 #include "seshat/cluster/publishing.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/config/key_event_classes.hpp"

@@ -81,7 +81,7 @@ struct NodeParts {
   std::unique_ptr<Network> network;  // null: no peer port
   std::unique_ptr<SnapshotExchange> exchange;
   std::unique_ptr<Forwarding> forwarding;
-  Publishing publishing{cluster.id(), clock, max_operation_size_bytes(), cluster};
+  Publishing publishing{cluster.id(), clock, cluster};
   ShardReports reports{groups, cluster, publishing, clock,
                        config.client.on_follower == Config::OnFollower::kRedirect};
   std::unique_ptr<Backups> backups;

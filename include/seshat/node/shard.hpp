@@ -11,15 +11,12 @@
 #include <cstddef>
 #include <cstdint>
 #include <functional>
-#include <memory>
 #include <optional>
 #include <span>
 #include <string>
-#include <string_view>
 #include <utility>
 #include <vector>
 
-#include "seshat/base/result.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"

@@ -21,7 +21,6 @@
 #include "seshat/base/bytes.hpp"
 #include "seshat/base/ordered_map.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/kv/apply.hpp"
 #include "seshat/kv/state_digests.hpp"
 #include "seshat/kv/state_machine.hpp"
 #include "seshat/sql/wal_log.hpp"

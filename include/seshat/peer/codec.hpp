@@ -2,7 +2,7 @@
 // snapshots.
 //
 // It works like format/codec.hpp, which encodes the records inside. Input is untrusted: malformed
-// bytes give an error, and no length is trusted.
+// bytes give an error, and no length is trusted. All encode() functions append to `out`.
 //
 // Threads: any. Needs: format/codec.hpp.
 #ifndef SESHAT_PEER_CODEC_HPP
@@ -15,6 +15,7 @@
 #include <span>
 #include <string>
 #include <string_view>
+#include <tuple>
 #include <utility>
 #include <variant>
 #include <vector>
@@ -23,26 +24,9 @@
 #include "seshat/format/codec.hpp"
 #include "seshat/format/fields.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/format/wire.hpp"
 #include "seshat/raft.hpp"
 
 namespace seshat::codec {
-
-// All encode() functions append to `out`.
-void encode(const Frame& frame, std::string& out);
-[[nodiscard]] Result<Frame> decode_frame(std::string_view bytes);
-
-void encode(const CallRequest& request, std::string& out);
-[[nodiscard]] Result<CallRequest> decode_call_request(std::string_view bytes);
-void encode(const CallReply& reply, std::string& out);
-[[nodiscard]] Result<CallReply> decode_call_reply(std::string_view bytes);
-
-// These write a SnapshotFrame with one of its two parts.
-void encode(const SnapshotOffer& offer, std::string& out);
-void encode(const SnapshotChunk& chunk, std::string& out);
-[[nodiscard]] Result<SnapshotFrame> decode_snapshot_frame(std::string_view bytes);
-void encode(const SnapshotReply& reply, std::string& out);
-[[nodiscard]] Result<SnapshotReply> decode_snapshot_reply(std::string_view bytes);
 
 // ---- Fields -------------------------------------------------------------------------------------
 
@@ -51,48 +35,18 @@ inline constexpr std::size_t kMaxForwarded = 65'536;
 inline constexpr std::size_t kMaxSteps = 256;  // a trace has about twenty
 
 void describe(auto& field, Is<ForwardedRequest> auto& request) {
-  field(1, request.id);
-  field(2, request.group);
-  field(3, request.operation);
-  field(4, request.after_id);
-  field(5, request.term);
-  field(6, request.steps_from_us);
+  proto::ForwardedRequest::describe(field, request);
 }
 
-void describe(auto& field, Is<TraceStep> auto& step) {
-  field(1, step.name);
-  field(2, step.node);
-  field(3, step.depth);
-  field(4, step.begin_us);
-  field(5, step.took_us);
-}
+void describe(auto& field, Is<TraceStep> auto& step) { proto::TraceStep::describe(field, step); }
 
 void describe(auto& field, Is<ForwardedReply> auto& reply) {
-  field(1, reply.id);
-  field(2, reply.refusal);
-  field(3, reply.index);
-  field(4, reply.time_ms);
-  field(5, reply.outcome);
-  field(6, reply.integer);
-  field(7, reply.reply);
-  field(8, reply.steps, kMaxSteps);
-  field(9, reply.was_slow);
+  proto::ForwardedReply::describe(field, reply, kMaxSteps);
 }
 
-void describe(auto& field, Is<PublishedPart> auto& published) {
-  field(1, published.kind);
-  field(2, published.number);
-  field(3, published.channel_size_bytes);
-  field(4, published.size_bytes);
-  field(5, published.offset);
-  field(6, published.part);
-  field(7, published.after_entry);
-  field(8, published.after_group);
+void describe(auto& field, Is<Published> auto& published) {
+  proto::Published::describe(field, published);
 }
-
-// =================================================================================================
-// Bodies
-// =================================================================================================
 
 // ---- Raft messages: a struct for each on our side, one flat message on the wire -----------------
 
@@ -144,29 +98,7 @@ using ReadMessage = FlatMessage<std::vector<raft::Entry>, raft::Configuration>;
 template <class Message>
   requires Is<Message, WrittenMessage> || Is<Message, ReadMessage>
 void describe(auto& field, Message& message) {
-  field(1, message.type);
-  field(2, message.group);
-  field(3, message.from);
-  field(4, message.to);
-  field(5, message.term);
-  field(6, message.log_index);
-  field(7, message.log_term);
-  field(8, message.commit_index);
-  field(9, message.round);
-  field(10, message.withhold_ms);
-  field(11, message.conflict_index);
-  field(12, message.success);
-  field(13, message.pre_vote);
-  field(14, message.transfer);
-  field(15, message.entries);
-  field(16, message.compactable_index);
-  field(17, message.configuration);
-  field(18, message.configuration_index);
-  field(19, message.asks_for_times);
-  field(20, message.held_us);
-  field(21, message.sync_us);
-  field(22, message.catch_up_index);
-  field(23, message.is_empty);
+  proto::RaftMessage::describe(field, message);
 }
 
 namespace detail {
@@ -176,116 +108,90 @@ inline void complete(Hello& hello) {
   hello.max_protocol_version = std::max(hello.min_protocol_version, hello.max_protocol_version);
 }
 
-inline void fill(WrittenMessage& out, const raft::RequestVote& body) {
-  out.type = MessageType::kRequestVote;
-  out.log_index = body.last_log_index;
-  out.log_term = body.last_log_term;
-  out.pre_vote = body.pre_vote;
-  out.transfer = body.transfer;
-}
-
-inline void fill(WrittenMessage& out, const raft::RequestVoteReply& body) {
-  out.type = MessageType::kRequestVoteReply;
-  out.success = body.granted;
-  out.pre_vote = body.pre_vote;
-}
-
-inline void fill(WrittenMessage& out, const raft::AppendEntries& body) {
-  out.type = MessageType::kAppendEntries;
-  out.log_index = body.prev_log_index;
-  out.log_term = body.prev_log_term;
-  out.commit_index = body.commit_index;
-  out.round = body.round;
-  out.entries = body.entries;
-  out.compactable_index = body.compactable_index;
-  out.asks_for_times = body.asks_for_times;
-  out.catch_up_index = body.catch_up_index;
-}
-
-inline void fill(WrittenMessage& out, const raft::AppendEntriesReply& body) {
-  out.type = MessageType::kAppendEntriesReply;
-  out.success = body.success;
-  out.log_index = body.success ? body.match_index : body.rejected_index;
-  out.log_term = body.conflict_term;
-  out.round = body.round;
-  out.withhold_ms = body.withhold_ms;
-  out.conflict_index = body.conflict_index;
-  out.held_us = body.times.held_us;
-  out.sync_us = body.times.sync_us;
-  out.is_empty = body.is_empty;
-}
-
-inline void fill(WrittenMessage& out, const raft::TimeoutNow&) {
-  out.type = MessageType::kTimeoutNow;
-}
-
-inline void fill(WrittenMessage& out, const raft::InstallSnapshot& body) {
-  out.type = MessageType::kInstallSnapshot;
-  out.log_index = body.snapshot.last_included_index;
-  out.log_term = body.snapshot.last_included_term;
-  out.configuration = &body.snapshot.configuration;
-  out.configuration_index = body.snapshot.configuration_index;
+// Calls same(field, member) for each number of a message, and returns its type.
+template <class Body>
+MessageType pair([[maybe_unused]] auto same, MessageNumbers& flat, Body& body) {
+  if constexpr (Is<Body, raft::RequestVote>) {
+    same(flat.log_index, body.last_log_index);
+    same(flat.log_term, body.last_log_term);
+    same(flat.pre_vote, body.pre_vote);
+    same(flat.transfer, body.transfer);
+    return MessageType::kRequestVote;
+  } else if constexpr (Is<Body, raft::RequestVoteReply>) {
+    same(flat.success, body.granted);
+    same(flat.pre_vote, body.pre_vote);
+    return MessageType::kRequestVoteReply;
+  } else if constexpr (Is<Body, raft::AppendEntries>) {
+    same(flat.log_index, body.prev_log_index);
+    same(flat.log_term, body.prev_log_term);
+    same(flat.commit_index, body.commit_index);
+    same(flat.round, body.round);
+    same(flat.compactable_index, body.compactable_index);
+    same(flat.asks_for_times, body.asks_for_times);
+    same(flat.catch_up_index, body.catch_up_index);
+    return MessageType::kAppendEntries;
+  } else if constexpr (Is<Body, raft::AppendEntriesReply>) {
+    same(flat.success, body.success);
+    same(flat.log_index, body.success ? body.match_index : body.rejected_index);
+    same(flat.log_term, body.conflict_term);
+    same(flat.round, body.round);
+    same(flat.withhold_ms, body.withhold_ms);
+    same(flat.conflict_index, body.conflict_index);
+    same(flat.held_us, body.times.held_us);
+    same(flat.sync_us, body.times.sync_us);
+    same(flat.is_empty, body.is_empty);
+    return MessageType::kAppendEntriesReply;
+  } else if constexpr (Is<Body, raft::InstallSnapshot>) {
+    same(flat.log_index, body.snapshot.last_included_index);
+    same(flat.log_term, body.snapshot.last_included_term);
+    same(flat.configuration_index, body.snapshot.configuration_index);
+    return MessageType::kInstallSnapshot;
+  }
+  return MessageType::kTimeoutNow;
 }
 
 // The result refers to `message`.
 inline WrittenMessage flat(const PeerMessage& message) {
+  const auto& [from, to, term, body] = message.message;
   WrittenMessage out;
-  out.group = message.group;
-  out.from = message.message.from;
-  out.to = message.message.to;
-  out.term = message.message.term;
-  std::visit([&](const auto& body) { fill(out, body); }, message.message.body);
+  std::tie(out.group, out.from, out.to, out.term) = std::tie(message.group, from, to, term);
+  const auto write = [](auto& field, const auto& member) { field = member; };
+  out.type = std::visit([&](const auto& each) { return pair(write, out, each); }, body);
+  if (const auto* append = std::get_if<raft::AppendEntries>(&body)) out.entries = append->entries;
+  if (const auto* install = std::get_if<raft::InstallSnapshot>(&body))
+    out.configuration = &install->snapshot.configuration;
   return out;
 }
 
-inline raft::AppendEntriesReply append_reply_of(const MessageNumbers& in) {
-  raft::AppendEntriesReply reply;
-  reply.success = in.success;
-  (in.success ? reply.match_index : reply.rejected_index) = in.log_index;
-  reply.round = in.round;
-  reply.withhold_ms = in.withhold_ms;
-  reply.conflict_index = in.conflict_index;
-  reply.conflict_term = in.log_term;
-  reply.times = {in.held_us, in.sync_us};
-  reply.is_empty = in.is_empty;
-  return reply;
-}
-
-inline bool set_body(ReadMessage& in, raft::Message& out) {
-  switch (in.type) {
-    case MessageType::kRequestVote:
-      out.body = raft::RequestVote{in.log_index, in.log_term, in.pre_vote, in.transfer};
-      return true;
-    case MessageType::kRequestVoteReply:
-      out.body = raft::RequestVoteReply{in.success, in.pre_vote};
-      return true;
-    case MessageType::kAppendEntries:
-      out.body = raft::AppendEntries{in.log_index,      in.log_term,          in.commit_index,
-                                     in.round,          in.compactable_index, std::move(in.entries),
-                                     in.asks_for_times, in.catch_up_index};
-      return true;
-    case MessageType::kAppendEntriesReply:
-      out.body = append_reply_of(in);
-      return true;
-    case MessageType::kTimeoutNow:
-      out.body = raft::TimeoutNow{};
-      return true;
-    case MessageType::kInstallSnapshot:
-      out.body = raft::InstallSnapshot{
-          {in.log_index, in.log_term, std::move(in.configuration), in.configuration_index}};
-      return true;
-    default:
-      return false;
-  }
+template <class Body>
+bool take_as(ReadMessage& in, PeerMessage& message) {
+  auto& [from, to, term, any] = message.message;
+  std::tie(message.group, from, to, term) = std::tie(in.group, in.from, in.to, in.term);
+  Body& body = any.emplace<Body>();
+  pair([](const auto& field, auto& member) { member = field; }, in, body);
+  if constexpr (Is<Body, raft::AppendEntries>) body.entries = std::move(in.entries);
+  if constexpr (Is<Body, raft::InstallSnapshot>) body.snapshot.configuration = in.configuration;
+  return true;
 }
 
 // False: the type is unknown to this program.
 inline bool take_message(ReadMessage& in, PeerMessage& message) {
-  message.group = in.group;
-  message.message.from = in.from;
-  message.message.to = in.to;
-  message.message.term = in.term;
-  return set_body(in, message.message);
+  switch (in.type) {
+    case MessageType::kRequestVote:
+      return take_as<raft::RequestVote>(in, message);
+    case MessageType::kRequestVoteReply:
+      return take_as<raft::RequestVoteReply>(in, message);
+    case MessageType::kAppendEntries:
+      return take_as<raft::AppendEntries>(in, message);
+    case MessageType::kAppendEntriesReply:
+      return take_as<raft::AppendEntriesReply>(in, message);
+    case MessageType::kTimeoutNow:
+      return take_as<raft::TimeoutNow>(in, message);
+    case MessageType::kInstallSnapshot:
+      return take_as<raft::InstallSnapshot>(in, message);
+    default:
+      return false;
+  }
 }
 
 }  // namespace detail
@@ -354,12 +260,7 @@ namespace detail {
 
 }  // namespace detail
 
-// Its parts are appended one by one, because counting the bytes of all of them first would be slow.
-inline void encode(const Frame& frame, std::string& out) {
-  wire::Writer writer(out, 0);
-  FieldWriter<wire::Writer> fields(writer);
-  describe(fields, frame);
-}
+inline void encode(const Frame& frame, std::string& out) { append(out, frame); }
 
 inline Result<Frame> decode_frame(std::string_view bytes) {
   Frame frame;
@@ -372,7 +273,7 @@ inline Result<Frame> decode_frame(std::string_view bytes) {
   }
   // Kinds that only newer nodes know are skipped.
   std::erase_if(frame.published,
-                [](const PublishedPart& part) { return part.kind > PublishedKind::kCountReply; });
+                [](const Published& part) { return part.kind > PublishedKind::kCountReply; });
   return frame;
 }
 

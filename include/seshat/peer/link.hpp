@@ -13,8 +13,8 @@
 // Order:    messages without log entries (heartbeats, votes, replies) go first. Entries keep their
 //           order, and so do forwarded requests. A large value is split into pieces, and small
 //           messages may go between them, so an urgent message waits for one piece at most.
-//           Published messages keep their order, too, and get a small share of each frame.
-//           Each MessageKind has its own queue and share, so a flood of one delays no other.
+//           Published messages and each MessageKind have their own queue and share of a frame, so
+//           a flood of one kind delays no other.
 // Time:     milliseconds, passed in by the caller.
 // Threads:  none inside; peer/stream.hpp calls a PeerLink under a lock. Needs: format/records.hpp.
 #ifndef SESHAT_PEER_LINK_HPP
@@ -64,13 +64,16 @@ inline std::shared_ptr<const std::string> body_of(const raft::Message& message) 
 // Puts the value into the only message of `frame`. False: that message has no place for it.
 [[nodiscard]] inline bool give_body(Frame& frame, std::string body) {
   const bool alone = frame.messages.size() + frame.forwarded.size() +
-                         frame.forwarded_replies.size() + frame.encoded.size() ==
+                         frame.forwarded_replies.size() + frame.encoded.size() +
+                         frame.published.size() ==
                      1;
   if (!alone) return false;
   if (!frame.forwarded.empty()) {
     frame.forwarded.front().operation = std::move(body);
   } else if (!frame.forwarded_replies.empty()) {
     frame.forwarded_replies.front().reply = std::move(body);
+  } else if (!frame.published.empty()) {
+    frame.published.front().body = std::move(body);
   } else if (!frame.encoded.empty()) {
     frame.encoded.front().bytes = std::move(body);
   } else {
@@ -253,7 +256,13 @@ class PeerLink {
     return lanes_.at(lane_of(kind)).size_bytes;
   }
   // Published messages are lost while the peer is down or too slow.
-  Pushed push(Published published);
+  Pushed push(Published published) {
+    const bool is_full = lanes_.back().items.size() >= limits_.max_published;
+    const Pushed pushed =
+        push(lanes_.back(), is_full ? 0 : limits_.max_published_size_bytes, std::move(published));
+    if (stats_.up && pushed != Pushed::kQueued) ++stats_.dropped_published;
+    return pushed;
+  }
   // The next frame to send: messages, and the status if it is due. nullopt: nothing to send.
   // `size_bytes` is set to an estimate of its size.
   [[nodiscard]] std::optional<Frame> take(std::size_t& size_bytes);
@@ -304,13 +313,13 @@ class PeerLink {
     std::size_t size_bytes = 0;
   };
 
-  using Item = std::variant<ForwardedRequest, ForwardedReply, EncodedMessage>;
-  // The queue of forwarded requests and replies, or of one MessageKind.
+  using Item = std::variant<ForwardedRequest, ForwardedReply, Published, EncodedMessage>;
+  // The first has forwarded requests and replies, the last published messages, the others a MessageKind.
   struct Lane {
     std::deque<std::pair<Item, std::size_t>> items;  // with their sizes
     std::size_t size_bytes = 0;
   };
-  static constexpr std::size_t kLanes = 8;
+  static constexpr std::size_t kLanes = 9;
   static constexpr std::size_t kEntries = kLanes;  // in body_lane_
   struct Heartbeat {
     PeerMessage message;
@@ -331,6 +340,7 @@ class PeerLink {
   [[nodiscard]] static std::string& value_of(Item& item) {
     if (auto* request = std::get_if<ForwardedRequest>(&item)) return request->operation;
     if (auto* reply = std::get_if<ForwardedReply>(&item)) return reply->reply;
+    if (auto* published = std::get_if<Published>(&item)) return published->body;
     return std::get<EncodedMessage>(item).bytes;
   }
   Pushed push(Lane& lane, std::size_t max_size_bytes, Item item);
@@ -374,7 +384,6 @@ class PeerLink {
     Frame frame;
     take_urgent(frame, size_bytes);
     for (std::size_t lane = 0; lane < kLanes; ++lane) size_bytes += take_share(lane, frame);
-    take_published(frame, size_bytes);
     if (has_small(kEntries)) take_messages(frame, size_bytes);
     if (std::exchange(speak_, false)) {
       frame.status = status_;
@@ -407,7 +416,6 @@ class PeerLink {
     }
     return size_bytes;
   }
-  void take_published(Frame& frame, std::size_t& size_bytes);
 
   // Doubles from the minimum to the maximum, and subtracts a random part of up to a fifth.
   [[nodiscard]] std::uint64_t next_delay_ms() {
@@ -421,9 +429,6 @@ class PeerLink {
   std::deque<Queued> queue_;        // with entries
   std::array<Lane, kLanes> lanes_;
   std::map<GroupId, Heartbeat> heartbeats_;  // the latest of each group
-  std::deque<Published> published_;
-  std::size_t published_size_bytes_ = 0;
-  std::size_t published_sent_bytes_ = 0;  // of the body of the first one
 
   // A large value that is being sent in pieces; the message it belongs to was sent before.
   bool takes_pieces_ = false;
@@ -448,7 +453,6 @@ class PeerLink {
 
 // Approximate size of `message` in memory and on the wire.
 [[nodiscard]] std::size_t message_size_bytes(const raft::Message& message);
-[[nodiscard]] std::size_t published_size_bytes(const Published& published);
 
 // =================================================================================================
 // Bodies
@@ -460,10 +464,6 @@ inline std::size_t message_size_bytes(const raft::Message& message) {
     for (const raft::Entry& entry : append->entries) size_bytes += entry.size_bytes();
   }
   return size_bytes;
-}
-
-inline std::size_t published_size_bytes(const Published& published) {
-  return 64 + (published.body ? published.body->size() : 0);
 }
 
 // ---- The queue ----------------------------------------------------------------------------------
@@ -516,19 +516,6 @@ inline PeerLink::Pushed PeerLink::push(Lane& lane, std::size_t max_size_bytes, I
   return Pushed::kQueued;
 }
 
-inline PeerLink::Pushed PeerLink::push(Published published) {
-  const std::size_t size_bytes = published_size_bytes(published);
-  const bool full = published_.size() >= limits_.max_published ||
-                    published_size_bytes_ >= limits_.max_published_size_bytes;
-  if (!stats_.up || full) {
-    stats_.dropped_published += stats_.up ? 1 : 0;
-    return Pushed::kLost;
-  }
-  published_size_bytes_ += size_bytes;
-  published_.push_back(std::move(published));
-  return Pushed::kQueued;
-}
-
 // ---- The next frame -----------------------------------------------------------------------------
 
 inline bool PeerLink::goes_in_pieces(const Queued& queued) const {
@@ -540,7 +527,7 @@ inline std::optional<Frame> PeerLink::take(std::size_t& size_bytes) {
   size_bytes = kFrameHeadBytes;
   if (!stats_.up) return std::nullopt;
   bool large = body_ != nullptr;
-  bool small = !urgent_.empty() || speak_ || !published_.empty();
+  bool small = !urgent_.empty() || speak_;
   for (std::size_t lane = 0; lane <= kEntries; ++lane) {
     large = large || has_large(lane);
     small = small || has_small(lane);
@@ -591,35 +578,9 @@ inline void PeerLink::move_first(Lane& lane, Frame& frame) {
   if (auto* each = std::get_if<ForwardedReply>(&item))
     frame.forwarded_replies.push_back(std::move(*each));
   if (auto* each = std::get_if<EncodedMessage>(&item)) frame.encoded.push_back(std::move(*each));
+  if (auto* each = std::get_if<Published>(&item)) frame.published.push_back(std::move(*each));
   lane.size_bytes -= size_bytes;
   lane.items.pop_front();
-}
-
-// Takes up to an eighth of a frame. The rest is for log entries.
-inline void PeerLink::take_published(Frame& frame, std::size_t& size_bytes) {
-  constexpr std::size_t kHeadBytes = 64;
-  std::size_t room_bytes = std::max(share_bytes() / 2, 2 * kHeadBytes);
-  while (!published_.empty() && room_bytes > kHeadBytes) {
-    const Published& next = published_.front();
-    PublishedPart part{next.kind, next.number, next.channel_size_bytes};
-    part.after_entry = next.after_entry;
-    part.after_group = next.after_group;
-    room_bytes -= kHeadBytes;
-    size_bytes += kHeadBytes;
-    if (next.body) {
-      part.size_bytes = next.body->size();
-      part.offset = published_sent_bytes_;
-      part.part = next.body->substr(published_sent_bytes_, room_bytes);
-      published_sent_bytes_ += part.part.size();
-      room_bytes -= part.part.size();
-      size_bytes += part.part.size();
-    }
-    frame.published.push_back(std::move(part));
-    if (next.body && published_sent_bytes_ < next.body->size()) return;
-    published_sent_bytes_ = 0;
-    published_size_bytes_ -= published_size_bytes(next);
-    published_.pop_front();
-  }
 }
 
 // ---- The schedule -------------------------------------------------------------------------------
@@ -642,8 +603,6 @@ inline void PeerLink::down(std::uint64_t now_ms) {
   queue_.clear();
   body_.reset();
   lanes_.fill(Lane());
-  published_.clear();
-  published_size_bytes_ = published_sent_bytes_ = 0;
   down_at_ms_ = now_ms;
   // A connection that breaks right after it is up counts as a failure.
   failures_ = now_ms - up_at_ms_ < kMaxDialDelayMs ? failures_ + 1 : 0;

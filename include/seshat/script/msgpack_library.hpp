@@ -12,7 +12,6 @@
 #include <cstdint>
 #include <limits>
 #include <lua.hpp>
-#include <string>
 #include <string_view>
 
 #include "seshat/base/bytes.hpp"

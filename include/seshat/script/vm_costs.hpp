@@ -16,7 +16,6 @@
 #ifndef SESHAT_SCRIPT_VM_COSTS_HPP
 #define SESHAT_SCRIPT_VM_COSTS_HPP
 
-#include <algorithm>
 #include <cstddef>
 #include <cstdint>
 #include <cstring>

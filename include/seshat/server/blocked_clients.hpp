@@ -33,7 +33,6 @@
 #include "seshat/format/records.hpp"
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/replicated_store.hpp"
-#include "seshat/resp.hpp"
 
 namespace seshat {
 

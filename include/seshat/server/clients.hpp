@@ -44,7 +44,6 @@
 #include "seshat/config/live_settings.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/kv/replicated_store.hpp"
-#include "seshat/node/metrics.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server/access.hpp"
 #include "seshat/server/blocked_clients.hpp"
@@ -59,7 +58,6 @@
 #include "seshat/server/invalidations.hpp"
 #include "seshat/server/io_threads.hpp"
 #include "seshat/server/requests/remote_reads.hpp"
-#include "seshat/server/stats.hpp"
 #include "seshat/server/subscriptions.hpp"
 #include "seshat/tls.hpp"
 

@@ -36,7 +36,6 @@
 #include "seshat/cluster/event_writer.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/config/keys.hpp"
-#include "seshat/kv.hpp"
 #include "seshat/node/local_node.hpp"
 #include "seshat/server/clients.hpp"
 #include "seshat/server/control.hpp"

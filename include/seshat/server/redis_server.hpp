@@ -34,7 +34,6 @@
 #include <string_view>
 #include <system_error>
 #include <utility>
-#include <variant>
 #include <vector>
 
 #include "seshat/admin.hpp"
@@ -55,7 +54,6 @@
 #include "seshat/node/metrics.hpp"
 #include "seshat/node/open.hpp"
 #include "seshat/server.hpp"
-#include "seshat/server/access.hpp"
 #include "seshat/server/client_sockets.hpp"
 #include "seshat/server/clients.hpp"
 #include "seshat/server/commands.hpp"
@@ -64,7 +62,6 @@
 #include "seshat/server/commands/pubsub.hpp"
 #include "seshat/server/control.hpp"
 #include "seshat/server/event_loop.hpp"
-#include "seshat/server/in_process.hpp"
 #include "seshat/server/live_events.hpp"
 #include "seshat/server/message_backlog.hpp"
 #include "seshat/server/reload.hpp"

@@ -32,7 +32,6 @@
 #include "seshat/cluster/replica.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv.hpp"
-#include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/kv/transaction.hpp"

@@ -19,7 +19,6 @@
 #include <vector>
 
 #include "seshat/base/result.hpp"
-#include "seshat/base/text.hpp"
 #include "seshat/cluster/callback_waiters.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/kv/key_scope.hpp"

@@ -32,7 +32,6 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/base/glob.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/kv/permissions.hpp"
 #include "seshat/kv/users.hpp"

@@ -27,7 +27,6 @@
 #include <cstdint>
 #include <functional>
 #include <iterator>
-#include <map>
 #include <memory>
 #include <mutex>
 #include <optional>
@@ -42,7 +41,6 @@
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/releases.hpp"
-#include "seshat/format/shard_map.hpp"
 #include "seshat/store/compaction.hpp"
 #include "seshat/store/data_dir.hpp"
 #include "seshat/store/file_cache.hpp"

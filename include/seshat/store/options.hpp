@@ -42,7 +42,6 @@
 #include "seshat/cluster/founding.hpp"
 #include "seshat/config/file_shares.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/format/shard_map.hpp"
 
 namespace seshat {
 

@@ -55,7 +55,11 @@ class Recovery {
     MachineState state = {};
   };
 
-  explicit Recovery(StoreOptions options) : database_(std::move(options)) {}
+  explicit Recovery(StoreOptions options) : database_(with_small_cache(std::move(options))) {}
+  [[nodiscard]] static StoreOptions with_small_cache(StoreOptions options) {
+    options.block_cache_size_bytes = 8 << 20;
+    return options;
+  }
 
   [[nodiscard]] Result<void> load() {
     if (Result<void> opened = database_.open([](const std::string&) {}); !opened) return opened;
@@ -164,8 +168,6 @@ namespace recovery_detail {
 
 inline Result<StoppedNode> Recovery::examine(StoreOptions options) {
   options.read_only = true;
-  options.groups = {kSystemGroup, kFirstDataGroup};
-  options.block_cache_size_bytes = 8 << 20;
   Recovery recovery(std::move(options));
   if (Result<void> loaded = recovery.load(); !loaded) return loaded.error();
   return recovery.contents();
@@ -178,8 +180,6 @@ inline Result<StoppedNode> Recovery::recover(const StoreOptions& options) {
   if (!before->missing_shards.empty()) return Error{before->data_dir + std::string(kLacksShards)};
   StoreOptions writable = options;
   writable.node_id = before->identity.id;
-  writable.groups = {kSystemGroup, kFirstDataGroup};
-  writable.block_cache_size_bytes = 8 << 20;
   Recovery recovery(std::move(writable));
   if (Result<void> loaded = recovery.load(); !loaded) return loaded.error();
   if (Result<void> founded = recovery.found_cluster(); !founded) return founded.error();
@@ -190,8 +190,6 @@ inline Result<StoppedNode> Recovery::recover_shards(StoreOptions options) {
   Result<StoppedNode> before = examine(options);
   if (!before || !before->has_lost_nodes) return before;
   options.node_id = before->identity.id;
-  options.groups = {kSystemGroup, kFirstDataGroup};
-  options.block_cache_size_bytes = 8 << 20;
   Recovery recovery(std::move(options));
   if (Result<void> loaded = recovery.load(); !loaded) return loaded.error();
   rocksdb::WriteBatch batch;

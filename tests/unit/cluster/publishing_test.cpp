@@ -53,8 +53,6 @@ struct Node final : Publishing::Host, LocalSubscribers {
 
 class Cluster {
  public:
-  static constexpr std::size_t kMaxSizeBytes = 100;
-
   Cluster() {
     for (const std::uint64_t number : {1, 2, 3}) {
       nodes_.push_back(std::make_unique<Node>(*this, number));
@@ -71,9 +69,7 @@ class Cluster {
       const Packet packet = std::move(wire.front());
       wire.pop_front();
       if (loses) continue;
-      for (PublishedPart& part : parts_of(packet.published)) {
-        node(packet.to.value).publishing.receive(packet.from, std::move(part));
-      }
+      node(packet.to.value).publishing.receive(packet.from, packet.published);
       node(packet.to.value).publishing.deliver();
     }
   }
@@ -103,29 +99,13 @@ class Cluster {
   std::deque<Packet> wire;
   bool loses = false;
   bool is_connected = true;
-  std::size_t part_size_bytes = 1'000;
 
  private:
-  // As PeerLink cuts them.
-  [[nodiscard]] std::vector<PublishedPart> parts_of(const Published& published) const {
-    PublishedPart head{published.kind, published.number, published.channel_size_bytes};
-    head.after_entry = published.after_entry;
-    if (!published.body) return {head};
-    head.size_bytes = published.body->size();
-    std::vector<PublishedPart> parts;
-    do {
-      head.part = published.body->substr(head.offset, part_size_bytes);
-      parts.push_back(head);
-      head.offset += head.part.size();
-    } while (head.offset < head.size_bytes);
-    return parts;
-  }
-
   std::vector<std::unique_ptr<Node>> nodes_;
 };
 
 Node::Node(Cluster& owner, std::uint64_t number)
-    : cluster(owner), id{number}, publishing(id, owner.clock, Cluster::kMaxSizeBytes, *this) {
+    : cluster(owner), id{number}, publishing(id, owner.clock, *this) {
   publishing.set_subscribers(this);
   for (const std::uint64_t other : {1, 2, 3}) {
     if (other != number) others[NodeId{other}] = "";
@@ -278,43 +258,11 @@ TEST_CASE("a question is answered by all connected nodes, or until the time is u
   CHECK(answers.size() == 4);
 }
 
-TEST_CASE("a long message arrives in parts, and is ignored if one is missing", "[publishing]") {
+TEST_CASE("a message whose channel is longer than its body is ignored", "[publishing]") {
   Cluster cluster;
   cluster.node(2).listens = true;
-  cluster.part_size_bytes = 7;
-  const std::string text(50, 'x');
-  cluster.publish(1, "channel", text);
-  cluster.settle();
-  CHECK(cluster.node(2).take() == Texts{"channel: " + text});
-
-  Publishing& publishing = cluster.node(2).publishing;
-  const NodeId from{1};
-  publishing.receive(from, {PublishedKind::kMessage, 0, 1, 6, 0, "ab"});
-  publishing.receive(from, {PublishedKind::kMessage, 0, 1, 6, 4, "ef"});
-  CHECK(cluster.node(2).take().empty());
-  publishing.receive(from, {PublishedKind::kMessage, 0, 1, 6, 0, "ab"});
-  publishing.receive(from, {PublishedKind::kMessage, 0, 1, 6, 2, "cdef"});
-  CHECK(cluster.node(2).take() == Texts{"a: bcdef"});
-}
-
-TEST_CASE("parts with wrong sizes are ignored", "[publishing]") {
-  Cluster cluster;
-  cluster.node(2).listens = true;
-  Publishing& publishing = cluster.node(2).publishing;
-  const auto receive = [&](std::uint64_t channel, std::uint64_t size, std::uint64_t offset,
-                           std::string part) {
-    publishing.receive(NodeId{1},
-                       {PublishedKind::kMessage, 0, channel, size, offset, std::move(part)});
-  };
-  receive(4, 3, 0, "abc");                                           // a channel beyond the end
-  receive(1, 3, 0, "abcd");                                          // more than the whole
-  receive(1, Cluster::kMaxSizeBytes + 1, 0, std::string(101, 'x'));  // too long
-  receive(1, ~std::uint64_t{0}, 0, "a");                             // far too long
-  receive(1, 3, ~std::uint64_t{0}, "a");                             // behind the end
-  receive(1, 3, 0, "");                                              // nothing
-  receive(1, 3, 1, "bc");                                            // no beginning
-  CHECK(cluster.node(2).take().empty());
-  receive(1, 3, 0, "abc");
+  cluster.node(2).publishing.receive(NodeId{1}, {PublishedKind::kMessage, 0, 4, "abc"});
+  cluster.node(2).publishing.receive(NodeId{1}, {PublishedKind::kMessage, 0, 1, "abc"});
   CHECK(cluster.node(2).take() == Texts{"a: bc"});
 }
 

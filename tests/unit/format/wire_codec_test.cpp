@@ -146,8 +146,8 @@ class Random {
     if (one_in(4)) frame.piece = text();
     for (std::uint64_t i = one_in(4) ? below(3) : 0; i > 0; --i) {
       const auto kind = static_cast<PublishedKind>(below(7));
-      frame.published.push_back({kind, number(), number(), number(), number(), text(),
-                                 Index{number()}, GroupId{number()}});
+      frame.published.push_back(
+          {kind, number(), number(), text(), Index{number()}, GroupId{number()}});
     }
     if (one_in(2)) frame.encoded.push_back({static_cast<MessageKind>(11 + below(7)), text()});
     return frame;

@@ -13,13 +13,11 @@
 namespace seshat::published_test {
 namespace {
 
-Published message(std::string text) {
-  return {PublishedKind::kMessage, 0, 1, std::make_shared<const std::string>("c" + text)};
-}
+Published message(std::string text) { return {PublishedKind::kMessage, 0, 1, "c" + text}; }
 
-std::string sent_text(const std::vector<PublishedPart>& parts) {
+std::string sent_text(const std::vector<Published>& parts) {
   std::string text;
-  for (const PublishedPart& part : parts) text += part.part;
+  for (const Published& part : parts) text += part.body;
   return text;
 }
 
@@ -28,26 +26,19 @@ std::string sent_text(const std::vector<PublishedPart>& parts) {
 TEST_CASE("a long message is cut into parts, between which other messages go", "[published]") {
   PeerLink link({.frame_size_bytes = 8'000}, 1);
   CHECK(link.push(message("lost")) == PeerLink::Pushed::kLost);  // not up
-  link.up(0);
+  link.up(0, true);
   const std::string text(5'000, 'x');
-  CHECK(link.push(message(text)) == PeerLink::Pushed::kQueued);
-  CHECK(link.push(message("next")) == PeerLink::Pushed::kQueued);
-  std::vector<PublishedPart> parts;
-  std::size_t size_bytes = 0;
-  while (const std::optional<Frame> frame = link.take(size_bytes)) {
-    CHECK(size_bytes <= 8'000 / 4);
-    parts.insert(parts.end(), frame->published.begin(), frame->published.end());
-    if (parts.size() == 1) {
-      link.push({GroupId{1}, {{1}, {2}, {1}, raft::RequestVote{}}});
-    } else if (parts.size() == 2) {
-      CHECK(frame->messages.size() == 1);
-    }
-    REQUIRE(parts.size() < 20);
+  link.push(message(text));
+  link.push(message("next"));
+  peer_detail::Assembly assembly(8'000);
+  std::string received;
+  for (std::size_t size_bytes = 0; const std::optional<Frame> frame = link.take(size_bytes);) {
+    CHECK(frame->piece.size() <= 8'000 / 4);
+    if (frame->body_size_bytes != 0) link.push({GroupId{1}, {{1}, {2}, {1}, raft::RequestVote{}}});
+    const std::optional<Frame> whole = *assembly.take(*frame);
+    if (whole) received += whole->messages.empty() ? sent_text(whole->published) : "vote";
   }
-  CHECK(sent_text(parts) == "c" + text + "cnext");
-  CHECK(parts[1].offset == parts[0].part.size());
-  CHECK(parts[1].size_bytes == text.size() + 1);
-  CHECK(parts.back() == PublishedPart{PublishedKind::kMessage, 0, 1, 5, 0, "cnext"});
+  CHECK(received == "votec" + text + "cnext");
 }
 
 TEST_CASE("floods of all other kinds neither drop nor delay a message of SQL", "[published]") {
@@ -105,7 +96,7 @@ TEST_CASE("the queue of published messages is bounded, and empty after a broken 
 
 TEST_CASE("a frame with published messages is read as it was written", "[published]") {
   Frame frame;
-  frame.published = {{PublishedKind::kMessage, 0, 1, 6, 2, "text"},
+  frame.published = {{PublishedKind::kMessage, 0, 1, "text"},
                      {PublishedKind::kShardMessage},
                      {PublishedKind::kResumed, 77}};
   std::string bytes;
@@ -126,7 +117,7 @@ TEST_CASE("a kind of published message that only newer nodes know is skipped", "
   codec::encode(frame, bytes);
   const Result<Frame> read = codec::decode_frame(bytes);
   REQUIRE(read);
-  CHECK(read->published == std::vector<PublishedPart>{{PublishedKind::kPause}});
+  CHECK(read->published == std::vector<Published>{{PublishedKind::kPause}});
 }
 
 }  // namespace seshat::published_test

@@ -23,7 +23,6 @@
 #include <vector>
 
 #include "seshat/base/budget.hpp"
-#include "seshat/base/glob.hpp"
 #include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"
 

@@ -9,7 +9,6 @@
 
 #include <array>
 #include <cmath>
-#include <cstddef>
 #include <cstdint>
 #include <optional>
 #include <string>
@@ -17,7 +16,6 @@
 
 #include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"
-#include "seshat/kv/commands/collection_calls.hpp"
 #include "seshat/kv/commands/list.hpp"
 #include "seshat/kv/commands/sorted_set.hpp"
 #include "seshat/resp.hpp"

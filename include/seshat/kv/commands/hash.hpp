@@ -16,7 +16,6 @@
 #include <vector>
 
 #include "seshat/base/decimal.hpp"
-#include "seshat/base/glob.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/commands/collection_calls.hpp"
 

@@ -47,12 +47,10 @@
 #include <span>
 #include <string>
 #include <string_view>
-#include <utility>
 #include <vector>
 
 #include "seshat/base/budget.hpp"
 #include "seshat/base/bytes.hpp"
-#include "seshat/base/glob.hpp"
 #include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"
 

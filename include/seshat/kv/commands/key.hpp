@@ -10,12 +10,10 @@
 #include <array>
 #include <cstddef>
 #include <cstdint>
-#include <limits>
 #include <optional>
 #include <string>
 #include <string_view>
 
-#include "seshat/base/glob.hpp"
 #include "seshat/collections/collection.hpp"
 #include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"

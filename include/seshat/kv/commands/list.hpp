@@ -16,7 +16,6 @@
 #include <string_view>
 #include <vector>
 
-#include "seshat/base/glob.hpp"
 #include "seshat/config/key_event_classes.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/commands/collection_calls.hpp"

@@ -17,7 +17,6 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/base/glob.hpp"
 #include "seshat/base/keyed_hash.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/commands/collection_calls.hpp"

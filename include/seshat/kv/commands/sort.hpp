@@ -19,7 +19,6 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/base/glob.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/commands/collection_calls.hpp"
 #include "seshat/kv/commands/sorted_set.hpp"

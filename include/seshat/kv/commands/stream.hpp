@@ -18,7 +18,6 @@
 #include <string_view>
 #include <vector>
 
-#include "seshat/base/glob.hpp"
 #include "seshat/base/text.hpp"
 #include "seshat/collections/stream.hpp"
 #include "seshat/config/key_event_classes.hpp"

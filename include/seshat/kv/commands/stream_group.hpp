@@ -23,7 +23,6 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/base/glob.hpp"
 #include "seshat/collections/consumer_groups.hpp"
 #include "seshat/collections/stream.hpp"
 #include "seshat/config/key_event_classes.hpp"

@@ -15,7 +15,6 @@
 #include <string>
 #include <string_view>
 
-#include "seshat/base/glob.hpp"
 #include "seshat/collections/consumer_groups.hpp"
 #include "seshat/collections/stream.hpp"
 #include "seshat/kv/command.hpp"

@@ -20,7 +20,6 @@
 #include <vector>
 
 #include "seshat/base/decimal.hpp"
-#include "seshat/base/glob.hpp"
 #include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"
 

@@ -6,12 +6,10 @@
 #ifndef SESHAT_SERVER_COMMANDS_DOCS_HPP
 #define SESHAT_SERVER_COMMANDS_DOCS_HPP
 
-#include <algorithm>
 #include <array>
 #include <cstddef>
 #include <string>
 #include <string_view>
-#include <utility>
 #include <vector>
 
 #include "seshat/base/text.hpp"

@@ -307,7 +307,9 @@ inline void cluster_slots(const LocalCall& call) {
   resp::Writer reply = call.reply();
   reply.array(ranges.size());
   for (const auto& [range, shard] : ranges) {
-    const auto nodes = detail::reachable(topology, *shard);
+    auto nodes = detail::reachable(topology, *shard);
+    // A master also takes the reads for replicas. phpredis would wait forever for one.
+    if (shard->is_placed) nodes.push_back(nodes.front());
     reply.array(2 + nodes.size());
     reply.integer(range.first);
     reply.integer(range.last);

@@ -30,7 +30,6 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/base/glob.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/server/control.hpp"
 #include "seshat/server/subscriptions.hpp"

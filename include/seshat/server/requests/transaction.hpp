@@ -25,7 +25,6 @@
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "seshat/resp.hpp"
-#include "seshat/server/access.hpp"
 #include "seshat/server/commands/acl.hpp"
 #include "seshat/server/commands/connection.hpp"
 #include "seshat/server/control.hpp"

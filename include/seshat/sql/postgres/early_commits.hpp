@@ -13,7 +13,6 @@
 #include <cstdint>
 #include <mutex>
 #include <optional>
-#include <string_view>
 
 #include "seshat/sql/postgres/log_line.hpp"
 #include "seshat/sql/postgres/program.hpp"

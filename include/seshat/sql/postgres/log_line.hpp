@@ -12,7 +12,6 @@
 
 #include <algorithm>
 #include <array>
-#include <string>
 #include <string_view>
 
 #include "seshat/base/log.hpp"

@@ -10,8 +10,6 @@
 
 #include <algorithm>
 #include <filesystem>
-#include <functional>
-#include <map>
 #include <string>
 #include <vector>
 

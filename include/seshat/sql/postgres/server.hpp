@@ -6,8 +6,6 @@
 
 #include <sys/utsname.h>
 
-#include <algorithm>
-#include <array>
 #include <atomic>
 #include <chrono>
 #include <csignal>
@@ -21,12 +19,10 @@
 #include <string_view>
 #include <tuple>
 #include <utility>
-#include <vector>
 
 #include "seshat/base/clock.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/base/text.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/sql/postgres.hpp"
 #include "seshat/sql/postgres/connection.hpp"

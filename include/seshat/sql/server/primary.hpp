@@ -10,7 +10,6 @@
 #include <mutex>
 #include <set>
 #include <string>
-#include <utility>
 
 #include "seshat/base/clock.hpp"
 #include "seshat/base/result.hpp"

@@ -15,9 +15,7 @@
 #include <condition_variable>
 #include <cstdint>
 #include <functional>
-#include <future>
 #include <list>
-#include <map>
 #include <memory>
 #include <mutex>
 #include <optional>
