@@ -19,7 +19,7 @@ void change_on_disk(const Cluster& cluster, int node, std::string_view key, std:
   StoreDatabase database(std::move(options));
   const Result<void> opened = database.open([](const std::string&) {});
   REQUIRE(opened);
-  const StoreGroup group(kFirstDataGroup, database, nullptr);
+  const StoreGroup group({kFirstDataGroup}, database, nullptr);
   const auto generation = group.data.now();
   std::string storage;
   StoredValue value;

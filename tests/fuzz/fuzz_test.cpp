@@ -115,8 +115,7 @@ const ClusterMembership kMembership{
     .membership_version = 1};
 const ShardMap kShardMap{.shards = {{kFirstDataGroup,
                                      {{0, 5}, {7, 16383}},
-                                     {NodeId{1}, NodeId{2}},
-                                     ShardState::kActive}},
+                                     {NodeId{1}, NodeId{2}}}},
                          .replication_factor = 3};
 
 void write_record_seeds() {

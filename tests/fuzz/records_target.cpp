@@ -59,7 +59,7 @@ void check_value(std::string_view, const ClusterMembership& membership) {
 }
 void check_value(std::string_view, const ShardMap& map) {
   for (const GroupInfo& shard : map.shards) {
-    check(shard.state == ShardState::kActive, "a shard in no state");
+    check(shard.id.value < kMaxGroups, "a group that can't exist");
     for (const SlotRange& range : shard.slots) {
       check(range.first <= range.last && range.last < kSlotCount, "a slot that is none");
     }

@@ -244,9 +244,9 @@ TEST_CASE("level 0 of large data is merged when lookups have wasted enough time"
   options.small_data_size_bytes = 0;
   StoreDatabase database(options);
   REQUIRE(database.open([](const std::string&) {}));
-  std::deque<StoreGroup> groups;
-  rocksdb::ColumnFamilyHandle& data =
-      groups.emplace_back(kData, database, nullptr).data.now()->family();
+  StoreGroups groups;
+  groups.add(std::make_unique<StoreGroup>(GroupInfo{kData}, database, nullptr));
+  rocksdb::ColumnFamilyHandle& data = groups.find(kData)->data.now()->family();
   rocksdb::DB& db = database.db();
   int merges = 0;
   StoreHousekeeping housekeeping(database, groups, [&](const std::function<void()>& work) {
