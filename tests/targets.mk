@@ -17,7 +17,8 @@ test: ## install missing packages, build, and run the tests for each commit
 # other tests have started threads. The simulator has only one thread, so TSan does without it.
 CORE_RUNS  := $(CORE_BIN):[store]~[long] $(CORE_BIN):~[store]~[long]
 QUICK_RUNS := $(CORE_RUNS) $(SIM_BIN:%=%:[quick])
-LONG_RUNS  := $(UNIT_BIN):[waits] $(UNIT_BIN):[forks] $(UNIT_BIN):~[waits]~[forks]~[.] $(CORE_BIN):[long] \
+LONG_RUNS  := $(UNIT_BIN):[waits] $(UNIT_BIN):[forks] $(UNIT_BIN):~[waits]~[forks]~[.] \
+                $(CORE_BIN):[long][crash] $(CORE_BIN):[long][store]~[crash] $(CORE_BIN):[long]~[store]~[crash] \
                 $(SIM_BIN:%=%:~[quick]) $(IO_BIN)
 # $(call run_tests,<runs>): with TEST, each of their programs runs these tests instead.
 programs_of = $(sort $(foreach run,$(1),$(firstword $(subst :, ,$(run)))))

@@ -94,8 +94,6 @@ class Reader final : public Source {
   // Returns false only at the end of a file that is complete and undamaged.
   [[nodiscard]] Result<bool> next(Record& record) override;
 
-  [[nodiscard]] std::uint64_t read_bytes() const { return read_bytes_; }
-
  private:
   explicit Reader(Read read) : read_(std::move(read)) {}
   [[nodiscard]] Result<void> read_beginning();
@@ -174,7 +172,7 @@ inline std::string_view value_of(std::string_view name, std::string_view lines) 
 
 // 0: there is none.
 inline std::uint64_t number_of(std::string_view name, std::string_view lines) {
-  return parse_count(value_of(name, lines)).value_or(0);
+  return parse_number<std::uint64_t>(value_of(name, lines)).value_or(0);
 }
 
 inline std::string lines_of(const Info& info) {
@@ -235,11 +233,11 @@ inline Result<void> Writer::write_block(std::string_view kind, std::string_view 
   }
   block_.resize(detail::kBlockHeadBytes + size);
   std::string head(kind);
-  append_little_endian(contents.size(), 4, head);
-  append_little_endian(size, 4, head);
+  append_little_endian(head, contents.size(), 4);
+  append_little_endian(head, size, 4);
   checksum_ =
       crc32c(std::string_view(block_).substr(detail::kBlockHeadBytes), crc32c(head, checksum_));
-  append_little_endian(checksum_, 4, head);
+  append_little_endian(head, checksum_, 4);
   block_.replace(0, head.size(), head);
   return write(block_);
 }
@@ -285,7 +283,7 @@ inline Result<void> Reader::read_block() {
   if (Result<void> done = read(detail::kBlockHeadBytes); !done) return done;
   const std::string kind = block_.substr(0, 4);
   const auto number_at = [this](std::size_t at) {
-    return little_endian(std::string_view(block_).substr(at, 4));
+    return read_little_endian(std::string_view(block_).substr(at, 4));
   };
   const std::size_t contents_size = number_at(4);
   const std::size_t size = number_at(8);
@@ -309,7 +307,7 @@ inline Result<void> Reader::read_block() {
 
 inline Result<void> Reader::read_end(std::string_view contents) {
   has_ended_ = true;
-  if (parse_count(detail::value_of("records", contents)) != record_count_ ||
+  if (parse_number<std::uint64_t>(detail::value_of("records", contents)) != record_count_ ||
       taken_bytes_ != records_.size()) {
     return damaged("some records are missing");
   }

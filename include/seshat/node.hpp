@@ -225,6 +225,7 @@ inline void Node::make_services() {
 
 inline Group& Node::make_group(const GroupInfo& info) {
   if (info.kind == GroupKind::kSql) return *node_.sql;
+  raft::require(info.kind == GroupKind::kData, "the map has a group of an unknown kind");
   Shard& shard = node_.groups.make_shard(
       info.id, node_.config.limits.max_steps_per_write,
       {*node_.storage, node_.clock, node_.post,

@@ -486,7 +486,7 @@ Result<std::unique_ptr<Network>> open_network(const Config& config, const PeerSe
   return std::unique_ptr<Network>(*std::move(peers));
 }
 
-// ---- Questions of other programs -----------------------------------------------------------------
+// ---- Requests of other programs ------------------------------------------------------------------
 
 namespace peer_detail {
 

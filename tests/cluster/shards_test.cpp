@@ -297,6 +297,10 @@ TEST_CASE("a handover hides no key from a scan, and doubles no event or message"
     CHECK_THAT(listener.receive(),
                StartsWith(node == to ? "pmessage * __keyevent@0__:set" : "pmessage * end"));
   }
+  cluster.kill(from);
+  cluster.start(from);
+  REQUIRE(eventually(30s, [&] { return !is_error(cluster.client(from).ask("DBSIZE")); }));
+  CHECK(scan(from).contains(key));  // it can't know whether a scan has passed the new leader
 }
 
 TEST_CASE("a full disk refuses writes only in its own shards", "[shards]") {

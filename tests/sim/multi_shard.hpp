@@ -94,7 +94,7 @@ inline Question Spread::change(std::vector<std::string> words, test::History par
     const std::string error =
         reply != nullptr && reply->kind == resp::Kind::kError ? reply->text : "";
     must(error.empty() || names_parts(error), "reply", error);
-    has_library_ = has_library_ || (reply != nullptr && reply->text == "spread");
+    has_library_ = has_library_ || (reply != nullptr && reply->text == "multi-shard");
     constexpr std::string_view kAnswered = "has answered: ";
     const std::string names = error.substr(0, error.find(kAnswered));
     const bool was_refused =

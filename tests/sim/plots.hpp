@@ -205,12 +205,12 @@ inline Scenario expiring_keys(Random random, std::uint64_t seed) {
 
 // For many shards: the requests of multi_shard.hpp under random faults, then shard_trials.hpp. All nodes
 // may lose power during their first elections.
-inline Scenario spread(Random random, std::uint64_t seed) {
+inline Scenario multi_shard(Random random, std::uint64_t seed) {
   Scenario scenario = stage(random, seed, random.chance(600) ? 3 : 5, 10 * kSecond);
-  scenario.plot = "spread";
+  scenario.plot = "multi-shard";
   scenario.clients.clear();
   scenario.keys = 0;
-  scenario.spreads = scenario.forwards = true;
+  scenario.is_multi_shard = scenario.forwards = true;
   scenario.queue_clients = 4;
   scenario.request_timeout_secs = 1;
   scenario.client_timeout_us = 4 * kSecond;
@@ -262,11 +262,12 @@ inline Scenario draw_one_shard(std::uint64_t seed) {
 
 inline Scenario draw_many_shards(std::uint64_t seed) {
   Random random = Random(seed).fork(0x54a2);
-  const bool spreads = seed % 8 == 0;
-  Scenario scenario = spreads ? plot_detail::spread(random.fork(1), seed) : draw_one_shard(seed);
+  const bool is_multi_shard = seed % 8 == 0;
+  Scenario scenario =
+      is_multi_shard ? plot_detail::multi_shard(random.fork(1), seed) : draw_one_shard(seed);
   scenario.routing = RoutingTable(founding_map(3));
-  if (random.chance(200) && !spreads) scenario.replication_factor = 1;
-  if (!spreads) scenario.queue_database = static_cast<std::uint32_t>(random.between(1, 3));
+  if (random.chance(200) && !is_multi_shard) scenario.replication_factor = 1;
+  if (!is_multi_shard) scenario.queue_database = static_cast<std::uint32_t>(random.between(1, 3));
   for (std::uint64_t left = random.below(3); left > 0; --left) {
     const FaultKind kind = random.chance(500) ? FaultKind::kCutShard : FaultKind::kStuckShard;
     scenario.faults.push_back({kind, Aim::kAnyone, random.below(scenario.faults_end_us),
@@ -282,7 +283,7 @@ inline Scenario draw_scenario(std::uint64_t seed) {
 // `kind`: the name of a plot, or of something that other scenarios contain. nullopt: it is neither.
 inline std::optional<bool> is_of_kind(const Scenario& scenario, std::string_view kind) {
   if (kind == "shards") return scenario.routing.is_sharded(0);
-  if (kind == "spread") return scenario.spreads;
+  if (kind == "multi-shard") return scenario.is_multi_shard;
   if (kind == "members") return scenario.members_change();
   if (kind == "snapshots") return scenario.compaction.interval_entries > 0;
   if (kind == "leases") return scenario.hunts_leases;

@@ -35,6 +35,17 @@
 
 namespace seshat::tests {
 
+// Those that every data directory has.
+inline std::vector<rocksdb::ColumnFamilyDescriptor> fixed_families(const StoreOptions& options) {
+  const auto cache = store_detail::block_cache(options);
+  std::vector<rocksdb::ColumnFamilyDescriptor> families;
+  for (const char* name : store_detail::kFamilyNames) {
+    const auto family = static_cast<store_detail::Family>(families.size());
+    families.emplace_back(name, store_detail::family_options(family, options, cache));
+  }
+  return families;
+}
+
 // Keeps what the store reports; the waits end early, with false, when the store has failed.
 class Listener final : public StoreEvents {
  public:
@@ -314,7 +325,7 @@ void with_database(rocksdb::Env& env, Use use) {
   std::unique_ptr<rocksdb::DB> db;
   const auto open = [&](auto* opened) {
     return rocksdb::DB::Open(store_detail::database_options(options), "/data/rocksdb",
-                             store_detail::families(options), &handles, opened);
+                             fixed_families(options), &handles, opened);
   };
   REQUIRE(store_detail::open_into(db, open).ok());
   use(*db, handles);

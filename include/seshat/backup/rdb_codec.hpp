@@ -59,43 +59,12 @@ inline constexpr std::uint8_t kRdbLibrary = 245;
 
 // ---- Packed strings -----------------------------------------------------------------------------
 
-// Takes pieces of a packed string. After its end, it returns nothing.
-class Unpacker {
- public:
-  explicit Unpacker(std::string_view packed) : rest_(packed) {}
-  [[nodiscard]] bool is_damaged() const { return is_damaged_; }
-  [[nodiscard]] bool is_at_end() const { return rest_.empty(); }
-  void fail() { is_damaged_ = true; }
-
-  [[nodiscard]] std::string_view take(std::uint64_t size) {
-    is_damaged_ = is_damaged_ || size > rest_.size();
-    if (is_damaged_) return {};
-    const std::string_view bytes = rest_.substr(0, size);
-    rest_.remove_prefix(size);
-    return bytes;
-  }
-  [[nodiscard]] std::uint8_t byte() {
-    const std::string_view byte = take(1);
-    return byte.empty() ? std::uint8_t{0} : static_cast<std::uint8_t>(byte.front());
-  }
-  // The decimal digits of a signed number.
-  [[nodiscard]] std::string integer(std::size_t size_bytes) {
-    const std::size_t unused_bits = 64 - 8 * size_bytes;
-    const std::uint64_t bits = little_endian(take(size_bytes)) << unused_bits;
-    return std::to_string(static_cast<std::int64_t>(bits) >> unused_bits);
-  }
-
- private:
-  std::string_view rest_;
-  bool is_damaged_ = false;
-};
-
 inline constexpr std::uint8_t kEndOfPacked = 0xff;
 
 inline void unpack_intset(Unpacker& in, std::vector<std::string>& out) {
-  const std::uint64_t size_bytes = little_endian(in.take(4));
+  const std::uint64_t size_bytes = read_little_endian(in.take(4));
   if (size_bytes != 2 && size_bytes != 4 && size_bytes != 8) in.fail();
-  std::uint64_t count = little_endian(in.take(4));
+  std::uint64_t count = read_little_endian(in.take(4));
   for (; count > 0 && !in.is_damaged(); --count) out.push_back(in.integer(size_bytes));
 }
 
@@ -132,7 +101,7 @@ inline std::string listpack_element(Unpacker& in, std::uint8_t first, std::size_
     const std::uint64_t high = first & 0xfU;
     return string(2, high << 8 | in.byte());
   }
-  if (first == 0xf0) return string(5, little_endian(in.take(4)));
+  if (first == 0xf0) return string(5, read_little_endian(in.take(4)));
   if (first == 0xf1) return integer(2);
   if (first == 0xf2) return integer(3);
   if (first == 0xf3) return integer(4);
@@ -162,7 +131,7 @@ inline std::string ziplist_element(Unpacker& in) {
     case 1:
       return std::string(in.take(low_bits << 8 | in.byte()));
     case 2:
-      return std::string(in.take(big_endian(in.take(4))));
+      return std::string(in.take(read_big_endian(in.take(4))));
     default:
       break;
   }
@@ -191,7 +160,7 @@ inline void unpack_zipmap(Unpacker& in, std::vector<std::string>& out) {
   for (bool is_value = false; !in.is_damaged(); is_value = !is_value) {
     const std::uint8_t first = in.byte();
     if (first == kEndOfPacked) return;
-    const std::uint64_t length = first == 0xfe ? little_endian(in.take(4)) : first;
+    const std::uint64_t length = first == 0xfe ? read_little_endian(in.take(4)) : first;
     const std::uint8_t unused_bytes = is_value ? in.byte() : std::uint8_t{0};
     out.emplace_back(in.take(length));
     (void)in.take(unused_bytes);
@@ -210,7 +179,7 @@ class Listpack {
       elements_ += static_cast<char>(size);
     } else {
       elements_ += '\xf0';
-      append_little_endian(size, 4, elements_);
+      append_little_endian(elements_, size, 4);
     }
     elements_ += string;
     end_element(elements_.size() - before);
@@ -222,7 +191,7 @@ class Listpack {
       elements_ += static_cast<char>(number);
     } else {
       elements_ += '\xf4';
-      append_little_endian(static_cast<std::uint64_t>(number), 8, elements_);
+      append_little_endian(elements_, static_cast<std::uint64_t>(number), 8);
     }
     end_element(elements_.size() - before);
   }
@@ -237,8 +206,8 @@ class Listpack {
     constexpr std::size_t kHeadBytes = 6;
     constexpr std::uint64_t kMostCounted = 65'535;  // stands for any higher number, too
     std::string bytes;
-    append_little_endian(kHeadBytes + elements_.size() + 1, 4, bytes);
-    append_little_endian(count_ < kMostCounted ? count_ : kMostCounted, 2, bytes);
+    append_little_endian(bytes, kHeadBytes + elements_.size() + 1, 4);
+    append_little_endian(bytes, count_ < kMostCounted ? count_ : kMostCounted, 2);
     bytes += elements_;
     return bytes += '\xff';
   }
@@ -483,7 +452,7 @@ inline void append_rdb_length(std::uint64_t length, std::string& out) {
   } else {
     const bool is_long = length > 0xffffffff;
     out += static_cast<char>(is_long ? 0x81 : 0x80);
-    append_big_endian(length, is_long ? 8 : 4, out);
+    append_big_endian(out, length, is_long ? 8 : 4);
   }
 }
 
@@ -507,7 +476,7 @@ inline void append_rdb_element(Type type, const Element& element, std::string& o
   append_rdb_string(element.name, out);
   if (type == Type::kHash) append_rdb_string(element.value, out);
   if (type == Type::kSortedSet) {
-    append_little_endian(std::bit_cast<std::uint64_t>(element.score), 8, out);
+    append_little_endian(out, std::bit_cast<std::uint64_t>(element.score), 8);
   }
 }
 

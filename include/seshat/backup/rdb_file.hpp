@@ -322,7 +322,7 @@ class RdbWriter final : public Sink {
     if (Result<void> ended = end_key(); !ended) return ended;
     buffer_ += '\xff';
     if (Result<void> written = flush(); !written) return written;
-    append_little_endian(checksum_, 8, buffer_);
+    append_little_endian(buffer_, checksum_, 8);
     return flush();
   }
 
@@ -337,7 +337,7 @@ class RdbWriter final : public Sink {
     }
     if (record.expires_at_ms) {
       buffer_ += '\xfc';
-      append_little_endian(*record.expires_at_ms, 8, buffer_);
+      append_little_endian(buffer_, *record.expires_at_ms, 8);
     }
     buffer_ += rdb_type_number(record.type);
     append_rdb_string(record.key, buffer_);

@@ -80,7 +80,7 @@ class NodeElements {
   [[nodiscard]] std::uint64_t number() {
     const std::string_view text = next();
     const bool is_negative = text.starts_with('-');
-    const auto number = parse_count(text.substr(is_negative ? 1 : 0));
+    const auto number = parse_number<std::uint64_t>(text.substr(is_negative ? 1 : 0));
     failed_ = failed_ || !number;
     return is_negative ? 0 - number.value_or(0) : number.value_or(0);
   }
@@ -101,13 +101,13 @@ class NodeElements {
 enum EntryFlag : std::uint8_t { kDeleted = 1, kSameFields = 2 };
 
 inline void append_raw_id(const EntryId& id, std::string& out) {
-  append_big_endian(id.time_ms, 8, out);
-  append_big_endian(id.sequence, 8, out);
+  append_big_endian(out, id.time_ms, 8);
+  append_big_endian(out, id.sequence, 8);
 }
 
 inline EntryId parse_raw_id(std::string_view bytes) {
-  return {big_endian(bytes.substr(0, 8)),
-          big_endian(bytes.substr(std::min<std::size_t>(8, bytes.size()), 8))};
+  return {read_big_endian(bytes.substr(0, 8)),
+          read_big_endian(bytes.substr(std::min<std::size_t>(8, bytes.size()), 8))};
 }
 
 inline void append_id(const EntryId& id, std::string& out) {
@@ -368,7 +368,7 @@ class RdbStreamWriter {
   [[nodiscard]] bool set_head(const StreamPart& part) {
     if (part.size() != 6 || written_ != length_) return false;
     last_id_ = parse_entry_id(part[1]);
-    const auto added = parse_count(part[3]);
+    const auto added = parse_number<std::uint64_t>(part[3]);
     const auto deleted_id = parse_entry_id(part[5]);
     added_ = added.value_or(0);
     deleted_id_ = deleted_id.value_or(EntryId{});
@@ -380,7 +380,7 @@ class RdbStreamWriter {
     if (!is_pending && part[1] == "CREATE") {
       const auto last_id = parse_entry_id(part[3]);
       if (!last_id || part.size() != 6) return false;
-      const auto entries_read = parse_count(part[5]);
+      const auto entries_read = parse_number<std::uint64_t>(part[5]);
       groups_[std::string(part[2])] = {*last_id, entries_read.value_or(~std::uint64_t{0}), {}, {}};
       return true;
     }
@@ -391,8 +391,8 @@ class RdbStreamWriter {
     if (!is_pending) return true;
     if (part.size() != 11) return false;
     const auto id = parse_entry_id(part[4]);
-    const auto delivered_ms = parse_count(part[6]);
-    const auto deliveries = parse_count(part[8]);
+    const auto delivered_ms = parse_number<std::uint64_t>(part[6]);
+    const auto deliveries = parse_number<std::uint64_t>(part[8]);
     if (!id || !delivered_ms || !deliveries) return false;
     group->second.pending[*id] = {consumer, *delivered_ms, *deliveries};
     ids.push_back(*id);
@@ -406,14 +406,14 @@ class RdbStreamWriter {
     append_rdb_length(group.pending.size(), out);
     for (const auto& [id, entry] : group.pending) {
       rdb_stream_detail::append_raw_id(id, out);
-      append_little_endian(entry.delivered_ms, 8, out);
+      append_little_endian(out, entry.delivered_ms, 8);
       append_rdb_length(entry.deliveries, out);
     }
     append_rdb_length(group.consumers.size(), out);
     for (const auto& [consumer, ids] : group.consumers) {
       append_rdb_string(consumer, out);
-      append_little_endian(seen_ms_, 8, out);
-      if (type_ == kStreamOfRedis72) append_little_endian(seen_ms_, 8, out);
+      append_little_endian(out, seen_ms_, 8);
+      if (type_ == kStreamOfRedis72) append_little_endian(out, seen_ms_, 8);
       append_rdb_length(ids.size(), out);
       for (const EntryId& id : ids) rdb_stream_detail::append_raw_id(id, out);
     }
@@ -603,18 +603,9 @@ class RdbElements {
 // The beginning of a key, readable in a message.
 [[nodiscard]] inline std::string quoted_key(std::string_view key) {
   constexpr std::size_t kShownBytes = 60;
-  constexpr std::string_view kDigits = "0123456789abcdef";
-  std::string text = "\"";
-  for (const char c : key.substr(0, kShownBytes)) {
-    const auto byte = static_cast<unsigned char>(c);
-    if (c == '"' || c == '\\') text += '\\';
-    if (byte >= 0x20 && byte < 0x7f) {
-      text += c;
-    } else {
-      text.append("\\x").append(1, kDigits[byte >> 4]).append(1, kDigits[byte & 15]);
-    }
-  }
-  return text + (key.size() > kShownBytes ? "...\"" : "\"");
+  std::string text;
+  append_c_string(text, key.substr(0, kShownBytes));
+  return key.size() > kShownBytes ? text.insert(text.size() - 1, "...") : text;
 }
 
 // Keys of another server with types that Seshat lacks, which are those of modules.

@@ -11,23 +11,23 @@
 // release can restore them. docs/backup.md describes their bytes.
 //
 // Threads: none inside; one owner for each object.
-// Copy:    this file and base/result.hpp.
+// Copy:    this file and the three that it includes from base/.
 #ifndef SESHAT_BACKUP_RECORD_HPP
 #define SESHAT_BACKUP_RECORD_HPP
 
 #include <algorithm>
 #include <bit>
-#include <charconv>
 #include <cstddef>
 #include <cstdint>
 #include <functional>
 #include <optional>
 #include <string>
 #include <string_view>
-#include <system_error>
 #include <vector>
 
+#include "seshat/base/bytes.hpp"
 #include "seshat/base/result.hpp"
+#include "seshat/base/text.hpp"
 
 namespace seshat::backup {
 
@@ -156,44 +156,10 @@ inline void append_sized(std::string_view bytes, std::string& out) {
   out += bytes;
 }
 
-// A number of fixed size, with the lowest byte first.
-inline void append_little_endian(std::uint64_t number, std::size_t size_bytes, std::string& out) {
-  for (std::size_t i = 0; i < size_bytes; ++i) out += static_cast<char>(number >> (8 * i));
-}
-
-[[nodiscard]] inline std::uint64_t little_endian(std::string_view bytes) {
-  std::uint64_t number = 0;
-  for (std::size_t i = 0; i < bytes.size(); ++i) {
-    number |= std::uint64_t{static_cast<unsigned char>(bytes[i])} << (8 * i);
-  }
-  return number;
-}
-
-// The same with the highest byte first.
-inline void append_big_endian(std::uint64_t number, std::size_t size_bytes, std::string& out) {
-  while (size_bytes > 0) out += static_cast<char>(number >> (8 * --size_bytes));
-}
-
-[[nodiscard]] inline std::uint64_t big_endian(std::string_view bytes) {
-  std::uint64_t number = 0;
-  for (const char byte : bytes) number = number << 8 | static_cast<unsigned char>(byte);
-  return number;
-}
-
-// Parses decimal digits. nullopt: `text` has others, or is empty.
-[[nodiscard]] inline std::optional<std::uint64_t> parse_count(std::string_view text) {
-  std::uint64_t number = 0;
-  const char* const end = text.data() + text.size();
-  const auto [stopped, error] = std::from_chars(text.data(), end, number);
-  return error == std::errc() && stopped == end ? std::optional(number) : std::nullopt;
-}
-
 namespace detail {
 
 inline std::size_t varint_size(std::uint64_t number) {
-  std::size_t size = 1;
-  for (; number >= 0x80; number >>= 7) ++size;
-  return size;
+  return static_cast<std::size_t>(std::bit_width(number | 1) + 6) / 7;
 }
 
 // Parses a record without its size. `body` is not empty.
@@ -338,8 +304,8 @@ struct EntryId {
 // nullopt: `text` is not an id with both numbers.
 [[nodiscard]] inline std::optional<EntryId> parse_entry_id(std::string_view text) {
   const std::size_t dash = std::min(text.find('-'), text.size());
-  const auto time_ms = parse_count(text.substr(0, dash));
-  const auto sequence = parse_count(text.substr(std::min(dash + 1, text.size())));
+  const auto time_ms = parse_number<std::uint64_t>(text.substr(0, dash));
+  const auto sequence = parse_number<std::uint64_t>(text.substr(std::min(dash + 1, text.size())));
   if (!time_ms || !sequence) return std::nullopt;
   return EntryId{*time_ms, *sequence};
 }
@@ -377,47 +343,69 @@ inline void append_element(Type type, const Element& element, std::string& out) 
   append_sized(element.name, out);
   if (type == Type::kHash) append_sized(element.value, out);
   if (type != Type::kSortedSet) return;
-  append_little_endian(std::bit_cast<std::uint64_t>(element.score), sizeof(double), out);
+  append_little_endian(out, std::bit_cast<std::uint64_t>(element.score), sizeof(double));
 }
 
-class ElementReader {
+// Takes pieces of a packed string. After its end, it returns nothing.
+class Unpacker {
  public:
-  explicit ElementReader(const Record& record)
-      : type_(record.type), rest_(record.value), before_(take_number()), total_(take_number()) {}
-
-  [[nodiscard]] std::uint64_t before() const { return before_; }
-  [[nodiscard]] std::uint64_t total() const { return total_; }
+  explicit Unpacker(std::string_view packed) : rest_(packed) {}
   [[nodiscard]] bool is_damaged() const { return is_damaged_; }
+  [[nodiscard]] bool is_at_end() const { return rest_.empty(); }
+  void fail() { is_damaged_ = true; }
 
-  // Sets `element`, whose views point into the record. False: there are no more, or is_damaged().
-  [[nodiscard]] bool next(Element& element) {
-    if (rest_.empty() || is_damaged_) return false;
-    element = {take_bytes(take_number())};
-    element.is_part = type_ == Type::kStream;
-    if (type_ == Type::kHash) element.value = take_bytes(take_number());
-    if (type_ == Type::kSortedSet) {
-      element.score = std::bit_cast<double>(little_endian(take_bytes(sizeof(double))));
-    }
-    return !is_damaged_;
-  }
-
- private:
-  [[nodiscard]] std::uint64_t take_number() {
-    const auto number = take_varint(rest_);
-    is_damaged_ = is_damaged_ || !number;
-    return number.value_or(0);
-  }
-  [[nodiscard]] std::string_view take_bytes(std::uint64_t size) {
+  [[nodiscard]] std::string_view take(std::uint64_t size) {
     is_damaged_ = is_damaged_ || size > rest_.size();
     if (is_damaged_) return {};
     const std::string_view bytes = rest_.substr(0, size);
     rest_.remove_prefix(size);
     return bytes;
   }
+  [[nodiscard]] std::uint8_t byte() {
+    const std::string_view byte = take(1);
+    return byte.empty() ? std::uint8_t{0} : static_cast<std::uint8_t>(byte.front());
+  }
+  [[nodiscard]] std::uint64_t varint() {
+    const auto number = take_varint(rest_);
+    is_damaged_ = is_damaged_ || !number;
+    return number.value_or(0);
+  }
+  // The decimal digits of a signed number.
+  [[nodiscard]] std::string integer(std::size_t size_bytes) {
+    const std::size_t unused_bits = 64 - 8 * size_bytes;
+    const std::uint64_t bits = read_little_endian(take(size_bytes)) << unused_bits;
+    return std::to_string(static_cast<std::int64_t>(bits) >> unused_bits);
+  }
 
-  Type type_;
+ private:
   std::string_view rest_;
   bool is_damaged_ = false;
+};
+
+class ElementReader {
+ public:
+  explicit ElementReader(const Record& record)
+      : type_(record.type), in_(record.value), before_(in_.varint()), total_(in_.varint()) {}
+
+  [[nodiscard]] std::uint64_t before() const { return before_; }
+  [[nodiscard]] std::uint64_t total() const { return total_; }
+  [[nodiscard]] bool is_damaged() const { return in_.is_damaged(); }
+
+  // Sets `element`, whose views point into the record. False: there are no more, or is_damaged().
+  [[nodiscard]] bool next(Element& element) {
+    if (in_.is_at_end() || is_damaged()) return false;
+    element = {in_.take(in_.varint())};
+    element.is_part = type_ == Type::kStream;
+    if (type_ == Type::kHash) element.value = in_.take(in_.varint());
+    if (type_ == Type::kSortedSet) {
+      element.score = std::bit_cast<double>(read_little_endian(in_.take(sizeof(double))));
+    }
+    return !is_damaged();
+  }
+
+ private:
+  Type type_;
+  Unpacker in_;
   std::uint64_t before_;
   std::uint64_t total_;
 };

@@ -73,6 +73,25 @@ inline void append_hex(std::string& out, std::uint64_t number, int digits) {
   return digits;
 }
 
+// Appends the text in quotes. Special characters are written as in C, others as \xHH.
+inline void append_c_string(std::string& out, std::string_view text) {
+  constexpr std::string_view kSpecial = "\\\"\n\r\t\a\b";
+  constexpr std::string_view kWritten = "\\\"nrtab";
+  out += '"';
+  for (const char c : text) {
+    const auto code = static_cast<unsigned char>(c);
+    if (const std::size_t at = kSpecial.find(c); at != std::string_view::npos) {
+      out += {'\\', kWritten[at]};
+    } else if (code >= 0x20 && code < 0x7F) {
+      out += c;
+    } else {
+      out += "\\x";
+      append_hex(out, code, 2);
+    }
+  }
+  out += '"';
+}
+
 // A growing buffer for bytes from a socket, without needless copies.
 //
 // std::string fills new space with zeros, and copies its contents when it grows. For a request of

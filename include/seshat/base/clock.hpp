@@ -14,6 +14,10 @@
 
 namespace seshat {
 
+[[nodiscard]] constexpr std::uint64_t to_us(std::chrono::nanoseconds time) {
+  return static_cast<std::uint64_t>(time.count() / 1000);
+}
+
 // Milliseconds of a clock that never goes back and keeps running while the machine sleeps.
 class Clock {
  public:
@@ -33,17 +37,13 @@ class BootClock final : public Clock {
              static_cast<std::uint64_t>(now.tv_nsec) / 1'000'000;
     }
 #endif
-    const auto since_start = std::chrono::steady_clock::now().time_since_epoch();
-    return static_cast<std::uint64_t>(
-        std::chrono::duration_cast<std::chrono::milliseconds>(since_start).count());
+    return to_us(std::chrono::steady_clock::now().time_since_epoch()) / 1000;
   }
 };
 
 // The time of day in microseconds since 1970. It may jump in both directions.
 [[nodiscard]] inline std::uint64_t wall_clock_us() {
-  const auto since_1970 = std::chrono::system_clock::now().time_since_epoch();
-  return static_cast<std::uint64_t>(
-      std::chrono::duration_cast<std::chrono::microseconds>(since_1970).count());
+  return to_us(std::chrono::system_clock::now().time_since_epoch());
 }
 
 // Allows a number of things in each second, and refuses the others. Threads: none inside.
@@ -93,8 +93,7 @@ class PeerClock {
       counted_ += std::min<Steady::duration>(now - asked_, step_);
       asked_ = now;
     }
-    return static_cast<std::uint64_t>(
-        std::chrono::duration_cast<std::chrono::milliseconds>(counted_).count());
+    return to_us(counted_) / 1000;
   }
 
  private:

@@ -81,8 +81,7 @@ class Stopwatch {
  public:
   [[nodiscard]] std::uint64_t elapsed_us() const {
     const auto elapsed = std::chrono::steady_clock::now() - began_;
-    return static_cast<std::uint64_t>(
-        std::chrono::duration_cast<std::chrono::microseconds>(elapsed).count());
+    return static_cast<std::uint64_t>(elapsed / std::chrono::microseconds(1));
   }
 
  private:

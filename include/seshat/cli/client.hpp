@@ -49,6 +49,7 @@
 #include <vector>
 
 #include "seshat/base/result.hpp"
+#include "seshat/base/text.hpp"
 #include "seshat/cli/subcommands.hpp"
 #include "seshat/cli/table.hpp"
 #include "seshat/config.hpp"
@@ -84,13 +85,6 @@ inline std::string percent_decoded(std::string_view text) {
   return out;
 }
 
-inline std::optional<std::uint16_t> parse_database(std::string_view digits) {
-  std::uint16_t database = 0;
-  const auto [end, error] = std::from_chars(digits.data(), digits.data() + digits.size(), database);
-  if (error != std::errc{} || end != digits.data() + digits.size()) return std::nullopt;
-  return database;
-}
-
 }  // namespace detail
 
 // Errors do not contain the URL, because it may contain a password.
@@ -113,7 +107,7 @@ inline std::optional<std::uint16_t> parse_database(std::string_view digits) {
   }
   if (const std::size_t slash = url.find('/'); slash != std::string_view::npos) {
     const std::string_view digits = url.substr(slash + 1);
-    if (!digits.empty()) parsed.database = detail::parse_database(digits);
+    if (!digits.empty()) parsed.database = parse_number<std::uint16_t>(digits);
     if (!digits.empty() && !parsed.database) return wrong;
     url = url.substr(0, slash);
   }

@@ -131,7 +131,7 @@ struct ClockFacts {
   struct Other {
     std::string addr;
     std::int64_t ahead_ms = 0;         // its clock minus ours
-    std::uint64_t uncertainty_ms = 0;  // how long the question took
+    std::uint64_t uncertainty_ms = 0;  // how long the request took
   };
   std::vector<Other> others;
 };

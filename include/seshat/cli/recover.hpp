@@ -160,7 +160,7 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
       << "\n\n- Writes that had not reached this node are lost, even if they were acknowledged.\n"
          "- It continues any shard whose other replicas are all on nodes that were asked to "
          "leave.\n"
-         "- These nodes are refused from then on. If they return earlier, nothing is lost.\n\n";
+         "- Make sure that these nodes have stopped. If they start again, they are refused.\n\n";
   if (!yes) {
     out << "Nothing was changed. To continue with these replicas, copy the directory first, then\n"
            "repeat this command with --yes.\n";
@@ -169,7 +169,7 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
   if (const auto done = recover_stopped_node(data_dir, true); !done)
     return refuse(done.error().text);
   if (const auto given = backup::give_to_owner(data_dir); !given) return refuse(given.error().text);
-  out << "Done. Start the node as before. It then copies these shards to other nodes.\n";
+  out << "Done. Start the node as before. `seshat shards` shows what it has recovered.\n";
   return kDone;
 }
 

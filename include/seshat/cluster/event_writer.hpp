@@ -449,15 +449,8 @@ inline EventKind kind_of(raft::Role role) {
 }
 
 inline std::string_view name_of(raft::EntryType type) {
-  switch (type) {
-    case raft::EntryType::kNormal:
-      return "normal";
-    case raft::EntryType::kConfigChange:
-      return "members";
-    case raft::EntryType::kNoOp:
-      break;
-  }
-  return "no-op";
+  if (type == raft::EntryType::kNormal) return "normal";
+  return type == raft::EntryType::kConfigChange ? "members" : "no-op";
 }
 
 }  // namespace event_detail

@@ -636,11 +636,8 @@ inline const Key* find_key(std::string_view path) {
 }
 
 inline std::string environment_name(const Key& key) {
-  std::string name = "SESHAT_";
-  for (const char c : key.path) {
-    const bool lower = c >= 'a' && c <= 'z';
-    name += c == '.' ? '_' : lower ? static_cast<char>(c - 'a' + 'A') : c;
-  }
+  std::string name = "SESHAT_" + to_upper(key.path);
+  std::ranges::replace(name, '.', '_');
   return name;
 }
 

@@ -20,6 +20,7 @@
 #include <variant>
 #include <vector>
 
+#include "seshat/base/text.hpp"
 #include "seshat/config/keys.hpp"
 
 namespace seshat::config::detail {
@@ -59,17 +60,11 @@ inline constexpr std::size_t kLongestGuess = 64;
   return best;
 }
 
-[[nodiscard]] inline std::string joined(std::span<const std::string> names) {
-  std::string list;
-  for (const std::string& name : names) list += (list.empty() ? "" : ", ") + name;
-  return list;
-}
-
 // "did you mean X?", or a list of all candidates.
 [[nodiscard]] inline std::string suggestion(std::string_view name,
                                             std::span<const std::string> candidates) {
   if (const auto best = nearest(name, candidates)) return "did you mean " + *best + "?";
-  return "known are " + joined(candidates);
+  return "known are " + joined(candidates, ", ");
 }
 
 // A suggestion for an unknown "section.name": the same name in another section, a similar name in

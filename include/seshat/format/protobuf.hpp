@@ -178,6 +178,9 @@ struct Reader {
           all.insert_or_assign(entry.key, std::move(entry.value));
           return ok && all.size() <= kMaxElements;
         } else {
+          if (std::is_void_v<Message> && !codec::Text<typename T::value_type> &&
+              in->bytes_left == 0)
+            return true;  // packed numbers, but none
           const bool fits = codec::Text<typename T::value_type> || all.size() < kMaxElements;
           return fits && element<Message>(in, all.emplace_back());
         }

@@ -7,7 +7,6 @@
 #define SESHAT_KV_ARGUMENTS_HPP
 
 #include <algorithm>
-#include <charconv>
 #include <cmath>
 #include <cstddef>
 #include <cstdint>
@@ -15,7 +14,6 @@
 #include <optional>
 #include <string>
 #include <string_view>
-#include <system_error>
 #include <vector>
 
 #include "seshat/base/doubles.hpp"
@@ -146,14 +144,12 @@ struct ElementScan {
   std::string_view digits = text;
   const bool negative = digits.starts_with('-');
   if (negative || digits.starts_with('+')) digits.remove_prefix(1);
-  std::uint64_t cursor = 0;
-  const char* const end = digits.data() + digits.size();
-  const auto [stopped, error] = std::from_chars(digits.data(), end, cursor);
-  if (!text.empty() && (error != std::errc() || stopped != end)) {
+  const auto cursor = parse_number<std::uint64_t>(text.empty() ? "0" : digits);
+  if (!cursor) {
     reply.error("ERR invalid cursor");
     return std::nullopt;
   }
-  return negative ? 0 - cursor : cursor;
+  return negative ? 0 - *cursor : *cursor;
 }
 
 [[nodiscard]] inline bool scan_options(resp::Writer& reply, Args options, ElementScan& scan) {

@@ -346,10 +346,7 @@ class RaftRecorder final : public RaftListener {
     std::uint64_t synced_us = 0;
   };
 
-  [[nodiscard]] std::uint64_t now_us() const {
-    return static_cast<std::uint64_t>(
-        std::chrono::duration_cast<std::chrono::microseconds>(clock_().time_since_epoch()).count());
-  }
+  [[nodiscard]] std::uint64_t now_us() const { return to_us(clock_().time_since_epoch()); }
   void note_rpc(GroupId group, const raft::AppendEntries& append) {
     if (append.entries.empty()) return;
     if (rpcs_.size() >= kMaxRpcs) rpcs_.pop_front();

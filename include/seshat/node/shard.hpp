@@ -65,7 +65,7 @@ class Shard final : public Group {
     with.restored.is_empty = machine_.was_dropped() || (is_new && with.environment.is_placed);
     Group::start(std::move(with));
     last_restored_ = raft().log().last_index();
-    current_at_ms_ = measured_at_ms_ = environment_.clock.now_ms();
+    started_ms_ = current_at_ms_ = measured_at_ms_ = environment_.clock.now_ms();
     measured_index_ = raft().last_applied();
   }
   void set_key_event_classes(KeyEventClasses classes) { machine_.set_event_classes(classes); }
@@ -100,7 +100,10 @@ class Shard final : public Group {
   [[nodiscard]] bool has_led_within(std::uint64_t ms) const {
     constexpr std::uint64_t kLongestScanMs = 15 * 60'000ULL;
     const std::uint64_t ago_ms = environment_.clock.now_ms() - led_until_ms_;
-    return was_leader_ ||
+    // A restarted node does not know what it has led.
+    const bool may_have_led =
+        last_restored_ != Index{} && environment_.clock.now_ms() < started_ms_ + 60'000;
+    return was_leader_ || may_have_led ||
            (led_until_ms_ != 0 && ago_ms <= std::max(ms, has_led_keys_ ? kLongestScanMs : 0));
   }
 
@@ -211,6 +214,7 @@ class Shard final : public Group {
   Index measured_index_;
   std::uint64_t entries_per_sec_ = 0;
   Term led_term_;
+  std::uint64_t started_ms_ = 0;
   std::uint64_t led_until_ms_ = 0;
   bool was_leader_ = false;
   bool has_led_keys_ = false;

@@ -49,6 +49,7 @@
 #include <vector>
 
 #include "seshat/base/crypto.hpp"
+#include "seshat/base/text.hpp"
 #include "seshat/config/peer_security.hpp"
 
 namespace seshat::peer_detail {
@@ -202,11 +203,8 @@ inline constexpr auto kExplanations = std::to_array<Explanation>({
 
 // Some libraries write the same words in capitals and with underscores.
 inline std::string normalised(std::string_view text) {
-  std::string out(text);
-  for (char& c : out) {
-    if (c >= 'A' && c <= 'Z') c = static_cast<char>(c - 'A' + 'a');
-    if (c == '_') c = ' ';
-  }
+  std::string out = to_lower(text);
+  std::ranges::replace(out, '_', ' ');
   return out;
 }
 

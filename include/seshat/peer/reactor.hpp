@@ -164,7 +164,7 @@ class DialedCall : public Reactor {
   virtual void on_done(const grpc::Status& status) = 0;
 
   void ask(const std::shared_ptr<grpc::Channel>& channel, const std::string& method,
-           const grpc::ByteBuffer& question);
+           const grpc::ByteBuffer& request);
 
   grpc::ClientContext context_;
   grpc::ByteBuffer answer_;  // valid in on_done if the status is OK
@@ -262,11 +262,11 @@ inline void DialedStream::begin(const std::shared_ptr<grpc::Channel>& channel,
 }
 
 inline void DialedCall::ask(const std::shared_ptr<grpc::Channel>& channel,
-                            const std::string& method, const grpc::ByteBuffer& question) {
+                            const std::string& method, const grpc::ByteBuffer& request) {
   callbacks_->enter();
   hold();  // until Finish completes
   call_ =
-      grpc::GenericStub(channel).PrepareUnaryCall(&context_, method, question, callbacks_->queue());
+      grpc::GenericStub(channel).PrepareUnaryCall(&context_, method, request, callbacks_->queue());
   call_->StartCall();
   call_->Finish(&answer_, &status_, finish_done_.tag());
 }

@@ -214,12 +214,6 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   // Accepting
   void add(Tcp::socket socket, IoThread* thread, bool by_tls);
   void refuse(Tcp::socket socket, IoThread* thread, Session session, std::string_view why);
-  void close_unauthenticated() {
-    const std::optional<UnauthenticatedConnections::Id> id = unauthenticated_.next_to_close();
-    if (!id) return;
-    ++environment_.control.stats.connections_rejected;
-    close(ClientPtr(clients_.at(*id)));
-  }
   void forget_unauthenticated(Client& client) {
     if (std::exchange(client.awaits_admission, false)) unauthenticated_.remove(client.id());
   }
@@ -464,7 +458,11 @@ inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
   session.ends_when_unknown = ends_when_unknown_;
   session.connected_at_ms = session.last_active_ms = now_ms();
   const bool is_denied = access_.refuses(session.address, session.local_address);
-  if (clients_.size() >= max_clients_ && !is_denied) close_unauthenticated();
+  const bool makes_room = clients_.size() >= max_clients_ && !is_denied;
+  if (const auto id = makes_room ? unauthenticated_.next_to_close() : std::nullopt) {
+    ++control().stats.connections_rejected;
+    close(ClientPtr(clients_.at(*id)));
+  }
   // Between iterations, only requests of clients that have disconnected can exceed the memory.
   const bool too_many = clients_.size() >= max_clients_ || !has_memory();
   const bool refused = too_many || is_denied;
@@ -764,11 +762,8 @@ inline std::size_t Clients::kill_sessions(const std::function<bool(const Session
   std::erase_if(found,
                 [&](const ClientPtr& client) { return !matches(client->connection.session()); });
   for (const ClientPtr& client : found) {
-    if (client->id() == self.id) {
-      self.close_after_reply = true;
-    } else {
-      close(client);
-    }
+    if (client->id() == self.id) self.close_after_reply = true;
+    if (client->id() != self.id) close(client);
   }
   return found.size();
 }

@@ -26,6 +26,7 @@
 #include <cstdint>
 #include <utility>
 
+#include "seshat/base/clock.hpp"
 #include "seshat/base/mailbox.hpp"
 
 namespace seshat {
@@ -169,11 +170,7 @@ class EventLoop {
     tick_interval_ms_ = owner_.tick_interval_ms();
     post([this] { schedule_tick(); });
   }
-  void end() {
-    const auto duration = Clock::now() - began_at_;
-    owner_.iteration_ended(static_cast<std::uint64_t>(
-        std::chrono::duration_cast<std::chrono::microseconds>(duration).count()));
-  }
+  void end() { owner_.iteration_ended(to_us(Clock::now() - began_at_)); }
 
   [[nodiscard]] bool is_idle() const { return tick_interval_ms_ > busy_tick_interval_ms_; }
   void tick() {

@@ -112,21 +112,9 @@ class RedisServer final : public Server,
   [[nodiscard]] Result<void> open_sql();
   void tick_sql();
 
-  void export_traces() {
-    const std::optional<HostPort> collector = split_address(config_.trace.otlp_addr);
-    if (!collector) return;
-    trace_exporter_.emplace(*collector, logger_);
-    traces.on_complete = [this](const RequestTrace& trace) { trace_exporter_->add(trace); };
-  }
   void await_client(ClientListener& listener);
   void accept_clients();
   void report_readiness();
-  void handle_signals() {
-    asio::error_code ignored;
-    signals_.add(SIGINT, ignored);
-    signals_.add(SIGTERM, ignored);
-    await_signals();
-  }
   void await_signals() {
     signals_.async_wait([this](const asio::error_code& error, int signal) {
       if (error) return;
@@ -204,9 +192,7 @@ class RedisServer final : public Server,
   void append_info(std::string_view section, std::string& out) const override;
   [[nodiscard]] std::uint64_t now_ms() const override { return loop_.now_ms(); }
   [[nodiscard]] std::uint64_t now_us() const override {
-    return static_cast<std::uint64_t>(std::chrono::duration_cast<std::chrono::microseconds>(
-                                          std::chrono::steady_clock::now().time_since_epoch())
-                                          .count());
+    return to_us(std::chrono::steady_clock::now().time_since_epoch());
   }
   [[nodiscard]] std::uint64_t wall_us() const override { return wall_clock_us(); }
   [[nodiscard]] std::vector<std::pair<std::string, std::string>> settings() const override {
@@ -435,7 +421,10 @@ inline Result<void> RedisServer::open_http_at(const HostPort& address) {
 inline Result<void> RedisServer::open() {
   started_ms_ = clock_ms();
   traces.start(node_->recorder());
-  export_traces();
+  if (const auto collector = split_address(config_.trace.otlp_addr)) {
+    trace_exporter_.emplace(*collector, logger_);
+    traces.on_complete = [this](const RequestTrace& trace) { trace_exporter_->add(trace); };
+  }
   clients_.emplace(Clients::Environment{loop_, node_->store(), *this, credentials_, logger_},
                    config_);
   use_settings();
@@ -443,9 +432,7 @@ inline Result<void> RedisServer::open() {
   node_->set_remote_reader(&clients_->remote_reader());
   master_names = config_.client.master_names;
   hides_cluster = config_.client.on_follower == Config::OnFollower::kAuto;
-  for (const std::string_view name : split(master_names, ", ")) {
-    master_changes.add_name(name);
-  }
+  for (const std::string_view name : split(master_names, ", ")) master_changes.add_name(name);
   if (http_) {
     live_events_.emplace(LiveEvents::Environment{
         *http_, *node_, stats, *clients_, NodeId{config_.node.id}, config_.admin.page_addr,
@@ -478,7 +465,9 @@ inline Result<void> RedisServer::open_sql() {
 
 inline Result<void> RedisServer::run() {
   if (reload_) {
-    handle_signals();
+    asio::error_code ignored;
+    for (const int signal : {SIGINT, SIGTERM}) signals_.add(signal, ignored);
+    await_signals();
     systemd::notify_ready();  // without a majority, too: it may need this node
   }
   cpu_shortage_.emplace();
@@ -529,11 +518,9 @@ inline void RedisServer::announce_leaders() {
     if (node == nullptr || node->host.empty()) continue;
     clients_->end_moved_subscriptions();
     const MasterChanges::Texts texts = master_changes.new_leader(routing(), shard, *node);
-    for (const std::string& text : texts.plain) {
-      (void)backlog_.deliver({kMasterChannel, text, false, false});
-    }
-    for (const std::string& text : texts.tls) {
-      (void)backlog_.deliver({kMasterChannel, text, false, true});
+    for (const bool by_tls : {false, true}) {
+      for (const std::string& text : by_tls ? texts.tls : texts.plain)
+        (void)backlog_.deliver({kMasterChannel, text, false, by_tls});
     }
   }
 }

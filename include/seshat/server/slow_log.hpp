@@ -124,25 +124,6 @@ class LatencyMonitor {
 
 namespace monitor_detail {
 
-// Appends the text in quotes. Special characters are written as in C, others as \xHH.
-inline void append_quoted(std::string& out, std::string_view text) {
-  constexpr std::string_view kSpecial = "\\\"\n\r\t\a\b";
-  constexpr std::string_view kWritten = "\\\"nrtab";
-  out += '"';
-  for (const char c : text) {
-    const auto code = static_cast<unsigned char>(c);
-    if (const std::size_t at = kSpecial.find(c); at != std::string_view::npos) {
-      out += {'\\', kWritten[at]};
-    } else if (code >= 0x20 && code < 0x7F) {
-      out += c;
-    } else {
-      out += "\\x";
-      append_hex(out, code, 2);
-    }
-  }
-  out += '"';
-}
-
 inline void append_origin(std::string& out, std::uint64_t wall_us, std::string_view address,
                           std::uint32_t database = 0) {
   const std::string micros = std::to_string(wall_us % 1'000'000);
@@ -175,7 +156,7 @@ class Monitor {
     monitor_detail::append_origin(lines_, wall_us, address, database);
     for (const std::string& argument : logged_arguments(args)) {
       lines_ += ' ';
-      monitor_detail::append_quoted(lines_, argument);
+      append_c_string(lines_, argument);
     }
     lines_ += "\r\n";
   }

@@ -287,19 +287,6 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, bool disk_low) {
   return cf;
 }
 
-// `cache` null: the families get a cache of their own.
-[[nodiscard]] inline std::vector<rocksdb::ColumnFamilyDescriptor> families(
-    const StoreOptions& options, std::shared_ptr<rocksdb::Cache> cache = nullptr) {
-  if (cache == nullptr) cache = block_cache(options);
-  std::vector<rocksdb::ColumnFamilyDescriptor> descriptors;
-  descriptors.reserve(kFamilyNames.size());
-  for (std::size_t i = 0; i < kFamilyNames.size(); ++i) {
-    descriptors.emplace_back(kFamilyNames[i],
-                             family_options(static_cast<Family>(i), options, cache));
-  }
-  return descriptors;
-}
-
 // Those of a daemon.
 inline StoreOptions store_options(const Config& config) {
   StoreOptions options;

@@ -36,7 +36,7 @@ inline constexpr const char* kHelp =
                                             for at most S seconds; ends at the first violation
   sim ... --only KIND                       ... of those seeds only that are of this kind: members,
                                             snapshots, leases, transactions, queues, shards, or a plot
-                                            of tests/sim/plots.hpp, such as old-disk or spread
+                                            of tests/sim/plots.hpp, such as old-disk
   sim ... --steps N                         gives up on a history after N steps of the search for an
                                             order of its operations; it is undecided then
 
@@ -253,7 +253,7 @@ inline int run_many(const Arguments& args) {
   };
   Counters sum;
   std::uint64_t next = args.from.value_or(1);
-  const bool needs_shards = args.only == "shards" || args.only == "spread";
+  const bool needs_shards = args.only == "shards" || args.only == "multi-shard";
   if (needs_shards && next < kFirstSeedWithShards) next += kFirstSeedWithShards;
   std::uint64_t seeds = 0;
   int code = 0;

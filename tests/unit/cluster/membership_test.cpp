@@ -254,7 +254,7 @@ TEST_CASE("what is wrong with a peer is said, and what to do", "[membership]") {
   other_protocol.min_protocol_version = 9;
   other_protocol.max_protocol_version = 9;
   CHECK_THAT(*node(1).why_refused(other_protocol),
-             StartsWith("node 2 speaks peer protocol 9 to 9, this node 1 to 5"));
+             StartsWith("node 2 speaks peer protocol 9 to 9, this node 1 to 6"));
   Hello unreleased = hello_of(2);
   unreleased.max_protocol_version = 4;
   CHECK_THAT(*node(1).why_refused(unreleased),

@@ -587,18 +587,18 @@ TEST_CASE("without a leader that can be named, CLUSTER SLOTS guesses none", "[co
   CHECK_THAT(client.reply("CLUSTER NODES").text, !ContainsSubstring("master"));
 }
 
-TEST_CASE("with many shards, this node stands in for an unknown leader", "[commands]") {
+TEST_CASE("with many shards, another master stands in for an unknown leader", "[commands]") {
   Client client;
-  client.server.shown.shards[0].slots = {{0, 99}};
-  client.server.shown.shards.push_back({{{100, 16383}}, {}, false, {NodeId{2}}});
-  const resp::Value slots = client.reply("CLUSTER SLOTS");
-  REQUIRE(slots.elements.size() == 2);
-  const resp::Value& master = slots.elements[1].elements.at(2);
-  CHECK(master.elements.at(2).text == cluster_node_name(client.server.shown.self));
-  CHECK_THAT(client.reply("CLUSTER NODES").text,
-             ContainsSubstring("myself,master - 0 0 7 connected 100-16383\n"));
-  const resp::Value shard = client.reply("CLUSTER SHARDS").elements.at(1);
-  CHECK(shard.elements.at(3).elements.at(0).elements.at(1).text == kNode1);
+  auto& shards = client.server.shown.shards;
+  shards[0].slots = {{0, 99}};
+  shards.push_back({{{100, 16383}}, {}, false, {NodeId{2}}});
+  shards[0].is_placed = shards[1].is_placed = true;
+  const resp::Value range = client.reply("CLUSTER SLOTS").elements.at(1);
+  CHECK(range.elements.at(2).elements.at(2).text == cluster_node_name(shards[0].leader));
+  CHECK(range.elements.size() == 4);
+  REQUIRE(client.ask("CLIENT SETINFO LIB-NAME node-redis") == "+OK\r\n");
+  CHECK(client.reply("CLUSTER SLOTS").elements.at(1).elements.size() == 3);
+  CHECK_THAT(client.reply("CLUSTER NODES").text, ContainsSubstring(" 0-99 100-16383\n"));
   CHECK_THAT(client.ask("CLUSTER INFO"), ContainsSubstring("cluster_slots_ok:100\r\n") &&
                                              ContainsSubstring("cluster_slots_fail:16284\r\n"));
 }

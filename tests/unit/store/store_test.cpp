@@ -127,14 +127,6 @@ TEST_CASE("a directory with somebody's files is left alone", "[store]") {
   CHECK(reason(options_for(parent / "empty")).empty());
 }
 
-TEST_CASE("options that name the group of a shard are refused", "[store]") {
-  const TemporaryDir parent;
-  StoreOptions options = options_for(parent / "a");
-  options.groups.push_back(GroupId{2});
-  CHECK_THAT(reason(options), ContainsSubstring("group 2 can't be named"));
-  CHECK_FALSE(std::filesystem::exists(parent / "a"));
-}
-
 TEST_CASE("records of a newer version are refused by name", "[store]") {
   MemoryDisk disk;
   {
@@ -761,8 +753,7 @@ TEST_CASE("the sequence number never goes back over restarts", "[store]") {
     std::vector<rocksdb::ColumnFamilyHandle*> handles;
     std::unique_ptr<rocksdb::DB> db;
     const auto open = [&](auto* opened) {
-      return rocksdb::DB::Open(db_options, "/db", store_detail::families(options), &handles,
-                               opened);
+      return rocksdb::DB::Open(db_options, "/db", fixed_families(options), &handles, opened);
     };
     REQUIRE(store_detail::open_into(db, open).ok());
     CHECK(db->GetLatestSequenceNumber() == last);
@@ -782,7 +773,7 @@ TEST_CASE("the sequence number never goes back over restarts", "[store]") {
 
 TEST_CASE("tables have the format that RocksDB 7.8 reads, whichever version writes them",
           "[store]") {
-  for (const auto& family : store_detail::families({})) {
+  for (const auto& family : fixed_families({})) {
     const auto* table = family.options.table_factory->GetOptions<rocksdb::BlockBasedTableOptions>();
     CHECK(table->format_version == 5);
   }

@@ -318,8 +318,7 @@ inline std::optional<ListOptions> parse_list(Args args, resp::Writer& reply) {
 
 inline void reply_function(const script::LibraryFunction& function, resp::Writer& reply) {
   reply.map(3);
-  reply.bulk("name");
-  reply.bulk(function.name);
+  reply.field("name", function.name);
   reply.bulk("description");
   function.description ? reply.bulk(*function.description) : reply.null();
   reply.bulk("flags");
@@ -363,16 +362,14 @@ inline Lookup list(const ReadCall& call, resp::Writer& reply) {
   reply.array(libraries.size());
   for (std::size_t i = 0; i < libraries.size(); ++i) {
     reply.map(options->with_code ? 4 : 3);
-    reply.bulk("library_name");
-    reply.bulk(libraries[i].name);
+    reply.field("library_name", libraries[i].name);
     reply.bulk("engine");
     reply.bulk("LUA");
     reply.bulk("functions");
     reply.array(libraries[i].functions.size());
     for (const auto& function : libraries[i].functions) reply_function(function, reply);
     if (!options->with_code) continue;
-    reply.bulk("library_code");
-    reply.bulk(codes[i]);
+    reply.field("library_code", codes[i]);
   }
   return Lookup::kFound;
 }
@@ -390,10 +387,8 @@ inline Lookup stats(const ReadCall& call, resp::Writer& reply) {
   reply.map(1);
   reply.bulk("LUA");
   reply.map(2);
-  reply.bulk("libraries_count");
-  reply.integer(static_cast<std::int64_t>(libraries.size()));
-  reply.bulk("functions_count");
-  reply.integer(static_cast<std::int64_t>(functions));
+  reply.field("libraries_count", static_cast<std::int64_t>(libraries.size()));
+  reply.field("functions_count", static_cast<std::int64_t>(functions));
   return Lookup::kFound;
 }
 

@@ -201,41 +201,37 @@ inline Lookup object_encoding(const ReadCall& call, resp::Writer& reply) {
   return lookup;
 }
 
-inline Lookup object_refcount(const ReadCall& call, resp::Writer& reply) {
+// Replies null for a key that does not exist.
+inline Lookup if_exists(const ReadCall& call, resp::Writer& reply, const auto& answer) {
   StoredValue value;
   const Lookup lookup = call.get(call.args[2], value);
   if (lookup == Lookup::kAbsent) reply.null();
-  if (lookup == Lookup::kFound) reply.integer(1);
+  if (lookup == Lookup::kFound) answer();
   return call.answered(lookup);
+}
+
+inline Lookup object_refcount(const ReadCall& call, resp::Writer& reply) {
+  return if_exists(call, reply, [&] { reply.integer(1); });
 }
 
 // The first sentence is that of Redis with its default settings. redis-cli --hotkeys shows it.
 inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
-  StoredValue value;
-  const Lookup lookup = call.get(call.args[2], value);
-  if (lookup == Lookup::kAbsent) reply.null();
-  if (lookup == Lookup::kFound) {
+  return if_exists(call, reply, [&] {
     reply.error(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Seshat has no "
         "such policy, because it never evicts keys. MONITOR shows which keys are used, and `seshat "
         "top` the busiest commands.");
-  }
-  return call.answered(lookup);
+  });
 }
 
 // Never longer than the key was idle on this node: some programs delete idle keys.
 inline Lookup object_idletime(const ReadCall& call, resp::Writer& reply) {
-  StoredValue value;
-  const Lookup lookup = call.get(call.args[2], value);
-  if (lookup == Lookup::kAbsent) reply.null();
-  if (lookup == Lookup::kFound && call.uses != nullptr) {
-    reply.integer(call.uses->idle_s(call.number, call.args[2]));
-  } else if (lookup == Lookup::kFound) {
+  return if_exists(call, reply, [&] {
+    if (call.uses != nullptr) return reply.integer(call.uses->idle_s(call.number, call.args[2]));
     reply.error(
         "ERR every node has its own idle times: use OBJECT IDLETIME outside of transactions and "
         "scripts");
-  }
-  return call.answered(lookup);
+  });
 }
 
 // Estimates the size of the pages of a large collection from some elements. 0 `samples`: from all.

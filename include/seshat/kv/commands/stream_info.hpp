@@ -175,18 +175,14 @@ inline void describe_head(Stream& stream, resp::Writer& reply) {
   const Stream::Head& head = stream.head();
   const std::uint64_t nodes =
       (head.length + Stream::kTrimmedTogether - 1) / Stream::kTrimmedTogether;
-  reply.bulk("length");
-  reply_count(reply, head.length);
-  reply.bulk("radix-tree-keys");
-  reply_count(reply, nodes);
-  reply.bulk("radix-tree-nodes");
-  reply_count(reply, nodes + 1);
+  reply.field("length", head.length);
+  reply.field("radix-tree-keys", nodes);
+  reply.field("radix-tree-nodes", nodes + 1);
   reply.bulk("last-generated-id");
   reply_id(reply, head.last_id);
   reply.bulk("max-deleted-entry-id");
   reply_id(reply, head.deleted_id);
-  reply.bulk("entries-added");
-  reply_count(reply, head.added);
+  reply.field("entries-added", head.added);
   reply.bulk("recorded-first-entry-id");
   reply_id(reply, stream.first_id());
 }
@@ -194,8 +190,7 @@ inline void describe_head(Stream& stream, resp::Writer& reply) {
 inline void describe_briefly(Stream& stream, resp::Writer& reply) {
   reply.map(10);
   describe_head(stream, reply);
-  reply.bulk("groups");
-  reply_count(reply, group_count(stream));
+  reply.field("groups", group_count(stream));
   for (const bool is_first : {true, false}) {
     reply.bulk(is_first ? "first-entry" : "last-entry");
     const std::size_t begin = reply.size();
@@ -212,8 +207,7 @@ inline void describe_briefly(Stream& stream, resp::Writer& reply) {
 inline void describe_pending(CollectionReader& in, ConsumerGroup& group,
                              ConsumerGroup::OfConsumer consumer, std::uint64_t count,
                              resp::Writer& reply) {
-  reply.bulk("pel-count");
-  reply_count(reply, group.pending_count(consumer));
+  reply.field("pel-count", group.pending_count(consumer));
   reply.bulk("pending");
   Names names(group);
   OpenArray entries(reply);
@@ -230,28 +224,29 @@ inline void describe_pending(CollectionReader& in, ConsumerGroup& group,
   entries.close(reply);
 }
 
-inline void describe_group(CollectionReader& in, Stream& stream, std::string_view name,
-                           std::uint64_t count, resp::Writer& reply) {
-  ConsumerGroup group(stream, name);
-  reply.map(7);
-  reply.bulk("name");
-  reply.bulk(name);
+inline void describe_position(Stream& stream, ConsumerGroup& group, resp::Writer& reply) {
   reply.bulk("last-delivered-id");
   reply_id(reply, group.last_id());
   reply.bulk("entries-read");
   reply_optional(reply, group.entries_read());
   reply.bulk("lag");
   reply_lag(stream, group, reply);
+}
+
+inline void describe_group(CollectionReader& in, Stream& stream, std::string_view name,
+                           std::uint64_t count, resp::Writer& reply) {
+  ConsumerGroup group(stream, name);
+  reply.map(7);
+  reply.field("name", name);
+  describe_position(stream, group, reply);
   describe_pending(in, group, {}, count, reply);
   reply.bulk("consumers");
   OpenArray consumers(reply);
   group.visit_consumers([&](std::string_view consumer, const collections::Consumer& known) {
     resp::Writer& next = consumers.next();
     next.map(4);
-    next.bulk("name");
-    next.bulk(consumer);
-    next.bulk("seen-time");
-    reply_count(next, known.seen_ms);
+    next.field("name", consumer);
+    next.field("seen-time", known.seen_ms);
     describe_pending(in, group, known.number, count, next);
     return in.has_room();
   });
@@ -307,18 +302,10 @@ inline Lookup xinfo_groups(const ReadCall& call, resp::Writer& reply) {
     visit_groups(*stream, [&](std::string_view name) {
       ConsumerGroup group(*stream, name);
       reply.map(6);
-      reply.bulk("name");
-      reply.bulk(name);
-      reply.bulk("consumers");
-      reply_count(reply, group.consumer_count());
-      reply.bulk("pending");
-      reply_count(reply, group.pending_count());
-      reply.bulk("last-delivered-id");
-      reply_id(reply, group.last_id());
-      reply.bulk("entries-read");
-      reply_optional(reply, group.entries_read());
-      reply.bulk("lag");
-      reply_lag(*stream, group, reply);
+      reply.field("name", name);
+      reply.field("consumers", group.consumer_count());
+      reply.field("pending", group.pending_count());
+      describe_position(*stream, group, reply);
       return in.has_room();
     });
   });
@@ -334,12 +321,9 @@ inline Lookup xinfo_consumers(const ReadCall& call, resp::Writer& reply) {
     reply.array(static_cast<std::size_t>(group.consumer_count()));
     group.visit_consumers([&](std::string_view name, const collections::Consumer& consumer) {
       reply.map(3);
-      reply.bulk("name");
-      reply.bulk(name);
-      reply.bulk("pending");
-      reply_count(reply, group.pending_count(consumer.number));
-      reply.bulk("idle");
-      reply_count(reply, elapsed_ms(consumer.seen_ms, now_ms));
+      reply.field("name", name);
+      reply.field("pending", group.pending_count(consumer.number));
+      reply.field("idle", elapsed_ms(consumer.seen_ms, now_ms));
       return in.has_room();
     });
   });

@@ -309,7 +309,8 @@ inline void cluster_slots(const LocalCall& call) {
   for (const auto& [range, shard] : ranges) {
     auto nodes = detail::reachable(topology, *shard);
     // A master also takes the reads for replicas. phpredis would wait forever for one.
-    if (shard->is_placed) nodes.push_back(nodes.front());
+    // Newer libraries, which name themselves, need none, and node-redis would lose the master.
+    if (shard->is_placed && call.session.lib_name.empty()) nodes.push_back(nodes.front());
     reply.array(2 + nodes.size());
     reply.integer(range.first);
     reply.integer(range.last);
