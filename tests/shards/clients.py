@@ -34,34 +34,45 @@ def run(*words):
     return done.stdout
 
 
-def census(ports):
-    seen = {name: json.loads(run(*words, ports[0], KEYS).splitlines()[-1]) for name, words in PROGRAMS.items()}
+def redirections(ports):
+    return sum(int(count) for port in ports for count in re.findall(rb"MOVED:count=(\d+)", ask(port, "INFO", "errorstats")[1]))
+
+
+def census(ports, names=tuple(PROGRAMS)):
+    seen = {}
+    for name in names:
+        before = redirections(ports)
+        seen[name] = json.loads(run(*PROGRAMS[name], ports[0], KEYS).splitlines()[-1])
+        seen[name] += ["MOVED"] if redirections(ports) > before else []
     seen["redis-cli"] = int(re.search(r"(\d+) keys in", run("redis-cli", "--cluster", "check", f"{HOST}:{ports[0]}"))[1])
-    seen["MOVED"] = sum(int(count) for port in ports for count in re.findall(rb"MOVED:count=(\d+)", ask(port, "INFO", "errorstats")[1]))
     return seen
 
 
-def census_of_redis():
+def census_of_redis(replicas, names):
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
-        ports = [free_port() for _ in range(6)]
+        ports = [free_port() for _ in range(3 + 3 * replicas)]
         for port in ports:
             stack.enter_context(RedisProcess(folder, port, "--cluster-enabled", "yes", "--cluster-port", free_port(), "--dbfilename", f"{port}.rdb",
                                              "--cluster-config-file", f"{port}.conf", "--repl-diskless-sync-delay", 0))  # fmt: skip
         assert eventually(lambda: all(ask(port, "PING") for port in ports))
-        run("redis-cli", "--cluster", "create", *(f"{HOST}:{port}" for port in ports), "--cluster-replicas", 1, "--cluster-yes")
-        assert eventually(lambda: all(len(slots[1]) == 4 for port in ports for slots in ask(port, "CLUSTER", "SLOTS")[1]), 60, 0.1)
-        return census(ports)
+        run("redis-cli", "--cluster", "create", *(f"{HOST}:{port}" for port in ports), "--cluster-replicas", replicas, "--cluster-yes")
+        assert eventually(lambda: all(len(slots[1]) == 3 + replicas for port in ports for slots in ask(port, "CLUSTER", "SLOTS")[1]), 60, 0.1)
+        assert eventually(lambda: all(b"cluster_state:ok" in ask(port, "CLUSTER", "INFO")[1] for port in ports))
+        return census(ports, names)
 
 
 def compare_with_redis():
     if not all((PACKAGES / "node_modules" / name).is_dir() for name in VERSIONS):
         run("npm", "install", "--prefix", PACKAGES, *map("@".join, VERSIONS.items()))
-    expected = census_of_redis()
-    print(f"  Redis Cluster: {expected}")
+    with_replicas = census_of_redis(1, PROGRAMS)
+    # If redis-rb 4 is told to read from replicas and finds none, it asks any node.
+    only_masters = with_replicas | census_of_redis(0, ["redis-rb"])
+    print(f"  Redis Cluster: {with_replicas}; redis-rb without replicas: {only_masters['redis-rb']}")
     # With two shards, one master has no slots.
     for shards, founders, *flags in (1, 3), (12, 3), (12, 5), (2, 3), (12, 5, "--applications"):
         with Cluster(shards, founders, flags) as cluster:
             cluster.await_even_replicas(3)
             cluster.await_even_leaders()
             seen = census(cluster.ports())
+        expected = only_masters if shards > 1 and not flags else with_replicas
         assert seen == expected, f"{shards} shards on {founders} nodes {flags}: {seen}"

@@ -28,9 +28,9 @@
 
 namespace seshat::sim {
 
-class Spread {
+class MultiShardLoad {
  public:
-  explicit Spread(const World& world) : world_(world) {}
+  explicit MultiShardLoad(const World& world) : world_(world) {}
 
   [[nodiscard]] Question draw(std::size_t client, Random& random);
   // Reads the keys and the libraries once more, for the history.
@@ -64,7 +64,7 @@ class Spread {
   std::set<std::string> unanswered_;  // values of pipelines
 };
 
-inline Question Spread::draw(std::size_t client, Random& random) {
+inline Question MultiShardLoad::draw(std::size_t client, Random& random) {
   const std::uint64_t dice = random.below(script::kIsAvailable ? 100 : 70);
   const std::uint64_t place = random.below(kShards);
   if (dice < 20) return draw_mset();
@@ -75,8 +75,8 @@ inline Question Spread::draw(std::size_t client, Random& random) {
   return dice < 97 ? draw_call(place) : draw_stray_script(place);
 }
 
-inline test::History Spread::in_each_shard(Kind kind, const std::string& name,
-                                           const std::string& value) const {
+inline test::History MultiShardLoad::in_each_shard(Kind kind, const std::string& name,
+                                                   const std::string& value) const {
   test::History parts(kShards);
   for (std::uint64_t place = 0; place < kShards; ++place) {
     parts[place].kind = kind;
@@ -89,7 +89,7 @@ inline test::History Spread::in_each_shard(Kind kind, const std::string& name,
 
 // ---- Writes
 
-inline Question Spread::change(std::vector<std::string> words, test::History parts) {
+inline Question MultiShardLoad::change(std::vector<std::string> words, test::History parts) {
   const auto heard = [this, parts = std::move(parts)](const resp::Value* reply) {
     const std::string error =
         reply != nullptr && reply->kind == resp::Kind::kError ? reply->text : "";
@@ -113,14 +113,14 @@ inline Question Spread::change(std::vector<std::string> words, test::History par
   return {std::move(words), heard};
 }
 
-inline Question Spread::draw_mset() {
+inline Question MultiShardLoad::draw_mset() {
   const test::History parts = in_each_shard(Kind::kWrite, "a", std::to_string(++values_));
   std::vector<std::string> words = {"MSET"};
   for (const auto& part : parts) words.insert(words.end(), {part.key, part.value});
   return change(words, parts);
 }
 
-inline Question Spread::draw_library() {
+inline Question MultiShardLoad::draw_library() {
   const std::string version = std::to_string(++values_);
   const std::string code =
       "#!lua name=spread\nredis.register_function('version', function() return '" + version +
@@ -131,13 +131,13 @@ inline Question Spread::draw_library() {
 
 // ---- Reads
 
-inline void Spread::note_read(test::HistoryOperation read, const resp::Value& reply) {
+inline void MultiShardLoad::note_read(test::HistoryOperation read, const resp::Value& reply) {
   must(test::note_answer(reply, read), "reply", "to a read of " + read.key + ": " + reply.text);
   read.returned = world_.now_us();
   history_.push_back(std::move(read));
 }
 
-inline Question Spread::draw_mget() {
+inline Question MultiShardLoad::draw_mget() {
   const test::History reads = in_each_shard(Kind::kRead, "a");
   std::vector<std::string> words = {"MGET"};
   for (const auto& read : reads) words.push_back(read.key);
@@ -148,7 +148,7 @@ inline Question Spread::draw_mget() {
           }};
 }
 
-inline Question Spread::draw_call(std::uint64_t place) {
+inline Question MultiShardLoad::draw_call(std::uint64_t place) {
   const test::HistoryOperation read = in_each_shard(Kind::kRead, "library")[place];
   return {{"FCALL", "version", "1", read.key}, [this, read](const resp::Value* reply) {
             if (reply == nullptr) return;
@@ -156,7 +156,7 @@ inline Question Spread::draw_call(std::uint64_t place) {
           }};
 }
 
-inline void Spread::read_all(const Ask& ask) {
+inline void MultiShardLoad::read_all(const Ask& ask) {
   for (const auto& read : in_each_shard(Kind::kRead, "a")) note_read(read, ask({"GET", read.key}));
   for (std::uint64_t place = 0; script::kIsAvailable && has_library_ && place < kShards; ++place) {
     const Question call = draw_call(place);
@@ -168,7 +168,7 @@ inline void Spread::read_all(const Ask& ask) {
 // ---- Requests that are checked at once
 
 // Only FLUSHALL, or a late write of the same client, can come between the write and the read.
-inline Question Spread::draw_pipeline(std::size_t client, std::uint64_t place) {
+inline Question MultiShardLoad::draw_pipeline(std::size_t client, std::uint64_t place) {
   const std::string name = "own" + std::to_string(client);
   const std::string value = std::to_string(++values_);
   unanswered_.insert(value);
@@ -183,7 +183,7 @@ inline Question Spread::draw_pipeline(std::size_t client, std::uint64_t place) {
           {{"SET", key(name, place), value}, {"SET", key(name, place + 1), value}}};
 }
 
-inline Question Spread::draw_stray_script(std::uint64_t place) {
+inline Question MultiShardLoad::draw_stray_script(std::uint64_t place) {
   return {{"EVAL", "return redis.call('SET', ARGV[1], 'x')", "1", key("a", place),
            key("stray", place + 1)},
           [](const resp::Value* reply) {

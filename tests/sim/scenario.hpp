@@ -198,7 +198,7 @@ struct Scenario {
   RoutingTable routing{};
   std::uint64_t replication_factor = 3;  // of many shards
   std::uint32_t queue_database = 0;      // of `queue_clients`
-  bool spreads = false;                  // they send the requests of multi_shard.hpp instead
+  bool is_multi_shard = false;           // they send the requests of multi_shard.hpp instead
 
   [[nodiscard]] std::vector<GroupId> groups() const {
     std::vector<GroupId> all = routing.data_groups();
@@ -648,7 +648,7 @@ inline std::string describe(const Scenario& scenario) {
   }
   if (scenario.queue_clients > 0) {
     text += n(scenario.queue_clients) + " clients use " +
-            (scenario.spreads ? "several shards at once\n" : "queues and streams\n");
+            (scenario.is_multi_shard ? "several shards at once\n" : "queues and streams\n");
   }
   if (scenario.forwards) text += "followers forward requests to the leader\n";
   if (scenario.lasting) text += "lasting: " + describe(*scenario.lasting) + "\n";

@@ -95,11 +95,11 @@ class Simulation final {
                      }),
         queues_(world_, longest_wait_ms()),
         groups_(world_, longest_wait_ms()),
-        spread_(world_),
+        multi_shard_(world_),
         retrying_(
             world_, scenario_, scenario_.queue_clients,
             [this](std::size_t client, Random& random) {
-              if (scenario_.spreads) return spread_.draw(client, random);
+              if (scenario_.is_multi_shard) return multi_shard_.draw(client, random);
               if (random.chance(200)) return tallies_.draw(random);
               return random.chance(350) ? groups_.draw(client, random)
                                         : queues_.draw(client, random);
@@ -168,7 +168,7 @@ class Simulation final {
   Queues queues_;
   ConsumerGroups groups_;
   Tallies tallies_;
-  Spread spread_;
+  MultiShardLoad multi_shard_;
   RetryingClients retrying_;
   Faults faults_;
   Administrator administrator_;
@@ -252,8 +252,8 @@ inline void Simulation::play() {
   const auto asked = [this](const std::vector<std::string>& words) {
     return ask(words, scenario_.queue_database);
   };
-  if (scenario_.spreads) {
-    spread_.read_all(asked);
+  if (scenario_.is_multi_shard) {
+    multi_shard_.read_all(asked);
     ShardTrials trials(world_, scenario_, cluster_, patience_us());
     trials.fill_log();
     trials.hold_back_preferred_leader();
@@ -396,7 +396,7 @@ inline void Simulation::check_end() {
   test::History history = clients_.history();
   const test::History& transactions = transactors_.history();
   history.insert(history.end(), transactions.begin(), transactions.end());
-  history.insert(history.end(), spread_.history().begin(), spread_.history().end());
+  history.insert(history.end(), multi_shard_.history().begin(), multi_shard_.history().end());
   history.insert(history.end(), final_reads_.begin(), final_reads_.end());
   const test::Verdict verdict = checker.check(history);
   if (verdict.gave_up) ++world_.counters().undecided;

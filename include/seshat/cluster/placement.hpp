@@ -452,7 +452,9 @@ inline Leadership Placement::reported_leadership(const Shard& shard) const {
   const std::vector<NodeId>& voters = shard.members.voters;
   const auto reached =
       static_cast<std::size_t>(std::ranges::count_if(voters, environment_.reaches));
-  return {{}, shard.term, !voters.empty() && reached < raft::majority_of(voters.size())};
+  // The others disconnect a node that leaves, so what it reaches says nothing about the shard.
+  const bool stays = !is_leaving(self()) && has(this->voters(), self());
+  return {{}, shard.term, stays && !voters.empty() && reached < raft::majority_of(voters.size())};
 }
 
 inline ClusterShard Placement::view_of(const GroupInfo& info) const {
