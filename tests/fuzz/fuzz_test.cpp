@@ -113,10 +113,9 @@ const ClusterMembership kMembership{
     .members = {{NodeId{1}, {NodeId{1}, 11, "a:7379", "a:6379", MemberState::kActive, 5, 1, 1}},
                 {NodeId{2}, {NodeId{2}, 12, "b:7379", "", MemberState::kJoining, 6, 1, 1}}},
     .membership_version = 1};
-const ShardMap kShardMap{.shards = {{kFirstDataGroup,
-                                     {{0, 5}, {7, 16383}},
-                                     {NodeId{1}, NodeId{2}}}},
-                         .replication_factor = 3};
+const ShardMap kShardMap{
+    .shards = {{kFirstDataGroup, {{0, 5}, {7, 16383}}, {NodeId{1}, NodeId{2}}}},
+    .replication_factor = 3};
 
 void write_record_seeds() {
   write_seed("hard_state", 'h', codec::encode(raft::HardState{Term{7}, NodeId{2}, Index{42}}));
