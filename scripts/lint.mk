@@ -45,7 +45,8 @@ $(H)/two_units: tests/headers/everything.cpp tests/headers/main.cpp $(HEADERS) $
 # Programs that `make check` does not run. Only clang checks them.
 NOT_RUN  := $(SIM_DRIVER) $(SQL_DRIVER) $(FUZZ_DRIVER) $(BENCH_SRCS) $(MICRO_UNITY)
 # src/main.cpp is compiled as one unit here, so it contains all that src/units/ has.
-FOR_CLANG := src/main.cpp $(LIBRARY_SRCS) $(if $(SHORT_LINT),$(NOT_RUN),$(CXX_SRCS))
+# The short form leaves it out: two_units has the same headers, and PLAIN_OK the rest.
+FOR_CLANG := $(LIBRARY_SRCS) $(if $(SHORT_LINT),$(NOT_RUN),$(CXX_SRCS))
 CLANG_OK := $(if $(CLANGXX),$(patsubst %.cpp,build/lint/clang/%.ok,$(sort $(FOR_CLANG))))
 # Compiled without TLS, HTTP and Lua.
 PLAIN_OK := $(if $(CLANGXX),build/lint/plain/src/main.ok)

@@ -536,16 +536,17 @@ void flip_in_tables(Chaos& chaos, int node, const std::string& text) {
   REQUIRE(found > 0);
 }
 
-// Isolates the other follower, so that only `node` has all entries when the leader is killed.
+// Cuts the other follower off, so that only `node` has all entries when the leader is killed. A
+// repaired link delivers what it has held back, so it stays cut until `node` leads.
 void make_leader(Chaos& chaos, int node) {
   const int leader = chaos.cluster.leader();
   for (const int other : chaos.cluster.others(leader)) {
-    if (other != node) chaos.network.isolate(other);
+    if (other != node) chaos.network.cut_pair(leader, other);
   }
   REQUIRE(chaos.load->await_writes(50));
   chaos.cluster.kill(leader);
-  chaos.network.heal();
   REQUIRE(chaos.cluster.leader_after(leader) == node);
+  chaos.network.heal();
   chaos.cluster.start(leader);
   REQUIRE(chaos.cluster.caught_up());
 }

@@ -35,6 +35,16 @@ describe("the page of a cluster with many shards", { skip: whatIsMissing() }, ()
     await says("figure.steps", /a client sent SET. Node \d confirmed it/);
   });
 
+  test("the page does not mix two groups, however often it is loaded", async () => {
+    for (let load = 0; load < 15; load++) {
+      await browser.open(cluster.url(0));
+      await says(".headline", /^Shard 2: Node \d leads/);
+      await browser.press('[data-press="write"]');
+      await says("figure.steps", /a client sent SET. Node \d confirmed it/);
+      await browser.until(`document.querySelector(".holds") && !document.querySelector(".broken")`);
+    }
+  });
+
   test("the shards of a dead node go to the others, and the page says which", async () => {
     await browser.press('[data-press="kill/3"]');
     await browser.until(`${led('[data-node="3"]')} === 0 && ${led("")} === 12`);

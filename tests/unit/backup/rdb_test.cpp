@@ -172,7 +172,7 @@ TEST_CASE("an RDB file with types that Seshat lacks is refused with a list of th
   const Dump dump = read_all(file_of("\0\1a\1b"s + "\7\2\"\n\1\0"s + "\7\1m\1\0"s + "\0\1c\1d"s));
   CHECK(dump.rows.size() == 2);
   CHECK(dump.problem ==
-        "the file has types of values that seshat lacks: module (2 keys, such as \"\\\"\\x0a\"); "
+        "the file has types of values that seshat lacks: module (2 keys, such as \"\\\"\\n\"); "
         "delete these keys in Redis, and make a new dump");
   CHECK_THAT(read_all(file_of("\x63\1k\1v"s)).problem,
              ContainsSubstring("the value of \"k\" has type 99, which this version"));
