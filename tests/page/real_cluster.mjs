@@ -83,8 +83,8 @@ export class RealCluster {
   async untilBalanced() {
     const isBalanced = id => {
       const words = ["shards", "--json", "--addr", `127.0.0.1:${this.port + id - 1}`];
-      const shards = JSON.parse(execFileSync(root + "seshat", words));
-      return shards.every(shard => shard.leader && shard.leader === shard["preferred-leader"]);
+      const { shards } = JSON.parse(execFileSync(root + "seshat", words));
+      return shards.every(shard => shard.leader && shard.leader === shard.preferred_leader);
     };
     for (const end = Date.now() + 60_000; ![...this.pids.keys()].every(isBalanced); ) {
       if (Date.now() > end) throw new Error("the shards do not get their preferred leaders");

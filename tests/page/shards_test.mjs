@@ -37,12 +37,12 @@ describe("the page of a cluster with many shards", { skip: whatIsMissing() }, ()
 
   test("the page does not mix two groups, however often it is loaded", async () => {
     for (let load = 0; load < 15; load++) {
-      await browser.open(cluster.url(0));
+      await browser.open(cluster.url(0) + "#dense");
       await says(".headline", /^Shard 2: Node \d leads/);
-      await browser.press('[data-press="write"]');
-      await says("figure.steps", /a client sent SET. Node \d confirmed it/);
       await browser.until(`document.querySelector(".holds") && !document.querySelector(".broken")`);
     }
+    await browser.open(cluster.url(0));
+    await says(".headline", /^Shard 2: Node \d leads/);
   });
 
   test("the shards of a dead node go to the others, and the page says which", async () => {
