@@ -243,9 +243,9 @@ class LiveEvents final : private EventSink {
     for (const ClusterNode& node : topology.nodes) {
       if (nodes.size() > 1) nodes += ',';
       nodes += "{\"node\":" + std::to_string(node.id.value) + ",\"http\":";
-      append_c_string(nodes, node.http_addr);
+      append_quoted(nodes, node.http_addr);
       nodes += ",\"client\":";
-      append_c_string(nodes, node.host.empty() ? "" : join_address(node.host, node.port));
+      append_quoted(nodes, node.host.empty() ? "" : join_address(node.host, node.port));
       nodes += '}';
     }
     EventLine line = this->line(EventKind::kCluster);

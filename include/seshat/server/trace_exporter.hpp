@@ -87,9 +87,9 @@ namespace trace_detail {
 inline void append_attribute(std::string& out, std::string_view key, std::string_view value) {
   if (!out.empty() && out.back() == '}') out += ',';
   out += "{\"key\":";
-  append_c_string(out, key);
+  append_quoted(out, key);
   out += ",\"value\":{\"stringValue\":";
-  append_c_string(out, value);
+  append_quoted(out, value);
   out += "}}";
 }
 
@@ -113,7 +113,7 @@ inline void append_span(std::string& out, const RequestTrace& trace, std::size_t
          span_id(number) + "\"";
   if (!is_root) out += ",\"parentSpanId\":\"" + span_id(parent_of(trace.steps, number)) + "\"";
   out += ",\"name\":";
-  append_c_string(out, step.name);
+  append_quoted(out, step.name);
   out += is_root ? ",\"kind\":2" : ",\"kind\":1";  // SERVER, INTERNAL
   out += ",\"startTimeUnixNano\":\"" + std::to_string(begin_us * 1000) + "\"";
   out += ",\"endTimeUnixNano\":\"" + std::to_string((begin_us + step.took_us) * 1000) + "\"";
@@ -148,7 +148,7 @@ inline std::string otlp_json(std::span<const RequestTrace> traces, std::uint64_t
     trace_detail::append_attribute(attributes, "service.instance.id", std::to_string(node.value));
     out += "{\"resource\":{\"attributes\":[" + attributes + "]},\"scopeSpans\":[{";
     out += "\"scope\":{\"name\":\"seshat\",\"version\":";
-    append_c_string(out, kVersion);
+    append_quoted(out, kVersion);
     out += "},\"spans\":[" + its_spans + "]}]}";
   }
   return out + "]}";
