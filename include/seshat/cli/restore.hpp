@@ -382,7 +382,8 @@ inline Answer restore(const Options& options, std::ostream& err, BackupSummary& 
   if (!options.until.empty()) {
     const Result<void> recovered =
         *sql_bytes == 0 ? Error{"--until needs a backup with an SQL database"}
-                        : postgres::recover_until((*cluster)->place(), options.sql, options.until);
+                        : postgres::recover_until((*cluster)->place(), options.sql, options.until,
+                                                  summary.info.taken_at_ms);
     if (!recovered) return refusal(recovered.error().text + "; nothing was written");
   }
   return copy_to(*file, **cluster, err);

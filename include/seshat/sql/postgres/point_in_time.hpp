@@ -9,6 +9,8 @@
 #include <fcntl.h>
 
 #include <algorithm>
+#include <cstdint>
+#include <ctime>
 #include <filesystem>
 #include <string>
 #include <vector>
@@ -63,9 +65,19 @@ namespace detail {
                ", the archive of this backup's database, can't be read: " + error.message()};
 }
 
-// PostgreSQL looks into pg_wal when the restore_command fails.
+// Whether a time in PostgreSQL's log, such as "2027-01-31 13:05:00.5+00", is before this one.
+[[nodiscard]] inline bool is_before(std::string_view logged, std::uint64_t ms_since_1970) {
+  const auto secs = static_cast<std::time_t>(ms_since_1970 / 1000);
+  std::tm parts{};
+  std::string text(32, '\0');
+  text.resize(std::strftime(text.data(), text.size(), "%F %T.", ::gmtime_r(&secs, &parts)));
+  return logged < text + std::to_string(1000 + ms_since_1970 % 1000).substr(1);
+}
+
+// PostgreSQL looks into pg_wal when the restore_command fails. It notices a time before the backup
+// only if a transaction has committed during the backup.
 [[nodiscard]] inline Result<void> replay_until(const Home& home, const std::string& bin,
-                                               const std::string& time) {
+                                               const std::string& time, std::uint64_t taken_at_ms) {
   const std::string settings =
       "hot_standby = off\nfsync = off\nlog_line_prefix = ''\ntimezone = "
       "UTC\nmax_prepared_transactions = 1000\n"
@@ -75,9 +87,13 @@ namespace detail {
   if (done) done = home.write("data/recovery.signal", {}, Home::Sync::kNo);
   if (!done) return done;
   std::string last_commit;
+  bool is_too_early = false;
   const auto take = [&](std::string_view line) {
     constexpr std::string_view kLast = "LOG:  last completed transaction was at log time ";
     if (line.starts_with(kLast)) last_commit = line.substr(kLast.size());
+    constexpr std::string_view kTarget = "LOG:  starting point-in-time recovery to ";
+    if (line.starts_with(kTarget))
+      is_too_early = is_before(line.substr(kTarget.size()), taken_at_ms);
   };
   done = run(
       home,
@@ -88,7 +104,7 @@ namespace detail {
   };
   if (says("recovery_target_time"))
     return Error{"--until " + time + ": write the time as '2027-01-31 14:05:00+01'"};
-  if (says("before consistent recovery point"))
+  if (is_too_early || says("before consistent recovery point"))
     return Error{"this backup was made after " + time + ": use an older one"};
   if (!says("before configured recovery target")) return done;
   return Error{"the archive ends or has a gap before " + time +
@@ -101,8 +117,8 @@ namespace detail {
 // `data_dir` has the file of a backup, which this replaces. Of `config`, it uses archive_dir,
 // postgres_dir and user.
 [[nodiscard]] inline Result<void> recover_until(const std::string& data_dir,
-                                                const Config::Sql& config,
-                                                const std::string& time) {
+                                                const Config::Sql& config, const std::string& time,
+                                                std::uint64_t taken_at_ms) {
   const std::string file = data_dir + "/sql/" + std::string(backup::kRestoredSqlFile);
   const std::string scratch = data_dir + "/recovery";
   if (const auto made = Directory::open(scratch); !made) return made.error();
@@ -116,7 +132,7 @@ namespace detail {
       find_installation(config.postgres_dir, detail::leading_number(home->read("data/PG_VERSION")));
   if (!installation) return installation.error();
   Result<void> done = detail::add_archived_wal(*home, config.archive_dir);
-  if (done) done = detail::replay_until(*home, installation->bin, time);
+  if (done) done = detail::replay_until(*home, installation->bin, time, taken_at_ms);
   const FileHandle out(::open(file.c_str(), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600));
   if (out.fd() < 0) return system_error(file + " can't be written");
   if (done)
