@@ -182,6 +182,11 @@ class Parser {
     if (name == "--help" || name == "-h") flag = &options_.help;
     if (name == "--force" && options_.subcommand->takes_force) flag = &options_.force;
     if (name == "--all" && options_.subcommand->takes_all) flag = &options_.all;
+    if (name == "--skip-unsupported" && options_.subcommand->is_restore)
+      flag = &options_.skips_unsupported;
+    if (name == "--follow" && options_.subcommand->is_import) flag = &options_.follows;
+    if (name == "--finish" && options_.subcommand->is_import) flag = &options_.finishes;
+    if (name == "--verify" && options_.subcommand->is_import) flag = &options_.verify;
     if (flag != nullptr) *flag = true;
     return flag != nullptr;
   }
@@ -250,6 +255,10 @@ class Parser {
   // ---- Servers
 
   void read_source() {
+    if ((options_.follows || options_.finishes || options_.verify) && !options_.into_cluster)
+      refuse("--follow, --finish and --verify need --into HOST:PORT");
+    if (options_.follows && (options_.finishes || options_.verify))
+      refuse("--follow keeps running: use --finish or --verify in a second command");
     const Result<ServerUrl> source = parse_server_url(options_.argument);
     if (!source) return refuse(source.error().text);
     options_.source = *source;

@@ -29,7 +29,7 @@
 //
 // Based on the RESP specification (redis.io/docs/reference/protocol-spec). Where it leaves
 // something open, such as the texts of protocol errors and quotes in inline commands, this follows
-// Redis 7.0.
+// Redis 7.4.
 
 #ifndef SESHAT_RESP_HPP
 #define SESHAT_RESP_HPP
@@ -221,16 +221,16 @@ class Writer {
     return true;
   }
 
-  void boolean(bool value);                   // RESP2: integer 1 or 0
-  void double_number(double number);          // with 17 digits, as Redis 7.0; RESP2: bulk string
-  void big_number(std::string_view decimal);  // RESP2: bulk string
+  void boolean(bool value);           // RESP2: integer 1 or 0
+  void double_number(double number);  // see number_text(); RESP2: bulk string
+  void big_number(std::string_view decimal) { resp3() ? line('(', decimal) : bulk(decimal); }
   // `format` is "txt" or "mkd"; anything else is written as "txt". RESP2: bulk string.
   void verbatim(std::string_view format, std::string_view text) {
     if (!resp3()) return bulk(text);
     header('=', static_cast<std::int64_t>(text.size() + 4));
     out_.append(format.size() == 3 ? format : "txt").append(":").append(text).append("\r\n");
   }
-  void bulk_error(std::string_view text);  // RESP2: error
+  void bulk_error(std::string_view text) { resp3() ? bulk_string('!', text) : error(text); }
 
  private:
   [[nodiscard]] bool resp3() const { return protocol_ == Protocol::kResp3; }
@@ -405,15 +405,27 @@ inline constexpr std::size_t kKeptInlineSizeBytes = 1024;
 inline constexpr std::string_view kBlanks = " \t\r\n\v\f";
 inline constexpr std::string_view kTokenEnds = " \t\r\n";
 
-// A double with up to 17 digits, as Redis 7.0 writes scores.
+// The fewest digits that identify a double. It gets an exponent where a score of Redis 7.4 does.
 [[nodiscard]] inline std::string number_text(double number) {
-  if (std::isnan(number)) return "nan";  // to_chars would write a sign
-  constexpr int kDigits = 17;
-  std::array<char, 32> bytes;
-  const char* const end = std::to_chars(bytes.data(), bytes.data() + bytes.size(), number,
-                                        std::chars_format::general, kDigits)
-                              .ptr;
-  return {bytes.data(), static_cast<std::size_t>(end - bytes.data())};
+  if (!std::isfinite(number)) return std::isnan(number) ? "nan" : number < 0 ? "-inf" : "inf";
+  const std::string sign = std::signbit(number) ? "-" : "";
+  number = std::abs(number);
+  if (number <= 0x1p62 && number == std::trunc(number))
+    return sign + std::to_string(static_cast<std::int64_t>(number));
+  std::array<char, 32> bytes{};
+  std::to_chars(bytes.data(), &bytes.back(), number, std::chars_format::scientific);
+  const std::string text = bytes.data();
+  const std::size_t e = text.find('e');
+  const int exponent = std::stoi(text.substr(e + 1));
+  const auto size = static_cast<std::size_t>(std::abs(exponent));
+  std::string digits = text.substr(0, e);
+  std::erase(digits, '.');
+  const int zeros = exponent + 1 - static_cast<int>(digits.size());  // negative: decimal places
+  if (zeros > 7 || (zeros <= -7 && size >= 4))
+    return sign + text.substr(0, e + 2) + std::to_string(size);
+  if (zeros >= 0) return sign + digits.append(static_cast<std::size_t>(zeros), '0');
+  return sign +
+         (exponent < 0 ? "0." + digits.insert(0, size - 1, '0') : digits.insert(size + 1, "."));
 }
 
 enum class LineEnd : std::uint8_t { kFound, kNotYet, kTooLong, kNoLineFeed };
@@ -632,14 +644,6 @@ inline void Writer::boolean(bool value) {
 inline void Writer::double_number(double number) {
   const std::string text = number_text(number);
   resp3() ? line(',', text) : bulk(text);
-}
-
-inline void Writer::big_number(std::string_view decimal) {
-  resp3() ? line('(', decimal) : bulk(decimal);
-}
-
-inline void Writer::bulk_error(std::string_view text) {
-  resp3() ? bulk_string('!', text) : error(text);
 }
 
 // Writes a scalar completely, or the header of an aggregate.

@@ -58,7 +58,9 @@ void backup_file(std::string_view input) {
   if (input[0] == 'f') read_file<backup::Reader>(rest.view());
   if (input[0] == 'd') read_file<backup::RdbReader>(rest.view());
   if (input[0] == 'r') read_records(rest.view());
-  if (input[0] == 'p') (void)dump_payloads::is_fine(rest.view(), 1 << 16);
+  if (input[0] != 'p') return;
+  for (const unsigned version : {14U, 80U})
+    (void)dump_payloads::is_fine(rest.view(), version, 1 << 16);
 }
 
 }  // namespace seshat::fuzz

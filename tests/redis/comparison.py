@@ -33,7 +33,7 @@ SCAN_CALLS = 10_000
 SOON_S = 5
 NO_FLOAT = ("-", b"ERR value is not a valid float")
 INFINITE = ("-", b"ERR increment would produce NaN or Infinity")
-_VARYING = {b"idle", b"seen-time", b"radix-tree-keys", b"radix-tree-nodes"}
+_VARYING = {b"idle", b"inactive", b"active-time", b"seen-time", b"radix-tree-keys", b"radix-tree-nodes"}
 _VARYING_KEYS = [("$", name) for name in _VARYING]
 _PLAIN = re.compile(rb"-?(0|[1-9][0-9]*)(\.[0-9]*[1-9])?")
 
@@ -212,6 +212,8 @@ def _scan(side, args):
         if reply[0] != "*" or len(reply[1] or []) != 2 or reply[1][1][0] != "*":
             return reply
         cursor, keys = reply[1]
+        if args[0].upper() == b"ZSCAN":  # for large sets, Redis still writes 17 digits here
+            keys[1][1::2] = [("$", repr(float(score)).encode()) for _, score in keys[1][1::2]]
         found.update(keys[1])
         if cursor == ("$", b"0"):
             return "*", sorted(found)

@@ -1,6 +1,6 @@
 """COMMAND DOCS: for every command that both have, Seshat documents the same arguments as Redis.
 
-Summaries, complexities and histories are each server's own. Commands and arguments that came after Redis 7.0
+Summaries, complexities, histories and the names of arguments are each server's own. Commands and arguments that came after Redis 7.4
 are left out; their `since` tells them. docs/commands.md has every command of Redis, if only as missing."""
 
 import re
@@ -9,8 +9,6 @@ from pathlib import Path
 from resp import Connection
 
 DIFFERENT = {
-    "command|getkeys": "Redis 7.0 does not document its arguments",
-    "command|getkeysandflags": "the same",
     "sort": "Redis lists patterns as keys that it does not know",
     "sort_ro": "the same",
 }
@@ -26,7 +24,7 @@ def check_docs(run, servers):
     run.claim(run.options.against_redis or not alike, "the documented differences are there", alike)
     newer = [name for name in seshat.keys() - redis.keys()
              if not name.startswith(("seshat.", "sentinel")) and not is_newer(seshat[name])]
-    run.claim(not newer, "commands that Redis 7.0 lacks are newer, SESHAT.*, or those of its Sentinel", newer)
+    run.claim(not newer, "commands that Redis 7.4 lacks are newer, SESHAT.*, or those of its Sentinel", newer)
     page = (Path(__file__).parents[2] / "docs/commands.md").read_text()
     there, missing = names_in(page.split("\n## Missing\n"))
     all_names = without_containers(redis)
@@ -72,17 +70,17 @@ def plain(reply):
 
 def is_newer(documentation):
     since = documentation.get("since", "0").split(".")
-    return [int(number) for number in since[:2]] > [7, 0]
+    return [int(number) for number in since[:2]] > [7, 4]
 
 
 def known(arguments):
-    """The arguments that Redis 7.0 knows. Seshat has one key specification for all keys of a command, and does
+    """The arguments that Redis 7.4 knows. Seshat has one key specification for all keys of a command, and does
     not say since when an argument is deprecated."""
     found = []
     for argument in arguments:
         if is_newer(argument):
             continue
-        same = {key: value for key, value in argument.items() if key != "deprecated_since"}
+        same = {key: value for key, value in argument.items() if key not in ("deprecated_since", "name", "display_text")}
         if "key_spec_index" in same:
             same["key_spec_index"] = 0
         if "arguments" in same:

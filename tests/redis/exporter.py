@@ -30,6 +30,7 @@ MISSING = {
     "keys expire by an index, without a search": "expired_stale_percentage expired_time_cap_reached_total",
     "scripts and their memory are not counted": """memory_used_lua_bytes memory_used_scripts_bytes
         number_of_cached_scripts""",
+    "hashes with fields that expire are not counted": "db_keys_cached",
     "there is no such feature": """clients_in_timeout_table dump_payload_sanitizations migrate_cached_sockets_total""",
 }
 

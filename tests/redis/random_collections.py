@@ -91,6 +91,23 @@ class CollectionGenerator(Generator):
             [b"HINCRBY", key, field, self._integer()],
         )
 
+    def _fields(self):
+        fields = list(dict.fromkeys(self._members()))
+        return [self._word(b"FIELDS"), len(fields), *fields]
+
+    def _far_ms(self):
+        return self._pick(1, *(4102444800000 + 700 * n for n in range(5)))
+
+    def hash_times(self):
+        key, condition = self._of("hash"), self._pick([], [], [b"NX"], [b"xx"], [b"GT"], [b"LT"])
+        return self._pick(
+            [b"HPEXPIREAT", key, self._far_ms(), *condition, *self._fields()],
+            [b"HEXPIREAT", key, self._far_ms() // 1000, *condition, *self._fields()],
+            [self._pick(b"HEXPIRE", b"HPEXPIRE"), key, self._pick(0, -1, b"x", 2**62), *self._fields()],
+            [self._pick(b"HPERSIST", b"HEXPIRETIME", b"HPEXPIRETIME"), key, *self._fields()],
+            ([b"HSCAN", key, 0, b"NOVALUES"], "scan"),
+        )
+
     def hash_read(self):
         key, field = self._of("hash"), self._member()
         return self._pick(
@@ -244,6 +261,28 @@ class CollectionGenerator(Generator):
         )
 
 
+class LatestGenerator(CollectionGenerator):
+    """Commands of Redis 8."""
+
+    def _command(self, connection):
+        pick, key, stream = self._pick, self._pick(b"h1", b"h2"), b"x1"
+        strings = self._random.choices([b"t1", b"t2", b"t3", b"t4"], k=self._random.randint(1, 4))
+        when, rule = [b"PXAT", self._far_ms()], pick([], [b"KEEPREF"], [b"DELREF"], [b"ACKED"])
+        pairs = lambda names: [len(names), *(word for name in names for word in (name, pick(*MEMBERS)))]  # noqa: E731
+        ids, group = [b"IDS", 2, *(b"0-%d" % self._random.randint(1, 8) for _ in range(2))], pick(b"g1", b"g2")
+        args = pick(
+            [b"HSETEX", key, *pick([], [], [b"FNX"], [b"FXX"]), *pick([], when, [b"KEEPTTL"]), b"FIELDS", *pairs(self._members())],
+            [b"HGETEX", key, *pick([], when, [b"PERSIST"]), *self._fields()], [b"HGETDEL", key, *self._fields()],
+            [b"HPEXPIRETIME", key, *self._fields()], [b"HLEN", key], [b"COPY", b"h1", b"h2", b"REPLACE"],
+            [b"MSETEX", *pairs(strings), *pick([], [b"NX"], [b"XX"]), *pick([], [b"PXAT", 4102444800000], [b"KEEPTTL"])],
+            [b"BITOP", pick(b"DIFF", b"DIFF1", b"ANDOR", b"ONE"), b"t1", *strings], [b"MGET", *strings], [b"PEXPIRETIME", strings[0]],
+            [b"XADD", stream, b"0-*", b"f", b"v"], [b"XGROUP", b"CREATE", stream, group, 0], [b"XPENDING", stream, group],
+            [b"XREADGROUP", b"GROUP", group, b"c", b"COUNT", 2, b"STREAMS", stream, b">"], [b"XRANGE", stream, b"-", b"+"],
+            [b"XDELEX", stream, *rule, *ids], [b"XACKDEL", stream, group, *rule, *ids],
+        )  # fmt: skip
+        return Step(connection, [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args], "exact")
+
+
 _C = CollectionGenerator
-_COMMANDS = [_C.hash_write, _C.hash_read, _C.list_write, _C.list_read, _C.set_write, _C.set_read] * 3
+_COMMANDS = [_C.hash_write, _C.hash_times, _C.hash_read, _C.list_write, _C.list_read, _C.set_write, _C.set_read] * 3
 _COMMANDS += [_C.zadd, _C.zadd, _C.zset_write, _C.zset_read, _C.zset_read] * 2 + [_C.names, _C.names, _C.any_type, _C.sort]

@@ -1,12 +1,14 @@
 """Starts what is compared, each on a free port of 127.0.0.1 and with nothing in it: a `redis-server`
 and a Seshat of one or several nodes. `stop()` ends exactly the process that was started."""
 
+import functools
 import itertools
 import re
 import shutil
 import signal
 import subprocess
 import time
+from pathlib import Path
 
 from nodes import Node, Process, founders
 from ports import free_port
@@ -51,14 +53,28 @@ class Server:
             process.stop(signal.SIGTERM)
 
 
+@functools.cache
+def release(name):
+    """The program of a release such as "redis-7.4" or "valkey-9.1", which micromamba installs in build/servers. A path
+    stands for itself. None: there is no micromamba, or it has no such release."""
+    if "/" in name:
+        return name
+    folder = Path(__file__).resolve().parents[2] / "build/servers" / name
+    program = folder / "bin/redis-server"
+    if not program.exists() and shutil.which("micromamba"):
+        package = name.replace("-", "-server=")
+        subprocess.run(["micromamba", "create", "-qy", "-p", folder, "-c", "conda-forge", package], check=False)
+    return str(program) if program.exists() else None
+
+
 def redis_executable():
-    """Debian's redis-tools has the server, too, by another name: it goes by the name it is called with.
-    Its package redis-server would start one on port 6379 with the machine."""
-    return shutil.which("redis-server") or shutil.which("redis-check-rdb")
+    """Redis 7.4, or else that of this machine. Debian's redis-tools has the server, too, by another name: it goes by the
+    name it is called with. Its package redis-server would start one on port 6379 with the machine."""
+    return release("redis-7.4") or shutil.which("redis-server") or shutil.which("redis-check-rdb")
 
 
 def redis_version():
-    """Such as 7.0.15; None if there is no redis-server."""
+    """Such as 7.4.7; None if there is no redis-server."""
     if not redis_executable():
         return None
     told = subprocess.run(
@@ -69,15 +85,16 @@ def redis_version():
 
 
 class RedisProcess(Process):
-    def __init__(self, directory, port, *options):
-        self.port = port
-        command = ["redis-server", "--bind", "127.0.0.1", "--port", port, "--save", "", "--dir", directory, *options]
-        super().__init__(command, f"{directory}/redis-{port}.log", executable=redis_executable(), cwd=directory)
+    def __init__(self, directory, port, *options, program=None):
+        self.port, self.dump = port, f"{directory}/dump.rdb"
+        command = ["redis-server", "--bind", "127.0.0.1", "--port", port, "--save", "", "--dir", directory,
+                   "--repl-diskless-sync-delay", 0, *options]  # fmt: skip
+        super().__init__(command, f"{directory}/redis-{port}.log", executable=program or redis_executable(), cwd=directory)
 
 
-def redis_server(directory, *options, name="redis", password=None):
+def redis_server(directory, *options, name="redis", password=None, program=None):
     options += ("--requirepass", password) if password else ()
-    return Server(name, [RedisProcess(directory, free_port(), *options)], password)
+    return Server(name, [RedisProcess(directory, free_port(), *options, program=program)], password)
 
 
 def seshat(directory, binary, *options, password=None):

@@ -53,7 +53,7 @@ def census_of_redis(replicas, names):
         ports = [free_port() for _ in range(3 + 3 * replicas)]
         for port in ports:
             stack.enter_context(RedisProcess(folder, port, "--cluster-enabled", "yes", "--cluster-port", free_port(), "--dbfilename", f"{port}.rdb",
-                                             "--cluster-config-file", f"{port}.conf", "--repl-diskless-sync-delay", 0))  # fmt: skip
+                                             "--cluster-config-file", f"{port}.conf"))  # fmt: skip
         assert eventually(lambda: all(ask(port, "PING") for port in ports))
         run("redis-cli", "--cluster", "create", *(f"{HOST}:{port}" for port in ports), "--cluster-replicas", replicas, "--cluster-yes")
         assert eventually(lambda: all(len(slots[1]) == 3 + replicas for port in ports for slots in ask(port, "CLUSTER", "SLOTS")[1]), 60, 0.1)

@@ -4,6 +4,7 @@
 //   bits       SETBIT            exactly one request finds a bit unset
 //   visitors   PFADD             the estimate is close to the number of elements
 //   places     GEOADD            a place keeps its position
+//   leases     HSETEX, HPERSIST  a field that has expired never returns; one that was kept stays
 //   users      ACL SETUSER       only compared between the replicas
 //
 // Clients also replace the library of functions. Each call of a function must begin with the
@@ -12,6 +13,7 @@
 #ifndef SESHAT_TESTS_SIM_TALLIES_HPP
 #define SESHAT_TESTS_SIM_TALLIES_HPP
 
+#include <algorithm>
 #include <cmath>
 #include <cstddef>
 #include <cstdint>
@@ -48,6 +50,7 @@ class Tallies {
   [[nodiscard]] Question draw_visitor();
   [[nodiscard]] Question draw_place(Random& random);
   [[nodiscard]] static Question draw_user(Random& random);
+  [[nodiscard]] Question draw_lease(Random& random);
   void check_numbers(const Ask& ask) const;
   void check_bits(const Ask& ask) const;
   void check_places(const Ask& ask) const;
@@ -61,6 +64,9 @@ class Tallies {
   std::uint64_t visitors_ = 0;  // PFADD was acknowledged
   std::uint64_t perhaps_visitors_ = 0;
   std::map<std::string, Position> places_;
+  enum class Lease : std::uint8_t { kGiven, kKept, kExpired };
+  std::map<std::string, Lease> leases_;
+  void check_leases(const std::map<std::string, Lease>& known, const resp::Value& fields) const;
   std::uint64_t names_ = 0;  // given to visitors and places
 };
 
@@ -69,8 +75,9 @@ class Tallies {
 inline Question Tallies::draw(Random& random) {
   const std::uint64_t dice = random.below(100);
   if (script::kIsAvailable && (!has_library_ || dice < 5)) return draw_library();
-  if (dice < 45) return draw_number(random);
-  if (dice < 65) return draw_bit(random);
+  if (dice < 30) return draw_number(random);
+  if (dice < 40) return draw_bit(random);
+  if (dice < 70) return draw_lease(random);
   if (dice < 75) return draw_visitor();
   if (dice < 90) return draw_place(random);
   return draw_user(random);
@@ -139,6 +146,51 @@ inline Question Tallies::draw_place(Random& random) {
           }};
 }
 
+inline Question Tallies::draw_lease(Random& random) {
+  const auto given =
+      std::ranges::find(leases_, Lease::kGiven, &decltype(leases_)::value_type::second);
+  if (given == leases_.end() || random.chance(300)) {
+    const std::string name = "l" + std::to_string(++names_);
+    return {{"HSETEX", "leases", "PX", std::to_string(random.between(1, 3000)), "FIELDS", "1", name,
+             "x"},
+            [this, name](const resp::Value* reply) {
+              if (reply == nullptr) return;
+              must(reply->integer == 1, "reply", "to HSETEX: " + reply->text);
+              leases_[name] = Lease::kGiven;
+            }};
+  }
+  if (random.chance(400)) {
+    return {{"HPERSIST", "leases", "FIELDS", "1", given->first}, [given](const resp::Value* reply) {
+              if (reply == nullptr) return;
+              must(reply->elements.size() == 1, "reply", "to HPERSIST: " + reply->text);
+              const Lease now = reply->elements[0].integer == -2 ? Lease::kExpired : Lease::kKept;
+              must(given->second == Lease::kGiven || given->second == now, "field expiry",
+                   given->first);
+              given->second = now;
+            }};
+  }
+  return {{"HKEYS", "leases"}, [this, known = leases_](const resp::Value* reply) {
+            if (reply == nullptr) return;
+            check_leases(known, *reply);
+            for (const auto& [name, lease] : known) {
+              if (std::ranges::count(reply->elements, name, &resp::Value::text) != 0) continue;
+              must(std::exchange(leases_[name], Lease::kExpired) != Lease::kKept, "field expiry",
+                   name + " was lost");
+            }
+          }};
+}
+
+// `known`: before the request was sent.
+inline void Tallies::check_leases(const std::map<std::string, Lease>& known,
+                                  const resp::Value& fields) const {
+  must(fields.kind == resp::Kind::kArray, "reply", "to HKEYS: " + fields.text);
+  for (const auto& [name, lease] : known) {
+    const bool is_there = std::ranges::count(fields.elements, name, &resp::Value::text) != 0;
+    must(lease != (is_there ? Lease::kExpired : Lease::kKept), "field expiry",
+         name + (is_there ? " has returned" : " was lost"));
+  }
+}
+
 inline Question Tallies::draw_user(Random& random) {
   const std::string user = "u" + std::to_string(random.below(3));
   const auto heard = [](const resp::Value* reply) {
@@ -162,6 +214,7 @@ inline void Tallies::check(const Ask& ask) const {
   check_numbers(ask);
   check_bits(ask);
   check_places(ask);
+  check_leases(leases_, ask({"HKEYS", "leases"}));
   const std::int64_t visitors = ask({"PFCOUNT", "visitors"}).integer;
   // The standard error is 0.8 %. Each request adds two elements.
   const double least = 0.9 * 2 * static_cast<double>(visitors_) - 2;

@@ -15,6 +15,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <array>
 #include <cerrno>
 #include <cstddef>
@@ -65,6 +66,19 @@ inline Error file_error(const std::string& name, std::string_view what) {
 }
 
 }  // namespace detail
+
+// In $TMPDIR, or else in /var/tmp, because /tmp may be in memory. It has no name, so nothing is left
+// if this program is killed.
+[[nodiscard]] inline Result<FileHandle> temporary_file() {
+  const char* directory = std::getenv("TMPDIR");
+  if (directory == nullptr || *directory == '\0')
+    directory = ::access("/var/tmp", W_OK) == 0 ? "/var/tmp" : "/tmp";
+  std::string path = std::string(directory) + "/seshat-XXXXXX";
+  FileHandle file(::mkstemp(path.data()));
+  if (file.fd() < 0) return detail::file_error(path, "can't be created (set TMPDIR)");
+  ::unlink(path.c_str());
+  return file;
+}
 
 // `name` is for errors.
 [[nodiscard]] inline Result<void> write_all(int fd, std::string_view bytes,
@@ -199,8 +213,7 @@ class NewFile {
 // A file that can be read more than once.
 class InputFile {
  public:
-  // "-" is the standard input. If that is a pipe, it is copied to a temporary file in $TMPDIR or
-  // /tmp.
+  // "-" is the standard input. If that is a pipe, it is copied to a temporary file.
   [[nodiscard]] static Result<InputFile> open(const std::string& path) {
     const bool is_standard = path == "-";
     InputFile input(is_standard ? "the standard input" : path);
@@ -240,20 +253,15 @@ class InputFile {
  private:
   explicit InputFile(std::string name) : name_(std::move(name)) {}
 
-  // The file has no name any more when data is written to it, so nothing is left if this program is
-  // killed.
   [[nodiscard]] Result<void> copy_pipe(int from) {
-    const char* directory = std::getenv("TMPDIR");
-    std::string path = directory != nullptr && *directory != '\0' ? directory : "/tmp";
-    path += "/seshat-restore-XXXXXX";
-    file_ = FileHandle(::mkstemp(path.data()));
-    if (file_.fd() < 0) return detail::file_error(path, "can't be created (set TMPDIR)");
-    ::unlink(path.c_str());
+    Result<FileHandle> file = temporary_file();
+    if (!file) return file.error();
+    file_ = *std::move(file);
     std::array<char, 65'536> bytes{};
     for (;;) {
       const Result<std::size_t> got = read_up_to(from, bytes.data(), bytes.size(), name_);
       if (!got) return got.error();
-      Result<void> written = write_all(file_.fd(), {bytes.data(), *got}, path);
+      Result<void> written = write_all(file_.fd(), {bytes.data(), *got}, "a temporary file");
       if (!written) return Error{written.error().text + " (TMPDIR names another directory)"};
       size_bytes_ += *got;
       if (*got < bytes.size()) return {};
@@ -261,6 +269,40 @@ class InputFile {
   }
 
   std::string name_;
+  FileHandle file_;
+  std::uint64_t size_bytes_ = 0;
+  std::uint64_t read_bytes_ = 0;
+};
+
+// Bytes that wait in a temporary file.
+class Spool {
+ public:
+  [[nodiscard]] Result<void> append(std::string_view bytes) {
+    if (file_.fd() < 0) {
+      Result<FileHandle> file = temporary_file();
+      if (!file) return file.error();
+      file_ = *std::move(file);
+    }
+    ::lseek(file_.fd(), static_cast<off_t>(size_bytes_), SEEK_SET);
+    Result<void> written = write_all(file_.fd(), bytes, kName);
+    if (written) size_bytes_ += bytes.size();
+    return written;
+  }
+  // See read_up_to().
+  [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
+    ::lseek(file_.fd(), static_cast<off_t>(read_bytes_), SEEK_SET);
+    Result<std::size_t> got =
+        read_up_to(file_.fd(), into, std::min<std::uint64_t>(size, unread_bytes()), kName);
+    if (got) read_bytes_ += *got;
+    return got;
+  }
+  void rewind() { read_bytes_ = 0; }
+  [[nodiscard]] std::uint64_t size_bytes() const { return size_bytes_; }
+  [[nodiscard]] std::uint64_t unread_bytes() const { return size_bytes_ - read_bytes_; }
+
+ private:
+  static constexpr const char* kName = "a temporary file (TMPDIR names its directory)";
+
   FileHandle file_;
   std::uint64_t size_bytes_ = 0;
   std::uint64_t read_bytes_ = 0;

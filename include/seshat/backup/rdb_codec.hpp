@@ -17,7 +17,8 @@
 //              5 sorted set                the number of members, each as a string and a score of 8 bytes
 //              245 library                 the code of a library of functions, as a string
 //
-// Written are only these plain encodings, which every release since Redis 5 reads. Redis itself
+// Written are only these plain encodings, which every release since Redis 5 reads, and for hashes
+// whose fields expire that of Redis 7.4 (backup/rdb_value.hpp). Redis itself
 // packs the elements of small collections into one string:
 //
 //   intset      4 bytes: 2, 4 or 8; 4 bytes: how many; so many integers of that size
@@ -468,13 +469,20 @@ inline void append_rdb_library(std::string_view code, std::string& out) {
 
 // The number that stands before a key or a value of this type.
 [[nodiscard]] inline char rdb_type_number(Type type) {
-  constexpr std::array<char, 8> kNumbers = {0, 0, 4, 1, 2, 5, 19, 0};  // by Type
+  constexpr std::array<char, 9> kNumbers = {0, 0, 4, 1, 2, 5, 19, 0, 24};  // by Type
   return kNumbers.at(static_cast<std::size_t>(type));
 }
 
+// What comes before the elements. With a base of 1 ms, the times of fields are written as they are.
+inline void begin_rdb_elements(Type type, std::uint64_t count, std::string& out) {
+  if (type == Type::kExpiringHash) append_little_endian(out, 1, 8);
+  append_rdb_length(count, out);
+}
+
 inline void append_rdb_element(Type type, const Element& element, std::string& out) {
+  if (type == Type::kExpiringHash) append_rdb_length(element.expires_at_ms, out);
   append_rdb_string(element.name, out);
-  if (type == Type::kHash) append_rdb_string(element.value, out);
+  if (is_hash(type)) append_rdb_string(element.value, out);
   if (type == Type::kSortedSet) {
     append_little_endian(out, std::bit_cast<std::uint64_t>(element.score), 8);
   }

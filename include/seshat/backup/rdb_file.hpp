@@ -1,6 +1,6 @@
 // seshat/backup/rdb_file.hpp - reads and writes the keys and functions of an RDB file of Redis.
 //
-//   "REDIS0010"                            the digits are the version of the format
+//   "REDIS0010" or "VALKEY080"             the digits are the version of the format
 //   250 name value                         facts about the file, such as when it was made
 //   254 length                             the following keys are in this database
 //   253 4 bytes, or 252 8 bytes            the next key expires at this time, in seconds or ms
@@ -8,7 +8,7 @@
 //   245 code                               a library of functions
 //   255 8 bytes                            the end, and a CRC-64 of everything before it (0: none)
 //
-// Seshat lacks the types of modules. Their values are skipped and counted, and the end of the file
+// Seshat lacks arrays and the types of modules. Their values are skipped and counted, and the end of the file
 // is an error that lists them. So no key is left out silently, and users see all problems at once.
 // Data that modules store outside of keys, and hints for the size of tables and for eviction are
 // skipped.
@@ -44,15 +44,17 @@
 
 namespace seshat::backup {
 
-// The first bytes of every RDB file.
-inline constexpr std::string_view kRdbBeginning = "REDIS";
+// Whether a file with these first bytes, at least six, is an RDB file.
+[[nodiscard]] inline bool is_rdb(std::string_view beginning) {
+  return beginning.starts_with("REDIS") || beginning.starts_with("VALKEY");
+}
 
 // ---- Values that are skipped --------------------------------------------------------------------
 
 namespace detail {
 
 enum RdbCode : std::uint8_t {
-  kFirstPart = 244,  // smaller ones are types of values
+  kFirstPart = 240,  // smaller ones are types of values
   kSlotSize = 244,
   kLibrary = kRdbLibrary,
   kModuleFacts = 247,
@@ -66,8 +68,9 @@ enum RdbCode : std::uint8_t {
   kEndOfFile = 255,
 };
 
-// The type that Seshat lacks, by its number in the file.
+// The types that Seshat lacks, by their numbers in the file.
 inline constexpr std::uint8_t kModule = 7;
+inline constexpr std::uint8_t kArray = 28;
 
 inline void skip_lengths(RdbInput& input, int count) {
   for (; count > 0; --count) (void)input.read_length();
@@ -95,6 +98,26 @@ inline void skip_module(RdbInput& input) {
       default:
         input.fail_damaged("data of a module can't be read");
     }
+  }
+}
+
+// The id of a module's type has nine characters of 6 bits, and a version of 10 bits.
+inline std::string module_type(std::uint64_t id) {
+  constexpr std::string_view kCharacters =
+      "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+  std::string name;
+  for (int shift = 58; shift >= 10; shift -= 6) name += kCharacters[id >> shift & 63];
+  return name;
+}
+
+// How many; perhaps a cursor; each: its index, its kind, and a number of 8 bytes or a string.
+inline void skip_array(RdbInput& input) {
+  std::uint64_t left = input.read_length();
+  if (input.read_length() != 0) skip_lengths(input, 1);
+  for (; left > 0 && input.is_fine(); --left) {
+    skip_lengths(input, 1);
+    const std::uint64_t kind = input.read_length();
+    kind == 1 || kind == 2 ? input.skip_bytes(8) : input.skip_string();
   }
 }
 
@@ -141,8 +164,8 @@ class RdbReader final : public Source {
       input_.read_string(key_);
       const std::optional<std::uint64_t> expires_at_ms =
           std::exchange(expires_at_ms_, std::nullopt);
-      if (RdbElements::type_of(code)) {
-        elements_.emplace(input_, code);
+      if (RdbElements::type_of(code, version_)) {
+        elements_.emplace(input_, code, version_);
         elements_expire_at_ms_ = expires_at_ms;
         continue;
       }
@@ -156,24 +179,23 @@ class RdbReader final : public Source {
       return true;
     }
     if (!input_.is_fine()) return input_.problem();
-    if (refused_.empty()) return false;
-    return Error{"the file has types of values that seshat lacks: " + refused_.text() +
-                 "; delete these keys in Redis, and make a new dump"};
+    return end();
   }
+  [[nodiscard]] std::string unsupported() const override { return refused_.text(); }
 
  private:
   explicit RdbReader(RdbInput::Read read) : input_(std::move(read)) {}
 
   void read_beginning() {
-    constexpr std::size_t kVersionDigits = 4;
+    constexpr std::size_t kBeginningBytes = 9;
     std::string beginning;
-    input_.read_bytes(kRdbBeginning.size() + kVersionDigits, beginning);
-    if (!beginning.starts_with(kRdbBeginning)) {
+    input_.read_bytes(kBeginningBytes, beginning);
+    if (!is_rdb(beginning)) {
       return input_.fail(Error{"this is not a dump of Redis"});
     }
     if (!input_.is_fine()) return;
     const char* end = beginning.data() + beginning.size();
-    const auto parsed = std::from_chars(end - kVersionDigits, end, version_);
+    const auto parsed = std::from_chars(end - (beginning.starts_with('R') ? 4 : 3), end, version_);
     if (parsed.ptr != end) return input_.fail_damaged("the version of the format is not a number");
     while (input_.is_fine()) {
       const std::uint8_t code = input_.read_byte();
@@ -188,7 +210,7 @@ class RdbReader final : public Source {
   void read_fact() {
     input_.read_string(key_);
     input_.read_string(value_);
-    if (key_ == "redis-ver" || key_ == "seshat-ver") info_.version = value_;
+    if (key_ == "redis-ver" || key_ == "valkey-ver" || key_ == "seshat-ver") info_.version = value_;
     if (key_ != "ctime") return;
     constexpr std::uint64_t kLatestSecs = std::uint64_t{1} << 40;
     std::uint64_t made_at_secs = 0;
@@ -233,9 +255,9 @@ class RdbReader final : public Source {
       case detail::kEndOfFile:
         return read_end();
       default:
-        input_.fail(
-            Error{"the file has a part of kind " + std::to_string(code) +
-                  ", which this version of seshat does not know: make a dump with Redis 7"});
+        input_.fail(Error{"the file has a part of kind " + std::to_string(code) +
+                          ", which this version of seshat does not know: copy the running server "
+                          "with `seshat import`"});
     }
   }
 
@@ -267,9 +289,12 @@ class RdbReader final : public Source {
 
   void refuse_value(std::uint8_t type) {
     if (type == detail::kModule) {
-      detail::skip_lengths(input_, 1);  // which module
-      detail::skip_module(input_);
-      return refused_.add("module", key_);
+      refused_.add(detail::module_type(input_.read_length()), key_);
+      return detail::skip_module(input_);
+    }
+    if (type == detail::kArray && version_ < kFirstValkeyVersion) {
+      refused_.add("array", key_);
+      return detail::skip_array(input_);
     }
     input_.fail(
         Error{"the value of " + quoted_key(key_) + " has type " + std::to_string(type) +
@@ -349,7 +374,7 @@ class RdbWriter final : public Sink {
     if (!record.continues()) {
       begin_key(record);
       missing_elements_ = elements.total();
-      append_rdb_length(elements.total(), buffer_);
+      begin_rdb_elements(record.type, elements.total(), buffer_);
     }
     for (Element element; elements.next(element); --missing_elements_) {
       if (missing_elements_ == 0)

@@ -11,13 +11,22 @@
 //                  pending entries: how many; each: id (16 bytes), when it was delivered (8), how often
 //                  consumers: how many; each: name, when it was seen (8), since Redis 7.2 the same again,
 //                    its pending entries: how many, and their ids
+//                  since Redis 8.8, pending entries without a consumer (XNACK): how many, and their ids
+//   producers    since Redis 8.6, for XADD IDMP: skipped
 //
 //   a listpack   number of entries, number of deleted ones, number of fields, the fields, 0
 //                each entry: flags, its id minus the first one (two numbers),
 //                  flag 2: values of the same fields; otherwise: number of fields, fields and values
 //                  how many elements this entry has
 //
-// Redis 2 to 7 use other encodings for the same type, so all are read. Nothing here trusts a
+// A hash whose fields expire; a time of 0, or -1 in Valkey, means never:
+//
+//   24           a base time (8 bytes); how many; each: its time - the base + 1, field, value
+//   25           a base time; a listpack of field, value and time
+//   22, 23       the same without a base time, of the release candidates of Redis 7.4
+//   22 in Valkey how many; each: field, value, time (8 bytes)
+//
+// Releases of Redis and Valkey use other encodings for the same type, so all are read. Nothing here trusts a
 // length: a damaged value is an error of the input.
 //
 // Memory:  of a stream: to read, one node, and the pending entries of one group; to write, those of
@@ -58,9 +67,12 @@ enum RdbStreamType : std::uint8_t {
   kStreamOfRedis5 = 15,
   kStreamOfRedis7 = 19,
   kStreamOfRedis72 = 21,
+  kStreamOfRedis86 = 26,
+  kStreamOfRedis88 = 27,
 };
 [[nodiscard]] constexpr bool is_rdb_stream(std::uint8_t type) {
-  return type == kStreamOfRedis5 || type == kStreamOfRedis7 || type == kStreamOfRedis72;
+  return type == kStreamOfRedis5 || type == kStreamOfRedis7 || type == kStreamOfRedis72 ||
+         type == kStreamOfRedis86 || type == kStreamOfRedis88;
 }
 
 namespace rdb_stream_detail {
@@ -142,9 +154,14 @@ class RdbStreamReader {
       } else if (consumers_left_ > 0) {
         --consumers_left_;
         read_consumer();
+      } else if (std::exchange(has_released_, false)) {
+        consumer_.clear();  // as XPENDING shows them
+        pending_left_ = input_.read_length();
       } else if (groups_left_ > 0) {
         --groups_left_;
         read_group();
+      } else if (std::exchange(has_producers_, false)) {
+        skip_producers();
       } else {
         return false;
       }
@@ -230,12 +247,14 @@ class RdbStreamReader {
       pending_[id] = {delivered_ms, input_.read_length()};
     }
     consumers_left_ = input_.read_length();
+    has_released_ = type_ >= kStreamOfRedis88;
   }
 
   void read_consumer() {
     input_.read_string(consumer_);
-    input_.skip_bytes(type_ == kStreamOfRedis72 ? 16 : 8);  // when it was seen
-    add(consumer_part(group_, consumer_));
+    const std::string seen_ms = read_time();
+    add(consumer_part(group_, consumer_, seen_ms,
+                      type_ >= kStreamOfRedis72 ? read_time() : seen_ms));
     pending_left_ = input_.read_length();
   }
 
@@ -247,6 +266,23 @@ class RdbStreamReader {
                      std::to_string(entry->second.deliveries)));
   }
 
+  // Two limits; how many producers; each: its name, and its entries with their ids; two counters.
+  void skip_producers() {
+    (void)read_id();
+    for (std::uint64_t left = input_.read_length(); left > 0 && input_.is_fine(); --left) {
+      input_.skip_string();
+      for (std::uint64_t ids = input_.read_length(); ids > 0 && input_.is_fine(); --ids) {
+        input_.skip_string();
+        (void)read_id();
+      }
+    }
+    (void)read_id();
+  }
+
+  [[nodiscard]] std::string read_time() {
+    return std::to_string(
+        std::max<std::int64_t>(0, static_cast<std::int64_t>(input_.read_little_endian(8))));
+  }
   void add(const StreamPart& part) { parts_.push_back(write_part(part)); }
   [[nodiscard]] EntryId read_id() { return {input_.read_length(), input_.read_length()}; }
 
@@ -274,6 +310,8 @@ class RdbStreamReader {
   EntryId last_id_;
   std::set<std::string> groups_;
   bool has_head_ = false;
+  bool has_producers_ = type_ >= kStreamOfRedis86;  // they are still to be read
+  bool has_released_ = false;                       // the same for the entries of XNACK
   std::uint64_t groups_left_ = 0;
   // The current group and consumer
   std::string group_;
@@ -447,6 +485,11 @@ inline constexpr std::uint8_t kTextScores = 3;
 inline constexpr std::uint8_t kBinaryScores = 5;
 inline constexpr std::uint8_t kQuicklist = 14;
 inline constexpr std::uint8_t kQuicklist2 = 18;
+inline constexpr std::uint8_t kExpiringFields = 22;
+inline constexpr std::uint8_t kFirstWithBaseTime = 24;
+// Up to this number, Redis and Valkey have the same types. Valkey's own formats begin at version 80.
+inline constexpr std::uint8_t kLastCommonType = 21;
+inline constexpr std::uint64_t kFirstValkeyVersion = 80;
 inline constexpr auto kRdbEncodings = std::to_array<RdbEncoding>({
     {1, Type::kList},
     {2, Type::kSet},
@@ -466,24 +509,35 @@ inline constexpr auto kRdbEncodings = std::to_array<RdbEncoding>({
     {kStreamOfRedis7, Type::kStream},
     {20, Type::kSet, unpack_listpack},
     {kStreamOfRedis72, Type::kStream},
+    {kExpiringFields, Type::kExpiringHash},
+    {23, Type::kExpiringHash, unpack_listpack},
+    {24, Type::kExpiringHash},
+    {25, Type::kExpiringHash, unpack_listpack},
+    {kStreamOfRedis86, Type::kStream},
+    {kStreamOfRedis88, Type::kStream},
 });
 
 // The elements of a value, one after the other.
 class RdbElements {
  public:
-  // `type`: its number in the file. The value follows in `input`.
-  RdbElements(RdbInput& input, std::uint8_t type)
-      : input_(input), encoding_(find(type).value_or(RdbEncoding{type, Type::kString})) {
+  // `type`: its number in the file. The value follows in `input`. `version`: of the format.
+  RdbElements(RdbInput& input, std::uint8_t type, std::uint64_t version)
+      : input_(input),
+        encoding_(find(type).value_or(RdbEncoding{type, Type::kString})),
+        is_valkey_(version >= kFirstValkeyVersion) {
     if (encoding_.type == Type::kStream) {
       stream_.emplace(input, type);
       return;
     }
+    if (type >= kFirstWithBaseTime) base_ms_ = input_.read_little_endian(8);
     const bool has_many = encoding_.unpack == nullptr || type == kQuicklist || type == kQuicklist2;
     left_ = has_many ? input_.read_length() : 1;
   }
 
   // nullopt: strings, and what this release does not know.
-  [[nodiscard]] static std::optional<Type> type_of(std::uint8_t number) {
+  [[nodiscard]] static std::optional<Type> type_of(std::uint8_t number, std::uint64_t version) {
+    if (version >= kFirstValkeyVersion && number > kLastCommonType && number != kExpiringFields)
+      return std::nullopt;
     const std::optional<RdbEncoding> encoding = find(number);
     return encoding ? std::optional(encoding->type) : std::nullopt;
   }
@@ -499,12 +553,17 @@ class RdbElements {
       element.is_part = true;
       return true;
     }
+    const bool has_time = type() == Type::kExpiringHash;
+    const bool is_time_first = has_time && encoding_.unpack == nullptr && !is_valkey_;
+    const std::uint64_t after_base_ms = is_time_first && left_ > 0 ? input_.read_length() : 0;
     if (!next_string(name_)) return false;
     element = {name_};
-    if (type() == Type::kHash) {
+    if (is_hash(type())) {
       if (!next_string(value_)) fail();
       element.value = value_;
     }
+    if (after_base_ms != 0) element.expires_at_ms = base_ms_ + after_base_ms - 1;
+    if (has_time && !is_time_first) element.expires_at_ms = next_time();
     if (type() == Type::kSortedSet) element.score = next_score();
     if (std::isnan(element.score)) fail();
     return input_.is_fine();
@@ -538,7 +597,7 @@ class RdbElements {
       }
       if (left_ == 0) return false;
       if (encoding_.unpack == nullptr) {
-        const bool is_field = type() == Type::kHash && &out == &name_;
+        const bool is_field = is_hash(type()) && &out == &name_;
         if (!is_field) --left_;  // a field and its value are one element
         input_.read_string(out);
         return input_.is_fine();
@@ -547,6 +606,17 @@ class RdbElements {
       unpack_next();
     }
     return false;
+  }
+
+  [[nodiscard]] std::uint64_t next_time() {
+    if (is_valkey_) {
+      const auto ms = static_cast<std::int64_t>(input_.read_little_endian(8));
+      return ms == -1 ? 0 : static_cast<std::uint64_t>(std::max<std::int64_t>(ms, 1));
+    }
+    std::string text;
+    const auto ms = next_string(text) ? parse_number<std::uint64_t>(text) : std::nullopt;
+    if (!ms) fail();
+    return ms.value_or(0);
   }
 
   [[nodiscard]] double next_score() {
@@ -590,6 +660,8 @@ class RdbElements {
 
   RdbInput& input_;
   const RdbEncoding encoding_;
+  const bool is_valkey_;
+  std::uint64_t base_ms_ = 1;
   std::uint64_t left_ = 0;  // strings in the input
   std::uint64_t count_ = 0;
   // The strings of a packed one
@@ -600,6 +672,11 @@ class RdbElements {
   std::optional<RdbStreamReader> stream_;
 };
 
+// The version of the format in a payload of DUMP (kv/dumps.hpp).
+[[nodiscard]] inline std::uint64_t version_of_payload(std::string_view payload) {
+  return payload.size() < 10 ? 0 : read_little_endian(payload.substr(payload.size() - 10, 2));
+}
+
 // The beginning of a key, readable in a message.
 [[nodiscard]] inline std::string quoted_key(std::string_view key) {
   constexpr std::size_t kShownBytes = 60;
@@ -608,7 +685,7 @@ class RdbElements {
   return key.size() > kShownBytes ? text.insert(text.size() - 1, "...") : text;
 }
 
-// Keys of another server with types that Seshat lacks, which are those of modules.
+// Keys of another server with types that Seshat lacks.
 class RefusedTypes {
  public:
   void add(std::string_view type, std::string_view key) {

@@ -39,8 +39,13 @@ enum class Type : std::uint8_t {
   kSet = 4,
   kSortedSet = 5,
   kStream = 6,
-  kLibrary = 7,  // no key: the value is the code of a library of functions
+  kLibrary = 7,       // no key: the value is the code of a library of functions
+  kExpiringHash = 8,  // a hash in which some fields expire
 };
+
+[[nodiscard]] constexpr bool is_hash(Type type) {
+  return type == Type::kHash || type == Type::kExpiringHash;
+}
 
 // Streams included.
 [[nodiscard]] constexpr bool is_collection(Type type) {
@@ -96,6 +101,21 @@ class Source {
   // Sets `record`, which is valid until the next call. Returns false after the last one. An error
   // means that the records so far are not all there are.
   [[nodiscard]] virtual Result<bool> next(Record& record) = 0;
+  // Lets next() leave out keys whose types Seshat lacks. Otherwise they are an error at the end.
+  void skip_unsupported() { skips_unsupported_ = true; }
+  // Those keys so far, for users; empty: there are none.
+  [[nodiscard]] virtual std::string unsupported() const { return {}; }
+
+ protected:
+  // What next() returns after the last record.
+  [[nodiscard]] Result<bool> end() const {
+    if (skips_unsupported_ || unsupported().empty()) return false;
+    return Error{"there are types of values that seshat lacks: " + unsupported() +
+                 "; --skip-unsupported leaves these keys out"};
+  }
+
+ private:
+  bool skips_unsupported_ = false;
 };
 
 class Sink {
@@ -165,7 +185,7 @@ inline std::size_t varint_size(std::uint64_t number) {
 // Parses a record without its size. `body` is not empty.
 inline Taken parse_record(std::string_view body, Record& record) {
   record.type = static_cast<Type>(body.front());
-  if (record.type < Type::kString || record.type > Type::kLibrary) return Taken::kUnknownType;
+  if (record.type < Type::kString || record.type > Type::kExpiringHash) return Taken::kUnknownType;
   body.remove_prefix(1);
   const auto database = take_varint(body);
   const auto expires_at_ms = take_varint(body);
@@ -214,23 +234,23 @@ inline void append_record(const Record& record, std::string& out) {
 //   before     varint: how many elements of the key were in earlier records; 0: the key begins here
 //   total      varint: how many elements the key has, of a stream how many entries; 0: unknown
 //   elements   hash: field, value    list: element    set: member    sorted set: member, score
-//              stream: a part
+//              stream: a part        expiring hash: field, value, a varint with its time or 0
 //
 // A string comes after its size, which is a varint. A score is a double of 8 bytes, the lowest
 // first. A large collection has several records, one directly after the other. So it never has to
 // fit into memory.
 //
-// A part of a stream is a command that creates it, without the key:
+// A part of a stream looks like a command that creates it, without the key:
 //
 //   XADD id field value ...                                    an entry
 //   XSETID last-id ENTRIESADDED number MAXDELETEDID id
 //   XGROUP CREATE group id ENTRIESREAD number                  -1: unknown
-//   XGROUP CREATECONSUMER group consumer
+//   XGROUP CREATECONSUMER group consumer [seen-ms active-ms]   0: never active
 //   XCLAIM group consumer 0 id TIME ms RETRYCOUNT number FORCE JUSTID      a pending entry
 //
 // They come in this order. A stream without entries begins with XADD MAXLEN 0 0-1 and a field,
-// because XSETID can't create a stream. So every release of Seshat and Redis that has streams can
-// create one from its parts. As bytes, a part is the number of its words, and each word after its
+// because XSETID can't create a stream. SESHAT.XRESTORE creates a stream from its parts.
+// As bytes, a part is the number of its words, and each word after its
 // size. Numbers are varints.
 // ---- Parts of streams ---------------------------------------------------------------------------
 
@@ -251,19 +271,16 @@ using StreamPart = std::vector<std::string_view>;
                                            std::string_view entries_read) {
   return {"XGROUP", "CREATE", group, last_id, "ENTRIESREAD", entries_read};
 }
-[[nodiscard]] inline StreamPart consumer_part(std::string_view group, std::string_view consumer) {
-  return {"XGROUP", "CREATECONSUMER", group, consumer};
+[[nodiscard]] inline StreamPart consumer_part(std::string_view group, std::string_view consumer,
+                                              std::string_view seen_ms,
+                                              std::string_view active_ms) {
+  return {"XGROUP", "CREATECONSUMER", group, consumer, seen_ms, active_ms};
 }
 [[nodiscard]] inline StreamPart pending_part(std::string_view group, std::string_view consumer,
                                              std::string_view id, std::string_view delivered_ms,
                                              std::string_view deliveries) {
   return {"XCLAIM",     group,        consumer,   "0",     id,      "TIME",
           delivered_ms, "RETRYCOUNT", deliveries, "FORCE", "JUSTID"};
-}
-
-// Where the key belongs in the command.
-[[nodiscard]] inline std::size_t key_position(const StreamPart& part) {
-  return part.front() == "XGROUP" ? 2 : 1;
 }
 
 [[nodiscard]] inline std::string write_part(const StreamPart& part) {
@@ -319,7 +336,8 @@ struct Element {
   std::string_view name;        // a field, a member, an element of a list, or a part of a stream
   std::string_view value = {};  // of a field
   double score = 0;
-  bool is_part = false;  // of a stream
+  bool is_part = false;             // of a stream
+  std::uint64_t expires_at_ms = 0;  // of a field; 0: never
 
   // The size of the longest string that a client would send for it.
   [[nodiscard]] std::size_t longest_bytes() const {
@@ -341,7 +359,8 @@ inline void begin_elements(std::uint64_t before, std::uint64_t total, std::strin
 
 inline void append_element(Type type, const Element& element, std::string& out) {
   append_sized(element.name, out);
-  if (type == Type::kHash) append_sized(element.value, out);
+  if (is_hash(type)) append_sized(element.value, out);
+  if (type == Type::kExpiringHash) append_varint(element.expires_at_ms, out);
   if (type != Type::kSortedSet) return;
   append_little_endian(out, std::bit_cast<std::uint64_t>(element.score), sizeof(double));
 }
@@ -396,7 +415,8 @@ class ElementReader {
     if (in_.is_at_end() || is_damaged()) return false;
     element = {in_.take(in_.varint())};
     element.is_part = type_ == Type::kStream;
-    if (type_ == Type::kHash) element.value = in_.take(in_.varint());
+    if (is_hash(type_)) element.value = in_.take(in_.varint());
+    if (type_ == Type::kExpiringHash) element.expires_at_ms = in_.varint();
     if (type_ == Type::kSortedSet) {
       element.score = std::bit_cast<double>(read_little_endian(in_.take(sizeof(double))));
     }

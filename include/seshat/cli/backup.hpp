@@ -245,16 +245,18 @@ inline int report(const Options& options, const Answer& answer, const BackupSumm
 // ---- Checking a file ----------------------------------------------------------------------------
 
 // Begins to read a backup or a dump of Redis, from the start of the file.
-inline Result<std::unique_ptr<backup::Source>> open_source(backup::InputFile& file) {
+inline Result<std::unique_ptr<backup::Source>> open_source(const Options& options,
+                                                           backup::InputFile& file) {
   if (Result<void> begun = file.rewind(); !begun) return begun.error();
-  std::array<char, backup::kRdbBeginning.size()> beginning{};
+  std::array<char, 6> beginning{};
   const Result<std::size_t> got = file.read(beginning.data(), beginning.size());
   if (!got) return got.error();
   if (Result<void> begun = file.rewind(); !begun) return begun.error();
   const auto read = [&file](char* into, std::size_t size) { return file.read(into, size); };
-  if (std::string_view(beginning.data(), *got) == backup::kRdbBeginning) {
+  if (backup::is_rdb({beginning.data(), *got})) {
     auto dump = backup::RdbReader::open(read);
     if (!dump) return dump.error();
+    if (options.skips_unsupported) (*dump)->skip_unsupported();
     return std::unique_ptr<backup::Source>(*std::move(dump));
   }
   auto reader = backup::Reader::open(read);
@@ -270,10 +272,14 @@ inline auto show_position(const backup::InputFile& file, Progress& progress) {
   };
 }
 
+inline void report_skipped(const backup::Source& source, std::ostream& err) {
+  if (!source.unsupported().empty()) err << "seshat: left out: " << source.unsupported() << "\n";
+}
+
 // Reads the whole file.
-inline Result<backup::Contents> examine(backup::InputFile& file, std::ostream& err,
-                                        BackupSummary& summary) {
-  const auto source = open_source(file);
+inline Result<backup::Contents> examine(const Options& options, backup::InputFile& file,
+                                        std::ostream& err, BackupSummary& summary) {
+  const auto source = open_source(options, file);
   if (!source) return Error{file.name() + ": " + source.error().text};
   summary.file = file.name();
   summary.info = (*source)->info();
@@ -281,6 +287,7 @@ inline Result<backup::Contents> examine(backup::InputFile& file, std::ostream& e
   Progress progress(err);
   Result<backup::Contents> contents = backup::examine(**source, show_position(file, progress));
   if (!contents) return Error{file.name() + ": " + contents.error().text};
+  report_skipped(**source, err);
   summary.key_count = contents->key_count;
   return contents;
 }
@@ -288,7 +295,7 @@ inline Result<backup::Contents> examine(backup::InputFile& file, std::ostream& e
 inline Answer verify(const Options& options, std::ostream& err, BackupSummary& summary) {
   Result<backup::InputFile> file = backup::InputFile::open(options.argument);
   if (!file) return refusal(file.error().text);
-  const Result<backup::Contents> contents = examine(*file, err, summary);
+  const Result<backup::Contents> contents = examine(options, *file, err, summary);
   if (!contents) return refusal(contents.error().text);
   const Result<std::uint64_t> sql_bytes = read_sql_backup(options.argument, summary.info);
   if (!sql_bytes) return refusal(sql_bytes.error().text);

@@ -26,6 +26,7 @@
 #ifndef SESHAT_CLI_CLIENT_HPP
 #define SESHAT_CLI_CLIENT_HPP
 
+#include <poll.h>
 #include <algorithm>
 #include <array>
 #include <asio/buffer.hpp>
@@ -162,6 +163,7 @@ class Client {
     if (error) return Error{detail::reason_of(error)};
     error = finish(deadline, [&](auto handler) { asio::async_connect(socket_, found, handler); });
     if (error) return Error{detail::reason_of(error)};
+    socket_.set_option(Tcp::no_delay(true), error);
     if (tls_) {
       if (Result<void> done = do_handshake(deadline); !done) return done;
     }
@@ -206,6 +208,17 @@ class Client {
       replies.push_back(*std::move(reply));
     }
     return replies;
+  }
+
+  // For what is no reply: appends the bytes that arrive within this time, which may be none.
+  [[nodiscard]] Result<void> receive(std::string& into, int wait_ms) {
+    pollfd ready{socket_.native_handle(), POLLIN, 0};
+    if (parsed_ == input_.size() && ::poll(&ready, 1, wait_ms) > 0) {
+      if (Result<void> read = read_more(Deadline::clock::now() + std::chrono::minutes(1)); !read)
+        return read;
+    }
+    into.append(input_, std::exchange(parsed_, input_.size()));
+    return {};
   }
 
  private:
@@ -277,7 +290,7 @@ class Client {
   // Appends received data to input_.
   [[nodiscard]] Result<void> read_more(Deadline deadline) {
     input_.erase(0, std::exchange(parsed_, 0));
-    std::array<char, 16'384> bytes{};
+    std::array<char, 65'536> bytes;
     std::size_t size = 0;
     const asio::error_code error = finish(deadline, [&](auto handler) {
       socket_.async_read_some(asio::buffer(bytes),
@@ -326,7 +339,10 @@ struct Options {
   bool help = false;
   std::uint64_t shard = 0;  // of `transfer-leader`; 0: none
   // Of `backup` and `restore`
-  bool verify = false;
+  bool verify = false;  // also of `import`, as are the next three
+  bool skips_unsupported = false;
+  bool follows = false;
+  bool finishes = false;
   std::uint64_t every_secs = 0;  // 0: make one backup
   std::uint64_t keep = 0;        // 0: keep all backups
   std::string data_dir;          // for a new cluster

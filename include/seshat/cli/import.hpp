@@ -1,7 +1,8 @@
 // seshat/cli/import.hpp - `seshat import`: copies the keys of a running Redis or Seshat.
 //
-//   SCAN ──> STRLEN, PEXPIRETIME ──> GET, DUMP ──> RunningKeys ──┬──> a running cluster
-//   FUNCTION LIST WITHCODE ──────────────────────>               └──> a new data directory
+//   RunningKeys (cli/import/running_keys.hpp) ──┬──> a running cluster
+//                                               └──> a new data directory
+//   --follow, --finish: cli/import/follow.hpp       --verify: cli/import/verify.hpp
 //
 // It first looks at all keys. If Seshat lacks the type of one, nothing is written. All values but
 // strings are read twice, because no command returns the size of their longest element.
@@ -16,8 +17,6 @@
 #define SESHAT_CLI_IMPORT_HPP
 
 #include <algorithm>
-#include <array>
-#include <charconv>
 #include <cstddef>
 #include <cstdint>
 #include <filesystem>
@@ -32,11 +31,12 @@
 #include <vector>
 
 #include "seshat/backup/disk_file.hpp"
-#include "seshat/backup/rdb_codec.hpp"
-#include "seshat/backup/rdb_value.hpp"
 #include "seshat/backup/record.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/cli/client.hpp"
+#include "seshat/cli/import/follow.hpp"
+#include "seshat/cli/import/running_keys.hpp"
+#include "seshat/cli/import/verify.hpp"
 #include "seshat/cli/restore.hpp"
 #include "seshat/cli/running_cluster.hpp"
 #include "seshat/cli/subcommands.hpp"
@@ -46,344 +46,6 @@
 #include "seshat/resp.hpp"
 
 namespace seshat::cli {
-
-// ---- The other server ---------------------------------------------------------------------------
-
-namespace detail {
-
-// The value of a line "name:value" in a reply of INFO; empty: there is none.
-inline std::string value_in_info(const std::string& info, const std::string& name) {
-  const std::size_t found = info.find("\n" + name + ":");
-  if (found == std::string::npos) return {};
-  const std::size_t begin = found + name.size() + 2;
-  return info.substr(begin, std::min(info.find_first_of("\r\n", begin), info.size()) - begin);
-}
-
-}  // namespace detail
-
-// The keys of another server. Several keys belong to a page; the import can continue after each
-// page.
-class RunningKeys final : public backup::Source {
- public:
-  // `name` of the server is for error messages.
-  RunningKeys(std::unique_ptr<Client> client, std::string name, std::uint64_t timeout_ms)
-      : client_(std::move(client)), name_(std::move(name)), timeout_ms_(timeout_ms) {}
-
-  // Asks for the run id, the functions, and which databases have keys. nullopt: all of them are
-  // read.
-  [[nodiscard]] Result<void> begin(std::optional<std::uint16_t> database) {
-    // Lets a follower answer. Redis refuses it if it is no part of a cluster.
-    if (const auto ready = client_->ask({"READONLY"}, detail::in_ms(timeout_ms_)); !ready) {
-      return failed(ready.error().text);
-    }
-    const Result<resp::Value> server = ask({"INFO", "server"});
-    if (!server) return server.error();
-    // Otherwise SCAN would find only the shards that this node leads. Older releases refuse it.
-    if (!detail::value_in_info(server->text, "seshat_version").empty()) {
-      const auto asked = client_->ask({"SESHAT.FORWARD"}, detail::in_ms(timeout_ms_));
-      if (!asked) return failed(asked.error().text);
-    }
-    const Result<resp::Value> keyspace = ask({"INFO", "keyspace"});
-    if (!keyspace) return keyspace.error();
-    for (const detail::DatabaseSize& found : detail::databases_in(keyspace->text)) {
-      if (database && found.database != *database) continue;
-      databases_.push_back(found.database);
-      info_.key_count += found.key_count;
-    }
-    if (databases_.empty()) databases_.push_back(database.value_or(0));
-    run_id_ = detail::value_in_info(server->text, "run_id");
-    return read_functions();
-  }
-
-  // Different after each start of the server; empty: unknown.
-  [[nodiscard]] const std::string& run_id() const { return run_id_; }
-  // Why functions can't be read; empty: they can, or the server has none.
-  [[nodiscard]] const std::string& functions_problem() const { return functions_problem_; }
-
-  // Looks at all keys without their values.
-  [[nodiscard]] Result<backup::Contents> look_at_all(Progress& progress) {
-    backup::Contents contents;
-    for (const std::string& code : libraries_) {
-      note({0, backup::Type::kLibrary, {}, code}, contents);
-    }
-    for (;;) {
-      const Result<bool> more = read_page();
-      if (!more) return more.error();
-      if (!*more) break;
-      if (!keys_.empty())
-        contents.highest_database = std::max(contents.highest_database, database());
-      std::erase_if(keys_, [&](const Key& key) {
-        if (key.is_collection) return false;
-        contents.longest_key_bytes = std::max(contents.longest_key_bytes, key.name.size());
-        contents.longest_value_bytes = std::max(contents.longest_value_bytes, key.size_bytes);
-        ++contents.key_count;
-        return true;
-      });
-      for (backup::Record record;;) {
-        const Result<bool> found = next_of_page(record);
-        if (!found) return found.error();
-        if (!*found) break;
-        note(record, contents);
-      }
-      if (progress.is_due()) progress.show(0, 0, contents.key_count, 0);
-    }
-    has_begun_ = false;
-    at_ = 0;
-    if (refused_.empty()) return contents;
-    return Error{"the server has types of values that seshat lacks: " + refused_.text() +
-                 "; nothing was written"};
-  }
-
-  [[nodiscard]] const backup::Info& info() const override { return info_; }
-
-  [[nodiscard]] Result<bool> next(backup::Record& record) override {
-    if (!libraries_.empty()) {
-      current_.value = std::move(libraries_.back());
-      libraries_.pop_back();
-      record = {0, backup::Type::kLibrary, {}, current_.value};
-      return true;
-    }
-    for (;;) {
-      Result<bool> found = next_of_page(record);
-      if (!found || *found) return found;
-      Result<bool> more = read_page();
-      if (!more || !*more) return more;
-      if (!refused_.empty()) return Error{"new keys have other types: " + refused_.text()};
-    }
-  }
-
-  // After the last record of a page: what continue_at() needs to read the rest. Empty at the end of
-  // a database.
-  [[nodiscard]] std::string position() const {
-    return cursor_ == "0" ? "" : std::to_string(database()) + ":" + cursor_;
-  }
-  [[nodiscard]] bool is_at_end_of_page() const {
-    return keys_.empty() && values_.empty() && elements_ == nullptr;
-  }
-
-  void continue_at(const std::string& position) {
-    const std::size_t colon = position.find(':');
-    std::uint32_t database = 0;
-    (void)std::from_chars(position.data(), position.data() + position.size(), database);
-    const auto found = std::ranges::find(databases_, database);
-    if (colon == std::string::npos || found == databases_.end()) return;  // from the beginning
-    at_ = static_cast<std::size_t>(found - databases_.begin());
-    cursor_ = position.substr(colon + 1);
-  }
-
-  [[nodiscard]] std::uint32_t highest_database() const {
-    return *std::ranges::max_element(databases_);
-  }
-
- private:
-  struct Key {
-    std::string name;
-    std::size_t size_bytes = 0;
-    std::optional<std::uint64_t> expires_at_ms;
-    bool is_collection = false;
-    std::string value;  // once it was read; of a collection: what DUMP returns
-  };
-  // The elements of current_, if it is a collection.
-  struct Elements {
-    explicit Elements(std::string_view value)
-        : input(backup::RdbInput::from_memory(value)), elements(input, input.read_byte()) {}
-    backup::RdbInput input;
-    backup::RdbElements elements;
-  };
-  static constexpr std::size_t kMaxValuesBytes = 16 << 20;
-  static constexpr std::int64_t kGone = -2;  // the key does not exist any more
-
-  [[nodiscard]] Error failed(const std::string& why) const {
-    return Error{name_ + " can't be read: " + why};
-  }
-
-  // An error reply is an error, too.
-  [[nodiscard]] Result<resp::Value> ask(const std::vector<std::string>& words) {
-    Result<resp::Value> reply = client_->ask(words, detail::in_ms(timeout_ms_));
-    if (!reply) return failed(reply.error().text);
-    if (reply->kind == resp::Kind::kError) return failed(words.front() + ": " + reply->text);
-    return reply;
-  }
-
-  // Redis has functions since version 7. If they can't be read, the keys can still be copied: the
-  // user may be allowed to do only that.
-  [[nodiscard]] Result<void> read_functions() {
-    const Result<resp::Value> reply =
-        client_->ask({"FUNCTION", "LIST", "WITHCODE"}, detail::in_ms(timeout_ms_));
-    if (!reply) return failed(reply.error().text);
-    const bool has_functions = !reply->text.starts_with("ERR unknown command");
-    if (reply->kind == resp::Kind::kError && has_functions) functions_problem_ = reply->text;
-    for (const resp::Value& library : reply->elements) {
-      libraries_.push_back(detail::cell(library, "library_code"));
-    }
-    return {};
-  }
-
-  // The reply to `command` for each of `keys`.
-  [[nodiscard]] Result<std::vector<resp::Value>> ask_about(const std::vector<std::string>& keys,
-                                                           std::string_view command) {
-    std::string requests;
-    for (const std::string& key : keys) resp::append_command(requests, {command, key});
-    auto replies = client_->ask_all(std::move(requests), keys.size(), detail::in_ms(timeout_ms_));
-    return replies ? std::move(replies) : failed(replies.error().text);
-  }
-
-  // When each key expires, in milliseconds since 1970. Negative: never, or kGone. Redis has
-  // PEXPIRETIME since version 7. With an older one, keys may expire later, by the duration of the
-  // request. An error reply must not pass for an expiry time.
-  [[nodiscard]] Result<std::vector<std::int64_t>> expiry_times(
-      const std::vector<std::string>& keys) {
-    Result<std::vector<resp::Value>> replies = ask_about(keys, "PEXPIRETIME");
-    std::int64_t since_ms = 0;
-    if (replies && !replies->empty() && replies->front().kind == resp::Kind::kError) {
-      replies = ask_about(keys, "PTTL");
-      since_ms = static_cast<std::int64_t>(LeaderClock::wall_ms());
-    }
-    if (!replies) return replies.error();
-    std::vector<std::int64_t> times;
-    for (const resp::Value& reply : *replies) {
-      if (reply.kind == resp::Kind::kError) return failed("PTTL: " + reply.text);
-      times.push_back(reply.integer < 0 ? reply.integer : reply.integer + since_ms);
-    }
-    return times;
-  }
-
-  [[nodiscard]] std::uint32_t database() const { return databases_.at(at_); }
-
-  // Appends the next keys to keys_. Returns false after the last page.
-  [[nodiscard]] Result<bool> read_page() {
-    if (std::exchange(has_begun_, true) && cursor_ == "0" && ++at_ == databases_.size()) {
-      --at_;
-      return false;
-    }
-    if (selected_ != database()) {
-      const Result<resp::Value> selected = ask({"SELECT", std::to_string(database())});
-      if (!selected) return selected.error();
-      selected_ = database();
-    }
-    const Result<resp::Value> page = ask({"SCAN", cursor_, "COUNT", "1000"});
-    if (!page) return page.error();
-    if (page->elements.size() != 2) return failed("the reply to SCAN is invalid");
-    std::vector<std::string> names;
-    for (const resp::Value& name : page->elements[1].elements) names.push_back(name.text);
-    const auto sizes = ask_about(names, "STRLEN");
-    if (!sizes) return sizes.error();
-    const auto times = expiry_times(names);
-    if (!times) return times.error();
-    for (std::size_t i = 0; i < names.size(); ++i) {
-      const resp::Value& size = (*sizes)[i];
-      const std::int64_t expires_at_ms = (*times)[i];
-      const bool is_string = size.kind != resp::Kind::kError;
-      if (!is_string) {
-        if (!size.text.starts_with("WRONGTYPE")) return failed("STRLEN: " + size.text);
-        const Result<resp::Value> type = ask({"TYPE", names[i]});
-        if (!type) return type.error();
-        constexpr std::array<std::string_view, 5> kCollections = {"hash", "list", "set", "zset",
-                                                                  "stream"};
-        if (std::ranges::find(kCollections, type->text) == kCollections.end()) {
-          if (type->text != "none") refused_.add(type->text, names[i]);
-          continue;
-        }
-      }
-      if (expires_at_ms != kGone) {
-        const auto size_bytes = is_string ? static_cast<std::size_t>(size.integer) : 0;
-        keys_.push_back({std::move(names[i]), size_bytes, {}, !is_string, {}});
-        if (expires_at_ms >= 0) {
-          keys_.back().expires_at_ms = static_cast<std::uint64_t>(expires_at_ms);
-        }
-      }
-    }
-    cursor_ = page->elements[0].text;
-    return true;
-  }
-
-  [[nodiscard]] Result<void> read_values() {
-    std::vector<Key> keys;
-    std::string requests;
-    for (std::size_t size_bytes = 0; !keys_.empty() && size_bytes < kMaxValuesBytes;) {
-      Key key = std::move(keys_.back());
-      keys_.pop_back();
-      // The size of a collection is unknown until it is read, so it is read alone.
-      if (key.is_collection && !keys.empty()) {
-        keys_.push_back(std::move(key));
-        break;
-      }
-      size_bytes += key.is_collection ? kMaxValuesBytes : key.size_bytes;
-      resp::append_command(requests, {key.is_collection ? "DUMP" : "GET", key.name});
-      keys.push_back(std::move(key));
-    }
-    auto values = client_->ask_all(std::move(requests), keys.size(), detail::in_ms(timeout_ms_));
-    if (!values) return failed(values.error().text);
-    for (std::size_t i = 0; i < keys.size(); ++i) {
-      resp::Value& value = (*values)[i];
-      if (value.kind == resp::Kind::kError) {
-        return failed("the value of " + keys[i].name + ": " + value.text);
-      }
-      if (value.kind == resp::Kind::kNull) continue;  // deleted or expired in the meantime
-      keys[i].value = std::move(value.text);
-      values_.push_back(std::move(keys[i]));
-    }
-    return {};
-  }
-
-  // The next record of this page. False: there is none.
-  [[nodiscard]] Result<bool> next_of_page(backup::Record& record) {
-    for (;;) {
-      if (elements_ != nullptr) {
-        Result<bool> found = next_elements(record);
-        if (!found || *found) return found;
-        continue;
-      }
-      if (values_.empty()) {
-        if (keys_.empty()) return false;
-        if (Result<void> done = read_values(); !done) return done.error();
-        continue;
-      }
-      current_ = std::move(values_.back());
-      values_.pop_back();
-      if (!current_.is_collection) break;
-      const auto type = static_cast<std::uint8_t>(current_.value.empty() ? 0 : current_.value[0]);
-      if (!backup::RdbElements::type_of(type)) {
-        return failed("DUMP " + current_.name + ": this version of seshat does not know type " +
-                      std::to_string(type));
-      }
-      elements_ = std::make_unique<Elements>(current_.value);
-    }
-    record = {database(), backup::Type::kString, current_.name, current_.value,
-              current_.expires_at_ms};
-    return true;
-  }
-
-  [[nodiscard]] Result<bool> next_elements(backup::Record& record) {
-    backup::RdbElements& elements = elements_->elements;
-    const std::uint64_t before = elements.count();
-    const bool has_more = elements.next_record(part_);
-    if (!elements_->input.is_fine()) return failed("DUMP " + current_.name + ": it is damaged");
-    const bool has_any = elements.count() != before;
-    record = {database(), elements.type(), current_.name, part_, current_.expires_at_ms};
-    if (!has_more) elements_.reset();
-    return has_any;
-  }
-
-  std::unique_ptr<Client> client_;
-  const std::string name_;
-  const std::uint64_t timeout_ms_;
-  backup::Info info_;
-  std::string run_id_;
-  std::vector<std::string> libraries_;  // of functions: those that next() has not returned
-  std::string functions_problem_;
-  std::vector<std::uint32_t> databases_;  // to read; at least one
-  std::size_t at_ = 0;                    // the current one
-  std::uint32_t selected_ = 0;            // on the connection
-  std::string cursor_ = "0";
-  bool has_begun_ = false;   // otherwise, cursor "0" is not the end of the database
-  std::vector<Key> keys_;    // of this page; the last one comes next
-  std::vector<Key> values_;  // the same, with their values
-  Key current_;
-  std::unique_ptr<Elements> elements_;  // set: current_ has more elements
-  std::string part_;                    // the value of a record with elements
-  backup::RefusedTypes refused_;
-};
 
 // ---- Where to continue --------------------------------------------------------------------------
 
@@ -471,9 +133,7 @@ inline Result<void> copy_pages(RunningKeys& keys, RunningCluster& cluster, Impor
 
 inline Answer import_into_cluster(const Options& options, RunningKeys& keys, std::ostream& err,
                                   std::uint64_t& key_count) {
-  // A wrong address or password does not get better with time.
   std::unique_ptr<Client> client;
-  if (Answer reached = connect(options, client); reached.code != kDone) return reached;
   const std::string info = ask(options, {"INFO", "raft", "keyspace"}, client, err).reply.text;
   client.reset();
   ImportPosition position(options);
@@ -522,26 +182,68 @@ inline Answer import_into_directory(const Options& options, RunningKeys& keys, s
   return {kDone};
 }
 
-inline Answer import_keys(const Options& options, std::ostream& err, std::uint64_t& key_count) {
-  const ServerUrl& source = options.source;
-  const std::string name = join_address(source.address.host, source.address.port);
-  auto client = std::make_unique<Client>();
-  if (source.has_tls) {
-    const Result<void> ready = client->use_tls(options.source_tls, name_to_check(source.address));
-    if (!ready) return {kBadUsage, ready.error().text};
+inline Answer verify_import(const Options& options, std::ostream& err, std::uint64_t& key_count) {
+  RunningKeys source(options);
+  if (Result<void> begun = source.begin(); !begun) return refusal(begun.error().text);
+  Comparison comparison;
+  {
+    Progress progress(err);
+    Result<std::uint64_t> read =
+        comparison.read(source, Comparison::kSource, options.source.database, progress);
+    if (!read) return refusal(read.error().text);
+    std::unique_ptr<Client> client;
+    Answer begun = ask(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
+    if (begun.code != kDone) return begun;
+    NodeRecords target(std::move(client), begun.reply, options);
+    read = comparison.read(target, Comparison::kTarget, options.source.database, progress);
+    if (!read) return refusal(read.error().text);
+    key_count = *read;
   }
-  const Login login{.password = source.password,
-                    .user = source.user.empty() ? "default" : source.user,
-                    .advice = "set REDISCLI_AUTH in the environment"};
-  const Result<void> reached = client->connect(source.address, in_ms(options.timeout_ms), login);
-  if (!reached) return {kNotReachable, "can't reach " + name + ": " + reached.error().text};
-  RunningKeys keys(std::move(client), name, options.answer_timeout_ms);
-  if (Result<void> begun = keys.begin(source.database); !begun) return refusal(begun.error().text);
-  if (!keys.functions_problem().empty()) {
+  report_skipped(source, err);
+  const auto found = comparison.compare(LeaderClock::wall_ms());
+  if (!found) return refusal(found.error().text);
+  if (found->count == 0) return {kDone};
+  return refusal("keys or fields differ, " + count_text(found->count) +
+                 " in all (writes during the comparison count, too):\n  " +
+                 joined(found->examples, "\n  "));
+}
+
+inline Answer import_keys(const Options& options, std::ostream& out, std::ostream& err,
+                          std::uint64_t& key_count) {
+  // A wrong address or password does not get better with time.
+  if (!options.finishes || !options.force) {
+    if (const auto reached = ImportSource(options).connect(options.source.address); !reached)
+      return reached.error();
+  }
+  if (std::unique_ptr<Client> client; options.into_cluster) {
+    if (Answer reached = connect(options, client); reached.code != kDone) return reached;
+  }
+  const auto verify = [&] { return verify_import(options, err, key_count); };
+  if (options.follows) return Follower(options, out, err).run();
+  if (options.finishes) return finish_import(options, err, verify);
+  if (options.verify) return verify();
+  RunningKeys keys(options);
+  if (Result<void> begun = keys.begin(); !begun) return refusal(begun.error().text);
+  if (!keys.functions_problem().empty())
     err << "seshat: functions are not copied: " << keys.functions_problem() << "\n";
-  }
-  return options.into_cluster ? import_into_cluster(options, keys, err, key_count)
-                              : import_into_directory(options, keys, err, key_count);
+  Answer answer = options.into_cluster ? import_into_cluster(options, keys, err, key_count)
+                                       : import_into_directory(options, keys, err, key_count);
+  if (options.skips_unsupported) report_skipped(keys, err);
+  return answer;
+}
+
+inline std::string import_text(const Options& options, std::uint64_t key_count) {
+  const bool counts = options.verify || !(options.follows || options.finishes);
+  if (options.json)
+    return counts ? json_line({{"ok", true}, {"keys", key_count}}) : json_line({{"ok", true}});
+  if (options.follows) return "the import was finished\n";
+  std::string text =
+      options.verify ? "both sides have the same " + count_text(key_count) + " keys\n" : "";
+  if (options.finishes)
+    text += options.force ? "finished; writes may be missing\n"
+                          : "finished: the cluster has all writes; switch the clients now\n";
+  return text.empty() ? "imported " + count_text(key_count) + " keys" + next_step(options) + "\n"
+                      : text;
 }
 
 }  // namespace detail
@@ -549,14 +251,9 @@ inline Answer import_keys(const Options& options, std::ostream& err, std::uint64
 // Runs `seshat import`, and returns the exit code.
 [[nodiscard]] inline int import_keys(const Options& options, std::ostream& out, std::ostream& err) {
   std::uint64_t key_count = 0;
-  const detail::Answer answer = detail::import_keys(options, err, key_count);
+  const detail::Answer answer = detail::import_keys(options, out, err, key_count);
   if (answer.code != kDone) return detail::fail(options, answer, out, err);
-  if (options.json) {
-    out << json_line({{"ok", true}, {"keys", key_count}}) << std::flush;
-    return kDone;
-  }
-  out << "imported " << count_text(key_count) << " keys" << detail::next_step(options) << "\n"
-      << std::flush;
+  out << detail::import_text(options, key_count) << std::flush;
   return kDone;
 }
 

@@ -331,8 +331,9 @@ inline std::string next_step(const Options& options) {
          (options.id == 1 ? "" : " --id " + std::to_string(options.id));
 }
 
-inline Answer copy_to(backup::InputFile& file, backup::Sink& sink, std::ostream& err) {
-  const auto source = open_source(file);
+inline Answer copy_to(const Options& options, backup::InputFile& file, backup::Sink& sink,
+                      std::ostream& err) {
+  const auto source = open_source(options, file);
   if (!source) return refusal(file.name() + ": " + source.error().text);
   Progress progress(err);
   const Result<std::uint64_t> copied = backup::copy(**source, sink, show_position(file, progress));
@@ -346,7 +347,7 @@ inline Answer restore_into_cluster(const Options& options, backup::InputFile& fi
   if (Answer reached = connect(options, client); reached.code != kDone) return reached;
   RunningCluster cluster(options, err);
   if (Result<void> ready = cluster.prepare(contents); !ready) return refusal(ready.error().text);
-  Answer answer = copy_to(file, cluster, err);
+  Answer answer = copy_to(options, file, cluster, err);
   if (answer.code != kDone && cluster.has_written()) {
     answer.code = kUnderWay;
     answer.problem += ". Some keys were written: repeat the command with --force to write all";
@@ -357,7 +358,7 @@ inline Answer restore_into_cluster(const Options& options, backup::InputFile& fi
 inline Answer restore(const Options& options, std::ostream& err, BackupSummary& summary) {
   Result<backup::InputFile> file = backup::InputFile::open(options.argument);
   if (!file) return refusal(file.error().text);
-  const Result<backup::Contents> contents = examine(*file, err, summary);
+  const Result<backup::Contents> contents = examine(options, *file, err, summary);
   if (!contents) return refusal(contents.error().text + "; nothing was written");
   if (contents->highest_database >= backup::kDatabases) {
     return refusal(file->name() + " has keys in database " +
@@ -386,7 +387,7 @@ inline Answer restore(const Options& options, std::ostream& err, BackupSummary& 
                                                   summary.info.taken_at_ms);
     if (!recovered) return refusal(recovered.error().text + "; nothing was written");
   }
-  return copy_to(*file, **cluster, err);
+  return copy_to(options, *file, **cluster, err);
 }
 
 }  // namespace detail

@@ -2,7 +2,7 @@
 //
 //   Record ──> SELECT, SET key value [PXAT ms]         ──> batches of about 1 MB ──> the leader
 //              MULTI, DEL or LTRIM, RPUSH ..., EXEC
-//              MULTI, DEL or XDEL, XADD ..., EXEC
+//              MULTI, DEL, SESHAT.XRESTORE ..., EXEC
 //              FUNCTION LOAD REPLACE code
 //
 // After a change of leader or a broken connection, the last batch is sent again. This is safe
@@ -32,6 +32,7 @@
 #include "seshat/base/result.hpp"
 #include "seshat/cli/client.hpp"
 #include "seshat/cli/subcommands.hpp"
+#include "seshat/collections/hash.hpp"
 #include "seshat/format/databases.hpp"
 #include "seshat/resp.hpp"
 
@@ -48,42 +49,71 @@ inline const resp::Value* find_error(const resp::Value& reply) {
   return nullptr;
 }
 
-// Deletes the entries that these parts add. If the parts are sent again, their ids must be free.
-inline std::vector<std::string_view> removal_of(const std::vector<backup::StreamPart>& parts,
-                                                std::string_view key) {
-  std::vector<std::string_view> words = {"XDEL", key};
-  for (const backup::StreamPart& part : parts) {
-    if (part.front() == "XADD") words.push_back(part[1]);
-  }
-  return words;
-}
-
-// The highest id below this one.
-inline std::string id_before(std::string_view id) {
-  const backup::EntryId next = backup::parse_entry_id(id).value_or(backup::EntryId{0, 1});
-  if (next.sequence > 0) return text_of(backup::EntryId{next.time_ms, next.sequence - 1});
-  return text_of(backup::EntryId{next.time_ms - 1, ~std::uint64_t{0}});
-}
-
 }  // namespace detail
+
+using Words = std::vector<std::string_view>;
+
+// Calls add() for each command that writes the next elements. Returns whether there are more.
+inline bool commands_for_elements(const backup::Record& record, backup::ElementReader& elements,
+                                  const std::function<void(const Words&)>& add) {
+  // Each element may go to another page of a large collection. So many of them stay far below
+  // limits.max_steps_per_write. A list only grows at its end.
+  constexpr std::size_t kElementsAtOnce = 500;
+  constexpr std::array kCommands = {"", "",    "HSET", "RPUSH", "SADD", "ZADD", "SESHAT.XRESTORE",
+                                    "", "HSET"};  // by Type
+  Words words = {kCommands.at(static_cast<std::size_t>(record.type)), record.key};
+  std::deque<std::string> scores;
+  std::size_t count = 0;
+  for (backup::Element element; count < kElementsAtOnce && elements.next(element);) {
+    if (record.type != backup::Type::kList) ++count;
+    if (element.expires_at_ms != 0) {
+      const std::string at_ms =
+          std::to_string(std::min(element.expires_at_ms, collections::kMaxFieldTimeMs));
+      add({"HSETEX", record.key, "PXAT", at_ms, "FIELDS", "1", element.name, element.value});
+      continue;
+    }
+    if (record.type == backup::Type::kSortedSet)
+      words.push_back(scores.emplace_back(resp::number_text(element.score)));
+    words.push_back(element.name);
+    if (is_hash(record.type)) words.push_back(element.value);
+  }
+  if (words.size() > 2) add(words);
+  return count == kElementsAtOnce;
+}
+
+// Calls add() for each command that writes a record. If the key has already expired, PEXPIREAT
+// deletes it again at the end of each transaction.
+inline void commands_for(const backup::Record& record,
+                         const std::function<void(const Words&)>& add) {
+  if (record.type == backup::Type::kLibrary)
+    return add({"FUNCTION", "LOAD", "REPLACE", record.value});
+  const std::string at_ms =
+      std::to_string(std::max<std::uint64_t>(record.expires_at_ms.value_or(0), 1));
+  if (record.type == backup::Type::kString) {
+    return record.expires_at_ms ? add({"SET", record.key, record.value, "PXAT", at_ms})
+                                : add({"SET", record.key, record.value});
+  }
+  backup::ElementReader elements(record);
+  for (bool is_first = true, has_more = true; has_more; is_first = false) {
+    add({"MULTI"});
+    if (is_first && !record.continues()) {
+      add({"DEL", record.key});
+    } else if (is_first && record.type == backup::Type::kList) {
+      add({"LTRIM", record.key, "0", std::to_string(elements.before() - 1)});
+    }
+    has_more = commands_for_elements(record, elements, add);
+    if (record.expires_at_ms) add({"PEXPIREAT", record.key, at_ms});
+    add({"EXEC"});
+  }
+}
 
 // Requests that write records into their databases. They expect a connection on which database 0 is
 // selected, and leave it in this state. So they can be sent again on any connection.
 class WriteRequests {
  public:
   void add(const backup::Record& record) {
-    if (record.type == backup::Type::kLibrary) {
-      return append({"FUNCTION", "LOAD", "REPLACE", record.value});
-    }
-    select(record.database);
-    if (record.type == backup::Type::kStream) return add_stream(record);
-    if (backup::is_collection(record.type)) return add_elements(record);
-    ++count_;
-    if (!record.expires_at_ms) {
-      return resp::append_command(requests_, {"SET", record.key, record.value});
-    }
-    const std::string expires_at_ms = std::to_string(*record.expires_at_ms);
-    resp::append_command(requests_, {"SET", record.key, record.value, "PXAT", expires_at_ms});
+    if (record.type != backup::Type::kLibrary) select(record.database);
+    commands_for(record, [this](const Words& words) { append(words); });
   }
 
   [[nodiscard]] std::size_t size_bytes() const { return requests_.size(); }
@@ -99,77 +129,11 @@ class WriteRequests {
   }
 
  private:
-  // Each element may go to another page of a large collection. So many of them stay far below
-  // limits.max_steps_per_write. A list only grows at its end.
-  static constexpr std::size_t kElementsAtOnce = 500;
-
   void select(std::uint32_t database) {
     if (database == database_) return;
     database_ = database;
     ++count_;
     resp::append_command(requests_, {"SELECT", std::to_string(database)});
-  }
-
-  void add_elements(const backup::Record& record) {
-    backup::ElementReader elements(record);
-    append({"MULTI"});
-    if (!record.continues()) {
-      append({"DEL", record.key});
-    } else if (record.type == backup::Type::kList) {
-      append({"LTRIM", record.key, "0", std::to_string(elements.before() - 1)});
-    }
-    constexpr std::array<std::string_view, 6> kCommands = {"",      "SET",  "HSET",
-                                                           "RPUSH", "SADD", "ZADD"};  // by Type
-    std::vector<std::string_view> words = {kCommands.at(static_cast<std::size_t>(record.type)),
-                                           record.key};
-    std::deque<std::string> scores;
-    std::size_t count = 0;
-    for (backup::Element element; elements.next(element);) {
-      if (record.type != backup::Type::kList && count++ == kElementsAtOnce) {
-        append(words);
-        end_transaction(record);
-        append({"MULTI"});
-        words.resize(2);
-        count = 1;
-      }
-      if (record.type == backup::Type::kSortedSet) {
-        words.push_back(scores.emplace_back(resp::number_text(element.score)));
-      }
-      words.push_back(element.name);
-      if (record.type == backup::Type::kHash) words.push_back(element.value);
-    }
-    append(words);
-    end_transaction(record);
-  }
-
-  void add_stream(const backup::Record& record) {
-    backup::ElementReader elements(record);
-    std::vector<backup::StreamPart> parts;
-    for (backup::Element element; elements.next(element);) {
-      if (auto part = backup::read_part(element.name)) parts.push_back(*std::move(part));
-    }
-    append({"MULTI"});
-    if (!record.continues()) {
-      append({"DEL", record.key});
-    } else if (!parts.empty() && parts.front().front() == "XADD") {
-      append(detail::removal_of(parts, record.key));
-      append({"XSETID", record.key, detail::id_before(parts.front()[1])});
-    }
-    for (backup::StreamPart& part : parts) {
-      if (part[1] == "CREATE") append({"XGROUP", "DESTROY", record.key, part[2]});
-      part.insert(part.begin() + static_cast<std::ptrdiff_t>(backup::key_position(part)),
-                  record.key);
-      append(part);
-    }
-    end_transaction(record);
-  }
-
-  // If the key has already expired, PEXPIREAT deletes it again at the end of each record.
-  void end_transaction(const backup::Record& record) {
-    if (record.expires_at_ms) {
-      append({"PEXPIREAT", record.key, std::to_string(*record.expires_at_ms)});
-    }
-    append({"EXEC"});
   }
 
   void append(const std::vector<std::string_view>& words) {
@@ -219,7 +183,9 @@ class RunningCluster final : public backup::Sink {
   [[nodiscard]] Result<void> prepare(const backup::Contents& contents) {
     return insist([&] {
       detail::Answer answer = check_database(contents.highest_database);
-      if (answer.code == kDone && !options_.force) answer = check_empty();
+      if (answer.code == kDone && !options_.force)
+        answer = check_empty(
+            "With --force, keys with the same names are overwritten, and all others are kept");
       const std::pair<const char*, std::size_t> limits[] = {
           {"limits.max_key_size_bytes", contents.longest_key_bytes},
           {"limits.max_value_size_bytes", contents.longest_value_bytes},
@@ -241,6 +207,36 @@ class RunningCluster final : public backup::Sink {
   [[nodiscard]] Result<void> finish() override { return send_batch(); }
   // Whether some keys may have been written.
   [[nodiscard]] bool has_written() const { return has_written_; }
+
+  // For requests that may be repeated. Replies may be errors, but none that would pass with time.
+  [[nodiscard]] Result<std::vector<resp::Value>> call_all(const std::string& requests,
+                                                          std::size_t count) {
+    Result<std::vector<resp::Value>> replies = Error{};
+    const Result<void> done = insist([&] {
+      replies = client_->ask_all(requests, count, detail::in_ms(options_.answer_timeout_ms));
+      if (!replies) return lost(replies.error());
+      for (const resp::Value& reply : *replies) {
+        if (reply.kind == resp::Kind::kError && refused(reply).code == kUnderWay)
+          return refused(reply);
+      }
+      return detail::Answer{kDone};
+    });
+    return done ? replies : done.error();
+  }
+  // The same for one request. An error reply is an error.
+  [[nodiscard]] Result<resp::Value> call(const Words& words) {
+    std::string request;
+    resp::append_command(request, words);
+    const auto replies = call_all(request, 1);
+    if (!replies) return replies.error();
+    if (replies->front().kind == resp::Kind::kError)
+      return Error{refused(replies->front()).problem};
+    return replies->front();
+  }
+  // `advice` follows the error.
+  [[nodiscard]] Result<void> require_empty(const std::string& advice) {
+    return insist([&] { return check_empty(advice); });
+  }
 
  private:
   static constexpr std::size_t kBatchSizeBytes = 1 << 20;
@@ -321,7 +317,7 @@ class RunningCluster final : public backup::Sink {
 
   // ---- Checks
 
-  [[nodiscard]] detail::Answer check_empty() {
+  [[nodiscard]] detail::Answer check_empty(const std::string& advice) {
     detail::Answer size = ask({"DBSIZE"});
     if (size.code != kDone) return size;
     detail::Answer keyspace = ask({"INFO", "keyspace"});
@@ -331,9 +327,8 @@ class RunningCluster final : public backup::Sink {
       if (found.database != 0) key_count += found.key_count;
     }
     if (key_count == 0) return {kDone};
-    return {kRefused, "the cluster is not empty: it has " + std::to_string(key_count) +
-                          " keys. With --force, keys with the same names are overwritten, and all "
-                          "others are kept"};
+    return {kRefused,
+            "the cluster is not empty: it has " + std::to_string(key_count) + " keys. " + advice};
   }
 
   // Otherwise a refused SELECT would let the keys after it overwrite those of another database.

@@ -179,7 +179,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .is_restore = true,
      .summary = "make a new cluster from a backup, or load it into a running one",
      .details =
-         "FILE comes from `seshat backup`, or is a dump of Redis (dump.rdb); - reads the standard\n"
+         "FILE comes from `seshat backup`, or is a dump of Redis or Valkey; - reads the standard\n"
          "input. A file that is damaged or incomplete, or that has values of modules, is refused\n"
          "before anything is written.\n"
          "\n"
@@ -240,18 +240,26 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .takes_force = true,
      .is_restore = true,
      .is_import = true,
-     .summary = "copy the keys of a running Redis or Seshat into a cluster",
+     .summary = "copy the keys of a running Redis, Valkey or Seshat into a cluster",
      .details =
          "URL is redis://HOST:PORT, or rediss://HOST:PORT for TLS. It may also have a user, and\n"
          "one database if not all: redis://USER@HOST:PORT/2. The password comes from\n"
          "REDISCLI_AUTH in the environment; in the URL (USER:PASSWORD@), other users of this\n"
          "machine may see it.\n"
          "\n"
-         "If keys have types of modules, nothing is written, and the command lists these types.\n"
-         "Writes during the import may be missing: stop the clients first.\n"
+         "A Redis Cluster is copied whole, from any of its nodes. If Seshat lacks the types of\n"
+         "some keys, they are listed, and nothing is written.\n"
          "\n"
          "  seshat import redis://HOST:PORT --data-dir DIR    then: seshat --data-dir DIR\n"
          "  seshat import redis://HOST:PORT --into HOST:PORT\n"
+         "\n"
+         "Writes during such an import may be missing. To move while clients keep writing:\n"
+         "\n"
+         "  seshat import URL --into HOST:PORT --follow   runs until the import is finished\n"
+         "  seshat import URL --into HOST:PORT --finish   after writes to URL were paused\n"
+         "\n"
+         "With --force, a plain import accepts a cluster that has keys, --follow replaces its\n"
+         "earlier copy, and --finish does not wait for missing writes.\n"
          "\n"
          "If --into is interrupted, the same command in the same directory continues. --tls and\n"
          "--config are for the cluster that gets the keys."},
@@ -291,6 +299,14 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
     {"--archive", "DIR", "for --until; default: sql.archive_dir of --config",
      &Subcommand::takes_until},
     {"--into", "HOST:PORT", "any node of the running cluster", &Subcommand::is_restore},
+    {"--skip-unsupported", "", "leave out keys of types that Seshat lacks, and list them",
+     &Subcommand::is_restore},
+    {"--follow", "", "after the copy, apply the server's writes as a replica does",
+     &Subcommand::is_import},
+    {"--finish", "", "wait until --follow has applied all writes, and end it",
+     &Subcommand::is_import},
+    {"--verify", "", "only compare all keys of both sides; nothing may write to them",
+     &Subcommand::is_import},
     {"--tls-ca-file", "FILE",
      "for rediss://: the authority of that server's certificate;\n"
      "default: those that this machine trusts",

@@ -328,6 +328,7 @@ class Forwarding {
     reply.integer = outcome.integer;
     reply.reply = outcome.reply;
     reply.was_slow = outcome.was_slow;
+    reply.called = outcome.called;
     send_answer(asked, std::move(reply));
   }
   void answer(Asked& asked, Refusal refusal) {
@@ -479,7 +480,8 @@ inline void Forwarding::finish(SentRequest& request, ForwardedReply& reply) {
     Index& answered = answered_index_[request.group];
     answered = std::max(answered, reply.index);
     const auto kind = static_cast<Outcome::Kind>(reply.outcome);
-    return request.writer->done({kind, reply.integer, std::move(reply.reply), reply.was_slow});
+    return request.writer->done(
+        {kind, reply.integer, std::move(reply.reply), reply.was_slow, std::move(reply.called)});
   }
   if (host_.remote_leader(request.group))
     return fail(request, Refusal::kUnknown, Refusal::kNotLeader);

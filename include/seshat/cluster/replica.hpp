@@ -81,7 +81,8 @@ struct Outcome {
   Kind kind = Kind::kOk;
   std::int64_t integer = 0;  // with kReply: the index of the entry, if a script has published
   std::string reply = {};
-  bool was_slow = false;  // other entries had to wait for this one
+  bool was_slow = false;    // other entries had to wait for this one
+  std::string called = {};  // see kv/called_commands.hpp
 
   friend bool operator==(const Outcome&, const Outcome&) = default;
 };

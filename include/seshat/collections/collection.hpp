@@ -6,7 +6,7 @@
 //
 //   00 elements...                                                              packed
 //   01 slot database number  next-page free-pages...  root count  [root count]  a tree, or two
-//   02 size bytes...  followed by one of the others                             a stream
+//   02 size bytes...  followed by one of the others                             see head()
 //
 // All fields of a header are varints. `free-pages` begins with their number.
 //
@@ -54,7 +54,7 @@ struct Header {
   PageNumbers numbers;
   TreeRoot root;
   TreeRoot members;       // of a sorted set
-  std::string head = {};  // of a stream: see Collection::head()
+  std::string head = {};  // see Collection::head()
 
   friend bool operator==(const Header&, const Header&) = default;
 };
@@ -112,7 +112,7 @@ class Collection {
   [[nodiscard]] bool empty() const { return size() == 0; }
   // What to store with the key. An empty collection is not stored, unless it is a stream.
   [[nodiscard]] std::string encoded();
-  // What a stream stores in the row of its key in addition to its elements; empty for other types.
+  // What a stream, or a hash whose fields expire, stores in the row of its key in addition.
   [[nodiscard]] std::string_view head() const { return header_.head; }
   void set_head(std::string head) { header_.head = std::move(head); }
 

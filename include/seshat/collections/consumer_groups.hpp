@@ -8,7 +8,7 @@
 // the group, C = number of the consumer, 4 bytes each:
 //
 //   01 name             a group: G, last id, entries read + 1 (0: not known)
-//   02 G 01 name        a consumer: C, when it was last seen
+//   02 G 01 name        a consumer: C, when it was last seen, when it last got an entry
 //   02 G 02 C           the name of a consumer
 //   02 G 03 id          a pending entry: C, when it was last delivered, how often
 //   02 G 04 C id        the same entry, by consumer
@@ -40,10 +40,11 @@ namespace seshat::collections {
 struct Consumer {
   std::uint32_t number = 0;
   std::uint64_t seen_ms = 0;
+  std::uint64_t active_ms = 0;  // when it last got an entry; 0: never
 
   [[nodiscard]] static Consumer read(std::string_view value) {
     ByteReader in(value);
-    return {in.number32(), in.number()};
+    return {in.number32(), in.number(), in.at_end() ? 0 : in.number()};
   }
 };
 
@@ -95,8 +96,9 @@ class ConsumerGroup {
     if (!elements_.find(key(kConsumer, name)).found) return std::nullopt;
     return Consumer::read(elements_.value());
   }
-  // Creates the consumer if there is none, and notes that it was seen.
-  std::uint32_t add_consumer(std::string_view name, std::uint64_t now_ms);
+  // Creates the consumer if there is none, and notes that it was seen. `active_ms`: 0 keeps it.
+  std::uint32_t add_consumer(std::string_view name, std::uint64_t now_ms,
+                             std::uint64_t active_ms = 0);
   // Returns how many entries it had pending.
   std::uint64_t erase_consumer(std::string_view name);
   [[nodiscard]] std::uint64_t consumer_count() { return stream_.with_prefix(key(kConsumer)).count; }
@@ -140,7 +142,7 @@ class ConsumerGroup {
     return true;
   }
 
-  // Calls on_consumer(name) or on_pending(id, entry) for an element of a group. Skips elements that
+  // Calls on_consumer(name, consumer) or on_pending(id, entry) for an element of a group. Skips elements that
   // only help to find others.
   template <class OnConsumer, class OnPending>
   static void describe(const Element& element, OnConsumer on_consumer, OnPending on_pending);
@@ -224,13 +226,16 @@ inline void ConsumerGroup::erase() {
 
 // ---- Consumers ----------------------------------------------------------------------------------
 
-inline std::uint32_t ConsumerGroup::add_consumer(std::string_view name, std::uint64_t now_ms) {
+inline std::uint32_t ConsumerGroup::add_consumer(std::string_view name, std::uint64_t now_ms,
+                                                 std::uint64_t active_ms) {
   const std::optional<Consumer> known = consumer(name);
-  if (known && known->seen_ms == now_ms) return known->number;
+  if (known && active_ms == 0) active_ms = known->active_ms;
+  if (known && known->seen_ms == now_ms && known->active_ms == active_ms) return known->number;
   const std::uint32_t number = known ? known->number : stream_.head().next_number++;
   std::string value;
   append_varint(value, number);
   append_varint(value, now_ms);
+  append_varint(value, active_ms);
   elements_.put(key(kConsumer, name), value);
   if (!known) elements_.put(numbered(kName, number), name);
   return number;
@@ -269,7 +274,7 @@ void ConsumerGroup::describe(const Element& element, OnConsumer on_consumer, OnP
   constexpr std::size_t kPartAt = 5;
   if (element.key.size() <= kPartAt) return;
   const std::string_view rest = element.key.substr(kPartAt + 1);
-  if (element.key[kPartAt] == kConsumer) on_consumer(rest);
+  if (element.key[kPartAt] == kConsumer) on_consumer(rest, Consumer::read(element.value));
   if (element.key[kPartAt] != kPending) return;
   on_pending(Stream::read_id(rest), PendingEntry::read(element.value));
 }

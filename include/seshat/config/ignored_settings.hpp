@@ -3,7 +3,7 @@
 //   CONFIG SET hz 100 timeout 60 ──> change() remembers hz, and leaves timeout to live_settings.hpp
 //
 // Deployment scripts set them to tune Redis: how it stores small values, writes its files and feeds
-// its replicas. Seshat does these things in other ways. Values are checked as in Redis 7.0, and
+// its replicas. Seshat does these things in other ways. Values are checked as in Redis 7.4, and
 // CONFIG GET shows them. A setting that promises something to clients, such as maxmemory, does not
 // belong here. docs/operations.md lists them.
 //
@@ -109,6 +109,8 @@ inline constexpr auto kSettings = std::to_array<Setting>({
     {"replica-lazy-flush", "slave-lazy-flush", kYesOrNo, "no"},
     {"save", "", kText, ""},
     {"set-max-intset-entries", "", kInteger, "512"},
+    {"set-max-listpack-entries", "", kInteger, "128"},
+    {"set-max-listpack-value", "", kInteger, "64"},
     {"stop-writes-on-bgsave-error", "", kYesOrNo, "yes"},
     {"stream-node-max-bytes", "", kMemory, "4096"},
     {"stream-node-max-entries", "", kInteger, "100"},

@@ -4,7 +4,7 @@
 //        ──> rows of kLiveSettings, found by either name ──> both values change, or none
 //
 // A setting has the name that Redis uses, and its own ("client.timeout"). Values are written as in
-// Redis (yes, no). Error texts are those of Redis 7.0.
+// Redis (yes, no). Error texts are those of Redis 7.4.
 //
 // On SIGHUP, the configuration is read again. Changes of these settings, certificates and secrets
 // take effect at once; other changes need a restart. A value from CONFIG SET stays

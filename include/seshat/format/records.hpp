@@ -249,6 +249,7 @@ struct Operation {
   // The memory of each script: the smallest limit of all nodes that the leader knew. 0: 256 MB.
   std::uint64_t max_script_memory_bytes = 0;
   KeyScope scope = {};
+  bool is_monitored = false;  // the node of its client shows the calls of scripts to MONITOR
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };
@@ -502,6 +503,7 @@ struct ForwardedReply {
   std::string reply = {};
   std::vector<TraceStep> steps = {};  // if they were asked for; parents come first
   bool was_slow = false;              // of its Outcome
+  std::string called = {};            // the same
 
   friend bool operator==(const ForwardedReply&, const ForwardedReply&) = default;
 };

@@ -16,6 +16,7 @@
 //   61 ...                                        libraries of functions; see kv/function_store.hpp
 //   70 ...                                        users; see kv/users.hpp
 //   78 ...                                        what SQL has changed; see kv/outbox.hpp
+//   79                                            the mark of an import; see kv/commands/import.hpp
 //
 //   40, 50                                        pages of large collections, and pages that
 //                                                 nothing needs any more: collections/page_rows.hpp
@@ -51,6 +52,7 @@ inline constexpr char kNumberedValuePrefix = '\x11';
 inline constexpr char kExpiryPrefix = '\x20';
 inline constexpr char kNumberedExpiryPrefix = '\x21';
 inline constexpr char kRemovalPrefix = '\x30';
+inline constexpr std::string_view kImportKey = "\x79";
 inline constexpr std::size_t kValueKeyHeadBytes = 9;  // prefix, slot, hash
 inline constexpr std::size_t kExpiryKeyHeadBytes = 17;
 inline constexpr std::size_t kNumberedBytes = 8;  // copy and database, after the slot

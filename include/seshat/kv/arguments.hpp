@@ -1,6 +1,6 @@
 // seshat/kv/arguments.hpp - reads numbers, ranges and options from the arguments of commands.
 //
-// What these functions accept, and their errors, are those of Redis 7.0.
+// What these functions accept, and their errors, are those of Redis 7.4.
 //
 // Threads: any.
 #ifndef SESHAT_KV_ARGUMENTS_HPP
@@ -134,25 +134,26 @@ struct ElementScan {
   std::uint64_t count = 10;
   std::string_view pattern = "*";
   GlobMatcher glob = GlobMatcher();
+  bool with_values = true;
 
   [[nodiscard]] bool matches(std::string_view element) { return glob.matches(pattern, element); }
 };
 
-// Redis uses strtoul(), for which "" is 0.
 [[nodiscard]] inline std::optional<std::uint64_t> cursor(resp::Writer& reply,
                                                          std::string_view text) {
-  std::string_view digits = text;
-  const bool negative = digits.starts_with('-');
-  if (negative || digits.starts_with('+')) digits.remove_prefix(1);
-  const auto cursor = parse_number<std::uint64_t>(text.empty() ? "0" : digits);
-  if (!cursor) {
-    reply.error("ERR invalid cursor");
-    return std::nullopt;
-  }
-  return negative ? 0 - *cursor : *cursor;
+  if (text.starts_with('+')) text.remove_prefix(1);
+  const auto cursor = parse_number<std::uint64_t>(text);
+  if (!cursor) reply.error("ERR invalid cursor");
+  return cursor;
 }
 
-[[nodiscard]] inline bool scan_options(resp::Writer& reply, Args options, ElementScan& scan) {
+[[nodiscard]] inline std::string_view wrong_scan_option(std::string_view option) {
+  return equals_ignoring_case(option, "novalues") ? "ERR NOVALUES option can only be used in HSCAN"
+                                                  : kSyntaxError;
+}
+
+[[nodiscard]] inline bool scan_options(resp::Writer& reply, Args options, ElementScan& scan,
+                                       bool is_hash) {
   for (std::size_t i = 0; i < options.size(); i += 2) {
     const bool has_next = i + 1 < options.size();
     if (has_next && equals_ignoring_case(options[i], "count")) {
@@ -165,8 +166,11 @@ struct ElementScan {
       scan.count = static_cast<std::uint64_t>(*count);
     } else if (has_next && equals_ignoring_case(options[i], "match")) {
       scan.pattern = options[i + 1];
+    } else if (is_hash && equals_ignoring_case(options[i], "novalues")) {
+      scan.with_values = false;
+      --i;  // it has no argument
     } else {
-      reply.error(kSyntaxError);
+      reply.error(wrong_scan_option(options[i]));
       return false;
     }
   }
@@ -253,8 +257,6 @@ struct PopArguments {
   }
   return static_cast<std::size_t>(limit == 0 ? arguments::kMost : limit);
 }
-
-namespace arguments {}  // namespace arguments
 
 }  // namespace seshat
 

@@ -48,6 +48,7 @@ struct GroupTimes {
   const ReplicatedStore& store;
   GroupId group;
   bool read_only;
+  bool is_fresh = false;  // as in ReadTimes
 };
 
 // One request of a read command.
@@ -78,6 +79,7 @@ struct ReadCall {
   std::uint64_t max_script_memory_bytes = 0;  // the same
   bool is_frozen = false;                     // the map is a snapshot, which nobody changes
   KeyScope scope = {};                        // of a script
+  CalledCommands* called = nullptr;           // the same; may be null
 
   [[nodiscard]] ReadTimes times() const;
 
@@ -309,7 +311,7 @@ enum class Resp2Form : std::uint8_t {
 // The positions of keys among the arguments: first, first + step, and so on up to last. A negative
 // `last` counts from the end; 0 means no keys. `access` says what the command does with them, in
 // Redis' words. `count_at` is the position of a number: as many keys follow it, in addition to the
-// others. 0: there is no such number. `streams_at` is the first position at which the word STREAMS
+// others. If there are no others, `step` is their distance. 0: there is no such number. `streams_at` is the first position at which the word STREAMS
 // may stand; the keys are the first half of what follows it. 0: there is no such word.
 // `store_at` is the first position at which STORE or STOREDIST may stand; another key follows it.
 // 0: there are no such options.
@@ -321,6 +323,10 @@ struct KeyPositions {
   int count_at = 0;
   int streams_at = 0;
   int store_at = 0;
+
+  [[nodiscard]] std::size_t counted_step() const {
+    return first == 0 && step > 1 ? static_cast<std::size_t>(step) : 1;
+  }
 };
 
 constexpr std::string_view name_after_bar(std::string_view name) {
@@ -555,8 +561,9 @@ inline std::pair<std::size_t, std::size_t> counted_keys(const KeyPositions& keys
   if (at == 0 || at >= args.size()) return {0, 0};
   const auto count = resp::parse_integer(args[at]);
   const std::size_t left = args.size() - at - 1;
-  if (!count || *count < 1 || static_cast<std::uint64_t>(*count) > left) return {0, 0};
-  return {at + 1, at + 1 + static_cast<std::size_t>(*count)};
+  if (!count || *count < 1 || static_cast<std::uint64_t>(*count) > left / keys.counted_step())
+    return {0, 0};
+  return {at + 1, at + 1 + static_cast<std::size_t>(*count) * keys.counted_step()};
 }
 
 // The position of the key in which SORT and GEORADIUS store their result. 0: they only reply.
@@ -582,7 +589,7 @@ inline bool is_key(const Command& command, std::size_t index, Args args) {
   const KeyPositions& keys = command.keys;
   if (keys.store_at != 0 && index != 0 && index == stored_key(keys, args)) return true;
   const auto [first, end] = counted_keys(keys, args);
-  if (index >= first && index < end) return true;
+  if (index >= first && index < end) return (index - first) % keys.counted_step() == 0;
   const auto at = static_cast<std::int64_t>(index);
   const auto size = static_cast<std::int64_t>(args.size());
   const std::int64_t last = keys.last < 0 ? size + keys.last : keys.last;
@@ -595,7 +602,7 @@ void for_each_key_position(const Command& command, Args args, Visit visit) {
   const KeyPositions& keys = command.keys;
   if (keys.count_at != 0 || keys.streams_at != 0) {
     const auto [first, end] = counted_keys(keys, args);
-    for (std::size_t i = first; i < end; ++i) visit(i);
+    for (std::size_t i = first; i < end; i += keys.counted_step()) visit(i);
   }
   if (keys.first == 0) return;
   const auto size = static_cast<std::int64_t>(args.size());
@@ -613,7 +620,7 @@ inline Lookup ReadCall::get(std::string_view key, StoredValue& value) const {
       first < args.size() && key.data() == args[first].data() && key.size() == args[first].size();
   const Lookup lookup =
       read_value(map, number, knows_slot ? slot : slot_of(key), key, scratch, value);
-  const bool may_be_over = lookup == Lookup::kFound && value.expires_at_ms;
+  const bool may_be_over = lookup == Lookup::kFound && may_expire(value);
   const Lookup found = may_be_over ? at_times(value, times()) : lookup;
   scratch.hits += found == Lookup::kFound ? 1 : 0;
   scratch.misses += found == Lookup::kAbsent ? 1 : 0;
@@ -640,7 +647,7 @@ Lookup ReadCall::get_all(Args keys, Visit visit) const {
   const Lookup lookup = map.get_all(rows, [&](Lookup found, std::string_view record) {
     if (found == Lookup::kFound) {
       found = decoded_value(record, value);
-      if (found == Lookup::kFound && value.expires_at_ms) {
+      if (found == Lookup::kFound && may_expire(value)) {
         if (!now) now = times();
         found = at_times(value, *now);
       }
@@ -662,9 +669,11 @@ Lookup ReadCall::get_all(Args keys, Visit visit) const {
 }
 
 inline ReadTimes ReadCall::times() const {
-  if (const auto* of = std::get_if<GroupTimes>(&clock))
-    return of->store.times(of->group, of->read_only);
-  return std::get<ReadTimes>(clock);
+  const auto* of = std::get_if<GroupTimes>(&clock);
+  if (of == nullptr) return std::get<ReadTimes>(clock);
+  ReadTimes times = of->store.times(of->group, of->read_only);
+  times.is_fresh = of->is_fresh;
+  return times;
 }
 
 }  // namespace seshat

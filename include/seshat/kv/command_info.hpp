@@ -2,7 +2,7 @@
 //
 // Each function answers one subcommand from a table. Clients are told about all commands
 // (server/commands/docs.hpp), scripts about those that they know (kv/script_calls.hpp). Replies have
-// the layout of Redis 7.0.
+// the layout of Redis 7.4.
 //
 // Threads: any.
 #ifndef SESHAT_KV_COMMAND_INFO_HPP
@@ -111,7 +111,7 @@ inline void describe_counted_keys(const KeyPositions& keys, resp::Writer& reply)
   begin_keys(keys.first == 0 ? keys.access : "RO access", keys.count_at, "keynum", reply);
   reply.field("keynumidx", 0);
   reply.field("firstkey", 1);
-  reply.field("keystep", 1);
+  reply.field("keystep", keys.counted_step());
 }
 
 // The first half of what follows the word STREAMS.

@@ -53,6 +53,8 @@ seshat::CommandTable seshat::kv::string_table() {
 #include "seshat/kv/commands/blocking.hpp"
 #include "seshat/kv/commands/geo.hpp"
 #include "seshat/kv/commands/hash.hpp"
+#include "seshat/kv/commands/hash_expiry.hpp"
+#include "seshat/kv/commands/import.hpp"
 #include "seshat/kv/commands/key.hpp"
 #include "seshat/kv/commands/list.hpp"
 #include "seshat/kv/commands/scan.hpp"
@@ -61,6 +63,7 @@ seshat::CommandTable seshat::kv::string_table() {
 #include "seshat/kv/commands/sorted_set.hpp"
 #include "seshat/kv/commands/sorted_set_algebra.hpp"
 #include "seshat/kv/commands/stream.hpp"
+#include "seshat/kv/commands/stream_deletion.hpp"
 #include "seshat/kv/commands/stream_group.hpp"
 #include "seshat/kv/commands/stream_info.hpp"
 #include "seshat/kv/dumps.hpp"
@@ -68,11 +71,12 @@ seshat::CommandTable seshat::kv::string_table() {
 template <class>
 seshat::CommandTable seshat::kv::collection_table() {
   static const CommandIndex kIndex(
-      {blocking_commands::kTable, geo_commands::kTable, hash_commands::kTable, key_commands::kTable,
-       key_commands::kDumpTable, key_commands::kScanTable, list_commands::kTable,
-       set_commands::kTable, sort_commands::kTable, sorted_set_commands::kAlgebraTable,
-       sorted_set_commands::kTable, stream_commands::kTable, stream_group_commands::kTable,
-       stream_group_commands::kStreamInfoTable});
+      {blocking_commands::kTable, geo_commands::kTable, hash_commands::kTable,
+       hash_commands::kExpiryTable, import_commands::kTable, stream_group_commands::kDeletionTable,
+       key_commands::kTable, key_commands::kDumpTable, key_commands::kScanTable,
+       list_commands::kTable, set_commands::kTable, sort_commands::kTable,
+       sorted_set_commands::kAlgebraTable, sorted_set_commands::kTable, stream_commands::kTable,
+       stream_group_commands::kTable, stream_group_commands::kStreamInfoTable});
   return kIndex.all();
 }
 #endif

@@ -5,7 +5,7 @@
 //               2 bytes: the version of the RDB format
 //               8 bytes: a CRC-64 of everything before it
 //
-// RESTORE accepts what Redis 2.6 to 7.0 writes. Its payload is checked completely before it is
+// RESTORE accepts the types that it knows, of any version. Its payload is checked completely before it is
 // logged.
 //
 // Threads: DUMP runs wherever its map allows it, RESTORE where entries are applied.
@@ -78,8 +78,10 @@ inline std::string member_part(ConsumerGroup& group, const collections::Element&
   std::optional<std::string> part;
   ConsumerGroup::describe(
       element,
-      [&](std::string_view consumer) {
-        part = write_part(backup::consumer_part(group.name(), consumer));
+      [&](std::string_view name, const collections::Consumer& consumer) {
+        part =
+            write_part(backup::consumer_part(group.name(), name, std::to_string(consumer.seen_ms),
+                                             std::to_string(consumer.active_ms)));
       },
       [&](const StreamId& id, const collections::PendingEntry& entry) {
         part = write_part(backup::pending_part(group.name(), group.name_of(entry.consumer),
@@ -162,7 +164,8 @@ inline bool add_pending(Stream& stream, const StreamPart& part, std::uint64_t no
   const auto delivered_ms = parse_number<std::uint64_t>(part[6]);
   const auto deliveries = parse_number<std::uint64_t>(part[8]);
   if (!group.exists() || !id || !delivered_ms || !deliveries) return false;
-  const std::uint32_t consumer = group.add_consumer(part[2], now_ms);
+  const auto known = group.consumer(part[2]);
+  const std::uint32_t consumer = known ? known->number : group.add_consumer(part[2], now_ms);
   group.assign(*id, {consumer, *delivered_ms, *deliveries}, group.pending(*id));
   return true;
 }
@@ -175,7 +178,10 @@ inline bool add_part(Stream& stream, std::string_view bytes, std::uint64_t now_m
   if (part->front() == "XCLAIM") return add_pending(stream, *part, now_ms);
   ConsumerGroup group(stream, (*part)[2]);
   if ((*part)[1] == "CREATECONSUMER") {
-    if (group.exists()) group.add_consumer((*part)[3], now_ms);
+    const auto time = [&](std::size_t at) {
+      return at < part->size() ? parse_number<std::uint64_t>((*part)[at]).value_or(0) : now_ms;
+    };
+    if (group.exists()) group.add_consumer((*part)[3], time(4), time(5));
     return group.exists();
   }
   const auto last_id = parse_id((*part)[3]);
@@ -190,7 +196,8 @@ namespace seshat {
 
 namespace dump_payloads {
 
-inline constexpr unsigned kRdbVersion = 10;  // of Redis 7.0
+inline constexpr unsigned kRdbVersion = 10;            // of Redis 7.0, so that it can read payloads
+inline constexpr unsigned kFieldTimesRdbVersion = 12;  // of Redis 7.4
 inline constexpr std::size_t kFooterBytes = 10;
 
 }  // namespace dump_payloads
@@ -223,23 +230,28 @@ inline constexpr std::size_t kFooterBytes = 10;
   return {SortedSet::member_of(element), {}, SortedSet::score_of(element)};
 }
 
+[[nodiscard]] inline backup::Element backup_field(Hash& hash, const collections::Element& field) {
+  return {
+      .name = field.key, .value = field.value, .expires_at_ms = hash.expiry(field.key).value_or(0)};
+}
+
 // ---- Payloads -----------------------------------------------------------------------------------
 
 namespace dump_payloads {
 
 // Completes a payload.
 inline void append_footer(std::string& payload) {
-  append_little_endian(payload, kRdbVersion, 2);
+  const bool has_times = payload.starts_with(backup::rdb_type_number(backup::Type::kExpiringHash));
+  append_little_endian(payload, has_times ? kFieldTimesRdbVersion : kRdbVersion, 2);
   append_little_endian(payload, crc64(payload), 8);
 }
 
-// The type and the value; nullopt: the version is newer, or the checksum is wrong.
+// The type and the value; nullopt: the checksum is wrong.
 [[nodiscard]] inline std::optional<std::string_view> without_footer(std::string_view payload) {
   if (payload.size() < kFooterBytes) return std::nullopt;
   const std::string_view value = payload.substr(0, payload.size() - kFooterBytes);
   const std::string_view footer = payload.substr(value.size());
   const std::uint64_t checksum = crc64(payload.substr(0, payload.size() - 8));
-  if (read_little_endian(footer.substr(0, 2)) > kRdbVersion) return std::nullopt;
   if (read_little_endian(footer.substr(2)) != checksum) return std::nullopt;
   return value;
 }
@@ -270,7 +282,8 @@ class Input {
 // Three bytes of a compressed string may stand for 264. So there is a limit for all elements
 // together, which is about what a log entry may need (KeyValueMachine). Without it, a payload of 8
 // MB could take a second here and 700 MB of memory on every node.
-inline bool is_fine(std::string_view value, std::uint64_t max_value_size_bytes) {
+inline bool is_fine(std::string_view value, std::uint64_t version,
+                    std::uint64_t max_value_size_bytes) {
   constexpr std::uint64_t kAlwaysAllowedBytes = 64ULL << 20;
   constexpr std::size_t kElementHeadBytes = 4;
   const std::uint64_t most_bytes = kAlwaysAllowedBytes + 4 * (value.size() + max_value_size_bytes);
@@ -279,8 +292,8 @@ inline bool is_fine(std::string_view value, std::uint64_t max_value_size_bytes) 
   const std::uint8_t type = input->read_byte();
   std::uint64_t count = 1;
   std::size_t longest_bytes = 0;
-  if (backup::RdbElements::type_of(type)) {
-    backup::RdbElements elements(*input, type);
+  if (backup::RdbElements::type_of(type, version)) {
+    backup::RdbElements elements(*input, type, version);
     count = 0;
     for (backup::Element element; elements.next(element); ++count) {
       longest_bytes = std::max(longest_bytes, element.longest_bytes());
@@ -317,6 +330,18 @@ void dump_elements(const ReadCall& call, CollectionReader& in, std::string& payl
   });
 }
 
+inline void dump_hash(const ReadCall& call, CollectionReader& in, std::string& payload) {
+  Hash* hash = in.open<ValueType::kHash>(call.args[1]);
+  if (hash == nullptr || hash->empty()) return;
+  const auto type = hash->times() != nullptr ? backup::Type::kExpiringHash : backup::Type::kHash;
+  payload.assign(1, backup::rdb_type_number(type));
+  backup::begin_rdb_elements(type, hash->size(), payload);
+  hash->visit(0, hash->size(), Direction::kForward, [&](const Element& field) {
+    backup::append_rdb_element(type, backup_field(*hash, field), payload);
+    return payload.size() <= call.budget.memory_bytes;
+  });
+}
+
 // Returns false if the stream can't be read.
 inline bool dump_stream(const ReadCall& call, CollectionReader& in, std::string& payload) {
   collections::Stream* stream = in.open<ValueType::kStream>(call.args[1]);
@@ -345,7 +370,7 @@ inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
         }
         break;
       case ValueType::kHash:
-        dump_elements<ValueType::kHash>(call, in, payload);
+        dump_hash(call, in, payload);
         break;
       case ValueType::kList:
         dump_elements<ValueType::kList>(call, in, payload);
@@ -438,11 +463,42 @@ void restore_elements(WriteCall& call, backup::RdbElements& elements,
       value->put(element.name, element.score, value->score(element.name));
     }
   } else {
-    while (!value->failed() && restore_some(*value, kType, elements)) {
+    while (!value->failed() &&
+           restore_some(collection_calls_detail::collection_of(*value), kType, elements)) {
     }
   }
   value.expire_at(expires_at_ms);
   value.save();
+}
+
+inline void restore_expiring_hash(WriteCall& call, backup::RdbElements& fields,
+                                  std::optional<std::uint64_t> expires_at_ms) {
+  ChangedValue<ValueType::kHash> hash(call, call.args[1],
+                                      ChangedValue<ValueType::kHash>::Replace{});
+  for (backup::Element field; !hash->failed() && fields.next(field);) {
+    if (field.expires_at_ms != 0 && field.expires_at_ms <= call.keys->expired_by_ms()) continue;
+    hash->put(field.name, field.value);
+    if (field.expires_at_ms != 0) hash->set_expiry(field.name, field.expires_at_ms);
+  }
+  hash.expire_at(expires_at_ms);
+  hash.save();
+}
+
+// SESHAT.XRESTORE key part ... (backup/record.hpp). Parts that do not fit the stream are ignored, so
+// they can be sent again. Other commands can't make a deleted entry pending.
+inline void xrestore(WriteCall& call) {
+  for (const std::string_view part : call.args.subspan(2)) {
+    if (!backup::read_part(part)) return call.reply.error("ERR Bad data format");
+    if (!arguments::fits(call, backup::Element{.name = part, .is_part = true}.longest_bytes()))
+      return;
+  }
+  if (call.checking()) return;
+  ChangedValue<ValueType::kStream> stream(call, call.args[1]);
+  if (stream.is_refused()) return;
+  for (const std::string_view part : call.args.subspan(2))
+    (void)stream_parts::add_part(*stream, part, call.keys->now_ms());
+  stream.save();
+  call.reply.simple_string("OK");
 }
 
 inline void restore_stream(WriteCall& call, backup::RdbElements& elements,
@@ -460,16 +516,19 @@ inline void restore_value(WriteCall& call, std::string_view value,
                           std::optional<std::uint64_t> expires_at_ms) {
   dump_payloads::Input input(value, call.max_value_size_bytes);
   const std::uint8_t type = input->read_byte();
-  const auto collection = backup::RdbElements::type_of(type);
+  const std::uint64_t version = backup::version_of_payload(call.args[3]);
+  const auto collection = backup::RdbElements::type_of(type, version);
   if (!collection) {
     std::string text;
     input->read_string(text);
     return call.keys->put(call.args[1], text, expires_at_ms);
   }
-  backup::RdbElements elements(*input, type);
+  backup::RdbElements elements(*input, type, version);
   switch (*collection) {
     case backup::Type::kHash:
       return restore_elements<ValueType::kHash>(call, elements, expires_at_ms);
+    case backup::Type::kExpiringHash:
+      return restore_expiring_hash(call, elements, expires_at_ms);
     case backup::Type::kList:
       return restore_elements<ValueType::kList>(call, elements, expires_at_ms);
     case backup::Type::kSet:
@@ -490,7 +549,8 @@ inline void restore(WriteCall& call) {
   if (!options) return;
   const auto value = dump_payloads::without_footer(call.args[3]);
   if (!value) return call.reply.error("ERR DUMP payload version or checksum are wrong");
-  if (!dump_payloads::is_fine(*value, call.max_value_size_bytes)) {
+  if (!dump_payloads::is_fine(*value, backup::version_of_payload(call.args[3]),
+                              call.max_value_size_bytes)) {
     return call.reply.error("ERR Bad data format");
   }
   if (call.checking()) return;
@@ -503,7 +563,7 @@ inline void restore(WriteCall& call) {
     expires_at_ms = since_ms + static_cast<std::uint64_t>(options->ttl_ms);
   }
   (void)call.keys->erase(call.args[1]);
-  if (!expires_at_ms || *expires_at_ms > call.keys->now_ms()) {
+  if (!expires_at_ms || *expires_at_ms > call.keys->expired_by_ms()) {
     restore_value(call, *value, expires_at_ms);
   }
   call.reply.simple_string("OK");
@@ -523,6 +583,11 @@ inline constexpr auto kDumpTable = in_group("generic", std::to_array<Command>({
      .summary = "Creates a key from the bytes that DUMP has returned",
      .arguments = "key ttl serialized-value [REPLACE@3.0.0] [ABSTTL@5.0.0] [IDLETIME@5.0.0 "
          "seconds] [FREQ@5.0.0 frequency=integer]"},
+    {.name = "seshat.xrestore", .write = &xrestore, .arity = -3,
+     .flags = kWrite | kDangerous | kDenyOom | kChecksSizes, .keys = {1, 1, 1, "RW update"},
+     .since = "0.5.0", .complexity = "O(N) where N is the number of parts",
+     .summary = "Adds entries, groups and consumers from a backup to a stream",
+     .arguments = "key part ..."},
 }));
 // clang-format on
 

@@ -78,7 +78,7 @@ class Expiry final : public Waiter {
   void done(const Outcome& outcome) override {
     removed_ += static_cast<std::uint64_t>(outcome.integer);
     if (outcome.was_slow) {
-      known_next_ms_ = 0;  // it may have left some of the keys
+      known_next_ms_ = next_ms_ = 0;  // it may have left some of the keys or fields
     } else {
       from_ms_ = found_until_ms_;
     }
@@ -94,7 +94,7 @@ class Expiry final : public Waiter {
   static constexpr std::uint64_t kPauseMs = 200;
   // A scan steps over rows that were removed since the last compaction. So it begins only a little
   // before the end of the last scan.
-  static constexpr std::uint64_t kOverlapMs = 10'000;
+  static constexpr std::uint64_t kOverlapMs = 2 * kMaxOverdueMs;
 
   bool under_way_ = false;
   std::uint64_t next_ms_ = 0;
@@ -146,6 +146,7 @@ inline Lookup find_in(char prefix, const OrderedMap& map, const ExpiryScan& scan
   ExpiredKeys found;
   found.next_ms = Keyspace::kNever;
   std::string storage;
+  if (map.get(kImportKey, storage) != Lookup::kAbsent) return {};  // see kv/commands/import.hpp
   MachineState state;
   Lookup lookup = read_data_state(map, storage, state);
   if (lookup == Lookup::kAbsent) lookup = Lookup::kFound;

@@ -92,10 +92,18 @@ inline constexpr auto kNames = std::to_array<Names>({
     {"getex", kGenericEvents, {}, "expire", "del", "persist"},
     {"getset", kStringEvents, "set"},
     takes("hdel", kHashEvents, "hdel"),
+    takes("hexpire", kHashEvents, {}),
+    takes("hexpireat", kHashEvents, {}),
+    takes("hgetdel", kHashEvents, {}),
+    takes("hgetex", kHashEvents, {}),
     {"hincrby", kHashEvents, "hincrby"},
     {"hincrbyfloat", kHashEvents, "hincrbyfloat"},
     {"hmset", kHashEvents, "hset"},
+    takes("hpersist", kHashEvents, {}),
+    takes("hpexpire", kHashEvents, {}),
+    takes("hpexpireat", kHashEvents, {}),
     {"hset", kHashEvents, "hset"},
+    takes("hsetex", kHashEvents, {}),
     {"hsetnx", kHashEvents, "hset"},
     {"incr", kStringEvents, "incrby"},
     {"incrby", kStringEvents, "incrby"},
@@ -111,6 +119,7 @@ inline constexpr auto kNames = std::to_array<Names>({
     takes("ltrim", kListEvents, "ltrim"),
     {"move", kGenericEvents, "move_to", {}, "move_from"},
     {"mset", kStringEvents, "set"},
+    {"msetex", kStringEvents, "set", "expire"},
     {"msetnx", kStringEvents, "set"},
     {"persist", kGenericEvents, "persist"},
     {"pexpire", kGenericEvents, "expire"},
@@ -128,6 +137,7 @@ inline constexpr auto kNames = std::to_array<Names>({
     {"rpushx", kListEvents, "rpush"},
     {"sadd", kSetEvents, "sadd"},
     {"sdiffstore", kSetEvents, "sdiffstore"},
+    {"seshat.xrestore", kGenericEvents, "restore"},
     {"set", kStringEvents, "set", "expire"},
     {"setbit", kStringEvents, "setbit"},
     {"setex", kStringEvents, "set", "expire"},
@@ -140,10 +150,12 @@ inline constexpr auto kNames = std::to_array<Names>({
     takes("srem", kSetEvents, "srem"),
     {"sunionstore", kSetEvents, "sunionstore"},
     {"xack", kStreamEvents, {}},
+    {"xackdel", kStreamEvents, {}},
     {"xadd", kStreamEvents, "xadd"},
     {"xautoclaim", kStreamEvents, {}},
     {"xclaim", kStreamEvents, {}},
     {"xdel", kStreamEvents, "xdel"},
+    {"xdelex", kStreamEvents, {}},
     {"xgroup", kStreamEvents, {}},
     {"xreadgroup", kStreamEvents, {}},
     {"xsetid", kStreamEvents, "xsetid"},
@@ -197,6 +209,10 @@ class KeyEvents {
   // next command begins.
   void begin_command(std::span<const std::string_view> args);
 
+  void name_events(std::string_view first, std::string_view second) {
+    names_.written = first;
+    names_.also = second;
+  }
   // A value was written. `is_new`: there was none.
   enum class Expiry : std::uint8_t { kNever, kSameTime, kNewTime };
   void written(std::uint32_t database, std::string_view key, bool is_new, Expiry expiry);
@@ -371,7 +387,10 @@ inline void KeyEvents::written(std::uint32_t database, std::string_view key, boo
 inline void KeyEvents::removed(std::uint32_t database, std::string_view key) {
   const bool is_source = !source_.command.empty() && key == source_key_;
   const Names& names = is_source ? source_ : names_;
-  if (names.takes) add(names.event_class, names.written, database, key);
+  if (names.takes) {
+    add(names.event_class, names.written, database, key);
+    add(names.event_class, names.also, database, key);
+  }
   add(kGenericEvents, names.removed, database, key);
   const std::size_t count = events_.size();
   const bool is_late = count > 1 && events_[count - 1].name == "move_from" &&

@@ -28,11 +28,13 @@
 #include "seshat/base/ordered_map.hpp"
 #include "seshat/base/random.hpp"
 #include "seshat/collections/collection.hpp"
+#include "seshat/collections/hash.hpp"
 #include "seshat/collections/page_rows.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/row_keys.hpp"
 #include "seshat/kv/applied_reports.hpp"
+#include "seshat/kv/called_commands.hpp"
 #include "seshat/kv/key_events.hpp"
 #include "seshat/kv/key_uses.hpp"
 #include "seshat/raft.hpp"
@@ -48,6 +50,9 @@ namespace seshat {
 struct ReadTimes {
   std::uint64_t state_ms = 0;
   std::uint64_t now_ms = 0;
+  // A time entry was applied after the request came. Fields then expire by state_ms, because in a
+  // large hash, another one may always be about to expire.
+  bool is_fresh = false;
   // The later of the two, from which the remaining time to live is computed.
   [[nodiscard]] std::uint64_t latest_ms() const { return now_ms > state_ms ? now_ms : state_ms; }
 };
@@ -72,6 +77,38 @@ struct ReadScratch {
                                 StoredValue& value, std::uint32_t number = 0);
 // Decodes a row. kFailed: it is damaged. `value.data` points into `record`.
 [[nodiscard]] Lookup decoded_value(std::string_view record, StoredValue& value);
+[[nodiscard]] inline bool has_field_times(const StoredValue& value) {
+  return value.type == ValueType::kHash && value.data.starts_with(collections::kHeadForm);
+}
+[[nodiscard]] inline collections::FieldTimes field_times(const StoredValue& value) {
+  return has_field_times(value)
+             ? collections::FieldTimes::of(value.data).value_or(collections::FieldTimes{})
+             : collections::FieldTimes{};
+}
+[[nodiscard]] inline bool may_expire(const StoredValue& value) {
+  return value.expires_at_ms || has_field_times(value);
+}
+
+// Whether the key, or its last field, has expired by this time.
+[[nodiscard]] inline bool has_expired(const StoredValue& value, std::uint64_t time_ms) {
+  if (value.expires_at_ms && *value.expires_at_ms <= time_ms) return true;
+  if (!has_field_times(value)) return false;
+  const std::uint64_t last_ms = field_times(value).last_ms;
+  return last_ms != 0 && last_ms <= time_ms;
+}
+
+// How long before a write its row in the expiry index may lie. Scans look further back.
+inline constexpr std::uint64_t kMaxOverdueMs = 5000;
+
+// The time of a value's row in the expiry index: when the key or its first field expires. 0: it has
+// no row.
+[[nodiscard]] inline std::uint64_t due_ms(const StoredValue& value) {
+  if (!may_expire(value)) return 0;
+  std::uint64_t first_ms = value.expires_at_ms.value_or(~std::uint64_t{0});
+  if (has_field_times(value)) first_ms = std::min(first_ms, field_times(value).first_ms);
+  return std::max(first_ms, value.created_at_ms - std::min(value.created_at_ms, kMaxOverdueMs));
+}
+
 // Returns kFound, kAbsent or kDue for a value that was found, by these times.
 [[nodiscard]] Lookup at_times(const StoredValue& value, const ReadTimes& times);
 
@@ -134,6 +171,10 @@ class Keyspace {
 
   [[nodiscard]] Index index() const { return index_; }
   [[nodiscard]] std::uint64_t now_ms() const { return state_.time_ms; }
+  // Keys and fields that expire at this time or earlier are absent.
+  [[nodiscard]] std::uint64_t expired_by_ms() const { return keeps_expired_ ? 0 : state_.time_ms; }
+  // Nothing expires for the rest of this entry (kv/commands/import.hpp).
+  void keep_expired() { keeps_expired_ = true; }
   // For commands that read. Beyond the bounds of an entry, lookups fail.
   [[nodiscard]] const Batch& batch() const { return rows_; }
   // The same for rows that belong to no key, such as the pages of collections.
@@ -174,6 +215,8 @@ class Keyspace {
   bool rename(std::string_view from, std::string_view to);
   // Removes the key if it has expired.
   bool remove_if_expired(std::string_view key);
+  // Removes some expired fields of a hash. Returns false if it has none.
+  bool remove_expired_fields(std::string_view key);
   // Whether a watched key is unchanged: see WatchToken.
   [[nodiscard]] bool is_unchanged(std::string_view key, const struct WatchToken& token);
   // The earliest expiry time that put() has set.
@@ -202,6 +245,9 @@ class Keyspace {
 
   // ---- For scripts
   [[nodiscard]] CompiledScripts& scripts() { return scripts_; }
+  void report_to(CalledCommands& called) { called_ = &called; }
+  // Null: no client waits for this entry.
+  [[nodiscard]] CalledCommands* called() const { return called_; }
 
   // ---- For clients that cache values (kv/applied_reports.hpp)
   void report_to(ChangeReports& reports) {
@@ -225,6 +271,10 @@ class Keyspace {
   void begin_command(std::span<const std::string_view> args) {
     if (reports_changes()) events_->begin_command(args);
   }
+  // For a command whose events depend on the data. Call it before put() or erase().
+  void name_events(std::string_view first, std::string_view second = {}) {
+    if (reports_changes()) events_->name_events(first, second);
+  }
   // Reports an event that put() and erase() do not know of. Call it after them.
   void add_event(KeyEventClass event_class, std::string_view name, std::string_view key) {
     if (reports_changes()) events_->add(event_class, name, database_, key);
@@ -242,15 +292,15 @@ class Keyspace {
 
   // Reads the row of a key, expired or not, unless it is loaded already.
   void load(std::string_view key);
-  [[nodiscard]] bool is_expired() const {
-    return found_ && value_.expires_at_ms && *value_.expires_at_ms <= state_.time_ms;
-  }
-  void drop_expiry();
+  [[nodiscard]] bool is_expired() const { return found_ && has_expired(value_, expired_by_ms()); }
+  // The loaded key gets this value; null: it is removed.
+  void index_expiry(const StoredValue* next);
+  void report_expiry();
   void report_write(std::optional<std::uint64_t> expires_at_ms);
   enum class Pages : std::uint8_t { kDrop, kKeep };
   bool erase(std::string_view key, Pages pages);
   // Drops the pages of the loaded value, unless `next` has the same ones.
-  void drop_pages(std::string_view next);
+  void drop_pages(const StoredValue& next);
   // The loaded key gets this value, or none (kString).
   void report(ValueType type, std::string_view data);
   // Database 0 has no counts of its own: see counts_of().
@@ -303,7 +353,9 @@ class Keyspace {
   GainReports* gains_ = nullptr;  // null: no client has waited yet
   ChangedKeys* changes_ = nullptr;
   KeyUses* uses_ = nullptr;  // null: no OBJECT IDLETIME yet
+  CalledCommands* called_ = nullptr;
   bool has_exceeded_budget_ = false;
+  bool keeps_expired_ = false;
   bool adds_nothing_ = false;
   CompiledScripts scripts_;
 };
@@ -362,9 +414,8 @@ inline Lookup read_value(const OrderedMap& map, std::uint32_t number, Slot slot,
 }
 
 inline Lookup at_times(const StoredValue& value, const ReadTimes& times) {
-  if (!value.expires_at_ms) return Lookup::kFound;
-  if (*value.expires_at_ms <= times.state_ms) return Lookup::kAbsent;
-  return *value.expires_at_ms <= times.now_ms ? Lookup::kDue : Lookup::kFound;
+  if (has_expired(value, times.state_ms)) return Lookup::kAbsent;
+  return has_expired(value, times.now_ms) ? Lookup::kDue : Lookup::kFound;
 }
 
 inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, const ReadTimes& times,
@@ -417,16 +468,33 @@ inline const StoredValue* Keyspace::get(std::string_view key) {
   return found_ && !is_expired() ? &value_ : nullptr;
 }
 
-inline void Keyspace::drop_expiry() {
-  if (!found_ || !value_.expires_at_ms) return;
-  expiry_key(*value_.expires_at_ms, map_key_, expiry_key_);
-  batch_.erase(expiry_key_);
-  count_expiring(-1);
+inline void Keyspace::index_expiry(const StoredValue* next) {
+  if (found_ && value_.expires_at_ms) count_expiring(-1);
+  if (next != nullptr && next->expires_at_ms) count_expiring(1);
+  const std::uint64_t before_ms = found_ ? due_ms(value_) : 0;
+  const std::uint64_t next_ms = next != nullptr ? due_ms(*next) : 0;
+  if (before_ms == next_ms) return;
+  if (before_ms != 0) {
+    expiry_key(before_ms, map_key_, expiry_key_);
+    batch_.erase(expiry_key_);
+  }
+  if (next_ms == 0) return;
+  expiry_key(next_ms, map_key_, expiry_key_);
+  batch_.put(expiry_key_, {});
+  (void)rows_.count_work(kFirstChangeBytes);
+  earliest_new_expiry_ms_ = std::min(earliest_new_expiry_ms_, next_ms);
+}
+
+inline void Keyspace::report_expiry() {
+  if (value_.expires_at_ms.value_or(kNever) <= expired_by_ms())
+    return events_->expired(database_, key_);
+  add_event(kHashEvents, "hexpired", key_);
+  add_event(kGenericEvents, "del", key_);
 }
 
 inline void Keyspace::put(std::string_view key, std::string_view data,
                           std::optional<std::uint64_t> expires_at_ms, ValueType type) {
-  if (expires_at_ms && *expires_at_ms <= state_.time_ms) {
+  if (expires_at_ms && *expires_at_ms <= expired_by_ms()) {
     (void)erase(key);
     note_creation();
     note_removal(index_);  // the key existed for a moment, which WATCH of an absent key must notice
@@ -437,25 +505,16 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   if (reports_changes()) report_write(expires_at_ms);
   if (changes_ != nullptr) changes_->add(key, index_);
   if (gains_ != nullptr) report(type, data);
-  drop_pages(type == ValueType::kString ? std::string_view() : data);
   StoredValue next;
   next.type = type;
   next.data = data;
   next.created_at_ms = state_.time_ms;
   next.expires_at_ms = expires_at_ms;
   next.mod_index = index_;
+  drop_pages(next);
   codec::encode(next, encoded_);
-  if (!found_ || value_.expires_at_ms != expires_at_ms) {
-    drop_expiry();
-    if (!found_) count_key(1);
-    if (expires_at_ms) {
-      expiry_key(*expires_at_ms, map_key_, expiry_key_);
-      batch_.put(expiry_key_, {});
-      (void)rows_.count_work(kFirstChangeBytes);
-      earliest_new_expiry_ms_ = std::min(earliest_new_expiry_ms_, *expires_at_ms);
-      count_expiring(1);
-    }
-  }
+  if (!found_) count_key(1);
+  if (may_expire(next) || (found_ && may_expire(value_))) index_expiry(&next);
   batch_.put(map_key_, encoded_);
   (void)rows_.count_work(kFirstChangeBytes);
   count_copied(data.size());
@@ -469,7 +528,7 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
 inline void Keyspace::report_write(std::optional<std::uint64_t> expires_at_ms) {
   using Expiry = KeyEvents::Expiry;
   const bool was_there = found_ && !is_expired();
-  if (found_ && !was_there) events_->expired(database_, key_);
+  if (found_ && !was_there) report_expiry();
   const bool has_same = was_there && value_.expires_at_ms == expires_at_ms;
   const Expiry expiry = has_same ? Expiry::kSameTime : Expiry::kNewTime;
   events_->written(database_, key_, !was_there, expires_at_ms ? expiry : Expiry::kNever);
@@ -489,9 +548,9 @@ inline bool Keyspace::erase(std::string_view key, Pages pages) {
   if (pages == Pages::kDrop) drop_pages({});
   const bool was_there = !is_expired();
   if (reports_changes()) {
-    was_there ? events_->removed(database_, key) : events_->expired(database_, key);
+    was_there ? events_->removed(database_, key) : report_expiry();
   }
-  drop_expiry();
+  index_expiry(nullptr);
   batch_.erase(map_key_);
   (void)rows_.count_work(kFirstChangeBytes);
   forget_kept();
@@ -512,13 +571,32 @@ inline bool Keyspace::remove_if_expired(std::string_view key) {
 
 // ---- Collections
 
-inline void Keyspace::drop_pages(std::string_view next) {
+inline bool Keyspace::remove_expired_fields(std::string_view key) {
+  const StoredValue* value = get(key);
+  if (value == nullptr || !has_field_times(*value) ||
+      field_times(*value).first_ms > expired_by_ms())
+    return false;
+  collections::Hash hash(rows_, value->data, expired_by_ms(), [&] { return new_collection(key); });
+  hash.remove_expired();
+  const std::string data = hash.encoded();
+  failed_ = failed_ || hash.failed();
+  if (failed_) return false;
+  put(key, data, value->expires_at_ms, ValueType::kHash);
+  add_event(kHashEvents, "hexpired", key);
+  return true;
+}
+
+inline void Keyspace::drop_pages(const StoredValue& next) {
   if (!found_ || value_.type == ValueType::kString) return;
-  const auto header = collections::read_header(value_.data);
-  if (!header) return;
-  const auto next_header = collections::read_header(next);
-  if (next_header && next_header->id == header->id) return;
-  collections::drop_all_pages(batch_, header->id);
+  const auto drop = [this](std::string_view before, std::string_view after) {
+    const auto header = collections::read_header(before);
+    if (!header) return;
+    const auto next_header = collections::read_header(after);
+    if (!next_header || next_header->id != header->id)
+      collections::drop_all_pages(batch_, header->id);
+  };
+  drop(value_.data, next.type == ValueType::kString ? "" : next.data);
+  if (has_field_times(value_)) drop(field_times(value_).sorted_set, field_times(next).sorted_set);
 }
 
 // When a stream is removed, the clients that wait in its consumer groups get an error.
@@ -652,7 +730,8 @@ inline bool Keyspace::is_unchanged(std::string_view key, const WatchToken& token
   const bool there = get(key) != nullptr;
   const Index mod_index = found_ ? value_.mod_index : Index{};
   if (there != token.there) return false;
-  if (there) return mod_index == token.mod_index;
+  // A field may have expired after WATCH. Once it is removed, the next attempt can succeed.
+  if (there) return mod_index == token.mod_index && !remove_expired_fields(key);
   const bool is_recorded = token.seen_at != Index{} && state_.removals_since <= token.seen_at;
   return is_recorded && mod_index <= token.seen_at && last_removal() <= token.seen_at;
 }

@@ -444,19 +444,17 @@ class ScriptUser {
     return refusal(*find_command(commands_, args[0]), args);
   }
 
-  // The texts of Redis. Empty for kNothing.
+  // The texts of Redis, but a log entry does not have the user's name. Empty for kNothing.
   [[nodiscard]] static std::string_view text_of(Denial denial) {
     switch (denial) {
       case Denial::kNothing:
         return {};
       case Denial::kCommand:
-        return "ERR The user executing the script can't run this command or subcommand";
+        return "ERR ACL failure in script: User has no permissions to run this command";
       case Denial::kKey:
-        return "ERR The user executing the script can't access at least one of the keys mentioned "
-               "in the command arguments";
+        return "ERR ACL failure in script: No permissions to access a key";
       case Denial::kChannel:
-        return "ERR The user executing the script can't publish to the channel mentioned in the "
-               "command";
+        return "ERR ACL failure in script: No permissions to access a channel";
     }
     return {};
   }

@@ -33,8 +33,8 @@ inline constexpr auto kClusterCommands = in_group("cluster", std::to_array<Comma
 }));
 inline constexpr auto kCommandCommands = in_group("server", std::to_array<Command>({
     {.name = "command|count", .arity = 2, .flags = kAboutServer},
-    {.name = "command|getkeys", .arity = -4, .flags = kAboutServer},
-    {.name = "command|getkeysandflags", .arity = -4, .flags = kAboutServer},
+    {.name = "command|getkeys", .arity = -3, .flags = kAboutServer},
+    {.name = "command|getkeysandflags", .arity = -3, .flags = kAboutServer},
     {.name = "command|info", .arity = -2, .flags = kAboutServer},
     {.name = "command|list", .arity = -2, .flags = kAboutServer},
 }));
@@ -68,11 +68,6 @@ inline constexpr auto kOtherCommands = std::to_array<Command>({
            "releases have different texts";
   }
   return "ERR Unknown Redis command called from script";
-}
-
-// XREAD and XREADGROUP with BLOCK. Redis refuses them, although BLMPOP is allowed.
-[[nodiscard]] inline bool asks_to_block(const Command& command, Args args) {
-  return command.keys.streams_at != 0 && command.waits(args).has_value();
 }
 
 // For redis.acl_check_cmd(); nullopt: the command is unknown. A null `user` may do everything.

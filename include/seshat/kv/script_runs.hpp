@@ -216,9 +216,6 @@ inline std::string why_not(std::string_view body) {
   if (!denial.empty()) return std::string(denial);
   const std::string_view outside = key_scope::why_not_in_script(scope, *command, args);
   if (!outside.empty()) return std::string(outside);
-  if (asks_to_block(*command, args)) {
-    return "ERR " + std::string(args[0]) + " command is not allowed with BLOCK option from scripts";
-  }
   const bool may_write = !is_read_only || !command->is_write();
   return may_write ? "" : "ERR Write commands are not allowed from read-only scripts.";
 }
@@ -245,17 +242,33 @@ class CommandsWithLimit : public script::Commands {
     return given_ = steps_left();
   }
 
+  bool call(Args args, resp::Protocol protocol, std::string& reply) final {
+    const Command* const command = known_commands().find(args);
+    const bool may_continue = run(command, args, protocol, reply);
+    if (called_ != nullptr && command != nullptr)
+      called_->add(command->name, database(), args, reply.starts_with('-'));
+    return may_continue;
+  }
+
  protected:
-  CommandsWithLimit(const LimitedRows<Rows>& rows, std::string_view permissions)
+  CommandsWithLimit(const LimitedRows<Rows>& rows, std::string_view permissions,
+                    CalledCommands* called)
       : user_(script_user(permissions, known_commands().all())),
         rows_(rows),
-        given_(steps_left()) {}
+        given_(steps_left()),
+        called_(called) {}
+
+  // As call(). A null `command` is unknown.
+  virtual bool run(const Command* command, Args args, resp::Protocol protocol,
+                   std::string& reply) = 0;
+  [[nodiscard]] virtual std::uint32_t database() const = 0;
 
   const ScriptUser* const user_;  // null: it may do everything
 
  private:
   const LimitedRows<Rows>& rows_;
   std::int64_t given_;  // to the script, by the last call
+  CalledCommands* const called_;
 };
 
 // ---- Log entries --------------------------------------------------------------------------------
@@ -264,12 +277,13 @@ class CommandsWithLimit : public script::Commands {
 class CommandsOfEntry final : public CommandsWithLimit<Batch> {
  public:
   CommandsOfEntry(const CommandToApply& to_apply, bool is_read_only)
-      : CommandsWithLimit(to_apply.keys.rows(), to_apply.permissions),
+      : CommandsWithLimit(to_apply.keys.rows(), to_apply.permissions, to_apply.keys.called()),
         to_apply_(to_apply),
         is_read_only_(is_read_only) {}
 
   // Returns false if the entry can't be applied now, or writes or reads too much.
-  bool call(Args args, resp::Protocol protocol, std::string& reply) override {
+  bool run(const Command* command, Args args, resp::Protocol protocol,
+           std::string& reply) override {
     resp::Writer writer(reply, protocol);
     if (is_select(args)) {
       const auto database =
@@ -281,7 +295,6 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
       publish(args, writer);
       return has_room();
     }
-    const Command* const command = known_commands().find(args);
     std::string refusal = refusal_of(command, args, is_read_only_, user_, to_apply_.scope);
     if (refusal.empty()) refusal = kv::size_error(*command, args, to_apply_);
     if (!refusal.empty()) {
@@ -312,6 +325,7 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
   }
 
  private:
+  [[nodiscard]] std::uint32_t database() const override { return to_apply_.keys.database(); }
   [[nodiscard]] bool has_room() const {
     return to_apply_.keys.cost_bytes() <= to_apply_.budget->memory_bytes;
   }
@@ -430,20 +444,20 @@ class RecordingMap final : public OrderedMap {
 class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
  public:
   CommandsOfRead(const ReadCall& read, const LimitedMap& map, bool is_read_only)
-      : CommandsWithLimit(map, read.permissions),
+      : CommandsWithLimit(map, read.permissions, read.called),
         read_(read),
         map_(map),
         is_read_only_(is_read_only),
         database_(read.database) {}
 
-  bool call(Args args, resp::Protocol protocol, std::string& reply) override {
+  bool run(const Command* command, Args args, resp::Protocol protocol,
+           std::string& reply) override {
     resp::Writer writer(reply, protocol);
     if (is_select(args)) {
       database_ = selected(args, user_, read_.scope, database_, writer).value_or(database_);
       return true;
     }
     const bool publishes = is_publish(args);
-    const Command* const command = known_commands().find(args);
     const std::string refusal = publishes
                                     ? std::string(why_not_publish(args, is_read_only_, user_))
                                     : refusal_of(command, args, is_read_only_, user_, read_.scope);
@@ -481,6 +495,7 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
   [[nodiscard]] Lookup stopped_by() const { return stopped_by_; }
 
  private:
+  [[nodiscard]] std::uint32_t database() const override { return database_; }
   [[nodiscard]] bool stop(Lookup why) {
     stopped_by_ = why;
     return false;

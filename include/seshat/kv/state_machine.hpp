@@ -402,7 +402,7 @@ inline void KeyValueMachine::add_cost(Keyspace& keys, Outcome& outcome, const Ap
   const std::uint64_t counted_bytes = std::min(rows.work_bytes(), rows.budget().work_bytes);
   const std::uint64_t work_bytes = counted_bytes + keys.scripts().uncounted_work_bytes;
   outcome.was_slow = counted_bytes > kSlowWorkBytes;
-  cost.size_bytes += outcome.reply.size() + keys.cost_bytes();
+  cost.size_bytes += outcome.reply.size() + outcome.called.size() + keys.cost_bytes();
   cost.work_bytes += work_bytes;
   const bool is_long = options.is_urgent
                            ? cost.work_bytes > kUrgentBatchWorkBytes
@@ -445,8 +445,14 @@ inline Result<Outcome> KeyValueMachine::apply_operation(const Work& work) {
       keys.select(operation.database);
       return run_alone(work);
     case OperationType::kTransaction:
-    case OperationType::kScripts:
       return transact(work);
+    case OperationType::kScripts: {
+      CalledCommands called(operation.is_monitored);
+      if (is_awaited) keys.report_to(called);
+      Result<Outcome> outcome = transact(work);
+      if (outcome) outcome->called = called.report();
+      return outcome;
+    }
     case OperationType::kOutbox:
     case OperationType::kOutboxScripts:
       return run_outbox(work);
@@ -592,6 +598,10 @@ inline Result<Outcome> KeyValueMachine::run_outbox(const Work& work) {
 // values are large, the other keys are left to a later entry (Expiry::done).
 inline Result<Outcome> KeyValueMachine::remove_expired(const Operation& operation, Keyspace& keys) {
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
+  std::string mark;
+  const Lookup import = keys.rows().get(kImportKey, mark);
+  if (import != Lookup::kFound && import != Lookup::kAbsent) keys.fail();
+  if (import != Lookup::kAbsent) return outcome;
   ArgumentReader in(operation.arguments);
   while (!in.at_end() && keys.rows().work_bytes() <= kBatchWorkBytes) {
     const auto number = in.number<std::uint32_t>();
@@ -599,6 +609,8 @@ inline Result<Outcome> KeyValueMachine::remove_expired(const Operation& operatio
     if (in.failed()) return Error{"an expired key has no database"};
     if (!keys.select_number(number)) continue;
     outcome.integer += keys.remove_if_expired(key[0]) ? 1 : 0;
+    while (keys.rows().work_bytes() <= kBatchWorkBytes && keys.remove_expired_fields(key[0])) {
+    }
   }
   return outcome;
 }

@@ -68,11 +68,11 @@ struct Selector {
 };
 
 struct User {
-  enum class Payloads : std::uint8_t { kUnset, kSkip, kCheck };
+  enum class Payloads : std::uint8_t { kSkip, kCheck };
 
   bool is_on = false;  // may log in
   bool has_no_password = false;
-  Payloads payloads = Payloads::kUnset;         // only shown: RESTORE checks every payload
+  Payloads payloads = Payloads::kCheck;         // only shown: RESTORE checks every payload
   std::vector<std::string> passwords;           // SHA-256, 64 hexadecimal digits
   std::vector<Selector> selectors{Selector{}};  // the first one always exists
 
@@ -295,7 +295,6 @@ inline std::string_view apply_rule(User& user, std::string_view rule, const Name
     user.selectors.resize(1);
   } else if (is("reset")) {
     user = User();
-    user.payloads = User::Payloads::kCheck;
   } else if (std::string_view("><#!").find(rule[0]) != std::string_view::npos) {
     return change_passwords(user, rule);
   } else if (rule.size() > 1 && rule.starts_with('(') && rule.ends_with(')')) {

@@ -101,10 +101,11 @@ class FrozenRecords {
           const std::optional<ValuePlace> place = place_of_row(row);
           is_damaged = is_damaged || !value || !place;
           if (is_damaged) return false;
-          if (value->expires_at_ms && *value->expires_at_ms <= time_ms_) return true;
+          if (has_expired(*value, time_ms_)) return true;
           const std::optional<std::uint32_t> database = databases_.database_of(place->number);
           if (!database) return true;  // it was emptied
-          const auto type = backup_type_of(value->type);
+          const auto type =
+              has_field_times(*value) ? backup::Type::kExpiringHash : backup_type_of(value->type);
           if (!type) lacking = name_of(value->type);
           if (!type) return false;
           const backup::Record record{*database, *type, place->key, value->data,
@@ -168,16 +169,21 @@ class FrozenRecords {
                                            std::string& records) {
     if (type == ValueType::kStream) return read_parts(record, records);
     collections::Collection collection(*map_, record.value, collections::order_of(type));
+    std::optional<Hash> hash;  // expired fields are included, with their times
+    if (record.type == backup::Type::kExpiringHash) hash.emplace(*map_, record.value, 0);
     const std::uint64_t size = collection.size();
     std::string value;
     backup::begin_elements(next_element_, size, value);
     collection.visit(next_element_, size - next_element_, collections::Direction::kForward,
                      [&](const collections::Element& element) {
-                       backup::append_element(record.type, backup_element(type, element), value);
+                       backup::append_element(
+                           record.type,
+                           hash ? backup_field(*hash, element) : backup_element(type, element),
+                           value);
                        ++next_element_;
                        return value.size() < backup::kElementsSizeBytes;
                      });
-    if (collection.failed()) return Error{"a page can't be read"};
+    if (collection.failed() || (hash && hash->failed())) return Error{"a page can't be read"};
     record.value = value;
     backup::append_record(record, records);
     if (next_element_ < size) return true;

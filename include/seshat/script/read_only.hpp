@@ -153,7 +153,10 @@ inline void protect_globals(lua_State* lua) {
   lua_pushvalue(lua, LUA_GLOBALSINDEX);
   const int globals = lua_gettop(lua);
   for (lua_pushnil(lua); lua_next(lua, globals) != 0; lua_pop(lua, 1)) {
-    if (lua_istable(lua, -1) && lua_rawequal(lua, -1, globals) == 0) read_only::protect(lua);
+    if (!lua_istable(lua, -1) || lua_rawequal(lua, -1, globals) != 0) continue;
+    // A table with two names is protected already.
+    read_only::push_part(lua, lua_gettop(lua), read_only::kContents) ? lua_pop(lua, 1)
+                                                                     : read_only::protect(lua);
   }
   read_only::protect(lua);
   lua_pop(lua, 3);

@@ -31,8 +31,8 @@
 namespace seshat::script {
 
 // The version of Redis whose scripts run here.
-inline constexpr const char* kRedisVersion = "7.0.15";
-inline constexpr int kRedisVersionNumber = 0x0007000f;
+inline constexpr const char* kRedisVersion = "7.4.7";
+inline constexpr int kRedisVersionNumber = 0x00070407;
 
 // Where the registry keeps the functions of the loaded library, by their names.
 inline constexpr int kFunctionsSlot = 2;
@@ -47,8 +47,10 @@ namespace redis_library {
 
 // ---- Commands -----------------------------------------------------------------------------------
 
-// The arguments of a command. With 17 digits, a number can be read back without loss.
+// The arguments of a command. A number can be read back without loss.
 struct Arguments {
+  static constexpr std::uint64_t kStepsPerNumber = 60;
+
   std::vector<std::string_view> words;
   std::vector<std::string> numbers;  // that `words` points to
   std::size_t size_bytes = 0;
@@ -60,7 +62,9 @@ struct Arguments {
     numbers.reserve(static_cast<std::size_t>(count));  // so that no text moves
     for (int i = 1; i <= count; ++i) {
       if (lua_type(lua, i) == LUA_TNUMBER) {
-        words.push_back(numbers.emplace_back(number_text(lua, lua_tonumber(lua, i), 17)));
+        charge(lua, kStepsPerNumber);
+        words.push_back(
+            numbers.emplace_back(resp::number_text(lua_tonumber(lua, i) + 0.0)));  // -0 becomes 0
       } else if (lua_type(lua, i) == LUA_TSTRING) {
         words.push_back(text_at(lua, i));
       } else {
@@ -374,6 +378,8 @@ inline void open_redis_library(lua_State* lua) {
   }
   lua_pushstring(lua, kRedisVersion);
   lua_setfield(lua, -2, "REDIS_VERSION");
+  lua_pushvalue(lua, -1);
+  lua_setglobal(lua, "server");  // its name in Valkey
   lua_setglobal(lua, "redis");
 }
 

@@ -3,7 +3,7 @@
 //   redis.call():  ":1\r\n" ──> 1      "+OK\r\n" ──> {ok = "OK"}      "$-1\r\n" ──> false
 //   return value:  1 ──> ":1\r\n"      {1, 2, nil, 3} ──> 1 and 2     {err = "X y"} ──> "-X y\r\n"
 //
-// The rules are those of Redis 7.0 ("Data type conversion" in its documentation of scripts), for
+// The rules are those of Redis 7.4 ("Data type conversion" in its documentation of scripts), for
 // RESP2 and, after redis.setresp(3), for RESP3.
 //
 // Threads: those of the interpreter.

@@ -82,6 +82,8 @@ class AclLog {
     std::string client;  // the latest one, as in CLIENT LIST
     std::uint64_t at_ms = 0;
     std::uint64_t count = 1;
+    std::uint64_t id = 0;
+    std::uint64_t first_at_ms = 0;
   };
   static constexpr std::size_t kMaxEntries = 128;  // the default of Redis
 
@@ -98,6 +100,8 @@ class AclLog {
              known.object == entry.object && known.user == entry.user &&
              entry.at_ms - std::min(known.at_ms, entry.at_ms) <= kSameForMs;
     });
+    entry.id = same != end ? same->id : next_id_++;
+    entry.first_at_ms = same != end ? same->first_at_ms : entry.at_ms;
     if (same != end) {
       entry.count += same->count;
       entries_.erase(same);
@@ -121,6 +125,7 @@ class AclLog {
   static constexpr std::size_t kMaxTextBytes = 1024;
 
   std::deque<Entry> entries_;
+  std::uint64_t next_id_ = 0;
   std::map<std::string_view, std::uint64_t> counts_;  // by reason
 };
 

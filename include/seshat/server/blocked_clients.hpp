@@ -9,8 +9,7 @@
 // So no element goes to two clients, even if the leader or a connection fails.
 //
 // Order:   of the clients of this node that wait for a key, the one that has waited longest tries
-//          first. It keeps its place if another client takes the element first. A client that
-//          waits for several keys tries the one first that was filled first.
+//          first. It keeps its place if another client takes the element first.
 // Wake-up: as many requests try as the key has elements, less those that are trying for it already.
 //          If one of these ends without an element of this key, the next one tries.
 // Threads: the event loop.
@@ -47,8 +46,7 @@ enum class WaitEnd : std::uint8_t {
 class BlockedRequest {
  public:
   // Runs the request again. found_nothing() or remove() follows, perhaps before this returns.
-  // `first_key`: it looks at this one of its keys first; null: at any.
-  virtual void try_again(const std::string* first_key) = 0;
+  virtual void try_again() = 0;
   // Answers the request. remove() follows before this returns.
   virtual void give_up(WaitEnd why) = 0;
   [[nodiscard]] virtual std::uint64_t client_id() const = 0;
@@ -277,7 +275,7 @@ inline void BlockedClients::start(Id id, const std::optional<Key>& wanted) {
   before = wanted;
   found->second.is_dirty = false;
   has_tried_ = true;
-  found->second.request->try_again(wanted ? &wanted->second : nullptr);
+  found->second.request->try_again();
   const auto still = waiting_.find(id);
   if (still == waiting_.end() || !still->second.is_trying) return;
   const AwaitedKeys& awaited = still->second.awaited;

@@ -70,6 +70,7 @@ struct Session {
   bool is_monitor = false;                         // MONITOR
   bool is_blocked = false;                         // BLPOP and others wait for keys
   bool no_evict = false;                           // CLIENT NO-EVICT, which has no effect
+  bool no_touch = false;                           // CLIENT NO-TOUCH
   bool replies_off = false;                        // CLIENT REPLY OFF
   bool skips_reply = false;                        // CLIENT REPLY SKIP came before this request
   bool skips_next_reply = false;                   // this request is CLIENT REPLY SKIP

@@ -492,8 +492,7 @@ class WaitingRequest final : public Type, private BlockedRequest {
 
  private:
   // ---- BlockedRequest
-  void try_again(const std::string* first_key) override {
-    if (first_key != nullptr) put_first(*first_key);
+  void try_again() override {
     if (this->timer) this->timer->restart(requests.host.control().now_us());
     this->mark = {};
     this->repeats = this->waits_for_time = 0;
@@ -505,7 +504,7 @@ class WaitingRequest final : public Type, private BlockedRequest {
     if (verdict.is_allowed()) return this->run_again();
     acl_commands::log_denial(requests.host.control(), session, verdict, *command, words,
                              "toplevel");
-    this->writer().error(acl_commands::no_permission_text(verdict, command->name));
+    this->writer().error(acl_commands::no_permission_text(session, verdict, command->name));
     requests.finish(*this);
   }
   void give_up(WaitEnd why) override {
@@ -540,7 +539,6 @@ class WaitingRequest final : public Type, private BlockedRequest {
     return this->is_read() || this->mark.forwarded_id != 0;
   }
   void keep_from_caches();
-  void put_first(const std::string& key);
 
   BlockedClients::Id id_ = 0;
   bool has_waited_ = false;
@@ -712,18 +710,6 @@ inline void Requests::remember_keys(const Command& command, Args args) {
 }
 
 // ---- WaitingRequest -----------------------------------------------------------------------------
-
-// A pop takes from the first of its keys that has an element. Commands for streams read all keys.
-template <class Type>
-void WaitingRequest<Type>::put_first(const std::string& key) {
-  if (command->keys.streams_at != 0 || moves_element(*command)) return;
-  const std::vector<std::string_view> words(args.begin(), args.end());
-  std::vector<std::size_t> positions;
-  for_each_key_position(*command, words, [&](std::size_t at) { positions.push_back(at); });
-  const auto found =
-      std::ranges::find_if(positions, [&](std::size_t at) { return args[at] == key; });
-  if (found != positions.end()) std::swap(args[positions.front()], args[*found]);
-}
 
 // For a read that may wait (XREAD). Messages do not wait for its reply, because it may never come.
 // So the client may already have been told about a change that the reply does not show.

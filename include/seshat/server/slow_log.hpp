@@ -5,7 +5,7 @@
 //   Monitor          shows the requests of a node's clients as they arrive
 //
 // Passwords are never logged. The numbers of entries and samples, and their sizes, are bounded as
-// in Redis 7.0.
+// in Redis 7.4.
 //
 // Threads: one at a time. There is no clock: callers pass the time.
 // Copy:    needs base/bytes.hpp and base/glob.hpp.
@@ -160,6 +160,13 @@ class Monitor {
     }
     lines_ += "\r\n";
   }
+  // A call of a script. Each argument is quoted, and has a space before it.
+  void show_call(std::uint64_t wall_us, std::uint32_t database, std::string_view arguments) {
+    if (lines_.size() >= kMaxLinesBytes) return (void)++left_out_;
+    monitor_detail::append_origin(lines_, wall_us, "lua", database);
+    lines_.append(arguments).append("\r\n");
+  }
+
   // Returns the lines since the last call, as complete replies.
   // Clients parse each line, so the number of missing requests has the form of a request.
   [[nodiscard]] std::string take_lines() {

@@ -141,7 +141,8 @@ class SqlKeys final : public sql::Keys {
       return Error{"ERR DB index is out of range: see seshat.database and client.databases"};
     }
     const Command* command = kv::find(args);
-    if (command == nullptr || !command->is_about_keys() || command->kind == CommandKind::kWatch) {
+    if (command == nullptr || !command->is_about_keys() || command->has(kAdmin) ||
+        command->kind == CommandKind::kWatch) {
       const std::string_view name = args.empty() ? "" : args[0].substr(0, 64);
       return Error{"ERR '" + std::string(name) + "' is not a command about keys"};
     }

@@ -163,6 +163,7 @@ class ServerStats {
     Histogram took;              // of all calls
     std::uint64_t failed = 0;    // how many of the calls
     std::uint64_t rejected = 0;  // refused before they ran; not in `took`
+    std::uint64_t nested = 0;    // calls in transactions and scripts; not in `took`
   };
   struct Answered {
     std::string_view client;  // its address
@@ -241,6 +242,13 @@ class ServerStats {
   [[nodiscard]] const std::map<std::string_view, CommandStats>& commands() const {
     return commands_;
   }
+  // Their time belongs to EXEC or to the script.
+  void count_nested(std::string_view command, std::uint64_t calls, std::uint64_t failed) {
+    CommandStats& stats = commands_[command];
+    stats.nested += calls;
+    stats.failed += failed;
+  }
+
   // Counts a request that was refused before its command ran. `command`: see count(); empty: there
   // is no such command.
   void count_refused(std::string_view command) {
@@ -267,7 +275,7 @@ class ServerStats {
   // "cmdstat_get:calls=2,usec=11,usec_per_call=5.50,rejected_calls=0,failed_calls=0".
   void append_command_stats(std::string& out) const {
     for (const auto& [name, stats] : commands_) {
-      const std::uint64_t calls = stats.took.count();
+      const std::uint64_t calls = stats.took.count() + stats.nested;
       const std::uint64_t took_us = stats.took.sum_us();
       out.append("cmdstat_").append(name);
       out += ":calls=" + std::to_string(calls) + ",usec=" + std::to_string(took_us) +

@@ -1,7 +1,7 @@
 // Runs every script of scripts.txt here and in a real redis-server, and compares the bytes of the
 // replies. redis.call() asks that server, too, so that only the language and its libraries count.
 //
-// Without redis-server 7.0, the test is skipped.
+// Without redis-server 7.4, the test is skipped.
 #ifdef SESHAT_WITH_LUA
 
 #include <signal.h>
@@ -34,8 +34,9 @@ class RedisServer {
     process_ = fork();
     if (process_ != 0) return;
     const std::string log = (dir_.path() / "log").string();
-    // Debian's redis-tools has the server, too, but only under another name.
-    for (const char* program : {"redis-server", "redis-check-rdb"}) {
+    // `make redis-test` installs the first one. Debian's redis-tools has the server, too, but only under another name.
+    for (const char* program :
+         {"build/servers/redis-7.4/bin/redis-server", "redis-server", "redis-check-rdb"}) {
       execlp(program, "redis-server", "--port", "0", "--unixsocket", socket_path_.c_str(), "--save",
              "", "--logfile", log.c_str(), nullptr);
     }
@@ -118,14 +119,14 @@ class AskRedis final : public script::Commands {
   Connection& connection_;
 };
 
-TEST_CASE("scripts have the same replies as in Redis 7.0", "[script]") {
+TEST_CASE("scripts have the same replies as in Redis 7.4", "[script]") {
   RedisServer server;
   const int socket = server.connect();
   if (tests::skips(socket < 0 ? std::optional("there is no redis-server") : std::nullopt)) return;
   Connection redis(socket);
   const std::string info = redis.ask(std::vector<std::string_view>{"INFO", "server"});
-  const bool is_7_0 = info.find("redis_version:7.0.") != std::string::npos;
-  if (tests::skips(is_7_0 ? std::nullopt : std::optional("redis-server is not version 7.0")))
+  const bool is_7_4 = info.find("redis_version:7.4.") != std::string::npos;
+  if (tests::skips(is_7_4 ? std::nullopt : std::optional("redis-server is not version 7.4")))
     return;
   AskRedis commands(redis);
   script::Interpreter lua;

@@ -45,6 +45,11 @@ node, as in Redis Cluster. So does `PUBSUB`, except for
 nodes. Inside `MULTI`, `SUBSCRIBE` and `PUBLISH` take effect when the transaction has been applied.
 )";
   }
+  if (group == "hash") {
+    return R"(
+Fields expire by the leader's time, as keys do, and never return after a failover. A hash ends with its last field.
+)";
+  }
   if (group == "list") {
     return R"(
 `BLPOP`, `BRPOP`, `BLMOVE`, `BRPOPLPUSH`, `BLMPOP` and, for sorted sets, `BZPOPMIN`, `BZPOPMAX` and `BZMPOP` wait until
@@ -73,7 +78,7 @@ node, whatever its processor. Without `STORE` and `STOREDIST`, `GEORADIUS` and `
   }
   if (group == "hyperloglog") {
     return R"(
-The values are strings with the bytes of Redis 7.0. The standard error is 0.81 %. `PFCOUNT` only reads, so it does not
+The values are strings with the bytes of Redis 7.4. The standard error is 0.81 %. `PFCOUNT` only reads, so it does not
 store the count with the value.
 )";
   }
@@ -85,7 +90,7 @@ entries in steps of 100.
 With `BLOCK`, `XREAD` and `XREADGROUP` wait until there is an entry. If several clients of one node wait in the same
 consumer group, the one that has waited longest is served first. `XREADGROUP`, `XCLAIM` and `XAUTOCLAIM` stop when
 their reply reaches 8 MB; a further call returns the other entries. If a stream is removed or replaced, `XREAD` keeps
-waiting, and `XREADGROUP` ends with `UNBLOCKED`.
+waiting, and `XREADGROUP` ends with an error.
 )";
   }
   if (group != "transactions") return {};
@@ -104,7 +109,7 @@ for a 32nd of their size. A transaction runs at most 256 slow commands about the
 )";
 }
 
-// tests/redis/docs.py checks that no command of Redis 7.0 is forgotten here.
+// tests/redis/docs.py checks that no command of Redis 7.4 is forgotten here.
 constexpr std::string_view kOtherCommands = R"(
 ## Patterns
 
@@ -128,7 +133,7 @@ A step looks at one byte of a pattern. The number of subscriptions has no limit;
 
 ## Different
 
-These commands do not do all that they do in Redis 7.0. `tests/redis/differences.txt` has the details of replies.
+These commands do not do all that they do in Redis 7.4. `tests/redis/differences.txt` has the details of replies.
 
 | command | difference |
 |---|---|
@@ -138,11 +143,13 @@ These commands do not do all that they do in Redis 7.0. `tests/redis/differences
 | `PUBLISH`, `SPUBLISH` | return 0 inside a script, because every node sends the message to its own clients |
 | `INCRBYFLOAT`, `HINCRBYFLOAT` | add decimals exactly, up to the largest double; Redis rounds as its processor does |
 | `BGSAVE`, `LASTSAVE` | `BGSAVE` writes a copy of all keys for Redis to `dump.rdb`; the node never reads it, because all data is on disk already |
-| `WAIT` | returns at once, because a majority has every acknowledged write on disk; it counts the other voters that have all of them |
+| `WAIT`, `WAITAOF` | returns at once, because a majority has every acknowledged write on disk; it counts the other voters that have all of them |
 | `INFO` | with `--applications`, shows a standalone server to clients that have not asked for the slots; plain `INFO` still shows `cluster_enabled:1`, because the cluster client of redis-py 4 needs that |
 | `CONFIG SET` | changes the settings that can change while a node runs, until it is restarted; [some settings of Redis](operations.md#settings-of-redis-that-have-no-effect) are accepted, and have no effect |
 | `ACL SETUSER`, `ACL DELUSER` | not allowed inside `MULTI`; users belong to the whole cluster, so `ACL SAVE` does nothing |
 | `CLIENT NO-EVICT` | has no effect: such a client may still be disconnected for `maxmemory-clients` |
+| `CLIENT NO-TOUCH` | only for reads outside of `MULTI` and scripts |
+| `MONITOR` | shows the commands of a script when it has ended, and at most 64 kB of them |
 | `SYNC` | sends a dump of all keys once, and not the writes after it |
 | `OBJECT ENCODING` | names the encoding that Redis would choose for a value that was just written |
 | `OBJECT FREQ` | is always an error, as in Redis with its default settings |
@@ -152,13 +159,16 @@ These commands do not do all that they do in Redis 7.0. `tests/redis/differences
 
 `HELP`, which every command with subcommands has, is not listed on this page.
 
-| commands of Redis 7.0 | why |
+JSON, search, vectors, arrays, Bloom filters and time series are not part of Seshat. Use [SQL](sql.md) for them: `jsonb`, full-text
+search and pgvector work. Other commands of Redis 8 and Valkey that this page does not list are missing, too.
+
+| commands of Redis 7.4 | why |
 |---|---|
 | `SAVE`, `BGREWRITEAOF` | every write is on disk when it is acknowledged; use `seshat backup` for copies |
 | `REPLICAOF`, `SLAVEOF`, `PSYNC`, `FAILOVER`, `RESTORE-ASKING` | nodes replicate by Raft; use `seshat join`, `seshat leave` and `seshat transfer-leader` |
 | `CLUSTER ADDSLOTS`, `CLUSTER ADDSLOTSRANGE`, `CLUSTER BUMPEPOCH`, `CLUSTER COUNT-FAILURE-REPORTS`, `CLUSTER DELSLOTS`, `CLUSTER DELSLOTSRANGE`, `CLUSTER FAILOVER`, `CLUSTER FLUSHSLOTS`, `CLUSTER FORGET`, `CLUSTER MEET`, `CLUSTER REPLICAS`, `CLUSTER REPLICATE`, `CLUSTER RESET`, `CLUSTER SAVECONFIG`, `CLUSTER SET-CONFIG-EPOCH`, `CLUSTER SETSLOT`, `CLUSTER SLAVES` | one shard has all slots, and [members](membership.md) change with the commands above |
 | `MIGRATE` | use `DUMP` and `RESTORE`, or [`seshat import`](backup.md#moving-from-redis-and-back) |
-| `MODULE LIST`, `MODULE LOAD`, `MODULE LOADEX`, `MODULE UNLOAD` | there are no modules |
+| `MODULE LOAD`, `MODULE LOADEX`, `MODULE UNLOAD` | there are no modules |
 | `MEMORY DOCTOR`, `MEMORY MALLOC-STATS`, `MEMORY PURGE`, `MEMORY STATS`, `LATENCY GRAPH` | use `INFO memory`, `LATENCY HISTOGRAM` and [metrics](monitoring.md) |
 | `DEBUG`, `SCRIPT DEBUG`, `PFSELFTEST`, `LOLWUT` | of use only to the developers of Redis |
 )";
@@ -179,8 +189,8 @@ This page is made from the tables of commands (`include/seshat/kv/commands/*.hpp
 `include/seshat/server/commands/*.hpp`); a test compares them.
 
 `since` is the version of Redis that introduced a command; for `SESHAT.*` it is a version of Seshat.
-Options, replies and errors are those of Redis 7.0, with [exceptions](#different). Some commands are
-[missing](#missing). `SET ... IFEQ | IFNE` and `DELEX` are those of Redis 8.4.
+Options, replies and errors are those of Redis 7.4, with [exceptions](#different). Some commands are
+[missing](#missing). Commands and options since 8.0 are those of Redis 8; `DELIFEQ` and `CLIENT CAPA` are Valkey's.
 
 | kind | |
 |---|---|

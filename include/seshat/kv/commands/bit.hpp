@@ -2,7 +2,7 @@
 //
 //   SETBIT a 7 1 ──> "\x01"       bit 0 is the highest bit of the first byte
 //
-// After the end of a string, all bits are 0. Replies and errors are those of Redis 7.0, and values
+// After the end of a string, all bits are 0. Replies and errors are those of Redis 7.4, and values
 // have the same limit as with SET. Functions that write run twice: first to check the arguments,
 // then on every replica (docs/adding-a-command.md).
 //
@@ -277,28 +277,38 @@ void combine(std::string& result, std::string_view data, Combine with) {
     bytes[i] = static_cast<char>(with(bytes[i], '\0'));
 }
 
-enum class BitOperation : std::uint8_t { kAnd, kOr, kXor, kNot };
+// The last three compare the first source with all others.
+enum class BitOperation : std::uint8_t { kAnd, kOr, kXor, kNot, kOne, kDiff, kDiff1, kAndOr };
 inline std::optional<BitOperation> operation_called(std::string_view name) {
-  if (equals_ignoring_case(name, "and")) return BitOperation::kAnd;
-  if (equals_ignoring_case(name, "or")) return BitOperation::kOr;
-  if (equals_ignoring_case(name, "xor")) return BitOperation::kXor;
-  if (equals_ignoring_case(name, "not")) return BitOperation::kNot;
+  constexpr std::array kNames = {"and", "or", "xor", "not", "one", "diff", "diff1", "andor"};
+  for (std::size_t i = 0; i < kNames.size(); ++i) {
+    if (equals_ignoring_case(name, kNames[i])) return static_cast<BitOperation>(i);
+  }
   return std::nullopt;
 }
 
-// `is_first`: there is no result yet.
-inline void apply(BitOperation operation, bool is_first, std::string_view data,
-                  std::string& result) {
-  if (is_first) result = data;
+// Adds a source after the first one. `others`: for ONE, the bits that are in several sources; else
+// those of all sources but the first.
+inline void add_source(BitOperation operation, std::string_view data, std::string& result,
+                       std::string& others) {
+  if (operation == BitOperation::kAnd) return combine(result, data, std::bit_and<>());
+  if (operation == BitOperation::kXor) return combine(result, data, std::bit_xor<>());
+  if (operation == BitOperation::kOne) {
+    std::string both = result;
+    combine(both, data, std::bit_and<>());
+    combine(others, both, std::bit_or<>());
+  }
+  combine(operation >= BitOperation::kDiff ? others : result, data, std::bit_or<>());
+}
+
+inline void finish(BitOperation operation, std::string& result, std::string& others) {
   if (operation == BitOperation::kNot) {
     for (char& byte : result) byte = static_cast<char>(~byte);
-  } else if (!is_first && operation == BitOperation::kAnd) {
-    combine(result, data, std::bit_and<>());
-  } else if (!is_first && operation == BitOperation::kOr) {
-    combine(result, data, std::bit_or<>());
-  } else if (!is_first) {
-    combine(result, data, std::bit_xor<>());
   }
+  if (operation < BitOperation::kOne) return;
+  if (operation == BitOperation::kAndOr) return combine(result, others, std::bit_and<>());
+  if (operation == BitOperation::kDiff1) result.swap(others);
+  combine(result, others, [](auto kept, auto removed) { return kept & ~removed; });
 }
 
 // Whether a BITFIELD has no SET and no INCRBY.
@@ -322,18 +332,16 @@ inline Lookup getbit(const ReadCall& call, resp::Writer& reply) {
   return call.answered(lookup);
 }
 
-// As in Redis, wrong arguments are no error if the key does not exist, and a range needs an end.
+// As in Redis, a range needs an end.
 inline Lookup bitcount(const ReadCall& call, resp::Writer& reply) {
+  if (call.args.size() == 3) reply.error(arguments::kSyntaxError);
+  const auto range =
+      call.args.size() == 3 ? std::nullopt : parse_range(call.args.subspan(2), reply);
+  if (!range) return Lookup::kFound;
   StoredValue value;
   const Lookup lookup = call.get(call.args[1], value);
   if (lookup == Lookup::kAbsent) reply.integer(0);
   if (lookup != Lookup::kFound || refuses(&value, reply)) return call.answered(lookup);
-  if (call.args.size() == 3) {
-    reply.error(arguments::kSyntaxError);
-    return lookup;
-  }
-  const auto range = parse_range(call.args.subspan(2), reply);
-  if (!range) return lookup;
   const bool is_backwards =
       range->start && *range->start < 0 && *range->end < 0 && *range->start > *range->end;
   reply.integer(is_backwards ? 0 : count_ones(value.data, range->of(value.data)));
@@ -345,12 +353,12 @@ inline Lookup bitpos(const ReadCall& call, resp::Writer& reply) {
   const auto wanted = arguments::integer(reply, call.args[2]);
   if (wanted && *wanted != 0 && *wanted != 1) reply.error("ERR The bit argument must be 1 or 0.");
   if (!wanted || *wanted < 0 || *wanted > 1) return Lookup::kFound;
+  const auto range = parse_range(call.args.subspan(3), reply);
+  if (!range) return Lookup::kFound;
   StoredValue value;
   const Lookup lookup = call.get(call.args[1], value);
   if (lookup == Lookup::kAbsent) reply.integer(*wanted == 1 ? -1 : 0);
   if (lookup != Lookup::kFound || refuses(&value, reply)) return call.answered(lookup);
-  const auto range = parse_range(call.args.subspan(3), reply);
-  if (!range) return lookup;
   const Bits bits = range->of(value.data);
   const auto found = find_bit(value.data, bits, *wanted == 1);
   const bool is_behind = !found && *wanted == 0 && !range->end && bits.first < bits.end;
@@ -436,17 +444,25 @@ inline void bitop(WriteCall& call) {
   if (*operation == BitOperation::kNot && call.args.size() != 4) {
     return call.reply.error("ERR BITOP NOT must be called with a single source key.");
   }
+  if (*operation >= BitOperation::kDiff && call.args.size() < 5) {
+    return call.reply.error("ERR BITOP " + to_upper(call.args[1]) +
+                            " must be called with at least two source keys.");
+  }
   if (call.checking()) return;
   std::vector<std::string_view> sources(call.args.begin() + 3, call.args.end());
-  if (*operation != BitOperation::kXor) sources = arguments::different(sources);
+  if (*operation <= BitOperation::kOr) sources = arguments::different(sources);
+  std::string others;
   std::string result;
   for (std::size_t i = 0; i < sources.size(); ++i) {
     const StoredValue* value = call.keys->get(sources[i]);
     if (refuses(value, call.reply)) return;
     const std::string_view data = value != nullptr ? value->data : std::string_view();
-    if (!call.keys->rows().count_work(kLookupBytes + data.size())) return;
-    apply(*operation, i == 0, data, result);
+    if (!call.keys->rows().count_work(kLookupBytes +
+                                      std::max({data.size(), result.size(), others.size()})))
+      return;
+    i == 0 ? (void)result.assign(data) : add_source(*operation, data, result, others);
   }
+  finish(*operation, result, others);
   if (!fits(call, result.size())) return;
   if (result.empty()) {
     (void)call.keys->erase(call.args[2]);
@@ -480,8 +496,9 @@ inline constexpr auto kTable = in_group("bitmap", std::to_array<Command>({
     {.name = "bitop", .write = &bitop, .arity = -4, .flags = kWrite | kDenyOom,
      .keys = {2, -1, 1, "OW update"}, .since = "2.6.0",
      .complexity = "O(N) where N is the length of all values",
-     .summary = "Stores the result of AND, OR, XOR or NOT for the bits of strings",
-     .arguments = "operation destkey=key key ..."},
+     .summary = "Combines the bits of strings, and stores the result",
+     .arguments = "(operation: AND | OR | XOR | NOT | DIFF@8.2.0 | DIFF1@8.2.0 | ANDOR@8.2.0 | "
+         "ONE@8.2.0) destkey=key key ..."},
     {.name = "bitpos", .read = &bitpos, .arity = -3, .flags = kReadOnly,
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.7",
      .complexity = "O(N) where N is the length of the range",

@@ -1,7 +1,7 @@
 // seshat/kv/commands/blocking.hpp - BLPOP, BLMOVE, BZPOPMIN and others: pops that can wait.
 //
 // These functions never wait: they pop, or reply null. The server repeats the request when one of
-// its keys gains an element (server/blocked_clients.hpp). Replies are those of Redis 7.0.
+// its keys gains an element (server/blocked_clients.hpp). Replies are those of Redis 7.4.
 //
 // Threads: where entries are applied; waits_...() on any thread.
 #ifndef SESHAT_KV_COMMANDS_BLOCKING_HPP
@@ -135,7 +135,7 @@ inline void bzmpop(WriteCall& call) {
 // clang-format off
 inline constexpr auto kTable = in_group("list", std::to_array<Command>({
     {.name = "blmove", .write = &blmove, .arity = 6,
-     .flags = kWrite | kDenyOom | kNoScript | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
+     .flags = kWrite | kDenyOom | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
      .since = "6.2.0", .complexity = "O(1)",
      .summary = "Moves an element from one list to another; waits until there is one",
      .arguments = "source destination (wherefrom: LEFT | RIGHT) (whereto: LEFT | RIGHT) "
@@ -147,18 +147,18 @@ inline constexpr auto kTable = in_group("list", std::to_array<Command>({
          "there is one",
      .arguments = "timeout=double numkeys key ... (where: LEFT | RIGHT) [COUNT count]",
      .waits = &waits_first},
-    {.name = "blpop", .write = &blpop, .arity = -3, .flags = kWrite | kNoScript | kReturnsValues,
+    {.name = "blpop", .write = &blpop, .arity = -3, .flags = kWrite | kReturnsValues,
      .keys = {1, -2, 1, "RW access delete"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Removes the first element of a list and returns it; waits until there is one",
      .arguments = "key ... timeout=double", .waits = &waits_last},
-    {.name = "brpop", .write = &brpop, .arity = -3, .flags = kWrite | kNoScript | kReturnsValues,
+    {.name = "brpop", .write = &brpop, .arity = -3, .flags = kWrite | kReturnsValues,
      .keys = {1, -2, 1, "RW access delete"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Removes the last element of a list and returns it; waits until there is one",
      .arguments = "key ... timeout=double", .waits = &waits_last},
     {.name = "brpoplpush", .write = &brpoplpush, .arity = 4,
-     .flags = kWrite | kDenyOom | kNoScript | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
+     .flags = kWrite | kDenyOom | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
      .since = "2.2.0", .complexity = "O(1)",
      .summary = "Moves the last element of a list to the beginning of another one; waits until "
          "there is one", .arguments = "source destination timeout=double", .waits = &waits_last},
@@ -171,13 +171,13 @@ inline constexpr auto kTable = in_group("list", std::to_array<Command>({
      .arguments = "timeout=double numkeys key ... (where: MIN | MAX) [COUNT count]",
      .waits = &waits_first},
     {.name = "bzpopmax", .write = &bzpopmax, .arity = -3,
-     .flags = kWrite | kNoScript | kFast | kReturnsValues, .keys = {1, -2, 1, "RW access delete"},
+     .flags = kWrite | kFast | kReturnsValues, .keys = {1, -2, 1, "RW access delete"},
      .group = "sorted-set", .since = "5.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Removes the member with the highest score and returns it; waits until there is "
          "one", .arguments = "key ... timeout=double", .waits = &waits_last},
     {.name = "bzpopmin", .write = &bzpopmin, .arity = -3,
-     .flags = kWrite | kNoScript | kFast | kReturnsValues, .keys = {1, -2, 1, "RW access delete"},
+     .flags = kWrite | kFast | kReturnsValues, .keys = {1, -2, 1, "RW access delete"},
      .group = "sorted-set", .since = "5.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Removes the member with the lowest score and returns it; waits until there is one",

@@ -2,13 +2,13 @@
 // and streams.
 //
 //   read    answer_from(call, reply, [&](CollectionReader& in) {
-//             Collection* hash = in.open<ValueType::kHash>(call.args[1]);      null: there is none
+//             Hash* hash = in.open<ValueType::kHash>(call.args[1]);            null: there is none
 //             reply.integer(hash != nullptr ? hash->size() : 0);
 //           });
 //
 //   write   ChangedValue<ValueType::kHash> hash(call, call.args[1]);
 //           if (hash.is_refused()) return;                                     it has another type
-//           call.reply.integer(hash->put(field, value) ? 1 : 0);
+//           hash->put(field, value);
 //           hash.save();
 //
 // Guarantees: A reply comes from one state of all keys that a command reads. If entries are applied
@@ -33,6 +33,7 @@
 #include "seshat/base/glob.hpp"
 #include "seshat/base/random.hpp"
 #include "seshat/collections/collection.hpp"
+#include "seshat/collections/hash.hpp"
 #include "seshat/collections/sorted_set.hpp"
 #include "seshat/collections/stream.hpp"
 #include "seshat/kv/arguments.hpp"
@@ -45,11 +46,13 @@ using arguments::kWrongType;
 using collections::Collection;
 using collections::Direction;
 using collections::Element;
+using collections::Hash;
 using collections::SortedSet;
 
 namespace collection_calls_detail {
 
 inline Collection& collection_of(Collection& contents) { return contents; }
+inline Collection& collection_of(Hash& contents) { return contents.collection(); }
 inline Collection& collection_of(SortedSet& contents) { return contents.collection(); }
 inline Collection& collection_of(collections::Stream& contents) { return contents.collection(); }
 
@@ -66,7 +69,8 @@ inline bool is_stored(const collections::Stream& /*contents*/) { return true; }
 template <ValueType kType>
 using Contents = std::conditional_t<
     kType == ValueType::kSortedSet, SortedSet,
-    std::conditional_t<kType == ValueType::kStream, collections::Stream, Collection>>;
+    std::conditional_t<kType == ValueType::kStream, collections::Stream,
+                       std::conditional_t<kType == ValueType::kHash, Hash, Collection>>>;
 
 // The memory for each element that a command keeps, in addition to the bytes of the element.
 inline constexpr std::uint64_t kElementBytes = 64;
@@ -148,6 +152,18 @@ class CollectionReader {
   };
   template <ValueType kType>
   Contents<kType>* add(std::string_view key, const StoredValue& value);
+  // The times count as another collection, so finish() checks that the key is not older than the
+  // clock.
+  [[nodiscard]] std::shared_ptr<Hash> open_expiring(std::string_view key,
+                                                    const StoredValue& value) {
+    const ReadTimes times = call_.times();
+    auto hash = std::make_shared<Hash>(call_.map, value.data,
+                                       std::max(times.state_ms, value.created_at_ms));
+    const bool may_be_due = !times.is_fresh && field_times(value).first_ms <= times.now_ms;
+    if (may_be_due && hash->loses_field_by(times.now_ms)) problem_ = Lookup::kDue;
+    opened_.push_back({std::string(key), value.mod_index, hash, hash->times()});
+    return hash;
+  }
   // Returns kAbsent if a key has changed since it was opened.
   [[nodiscard]] Lookup look_again() const {
     for (const Opened& opened : opened_) {
@@ -186,7 +202,7 @@ template <ValueType kType>
 template <ValueType kType>
 [[nodiscard]] Lookup reply_whether_found(const ReadCall& call, resp::Writer& reply) {
   return answer_from(call, reply, [&](CollectionReader& in) {
-    Collection* contents = in.open<kType>(call.args[1]);
+    auto* contents = in.open<kType>(call.args[1]);
     reply.integer(contents != nullptr && contents->find(call.args[2]).found ? 1 : 0);
   });
 }
@@ -226,6 +242,8 @@ class ChangedValue {
     if constexpr (kType == ValueType::kStream) {
       data = contents_->encoded();
       if (!contents_->is_dirty()) call_.keys->add_nothing();
+    } else if constexpr (kType == ValueType::kHash) {
+      data = contents_->encoded();
     } else {
       data = collection.encoded();
     }
@@ -244,13 +262,15 @@ class ChangedValue {
     auto new_id = [this] { return call_.keys->new_collection(key_); };
     if constexpr (kType == ValueType::kSortedSet || kType == ValueType::kStream) {
       contents_ = std::make_unique<Contents<kType>>(rows, data, new_id);
+    } else if constexpr (kType == ValueType::kHash) {
+      contents_ = std::make_unique<Hash>(rows, data, call_.keys->expired_by_ms(), new_id);
     } else {
       contents_ = std::make_unique<Collection>(rows, data, collections::order_of(kType), new_id);
     }
   }
   bool check() {
     if (contents_ == nullptr) return true;
-    const bool failed = collection_calls_detail::collection_of(*contents_).failed();
+    const bool failed = contents_->failed();
     if (failed) call_.keys->fail();
     return !failed;
   }
@@ -306,8 +326,8 @@ struct RandomChoice {
   // `option` asks for values too; empty: there is no such option. Returns false after an error.
   [[nodiscard]] bool parse(const ReadCall& call, resp::Writer& reply, std::string_view option);
   // Replies with visit(element) for each chosen element. `contents` may be null.
-  template <class Visit>
-  void answer(const ReadCall& call, resp::Writer& reply, CollectionReader& in, Collection* contents,
+  template <class Elements, class Visit>
+  void answer(const ReadCall& call, resp::Writer& reply, CollectionReader& in, Elements* contents,
               Visit visit) const;
 };
 
@@ -326,6 +346,9 @@ Contents<kType>* CollectionReader::add(std::string_view key, const StoredValue& 
   std::shared_ptr<Contents<kType>> contents;
   if constexpr (kType == ValueType::kSortedSet || kType == ValueType::kStream) {
     contents = std::make_shared<Contents<kType>>(call_.map, value.data);
+  } else if constexpr (kType == ValueType::kHash) {
+    contents = has_field_times(value) ? open_expiring(key, value)
+                                      : std::make_shared<Hash>(call_.map, value.data, 0);
   } else {
     contents = std::make_shared<Collection>(call_.map, value.data, collections::order_of(kType));
   }
@@ -400,7 +423,7 @@ Lookup answer_from(const ReadCall& call, resp::Writer& reply, Answer answer) {
 template <class Read>
 bool read_within(WriteCall& call, Read read) {
   ReadScratch scratch;
-  const ReadTimes times{call.keys->now_ms(), call.keys->now_ms()};
+  const ReadTimes times{call.keys->expired_by_ms(), call.keys->expired_by_ms()};
   ReadCall reading{call.keys->batch(), call.args, 0, scratch, times};
   reading.first_key = kNoKey;
   reading.database = call.keys->database();
@@ -454,11 +477,10 @@ inline bool RandomChoice::parse(const ReadCall& call, resp::Writer& reply,
   return true;
 }
 
-template <class Visit>
+template <class Elements, class Visit>
 void RandomChoice::answer(const ReadCall& call, resp::Writer& reply, CollectionReader& in,
-                          Collection* contents, Visit visit) const {
-  if (contents == nullptr) return count ? reply.array(0) : reply.null();
-  if (contents->empty()) return;  // it can't be read
+                          Elements* contents, Visit visit) const {
+  if (contents == nullptr || contents->empty()) return count ? reply.array(0) : reply.null();
   RandomNumbers random(call);
   const std::uint64_t size = contents->size();
   const auto show = [&](std::uint64_t first, std::uint64_t elements = 1) {
@@ -501,7 +523,8 @@ Lookup answer_scan(const ReadCall& call, resp::Writer& reply, Next next) {
     std::uint64_t next_cursor = 0;
     if (contents != nullptr) {
       arguments::ElementScan scan{*cursor};
-      if (!arguments::scan_options(reply, call.args.subspan(3), scan)) return;
+      if (!arguments::scan_options(reply, call.args.subspan(3), scan, kType == ValueType::kHash))
+        return;
       scan.glob = GlobMatcher((call.budget.is_urgent ? 1 : 64) * GlobMatcher::kFewSteps);
       next_cursor = next(*contents, scan, found);
       if (!in.count_work(2 * scan.glob.steps())) return;

@@ -1,7 +1,7 @@
 // seshat/kv/commands/encodings.hpp - TYPE and OBJECT ENCODING: what Redis calls a value.
 //
 // Seshat stores collections differently (collections/collection.hpp). But some clients and tests
-// look at the encoding, so it follows the default thresholds of Redis 7.0. Unlike in Redis, a
+// look at the encoding, so it follows the default thresholds of Redis 7.4. Unlike in Redis, a
 // collection that has shrunk gets its first encoding back.
 //
 // Threads: any.
@@ -69,8 +69,9 @@ namespace collections {
   using collections::Element;
   constexpr std::uint64_t kMaxHashFields = 512;
   constexpr std::uint64_t kMaxIntegers = 512;
-  constexpr std::uint64_t kMaxScoredMembers = 128;
+  constexpr std::uint64_t kMaxMembers = 128;
   constexpr std::size_t kMaxSizeBytes = 64;
+  constexpr std::size_t kMaxListBytes = 8192;
   const auto all = [&](std::uint64_t most, auto fits) {
     bool all_fit = collection.size() <= most;
     if (!all_fit) return false;
@@ -78,24 +79,25 @@ namespace collections {
                      [&](const Element& element) { return all_fit = fits(element); });
     return all_fit;
   };
+  const auto is_short = [](const Element& element) {
+    return element.key.size() <= kMaxSizeBytes && element.value.size() <= kMaxSizeBytes;
+  };
+  const auto is_integer = [](const Element& element) {
+    return resp::parse_integer(element.key).has_value();
+  };
+  std::size_t list_bytes = 0;
+  const auto fits_list = [&](const Element& element) {
+    return (list_bytes += element.value.size() + 2) <= kMaxListBytes;
+  };
   switch (type) {
     case ValueType::kHash:
-      return all(kMaxHashFields,
-                 [](const Element& element) {
-                   return element.key.size() <= kMaxSizeBytes &&
-                          element.value.size() <= kMaxSizeBytes;
-                 })
-                 ? "listpack"
-                 : "hashtable";
+      if (!all(kMaxHashFields, is_short)) return "hashtable";
+      return collection.head().empty() ? "listpack" : "listpackex";
     case ValueType::kSet:
-      return all(kMaxIntegers,
-                 [](const Element& element) {
-                   return resp::parse_integer(element.key).has_value();
-                 })
-                 ? "intset"
-                 : "hashtable";
+      if (all(kMaxIntegers, is_integer)) return "intset";
+      return all(kMaxMembers, is_short) ? "listpack" : "hashtable";
     case ValueType::kSortedSet:
-      return all(kMaxScoredMembers,
+      return all(kMaxMembers,
                  [](const Element& element) {
                    return collections::SortedSet::member_of(element).size() <= kMaxSizeBytes;
                  })
@@ -104,7 +106,7 @@ namespace collections {
     case ValueType::kStream:
       return "stream";
     default:
-      return "quicklist";
+      return all(kMaxListBytes / 2, fits_list) ? "listpack" : "quicklist";
   }
 }
 

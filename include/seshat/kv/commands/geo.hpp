@@ -3,7 +3,7 @@
 //   GEOSEARCH bikes FROMLONLAT 15 37 BYRADIUS 200 km ASC COUNT 10 WITHDIST
 //
 // Places are members of a sorted set; their scores are those of kv/commands/geohash.hpp. Replies and errors
-// are those of Redis 7.0.
+// are those of Redis 7.4.
 //
 // Threads: functions that read run wherever their map allows it, others where entries are applied.
 #ifndef SESHAT_KV_COMMANDS_GEO_HPP
@@ -488,11 +488,11 @@ inline constexpr auto kTable = in_group("geo", std::to_array<Command>({
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members returned",
      .summary = "Returns the positions of members as geohashes, which other programs use, too",
-     .arguments = "key member ..."},
+     .arguments = "key [member ...]"},
     {.name = "geopos", .read = &geopos, .arity = -2, .flags = kReadOnly,
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members returned",
-     .summary = "Returns the longitude and latitude of members", .arguments = "key member ...",
+     .summary = "Returns the longitude and latitude of members", .arguments = "key [member ...]",
      .resp2 = Resp2Form::kNullArrays},
     {.name = "georadius", .write = &write_with<search_and_store, Form::kRadius, parse_around_place>,
      .arity = -6, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "RO access", 0, 0, 6},
@@ -501,7 +501,7 @@ inline constexpr auto kTable = in_group("geo", std::to_array<Command>({
          "the area", .summary = "Finds or stores the members within a distance from a point",
      .arguments = "key longitude=double latitude=double radius=double (unit: M | KM | FT | MI) "
          "[WITHCOORD] [WITHDIST] [WITHHASH] [count: COUNT count [ANY@6.2.0]] [order: ASC | DESC] "
-         "[STORE key] [STOREDIST key]"},
+         "[store: STORE key | STOREDIST key]"},
     {.name = "georadius_ro", .read = &read_with<reply_search, Form::kRadiusReadOnly,
      parse_around_place>, .arity = -6, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.10",
@@ -515,7 +515,8 @@ inline constexpr auto kTable = in_group("geo", std::to_array<Command>({
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Finds or stores the members within a distance from another member",
      .arguments = "key member radius=double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] "
-         "[WITHHASH] [count: COUNT count [ANY]] [order: ASC | DESC] [STORE key] [STOREDIST key]"},
+         "[WITHHASH] [count: COUNT count [ANY]] [order: ASC | DESC] "
+         "[store: STORE key | STOREDIST key]"},
     {.name = "georadiusbymember_ro", .read = &read_with<reply_search, Form::kRadiusReadOnly,
      parse_around_member>, .arity = -5, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.10",

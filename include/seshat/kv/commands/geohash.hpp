@@ -10,7 +10,7 @@
 //   longitude   0 1 1 0 ...      each bit halves -180 to 180 degrees
 //   latitude     1 0 1 1 ...     each bit halves -85.05112878 to 85.05112878 degrees
 //
-// Scores, cells and distances are those of Redis 7.0, where the earth is a sphere with a radius of
+// Scores, cells and distances are those of Redis 7.4, where the earth is a sphere with a radius of
 // 6372797.560856 m.
 //
 // Guarantees: equal results on every machine: sin, cos and asin are those of script/elementary.hpp.

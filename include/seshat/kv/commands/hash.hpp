@@ -1,6 +1,6 @@
 // seshat/kv/commands/hash.hpp - HSET, HGET, HGETALL and other commands for hashes.
 //
-// Replies and errors are those of Redis 7.0. Functions that write run twice: first to check the
+// Replies and errors are those of Redis 7.4. Functions that write run twice: first to check the
 // arguments, then on every replica (docs/adding-a-command.md).
 //
 // Threads: functions that read run wherever their map allows it, others where entries are applied.
@@ -28,7 +28,7 @@ enum class Shown : std::uint8_t { kFields, kValues, kBoth };
 // HKEYS, HVALS and HGETALL.
 inline Lookup reply_all(const ReadCall& call, resp::Writer& reply, Shown shown) {
   return answer_from(call, reply, [&](CollectionReader& in) {
-    Collection* hash = in.open<ValueType::kHash>(call.args[1]);
+    Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     const auto size = static_cast<std::size_t>(hash != nullptr ? hash->size() : 0);
     shown == Shown::kBoth ? reply.map(size) : reply.array(size);
     if (hash == nullptr) return;
@@ -58,7 +58,7 @@ inline std::optional<std::int64_t> set_all(WriteCall& call) {
   return static_cast<std::int64_t>(added);
 }
 
-inline std::string value_or(Collection& hash, std::string_view field, std::string_view otherwise) {
+inline std::string value_or(Hash& hash, std::string_view field, std::string_view otherwise) {
   return std::string(hash.find(field).found ? hash.value() : otherwise);
 }
 
@@ -66,7 +66,7 @@ inline std::string value_or(Collection& hash, std::string_view field, std::strin
 
 inline Lookup hget(const ReadCall& call, resp::Writer& reply) {
   return answer_from(call, reply, [&](CollectionReader& in) {
-    Collection* hash = in.open<ValueType::kHash>(call.args[1]);
+    Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     const bool found = hash != nullptr && hash->find(call.args[2]).found;
     found ? reply.bulk(hash->value()) : reply.null();
   });
@@ -74,7 +74,7 @@ inline Lookup hget(const ReadCall& call, resp::Writer& reply) {
 
 inline Lookup hstrlen(const ReadCall& call, resp::Writer& reply) {
   return answer_from(call, reply, [&](CollectionReader& in) {
-    Collection* hash = in.open<ValueType::kHash>(call.args[1]);
+    Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     const bool found = hash != nullptr && hash->find(call.args[2]).found;
     reply.integer(found ? static_cast<std::int64_t>(hash->value().size()) : 0);
   });
@@ -82,7 +82,7 @@ inline Lookup hstrlen(const ReadCall& call, resp::Writer& reply) {
 
 inline Lookup hmget(const ReadCall& call, resp::Writer& reply) {
   return answer_from(call, reply, [&](CollectionReader& in) {
-    Collection* hash = in.open<ValueType::kHash>(call.args[1]);
+    Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     reply.array(call.args.size() - 2);
     for (std::size_t i = 2; i < call.args.size() && in.has_room(); ++i) {
       const bool found = hash != nullptr && hash->find(call.args[i]).found;
@@ -95,7 +95,7 @@ inline Lookup hrandfield(const ReadCall& call, resp::Writer& reply) {
   RandomChoice choice;
   if (!choice.parse(call, reply, "withvalues")) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
-    Collection* hash = in.open<ValueType::kHash>(call.args[1]);
+    Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     choice.answer(call, reply, in, hash, [&](const Element& element) {
       reply.bulk(element.key);
       if (choice.with_values) reply.bulk(element.value);
@@ -105,11 +105,11 @@ inline Lookup hrandfield(const ReadCall& call, resp::Writer& reply) {
 
 inline Lookup hscan(const ReadCall& call, resp::Writer& reply) {
   return answer_scan<ValueType::kHash>(
-      call, reply, [](Collection& hash, auto& scan, std::vector<std::string>& found) {
+      call, reply, [](Hash& hash, auto& scan, std::vector<std::string>& found) {
         return hash.scan(scan.cursor, scan.count, [&](const Element& element) {
           if (!scan.matches(element.key)) return;
           found.emplace_back(element.key);
-          found.emplace_back(element.value);
+          if (scan.with_values) found.emplace_back(element.value);
         });
       });
 }
@@ -215,7 +215,7 @@ inline constexpr auto kTable = in_group("hash", std::to_array<Command>({
     {.name = "hscan", .read = &hscan, .arity = -3, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.0", .complexity = "O(1) for each call",
      .summary = "Lists the fields of a hash in several steps",
-     .arguments = "key cursor [MATCH pattern] [COUNT count]"},
+     .arguments = "key cursor [MATCH pattern] [COUNT count] [NOVALUES]"},
     {.name = "hset", .write = &hset, .arity = -4, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of fields",

@@ -10,7 +10,7 @@
 // P. Flajolet et al., "HyperLogLog", 2007.
 // O. Ertl, "New cardinality estimation algorithms", arXiv:1702.01284.
 //
-// The bytes are those of Redis 7.0, so a value can be copied between both:
+// The bytes are those of Redis 7.4, so a value can be copied between both:
 //
 //   H Y L L   encoding   0 0 0   the last count   registers
 //
@@ -27,7 +27,7 @@
 //
 // A value is sparse until it has more than 3,000 bytes, or a register above 32.
 //
-// Replies and errors are those of Redis 7.0. Unlike there, PFCOUNT only reads, so it does not store
+// Replies and errors are those of Redis 7.4. Unlike there, PFCOUNT only reads, so it does not store
 // what it has counted.
 //
 // Guarantees: never trusts the bytes; equal results on every machine.
@@ -546,7 +546,7 @@ inline constexpr auto kTable = in_group("hyperloglog", std::to_array<Command>({
      .keys = {1, -1, 1, "RW access insert"}, .since = "2.8.9",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Adds to a HyperLogLog everything that was added to others",
-     .arguments = "destkey=key sourcekey=key ..."},
+     .arguments = "destkey=key [sourcekey=key ...]"},
 }));
 // clang-format on
 

@@ -1,6 +1,6 @@
 // seshat/kv/commands/key.hpp - DEL, EXPIRE, RENAME and others for keys of any type.
 //
-// Replies and errors are those of Redis 7.0. SCAN and KEYS are in kv/commands/scan.hpp.
+// Replies and errors are those of Redis 7.4. SCAN and KEYS are in kv/commands/scan.hpp.
 //
 // Threads: functions that read run wherever their map allows it, others where entries are applied.
 #ifndef SESHAT_KV_COMMANDS_KEY_HPP
@@ -124,6 +124,10 @@ inline bool copy_value(Keyspace& keys, std::string_view from, std::string_view t
     }
     data = write_header(*header, collections::order_of(type));
   }
+  const auto new_id = [&] { return keys.new_collection(to); };
+  if (type == ValueType::kHash &&
+      collections::copy_time_pages(keys.rows(), data, new_id) != Lookup::kFound)
+    keys.fail();
   keys.put(to, data, expires_at_ms, type);
   return true;
 }
@@ -274,7 +278,7 @@ inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
   if (lookup == Lookup::kFound) {
     const std::size_t map_key_bytes = call.scratch.map_key.size();
     const std::size_t index_bytes =
-        value.expires_at_ms ? map_key_bytes + kExpiryKeyHeadBytes - kValueKeyHeadBytes : 0;
+        may_expire(value) ? map_key_bytes + kExpiryKeyHeadBytes - kValueKeyHeadBytes : 0;
     std::uint64_t bytes = map_key_bytes + call.scratch.record.size() + index_bytes;
     if (value.type != ValueType::kString && collections::read_header(value.data)) {
       Collection collection(call.map, value.data, collections::order_of(value.type));

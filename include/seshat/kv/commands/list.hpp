@@ -1,6 +1,6 @@
 // seshat/kv/commands/list.hpp - LPUSH, LRANGE, LMOVE and other commands for lists.
 //
-// Replies and errors are those of Redis 7.0. Functions that write run twice: first to check the
+// Replies and errors are those of Redis 7.4. Functions that write run twice: first to check the
 // arguments, then on every replica (docs/adding-a-command.md).
 //
 // Threads: functions that read run wherever their map allows it, others where entries are applied.
@@ -294,7 +294,7 @@ inline void linsert(WriteCall& call) {
 }
 
 inline void lrem(WriteCall& call) {
-  const auto count = arguments::integer(call.reply, call.args[2]);
+  const auto count = arguments::any_count(call.reply, call.args[2]);
   if (!count || call.checking()) return;
   ChangedList list(call, call.args[1]);
   if (list.is_refused()) return;

@@ -1,6 +1,6 @@
 // seshat/kv/commands/scan.hpp - SCAN, KEYS, RANDOMKEY and others that read all keys of a database.
 //
-// Replies and errors are those of Redis 7.0.
+// Replies and errors are those of Redis 7.4.
 //
 // Threads: the pool, where scans wait for the disk.
 #ifndef SESHAT_KV_COMMANDS_SCAN_HPP
@@ -227,7 +227,7 @@ inline bool parse_scan(const ReadCall& call, resp::Writer& reply, ScanOptions& o
       options.type = type_called(call.args[i + 1]);
       options.only_other_types = !options.type;
     } else {
-      reply.error(kSyntaxError);
+      reply.error(arguments::wrong_scan_option(call.args[i]));
       return false;
     }
   }

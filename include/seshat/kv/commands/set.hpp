@@ -1,6 +1,6 @@
 // seshat/kv/commands/set.hpp - SADD, SMEMBERS, SINTER and other commands for sets.
 //
-// Replies and errors are those of Redis 7.0. Functions that write run twice: first to check the
+// Replies and errors are those of Redis 7.4. Functions that write run twice: first to check the
 // arguments, then on every replica (docs/adding-a-command.md).
 //
 // Threads: functions that read run wherever their map allows it, others where entries are applied.

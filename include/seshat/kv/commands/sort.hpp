@@ -3,7 +3,7 @@
 //   SORT jobs BY job:*->priority GET # GET job:*->name LIMIT 0 10 DESC
 //
 // A pattern names a key for each element, whose place is the star; `->` is followed by a field of a
-// hash. Replies and errors are those of Redis 7.0. ALPHA compares bytes, whatever the locale.
+// hash. Replies and errors are those of Redis 7.4. ALPHA compares bytes, whatever the locale.
 //
 // Threads: sort_ro() runs wherever its map allows it, sort() where entries are applied.
 #ifndef SESHAT_KV_COMMANDS_SORT_HPP
@@ -87,7 +87,7 @@ inline std::optional<std::string> look_up(CollectionReader& in, std::string_view
   key += end;
   const auto type = in.type_of(key);
   if (!has_field) return type == ValueType::kString ? in.text(key) : std::nullopt;
-  Collection* hash = type == ValueType::kHash ? in.open<ValueType::kHash>(key) : nullptr;
+  Hash* hash = type == ValueType::kHash ? in.open<ValueType::kHash>(key) : nullptr;
   if (hash == nullptr || !hash->find(field).found) return std::nullopt;
   return std::string(hash->value());
 }

@@ -1,6 +1,6 @@
 // seshat/kv/commands/sorted_set.hpp - ZADD, ZRANGE, ZRANK and other commands for sorted sets.
 //
-// Replies and errors are those of Redis 7.0. Functions that write run twice: first to check the
+// Replies and errors are those of Redis 7.4. Functions that write run twice: first to check the
 // arguments, then on every replica (docs/adding-a-command.md). ZUNION, ZINTER and ZDIFF are in
 // kv/commands/sorted_set_algebra.hpp.
 //
@@ -276,13 +276,19 @@ inline void remove_range(WriteCall& call, By by) {
 // ---- Ranks
 
 inline Lookup reply_rank(const ReadCall& call, resp::Writer& reply, Direction from) {
+  const bool is_reverse = from == Direction::kBackward;
+  const bool with_score = call.args.size() == 4;
   return answer_from(call, reply, [&](CollectionReader& in) {
+    if (call.args.size() > 4)
+      return reply.error(wrong_arity_text(is_reverse ? "zrevrank" : "zrank"));
+    if (with_score && !equals_ignoring_case(call.args[3], "withscore"))
+      return reply.error(arguments::kSyntaxError);
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
     const auto found = set != nullptr ? set->rank(call.args[2]) : std::nullopt;
-    if (!found) return reply.null();
-    const bool is_reverse = from == Direction::kBackward;
-    reply.integer(
-        static_cast<std::int64_t>(is_reverse ? set->size() - 1 - found->rank : found->rank));
+    if (!found) return with_score ? reply.null_array() : reply.null();
+    if (with_score) reply.array(2);
+    reply.integer(is_reverse ? set->size() - 1 - found->rank : found->rank);
+    if (with_score) reply.double_number(found->score);
   });
 }
 
@@ -657,10 +663,11 @@ inline constexpr auto kTable = in_group("sorted-set", std::to_array<Command>({
          "returned", .summary = "Stores members in a range of ranks, scores or names",
      .arguments = "dst=key src=key min max [sortby: BYSCORE | BYLEX] [REV] [LIMIT offset_count: "
          "offset count]"},
-    {.name = "zrank", .read = &read_with<reply_rank, Direction::kForward>, .arity = 3,
+    {.name = "zrank", .read = &read_with<reply_rank, Direction::kForward>, .arity = -3,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(log N) where N is the size of the set",
-     .summary = "Returns the rank of a member, from the lowest score", .arguments = "key member"},
+     .summary = "Returns the rank of a member, from the lowest score",
+     .arguments = "key member [WITHSCORE]"},
     {.name = "zrem", .write = &zrem, .arity = -3, .flags = kWrite | kFast,
      .keys = {1, 1, 1, "RW delete"}, .since = "1.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
@@ -696,10 +703,11 @@ inline constexpr auto kTable = in_group("sorted-set", std::to_array<Command>({
          "returned", .summary = "Returns members with scores in a range, from the highest score",
      .arguments = "key max=double min=double [WITHSCORES] [LIMIT offset_count: offset count]",
      .resp2 = Resp2Form::kFlatPairs},
-    {.name = "zrevrank", .read = &read_with<reply_rank, Direction::kBackward>, .arity = 3,
+    {.name = "zrevrank", .read = &read_with<reply_rank, Direction::kBackward>, .arity = -3,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(log N) where N is the size of the set",
-     .summary = "Returns the rank of a member, from the highest score", .arguments = "key member"},
+     .summary = "Returns the rank of a member, from the highest score",
+     .arguments = "key member [WITHSCORE]"},
     {.name = "zscan", .read = &zscan, .arity = -3, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.0", .complexity = "O(1) for each call",
      .summary = "Lists the members of a sorted set in several steps",

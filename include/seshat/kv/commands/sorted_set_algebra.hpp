@@ -2,7 +2,7 @@
 //
 //   ZUNION 2 a b WEIGHTS 2 1 AGGREGATE MAX WITHSCORES
 //
-// Sets are accepted, too: each member has the score 1. Replies and errors are those of Redis 7.0.
+// Sets are accepted, too: each member has the score 1. Replies and errors are those of Redis 7.4.
 //
 // Threads: functions that read run wherever their map allows it, others where entries are applied.
 #ifndef SESHAT_KV_COMMANDS_SORTED_SET_ALGEBRA_HPP

@@ -1,6 +1,6 @@
 // seshat/kv/commands/stream.hpp - XADD, XRANGE, XREAD and other commands for the entries of streams.
 //
-// Replies and errors are those of Redis 7.0. Functions that write run twice: first to check the
+// Replies and errors are those of Redis 7.4. Functions that write run twice: first to check the
 // arguments, then on every replica (docs/adding-a-command.md). The time in new ids is that of the log
 // entry, so all replicas choose the same ids.
 //
@@ -299,9 +299,9 @@ inline std::optional<std::uint64_t> timeout_ms(resp::Writer& reply, std::string_
       reading.count = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
     } else if (equals_ignoring_case(args[i], "streams") && more > 0) {
       if (more % 2 != 0) {
-        return refuse(
-            "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be "
-            "specified.");
+        return refuse(std::string("ERR Unbalanced '") + (is_in_group ? "xreadgroup" : "xread") +
+                      "' list of streams: for each stream key an ID or '" +
+                      (is_in_group ? ">" : "$") + "' must be specified.");
       }
       reading.keys = args.subspan(i + 1, more / 2);
       reading.ids = args.subspan(i + 1 + more / 2);
@@ -444,7 +444,9 @@ inline Stream::Range behind(Stream& stream, const StreamId& id, std::uint64_t co
 // Returns the id after which a client wants to read; nullopt: an error was written.
 inline std::optional<StreamId> read_from(std::string_view text, Stream* stream,
                                          resp::Writer& reply) {
-  if (text == "$") return stream != nullptr ? stream->head().last_id : StreamId{};
+  if (text == "+" && stream != nullptr && stream->length() > 0)
+    return previous(stream->top_id()).value_or(StreamId{});
+  if (text == "$" || text == "+") return stream != nullptr ? stream->head().last_id : StreamId{};
   if (text != ">") return stream_arguments::id(reply, text);
   reply.error(
       "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> "
@@ -616,6 +618,10 @@ inline void xsetid(WriteCall& call) {
   if (stream.is_refused()) return;
   if (!stream.existed()) return call.reply.error("ERR no such key");
   Stream::Head& head = stream->head();
+  if (next->last_id < head.deleted_id) {
+    return call.reply.error(
+        "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id");
+  }
   if (next->last_id < stream->top_id()) {
     return call.reply.error(
         "ERR The ID specified in XSETID is smaller than the target stream top item");

@@ -1,6 +1,6 @@
 // seshat/kv/commands/stream_group.hpp - XREADGROUP, XACK, XCLAIM and other commands for consumer groups.
 //
-// Replies and errors are those of Redis 7.0. Functions run twice: first to check the arguments,
+// Replies and errors are those of Redis 7.4. Functions run twice: first to check the arguments,
 // then on every replica (docs/adding-a-command.md). The times at which entries are delivered and
 // consumers are seen come from the log entry. kv/commands/stream_info.hpp has the commands that
 // only read.
@@ -224,23 +224,12 @@ inline void xgroup_delconsumer(WriteCall& call) {
 
 // ---- XREADGROUP ---------------------------------------------------------------------------------
 
-// Reports the consumer that a command has created because it did not exist.
-class NewConsumer {
- public:
-  // Before the command creates it.
-  NewConsumer(Keyspace& keys, ConsumerGroup& group, std::string_view name)
-      : keys_(keys), group_(group), name_(name), is_absent_(!group.consumer(name)) {}
-  void report(std::string_view key) {
-    if (!is_absent_ || !group_.consumer(name_)) return;
-    keys_.add_event(kStreamEvents, "xgroup-createconsumer", key);
-  }
-
- private:
-  Keyspace& keys_;
-  ConsumerGroup& group_;
-  std::string_view name_;
-  bool is_absent_;
-};
+// Notes that a consumer was seen, and creates it if necessary.
+inline void see_consumer(WriteCall& call, std::string_view key, ConsumerGroup& group,
+                         std::string_view name) {
+  if (!group.consumer(name)) call.keys->add_event(kStreamEvents, "xgroup-createconsumer", key);
+  group.add_consumer(name, call.keys->now_ms());
+}
 
 // Opens the group that XREADGROUP reads for in one of its streams. nullopt: an error was written.
 inline std::optional<ConsumerGroup> group_to_read_for(const WriteCall& call, ChangedStream& stream,
@@ -250,18 +239,18 @@ inline std::optional<ConsumerGroup> group_to_read_for(const WriteCall& call, Cha
   std::optional<ConsumerGroup> group;
   if (stream.existed()) group.emplace(*stream, *reading.group);
   if (!group || !group->exists()) {
-    call.reply.error(call.has_waited
-                         ? "NOGROUP the consumer group this client was blocked on no longer exists"
-                         : no_key_or_group(reading.keys[i], *reading.group) +
-                               " in XREADGROUP with GROUP option");
+    call.reply.error(no_key_or_group(reading.keys[i], *reading.group) +
+                     " in XREADGROUP with GROUP option");
     return std::nullopt;
   }
   const std::string_view id = reading.ids[i];
-  if (id == "$") {
+  if (id == "$" || id == "+") {
+    const std::string name = "The " + std::string(id) + " ID ";
     call.reply.error(
-        "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of "
-        "this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID "
-        "would just return an empty result set.");
+        "ERR " + name +
+        "is meaningless in the context of XREADGROUP: you want to read the history of this "
+        "consumer by specifying a proper ID, or use the > ID to get new messages. " +
+        name + "would just return an empty result set.");
     return std::nullopt;
   }
   if (id != ">" && !stream_arguments::id(call.reply, id)) return std::nullopt;
@@ -299,7 +288,8 @@ inline void deliver_new(WriteCall& call, const stream_arguments::Reading& readin
   for (const StreamId& id : ids) count_read(stream, id, entries_read);
   group.set(ids.back(), entries_read);
   const std::uint64_t now_ms = call.keys->now_ms();
-  const std::uint32_t consumer = group.add_consumer(reading.consumer, now_ms);
+  const std::uint32_t consumer =
+      group.add_consumer(reading.consumer, now_ms, reading.acknowledges ? 0 : now_ms);
   if (!reading.acknowledges) group.deliver(ids, consumer, now_ms);
 }
 
@@ -330,19 +320,9 @@ inline void deliver_again(WriteCall& call, const stream_arguments::Reading& read
   }
 }
 
-inline bool are_streams(Keyspace& keys, Args names) {
-  return std::ranges::all_of(names, [&](std::string_view name) {
-    const StoredValue* const value = keys.get(name);
-    return value != nullptr && value->type == ValueType::kStream;
-  });
-}
-
 inline void xreadgroup(WriteCall& call) {
   const auto reading = stream_arguments::reading(call.args, true, call.reply);
   if (!reading || call.checking()) return;
-  if (call.has_waited && !are_streams(*call.keys, reading->keys)) {
-    return call.reply.error("UNBLOCKED the stream key no longer exists");
-  }
   const std::size_t streams = reading->keys.size();
   for (std::size_t i = 0; i < streams && streams > 1; ++i) {  // nothing may change before an error
     ChangedStream stream(call, reading->keys[i]);
@@ -355,16 +335,15 @@ inline void xreadgroup(WriteCall& call) {
     auto group = group_to_read_for(call, stream, *reading, i);
     if (!group) return;
     OpenArray entries(call.reply);
-    NewConsumer new_consumer(*call.keys, *group, reading->consumer);
+    see_consumer(call, reading->keys[i], *group, reading->consumer);
     const std::optional<StreamId> behind = read_again_from(reading->ids[i]);
     if (behind) {
       deliver_again(call, *reading, *behind, *stream, *group, entries);
     } else {
       deliver_new(call, *reading, *stream, *group, entries);
-      if (entries.count() == 0) continue;
     }
     stream.save();
-    new_consumer.report(reading->keys[i]);
+    if (!behind && entries.count() == 0) continue;
     resp::Writer part(parts, call.reply.protocol());
     stream_commands::begin_part(part, reading->keys[i]);
     entries.close(part);
@@ -402,22 +381,20 @@ struct Claim {
   std::optional<std::uint64_t> deliveries = {};
 };
 
-// Gives pending entries of a group to a consumer. The first one creates the consumer if necessary.
+// Gives pending entries of a group to a consumer.
 class Claimer {
  public:
   Claimer(WriteCall& call, Stream& stream, ConsumerGroup& group, const Claim& claim)
       : call_(call), stream_(stream), group_(group), claim_(claim), entries_(call.reply) {}
 
   [[nodiscard]] OpenArray& entries() { return entries_; }
-  // Something in the stream's row has changed.
-  [[nodiscard]] bool has_changed() const { return has_changed_; }
 
   enum class Result : std::uint8_t { kClaimed, kLeft, kGone };
   // kGone: the entry was deleted from the stream, and so it is not pending any more.
   Result claim(const StreamId& id, const std::optional<PendingEntry>& before) {
     const auto fields = stream_.fields_of(id);
     if (!fields) {
-      has_changed_ = group_.acknowledge(id) || has_changed_;
+      group_.acknowledge(id);
       return Result::kGone;
     }
     const std::uint64_t now_ms = call_.keys->now_ms();
@@ -426,13 +403,12 @@ class Claimer {
       return Result::kLeft;
     }
     claim_.only_ids ? reply_id(entries_.next(), id) : reply_entry(entries_.next(), id, *fields);
-    if (!consumer_) consumer_ = group_.add_consumer(call_.args[3], now_ms);
+    if (!consumer_) consumer_ = group_.add_consumer(call_.args[3], now_ms, now_ms);
     PendingEntry entry = before.value_or(PendingEntry{0, 0, 1});
     entry.consumer = *consumer_;
     entry.delivered_ms = claim_.delivered_ms.value_or(now_ms);
     entry.deliveries = claim_.deliveries.value_or(entry.deliveries + (claim_.only_ids ? 0 : 1));
     group_.assign(id, entry, before);
-    has_changed_ = true;
     return Result::kClaimed;
   }
 
@@ -443,7 +419,6 @@ class Claimer {
   const Claim& claim_;
   OpenArray entries_;
   std::optional<std::uint32_t> consumer_;
-  bool has_changed_ = false;
 };
 
 // The min-idle-time of XCLAIM and XAUTOCLAIM. nullopt: an error was written.
@@ -530,14 +505,13 @@ inline void xclaim(WriteCall& call) {
   }
   const bool moves_on = parsed.last_id > group->last_id();
   if (moves_on) group->set(parsed.last_id, group->entries_read());
-  NewConsumer new_consumer(*call.keys, *group, call.args[3]);
+  see_consumer(call, call.args[1], *group, call.args[3]);
   Claimer claimer(call, *stream, *group, parsed.claim);
   for (const StreamId& id : parsed.ids) {
     if (claimer.entries().is_full()) break;
     claimer.claim(id, group->pending(id));
   }
-  if (moves_on || claimer.has_changed()) stream.save();
-  new_consumer.report(call.args[1]);
+  stream.save();
   claimer.entries().close(call.reply);
 }
 
@@ -598,7 +572,7 @@ inline void xautoclaim(WriteCall& call) {
   ChangedStream stream(call, call.args[1]);
   auto group = group_to_claim_from(call, stream);
   if (!group) return;
-  NewConsumer new_consumer(*call.keys, *group, call.args[3]);
+  see_consumer(call, call.args[1], *group, call.args[3]);
   Claimer claimer(call, *stream, *group, parsed->claim);
   std::vector<StreamId> gone;
   std::uint64_t attempts = kAttempts * parsed->count;
@@ -621,8 +595,7 @@ inline void xautoclaim(WriteCall& call) {
       if (claimer.claim(id, entry) == Claimer::Result::kGone) gone.push_back(id);
     }
   }
-  if (claimer.has_changed()) stream.save();
-  new_consumer.report(call.args[1]);
+  stream.save();
   call.reply.array(3);
   reply_id(call.reply, first.value_or(StreamId{}));
   claimer.entries().close(call.reply);

@@ -1,6 +1,6 @@
 // seshat/kv/commands/stream_info.hpp - XPENDING and XINFO: what is in a stream and its consumer groups.
 //
-// Replies and errors are those of Redis 7.0. Idle times are computed with the clock of the node
+// Replies and errors are those of Redis 7.4. Idle times are computed with the clock of the node
 // that answers.
 //
 // Threads: wherever their map allows it.
@@ -244,9 +244,11 @@ inline void describe_group(CollectionReader& in, Stream& stream, std::string_vie
   OpenArray consumers(reply);
   group.visit_consumers([&](std::string_view consumer, const collections::Consumer& known) {
     resp::Writer& next = consumers.next();
-    next.map(4);
+    next.map(5);
     next.field("name", consumer);
     next.field("seen-time", known.seen_ms);
+    next.field("active-time",
+               known.active_ms == 0 ? -1 : static_cast<std::int64_t>(known.active_ms));
     describe_pending(in, group, known.number, count, next);
     return in.has_room();
   });
@@ -320,10 +322,13 @@ inline Lookup xinfo_consumers(const ReadCall& call, resp::Writer& reply) {
     const std::uint64_t now_ms = call.times().latest_ms();
     reply.array(static_cast<std::size_t>(group.consumer_count()));
     group.visit_consumers([&](std::string_view name, const collections::Consumer& consumer) {
-      reply.map(3);
+      reply.map(4);
       reply.field("name", name);
       reply.field("pending", group.pending_count(consumer.number));
       reply.field("idle", elapsed_ms(consumer.seen_ms, now_ms));
+      reply.bulk("inactive");
+      consumer.active_ms == 0 ? reply.integer(-1)
+                              : reply_count(reply, elapsed_ms(consumer.active_ms, now_ms));
       return in.has_room();
     });
   });
@@ -344,7 +349,7 @@ inline constexpr auto kXinfoCommands = in_group("stream", std::to_array<Command>
     {.name = "xinfo|stream", .read = &xinfo_stream, .arity = -3,
      .flags = kReadOnly | kReturnsValues, .keys = {2, 2, 1, "RO access"}, .since = "5.0.0",
      .complexity = "O(1), with FULL O(N) where N is the number of elements returned",
-     .summary = "Describes a stream", .arguments = "key [FULL full: [COUNT count]]"},
+     .summary = "Describes a stream", .arguments = "key [full: FULL [COUNT count]]"},
 }));
 
 inline constexpr auto kStreamInfoTable = in_group("stream", std::to_array<Command>({

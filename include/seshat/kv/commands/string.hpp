@@ -1,6 +1,7 @@
 // seshat/kv/commands/string.hpp - GET, SET, INCR, LCS and other commands for strings.
 //
-// Replies and errors are those of Redis 7.0; IFEQ, IFNE and DELEX are those of Redis 8.4. Functions
+// Replies and errors are those of Redis 7.4; IFEQ, IFNE, DELEX and MSETEX are those of Redis 8.4, and
+// DELIFEQ is that of Valkey 9. Functions
 // that write run twice: first to check the arguments, then on every replica
 // (docs/adding-a-command.md).
 //
@@ -33,7 +34,7 @@ namespace seshat {
 //
 // M. Crochemore et al., "A fast and practical bit-vector algorithm for the LCS problem", 2001.
 //
-// If there are several solutions, the result is that of Redis 7.0.
+// If there are several solutions, the result is that of Redis 7.4.
 class CommonSubsequence {
  public:
   // Positions of equal bytes in both strings.
@@ -386,6 +387,37 @@ inline void delex(WriteCall& call) {
   call.reply.integer(goes ? 1 : 0);
 }
 
+inline void delifeq(WriteCall& call) {
+  if (call.checking()) return;
+  const StoredValue* value = call.keys->get(call.args[1]);
+  if (refuses(value, call.reply)) return;
+  call.reply.integer(
+      value != nullptr && value->data == call.args[2] && call.keys->erase(call.args[1]) ? 1 : 0);
+}
+
+inline void msetex(WriteCall& call) {
+  const auto count = arguments::at_least(call.reply, call.args[1], 1, "ERR invalid numkeys value");
+  if (!count) return;
+  const std::size_t words = 2 * static_cast<std::size_t>(*count);
+  if (words > call.args.size() - 2) return call.reply.error("ERR wrong number of key-value pairs");
+  const Args pairs = call.args.subspan(2, words);
+  SetOptions options;
+  if (!parse_options(call.args, 2 + words, OptionsOf::kSet, options) || options.get ||
+      options.if_equal || options.if_not_equal) {
+    return call.reply.error(kSyntaxError);
+  }
+  const auto expires_at_ms = options.expire ? expire_time(call, *options.expire) : std::nullopt;
+  if ((options.expire && !expires_at_ms) || call.checking()) return;
+  for (std::size_t i = 0; (options.nx || options.xx) && i < words; i += 2) {
+    if (!conditions_hold(options, call.keys->get(pairs[i]))) return call.reply.integer(0);
+  }
+  for (std::size_t i = 0; i < words; i += 2) {
+    const StoredValue* kept = options.keep_ttl ? call.keys->get(pairs[i]) : nullptr;
+    call.keys->put(pairs[i], pairs[i + 1], kept != nullptr ? kept->expires_at_ms : expires_at_ms);
+  }
+  call.reply.integer(1);
+}
+
 inline void mset(WriteCall& call) {
   if (call.args.size() % 2 == 0) return call.reply.error(wrong_arity_text("mset"));
   if (call.checking()) return;
@@ -580,6 +612,9 @@ inline constexpr auto kTable = in_group("string", std::to_array<Command>({
      .keys = {1, 1, 1, "RW access delete"}, .since = "8.4.0", .complexity = "O(1)",
      .summary = "Deletes a key if its value is, or is not, the given one",
      .arguments = "key [condition: IFEQ ifeq-value | IFNE ifne-value]"},
+    {.name = "delifeq", .write = &delifeq, .arity = 3, .flags = kWrite | kFast,
+     .keys = {1, 1, 1, "RW access delete"}, .since = "9.0.0", .complexity = "O(1)",
+     .summary = "Deletes a key if it has the given value", .arguments = "key value"},
     {.name = "get", .read = &get, .arity = 2, .flags = kReadOnly | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Gets the value of a key", .arguments = "key"},
@@ -622,6 +657,13 @@ inline constexpr auto kTable = in_group("string", std::to_array<Command>({
      .complexity = "O(N) where N is the number of keys",
      .summary = "Sets the values of keys, all of them or none",
      .arguments = "(key_value: key value) ...", .reach = Reach::kEachKey},
+    {.name = "msetex", .write = &msetex, .arity = -4, .flags = kWrite | kDenyOom,
+     .keys = {0, 0, 2, "OW update", 1}, .since = "8.4.0",
+     .complexity = "O(N) where N is the number of keys",
+     .summary = "Sets the values of keys and when they expire",
+     .arguments = "numkeys (data: key value) ... [condition: NX | XX] [expiration: EX seconds |"
+         " PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | "
+         "KEEPTTL]"},
     {.name = "msetnx", .write = &msetnx, .arity = -3, .flags = kWrite | kDenyOom,
      .keys = {1, -1, 2, "OW insert"}, .since = "1.0.1",
      .complexity = "O(N) where N is the number of keys",

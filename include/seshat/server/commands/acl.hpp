@@ -3,7 +3,7 @@
 //   ACL SETUSER, DELUSER ──> change_of_users(): no passwords ──> Executor ──> log entry
 //   all others           ──> answered from the Users of this node
 //
-// Replies and errors are those of Redis 7.0. Users belong to the whole cluster (kv/users.hpp).
+// Replies and errors are those of Redis 7.4. Users belong to the whole cluster (kv/users.hpp).
 // ACL LOG is about the clients of this node.
 //
 // Threads: the event loop.
@@ -200,7 +200,7 @@ inline void log(const LocalCall& call) {
   reply.array(shown);
   for (std::size_t i = 0; i < shown; ++i) {
     const AclLog::Entry& entry = log.entries()[i];
-    reply.map(7);
+    reply.map(10);
     reply.field("count", entry.count);
     reply.field("reason", entry.reason);
     reply.field("context", entry.context);
@@ -209,6 +209,10 @@ inline void log(const LocalCall& call) {
     reply.bulk("age-seconds");
     reply.double_number(static_cast<double>(now_ms - std::min(entry.at_ms, now_ms)) / 1000);
     reply.field("client-info", entry.client);
+    const std::uint64_t wall_ms = call.server.wall_us() / 1000;
+    reply.field("entry-id", entry.id);
+    reply.field("timestamp-created", wall_ms - (now_ms - entry.first_at_ms));
+    reply.field("timestamp-last-updated", wall_ms - (now_ms - entry.at_ms));
   }
 }
 
@@ -251,7 +255,7 @@ inline void dry_run(const LocalCall& call) {
   if (!arity_fits(*command, asked.size())) return reply.error(wrong_arity_text(command->name));
   const Verdict verdict =
       account->permissions ? account->permissions->check(*command, asked) : Verdict{};
-  const std::string begin = "This user has no permissions to ";
+  const std::string begin = "User " + std::string(args[2]) + " has no permissions to ";
   switch (verdict.denial) {
     case Denial::kNothing:
       return reply.simple_string("OK");
@@ -294,13 +298,13 @@ inline void log_script_denial(ServerControl& server, const Session& session, con
 }
 
 // The error for a request that its user may not run, with the name of the command.
-inline std::string no_permission_text(const Verdict& verdict, std::string_view command) {
-  const std::string begin = "NOPERM this user has no permissions to ";
-  if (verdict.denial == Denial::kCommand) {
-    return begin + "run the '" + std::string(command) + "' command";
-  }
-  return begin + "access one of the " + (verdict.denial == Denial::kKey ? "keys" : "channels") +
-         " used as arguments";
+inline std::string no_permission_text(const Session& session, const Verdict& verdict,
+                                      std::string_view command) {
+  if (verdict.denial == Denial::kCommand)
+    return "NOPERM User " + session.user + " has no permissions to run the '" +
+           std::string(command) + "' command";
+  return std::string("NOPERM No permissions to access a ") +
+         (verdict.denial == Denial::kKey ? "key" : "channel");
 }
 
 // ---- Tables -------------------------------------------------------------------------------------

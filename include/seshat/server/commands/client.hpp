@@ -1,6 +1,6 @@
 // seshat/server/commands/client.hpp - CLIENT: the clients of this node, and the own connection.
 //
-// Replies and errors are those of Redis 7.0.
+// Replies and errors are those of Redis 7.4.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_CLIENT_HPP
@@ -92,9 +92,12 @@ struct KillFilter {
   std::optional<std::string_view> local_address;
   std::optional<ClientType> type;
   std::optional<std::string_view> user;
+  std::uint64_t min_age_secs = 0;  // MAXAGE
   bool skip_me = true;
 
-  [[nodiscard]] bool matches(const Session& session, const Session& self) const {
+  [[nodiscard]] bool matches(const Session& session, const Session& self,
+                             std::uint64_t now_ms) const {
+    if ((now_ms - session.connected_at_ms) / 1000 < min_age_secs) return false;
     if (id && session.id != *id) return false;
     if (address && session.address != *address) return false;
     if (local_address && session.local_address != *local_address) return false;
@@ -112,6 +115,11 @@ inline std::string parse_kill_option(std::string_view option, std::string_view v
     const auto id = resp::parse_integer(value);
     if (!id || *id < 1) return "ERR client-id should be greater than 0";
     filter.id = static_cast<std::uint64_t>(*id);
+  } else if (is("maxage")) {
+    const auto age = resp::parse_integer(value);
+    if (!age) return "ERR maxage is not an integer or out of range";
+    if (*age < 1) return "ERR maxage should be greater than 0";
+    filter.min_age_secs = static_cast<std::uint64_t>(*age);
   } else if (is("type")) {
     filter.type = client_type(value);
     if (!filter.type) return unknown_type_text(value);
@@ -136,7 +144,10 @@ inline std::string parse_kill_option(std::string_view option, std::string_view v
 
 inline std::size_t kill_matching(const LocalCall& call, const KillFilter& filter) {
   return call.server.kill_sessions(
-      [&](const Session& session) { return filter.matches(session, call.session); }, call.session);
+      [&](const Session& session) {
+        return filter.matches(session, call.session, call.server.now_ms());
+      },
+      call.session);
 }
 
 }  // namespace detail
@@ -178,12 +189,16 @@ inline void reply(const LocalCall& call) {
   }
 }
 
-inline void no_evict(const LocalCall& call) {
+// Seshat sends the same to all clients, whatever they are capable of.
+inline void capa(const LocalCall& call) { call.reply().simple_string("OK"); }
+
+template <bool Session::* kFlag>
+void set_flag(const LocalCall& call) {
   const bool on = equals_ignoring_case(call.args[2], "on");
   if (!on && !equals_ignoring_case(call.args[2], "off")) {
     return call.reply().error("ERR syntax error");
   }
-  call.session.no_evict = on;
+  call.session.*kFlag = on;
   call.reply().simple_string("OK");
 }
 
@@ -452,6 +467,9 @@ inline constexpr auto kClientCommands = std::to_array<Command>({
      .group = "connection", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Says whether the client caches what its next command reads",
      .arguments = "(mode: YES | NO)"},
+    {.name = "client|capa", .local = &capa, .arity = -3, .flags = kClient, .group = "connection",
+     .since = "8.0.0", .complexity = "O(1)",
+     .summary = "Has no effect; clients of Valkey send it", .arguments = "capability ..."},
     {.name = "client|getname", .local = &get_name, .arity = 2, .flags = kClient,
      .group = "connection", .since = "2.6.9", .complexity = "O(1)",
      .summary = "Gets the name of the connection"},
@@ -468,18 +486,24 @@ inline constexpr auto kClientCommands = std::to_array<Command>({
      .summary = "Closes connections of this node",
      .arguments = "(filter: ip:port | (new-format: [ID@2.8.12 client-id] | [TYPE@2.8.12 "
          "normal_master_slave_pubsub: NORMAL | MASTER@3.2.0 | SLAVE | REPLICA@5.0.0 | PUBSUB] | "
-         "[USER username] | [ADDR ip:port] | [LADDR@6.2.0 ip:port] | [SKIPME yes/no]) ...)"},
+         "[USER username] | [ADDR ip:port] | [LADDR@6.2.0 ip:port] | [SKIPME skipme: YES | NO] | "
+         "[MAXAGE@7.4.0 maxage]) ...)"},
     {.name = "client|list", .local = &list, .arity = -2, .flags = kClient | kAdmin,
      .group = "connection", .since = "2.4.0",
      .complexity = "O(N) where N is the number of connections",
      .summary = "Lists the connections of this node",
      .arguments = "[TYPE@5.0.0 normal_master_replica_pubsub: NORMAL | MASTER | REPLICA | PUBSUB] "
-         "[ID@6.2.0 id: client-id ...]"},
-    {.name = "client|no-evict", .local = &no_evict, .arity = 3, .flags = kClient | kAdmin,
+         "[ID@6.2.0 client-id ...]"},
+    {.name = "client|no-evict", .local = &set_flag<&Session::no_evict>, .arity = 3,
+     .flags = kClient | kAdmin,
      .group = "connection", .since = "7.0.0", .complexity = "O(1)",
      .summary = "Has no effect, except on CLIENT LIST", .arguments = "(enabled: ON | OFF)"},
+    {.name = "client|no-touch", .local = &set_flag<&Session::no_touch>, .arity = 3,
+     .flags = kClient, .group = "connection", .since = "7.2.0", .complexity = "O(1)",
+     .summary = "Keeps the reads of this connection from changing OBJECT IDLETIME",
+     .arguments = "(enabled: ON | OFF)"},
     {.name = "client|pause", .local = &pause, .arity = -3, .flags = kClient | kAdmin,
-     .group = "connection", .since = "2.9.50", .complexity = "O(1)",
+     .group = "connection", .since = "3.0.0", .complexity = "O(1)",
      .summary = "Delays the commands of all clients, or only their writes",
      .arguments = "timeout [mode@6.2.0: WRITE | ALL]"},
     {.name = "client|reply", .local = &reply, .arity = 3, .flags = kClient, .group = "connection",

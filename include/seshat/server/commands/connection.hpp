@@ -1,6 +1,6 @@
 // seshat/server/commands/connection.hpp - PING, AUTH, HELLO, MULTI: commands about one connection.
 //
-// They are answered from the Session, without Raft. Replies and errors are those of Redis 7.0.
+// They are answered from the Session, without Raft. Replies and errors are those of Redis 7.4.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_CONNECTION_HPP
@@ -24,7 +24,7 @@
 namespace seshat::connection_commands {
 
 // Clients choose what they send by this version.
-inline constexpr std::string_view kRedisVersion = "7.0.15";
+inline constexpr std::string_view kRedisVersion = "7.4.7";
 // The error for logging in as a user whom this node does not know yet.
 inline constexpr std::string_view kUsersUnknownText =
     "LOADING this node is new and does not have the data and the users of its cluster yet; try "
@@ -41,7 +41,8 @@ inline std::string client_flags(const Session& session) {
       (tracking.is_on() ? "t" : "") + (tracking.is_redirect_broken ? "R" : "") +
       (tracking.mode == ClientTracking::Mode::kBroadcast ? "B" : "") +
       (session.is_blocked ? "b" : "") + (session.read_only ? "r" : "") +
-      (session.close_after_reply ? "c" : "") + (session.no_evict ? "e" : "");
+      (session.close_after_reply ? "c" : "") + (session.no_evict ? "e" : "") +
+      (session.no_touch ? "T" : "");
   return flags.empty() ? "N" : flags;
 }
 
@@ -61,7 +62,8 @@ inline std::string client_line(const Session& session, std::uint64_t now_ms) {
          " flags=" + detail::client_flags(session) + " db=" + std::to_string(session.database) +
          " sub=" + count(SubscriptionKind::kChannel) +
          " psub=" + count(SubscriptionKind::kPattern) +
-         " ssub=" + count(SubscriptionKind::kShardChannel) + " multi=-1" +
+         " ssub=" + count(SubscriptionKind::kShardChannel) +
+         " multi=-1 watch=" + std::to_string(session.transaction.watched().size()) +
          " qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0" +
          " events=r cmd=" + std::string(session.last_command) + " user=" + session.user +
          " redir=" + std::to_string(redirect_of(session.tracking)) +
@@ -213,6 +215,7 @@ inline void hello(const LocalCall& call) {
   if (!call.session.authenticated && options.account == nullptr) {
     return call.reply().error(
         "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO "
+        "<proto> "
         "AUTH <user> <pass> option can be used to authenticate the client and select the RESP "
         "protocol version at the same time");
   }
@@ -280,7 +283,7 @@ inline void reset(const LocalCall& call) {
   call.session.name.clear();
   begin_as_default(call.session, call.server.access);
   call.session.gave_password = call.session.no_evict = call.session.replies_off = false;
-  call.session.is_monitor = false;
+  call.session.is_monitor = call.session.no_touch = false;
   call.session.read_only = call.session.follows_moved = call.session.is_forwarded = false;
   call.session.database = 0;
   call.session.transaction.end();

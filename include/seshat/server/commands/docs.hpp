@@ -1,6 +1,6 @@
 // seshat/server/commands/docs.hpp - COMMAND, HELP, and errors about unknown commands.
 //
-// Replies have the layout of Redis 7.0.
+// Replies have the layout of Redis 7.4.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_DOCS_HPP
@@ -99,7 +99,7 @@ inline std::string shown(std::string_view text, std::size_t most) {
 
 }  // namespace detail
 
-// Redis 7.0, processCommand(): the first arguments, cut at 128 bytes in all.
+// Redis 7.4, processCommand(): the first arguments, cut at 128 bytes in all.
 inline std::string unknown_command_text(Args args) {
   std::string beginning;
   for (std::size_t i = 1; i < args.size() && beginning.size() < 128; ++i) {
@@ -149,14 +149,14 @@ inline constexpr auto kCommandCommands = std::to_array<Command>({
      .since = "7.0.0", .complexity = "O(N) where N is the number of commands",
      .summary = "Documents commands", .arguments = "[command-name ...]"},
     {.name = "command|getkeys", .local = &answer_with<command_info::get_keys>,
-     .arity = -4, .flags = kAbout, .group = "server",
+     .arity = -3, .flags = kAbout, .group = "server",
      .since = "2.8.13", .complexity = "O(N) where N is the number of arguments",
-     .summary = "Finds the keys in a command", .arguments = "command arg ..."},
+     .summary = "Finds the keys in a command", .arguments = "command [arg ...]"},
     {.name = "command|getkeysandflags", .local = &answer_with<command_info::get_keys_and_flags>,
-     .arity = -4, .flags = kAbout,
+     .arity = -3, .flags = kAbout,
      .group = "server", .since = "7.0.0", .complexity = "O(N) where N is the number of arguments",
      .summary = "Finds the keys in a command and what it does with them",
-     .arguments = "command arg ..."},
+     .arguments = "command [arg ...]"},
     {.name = "command|info", .local = &answer_with<command_info::info>,
      .arity = -2, .flags = kAbout, .group = "server",
      .since = "2.8.13", .complexity = "O(N) where N is the number of commands",

@@ -1,6 +1,6 @@
 // seshat/server/commands/info.hpp - INFO and CLUSTER.
 //
-// Replies contain this node's own knowledge, without Raft. Replies have the layout of Redis 7.0.
+// Replies contain this node's own knowledge, without Raft. Replies have the layout of Redis 7.4.
 // A client that asks for SLOTS, SHARDS or NODES follows MOVED from then on, also with
 // client.on_follower = "auto".
 //
@@ -180,6 +180,13 @@ inline void cluster_links(const LocalCall& call) {
     reply.field("direction", "to");
     reply.field("node", cluster_node_name(node));
   }
+}
+
+// Clients see either one master with its replicas, or masters without replicas.
+inline void cluster_my_shard_id(const LocalCall& call) {
+  const NodeId master =
+      call.server.routing().is_sharded(0) ? call.server.topology().self : NodeId{};
+  call.reply().bulk(cluster_node_name(master));
 }
 
 inline void cluster_my_id(const LocalCall& call) {
@@ -368,6 +375,9 @@ inline constexpr auto kClusterCommands = std::to_array<Command>({
     {.name = "cluster|myid", .local = &cluster_my_id, .arity = 2, .flags = kStale,
      .group = "cluster", .since = "3.0.0", .complexity = "O(1)",
      .summary = "Gets the id of this node"},
+    {.name = "cluster|myshardid", .local = &cluster_my_shard_id, .arity = 2, .flags = kStale,
+     .group = "cluster", .since = "7.2.0", .complexity = "O(1)",
+     .summary = "Gets the id that a master shares with its replicas"},
     {.name = "cluster|nodes", .local = &cluster_nodes, .arity = 2, .flags = kStale,
      .group = "cluster", .since = "3.0.0", .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the nodes and their slots"},

@@ -1,6 +1,6 @@
 // seshat/server/commands/operator.hpp - CONFIG, SLOWLOG, LATENCY, MONITOR, BGSAVE and others.
 //
-// Replies and errors are those of Redis 7.0. If Seshat can't do what Redis does, the reply is an
+// Replies and errors are those of Redis 7.4. If Seshat can't do what Redis does, the reply is an
 // error instead of OK (CONFIG REWRITE, SHUTDOWN ABORT).
 //
 // Threads: the event loop.
@@ -19,6 +19,7 @@
 
 #include "seshat/base/glob.hpp"
 #include "seshat/base/histogram.hpp"
+#include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/server/control.hpp"
 
@@ -260,6 +261,26 @@ inline void wait(const LocalCall& call) {
   call.reply().integer(*replicas);
 }
 
+// WAITAOF numlocal numreplicas timeout. As WAIT; the first number stands for the leader's disk.
+inline void wait_aof(const LocalCall& call) {
+  resp::Writer reply = call.reply();
+  const auto local = arguments::integer(reply, call.args[1]);
+  if (!local) return;
+  if (*local < 0 || *local > 1)
+    return reply.error("ERR value is out of range, value must between 0 and 1");
+  if (!arguments::at_least(reply, call.args[2], 0, arguments::kNotPositive)) return;
+  const auto timeout_ms = resp::parse_integer(call.args[3]);
+  if (!timeout_ms) return reply.error("ERR timeout is not an integer or out of range");
+  if (*timeout_ms < 0) return reply.error("ERR timeout is negative");
+  const std::optional<std::size_t> replicas = caught_up_replicas(call);
+  if (!replicas) return reply.error("ERR WAITAOF cannot be used with replica instances.");
+  reply.array(2);
+  reply.integer(1);
+  reply.integer(*replicas);
+}
+
+inline void module_list(const LocalCall& call) { call.reply().array(0); }
+
 // SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE], or SHUTDOWN ABORT. Acknowledged writes are on disk
 // already and requests under way are finished, so the options change nothing. As in Redis, there is
 // no reply: the connection ends with the node.
@@ -339,7 +360,7 @@ inline constexpr auto kConfigCommands = std::to_array<Command>({
     {.name = "config|get", .local = &config_get, .arity = -3,
      .flags = kNoScript | kLoading | kStale | kAdmin, .group = "server", .since = "2.0.0",
      .complexity = "O(N) where N is the number of settings", .summary = "Gets settings by pattern",
-     .arguments = "(parameter: parameter) ..."},
+     .arguments = "parameter ..."},
     {.name = "config|resetstat", .local = &config_reset_stat, .arity = 2,
      .flags = kNoScript | kOperator, .group = "server", .since = "2.0.0", .complexity = "O(1)",
      .summary = "Resets the statistics of INFO"},
@@ -368,6 +389,11 @@ inline constexpr auto kLatencyCommands = std::to_array<Command>({
      .group = "server", .since = "2.8.13", .complexity = "O(1)", .summary = "Removes slow events",
      .arguments = "[event ...]"},
 });
+inline constexpr auto kModuleCommands = std::to_array<Command>({
+    {.name = "module|list", .local = &module_list, .arity = 2, .flags = kAdmin | kNoScript,
+     .group = "server", .since = "4.0.0", .complexity = "O(1)",
+     .summary = "Always returns an empty list"},
+});
 inline constexpr auto kSlowLogCommands = std::to_array<Command>({
     {.name = "slowlog|get", .local = &slow_log_get, .arity = -2, .flags = kOperator,
      .group = "server", .since = "2.2.12", .complexity = "O(N) where N is the number of entries",
@@ -394,6 +420,9 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "latency", .arity = -2, .group = "server", .since = "2.8.13",
      .complexity = "Depends on subcommand.",
      .summary = "A container for commands about slow events", .subcommands = kLatencyCommands},
+    {.name = "module", .arity = -2, .group = "server", .since = "4.0.0",
+     .complexity = "Depends on subcommand.", .summary = "A container for commands about modules",
+     .subcommands = kModuleCommands},
     {.name = "monitor", .local = &monitor, .arity = 1, .flags = kNoScript | kOperator | kNoMulti,
      .group = "server", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Shows the requests that clients send to this node"},
@@ -418,6 +447,11 @@ inline constexpr auto kTable = std::to_array<Command>({
      .flags = kNoScript | kAboutConnection | kWaitsForReplies, .group = "generic", .since = "3.0.0",
      .complexity = "O(1)", .summary = "Counts the other voters that have all acknowledged writes",
      .arguments = "numreplicas timeout"},
+    {.name = "waitaof", .local = &wait_aof, .arity = 4,
+     .flags = kNoScript | kAboutConnection | kWaitsForReplies, .group = "generic",
+     .since = "7.2.0", .complexity = "O(1)",
+     .summary = "Counts the disks that have all acknowledged writes",
+     .arguments = "numlocal numreplicas timeout"},
 });
 // clang-format on
 

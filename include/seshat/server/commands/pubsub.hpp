@@ -5,7 +5,7 @@
 //   PUBSUB NUMSUB a ──> count() here, and answer() on the other nodes ──> reply_counts()
 //
 // Messages are never logged: they reach the clients that have subscribed at that time, or nobody
-// (docs/consistency.md). Replies and errors are those of Redis 7.0. As there in cluster mode,
+// (docs/consistency.md). Replies and errors are those of Redis 7.4. As there in cluster mode,
 // PUBLISH counts only the clients of this node. So does PUBSUB for clients that know several nodes,
 // because they add up the counts; for others, the cluster is one server.
 //
@@ -285,7 +285,7 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "psubscribe", .local = &psubscribe, .arity = -2, .flags = kSubscribeFlags,
      .group = "pubsub", .since = "2.0.0", .complexity = "O(N) where N is the number of patterns",
      .summary = "Receives the messages of all channels whose names match patterns",
-     .arguments = "(pattern: pattern) ..."},
+     .arguments = "pattern ..."},
     {.name = "publish", .local = &publish, .arity = 3, .flags = kPublishFlags, .group = "pubsub",
      .since = "2.0.0",
      .complexity = "O(N+M) where N is the number of subscribers and M the number of patterns",

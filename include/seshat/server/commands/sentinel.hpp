@@ -15,7 +15,7 @@
 // that have subscribed to +switch-master get a message when the leader changes
 // (MasterChanges in server/subscriptions.hpp).
 //
-// Replies have the fields of Redis 7.0. Those that have no meaning here are 0.
+// Replies have the fields of Redis 7.4. Those that have no meaning here are 0.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_SENTINEL_HPP

@@ -115,13 +115,21 @@ class Admission {
       return WaitsFor::kSlowWrites;
     }
     const bool is_delayed =
-        access_.delays(may_write) ||
+        (access_.delays(may_write) && access_.delays(writes(command))) ||
         ((may_write || access_.awaits_leader) && awaits_group(command, args, may_write)) ||
         (command.has(kPublishes) && !server_.may_publish()) ||
         (subscribes(command) && !server_.hear_other_nodes()) ||
         (command.has(kHearsChanges) && !hear_changes());
     return is_delayed ? WaitsFor::kPause : WaitsFor::kNothing;
   }
+  // For CLIENT PAUSE WRITE.
+  [[nodiscard]] bool writes(const Command& command) const {
+    if (command.kind != CommandKind::kExec) return command.is_write();
+    return std::ranges::any_of(session_.transaction.commands(), [](const auto& queued) {
+      return queued.command->is_write() || queued.command->has(kPublishes);
+    });
+  }
+
   [[nodiscard]] bool subscribes(const Command& command) const {
     if (command.kind != CommandKind::kExec) return command.has(kSubscribes);
     return std::ranges::any_of(session_.transaction.commands(),
@@ -211,7 +219,7 @@ class Admission {
       return false;
     }
     resp::Writer(reply_, session_.protocol)
-        .error(acl_commands::no_permission_text(verdict, command.name));
+        .error(acl_commands::no_permission_text(session_, verdict, command.name));
     acl_commands::log_denial(server_, session_, verdict, command, args);
     return false;
   }

@@ -84,12 +84,8 @@ class Executor {
   void execute(const Command& command, Args args) {
     Session& session = requests_.session;
     session.last_command = command.name;
-    // As in Redis, commands of administrators are not shown.
-    ServerControl& server = requests_.host.control();
-    if (server.monitor.is_on() && !command.has(kAdmin)) {
-      server.monitor.show(server.wall_us(), session.address, args, session.database);
-    }
     if (session.queues(command)) return transactions_.queue(command, args);
+    if (requests_.host.control().monitor.is_on()) show(command, args);
     switch (command.kind) {
       case CommandKind::kRead:
       case CommandKind::kScan:
@@ -166,6 +162,25 @@ class Executor {
   }
 
  private:
+  // For MONITOR. As in Redis, queued commands are shown with EXEC, and those of administrators never.
+  void show(const Command& command, Args args) {
+    ServerControl& server = requests_.host.control();
+    const Session& session = requests_.session;
+    std::uint32_t database = session.database;
+    const auto show_one = [&](const Command& shown, Args words) {
+      if (!shown.has(kAdmin))
+        server.monitor.show(server.wall_us(), session.address, words, database);
+    };
+    if (command.kind == CommandKind::kExec && session.transaction.has_work()) {
+      for (const auto& [queued, words] : session.transaction.commands()) {
+        if (queued->has(kSelects))
+          database = connection_commands::selectable(session, words[1]).value_or(database);
+        show_one(*queued, std::vector<std::string_view>(words.begin(), words.end()));
+      }
+    }
+    show_one(command, args);
+  }
+
   void run_local(const Command& command, Args args) {
     const auto run = [&](std::string& out) {
       command.local(LocalCall{command, args, requests_.session, requests_.host.control(), out});

@@ -15,6 +15,7 @@
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
+#include <memory>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -28,8 +29,10 @@
 #include "seshat/format/records.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/kv/applied_reports.hpp"
+#include "seshat/kv/called_commands.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/replicated_store.hpp"
+#include "seshat/kv/script_calls.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server/requests.hpp"
@@ -54,6 +57,17 @@ struct RemoteReply {
   std::vector<std::string> args;
 };
 
+// Counts and shows what CalledCommands has reported.
+inline void note_called(ServerControl& server, std::string_view report) {
+  const auto count = [&](const CalledCommands::Count& called) {
+    const Command* command = script_commands::known_commands().find(split(called.command, "|"));
+    if (command != nullptr) server.stats.count_nested(command->name, called.calls, called.failed);
+  };
+  CalledCommands::read(report, count, [&](std::uint32_t database, std::string_view arguments) {
+    if (server.monitor.is_on()) server.monitor.show_call(server.wall_us(), database, arguments);
+  });
+}
+
 // Executes the reads of one connection.
 class Reads {
  public:
@@ -61,11 +75,11 @@ class Reads {
 
   void run(const Command& command, Args args, const Route& to);
   // Returns kFound if `reply` is complete. A large read would delay heartbeats, so it counts as
-  // kNotInMemory. `next_args` and `has_waited` as in ReadCall.
+  // kNotInMemory. `next_args` and `has_waited` as in ReadCall, `is_fresh` as in ReadTimes.
   [[nodiscard]] Lookup look_up_cached(const Command& command, const Route& route, Args args,
                                       resp::Writer& reply,
                                       std::vector<std::string>* next_args = nullptr,
-                                      bool has_waited = false);
+                                      bool has_waited = false, bool is_fresh = false);
   // Whether these keys are certainly absent, so that a log entry would change nothing. False: they
   // may exist.
   [[nodiscard]] bool are_absent(const Route& route, const std::vector<std::string>& keys);
@@ -111,6 +125,7 @@ class ReadRequest : public Request {
   // Of wait_for_time() or read_remotely().
   void done(const Outcome& outcome) override {
     if (requests.is_disconnected) return requests.finish(*this);
+    is_fresh_ = !is_remote_;
     std::exchange(is_remote_, false) ? take_reply(outcome.reply) : wait_until_readable();
   }
   void readable() override;
@@ -156,6 +171,7 @@ class ReadRequest : public Request {
   std::vector<std::string> next_args_;  // see ReadCall
   std::uint64_t replica_ = 0;           // that is being read from disk
   bool is_remote_ = false;
+  bool is_fresh_ = false;  // see ReadTimes
 };
 
 // =================================================================================================
@@ -253,16 +269,17 @@ inline bool Reads::check_watch(std::size_t keys) {
 
 inline Lookup Reads::look_up_cached(const Command& command, const Route& route, Args args,
                                     resp::Writer& reply, std::vector<std::string>* next_args,
-                                    bool has_waited) {
+                                    bool has_waited, bool is_fresh) {
   ConnectionHost& host = requests_.host;
-  const GroupTimes times{host.store(), route.group, requests_.session.read_only};
+  const GroupTimes times{host.store(), route.group, requests_.session.read_only, is_fresh};
   scratch_.hits = scratch_.misses = scratch_.read_bytes = 0;
   scratch_.is_exceeded = false;
   const DatabaseNumbers& numbers = databases(route.group);
   const std::uint64_t version = numbers.version();
   const std::uint32_t number = numbers.number(route.database);
   // The commands of a script note which keys it really uses.
-  if (!command.has(kScripting)) note_uses(key_uses_, command, args, number);
+  if (!command.has(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
+    note_uses(key_uses_, command, args, number);
   const std::size_t begin = reply.size();
   constexpr std::size_t kMost = read_detail::kMaxBytesAtOnce;
   const LimitedMap map(host.store().cached(route.group), kMost);
@@ -275,7 +292,10 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
   call.has_waited = has_waited;
   call.uses = key_uses_;
   call.numbers = &numbers;
+  std::unique_ptr<CalledCommands> called;
   if (command.has(kScripting)) {
+    called = std::make_unique<CalledCommands>(host.control().monitor.is_on());
+    call.called = called.get();
     call.permissions = requests_.permissions();
     call.scope = route.scope;
     call.max_script_memory_bytes = host.limits().max_script_memory_bytes;
@@ -288,6 +308,7 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
   if (lookup == Lookup::kFound) {
     host.control().stats.keyspace_hits += scratch_.hits;
     host.control().stats.keyspace_misses += scratch_.misses;
+    if (called) note_called(host.control(), called->report());
   }
   read_detail::free_large(scratch_);
   return lookup;
@@ -330,7 +351,7 @@ inline void ReadRequest::readable() {
   const std::vector<std::string_view> words(args.begin(), args.end());
   resp::Writer to = writer();
   switch (reads_.look_up_cached(*command, route, words, to, may_wait() ? &next_args_ : nullptr,
-                                has_waited())) {
+                                has_waited(), is_fresh_)) {
     case Lookup::kNotInMemory:
       return read_from_disk();
     case Lookup::kDue:
@@ -367,7 +388,7 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
   const Budget budget = budget_for(view);
   auto work = [this, &store, view, is_scan, budget, &numbers, version = numbers.version(),
                times = store.times(route.group, requests.session.read_only),
-               uses = reads_.key_uses(),
+               uses = reads_.key_uses(), is_monitored = requests.host.control().monitor.is_on(),
                script_bytes = requests.host.limits().max_script_memory_bytes,
                permissions = std::string(command->has(kScripting) ? requests.permissions() : "")](
                   const OrderedMap& map) {
@@ -376,7 +397,10 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
     const std::vector<std::string_view> words(args.begin(), args.end());
     ReadScratch scratch;
     const LimitedMap limited(map, budget.work_bytes);
-    ReadCall call{limited, words, route.slot, scratch, times};
+    ReadCall call{limited, words, route.slot, scratch,
+                  ReadTimes{times.state_ms, times.now_ms, is_fresh_}};
+    CalledCommands called(is_monitored);
+    call.called = &called;
     call.first_key = read_detail::first_key_of(*command);
     call.budget = view == DiskRead::kBrief ? budget : Budget{budget.memory_bytes};
     call.database = route.database;
@@ -406,13 +430,14 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
     if (lookup != Lookup::kFound) {
       to.error(limited.is_exceeded() ? kv::kReadTooLarge : "ERR storage failure");
     }
-    store.post([this, hits = scratch.hits, misses = scratch.misses] {
+    store.post([this, hits = scratch.hits, misses = scratch.misses, report = called.report()] {
       if (std::exchange(replica_, 0) != replica_number()) {
         reply.clear();
         return wait_until_readable();
       }
       requests.host.control().stats.keyspace_hits += hits;
       requests.host.control().stats.keyspace_misses += misses;
+      note_called(requests.host.control(), report);
       reply_found();
     });
   };

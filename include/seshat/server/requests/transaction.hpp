@@ -104,6 +104,7 @@ class TransactionRequest final : public LoggedRequest {
         if (!queued->has(kFast) && !queued->has(kNotice)) local_bytes += kBytesOfSlowCommand;
       }
       const std::string_view own = std::string_view(reply).substr(begin);
+      requests.host.control().stats.count_nested(queued->name, 1, own.starts_with('-') ? 1 : 0);
       if (own.starts_with('-')) requests.host.control().stats.count_error(own.substr(1));
     }
   }
@@ -114,7 +115,7 @@ class TransactionRequest final : public LoggedRequest {
     if (queued.has(kSubscribes) && session.permissions) {
       const Verdict verdict = session.permissions->check(queued, arguments);
       if (!verdict.is_allowed()) {
-        return writer().error(acl_commands::no_permission_text(verdict, queued.name));
+        return writer().error(acl_commands::no_permission_text(session, verdict, queued.name));
       }
     }
     if (queued.has(kNotice)) requests.replies.precedes_messages(*this);
@@ -215,7 +216,7 @@ class Transactions {
       if (verdict.is_allowed()) continue;
       acl_commands::log_denial(requests_.host.control(), session, verdict, *command, args, "multi");
       return "EXECABORT Transaction discarded because of: " +
-             acl_commands::no_permission_text(verdict, command->name);
+             acl_commands::no_permission_text(session, verdict, command->name);
     }
     return {};
   }
@@ -243,6 +244,7 @@ class Transactions {
       operation.max_key_size_bytes = limits.max_key_size_bytes;
       operation.permissions = requests_.permissions();
       operation.scope = to.scope;
+      operation.is_monitored = requests_.host.control().monitor.is_on();
     }
     operation.arguments = write_transaction(transaction.watched(), commands, numbers);
     return operation;

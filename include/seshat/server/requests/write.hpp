@@ -58,6 +58,7 @@ class LoggedRequest : public Request {
   // ---- Request
   void done(const Outcome& outcome) override {
     requests.slow_writes.learn(may_be_slow_, outcome.was_slow);
+    if (!outcome.called.empty()) note_called(requests.host.control(), outcome.called);
     const bool is_reply = outcome.kind == Outcome::Kind::kReply;
     const bool was_undone =
         outcome.kind == Outcome::Kind::kNone || outcome.kind == Outcome::Kind::kTooLarge;

@@ -1,0 +1,443 @@
+// seshat/cli/import/follow.hpp - `seshat import --follow`: copies a running server, and applies its writes.
+//
+//   each master ──> ReplicaLink ──> its RDB file: checked, and then written ──┬──> ImportTarget
+//                               └─> its writes: replay_of() ──────────────────┘
+//
+// The only state is the marks in the cluster. After a broken connection, a failover or a restart,
+// the masters continue from there. If one can't, all keys are copied again.
+//
+// Guarantees: No write is applied twice. An earlier copy is deleted only after all new files were
+//             received and checked, and only while the import has not been finished.
+// Threads:    run() blocks its caller.
+#ifndef SESHAT_CLI_IMPORT_FOLLOW_HPP
+#define SESHAT_CLI_IMPORT_FOLLOW_HPP
+
+#include <algorithm>
+#include <chrono>
+#include <cstddef>
+#include <cstdint>
+#include <memory>
+#include <ostream>
+#include <set>
+#include <string>
+#include <thread>
+#include <utility>
+#include <vector>
+
+#include "seshat/backup/rdb_file.hpp"
+#include "seshat/cli/backup.hpp"
+#include "seshat/cli/import/replay.hpp"
+#include "seshat/cli/import/replica_link.hpp"
+#include "seshat/cli/import/source.hpp"
+#include "seshat/cli/import/target.hpp"
+#include "seshat/cli/table.hpp"
+
+namespace seshat::cli::detail {
+
+// The code of an Answer says how to continue: kNotReachable: try again; kUnderWay: copy all keys.
+class Follower {
+ public:
+  Follower(const Options& options, std::ostream& out, std::ostream& err)
+      : options_(options), out_(out), err_(err), source_(options), target_(options, err) {}
+
+  // Returns kDone after `seshat import --finish`.
+  [[nodiscard]] Answer run() {
+    Answer next = begin();
+    while (next.code != kRefused) {
+      if (next.code == kNotReachable) {
+        report("waiting", next.problem);
+        std::this_thread::sleep_for(kLongestWait);
+      }
+      if (next.code == kUnderWay && !next.problem.empty())
+        err_ << "seshat: " << next.problem << "; copying all keys again\n";
+      next = next.code == kDone ? follow() : copy();
+    }
+    if (!target_.take_conflict() && !was_replaced_) return next;
+    if (const auto read = target_.read_marks(); !read) return refusal(read.error().text);
+    if (target_.marked() < target_.shards().size()) return {kDone};
+    if (std::ranges::any_of(target_.shards(),
+                            [](const auto& shard) { return shard.stored.starts_with("failed"); }))
+      return refusal("a write has failed; run the command again for a new copy");
+    return refusal("another `seshat import --follow` has taken over");
+  }
+
+ private:
+  static constexpr std::chrono::milliseconds kPoll{5};
+
+  [[nodiscard]] static Answer answer_of(const Result<void>& result) {
+    return result ? Answer{kDone} : refusal(result.error().text);
+  }
+  [[nodiscard]] bool has_begun() const { return target_.marked() == target_.shards().size(); }
+  [[nodiscard]] Result<void> require_empty() {
+    return target_.cluster().require_empty(
+        "--follow needs an empty one, because it may have to delete all keys and copy them again");
+  }
+  [[nodiscard]] Result<std::vector<Master>> masters() {
+    std::vector<std::string> histories(positions_.size());
+    std::ranges::transform(positions_, histories.begin(), &StreamPosition::id);
+    return source_.masters(histories);
+  }
+
+  // A last batch of a killed program may still arrive, so taking over may need another attempt.
+  [[nodiscard]] Answer begin() {
+    if (Result<void> opened = target_.open(); !opened) return answer_of(opened);
+    if (Result<void> empty = has_begun() ? Result<void>() : require_empty(); !empty)
+      return answer_of(empty);
+    if (has_begun() && !options_.force) positions_ = target_.shards().front().mark.positions;
+    if (const auto found = masters(); !found) return refusal(found.error().text);
+    if (!has_begun()) return {kUnderWay};
+    for (Result<void> taken; !(taken = target_.set_marks(std::nullopt));) {
+      if (!target_.take_conflict()) return answer_of(taken);
+      if (const auto read = target_.read_marks(); !read) return refusal(read.error().text);
+      if (!has_begun()) return refusal("the import has just been finished");
+    }
+    if (options_.force) return {kUnderWay};
+    positions_ = target_.shards().front().mark.positions;
+    for (const ImportTarget::Shard& shard : target_.shards()) {
+      if (!shard.mark.is_complete || shard.mark.positions.size() != positions_.size())
+        return {kUnderWay, "the earlier copy is not complete"};
+      for (std::size_t i = 0; i < positions_.size(); ++i)
+        positions_[i] =
+            std::ranges::min(positions_[i], shard.mark.positions[i], {}, &StreamPosition::offset);
+    }
+    links_.resize(positions_.size());
+    return {kDone};
+  }
+
+  // ---- Copying
+
+  [[nodiscard]] Answer copy() {
+    links_.clear();
+    if (Answer own = check_marks(); own.code != kDone) return own;
+    Result<std::vector<Master>> found = masters();
+    if (!found) return {kNotReachable, found.error().text};
+    for (Master& master : *found) {
+      advise_on_backlog(master);
+      const StreamPosition from{master.keys};
+      links_.push_back(std::make_unique<ReplicaLink>(std::move(master), from));
+    }
+    ImportMark mark;
+    if (Answer received = await_dumps(mark.positions); received.code != kDone) return received;
+    backup::Contents contents;
+    Result<void> done = read_dumps("checking", [&](const backup::Record& record) {
+      note(record, contents);
+      return Result<void>();
+    });
+    if (done) done = target_.cluster().prepare(contents);
+    if (done && !has_begun()) done = require_empty();
+    if (!done) return refusal(done.error().text + "; nothing was written");
+    const bool is_again = has_begun();
+    done = target_.set_marks(mark);
+    if (done && is_again) done = change_functions({"FUNCTION", "FLUSH"});
+    if (done) done = write({"FLUSHALL"}, 0);
+    if (done)
+      done = read_dumps("copying", [this](const backup::Record& record) { return write(record); });
+    if (done) done = target_.flush();
+    mark.is_complete = true;
+    if (done) done = target_.set_marks(mark);
+    for (const auto& link : links_) link->dump() = {};
+    positions_ = mark.positions;
+    goals_.clear();
+    if (done) report("copied", count_text(contents.key_count) + " keys");
+    return answer_of(done);
+  }
+
+  void advise_on_backlog(const Master& master) {
+    const std::uint64_t size_bytes = master.number("repl_backlog_size");
+    if (size_bytes >= 64 << 20) return;
+    warn_once(master.name() + " keeps only " + size_text(size_bytes) +
+              " of writes, so an interruption may need a new copy. To avoid that: CONFIG SET "
+              "repl-backlog-size 256mb");
+  }
+
+  [[nodiscard]] Answer await_dumps(std::vector<StreamPosition>& starts) {
+    for (; starts.size() < links_.size(); std::this_thread::sleep_for(kPoll)) {
+      starts.clear();
+      std::uint64_t size_bytes = 0;
+      for (const auto& link : links_) {
+        const ReplicaLink::Status status = link->status();
+        if (status.end && !status.start) return *status.end;
+        if (status.start) starts.push_back(*status.start);
+        size_bytes += status.dump_bytes;
+      }
+      report("receiving", size_bytes == 0 ? "the server prepares its dump" : size_text(size_bytes));
+    }
+    return {kDone};
+  }
+
+  [[nodiscard]] Result<void> read_dumps(
+      std::string_view state, const std::function<Result<void>(const backup::Record&)>& visit) {
+    for (const auto& link : links_) link->dump().rewind();
+    std::uint64_t key_count = 0;
+    for (const auto& link : links_) {
+      const std::string name =
+          "the dump of " + join_address(link->address().host, link->address().port) + ": ";
+      auto reader = backup::RdbReader::open(
+          [&](char* into, std::size_t size) { return link->dump().read(into, size); });
+      if (!reader) return Error{name + reader.error().text};
+      if (options_.skips_unsupported) (*reader)->skip_unsupported();
+      for (backup::Record record;;) {
+        const Result<bool> more = (*reader)->next(record);
+        if (!more) return Error{name + more.error().text};
+        if (!*more) break;
+        if (record.type != backup::Type::kLibrary && !is_wanted(record.database)) continue;
+        if (is_due(state)) report(state, percent_read() + ", " + count_text(key_count) + " keys");
+        if (Result<void> done = visit(record); !done) return done;
+        key_count += record.begins_key() ? 1 : 0;
+      }
+      if (const std::string skipped = (*reader)->unsupported(); !skipped.empty())
+        warn_once("left out: " + skipped);
+    }
+    return {};
+  }
+
+  [[nodiscard]] std::string percent_read() const {
+    std::uint64_t all_bytes = 1;
+    std::uint64_t unread_bytes = 1;
+    for (const auto& link : links_) {
+      all_bytes += link->dump().size_bytes();
+      unread_bytes += link->dump().unread_bytes();
+    }
+    return std::to_string((all_bytes - unread_bytes) * 100 / all_bytes) + "%";
+  }
+
+  [[nodiscard]] Result<void> write(const backup::Record& record) {
+    Result<void> done;
+    commands_for(record, [&](const Words& words) {
+      if (!done || words[0] == "MULTI" || words[0] == "EXEC") return;
+      done = words[0] == "FUNCTION" ? change_functions(words) : write(words, record.database);
+    });
+    return done;
+  }
+  [[nodiscard]] Result<void> write(const Words& words, std::uint32_t database) {
+    const Result<void> added = target_.add(*kv::find(words), words, {.database = database});
+    if (!added) return Error{name_of(words) + " can't be copied: " + added.error().text};
+    return target_.is_full() ? target_.flush() : added;
+  }
+  // Each master of a cluster deletes the same library.
+  [[nodiscard]] Result<void> change_functions(const Words& words) {
+    const Result<resp::Value> reply = target_.cluster().call(words);
+    return reply || reply.error().text.ends_with("not found") ? Result<void>() : reply.error();
+  }
+
+  // ---- Following
+
+  [[nodiscard]] Answer follow() {
+    for (check_at_ = {};;) {
+      if (SteadyClock::now() >= check_at_) {
+        if (Answer own = check_marks(); own.code != kDone) return own;
+        if (Answer checked = check_masters(); checked.code != kDone) return checked;
+      }
+      const std::vector<StreamPosition> before = positions_;
+      for (std::size_t i = 0; i < links_.size(); ++i) {
+        if (Answer applied = links_[i] ? apply_writes(i) : Answer{kDone}; applied.code != kDone)
+          return applied;
+      }
+      if (positions_ == before) std::this_thread::sleep_for(kPoll);
+    }
+  }
+
+  [[nodiscard]] Answer check_marks() {
+    const Result<bool> has_changed = target_.read_marks();
+    if (!has_changed) return refusal(has_changed.error().text);
+    was_replaced_ = *has_changed;
+    return {was_replaced_ ? kRefused : kDone};
+  }
+
+  // Connects to new masters, and reports the lag.
+  [[nodiscard]] Answer check_masters() {
+    Result<std::vector<Master>> found = masters();
+    check_at_ = in_ms(found ? 500 : 200);
+    if (!found) {
+      report("waiting", found.error().text);
+      return {kDone};
+    }
+    if (!std::ranges::equal(*found, positions_, {}, &Master::keys, &StreamPosition::keys))
+      return {kUnderWay, "slots have moved, or the URL names other databases"};
+    bool is_in_sync = !goals_.empty();
+    goals_.resize(links_.size());
+    std::uint64_t lag_bytes = 0;
+    for (std::size_t i = 0; i < links_.size(); ++i) {
+      Master& master = (*found)[i];
+      is_in_sync = std::exchange(goals_[i], master.offset()) <= positions_[i].offset && is_in_sync;
+      lag_bytes += goals_[i] - std::min(goals_[i], positions_[i].offset);
+      if (links_[i] && links_[i]->address() == master.address) continue;
+      is_in_sync = false;
+      for (const ImportTarget::Shard& shard : target_.shards()) {
+        if (shard.mark.positions[i].is_continued_by(master)) continue;
+        return {kUnderWay, master.name() +
+                               " can't continue: it has lost writes in a failover, or its "
+                               "repl-backlog-size is too small"};
+      }
+      links_[i] = std::make_unique<ReplicaLink>(std::move(master), positions_[i]);
+    }
+    const std::string lag = "lag " + size_text(lag_bytes);
+    is_in_sync
+        ? report("in sync", lag + "; safe to switch: pause the writes, and run --finish", lag_bytes)
+        : report("catching up", lag, lag_bytes);
+    return {kDone};
+  }
+
+  // Applies one batch.
+  [[nodiscard]] Answer apply_writes(std::size_t i) {
+    const ReplicaLink::Status status = links_[i]->status();
+    StreamPosition& position = positions_[i];
+    if (status.start) position.id = status.start->id;
+    bool has_all = !status.start;
+    for (const Deadline end = in_ms(100);
+         !has_all && !target_.is_full() && SteadyClock::now() < end;) {
+      std::uint64_t offset = position.offset;
+      const Result<Args> args = links_[i]->next(offset);
+      if (!args) return refusal(args.error().text);
+      has_all = args->empty();
+      if (Answer taken = has_all ? Answer{kDone} : take(*args, {i, offset, position.database});
+          taken.code != kDone)
+        return taken;
+      position.offset = offset;
+    }
+    if (Result<void> flushed = target_.flush(i, &position); !flushed) return answer_of(flushed);
+    links_[i]->acknowledge(position.offset);
+    if (!has_all || !status.end) return {kDone};
+    if (status.end->code != kNotReachable) return *status.end;
+    report("waiting", status.end->problem);
+    links_[i].reset();
+    if (status.start) check_at_ = {};
+    return {kDone};
+  }
+
+  [[nodiscard]] Answer take(Args args, ImportTarget::Origin origin) {
+    using Kind = Replay::Kind;
+    StreamPosition& position = positions_[origin.master];
+    const Replay replay = replay_of(args, target_.limits(), origin.database);
+    if (replay.kind == Kind::kSelect)
+      position.database = parse_number<std::uint32_t>(args[1]).value_or(0);
+    if (replay.kind == Kind::kNothing || replay.kind == Kind::kSelect) return {kDone};
+    if (replay.kind == Kind::kSlotsMove) return {kUnderWay, "slots are being moved"};
+    if (replay.kind == Kind::kFunctions) {
+      const Result<void> flushed = target_.flush(origin.master, &position);
+      return answer_of(flushed ? change_functions(replay.words) : flushed);
+    }
+    const Reach reach = replay.kind == Kind::kWrite ? replay.command->reach : Reach::kKeys;
+    if (links_.size() > 1 && (reach == Reach::kDatabase || reach == Reach::kEverything))
+      return {kUnderWay, "one master has deleted its keys"};
+    const bool has_two = reach == Reach::kTwoDatabases ||
+                         (reach == Reach::kDatabaseOption && key_scope::names_database(args));
+    if (has_two && options_.source.database)
+      return {kUnderWay, name_of(args) + " uses another database"};
+    if (!is_wanted(origin.database) && reach != Reach::kEverything) return {kDone};
+    if (replay.kind == Kind::kWrite) {
+      const Result<void> added = target_.add(*replay.command, replay.words, origin);
+      return added ? Answer{kDone}
+                   : refusal(name_of(args) + " can't be applied: " + added.error().text);
+    }
+    if (!options_.skips_unsupported) {
+      return refusal("the server has run " + name_of(args) +
+                     ", but seshat lacks this command or an option of it. Add --skip-unsupported "
+                     "to leave such writes out, or --force to copy all keys again");
+    }
+    warn_once("left out: writes with " + to_upper(args[0]));
+    return {kDone};
+  }
+
+  [[nodiscard]] bool is_wanted(std::uint32_t database) const {
+    return !options_.source.database || *options_.source.database == database;
+  }
+
+  // ---- Output
+
+  [[nodiscard]] static std::string name_of(Args args) {
+    return to_upper(args[0]) + (args.size() > 1 ? " " + backup::quoted_key(args[1]) : "");
+  }
+  void warn_once(const std::string& text) {
+    if (warnings_.insert(text).second) err_ << "seshat: " << text << "\n";
+  }
+  [[nodiscard]] bool is_due(std::string_view state) const {
+    return state != state_ || SteadyClock::now() >= report_at_;
+  }
+  // A line for each change of the state, and every five seconds.
+  void report(std::string_view state, const std::string& text, std::uint64_t lag_bytes = 0) {
+    if (!is_due(state)) return;
+    state_ = state;
+    report_at_ = in_ms(5000);
+    out_ << (options_.json
+                 ? json_line({{"state", state_}, {"lag_bytes", lag_bytes}, {"message", text}})
+                 : state_ + ": " + text + "\n")
+         << std::flush;
+  }
+
+  const Options& options_;
+  std::ostream& out_;
+  std::ostream& err_;
+  ImportSource source_;
+  ImportTarget target_;
+  // For each master
+  std::vector<StreamPosition> positions_;
+  std::vector<std::unique_ptr<ReplicaLink>> links_;  // null: not connected
+  std::vector<std::uint64_t> goals_;                 // its offset at the last check
+  Deadline check_at_;
+  bool was_replaced_ = false;  // another program has changed the marks
+  std::string state_;
+  Deadline report_at_;
+  std::set<std::string> warnings_;
+};
+
+// ---- --finish -----------------------------------------------------------------------------------
+
+// Why the cluster may lack writes of these masters; empty: it has all.
+inline std::string why_behind(const ImportTarget& target, const std::vector<Master>& masters) {
+  const auto is_at_end = [](const StreamPosition& at, const Master& master) {
+    return at.keys == master.keys && at.offset == master.offset() && at.is_continued_by(master);
+  };
+  for (const ImportTarget::Shard& shard : target.shards()) {
+    if (shard.stored.empty()) continue;  // an earlier --finish was interrupted
+    if (!shard.mark.is_complete) return "the copy is not complete";
+    if (!std::ranges::equal(shard.mark.positions, masters, is_at_end))
+      return "some writes are missing: --follow must run, and the server must get no writes "
+             "(CLIENT PAUSE 600000 WRITE)";
+  }
+  return {};
+}
+
+// Waits until the cluster has all writes, and the masters have made none for a moment.
+inline Result<void> await_last_write(const Options& options, ImportTarget& target) {
+  ImportSource source(options);
+  for (const Deadline give_up = in_ms(options.timeout_ms);;) {
+    if (const auto read = target.read_marks(); !read) return read.error();
+    std::this_thread::sleep_for(kFirstWait);
+    const Result<std::vector<Master>> masters = source.masters();
+    const std::string problem = masters ? why_behind(target, *masters) : masters.error().text;
+    if (problem.empty()) return {};
+    if (SteadyClock::now() > give_up)
+      return Error{problem + ". The import continues; --force ends it anyway"};
+  }
+}
+
+// `check` runs when the cluster has all writes, and may refuse.
+inline Answer finish_import(const Options& options, std::ostream& err,
+                            const std::function<Answer()>& check) {
+  ImportTarget target(options, err);
+  if (Result<void> opened = target.open(); !opened) return refusal(opened.error().text);
+  if (target.marked() == 0)
+    return refusal(
+        "no import is under way: it was finished, or --follow has not copied anything yet");
+  const auto await = [&] {
+    return options.force ? Result<void>() : await_last_write(options, target);
+  };
+  if (Result<void> reached = await(); !reached) return refusal(reached.error().text);
+  if (options.verify) {
+    if (Answer checked = check(); checked.code != kDone) return checked;
+    if (Result<void> reached = await(); !reached) return refusal(reached.error().text);
+  }
+  // A PING of the master may have changed the marks since they were read.
+  for (Result<void> ended; !(ended = target.set_marks(ImportMark{}));) {
+    if (!target.take_conflict() || !target.read_marks())
+      return {kUnderWay, ended.error().text + "; repeat the command"};
+    if (target.marked() < target.shards().size()) continue;
+    if (Result<void> reached = await(); !reached) return refusal(reached.error().text);
+  }
+  return {kDone};
+}
+
+}  // namespace seshat::cli::detail
+
+#endif  // SESHAT_CLI_IMPORT_FOLLOW_HPP

@@ -1,0 +1,120 @@
+// seshat/cli/import/replay.hpp - what to do with a command that a Redis master sends to its replicas.
+//
+// A master sends only commands that have changed something, and the effects of scripts. Relative
+// times have become absolute, and random choices fixed ones.
+//
+// Threads: any; these are pure functions.
+#ifndef SESHAT_CLI_IMPORT_REPLAY_HPP
+#define SESHAT_CLI_IMPORT_REPLAY_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <string>
+#include <string_view>
+
+#include "seshat/base/text.hpp"
+#include "seshat/cli/running_cluster.hpp"
+#include "seshat/kv.hpp"
+
+namespace seshat::cli {
+
+struct Replay {
+  enum class Kind : std::uint8_t {
+    kNothing,
+    kSelect,
+    kWrite,
+    kFunctions,  // changes libraries; it may be repeated
+    kSlotsMove,  // keys move between masters, whose writes have no common order
+    kUnsupported,
+  };
+  Kind kind = Kind::kNothing;
+  Words words = {};
+  const Command* command = nullptr;  // of kWrite
+};
+
+namespace detail {
+
+// Removes an option and its values. `passed`: options with one value that may come before it.
+inline void remove_option(Words& words, std::size_t from, std::string_view name, std::size_t values,
+                          const Words& passed) {
+  for (std::size_t i = from; i + values < words.size(); ++i) {
+    const auto is = [&](std::string_view option) { return equals_ignoring_case(words[i], option); };
+    if (is(name)) {
+      const auto at = words.begin() + static_cast<std::ptrdiff_t>(i);
+      return (void)words.erase(at, at + static_cast<std::ptrdiff_t>(values + 1));
+    }
+    if (std::ranges::any_of(passed, is)) {
+      i += i + 1 < words.size() && words[i + 1] == "=" ? 2 : 1;
+    } else if (!words[i].empty() && words[i].front() <= '9') {
+      return;  // the id of XADD, after which fields follow
+    }
+  }
+}
+
+// XNACK key group mode IDS count id ... gives entries to a consumer without a name.
+inline Words claim_for_nobody(const Words& words) {
+  const std::size_t count = words.size() > 6 && equals_ignoring_case(words[4], "ids")
+                                ? parse_number<std::size_t>(words[5]).value_or(0)
+                                : 0;
+  if (count == 0 || count > words.size() - 6) return words;
+  Words claim = {"XCLAIM", words[1], words[2], "", "0"};
+  const auto options = words.begin() + static_cast<std::ptrdiff_t>(6 + count);
+  claim.insert(claim.end(), words.begin() + 6, options);
+  claim.insert(claim.end(), {"TIME", "0", "JUSTID"});
+  if (equals_ignoring_case(words[3], "fatal"))
+    claim.insert(claim.end(), {"RETRYCOUNT", "9223372036854775807"});
+  claim.insert(claim.end(), options, words.end());  // RETRYCOUNT and FORCE
+  return claim;
+}
+
+// Removes what Seshat lacks, or could not divide among shards, if it does not change the effect.
+inline void simplify(const std::string& name, Words& words) {
+  if (name == "msetnx") words[0] = "MSET";
+  if (name == "xnack") words = claim_for_nobody(words);
+  if (name == "set" && words.size() > 4) {
+    for (const char* digest : {"ifdeq", "ifdne"})
+      remove_option(words, 3, digest, 1, {"ifeq", "ifne", "pxat", "exat"});
+  }
+  if (name != "xadd" && name != "xtrim") return;
+  const Words trimming = {"maxlen", "minid", "limit", "idmpauto"};
+  remove_option(words, 2, "idmp", 2, trimming);
+  remove_option(words, 2, "idmpauto", 1, trimming);
+  remove_option(words, 2, "keepref", 0, trimming);
+}
+
+}  // namespace detail
+
+// Its words point into `args`.
+[[nodiscard]] inline Replay replay_of(Args args, const kv::Limits& limits, std::uint32_t database) {
+  using Kind = Replay::Kind;
+  constexpr auto kIgnored =
+      std::to_array<std::string_view>({"ping", "replconf", "multi", "exec", "publish", "spublish",
+                                       "script", "pfcount", "xcfgset", "xidmprecord"});
+  constexpr auto kMoves =
+      std::to_array<std::string_view>({"restore-asking", "cluster", "trimslots", "sflush"});
+  const std::string name = to_lower(args[0]);
+  if (std::ranges::count(kIgnored, name) != 0) return {};
+  if (std::ranges::count(kMoves, name) != 0) return {Kind::kSlotsMove};
+  Words words(args.begin(), args.end());
+  if (name == "select" && args.size() == 2) return {Kind::kSelect, words};
+  if (name == "function" && args.size() >= 2) {
+    if (equals_ignoring_case(args[1], "load")) words = {args[0], args[1], "REPLACE", args.back()};
+    const bool appends =
+        args.size() == 3 || (args.size() == 4 && equals_ignoring_case(args[3], "append"));
+    if (equals_ignoring_case(args[1], "restore") && appends)
+      words = {args[0], args[1], args[2], "REPLACE"};
+    return {Kind::kFunctions, words};
+  }
+  detail::simplify(name, words);
+  const Command* command = kv::find(words);
+  const bool is_known = command != nullptr && command->has(kWrite) && !command->has(kScripting) &&
+                        arity_fits(*command, words.size()) &&
+                        kv::check_write(*command, words, limits, database).empty();
+  return {is_known ? Kind::kWrite : Kind::kUnsupported, std::move(words), command};
+}
+
+}  // namespace seshat::cli
+
+#endif  // SESHAT_CLI_IMPORT_REPLAY_HPP

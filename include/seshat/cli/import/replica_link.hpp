@@ -1,0 +1,227 @@
+// seshat/cli/import/replica_link.hpp - receives what a Redis master sends to its replicas.
+//
+//   PSYNC ? -1         ──> +FULLRESYNC id offset, an RDB file, and the writes after it
+//   PSYNC id offset+1  ──> +CONTINUE id, and the writes after that offset
+//
+// An offset counts the bytes of the writes. A master disconnects a replica that reads slowly, so a
+// thread reads everything at once, into temporary files.
+//
+// Memory:  1 MB, and twice the largest command. The disk has the RDB file and the unapplied writes.
+// Threads: one owner, and a thread of its own.
+#ifndef SESHAT_CLI_IMPORT_REPLICA_LINK_HPP
+#define SESHAT_CLI_IMPORT_REPLICA_LINK_HPP
+
+#include <algorithm>
+#include <atomic>
+#include <cstddef>
+#include <cstdint>
+#include <deque>
+#include <mutex>
+#include <optional>
+#include <span>
+#include <string>
+#include <string_view>
+#include <thread>
+#include <utility>
+
+#include "seshat/backup/disk_file.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/cli/import/source.hpp"
+#include "seshat/resp.hpp"
+
+namespace seshat::cli {
+
+// How far the writes of one master were applied.
+struct StreamPosition {
+  std::string keys;     // see Master
+  std::string id = {};  // its replication id; empty: nothing was copied yet
+  std::uint64_t offset = 0;
+  std::uint32_t database = 0;  // that the writes have selected there
+
+  // Whether the master has made the same writes up to here, and still has the later ones.
+  [[nodiscard]] bool is_continued_by(const Master& master) const {
+    const std::uint64_t end = id == master.fact("master_replid")
+                                  ? master.offset() + 1
+                                  : master.number("second_repl_offset");
+    return master.has_history(id) && offset < end &&
+           offset + 1 >= master.number("repl_backlog_first_byte_offset");
+  }
+  friend bool operator==(const StreamPosition&, const StreamPosition&) = default;
+};
+
+class ReplicaLink {
+ public:
+  struct Status {
+    std::optional<StreamPosition> start;  // of the writes; nullopt: they do not arrive yet
+    std::uint64_t dump_bytes = 0;
+    // Why the link has ended. kNotReachable: try again. kUnderWay: the master can't continue.
+    std::optional<detail::Answer> end;
+  };
+
+  ReplicaLink(Master master, const StreamPosition& from)
+      : master_(std::move(master)), thread_([this, from] {
+          detail::Answer end = run(from);
+          const std::lock_guard lock(mutex_);
+          status_.end = std::move(end);
+        }) {}
+  ~ReplicaLink() {
+    is_stopping_ = true;
+    thread_.join();
+  }
+  ReplicaLink(const ReplicaLink&) = delete;
+  ReplicaLink& operator=(const ReplicaLink&) = delete;
+
+  [[nodiscard]] const HostPort& address() const { return master_.address; }
+  [[nodiscard]] Status status() const {
+    const std::lock_guard lock(mutex_);
+    return status_;
+  }
+  // The RDB file. Use it only after Status::start is set.
+  [[nodiscard]] backup::Spool& dump() { return dump_; }
+  // The master counts this offset for WAIT.
+  void acknowledge(std::uint64_t offset) { applied_offset_ = offset; }
+
+  // The next write, which is valid until the next call; empty: none has arrived. Advances `offset`.
+  [[nodiscard]] Result<std::span<const std::string_view>> next(std::uint64_t& offset) {
+    for (;;) {
+      const resp::Status parsed = parser_.parse(std::string_view(writes_).substr(parsed_));
+      parsed_ += parser_.consumed();
+      offset += parser_.consumed();
+      if (parsed == resp::Status::kComplete) return parser_.args();
+      if (parsed == resp::Status::kError)
+        return Error{master_.name() + " has sent a damaged write"};
+      const std::lock_guard lock(mutex_);
+      if (spools_.size() > 1 && spools_.front().unread_bytes() == 0) spools_.pop_front();
+      const std::size_t size =
+          spools_.empty() ? 0 : std::min<std::uint64_t>(spools_.front().unread_bytes(), 1 << 20);
+      if (size == 0) return std::span<const std::string_view>();
+      writes_.erase(0, std::exchange(parsed_, 0)).append(size, '\0');
+      if (const auto got = spools_.front().read(&writes_[writes_.size() - size], size); !got)
+        return got.error();
+    }
+  }
+
+ private:
+  static constexpr std::uint64_t kSilenceMs = 60'000;  // a master sends PING every 10 seconds
+  static constexpr int kAcknowledgeMs = 100;
+  static constexpr std::uint64_t kSpoolBytes = 128 << 20;
+
+  // ---- The thread. Functions that return false have set problem_.
+
+  [[nodiscard]] detail::Answer run(StreamPosition from) {
+    const bool is_new = from.id.empty();
+    // Valkey sends fields that expire only to replicas of version 9. Version 7 refuses this.
+    if (!master_.fact("valkey_version").empty())
+      (void)master_.ask({"REPLCONF", "version", "9.0.0"}, 3000);
+    std::string line;
+    if (!send({"REPLCONF", "capa", "eof", "capa", "psync2"}) || !read_line(line)) return problem_;
+    if (!send({"PSYNC", is_new ? "?" : from.id, is_new ? "-1" : std::to_string(from.offset + 1)}) ||
+        !read_line(line))
+      return problem_;
+    const std::vector<std::string_view> words = split(line, " ");
+    if (!is_new && !line.starts_with("+CONTINUE"))
+      return {kUnderWay, master_.name() + " no longer has all writes"};
+    if (words.size() > 1) from.id = words[1];
+    if (is_new) {
+      const auto offset = words.size() == 3 ? parse_number<std::uint64_t>(words[2]) : std::nullopt;
+      if (!offset) return {kRefused, master_.name() + " has answered PSYNC with " + line};
+      from.offset = *offset;
+      if (!read_line(line) || !receive_dump(line)) return problem_;
+    }
+    {
+      const std::lock_guard lock(mutex_);
+      status_.start = std::move(from);
+    }
+    for (detail::Deadline due; spool_writes() && receive();) {
+      if (detail::SteadyClock::now() < due) continue;
+      due = detail::in_ms(kAcknowledgeMs);
+      if (!send({"REPLCONF", "ACK", std::to_string(applied_offset_)})) break;
+    }
+    return problem_;
+  }
+
+  // `head` is "$size", or "$EOF:" and the 40 bytes that follow the file.
+  [[nodiscard]] bool receive_dump(const std::string& head) {
+    const std::string mark = head.starts_with("$EOF:") ? head.substr(5) : "";
+    const std::uint64_t size =
+        parse_number<std::uint64_t>(std::string_view(head).substr(1)).value_or(0);
+    for (;;) {
+      const std::size_t count =
+          mark.empty() ? std::min<std::uint64_t>(input_.size(), size - dump_.size_bytes())
+                       : input_.size() - std::min(input_.size(), mark.size());
+      if (!check(dump_.append(std::string_view(input_).substr(0, count)), kRefused)) return false;
+      input_.erase(0, count);
+      if (mark.empty() ? dump_.size_bytes() == size : input_ == mark) break;
+      if (!receive()) return false;
+      const std::lock_guard lock(mutex_);
+      status_.dump_bytes = dump_.size_bytes();
+    }
+    input_.erase(0, mark.size());
+    return true;
+  }
+
+  [[nodiscard]] bool spool_writes() {
+    const std::lock_guard lock(mutex_);
+    if (spools_.empty() || spools_.back().size_bytes() >= kSpoolBytes) spools_.emplace_back();
+    return check(spools_.back().append(std::exchange(input_, {})), kRefused);
+  }
+
+  // The master sends empty lines while it prepares the file.
+  [[nodiscard]] bool read_line(std::string& line) {
+    constexpr std::size_t kMaxBytes = 4096;
+    while (input_.erase(0, input_.find_first_not_of("\r\n")).find("\r\n") == std::string::npos &&
+           input_.size() < kMaxBytes) {
+      if (!receive()) return false;
+    }
+    line = input_.substr(0, std::min(input_.find("\r\n"), kMaxBytes));
+    input_.erase(0, line.size() + 2);
+    if (!line.starts_with('-')) return true;
+    const bool is_final = line.starts_with("-NOPERM") || line.starts_with("-ERR unknown");
+    return check(Error{"--follow needs PSYNC and REPLCONF: " + line.substr(1)},
+                 is_final ? kRefused : kNotReachable);
+  }
+
+  [[nodiscard]] bool receive() {
+    const std::size_t before = input_.size();
+    if (is_stopping_ || !check(master_.client->receive(input_, kAcknowledgeMs))) return false;
+    if (input_.size() > before) give_up_ = detail::in_ms(kSilenceMs);
+    return detail::SteadyClock::now() < give_up_ ||
+           check(Error{"it has sent nothing for a minute"});
+  }
+
+  [[nodiscard]] bool send(std::initializer_list<std::string_view> words) {
+    std::string request;
+    resp::append_command(request, words);
+    const auto sent = master_.client->ask_all(request, 0, detail::in_ms(kSilenceMs));
+    return sent || check(sent.error());
+  }
+
+  [[nodiscard]] bool check(const Result<void>& result, ExitCode code = kNotReachable) {
+    if (!result)
+      problem_ = {code,
+                  "the replication from " + master_.name() + " has ended: " + result.error().text};
+    return static_cast<bool>(result);
+  }
+
+  // Of the thread
+  const Master master_;
+  std::string input_;
+  detail::Answer problem_;
+  detail::Deadline give_up_ = detail::in_ms(kSilenceMs);
+  backup::Spool dump_;
+  // Of the owner
+  resp::RequestParser parser_{resp::Limits::none()};
+  std::string writes_;
+  std::size_t parsed_ = 0;
+  // Shared
+  std::atomic<bool> is_stopping_ = false;
+  std::atomic<std::uint64_t> applied_offset_ = 0;
+  mutable std::mutex mutex_;  // guards the next two
+  Status status_;
+  std::deque<backup::Spool> spools_;
+  std::thread thread_;
+};
+
+}  // namespace seshat::cli
+
+#endif  // SESHAT_CLI_IMPORT_REPLICA_LINK_HPP

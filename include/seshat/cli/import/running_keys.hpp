@@ -1,0 +1,382 @@
+// seshat/cli/import/running_keys.hpp - reads the keys of a running server, or of all masters of a cluster.
+//
+//   SCAN ──> STRLEN, TYPE, PEXPIRETIME ──> GET, DUMP ──> records
+//   FUNCTION LIST WITHCODE ────────────────────────────>
+//
+// Memory:  about 16 MB of values at a time, or the largest one.
+// Threads: every function blocks its caller.
+#ifndef SESHAT_CLI_IMPORT_RUNNING_KEYS_HPP
+#define SESHAT_CLI_IMPORT_RUNNING_KEYS_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/backup/rdb_value.hpp"
+#include "seshat/backup/record.hpp"
+#include "seshat/cli/import/source.hpp"
+#include "seshat/cli/running_cluster.hpp"
+#include "seshat/cli/table.hpp"
+#include "seshat/kv/leader_clock.hpp"
+
+namespace seshat::cli {
+
+// The keys of another server. Several keys belong to a page; the import can continue after each
+// page.
+class RunningKeys final : public backup::Source {
+ public:
+  explicit RunningKeys(const Options& options) : options_(options), source_(options) {
+    if (options.skips_unsupported) skip_unsupported();
+  }
+
+  // Asks for the run ids, the functions, and which databases have keys.
+  [[nodiscard]] Result<void> begin() {
+    Result<std::vector<Master>> masters = source_.masters();
+    if (!masters) return masters.error();
+    masters_ = *std::move(masters);
+    for (std::size_t i = 0; i < masters_.size(); ++i) {
+      at_ = parts_.size();
+      parts_.push_back({i, options_.source.database.value_or(0)});
+      if (Result<void> begun = begin_server(); !begun) return begun;
+    }
+    at_ = 0;
+    return {};
+  }
+
+  // Different after each start of the server; empty: unknown.
+  [[nodiscard]] const std::string& run_id() const { return run_id_; }
+  // Why functions can't be read; empty: they can, or the server has none.
+  [[nodiscard]] const std::string& functions_problem() const { return functions_problem_; }
+
+  // Looks at all keys without their values.
+  [[nodiscard]] Result<backup::Contents> look_at_all(Progress& progress) {
+    backup::Contents contents;
+    for (const std::string& code : libraries_) {
+      note({0, backup::Type::kLibrary, {}, code}, contents);
+    }
+    for (;;) {
+      const Result<bool> more = read_page();
+      if (!more) return more.error();
+      if (!*more) break;
+      if (!keys_.empty())
+        contents.highest_database = std::max(contents.highest_database, database());
+      std::erase_if(keys_, [&](const Key& key) {
+        if (key.is_collection) return false;
+        contents.longest_key_bytes = std::max(contents.longest_key_bytes, key.name.size());
+        contents.longest_value_bytes = std::max(contents.longest_value_bytes, key.size_bytes);
+        ++contents.key_count;
+        return true;
+      });
+      for (backup::Record record;;) {
+        const Result<bool> found = next_of_page(record);
+        if (!found) return found.error();
+        if (!*found) break;
+        note(record, contents);
+      }
+      if (progress.is_due()) progress.show(0, 0, contents.key_count, 0);
+    }
+    has_begun_ = false;
+    at_ = 0;
+    if (const Result<bool> ended = end(); !ended)
+      return Error{ended.error().text + "; nothing was written"};
+    refused_ = {};
+    return contents;
+  }
+
+  [[nodiscard]] std::string unsupported() const override { return refused_.text(); }
+  [[nodiscard]] const backup::Info& info() const override { return info_; }
+
+  [[nodiscard]] Result<bool> next(backup::Record& record) override {
+    if (!libraries_.empty()) {
+      current_.value = std::move(libraries_.back());
+      libraries_.pop_back();
+      record = {0, backup::Type::kLibrary, {}, current_.value};
+      return true;
+    }
+    for (;;) {
+      Result<bool> found = next_of_page(record);
+      if (!found || *found) return found;
+      Result<bool> more = read_page();
+      if (!more) return more;
+      if (!*more) return check_end();
+    }
+  }
+
+  // After the last record of a page: what continue_at() needs to read the rest. Empty at the end of
+  // a database.
+  [[nodiscard]] std::string position() const {
+    return cursor_ == "0" ? "" : parts_[at_].name() + ":" + cursor_;
+  }
+  [[nodiscard]] bool is_at_end_of_page() const {
+    return keys_.empty() && values_.empty() && elements_ == nullptr;
+  }
+
+  void continue_at(const std::string& position) {
+    const std::size_t colon = position.find(':');
+    const auto found = std::ranges::find(parts_, position.substr(0, colon), &Part::name);
+    if (colon == std::string::npos || found == parts_.end()) return;  // from the beginning
+    at_ = static_cast<std::size_t>(found - parts_.begin());
+    cursor_ = position.substr(colon + 1);
+  }
+
+  [[nodiscard]] std::uint32_t highest_database() const {
+    return std::ranges::max(parts_, {}, &Part::database).database;
+  }
+
+ private:
+  // One database of one master.
+  struct Part {
+    std::size_t master = 0;
+    std::uint32_t database = 0;
+    [[nodiscard]] std::string name() const {
+      return std::to_string(master) + "/" + std::to_string(database);
+    }
+  };
+  struct Key {
+    std::string name;
+    std::size_t size_bytes = 0;
+    std::optional<std::uint64_t> expires_at_ms;
+    bool is_collection = false;
+    std::string value;  // once it was read; of a collection: what DUMP returns
+  };
+  // The elements of current_, if it is a collection.
+  struct Elements {
+    explicit Elements(std::string_view value)
+        : input(backup::RdbInput::from_memory(value)),
+          elements(input, input.read_byte(), backup::version_of_payload(value)) {}
+    backup::RdbInput input;
+    backup::RdbElements elements;
+  };
+  static constexpr std::size_t kMaxValuesBytes = 16 << 20;
+  static constexpr std::int64_t kGone = -2;  // the key does not exist any more
+
+  [[nodiscard]] Error failed(const std::string& why) const {
+    return Error{server().name() + " can't be read: " + why};
+  }
+
+  [[nodiscard]] Result<resp::Value> ask(const std::vector<std::string>& words) {
+    return server().ask(words, timeout_ms_);
+  }
+
+  // READONLY lets a follower answer. Without SESHAT.FORWARD, SCAN would find only the shards that
+  // the node leads; older releases refuse it.
+  [[nodiscard]] Result<void> begin_server() {
+    if (server().is_seshat()) {
+      for (const char* command : {"READONLY", "SESHAT.FORWARD"}) (void)ask({command});
+    }
+    const Result<resp::Value> keyspace = ask({"INFO", "keyspace"});
+    if (!keyspace) return keyspace.error();
+    for (const detail::DatabaseSize& found : detail::databases_in(keyspace->text)) {
+      if (options_.source.database && found.database != database()) continue;
+      if (found.database != database()) parts_.push_back({parts_[at_].master, found.database});
+      info_.key_count += found.key_count;
+    }
+    if (const std::string id = server().fact("run_id"); !id.empty()) run_id_ += id + server().keys;
+    return read_functions();
+  }
+
+  // A key is missed if it moves to a master that was read before.
+  [[nodiscard]] Result<bool> check_end() {
+    const Result<std::vector<Master>> now = source_.masters();
+    if (!now) return now.error();
+    if (std::ranges::equal(*now, masters_, {}, &Master::keys, &Master::keys)) return end();
+    return Error{"slots of the cluster have moved, so keys may be missing"};
+  }
+
+  // Redis has functions since version 7. If they can't be read, the keys can still be copied: the
+  // user may be allowed to do only that.
+  [[nodiscard]] Result<void> read_functions() {
+    const Result<resp::Value> reply =
+        server().client->ask({"FUNCTION", "LIST", "WITHCODE"}, detail::in_ms(timeout_ms_));
+    if (!reply) return failed(reply.error().text);
+    const bool has_functions = !reply->text.starts_with("ERR unknown command");
+    if (reply->kind == resp::Kind::kError && has_functions) functions_problem_ = reply->text;
+    for (const resp::Value& library : reply->elements) {
+      libraries_.push_back(detail::cell(library, "library_code"));
+    }
+    return {};
+  }
+
+  // The reply to `command` for each of `keys`.
+  [[nodiscard]] Result<std::vector<resp::Value>> ask_about(const std::vector<std::string>& keys,
+                                                           std::string_view command) {
+    std::string requests;
+    for (const std::string& key : keys) resp::append_command(requests, {command, key});
+    auto replies =
+        server().client->ask_all(std::move(requests), keys.size(), detail::in_ms(timeout_ms_));
+    return replies ? std::move(replies) : failed(replies.error().text);
+  }
+
+  // When each key expires, in milliseconds since 1970. Negative: never, or kGone. Redis has
+  // PEXPIRETIME since version 7. With an older one, keys may expire later, by the duration of the
+  // request. An error reply must not pass for an expiry time.
+  [[nodiscard]] Result<std::vector<std::int64_t>> expiry_times(
+      const std::vector<std::string>& keys) {
+    Result<std::vector<resp::Value>> replies = ask_about(keys, "PEXPIRETIME");
+    std::int64_t since_ms = 0;
+    if (replies && !replies->empty() && replies->front().kind == resp::Kind::kError) {
+      replies = ask_about(keys, "PTTL");
+      since_ms = static_cast<std::int64_t>(LeaderClock::wall_ms());
+    }
+    if (!replies) return replies.error();
+    std::vector<std::int64_t> times;
+    for (const resp::Value& reply : *replies) {
+      if (reply.kind == resp::Kind::kError) return failed("PTTL: " + reply.text);
+      times.push_back(reply.integer < 0 ? reply.integer : reply.integer + since_ms);
+    }
+    return times;
+  }
+
+  [[nodiscard]] std::uint32_t database() const { return parts_[at_].database; }
+  [[nodiscard]] const Master& server() const { return masters_[parts_[at_].master]; }
+
+  // Appends the next keys to keys_. Returns false after the last page.
+  [[nodiscard]] Result<bool> read_page() {
+    if (std::exchange(has_begun_, true) && cursor_ == "0" && ++at_ == parts_.size()) {
+      --at_;
+      return false;
+    }
+    if (selected_[parts_[at_].master] != database()) {
+      const Result<resp::Value> selected = ask({"SELECT", std::to_string(database())});
+      if (!selected) return selected.error();
+      selected_[parts_[at_].master] = database();
+    }
+    const Result<resp::Value> page = ask({"SCAN", cursor_, "COUNT", "1000"});
+    if (!page) return page.error();
+    if (page->elements.size() != 2) return failed("the reply to SCAN is invalid");
+    std::vector<std::string> names;
+    for (const resp::Value& name : page->elements[1].elements) names.push_back(name.text);
+    const auto sizes = ask_about(names, "STRLEN");
+    if (!sizes) return sizes.error();
+    const auto types = ask_about(names, "TYPE");
+    if (!types) return types.error();
+    const auto times = expiry_times(names);
+    if (!times) return times.error();
+    for (std::size_t i = 0; i < names.size(); ++i) {
+      const resp::Value& size = (*sizes)[i];
+      const std::int64_t expires_at_ms = (*times)[i];
+      const bool is_string = size.kind != resp::Kind::kError;
+      if (!is_string) {
+        if (!size.text.starts_with("WRONGTYPE")) return failed("STRLEN: " + size.text);
+        const resp::Value* type = &(*types)[i];
+        if (type->kind == resp::Kind::kError) return failed("TYPE: " + type->text);
+        constexpr std::array<std::string_view, 5> kCollections = {"hash", "list", "set", "zset",
+                                                                  "stream"};
+        if (std::ranges::find(kCollections, type->text) == kCollections.end()) {
+          if (type->text != "none") refused_.add(type->text, names[i]);
+          continue;
+        }
+      }
+      if (expires_at_ms != kGone) {
+        const auto size_bytes = is_string ? static_cast<std::size_t>(size.integer) : 0;
+        keys_.push_back({std::move(names[i]), size_bytes, {}, !is_string, {}});
+        if (expires_at_ms >= 0) {
+          keys_.back().expires_at_ms = static_cast<std::uint64_t>(expires_at_ms);
+        }
+      }
+    }
+    cursor_ = page->elements[0].text;
+    return true;
+  }
+
+  [[nodiscard]] Result<void> read_values() {
+    std::vector<Key> keys;
+    std::string requests;
+    for (std::size_t size_bytes = 0; !keys_.empty() && size_bytes < kMaxValuesBytes;) {
+      Key key = std::move(keys_.back());
+      keys_.pop_back();
+      // The size of a collection is unknown until it is read, so it is read alone.
+      if (key.is_collection && !keys.empty()) {
+        keys_.push_back(std::move(key));
+        break;
+      }
+      size_bytes += key.is_collection ? kMaxValuesBytes : key.size_bytes;
+      resp::append_command(requests, {key.is_collection ? "DUMP" : "GET", key.name});
+      keys.push_back(std::move(key));
+    }
+    auto values =
+        server().client->ask_all(std::move(requests), keys.size(), detail::in_ms(timeout_ms_));
+    if (!values) return failed(values.error().text);
+    for (std::size_t i = 0; i < keys.size(); ++i) {
+      resp::Value& value = (*values)[i];
+      if (value.kind == resp::Kind::kError) {
+        return failed("the value of " + keys[i].name + ": " + value.text);
+      }
+      if (value.kind == resp::Kind::kNull) continue;  // deleted or expired in the meantime
+      keys[i].value = std::move(value.text);
+      values_.push_back(std::move(keys[i]));
+    }
+    return {};
+  }
+
+  // The next record of this page. False: there is none.
+  [[nodiscard]] Result<bool> next_of_page(backup::Record& record) {
+    for (;;) {
+      if (elements_ != nullptr) {
+        Result<bool> found = next_elements(record);
+        if (!found || *found) return found;
+        continue;
+      }
+      if (values_.empty()) {
+        if (keys_.empty()) return false;
+        if (Result<void> done = read_values(); !done) return done.error();
+        continue;
+      }
+      current_ = std::move(values_.back());
+      values_.pop_back();
+      if (!current_.is_collection) break;
+      const auto type = static_cast<std::uint8_t>(current_.value.empty() ? 0 : current_.value[0]);
+      if (!backup::RdbElements::type_of(type, backup::version_of_payload(current_.value))) {
+        refused_.add("encoding " + std::to_string(type), current_.name);
+        continue;
+      }
+      elements_ = std::make_unique<Elements>(current_.value);
+    }
+    record = {database(), backup::Type::kString, current_.name, current_.value,
+              current_.expires_at_ms};
+    return true;
+  }
+
+  [[nodiscard]] Result<bool> next_elements(backup::Record& record) {
+    backup::RdbElements& elements = elements_->elements;
+    const std::uint64_t before = elements.count();
+    const bool has_more = elements.next_record(part_);
+    if (!elements_->input.is_fine()) return failed("DUMP " + current_.name + ": it is damaged");
+    const bool has_any = elements.count() != before;
+    record = {database(), elements.type(), current_.name, part_, current_.expires_at_ms};
+    if (!has_more) elements_.reset();
+    return has_any;
+  }
+
+  const Options& options_;
+  const std::uint64_t timeout_ms_ = options_.answer_timeout_ms;
+  ImportSource source_;
+  std::vector<Master> masters_;
+  backup::Info info_;
+  std::string run_id_;
+  std::vector<std::string> libraries_;  // of functions: those that next() has not returned
+  std::string functions_problem_;
+  std::vector<Part> parts_;                        // to read; at least one
+  std::size_t at_ = 0;                             // the current one
+  std::map<std::size_t, std::uint32_t> selected_;  // on the connection to each master
+  std::string cursor_ = "0";
+  bool has_begun_ = false;   // otherwise, cursor "0" is not the end of the database
+  std::vector<Key> keys_;    // of this page; the last one comes next
+  std::vector<Key> values_;  // the same, with their values
+  Key current_;
+  std::unique_ptr<Elements> elements_;  // set: current_ has more elements
+  std::string part_;                    // the value of a record with elements
+  backup::RefusedTypes refused_;
+};
+
+}  // namespace seshat::cli
+
+#endif  // SESHAT_CLI_IMPORT_RUNNING_KEYS_HPP

@@ -1,0 +1,211 @@
+// seshat/cli/import/source.hpp - finds the servers that have the keys of an import.
+//
+//   URL ──> a node of a Redis Cluster ──> CLUSTER SLOTS ──> all its masters
+//       └─> a single server, or its master
+//
+// It remembers the addresses that it has seen, so that it finds the new master after a failover.
+//
+// Threads: every function blocks its caller.
+#ifndef SESHAT_CLI_IMPORT_SOURCE_HPP
+#define SESHAT_CLI_IMPORT_SOURCE_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/bytes.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/base/text.hpp"
+#include "seshat/cli/client.hpp"
+#include "seshat/slots.hpp"
+
+namespace seshat::cli {
+
+namespace detail {
+
+// The value of a line "name:value" in a reply of INFO; empty: there is none.
+inline std::string value_in_info(const std::string& info, const std::string& name) {
+  const std::size_t found = info.find("\n" + name + ":");
+  if (found == std::string::npos) return {};
+  const std::size_t begin = found + name.size() + 2;
+  return info.substr(begin, std::min(info.find_first_of("\r\n", begin), info.size()) - begin);
+}
+
+}  // namespace detail
+
+// A connection to a server with keys.
+struct Master {
+  HostPort address;
+  std::unique_ptr<Client> client;
+  std::string info = {};  // its reply to INFO
+  std::string keys = {};  // one word that stands for its slots and databases
+
+  [[nodiscard]] std::string name() const { return join_address(address.host, address.port); }
+  [[nodiscard]] std::string fact(const std::string& field) const {
+    return detail::value_in_info(info, field);
+  }
+  [[nodiscard]] std::uint64_t number(const std::string& field) const {
+    return parse_number<std::uint64_t>(fact(field)).value_or(0);
+  }
+  // How many bytes of writes it has sent to its replicas.
+  [[nodiscard]] std::uint64_t offset() const { return number("master_repl_offset"); }
+  // Whether its writes are those of this replication id, or continue them.
+  [[nodiscard]] bool has_history(const std::string& id) const {
+    return id == fact("master_replid") || id == fact("master_replid2");
+  }
+  [[nodiscard]] bool is_seshat() const { return !fact("seshat_version").empty(); }
+
+  // An error reply is an error, too.
+  [[nodiscard]] Result<resp::Value> ask(const std::vector<std::string>& words,
+                                        std::uint64_t timeout_ms) const {
+    Result<resp::Value> reply = client->ask(words, detail::in_ms(timeout_ms));
+    if (reply && reply->kind != resp::Kind::kError) return reply;
+    return Error{name() + " can't be read: " +
+                 (reply ? words.front() + ": " + reply->text : reply.error().text)};
+  }
+};
+
+class ImportSource {
+ public:
+  explicit ImportSource(const Options& options)
+      : options_(options),
+        timeout_ms_(options.follows ? 3000 : std::max<std::uint64_t>(options.timeout_ms, 1000)),
+        known_{options.source.address} {}
+
+  [[nodiscard]] Result<Master, detail::Answer> connect(const HostPort& address) const {
+    const ServerUrl& url = options_.source;
+    Master server{address, std::make_unique<Client>()};
+    if (url.has_tls) {
+      const Result<void> ready =
+          server.client->use_tls(options_.source_tls, detail::name_to_check(address));
+      if (!ready) return detail::Answer{kBadUsage, ready.error().text};
+    }
+    const Login login{.password = url.password,
+                      .user = url.user.empty() ? "default" : url.user,
+                      .advice = "set REDISCLI_AUTH in the environment"};
+    const Result<void> reached = server.client->connect(address, detail::in_ms(timeout_ms_), login);
+    if (!reached)
+      return detail::Answer{kNotReachable,
+                            "can't reach " + server.name() + ": " + reached.error().text};
+    const Result<resp::Value> info = server.ask({"INFO"}, timeout_ms_);
+    if (!info) return detail::Answer{kRefused, info.error().text};
+    server.info = info->text;
+    server.keys = url.database ? "db" + std::to_string(*url.database) : "all";
+    return server;
+  }
+
+  // In the order of their slots. Each of the replication ids in `histories` must belong to one of
+  // them, because an address may be used by another server by now.
+  [[nodiscard]] Result<std::vector<Master>> masters(
+      const std::vector<std::string>& histories = {}) {
+    std::string problem;
+    for (std::size_t i = 0; i < known_.size(); ++i) {  // known_ may grow
+      auto server = connect(known_[i]);
+      Result<std::vector<Master>> found =
+          server ? masters_of(*std::move(server)) : Error{server.error().problem};
+      const auto is_continued = [&](const std::string& id) {
+        return std::ranges::any_of(*found,
+                                   [&](const Master& master) { return master.has_history(id); });
+      };
+      if (found && std::ranges::all_of(histories, is_continued)) {
+        std::swap(known_.front(), known_[i]);
+        return found;
+      }
+      if (found)
+        problem =
+            "the server has restarted, or is not the one that was copied. To replace the copy by "
+            "its keys, run --follow --force";
+      if (problem.empty()) problem = found.error().text;
+    }
+    return Error{problem};
+  }
+
+ private:
+  [[nodiscard]] Result<std::vector<Master>> masters_of(Master server) {
+    if (server.fact("cluster_enabled") == "1" && !server.is_seshat())
+      return masters_of_cluster(server);
+    if (options_.follows || options_.finishes) {
+      if (server.is_seshat())
+        return Error{server.name() + " is a node of Seshat; --follow is for Redis and Valkey"};
+      remember_neighbors(server);
+      if (server.fact("role") != "master")
+        return Error{server.name() + " is a replica, and its master can't be reached"};
+    }
+    std::vector<Master> one;
+    one.push_back(std::move(server));
+    return one;
+  }
+
+  // A replica is, for example, "slave0:ip=10.0.0.2,port=6379,state=online".
+  void remember_neighbors(const Master& server) {
+    remember(
+        {server.fact("master_host"), static_cast<std::uint16_t>(server.number("master_port"))});
+    for (int i = 0;; ++i) {
+      const std::string replica = server.fact("slave" + std::to_string(i));
+      const std::vector<std::string_view> words = split(replica, "=,");
+      if (words.size() < 4) return;
+      remember({std::string(words[1]), parse_number<std::uint16_t>(words[3]).value_or(0)});
+    }
+  }
+
+  [[nodiscard]] Result<std::vector<Master>> masters_of_cluster(const Master& node) {
+    const Result<resp::Value> slots = node.ask({"CLUSTER", "SLOTS"}, timeout_ms_);
+    if (!slots) return slots.error();
+    std::map<std::pair<std::int64_t, std::int64_t>, HostPort> ranges;
+    for (const resp::Value& range : slots->elements) {
+      for (std::size_t i = 2; i < range.elements.size() && range.elements[i].elements.size() >= 2;
+           ++i) {
+        const std::vector<resp::Value>& owner = range.elements[i].elements;
+        const HostPort address{owner[0].text.empty() ? node.address.host : owner[0].text,
+                               static_cast<std::uint16_t>(owner[1].integer)};
+        remember(address);
+        ranges.try_emplace({range.elements[0].integer, range.elements[1].integer}, address);
+      }
+    }
+    std::vector<Master> masters;
+    std::int64_t last_slot = -1;
+    for (const auto& [range, address] : ranges) {
+      if (last_slot >= kSlotCount || range.first != last_slot + 1) break;
+      last_slot = range.second;
+      auto master = std::ranges::find(masters, address, &Master::address);
+      if (master == masters.end()) {
+        Result<Master> reached = connect_to_owner(address);
+        if (!reached) return reached.error();
+        master = masters.insert(master, *std::move(reached));
+      }
+      master->keys = hex_16(
+          fnv1a(master->keys + std::to_string(range.first) + "-" + std::to_string(range.second)));
+    }
+    if (last_slot == kSlotCount - 1) return masters;
+    return Error{node.name() + " knows no master for some slots: see redis-cli --cluster check"};
+  }
+
+  // Only a master itself knows that its slots move.
+  [[nodiscard]] Result<Master> connect_to_owner(const HostPort& address) const {
+    auto master = connect(address);
+    if (!master) return Error{master.error().problem + "; it is a master of the cluster"};
+    if (master->fact("role") != "master") return Error{master->name() + " is no longer a master"};
+    const Result<resp::Value> nodes = master->ask({"CLUSTER", "NODES"}, timeout_ms_);
+    if (!nodes) return nodes.error();
+    if (nodes->text.find("->-") == std::string::npos &&
+        nodes->text.find("-<-") == std::string::npos)
+      return *std::move(master);
+    return Error{"slots of " + master->name() + " are being moved: wait until that has ended"};
+  }
+
+  void remember(const HostPort& address) {
+    if (address.port != 0 && std::ranges::count(known_, address) == 0) known_.push_back(address);
+  }
+
+  const Options& options_;
+  const std::uint64_t timeout_ms_;
+  std::vector<HostPort> known_;  // the one that has answered last comes first
+};
+
+}  // namespace seshat::cli
+
+#endif  // SESHAT_CLI_IMPORT_SOURCE_HPP

@@ -1,0 +1,320 @@
+// seshat/cli/import/target.hpp - sends commands to the shards of a cluster, each exactly once.
+//
+//   add() ──> a queue for each shard ── flush() ──> SESHAT.IMPORT APPLY (kv/commands/import.hpp)
+//
+// A shard's mark says up to which offset it has applied the writes of each master. After a crash,
+// shards may differ. The writes are then read again from the lowest offset, and each shard skips
+// those that it has.
+//
+// Threads: every function blocks its caller.
+#ifndef SESHAT_CLI_IMPORT_TARGET_HPP
+#define SESHAT_CLI_IMPORT_TARGET_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <deque>
+#include <map>
+#include <optional>
+#include <ostream>
+#include <random>
+#include <sstream>
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "seshat/cli/import/replica_link.hpp"
+#include "seshat/cli/running_cluster.hpp"
+#include "seshat/kv.hpp"
+#include "seshat/kv/key_scope.hpp"
+
+namespace seshat::cli {
+
+struct ImportMark {
+  bool is_complete = false;  // the shard has the copy, and all writes up to `positions`
+  std::vector<StreamPosition> positions;
+
+  // `batch` makes the text unique.
+  [[nodiscard]] std::string text(const std::string& batch) const {
+    std::ostringstream out;
+    out << (is_complete ? "following " : "copying ") << batch;
+    for (const auto& [keys, id, offset, database] : positions)
+      out << ' ' << keys << ' ' << id << ' ' << offset << ' ' << database;
+    return out.str();
+  }
+  [[nodiscard]] static ImportMark parse(const std::string& text) {
+    ImportMark mark{text.starts_with("following "), {}};
+    std::istringstream in(text);
+    std::string word;
+    for (int words = text.starts_with("failed ") ? 3 : 2; words > 0; --words) in >> word;
+    for (StreamPosition at; in >> at.keys >> at.id >> at.offset >> at.database;)
+      mark.positions.push_back(at);
+    return mark;
+  }
+};
+
+class ImportTarget {
+ public:
+  struct Queued {
+    std::string words;  // in RESP, with their database and count
+    std::size_t count = 0;
+    std::uint64_t offset = 0;
+    std::uint32_t database = 0;
+  };
+  struct Shard {
+    std::string slot;         // one of its slots
+    std::string stored = {};  // its mark; empty: no import is under way
+    ImportMark mark = {};
+    std::deque<Queued> queue = {};
+    std::size_t at_once = kBatchCommands;
+  };
+
+  ImportTarget(const Options& options, std::ostream& err) : cluster_(patient(options), err) {}
+
+  [[nodiscard]] RunningCluster& cluster() { return cluster_; }
+  [[nodiscard]] const std::vector<Shard>& shards() const { return shards_; }
+  [[nodiscard]] const kv::Limits& limits() const { return limits_; }
+  // How many shards have a mark.
+  [[nodiscard]] std::size_t marked() const {
+    return static_cast<std::size_t>(
+        std::ranges::count_if(shards_, [](const Shard& shard) { return !shard.stored.empty(); }));
+  }
+
+  // Call it first.
+  [[nodiscard]] Result<void> open() {
+    const Result<resp::Value> shards = cluster_.call({"SESHAT.SHARDS"});
+    if (!shards) return shards.error();
+    for (const resp::Value& shard : shards->elements) {
+      by_last_slot_[detail::number(shard, "last-slot").value_or(0)] = shards_.size();
+      if (const resp::Value* databases = detail::field(shard, "databases")) {
+        for (const resp::Value& database : databases->elements)
+          by_database_[database.integer] = shards_.size();
+      }
+      shards_.push_back({detail::cell(shard, "first-slot")});
+    }
+    if (!by_last_slot_.contains(kSlotCount - 1))
+      return Error{"the cluster does not know its shards yet; try again"};
+    const Result<resp::Value> limits = cluster_.call({"CONFIG", "GET", "limits.max_*"});
+    if (!limits) return limits.error();
+    const auto limit = [&](const std::string& name) {
+      return parse_number<std::size_t>(detail::cell(*limits, "limits.max_" + name + "_size_bytes"))
+          .value_or(0);
+    };
+    limits_ = {limit("key"), limit("value"), limit("request")};
+    const Result<bool> read = read_marks();
+    return read ? Result<void>() : read.error();
+  }
+
+  // Returns whether another program has changed one.
+  [[nodiscard]] Result<bool> read_marks() {
+    bool has_changed = false;
+    for (Shard& shard : shards_) {
+      const Result<resp::Value> mark = cluster_.call({"SESHAT.IMPORT", "MARK", shard.slot});
+      if (!mark) return mark.error();
+      has_changed = std::exchange(shard.stored, mark->text) != mark->text || has_changed;
+      shard.mark = ImportMark::parse(shard.stored);
+    }
+    return has_changed;
+  }
+
+  // Whether a batch was refused because another program has changed a mark.
+  [[nodiscard]] bool take_conflict() { return std::exchange(has_conflict_, false); }
+
+  // Discards the queues, and gives all shards this mark. nullopt: each keeps its positions, but
+  // batches of an earlier program are refused from now on. A mark without positions ends the import.
+  [[nodiscard]] Result<void> set_marks(const std::optional<ImportMark>& mark) {
+    std::vector<Batch> batches;
+    for (Shard& shard : shards_) {
+      shard.queue.clear();
+      batches.push_back({&shard, mark.value_or(shard.mark)});
+    }
+    return send(std::move(batches));
+  }
+
+  // ---- Commands. Between two calls of flush(), all must come from the same master.
+
+  // `offset`: after this write. 0: it belongs to the copy.
+  struct Origin {
+    std::size_t master = 0;
+    std::uint64_t offset = 0;
+    std::uint32_t database = 0;
+  };
+
+  [[nodiscard]] Result<void> add(const Command& command, Args args, const Origin& origin) {
+    if (const auto excess = kv::too_large(command, args, limits_);
+        excess != kv::TooLarge::kNothing) {
+      return Error{kv::too_large_text(excess, limits_).substr(4)};
+    }
+    const auto whole = by_database_.find(origin.database);
+    if (origin.database != 0 && whole == by_database_.end()) {
+      return Error{"the cluster has no database " + std::to_string(origin.database) +
+                   ": raise client.databases on every node"};
+    }
+    if (shards_.size() == 1) return queue(0, args, origin);
+    if (command.reach == Reach::kEverything ||
+        (command.reach == Reach::kDatabase && origin.database == 0)) {
+      for (std::size_t i = 0; i < shards_.size(); ++i) (void)queue(i, args, origin);
+      return {};
+    }
+    const std::string_view problem =
+        key_scope::why_not_in_shard(command, args, origin.database != 0);
+    if (!problem.empty()) return Error{std::string(problem.substr(4))};
+    return origin.database != 0 ? queue(whole->second, args, origin)
+                                : add_by_slots(command, args, origin);
+  }
+
+  [[nodiscard]] bool is_full() const {
+    return queued_bytes_ >= kBatchBytes || queued_ >= kBatchCommands;
+  }
+
+  // Applies the queued commands. Afterwards, every shard is at least at `reached`; null: they
+  // belong to the copy.
+  [[nodiscard]] Result<void> flush(std::size_t master = 0,
+                                   const StreamPosition* reached = nullptr) {
+    queued_ = queued_bytes_ = 0;
+    for (;;) {
+      std::vector<Batch> batches;
+      for (Shard& shard : shards_) {
+        Batch batch = next_batch(shard, master, reached);
+        if (batch.count != 0 || batch.mark.positions != shard.mark.positions)
+          batches.push_back(std::move(batch));
+      }
+      if (batches.empty()) return {};
+      if (Result<void> sent = send(std::move(batches)); !sent) return sent;
+    }
+  }
+
+ private:
+  static constexpr std::size_t kBatchBytes = 1 << 20;
+  static constexpr std::size_t kBatchCommands = 2048;
+
+  struct Batch {
+    Shard* shard;
+    ImportMark mark;
+    std::size_t count = 0;  // of commands, from the front of the queue
+    std::string text = {};  // of the mark
+  };
+
+  // --follow waits for the cluster, as a replica waits for its master.
+  [[nodiscard]] static Options patient(Options options) {
+    if (options.follows) options.timeout_ms = 86'400'000;
+    options.force = true;
+    return options;
+  }
+
+  [[nodiscard]] Result<void> add_by_slots(const Command& command, Args args, const Origin& origin) {
+    const bool is_divisible = command.reach == Reach::kEachKey;
+    std::map<std::size_t, Words> parts;
+    for_each_key_position(command, args, [&](std::size_t at) {
+      Words& part =
+          parts.try_emplace(by_last_slot_.lower_bound(slot_of(args[at]))->second, 1, args[0])
+              .first->second;
+      if (!is_divisible) return;
+      for (const std::string_view word :
+           args.subspan(at, static_cast<std::size_t>(command.keys.step)))
+        part.push_back(word);
+    });
+    if (parts.size() == 1) return queue(parts.begin()->first, args, origin);
+    if (!is_divisible)
+      return Error{
+          "its keys belong to different shards: give them one hash tag, or use a cluster with one "
+          "shard"};
+    for (const auto& [shard, part] : parts) {
+      if (Result<void> queued = queue(shard, part, origin); !queued) return queued;
+    }
+    return {};
+  }
+
+  [[nodiscard]] Result<void> queue(std::size_t index, Args args, const Origin& origin) {
+    Shard& shard = shards_[index];
+    if (origin.offset != 0 && origin.offset <= shard.mark.positions[origin.master].offset)
+      return {};
+    Queued queued{{}, args.size() + 2, origin.offset, origin.database};
+    resp::Writer out(queued.words, resp::Protocol::kResp2);
+    out.bulk(std::to_string(origin.database));
+    out.bulk(std::to_string(args.size()));
+    for (const std::string_view word : args) out.bulk(word);
+    const std::size_t needed_bytes = queued.words.size() + 3 * shard.stored.size();
+    if (needed_bytes > limits_.max_request_size_bytes)
+      return Error{"it needs limits.max_request_size_bytes = " + std::to_string(needed_bytes) +
+                   " or more"};
+    if (queued.count + kHeadWords > resp::Limits{}.max_arguments)
+      return Error{"it has too many arguments"};
+    ++queued_;
+    queued_bytes_ += queued.words.size();
+    shard.queue.push_back(std::move(queued));
+    return {};
+  }
+
+  [[nodiscard]] Batch next_batch(Shard& shard, std::size_t master,
+                                 const StreamPosition* reached) const {
+    Batch batch{&shard, shard.mark};
+    const std::size_t most_bytes = std::min(2 * kBatchBytes, limits_.max_request_size_bytes / 2);
+    for (std::size_t bytes = 0; batch.count < std::min(shard.at_once, shard.queue.size());
+         ++batch.count) {
+      bytes += shard.queue[batch.count].words.size();
+      if (bytes > most_bytes && batch.count != 0) break;
+    }
+    if (reached == nullptr) return batch;
+    StreamPosition& position = batch.mark.positions[master];
+    if (batch.count < shard.queue.size()) {
+      const Queued& last = shard.queue[batch.count - 1];
+      position = {reached->keys, reached->id, last.offset, last.database};
+    } else if (position.offset <= reached->offset) {
+      position = *reached;
+    }
+    return batch;
+  }
+
+  // A batch that is too much work for one log entry changes nothing. The next one is half as large.
+  [[nodiscard]] Result<void> send(std::vector<Batch> batches) {
+    std::string requests;
+    for (Batch& batch : batches) append_request(batch, requests);
+    const auto replies = cluster_.call_all(requests, batches.size());
+    if (!replies) return replies.error();
+    for (std::size_t i = 0; i < batches.size(); ++i) {
+      auto& [shard, mark, count, text] = batches[i];
+      const resp::Value& reply = (*replies)[i];
+      has_conflict_ = reply.text.starts_with("CONFLICT");
+      if (reply.text.starts_with("ERR command too large") && count > 1) {
+        shard->at_once = count / 2;
+        continue;
+      }
+      if (reply.kind == resp::Kind::kError) return Error{detail::text_for_users(reply.text, {})};
+      shard->at_once = std::min(kBatchCommands, shard->at_once + shard->at_once / 8 + 1);
+      shard->queue.erase(shard->queue.begin(),
+                         shard->queue.begin() + static_cast<std::ptrdiff_t>(count));
+      shard->mark = std::move(mark);
+      shard->stored = std::move(text);
+    }
+    return {};
+  }
+
+  static constexpr std::size_t kHeadWords = 5;
+  void append_request(Batch& batch, std::string& requests) {
+    const Shard& shard = *batch.shard;
+    if (!batch.mark.positions.empty()) batch.text = batch.mark.text(hex_16(++batch_id_));
+    std::size_t count = kHeadWords;
+    for (std::size_t i = 0; i < batch.count; ++i) count += shard.queue[i].count;
+    resp::Writer out(requests, resp::Protocol::kResp2);
+    out.array(count);
+    for (const std::string_view word :
+         Words{"SESHAT.IMPORT", "APPLY", shard.slot, shard.stored, batch.text})
+      out.bulk(word);
+    for (std::size_t i = 0; i < batch.count; ++i) out.raw(shard.queue[i].words);
+  }
+
+  RunningCluster cluster_;
+  kv::Limits limits_;
+  std::vector<Shard> shards_;
+  std::map<std::uint64_t, std::size_t> by_last_slot_;
+  std::map<std::int64_t, std::size_t> by_database_;
+  std::size_t queued_ = 0;
+  std::size_t queued_bytes_ = 0;
+  std::uint64_t batch_id_ = std::uint64_t{std::random_device{}()} << 32;
+  bool has_conflict_ = false;
+};
+
+}  // namespace seshat::cli
+
+#endif  // SESHAT_CLI_IMPORT_TARGET_HPP

@@ -1,0 +1,164 @@
+// seshat/cli/import/verify.hpp - `seshat import --verify`: compares all keys of two sides.
+//
+//   records of each side ──> a digest for each key ──> 128 temporary files, by the hash of the key
+//
+// The files are then compared one at a time. Keys and fields that expire meanwhile are ignored. So is
+// what Redis does not send to its replicas: idle consumers, the counters and times of deliveries,
+// and the cached count of a HyperLogLog.
+//
+// Memory:  the names of a 128th of the keys.
+// Threads: every function blocks its caller.
+#ifndef SESHAT_CLI_IMPORT_VERIFY_HPP
+#define SESHAT_CLI_IMPORT_VERIFY_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/backup/disk_file.hpp"
+#include "seshat/backup/rdb_value.hpp"
+#include "seshat/backup/record.hpp"
+#include "seshat/base/bytes.hpp"
+#include "seshat/cli/table.hpp"
+
+namespace seshat::cli {
+
+class Comparison {
+ public:
+  enum Side : std::uint8_t { kSource, kTarget };
+  struct Differences {
+    std::uint64_t count = 0;
+    std::vector<std::string> examples;
+  };
+
+  // Reads all records of one side. Returns the number of keys. nullopt: all databases.
+  [[nodiscard]] Result<std::uint64_t> read(backup::Source& source, Side side,
+                                           std::optional<std::uint16_t> database,
+                                           Progress& progress) {
+    side_ = side;
+    std::uint64_t count = 0;
+    for (backup::Record record; written_;) {
+      const Result<bool> more = source.next(record);
+      if (!more) return more.error();
+      if (key_ && (!*more || !record.continues())) store(*std::exchange(key_, std::nullopt));
+      if (!*more) return count;
+      if (record.type == backup::Type::kLibrary || (database && record.database != *database))
+        continue;
+      count += record.begins_key() ? 1 : 0;
+      add(record);
+      if (progress.is_due()) progress.show(count, source.info().key_count, count, 0);
+    }
+    return written_.error();
+  }
+
+  // Ignores what has expired by this time.
+  [[nodiscard]] Result<Differences> compare(std::uint64_t now_ms) {
+    constexpr std::size_t kExamples = 10;
+    if (!written_) return written_.error();
+    Differences found;
+    for (auto& [spool, rest] : buckets_) {
+      std::string bytes(spool.size_bytes(), '\0');
+      if (const auto got = spool.read(bytes.data(), bytes.size()); !got) return got.error();
+      bytes += rest;
+      std::map<std::string_view, std::array<std::pair<std::uint64_t, std::uint64_t>, 2>> items;
+      for (backup::Unpacker in(bytes); !in.is_at_end() && !in.is_damaged();) {
+        auto& sides = items[in.take(in.varint())];
+        auto& [expires_at_ms, digest] = sides.at(in.varint());
+        expires_at_ms = in.varint();
+        digest = in.varint();
+      }
+      for (const auto& [name, sides] : items) {
+        const auto& [source, target] = sides;
+        if (source == target || std::max(source.first, target.first) <= now_ms ||
+            ++found.count > kExamples)
+          continue;
+        const char* what = target.first == 0                ? " is missing in the cluster"
+                           : source.first == 0              ? " is only in the cluster"
+                           : source.second != target.second ? " has another value"
+                                                            : " has another expiry time";
+        found.examples.push_back(std::string(name) + what);
+      }
+    }
+    return found;
+  }
+
+ private:
+  static constexpr std::uint64_t kNever = ~std::uint64_t{0};
+
+  // A key, or a field that expires.
+  struct Item {
+    std::string name;
+    std::uint64_t expires_at_ms = 0;
+    std::uint64_t digest = 0;
+  };
+
+  [[nodiscard]] static Item item_of(const backup::Record& record) {
+    Item item{"database " + std::to_string(record.database) + ": ",
+              record.expires_at_ms.value_or(kNever)};
+    append_c_string(item.name, record.key);
+    return item;
+  }
+
+  // The digest of a key is a sum, because the sides have their elements in different orders.
+  void add(const backup::Record& record) {
+    const backup::Type type = is_hash(record.type) ? backup::Type::kHash : record.type;
+    const auto add_bytes = [&](std::string_view bytes, std::uint64_t position) {
+      if (!key_) key_ = item_of(record);
+      std::uint64_t state = fnv1a(bytes) ^ (position << 8 | static_cast<std::uint64_t>(type));
+      key_->digest += splitmix64(state);
+    };
+    if (type == backup::Type::kString) {
+      const bool is_counter = record.value.starts_with("HYLL") && record.value.size() > 16;
+      return add_bytes(record.value.substr(is_counter ? 16 : 0), 0);
+    }
+    backup::ElementReader elements(record);
+    std::uint64_t position = elements.before();
+    for (backup::Element element; elements.next(element); ++position) {
+      if (element.expires_at_ms != 0) {
+        Item field = item_of(record);
+        append_c_string(field.name += " field ", element.name);
+        store({field.name, std::min(field.expires_at_ms, element.expires_at_ms),
+               fnv1a(element.value) ^ field.expires_at_ms ^ element.expires_at_ms});
+      } else if (const std::string bytes = compared_bytes(type, element); !bytes.empty()) {
+        add_bytes(bytes, type == backup::Type::kList ? position : 0);
+      }
+    }
+  }
+
+  [[nodiscard]] static std::string compared_bytes(backup::Type type, backup::Element element) {
+    std::string bytes;
+    element.score += 0.0;  // -0 becomes 0
+    auto part = element.is_part ? backup::read_part(element.name) : std::nullopt;
+    if (!part) {
+      append_element(type, element, bytes);
+      return bytes;
+    }
+    if (part->front() == "XGROUP" && (*part)[1] == "CREATECONSUMER") return {};
+    if (part->front() == "XGROUP" || part->front() == "XCLAIM") part->resize(5);  // up to its id
+    return backup::write_part(*part);
+  }
+
+  void store(const Item& item) {
+    auto& [spool, bytes] = buckets_[(fnv1a(item.name) >> 32) % buckets_.size()];
+    backup::append_sized(item.name, bytes);
+    for (const std::uint64_t number : {std::uint64_t{side_}, item.expires_at_ms, item.digest})
+      backup::append_varint(number, bytes);
+    if (bytes.size() >= 64 << 10 && written_) written_ = spool.append(std::exchange(bytes, {}));
+  }
+
+  Side side_ = kSource;
+  std::optional<Item> key_;  // whose records are being read
+  std::array<std::pair<backup::Spool, std::string>, 128> buckets_;
+  Result<void> written_;
+};
+
+}  // namespace seshat::cli
+
+#endif  // SESHAT_CLI_IMPORT_VERIFY_HPP

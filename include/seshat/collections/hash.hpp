@@ -1,0 +1,232 @@
+// seshat/collections/hash.hpp - Hash: fields with values, some of which may expire.
+//
+//   hash.put("a", "1")   hash.set_expiry("a", 1700000000000)   hash.expiry("a")
+//
+// The expiry times are a sorted set of fields, which is stored as the head of the collection
+// (Collection::head()). A hash in which no field expires has no head.
+//
+//   head   first-ms  last-ms  the sorted set        varints; see FieldTimes
+//
+// A field that has expired is absent, although it is stored until remove_expired() is called.
+//
+// Errors:  after the last call, check failed(); see collections/page_rows.hpp.
+// Threads: as PageRows.
+#ifndef SESHAT_COLLECTIONS_HASH_HPP
+#define SESHAT_COLLECTIONS_HASH_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <span>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/collections/collection.hpp"
+#include "seshat/collections/sorted_set.hpp"
+
+namespace seshat::collections {
+
+// The latest expiry time of a field, as in Redis. A score can hold it exactly.
+inline constexpr std::uint64_t kMaxFieldTimeMs = (1ULL << 46) - 1;
+
+struct FieldTimes {
+  std::uint64_t first_ms = 0;  // when the first field expires
+  std::uint64_t last_ms = 0;   // when no field is left; 0: never
+  std::string_view sorted_set = {};
+
+  // From what is stored with the key of a hash. nullopt: no field expires.
+  [[nodiscard]] static std::optional<FieldTimes> of(std::string_view data) {
+    const std::string_view head = collection_detail::take_head(data);
+    if (head.empty()) return std::nullopt;
+    ByteReader in(head);
+    FieldTimes times{in.number(), in.number()};
+    if (!in.failed())
+      times.sorted_set = head.substr(varint_bytes(times.first_ms) + varint_bytes(times.last_ms));
+    return times;
+  }
+  [[nodiscard]] std::string head() const {
+    std::string head;
+    append_varint(head, first_ms);
+    append_varint(head, last_ms);
+    return head.append(sorted_set);
+  }
+};
+
+// Functions without a comment are those of Collection.
+class Hash {
+ public:
+  // Fields that expire at `now_ms` or earlier are absent.
+  Hash(const OrderedMap& map, std::string_view data, std::uint64_t now_ms)
+      : fields_(map, data, Order::kHash), now_ms_(now_ms) {
+    const auto stored = FieldTimes::of(data);
+    if (!stored) return;
+    times_ = std::make_unique<SortedSet>(map, stored->sorted_set);
+    if (stored->first_ms <= now_ms) expired_ = count_expired_by(now_ms);
+  }
+  Hash(Batch& batch, std::string_view data, std::uint64_t now_ms, Collection::NewId new_id)
+      : fields_(batch, data, Order::kHash, new_id),
+        now_ms_(now_ms),
+        batch_(&batch),
+        new_id_(std::move(new_id)) {
+    const auto stored = FieldTimes::of(data);
+    if (!stored) return;
+    times_ = std::make_unique<SortedSet>(batch, stored->sorted_set, new_id_);
+    if (stored->first_ms <= now_ms) expired_ = count_expired_by(now_ms);
+  }
+
+  // It includes expired fields.
+  [[nodiscard]] Collection& collection() { return fields_; }
+  // Null: no field expires.
+  [[nodiscard]] Collection* times() { return times_ ? &times_->collection() : nullptr; }
+  [[nodiscard]] bool failed() const { return fields_.failed() || (times_ && times_->failed()); }
+  [[nodiscard]] std::uint64_t size() const {
+    return fields_.size() - std::min(expired_, fields_.size());
+  }
+  [[nodiscard]] bool empty() const { return size() == 0; }
+  [[nodiscard]] std::string encoded() {
+    if (!times_) return fields_.encoded();
+    const std::string set = times_->collection().encoded();
+    const std::uint64_t count = times_->size();
+    fields_.set_head(
+        count == 0
+            ? ""
+            : FieldTimes{time_at(0), count == fields_.size() ? time_at(count - 1) : 0, set}.head());
+    return fields_.encoded();
+  }
+
+  // ---- Fields
+
+  [[nodiscard]] Tree::Place find(std::string_view field) {
+    return is_expired(field) ? Tree::Place{} : fields_.find(field);
+  }
+  [[nodiscard]] std::string_view value() { return fields_.value(); }
+  template <class Visit>
+  bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit) {
+    if (count == 0) return !failed();
+    const std::uint64_t from = first == 0 ? 0 : stored_rank(first);
+    const std::uint64_t end =
+        first + count >= size() ? fields_.size() : stored_rank(first + count - 1) + 1;
+    return fields_.visit(from, end - from, direction, [&](const Element& field) {
+      return is_expired(field.key) || visit(field);
+    });
+  }
+  template <class Visit>
+  std::uint64_t scan(std::uint64_t cursor, std::uint64_t count, Visit visit) {
+    return fields_.scan(cursor, count, [&](const Element& field) {
+      if (!is_expired(field.key)) visit(field);
+    });
+  }
+  // The field keeps its expiry time.
+  void put(std::string_view field, std::string_view value) {
+    if (is_expired(field)) set_expiry(field, std::nullopt);
+    fields_.put(field, value);
+  }
+  // The fields lose their expiry times.
+  std::uint64_t put_all(std::span<const Element> fields) {
+    const std::uint64_t before = size();
+    for (std::size_t i = 0; times_ && i < fields.size(); ++i)
+      set_expiry(fields[i].key, std::nullopt);
+    fields_.put_all(fields);
+    return size() - before;
+  }
+  std::uint64_t erase_all(std::span<const std::string_view> fields) {
+    const std::uint64_t before = size();
+    for (std::size_t i = 0; times_ && i < fields.size(); ++i) set_expiry(fields[i], std::nullopt);
+    fields_.erase_all(fields);
+    return before - size();
+  }
+
+  // ---- Expiry times, in milliseconds since 1970; nullopt: never
+
+  [[nodiscard]] std::optional<std::uint64_t> expiry(std::string_view field) {
+    const std::optional<double> score = times_ ? times_->score(field) : std::nullopt;
+    return score ? std::optional(static_cast<std::uint64_t>(*score)) : std::nullopt;
+  }
+  // A time must be in the future, and its field must exist.
+  void set_expiry(std::string_view field, std::optional<std::uint64_t> at_ms) {
+    if (is_expired(field)) --expired_;
+    if (!at_ms) {
+      if (times_) times_->erase(field);
+      return;
+    }
+    if (!times_) times_ = std::make_unique<SortedSet>(*batch_, "", new_id_);
+    times_->put(field, static_cast<double>(std::min(*at_ms, kMaxFieldTimeMs)),
+                times_->score(field));
+  }
+  // Whether a field that is there now has expired by a later time.
+  [[nodiscard]] bool loses_field_by(std::uint64_t ms) {
+    return times_ && count_expired_by(ms) > expired_;
+  }
+  // Removes some of the expired fields, the oldest first.
+  void remove_expired() {
+    constexpr std::uint64_t kAtOnce = 256;
+    constexpr std::size_t kBytesAtOnce = 64 << 10;
+    if (expired_ == 0) return;
+    std::vector<std::string> names;
+    std::size_t size_bytes = 0;
+    times_->visit(0, std::min(expired_, kAtOnce), Direction::kForward,
+                  [&](std::string_view field, double) {
+                    return (size_bytes += names.emplace_back(field).size()) < kBytesAtOnce;
+                  });
+    times_->erase_range(0, names.size());
+    fields_.erase_all(std::vector<std::string_view>(names.begin(), names.end()));
+    expired_ -= names.size();
+  }
+
+ private:
+  [[nodiscard]] std::uint64_t count_expired_by(std::uint64_t ms) {
+    return times_->count_up_to(static_cast<double>(ms));
+  }
+  [[nodiscard]] bool is_expired(std::string_view field) {
+    return expired_ != 0 && expiry(field).value_or(now_ms_ + 1) <= now_ms_;
+  }
+  [[nodiscard]] std::uint64_t time_at(std::uint64_t rank) {
+    double found = 0;
+    times_->visit(rank, 1, Direction::kForward, [&](std::string_view, double score) {
+      found = score;
+      return false;
+    });
+    return static_cast<std::uint64_t>(found);
+  }
+  // The rank of a field if expired ones count, too. Only for a hash that is not changed.
+  [[nodiscard]] std::uint64_t stored_rank(std::uint64_t rank) {
+    if (expired_ != 0 && gaps_.empty()) {
+      times_->visit(0, expired_, Direction::kForward, [&](std::string_view field, double) {
+        gaps_.push_back(fields_.find(field).rank);
+        return !failed();
+      });
+      std::ranges::sort(gaps_);
+      for (std::size_t i = 0; i < gaps_.size(); ++i) gaps_[i] -= i;
+    }
+    return rank + static_cast<std::uint64_t>(std::ranges::upper_bound(gaps_, rank) - gaps_.begin());
+  }
+
+  Collection fields_;
+  const std::uint64_t now_ms_;
+  Batch* const batch_ = nullptr;
+  const Collection::NewId new_id_;
+  std::unique_ptr<SortedSet> times_;
+  std::uint64_t expired_ = 0;        // the first members of times_
+  std::vector<std::uint64_t> gaps_;  // for each expired field: how many others come before it
+};
+
+// Copies the pages of the expiry times, as copy_pages() does. `data` then names the copy.
+[[nodiscard]] inline Lookup copy_time_pages(Batch& batch, std::string& data,
+                                            const Collection::NewId& new_id) {
+  const auto times = FieldTimes::of(data);
+  auto header = times ? read_header(times->sorted_set) : std::nullopt;
+  if (!header) return Lookup::kFound;
+  const Lookup lookup = copy_pages(batch, *header, new_id());
+  Collection fields(batch, data, Order::kHash);
+  fields.set_head(
+      FieldTimes{times->first_ms, times->last_ms, write_header(*header, Order::kScore)}.head());
+  data = fields.encoded();
+  return lookup;
+}
+
+}  // namespace seshat::collections
+
+#endif  // SESHAT_COLLECTIONS_HASH_HPP

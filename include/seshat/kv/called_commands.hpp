@@ -1,0 +1,91 @@
+// seshat/kv/called_commands.hpp - the commands that scripts have called, for MONITOR and INFO commandstats.
+//
+// A script may run on another thread or node, and may be stopped and run again. So the report of its
+// last run travels with its reply, as lines:
+//
+//   set 2 0               for each command: how often it was called, and how often it failed
+//   0 "set" "k" "v"       for each call, if MONITOR is on: the database and the arguments
+//
+// Threads: none inside.
+#ifndef SESHAT_KV_CALLED_COMMANDS_HPP
+#define SESHAT_KV_CALLED_COMMANDS_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <span>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/base/bytes.hpp"
+#include "seshat/base/text.hpp"
+
+namespace seshat {
+
+class CalledCommands {
+ public:
+  struct Count {
+    std::string_view command;
+    std::uint64_t calls = 0;
+    std::uint64_t failed = 0;
+  };
+
+  explicit CalledCommands(bool is_monitored) : is_monitored_(is_monitored) {}
+
+  // `command`: a name from the table of commands.
+  void add(std::string_view command, std::uint32_t database, std::span<const std::string_view> args,
+           bool has_failed) {
+    auto count = std::ranges::find(counts_, command, &Count::command);
+    if (count == counts_.end()) count = counts_.insert(count, {command});
+    ++count->calls;
+    count->failed += has_failed ? 1 : 0;
+    if (!is_monitored_ || lines_.size() >= kMaxLinesBytes) return;
+    lines_ += std::to_string(database);
+    for (const std::string_view word : args.first(std::min(args.size(), kMaxArguments))) {
+      append_c_string(lines_ += ' ', word.substr(0, kMaxArgumentBytes));
+      if (word.size() > kMaxArgumentBytes) lines_.insert(lines_.size() - 1, "...");
+    }
+    lines_ += args.size() > kMaxArguments ? " \"...\"\n" : "\n";
+    if (lines_.size() >= kMaxLinesBytes) lines_ += "0 \"... (further calls are not shown)\"\n";
+  }
+
+  [[nodiscard]] std::string report() const {
+    std::string text;
+    for (const auto& [command, calls, failed] : counts_) {
+      text.append(command)
+          .append(" ")
+          .append(std::to_string(calls))
+          .append(" ")
+          .append(std::to_string(failed)) += '\n';
+    }
+    return text + lines_;
+  }
+
+  // Calls on_count(Count) and on_call(database, quoted arguments) for the lines of a report.
+  template <class OnCount, class OnCall>
+  static void read(std::string_view report, OnCount on_count, OnCall on_call) {
+    for (const std::string_view line : split(report, "\n")) {
+      const std::string_view first = line.substr(0, line.find(' '));
+      if (const auto database = parse_number<std::uint32_t>(first)) {
+        on_call(*database, line.substr(first.size()));
+      } else if (const auto words = split(line, " "); words.size() == 3) {
+        on_count(Count{first, parse_number<std::uint64_t>(words[1]).value_or(0),
+                       parse_number<std::uint64_t>(words[2]).value_or(0)});
+      }
+    }
+  }
+
+ private:
+  static constexpr std::size_t kMaxLinesBytes = 64 << 10;
+  static constexpr std::size_t kMaxArguments = 32;
+  static constexpr std::size_t kMaxArgumentBytes = 128;
+
+  bool is_monitored_;
+  std::vector<Count> counts_;
+  std::string lines_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_KV_CALLED_COMMANDS_HPP

@@ -1,0 +1,327 @@
+// seshat/kv/commands/hash_expiry.hpp - HEXPIRE, HSETEX and other commands for fields that expire.
+//
+// Replies and errors are those of Redis 7.4; HGETDEL, HGETEX and HSETEX are those of Redis 8. Fields
+// expire by the time of the log, as keys do (kv/keyspace.hpp).
+//
+// Threads: functions that read run wherever their map allows it, others where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_HASH_EXPIRY_HPP
+#define SESHAT_KV_COMMANDS_HASH_EXPIRY_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+
+#include "seshat/kv/arguments.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/hash.hpp"
+#include "seshat/kv/commands/key.hpp"
+
+namespace seshat::hash_commands {
+
+using key_commands::From;
+using key_commands::Unit;
+
+// Replies for each field
+inline constexpr int kNoField = -2;
+inline constexpr int kNoTime = -1;
+inline constexpr int kDeleted = 2;
+
+// ---- Arguments ----------------------------------------------------------------------------------
+
+inline constexpr std::string_view kFieldsMissing =
+    "ERR Mandatory argument FIELDS is missing or not at the right position";
+
+// The fields of: FIELDS numfields field ... Empty: an error was written.
+inline Args fields_in(
+    Args args, resp::Writer& reply,
+    std::string_view wrong_count = "ERR Number of fields must be a positive integer") {
+  if (!equals_ignoring_case(args[0], "fields")) {
+    reply.error(kFieldsMissing);
+  } else if (const auto count = arguments::at_least(reply, args[1], 1, wrong_count)) {
+    if (static_cast<std::size_t>(*count) == args.size() - 2) return args.subspan(2);
+    reply.error("ERR The `numfields` parameter must match the number of arguments");
+  }
+  return {};
+}
+
+// Milliseconds since 1970. nullopt: an error was written.
+inline std::optional<std::uint64_t> field_time(const WriteCall& call, const ExpireTime& time) {
+  if (resp::parse_integer(time.text).value_or(0) < 0) {
+    call.reply.error("ERR invalid expire time, must be >= 0");
+  } else if (const auto at_ms = any_expire_time(call, time)) {
+    if (static_cast<std::uint64_t>(*at_ms) <= collections::kMaxFieldTimeMs)
+      return static_cast<std::uint64_t>(*at_ms);
+    refuse_expire_time(call);
+  }
+  return std::nullopt;
+}
+
+// Of HGETEX and HSETEX.
+struct FieldOptions {
+  Args fields;  // for HSETEX, with their values
+  std::optional<std::uint64_t> at_ms;
+  bool has_keyword = false;        // PERSIST or KEEPTTL
+  std::optional<bool> must_exist;  // FXX or FNX
+};
+
+// nullopt: an error was written.
+inline std::optional<FieldOptions> field_options(const WriteCall& call, bool has_values) {
+  const std::string keyword = has_values ? "KEEPTTL" : "PERSIST";
+  const std::size_t step = has_values ? 2 : 1;
+  const auto refuse = [&](std::string_view error) {
+    call.reply.error(error);
+    return std::nullopt;
+  };
+  FieldOptions options;
+  for (std::size_t i = 2; i < call.args.size(); ++i) {
+    const std::string name = to_upper(call.args[i].substr(0, 128));
+    const bool has_next = i + 1 < call.args.size();
+    const auto kind = has_next ? expire_kind_of(name) : std::nullopt;
+    if (name == "FIELDS" && has_next && options.fields.empty()) {
+      const auto count =
+          arguments::at_least(call.reply, call.args[++i], 1, "ERR invalid number of fields");
+      if (!count) return std::nullopt;
+      const std::size_t words = static_cast<std::size_t>(*count) * step;
+      if (words >= call.args.size() - i) return refuse("ERR wrong number of arguments");
+      options.fields = call.args.subspan(i + 1, words);
+      i += words;
+    } else if (kind || name == keyword) {
+      if (options.at_ms || options.has_keyword)
+        return refuse("ERR Only one of EX, PX, EXAT, PXAT or " + keyword +
+                      " arguments can be specified");
+      options.has_keyword = !kind;
+      if (kind) options.at_ms = field_time(call, {*kind, call.args[++i]});
+      if (kind && !options.at_ms) return std::nullopt;
+    } else if (has_values && (name == "FNX" || name == "FXX")) {
+      if (options.must_exist)
+        return refuse("ERR Only one of FXX or FNX arguments can be specified");
+      options.must_exist = name == "FXX";
+    } else {
+      return refuse("ERR unknown argument: " + std::string(call.args[i].substr(0, 128)));
+    }
+  }
+  if (options.fields.empty()) return refuse(kFieldsMissing);
+  return options;
+}
+
+// ---- Reading ------------------------------------------------------------------------------------
+
+// HTTL, HEXPIRETIME and others. Unlike for keys, seconds are rounded up.
+inline Lookup reply_times(const ReadCall& call, resp::Writer& reply, From from, Unit unit) {
+  const std::uint64_t from_ms = from == From::kNow ? call.times().latest_ms() : 0;
+  return answer_from(call, reply, [&](CollectionReader& in) {
+    Hash* hash = in.open<ValueType::kHash>(call.args[1]);
+    const Args fields = fields_in(call.args.subspan(2), reply);
+    if (!fields.empty()) reply.array(fields.size());
+    for (const std::string_view field : fields) {
+      if (hash == nullptr || !hash->find(field).found) {
+        reply.integer(kNoField);
+      } else if (const auto at_ms = hash->expiry(field)) {
+        const std::uint64_t ms = *at_ms - std::min(*at_ms - 1, from_ms);
+        reply.integer(unit == Unit::kSeconds ? (ms + 999) / 1000 : ms);
+      } else {
+        reply.integer(kNoTime);
+      }
+    }
+  });
+}
+
+// ---- Writing ------------------------------------------------------------------------------------
+
+// Gives fields one expiry time; nullopt: none. A time in the past deletes them.
+class TimeChange {
+ public:
+  TimeChange(WriteCall& call, ChangedHash& hash, std::optional<std::uint64_t> at_ms)
+      : keys_(*call.keys), hash_(hash), at_ms_(at_ms) {}
+
+  [[nodiscard]] bool deletes() const { return at_ms_ && *at_ms_ <= keys_.expired_by_ms(); }
+  [[nodiscard]] std::string_view event() const {
+    return deletes() ? "hdel" : at_ms_ ? "hexpire" : "hpersist";
+  }
+  // The field must exist. Returns what HEXPIRE and HPERSIST reply for it.
+  int apply(std::string_view field) {
+    if (!at_ms_ && !hash_->expiry(field)) return kNoTime;
+    has_changed_ = true;
+    deletes() ? (void)hash_->erase_all({&field, 1}) : hash_->set_expiry(field, at_ms_);
+    return deletes() ? kDeleted : 1;
+  }
+  void save() {
+    keys_.name_events(event());
+    if (has_changed_) hash_.save();
+  }
+
+ private:
+  Keyspace& keys_;
+  ChangedHash& hash_;
+  const std::optional<std::uint64_t> at_ms_;
+  bool has_changed_ = false;
+};
+
+inline void change_times(WriteCall& call, ChangedHash& hash, Args fields,
+                         std::optional<std::uint64_t> at_ms,
+                         const key_commands::ExpireFlags& flags = {}) {
+  if (fields.empty()) return;
+  TimeChange change(call, hash, at_ms);
+  call.reply.array(fields.size());
+  for (const std::string_view field : fields) {
+    const bool is_allowed =
+        !at_ms || flags_allow(flags, hash->expiry(field), static_cast<std::int64_t>(*at_ms));
+    call.reply.integer(!hash->find(field).found ? kNoField : is_allowed ? change.apply(field) : 0);
+  }
+  change.save();
+}
+
+// As in Redis, a wrong type is reported before wrong arguments.
+inline void hexpire(WriteCall& call, ExpireTime::Kind kind) {
+  if (call.checking()) return;
+  ChangedHash hash(call, call.args[1]);
+  if (hash.is_refused()) return;
+  const auto at_ms = field_time(call, {kind, call.args[2]});
+  if (!at_ms) return;
+  const auto is = [&](std::string_view name) { return equals_ignoring_case(call.args[3], name); };
+  const key_commands::ExpireFlags flags{is("nx"), is("xx"), is("gt"), is("lt")};
+  const Args rest = call.args.subspan(flags.nx || flags.xx || flags.gt || flags.lt ? 4 : 3);
+  change_times(call, hash,
+               fields_in(rest, call.reply, "ERR Parameter `numFields` should be greater than 0"),
+               at_ms, flags);
+}
+
+inline void hpersist(WriteCall& call) {
+  if (call.checking()) return;
+  ChangedHash hash(call, call.args[1]);
+  if (!hash.is_refused())
+    change_times(call, hash, fields_in(call.args.subspan(2), call.reply), std::nullopt);
+}
+
+// A short request can name a large field many times, so the reply has a limit.
+inline void get_and_change(WriteCall& call, const FieldOptions& options) {
+  if (call.checking() || options.fields.empty()) return;
+  ChangedHash hash(call, call.args[1]);
+  if (hash.is_refused()) return;
+  TimeChange change(call, hash, options.at_ms);
+  const std::size_t begin = call.reply.size();
+  call.reply.array(options.fields.size());
+  for (const std::string_view field : options.fields) {
+    const bool is_found = hash->find(field).found;
+    is_found ? call.reply.bulk(hash->value()) : call.reply.null();
+    if (call.reply.size() - begin > call.keys->rows().budget().memory_bytes / 2)
+      return call.keys->rows().exceed();
+    if (is_found && (options.at_ms || options.has_keyword)) change.apply(field);
+  }
+  change.save();
+}
+
+inline void hgetex(WriteCall& call) {
+  if (const auto options = field_options(call, false)) get_and_change(call, *options);
+}
+
+inline void hgetdel(WriteCall& call) {
+  FieldOptions options;
+  options.fields = fields_in(call.args.subspan(2), call.reply);
+  options.at_ms = 0;
+  get_and_change(call, options);
+}
+
+inline void hsetex(WriteCall& call) {
+  const auto options = field_options(call, true);
+  if (!options || call.checking()) return;
+  ChangedHash hash(call, call.args[1]);
+  if (hash.is_refused()) return;
+  const Args pairs = options->fields;
+  for (std::size_t i = 0; options->must_exist && i < pairs.size(); i += 2) {
+    if (hash->find(pairs[i]).found != *options->must_exist) return call.reply.integer(0);
+  }
+  TimeChange change(call, hash, options->at_ms);
+  for (std::size_t i = 0; i < pairs.size(); i += 2) {
+    if (!change.deletes()) hash->put(pairs[i], pairs[i + 1]);
+    if (!options->has_keyword) change.apply(pairs[i]);
+  }
+  call.keys->name_events("hset", options->at_ms ? change.event() : "");
+  hash.save();
+  call.reply.integer(1);
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// clang-format off
+inline constexpr auto kExpiryTable = in_group("hash", std::to_array<Command>({
+    {.name = "hexpire", .write = &write_with<hexpire, ExpireTime::Kind::kSeconds>, .arity = -6,
+     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"}, .since = "7.4.0",
+     .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
+     .summary = "Sets when fields expire, in seconds from now",
+     .arguments = "key seconds [condition: NX | XX | GT | LT] (FIELDS fields: numfields field "
+         "...)"},
+    {.name = "hexpireat", .write = &write_with<hexpire, ExpireTime::Kind::kAtSeconds>,
+     .arity = -6, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"},
+     .since = "7.4.0",
+     .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
+     .summary = "Sets when fields expire, in seconds since 1970",
+     .arguments = "key unix-time-seconds [condition: NX | XX | GT | LT] (FIELDS fields: "
+         "numfields field ...)"},
+    {.name = "hexpiretime", .read = &read_with<reply_times, From::k1970, Unit::kSeconds>,
+     .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
+     .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
+     .summary = "Returns when fields expire, in seconds since 1970",
+     .arguments = "key (FIELDS fields: numfields field ...)"},
+    {.name = "hgetdel", .write = &hgetdel, .arity = -5, .flags = kWrite | kFast | kReturnsValues,
+     .keys = {1, 1, 1, "RW access delete"}, .since = "8.0.0",
+     .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
+     .summary = "Gets the values of fields and deletes them",
+     .arguments = "key (FIELDS fields: numfields field ...)"},
+    {.name = "hgetex", .write = &hgetex, .arity = -5, .flags = kWrite | kFast | kReturnsValues,
+     .keys = {1, 1, 1, "RW access update"}, .since = "8.0.0",
+     .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
+     .summary = "Gets the values of fields and sets when they expire",
+     .arguments = "key [expiration: EX seconds | PX milliseconds | EXAT unix-time-seconds | "
+         "PXAT unix-time-milliseconds | PERSIST] (FIELDS fields: numfields field ...)"},
+    {.name = "hpersist", .write = &hpersist, .arity = -5, .flags = kWrite | kFast,
+     .keys = {1, 1, 1, "RW update"}, .since = "7.4.0",
+     .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
+     .summary = "Removes the time to live of fields",
+     .arguments = "key (FIELDS fields: numfields field ...)"},
+    {.name = "hpexpire", .write = &write_with<hexpire, ExpireTime::Kind::kMilliseconds>,
+     .arity = -6, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"},
+     .since = "7.4.0",
+     .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
+     .summary = "Sets when fields expire, in milliseconds from now",
+     .arguments = "key milliseconds [condition: NX | XX | GT | LT] (FIELDS fields: numfields "
+         "field ...)"},
+    {.name = "hpexpireat", .write = &write_with<hexpire, ExpireTime::Kind::kAtMilliseconds>,
+     .arity = -6, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"},
+     .since = "7.4.0",
+     .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
+     .summary = "Sets when fields expire, in milliseconds since 1970",
+     .arguments = "key unix-time-milliseconds [condition: NX | XX | GT | LT] (FIELDS fields: "
+         "numfields field ...)"},
+    {.name = "hpexpiretime", .read = &read_with<reply_times, From::k1970, Unit::kMilliseconds>,
+     .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
+     .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
+     .summary = "Returns when fields expire, in milliseconds since 1970",
+     .arguments = "key (FIELDS fields: numfields field ...)"},
+    {.name = "hpttl", .read = &read_with<reply_times, From::kNow, Unit::kMilliseconds>,
+     .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
+     .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
+     .summary = "Returns the time to live of fields in milliseconds",
+     .arguments = "key (FIELDS fields: numfields field ...)"},
+    {.name = "hsetex", .write = &hsetex, .arity = -6, .flags = kWrite | kDenyOom | kFast,
+     .keys = {1, 1, 1, "RW update"}, .since = "8.0.0",
+     .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
+     .summary = "Sets the values of fields and when they expire",
+     .arguments = "key [condition: FNX | FXX] [expiration: EX seconds | PX milliseconds | EXAT "
+         "unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] (FIELDS fields: "
+         "numfields (data: field value) ...)"},
+    {.name = "httl", .read = &read_with<reply_times, From::kNow, Unit::kSeconds>, .arity = -5,
+     .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
+     .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
+     .summary = "Returns the time to live of fields in seconds",
+     .arguments = "key (FIELDS fields: numfields field ...)"},
+}));
+// clang-format on
+
+}  // namespace seshat::hash_commands
+
+#endif  // SESHAT_KV_COMMANDS_HASH_EXPIRY_HPP

@@ -1,0 +1,113 @@
+// seshat/kv/commands/import.hpp - SESHAT.IMPORT: applies the writes of another server exactly once.
+//
+// `seshat import --follow` stores a mark in each shard, which says how far it has come. A batch of
+// commands is one log entry that replaces the mark. It is refused if the shard has another mark than
+// the tool expects. So a batch can be sent again, and a late one of a killed tool does no harm.
+//
+// The commands of a batch may be old. A key that has expired by now may get more time from a later
+// one. So, as on a replica of Redis, expired keys and fields are hidden from clients, but a batch
+// still finds them, and they are not removed while there is a mark.
+//
+// Threads: MARK runs wherever its map allows it, APPLY where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_IMPORT_HPP
+#define SESHAT_KV_COMMANDS_IMPORT_HPP
+
+#include <array>
+#include <cstdint>
+#include <string>
+#include <string_view>
+
+#include "seshat/format/row_keys.hpp"
+#include "seshat/kv/apply.hpp"
+#include "seshat/kv/arguments.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/transaction.hpp"
+
+namespace seshat::import_commands {
+
+// SESHAT.IMPORT MARK slot. Empty: no import is under way.
+inline Lookup mark(const ReadCall& call, resp::Writer& reply) {
+  const Lookup lookup = call.map.get(kImportKey, call.scratch.record);
+  if (lookup == Lookup::kFound) reply.bulk(call.scratch.record);
+  if (lookup == Lookup::kAbsent) reply.bulk("");
+  return call.answered(lookup);
+}
+
+// Returns the error of the first command that fails; empty: none does.
+inline std::string apply_all(WriteCall& call) {
+  std::string reply;
+  for (ArgumentReader in(call.args.subspan(5)); !in.at_end(); reply.clear()) {
+    const std::uint32_t database = in.database();
+    const Args args = in.take(in.number());
+    const Command* command = in.failed() ? nullptr : kv::find(args);
+    const bool is_plain =
+        command != nullptr && command->is_write() && (command->flags & (kScripting | kAdmin)) == 0;
+    if (!is_plain || !arity_fits(*command, args.size())) return "a batch may contain only writes";
+    if (call.checking()) continue;
+    call.keys->select(database);
+    (void)kv::apply_command({*call.keys, args, call.max_value_size_bytes, reply});
+    if (call.keys->is_too_large() || call.keys->failed()) break;
+    constexpr std::uint64_t kMaxCostBytes = 512 << 20;  // see Keyspace::new_collection()
+    if (call.keys->cost_bytes() > kMaxCostBytes + call.max_value_size_bytes / 2)
+      call.keys->rows().exceed();
+    if (!reply.starts_with('-')) continue;
+    return to_upper(command->name) + " " +
+           std::string(args.size() > 1 ? args[1].substr(0, 60) : "") + ": " +
+           reply.substr(1, reply.size() - 3);
+  }
+  return {};
+}
+
+// SESHAT.IMPORT APPLY slot expected-mark next-mark [database count word ...] ...
+//
+// An empty mark ends the import. If a command fails, the later ones do not run, and "failed " is put
+// before the mark, so that no tool continues from there.
+inline void apply(WriteCall& call) {
+  if (call.checking()) {
+    if (const std::string problem = apply_all(call); !problem.empty())
+      call.reply.error("ERR " + problem);
+    return;
+  }
+  std::string stored;
+  const Lookup lookup = call.keys->rows().get(kImportKey, stored);
+  if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return call.keys->fail();
+  if (lookup == Lookup::kAbsent) stored.clear();
+  std::string next(call.args[4]);
+  if (stored == next) return call.reply.simple_string("OK");
+  if (stored != call.args[3]) return call.reply.error("CONFLICT the import has another mark");
+  call.keys->keep_expired();
+  const std::string problem = apply_all(call);
+  if (!problem.empty()) next.insert(0, "failed ");
+  next.empty() ? call.keys->rows().erase(kImportKey) : call.keys->rows().put(kImportKey, next);
+  problem.empty() ? call.reply.simple_string("OK")
+                  : call.reply.error("ERR a write has failed: " + problem);
+}
+
+// ---- The table ----------------------------------------------------------------------------------
+
+// APPLY can change any key, so it must not be in the category @write.
+inline constexpr std::uint32_t kForTool = kAdmin | kNoScript | kNoMulti;
+
+// clang-format off
+inline constexpr auto kImportCommands = in_group("server", std::to_array<Command>({
+    {.name = "seshat.import|apply", .write = &apply, .arity = -5,
+     .flags = kForTool | kDenyOom | kChecksSizes, .since = "0.5.0",
+     .complexity = "O(N) where N is the number of commands",
+     .summary = "Applies a batch of `seshat import --follow` once",
+     .arguments = "slot expected-mark next-mark [(command: db count word ...) ...]",
+     .reach = Reach::kSlot},
+    {.name = "seshat.import|mark", .read = &mark, .arity = 3, .flags = kForTool, .since = "0.5.0",
+     .complexity = "O(1)",
+     .summary = "Returns how far `seshat import --follow` has come in a shard",
+     .arguments = "slot", .reach = Reach::kSlot},
+}));
+inline constexpr auto kTable = in_group("server", std::to_array<Command>({
+    {.name = "seshat.import", .arity = -2, .since = "0.5.0",
+     .complexity = "Depends on subcommand.",
+     .summary = "A container for commands that import keys", .subcommands = kImportCommands},
+}));
+// clang-format on
+
+}  // namespace seshat::import_commands
+
+#endif  // SESHAT_KV_COMMANDS_IMPORT_HPP

@@ -1,0 +1,108 @@
+// seshat/kv/commands/stream_deletion.hpp - XDELEX and XACKDEL: delete entries with regard to consumer groups.
+//
+//   KEEPREF   the entry stays pending in the groups, as with XDEL
+//   DELREF    it is no longer pending in any group
+//   ACKED     it is deleted only if all groups have read and acknowledged it
+//
+// Replies and errors are those of Redis 8.2.
+//
+// Threads: where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_STREAM_DELETION_HPP
+#define SESHAT_KV_COMMANDS_STREAM_DELETION_HPP
+
+#include <algorithm>
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/kv/commands/stream_group.hpp"
+
+namespace seshat::stream_group_commands {
+
+struct Deletion {
+  std::string rule;  // in upper case; empty: KEEPREF
+  std::vector<StreamId> ids;
+};
+
+// nullopt: an error was written.
+inline std::optional<Deletion> parse_deletion(Args args, resp::Writer& reply) {
+  const auto refuse = [&](std::string_view error) {
+    reply.error(error);
+    return std::nullopt;
+  };
+  Deletion deletion;
+  for (std::size_t i = 0; i < args.size(); ++i) {
+    const std::string name = to_upper(args[i]);
+    if (deletion.rule.empty() && (name == "KEEPREF" || name == "DELREF" || name == "ACKED")) {
+      deletion.rule = name;
+      continue;
+    }
+    if (name != "IDS" || ++i == args.size()) return refuse(arguments::kSyntaxError);
+    const auto count = static_cast<std::size_t>(
+        arguments::at_least(reply, args[i], 1, "ERR Number of IDs must be a positive integer")
+            .value_or(0));
+    if (count == 0) return std::nullopt;
+    if (count >= args.size() - i)
+      return refuse("ERR The `numids` parameter must match the number of arguments");
+    const auto ids = stream_arguments::ids(reply, args.subspan(i + 1, count));
+    if (!ids) return std::nullopt;
+    deletion.ids = *ids;
+    i += count;
+  }
+  return deletion;
+}
+
+// Replies for each id: 1: deleted; 2: a group still needs it; -1: there is no such entry, or for
+// XACKDEL no such pending one.
+inline void delete_entries(WriteCall& call, bool acknowledges) {
+  const auto deletion = parse_deletion(call.args.subspan(acknowledges ? 3 : 2), call.reply);
+  if (!deletion || call.checking()) return;
+  ChangedStream stream(call, call.args[1]);
+  if (stream.is_refused()) return;
+  std::optional<ConsumerGroup> own;
+  if (acknowledges) own.emplace(*stream, call.args[2]);
+  const bool releases = deletion->rule == "DELREF";
+  std::vector<ConsumerGroup> groups;
+  if (releases || deletion->rule == "ACKED") {
+    visit_groups(*stream, [&](std::string_view name) {
+      return groups.emplace_back(*stream, name).exists();
+    });
+  }
+  const std::uint64_t length = stream->length();
+  const std::uint64_t elements = stream->collection().size();
+  const auto delete_one = [&](const StreamId& id) {
+    if (stream->failed() || (own && !(own->exists() && own->acknowledge(id)))) return -1;
+    for (ConsumerGroup& group : groups) {
+      if (releases) group.acknowledge(id);
+      if (!releases && (id > group.last_id() || group.pending(id))) return 2;
+    }
+    return stream->erase(id) || acknowledges ? 1 : -1;
+  };
+  call.reply.array(deletion->ids.size());
+  for (const StreamId& id : deletion->ids) call.reply.integer(delete_one(id));
+  if (stream->length() != length) call.keys->name_events("xdel");
+  if (stream->collection().size() != elements) stream.save();
+}
+
+// clang-format off
+inline constexpr auto kDeletionTable = in_group("stream", std::to_array<Command>({
+    {.name = "xackdel", .write = &write_with<delete_entries, true>, .arity = -6,
+     .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update delete"}, .since = "8.2.0",
+     .complexity = "O(N*M) where N is the number of ids and M the number of groups",
+     .summary = "Acknowledges entries and deletes them",
+     .arguments = "key group [condition: KEEPREF | DELREF | ACKED] (IDS ids: numids id ...)"},
+    {.name = "xdelex", .write = &write_with<delete_entries, false>, .arity = -5,
+     .flags = kWrite | kFast, .keys = {1, 1, 1, "RW delete"}, .since = "8.2.0",
+     .complexity = "O(N*M) where N is the number of ids and M the number of groups",
+     .summary = "Deletes entries, with regard to consumer groups",
+     .arguments = "key [condition: KEEPREF | DELREF | ACKED] (IDS ids: numids id ...)"},
+}));
+// clang-format on
+
+}  // namespace seshat::stream_group_commands
+
+#endif  // SESHAT_KV_COMMANDS_STREAM_DELETION_HPP
