@@ -211,7 +211,8 @@ CHECK_STAGES := deps build-first budget cluster-alone cluster-others clients-tes
                   readme-test learn-test install-test monitoring-test page-test lint long-unit-test
 
 .PHONY: build-first
-build-first: $(BUDGET_BIN) $(CLUSTER_BIN) $(SHIMS) all
+# The last object keeps the second processor busy.
+build-first: $(CLUSTER_BIN) $(BUDGET_BIN) $(SHIMS) all $(call objects,$(call unity,peer))
 
 .PHONY: check-rest
 check: CHECK_STAGES := test $(CHECK_STAGES)

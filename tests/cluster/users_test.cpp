@@ -8,7 +8,7 @@
 namespace seshat::tests::users_test {
 namespace {
 
-const std::string kNoCommand = "-NOPERM this user has no permissions to run the 'del' command";
+const std::string kNoCommand = "-NOPERM User shop has no permissions to run the 'del' command";
 
 // A client of this node that has logged in as "shop".
 Client shop(const Cluster& cluster, int node) {
@@ -64,7 +64,7 @@ TEST_CASE("a node that gets a snapshot has the users", "[users]") {
   REQUIRE(cluster.caught_up(60s));
   CHECK(cluster.figure(node, "persistence", "store_snapshots_installed") > 0);
   Client client = shop(cluster, node);
-  CHECK(client.ask("PING") == "-NOPERM this user has no permissions to run the 'ping' command");
+  CHECK(client.ask("PING") == "-NOPERM User shop has no permissions to run the 'ping' command");
 }
 
 // Without the users of its cluster, the node would allow the default user everything.
@@ -72,7 +72,7 @@ TEST_CASE("a node that joins allows nobody what the cluster has forbidden", "[us
   Cluster cluster({.nodes = 1, .spares = 1});
   REQUIRE(cluster.cluster_client().ask("ACL", "SETUSER", "default", "-config") == "+OK");
   const std::string refused =
-      "-NOPERM this user has no permissions to run the 'config|get' command";
+      "-NOPERM User default has no permissions to run the 'config|get' command";
   cluster.join(2, 1);
   std::optional<Client> early;
   REQUIRE(eventually(20s, [&] {

@@ -193,7 +193,10 @@ class Comparison:
             try:
                 self._empty()
                 for line in lines:
-                    self._run_line(line, connections)
+                    try:
+                        self._run_line(line, connections)
+                    except TimeoutError:
+                        raise OSError("\n".join([f"no reply to {line.where}: {line.text}", *self.wrong])) from None
             finally:
                 connections.close()
 

@@ -712,22 +712,21 @@ inline void Checks::check_index_of(GroupId id, const Records& records) {
     const auto value = codec::decode_stored_value(bytes);
     must(bool(value), "records", "a value can't be read");
     if (value->type != ValueType::kString) check_collection(records, *value);
-    if (!value->expires_at_ms) continue;
+    if (!may_expire(*value)) continue;
     ++ending;
-    ++counts[*database].expiring_count;
-    expiry_key(*value->expires_at_ms, key, row);
+    if (value->expires_at_ms) ++counts[*database].expiring_count;
+    expiry_key(due_ms(*value), key, row);
     must(records.contains(row), "expiry index", "a key that expires is not in the index");
   }
   for (std::uint32_t i = 0; i < kDatabases; ++i) {
     must(counts[i] == counts_of(state, i), "database",
          [&] { return "database " + std::to_string(i) + " has other keys than it counts"; });
   }
-  must(rows == ending && state.expiring_count == ending && state.key_count == keys, "expiry index",
-       [&] {
-         return std::to_string(keys) + " keys, counted " + std::to_string(state.key_count) + "; " +
-                std::to_string(ending) + " of them expire, counted " +
-                std::to_string(state.expiring_count) + ", in the index " + std::to_string(rows);
-       });
+  must(rows == ending && state.key_count == keys, "expiry index", [&] {
+    return std::to_string(keys) + " keys, counted " + std::to_string(state.key_count) + "; " +
+           std::to_string(ending) + " of them expire, counted " +
+           std::to_string(state.expiring_count) + ", in the index " + std::to_string(rows);
+  });
 }
 
 // It has as many elements as it counts, and a sorted set as many members as scores.

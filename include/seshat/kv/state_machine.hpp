@@ -91,10 +91,10 @@ class KeyValueMachine final : public StateMachine {
   // Any thread.
   void set_event_classes(KeyEventClasses classes) { events_.set_classes(classes); }
   [[nodiscard]] KeyEventClasses event_classes() const { return events_.classes(); }
-  // The time of the state and the number of keys that expire, as last committed. They are published
+  // The time of the state and whether keys or fields may expire, as last committed. They are published
   // after the state: a reader with a newer time than state would miss keys. Any thread.
   [[nodiscard]] std::uint64_t time_ms() const { return time_ms_; }
-  [[nodiscard]] std::uint64_t expiring_count() const { return expiring_count_; }
+  [[nodiscard]] bool may_expire() const { return may_expire_; }
   // See MachineState. Call it only before entries are applied.
   [[nodiscard]] bool was_dropped() const { return state_.is_dropped; }
   // The numbers of the databases in row keys, as last committed. Any thread.
@@ -158,7 +158,7 @@ class KeyValueMachine final : public StateMachine {
   std::function<void(std::vector<KeyEvent>)> on_events_;
   std::atomic<std::uint64_t> work_bytes_{0};
   std::atomic<std::uint64_t> time_ms_{0};
-  std::atomic<std::uint64_t> expiring_count_{0};
+  std::atomic<bool> may_expire_{false};
   DatabaseNumbers databases_;
   StateDigests digests_;
   GainReports gains_;
@@ -289,7 +289,7 @@ inline Result<MachineState> KeyValueMachine::restore(const OrderedMap& map) {
 inline void KeyValueMachine::publish() {
   databases_.publish(state_.databases);
   time_ms_ = state_.time_ms;
-  expiring_count_ = state_.expiring_count;
+  may_expire_ = state_.is_extended && state_.key_count != 0;
   const std::uint64_t next_ms = std::exchange(batch_expiry_ms_, Keyspace::kNever);
   std::uint64_t soonest_ms = earliest_new_expiry_ms_;
   while (next_ms < soonest_ms &&

@@ -182,7 +182,7 @@ class Shard final : public Group {
   // A few hundred keys at a time.
   void remove_expired() {
     if (!raft().is_leader() || is_stopping_) return expiry_.reset();
-    if (machine_.expiring_count() == 0) return;
+    if (!machine_.may_expire()) return;
     const std::optional<ExpiryScan> scan = expiry_.begin(
         environment_.clock.now_ms(), leader_time_ms(), machine_.earliest_new_expiry_ms());
     if (!scan) return;

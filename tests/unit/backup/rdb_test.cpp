@@ -2,6 +2,8 @@
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
+#include <fstream>
+#include <iterator>
 #include <limits>
 #include <optional>
 #include <string>
@@ -172,8 +174,8 @@ TEST_CASE("an RDB file with types that Seshat lacks is refused with a list of th
   const Dump dump = read_all(file_of("\0\1a\1b"s + "\7\2\"\n\1\0"s + "\7\1m\1\0"s + "\0\1c\1d"s));
   CHECK(dump.rows.size() == 2);
   CHECK(dump.problem ==
-        "the file has types of values that seshat lacks: module (2 keys, such as \"\\\"\\n\"); "
-        "delete these keys in Redis, and make a new dump");
+        "there are types of values that seshat lacks: AAAAAAAAA (2 keys, such as \"\\\"\\n\"); "
+        "--skip-unsupported leaves these keys out");
   CHECK_THAT(read_all(file_of("\x63\1k\1v"s)).problem,
              ContainsSubstring("the value of \"k\" has type 99, which this version"));
 }
@@ -189,7 +191,7 @@ TEST_CASE("a stream keeps all its parts in an RDB file", "[rdb]") {
   }
   parts.push_back(write_part(backup::head_part("9-0", "300", "8-5")));
   parts.push_back(write_part(backup::group_part("readers", "7-2", "2")));
-  parts.push_back(write_part(backup::consumer_part("readers", "ann")));
+  parts.push_back(write_part(backup::consumer_part("readers", "ann", "5", "5")));
   parts.push_back(write_part(backup::pending_part("readers", "ann", "7-2", "1000", "3")));
   for (const auto type :
        {backup::kStreamOfRedis5, backup::kStreamOfRedis7, backup::kStreamOfRedis72}) {
@@ -236,6 +238,19 @@ TEST_CASE("an RDB file that ends too early is refused, wherever it ends", "[rdb]
     CHECK_FALSE(read_all(file.substr(0, size)).problem.empty());
   }
   CHECK_THAT(read_all(file + "x").problem, ContainsSubstring("something follows"));
+}
+
+TEST_CASE("dumps of Redis 8 and Valkey 9 are read, and refused wherever they are cut", "[rdb]") {
+  const std::string name = GENERATE("redis_8", "valkey_9");
+  std::ifstream seed("tests/fuzz/seeds/backup/dump_of_" + name);
+  const std::string file = std::string(std::istreambuf_iterator<char>(seed), {}).substr(1);
+  const Dump dump = read_all(file);
+  CHECK(dump.rows.size() == 3);
+  CHECK((name == "valkey_9" ? dump.problem.empty()
+                            : dump.problem.find("vectorset") != std::string::npos));
+  for (std::size_t size = 6; size < file.size(); ++size) {
+    CHECK_THAT(read_all(file.substr(0, size)).problem, ContainsSubstring("is incomplete"));
+  }
 }
 
 // The version is in the checksum, too.

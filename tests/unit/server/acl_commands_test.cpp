@@ -81,12 +81,10 @@ std::string bulk(std::string_view text) {
   return "$" + std::to_string(text.size()) + "\r\n" + std::string(text) + "\r\n";
 }
 
-const std::string kNoKey =
-    "-NOPERM this user has no permissions to access one of the keys used as arguments\r\n";
-const std::string kNoChannel =
-    "-NOPERM this user has no permissions to access one of the channels used as arguments\r\n";
-std::string no_command(const std::string& name) {
-  return "-NOPERM this user has no permissions to run the '" + name + "' command\r\n";
+const std::string kNoKey = "-NOPERM No permissions to access a key\r\n";
+const std::string kNoChannel = "-NOPERM No permissions to access a channel\r\n";
+std::string no_command(const std::string& name, const std::string& user = "alice") {
+  return "-NOPERM User " + user + " has no permissions to run the '" + name + "' command\r\n";
 }
 
 }  // namespace
@@ -108,9 +106,10 @@ TEST_CASE("permissions change for clients that are connected", "[acl]") {
   Client admin(node);
   Client client(node);
   admin.ask("ACL SETUSER bob on nopass allkeys +get");
-  CHECK(client.ask("AUTH bob x\r\nGET a\r\nSET a 1") == "+OK\r\n$-1\r\n" + no_command("set"));
+  CHECK(client.ask("AUTH bob x\r\nGET a\r\nSET a 1") ==
+        "+OK\r\n$-1\r\n" + no_command("set", "bob"));
   admin.ask("ACL SETUSER bob +set -get");
-  CHECK(client.ask("SET a 1\r\nGET a") == "+OK\r\n" + no_command("get"));
+  CHECK(client.ask("SET a 1\r\nGET a") == "+OK\r\n" + no_command("get", "bob"));
   admin.ask("ACL SETUSER bob allchannels +@all");
   CHECK(client.ask("GET a") == bulk("1"));
   CHECK(client.connection.session().permissions == nullptr);  // so that checks cost nothing
@@ -209,16 +208,16 @@ TEST_CASE("ACL GETUSER, LIST and USERS show users as Redis does", "[acl]") {
   client.ask("ACL SETUSER u on >pw +@read -get ~a* %R~b* &c* (+set ~z*)");
   const std::string hash = "30c952fab122c3f9759f02a6d95c3758b246b4fee239957b2d4fee46e26170c4";
   CHECK(client.ask("ACL LIST") ==
-        "*2\r\n" + bulk("user default on nopass ~* &* +@all") +
-            bulk("user u on #" + hash +
+        "*2\r\n" + bulk("user default on nopass sanitize-payload ~* &* +@all") +
+            bulk("user u on sanitize-payload #" + hash +
                  " ~a* %R~b* resetchannels &c* -@all +@read -get (~z* resetchannels -@all +set)"));
   CHECK(client.ask("ACL USERS") == "*2\r\n" + bulk("default") + bulk("u"));
   CHECK(client.ask("ACL GETUSER u") ==
-        "*12\r\n" + bulk("flags") + "*1\r\n" + bulk("on") + bulk("passwords") + "*1\r\n" +
-            bulk(hash) + bulk("commands") + bulk("-@all +@read -get") + bulk("keys") +
-            bulk("~a* %R~b*") + bulk("channels") + bulk("&c*") + bulk("selectors") +
-            "*1\r\n*6\r\n" + bulk("commands") + bulk("-@all +set") + bulk("keys") + bulk("~z*") +
-            bulk("channels") + bulk(""));
+        "*12\r\n" + bulk("flags") + "*2\r\n" + bulk("on") + bulk("sanitize-payload") +
+            bulk("passwords") + "*1\r\n" + bulk(hash) + bulk("commands") +
+            bulk("-@all +@read -get") + bulk("keys") + bulk("~a* %R~b*") + bulk("channels") +
+            bulk("&c*") + bulk("selectors") + "*1\r\n*6\r\n" + bulk("commands") +
+            bulk("-@all +set") + bulk("keys") + bulk("~z*") + bulk("channels") + bulk(""));
   CHECK(client.ask("ACL GETUSER nobody") == "$-1\r\n");
 }
 
@@ -228,9 +227,9 @@ TEST_CASE("ACL DRYRUN, CAT and GENPASS answer as Redis", "[acl]") {
   client.ask("ACL SETUSER u +@read -get ~a* (+set ~z*)");
   CHECK(client.ask("ACL DRYRUN u set z1 1") == "+OK\r\n");
   CHECK(client.ask("ACL DRYRUN u get a") ==
-        bulk("This user has no permissions to run the 'get' command"));
+        bulk("User u has no permissions to run the 'get' command"));
   CHECK(client.ask("ACL DRYRUN u strlen x") ==
-        bulk("This user has no permissions to access the 'x' key"));
+        bulk("User u has no permissions to access the 'x' key"));
   CHECK(client.ask("ACL DRYRUN u get") == "-ERR wrong number of arguments for 'get' command\r\n");
   CHECK(client.ask("ACL DRYRUN u foo x") == "-ERR Command 'foo' not found\r\n");
   CHECK(client.ask("ACL DRYRUN nobody get x") == "-ERR User 'nobody' not found\r\n");
@@ -262,7 +261,7 @@ TEST_CASE("ACL LOG counts what was refused", "[acl]") {
   CHECK(entry(3) == "command toplevel multi u 1");
   CHECK(entry(4) == "key toplevel b u 2");
   CHECK_THAT(client.ask("ACL LOG 1"),
-             StartsWith("*1\r\n*14\r\n$5\r\ncount\r\n:1\r\n$6\r\nreason\r\n$4\r\nauth\r\n") &&
+             StartsWith("*1\r\n*20\r\n$5\r\ncount\r\n:1\r\n$6\r\nreason\r\n$4\r\nauth\r\n") &&
                  ContainsSubstring(" user=u "));
   CHECK(client.ask("ACL LOG RESET\r\nACL LOG") == "+OK\r\n*0\r\n");
 }
@@ -347,7 +346,7 @@ TEST_CASE("a newcomer stays only if the default user needs no password", "[acl]"
   CHECK(come_in("other", "on") == "-NOAUTH Authentication required.\r\n");
   CHECK(come_in("s3cret", "off") == "-NOAUTH Authentication required.\r\n");
   CHECK(come_in("s3cret", "-dbsize") ==
-        "-NOPERM this user has no permissions to run the 'dbsize' command\r\n");
+        "-NOPERM User default has no permissions to run the 'dbsize' command\r\n");
 }
 
 TEST_CASE("the commands of a transaction are checked, and again by EXEC", "[acl]") {
@@ -361,7 +360,7 @@ TEST_CASE("the commands of a transaction are checked, and again by EXEC", "[acl]
   CHECK(client.ask("MULTI\r\nSET a 1") == "+OK\r\n+QUEUED\r\n");
   admin.ask("ACL SETUSER u -set");
   CHECK(client.ask("EXEC") ==
-        "-EXECABORT Transaction discarded because of: NOPERM this user has no "
+        "-EXECABORT Transaction discarded because of: NOPERM User u has no "
         "permissions to run the 'set' command\r\n");
   CHECK(admin.ask("EXISTS a") == ":0\r\n");
 }
@@ -375,11 +374,9 @@ TEST_CASE("a script may do only what its user may do", "[acl]") {
     return client.ask("EVAL \"return redis.pcall(" + call + ")\" 0");
   };
   CHECK(run("'set', 'a', '1'") == "+OK\r\n");
-  const std::string no_key =
-      "-ERR The user executing the script can't access at least one of the keys mentioned in the "
-      "command arguments\r\n";
+  const std::string no_key = "-ERR ACL failure in script: No permissions to access a key\r\n";
   const std::string no_call =
-      "-ERR The user executing the script can't run this command or subcommand\r\n";
+      "-ERR ACL failure in script: User has no permissions to run this command\r\n";
   CHECK(run("'set', 'b', '2'") == no_key);
   CHECK(run("'get', 'b'") == no_key);
   CHECK(run("'get', 'b'") == no_key);  // now without a log entry

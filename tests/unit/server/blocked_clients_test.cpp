@@ -244,9 +244,9 @@ TEST_CASE("waiting consumers get an error if their group or stream is gone", "[b
     CHECK(node.ask(2, "XREADGROUP GROUP g bob BLOCK 0 STREAMS s >").empty());
     CHECK_FALSE(node.ask(0, end).starts_with("-"));
     const std::string error =
-        end.starts_with("XGROUP")
-            ? "-NOGROUP the consumer group this client was blocked on no longer exists"
-            : "-UNBLOCKED the stream key no longer exists";
+        end.starts_with("SET")
+            ? "-WRONGTYPE Operation against a key holding the wrong kind of value"
+            : "-NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option";
     CHECK(node.got(1) == error);
     CHECK(node.got(2) == error);
     CHECK(node.ask(1, "XREADGROUP GROUP g ann BLOCK 0 STREAMS none >").starts_with("-NOGROUP No"));

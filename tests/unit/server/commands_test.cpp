@@ -330,7 +330,7 @@ TEST_CASE("PING, ECHO, SELECT and QUIT answer as Redis", "[commands]") {
 TEST_CASE("HELLO greets with the bytes of Redis, in the protocol it chooses", "[commands]") {
   Client client;
   client.session.id = 14;
-  const std::string rest = bulk("server") + bulk("redis") + bulk("version") + bulk("7.0.15") +
+  const std::string rest = bulk("server") + bulk("redis") + bulk("version") + bulk("7.4.7") +
                            bulk("proto") + ":3\r\n" + bulk("id") + ":14\r\n" + bulk("mode") +
                            bulk("cluster") + bulk("role") + bulk("replica") + bulk("modules") +
                            "*0\r\n";
@@ -529,7 +529,7 @@ TEST_CASE("INFO shows all sections, or those asked for, as Redis lays them out",
         bulk("# Raft\r\nabout:raft\r\n\r\n# Cluster\r\ncluster_enabled:1\r\nabout:cluster\r\n"));
   for (const char* line : {"INFO", "INFO everything", "INFO ALL", "INFO default"}) {
     const std::string text = client.reply(line).text;
-    CHECK_THAT(text, StartsWith("# Server\r\nredis_version:7.0.15\r\n"));
+    CHECK_THAT(text, StartsWith("# Server\r\nredis_version:7.4.7\r\n"));
     CHECK(text.find("redis_mode:cluster\r\nabout:server\r\n\r\n# Clients\r\n") != text.npos);
     CHECK_THAT(text, EndsWith("# Keyspace\r\nabout:keyspace\r\n"));
   }
