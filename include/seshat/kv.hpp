@@ -402,6 +402,10 @@ inline bool apply_command(const CommandToApply& to_apply) {
   constexpr std::uint64_t kWorkPerArgument = 250;
   if (!keys.rows().count_work(kWorkPerCommand + kWorkPerArgument * args.size())) return true;
   resp::Writer reply(to_apply.reply, to_apply.protocol);
+  if (keys.is_read_only() && command->has(kWrite) && !command->has(kScripting)) {
+    reply.raw(kImportingReply);
+    return true;
+  }
   if (command->write != nullptr) {
     keys.begin_command(args);
     WriteCall call{&keys, command->name,   args,       to_apply.max_value_size_bytes,

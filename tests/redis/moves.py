@@ -28,6 +28,10 @@ NEWER = [
     ["PFADD", "visitors", "a", "b"], *(["SET", f"key{n}", n, "PXAT", FAR_MS + n] for n in range(100)),
 ]  # fmt: skip
 UNSUPPORTED = {"vectorset": ["VADD", "odd-vectors", "VALUES", 2, 1, 2, "a"], "array": ["ARSET", "odd-array", 0, "a", 1, 2.5]}
+# Masters send these on in forms that Seshat does not accept from clients, or only for one shard.
+UNUSUAL = ["HEXPIRE timed 9000 FIELDS 1 b NX", "HEXPIRE timed 8000 LT XX FIELDS 1 a", "MSETEX 3 m1 1 m2 2 m3 3 NX EX 9000",
+           "MSETNX n1 1 n2 2 n3 3", "SET key3 new IFDNE 0123456789abcdef", "XNACK stream group FAIL IDS 1 3-1",
+           "XADD stream IDMPAUTO producer * limit 5", "XTRIM stream MAXLEN ~ 100 LIMIT 100"]  # fmt: skip
 SCRIPT = "redis.call('INCR', KEYS[1]) redis.call('RPUSH', KEYS[2], redis.call('TIME')[2])"
 
 
@@ -84,7 +88,7 @@ class Source:
             require(lambda: ask(server.port, "PING"), "a server runs")
             return server
 
-        self.masters, self.replica, self._connections = [start() for _ in range(3 if is_cluster else 1)], start(), {}
+        self.masters, self.replica, self.connections = [start() for _ in range(3 if is_cluster else 1)], start(), {}
         first = self.masters[0]
         if is_cluster:
             for number, master in enumerate(self.masters):
@@ -102,9 +106,9 @@ class Source:
     def call(self, *words):
         """On the master of its key."""
         for master in self.masters:
-            if master not in self._connections:
-                self._connections[master] = Connection(master.port)
-            reply = self._connections[master].call(*words)
+            if master not in self.connections:
+                self.connections[master] = Connection(master.port)
+            reply = self.connections[master].call(*words)
             if not is_error(reply):
                 break
         return reply
@@ -134,7 +138,7 @@ class Source:
                     ["SET", f"brief{n}", ms, "PX", ms], ["INCR", f"session{n}"], ["PEXPIRE", f"session{n}", 3 * ms],
                     ["PERSIST", f"session{ms % 20}"], ["HINCRBY", "fields", n, 1], ["HPEXPIRE", "fields", ms, "FIELDS", 1, n],
                     ["HPERSIST", "fields", "FIELDS", 1, ms % 20], ["MSET", f"a{n}", ms, f"b{n}", ms], ["DEL", f"a{ms}", f"b{ms}"],
-                    ["XADD", "jobs", "MAXLEN", "~", 50, "*", "n", n], ["XGROUP", "CREATE", "jobs", "all", 0],
+                    ["XADD", "jobs", "MAXLEN", "~", 50, "LIMIT", 100, "*", "n", n], ["XGROUP", "CREATE", "jobs", "all", 0],
                     ["XREADGROUP", "GROUP", "all", n, "STREAMS", "jobs", ">"], ["SADD", "bag", n, ms], ["SPOP", "bag"],
                     ["EVAL", "redis.call('SELECT', 3) redis.call('INCR', 'third')", 0],
                 ):  # fmt: skip
@@ -262,7 +266,7 @@ class Move:
             self.source.on_all("CLIENT", "KILL", "TYPE", "replica")
             self.await_write()
             for kills_tool in False, True:
-                leader = self.cluster.await_writer()
+                leader = eventually(lambda: next((node for node in self.cluster.running() if not is_error(ask(node.port, "GET", "probe") or ("-", b""))), None))
                 leader.kill()
                 self.node = self.cluster.running()[0]
                 if kills_tool:
@@ -271,10 +275,15 @@ class Move:
                 leader.start()
                 self.await_write()
         self.outlives_expiry()
+        for words in UNUSUAL:
+            # A cluster of Valkey 9.1 accepts MSETEX for keys of other masters, and deletes them at its next failover.
+            if len(self.source.masters) == 1 or not words.startswith("MSETEX"):
+                self.source.call(*words.split())
         self.source.fail_over()
         with self.source.under_load():
             self.await_write()
-            self.claim_output(self.importing("--finish", "--timeout", 0), 1, ["missing"], "--finish refuses while clients write")
+            self.claim_output(self.importing("--finish", "--timeout", 0), 1, ["still accepts writes"], "--finish needs a pause")
+            self.claim(self.call("FLUSHALL")[1].startswith(b"READONLY"), "other clients can't write")
             require(lambda: self.tool.log.read_text().splitlines()[-1].startswith("in sync"), "it is safe to switch")
         self.claim(self.copies_made() == 1, "one copy is enough for kills and failovers on both sides", self.tool.end_of_log())
         self.finish()
@@ -307,25 +316,31 @@ class Move:
 
     def starts_over(self):
         """For a single master."""
-        master = self.source.masters[0]
         require(lambda: fact(self.source.replica, "master_link_status") == "up", "the replica has a copy")
         self.source.on_all("CONFIG", "SET", "repl-diskless-sync", "no")
         self.start_tool()
         self.await_write()
+        require(lambda: ask(self.source.replica.port, "EXISTS", "{b}token") == (":", 1), "the replica has that write")
         ask(self.source.replica.port, "REPLICAOF", HOST, free_port())
         self.source.call("SET", "lost", 1)
         self.await_write()
         self.source.fail_over(loses_writes=True)
         require(lambda: self.copies_made() == 2, "there is a new copy")
         self.claim(self.call("EXISTS", "lost") == (":", 0), "a write that a failover loses is undone")
+        self.source.on_all("SAVE")
+        self.await_write()
         self.source.call("SET", "large", "x" * 70_000)
         self.claim_output((self.tool.process.wait(60), self.tool.log.read_text()), 1, ["limits.max_value_size_bytes"], "a large value stops it")
+        self.source.on_all("CLIENT", "PAUSE", 60000, "WRITE")
         self.claim_output(self.importing("--finish", "--timeout", 0), 1, ["missing"], "--finish refuses then")
-        self.source.call("DEL", "large")
-        os.remove(master.dump)
-        master.start()
-        require(lambda: ask(master.port, "PING"), "the old master runs")
-        self.claim_output(self.seshat("import", f"redis://{HOST}:{master.port}", "--follow"), 1, ["--force"], "an empty server can't replace the copy")
+        self.source.on_all("CLIENT", "UNPAUSE")
+        self.source.replica.kill()
+        self.source.replica.start()
+        self.source.connections.clear()
+        require(lambda: ask(self.source.replica.port, "PING") == ("+", b"PONG"), "the server runs again")
+        self.claim_output(self.importing("--follow"), 1, ["has restarted"], "an older dump can't replace the copy")
         self.start_tool("--force")
-        self.await_write()
+        require(lambda: self.copies_made() == 3, "there is a third copy")
+        for words in UNUSUAL:
+            self.source.call(*words.split())
         self.finish()

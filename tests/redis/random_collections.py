@@ -278,7 +278,7 @@ class LatestGenerator(CollectionGenerator):
             [b"BITOP", pick(b"DIFF", b"DIFF1", b"ANDOR", b"ONE"), b"t1", *strings], [b"MGET", *strings], [b"PEXPIRETIME", strings[0]],
             [b"XADD", stream, b"0-*", b"f", b"v"], [b"XGROUP", b"CREATE", stream, group, 0], [b"XPENDING", stream, group],
             [b"XREADGROUP", b"GROUP", group, b"c", b"COUNT", 2, b"STREAMS", stream, b">"], [b"XRANGE", stream, b"-", b"+"],
-            [b"XDELEX", stream, *rule, *ids], [b"XACKDEL", stream, group, *rule, *ids],
+            [b"XTRIM", stream, *pick([b"MAXLEN", 3], [b"MINID", ids[2]]), *rule], [b"XDELEX", stream, *rule, *ids], [b"XACKDEL", stream, group, *rule, *ids],
         )  # fmt: skip
         return Step(connection, [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args], "exact")
 

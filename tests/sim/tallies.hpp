@@ -66,6 +66,7 @@ class Tallies {
   std::map<std::string, Position> places_;
   enum class Lease : std::uint8_t { kGiven, kKept, kExpired };
   std::map<std::string, Lease> leases_;
+  std::string expired_last_;
   void check_leases(const std::map<std::string, Lease>& known, const resp::Value& fields) const;
   std::uint64_t names_ = 0;  // given to visitors and places
 };
@@ -147,8 +148,7 @@ inline Question Tallies::draw_place(Random& random) {
 }
 
 inline Question Tallies::draw_lease(Random& random) {
-  const auto given =
-      std::ranges::find(leases_, Lease::kGiven, &decltype(leases_)::value_type::second);
+  auto given = std::ranges::find(leases_, Lease::kGiven, &decltype(leases_)::value_type::second);
   if (given == leases_.end() || random.chance(300)) {
     const std::string name = "l" + std::to_string(++names_);
     return {{"HSETEX", "leases", "PX", std::to_string(random.between(1, 3000)), "FIELDS", "1", name,
@@ -160,6 +160,7 @@ inline Question Tallies::draw_lease(Random& random) {
             }};
   }
   if (random.chance(400)) {
+    if (random.chance(500) && !expired_last_.empty()) given = leases_.find(expired_last_);
     return {{"HPERSIST", "leases", "FIELDS", "1", given->first}, [given](const resp::Value* reply) {
               if (reply == nullptr) return;
               must(reply->elements.size() == 1, "reply", "to HPERSIST: " + reply->text);
@@ -174,6 +175,7 @@ inline Question Tallies::draw_lease(Random& random) {
             check_leases(known, *reply);
             for (const auto& [name, lease] : known) {
               if (std::ranges::count(reply->elements, name, &resp::Value::text) != 0) continue;
+              if (lease == Lease::kGiven) expired_last_ = name;
               must(std::exchange(leases_[name], Lease::kExpired) != Lease::kKept, "field expiry",
                    name + " was lost");
             }

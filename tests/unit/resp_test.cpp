@@ -575,8 +575,7 @@ TEST_CASE("an attribute is written in RESP3 and left out in RESP2") {
 
 TEST_CASE("a double is the shortest text that reads back the same") {
   const double infinity = std::numeric_limits<double>::infinity();
-  CHECK(in_both([](Writer& w) { w.double_number(0.1); }) ==
-        Both{"$19\r\n0.10000000000000001\r\n", ",0.10000000000000001\r\n"});
+  CHECK(in_both([](Writer& w) { w.double_number(0.1); }) == Both{"$3\r\n0.1\r\n", ",0.1\r\n"});
   CHECK(in_both([](Writer& w) { w.double_number(3); }) == Both{"$1\r\n3\r\n", ",3\r\n"});
   CHECK(in_both([&](Writer& w) { w.double_number(infinity); }).second == ",inf\r\n");
   CHECK(in_both([&](Writer& w) { w.double_number(-infinity); }).second == ",-inf\r\n");

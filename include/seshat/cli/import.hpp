@@ -147,7 +147,7 @@ inline Answer import_into_cluster(const Options& options, RunningKeys& keys, std
     contents.highest_database = keys.highest_database();
     into.force = true;
   } else {
-    const Result<backup::Contents> looked_at = keys.look_at_all(progress);
+    const Result<backup::Contents> looked_at = keys.look_at_all(progress, err);
     if (!looked_at) return refusal(looked_at.error().text);
     contents = *looked_at;
   }
@@ -169,7 +169,7 @@ inline Answer import_into_cluster(const Options& options, RunningKeys& keys, std
 inline Answer import_into_directory(const Options& options, RunningKeys& keys, std::ostream& err,
                                     std::uint64_t& key_count) {
   Progress progress(err);
-  const Result<backup::Contents> contents = keys.look_at_all(progress);
+  const Result<backup::Contents> contents = keys.look_at_all(progress, err);
   if (!contents) return refusal(contents.error().text);
   auto cluster = NewCluster::make(
       {options.data_dir, options.id, *contents, std::max<std::uint64_t>(options.shards, 1)});
@@ -228,20 +228,20 @@ inline Answer import_keys(const Options& options, std::ostream& out, std::ostrea
     err << "seshat: functions are not copied: " << keys.functions_problem() << "\n";
   Answer answer = options.into_cluster ? import_into_cluster(options, keys, err, key_count)
                                        : import_into_directory(options, keys, err, key_count);
-  if (options.skips_unsupported) report_skipped(keys, err);
+  if (options.skips_unsupported) keys.report_skipped(err);
   return answer;
 }
 
-inline std::string import_text(const Options& options, std::uint64_t key_count) {
+inline std::string import_text(const Options& options, const std::string& finished,
+                               std::uint64_t key_count) {
   const bool counts = options.verify || !(options.follows || options.finishes);
   if (options.json)
-    return counts ? json_line({{"ok", true}, {"keys", key_count}}) : json_line({{"ok", true}});
+    return counts ? json_line({{"ok", true}, {"keys", key_count}})
+                  : json_line({{"ok", true}, {"message", finished}});
   if (options.follows) return "the import was finished\n";
   std::string text =
       options.verify ? "both sides have the same " + count_text(key_count) + " keys\n" : "";
-  if (options.finishes)
-    text += options.force ? "finished; writes may be missing\n"
-                          : "finished: the cluster has all writes; switch the clients now\n";
+  if (options.finishes) text += "finished: " + finished + "\n";
   return text.empty() ? "imported " + count_text(key_count) + " keys" + next_step(options) + "\n"
                       : text;
 }
@@ -253,7 +253,7 @@ inline std::string import_text(const Options& options, std::uint64_t key_count) 
   std::uint64_t key_count = 0;
   const detail::Answer answer = detail::import_keys(options, out, err, key_count);
   if (answer.code != kDone) return detail::fail(options, answer, out, err);
-  out << detail::import_text(options, key_count) << std::flush;
+  out << detail::import_text(options, answer.reply.text, key_count) << std::flush;
   return kDone;
 }
 

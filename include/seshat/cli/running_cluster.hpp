@@ -276,6 +276,8 @@ class RunningCluster final : public backup::Sink {
       if (answer.code != kDone) continue;
       const detail::Answer slots = ask({"CLUSTER", "SLOTS"});
       if (slots.code == kNotReachable) continue;
+      if (slots.problem.ends_with("support disabled"))
+        return {kRefused, "--into names a server that is not Seshat"};
       if (slots.code != kDone) {  // another node may know more
         answer = slots;
         continue;
@@ -312,7 +314,7 @@ class RunningCluster final : public backup::Sink {
     return {kDone, {}, *std::move(reply)};
   }
   [[nodiscard]] static detail::Answer lost(const Error& why) {
-    return {kNotReachable, "the connection was lost: " + why.text};
+    return {kNotReachable, "the connection to the cluster was lost: " + why.text};
   }
 
   // ---- Checks

@@ -132,11 +132,13 @@ class Hash {
     fields_.put_all(fields);
     return size() - before;
   }
+  // Expired fields stay, because callers store the hash only if this returns more than 0.
   std::uint64_t erase_all(std::span<const std::string_view> fields) {
-    const std::uint64_t before = size();
-    for (std::size_t i = 0; times_ && i < fields.size(); ++i) set_expiry(fields[i], std::nullopt);
-    fields_.erase_all(fields);
-    return before - size();
+    if (!times_) return fields_.erase_all(fields);
+    std::vector<std::string_view> others(fields.begin(), fields.end());
+    std::erase_if(others, [this](std::string_view field) { return is_expired(field); });
+    for (const std::string_view field : others) times_->erase(field);
+    return fields_.erase_all(others);
   }
 
   // ---- Expiry times, in milliseconds since 1970; nullopt: never
@@ -155,6 +157,11 @@ class Hash {
     if (!times_) times_ = std::make_unique<SortedSet>(*batch_, "", new_id_);
     times_->put(field, static_cast<double>(std::min(*at_ms, kMaxFieldTimeMs)),
                 times_->score(field));
+  }
+  // The same for different fields that have no time yet, which is much faster.
+  void add_expiries(std::span<const SortedSet::Scored> times) {
+    if (!times_) times_ = std::make_unique<SortedSet>(*batch_, "", new_id_);
+    times_->add_all(times);
   }
   // Whether a field that is there now has expired by a later time.
   [[nodiscard]] bool loses_field_by(std::uint64_t ms) {

@@ -297,6 +297,7 @@ void describe(auto& field, const MachineState& state) {
   field(13, state.last_creation);
   field(14, state.creation_before_flush);
   field(15, state.is_dropped);
+  field(16, state.is_importing);
 }
 
 struct MachineStateFields : MachineState {

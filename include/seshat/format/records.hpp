@@ -117,6 +117,7 @@ struct MachineState {
   std::uint32_t next_database_number = kDatabases;
   // The replica was moved to another node, and its keys were deleted; see raft::Raft::is_empty.
   bool is_dropped = false;
+  bool is_importing = false;  // see kv/commands/import.hpp
 
   friend bool operator==(const MachineState&, const MachineState&) = default;
 };

@@ -475,11 +475,21 @@ inline void restore_expiring_hash(WriteCall& call, backup::RdbElements& fields,
                                   std::optional<std::uint64_t> expires_at_ms) {
   ChangedValue<ValueType::kHash> hash(call, call.args[1],
                                       ChangedValue<ValueType::kHash>::Replace{});
-  for (backup::Element field; !hash->failed() && fields.next(field);) {
+  std::map<std::string, std::pair<std::string, std::uint64_t>> by_name;
+  for (backup::Element field; fields.next(field);) {
+    if (!call.keys->rows().count_work(collections::kSortBytes)) return;
     if (field.expires_at_ms != 0 && field.expires_at_ms <= call.keys->expired_by_ms()) continue;
-    hash->put(field.name, field.value);
-    if (field.expires_at_ms != 0) hash->set_expiry(field.name, field.expires_at_ms);
+    by_name[std::string(field.name)] = {
+        std::string(field.value), std::min(field.expires_at_ms, collections::kMaxFieldTimeMs)};
   }
+  std::vector<Element> values;
+  std::vector<SortedSet::Scored> times;
+  for (const auto& [name, field] : by_name) {
+    values.push_back({name, field.first});
+    if (field.second != 0) times.push_back({name, static_cast<double>(field.second)});
+  }
+  hash->put_all(values);
+  hash->add_expiries(times);
   hash.expire_at(expires_at_ms);
   hash.save();
 }

@@ -146,7 +146,6 @@ inline Lookup find_in(char prefix, const OrderedMap& map, const ExpiryScan& scan
   ExpiredKeys found;
   found.next_ms = Keyspace::kNever;
   std::string storage;
-  if (map.get(kImportKey, storage) != Lookup::kAbsent) return {};  // see kv/commands/import.hpp
   MachineState state;
   Lookup lookup = read_data_state(map, storage, state);
   if (lookup == Lookup::kAbsent) lookup = Lookup::kFound;

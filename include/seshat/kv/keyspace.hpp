@@ -133,6 +133,10 @@ class CompiledScripts {
   std::size_t count_ = 0;
 };
 
+inline constexpr std::string_view kImportingReply =
+    "-READONLY `seshat import --follow` writes to this cluster: end it with `seshat import "
+    "--finish`\r\n";
+
 class Keyspace {
  public:
   static constexpr std::uint64_t kNever = ~std::uint64_t{0};
@@ -172,9 +176,16 @@ class Keyspace {
   [[nodiscard]] Index index() const { return index_; }
   [[nodiscard]] std::uint64_t now_ms() const { return state_.time_ms; }
   // Keys and fields that expire at this time or earlier are absent.
-  [[nodiscard]] std::uint64_t expired_by_ms() const { return keeps_expired_ ? 0 : state_.time_ms; }
-  // Nothing expires for the rest of this entry (kv/commands/import.hpp).
-  void keep_expired() { keeps_expired_ = true; }
+  [[nodiscard]] std::uint64_t expired_by_ms() const {
+    return is_import_batch_ ? 0 : state_.time_ms;
+  }
+  // Makes this entry a batch of an import (kv/commands/import.hpp), in which nothing expires.
+  void begin_import_batch(bool is_last) {
+    is_import_batch_ = true;
+    state_.is_importing = !is_last;
+  }
+  // Whether only the batches of an import may change keys, and this entry is none.
+  [[nodiscard]] bool is_read_only() const { return state_.is_importing && !is_import_batch_; }
   // For commands that read. Beyond the bounds of an entry, lookups fail.
   [[nodiscard]] const Batch& batch() const { return rows_; }
   // The same for rows that belong to no key, such as the pages of collections.
@@ -215,7 +226,7 @@ class Keyspace {
   bool rename(std::string_view from, std::string_view to);
   // Removes the key if it has expired.
   bool remove_if_expired(std::string_view key);
-  // Removes some expired fields of a hash. Returns false if it has none.
+  // Removes some expired fields of a hash, unless is_read_only(). Returns false if it has none.
   bool remove_expired_fields(std::string_view key);
   // Whether a watched key is unchanged: see WatchToken.
   [[nodiscard]] bool is_unchanged(std::string_view key, const struct WatchToken& token);
@@ -355,7 +366,7 @@ class Keyspace {
   KeyUses* uses_ = nullptr;  // null: no OBJECT IDLETIME yet
   CalledCommands* called_ = nullptr;
   bool has_exceeded_budget_ = false;
-  bool keeps_expired_ = false;
+  bool is_import_batch_ = false;
   bool adds_nothing_ = false;
   CompiledScripts scripts_;
 };
@@ -576,6 +587,7 @@ inline bool Keyspace::remove_expired_fields(std::string_view key) {
   if (value == nullptr || !has_field_times(*value) ||
       field_times(*value).first_ms > expired_by_ms())
     return false;
+  if (is_read_only()) return true;
   collections::Hash hash(rows_, value->data, expired_by_ms(), [&] { return new_collection(key); });
   hash.remove_expired();
   const std::string data = hash.encoded();

@@ -289,7 +289,7 @@ inline Result<MachineState> KeyValueMachine::restore(const OrderedMap& map) {
 inline void KeyValueMachine::publish() {
   databases_.publish(state_.databases);
   time_ms_ = state_.time_ms;
-  may_expire_ = state_.is_extended && state_.key_count != 0;
+  may_expire_ = state_.is_extended && state_.key_count != 0 && !state_.is_importing;
   const std::uint64_t next_ms = std::exchange(batch_expiry_ms_, Keyspace::kNever);
   std::uint64_t soonest_ms = earliest_new_expiry_ms_;
   while (next_ms < soonest_ms &&
@@ -472,6 +472,7 @@ inline Result<Outcome> KeyValueMachine::apply_operation(const Work& work) {
 }
 
 inline Outcome KeyValueMachine::set(const Operation& operation, Keyspace& keys) {
+  if (keys.is_read_only()) return {Outcome::Kind::kReply, 0, std::string(kImportingReply)};
   static constexpr std::array<std::string_view, 1> kName = {"set"};
   keys.begin_command(kName);
   keys.put(operation.arguments[0], operation.arguments[1], std::nullopt);
@@ -479,6 +480,7 @@ inline Outcome KeyValueMachine::set(const Operation& operation, Keyspace& keys) 
 }
 
 inline Outcome KeyValueMachine::del(const Operation& operation, Keyspace& keys) {
+  if (keys.is_read_only()) return {Outcome::Kind::kReply, 0, std::string(kImportingReply)};
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
   for (const std::string_view key : operation.arguments) {
     if (keys.is_too_large()) break;
@@ -598,10 +600,7 @@ inline Result<Outcome> KeyValueMachine::run_outbox(const Work& work) {
 // values are large, the other keys are left to a later entry (Expiry::done).
 inline Result<Outcome> KeyValueMachine::remove_expired(const Operation& operation, Keyspace& keys) {
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
-  std::string mark;
-  const Lookup import = keys.rows().get(kImportKey, mark);
-  if (import != Lookup::kFound && import != Lookup::kAbsent) keys.fail();
-  if (import != Lookup::kAbsent) return outcome;
+  if (keys.is_read_only()) return outcome;
   ArgumentReader in(operation.arguments);
   while (!in.at_end() && keys.rows().work_bytes() <= kBatchWorkBytes) {
     const auto number = in.number<std::uint32_t>();

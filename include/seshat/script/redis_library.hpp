@@ -11,6 +11,7 @@
 
 #include <algorithm>
 #include <array>
+#include <cmath>
 #include <cstddef>
 #include <cstdint>
 #include <cstdlib>
@@ -63,8 +64,9 @@ struct Arguments {
     for (int i = 1; i <= count; ++i) {
       if (lua_type(lua, i) == LUA_TNUMBER) {
         charge(lua, kStepsPerNumber);
+        const double number = lua_tonumber(lua, i) + 0.0;  // -0 becomes 0
         words.push_back(
-            numbers.emplace_back(resp::number_text(lua_tonumber(lua, i) + 0.0)));  // -0 becomes 0
+            numbers.emplace_back(std::isnan(number) ? "-nan" : resp::number_text(number)));
       } else if (lua_type(lua, i) == LUA_TSTRING) {
         words.push_back(text_at(lua, i));
       } else {
@@ -186,7 +188,7 @@ inline int log(lua_State* lua) {
     refuse(lua, "First argument must be a number (log level).");
   }
   const std::int64_t level = integer_argument(lua, 1);
-  if (level < 0 || level > 3) refuse(lua, "Invalid debug level.");
+  if (level < 0 || level > 3) refuse(lua, "Invalid log level.");
   std::string text;
   for (int i = 2; i <= count && text.size() < kMaxBytes; ++i) {
     if (lua_isstring(lua, i) == 0) continue;

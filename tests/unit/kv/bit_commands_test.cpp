@@ -76,7 +76,7 @@ TEST_CASE("BITCOUNT counts in ranges of bytes and bits", "[bits][commands]") {
   CHECK(r.run("BITCOUNT k 5 30 BIT") == ":17");
   CHECK(r.run("BITCOUNT k -2 -3") == ":0");
   CHECK(r.run("BITCOUNT k 1") == "-ERR syntax error");
-  CHECK(r.run("BITCOUNT none 1") == ":0");
+  CHECK(r.run("BITCOUNT none 1") == "-ERR syntax error");
 }
 
 TEST_CASE("BITPOS finds a 0 behind a string of ones only without an end", "[bits][commands]") {

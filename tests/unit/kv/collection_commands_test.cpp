@@ -147,11 +147,10 @@ TEST_CASE("lists count from both ends", "[collections][commands]") {
   CHECK(r.run("EXISTS l") == ":0");
 }
 
-TEST_CASE("scores are read and written as Redis 7.0 does", "[collections][commands]") {
+TEST_CASE("scores are read and written as Redis 7.4 does", "[collections][commands]") {
   Replica r;
   CHECK(r.run("ZADD z 0.1 a +inf b -INF c 0x10 d -0 e 1e3 f") == ":6");
-  CHECK(r.run("ZMSCORE z a b c d e f") ==
-        "*6 $19 0.10000000000000001 $3 inf $4 -inf $2 16 $1 0 $4 1000");
+  CHECK(r.run("ZMSCORE z a b c d e f") == "*6 $3 0.1 $3 inf $4 -inf $2 16 $1 0 $4 1000");
   CHECK(r.run("ZSCORE z b", Protocol::kResp3) == ",inf");
   CHECK(r.run("ZADD z nan a") == "-ERR value is not a valid float");
   CHECK(r.run("ZINCRBY z -inf b") == "-ERR resulting score is not a number (NaN)");

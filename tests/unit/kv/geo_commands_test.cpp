@@ -79,7 +79,7 @@ TEST_CASE("results are stored with scores or with distances", "[geo][commands]")
   Sicily r;
   CHECK(r.run("GEOSEARCHSTORE d s FROMLONLAT 15 37 BYRADIUS 200 km STOREDIST") == ":2");
   CHECK(r.run("ZRANGE d 0 -1 WITHSCORES") ==
-        "*4 $7 Catania $18 56.441257870158204 $7 Palermo $18 190.44242984775784");
+        "*4 $7 Catania $16 56.4412578701582 $7 Palermo $18 190.44242984775784");
   CHECK(r.run("GEORADIUS s 15 37 200 km STORE d") == ":2");
   CHECK(r.run("ZSCORE d Palermo") == "$16 3479099956230698");
   CHECK(r.run("GEORADIUSBYMEMBER s Palermo 1 km STOREDIST d") == ":1");

@@ -21,7 +21,8 @@ struct Replica : tests::CommandReplica {
   }
   // As the leader and its log entries do.
   void remove_expired() {
-    for (const std::string& key : expired_keys(map, {state.time_ms - 10'000, state.time_ms}).keys) {
+    for (const std::string& key :
+         expired_keys(tests::ScannedMap(map), {state.time_ms - 10'000, state.time_ms}).keys) {
       in_entry([&](Keyspace& keys) {
         return keys.remove_if_expired(key) || keys.remove_expired_fields(key);
       });
@@ -112,13 +113,14 @@ TEST_CASE("a batch of an import is applied once, and never after a later one", "
   CHECK(r.run("GET n") == "$1 2");
 }
 
-TEST_CASE("during an import, expired keys are hidden but kept", "[import]") {
+TEST_CASE("during an import, expired keys are hidden but kept, and clients can't write",
+          "[import]") {
   Replica r;
   r.run({"SESHAT.IMPORT", "APPLY", "0", "", "a"});
   r.run(
       "SESHAT.IMPORT APPLY 0 a b 0 5 SET k 1 PXAT 5 0 5 SET gone 1 PXAT 5 0 8 HSETEX h PXAT 5 "
       "FIELDS 1 f 1");
-  r.remove_expired();
+  CHECK(r.run("DEL k").starts_with("-READONLY"));
   CHECK(r.run("EXISTS k h") == ":0");
   r.run("SESHAT.IMPORT APPLY 0 b c 0 2 PERSIST k 0 5 HPERSIST h FIELDS 1 f");
   CHECK(r.run("EXISTS k h") == ":2");

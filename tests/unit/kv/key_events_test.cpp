@@ -109,8 +109,8 @@ TEST_CASE("a command without a row reports its own name", "[keyevents]") {
 
 TEST_CASE("every command that writes keys has names for its events", "[keyevents]") {
   // These only remove keys, or exchange all.
-  const std::set<std::string_view> without = {"del",    "delex",  "flushall", "flushdb",
-                                              "getdel", "swapdb", "unlink"};
+  const std::set<std::string_view> without = {"del",     "delex",  "delifeq", "flushall",
+                                              "flushdb", "getdel", "swapdb",  "unlink"};
   for (const Command& command : kv::commands()) {
     const bool is_script = (command.flags & kScripting) != 0;
     if (command.write == nullptr || is_script || without.contains(command.name)) continue;

@@ -105,7 +105,7 @@ TEST_CASE("XREAD returns what is behind the ids, by key", "[streams][commands]")
         "%2 $1 a *1 *2 $3 2-0 " + entry + " $1 b *1 *2 $3 1-0 " + entry);
   CHECK(r.run("XREAD STREAMS a 2") == "*-1");
   CHECK(r.run("XREAD STREAMS a >").starts_with("-ERR The > ID can be specified only when"));
-  CHECK(r.run("XREAD STREAMS a b 0").starts_with("-ERR Unbalanced XREAD list of streams"));
+  CHECK(r.run("XREAD STREAMS a b 0").starts_with("-ERR Unbalanced 'xread' list of streams"));
 }
 
 TEST_CASE("a request that waits remembers what $ was", "[streams][commands]") {

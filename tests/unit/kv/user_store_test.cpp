@@ -60,7 +60,7 @@ TEST_CASE("a change of a user is reported to the node once", "[users]") {
   CHECK(replica.changes().empty());
   CHECK(replica.change({"set", "alice", "on", "~a*"}) == "+OK\r\n");
   CHECK(replica.change({"set", "alice", "+get"}) == "+OK\r\n");
-  CHECK(replica.changes() == Lines{"alice=on ~a* resetchannels -@all +get"});
+  CHECK(replica.changes() == Lines{"alice=on sanitize-payload ~a* resetchannels -@all +get"});
   CHECK(replica.changes().empty());
   CHECK(replica.change({"delete", "nobody", "alice", "alice"}) == ":1\r\n");
   CHECK(replica.changes() == Lines{"alice deleted"});
@@ -69,7 +69,7 @@ TEST_CASE("a change of a user is reported to the node once", "[users]") {
 TEST_CASE("the default user begins with all permissions", "[users]") {
   Replica replica;
   CHECK(replica.change({"set", "default", "-@dangerous"}) == "+OK\r\n");
-  CHECK(replica.changes() == Lines{"default=on nopass ~* &* +@all -@dangerous"});
+  CHECK(replica.changes() == Lines{"default=on nopass sanitize-payload ~* &* +@all -@dangerous"});
 }
 
 TEST_CASE("users are there after a restart, whatever their names are", "[users]") {
@@ -91,7 +91,7 @@ TEST_CASE("users are there after a restart, whatever their names are", "[users]"
   REQUIRE(users.users.size() == names.size());
   for (const std::string& name : names) {
     CHECK(acl::describe(*users.users.at(name)) ==
-          "on resetchannels -@all (~a resetchannels -@all +get)");
+          "on sanitize-payload resetchannels -@all (~a resetchannels -@all +get)");
   }
 }
 
@@ -110,7 +110,7 @@ TEST_CASE("FLUSHALL and FLUSHDB keep users, functions and scripts", "[users]") {
     CHECK(run({name}) == "+OK\r\n");
     CHECK(run({"append", "a", "12"}) == ":2\r\n");
     CHECK(replica.change({"set", "alice", "+get"}) == "+OK\r\n");
-    CHECK(replica.changes() == Lines{"alice=on resetchannels -@all +get"});
+    CHECK(replica.changes() == Lines{"alice=on sanitize-payload resetchannels -@all +get"});
   }
 }
 

@@ -29,36 +29,39 @@ std::string after(const Rules& rules) {
 }  // namespace
 
 TEST_CASE("a new user may do nothing", "[users]") {
-  CHECK(after({}) == "off resetchannels -@all");
-  CHECK(acl::describe(acl::default_user()) == "on nopass ~* &* +@all");
+  CHECK(after({}) == "off sanitize-payload resetchannels -@all");
+  CHECK(acl::describe(acl::default_user()) == "on nopass sanitize-payload ~* &* +@all");
 }
 
 TEST_CASE("rules change a user in their order", "[users]") {
   CHECK(after({"on", ">pw", "+@read", "-get", "~a*", "%R~b*", "&c*", "(+set ~z*)"}) ==
-        "on #" + kHashOfPw +
+        "on sanitize-payload #" + kHashOfPw +
             " ~a* %R~b* resetchannels &c* -@all +@read -get (~z* resetchannels -@all +set)");
   CHECK(after({"reset", ">pw", "~a*", "%W~w*", "+@all", "-@dangerous"}) ==
         "off sanitize-payload #" + kHashOfPw + " ~a* %W~w* resetchannels +@all -@dangerous");
-  CHECK(after({"%RW~k", "%R~j", "%W~j", "%rw~l"}) == "off ~k ~j ~l resetchannels -@all");
-  CHECK(after({"ALLKEYS", "AllChannels", "allcommands"}) == "off ~* &* +@all");
-  CHECK(after({"allkeys", "resetkeys", "+@all", "nocommands"}) == "off resetchannels -@all");
+  CHECK(after({"%RW~k", "%R~j", "%W~j", "%rw~l"}) ==
+        "off sanitize-payload ~k ~j ~l resetchannels -@all");
+  CHECK(after({"ALLKEYS", "AllChannels", "allcommands"}) == "off sanitize-payload ~* &* +@all");
+  CHECK(after({"allkeys", "resetkeys", "+@all", "nocommands"}) ==
+        "off sanitize-payload resetchannels -@all");
   CHECK(after({"(+@all ~*)", "()"}) ==
-        "off resetchannels -@all (~* resetchannels +@all) (resetchannels -@all)");
-  CHECK(after({"(+get)", "clearselectors"}) == "off resetchannels -@all");
-  CHECK(after({"+OBJECT|Encoding"}) == "off resetchannels -@all +object|encoding");
+        "off sanitize-payload resetchannels -@all (~* resetchannels +@all) (resetchannels -@all)");
+  CHECK(after({"(+get)", "clearselectors"}) == "off sanitize-payload resetchannels -@all");
+  CHECK(after({"+OBJECT|Encoding"}) == "off sanitize-payload resetchannels -@all +object|encoding");
 }
 
 TEST_CASE("a rule replaces the earlier ones about the same commands", "[users]") {
-  CHECK(after({"+get", "-get", "+set"}) == "off resetchannels -@all +set");
-  CHECK(after({"+@all", "-get", "+get"}) == "off resetchannels +@all");
-  CHECK(after({"+object|encoding", "+object"}) == "off resetchannels -@all +object");
-  CHECK(after({"+get|a", "-get"}) == "off resetchannels -@all");
-  CHECK(after({"-set", "+@read", "+@all", "+set"}) == "off resetchannels +@all");
+  CHECK(after({"+get", "-get", "+set"}) == "off sanitize-payload resetchannels -@all +set");
+  CHECK(after({"+@all", "-get", "+get"}) == "off sanitize-payload resetchannels +@all");
+  CHECK(after({"+object|encoding", "+object"}) ==
+        "off sanitize-payload resetchannels -@all +object");
+  CHECK(after({"+get|a", "-get"}) == "off sanitize-payload resetchannels -@all");
+  CHECK(after({"-set", "+@read", "+@all", "+set"}) == "off sanitize-payload resetchannels +@all");
 }
 
 TEST_CASE("wrong rules get the errors of Redis, and change nothing", "[users]") {
   acl::User user;
-  REQUIRE(after(user, {"on", "~a", "+get"}) == "on ~a resetchannels -@all +get");
+  REQUIRE(after(user, {"on", "~a", "+get"}) == "on sanitize-payload ~a resetchannels -@all +get");
   const std::string unknown = "Unknown command or category name in ACL";
   const auto check = [&](std::string_view rule, const std::string& why) {
     CHECK(after(user, {"off", "~b", rule}) == std::string(rule) + ": " + why);
@@ -84,7 +87,7 @@ TEST_CASE("wrong rules get the errors of Redis, and change nothing", "[users]") 
   check("#nono",
         "The password hash must be exactly 64 characters and contain only lowercase hexadecimal "
         "characters");
-  CHECK(acl::describe(user) == "on ~a resetchannels -@all +get");
+  CHECK(acl::describe(user) == "on sanitize-payload ~a resetchannels -@all +get");
   CHECK_THAT(after({"allkeys", "~a"}),
              StartsWith("~a: Adding a pattern after the * pattern (or the "
                         "'allkeys' flag) is not valid"));

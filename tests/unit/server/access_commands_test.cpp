@@ -173,6 +173,7 @@ TEST_CASE("HELLO lets in as AUTH does, or changes nothing", "[access]") {
   Client client("s3cret");
   const std::string must =
       "-NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO "
+      "<proto> "
       "AUTH <user> <pass> option can be used to authenticate the client and select the RESP "
       "protocol version at the same time\r\n";
   CHECK(client.ask("HELLO") == must);
@@ -350,8 +351,8 @@ TEST_CASE("commands about tracking and blocked clients reply as in a Redis witho
   CHECK(
       client.ask("CLIENT TRACKINGINFO") ==
       "*6\r\n$5\r\nflags\r\n*1\r\n$3\r\noff\r\n$8\r\nredirect\r\n:-1\r\n$8\r\nprefixes\r\n*0\r\n");
-  CHECK(client.ask("CLIENT NO-TOUCH on") ==
-        "-ERR unknown subcommand 'NO-TOUCH'. Try CLIENT HELP.\r\n");
+  CHECK(client.ask("CLIENT NO-SUCH on") ==
+        "-ERR unknown subcommand 'NO-SUCH'. Try CLIENT HELP.\r\n");
 }
 
 // ---- CLIENT PAUSE -------------------------------------------------------------------------------

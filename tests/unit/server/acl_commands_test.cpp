@@ -242,6 +242,13 @@ TEST_CASE("ACL DRYRUN, CAT and GENPASS answer as Redis", "[acl]") {
   CHECK_THAT(client.ask("ACL GENPASS 0"), StartsWith("-ERR ACL GENPASS argument must be"));
 }
 
+TEST_CASE("a user with any restriction can't run the batches of an import", "[acl]") {
+  Node node;
+  Client client(node);
+  client.ask("ACL SETUSER u on nopass ~app:* &* +@all\r\nAUTH u x");
+  CHECK_THAT(client.ask("SESHAT.IMPORT APPLY 0 a b 0 3 COPY secret app:x"), StartsWith("-NOPERM"));
+}
+
 TEST_CASE("ACL LOG counts what was refused", "[acl]") {
   Node node;
   Client client(node);

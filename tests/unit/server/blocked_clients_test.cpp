@@ -166,15 +166,15 @@ TEST_CASE("a client keeps its place if another one takes the element first", "[b
 TEST_CASE("an element is offered to the next client if the first one took another", "[blocking]") {
   Node node;
   CHECK(node.ask(1, "BLPOP q p 0").empty());
-  CHECK(node.ask(2, "BLPOP q 0").empty());
+  CHECK(node.ask(2, "BLPOP p 0").empty());
   CHECK(node.ask(0, "MULTI") == "+OK");
   node.send(0, "RPUSH p b");
   node.send(0, "RPUSH q a");
   (void)node.settle();
   (void)node.got(0);
   CHECK(node.ask(0, "EXEC") == "*2 :1 :1");
-  CHECK(node.got(1) == "*2 $1 p $1 b");
-  CHECK(node.got(2) == "*2 $1 q $1 a");
+  CHECK(node.got(1) == "*2 $1 q $1 a");
+  CHECK(node.got(2) == "*2 $1 p $1 b");
 }
 
 TEST_CASE("elements that appear by other commands are noticed, too", "[blocking]") {

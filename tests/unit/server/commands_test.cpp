@@ -122,6 +122,10 @@ TEST_CASE("the kind of a command says which function it has", "[commands]") {
 TEST_CASE("flags, keys and kinds of a command agree", "[commands]") {
   for (const Command* command : with_subcommands()) {
     INFO(command->name);
+    if (command->has(kAdmin) && command->is_about_keys()) {  // +@read and +@write must not allow it
+      CHECK((command->flags & (kWrite | kReadOnly)) == 0);
+      continue;
+    }
     // In Redis, FUNCTION LIST and the like do not count as reading data.
     const bool is_about_functions = command->name.starts_with("function|");
     CHECK(command->has(kWrite) == command->is_write());
@@ -135,7 +139,7 @@ TEST_CASE("flags, keys and kinds of a command agree", "[commands]") {
         command->keys.first != 0 || command->keys.count_at != 0 || command->keys.streams_at != 0;
     CHECK(has_keys == (touches_keys && !is_about_all));
     if (command->kind == CommandKind::kAdmin) CHECK(command->has(kAdmin));
-    CHECK((command->keys.first == 0) == (command->keys.step == 0));
+    CHECK((command->keys.first == 0) == (command->keys.step == 0 || command->name == "msetex"));
     CHECK(has_keys == !command->keys.access.empty());
     CHECK(command->arity != 0);
   }
@@ -245,8 +249,7 @@ TEST_CASE("wrong arity gets Redis' words", "[commands]") {
   }
   for (const auto& [line, name] :
        {std::pair("CLIENT ID x", "client|id"), std::pair("CLUSTER KEYSLOT", "cluster|keyslot"),
-        std::pair("CONFIG GET", "config|get"),
-        std::pair("COMMAND GETKEYS get", "command|getkeys")}) {
+        std::pair("CONFIG GET", "config|get"), std::pair("COMMAND GETKEYS", "command|getkeys")}) {
     CHECK(client.ask(line) ==
           "-ERR wrong number of arguments for '" + std::string(name) + "' command\r\n");
   }

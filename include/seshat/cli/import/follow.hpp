@@ -63,6 +63,7 @@ class Follower {
 
  private:
   static constexpr std::chrono::milliseconds kPoll{5};
+  static constexpr std::uint64_t kMaxLagBytes = 2 << 20;
 
   [[nodiscard]] static Answer answer_of(const Result<void>& result) {
     return result ? Answer{kDone} : refusal(result.error().text);
@@ -70,13 +71,10 @@ class Follower {
   [[nodiscard]] bool has_begun() const { return target_.marked() == target_.shards().size(); }
   [[nodiscard]] Result<void> require_empty() {
     return target_.cluster().require_empty(
-        "--follow needs an empty one, because it may have to delete all keys and copy them again");
+        "--follow needs an empty one, because it may have to delete all keys and copy them again. "
+        "After a rehearsal, run FLUSHALL there");
   }
-  [[nodiscard]] Result<std::vector<Master>> masters() {
-    std::vector<std::string> histories(positions_.size());
-    std::ranges::transform(positions_, histories.begin(), &StreamPosition::id);
-    return source_.masters(histories);
-  }
+  [[nodiscard]] Result<std::vector<Master>> masters() { return source_.masters(positions_); }
 
   // A last batch of a killed program may still arrive, so taking over may need another attempt.
   [[nodiscard]] Answer begin() {
@@ -111,6 +109,12 @@ class Follower {
     if (Answer own = check_marks(); own.code != kDone) return own;
     Result<std::vector<Master>> found = masters();
     if (!found) return {kNotReachable, found.error().text};
+    std::string slots;
+    for (const Master& master : *found) slots += master.keys;
+    if (std::exchange(slots_, slots) != slots && copy_at_ != Deadline{}) (void)await_slots();
+    if (SteadyClock::now() < copy_at_)
+      return {kNotReachable, "slots must stay in place for ten seconds"};
+    has_gaps_ = false;
     for (Master& master : *found) {
       advise_on_backlog(master);
       const StreamPosition from{master.keys};
@@ -134,12 +138,19 @@ class Follower {
       done = read_dumps("copying", [this](const backup::Record& record) { return write(record); });
     if (done) done = target_.flush();
     mark.is_complete = true;
+    mark.has_gaps = has_gaps_;
     if (done) done = target_.set_marks(mark);
     for (const auto& link : links_) link->dump() = {};
     positions_ = mark.positions;
     goals_.clear();
     if (done) report("copied", count_text(contents.key_count) + " keys");
     return answer_of(done);
+  }
+
+  // Slots move one at a time, and each copy costs all masters a dump.
+  [[nodiscard]] Answer await_slots() {
+    copy_at_ = in_ms(10'000);
+    return {kUnderWay, "slots have moved"};
   }
 
   void advise_on_backlog(const Master& master) {
@@ -181,12 +192,16 @@ class Follower {
         if (!more) return Error{name + more.error().text};
         if (!*more) break;
         if (record.type != backup::Type::kLibrary && !is_wanted(record.database)) continue;
-        if (is_due(state)) report(state, percent_read() + ", " + count_text(key_count) + " keys");
+        if (is_due(state))
+          report(state,
+                 (key_count == 0 ? "0%" : percent_read()) + ", " + count_text(key_count) + " keys");
         if (Result<void> done = visit(record); !done) return done;
         key_count += record.begins_key() ? 1 : 0;
       }
-      if (const std::string skipped = (*reader)->unsupported(); !skipped.empty())
+      if (const std::string skipped = (*reader)->unsupported(); !skipped.empty()) {
         warn_once("left out: " + skipped);
+        has_gaps_ = true;
+      }
     }
     return {};
   }
@@ -211,7 +226,7 @@ class Follower {
   }
   [[nodiscard]] Result<void> write(const Words& words, std::uint32_t database) {
     const Result<void> added = target_.add(*kv::find(words), words, {.database = database});
-    if (!added) return Error{name_of(words) + " can't be copied: " + added.error().text};
+    if (!added) return Error{name_of_write(words) + " can't be copied: " + added.error().text};
     return target_.is_full() ? target_.flush() : added;
   }
   // Each master of a cluster deletes the same library.
@@ -253,8 +268,12 @@ class Follower {
       return {kDone};
     }
     if (!std::ranges::equal(*found, positions_, {}, &Master::keys, &StreamPosition::keys))
-      return {kUnderWay, "slots have moved, or the URL names other databases"};
-    bool is_in_sync = !goals_.empty();
+      return found->front().fact("cluster_enabled") == "1"
+                 ? await_slots()
+                 : Answer{kUnderWay, "the URL names other databases"};
+    // All writes from before the last check were applied, and that check was recent.
+    const Deadline now = SteadyClock::now();
+    bool is_in_sync = now - std::exchange(checked_at_, now) < kLongestWait && !goals_.empty();
     goals_.resize(links_.size());
     std::uint64_t lag_bytes = 0;
     for (std::size_t i = 0; i < links_.size(); ++i) {
@@ -272,7 +291,7 @@ class Follower {
       links_[i] = std::make_unique<ReplicaLink>(std::move(master), positions_[i]);
     }
     const std::string lag = "lag " + size_text(lag_bytes);
-    is_in_sync
+    is_in_sync&& lag_bytes < kMaxLagBytes
         ? report("in sync", lag + "; safe to switch: pause the writes, and run --finish", lag_bytes)
         : report("catching up", lag, lag_bytes);
     return {kDone};
@@ -296,7 +315,6 @@ class Follower {
       position.offset = offset;
     }
     if (Result<void> flushed = target_.flush(i, &position); !flushed) return answer_of(flushed);
-    links_[i]->acknowledge(position.offset);
     if (!has_all || !status.end) return {kDone};
     if (status.end->code != kNotReachable) return *status.end;
     report("waiting", status.end->problem);
@@ -312,7 +330,7 @@ class Follower {
     if (replay.kind == Kind::kSelect)
       position.database = parse_number<std::uint32_t>(args[1]).value_or(0);
     if (replay.kind == Kind::kNothing || replay.kind == Kind::kSelect) return {kDone};
-    if (replay.kind == Kind::kSlotsMove) return {kUnderWay, "slots are being moved"};
+    if (replay.kind == Kind::kSlotsMove) return await_slots();
     if (replay.kind == Kind::kFunctions) {
       const Result<void> flushed = target_.flush(origin.master, &position);
       return answer_of(flushed ? change_functions(replay.words) : flushed);
@@ -323,18 +341,20 @@ class Follower {
     const bool has_two = reach == Reach::kTwoDatabases ||
                          (reach == Reach::kDatabaseOption && key_scope::names_database(args));
     if (has_two && options_.source.database)
-      return {kUnderWay, name_of(args) + " uses another database"};
+      return {kUnderWay, name_of_write(args) + " uses another database"};
     if (!is_wanted(origin.database) && reach != Reach::kEverything) return {kDone};
     if (replay.kind == Kind::kWrite) {
       const Result<void> added = target_.add(*replay.command, replay.words, origin);
       return added ? Answer{kDone}
-                   : refusal(name_of(args) + " can't be applied: " + added.error().text);
+                   : refusal(name_of_write(args) + " can't be applied: " + added.error().text +
+                             std::string(kOrCopyAgain));
     }
     if (!options_.skips_unsupported) {
-      return refusal("the server has run " + name_of(args) +
+      return refusal("the server has run " + name_of_write(args) +
                      ", but seshat lacks this command or an option of it. Add --skip-unsupported "
                      "to leave such writes out, or --force to copy all keys again");
     }
+    target_.note_gap();
     warn_once("left out: writes with " + to_upper(args[0]));
     return {kDone};
   }
@@ -345,9 +365,6 @@ class Follower {
 
   // ---- Output
 
-  [[nodiscard]] static std::string name_of(Args args) {
-    return to_upper(args[0]) + (args.size() > 1 ? " " + backup::quoted_key(args[1]) : "");
-  }
   void warn_once(const std::string& text) {
     if (warnings_.insert(text).second) err_ << "seshat: " << text << "\n";
   }
@@ -355,13 +372,17 @@ class Follower {
     return state != state_ || SteadyClock::now() >= report_at_;
   }
   // A line for each change of the state, and every five seconds.
-  void report(std::string_view state, const std::string& text, std::uint64_t lag_bytes = 0) {
+  void report(std::string_view state, const std::string& text,
+              std::optional<std::uint64_t> lag_bytes = {}) {
     if (!is_due(state)) return;
     state_ = state;
     report_at_ = in_ms(5000);
-    out_ << (options_.json
-                 ? json_line({{"state", state_}, {"lag_bytes", lag_bytes}, {"message", text}})
-                 : state_ + ": " + text + "\n")
+    const resp::Value unknown;
+    out_ << (options_.json ? json_line({{"state", state_},
+                                        {"lag_bytes",
+                                         lag_bytes ? JsonValue(*lag_bytes) : JsonValue(&unknown)},
+                                        {"message", text}})
+                           : state_ + ": " + text + "\n")
          << std::flush;
   }
 
@@ -375,6 +396,10 @@ class Follower {
   std::vector<std::unique_ptr<ReplicaLink>> links_;  // null: not connected
   std::vector<std::uint64_t> goals_;                 // its offset at the last check
   Deadline check_at_;
+  Deadline checked_at_;
+  std::string slots_;  // of the masters, when a copy was last tried
+  Deadline copy_at_;
+  bool has_gaps_ = false;      // of the dumps
   bool was_replaced_ = false;  // another program has changed the marks
   std::string state_;
   Deadline report_at_;
@@ -382,6 +407,29 @@ class Follower {
 };
 
 // ---- --finish -----------------------------------------------------------------------------------
+
+// PFCOUNT changes nothing here, but it waits during CLIENT PAUSE WRITE. Redis does not show a pause
+// in another way. The connections can't be used afterwards.
+inline Result<void> check_paused(const std::vector<Master>& masters) {
+  for (const Master& master : masters) {
+    std::string key;
+    for (int i = 0; key.empty() || slot_of(key) != master.first_slot; ++i)
+      key = "seshat-import-" + std::to_string(i);
+    if (const auto sent = master.client->ask_all("PFCOUNT " + key + "\r\n", 0, in_ms(1000)); !sent)
+      return sent.error();
+  }
+  std::this_thread::sleep_for(2 * kFirstWait);
+  for (const Master& master : masters) {
+    std::string reply;
+    if (Result<void> received = master.client->receive(reply, 0); !received) return received;
+    if (reply.starts_with('-'))
+      return Error{master.name() + " has answered PFCOUNT with " +
+                   reply.substr(1, reply.size() - 3)};
+    if (!reply.empty())
+      return Error{master.name() + " still accepts writes: send it CLIENT PAUSE 600000 WRITE"};
+  }
+  return {};
+}
 
 // Why the cluster may lack writes of these masters; empty: it has all.
 inline std::string why_behind(const ImportTarget& target, const std::vector<Master>& masters) {
@@ -392,27 +440,32 @@ inline std::string why_behind(const ImportTarget& target, const std::vector<Mast
     if (shard.stored.empty()) continue;  // an earlier --finish was interrupted
     if (!shard.mark.is_complete) return "the copy is not complete";
     if (!std::ranges::equal(shard.mark.positions, masters, is_at_end))
-      return "some writes are missing: --follow must run, and the server must get no writes "
-             "(CLIENT PAUSE 600000 WRITE)";
+      return "some writes are missing: --follow must run, and say \"in sync\"";
   }
   return {};
 }
 
-// Waits until the cluster has all writes, and the masters have made none for a moment.
+inline constexpr std::string_view kNotFinished = "the import is not finished: ";
+
+// Waits until the cluster has all writes of the paused masters.
 inline Result<void> await_last_write(const Options& options, ImportTarget& target) {
+  const auto refuse = [](const std::string& why) { return Error{std::string(kNotFinished) + why}; };
   ImportSource source(options);
-  for (const Deadline give_up = in_ms(options.timeout_ms);;) {
-    if (const auto read = target.read_marks(); !read) return read.error();
-    std::this_thread::sleep_for(kFirstWait);
-    const Result<std::vector<Master>> masters = source.masters();
+  Result<std::vector<Master>> masters = source.masters(target.shards().front().mark.positions);
+  if (const Result<void> paused = masters ? check_paused(*masters) : masters.error(); !paused)
+    return refuse(paused.error().text);
+  for (const Deadline give_up = in_ms(options.timeout_ms);;
+       std::this_thread::sleep_for(kFirstWait)) {
+    if (const auto read = target.read_marks(); !read) return refuse(read.error().text);
+    masters = source.masters();
     const std::string problem = masters ? why_behind(target, *masters) : masters.error().text;
     if (problem.empty()) return {};
-    if (SteadyClock::now() > give_up)
-      return Error{problem + ". The import continues; --force ends it anyway"};
+    if (SteadyClock::now() > give_up) return refuse(problem);
   }
 }
 
-// `check` runs when the cluster has all writes, and may refuse.
+// `check` runs when the cluster has all writes, and may refuse. The text of the reply says what
+// the cluster has.
 inline Answer finish_import(const Options& options, std::ostream& err,
                             const std::function<Answer()>& check) {
   ImportTarget target(options, err);
@@ -425,9 +478,19 @@ inline Answer finish_import(const Options& options, std::ostream& err,
   };
   if (Result<void> reached = await(); !reached) return refusal(reached.error().text);
   if (options.verify) {
-    if (Answer checked = check(); checked.code != kDone) return checked;
+    if (Answer checked = check(); checked.code != kDone)
+      return refusal(std::string(kNotFinished) + checked.problem);
     if (Result<void> reached = await(); !reached) return refusal(reached.error().text);
   }
+  std::string text =
+      options.force ? "the last writes may be missing" : "the cluster has all writes";
+  bool is_complete = true;
+  bool has_gaps = false;
+  for (const ImportTarget::Shard& shard : target.shards()) {
+    is_complete = is_complete && (shard.mark.is_complete || shard.stored.empty());
+    has_gaps = has_gaps || shard.mark.has_gaps;
+  }
+  if (has_gaps) text += ", but --skip-unsupported has left some out";
   // A PING of the master may have changed the marks since they were read.
   for (Result<void> ended; !(ended = target.set_marks(ImportMark{}));) {
     if (!target.take_conflict() || !target.read_marks())
@@ -435,7 +498,9 @@ inline Answer finish_import(const Options& options, std::ostream& err,
     if (target.marked() < target.shards().size()) continue;
     if (Result<void> reached = await(); !reached) return refusal(reached.error().text);
   }
-  return {kDone};
+  if (!is_complete)
+    return refusal("the import has ended, but its copy was not complete: keys are missing");
+  return {kDone, {}, {.text = text + (options.force ? "" : "; switch the clients now")}};
 }
 
 }  // namespace seshat::cli::detail

@@ -69,9 +69,28 @@ inline Words claim_for_nobody(const Words& words) {
   return claim;
 }
 
+// Newer servers accept the arguments of HPEXPIREAT in any order, and Valkey later times.
+inline void order_field_options(Words& words) {
+  static const std::string kLatest = std::to_string(collections::kMaxFieldTimeMs);
+  const auto fields = std::find_if(words.begin() + 2, words.end() - 1, [](std::string_view word) {
+    return equals_ignoring_case(word, "fields");
+  });
+  const std::ptrdiff_t left = words.end() - fields - 2;
+  const std::ptrdiff_t count = left > 0 ? parse_number<std::ptrdiff_t>(fields[1]).value_or(0) : 0;
+  if (count < 1 || count > left) return;
+  const auto end = std::rotate(fields, fields + 2 + count, words.end());
+  std::partition(words.begin() + 2, end,
+                 [](std::string_view word) { return equals_ignoring_case(word, "xx"); });
+  std::stable_partition(words.begin() + 2, end, [](std::string_view word) {
+    return resp::parse_integer(word).has_value();
+  });
+  if (parse_number<std::uint64_t>(words[2]) > collections::kMaxFieldTimeMs) words[2] = kLatest;
+}
+
 // Removes what Seshat lacks, or could not divide among shards, if it does not change the effect.
 inline void simplify(const std::string& name, Words& words) {
   if (name == "msetnx") words[0] = "MSET";
+  if (name == "hpexpireat" && words.size() > 5) order_field_options(words);
   if (name == "xnack") words = claim_for_nobody(words);
   if (name == "set" && words.size() > 4) {
     for (const char* digest : {"ifdeq", "ifdne"})
@@ -81,7 +100,7 @@ inline void simplify(const std::string& name, Words& words) {
   const Words trimming = {"maxlen", "minid", "limit", "idmpauto"};
   remove_option(words, 2, "idmp", 2, trimming);
   remove_option(words, 2, "idmpauto", 1, trimming);
-  remove_option(words, 2, "keepref", 0, trimming);
+  remove_option(words, 2, "limit", 1, trimming);  // the master has made the threshold exact
 }
 
 }  // namespace detail

@@ -31,24 +31,6 @@
 
 namespace seshat::cli {
 
-// How far the writes of one master were applied.
-struct StreamPosition {
-  std::string keys;     // see Master
-  std::string id = {};  // its replication id; empty: nothing was copied yet
-  std::uint64_t offset = 0;
-  std::uint32_t database = 0;  // that the writes have selected there
-
-  // Whether the master has made the same writes up to here, and still has the later ones.
-  [[nodiscard]] bool is_continued_by(const Master& master) const {
-    const std::uint64_t end = id == master.fact("master_replid")
-                                  ? master.offset() + 1
-                                  : master.number("second_repl_offset");
-    return master.has_history(id) && offset < end &&
-           offset + 1 >= master.number("repl_backlog_first_byte_offset");
-  }
-  friend bool operator==(const StreamPosition&, const StreamPosition&) = default;
-};
-
 class ReplicaLink {
  public:
   struct Status {
@@ -78,8 +60,6 @@ class ReplicaLink {
   }
   // The RDB file. Use it only after Status::start is set.
   [[nodiscard]] backup::Spool& dump() { return dump_; }
-  // The master counts this offset for WAIT.
-  void acknowledge(std::uint64_t offset) { applied_offset_ = offset; }
 
   // The next write, which is valid until the next call; empty: none has arrived. Advances `offset`.
   [[nodiscard]] Result<std::span<const std::string_view>> next(std::uint64_t& offset) {
@@ -135,7 +115,8 @@ class ReplicaLink {
     for (detail::Deadline due; spool_writes() && receive();) {
       if (detail::SteadyClock::now() < due) continue;
       due = detail::in_ms(kAcknowledgeMs);
-      if (!send({"REPLCONF", "ACK", std::to_string(applied_offset_)})) break;
+      // Only a sign of life: with its real offset, this would count for WAIT, and FAILOVER could choose it.
+      if (!send({"REPLCONF", "ACK", "0"})) break;
     }
     return problem_;
   }
@@ -215,7 +196,6 @@ class ReplicaLink {
   std::size_t parsed_ = 0;
   // Shared
   std::atomic<bool> is_stopping_ = false;
-  std::atomic<std::uint64_t> applied_offset_ = 0;
   mutable std::mutex mutex_;  // guards the next two
   Status status_;
   std::deque<backup::Spool> spools_;

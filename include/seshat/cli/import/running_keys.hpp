@@ -15,6 +15,7 @@
 #include <map>
 #include <memory>
 #include <optional>
+#include <ostream>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -57,7 +58,7 @@ class RunningKeys final : public backup::Source {
   [[nodiscard]] const std::string& functions_problem() const { return functions_problem_; }
 
   // Looks at all keys without their values.
-  [[nodiscard]] Result<backup::Contents> look_at_all(Progress& progress) {
+  [[nodiscard]] Result<backup::Contents> look_at_all(Progress& progress, std::ostream& err) {
     backup::Contents contents;
     for (const std::string& code : libraries_) {
       note({0, backup::Type::kLibrary, {}, code}, contents);
@@ -87,10 +88,15 @@ class RunningKeys final : public backup::Source {
     at_ = 0;
     if (const Result<bool> ended = end(); !ended)
       return Error{ended.error().text + "; nothing was written"};
+    report_skipped(err);
     refused_ = {};
     return contents;
   }
 
+  void report_skipped(std::ostream& err) {
+    if (!refused_.empty() && std::exchange(reported_, unsupported()) != unsupported())
+      err << "seshat: left out: " << reported_ << "\n";
+  }
   [[nodiscard]] std::string unsupported() const override { return refused_.text(); }
   [[nodiscard]] const backup::Info& info() const override { return info_; }
 
@@ -375,6 +381,7 @@ class RunningKeys final : public backup::Source {
   std::unique_ptr<Elements> elements_;  // set: current_ has more elements
   std::string part_;                    // the value of a record with elements
   backup::RefusedTypes refused_;
+  std::string reported_;
 };
 
 }  // namespace seshat::cli

@@ -43,6 +43,7 @@ struct Master {
   std::unique_ptr<Client> client;
   std::string info = {};  // its reply to INFO
   std::string keys = {};  // one word that stands for its slots and databases
+  std::int64_t first_slot = 0;
 
   [[nodiscard]] std::string name() const { return join_address(address.host, address.port); }
   [[nodiscard]] std::string fact(const std::string& field) const {
@@ -69,6 +70,32 @@ struct Master {
   }
 };
 
+// How far the writes of one master were applied.
+struct StreamPosition {
+  std::string keys;     // see Master
+  std::string id = {};  // its replication id; empty: nothing was copied yet
+  std::uint64_t offset = 0;
+  std::uint32_t database = 0;  // that the writes have selected there
+
+  // Whether the master has made the same writes up to here, and still has the later ones.
+  [[nodiscard]] bool is_continued_by(const Master& master) const {
+    const std::uint64_t end = id == master.fact("master_replid")
+                                  ? master.offset() + 1
+                                  : master.number("second_repl_offset");
+    return master.has_history(id) && offset < end &&
+           offset + 1 >= master.number("repl_backlog_first_byte_offset");
+  }
+  // Whether the master may replace what was copied. One that has restarted from an older dump may
+  // not. Unlike a replica that has taken over, it has no backlog from before its new id.
+  [[nodiscard]] bool may_be_replaced_by(const Master& master) const {
+    const std::uint64_t end = master.number("second_repl_offset");
+    const bool is_older = id == master.fact("master_replid2") && offset >= end &&
+                          master.number("repl_backlog_first_byte_offset") >= end;
+    return master.has_history(id) && !is_older;
+  }
+  friend bool operator==(const StreamPosition&, const StreamPosition&) = default;
+};
+
 class ImportSource {
  public:
   explicit ImportSource(const Options& options)
@@ -89,8 +116,9 @@ class ImportSource {
                       .advice = "set REDISCLI_AUTH in the environment"};
     const Result<void> reached = server.client->connect(address, detail::in_ms(timeout_ms_), login);
     if (!reached)
-      return detail::Answer{kNotReachable,
-                            "can't reach " + server.name() + ": " + reached.error().text};
+      return detail::Answer{kNotReachable, "can't reach " + server.name() + ": " +
+                                               reached.error().text +
+                                               hint_for(reached.error().text)};
     const Result<resp::Value> info = server.ask({"INFO"}, timeout_ms_);
     if (!info) return detail::Answer{kRefused, info.error().text};
     server.info = info->text;
@@ -98,20 +126,20 @@ class ImportSource {
     return server;
   }
 
-  // In the order of their slots. Each of the replication ids in `histories` must belong to one of
+  // In the order of their slots. Each of the positions in `copied` must belong to one of
   // them, because an address may be used by another server by now.
   [[nodiscard]] Result<std::vector<Master>> masters(
-      const std::vector<std::string>& histories = {}) {
+      const std::vector<StreamPosition>& copied = {}) {
     std::string problem;
     for (std::size_t i = 0; i < known_.size(); ++i) {  // known_ may grow
       auto server = connect(known_[i]);
       Result<std::vector<Master>> found =
           server ? masters_of(*std::move(server)) : Error{server.error().problem};
-      const auto is_continued = [&](const std::string& id) {
-        return std::ranges::any_of(*found,
-                                   [&](const Master& master) { return master.has_history(id); });
+      const auto is_continued = [&](const StreamPosition& at) {
+        return std::ranges::any_of(
+            *found, [&](const Master& master) { return at.may_be_replaced_by(master); });
       };
-      if (found && std::ranges::all_of(histories, is_continued)) {
+      if (found && std::ranges::all_of(copied, is_continued)) {
         std::swap(known_.front(), known_[i]);
         return found;
       }
@@ -125,6 +153,16 @@ class ImportSource {
   }
 
  private:
+  [[nodiscard]] std::string hint_for(const std::string& problem) const {
+    if (problem.find("certificate") != std::string::npos)
+      return "; see --tls-ca-file and --tls-cert-file";
+    if (problem.ends_with("in time") && options_.finishes)
+      return "; CLIENT PAUSE needs the word WRITE";
+    return problem.ends_with("reset by peer") && !options_.source.has_tls
+               ? "; for TLS, use rediss://"
+               : "";
+  }
+
   [[nodiscard]] Result<std::vector<Master>> masters_of(Master server) {
     if (server.fact("cluster_enabled") == "1" && !server.is_seshat())
       return masters_of_cluster(server);
@@ -134,6 +172,11 @@ class ImportSource {
       remember_neighbors(server);
       if (server.fact("role") != "master")
         return Error{server.name() + " is a replica, and its master can't be reached"};
+    }
+    if (!server.is_seshat() && server.fact("master_link_status") == "down") {
+      return Error{server.name() +
+                   " is a replica that has lost its master, so keys may be missing: name the "
+                   "master, or run REPLICAOF NO ONE"};
     }
     std::vector<Master> one;
     one.push_back(std::move(server));
@@ -175,6 +218,7 @@ class ImportSource {
       if (master == masters.end()) {
         Result<Master> reached = connect_to_owner(address);
         if (!reached) return reached.error();
+        reached->first_slot = range.first;
         master = masters.insert(master, *std::move(reached));
       }
       master->keys = hex_16(

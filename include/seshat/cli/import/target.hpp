@@ -23,6 +23,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/backup/rdb_value.hpp"
 #include "seshat/cli/import/replica_link.hpp"
 #include "seshat/cli/running_cluster.hpp"
 #include "seshat/kv.hpp"
@@ -30,14 +31,22 @@
 
 namespace seshat::cli {
 
+// For messages: the command, and what is usually its key.
+[[nodiscard]] inline std::string name_of_write(Args args) {
+  return to_upper(args[0]) + (args.size() > 1 ? " " + backup::quoted_key(args[1]) : "");
+}
+inline constexpr std::string_view kOrCopyAgain =
+    ". With --force, a new copy of all keys gets past this write";
+
 struct ImportMark {
   bool is_complete = false;  // the shard has the copy, and all writes up to `positions`
   std::vector<StreamPosition> positions;
+  bool has_gaps = false;  // --skip-unsupported has left something out
 
   // `batch` makes the text unique.
   [[nodiscard]] std::string text(const std::string& batch) const {
     std::ostringstream out;
-    out << (is_complete ? "following " : "copying ") << batch;
+    out << (is_complete ? "following " : "copying ") << batch << (has_gaps ? "+gaps" : "");
     for (const auto& [keys, id, offset, database] : positions)
       out << ' ' << keys << ' ' << id << ' ' << offset << ' ' << database;
     return out.str();
@@ -47,6 +56,7 @@ struct ImportMark {
     std::istringstream in(text);
     std::string word;
     for (int words = text.starts_with("failed ") ? 3 : 2; words > 0; --words) in >> word;
+    mark.has_gaps = word.ends_with("+gaps");
     for (StreamPosition at; in >> at.keys >> at.id >> at.offset >> at.database;)
       mark.positions.push_back(at);
     return mark;
@@ -163,6 +173,9 @@ class ImportTarget {
                                 : add_by_slots(command, args, origin);
   }
 
+  void note_gap() {
+    for (Shard& shard : shards_) shard.mark.has_gaps = true;
+  }
   [[nodiscard]] bool is_full() const {
     return queued_bytes_ >= kBatchBytes || queued_ >= kBatchCommands;
   }
@@ -203,7 +216,8 @@ class ImportTarget {
   }
 
   [[nodiscard]] Result<void> add_by_slots(const Command& command, Args args, const Origin& origin) {
-    const bool is_divisible = command.reach == Reach::kEachKey;
+    const bool has_counted_pairs = command.keys.counted_step() == 2;  // MSETEX
+    const bool is_divisible = command.reach == Reach::kEachKey || has_counted_pairs;
     std::map<std::size_t, Words> parts;
     for_each_key_position(command, args, [&](std::size_t at) {
       Words& part =
@@ -219,7 +233,13 @@ class ImportTarget {
       return Error{
           "its keys belong to different shards: give them one hash tag, or use a cluster with one "
           "shard"};
-    for (const auto& [shard, part] : parts) {
+    for (auto& [shard, part] : parts) {
+      const std::string count = std::to_string(part.size() / 2);
+      if (has_counted_pairs) {
+        const Args options = args.subspan(counted_keys(command.keys, args).second);
+        part.insert(part.begin() + 1, count);
+        part.insert(part.end(), options.begin(), options.end());
+      }
       if (Result<void> queued = queue(shard, part, origin); !queued) return queued;
     }
     return {};
@@ -280,7 +300,7 @@ class ImportTarget {
         shard->at_once = count / 2;
         continue;
       }
-      if (reply.kind == resp::Kind::kError) return Error{detail::text_for_users(reply.text, {})};
+      if (reply.kind == resp::Kind::kError) return explained(reply.text, *shard);
       shard->at_once = std::min(kBatchCommands, shard->at_once + shard->at_once / 8 + 1);
       shard->queue.erase(shard->queue.begin(),
                          shard->queue.begin() + static_cast<std::ptrdiff_t>(count));
@@ -288,6 +308,18 @@ class ImportTarget {
       shard->stored = std::move(text);
     }
     return {};
+  }
+
+  [[nodiscard]] static Error explained(const std::string& error, const Shard& shard) {
+    std::string text = detail::text_for_users(error, {});
+    if (error.ends_with("value too large")) text += " for limits.max_value_size_bytes";
+    if (!error.starts_with("ERR command too large") || shard.queue.empty()) return {text};
+    const Queued& queued = shard.queue.front();
+    const std::string request = "*" + std::to_string(queued.count) + "\r\n" + queued.words;
+    resp::RequestParser parser(resp::Limits::none());
+    (void)parser.parse(request);
+    return {name_of_write(parser.args().subspan(2)) + " can't be applied: " + text +
+            std::string(kOrCopyAgain)};
   }
 
   static constexpr std::size_t kHeadWords = 5;

@@ -157,8 +157,11 @@ class CollectionReader {
   [[nodiscard]] std::shared_ptr<Hash> open_expiring(std::string_view key,
                                                     const StoredValue& value) {
     const ReadTimes times = call_.times();
-    auto hash = std::make_shared<Hash>(call_.map, value.data,
-                                       std::max(times.state_ms, value.created_at_ms));
+    // The row may be newer than the times. They are 0 in a batch of an import.
+    const std::uint64_t now_ms = times.now_ms == 0 && times.state_ms == 0
+                                     ? 0
+                                     : std::max(times.state_ms, value.created_at_ms);
+    auto hash = std::make_shared<Hash>(call_.map, value.data, now_ms);
     const bool may_be_due = !times.is_fresh && field_times(value).first_ms <= times.now_ms;
     if (may_be_due && hash->loses_field_by(times.now_ms)) problem_ = Lookup::kDue;
     opened_.push_back({std::string(key), value.mod_index, hash, hash->times()});

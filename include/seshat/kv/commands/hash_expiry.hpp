@@ -182,9 +182,15 @@ inline void hexpire(WriteCall& call, ExpireTime::Kind kind) {
   if (hash.is_refused()) return;
   const auto at_ms = field_time(call, {kind, call.args[2]});
   if (!at_ms) return;
-  const auto is = [&](std::string_view name) { return equals_ignoring_case(call.args[3], name); };
-  const key_commands::ExpireFlags flags{is("nx"), is("xx"), is("gt"), is("lt")};
-  const Args rest = call.args.subspan(flags.nx || flags.xx || flags.gt || flags.lt ? 4 : 3);
+  Args rest = call.args.subspan(3);
+  const auto take = [&](std::string_view name) {
+    const bool is_next = rest.size() > 2 && equals_ignoring_case(rest[0], name);
+    if (is_next) rest = rest.subspan(1);
+    return is_next;
+  };
+  key_commands::ExpireFlags flags{take("nx")};
+  if (!flags.nx) flags = {false, take("xx"), take("gt")};  // Valkey allows XX with GT or LT
+  flags.lt = !flags.nx && !flags.gt && take("lt");
   change_times(call, hash,
                fields_in(rest, call.reply, "ERR Parameter `numFields` should be greater than 0"),
                at_ms, flags);

@@ -6,7 +6,8 @@
 //
 // The commands of a batch may be old. A key that has expired by now may get more time from a later
 // one. So, as on a replica of Redis, expired keys and fields are hidden from clients, but a batch
-// still finds them, and they are not removed while there is a mark.
+// still finds them, and they are not removed while there is a mark. Other clients can't write
+// during that time.
 //
 // Threads: MARK runs wherever its map allows it, APPLY where entries are applied.
 #ifndef SESHAT_KV_COMMANDS_IMPORT_HPP
@@ -75,9 +76,9 @@ inline void apply(WriteCall& call) {
   std::string next(call.args[4]);
   if (stored == next) return call.reply.simple_string("OK");
   if (stored != call.args[3]) return call.reply.error("CONFLICT the import has another mark");
-  call.keys->keep_expired();
+  call.keys->begin_import_batch(next.empty());
   const std::string problem = apply_all(call);
-  if (!problem.empty()) next.insert(0, "failed ");
+  if (!problem.empty() && !next.empty()) next.insert(0, "failed ");
   next.empty() ? call.keys->rows().erase(kImportKey) : call.keys->rows().put(kImportKey, next);
   problem.empty() ? call.reply.simple_string("OK")
                   : call.reply.error("ERR a write has failed: " + problem);

@@ -19,6 +19,7 @@
 #include <vector>
 
 #include "seshat/base/text.hpp"
+#include "seshat/collections/consumer_groups.hpp"
 #include "seshat/collections/stream.hpp"
 #include "seshat/config/key_event_classes.hpp"
 #include "seshat/kv/arguments.hpp"
@@ -41,7 +42,9 @@ enum class End : std::uint8_t { kFirst, kLast };
 // The options of XADD and XTRIM: MAXLEN | MINID [= | ~] threshold [LIMIT count].
 struct Trim {
   enum class By : std::uint8_t { kNothing, kLength, kId };
+  enum class Rule : std::uint8_t { kKeepRef, kDelRef, kAcked };  // see stream_deletion.hpp
   By by = By::kNothing;
+  std::optional<Rule> rule = {};
   bool is_exact = true;
   std::uint64_t max_length = 0;
   StreamId min_id = {};
@@ -49,6 +52,8 @@ struct Trim {
 
   // Returns how many entries to remove from the front.
   [[nodiscard]] std::uint64_t excess(collections::Stream& stream) const;
+  // Removes entries, and returns how many.
+  std::uint64_t apply(collections::Stream& stream) const;
 };
 
 // The arguments of XADD behind the key.
@@ -147,6 +152,36 @@ inline std::uint64_t Trim::excess(collections::Stream& stream) const {
   return excess - excess % collections::Stream::kTrimmedTogether;
 }
 
+inline std::uint64_t Trim::apply(collections::Stream& stream) const {
+  const std::uint64_t count = excess(stream);
+  std::vector<collections::ConsumerGroup> groups;
+  if (count != 0 && rule.value_or(Rule::kKeepRef) != Rule::kKeepRef) {
+    visit_groups(stream,
+                 [&](std::string_view name) { return groups.emplace_back(stream, name).exists(); });
+  }
+  if (groups.empty()) {
+    stream.erase_first(count);
+    return count;
+  }
+  std::vector<StreamId> ids;
+  stream.visit({0, by == By::kId ? count : stream.length()}, Direction::kForward,
+               [&](const StreamId& id, std::string_view) {
+                 for (std::size_t i = 0; rule == Rule::kAcked && i < groups.size(); ++i) {
+                   if (id > groups[i].last_id()) return false;
+                   if (groups[i].pending(id)) return true;
+                 }
+                 ids.push_back(id);
+                 return ids.size() < count;
+               });
+  const StreamId deleted_id = stream.head().deleted_id;  // trimming does not change it
+  for (std::size_t i = 0; i < ids.size() && !stream.failed(); ++i) {
+    for (collections::ConsumerGroup& group : groups) group.acknowledge(ids[i]);
+    stream.erase(ids[i]);
+  }
+  stream.head().deleted_id = deleted_id;
+  return ids.size();
+}
+
 // Reads the options of XADD and XTRIM one after the other.
 class TrimParser {
  public:
@@ -163,6 +198,13 @@ class TrimParser {
   // Reads the option at `at`, and moves `at` behind it. Returns false if it is no option for
   // trimming; true also after an error: see failed().
   [[nodiscard]] bool take(std::size_t& at) {
+    constexpr std::array kRules = {"keepref", "delref", "acked"};
+    for (std::size_t i = 0; i < kRules.size() && !trim_.rule; ++i) {
+      if (!equals_ignoring_case(args_[at], kRules[i])) continue;
+      trim_.rule = static_cast<Trim::Rule>(i);
+      ++at;
+      return true;
+    }
     if (at + 1 >= args_.size()) return false;
     const bool by_length = equals_ignoring_case(args_[at], "maxlen");
     if (by_length || equals_ignoring_case(args_[at], "minid")) return take_threshold(at, by_length);
@@ -539,8 +581,7 @@ inline void xadd(WriteCall& call) {
   const auto id = new_id(*addition, last_id, call.keys->now_ms());
   if (!id) return call.reply.error(kNotAboveTop);
   stream->append(*id, call.args.subspan(addition->fields_at));
-  const std::uint64_t excess = addition->trim.excess(*stream);
-  stream->erase_first(excess);
+  const std::uint64_t excess = addition->trim.apply(*stream);
   stream.save();
   if (excess > 0) call.keys->add_event(kStreamEvents, "xtrim", call.args[1]);
   reply_id(call.reply, *id);
@@ -565,11 +606,8 @@ inline void xtrim(WriteCall& call) {
   if (!trim || call.checking()) return;
   ChangedStream stream(call, call.args[1]);
   if (stream.is_refused()) return;
-  const std::uint64_t excess = trim->excess(*stream);
-  if (excess > 0) {
-    stream->erase_first(excess);
-    stream.save();
-  }
+  const std::uint64_t excess = trim->apply(*stream);
+  if (excess > 0) stream.save();
   call.reply.integer(static_cast<std::int64_t>(excess));
 }
 
@@ -645,7 +683,8 @@ inline constexpr auto kTable = in_group("stream", std::to_array<Command>({
      .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
      .complexity = "O(log N) where N is the number of entries",
      .summary = "Appends an entry to a stream and returns its id",
-     .arguments = "key [NOMKSTREAM@6.2.0] [trim: (strategy: MAXLEN | MINID@6.2.0) [operator: "
+     .arguments = "key [NOMKSTREAM@6.2.0] [condition@8.2.0: KEEPREF | DELREF | ACKED] "
+         "[trim: (strategy: MAXLEN | MINID@6.2.0) [operator: "
          "equal='=' | approximately='~'] threshold [LIMIT@6.2.0 count]] (id_or_auto: auto_id='*' | "
          "id) (field_value: field value) ..."},
     {.name = "xdel", .write = &xdel, .arity = -3, .flags = kWrite | kFast,
@@ -680,7 +719,8 @@ inline constexpr auto kTable = in_group("stream", std::to_array<Command>({
      .since = "5.0.0", .complexity = "O(log N) where N is the number of entries",
      .summary = "Deletes the oldest entries of a stream",
      .arguments = "key (trim: (strategy: MAXLEN | MINID@6.2.0) [operator: equal='=' | "
-         "approximately='~'] threshold [LIMIT@6.2.0 count])"},
+         "approximately='~'] threshold [LIMIT@6.2.0 count]) "
+         "[condition@8.2.0: KEEPREF | DELREF | ACKED]"},
 }));
 // clang-format on
 

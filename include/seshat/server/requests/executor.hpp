@@ -194,6 +194,10 @@ class Executor {
   }
   void run_write(const Command& command, Args args) {
     if (const Command* reads = kv::read_form(command, args)) return run_read(*reads, args);
+    if (command.has(kAdmin) && requests_.session.permissions != nullptr) {
+      return requests_.reply_error(
+          "NOPERM this command runs others, so its user needs all permissions: ~* &* +@all");
+    }
     const bool has_parts = MultiShardRequest::is_needed(requests_, command, args);
     const std::optional<Route> to = has_parts ? std::nullopt : requests_.route(command, args);
     if (!to && !has_parts) return;
