@@ -169,8 +169,8 @@ LINK_LIBS   = $(PKG_LIBS) $(if $(filter yes,$(TLS)),$(OPENSSL_LIBS)) \
                 $(if $(filter yes,$(HTTP)),$(HTTP_LIBS)) $(CORE_LIBS) -pthread $(LDLIBS)
 # Diagnostics pass through a file, so colour has to be asked for; it is no part of the flags' stamp.
 COLOUR     := $(if $(MAKE_TERMERR),-fdiagnostics-color=always)
-# The same is true for this. Where each processor has 4 GB, g++ collects less garbage, which saves a tenth of its time.
-AMPLE      := $(shell awk -v cores="$$(nproc 2>/dev/null)" '/^MemAvailable/ && $$2 > cores * 4e6' /proc/meminfo 2>/dev/null)
+# The same is true for this. Where each processor has 6 GB, g++ collects less garbage, which saves a tenth of its time.
+AMPLE      := $(shell awk -v cores="$$(nproc 2>/dev/null)" '/^MemAvailable/ && $$2 > cores * 6e6' /proc/meminfo 2>/dev/null)
 LIMITED    := $(shell grep -s '^[0-9]' /sys/fs/cgroup/memory.max)
 LAZY_GC    := $(if $(CLANG)$(LIMITED),,$(if $(AMPLE),--param ggc-min-heapsize=1500000))
 

@@ -122,7 +122,7 @@ TEST_CASE("the kind of a command says which function it has", "[commands]") {
 TEST_CASE("flags, keys and kinds of a command agree", "[commands]") {
   for (const Command* command : with_subcommands()) {
     INFO(command->name);
-    if (command->has(kAdmin) && command->is_about_keys()) {  // +@read and +@write must not allow it
+    if (command->name.starts_with("seshat.import|")) {  // +@read and +@write must not allow it
       CHECK((command->flags & (kWrite | kReadOnly)) == 0);
       continue;
     }

@@ -41,8 +41,7 @@ inline std::string apply_all(WriteCall& call) {
     const std::uint32_t database = in.database();
     const Args args = in.take(in.number());
     const Command* command = in.failed() ? nullptr : kv::find(args);
-    const bool is_plain =
-        command != nullptr && command->is_write() && (command->flags & (kScripting | kAdmin)) == 0;
+    const bool is_plain = command != nullptr && command->has(kWrite) && !command->has(kScripting);
     if (!is_plain || !arity_fits(*command, args.size())) return "a batch may contain only writes";
     if (call.checking()) continue;
     call.keys->select(database);

@@ -194,7 +194,7 @@ class Executor {
   }
   void run_write(const Command& command, Args args) {
     if (const Command* reads = kv::read_form(command, args)) return run_read(*reads, args);
-    if (command.has(kAdmin) && requests_.session.permissions != nullptr) {
+    if (!command.has(kWrite) && command.has(kAdmin) && requests_.session.permissions != nullptr) {
       return requests_.reply_error(
           "NOPERM this command runs others, so its user needs all permissions: ~* &* +@all");
     }
