@@ -102,6 +102,15 @@ class Peers final : public Network {
   PeerLink::Pushed send_encoded(NodeId to, EncodedMessage message) override {
     return push(to, std::move(message));
   }
+  void send_now(NodeId to, EncodedMessage message) override {
+    const std::shared_ptr<peer_detail::Peer> peer = core_->peer(to);
+    if (!peer) return;
+    {
+      const std::lock_guard lock(peer->mutex);
+      peer->link.push(std::move(message));
+    }
+    if (const auto stream = peer->current()) stream->write_next();
+  }
   [[nodiscard]] std::size_t queued_bytes(NodeId to, MessageKind kind) const override {
     const auto found = peers_->find(to);
     if (found == peers_->end()) return 0;

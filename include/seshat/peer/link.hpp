@@ -123,6 +123,12 @@ inline Result<std::optional<Frame>> Assembly::take(Frame frame) {
 
 namespace seshat {
 
+// False: it is only a sign of life.
+[[nodiscard]] inline bool has_content(const Frame& frame) {
+  return !frame.messages.empty() || !frame.forwarded.empty() || !frame.forwarded_replies.empty() ||
+         !frame.encoded.empty() || !frame.published.empty() || frame.status;
+}
+
 // Limits of the queue to one peer. Sizes are estimates, slightly above the size on the wire.
 struct PeerQueueLimits {
   std::size_t max_messages = 4096;  // with entries, and as many without

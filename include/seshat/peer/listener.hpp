@@ -17,6 +17,7 @@
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <map>
 #include <memory>
 #include <mutex>
@@ -35,6 +36,7 @@
 #include "seshat/peer/reactor.hpp"
 #include "seshat/peer/snapshot_receiver.hpp"
 #include "seshat/peer/stream.hpp"
+#include "seshat/peer/stripes.hpp"
 #include "seshat/raft.hpp"
 
 namespace seshat::peer_detail {
@@ -50,6 +52,7 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
         assembly_(core_->options.limits.max_message_size_bytes) {}
 
   void tick();
+  [[nodiscard]] AcceptedStripes& stripes() { return stripes_; }
   // See Dialed::stands().
   [[nodiscard]] bool stands() {
     const std::lock_guard lock(mutex_);
@@ -59,20 +62,22 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
  private:
   enum class State : std::uint8_t { kSilent, kAsking, kAccepted, kRefused };
 
-  void on_read(bool ok) override {
-    if (!ok) return end("the stream ended", grpc::StatusCode::CANCELLED);
-    if (const std::optional<std::string> fault = receive()) {
+  void on_read(bool ok) override { take(ok, in_); }
+  void on_cancelled() override { end("the stream ended", grpc::StatusCode::CANCELLED); }
+  void take(bool ok, const grpc::ByteBuffer& in) {
+    if (!ok) return on_cancelled();
+    if (const std::optional<std::string> fault = receive(in)) {
       core_->log_fault("ended a stream from a peer: " + *fault, peer_, from_);
       return end(*fault, grpc::StatusCode::INVALID_ARGUMENT);
     }
     if (!claim()) return;
-    start();
+    stripes_.are_granted() ? stripes_.read_next() : start();
     give_back();
   }
   void on_written(bool ok) override;
   void on_done() override;
   // These return an error text, or nullopt.
-  [[nodiscard]] std::optional<std::string> receive();
+  [[nodiscard]] std::optional<std::string> receive(const grpc::ByteBuffer& in);
   [[nodiscard]] std::optional<std::string> receive_hello(Frame frame);
   void note_received() {
     if (const std::uint64_t version = core_->peers_version; version != peers_version_) {
@@ -104,6 +109,7 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
     write(out_);
   }
 
+  AcceptedStripes stripes_{context(), std::bind_front(&Incoming::take, this)};
   Assembly assembly_;  // used by read callbacks only
   // The same peer as this node dials it; null: it does not. Looked up again when the set of peers
   // changes. Used by read callbacks only.
@@ -152,16 +158,17 @@ inline void Incoming::on_written(bool) {  // a failed write also fails the read
   give_back();
 }
 
-inline std::optional<std::string> Incoming::receive() {
+inline std::optional<std::string> Incoming::receive(const grpc::ByteBuffer& in) {
   State state{};
   {
     const std::lock_guard lock(mutex_);
     heard_at_ms_ = core_->now_ms();
     state = state_;
+    if (ending_) return std::nullopt;  // a newer stream may have delivered later frames
   }
   if (state == State::kAsking || state == State::kRefused) return "a frame before it was accepted";
-  if (state == State::kSilent && in_.Length() > kMaxHelloSizeBytes) return "a frame before Hello";
-  Result<Frame> frame = to_frame(in_);
+  if (state == State::kSilent && in.Length() > kMaxHelloSizeBytes) return "a frame before Hello";
+  Result<Frame> frame = to_frame(in);
   if (!frame) return frame.error().text;
   if (state == State::kSilent) return receive_hello(std::move(*frame));
   if (frame->hello || frame->hello_reply) return "a second handshake";
@@ -174,11 +181,7 @@ inline std::optional<std::string> Incoming::receive() {
   if (!*whole) return std::nullopt;  // more pieces follow
   frame = **std::move(whole);
   core_->drop_foreign(peer_, *frame);
-  const bool forwards =
-      !frame->forwarded.empty() || !frame->forwarded_replies.empty() || !frame->encoded.empty();
-  if (frame->messages.empty() && !forwards && !frame->status && frame->published.empty()) {
-    return std::nullopt;  // only a keepalive frame
-  }
+  if (!has_content(*frame)) return std::nullopt;
   core_->tell([&](PeerEvents& events, const Logger&) {
     events.on_frame(peer_, incarnation_, std::move(*frame));
   });
@@ -251,6 +254,7 @@ inline void Incoming::enter() {
 }
 
 inline void Incoming::on_done() {
+  stripes_.close();
   bool was_up = false;
   {
     const std::lock_guard lock(core_->mutex);
@@ -411,6 +415,12 @@ inline void Listener::take_next(bool ok) {
   core_->callbacks->enter();
   accept();
   const grpc::GenericServerContext& context = arrival->context;
+  if (context.method() == kStripeMethod) {
+    for (const auto& stream : core_->streams(core_->incoming)) {
+      if (stream->stripes().take(core_->callbacks, arrival)) return;
+    }
+    return reject(std::move(arrival), {grpc::StatusCode::NOT_FOUND, "there is no such stream"});
+  }
   if (const auto why = why_rejected(context.client_metadata(), *core_->security.get())) {
     core_->log_repeated_fault("refused a node: " + *why, context.peer());
     return reject(std::move(arrival), {grpc::StatusCode::UNAUTHENTICATED, *why});

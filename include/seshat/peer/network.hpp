@@ -16,6 +16,7 @@
 #include <map>
 #include <memory>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "seshat/base/log.hpp"
@@ -47,6 +48,11 @@ class Network : public Transport, public SnapshotTransport {
   virtual PeerLink::Pushed forward(NodeId to, Forwarded forwarded) = 0;
   // The same for the other kinds of messages. Those of one kind keep their order.
   virtual PeerLink::Pushed send_encoded(NodeId to, EncodedMessage message) = 0;
+  // Any thread. As send_encoded() and flush().
+  virtual void send_now(NodeId to, EncodedMessage message) {
+    send_encoded(to, std::move(message));
+    flush();
+  }
   [[nodiscard]] virtual std::size_t queued_bytes(NodeId to, MessageKind kind) const = 0;
   // Queues a published message; flush() sends it. It is lost if the stream breaks, or if too many
   // are waiting.

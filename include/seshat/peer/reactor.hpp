@@ -19,6 +19,7 @@
 #define SESHAT_PEER_REACTOR_HPP
 
 #include <grpc/grpc.h>
+#include <grpcpp/alarm.h>
 #include <grpcpp/channel.h>
 #include <grpcpp/client_context.h>
 #include <grpcpp/completion_queue.h>
@@ -31,8 +32,11 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <mutex>
+#include <optional>
 #include <string>
 #include <utility>
+#include <vector>
 
 namespace seshat::peer_detail {
 
@@ -67,6 +71,11 @@ class CallbackQueue {
   // The body of the peers' thread: calls `then` after each callback. Returns after close(), when
   // all calls have left.
   void run(const std::function<void()>& then = [] {});
+  // Calls start(), which starts the operation with the callback `done`. A small write usually ends
+  // in that call. Then this returns true instead of waking the peers' thread for `done`.
+  [[nodiscard]] bool ends_at_once(const Callback& done, const std::function<void()>& start);
+  // The peers' thread will make this call. The callback must belong to a call that has entered.
+  void post(Callback& callback, bool ok);
   // A call enters before its first operation and leaves after its last. After close(), only a call
   // that is still in may let another one enter.
   void enter() { in_.fetch_add(1); }
@@ -76,8 +85,15 @@ class CallbackQueue {
   void close() { leave(); }
 
  private:
+  void run_posted();
+
   const std::unique_ptr<grpc::ServerCompletionQueue> queue_;
   std::atomic<int> in_ = 1;  // calls in progress, plus one until close()
+  Callback on_alarm_{[this](bool) { run_posted(); }};
+
+  std::mutex posted_mutex_;  // guards the rest
+  std::vector<std::pair<Callback*, bool>> posted_;
+  std::optional<grpc::Alarm> alarm_;  // set while callbacks are posted
 };
 
 // ---- Reactors -----------------------------------------------------------------------------------
@@ -243,6 +259,38 @@ inline void CallbackQueue::run(const std::function<void()>& then) {
     (*static_cast<Callback*>(tag))(ok);
     then();
   }
+}
+
+// As grpc::CompletionQueue::DoThenAsyncNext(), which would also take events of other threads.
+inline bool CallbackQueue::ends_at_once(const Callback& done, const std::function<void()>& start) {
+  grpc_completion_queue_thread_local_cache_init(queue_->cq());
+  start();
+  void* tag = nullptr;
+  int result = 0;
+  if (grpc_completion_queue_thread_local_cache_flush(queue_->cq(), &tag, &result) == 0)
+    return false;
+  bool ok = result != 0;
+  if (!static_cast<grpc::internal::CompletionQueueTag*>(tag)->FinalizeResult(&tag, &ok))
+    return false;
+  if (tag == &done) return true;
+  post(*static_cast<Callback*>(tag), ok);  // gRPC has used this thread to end another operation
+  return false;
+}
+
+inline void CallbackQueue::post(Callback& callback, bool ok) {
+  const std::lock_guard lock(posted_mutex_);
+  static_cast<void>(callback.tag());
+  posted_.emplace_back(&callback, ok);
+  if (alarm_) return;
+  alarm_.emplace().Set(queue_.get(), gpr_time_0(GPR_CLOCK_MONOTONIC), on_alarm_.tag());
+}
+
+inline void CallbackQueue::run_posted() {
+  std::unique_lock lock(posted_mutex_);
+  const auto posted = std::exchange(posted_, {});
+  alarm_.reset();
+  lock.unlock();
+  for (const auto& [callback, ok] : posted) (*callback)(ok);
 }
 
 // ---- Outgoing calls -----------------------------------------------------------------------------

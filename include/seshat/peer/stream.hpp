@@ -8,6 +8,8 @@
 //         <──────────── Frame{} ──────────                keepalive, unless the
 //                                                         peer's own stream reports it
 //
+// After the handshake, the frames travel on stripes (peer/stripes.hpp).
+//
 // Streams use gRPC's generic API with the encoding of peer/codec.hpp, without generated code. gRPC
 // uses a call object (peer/reactor.hpp) until its on_done(). Core keeps the object alive until
 // then, and outlives them all.
@@ -59,6 +61,7 @@
 #include "seshat/peer/credentials.hpp"
 #include "seshat/peer/link.hpp"
 #include "seshat/peer/reactor.hpp"
+#include "seshat/peer/stripes.hpp"
 #include "seshat/raft.hpp"
 
 namespace seshat {
@@ -411,10 +414,10 @@ inline void Core::log_repeated_fault(std::string_view what, const std::string& f
 // break_off() only cancels the call. gRPC may keep a canceled call for a long time if the
 // connection accepts no data. After two ticks the stream is therefore reported as ended (settled)
 // without waiting for gRPC.
-class Outgoing final : public DialedStream, public Dialed {
+class Outgoing final : public StripedStream, public Dialed {
  public:
   Outgoing(std::shared_ptr<Core> core, std::shared_ptr<Peer> peer)
-      : DialedStream(core->callbacks),
+      : StripedStream(core->callbacks),
         core_(std::move(core)),
         kept_peer_(std::move(peer)),
         peer_(*kept_peer_),
@@ -463,7 +466,8 @@ class Outgoing final : public DialedStream, public Dialed {
       idle = !writing_;
     }
     core_->wake_timer();
-    context_.TryCancel();  // ends a write that is still in progress
+    context_.TryCancel();  // these two end a write that is still in progress
+    cancel_stripes();
     if (idle) release();
   }
   void settle(const std::string& reason);
@@ -540,6 +544,7 @@ inline void Outgoing::start(const Hello& hello) {
   const auto channel =
       open_channel(peer_.addr, *security, channel_arguments(kMaxHelloSizeBytes, max_frame));
   add_secret(context_, *security);
+  ask_for_stripes(channel);
   Frame frame;
   frame.hello = hello;
   frame.hello->to = peer_.id;
@@ -549,22 +554,29 @@ inline void Outgoing::start(const Hello& hello) {
 }
 
 inline void Outgoing::write_next() {
-  std::optional<Frame> frame;
-  std::size_t size_bytes = 0;
-  {
-    const std::lock_guard lock(peer_.mutex);
-    if (state_ != State::kUp || ended_at_ms_ || writing_) return;
-    frame = peer_.link.take(size_bytes);
+  std::unique_lock lock(peer_.mutex);
+  for (int frames = 0; state_ == State::kUp && !ended_at_ms_ && !writing_;) {
+    std::size_t size_bytes = 0;
+    const std::optional<Frame> frame = peer_.link.take(size_bytes);
     if (!frame) return;
     writing_ = true;
     wrote_at_ms_ = core_->now_ms();
     if (frame->heard) said_heard_at_ms_ = wrote_at_ms_;
+    lock.unlock();
+    out_ = to_buffer(encoded(*frame, size_bytes));
+    if (!write_frame(out_)) return;
+    lock.lock();
+    // Other threads may keep the queue filled, and this one has other work.
+    constexpr int kMostFrames = 4;
+    writing_ = lost_ || ++frames == kMostFrames;
+    if (!writing_) continue;
+    lock.unlock();
+    return report_written();
   }
-  out_ = to_buffer(encoded(*frame, size_bytes));
-  write(out_);
 }
 
-inline void Outgoing::on_written(bool) {  // a failed write also fails the read
+// After a failed write, the read fails, too: at the latest when the listener misses that frame.
+inline void Outgoing::on_written(bool) {
   bool last = false;
   {
     const std::lock_guard lock(peer_.mutex);
@@ -638,6 +650,7 @@ inline void Outgoing::on_read(bool ok) {
 }
 
 inline void Outgoing::on_reply(const HelloReply& reply) {
+  use_granted_stripes();
   std::string refusal = reply.reason.empty() ? "it gave no reason" : reply.reason;
   if (reply.self.node_id != peer_.id) {
     const std::string id = std::to_string(peer_.id.value);

@@ -171,6 +171,7 @@ struct Heard {
   std::vector<std::function<void(HelloReply)>> held;  // answers not given yet
   std::vector<PeerMessage> messages;
   std::vector<Forwarded> forwarded;
+  std::vector<std::string> encoded;
   std::size_t frames = 0;
   std::map<NodeId, std::set<std::uint64_t>> incarnations;  // that frames came from
   std::map<NodeId, NodeStatus> statuses;
@@ -215,6 +216,7 @@ class Recorder : public seshat::PeerEvents {
     for (PeerMessage& message : frame.messages) heard_.messages.push_back(std::move(message));
     for (auto& request : frame.forwarded) heard_.forwarded.emplace_back(std::move(request));
     for (auto& reply : frame.forwarded_replies) heard_.forwarded.emplace_back(std::move(reply));
+    for (auto& message : frame.encoded) heard_.encoded.push_back(std::move(message.bytes));
     if (frame.status) heard_.statuses[from] = *frame.status;
     changed_.notify_all();
   }
@@ -387,7 +389,9 @@ class Results {
 // A stream to the peer port whose bytes the test chooses.
 class RawStream final : public grpc::ClientBidiReactor<grpc::ByteBuffer, grpc::ByteBuffer> {
  public:
-  explicit RawStream(int port, const std::string& method = "/seshat.Peer/Stream") {
+  explicit RawStream(int port, const std::string& method = "/seshat.Peer/Stream",
+                     const std::map<std::string, std::string>& metadata = {}) {
+    for (const auto& [name, value] : metadata) context_.AddMetadata(name, value);
     grpc::ChannelArguments arguments;
     arguments.SetInt(GRPC_ARG_USE_LOCAL_SUBCHANNEL_POOL, 1);
     arguments.SetMaxSendMessageSize(-1);
@@ -427,6 +431,11 @@ class RawStream final : public grpc::ClientBidiReactor<grpc::ByteBuffer, grpc::B
   std::vector<std::string> received() {
     const std::lock_guard lock(mutex_);
     return received_;
+  }
+  // After wait_received().
+  std::uint64_t stripe_token() const {
+    return peer_detail::number_in(context_.GetServerInitialMetadata(), peer_detail::kTokenName)
+        .value();
   }
   bool wait_ended() {
     std::unique_lock lock(mutex_);
