@@ -160,7 +160,8 @@ class BufferedMap final : public OrderedMap {
     if (cache_.get(key, value)) return Lookup::kFound;
     const std::uint64_t version = cache_.version();
     const Lookup lookup = below_.get(key, value, status);
-    if (lookup == Lookup::kFound) cache_.keep(key, value, version);
+    if (lookup == Lookup::kFound && (!below_.reads_memory() || cache_.admits_cheap_row()))
+      cache_.keep(key, value, version);
     return lookup;
   }
   [[nodiscard]] Lookup get_all(std::span<const std::string> keys,

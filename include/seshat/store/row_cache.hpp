@@ -22,6 +22,7 @@
 #include <cstring>
 #include <memory>
 #include <mutex>
+#include <random>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -147,6 +148,12 @@ class RowCache {
     return true;
   }
 
+  // Whether a row that was read without the disk is worth keeping. Once the cache is full, only one
+  // in eight is. A row that is used often still gets in, and random reads displace less.
+  [[nodiscard]] bool admits_cheap_row() const {
+    thread_local std::minstd_rand random;
+    return !is_full_.load(std::memory_order_relaxed) || random() % 8 == 0;
+  }
   // Call it before a read from RocksDB whose result will be passed to keep().
   [[nodiscard]] std::uint64_t version() const { return version_; }
   // Adds a row that was read from RocksDB; the read started at `version`.
@@ -212,6 +219,7 @@ class RowCache {
            CachedRows& forgotten) {
     if (2 * shard.young.size_bytes() >= share_bytes_) {
       std::swap(forgotten, shard.old);
+      if (forgotten.size_bytes() != 0) is_full_.store(true, std::memory_order_relaxed);
       std::swap(shard.old, shard.young);
       const std::uint64_t kept_hash = RowTable::hash_of(kept_key_);
       std::string kept;
@@ -233,6 +241,7 @@ class RowCache {
   const std::string kept_key_;
   std::atomic<std::size_t> share_bytes_;  // for one shard
   std::atomic<std::uint64_t> version_{0};
+  std::atomic<bool> is_full_{false};  // it has dropped rows to make room
   std::array<Shard, kShards> shards_;
 };
 

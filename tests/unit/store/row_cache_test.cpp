@@ -228,5 +228,17 @@ TEST_CASE("readers beside a writer never see what is over", "[row_cache][threads
   CHECK(hits > 0);
 }
 
+TEST_CASE("a row cache admits all cheap rows until it is full, and then one in eight", "[store]") {
+  RowCache cache(1 << 20);
+  const auto admitted_after = [&](int rows) {
+    for (int i = 0; i < rows; ++i) cache.keep(std::to_string(i), "value", cache.version());
+    int count = 0;
+    for (int i = 0; i < 8000; ++i) count += cache.admits_cheap_row() ? 1 : 0;
+    return count;
+  };
+  CHECK(admitted_after(5'000) == 8000);
+  CHECK(std::abs(admitted_after(50'000) - 1000) < 250);
+}
+
 }  // namespace
 }  // namespace seshat::row_cache_test
