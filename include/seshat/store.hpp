@@ -167,6 +167,7 @@ class Store final : public Storage {
   void append(GroupId id, raft::Write write) override {
     queue_.add(LogWrite{&find(id), std::move(write)});
   }
+  void hold_appends(bool holds) override { queue_.hold_writes(holds); }
   void fetch(GroupId id, raft::Fetch fetch) override;
   void apply(GroupId id, std::vector<raft::Entry> entries, AwaitedEntries awaited) override {
     Group& group = find(id);
@@ -215,6 +216,7 @@ class Store final : public Storage {
   // Each of them may run a script that takes an eighth of the memory.
   static constexpr std::size_t kMostApplyingShards = 4;
   static constexpr std::chrono::seconds kHousekeepingInterval{1};
+  static constexpr std::chrono::milliseconds kMarkInterval{20};  // saves a write in most rounds
 
   using Group = StoreGroup;
   using LogWrite = StoreQueue::LogWrite;
@@ -232,6 +234,7 @@ class Store final : public Storage {
       write_due_ = SteadyClock::now() + StoreWriter::kNever;
       if (!failed()) do_round(round);  // otherwise discard it
     }
+    if (!failed()) advance_mark(unmarked_);
     if (!failed() && !waiting_cuts_.empty()) write_last_cuts();
   }
   void do_round(Round& round);
@@ -414,6 +417,8 @@ class Store final : public Storage {
   // Used by the storage thread
   std::vector<Cut> waiting_cuts_;  // until the applied state that they depend on is written
   SteadyClock::time_point write_due_ = SteadyClock::now() + StoreWriter::kNever;
+  std::uint64_t unmarked_ = 0;  // synced, but not in the durable mark yet; 0: nothing
+  SteadyClock::time_point mark_due_;
 
   // Used by the housekeeping thread
   StoreHousekeeping housekeeping_{
@@ -599,12 +604,18 @@ inline void Store::freeze(GroupId id, const Frozen& done) {
 inline void Store::do_round(Round& round) {
   round.cuts = take_cuts(std::move(round.cuts));
   if (!round.writes.empty() || !round.cuts.empty() || round.identity) {
-    const std::uint64_t synced = write_log(round) ? sync(round) : 0;
+    unmarked_ = write_log(round) ? sync(round) : 0;
     if (!round.writes.empty()) reports_.end_batch(!round.install && queue_.has_time());
-    advance_mark(synced);
   }
   if (round.install && !failed()) install(*round.install);
   if (!failed()) write_due_ = writer_.begin_due(database_, groups_);
+  if (unmarked_ == 0) return;
+  if (const auto now = SteadyClock::now(); now >= mark_due_) {
+    advance_mark(std::exchange(unmarked_, 0));
+    mark_due_ = now + kMarkInterval;
+  } else {
+    write_due_ = std::min(write_due_, mark_due_);
+  }
 }
 
 // The writes of a round become durable together or not at all.

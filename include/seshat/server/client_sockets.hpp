@@ -174,6 +174,7 @@ class ClientSockets {
   void take(std::vector<SocketEvent>& events);
   // Whether take() has work for which the loop may not be woken.
   [[nodiscard]] bool is_ready() const { return !ready_.empty() || !ended_.empty(); }
+  [[nodiscard]] const SocketWatch& watch() const { return watch_; }
   // Adds an event of the caller's to those of the next take().
   void add_event(SocketEvent event) { ended_.push_back(std::move(event)); }
 

@@ -28,6 +28,7 @@
 
 #include "seshat/base/clock.hpp"
 #include "seshat/base/mailbox.hpp"
+#include "seshat/server/socket_watch.hpp"
 
 namespace seshat {
 
@@ -82,7 +83,7 @@ class EventLoop {
     while (!owner_.is_done()) {
       leave();
       io_.run_one();
-      run_ready(io_);
+      if (watch_ == nullptr || !watch_->has_results()) run_ready(io_);  // it takes a system call
       enter();
       owner_.serve_sockets();
       flush();
@@ -131,6 +132,8 @@ class EventLoop {
     };
   }
   [[nodiscard]] asio::io_context& context() { return io_; }
+  // The watch of the sockets that serve_sockets() handles. It must live until run() returns.
+  void set_watch(const SocketWatch& watch) { watch_ = &watch; }
   // The owner's clock at the beginning of this iteration.
   [[nodiscard]] std::uint64_t now_ms() const { return now_ms_; }
   // 0 if that time has passed.
@@ -149,7 +152,7 @@ class EventLoop {
   void leave() {
     end();
     is_inside_ = false;
-    if (lock_.unlock()) wake();
+    if (lock_.unlock()) run_or_wake();
   }
   // An iteration of any thread, under the lock.
   void begin() {
@@ -194,6 +197,7 @@ class EventLoop {
   const std::uint64_t busy_tick_interval_ms_;
   asio::io_context io_{1};
   CombiningLock<> lock_;  // held during an iteration
+  const SocketWatch* watch_ = nullptr;
   bool is_inside_ = false;
   bool is_running_ = false;
   std::uint64_t now_ms_ = 0;

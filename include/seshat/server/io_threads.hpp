@@ -205,7 +205,7 @@ inline void IoThread::run(const std::string& name) {
   const auto keeps_running = asio::make_work_guard(io_);
   while (!stopping_) {
     io_.run_one();
-    run_ready(io_);
+    if (!sockets_.watch().has_results()) run_ready(io_);
     sockets_.take(ended_);
     events_.push_all(ended_);
     if (sockets_.is_ready()) asio::post(io_, [] {});
@@ -234,7 +234,9 @@ inline void IoThread::perform(Task& task) {
 inline IoThreads::IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> handle)
     : loop_(loop),
       handle_(std::move(handle)),
-      mailbox_([this] { loop_.post([this] { handle_thread_events(); }); }, 0) {}
+      mailbox_([this] { loop_.post([this] { handle_thread_events(); }); }, 0) {
+  loop_.set_watch(sockets_.watch());
+}
 
 // With one further thread, the event loop keeps half of the sockets. Otherwise each of the two
 // would wait for the other most of the time. With more threads, the event loop is busy enough with

@@ -66,6 +66,8 @@ class AsioWatch {
   [[nodiscard]] asio::error_code await(WatchedSocket& socket, Awaited what);
   // Call this before a socket is closed.
   void forget(WatchedSocket& /*socket*/) {}
+  // Whether take() has results, and further handlers of the loop would add none.
+  [[nodiscard]] bool has_results() const { return false; }
   // Calls tell(WatchedSocket&, Readiness) for each socket that is ready. `tell` must not destroy
   // any of them.
   template <class Tell>
@@ -93,6 +95,7 @@ class EpollWatch {
   // Returns an error if the system can watch no more sockets.
   [[nodiscard]] asio::error_code await(WatchedSocket& socket, Awaited what);
   void forget(WatchedSocket& socket);
+  [[nodiscard]] bool has_results() const { return is_dirty_; }
   template <class Tell>
   void take(const Tell& tell);
 

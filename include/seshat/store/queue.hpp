@@ -12,7 +12,6 @@
 
 #include <algorithm>
 #include <chrono>
-#include <condition_variable>
 #include <cstddef>
 #include <cstdint>
 #include <deque>
@@ -23,6 +22,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/base/wakeup.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/store/generation.hpp"
@@ -62,7 +62,15 @@ class StoreQueue {
   };
 
   void add(LogWrite write) {
-    update([&] { writes_.push_back(std::move(write)); });
+    std::unique_lock lock(mutex_);
+    writes_.push_back(std::move(write));
+    wake_for_writes(lock);
+  }
+  // While true, log writes do not wake the storage thread.
+  void hold_writes(bool holds) {
+    std::unique_lock lock(mutex_);
+    holds_writes_ = holds;
+    wake_for_writes(lock);
   }
   void add(Install install) {
     update([&] { installs_.push_back(std::move(install)); });
@@ -89,7 +97,11 @@ class StoreQueue {
   [[nodiscard]] bool take(Round& round, Clock::time_point due) {
     round = {};
     std::unique_lock lock(mutex_);
-    changed_.wait_until(lock, due, [this] { return stopping_ || look_again_ || !is_empty(); });
+    while (!stopping_ && !look_again_ && is_empty() && Clock::now() < due) {
+      lock.unlock();
+      wakeup_.wait_until(due);
+      lock.lock();
+    }
     look_again_ = false;
     if (stopping_ && is_empty()) return false;
     take_writes(round);
@@ -126,7 +138,12 @@ class StoreQueue {
       const std::lock_guard lock(mutex_);
       change();
     }
-    changed_.notify_one();
+    wakeup_.wake();
+  }
+  void wake_for_writes(std::unique_lock<std::mutex>& lock) {
+    if (holds_writes_ || writes_.empty()) return;
+    lock.unlock();
+    wakeup_.wake();
   }
   // With the mutex
   [[nodiscard]] bool is_empty() const {
@@ -142,12 +159,13 @@ class StoreQueue {
   }
 
   std::mutex mutex_;
-  std::condition_variable changed_;
+  Wakeup wakeup_;
   std::deque<LogWrite> writes_;
   std::deque<Install> installs_;
   std::vector<Cut> cuts_;
   std::optional<NodeIdentity> identity_;
   bool look_again_ = false;
+  bool holds_writes_ = false;
   bool stopping_ = false;
 };
 

@@ -112,6 +112,9 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Completes and reports all queued work. No callback follows.
   virtual void stop() = 0;
 
+  // While true, append() does not start a sync, so that the writes of all groups share one.
+  virtual void hold_appends(bool /*holds*/) {}
+
   // ---- reading applied data
   // Never waits for the disk: lookups return kNotInMemory instead.
   [[nodiscard]] virtual const OrderedMap& cached(GroupId group) const = 0;

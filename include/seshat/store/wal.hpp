@@ -249,10 +249,10 @@ class WalRoom final : public rocksdb::FileSystemWrapper {
 // ---- The durable mark: up to where the log is known to be on disk -------------------------------
 
 // If a log ends with damage, two causes look the same: a power failure interrupted writes that were
-// never synced, or synced data was damaged later. The mark distinguishes them. After each sync of
-// the log, it is set to the last sequence number that the sync made durable.
+// never synced, or synced data was damaged later. The mark distinguishes them. Soon after each
+// sync of the log, it is set to the last sequence number that the sync made durable.
 //
-//   complete up to >= mark    no synced data is missing; what follows was never promised
+//   complete up to >= mark    what follows counts as never synced
 //   complete up to <  mark    synced data is missing: refuse to start
 //
 // The file has two slots, 4,096 bytes apart, so that an interrupted write can't damage both:
@@ -270,8 +270,8 @@ class WalRoom final : public rocksdb::FileSystemWrapper {
 // slot, so a power failure can only damage the newer one. The mark is written after the log was
 // synced, so it may be too low but never too high.
 //
-// Limit:    the mark may not cover the last syncs before a power failure (since the last sync()) or
-//           before a kill (since the last advance()).
+// Limit:    the mark may not cover the last second before a power failure (since the last sync()),
+//           or the last 20 ms before a kill (since the last advance()).
 // Threads:  one owner. All functions except sequence() may block on the disk.
 class DurableMark {
  public:

@@ -11,6 +11,7 @@
 
 #include "seshat/store.hpp"
 #include "support/catch.hpp"
+#include "support/eventually.hpp"
 #include "support/memory_disk.hpp"
 #include "support/store_harness.hpp"
 
@@ -344,8 +345,9 @@ class SyncedLog {
       append_record(left > 12'000 ? 8'000 : left);
     }
     while (size() < 4 * kBlock) append_record(2048);
-    append_record(2048);  // its sync begins after the mark of the one before was written
     append_record(2048);
+    append_record(2048);
+    await_mark(4 * kBlock + 2048);
     killed = std::make_unique<Killed>(disk_);
     store_ = nullptr;
   }
@@ -366,6 +368,17 @@ class SyncedLog {
     last_ = added.back().index.value;
     store_->append(kSystemGroup, write(++id_, std::move(added)));
     REQUIRE(listener_.wait_synced(kSystemGroup, id_));
+  }
+  // Until the mark covers the record at this offset. Its sequence number follows a header of 7 bytes.
+  void await_mark(std::size_t offset) {
+    const std::uint64_t sequence =
+        read_little_endian(disk_.content(wal_of(disk_)).substr(offset + 7, 8));
+    REQUIRE(sequence != 0);
+    REQUIRE(eventually([&] {
+      const Killed now(disk_);
+      const auto mark = DurableMark::open(*now.env, "/data/node1/durable-mark");
+      return mark && mark->sequence() >= sequence;
+    }));
   }
   void append_record(std::size_t size_bytes) {
     append(entries(1, last_ + 1, last_ + 1, size_bytes - overhead_bytes_));

@@ -4,6 +4,7 @@
 #include <chrono>
 #include <cstdint>
 #include <future>
+#include <thread>
 #include <utility>
 #include <vector>
 
@@ -48,6 +49,21 @@ TEST_CASE("a round takes some 8 MB of log writes, and the next one the rest", "[
   for (std::uint64_t id = 1; id <= 4; ++id) queue.add(log_write(id, 1, 3 << 20));
   CHECK(take(queue).writes.size() == 3);
   CHECK(take(queue).writes.size() == 1);
+}
+
+TEST_CASE("held writes wake the storage thread when they are released", "[store]") {
+  StoreQueue queue;
+  for (std::uint64_t id = 1; id <= 200; ++id) {
+    Round round;
+    auto taken = std::async(std::launch::async,
+                            [&] { return queue.take(round, StoreQueue::Clock::now() + 20s); });
+    std::this_thread::yield();
+    queue.hold_writes(true);
+    queue.add(log_write(id));
+    queue.hold_writes(false);
+    REQUIRE(taken.wait_for(10s) == std::future_status::ready);
+    CHECK((taken.get() && round.writes.size() == 1));
+  }
 }
 
 TEST_CASE("a stopped queue hands out what is left, and then says that it has ended", "[store]") {

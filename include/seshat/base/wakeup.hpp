@@ -1,0 +1,72 @@
+// seshat/base/wakeup.hpp - lets one thread sleep until another one has work for it.
+//
+// A condition variable of glibc makes a further system call after each wake-up, to unlock its mutex. A
+// semaphore does not. std::binary_semaphore spins and yields before it sleeps.
+//
+// Threads: one waits, and any may wake it.
+// Copy:    this file alone; it needs POSIX at most.
+#ifndef SESHAT_BASE_WAKEUP_HPP
+#define SESHAT_BASE_WAKEUP_HPP
+
+#include <semaphore.h>
+
+#include <atomic>
+#include <chrono>
+#include <condition_variable>
+#include <ctime>
+#include <mutex>
+#include <utility>
+
+namespace seshat {
+
+#if defined(__GLIBC__)
+
+class Wakeup {
+ public:
+  Wakeup() { ::sem_init(&semaphore_, 0, 0); }
+  ~Wakeup() { ::sem_destroy(&semaphore_); }
+  Wakeup(const Wakeup&) = delete;
+  Wakeup& operator=(const Wakeup&) = delete;
+
+  // Ends the current wait, or the next one.
+  void wake() {
+    if (!is_woken_.exchange(true)) ::sem_post(&semaphore_);
+  }
+  // It may return earlier, so look for work in a loop.
+  void wait_until(std::chrono::steady_clock::time_point due) {
+    const auto ns = std::chrono::nanoseconds(due.time_since_epoch()).count();
+    const timespec until{static_cast<std::time_t>(ns / 1'000'000'000),
+                         static_cast<long>(ns % 1'000'000'000)};
+    if (::sem_clockwait(&semaphore_, CLOCK_MONOTONIC, &until) == 0) is_woken_.exchange(false);
+  }
+
+ private:
+  sem_t semaphore_{};
+  std::atomic<bool> is_woken_{false};
+};
+
+#else
+
+class Wakeup {
+ public:
+  void wake() {
+    const std::lock_guard lock(mutex_);
+    is_woken_ = true;
+    changed_.notify_one();
+  }
+  void wait_until(std::chrono::steady_clock::time_point due) {
+    std::unique_lock lock(mutex_);
+    changed_.wait_until(lock, due, [this] { return std::exchange(is_woken_, false); });
+  }
+
+ private:
+  std::mutex mutex_;
+  std::condition_variable changed_;
+  bool is_woken_ = false;
+};
+
+#endif
+
+}  // namespace seshat
+
+#endif  // SESHAT_BASE_WAKEUP_HPP
