@@ -236,7 +236,7 @@ struct Config {
   std::uint64_t tick_interval_ms = 25;
   std::uint64_t heartbeat_interval_ms = 100;
   // After a second without writes, send heartbeats less often, so that an idle machine can sleep.
-  // See heartbeat_due_ms().
+  // It also aligns the heartbeats of all groups of a node; see heartbeat_due_ms().
   bool slow_idle_heartbeats = false;
   std::uint64_t election_timeout_min_ms = 500;
   std::uint64_t election_timeout_max_ms = 1000;  // at least two ticks above the minimum
@@ -1069,18 +1069,18 @@ inline std::uint64_t Raft::max_tick_ms() const {
 
 // Heartbeats while idle are frequent enough that votes stay withheld from one to the next, and that
 // two fit into an election timeout. The lease is renewed only if it is used; otherwise it may
-// expire, and the next read starts a round. All groups of a node send idle heartbeats at the same
-// multiples of its clock, so that the machine wakes up once for all of them.
+// expire, and the next read starts a round. All groups of a node send heartbeats at the same
+// multiples of its clock, so that they share one wake-up and one frame.
 inline std::uint64_t Raft::heartbeat_due_ms() const {
   const bool uses_lease = ticked_ms_ - lease_used_ms_ <= kIdleAfterMs;
   const std::uint64_t idle_interval_ms =
       std::min(uses_lease ? config_.lease_ms * 4 / 5 : config_.vote_withhold_ms * 5 / 6,
                config_.election_timeout_min_ms / 2);
-  if (!is_idle() || idle_interval_ms <= config_.heartbeat_interval_ms) {
-    return heartbeat_sent_ms_ + config_.heartbeat_interval_ms;
-  }
+  if (!config_.slow_idle_heartbeats) return heartbeat_sent_ms_ + config_.heartbeat_interval_ms;
+  const std::uint64_t interval_ms =
+      std::max(is_idle() ? idle_interval_ms : 0, config_.heartbeat_interval_ms);
   const std::uint64_t sent_at_ms = last_tick_ms_ - (ticked_ms_ - heartbeat_sent_ms_);
-  return heartbeat_sent_ms_ + idle_interval_ms - sent_at_ms % idle_interval_ms;
+  return heartbeat_sent_ms_ + interval_ms - sent_at_ms % interval_ms;
 }
 
 inline bool Raft::is_idle() const {

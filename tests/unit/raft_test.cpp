@@ -408,6 +408,17 @@ TEST_CASE("whom nobody asks for anything rests: few heartbeats, all groups' at t
   }
 }
 
+TEST_CASE("busy groups send their heartbeats with the same tick, whenever they began", "[raft]") {
+  for (const std::uint64_t later_ms : {0, 130, 175}) {
+    Solo leader = leader_of_3({}, rest);
+    leader.now += later_ms;
+    (void)heartbeats_within(200, leader);
+    const std::vector<std::uint64_t> sent_ms = heartbeats_within(500, leader);
+    CHECK(sent_ms.size() == 5);
+    for (const std::uint64_t at_ms : sent_ms) CHECK(at_ms % 100 < 25);
+  }
+}
+
 TEST_CASE("a read that comes when the lease of a rest has run out asks a round, and ends the rest",
           "[raft]") {
   Solo leader = leader_of_3({}, rest);
