@@ -220,7 +220,14 @@ inline void Node::make_services() {
       [this](GroupId group, auto work) {
         node_.storage->read_from_disk(group, DiskRead::kLive, std::move(work));
       },
-      [&](NodeId to, EncodedMessage message) { cluster.send(to, std::move(message)); }});
+      [this](NodeId to, EncodedMessage message) {
+        if (node_.network) node_.network->send_now(to, std::move(message));
+      },
+      [this](std::function<void()> work) {
+        node_.mailbox.leave(std::move(work));
+        inbox_.on_batch_end();
+      }});
+  inbox_.set_sql(*node_.sql);
 }
 
 inline Group& Node::make_group(const GroupInfo& info) {
@@ -345,6 +352,7 @@ inline void Node::send_status() {
 
 inline void Node::end_iteration() {
   if (node_.failure) return;
+  node_.storage->hold_appends(true);
   node_.groups.end_iteration();
   node_.forwarding->end_iteration();
   node_.cluster.refresh_self();
@@ -352,6 +360,7 @@ inline void Node::end_iteration() {
   node_.reports.end_iteration();
   if (node_.reports.take_dirty() || is_dirty_) send_status();
   if (node_.network) node_.network->flush();
+  node_.storage->hold_appends(false);  // last, because the way over a follower is longer
   for (const auto& [id, replica] : node_.groups.replicas()) {
     const raft::Raft& raft = replica->raft();
     if (!raft.is_leader()) continue;

@@ -8,6 +8,8 @@
 #ifndef SESHAT_NODE_INBOX_HPP
 #define SESHAT_NODE_INBOX_HPP
 
+#include <atomic>
+
 #include "seshat/node/parts.hpp"
 
 namespace seshat {
@@ -15,6 +17,7 @@ namespace seshat {
 class Inbox final : public StoreEvents, public PeerEvents {
  public:
   explicit Inbox(NodeParts& node) : node_(node) {}
+  void set_sql(SqlGroup& sql) { sql_ = &sql; }
 
   // ---- StoreEvents
   void on_synced(GroupId group, std::uint64_t write_id) override {
@@ -57,12 +60,14 @@ class Inbox final : public StoreEvents, public PeerEvents {
   // both nodes fail the requests that are under way. SQL has its own bounds, and is never dropped.
   void on_frame(NodeId from, std::uint64_t incarnation, Frame frame) override {
     for (EncodedMessage& message : frame.encoded) {
-      if (!is_sql(message)) continue;
+      SqlGroup* sql = sql_;
+      if (!is_sql(message) || (sql != nullptr && sql->receive_now(from, message))) continue;
       node_.mailbox.leave([this, from, incarnation, message = std::move(message)] {
         if (node_.cluster.membership().is_peer(from, incarnation)) receive(from, message);
       });
     }
     std::erase_if(frame.encoded, is_sql);
+    if (!has_content(frame)) return;
     const bool forwards =
         !frame.forwarded.empty() || !frame.forwarded_replies.empty() || !frame.encoded.empty();
     const bool accepted = node_.mailbox.leave_droppable(
@@ -165,6 +170,7 @@ class Inbox final : public StoreEvents, public PeerEvents {
   }
 
   NodeParts& node_;
+  std::atomic<SqlGroup*> sql_{nullptr};
 };
 
 }  // namespace seshat

@@ -35,7 +35,7 @@ namespace seshat {
 
 class SqlGroup final : public Group, public sql::Group {
  public:
-  // Any thread may call `post` and `read`.
+  // Any thread may call these functions.
   struct Environment {
     NodeId self;
     const Clock& clock;
@@ -43,6 +43,8 @@ class SqlGroup final : public Group, public sql::Group {
     // Runs work with the rows of the group, on a thread that may wait for the disk.
     std::function<void(GroupId, std::function<void(const OrderedMap&)>)> read;
     std::function<void(NodeId, EncodedMessage)> send;
+    // As `post`, but the calling thread may run an iteration of the loop.
+    std::function<void(std::function<void()>)> run = post;
   };
 
   explicit SqlGroup(Environment environment) : environment_(std::move(environment)) {
@@ -84,6 +86,12 @@ class SqlGroup final : public Group, public sql::Group {
   void receive(NodeId from, const EncodedMessage& message) {
     tell([&](Listener& listener) { listener.received(from, message); });
   }
+  // Any thread. False: pass the message to receive().
+  [[nodiscard]] bool receive_now(NodeId from, const EncodedMessage& message) {
+    bool is_taken = false;
+    tell([&](Listener& listener) { is_taken = listener.received_early(from, message); });
+    return is_taken;
+  }
   void peer_down(NodeId peer) {
     tell([&](Listener& listener) { listener.disconnected(peer); });
   }
@@ -105,7 +113,7 @@ class SqlGroup final : public Group, public sql::Group {
     return view;
   }
   void propose(Term term, std::string entry, Done done) override {
-    environment_.post([this, term, entry = std::move(entry), done = std::move(done)]() mutable {
+    environment_.run([this, term, entry = std::move(entry), done = std::move(done)]() mutable {
       if (is_stopping_ || !replica_ || raft().current_term() != term) return done(false);
       (void)replica_->propose(std::move(entry), waiters_.add([done](const Outcome* outcome) {
         done(outcome != nullptr && outcome->integer == 1);
@@ -161,9 +169,7 @@ class SqlGroup final : public Group, public sql::Group {
   }
   void set_has_copy(bool has_copy) override { has_copy_ = has_copy; }
   void send(NodeId to, EncodedMessage message) override {
-    environment_.post([this, to, message = std::move(message)]() mutable {
-      environment_.send(to, std::move(message));
-    });
+    environment_.send(to, std::move(message));
   }
 
  private:

@@ -47,6 +47,9 @@ class Group {
    public:
     virtual void view_changed() = 0;  // but not for each piece on the leader
     virtual void received(NodeId from, const EncodedMessage& message) = 0;
+    // Before the event loop has checked the sender, and perhaps before received() has got earlier
+    // messages. False: received() must get this one, too.
+    [[nodiscard]] virtual bool received_early(NodeId from, const EncodedMessage& message) = 0;
     virtual void disconnected(NodeId node) = 0;
 
    protected:
@@ -59,7 +62,7 @@ class Group {
   [[nodiscard]] virtual View view() const = 0;
 
   // Proposes an encoded Entry if this node leads in `term`. done(true): it is committed, and it
-  // counts. done(false): it does not count, or that is unknown.
+  // counts. done(false): it does not count, or that is unknown. Callbacks may run in this call, so hold no lock.
   virtual void propose(Term term, std::string entry, Done done) = 0;
   // Calls `done` when a majority of the voters has a copy, and has on disk all entries that are
   // committed now. It is dropped when `term` ends, and may be dropped in favour of a later one.

@@ -78,6 +78,12 @@ class Outbox {
   // Call it when a session may have committed; with pid 0 for any session. Waits for its commands,
   // and returns a warning for the client, or an empty text. nullopt: the outbox has stopped.
   [[nodiscard]] std::optional<std::string> await(Oid oid, Pid pid);
+  // Whether await() for one session would return an empty text at once.
+  [[nodiscard]] bool is_settled(Oid oid, Pid pid) const {
+    const std::lock_guard lock(mutex_);
+    const auto found = workers_.find(oid);
+    return !is_stopping_ && (found == workers_.end() || !found->second->clients.contains(pid));
+  }
 
   [[nodiscard]] bool is_scanned() const { return is_scanned_; }
   // False: the outbox has stopped.

@@ -14,7 +14,9 @@
 #include <cerrno>
 #include <chrono>
 #include <cstddef>
+#include <cstdint>
 #include <memory>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <system_error>
@@ -31,6 +33,20 @@ using backup::FileHandle;
   return Error{what + ": " + std::generic_category().message(errno)};
 }
 
+enum class Awaited : std::uint8_t { kBytes, kRoom };
+
+// Pipe::watch() leads to one call of one of these functions, perhaps before it returns.
+class PipeWatcher {
+ public:
+  // The pipe is ready when this socket is.
+  virtual void watch_socket(int socket, Awaited what) = 0;
+  // Any thread. `has_time`: the watcher may use this thread for a moment.
+  virtual void pipe_is_ready(bool has_time) = 0;
+
+ protected:
+  ~PipeWatcher() = default;
+};
+
 class Pipe {
  public:
   virtual ~Pipe() = default;
@@ -42,6 +58,14 @@ class Pipe {
   virtual void finish() = 0;
   // Also ends a read() or write() that waits.
   virtual void close() = 0;
+
+  // ---- Without waiting
+  // As read(). nullopt: nothing has arrived.
+  [[nodiscard]] virtual std::optional<std::string_view> try_read() = 0;
+  // Removes what was written from `bytes`. The next call must pass the rest. False: the pipe is broken.
+  [[nodiscard]] virtual bool try_write(std::string_view& bytes) = 0;
+  // Tells `watcher` when it is worth trying again. One watcher at a time for each `what`.
+  virtual void watch(Awaited what, PipeWatcher& watcher) = 0;
 };
 
 class Socket final : public Pipe {
@@ -50,6 +74,7 @@ class Socket final : public Pipe {
 
   // After this time, read() and write() fail. 0: never.
   void set_timeout(std::chrono::milliseconds time) {
+    has_timeout_ = time.count() != 0;
     const timeval limit{static_cast<time_t>(time.count() / 1000),
                         static_cast<suseconds_t>(time.count() % 1000 * 1000)};
     for (const int option : {SO_RCVTIMEO, SO_SNDTIMEO}) {
@@ -68,31 +93,52 @@ class Socket final : public Pipe {
     if (sent != static_cast<ssize_t>(bytes.size())) close();
   }
 
-  [[nodiscard]] std::string_view read() override {
-    constexpr std::size_t kLargestBytes = 128 << 10;
-    if (last_size_ == buffer_.size()) buffer_.resize(std::min(2 * buffer_.size(), kLargestBytes));
-    ssize_t size = 0;
-    do {
-      size = ::recv(file_.fd(), buffer_.data(), buffer_.size(), 0);
-    } while (size < 0 && errno == EINTR);
-    last_size_ = static_cast<std::size_t>(std::max<ssize_t>(size, 0));
-    return {buffer_.data(), last_size_};
-  }
+  [[nodiscard]] std::string_view read() override { return receive(0).value_or(""); }
   [[nodiscard]] bool write(std::string_view bytes) override {
-    while (!bytes.empty()) {
-      const ssize_t size = ::send(file_.fd(), bytes.data(), bytes.size(), MSG_NOSIGNAL);
-      if (size < 0 && errno != EINTR) return false;
-      if (size > 0) bytes.remove_prefix(static_cast<std::size_t>(size));
+    while (send(bytes, 0) && !bytes.empty() && !has_timeout_) {
+      pollfd watched{file_.fd(), POLLOUT, 0};  // a watcher has made the socket non-blocking
+      ::poll(&watched, 1, -1);
     }
-    return true;
+    return bytes.empty();
   }
   void finish() override { ::shutdown(file_.fd(), SHUT_WR); }
   void close() override { ::shutdown(file_.fd(), SHUT_RDWR); }
 
+  [[nodiscard]] std::optional<std::string_view> try_read() override {
+    return receive(MSG_DONTWAIT);
+  }
+  [[nodiscard]] bool try_write(std::string_view& bytes) override {
+    return send(bytes, MSG_DONTWAIT);
+  }
+  void watch(Awaited what, PipeWatcher& watcher) override {
+    watcher.watch_socket(file_.fd(), what);
+  }
+
  private:
+  [[nodiscard]] std::optional<std::string_view> receive(int flags) {
+    constexpr std::size_t kLargestBytes = 128 << 10;
+    if (last_size_ == buffer_.size()) buffer_.resize(std::min(2 * buffer_.size(), kLargestBytes));
+    ssize_t size = 0;
+    do {
+      size = ::recv(file_.fd(), buffer_.data(), buffer_.size(), flags);
+    } while (size < 0 && errno == EINTR);
+    last_size_ = static_cast<std::size_t>(std::max<ssize_t>(size, 0));
+    if (size < 0 && errno == EAGAIN) return std::nullopt;
+    return std::string_view(buffer_.data(), last_size_);
+  }
+  [[nodiscard]] bool send(std::string_view& bytes, int flags) {
+    while (!bytes.empty()) {
+      const ssize_t size = ::send(file_.fd(), bytes.data(), bytes.size(), MSG_NOSIGNAL | flags);
+      if (size < 0 && errno != EINTR) return errno == EAGAIN;
+      if (size > 0) bytes.remove_prefix(static_cast<std::size_t>(size));
+    }
+    return true;
+  }
+
   FileHandle file_;
   std::string buffer_ = std::string(8 << 10, '\0');  // grows while reads fill it
   std::size_t last_size_ = 0;
+  bool has_timeout_ = false;
 };
 
 [[nodiscard]] inline Result<std::shared_ptr<Socket>> connect_to(const std::string& path) {

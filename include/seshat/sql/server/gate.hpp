@@ -33,6 +33,12 @@ class Gate {
     return !is_ended && has_logged_all() && still_leads(term, is_ended);
   }
 
+  // The same without waiting. False: may_reply() has to decide.
+  [[nodiscard]] bool may_reply_now(sql::Term term) {
+    const std::optional<std::uint64_t> count = early_commits_.count();
+    return count && *count <= logged_ && group_.has_lease(term);
+  }
+
   // Only the second rule, for Seshat itself: a clone must continue while commits wait for it.
   [[nodiscard]] bool still_leads(sql::Term term, const std::atomic<bool>& is_ended) {
     if (group_.has_lease(term)) return true;

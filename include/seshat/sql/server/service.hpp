@@ -81,7 +81,8 @@ class Service final : public SqlServer, private sql::Group::Listener {
   }
 
  private:
-  static constexpr std::chrono::milliseconds kShortestStep{4};  // so that WAL is written in batches
+  static constexpr std::chrono::milliseconds kShortestStep{4};
+  static constexpr std::chrono::milliseconds kUsualStep{10};  // so that WAL is written in batches
   static constexpr std::chrono::milliseconds kLongestStep{100};
 
   // ---- sql::Group::Listener
@@ -102,6 +103,12 @@ class Service final : public SqlServer, private sql::Group::Listener {
       sessions_.add(
           {std::move(tunnel), Session::Entrance::kTunnel, message.caller, message.term, {}, host});
     }
+  }
+  bool received_early(NodeId from, const EncodedMessage& encoded) override {
+    Message message;
+    return encoded.kind == MessageKind::kSqlTunnel &&
+           protobuf::decode<proto::SqlTunnel>(encoded.bytes, message) &&
+           tunnels_.receive_early(from, message);
   }
   void disconnected(NodeId node) override {
     tunnels_.disconnected(node);
@@ -141,9 +148,11 @@ class Service final : public SqlServer, private sql::Group::Listener {
   std::atomic<bool> wants_restart_{false};
   std::atomic<bool> prepares_stop_{false};
   std::uint64_t stop_at_ms_ = 0;  // the event loop's
+  RelayLoops relay_loops_;
   const Session::Environment for_sessions_{
       environment_.config, home_,  status_, tunnels_, gate_,
-      environment_.keys,   clock_, logins_, logger_,  prepares_stop_};
+      environment_.keys,   clock_, logins_, logger_,  prepares_stop_,
+      relay_loops_};
   Sessions sessions_{for_sessions_, environment_.tls};
   Commands commands_{{home_, status_, clock_, [this] { wants_clone_ = true; }}};
   WorkPool operators_;
@@ -242,7 +251,7 @@ inline void Service::run() {
     }
     lock.unlock();
     step(keeper, server);
-    std::this_thread::sleep_for(kShortestStep);
+    std::this_thread::sleep_for(keeper.is_busy() ? kShortestStep : kUsualStep);
     lock.lock();
     if (!keeper.is_busy())
       changed_.wait_for(lock, kLongestStep, [this] { return has_changed_ || is_stopping_; });

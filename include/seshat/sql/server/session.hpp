@@ -9,8 +9,8 @@
 // PostgreSQL checks passwords and answers all queries. The session copies the bytes, and holds the
 // reply to a commit until its commands of at_commit have run.
 //
-// Threads: PostgreSQL has a process for each connection, so a session can afford two threads, one for
-//          each direction. Any thread may call the functions after run().
+// Threads: a session has a thread for its login and for all that waits. A Relay copies the bytes. Any
+//          thread may call the functions after run().
 #ifndef SESHAT_SQL_SERVER_SESSION_HPP
 #define SESHAT_SQL_SERVER_SESSION_HPP
 
@@ -24,7 +24,6 @@
 #include <optional>
 #include <string>
 #include <string_view>
-#include <thread>
 #include <utility>
 
 #include "seshat/base/clock.hpp"
@@ -42,6 +41,7 @@
 #include "seshat/sql/server/key_queries.hpp"
 #include "seshat/sql/server/logins.hpp"
 #include "seshat/sql/server/primary.hpp"
+#include "seshat/sql/server/relay.hpp"
 #include "seshat/sql/server/status.hpp"
 #include "seshat/sql/server/tls_pipe.hpp"
 #include "seshat/sql/server/tunnels.hpp"
@@ -80,6 +80,7 @@ class Session {
     Logins& logins;
     const Logger& logger;
     const std::atomic<bool>& is_stopping;
+    RelayLoops& relay_loops;
   };
 
   Session(const Environment& environment, Arrival arrival)
@@ -129,6 +130,13 @@ class Session {
 
  private:
   enum class Route : std::uint8_t { kNone, kPrimary, kTunnel, kReplica, kSource };
+  enum class Reply : std::uint8_t {
+    kOther,
+    kReadOnlyError,
+    kNewDatabase,
+    kCommit,
+    kPreparedCommit
+  };
   struct Refusal {
     std::string_view code;
     std::string text;
@@ -181,10 +189,16 @@ class Session {
   [[nodiscard]] Ending pause_outbox();
   [[nodiscard]] Ending log_in();
   [[nodiscard]] Ending authorize();
-  [[nodiscard]] bool may_pass_request(std::string_view bytes);
-  [[nodiscard]] std::optional<std::string> complete_reply();
   [[nodiscard]] Ending relay();
-  [[nodiscard]] bool pass_replies(std::string_view bytes);
+  // See Relay::Check.
+  [[nodiscard]] bool may_pass_request_now(std::string_view bytes);
+  [[nodiscard]] bool may_pass_replies_now(std::string_view bytes);
+  [[nodiscard]] bool may_pass_replies(std::string_view& bytes);
+  [[nodiscard]] static Reply kind_of(const pgwire::Scanner& reply);
+  [[nodiscard]] std::optional<std::string> complete_reply();
+  void note_passed_replies() {
+    may_speak_ = replies_.is_between_messages() && replies_.type() != 'E';
+  }
 
   const Environment& environment_;
   const Arrival arrival_;
@@ -201,6 +215,8 @@ class Session {
   std::atomic<bool> is_trusted_{false};  // it has logged in at a port without a password
   std::string received_;                 // after the first packets
   pgwire::Scanner replies_{512};
+  std::string with_notices_;  // the replies of the last read
+  bool may_speak_ = true;     // the client has only whole messages, and the last one was no error
   std::atomic<bool> has_logged_in_{false};
   std::atomic<bool> has_said_goodbye_{false};
 
@@ -441,7 +457,9 @@ inline Session::Ending Session::log_in() {
   received_ = answers.unread();
   is_trusted_ = is_at_port() && !has_password;
   has_logged_in_ = true;
-  if (!client_->write(unsent) || !pass_replies(replies.unread())) has_logged_in_ = false;
+  std::string_view rest = replies.unread();
+  if (!client_->write(unsent) || !may_pass_replies(rest) || !client_->write(rest))
+    has_logged_in_ = false;
   return std::nullopt;
 }
 
@@ -474,37 +492,56 @@ inline Session::Ending Session::authorize() {
 
 // Until the outbox has scanned all databases, none may be dropped or copied. These statements can't
 // run in a function, so their text passes here.
-inline bool Session::may_pass_request(std::string_view bytes) {
+inline bool Session::may_pass_request_now(std::string_view bytes) {
+  has_said_goodbye_ = bytes.ends_with(pgwire::Body().message('X'));
   constexpr std::string_view kKeyword = "database";
   if (!primary_ || primary_->outbox.is_scanned()) return true;
   const std::string text = last_request_bytes_ + to_lower(bytes);
   last_request_bytes_ = text.substr(text.size() - std::min(text.size(), kKeyword.size()));
-  return text.find(kKeyword) == std::string::npos || primary_->outbox.await_scan();
+  return text.find(kKeyword) == std::string::npos;
 }
 
 inline Session::Ending Session::relay() {
-  std::thread requests([this] {
-    const std::string goodbye = pgwire::Body().message('X');
-    std::string_view bytes = received_.empty() ? client_->read() : received_;
-    for (; !bytes.empty(); bytes = client_->read()) {
-      has_said_goodbye_ = bytes.ends_with(goodbye);
-      if (!may_pass_request(bytes) || !server_->write(bytes)) break;
+  Relay relay(environment_.relay_loops.next(), *client_, *server_,
+              {std::bind_front(&Session::may_pass_request_now, this),
+               [this](std::string_view&) { return primary_->outbox.await_scan(); }},
+              {std::bind_front(&Session::may_pass_replies_now, this),
+               std::bind_front(&Session::may_pass_replies, this)});
+  relay.run(received_, [this] {
+    if (may_speak_ && (is_ended_ || !has_said_goodbye_)) {
+      const Refusal last = last_words_.value_or(lost_server());
+      (void)client_->write(pgwire::error("FATAL", last.code, last.text));
     }
-    server_->finish();
+    client_->finish();
+    abort();
   });
-  bool may_speak = true;  // the client has only whole messages, and the last one was no error
-  for (std::string_view bytes = server_->read(); !bytes.empty() && pass_replies(bytes);
-       bytes = server_->read()) {
-    may_speak = replies_.is_between_messages() && replies_.type() != 'E';
-  }
-  if (may_speak && (is_ended_ || !has_said_goodbye_)) {
-    const Refusal last = last_words_.value_or(lost_server());
-    (void)client_->write(pgwire::error("FATAL", last.code, last.text));
-  }
-  client_->finish();
-  abort();
-  requests.join();
   return std::nullopt;
+}
+
+// kCommit: a transaction may have committed.
+inline Session::Reply Session::kind_of(const pgwire::Scanner& reply) {
+  const char type = reply.type();
+  if (type == 'E' && pgwire::field_of(reply.body(), 'C') == "25006") return Reply::kReadOnlyError;
+  const std::string_view tag = type == 'C' ? pgwire::Reader(reply.body()).text() : "";
+  if (tag == "CREATE DATABASE") return Reply::kNewDatabase;
+  if (tag == "COMMIT PREPARED") return Reply::kPreparedCommit;
+  return (type == 'Z' && reply.body() == "I") || tag.starts_with("COMMIT") ? Reply::kCommit
+                                                                           : Reply::kOther;
+}
+
+// Scanning a large result would delay the other clients of the loop.
+inline bool Session::may_pass_replies_now(std::string_view bytes) {
+  if (bytes.size() >= Relay::kLargeBytes) return false;
+  pgwire::Scanner replies = replies_;
+  while (!bytes.empty()) {
+    const Reply kind = replies.next(bytes) && database_ != 0 ? kind_of(replies) : Reply::kOther;
+    if (kind == Reply::kOther) continue;
+    if (kind != Reply::kCommit || !primary_->outbox.is_settled(database_, pid_)) return false;
+  }
+  if (primary_ && (is_ended_ || !environment_.gate.may_reply_now(term_))) return false;
+  replies_ = std::move(replies);
+  note_passed_replies();
+  return true;
 }
 
 // Waits for what the server's last message promises. Returns a notice for the client, or an empty
@@ -513,14 +550,12 @@ inline std::optional<std::string> Session::complete_reply() {
   const auto notice = [](std::string_view code, const std::string& text) {
     return text.empty() ? text : pgwire::error("WARNING", code, text);
   };
-  const char type = replies_.type();
-  if (type == 'E' &&
-      pgwire::field_of(replies_.body(), 'C') == "25006") {  // a read-only transaction
+  const Reply kind = kind_of(replies_);
+  if (kind == Reply::kReadOnlyError) {
     const std::string why = environment_.status.now()->own().problem;
     return notice("53100", why.starts_with("transactions are read-only") ? why : "");
   }
-  const std::string_view tag = type == 'C' ? pgwire::Reader(replies_.body()).text() : "";
-  if (tag == "CREATE DATABASE") {
+  if (kind == Reply::kNewDatabase) {
     const Result<void> accepted =
         accept_new("pg_has_role((SELECT usesysid FROM pg_stat_get_activity(" +
                    std::to_string(pid_) + ")), datdba, 'MEMBER')");
@@ -528,18 +563,16 @@ inline std::optional<std::string> Session::complete_reply() {
     last_words_ = {"22023", accepted.error().text};
     return std::nullopt;
   }
-  const bool may_have_committed =
-      (type == 'Z' && replies_.body() == "I") || tag.starts_with("COMMIT");
-  if (!may_have_committed) return "";
+  if (kind == Reply::kOther) return "";
   const std::optional<std::string> warning =
-      primary_->outbox.await(database_, tag == "COMMIT PREPARED" ? 0 : pid_);
+      primary_->outbox.await(database_, kind == Reply::kPreparedCommit ? 0 : pid_);
   return warning ? std::optional(notice("01000", *warning)) : std::nullopt;
 }
 
 // A notice goes before its message, unless the client has the beginning of that already.
-inline bool Session::pass_replies(std::string_view bytes) {
-  std::string with_notices;
-  std::size_t copied = 0;  // of `bytes`, to with_notices
+inline bool Session::may_pass_replies(std::string_view& bytes) {
+  with_notices_.clear();
+  std::size_t copied = 0;  // of `bytes`, to with_notices_
   for (std::string_view rest = bytes; !rest.empty();) {
     const bool begins_here = replies_.is_between_messages();
     const std::size_t begin = bytes.size() - rest.size();
@@ -551,7 +584,7 @@ inline bool Session::pass_replies(std::string_view bytes) {
     }
     if (notice->empty()) continue;
     const std::size_t place = begins_here ? begin : bytes.size() - rest.size();
-    with_notices.append(bytes.substr(copied, place - copied)).append(*notice);
+    with_notices_.append(bytes.substr(copied, place - copied)).append(*notice);
     copied = place;
   }
   Gate& gate = environment_.gate;
@@ -561,7 +594,9 @@ inline bool Session::pass_replies(std::string_view bytes) {
     is_ended_ = true;
     return false;
   }
-  return client_->write(with_notices.empty() ? bytes : with_notices.append(bytes.substr(copied)));
+  if (!with_notices_.empty()) bytes = with_notices_.append(bytes.substr(copied));
+  note_passed_replies();
+  return true;
 }
 
 }  // namespace seshat::sql_server

@@ -223,11 +223,7 @@ inline void Sessions::add(Session::Arrival arrival) {
   try {
     running.thread = std::thread([&running] {
       name_this_thread("seshat-sql");
-      try {
-        running.session->run();
-      } catch (const std::system_error&) {  // it got no second thread
-        running.session->abort();
-      }
+      running.session->run();
       running.session->leave();
       running.has_ended = true;
     });

@@ -1,12 +1,13 @@
 // seshat/sql/server/tls_pipe.hpp - TLS around another Pipe, for a client that has asked for it.
 //
-// Threads: as for every Pipe. The first read() does the handshake; write only after it.
+// Threads: as for every Pipe. The first read() does the handshake; do the rest only after it.
 #ifndef SESHAT_SQL_SERVER_TLS_PIPE_HPP
 #define SESHAT_SQL_SERVER_TLS_PIPE_HPP
 
 #include <cstddef>
 #include <memory>
 #include <mutex>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -56,13 +57,46 @@ class TlsPipe final : public postgres::Pipe {
   }
   void close() override { sealed_->close(); }
 
+  [[nodiscard]] std::optional<std::string_view> try_read() override {
+    if (has_ended()) return "";
+    const std::optional<std::string_view> bytes = sealed_->try_read();
+    if (!bytes || bytes->empty()) return bytes;
+    std::size_t end = 0;
+    const std::lock_guard lock(mutex_);
+    (void)session_.open(*bytes, plain_, end);
+    if (end == 0) return std::nullopt;
+    return std::string_view(plain_.data(), end);
+  }
+  // `bytes` count as written when all their records are.
+  [[nodiscard]] bool try_write(std::string_view& bytes) override {
+    if (unsent_.empty()) {
+      const std::lock_guard lock(mutex_);
+      if (!session_.seal(records_.assign(bytes))) return false;
+      unsent_ = records_;
+    }
+    if (!sealed_->try_write(unsent_)) return false;
+    if (unsent_.empty()) bytes = {};
+    return true;
+  }
+  void watch(postgres::Awaited what, postgres::PipeWatcher& watcher) override {
+    if (what == postgres::Awaited::kBytes && has_ended()) return watcher.pipe_is_ready(false);
+    sealed_->watch(what, watcher);
+  }
+
  private:
+  [[nodiscard]] bool has_ended() {
+    const std::lock_guard lock(mutex_);
+    return session_.has_ended();
+  }
+
   const std::shared_ptr<Pipe> sealed_;
   const std::shared_ptr<const tls::Context> context_;
   std::mutex mutex_;  // guards session_
   tls::Session session_;
   std::string received_;
   std::string plain_;
+  std::string records_;
+  std::string_view unsent_;  // of records_
 };
 
 }  // namespace seshat::sql_server

@@ -15,6 +15,7 @@
 #include <map>
 #include <memory>
 #include <mutex>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -66,24 +67,17 @@ class Tunnel final : public postgres::Pipe {
 
   [[nodiscard]] std::string_view read() override {
     std::unique_lock lock(mutex_);
-    changed_.wait(lock, [this] { return !received_.empty() || is_finished_ || is_closed_; });
-    taken_ = std::exchange(received_, {});
-    read_bytes_ += taken_.size();
-    if (read_bytes_ - reported_bytes_ >= kWindowBytes / 4) send({Message::Kind::kData});
-    return taken_;
+    changed_.wait(lock, [this] { return is_readable(); });
+    lock.unlock();
+    return try_read().value_or("");
   }
   [[nodiscard]] bool write(std::string_view bytes) override {
-    std::unique_lock lock(mutex_);
-    while (!bytes.empty() && !is_closed_) {
-      const std::string_view part = bytes.substr(0, kWindowBytes / 4);
-      changed_.wait(lock, [&] {
-        return is_closed_ || written_bytes_ + part.size() - peer_read_bytes_ <= kWindowBytes;
-      });
-      written_bytes_ += part.size();
-      send({.kind = Message::Kind::kData, .bytes = std::string(part)});
-      bytes.remove_prefix(part.size());
+    while (try_write(bytes)) {
+      if (bytes.empty()) return true;
+      std::unique_lock lock(mutex_);
+      changed_.wait(lock, [this] { return is_writable(); });
     }
-    return !is_closed_;
+    return false;
   }
   void finish() override {
     const std::lock_guard lock(mutex_);
@@ -95,17 +89,46 @@ class Tunnel final : public postgres::Pipe {
     end();
   }
 
+  [[nodiscard]] std::optional<std::string_view> try_read() override {
+    const std::lock_guard lock(mutex_);
+    if (!is_readable()) return std::nullopt;
+    taken_ = std::exchange(received_, {});
+    read_bytes_ += taken_.size();
+    if (read_bytes_ - reported_bytes_ >= kPartBytes) send({Message::Kind::kData});
+    return taken_;
+  }
+  [[nodiscard]] bool try_write(std::string_view& bytes) override {
+    const std::lock_guard lock(mutex_);
+    while (!bytes.empty() && !is_closed_ && is_writable()) {
+      const std::string_view part = bytes.substr(0, kPartBytes);
+      written_bytes_ += part.size();
+      send({.kind = Message::Kind::kData, .bytes = std::string(part)});
+      bytes.remove_prefix(part.size());
+    }
+    return !is_closed_;
+  }
+  void watch(postgres::Awaited what, postgres::PipeWatcher& watcher) override {
+    const std::lock_guard lock(mutex_);
+    (what == postgres::Awaited::kBytes ? reader_ : writer_) = &watcher;
+    notify();
+  }
+
   void receive(const Message& message) {
     const std::lock_guard lock(mutex_);
-    const bool fits = received_.size() + message.bytes.size() <= kWindowBytes;
-    if (is_closed_ || message.number != expected_++ || !fits ||
-        message.kind == Message::Kind::kClose)
-      return end();
-    heard_at_ms_ = clock_.now_ms();
-    if (message.kind == Message::Kind::kData) received_ += message.bytes;
-    peer_read_bytes_ = message.read_bytes;
-    is_finished_ = is_finished_ || message.kind == Message::Kind::kFinish;
-    changed_.notify_all();
+    if (!follows(message) || message.kind == Message::Kind::kClose) return end();
+    take(message);
+  }
+  // Takes the next message if it has data. This thread passes a small one on, which saves a wake-up.
+  [[nodiscard]] bool receive_early(const Message& message) {
+    constexpr std::size_t kSmallBytes = 8 << 10;
+    std::unique_lock lock(mutex_);
+    if (!follows(message) || message.kind != Message::Kind::kData || message.bytes.empty())
+      return false;
+    postgres::PipeWatcher* reader = std::exchange(reader_, nullptr);
+    take(message);
+    lock.unlock();
+    if (reader != nullptr) reader->pipe_is_ready(message.bytes.size() <= kSmallBytes);
+    return true;
   }
   // A ping shows whether the last message was lost. Returns false if the tunnel is closed.
   [[nodiscard]] bool tick() {
@@ -117,7 +140,32 @@ class Tunnel final : public postgres::Pipe {
   }
 
  private:
-  // mutex_ is held, here and in end().
+  static constexpr std::size_t kPartBytes = kWindowBytes / 4;
+
+  // mutex_ is held in all these functions.
+  [[nodiscard]] bool is_readable() const {
+    return !received_.empty() || is_finished_ || is_closed_;
+  }
+  [[nodiscard]] bool is_writable() const {
+    return is_closed_ || written_bytes_ + kPartBytes - peer_read_bytes_ <= kWindowBytes;
+  }
+  [[nodiscard]] bool follows(const Message& message) const {
+    return !is_closed_ && message.number == expected_ &&
+           received_.size() + message.bytes.size() <= kWindowBytes;
+  }
+  void take(const Message& message) {
+    ++expected_;
+    heard_at_ms_ = clock_.now_ms();
+    if (message.kind == Message::Kind::kData) received_ += message.bytes;
+    peer_read_bytes_ = message.read_bytes;
+    is_finished_ = is_finished_ || message.kind == Message::Kind::kFinish;
+    notify();
+  }
+  void notify() {
+    changed_.notify_all();
+    if (reader_ != nullptr && is_readable()) std::exchange(reader_, nullptr)->pipe_is_ready(false);
+    if (writer_ != nullptr && is_writable()) std::exchange(writer_, nullptr)->pipe_is_ready(false);
+  }
   void send(Message message) {
     if (is_closed_) return;
     message.tunnel = id_;
@@ -129,7 +177,7 @@ class Tunnel final : public postgres::Pipe {
   void end() {
     send({Message::Kind::kClose});
     is_closed_ = true;
-    changed_.notify_all();
+    notify();
   }
 
   sql::Group& group_;
@@ -140,6 +188,8 @@ class Tunnel final : public postgres::Pipe {
 
   std::mutex mutex_;  // guards the rest
   std::condition_variable changed_;
+  postgres::PipeWatcher* reader_ = nullptr;
+  postgres::PipeWatcher* writer_ = nullptr;
   std::string received_;
   std::uint64_t next_ = 0;
   std::uint64_t expected_ = 0;
@@ -181,6 +231,15 @@ class Tunnels {
     }
     place->second->receive(message);
     return is_new && message.kind == Message::Kind::kOpen ? place->second : nullptr;
+  }
+  // See sql::Group::Listener::received_early. Only a sender that was checked knows a tunnel's id.
+  [[nodiscard]] bool receive_early(NodeId from, const Message& message) {
+    std::unique_lock lock(mutex_);
+    const auto found = tunnels_.find({from, message.tunnel});
+    if (found == tunnels_.end()) return false;
+    const std::shared_ptr<Tunnel> tunnel = found->second;
+    lock.unlock();
+    return tunnel->receive_early(message);
   }
   void disconnected(NodeId node) {
     const std::lock_guard lock(mutex_);

@@ -1,0 +1,198 @@
+// seshat/sql/server/relay.hpp - copies bytes between SQL clients and their servers, on shared event loops.
+//
+//   await bytes ──> read ──> check ──────────────────────────────> write ──> await bytes ...
+//                              └── must wait: the session's thread ──┘ └── await room
+//
+// One wake-up of a loop serves all connections that are ready. The thread of a session sleeps, unless a
+// check has to wait or has much to do. It makes one check at a time.
+//
+// Bounds:  each direction holds the bytes of one read, and reads again when they are written.
+// Threads: a direction always waits for one thing, so one thread at a time works on it.
+#ifndef SESHAT_SQL_SERVER_RELAY_HPP
+#define SESHAT_SQL_SERVER_RELAY_HPP
+
+#include <poll.h>
+
+#include <algorithm>
+#include <asio/dispatch.hpp>
+#include <asio/executor_work_guard.hpp>
+#include <asio/io_context.hpp>
+#include <asio/posix/stream_descriptor.hpp>
+#include <asio/post.hpp>
+#include <atomic>
+#include <condition_variable>
+#include <cstddef>
+#include <deque>
+#include <functional>
+#include <map>
+#include <mutex>
+#include <optional>
+#include <string_view>
+#include <thread>
+#include <utility>
+
+#include "seshat/base/thread.hpp"
+#include "seshat/sql/postgres/pipe.hpp"
+
+namespace seshat::sql_server {
+
+// One for every four cores. It must outlive its relays.
+class RelayLoops {
+ public:
+  [[nodiscard]] asio::io_context& next() { return loops_[next_++ % loops_.size()].io; }
+
+ private:
+  struct Loop {
+    ~Loop() {
+      io.stop();
+      thread.join();
+    }
+
+    asio::io_context io{1};
+    asio::posix::stream_descriptor unused{io};  // makes asio open its files now
+    std::thread thread{[this] {
+      name_this_thread("seshat-relay");
+      const auto keeps_running = asio::make_work_guard(io);
+      io.run();
+    }};
+  };
+
+  std::deque<Loop> loops_ =
+      std::deque<Loop>(std::clamp(std::thread::hardware_concurrency() / 4, 1U, 4U));
+  std::atomic<std::size_t> next_{0};
+};
+
+class Relay {
+ public:
+  using Pipe = postgres::Pipe;
+  // After a slow check of this many bytes, the session's thread waits for the next ones itself. So a large
+  // result does not occupy the loop. PostgreSQL sends one in parts of this size.
+  static constexpr std::size_t kLargeBytes = 8 << 10;
+
+  // Decides about the bytes of each read.
+  struct Check {
+    // Must not block. True: they pass. False: `slow` decides.
+    std::function<bool(std::string_view)> quick;
+    // May block, and may replace them by bytes that last until its next call. False: the direction ends.
+    std::function<bool(std::string_view&)> slow;
+  };
+
+  Relay(asio::io_context& loop, Pipe& client, Pipe& server, Check requests, Check replies)
+      : loop_(loop),
+        server_(server),
+        requests_(*this, client, server, std::move(requests)),
+        replies_(*this, server, client, std::move(replies)) {}
+  ~Relay() {
+    for (auto& [number, socket] : sockets_) socket.release();
+  }
+  Relay(const Relay&) = delete;
+  Relay& operator=(const Relay&) = delete;
+
+  // `received`: was read from the client already. When the requests end, the server's pipe is finished.
+  // When the replies end, this thread calls `close`, which must close both pipes.
+  void run(std::string_view received, const std::function<void()>& close) {
+    requests_.start(received);
+    replies_.start({});
+    serve_until(have_replies_ended_);
+    close();
+    serve_until(have_requests_ended_);
+  }
+
+ private:
+  using Awaited = postgres::Awaited;
+  using Descriptor = asio::posix::stream_descriptor;
+
+  // Each function passes the direction on with its last call.
+  class Direction final : private postgres::PipeWatcher {
+   public:
+    Direction(Relay& relay, Pipe& from, Pipe& to, Check check)
+        : relay_(relay), from_(from), to_(to), check_(std::move(check)) {}
+
+    void start(std::string_view bytes) { bytes.empty() ? read() : check(bytes); }
+    void check_slowly() {
+      is_streaming_ = unsent_.size() >= kLargeBytes;
+      check_.slow(unsent_) ? write() : relay_.end(*this);
+    }
+
+   private:
+    void resume() { unsent_.empty() ? read() : write(); }
+    void read() {
+      is_streaming_ = false;
+      const std::optional<std::string_view> bytes = from_.try_read();
+      if (!bytes) return from_.watch(Awaited::kBytes, *this);
+      bytes->empty() ? relay_.end(*this) : check(*bytes);
+    }
+    void check(std::string_view bytes) {
+      unsent_ = bytes;
+      check_.quick(bytes) ? write() : relay_.hold(*this);
+    }
+    void write() {
+      if (!to_.try_write(unsent_)) return relay_.end(*this);
+      unsent_.empty() ? from_.watch(Awaited::kBytes, *this) : to_.watch(Awaited::kRoom, *this);
+    }
+
+    void pipe_is_ready(bool has_time) override {
+      is_streaming_ = false;
+      has_time ? resume() : asio::post(relay_.loop_, [this] { resume(); });
+    }
+    void watch_socket(int number, Awaited what) override {
+      constexpr int kPatienceMs = 200;
+      pollfd socket{number, what == Awaited::kBytes ? short{POLLIN} : short{POLLOUT}, 0};
+      if (is_streaming_ && ::poll(&socket, 1, kPatienceMs) > 0) return resume();
+      is_streaming_ = false;
+      asio::dispatch(relay_.loop_, [this, number, what] {
+        const auto [place, is_new] = relay_.sockets_.try_emplace(number, relay_.loop_);
+        asio::error_code ignored;  // the wait fails then
+        if (is_new) place->second.assign(number, ignored);
+        place->second.async_wait(
+            what == Awaited::kBytes ? Descriptor::wait_read : Descriptor::wait_write,
+            [this](const asio::error_code& error) { error ? relay_.end(*this) : resume(); });
+      });
+    }
+
+    Relay& relay_;
+    Pipe& from_;
+    Pipe& to_;
+    const Check check_;
+    std::string_view unsent_;
+    bool is_streaming_ = false;  // the session's thread has the direction, and keeps it
+  };
+
+  void hold(Direction& direction) {
+    const std::lock_guard lock(mutex_);
+    held_.push_back(&direction);
+    changed_.notify_one();
+  }
+  void end(const Direction& direction) {
+    if (&direction == &requests_) server_.finish();
+    const std::lock_guard lock(mutex_);
+    (&direction == &requests_ ? have_requests_ended_ : have_replies_ended_) = true;
+    changed_.notify_one();
+  }
+  void serve_until(const bool& has_ended) {
+    for (std::unique_lock lock(mutex_);; lock.lock()) {
+      changed_.wait(lock, [&] { return has_ended || !held_.empty(); });
+      if (has_ended) return;
+      Direction* direction = held_.front();
+      held_.pop_front();
+      lock.unlock();
+      direction->check_slowly();
+    }
+  }
+
+  asio::io_context& loop_;
+  Pipe& server_;
+  Direction requests_;
+  Direction replies_;
+  std::map<int, Descriptor> sockets_;  // for the loop only; the pipes own them
+
+  std::mutex mutex_;  // guards the rest
+  std::condition_variable changed_;
+  std::deque<Direction*> held_;
+  bool have_requests_ended_ = false;
+  bool have_replies_ended_ = false;
+};
+
+}  // namespace seshat::sql_server
+
+#endif  // SESHAT_SQL_SERVER_RELAY_HPP
