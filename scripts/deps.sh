@@ -30,7 +30,7 @@ test_packages=(catch2)
 check_packages=(redis-tools=redis-benchmark python3 python3-redis python3-yaml python3-psycopg2 clang=clang++
   clang-format-19=clang-format-19 clang-tidy=clang-tidy openssl=openssl iproute2=ip mount=mount e2fsprogs=mkfs.ext4 xz-utils=xz
   curl=curl dpkg-dev=dpkg-shlibdeps procps=pgrep
-  valgrind=valgrind libhiredis-dev cmake=cmake prometheus=prometheus
+  valgrind=valgrind strace=strace libhiredis-dev cmake=cmake prometheus=prometheus
   prometheus-redis-exporter=prometheus-redis-exporter)
 sql_packages=(postgresql)
 node_packages=(nodejs=node npm=npm)
@@ -170,9 +170,9 @@ Package names (not tested):
   Fedora    make gcc-c++ pkgconf-pkg-config asio-devel rocksdb-devel libzstd-devel grpc-devel protobuf-devel
             openssl-devel libmicrohttpd-devel tomlplusplus-devel catch-devel nanopb-devel nanopb-generator;
             tests: redis python3-redis python3-pyyaml hiredis-devel clang
-            clang-tools-extra compiler-rt valgrind golang-github-prometheus
+            clang-tools-extra compiler-rt valgrind strace golang-github-prometheus
   Arch      base-devel asio rocksdb zstd grpc protobuf openssl libmicrohttpd tomlplusplus catch2 nanopb (AUR);
-            tests: redis python-redis python-yaml hiredis clang compiler-rt valgrind prometheus
+            tests: redis python-redis python-yaml hiredis clang compiler-rt valgrind strace prometheus
   Homebrew  make pkgconf asio rocksdb zstd grpc protobuf openssl libmicrohttpd tomlplusplus catch2 nanopb;
             tests: redis hiredis llvm prometheus
             (build with `gmake CPPFLAGS=-I$(brew --prefix)/include LDFLAGS=-L$(brew --prefix)/lib`)
