@@ -81,13 +81,14 @@ upgrade-test: $(DAEMON) $(CLUSTER_BIN) $(SESHAT_LAST_RELEASE) ## upgrade cluster
 	@SESHAT_LAST_RELEASE=$(SESHAT_LAST_RELEASE) $(CLUSTER_ENV) $(CLUSTER_BIN) $(or $(TEST_ARG),'[.upgrade]')
 
 # SESHAT_BIN=FILE measures a daemon that was built elsewhere.
-BENCHMARKS := bench bench-scale bench-large bench-commands bench-shards bench-sql bench-monitoring
+BENCHMARKS := bench bench-scale bench-large bench-commands bench-shards bench-growth bench-sql bench-monitoring
 .PHONY: $(BENCHMARKS)
 bench: ## compare the speed with Redis and etcd; QUICK=1 for a short run
 bench-scale: ## measure more keys, larger values, more clients and nodes; QUICK=1
 bench-large: ## measure a node whose data is ten times as large as its memory; ARGS=--help
 bench-commands: ## compare commands for collections and scripts with SET and GET
 bench-shards: ## compare 12 shards with one
+bench-growth: ## measure 3, 6 and 9 nodes that each get the same CPU time; needs root
 bench-sql: ## compare SQL with PostgreSQL's own replication, and with Patroni
 bench-monitoring: ## measure what metrics, traces, live events and backups cost
 $(BENCHMARKS):
@@ -97,7 +98,7 @@ $(BENCHMARKS):
 
 # ARGS=--profile says where the instructions go, ARGS=--update takes what is counted now as the budget.
 .PHONY: budget micro
-budget: $(BUDGET_BIN) ## check the instructions and allocations of a SET and a GET
+budget: $(BUDGET_BIN) all ## check the instructions, allocations, system calls and messages of a request
 	@$(if $(BUDGET_BIN),BUDGET_BIN=$(CURDIR)/$(BUDGET_BIN) scripts/budget $(ARGS),echo "no tests in tests/budget")
 
 micro: $(MICRO_BIN) ## measure single parts; TEST='[codec]' selects some

@@ -7,6 +7,7 @@
 #include <string>
 #include <vector>
 
+#include "delay.hpp"
 #include "etcd_load.hpp"
 #include "measure.hpp"
 #include "options.hpp"
@@ -30,6 +31,7 @@ int run(const std::vector<std::string>& words) {
   }
   try {
     const Options options = parse_options(words);
+    if (options.proxy_port != 0) DelayingProxy(options).run();
     options.peer == Peer::kEtcd ? measure<EtcdLoad>(options) : measure<RespLoad>(options);
     return 0;
   } catch (const std::invalid_argument& error) {

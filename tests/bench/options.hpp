@@ -35,6 +35,8 @@ struct Options {
   std::uint64_t count = 0;  // not 0: so many requests, keys in turn, all of them measured
   std::uint64_t rate = 0;   // not 0: at most so many requests a second, of all clients together
   std::uint64_t seed = 1;   // of keys and values
+  std::uint64_t proxy_port = 0;  // not 0: no load, but a proxy (delay.hpp)
+  std::uint64_t delay_us = 0;
   std::vector<std::string> pids;  // the servers' processes, whose CPU time is read
 };
 
@@ -46,6 +48,7 @@ inline constexpr std::string_view kUsage =
   --warm-up-ms 1000 --duration-ms 5000
   --count 0                      not 0: so many requests instead, each key in turn
   --rate 0                       resp only; not 0: at most so many requests a second
+  --proxy-port 0 --delay-us 0    not 0: make no load, but pass connections on to --addr, with a delay each way
 Prints one object of JSON. Exit codes: 0 done, 1 failed, 2 bad usage.
 )";
 
@@ -157,6 +160,8 @@ inline Options parse_options(const std::vector<std::string>& words) {
       {"--duration-ms", number(options.duration_ms)},
       {"--count", number(options.count)},
       {"--rate", number(options.rate)},
+      {"--proxy-port", number(options.proxy_port)},
+      {"--delay-us", number(options.delay_us)},
       {"--seed", number(options.seed)},
   };
   for (std::size_t i = 0; i < words.size(); i += 2) {

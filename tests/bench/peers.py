@@ -18,6 +18,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "support"))
 
 from nodes import Process, founders  # noqa: E402
 from ports import free_port  # noqa: E402
+from running import GENERATOR  # noqa: E402
 from waiting import eventually  # noqa: E402
 
 START_TIMEOUT_S = 30
@@ -68,11 +69,13 @@ class Peer:
     writes = True  # whether SET is measured
     program = None
     package = None
+    round_trip_ms = 0  # is added between the nodes
 
     def __init__(self, data_dir):
         self.data_dir = data_dir
         self.commands = []  # of each process, with the name of its log
         self.processes = []
+        self.proxies = []
         self.port = None  # where the load goes: to the leader
 
     @classmethod
@@ -112,15 +115,24 @@ class Peer:
         return Process(command, self.data_dir / f"{name}.log", start_new_session=True).start().process
 
     def stop(self):
-        for process in self.processes:
+        for process in self.processes + self.proxies:
             process.terminate()
-        for process in self.processes:
+        for process in self.processes + self.proxies:
             try:
                 process.wait(STOP_TIMEOUT_S)
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()
-        self.processes = []
+        self.processes, self.proxies = [], []
+
+    def port_for_others(self, port):
+        """Where the other nodes reach the node that listens on `port`."""
+        if not self.round_trip_ms:
+            return port
+        proxy = free_port()
+        flags = ["--addr", f"127.0.0.1:{port}", "--proxy-port", proxy, "--delay-us", round(self.round_trip_ms * 500)]
+        self.proxies.append(self.started(f"proxy-{proxy}", [GENERATOR, *flags]))
+        return proxy
 
     def pids(self):
         return [process.pid for process in self.processes]
@@ -178,7 +190,10 @@ class Seshat(Peer):
         nodes = founders(self.nodes, self.data_dir, f"--raft.read_mode={self.read_mode}", *self.flags, program=self.program)
         self.ports, self.peer_ports = [node.port for node in nodes], [node.peer_port for node in nodes]
         self.http_ports = [node.http_port for node in nodes]
+        dial = {node: f"{node.id}=127.0.0.1:{self.port_for_others(node.peer_port)}" for node in nodes}
         for node in nodes:
+            if self.round_trip_ms:
+                node.command.append("--cluster.dial=" + ",".join(dial[other] for other in nodes if other is not node))
             self.run(node.log.stem, node.command)
         self.port = wait_for("leader", self.leader)
 
@@ -240,7 +255,7 @@ class RedisReplicated(Redis):
     def start(self):
         self.port = self.start_one("redis", ["--repl-diskless-sync-delay", "0"])
         for name in ("replica-1", "replica-2"):
-            self.start_one(name, ["--replicaof", "127.0.0.1", str(self.port)])
+            self.start_one(name, ["--replicaof", "127.0.0.1", str(self.port_for_others(self.port))])
         wait_for("replicas of Redis", self.replicas_are_online)
 
     def replicas_are_online(self):
@@ -258,7 +273,8 @@ class Etcd(Peer):
 
     def start(self):
         self.ports = [free_port() for _ in range(3)]
-        peer_urls = [f"http://127.0.0.1:{free_port()}" for _ in range(3)]
+        peer_ports = [free_port() for _ in range(3)]
+        peer_urls = [f"http://127.0.0.1:{self.port_for_others(port)}" for port in peer_ports]
         members = ",".join(f"node-{i + 1}={url}" for i, url in enumerate(peer_urls))
         for i, url in enumerate(peer_urls):
             client_url = f"http://127.0.0.1:{self.ports[i]}"
@@ -266,7 +282,7 @@ class Etcd(Peer):
                 f"node-{i + 1}",
                 ["etcd", "--name", f"node-{i + 1}", "--data-dir", str(self.data_dir / f"node-{i + 1}")]
                 + ["--listen-client-urls", client_url, "--advertise-client-urls", client_url]
-                + ["--listen-peer-urls", url, "--initial-advertise-peer-urls", url]
+                + ["--listen-peer-urls", f"http://127.0.0.1:{peer_ports[i]}", "--initial-advertise-peer-urls", url]
                 + ["--initial-cluster", members, "--initial-cluster-state", "new"],
             )
         self.port = wait_for("leader of etcd", self.leader)

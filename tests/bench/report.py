@@ -60,7 +60,7 @@ def load_goal(what, operation, clients, pipeline, metric, peer, must, stretch, o
 def goals():
     less = {"more_is_better": False}
     rows = []
-    for clients, must, stretch in ((1, 2.0, 2.3), (50, 4.0, 5.0), (256, 3.5, 4.9)):
+    for clients, must, stretch in ((1, 2.5, 3.5), (50, 4.7, 6.0), (256, 4.9, 6.0)):
         what = f"SET / etcd, c={clients}"
         rows.append(load_goal(what, "set", clients, 1, "per_second", "etcd", must, stretch))
     for clients, must, stretch in ((1, 0.4, 0.35), (50, 0.25, 0.15), (256, 0.25, 0.15)):
@@ -69,7 +69,7 @@ def goals():
     pipelined = ("seshat", "loads", load_name("set", 50, 16), "per_second")
     unpipelined = ("seshat", "loads", load_name("set", 50, 1), "per_second")
     rows.append(Goal("SET c=50 P=16 / the same with P=1", pipelined, unpipelined, 2, 3))
-    for clients, must, stretch in ((50, 0.25, 0.20), (256, 0.30, 0.20)):
+    for clients, must, stretch in ((1, 0.35, 0.25), (50, 0.25, 0.20), (256, 0.30, 0.20)):
         what = f"CPU a SET / etcd, c={clients}"
         rows.append(load_goal(what, "set", clients, 1, "server_cpu_us", "etcd", must, stretch, **less))
     what = "SET / Redis 1+2 AOF always WAIT 1, c=50"
@@ -95,6 +95,7 @@ def goals():
 
 # Goals that this program does not measure; they stand in the table so that nobody takes it for whole.
 NOT_MEASURED = [
+    "system calls of a round (scripts/budget)",
     "elections in 10 minutes at c=256",
     "throughput with 3 million keys / with 10,000 (scripts/bench-scale)",
     "throughput with 10,000 idle connections / with none (scripts/bench-scale)",
@@ -228,22 +229,29 @@ class Panel:
             if any(point and point[1] > 0 for point in points):
                 self.series[peer] = [point if point and point[1] > 0 else None for point in points]
         values = [value for points in self.series.values() for point in points if point for value in point]
+        self.largest = max(values, default=1)
         self.low = math.floor(math.log10(min(values))) if values else 0
         self.high = max(self.low + 1, math.ceil(math.log10(max(values)))) if values else 1
 
     def x(self, step):
         return LEFT + (PANEL_WIDTH - LEFT - RIGHT) * (step + 0.5) / len(self.loads)
 
+    def ticks(self):
+        return [10**power for power in range(self.low, self.high + 1)]
+
+    def share(self, value):
+        """Of the height."""
+        return (math.log10(value) - self.low) / (self.high - self.low)
+
     def y(self, value):
-        share = (math.log10(value) - self.low) / (self.high - self.low)
-        return PANEL_HEIGHT - BOTTOM - (PANEL_HEIGHT - TOP - BOTTOM) * share
+        return PANEL_HEIGHT - BOTTOM - (PANEL_HEIGHT - TOP - BOTTOM) * self.share(value)
 
     def svg(self):
         parts = [text(LEFT, 20, self.title, size=13)]
-        for power in range(self.low, self.high + 1):
-            y = self.y(10**power)
+        for tick in self.ticks():
+            y = self.y(tick)
             parts.append(line(LEFT, y, PANEL_WIDTH - RIGHT, y, "#d1d5db"))
-            parts.append(text(LEFT - 6, y + 4, f"{10**power:,}", "end", 11))
+            parts.append(text(LEFT - 6, y + 4, f"{tick:,}", "end", 11))
         for step, name in enumerate(self.loads):
             parts.append(text(self.x(step), PANEL_HEIGHT - BOTTOM + 18, name.split(" ", 1)[1], "middle", 11))
         for peer, points in self.series.items():
@@ -266,6 +274,17 @@ class Panel:
                 parts.append(line(*before, x, self.y(median), colour, 1.8))
             before = (x, self.y(median))
         return parts
+
+
+class LinearPanel(Panel):
+    """Its y axis begins at 0."""
+
+    def ticks(self):
+        step = next(digit * 10**power for power in range(12) for digit in (1, 2, 5) if 5 * digit * 10**power >= self.largest)
+        return list(range(0, math.ceil(self.largest) + step, step))
+
+    def share(self, value):
+        return value / self.ticks()[-1]
 
 
 def plot(rounds, loads, peers, caption):
