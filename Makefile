@@ -266,6 +266,10 @@ $(B)/link-flags: FORCE
 # $(call compile,<what>): <what> with its diagnostics shown, and kept in a file next to the object.
 compile = $(1) 2> $(@:.o=.warn) || { cat $(@:.o=.warn) >&2; exit 1; }; cat $(@:.o=.warn) >&2
 
+# Huge pages make compilers faster.
+$(B)/%.o: export GLIBC_TUNABLES := glibc.malloc.hugetlb=1
+lint install-test learn-test: export GLIBC_TUNABLES := glibc.malloc.hugetlb=1
+
 define object
 	@mkdir -p $(@D)
 	@echo "  CXX   $@"

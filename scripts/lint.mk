@@ -55,8 +55,6 @@ TIDY_DIR := build/lint/tidy$(if $(SHORT_LINT),-short)
 TIDY_OK  := $(patsubst %.cpp,$(TIDY_DIR)/%.ok,$(wildcard src/*.cpp))
 
 .PHONY: lint prepare lint-format lint-layers lint-werror lint-clang lint-tidy format
-# Huge pages make compilers faster.
-lint: export GLIBC_TUNABLES := glibc.malloc.hugetlb=1
 lint: ## check format, layers, clang-tidy and compiler warnings
 	@$(MAKE) prepare
 	@$(MAKE) -k lint-format lint-layers lint-werror lint-clang lint-tidy header-test

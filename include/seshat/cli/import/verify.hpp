@@ -2,9 +2,9 @@
 //
 //   records of each side ──> a digest for each key ──> 128 temporary files, by the hash of the key
 //
-// The files are then compared one at a time. Keys and fields that expire meanwhile are ignored. So is
-// what Redis does not send to its replicas: idle consumers, the counters and times of deliveries,
-// and the cached count of a HyperLogLog.
+// The files are then compared one at a time. The comparison ignores keys and fields that expire during
+// it. It also ignores what Redis does not send to its replicas: idle consumers, the counters and times
+// of deliveries, and the cached count of a HyperLogLog.
 //
 // Memory:  the names of a 128th of the keys.
 // Threads: every function blocks its caller.
