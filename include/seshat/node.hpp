@@ -354,13 +354,13 @@ inline void Node::end_iteration() {
   if (node_.failure) return;
   node_.storage->hold_appends(true);
   node_.groups.end_iteration();
+  node_.storage->hold_appends(false);
   node_.forwarding->end_iteration();
   node_.cluster.refresh_self();
   node_.cluster.log_forgetting();
   node_.reports.end_iteration();
   if (node_.reports.take_dirty() || is_dirty_) send_status();
   if (node_.network) node_.network->flush();
-  node_.storage->hold_appends(false);  // last, because the way over a follower is longer
   for (const auto& [id, replica] : node_.groups.replicas()) {
     const raft::Raft& raft = replica->raft();
     if (!raft.is_leader()) continue;
