@@ -16,7 +16,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "support"))
 
-from nodes import Cluster  # noqa: E402
+from nodes import SESHAT, Cluster  # noqa: E402, F401
 from resp import Connection  # noqa: E402
 
 SETS, SAMPLES = 160, 4
