@@ -310,7 +310,9 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
  private:
   void start_peers() {
     const auto start = [this](std::uint64_t id, PeerEvents& events) {
-      auto started = Peers::start(peer_tests::options_of(id, 0, {}), events, lines_.log);
+      PeerOptions options = peer_tests::options_of(id, 0, {});
+      options.rpc_timeout_ms = 600'000;  // tests hold offers, and this timeout counts real time
+      auto started = Peers::start(options, events, lines_.log);
       REQUIRE(started);
       return std::move(*started);
     };
