@@ -81,7 +81,7 @@ upgrade-test: $(DAEMON) $(CLUSTER_BIN) $(SESHAT_LAST_RELEASE) ## upgrade cluster
 	@SESHAT_LAST_RELEASE=$(SESHAT_LAST_RELEASE) $(CLUSTER_ENV) $(CLUSTER_BIN) $(or $(TEST_ARG),'[.upgrade]')
 
 # SESHAT_BIN=FILE measures a daemon that was built elsewhere.
-BENCHMARKS := bench bench-scale bench-large bench-commands bench-shards bench-growth bench-sql bench-monitoring
+BENCHMARKS := bench bench-scale bench-large bench-commands bench-shards bench-growth bench-move bench-sql bench-monitoring
 .PHONY: $(BENCHMARKS)
 bench: ## compare the speed with Redis and etcd; QUICK=1 for a short run
 bench-scale: ## measure more keys, larger values, more clients and nodes; QUICK=1
@@ -89,6 +89,7 @@ bench-large: ## measure a node whose data is ten times as large as its memory; A
 bench-commands: ## compare commands for collections and scripts with SET and GET
 bench-shards: ## compare 12 shards with one
 bench-growth: ## measure 3, 6 and 9 nodes that each get the same CPU time; needs root
+bench-move: ## measure a move of slots under load, beside Valkey 9, and MSET over two shards
 bench-sql: ## compare SQL with PostgreSQL's own replication, and with Patroni
 bench-monitoring: ## measure what metrics, traces, live events and backups cost
 $(BENCHMARKS):
@@ -121,6 +122,10 @@ shards-test: all ## compare cluster clients with Redis Cluster, and run them whi
 	@scripts/deps.sh --with-apps
 	@SESHAT_BIN=$(CURDIR)/seshat $(PYTHON) -B tests/shards/run $(ARGS)
 
+.PHONY: moves-test
+moves-test: all ## move keys between shards, and run commands over several; ARGS=NAME for one case
+	@SESHAT_BIN=$(CURDIR)/seshat $(PYTHON) -B tests/shards/moves.py $(ARGS)
+
 .PHONY: sql-test
 sql-test: all ## test SQL with real servers; ARGS=clients, ARGS='bank --seconds 1200'
 	@SESHAT_BIN=$(CURDIR)/seshat $(PYTHON) -B tests/sql/run $(ARGS)
@@ -145,7 +150,7 @@ page-test: all $(RAFT_PAGE).html ## test the page that shows Raft at work
 
 # Lessons need only a compiler, so nothing else is built for them.
 .PHONY: lesson exercise slides learn-links learn-test
-lesson: ## play a lesson of docs/learn: N=1 to 9, or SCENE=FILE; REAL=yes with real nodes
+lesson: ## play a lesson of docs/learn: N=1 to 10, or SCENE=FILE; REAL=yes with real nodes
 	@CXX='$(CXX)' scripts/learn/lesson $(or $(SCENE),$(N)) $(if $(REAL),--real)
 
 exercise: ## write a part of Raft, and let the lab judge it: N=vote, append, commit or lease
@@ -208,7 +213,7 @@ tsan: ## unit tests with ThreadSanitizer
 
 # ---- Everything CI checks ------------------------------------------------------------------------
 
-CHECK_STAGES := deps build-first budget cluster-alone cluster-others clients-test redis-test sql-test \
+CHECK_STAGES := deps build-first budget cluster-alone cluster-others moves-test clients-test redis-test sql-test \
                   readme-test learn-test install-test monitoring-test page-test lint long-unit-test
 
 .PHONY: build-first

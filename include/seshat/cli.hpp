@@ -35,6 +35,7 @@
 #include "seshat/cli/import.hpp"
 #include "seshat/cli/pages.hpp"
 #include "seshat/cli/recover.hpp"
+#include "seshat/cli/reshard.hpp"
 #include "seshat/cli/restore.hpp"
 #include "seshat/cli/shard_tables.hpp"
 #include "seshat/cli/sql.hpp"
@@ -134,6 +135,7 @@ class Parser {
 
   void check_argument() {
     const Subcommand& subcommand = *options_.subcommand;
+    if (subcommand.moves_keys) return refuse(why_not_move(options_));
     if (!subcommand.argument.empty() && options_.argument.empty()) {
       refuse("the " + std::string(subcommand.argument) + " is missing");
     }
@@ -187,6 +189,9 @@ class Parser {
     if (name == "--follow" && options_.subcommand->is_import) flag = &options_.follows;
     if (name == "--finish" && options_.subcommand->is_import) flag = &options_.finishes;
     if (name == "--verify" && options_.subcommand->is_import) flag = &options_.verify;
+    if (name == "--cancel" && options_.subcommand->moves_keys) flag = &options_.cancels;
+    if (name == "--keep-database-0" && options_.subcommand->is_reshard)
+      flag = &options_.keeps_database_0;
     if (flag != nullptr) *flag = true;
     return flag != nullptr;
   }
@@ -201,6 +206,8 @@ class Parser {
     for (const auto& [flag, into, what] :
          {Text{"--config", config_file_, "a file"}, Text{"--user", user_, "a name"},
           Text{"--data-dir", options_.data_dir, "a directory"},
+          Text{"--slots", options_.slots, "a range"},
+          Text{"--database", options_.database, "a number"}, Text{"--to", options_.to, "a shard"},
           Text{"--until", options_.until, "a time"}, Text{"--archive", archive_dir_, "a directory"},
           Text{certificate.key, certificate.path, "a file"},
           Text{private_key.key, private_key.path, "a file"},
@@ -408,7 +415,8 @@ inline std::string group_cell(const resp::Value& row) {
   using detail::cell;
   std::set<std::string> groups;
   for (const resp::Value& row : rows.elements) {
-    if (all || !detail::is_system_group(row)) groups.insert(detail::group_cell(row));
+    if (all || (!detail::is_system_group(row) && cell(row, "kind") != "spare"))
+      groups.insert(detail::group_cell(row));
   }
   const bool shows_group = groups.size() > 1;
   std::vector<Table::Column> columns = {{"NODE", Align::kRight}, {"ADDRESS"}};
@@ -506,6 +514,7 @@ inline int trace(Options options, std::ostream& out, std::ostream& err) {
   const detail::Answer answer = detail::ask(options, detail::words_of(options), client, err);
   if (answer.code == kDone) {
     out << detail::text_of(options, answer.reply);
+    if (options.subcommand->name == "shards" && !options.json) out << moves_text(*client);
     return kDone;
   }
   return detail::fail(options, answer, out, err);
@@ -619,6 +628,7 @@ inline std::optional<int> run(Arguments& arguments, const Environment& environme
   }
   if (subcommand->is_live) return top(*options, out, err);
   if (subcommand->is_sql) return administer_sql(*options, environment, out, err);
+  if (subcommand->moves_keys) return move_keys(*options, out, err);
   if (subcommand->is_backup) return back_up(*options, out, err);
   if (subcommand->is_import) return import_keys(*options, out, err);
   if (subcommand->is_restore) return restore(*options, out, err);

@@ -24,6 +24,7 @@
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/commands.hpp"
 #include "seshat/kv/outbox.hpp"
+#include "seshat/kv/shards/moved_rows.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "seshat/kv/users.hpp"
 #include "seshat/resp.hpp"
@@ -45,6 +46,7 @@ struct Limits {
   std::uint64_t max_transaction_size_bytes = max_transaction_size(65'536);
   std::uint32_t databases = kDatabases;       // how many clients may use
   std::uint64_t max_script_memory_bytes = 0;  // of scripts that run as reads; 0: 256 MB
+  std::uint64_t max_retry_ms = 30'000;        // for keys that are locked or moving
 };
 
 // SORT, GEORADIUS, GEORADIUSBYMEMBER and BITFIELD are writes, but often change nothing. Then this
@@ -64,6 +66,8 @@ inline constexpr std::string_view kValueTooLargeReply = "-ERR value too large\r\
 void reply_resp3(std::string_view resp3, const Command* command, resp::Writer& reply);
 // Writes the reply to a write that was applied, or to a transaction.
 void reply_outcome(const Outcome& outcome, const Command* command, resp::Writer& reply);
+inline constexpr std::string_view kTryAgain =
+    "TRYAGAIN a key is locked, or is moving to another shard; nothing was done";
 inline constexpr std::string_view kTransactionTooLarge =
     "ERR transaction too large: its replies and what it writes exceed the limit; nothing was done";
 inline constexpr std::string_view kTransactionTooSlow =
@@ -234,6 +238,8 @@ inline void reply_outcome(const Outcome& outcome, const Command* command, resp::
     case Outcome::Kind::kTooLarge:
       return reply.error(outcome.integer == Outcome::kOutOfSteps ? kTransactionTooSlow
                                                                  : kTransactionTooLarge);
+    case Outcome::Kind::kRetry:
+      return reply.error(kTryAgain);
     case Outcome::Kind::kOk:
       break;
   }
@@ -268,6 +274,8 @@ inline bool has_size_of_transaction(const Operation& operation, const Transactio
   std::uint64_t size_bytes = 0;
   for (const auto& [database, args] : record.commands) {
     size_bytes += TransactionQueue::size_of(args);
+    // It may be a part of a command that was not queued.
+    if (record.commands.size() == 1) size_bytes -= args.size() * sizeof(std::string);
   }
   return size_bytes <= limits.max_request_size_bytes &&
          operation.max_key_size_bytes <= limits.max_key_size_bytes &&
@@ -280,7 +288,8 @@ inline bool is_known_to(OperationType type, const Command& command) {
 }
 
 inline bool is_proposable_transaction(const Operation& operation, const Limits& limits) {
-  const auto transaction = read_transaction(operation.arguments);
+  const auto transaction =
+      read_transaction(Args(operation.arguments).subspan(is_commit_step(operation.type) ? 1 : 0));
   if (!transaction || transaction->watched.size() > TransactionQueue::kMaxWatched) return false;
   const auto watchable = [&](const auto& watched) {
     return watched.first.size() <= limits.max_key_size_bytes &&
@@ -294,6 +303,18 @@ inline bool is_proposable_transaction(const Operation& operation, const Limits& 
   return std::ranges::all_of(transaction->watched, watchable) &&
          std::ranges::all_of(transaction->commands, runnable) &&
          has_size_of_transaction(operation, *transaction, limits);
+}
+
+inline bool is_proposable_move(const Operation& operation) {
+  const std::optional<MoveStep> step = move_step_of(operation);
+  if (!step) return false;
+  MovedRow row;
+  for (collections::ByteReader in(step->rows); !in.at_end();) {
+    if (!row.read(in) ||
+        (row.value && place_of_row(row.key) && !codec::decode_stored_value(*row.value)))
+      return false;
+  }
+  return true;
 }
 
 inline bool is_proposable_outbox(const Operation& operation, const Limits& limits) {
@@ -332,6 +353,14 @@ inline bool is_proposable(const Operation& operation, const Limits& limits) {
     case OperationType::kOutbox:
     case OperationType::kOutboxScripts:
       return detail::is_proposable_outbox(operation, limits);
+    case OperationType::kCommitStep:
+    case OperationType::kCommitScripts: {
+      const std::optional<CommitStep> step = commit_step_of(operation);
+      return step && (step->has_commands() ? detail::is_proposable_transaction(operation, limits)
+                                           : arguments.size() == 1);
+    }
+    case OperationType::kMoveStep:
+      return detail::is_proposable_move(operation);
     case OperationType::kTime:
     case OperationType::kKeepRemovals:
       return arguments.empty();

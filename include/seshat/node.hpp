@@ -19,6 +19,7 @@
 #include "seshat/node/client_store.hpp"
 #include "seshat/node/inbox.hpp"
 #include "seshat/node/info.hpp"
+#include "seshat/node/moves.hpp"
 #include "seshat/node/parts.hpp"
 
 namespace seshat {
@@ -51,7 +52,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   void end_iteration() override;
   [[nodiscard]] std::uint64_t tick_interval_ms() const override {
     if (node_.cluster.is_joining() || node_.stopping || node_.exchange->has_long_log() ||
-        node_.forwarding->has_queued_reads())
+        node_.forwarding->has_queued_reads() || !store_.is_idle() || !moves_.is_idle())
       return kTickIntervalMs;
     std::uint64_t interval_ms = kMaxTickIntervalMs;
     for (const auto& [id, replica] : node_.groups.replicas()) {
@@ -145,11 +146,12 @@ class Node final : public LocalNode, private LeadershipObserver {
 
   NodeEnvironment environment_;
   NodeParts node_;
-  ClientStore store_{node_};
+  const std::uint64_t seed_ = environment_.random();
+  ClientStore store_{node_, seed_};
+  Moves moves_{node_, store_, seed_};
   Inbox inbox_{node_};
   node_info::View view_{node_};
   NoTransport no_transport_;
-  const std::uint64_t seed_ = environment_.random();
   KeyEventClasses key_event_classes_ = 0;
   std::vector<std::function<void()>> events_;  // reused by drain()
   std::map<GroupId, NodeId> leaders_;          // when leadership_changed() was last called; 0: none
@@ -201,7 +203,7 @@ inline void Node::make_services() {
       *node_.storage, node_.clock, node_.post,
       [this](GroupId group, Waiter& waiter) { store_.catch_up(group, waiter); },
       [this](GroupId group, Refusal refusal) {
-        const auto slot = store_.routing().is_sharded(0) ? std::nullopt : std::optional<Slot>(0);
+        const auto slot = !store_.routing().has_one_owner() ? std::nullopt : std::optional<Slot>(0);
         return store_.refusal_text(group, slot, refusal, false);
       },
       [&] { return cluster.membership().cluster_id(); },
@@ -209,7 +211,7 @@ inline void Node::make_services() {
       [this](NodeId node, const std::string& step, Waiter& waiter) {
         node_.forwarding->call_backup(node, step, Backups::kMaxIdleMs, waiter);
       },
-      cluster.routing()});
+      cluster.routing(), &store_.coordinator()});
   node_.save = std::make_unique<BackgroundSave>(
       *node_.backups, BackgroundSave::Environment{config.node.data_dir + "/dump.rdb",
                                                   config.limits.min_free_disk_mb, node_.post,
@@ -253,6 +255,7 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
     start_group(info, group, *std::move(restored));
   }
   node_.refresh_placement();
+  store_.note_map();
   return {};
 }
 
@@ -261,18 +264,31 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
 inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restored restored) {
   raft::Config config = environment_.raft;
   config.id = node_.cluster.id();
-  for (const auto& [member, addr] : node_.cluster.membership().initial_members())
-    config.voters.push_back(member);
+  const auto founder = info.founders.find(config.id);
+  const NodeIdentity& identity = node_.storage->identity();
+  const bool joins = info.founders.empty() ? identity.origin.joins()
+                                           : founder == info.founders.end() ||
+                                                 founder->second != identity.incarnation;
+  const auto add_voters = [&](const auto& founders) {
+    for (const auto& each : founders) config.voters.push_back(each.first);
+  };
+  if (info.founders.empty()) add_voters(node_.cluster.membership().initial_members());
+  if (!joins) add_voters(info.founders);
+  const std::size_t shares = info.id == kFirstDataGroup
+                                 ? 1
+                                 : std::max(owners_of(store_.routing().map()).size(),
+                                            store_.routing().map().shards.size());
   config.seed = info.is_placed ? environment_.random() : seed_;
-  config.max_log_memory_size_bytes /= store_.routing().shards().size();
-  config.applied_tail_size_bytes /= store_.routing().shards().size();
+  config.max_log_memory_size_bytes /= shares;
+  config.applied_tail_size_bytes /= shares;
   Transport& transport = node_.network ? static_cast<Transport&>(*node_.network) : no_transport_;
   group.start({info.id,
                config,
                std::move(restored),
                node_.config.limits.request_timeout_secs * 1000,
                {node_.clock, node_.groups, transport, *node_.storage, *node_.exchange, *this,
-                &node_.recorder, info.kind, info.is_placed}});
+                &node_.recorder, info.kind, info.is_placed},
+               joins});
   node_.groups.add(group);
   node_.cluster.add(group.replica());
   node_.exchange->set_replicas(node_.groups.replicas());
@@ -314,6 +330,9 @@ inline void Node::tick() {
   node_.publishing.tick();
   if (node_.sql) node_.sql->observe(node_.cluster.membership().roles(), node_.storage->disk_low());
   node_.backups->tick();
+  store_.coordinator().tick();
+  store_.wake(true);
+  moves_.tick();
   if (node_.stopping) transfer_leadership();
   tick_placement();
   if (node_.clock.now_ms() >= next_status_ms_) send_status();
@@ -341,6 +360,7 @@ inline void Node::send_status() {
   NodeStatus status = node_info::status_of(node_);
   status.max_script_memory_bytes = script_memory_bytes(node_.config.storage.memory_mb);
   status.is_stopping = node_.stopping;
+  status.move = moves_.report();
   status.disk_has_stalled = now_ms < declines_until_ms_;
   node_.reports.add_to(status);
   node_.cluster.placement().heard(node_.cluster.id(), status);
@@ -352,9 +372,11 @@ inline void Node::send_status() {
 
 inline void Node::end_iteration() {
   if (node_.failure) return;
+  if (!moves_.is_idle() && moves_.update()) is_dirty_ = true;
   node_.storage->hold_appends(true);
   node_.groups.end_iteration();
   node_.storage->hold_appends(false);
+  store_.wake(false);
   node_.forwarding->end_iteration();
   node_.cluster.refresh_self();
   node_.cluster.log_forgetting();

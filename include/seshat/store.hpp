@@ -481,10 +481,10 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
   std::size_t shards = 0;
   for (const GroupInfo& group : groups) {
     if (!database_.has(group.id)) missing.push_back(group.id);
-    if (!group.slots.empty() || !group.databases.empty()) ++shards;
+    if (group.has_keys()) ++shards;
   }
   const StoreOptions& options = database_.options();
-  database_.set_shares(std::max(shards, database_.shares()));
+  if (shards != 0) database_.set_shares(shards);
   writer_.set_limit_bytes(
       std::min(options.write_buffer_size_bytes / 4,
                StoreWriter::limit_for(options.write_behind_size_bytes / database_.shares())));
@@ -495,7 +495,10 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
     if (Result<void> created = database_.create_groups(missing); !created) return created;
   }
   for (const GroupInfo& info : groups) {
-    if (groups_.find(info.id) != nullptr) continue;
+    if (Group* open = groups_.find(info.id)) {
+      open->share_memory(info);
+      continue;
+    }
     auto group = std::make_unique<Group>(
         info, database_, [this, id = info.id](const rocksdb::Status& status) {
           if (ends_on_damage_)

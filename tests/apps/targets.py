@@ -5,12 +5,13 @@
     stop()                 ends exactly the processes that were started here
 """
 
+import concurrent.futures
 import os
 import re
 import threading
 
 import waiting
-from nodes import HOST, Process, ask, founders
+from nodes import HOST, Node, Process, ask, founders
 from ports import free_port
 from servers import RedisProcess, redis_executable
 
@@ -138,12 +139,51 @@ class ManyShards(Seshat):
             is_last = self._not_ready == {application}
             self._not_ready.discard(application)
             if is_last:
-                self._nodes[self._leader].kill()
+                self._kill()
                 self._changed.notify_all()
+
+    def _kill(self):
+        self._nodes[self._leader].kill()
 
     def await_kill(self):
         with self._changed:
             self._changed.wait_for(lambda: not self._not_ready)
+
+
+class Resharding(ManyShards):
+    """Grows while the applications do their jobs, and shrinks while they continue after the kill."""
+
+    def _start(self, binary, shards, applications):
+        super()._start(binary, 3, applications)  # a cluster that is founded with one shard has too few databases
+        self._first, self._worker = next(iter(self._nodes.values())), concurrent.futures.ThreadPoolExecutor(1)
+        self._administer("reshard", 1)
+        self._change = self._worker.submit(self._grow, binary, shards)
+
+    def _administer(self, *words):
+        result = self._first.seshat(*words, "--timeout", 120)
+        if result.returncode != 0:
+            raise OSError(result.stderr)
+        print(f"          {result.stdout.strip()}", flush=True)
+
+    def _grow(self, binary, shards):
+        for number in (4, 5, 6):
+            self._run(Node(number, self._directory, "--applications", "--client.databases", self.DATABASES, "--join",
+                           self._first.peer_addr, program=binary))  # fmt: skip
+        self._administer("reshard", shards, "--force")
+
+    def _shrink(self, growth):
+        growth.result()
+        self._nodes[self._leader].start()
+        self._administer("reshard", 1)
+        for number in (4, 5, 6):
+            self._administer("leave", number)
+
+    def _kill(self):
+        super()._kill()
+        self._change = self._worker.submit(self._shrink, self._change)
+
+    def await_end(self):
+        self._change.result()
 
 
 class Share:

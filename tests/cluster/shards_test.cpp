@@ -256,7 +256,7 @@ TEST_CASE("clients of Redis Cluster are redirected only in database 0, and see e
     for (const std::string& key : keys_of_all_shards())
       moved += client.ask("GET", key).starts_with("-MOVED ");
     CHECK(moved == 8);
-    CHECK_THAT(client.ask("MGET", "a", "b"),
+    CHECK_THAT(client.ask("RENAME", "a", "b"),
                StartsWith("-CROSSSLOT") && ContainsSubstring("hash tag"));
     CHECK(client.ask("SELECT", "1") == "+OK");
     CHECK(client.ask("MSET", "a", "1", "b", "2") == "+OK");
@@ -332,8 +332,8 @@ TEST_CASE("plain clients use keys of all shards in one command", "[shards]") {
   CHECK(client.ask("KEYS", "key199") == "key199");
   CHECK_THAT(client.ask("RANDOMKEY"), StartsWith("key"));
   CHECK(client.ask("CLUSTER", "COUNTKEYSINSLOT", std::to_string(slot_of("key9"))) == ":1");
-  CHECK_THAT(client.ask("MSETNX", "a", "1", "b", "2"), StartsWith("-CROSSSLOT"));
-  CHECK(cluster.figure(1, "stats", "cross_slot_commands") == 5);
+  CHECK_THAT(client.ask("RENAME", "a", "b"), StartsWith("-CROSSSLOT"));
+  CHECK(cluster.figure(1, "stats", "cross_slot_commands") == 1);
   CHECK(client.pipeline({{"FLUSHDB"},
                          {"DBSIZE"},
                          {"RANDOMKEY"},
@@ -344,8 +344,7 @@ TEST_CASE("plain clients use keys of all shards in one command", "[shards]") {
         std::vector<std::string>{"+OK", ":0", "(nil)", "+OK", ":1", "+OK", ":0"});
 }
 
-TEST_CASE("a transaction or script stays in its slot, or in its single-shard database",
-          "[shards]") {
+TEST_CASE("a command or script stays in its slot, or in its single-shard database", "[shards]") {
   Cluster cluster(one_node());
   Client client = forwarded(cluster, 1);
   const auto exec = [&](std::vector<Arguments> commands) {
@@ -355,7 +354,7 @@ TEST_CASE("a transaction or script stays in its slot, or in its single-shard dat
   };
   const char* const set_b = "return redis.call('SET', '{b}x', 1)";
   CHECK(exec({{"SET", "{a}1", "1"}, {"INCR", "{a}2"}}) == "+OK :1");
-  CHECK_THAT(exec({{"SET", "a", "1"}, {"SET", "b", "1"}}), StartsWith("-CROSSSLOT"));
+  CHECK_THAT(exec({{"SET", "a", "1"}, {"RENAME", "a", "b"}}), StartsWith("-CROSSSLOT"));
   CHECK_THAT(exec({{"FLUSHDB"}}), ContainsSubstring("uses many shards"));
   CHECK(client.ask("EVAL", set_b, "1", "b") == "+OK");
   CHECK_THAT(client.ask("EVAL", set_b, "1", "a"), ContainsSubstring("another slot"));

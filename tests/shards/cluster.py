@@ -1,6 +1,7 @@
 """A cluster with shards, and where they are."""
 
 import binascii
+import random
 
 import nodes
 from waiting import eventually
@@ -57,6 +58,22 @@ class Cluster(nodes.Cluster):
             return [len(ids) for ids in replicas] == [each] * self.shards and self._is_even(sum(replicas, []))
 
         assert eventually(is_even, 180, 0.05), f"the replicas are not balanced: {self.column('replicas')}"
+
+    def reshard(self, shards, *flags):
+        """Asks another node if one fails."""
+        results = []
+
+        def is_done():
+            results.append(random.choice(list(self.nodes.values())).seshat("reshard", shards, "--force", *flags))
+            return results[-1].returncode == 0
+
+        assert eventually(is_done, 300), results[-1].stderr
+        self.shards = shards
+
+    def moves(self):
+        """SESHAT.MOVES of some node."""
+        words = plain(nodes.ask(self.running()[0].port, "SESHAT.MOVES"))
+        return {name.decode(): value for name, value in zip(words[::2], words[1::2])}
 
     def await_writes(self, keys):
         for key in keys:

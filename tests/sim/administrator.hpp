@@ -305,8 +305,7 @@ inline bool Administrator::may_wipe(NodeId node) {
   for (const NodeId voter : voters_) {
     if (voter != node && !knows_itself(voter)) return false;
   }
-  const bool has_other_copies =
-      !scenario_.routing.is_sharded(0) || scenario_.replication_factor >= 3;
+  const bool has_other_copies = scenario_.groups().size() == 2 || scenario_.replication_factor >= 3;
   return !has(voters_, node) || (voters_.size() >= 3 && has_other_copies);
 }
 
@@ -319,7 +318,8 @@ inline bool Administrator::is_settled(GroupId group) {
   if (group > kFirstDataGroup) {
     const Process* system = cluster_.leading(kSystemGroup);
     const Placement* placement = system == nullptr ? nullptr : &system->node().parts().placement();
-    if (placement == nullptr || !placement->map() || !placement->map()->leaving.empty())
+    if (placement == nullptr || !placement->map() || !placement->is_placed(group) ||
+        !placement->map()->leaving.empty())
       return false;
     wanted = {placement->planned(group)->replicas, {}, {}};
     const std::size_t count = std::min<std::size_t>(voters_.size(), scenario_.replication_factor);

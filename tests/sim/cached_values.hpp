@@ -17,6 +17,7 @@
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/node.hpp"
 #include "sim/disk.hpp"
+#include "sim/moves/audit.hpp"
 #include "sim/world.hpp"
 
 namespace seshat::sim {
@@ -49,12 +50,14 @@ class CachedValues {
   // Without the rows of databases that were emptied.
   static Rows rows_of(GroupId shard, const Records& records) {
     const MachineState state = state_of(shard, records);
+    const KeySet absent = ownership_of(records).absent;
     Rows rows;
     for (auto row = records.lower_bound(std::string(1, kValuePrefix)); row != records.end();
          ++row) {
       const auto place = place_of_row(row->first);
       if (!place) break;
-      if (state.databases.database_of(place->number))
+      const auto database = state.databases.database_of(place->number);
+      if (database && !absent.has(unit_of(*database, slot_of(place->key))))
         rows[std::string(place->key)][row->first] = row->second;
     }
     return rows;

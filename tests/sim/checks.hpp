@@ -39,6 +39,7 @@
 #include "seshat/kv/state_machine.hpp"
 #include "seshat/raft.hpp"
 #include "sim/disk.hpp"
+#include "sim/moves/audit.hpp"
 #include "sim/world.hpp"
 
 namespace seshat::sim {
@@ -94,9 +95,11 @@ class Checks {
   // The members as the last committed change says, or the founders.
   [[nodiscard]] const raft::Configuration& members(GroupId group) const {
     const auto found = groups_.find(group);
-    if (found == groups_.end() || found->second.changes.empty()) return founders_;
-    return found->second.changes.rbegin()->second;
+    return found == groups_.end() ? founders_
+                                  : *newest(found->second, found->second.changes).second;
   }
+  // The committed one; at first, it is empty.
+  [[nodiscard]] const ShardMap& map() const { return map_; }
   [[nodiscard]] Index members_since(GroupId group) const {
     const auto found = groups_.find(group);
     if (found == groups_.end() || found->second.changes.empty()) return {};
@@ -160,7 +163,9 @@ class Checks {
     std::map<Term, NodeId> leaders;
     std::map<std::pair<Index, Term>, Known> entries;
     std::vector<Committed> committed;
-    Changes changes;  // committed
+    Changes changes;                              // committed
+    std::optional<raft::Configuration> founders;  // of a shard that was added later
+    std::uint64_t closed_at_ms = 0;               // for a move
     // A replica of our own, that applies each entry once, alone, as soon as it is committed.
     std::unique_ptr<StateMachine> machine;
     Records records;
@@ -171,6 +176,10 @@ class Checks {
     std::map<std::pair<NodeId, Term>, raft::RequestVote> candidacies;
   };
 
+  [[nodiscard]] const raft::Configuration& founders(const Group& group) const {
+    return group.founders ? *group.founders : founders_;
+  }
+  void follow_map(const Records& system);
   void check_vote(Group& group, const raft::Message& message);
   void look_at_log(Group& group, NodeId node, const raft::Raft& raft);
   void know_entry(Group& group, const raft::Entry& entry, const std::vector<raft::Entry>& log);
@@ -178,7 +187,8 @@ class Checks {
   void look_at_leader(Group& group, GroupId id, NodeId node, const raft::Raft& raft);
   void look_at_durable(Group& group, GroupId id, NodeId node, const raft::Raft& raft);
   void look_at_members(const Group& group, NodeId node, const raft::Raft& raft) const;
-  void check_change(const View& view, NodeId node, const raft::Raft& raft) const;
+  void check_change(const Group& group, const View& view, NodeId node,
+                    const raft::Raft& raft) const;
   void check_candidate(const Group& group, NodeId node, const char* what) const;
   void check_successor(const Records& system);
   void check_leaving(const Records& system) const;
@@ -186,8 +196,9 @@ class Checks {
   void check_majority(GroupId id, const raft::Entry& entry, NodeId node,
                       const raft::Configuration& members) const;
   void check_image(NodeId node, GroupId id, const SnapshotImage& image) const;
-  [[nodiscard]] std::pair<Index, const raft::Configuration*> newest(const Changes& changes) const {
-    if (changes.empty()) return {Index{}, &founders_};
+  [[nodiscard]] std::pair<Index, const raft::Configuration*> newest(const Group& group,
+                                                                    const Changes& changes) const {
+    if (changes.empty()) return {Index{}, &founders(group)};
     return {changes.rbegin()->first, &changes.rbegin()->second};
   }
   static void append(View& view, const raft::Entry& entry) {
@@ -208,6 +219,7 @@ class Checks {
 
   World& world_;
   raft::Configuration founders_;
+  ShardMap map_;
   std::string cluster_id_;  // empty: no node has one yet
   std::map<NodeId, const Disk*> disks_;
   std::map<NodeId, std::vector<DiskImage>> lost_;  // disks that were wiped
@@ -317,17 +329,18 @@ inline void Checks::look_at_log(Group& group, NodeId node, const raft::Raft& raf
     append(view, log.at(Index{i + 1}));
     know_entry(group, view.log.back(), view.log);
     const bool own = raft.is_leader() && view.log.back().term == raft.current_term();
-    if (own && view.log.back().configuration) check_change(view, node, raft);
+    if (own && view.log.back().configuration) check_change(group, view, node, raft);
   }
 }
 
 // §6, and a later correction of it: a change begins only after the last change and an entry of this
 // term were committed. It uses a joint configuration.
-inline void Checks::check_change(const View& view, NodeId node, const raft::Raft& raft) const {
+inline void Checks::check_change(const Group& group, const View& view, NodeId node,
+                                 const raft::Raft& raft) const {
   const auto now = view.changes.rbegin();
   const raft::Configuration& next = now->second;
   const bool first = view.changes.size() == 1;
-  const raft::Configuration& before = first ? founders_ : std::next(now)->second;
+  const raft::Configuration& before = first ? founders(group) : std::next(now)->second;
   const Index before_index = first ? Index{} : std::next(now)->first;
   const auto tell = [&] {
     return name(node) + " begins with entry " + std::to_string(now->first.value) +
@@ -346,8 +359,9 @@ inline void Checks::check_change(const View& view, NodeId node, const raft::Raft
 
 // In force is what the newest entry of the log says, committed or not.
 inline void Checks::look_at_members(const Group& group, NodeId node, const raft::Raft& raft) const {
-  const auto [index, members] = newest(group.views.at(node).changes);
-  const bool founder = founders_.is_voter(node) && !lost_.contains(node);
+  const auto [index, members] = newest(group, group.views.at(node).changes);
+  const bool founder = founders(group).is_voter(node) && !lost_.contains(node) &&
+                       !(group.founders && raft.is_empty());
   must(raft.configuration_index() == index, "wrong members", [&, at = index] {
     return name(node) + " goes by entry " + std::to_string(raft.configuration_index().value) +
            ", its log says " + std::to_string(at.value);
@@ -364,8 +378,8 @@ inline void Checks::look_at_members(const Group& group, NodeId node, const raft:
 inline void Checks::check_candidate(const Group& group, NodeId node, const char* what) const {
   const View& view = group.views.at(node);
   auto at = view.changes.upper_bound(view.commit);
-  bool voter =
-      at == view.changes.begin() ? founders_.is_voter(node) : std::prev(at)->second.is_voter(node);
+  bool voter = at == view.changes.begin() ? founders(group).is_voter(node)
+                                          : std::prev(at)->second.is_voter(node);
   for (; at != view.changes.end(); ++at) voter = voter || at->second.is_voter(node);
   must(voter, what, [&] { return name(node) + " is no voter, nor may it be one"; });
 }
@@ -486,6 +500,7 @@ inline void Checks::look_at_commit(Group& group, GroupId id, NodeId node, const 
            });
     }
     apply(group, id, entry);
+    if (id == kSystemGroup) follow_map(group.records);
     if (id == kSystemGroup && !has_direct_changes_) check_successor(group.records);
     if (id == kSystemGroup && !has_direct_changes_) check_leaving(group.records);
     ++world_.counters().entries;
@@ -601,9 +616,31 @@ inline void Checks::apply(Group& group, GroupId id, const raft::Entry& entry) {
   ChangeBatch batch(group.records);
   const auto outcomes = group.machine->apply(batch, {entry});
   must(bool(outcomes), "apply", [&] { return outcomes ? "" : outcomes.error().text; });
+  const bool was_closed =
+      id != kSystemGroup &&
+      static_cast<KeyValueMachine&>(*group.machine).guard().current()->ownership->is_closed;
   change(group.records, batch.changes());
+  group.machine->committed();
+  if (id != kSystemGroup && !was_closed)
+    group.closed_at_ms = static_cast<KeyValueMachine&>(*group.machine).time_ms();
   group.states.push_back(hash_of(group.records));
   if (group.states.size() % 8 == 0) check_index_of(id, group.records);
+}
+
+inline void Checks::follow_map(const Records& system) {
+  const std::optional<Move> before = map_.move;
+  map_ = read_shard_map(RecordMap(system))->value_or(map_);
+  for (const GroupInfo& shard : map_.shards) {
+    if (shard.founders.empty() || groups_[shard.id].founders) continue;
+    groups_[shard.id].founders = {shard.replicas, {}, {}};
+  }
+  if (!map_.move || map_.move == before) return;
+  if (map_.move->decision == Move::Decision::kCancelled) ++world_.counters().cancelled_moves;
+  if (map_.move->decision != Move::Decision::kMoved) return;
+  ++world_.counters().moves;
+  const Group& source = groups_.at(map_.move->from);
+  audit_move(map_.move->keys, source.records, groups_.at(map_.move->to).records,
+             source.closed_at_ms);
 }
 
 inline void Checks::state_written(NodeId node, GroupId id, Index applied, std::uint64_t hash) {
@@ -693,6 +730,7 @@ inline void Checks::stamped(const Stamp& stamp) {
 inline void Checks::check_index_of(GroupId id, const Records& records) {
   if (id == kSystemGroup) return;
   const MachineState state = state_of(id, records);
+  const Ownership ownership = ownership_of(records);
   std::size_t keys = 0;
   std::size_t ending = 0;
   std::size_t rows = 0;
@@ -705,6 +743,12 @@ inline void Checks::check_index_of(GroupId id, const Records& records) {
     if (!place) continue;
     const std::optional<std::uint32_t> database = counts.database_of(place->number);
     if (!database) continue;  // it was emptied
+    if (const KeyUnit unit = unit_of(*database, static_cast<Slot>(place->position >> 48));
+        ownership.absent.has(unit)) {
+      must(ownership.role != Ownership::Role::kIdle && ownership.keys.has(unit), "move",
+           "a row was not purged");
+      continue;
+    }
     rows += is_index ? 1 : 0;
     if (is_index) continue;
     ++keys;

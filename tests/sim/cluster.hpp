@@ -72,7 +72,12 @@ class Cluster final : private ProcessHost, private PacketReceiver {
   [[nodiscard]] Process* leading(GroupId group);  // null: nobody
   [[nodiscard]] NodeId leader() const;            // of clients' data; 0: nobody
   [[nodiscard]] std::string states() const;
-  [[nodiscard]] const std::vector<GroupId>& groups() const { return groups_; }
+  [[nodiscard]] std::vector<GroupId> groups() const {
+    std::vector<GroupId> existing = groups_;
+    const ShardMap& map = checks_.map().shards.empty() ? scenario_.routing.map() : checks_.map();
+    existing.resize(map.shards.size() + map.other_groups.size());
+    return existing;
+  }
   // The state of each node, for the recording of the run.
   void record_states();
   [[nodiscard]] const test::LeaderTime& leader_time() const { return leader_time_; }

@@ -103,7 +103,7 @@ inline Question MultiShardLoad::change(std::vector<std::string> words, test::His
       static const RoutingTable kRouting(founding_map(kShards));
       const GroupId shard = kRouting.shard_of(0, slot_of(part.key));
       const bool has_failed =
-          names.find(part.key) != std::string::npos ||
+
           names.find("shard " + std::to_string(shard.value)) != std::string::npos;
       if (has_failed && was_refused) continue;
       if (reply != nullptr && !has_failed) part.returned = world_.now_us();

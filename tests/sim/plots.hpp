@@ -1,7 +1,7 @@
 // Plots: scenarios that lead to a situation that independent random faults reach too rarely. A plot
 // sets the order of a few events; their times, the weather and the victims are still drawn.
 //
-// Ten seeds of 64 have a plot; with many shards, eight more.
+// Ten seeds of 64 have a plot; with many shards, 16 more.
 // `scripts/sim --seeds N --only PLOT` runs only those.
 #ifndef SESHAT_TESTS_SIM_PLOTS_HPP
 #define SESHAT_TESTS_SIM_PLOTS_HPP
@@ -227,6 +227,32 @@ inline Scenario multi_shard(Random random, std::uint64_t seed) {
   return scenario;
 }
 
+// The clients of moves/bank.hpp and of the queues, while keys move. Some runs begin with one shard.
+inline Scenario moves(Random random, std::uint64_t seed) {
+  Scenario scenario = stage(random, seed, random.chance(600) ? 3 : 5, 10 * kSecond);
+  scenario.plot = "moves";
+  scenario.clients.clear();
+  scenario.keys = 0;
+  scenario.moves_keys = true;
+  scenario.move_piece_bytes = random.scattered(200, 20'000);
+  scenario.forwards = random.chance(800);
+  scenario.queue_clients = 8;
+  scenario.client_timeout_us = 4 * kSecond;
+  scenario.raft.max_log_memory_size_bytes = 1 << 20;
+  scenario.raft.applied_tail_size_bytes = 30'000;
+  scenario.network.max_delay_us = random.scattered(200, 5 * kMillisecond);
+  scenario.network.loss_permille /= 20;
+  scenario_detail::draw_faults(random.fork(4), scenario);
+  if (random.chance(500))
+    std::erase_if(scenario.faults, [&](const Fault&) { return random.chance(700); });
+  if (random.chance(400)) scenario_detail::draw_compaction(random.fork(5), scenario);
+  scenario.compaction.piece_size_bytes = 10'000;
+  if (random.chance(250)) scenario_detail::draw_changes(random.fork(6), scenario);
+  std::erase_if(scenario.changes,
+                [](const auto& change) { return change.kind == ChangeKind::kDirect; });
+  return scenario;
+}
+
 struct Plot {
   std::string_view name;
   std::uint64_t remainder;  // of its seeds, modulo kPlotPeriod
@@ -263,9 +289,10 @@ inline Scenario draw_one_shard(std::uint64_t seed) {
 inline Scenario draw_many_shards(std::uint64_t seed) {
   Random random = Random(seed).fork(0x54a2);
   const bool is_multi_shard = seed % 8 == 0;
-  Scenario scenario =
-      is_multi_shard ? plot_detail::multi_shard(random.fork(1), seed) : draw_one_shard(seed);
-  scenario.routing = RoutingTable(founding_map(3));
+  Scenario scenario = is_multi_shard  ? plot_detail::multi_shard(random.fork(1), seed)
+                      : seed % 8 == 4 ? plot_detail::moves(random.fork(1), seed)
+                                      : draw_one_shard(seed);
+  scenario.routing = RoutingTable(founding_map(scenario.moves_keys && random.chance(400) ? 1 : 3));
   if (random.chance(200) && !is_multi_shard) scenario.replication_factor = 1;
   if (!is_multi_shard) scenario.queue_database = static_cast<std::uint32_t>(random.between(1, 3));
   for (std::uint64_t left = random.below(3); left > 0; --left) {
@@ -284,6 +311,7 @@ inline Scenario draw_scenario(std::uint64_t seed) {
 inline std::optional<bool> is_of_kind(const Scenario& scenario, std::string_view kind) {
   if (kind == "shards") return scenario.routing.is_sharded(0);
   if (kind == "multi-shard") return scenario.is_multi_shard;
+  if (kind == "moves") return scenario.moves_keys;
   if (kind == "members") return scenario.members_change();
   if (kind == "snapshots") return scenario.compaction.interval_entries > 0;
   if (kind == "leases") return scenario.hunts_leases;

@@ -74,6 +74,9 @@ class Process {
   // Changes the members of one group that this node leads. `may_change` is called right before.
   void change_members(GroupId group, std::vector<NodeId> voters, std::vector<NodeId> learners,
                       std::function<bool()> may_change);
+  void with_store(std::function<void(ReplicatedStore&)> work) {
+    node_->store().post([this, work = std::move(work)] { work(node_->store()); });
+  }
   void begin_stop() {
     node_->store().post([this] { node_->begin_shutdown(); });
   }
@@ -196,7 +199,8 @@ inline NodeEnvironment Process::environment() {
           .connect = connect,
           .clock = machine_.clock,
           .random = [this] { return for_node_.next(); },
-          .raft = with.scenario.raft};
+          .raft = with.scenario.raft,
+          .move_piece_bytes = with.scenario.move_piece_bytes};
 }
 
 inline Result<void> Process::start() {

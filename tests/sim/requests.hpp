@@ -28,6 +28,7 @@ class WatchedStore final : public ReplicatedStore {
 
   WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
     Request& request = begin(group, waiter);
+    request.awaits_locks = operation.awaits_locks;
     request.mark = node_.propose(group, operation, request);
     request.proposed = watch_.proposed(group, request.mark.index, std::move(operation));
     return request.mark;
@@ -42,6 +43,18 @@ class WatchedStore final : public ReplicatedStore {
   }
 
   // ---- unchanged
+  void commit(const Operation& operation, Waiter& waiter) override {
+    node_.commit(operation, waiter);
+  }
+  [[nodiscard]] WriteMark last_commit_step(GroupId group) const override {
+    return node_.last_commit_step(group);
+  }
+  [[nodiscard]] const SharedGuard& guard(GroupId group) const override {
+    return node_.guard(group);
+  }
+  void await_change(GroupId group, std::function<void()> work) override {
+    node_.await_change(group, std::move(work));
+  }
   [[nodiscard]] const RoutingTable& routing() const override { return node_.routing(); }
   [[nodiscard]] std::optional<bool> leads(GroupId group) const override {
     return node_.leads(group);
@@ -98,7 +111,9 @@ class WatchedStore final : public ReplicatedStore {
         : watch(of), asked(of.now(group)), waiter(whose) {}
     void done(const Outcome& outcome) override {
       // A forwarded operation is in the log of another node.
-      if (mark.forwarded_id == 0) watch.answered(asked.group, mark.index, proposed);
+      // One that has waited for locks got its entry later, or none.
+      if (mark.forwarded_id == 0 && !(awaits_locks && mark.was_refused()))
+        watch.answered(asked.group, mark.index, proposed);
       heard = true;
       waiter.done(outcome);
     }
@@ -121,6 +136,7 @@ class WatchedStore final : public ReplicatedStore {
     raft::Payload proposed = nullptr;
     Waiter& waiter;
     bool heard = false;
+    bool awaits_locks = false;
   };
 
   Request& begin(GroupId group, Waiter& waiter) {
@@ -174,7 +190,8 @@ class Requests {
           group(of.store_.routing().shard_of(0, slot_of(request.key))) {}
     void done(const Outcome& outcome) override {
       Reply reply;
-      reply.kind = Reply::Kind::kDone;
+      reply.kind =
+          outcome.kind == Outcome::Kind::kRetry ? Reply::Kind::kRefused : Reply::Kind::kDone;
       reply.count = outcome.integer;
       finish(reply);
     }
@@ -212,6 +229,7 @@ inline void Requests::execute(Request request) {
     return store_.read(pending.group, last_write, false, pending);
   }
   Operation operation;
+  operation.layout = store_.routing().layout();
   const bool sets = asked.action == ClientAction::kSet;
   operation.type = sets ? OperationType::kSet : OperationType::kDelete;
   operation.arguments = {asked.key};

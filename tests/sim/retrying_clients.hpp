@@ -33,6 +33,9 @@ struct Question {
   std::function<void(const resp::Value*)> heard;
   // Sent before `words`, in one pipeline. After any error, the outcome counts as unknown.
   std::vector<std::vector<std::string>> earlier = {};
+  // Makes the next question of the same connection from the reply.
+  std::function<Question(const resp::Value&)> then = {};
+  std::optional<std::uint32_t> database = {};  // nullopt: that of the queues
 };
 
 [[nodiscard]] inline bool is_unknown(const std::string& error) {
@@ -85,11 +88,13 @@ class RetryingClients {
     NodeId node = {};
     std::uint64_t attempt = 0;
     std::uint64_t give_up_us = 0;
+    std::uint64_t connection = 0;
+    bool continues = false;
   };
   using CallPtr = std::shared_ptr<Call>;
 
   void next(std::size_t client);
-  void send(const CallPtr& call);
+  void send(const CallPtr& call, bool opens = true);
   void hear(const CallPtr& call, const SessionReply& reply);
   void hear_nothing(const CallPtr& call);
   void try_again(const CallPtr& call, NodeId leader);
@@ -131,15 +136,17 @@ inline void RetryingClients::next(std::size_t number) {
 }
 
 // Each attempt has a new connection. A request that waits on an old one ends with it.
-inline void RetryingClients::send(const CallPtr& call) {
+inline void RetryingClients::send(const CallPtr& call, bool opens) {
   constexpr std::uint64_t kFirstClient = 10'000;  // others have lower numbers
   const std::uint64_t attempt = ++call->attempt;
   SessionRequest request;
   request.client = kFirstClient + call->client;
-  request.connection = next_connection_++;
-  request.opens = true;
+  if (opens) call->connection = next_connection_++;
+  request.connection = call->connection;
+  request.opens = opens;
+  call->continues = !opens;
   request.max_transaction_bytes = 1U << 20;
-  request.database = scenario_.queue_database;
+  request.database = call->question.database.value_or(scenario_.queue_database);
   request.replies = 1 + call->question.earlier.size();
   for (const auto& words : call->question.earlier) request.bytes += test::bytes_of(words);
   request.bytes += test::bytes_of(call->question.words);
@@ -162,7 +169,7 @@ inline void RetryingClients::send(const CallPtr& call) {
 }
 
 inline void RetryingClients::hear(const CallPtr& call, const SessionReply& reply) {
-  if (reply.broken) return try_again(call, {});
+  if (reply.broken) return call->continues ? finish(call) : try_again(call, {});
   const resp::Value& value = reply.replies.back();
   const std::string& text = value.text;
   const bool has_error =
@@ -172,9 +179,10 @@ inline void RetryingClients::hear(const CallPtr& call, const SessionReply& reply
   if (has_error && !names_parts(text)) {
     if (is_unknown(text)) return hear_nothing(call);
     const bool is_moved = text.starts_with("MOVED ");
-    const bool is_refused = is_moved || text.starts_with("CLUSTERDOWN") ||
-                            text.starts_with("NOQUORUM") || text.starts_with("LOADING") ||
-                            text.starts_with("ERR busy") || text == "ERR storage failure" ||
+    const bool is_refused = is_moved || text.starts_with("TRYAGAIN") ||
+                            text.starts_with("CLUSTERDOWN") || text.starts_with("NOQUORUM") ||
+                            text.starts_with("LOADING") || text.starts_with("ERR busy") ||
+                            text == "ERR storage failure" ||
                             text.starts_with("ERR some nodes run an older version");
     if (is_refused) {
       return try_again(call, is_moved ? NodeId{std::stoull(text.substr(6))} : NodeId{});
@@ -183,6 +191,10 @@ inline void RetryingClients::hear(const CallPtr& call, const SessionReply& reply
   call->question.heard(&value);
   ++world_.counters().operations;
   clients_[call->client].leader = call->node;
+  if (call->question.then) {
+    call->question = call->question.then(value);
+    return send(call, false);
+  }
   finish(call);
 }
 

@@ -199,10 +199,15 @@ struct Scenario {
   std::uint64_t replication_factor = 3;  // of many shards
   std::uint32_t queue_database = 0;      // of `queue_clients`
   bool is_multi_shard = false;           // they send the requests of multi_shard.hpp instead
+  bool moves_keys = false;               // see moves/mover.hpp
+  std::size_t move_piece_bytes = 1000;
+  static constexpr std::uint64_t kMostShards = 4;
+  // All that the run may have.
 
   [[nodiscard]] std::vector<GroupId> groups() const {
     std::vector<GroupId> all = routing.data_groups();
     all.insert(all.begin(), kSystemGroup);
+    while (moves_keys && all.size() < kMostShards + 2) all.push_back(GroupId{all.size()});
     return all;
   }
   // Of turns in which CPU time is short: writes wait for more of them, and members that no majority

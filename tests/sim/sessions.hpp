@@ -132,7 +132,7 @@ class Sessions final {
   std::vector<std::unique_ptr<Connection>> left_;
   BlockedClients blocked_;
   bool attention_ = false;
-  Host host_of_remote_reads_{*this, 0};
+  Host host_of_remote_reads_{*this, 1 << 20};
   RemoteReads remote_reads_{host_of_remote_reads_};
 };
 

@@ -97,6 +97,19 @@ TEST_CASE("40 seeds with three shards break no promise", "[sim]") {
   }
 }
 
+TEST_CASE("a bank keeps its sum while its accounts move", "[sim]") {
+  Counters sum;
+  for (std::uint64_t i = 10; i < 20; ++i) {
+    const Result result = run(kFirstSeedWithShards + 8 * i + 4, {});
+    INFO(8 * i + 4 << ": " << result.detail);
+    CHECK(!result.violation);
+    sum.add(result.counters);
+  }
+  CHECK(sum.moves > 0);
+  CHECK(sum.cancelled_moves > 0);
+  CHECK(sum.transactions > 0);
+}
+
 // 1179: a snapshot of a shard without entries. 2215: a broken snapshot transfer kept a replica.
 // 119217322646: a leader that was elected twice in one tick never sent its snapshot.
 TEST_CASE("seeds with three shards that once failed break no promise", "[sim]") {

@@ -38,6 +38,7 @@
 #include "sim/cluster.hpp"
 #include "sim/consumer_groups.hpp"
 #include "sim/faults.hpp"
+#include "sim/moves/mover.hpp"
 #include "sim/multi_shard.hpp"
 #include "sim/plots.hpp"
 #include "sim/queues.hpp"
@@ -99,6 +100,7 @@ class Simulation final {
         retrying_(
             world_, scenario_, scenario_.queue_clients,
             [this](std::size_t client, Random& random) {
+              if (scenario_.moves_keys && client >= 2) return bank_.draw(random);
               if (scenario_.is_multi_shard) return multi_shard_.draw(client, random);
               if (random.chance(200)) return tallies_.draw(random);
               return random.chance(350) ? groups_.draw(client, random)
@@ -146,6 +148,7 @@ class Simulation final {
   void probe(Request request, const std::shared_ptr<std::optional<Reply>>& done,
              std::uint64_t turn);
   void expect_members();
+  void expect_end_of_moves();
   void expect_convergence();
   [[nodiscard]] bool converged(GroupId group) const;
   [[nodiscard]] bool minority_may_break() const;
@@ -172,6 +175,8 @@ class Simulation final {
   RetryingClients retrying_;
   Faults faults_;
   Administrator administrator_;
+  Bank bank_{world_};
+  Mover mover_{world_, scenario_, cluster_};
   bool is_calm_ = false;
   std::uint64_t probes_ = 0;
   test::History final_reads_;
@@ -222,11 +227,14 @@ inline void Simulation::play() {
   clients_.start();
   transactors_.start();
   retrying_.start();
+  if (scenario_.moves_keys) mover_.start();
   world_.run_until(scenario_.faults_end_us, never);
   calm();
   clients_.stop();
   transactors_.stop();
   retrying_.stop();
+  mover_.stop();
+  if (scenario_.moves_keys) expect_end_of_moves();
   expect_write("after all was mended");
   world_.run_until(world_.now_us() + scenario_.client_timeout_us + kSecond,
                    [this] { return clients_.idle() && transactors_.idle() && retrying_.idle(); });
@@ -261,6 +269,13 @@ inline void Simulation::play() {
     queues_.check(asked);
     groups_.check(asked);
     tallies_.check(asked);
+  }
+  if (scenario_.moves_keys) {
+    const auto in_database_0 = [this](const std::vector<std::string>& words) {
+      return ask(words, 0);
+    };
+    bank_.read_all(in_database_0);
+    mover_.check(in_database_0);
   }
   check_end();
 }
@@ -370,13 +385,15 @@ inline void Simulation::ask_until_answered(
                  [this, words, database, reply] { ask_until_answered(words, database, reply); });
   };
   const raft::Raft* leading =
-      cluster_.leader_of(scenario_.routing.shard_of(database, slot_of(words[1])));
+      cluster_.leader_of((scenario_.moves_keys ? RoutingTable(checks_.map()) : scenario_.routing)
+                             .shard_of(database, slot_of(words[1])));
   if (leading == nullptr) return again();
   SessionRequest request;
   request.client = 1'000'000;
   request.connection = ++probes_;
   request.opens = true;
   request.database = database;
+  if (scenario_.moves_keys) request.max_transaction_bytes = 1 << 20;
   request.bytes = test::bytes_of(words);
   request.replies = 1;
   request.answer = [reply, again](const SessionReply& answer) {
@@ -397,6 +414,7 @@ inline void Simulation::check_end() {
   const test::History& transactions = transactors_.history();
   history.insert(history.end(), transactions.begin(), transactions.end());
   history.insert(history.end(), multi_shard_.history().begin(), multi_shard_.history().end());
+  history.insert(history.end(), bank_.history().begin(), bank_.history().end());
   history.insert(history.end(), final_reads_.begin(), final_reads_.end());
   const test::Verdict verdict = checker.check(history);
   if (verdict.gave_up) ++world_.counters().undecided;
@@ -440,6 +458,17 @@ inline void Simulation::expect_members() {
     return "the members are not those wanted" + cluster_.states() + "\n  " + administrator_.tell();
   });
   expect_convergence();
+}
+
+inline void Simulation::expect_end_of_moves() {
+  world_.run_until(world_.now_us() + patience_us(),
+                   [this] { return retrying_.idle() && mover_.has_no_transactions(); });
+  must(mover_.has_no_transactions(), "no progress",
+       [this] { return "a transaction stays open" + cluster_.states(); });
+  world_.run_until(world_.now_us() + 12 * patience_us(),
+                   [this] { return !is_moving(checks_.map()); });
+  must(!is_moving(checks_.map()), "no progress",
+       [this] { return "keys are still moving" + cluster_.states(); });
 }
 
 // Of fewer than three voters none can be spared.

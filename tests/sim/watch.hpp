@@ -198,6 +198,7 @@ inline void NodeWatch::turn_ended() {
 inline void NodeWatch::take_answers() {
   for (const Arrived& answer : taken_) {
     if (!node_->parts().cluster.membership().is_peer(answer.from, answer.incarnation)) continue;
+    if (!groups_.contains(answer.group)) continue;
     Group& group = groups_[answer.group];
     group.answered_at_tick[answer.from] = ticks_;
     if (answer.term != group.leads_in) continue;

@@ -144,9 +144,13 @@ struct Counters {
   std::uint64_t refused_starts = 0;   // for settings that contradict how a node began
   std::uint64_t received = 0;         // elements of queues, and entries of streams
   std::uint64_t confirmed = 0;        // runs in which a majority had written the same data
+  std::uint64_t moves = 0;
+  std::uint64_t cancelled_moves = 0;
 
   void add(const Counters& other) {
     events += other.events;
+    moves += other.moves;
+    cancelled_moves += other.cancelled_moves;
     simulated_us += other.simulated_us;
     faults += other.faults;
     restarts += other.restarts;

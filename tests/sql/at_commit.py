@@ -80,6 +80,20 @@ def check_drop_after_restart(cluster, node):
     same(cluster.primary().redis("GET", "last"), b"700")
 
 
+@case
+def keys_move():
+    """each command runs once and in its order while its key moves to other shards"""
+    with Cluster(1) as cluster, concurrent.futures.ThreadPoolExecutor() as pool:
+        node, count = cluster.primary(), 0
+        moves = pool.submit(lambda: [node.seshat("reshard", shards, "--force").returncode for shards in (3, 4, 1)])
+        while not moves.done():
+            count += 1
+            node.sql(f"SELECT seshat.at_commit('RPUSH', key, '{count}') FROM unnest(ARRAY['alice', 'bob', 'x']) AS key")
+        same(moves.result(), [0, 0, 0])
+        for key in ("alice", "bob", "x"):
+            same([int(value) for _, value in node.redis("LRANGE", key, "0", "-1")], list(range(1, count + 1)))
+
+
 @slow_case
 def dead_shard():
     """a dead shard delays only its own commands, whose commits return with a warning"""

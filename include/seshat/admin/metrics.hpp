@@ -295,6 +295,16 @@ class MetricsPage {
           node_.reachable_members);
     gauge("seshat_cluster_nodes", "Members of the cluster", node_.members);
     gauge("cluster_shards_healthy", "Shards that have a leader", node_.shards_with_leader);
+    gauge("seshat_move_active", "1 while a reshard or a move of keys is under way",
+          node_.moves.is_active ? 1 : 0);
+    gauge("seshat_move_waiting", "1 while it waits; seshat shards says why",
+          node_.moves.problem.empty() ? 0 : 1);
+    gauge("seshat_move_done_percent", "How many of its slots and databases have moved",
+          node_.moves.percent);
+    gauge("seshat_move_sent_bytes", "What its current step has copied", node_.moves.sent_bytes);
+    gauge("seshat_prepared_transactions",
+          "Transactions over several shards that lock keys on this node",
+          node_.prepared_transactions);
     gauge("seshat_has_leader", "1 if this node knows a leader for each of its groups",
           sum_of_groups(&GroupMetrics::has_leader) == node_.groups.size() ? 1 : 0);
     counter("seshat_leader_changes_seen_total", "New leaders, of all groups together",

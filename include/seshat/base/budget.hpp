@@ -126,6 +126,7 @@ class LimitedBatch final : public LimitedRows<Batch> {
     return check();
   }
   void exceed() { is_exceeded_ = true; }
+  void set_budget(const Budget& budget) { budget_ = budget; }
   // The size of the changed rows, each as it is now.
   [[nodiscard]] std::uint64_t changed_bytes() const { return changed_bytes_; }
 

@@ -24,6 +24,7 @@ enum class Lookup : std::uint8_t {
   kNotInMemory,  // only the disk has the answer: use a map that may wait for it
   kFailed,       // the disk has failed, or its data is damaged
   kDue,          // expired by the leader's clock, but not yet by the state's time: see ReadTimes
+  kGuarded,      // the key is locked, or has moved: see kv/shards/guard.hpp
 };
 
 class OrderedMap {

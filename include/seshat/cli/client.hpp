@@ -338,6 +338,12 @@ struct Options {
   bool json = false;
   bool help = false;
   std::uint64_t shard = 0;  // of `transfer-leader`; 0: none
+  // Of `reshard` and `move`
+  bool cancels = false;
+  bool keeps_database_0 = false;
+  std::string slots;
+  std::string database;
+  std::string to;
   // Of `backup` and `restore`
   bool verify = false;  // also of `import`, as are the next three
   bool skips_unsupported = false;

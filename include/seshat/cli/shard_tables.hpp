@@ -35,6 +35,18 @@ inline std::string list_cell(const resp::Value& row, std::string_view name, std:
   return text;
 }
 
+// "0-99,200-299,...". --json has all ranges.
+inline std::string slots_cell(const resp::Value& shard) {
+  constexpr std::size_t kMostNumbers = 8;
+  const resp::Value* slots = field(shard, "slots");
+  std::string text;
+  for (std::size_t i = 0; slots != nullptr && i < slots->elements.size(); ++i) {
+    if (i == kMostNumbers) return text + ",...";
+    text += (i == 0 ? "" : i % 2 == 0 ? "," : "-") + std::to_string(slots->elements[i].integer);
+  }
+  return text;
+}
+
 inline bool is_of_many_shards(const resp::Value& row) { return cell(row, "kind") == "shard"; }
 
 }  // namespace detail
@@ -57,12 +69,11 @@ inline bool is_of_many_shards(const resp::Value& row) { return cell(row, "kind")
     const std::string wanted = detail::list_cell(shard, "wanted-replicas", 9);
     if (wanted != replicas) replicas += "->" + wanted;
     const bool is_known = detail::number(shard, "keys").has_value();
-    table.add({cell(shard, "shard"), cell(shard, "first-slot") + "-" + cell(shard, "last-slot"),
-               detail::list_cell(shard, "databases", 4), cell(shard, "leader"),
-               cell(shard, "preferred-leader"), replicas,
-               is_known ? count_text(number("keys")) : "-",
-               is_known ? size_text(number("bytes")) : "-",
-               is_known ? count_text(number("writes-per-sec")) : "-"});
+    table.add(
+        {cell(shard, "shard"), detail::slots_cell(shard), detail::list_cell(shard, "databases", 4),
+         cell(shard, "leader"), cell(shard, "preferred-leader"), replicas,
+         is_known ? count_text(number("keys")) : "-", is_known ? size_text(number("bytes")) : "-",
+         is_known ? count_text(number("writes-per-sec")) : "-"});
   }
   return table.text();
 }

@@ -42,6 +42,9 @@ struct Subcommand {
   bool is_import = false;      // then is_restore, too, because it has the same flags
   bool is_live = false;        // it refreshes a page for people, and has no JSON
   bool is_sql = false;         // `argument` may have arguments of its own
+  bool moves_keys = false;     // then it is one of the next two
+  bool is_reshard = false;
+  bool is_move = false;
   std::string_view summary;
   std::string_view details;
   std::string_view done = {};  // printed on success, with %s for the argument; empty: print a table
@@ -79,6 +82,31 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "returns to its PREFERRED leader when that node has been up for 10 seconds. While\n"
          "REPLICAS move, the old and the new nodes are shown. KEYS, SIZE and WRITES/S describe\n"
          "the replica on the node that was asked, or else that of the leader."},
+    {.name = "reshard",
+     .command = "SESHAT.RESHARD",
+     .argument = "NUMBER",
+     .takes_force = true,
+     .moves_keys = true,
+     .is_reshard = true,
+     .summary = "change the number of shards, while clients are served",
+     .details =
+         "NUMBER is from 1 to 32. This shows the progress until all keys have moved. The cluster\n"
+         "continues by itself after Ctrl-C, and after any crash; the same command shows it again.\n"
+         "\n"
+         "With many shards, some commands fail that one shard allows. If this change has that\n"
+         "effect, it only says so, and counts such commands. Repeat it with --force then.",
+     .done = "done"},
+    {.name = "move",
+     .command = "SESHAT.MOVE",
+     .takes_force = true,
+     .moves_keys = true,
+     .is_move = true,
+     .summary = "move slots or a database to another shard",
+     .details = "  seshat move --slots 0-999 --to 5\n"
+                "  seshat move --database 3 --to new\n"
+                "\n"
+                "Progress, crashes and --force are as for `seshat reshard`.",
+     .done = "done"},
     {.name = "top",
      .command = "SESHAT.STATUS",
      .is_live = true,
@@ -282,6 +310,14 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
     {"--force", "", "skip a safety check; see above", &Subcommand::takes_force},
     {"--all", "", "show every Raft group", &Subcommand::takes_all},
     {"--shard", "NUMBER", "the shard; `seshat shards` lists them", &Subcommand::takes_shard},
+    {"--keep-database-0", "", "keep database 0 in one shard, and divide the other databases",
+     &Subcommand::is_reshard},
+    {"--slots", "FIRST-LAST", "slots of database 0; CLUSTER KEYSLOT gives that of a key",
+     &Subcommand::is_move},
+    {"--database", "NUMBER", "a whole database", &Subcommand::is_move},
+    {"--to", "SHARD", "a shard that `seshat shards` lists, or new", &Subcommand::is_move},
+    {"--cancel", "", "end the change that is under way; what has moved stays there",
+     &Subcommand::moves_keys},
     {"--yes", "", "do it; without this flag, nothing is changed", &Subcommand::takes_yes},
     {"--every", "TIME", "make a backup each TIME, such as 30m, 1h or 1d; FILE is a directory",
      &Subcommand::is_backup},
@@ -376,6 +412,7 @@ inline void append_option(std::string& out, std::string_view option, std::string
     return usage + " [--addr HOST:PORT] " + std::string(subcommand.argument) + " [ARGUMENT]...";
   }
   if (!subcommand.argument.empty()) usage += " " + std::string(subcommand.argument);
+  if (subcommand.is_move) usage += " --slots FIRST-LAST | --database NUMBER --to SHARD";
   if (subcommand.takes_force) usage += " [--force]";
   if (subcommand.takes_all) usage += " [--all]";
   if (subcommand.takes_shard) usage += " [--shard NUMBER]";

@@ -23,6 +23,8 @@ class CallbackWaiters {
     const std::uint64_t id = next_id_++;
     return waiting_.try_emplace(id, *this, id, std::move(callback)).first->second;
   }
+  // At the beginning of a callback that gets null: the reason.
+  [[nodiscard]] Refusal refusal() const { return refusal_; }
 
  private:
   class Waiting final : public Waiter {
@@ -32,7 +34,10 @@ class CallbackWaiters {
 
     void done(const Outcome& outcome) override { end(&outcome); }
     void readable() override { done({}); }
-    void failed(Refusal /*refusal*/) override { end(nullptr); }
+    void failed(Refusal refusal) override {
+      all_.refusal_ = refusal;
+      end(nullptr);
+    }
     [[nodiscard]] bool is_forwarded() const override { return true; }
 
    private:
@@ -49,6 +54,7 @@ class CallbackWaiters {
 
   std::map<std::uint64_t, Waiting> waiting_;
   std::uint64_t next_id_ = 0;
+  Refusal refusal_ = Refusal::kUnknown;
 };
 
 }  // namespace seshat

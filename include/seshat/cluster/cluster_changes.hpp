@@ -99,6 +99,7 @@ class ClusterChanges {
     for (const auto& [node, wanted] : states_) {
       if (wanted.state == MemberState::kLeaving) overrides.leaving.push_back(node);
     }
+    overrides.moves = moves_;
     return overrides;
   }
 
@@ -203,6 +204,7 @@ class ClusterChanges {
            std::to_string(live) + " can be reached, too few for a majority (" +
            std::to_string(needed) + " are needed): start other nodes first, or use FORCE";
   }
+  void plan_moves(const AdminRequest& request, Answer answer);
   void prefer_leader(const AdminRequest& request, Answer answer);
   void transfer(const AdminRequest& request, bool everywhere, Answer answer);
   [[nodiscard]] Progress transfer_group(Replica& replica, NodeId to, bool everywhere,
@@ -368,6 +370,7 @@ class ClusterChanges {
   std::map<NodeId, Wanted> states_;
   std::map<GroupId, std::pair<NodeId, std::uint64_t>>
       preferences_;  // with the epoch of the request
+  std::optional<AdminRequest> moves_;
   std::deque<Waiting> waiting_;
   bool removed_ = false;
   std::uint64_t next_transfer_ms_ = 0;
@@ -439,6 +442,8 @@ inline void ClusterChanges::change(const AdminRequest& request, Answer answer) {
   if (!leads_system()) return answer(not_leader());
   if (request.action == AdminAction::kPreferLeader)
     return prefer_leader(request, std::move(answer));
+  if (request.action >= AdminAction::kReshard && request.action <= AdminAction::kCancelMoves)
+    return plan_moves(request, std::move(answer));
   const bool leave = request.action == AdminAction::kLeave;
   if (!leave && request.action != AdminAction::kPromote) {
     return answer({CallStatus::kRefused, "this action can't be sent to another node"});
@@ -489,10 +494,32 @@ inline std::optional<std::string> ClusterChanges::why_not_promote(NodeId node, b
   return lacks_live_majority(voters);
 }
 
+// The answer comes when the plan is recorded.
+inline void ClusterChanges::plan_moves(const AdminRequest& request, Answer answer) {
+  if (placement_ == nullptr || !placement_->map() || !system().raft().is_current() || moves_) {
+    return answer({CallStatus::kNotReady, "the leader is not ready for this request"});
+  }
+  if (!membership_.all_know_operation_version(kDatabasesOperationVersion)) {
+    return answer(
+        {CallStatus::kRefused, "some nodes run an older version of seshat; upgrade them"});
+  }
+  moves_ = request;
+  const auto verdict = [this] { return move_plans::answer_to(*placement_->map(), *moves_); };
+  wait_for(
+      {}, [verdict] { return verdict() ? Progress::kDone : Progress::kRequested; },
+      [this, verdict, answer = std::move(answer)](const CallReply& otherwise) {
+        const CallReply reply = verdict().value_or(otherwise);
+        moves_.reset();
+        answer(reply);
+      });
+}
+
 // The leader of the shard hands over when it sees the new preference (cluster/preferred_leaders.hpp).
 inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer answer) {
   const NodeId node = request.node;
   const GroupId shard = request.shard;
+  if (shard == kFirstDataGroup && !shards_.empty())
+    return answer({CallStatus::kRefused, "shard 1 is on all nodes, so do not name it"});
   if (!shards_.contains(shard)) {
     return answer({CallStatus::kRefused, shards_.empty()
                                              ? "this cluster has one shard, so do not name it"
@@ -552,7 +579,8 @@ inline void ClusterChanges::transfer(const AdminRequest& request, bool everywher
   };
   progress();
   wait_for(to, progress, [this, answer = std::move(answer)](CallReply reply) {
-    if (reply.status == CallStatus::kAccepted && !shards_.empty()) {
+    if (reply.status == CallStatus::kAccepted && !shards_.empty() &&
+        !(placement_->map() && owners_of(*placement_->map()).contains(kFirstDataGroup))) {
       reply.reason =
           "the node now leads groups 0 and 1, which have no keys; for a shard, add --shard";
     }

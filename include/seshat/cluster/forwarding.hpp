@@ -288,7 +288,8 @@ class Forwarding {
   void run_remote_reads();
   void finish(SentRequest& request, ForwardedReply& reply);
   static void fail(SentRequest& request, Refusal of_write, Refusal of_reads) {
-    if (request.is_rpc && of_write != Refusal::kReplyTooLarge) of_write = of_reads;
+    if (request.is_rpc && of_write != Refusal::kReplyTooLarge && of_write != Refusal::kRetry)
+      of_write = of_reads;
     if (request.writer != nullptr) return request.writer->failed(of_write);
     for (Waiter* reader : request.readers) reader->failed(of_reads);
   }
@@ -306,10 +307,12 @@ class Forwarding {
 
   // The index of the last unanswered write of that node and group, up to this id; 0: none.
   [[nodiscard]] Index index_of(const AskedKey& up_to) const {
-    auto behind = asked_writes_.upper_bound(up_to);
-    if (behind == asked_writes_.begin()) return {};
-    const auto& [key, asked] = *--behind;
-    return key.from == up_to.from && key.group == up_to.group ? asked->index : Index{};
+    for (auto behind = asked_writes_.upper_bound(up_to); behind != asked_writes_.begin();) {
+      const auto& [key, asked] = *--behind;
+      if (key.from != up_to.from || key.group != up_to.group) break;
+      if (asked->index != Index{}) return asked->index;  // one that waits for locks has none
+    }
+    return {};
   }
   Sent send_reply(NodeId to, std::optional<MessageKind> rpc, ForwardedReply reply) {
     if (!rpc) return host_.send_forwarded(to, std::move(reply));
@@ -469,12 +472,12 @@ inline void Forwarding::finish(SentRequest& request, ForwardedReply& reply) {
   if (has_listener()) report_answer(request, reply);
   if (reply.refusal != 0) {
     // A newer node may send a number that this version does not know.
-    const bool is_known = reply.refusal <= static_cast<std::uint32_t>(Refusal::kRequestTooLarge);
+    const bool is_known = reply.refusal <= static_cast<std::uint32_t>(Refusal::kRetry);
     const Refusal refusal = is_known ? static_cast<Refusal>(reply.refusal) : Refusal::kUnknown;
     return fail(request, refusal, no_leader_refusal(request.group));
   }
   if (request.writer != nullptr) {
-    if (reply.outcome > static_cast<std::uint32_t>(Outcome::Kind::kTooLarge)) {
+    if (reply.outcome > static_cast<std::uint32_t>(Outcome::Kind::kRetry)) {
       return request.writer->failed(Refusal::kUnknown);
     }
     Index& answered = answered_index_[request.group];

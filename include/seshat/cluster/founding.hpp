@@ -131,8 +131,7 @@ inline std::string other_shards(const FoundingPast& past, const FoundingSettings
   const std::string setting = "cluster.shards = " + std::to_string(settings.shards);
   if (past.has_cluster()) {
     return setting + " is ignored, because this cluster was founded with " +
-           shards_text(past.shards) +
-           ". To change that, restore a backup into a new cluster (seshat restore --shards)";
+           shards_text(past.shards) + ". To change that, use seshat reshard";
   }
   return setting + " contradicts how this node was first started: with " +
          shards_text(past.shards) +

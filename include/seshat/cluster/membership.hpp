@@ -74,7 +74,7 @@ class Membership {
   }
   void set_map(const ShardMap& map) {
     fenced_ = map.fenced;
-    self_.shards = static_cast<std::uint32_t>(map.shards.size());
+    self_.shards = founding_shards(map);
     set_addresses(addresses_);
   }
   // Two nodes that join at the same time refuse each other until their logs have arrived. These

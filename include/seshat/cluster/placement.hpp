@@ -36,6 +36,7 @@
 
 #include "seshat/base/clock.hpp"
 #include "seshat/cluster/membership.hpp"
+#include "seshat/cluster/move_plans.hpp"
 #include "seshat/cluster/preferred_leaders.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/cluster/replica_choice.hpp"
@@ -55,12 +56,14 @@ class Placement {
     std::function<bool(NodeId)> reaches;  // true for this node
     PreferredLeaders::StatusOf status_of;
     std::uint32_t replication_factor = 0;  // for a new cluster
+    std::uint64_t replace_after_ms = 0;    // for nodes that can't be reached; 0: never
   };
   // What operators have requested.
   struct Overrides {
     std::map<GroupId, NodeId> leaders = {};
     std::vector<NodeId> leaving = {};
     bool wants_sql = false;
+    std::optional<AdminRequest> moves = {};
   };
 
   explicit Placement(Environment environment)
@@ -108,6 +111,12 @@ class Placement {
   // Call it every tick while the shard has no leader. True: this node now continues alone.
   [[nodiscard]] bool recover(GroupId id);
 
+  // ---- moves of keys (node/moves.hpp)
+  void note_report(const MoveReport& report) {
+    if (report.move >= move_report_.move) move_report_ = report;
+  }
+  void note_finished(std::uint64_t move) { finished_move_ = move; }
+
   // ---- reports
   void add_to(NodeStatus& own) const;
   // Call it for this node's own status, too.
@@ -122,7 +131,6 @@ class Placement {
   [[nodiscard]] bool is_placed(GroupId group) const {
     return group.value < kMaxGroups && by_id_[group.value] != nullptr;
   }
-  [[nodiscard]] bool places_replicas() const { return !shards_.empty(); }
   // A node has room until it reports otherwise.
   [[nodiscard]] bool has_room(NodeId node) const { return !low_disks_.contains(node); }
   // 0: this node has no replica. A replica that returns has another number than before.
@@ -202,6 +210,9 @@ class Placement {
   }
   [[nodiscard]] std::vector<NodeId> voters() const;
   void place(ShardMap& map, const Overrides& overrides) const;
+  void place_replicas(ShardMap& map, const ReplicaHosts& hosts) const;
+  [[nodiscard]] ReplicaHosts without_dead(const ReplicaHosts& hosts, std::size_t needed) const;
+  [[nodiscard]] MoveStatus move_status(const ShardMap& map) const;
   void choose_survivors(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] std::vector<NodeId> ready_members(const raft::Raft& raft, GroupId id,
                                                   Index required) const;
@@ -215,6 +226,9 @@ class Placement {
   std::array<Shard*, kMaxGroups> by_id_{};
   std::set<NodeId> low_disks_;
   std::optional<ShardMap> map_;
+  MoveReport move_report_;
+  std::uint64_t finished_move_ = 0;
+  std::map<NodeId, std::uint64_t> reached_at_ms_;
   std::vector<std::uint64_t> last_state_;  // at the last call of take_dirty()
 };
 
@@ -236,20 +250,23 @@ inline std::vector<NodeId> Placement::voters() const {
 inline ShardMap Placement::wanted_map(const Overrides& overrides) const {
   ShardMap map = map_ ? *map_ : environment_.routing.map();
   if (map.replication_factor == 0) map.replication_factor = environment_.replication_factor;
-  if (places_replicas() && environment_.membership.record()) place(map, overrides);
+  if (map_) {
+    move_plans::advance(map, {next_epoch(), overrides.moves, move_report_, finished_move_,
+                              environment_.reaches, [this](GroupId id) { return leader(id); }});
+  }
+  if (std::ranges::any_of(map.shards, &GroupInfo::is_placed) && environment_.membership.record())
+    place(map, overrides);
   for (GroupInfo& shard : map.shards) {
     if (!shard.is_placed) shard.replicas = voters();
   }
   if (overrides.wants_sql &&
       std::ranges::count(map.other_groups, GroupKind::kSql, &GroupInfo::kind) == 0) {
-    map.other_groups.push_back(
-        {.id = {groups_of(map).back().id.value + 1}, .kind = GroupKind::kSql});
+    map.other_groups.push_back({.id = move_plans::unused_id(map), .kind = GroupKind::kSql});
   }
   if (map != map_) map.epoch = next_epoch();
   return map;
 }
 
-// Moves that are not necessary come one at a time, and only while all is well.
 inline void Placement::place(ShardMap& map, const Overrides& overrides) const {
   ReplicaHosts hosts;
   for (const auto& [node, info] : environment_.membership.record()->members) {
@@ -261,13 +278,7 @@ inline void Placement::place(ShardMap& map, const Overrides& overrides) const {
   for (const NodeId node : leaving) {
     if (hosts.size() > 1 && hosts.erase(node) != 0) map.leaving.push_back(node);
   }
-  complete_replicas(map, hosts);
-  const bool is_stable =
-      map == map_ &&
-      std::ranges::all_of(shards_, [&](auto& each) { return is_as_planned(each); }) &&
-      std::ranges::all_of(hosts, [](const auto& host) { return host.second.is_reachable; });
-  if (is_stable) move_one_replica(map, hosts);
-  if (!map_ || map.shards != map_->shards) balance_leaders(map.shards);
+  place_replicas(map, without_dead(hosts, map.replication_factor));
   for (GroupInfo& shard : map.shards) {
     const auto chosen = overrides.leaders.find(shard.id);
     if (chosen == overrides.leaders.end() || !has(shard.replicas, chosen->second)) continue;
@@ -277,11 +288,97 @@ inline void Placement::place(ShardMap& map, const Overrides& overrides) const {
   choose_survivors(map, hosts);
 }
 
+// Spare shards do not count for the balance. Changes that are not necessary come one at a time, and
+// only while all is well.
+inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) const {
+  const std::set<GroupId> owners = owners_of(map);
+  ShardMap used{{}, map.replication_factor};
+  ShardMap spare = used;
+  for (const GroupInfo& shard : map.shards) {
+    if (shard.is_placed) (owners.contains(shard.id) ? used : spare).shards.push_back(shard);
+  }
+  const auto copy_back = [&](const ShardMap& from) {
+    for (const GroupInfo& shard : from.shards)
+      *std::ranges::find(map.shards, shard.id, &GroupInfo::id) = shard;
+  };
+  for (ShardMap* part : {&used, &spare}) {
+    complete_replicas(*part, hosts);
+    copy_back(*part);
+  }
+  const bool is_stable =
+      map == map_ && !is_moving(map) &&
+      std::ranges::all_of(shards_, [&](auto& each) { return is_as_planned(each); }) &&
+      std::ranges::all_of(hosts, [](const auto& host) { return host.second.is_reachable; });
+  const bool has_changed = is_stable
+                               ? move_one_replica(used, hosts)
+                               : !map_ || map.shards != map_->shards || owners != owners_of(*map_);
+  if (has_changed) balance_leaders(used.shards);
+  for (GroupInfo& shard : used.shards) {
+    if (is_placed(shard.id)) continue;  // it has started
+    for (const NodeId node : shard.replicas)
+      shard.founders[node] = environment_.membership.record()->members.at(node).incarnation;
+  }
+  copy_back(used);
+}
+
+// A dead node stays a member. When it returns, it gets replicas as a new node does.
+inline ReplicaHosts Placement::without_dead(const ReplicaHosts& hosts, std::size_t needed) const {
+  const auto is_led = [this](const Shard& shard) { return leader(shard.id()) != NodeId{}; };
+  const auto can_replace = [](const auto& host) {
+    return host.second.is_reachable && host.second.has_room;
+  };
+  if (reached_at_ms_.empty() || !std::ranges::all_of(shards_, is_led) ||
+      static_cast<std::size_t>(std::ranges::count_if(hosts, can_replace)) < needed)
+    return hosts;
+  ReplicaHosts living = hosts;
+  for (const auto& [node, at_ms] : reached_at_ms_) {
+    if (!environment_.reaches(node) &&
+        environment_.clock.now_ms() - at_ms >= environment_.replace_after_ms)
+      living.erase(node);
+  }
+  return living;
+}
+
+inline MoveStatus Placement::move_status(const ShardMap& map) const {
+  if (!map.plan) return {};
+  const MovePlan& plan = *map.plan;
+  MoveStatus status{plan.number,
+                    plan.goal,
+                    is_moving(map),
+                    plan.is_cancelled,
+                    100 * plan.moved_units / std::max(plan.total_units, 1U),
+                    {},
+                    0,
+                    {}};
+  if (!status.is_active) return status;
+  const Move move = map.move ? *map.move : move_plans::next_move(map);
+  const auto name = [](GroupId id) { return "shard " + std::to_string(id.value); };
+  status.step =
+      move.decision == Move::Decision::kNone
+          ? "copying " + move.keys.text() + " from " + name(move.from) + " to " + name(move.to)
+          : "deleting the copy of " + move.keys.text() + " in " +
+                name(move.decision == Move::Decision::kMoved ? move.from : move.to);
+  if (move_report_.move == move.number) {
+    status.sent_bytes = move_report_.sent_bytes;
+    status.problem = move_report_.problem;
+    const std::size_t units =
+        move.decision == Move::Decision::kNone ? move.keys.units().count() : 0;
+    status.percent += static_cast<std::uint32_t>(units * move_report_.percent / plan.total_units);
+  }
+  status.percent = std::min(status.percent, 99U);
+  for (const GroupId id : {move.to, move.from, kSystemGroup}) {
+    if (replicas_.contains(id) && leader(id) == NodeId{})
+      status.problem = (id == kSystemGroup ? "the cluster" : name(id)) + " has no leader";
+  }
+  return status;
+}
+
 // ---- A lost majority ----------------------------------------------------------------------------
 
 // All nodes that stay must have reported, because another one may have a newer replica.
 inline void Placement::choose_survivors(ShardMap& map, const ReplicaHosts& hosts) const {
   for (GroupInfo& info : map.shards) {
+    if (!is_placed(info.id)) continue;
     const Shard& shard = of(info.id);
     if (!hosts.contains(info.survivor) || is_as_planned(shard)) info.survivor = {};
     if (map.leaving.empty() || leader(info.id) != NodeId{}) continue;
@@ -389,6 +486,7 @@ inline void Placement::add_to(NodeStatus& own) const {
 
 inline void Placement::heard(NodeId from, const NodeStatus& status) {
   status.disk_low ? void(low_disks_.insert(from)) : void(low_disks_.erase(from));
+  if (status.move) note_report(*status.move);
   const auto system = std::ranges::find(status.groups, kSystemGroup, &GroupStatus::group);
   if (system == status.groups.end()) return;
   for (Shard& shard : shards_) {
@@ -428,6 +526,12 @@ inline bool Placement::take_dirty() {
 }
 
 inline std::vector<GroupId> Placement::refresh() {
+  if (environment_.replace_after_ms != 0) {
+    for (const auto& [node, addr] : environment_.membership.members()) {
+      if (environment_.reaches(node) || !reached_at_ms_.contains(node))
+        reached_at_ms_[node] = environment_.clock.now_ms();
+    }
+  }
   std::vector<GroupId> changed;
   for (Shard& shard : shards_) {
     const raft::Raft& raft = shard.replica->raft();
@@ -479,12 +583,14 @@ inline ClusterShard Placement::view_of(const GroupInfo& info) const {
 inline void Placement::add_to(Topology& topology, bool has_gateway) const {
   const ShardMap map = map_ ? *map_ : wanted_map({});
   for (const GroupInfo& info : map.shards) {
+    if (!info.has_keys()) continue;
     topology.shards.push_back(view_of(info));
     const Term term =
         has_replica(info.id) ? replicas_.at(info.id)->raft().current_term() : of(info.id).term;
     topology.epoch.value += term.value;
     topology.ok = topology.ok || topology.shards.back().is_led;
   }
+  topology.moves = move_status(map);
   if (has_gateway) topology.gateway = view_of({kFirstDataGroup, {{0, kSlotCount - 1}}, voters()});
 }
 

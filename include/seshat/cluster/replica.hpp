@@ -75,6 +75,9 @@ struct Outcome {
     kReply = 2,     // `reply`, in RESP3. For a transaction: the replies to all its commands
     kNone = 3,      // a transaction was not executed, because a watched key has changed
     kTooLarge = 4,  // a transaction was not executed, because it would have exceeded its limit
+    // Nothing was done, because a key is locked or has moved (kv/shards/guard.hpp). `reply` is the
+    // operation, and `integer` the index of its entry, if it had one.
+    kRetry = 5,
   };
   static constexpr std::int64_t kOutOfSteps = 1;  // `integer` of kTooLarge; 0: another limit
 
@@ -126,7 +129,12 @@ enum class Refusal : std::uint8_t {
   kBusy = 7,             // nothing was appended: too many requests wait for the leader's answer
   kReplyTooLarge = 8,    // it was executed, but the leader's answer is too large to be sent
   kRequestTooLarge = 9,  // nothing was appended: too large to be sent to the leader
+  kRetry = 10,           // nothing was done: a key is locked, or has moved
 };
+
+[[nodiscard]] constexpr bool leaves_outcome_open(Refusal refusal) {
+  return refusal == Refusal::kUnknown || refusal == Refusal::kTimeout;
+}
 
 // Receives the result of one request. Exactly one of done(), readable() and failed() is called,
 // once, perhaps before propose() or read() returns. That call may propose and read again. The

@@ -49,6 +49,19 @@ struct ClusterShard {
   bool is_placed = false;
 };
 
+// The last reshard or move that an operator has requested.
+struct MoveStatus {
+  std::uint64_t plan = 0;  // 0: there was none
+  std::string goal;
+  bool is_active = false;
+  bool is_cancelled = false;
+  std::uint32_t percent = 0;  // of its slots and databases
+  // Of the current move
+  std::string step;
+  std::uint64_t sent_bytes = 0;
+  std::string problem;  // why it waits; empty: it does not
+};
+
 struct Topology {
   NodeId self;
   Term epoch;
@@ -57,6 +70,7 @@ struct Topology {
   std::vector<ClusterShard> shards;
   // If nodes forward requests: the group of the users, as if it had all slots.
   std::optional<ClusterShard> gateway = {};
+  MoveStatus moves = {};
 
   // The first shard that `node` leads; null: none.
   [[nodiscard]] const ClusterShard* led_by(NodeId node) const {
@@ -80,6 +94,9 @@ struct Topology {
 // the dead leader of a shard, and refuses or redirects its requests.
 [[nodiscard]] inline Topology for_cluster_clients(Topology topology) {
   if (topology.gateway) topology.shards = {*topology.gateway};
+  std::erase_if(topology.shards, [](const ClusterShard& shard) { return shard.slots.empty(); });
+  for (ClusterShard& shard : topology.shards)
+    shard.is_placed = shard.is_placed || topology.shards.size() > 1;
   const auto led = std::ranges::find_if(topology.shards, &ClusterShard::is_led);
   const NodeId stand_in = led != topology.shards.end() ? led->leader : topology.self;
   for (ClusterShard& shard : std::exchange(topology.shards, {})) {

@@ -71,6 +71,15 @@ inline constexpr std::uint64_t kSearchBytes = 64;
 // nullopt: the collection is packed, or the data is damaged.
 [[nodiscard]] std::optional<Header> read_header(std::string_view data);
 [[nodiscard]] std::string write_header(const Header& header, Order order);
+// The same collection, if its pages have another number of a database. `data` must have no head.
+[[nodiscard]] inline std::string in_database(std::string_view data, std::uint32_t number) {
+  const std::optional<Header> header = read_header(data);
+  if (!header) return std::string(data);
+  std::string moved(data.substr(0, 1 + varint_bytes(header->id.slot)));
+  data.remove_prefix(moved.size() + varint_bytes(header->id.database));
+  append_varint(moved, number);
+  return moved.append(data);
+}
 // How many elements a collection has, from what is stored with its key.
 [[nodiscard]] std::uint64_t count_in(std::string_view data);
 // The hash that orders fields and members, and serves as a cursor. It must never change.

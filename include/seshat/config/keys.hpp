@@ -87,6 +87,7 @@ struct Config {
     std::uint64_t shards = 1;              // of a new cluster
     std::string join_addr;                 // empty: this node does not join a cluster
     bool auto_promote = true;
+    std::uint64_t replace_after_secs = 0;       // 0: never
     std::map<std::uint64_t, std::string> dial;  // wins over a member's replicated address
     std::string secret;                         // empty: see secret_file
     std::string secret_file;                    // see config/peer_security.hpp
@@ -453,6 +454,9 @@ inline constexpr auto kKeys = std::to_array<Key>({
                                       KeyType::kDialAddress, "--join"),
     row<&Config::Cluster::auto_promote>("cluster.auto_promote",
                                         "a node that joined becomes a voter when it has caught up"),
+    integer<&Config::Cluster::replace_after_secs>(
+        "cluster.replace_after_secs", 0, 31'536'000, "seconds",
+        "replace the replicas of a node that is dead for so long"),
     row<&Config::Cluster::dial>("cluster.dial",
                                 "other addresses for members, used only by this node"),
     secret<&Config::Cluster::secret>("cluster.secret", "a secret that all nodes share"),

@@ -298,6 +298,7 @@ void describe(auto& field, const MachineState& state) {
   field(14, state.creation_before_flush);
   field(15, state.is_dropped);
   field(16, state.is_importing);
+  field(17, state.purged_rows);
 }
 
 struct MachineStateFields : MachineState {

@@ -173,7 +173,7 @@ struct Reader {
         if constexpr (codec::Text<T>) {
           return element<Message>(in, all);
         } else if constexpr (Map<T>) {
-          MapEntry<typename T::key_type, typename T::mapped_type> entry;
+          MapEntry<typename T::key_type, typename T::mapped_type> entry{};
           const bool ok = element<Message>(in, entry);
           all.insert_or_assign(entry.key, std::move(entry.value));
           return ok && all.size() <= kMaxElements;

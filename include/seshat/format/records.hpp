@@ -18,6 +18,7 @@
 #include <vector>
 
 #include "seshat/format/databases.hpp"
+#include "seshat/format/key_set.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/slots.hpp"
 
@@ -117,7 +118,8 @@ struct MachineState {
   std::uint32_t next_database_number = kDatabases;
   // The replica was moved to another node, and its keys were deleted; see raft::Raft::is_empty.
   bool is_dropped = false;
-  bool is_importing = false;  // see kv/commands/import.hpp
+  bool is_importing = false;      // see kv/commands/import.hpp
+  std::uint64_t purged_rows = 0;  // deleted after moves, in total
 
   friend bool operator==(const MachineState&, const MachineState&) = default;
 };
@@ -169,6 +171,9 @@ enum class OperationType : std::uint8_t {
   kScripts = 19,
   kOutbox = 20,         // arguments: see kv/outbox.hpp
   kOutboxScripts = 21,  // the same, with scripts
+  kMoveStep = 22,       // arguments: a MoveStep (format/shard_steps.hpp)
+  kCommitStep = 23,     // arguments: a CommitStep, and perhaps those of a kTransaction
+  kCommitScripts = 24,  // the same, with scripts
 };
 
 // 0: this program does not know the type.
@@ -186,9 +191,12 @@ enum class OperationType : std::uint8_t {
     case OperationType::kTransaction:
     case OperationType::kRemoveExpired:
     case OperationType::kOutbox:
+    case OperationType::kMoveStep:
+    case OperationType::kCommitStep:
       return kDatabasesOperationVersion;
     case OperationType::kScripts:
     case OperationType::kOutboxScripts:
+    case OperationType::kCommitScripts:
       return kScriptOperationVersion;
   }
   return 0;
@@ -217,6 +225,7 @@ struct KeyScope {
     kDatabase = 1,  // those of the selected database
     kSlot = 2,      // those of `slot` in database 0
     kNone = 3,
+    kEachSlot = 4,  // kSlot for each script by itself, or kDatabase outside of database 0
   };
   Kind kind = Kind::kAll;
   Slot slot = 0;
@@ -251,6 +260,12 @@ struct Operation {
   std::uint64_t max_script_memory_bytes = 0;
   KeyScope scope = {};
   bool is_monitored = false;  // the node of its client shows the calls of scripts to MONITOR
+  // The next ones are 0 in a cluster that has always had one shard; see kv/shards/guard.hpp.
+  std::uint64_t layout = 0;    // of the map by which it was routed
+  std::uint32_t pipeline = 0;  // stands for its connection; 0: it has none
+  // Not 0: it runs only if no entry of its pipeline was refused at this index or later.
+  Index ordered_since = {};
+  bool awaits_locks = false;  // on the leader (node/lock_queue.hpp)
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };
@@ -293,13 +308,6 @@ struct ClusterMembership {
 
 enum class GroupKind : std::uint8_t { kData = 0, kSystem = 1, kSql = 2 };
 
-struct SlotRange {
-  Slot first = 0;
-  Slot last = 0;  // inclusive
-
-  friend bool operator==(const SlotRange&, const SlotRange&) = default;
-};
-
 struct GroupInfo {
   GroupId id;
   std::vector<SlotRange> slots = {};  // of database 0
@@ -311,18 +319,64 @@ struct GroupInfo {
   std::vector<std::uint32_t> databases = {};  // of which it has all keys; never 0
   std::uint64_t preferred_in = 0;  // the epoch in which an operator last chose its leader
   NodeId survivor = {};  // its majority is lost, and this node may continue alone; 0: none
+  // Of a shard that was added later: its first voters, with their incarnations.
+  std::map<NodeId, std::uint64_t> founders = {};
+
+  [[nodiscard]] KeySet keys() const { return {slots, databases}; }
+  [[nodiscard]] bool has_keys() const { return !slots.empty() || !databases.empty(); }
   friend bool operator==(const GroupInfo&, const GroupInfo&) = default;
+};
+
+// One attempt to move either slots or databases (node/move_sender.hpp).
+struct Move {
+  enum class Decision : std::uint8_t { kNone = 0, kMoved = 1, kCancelled = 2 };
+
+  std::uint64_t number = 0;  // the epoch in which it began
+  KeySet keys = {};
+  GroupId from = {};
+  GroupId to = {};
+  NodeId sender = {};
+  Decision decision = Decision::kNone;
+
+  friend bool operator==(const Move&, const Move&) = default;
+};
+
+struct MoveTarget {
+  GroupId to;
+  KeySet keys;
+
+  friend bool operator==(const MoveTarget&, const MoveTarget&) = default;
+};
+
+// What an operator has requested last (cluster/move_plans.hpp).
+struct MovePlan {
+  std::uint64_t number = 0;              // the epoch in which it began
+  std::string goal = {};                 // for users: "reshard to 12 shards"
+  std::vector<MoveTarget> targets = {};  // that are not reached yet
+  std::uint32_t total_units = 0;
+  std::uint32_t moved_units = 0;
+  std::uint32_t failures = 0;  // of recent moves
+  bool is_cancelled = false;
+
+  friend bool operator==(const MovePlan&, const MovePlan&) = default;
 };
 
 // See format/shard_map.hpp.
 struct ShardMap {
-  std::vector<GroupInfo> shards;  // the groups that have keys
+  std::vector<GroupInfo> shards;  // the groups that have keys, and spare ones
   std::uint32_t replication_factor = 0;
   std::vector<NodeId> leaving = {};  // they leave the cluster as soon as they have no replicas
 
   std::uint64_t epoch = 0;  // the index of the log entry that has recorded it
   std::vector<GroupInfo> other_groups = {};
   std::vector<std::uint64_t> fenced = {};  // incarnations of lost nodes, which all others refuse
+  // Epochs: when keys last got another shard or other rules, and when the rules last changed.
+  std::uint64_t layout = 0;
+  std::uint64_t rules_since = 0;
+  std::optional<MovePlan> plan = {};
+  std::optional<Move> move = {};
+  std::uint32_t founding_shards = 0;  // 0: as many as now
+  std::vector<GroupId> retired = {};  // ids that must not be used again
   std::uint32_t version = 1;
   friend bool operator==(const ShardMap&, const ShardMap&) = default;
 };
@@ -457,6 +511,19 @@ struct GroupStatus {
   friend bool operator==(const GroupStatus&, const GroupStatus&) = default;
 };
 
+// From the sender of a move.
+struct MoveReport {
+  enum class State : std::uint8_t { kCopying = 0, kComplete = 1, kFailed = 2 };
+
+  std::uint64_t move = 0;
+  State state = State::kCopying;
+  std::uint64_t sent_bytes = 0;
+  std::string problem = {};  // why it waits, or has failed
+  std::uint32_t percent = 0;
+
+  friend bool operator==(const MoveReport&, const MoveReport&) = default;
+};
+
 // Sent to all other nodes regularly; also a sign of life.
 struct NodeStatus {
   bool disk_low = false;     // less than min_free_disk_mb is free
@@ -465,6 +532,7 @@ struct NodeStatus {
   std::uint64_t max_script_memory_bytes = 0;  // that it can afford; 0: unknown
   bool is_stopping = false;
   bool disk_has_stalled = false;  // lately
+  std::optional<MoveReport> move = {};
 
   friend bool operator==(const NodeStatus&, const NodeStatus&) = default;
 };
@@ -596,6 +664,9 @@ enum class AdminAction : std::uint8_t {
   kTransferLeader = 3,  // make `node` the leader of groups 0 and 1
   kSnapshot = 4,        // build a snapshot of all groups, on the node that is asked
   kPreferLeader = 5,    // make `node` the preferred leader of `shard`
+  kReshard = 6,         // divide all keys among `shards` shards
+  kMove = 7,            // move `keys` to `shard`; 0: to a new one
+  kCancelMoves = 8,
 };
 
 struct AdminRequest {
@@ -603,6 +674,9 @@ struct AdminRequest {
   NodeId node;
   bool force = false;
   GroupId shard = {};
+  std::uint32_t shards = 0;
+  bool keeps_database_0 = false;  // in one shard
+  std::optional<KeySet> keys = {};
 
   friend bool operator==(const AdminRequest&, const AdminRequest&) = default;
 };

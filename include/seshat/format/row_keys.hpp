@@ -17,6 +17,7 @@
 //   70 ...                                        users; see kv/users.hpp
 //   78 ...                                        what SQL has changed; see kv/outbox.hpp
 //   79                                            the mark of an import; see kv/commands/import.hpp
+//   7a, 7b ..., 7c                                ownership and locks; see kv/shards/guard.hpp
 //
 //   40, 50                                        pages of large collections, and pages that
 //                                                 nothing needs any more: collections/page_rows.hpp
@@ -133,6 +134,16 @@ inline void expiry_key(std::uint64_t expires_at_ms, std::string_view value_key, 
   const bool is_numbered = expiry_key.starts_with(kNumberedExpiryPrefix);
   std::string key(1, is_numbered ? kNumberedValuePrefix : kValuePrefix);
   return key.append(expiry_key.substr(1 + sizeof(std::uint64_t)));
+}
+
+// The key of the row that remembers when the value at `value_key`, or one with the same 16 bits of
+// hash, was last removed. The same keys of two databases rarely share a row.
+[[nodiscard]] inline std::string removal_key(std::uint32_t number, std::string_view value_key) {
+  constexpr std::uint32_t kOddFraction = 0x9e37;  // from the golden ratio
+  const std::size_t at = (number == 0 ? 0 : kNumberedBytes) + kValueKeyHeadBytes - 2;
+  const std::uint64_t hash =
+      read_big_endian(value_key.substr(at, 2)) + std::uint64_t{number} * kOddFraction;
+  return {kRemovalPrefix, static_cast<char>(hash >> 8), static_cast<char>(hash)};
 }
 
 // Reads the MachineState of a data group. kAbsent: `state` is that of an empty group.

@@ -12,12 +12,16 @@
 //                3       data     8192 to 16383         2, 4, 6 ...   placed
 //                4       SQL                                          all members
 //
+// Moves change the map (cluster/move_plans.hpp). Group 1 is a shard while it has keys. A placed shard
+// that has lost all its keys is spare: clients do not see it, and a later move uses it again.
+//
 // Threads: none inside.
 #ifndef SESHAT_FORMAT_SHARD_MAP_HPP
 #define SESHAT_FORMAT_SHARD_MAP_HPP
 
 #include <algorithm>
 #include <cstdint>
+#include <set>
 #include <string>
 #include <vector>
 
@@ -63,14 +67,51 @@ namespace seshat {
 }
 
 [[nodiscard]] inline bool is_valid(const ShardMap& map) {
-  const auto exists = [](SlotRange range) {
-    return range.first <= range.last && range.last < kSlotCount;
+  const auto is_target = [](const MoveTarget& target) {
+    return target.to.value < kMaxGroups && target.keys.is_valid();
   };
+  if (map.plan && !std::ranges::all_of(map.plan->targets, is_target)) return false;
+  if (map.move && !is_target({map.move->to, map.move->keys})) return false;
   return std::ranges::all_of(groups_of(map), [&](const GroupInfo& group) {
-    return group.id.value < kMaxGroups && group.kind <= GroupKind::kSql &&
-           std::ranges::all_of(group.slots, exists) &&
-           std::ranges::all_of(group.databases, [](std::uint32_t i) { return i < kMaxDatabases; });
+    return group.kind <= GroupKind::kSql && is_target({group.id, group.keys()});
   });
+}
+
+[[nodiscard]] inline std::uint32_t founding_shards(const ShardMap& map) {
+  return map.founding_shards != 0 ? map.founding_shards
+                                  : static_cast<std::uint32_t>(map.shards.size());
+}
+
+[[nodiscard]] inline bool is_moving(const ShardMap& map) {
+  return map.move || (map.plan && !map.plan->targets.empty());
+}
+
+// The groups that have keys, or are about to get or lose some.
+[[nodiscard]] inline std::set<GroupId> owners_of(const ShardMap& map) {
+  std::set<GroupId> owners;
+  const auto add = [&](GroupId id, const auto& keys) {
+    if (!keys.slots.empty() || !keys.databases.empty()) owners.insert(id);
+  };
+  for (const GroupInfo& shard : map.shards) add(shard.id, shard);
+  if (map.plan) {
+    for (const MoveTarget& target : map.plan->targets) add(target.to, target.keys);
+  }
+  if (map.move) add(map.move->from, map.move->keys);
+  if (map.move) add(map.move->to, map.move->keys);
+  return owners;
+}
+
+// Which keys a script can use together with a key of database 0. The rules get stricter before
+// the first key moves, and looser after the last one. A database 0 that moves at once stays whole.
+[[nodiscard]] inline KeyScope::Kind rules_of(const ShardMap& map) {
+  if (owners_of(map) == std::set{kFirstDataGroup}) return KeyScope::Kind::kAll;
+  const auto is_part = [](const auto& keys) {
+    return !keys.slots.empty() && keys.slots[0] != SlotRange{0, kSlotCount - 1};
+  };
+  const bool is_divided =
+      std::ranges::any_of(map.shards, is_part) || (map.move && is_part(map.move->keys)) ||
+      (map.plan && std::ranges::any_of(map.plan->targets, is_part, &MoveTarget::keys));
+  return is_divided ? KeyScope::Kind::kSlot : KeyScope::Kind::kDatabase;
 }
 
 [[nodiscard]] inline std::string shards_text(std::size_t count) {
@@ -85,7 +126,7 @@ class RoutingTable {
       : map_(std::move(map)), is_known_(is_known) {
     for (const GroupInfo& shard : map_.shards) {
       const auto id = static_cast<std::uint8_t>(shard.id.value);
-      shards_.push_back(shard.id);
+      if (shard.has_keys()) shards_.push_back(shard.id);
       for (const auto [first, last] : shard.slots)
         std::fill_n(&of_slot_[first], last - first + 1, id);
       for (const std::uint32_t database : shard.databases) {
@@ -94,13 +135,15 @@ class RoutingTable {
       }
     }
     for (const GroupInfo& group : groups_of(map_)) {
-      if (group.kind == GroupKind::kData) data_groups_.push_back(group.id);
+      if (group.has_keys() || group.id == kFirstDataGroup) data_groups_.push_back(group.id);
     }
-    has_one_owner_ = data_groups_.size() == 1;
   }
 
   [[nodiscard]] const ShardMap& map() const { return map_; }
   [[nodiscard]] bool is_known() const { return is_known_; }
+  [[nodiscard]] std::uint64_t layout() const { return map_.layout; }
+  // Group 1 has all keys, so the cluster behaves like one Redis server.
+  [[nodiscard]] bool has_one_owner() const { return rules_ == KeyScope::Kind::kAll; }
   // Null: the map has no such group.
   [[nodiscard]] const GroupInfo* find(GroupId id) const {
     for (const auto* groups : {&map_.shards, &map_.other_groups}) {
@@ -119,10 +162,13 @@ class RoutingTable {
     return GroupId{database == 0 || database >= databases_ ? of_slot_[slot]
                                                            : of_database_[database]};
   }
+  [[nodiscard]] GroupId shard_of(KeyUnit unit) const {
+    return unit < kSlotCount ? shard_of(0, static_cast<Slot>(unit))
+                             : shard_of(unit - kSlotCount, 0);
+  }
   // Which keys one log entry can use together with a key of this database.
   [[nodiscard]] KeyScope::Kind scope_of(std::uint32_t database) const {
-    if (has_one_owner_) return KeyScope::Kind::kAll;
-    return database == 0 ? KeyScope::Kind::kSlot : KeyScope::Kind::kDatabase;
+    return database == 0 || has_one_owner() ? rules_ : KeyScope::Kind::kDatabase;
   }
   [[nodiscard]] bool is_sharded(std::uint32_t database) const {
     return scope_of(database) == KeyScope::Kind::kSlot;
@@ -131,7 +177,7 @@ class RoutingTable {
  private:
   ShardMap map_;
   bool is_known_;
-  bool has_one_owner_ = true;
+  KeyScope::Kind rules_ = rules_of(map_);
   std::uint32_t databases_ = 1;
   std::vector<GroupId> shards_;
   std::vector<GroupId> data_groups_;

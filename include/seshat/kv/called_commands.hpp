@@ -50,6 +50,14 @@ class CalledCommands {
     if (lines_.size() >= kMaxLinesBytes) lines_ += "0 \"... (further calls are not shown)\"\n";
   }
 
+  // The script would fail with a sharded database 0, or with any second shard. Its report then has
+  // one call of this name.
+  static constexpr std::string_view kCrossesSlots = "!slots";
+  static constexpr std::string_view kCrossesDatabases = "!databases";
+  void note(std::string_view name) {
+    if (std::ranges::count(counts_, name, &Count::command) == 0) counts_.push_back({name, 1});
+  }
+
   [[nodiscard]] std::string report() const {
     std::string text;
     for (const auto& [command, calls, failed] : counts_) {

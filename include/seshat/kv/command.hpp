@@ -80,6 +80,7 @@ struct ReadCall {
   bool is_frozen = false;                     // the map is a snapshot, which nobody changes
   KeyScope scope = {};                        // of a script
   CalledCommands* called = nullptr;           // the same; may be null
+  const KeySet* absent = nullptr;             // for scans: see Ownership; may be null
 
   [[nodiscard]] ReadTimes times() const;
 

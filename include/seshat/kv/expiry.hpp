@@ -29,6 +29,7 @@
 
 #include "seshat/cluster/replica.hpp"
 #include "seshat/kv/keyspace.hpp"
+#include "seshat/kv/shards/guard.hpp"
 
 namespace seshat {
 
@@ -57,6 +58,7 @@ class Expiry final : public Waiter {
       return std::nullopt;
     }
     under_way_ = true;
+    from_ms_ = std::min(from_ms_, new_expiry_ms);  // of a key that was locked, or has moved here
     return ExpiryScan{from_ms_, time_ms};
   }
   void found(const ExpiryScan& scan, const ExpiredKeys& found, std::uint64_t now_ms) {
@@ -113,13 +115,16 @@ inline constexpr std::size_t kMaxDeadRows = 10'000;
 
 // Adds the expired keys of one part of the index.
 inline Lookup find_in(char prefix, const OrderedMap& map, const ExpiryScan& scan,
-                      const MachineState& state, ExpiredKeys& found) {
+                      const MachineState& state, const KeySet& absent, ExpiredKeys& found) {
   std::string from;
   expiry_key(scan.from_ms, std::string_view("\0", 1), from);
   from[0] = prefix;
   const std::size_t most = found.keys.size() + ExpiryScan::kMaxKeys;
   std::size_t dead_rows = 0;
-  const auto is_dead = [&](std::uint32_t number) { return !state.databases.database_of(number); };
+  const auto is_dead = [&](const ValuePlace& place) {
+    const auto database = state.databases.database_of(place.number);
+    return !database || absent.has(unit_of(*database, static_cast<Slot>(place.position >> 48)));
+  };
   return map.scan(from, std::string(1, static_cast<char>(prefix + 1)),
                   [&](std::string_view row, std::string_view) {
                     if (row.size() < kExpiryKeyHeadBytes) return true;
@@ -128,7 +133,7 @@ inline Lookup find_in(char prefix, const OrderedMap& map, const ExpiryScan& scan
                     if (!place) return true;
                     const std::uint64_t expires_at_ms = expiry_of(row);
                     const bool has_expired = expires_at_ms <= scan.until_ms;
-                    if (is_dead(place->number) && (has_expired || ++dead_rows <= kMaxDeadRows))
+                    if (is_dead(*place) && (has_expired || ++dead_rows <= kMaxDeadRows))
                       return true;
                     if (!has_expired || found.keys.size() == most) {
                       found.next_ms = std::min(found.next_ms, expires_at_ms);
@@ -149,9 +154,11 @@ inline Lookup find_in(char prefix, const OrderedMap& map, const ExpiryScan& scan
   MachineState state;
   Lookup lookup = read_data_state(map, storage, state);
   if (lookup == Lookup::kAbsent) lookup = Lookup::kFound;
+  Ownership ownership;
+  if (!read_ownership(map, ownership)) lookup = Lookup::kFailed;
   for (const char prefix : {kExpiryPrefix, kNumberedExpiryPrefix}) {
     if (lookup == Lookup::kFound) {
-      lookup = expiry_detail::find_in(prefix, map, scan, state, found);
+      lookup = expiry_detail::find_in(prefix, map, scan, state, ownership.absent, found);
     }
   }
   if (lookup != Lookup::kFound) found.next_ms = 0;

@@ -1,7 +1,7 @@
 // seshat/kv/key_scope.hpp - what a command, transaction or script may use in a cluster with many
 // shards.
 //
-//   database 0       the keys of one slot
+//   database 0       the keys of one slot for each command; MSET and the like may have any keys
 //   other databases  all keys of this database
 //
 // The rules do not depend on which shard has a slot or a database. Scripts can store these errors,
@@ -44,6 +44,11 @@ inline constexpr std::string_view kSortPatterns =
   bool is_in = true;
   for_each_key(command, args, [&](std::string_view key) { is_in = is_in && slot_of(key) == slot; });
   return is_in;
+}
+
+// Whether each shard can execute the command for its own keys.
+[[nodiscard]] inline bool is_divisible(const Command& command) {
+  return command.reach == Reach::kEachKey || command.kind == CommandKind::kWatch;
 }
 
 [[nodiscard]] inline bool names_database(Args args) {

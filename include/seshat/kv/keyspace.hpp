@@ -1,7 +1,6 @@
 // seshat/kv/keyspace.hpp - keys, values and expiry times, stored as rows of an ordered map.
 //
-//   reading    OrderedMap, ReadTimes ──> read_value(): the value of a key, unless it has expired
-//   applying   Batch, MachineState   ──> Keyspace: get, put, erase; updates counts and expiry index
+//   Batch, MachineState ──> Keyspace: get, put, erase; updates counts and expiry index
 //
 // Rows:    see format/row_keys.hpp.
 // Time:    the time of a state machine is the highest timestamp of the entries that it has applied.
@@ -37,82 +36,11 @@
 #include "seshat/kv/called_commands.hpp"
 #include "seshat/kv/key_events.hpp"
 #include "seshat/kv/key_uses.hpp"
+#include "seshat/kv/values.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/slots.hpp"
 
 namespace seshat {
-
-// ---- Reading ------------------------------------------------------------------------------------
-
-// A key that has expired by state_ms, which all replicas share, is absent. A key that has expired
-// by now_ms, the leader's clock, must not be returned any more; a time entry then advances state_ms
-// (docs/consistency.md).
-struct ReadTimes {
-  std::uint64_t state_ms = 0;
-  std::uint64_t now_ms = 0;
-  // A time entry was applied after the request came. Fields then expire by state_ms, because in a
-  // large hash, another one may always be about to expire.
-  bool is_fresh = false;
-  // The later of the two, from which the remaining time to live is computed.
-  [[nodiscard]] std::uint64_t latest_ms() const { return now_ms > state_ms ? now_ms : state_ms; }
-};
-
-// Buffers for reads. Reusing them avoids an allocation for each read.
-struct ReadScratch {
-  std::string map_key;
-  std::string record;
-  // How many keys were found, and not found.
-  std::uint64_t hits = 0;
-  std::uint64_t misses = 0;
-  std::uint64_t read_bytes = 0;  // size of the values that were read
-  bool is_exceeded = false;      // the command needs more than its Budget: do not use its reply
-};
-
-// Reads the value of a key, even if it has expired. `number` is that of the database in row keys.
-// `value.data` points into scratch.record.
-[[nodiscard]] Lookup read_value(const OrderedMap& map, std::uint32_t number, Slot slot,
-                                std::string_view key, ReadScratch& scratch, StoredValue& value);
-// The same. `value.data` points into `storage`.
-[[nodiscard]] Lookup read_value(const OrderedMap& map, std::string_view key, std::string& storage,
-                                StoredValue& value, std::uint32_t number = 0);
-// Decodes a row. kFailed: it is damaged. `value.data` points into `record`.
-[[nodiscard]] Lookup decoded_value(std::string_view record, StoredValue& value);
-[[nodiscard]] inline bool has_field_times(const StoredValue& value) {
-  return value.type == ValueType::kHash && value.data.starts_with(collections::kHeadForm);
-}
-[[nodiscard]] inline collections::FieldTimes field_times(const StoredValue& value) {
-  return has_field_times(value)
-             ? collections::FieldTimes::of(value.data).value_or(collections::FieldTimes{})
-             : collections::FieldTimes{};
-}
-[[nodiscard]] inline bool may_expire(const StoredValue& value) {
-  return value.expires_at_ms || has_field_times(value);
-}
-
-// Whether the key, or its last field, has expired by this time.
-[[nodiscard]] inline bool has_expired(const StoredValue& value, std::uint64_t time_ms) {
-  if (value.expires_at_ms && *value.expires_at_ms <= time_ms) return true;
-  if (!has_field_times(value)) return false;
-  const std::uint64_t last_ms = field_times(value).last_ms;
-  return last_ms != 0 && last_ms <= time_ms;
-}
-
-// How long before a write its row in the expiry index may lie. Scans look further back.
-inline constexpr std::uint64_t kMaxOverdueMs = 5000;
-
-// The time of a value's row in the expiry index: when the key or its first field expires. 0: it has
-// no row.
-[[nodiscard]] inline std::uint64_t due_ms(const StoredValue& value) {
-  if (!may_expire(value)) return 0;
-  std::uint64_t first_ms = value.expires_at_ms.value_or(~std::uint64_t{0});
-  if (has_field_times(value)) first_ms = std::min(first_ms, field_times(value).first_ms);
-  return std::max(first_ms, value.created_at_ms - std::min(value.created_at_ms, kMaxOverdueMs));
-}
-
-// Returns kFound, kAbsent or kDue for a value that was found, by these times.
-[[nodiscard]] Lookup at_times(const StoredValue& value, const ReadTimes& times);
-
-// ---- Applying -----------------------------------------------------------------------------------
 
 // Which scripts count as work of an entry because they have to be compiled. That must not depend on
 // what a replica has compiled before. The first script has a limit of its own, and the last few
@@ -136,6 +64,17 @@ class CompiledScripts {
 inline constexpr std::string_view kImportingReply =
     "-READONLY `seshat import --follow` writes to this cluster: end it with `seshat import "
     "--finish`\r\n";
+
+// Follows what an entry does with keys (kv/shards/moved_rows.hpp).
+class KeyObserver {
+ public:
+  // Before the value or the pages of the key change.
+  virtual void on_key(std::uint32_t database, std::string_view key) = 0;
+  virtual void on_rename(const StoredValue& value) = 0;
+
+ protected:
+  ~KeyObserver() = default;
+};
 
 class Keyspace {
  public:
@@ -254,6 +193,43 @@ class Keyspace {
   // The same on every replica, and different for each call.
   [[nodiscard]] std::uint64_t next_random();
 
+  // ---- For moves and transactions over several shards (kv/shards/)
+  [[nodiscard]] Batch& unlimited_rows() { return batch_; }
+  void report_to(KeyObserver& observer) { observer_ = &observer; }
+  // Collections keep their ids when they move. So the ids that a shard makes contain its own id, once
+  // it has received keys.
+  void tag_collections(std::uint64_t tag) { id_tag_ = tag; }
+  void use_randoms_of(Index entry) { random_seed_ = entry.value; }
+  // The expiry index has a row of this time, which scans may have passed.
+  void expect_expiry(std::uint64_t at_ms) {
+    earliest_new_expiry_ms_ = std::min(earliest_new_expiry_ms_, at_ms);
+  }
+  void postpone_expiry(std::string_view key) {
+    load(key);
+    if (found_ && may_expire(value_)) expect_expiry(due_ms(value_));
+  }
+  void report_all_changed() {
+    if (gains_ != nullptr) gains_->changed_all();
+    if (changes_ != nullptr) changes_->add_all();
+  }
+  // Makes all rows of the selected database dead. Its keys must not be counted any more.
+  void renumber() {
+    state_.creation_before_flush = state_.last_creation;
+    state_.databases[database_] = {state_.next_database_number++, 0, 0};
+    select(database_);
+  }
+  // Database 0 has no counts of its own: see counts_of().
+  void count_key(std::int64_t change) {
+    state_.key_count += static_cast<std::uint64_t>(change);
+    if (database_ == 0) return;
+    state_.databases[database_].key_count += static_cast<std::uint64_t>(change);
+  }
+  void count_expiring(std::int64_t change) {
+    state_.expiring_count += static_cast<std::uint64_t>(change);
+    if (database_ == 0) return;
+    state_.databases[database_].expiring_count += static_cast<std::uint64_t>(change);
+  }
+
   // ---- For scripts
   [[nodiscard]] CompiledScripts& scripts() { return scripts_; }
   void report_to(CalledCommands& called) { called_ = &called; }
@@ -314,24 +290,10 @@ class Keyspace {
   void drop_pages(const StoredValue& next);
   // The loaded key gets this value, or none (kString).
   void report(ValueType type, std::string_view data);
-  // Database 0 has no counts of its own: see counts_of().
-  void count_key(std::int64_t change) {
-    state_.key_count += static_cast<std::uint64_t>(change);
-    if (database_ == 0) return;
-    state_.databases[database_].key_count += static_cast<std::uint64_t>(change);
-  }
-  void count_expiring(std::int64_t change) {
-    state_.expiring_count += static_cast<std::uint64_t>(change);
-    if (database_ == 0) return;
-    state_.databases[database_].expiring_count += static_cast<std::uint64_t>(change);
-  }
   // Subtracts the loaded value from the cost if this entry has written it.
   void forget_kept() {
     if (found_ && value_.mod_index == index_) kept_bytes_ -= value_.data.size();
   }
-  // The key of the row that remembers when the loaded key, or one with the same 16 bits of hash,
-  // was last removed.
-  [[nodiscard]] std::string removal_key() const;
   [[nodiscard]] Index last_removal();
   void note_removal(Index index);
   void note_creation() {
@@ -358,6 +320,9 @@ class Keyspace {
   StoredValue value_;
   std::uint64_t new_collections_ = 0;
   std::uint64_t randoms_ = 0;
+  std::uint64_t random_seed_ = index_.value;
+  std::uint64_t id_tag_ = 0;
+  KeyObserver* observer_ = nullptr;
   // The selected database, and its number in row keys
   std::uint32_t database_ = 0;
   std::uint32_t number_;
@@ -393,42 +358,6 @@ struct WatchToken {
 // Bodies
 // =================================================================================================
 
-// The copy is in the upper half of the eight bytes after the slot.
-inline Lookup decoded_value(std::string_view record, StoredValue& value) {
-  const auto decoded = codec::decode_stored_value(record);
-  if (!decoded) return Lookup::kFailed;
-  value = *decoded;
-  return Lookup::kFound;
-}
-
-namespace keyspace_detail {
-
-inline Lookup read_at(const OrderedMap& map, std::string_view map_key, std::string& storage,
-                      StoredValue& value) {
-  const Lookup lookup = map.get(map_key, storage);
-  return lookup == Lookup::kFound ? decoded_value(storage, value) : lookup;
-}
-
-}  // namespace keyspace_detail
-
-inline Lookup read_value(const OrderedMap& map, std::string_view key, std::string& storage,
-                         StoredValue& value, std::uint32_t number) {
-  std::string map_key;
-  value_key(number, slot_of(key), key, map_key);
-  return keyspace_detail::read_at(map, map_key, storage, value);
-}
-
-inline Lookup read_value(const OrderedMap& map, std::uint32_t number, Slot slot,
-                         std::string_view key, ReadScratch& scratch, StoredValue& value) {
-  value_key(number, slot, key, scratch.map_key);
-  return keyspace_detail::read_at(map, scratch.map_key, scratch.record, value);
-}
-
-inline Lookup at_times(const StoredValue& value, const ReadTimes& times) {
-  if (has_expired(value, times.state_ms)) return Lookup::kAbsent;
-  return has_expired(value, times.now_ms) ? Lookup::kDue : Lookup::kFound;
-}
-
 inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, const ReadTimes& times,
                                WatchToken& token, std::uint32_t number) {
   std::string storage;
@@ -455,6 +384,7 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, cons
 // ---- Keyspace -----------------------------------------------------------------------------------
 
 inline void Keyspace::load(std::string_view key) {
+  if (observer_ != nullptr) observer_->on_key(database_, key);
   if (loaded_ && key_ == key) return;
   if (uses_ != nullptr) uses_->note(number_, key);
   key_.assign(key);
@@ -493,7 +423,7 @@ inline void Keyspace::index_expiry(const StoredValue* next) {
   expiry_key(next_ms, map_key_, expiry_key_);
   batch_.put(expiry_key_, {});
   (void)rows_.count_work(kFirstChangeBytes);
-  earliest_new_expiry_ms_ = std::min(earliest_new_expiry_ms_, next_ms);
+  expect_expiry(next_ms);
 }
 
 inline void Keyspace::report_expiry() {
@@ -629,14 +559,17 @@ inline void Keyspace::report(ValueType type, std::string_view data) {
 // in one entry.
 inline collections::CollectionId Keyspace::new_collection(std::string_view key) {
   constexpr int kOrdinalBits = 16;
+  constexpr int kTagShift = 58;
   constexpr std::uint64_t kLeastBytes = 16 << 10;
   count_written(kLeastBytes);
-  return {slot_of(key), number_, index_.value << kOrdinalBits | new_collections_++};
+  if (observer_ != nullptr) observer_->on_key(database_, key);
+  return {slot_of(key), number_,
+          id_tag_ << kTagShift | index_.value << kOrdinalBits | new_collections_++};
 }
 
 // splitmix64 of the entry's index and time, and of how many numbers this entry has taken.
 inline std::uint64_t Keyspace::next_random() {
-  std::uint64_t state = index_.value * kSplitmix64Step ^ state_.time_ms;
+  std::uint64_t state = random_seed_ * kSplitmix64Step ^ state_.time_ms;
   state += randoms_++ * kSplitmix64Step;
   return splitmix64(state);
 }
@@ -645,6 +578,7 @@ inline std::uint64_t Keyspace::next_random() {
 inline bool Keyspace::rename(std::string_view from, std::string_view to) {
   const StoredValue* value = get(from);
   if (value == nullptr) return false;
+  if (observer_ != nullptr) observer_->on_rename(*value);
   const std::string data(value->data);
   const std::optional<std::uint64_t> expires_at_ms = value->expires_at_ms;
   const ValueType type = value->type;
@@ -675,9 +609,7 @@ inline void Keyspace::flush() {
   state_.key_count -= counts.key_count;
   state_.expiring_count -= counts.expiring_count;
   if (gains_ != nullptr) gains_->changed_all();
-  state_.creation_before_flush = state_.last_creation;
-  state_.databases[database_] = {state_.next_database_number++, 0, 0};
-  select(database_);
+  renumber();
 }
 
 inline void Keyspace::flush_all() {
@@ -695,8 +627,7 @@ inline void Keyspace::swap(std::uint32_t first, std::uint32_t second) {
   // Database 0 stores no counts.
   if (first == 0) second_counts.key_count = second_counts.expiring_count = 0;
   if (second == 0) first_counts.key_count = first_counts.expiring_count = 0;
-  if (gains_ != nullptr) gains_->changed_all();
-  if (changes_ != nullptr) changes_->add_all();
+  report_all_changed();
   note_creation();  // of all keys that come from the other database
   state_.creation_before_flush = state_.last_creation;
   state_.databases[first] = second_counts;
@@ -706,19 +637,8 @@ inline void Keyspace::swap(std::uint32_t first, std::uint32_t second) {
 
 // ---- Watched keys
 
-// The number of the database is mixed into the hash, so that the same keys of two databases rarely
-// share a row.
-inline std::string Keyspace::removal_key() const {
-  if (number_ == 0) return kRemovalPrefix + map_key_.substr(kValueKeyHeadBytes - 2, 2);
-  constexpr std::uint32_t kOddFraction = 0x9e37;  // from the golden ratio
-  const std::size_t at = kNumberedBytes + kValueKeyHeadBytes - 2;
-  const std::uint64_t hash =
-      read_big_endian(std::string_view(map_key_).substr(at, 2)) + number_ * kOddFraction;
-  return {kRemovalPrefix, static_cast<char>(hash >> 8), static_cast<char>(hash)};
-}
-
 inline Index Keyspace::last_removal() {
-  const Lookup lookup = batch_.get(removal_key(), encoded_);
+  const Lookup lookup = batch_.get(removal_key(number_, map_key_), encoded_);
   if (lookup == Lookup::kAbsent) return {};
   failed_ = failed_ || lookup != Lookup::kFound || encoded_.size() != sizeof(std::uint64_t);
   return failed_ ? Index{} : Index{read_big_endian(encoded_)};
@@ -730,7 +650,7 @@ inline void Keyspace::note_removal(Index index) {
   if (index != index_ && last_removal() >= index) return;
   encoded_.clear();
   append_big_endian(encoded_, index.value, 8);
-  batch_.put(removal_key(), encoded_);
+  batch_.put(removal_key(number_, map_key_), encoded_);
 }
 
 // The rows of a database that was emptied can't be read any more. A key that was absent has stayed

@@ -4,11 +4,11 @@
 // number, commits that, and sends them to the shards of their keys (sql/postgres/outbox_delivery.hpp). After a
 // crash, the next leader sends them again, and an old leader's request may arrive at any time.
 //
-// Batch numbers rise, and so do the ids of the rows within a batch. So each shard needs only one
-// mark for each table: the last row that it has executed. The mark also has the errors of its batch,
-// for a leader that repeats it.
+// Batch numbers rise, and so do the ids of the rows within a batch. So each slot or database needs
+// only one mark for each table: the last row that it has executed. The mark moves with the keys. It
+// also has the errors of its batch, for a leader that repeats it.
 //
-//   row:        78  source  ──>  batch (8 bytes)  id (8 bytes)  errors: "id text\n" ...
+//   row:        78  unit (2 bytes)  source  ──>  batch (8 bytes)  id (8 bytes)  "id error\n" ...
 //   arguments:  source  batch  { id  database  count  word... }...
 //
 // Threads: none inside.
@@ -28,6 +28,7 @@
 
 #include "seshat/base/bytes.hpp"
 #include "seshat/base/text.hpp"
+#include "seshat/kv/apply.hpp"
 #include "seshat/kv/transaction.hpp"
 
 namespace seshat::outbox {
@@ -37,6 +38,28 @@ inline constexpr char kPrefix = '\x78';
 [[nodiscard]] inline bool is_publish(std::span<const std::string_view> args) {
   return args.size() == 3 &&
          (equals_ignoring_case(args[0], "publish") || equals_ignoring_case(args[0], "spublish"));
+}
+
+// A channel counts as a key.
+[[nodiscard]] inline Slot slot_of_row(std::span<const std::string_view> args) {
+  if (is_publish(args)) return slot_of(args[1]);
+  const std::vector<std::string_view> keys = kv::keys_of(args);
+  return keys.empty() ? 0 : slot_of(keys.front());
+}
+
+[[nodiscard]] inline KeyUnit unit_of_row(std::uint32_t database,
+                                         std::span<const std::string_view> args) {
+  return unit_of(database, slot_of_row(args));
+}
+
+[[nodiscard]] inline std::string mark_key(KeyUnit unit, std::string_view source) {
+  std::string key(1, kPrefix);
+  append_big_endian(key, unit, 2);
+  return key.append(source);
+}
+
+[[nodiscard]] inline KeyUnit unit_of_mark(std::string_view key) {
+  return static_cast<KeyUnit>(read_big_endian(key.substr(1, 2)));
 }
 
 // Its views point into the arguments of an entry.

@@ -21,6 +21,7 @@
 #include "seshat/format/shard_map.hpp"
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/keyspace.hpp"
+#include "seshat/kv/shards/guard.hpp"
 #include "seshat/kv/users.hpp"
 #include "seshat/slots.hpp"
 
@@ -127,6 +128,22 @@ class ReplicatedStore {
   // Proposes the operation with the leader's time, or forwards it to the leader; see
   // Replica::propose.
   virtual WriteMark propose(GroupId group, Operation operation, Waiter& waiter) = 0;
+  // The same for an operation with keys of several shards (node/coordinator.hpp). last_commit_step()
+  // then says what later reads must wait for.
+  virtual void commit(const Operation& /*operation*/, Waiter& waiter) {
+    waiter.failed(Refusal::kNotLeader);
+  }
+  [[nodiscard]] virtual WriteMark last_commit_step(GroupId /*group*/) const { return {}; }
+  [[nodiscard]] virtual const SharedGuard& guard(GroupId /*group*/) const {
+    return shared_default<SharedGuard>();
+  }
+  // Runs `work` when the map or the guard of the group has changed, or with the next tick.
+  virtual void await_change(GroupId /*group*/, std::function<void()> work) {
+    post(std::move(work));
+  }
+  // Slots that have lately left shards for which was_master() was true.
+  [[nodiscard]] virtual KeyUnits former_slots() const { return {}; }
+
   // See Replica::readable and Replica::read. `read_only`: the client sent READONLY, so that a
   // follower may serve it.
   [[nodiscard]] virtual bool readable(GroupId group, WriteMark after, bool read_only) = 0;

@@ -263,6 +263,20 @@ class CommandsWithLimit : public script::Commands {
                    std::string& reply) = 0;
   [[nodiscard]] virtual std::uint32_t database() const = 0;
 
+  // For `seshat reshard`, which warns of such scripts. `script`: the arguments of EVAL or FCALL.
+  void note_reach(const Command* command, Args args, Args script) {
+    if (called_ == nullptr || command == nullptr || !arity_fits(*command, args.size())) return;
+    const bool selects = is_select(args) && resp::parse_integer(args[1]) != database();
+    if (selects || !key_scope::why_not_in_shard(*command, args, true).empty())
+      return called_->note(CalledCommands::kCrossesDatabases);
+    if (database() != 0) return;
+    const KeyScope scope = script.size() <= kFirstKey || script[kFirstKey - 1] == "0"
+                               ? KeyScope{KeyScope::Kind::kNone}
+                               : KeyScope{KeyScope::Kind::kSlot, slot_of(script[kFirstKey])};
+    if (!key_scope::why_not_in_script(scope, *command, args).empty())
+      called_->note(CalledCommands::kCrossesSlots);
+  }
+
   const ScriptUser* const user_;  // null: it may do everything
 
  private:
@@ -285,6 +299,7 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
   bool run(const Command* command, Args args, resp::Protocol protocol,
            std::string& reply) override {
     resp::Writer writer(reply, protocol);
+    note_reach(command, args, to_apply_.args);
     if (is_select(args)) {
       const auto database =
           selected(args, user_, to_apply_.scope, to_apply_.keys.database(), writer);
@@ -453,6 +468,7 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
   bool run(const Command* command, Args args, resp::Protocol protocol,
            std::string& reply) override {
     resp::Writer writer(reply, protocol);
+    note_reach(command, args, read_.args);
     if (is_select(args)) {
       database_ = selected(args, user_, read_.scope, database_, writer).value_or(database_);
       return true;

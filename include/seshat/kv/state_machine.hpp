@@ -40,6 +40,8 @@
 #include "seshat/kv/key_uses.hpp"
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/outbox.hpp"
+#include "seshat/kv/shards/commit_steps.hpp"
+#include "seshat/kv/shards/move_steps.hpp"
 #include "seshat/kv/state_digests.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "seshat/kv/users.hpp"
@@ -66,6 +68,8 @@ class KeyValueMachine final : public StateMachine {
   [[nodiscard]] Result<MachineState> restore(const OrderedMap& map) override;
   void committed() override {
     publish();
+    recorder_.publish();
+    guard_.publish();
     digests_.publish();
     gains_.publish(state_.applied_index);
     changes_.publish(state_.applied_index);
@@ -76,6 +80,8 @@ class KeyValueMachine final : public StateMachine {
       const std::vector<raft::Entry>& entries) const override;
   // What entries have written, for comparison with other replicas. Any thread.
   [[nodiscard]] const StateDigests& digests() const { return digests_; }
+  [[nodiscard]] const SharedGuard& guard() const { return guard_.shared(); }
+  [[nodiscard]] ChangeRecorder& recorder() { return recorder_; }
   // What clients wait for.
   [[nodiscard]] GainReports& gains() { return gains_; }
   // What clients must not cache any more.
@@ -112,12 +118,14 @@ class KeyValueMachine final : public StateMachine {
     Keyspace& keys;
     const ApplyOptions& options;
     bool is_awaited;
+    bool is_first = true;  // of its batch
   };
   // Adds to `cost`.
   [[nodiscard]] Result<Outcome> apply_one(Batch& batch, const raft::Entry& entry,
                                           const ApplyOptions& options, BatchCost& cost);
-  // What the current operation may do.
-  [[nodiscard]] Budget budget_of(const raft::Entry& entry, bool is_urgent, bool is_first) const;
+  // What an operation may do.
+  [[nodiscard]] static Budget budget_of(const Operation& operation, std::size_t entry_bytes,
+                                        bool is_urgent, bool is_first);
   static void add_cost(Keyspace& keys, Outcome& outcome, const ApplyOptions& options,
                        BatchCost& cost);
   [[nodiscard]] Result<Outcome> apply_operation(const Work& work);
@@ -130,8 +138,13 @@ class KeyValueMachine final : public StateMachine {
   [[nodiscard]] Result<Outcome> transact(const Work& work);
   [[nodiscard]] Result<Outcome> run_all(const Work& work, const TransactionRecord& transaction);
   [[nodiscard]] Result<Outcome> run_outbox(const Work& work);
-  [[nodiscard]] static Result<Outcome> remove_expired(const Operation& operation, Keyspace& keys);
+  [[nodiscard]] Result<Outcome> take_commit_step(const Work& work);
+  [[nodiscard]] Result<Outcome> remove_expired(const Operation& operation, Keyspace& keys);
   [[nodiscard]] Result<Outcome> change_users(const Operation& operation, Keyspace& keys);
+  void undo_guard() {
+    guard_.undo();
+    recorder_.undo();
+  }
   void publish();
   void release_excess();
 
@@ -165,6 +178,8 @@ class KeyValueMachine final : public StateMachine {
   ChangeReports changes_;
   KeyUses uses_;
   UserChanges users_;
+  GuardWriter guard_;
+  ChangeRecorder recorder_;
   std::uint64_t batch_expiry_ms_ = Keyspace::kNever;  // not committed yet
   std::atomic<std::uint64_t> earliest_new_expiry_ms_{Keyspace::kNever};
 };
@@ -274,6 +289,8 @@ inline Result<MachineState> KeyValueMachine::restore(const OrderedMap& map) {
   Result<MachineState> state = detail::read_state(map, kDataStateKey);
   if (!state) return state;
   if (Result<void> read = restore_users(map, users_); !read) return read.error();
+  if (Result<void> read = guard_.restore(map); !read) return read.error();
+  recorder_.record(0);
   users_.publish();
   state_ = *state;
   digests_.restart(state_);
@@ -310,9 +327,10 @@ inline Result<std::vector<Outcome>> KeyValueMachine::apply(Batch& batch,
   gains_.begin_batch();
   changes_.begin_batch();
   users_.begin_batch();
+  guard_.begin_batch();
   auto outcomes =
       detail::apply_all(batch, entries, state_, digests_, kDataStateKey, options, apply);
-  if (outcomes) databases_.begin_change(state_.databases);
+  outcomes ? databases_.begin_change(state_.databases) : undo_guard();
   work_bytes_ += work_bytes;
   release_excess();
   return outcomes;
@@ -363,16 +381,27 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
   const auto decoded = codec::decode_operation_into(operation_, detail::payload(entry));
   if (!decoded) return decoded.error();
   state_.time_ms = std::max(state_.time_ms, operation_.time_ms);
-  Keyspace keys(batch, state_, entry.index, scratch_,
-                budget_of(entry, options.is_urgent, cost.is_first));
+  const std::string_view bytes = detail::payload(entry);
+  const bool is_guarded = guard_->version != 0;
+  const bool is_recorded = is_guarded && guard_->ownership->role == Ownership::Role::kSending &&
+                           recorder_.is_recording(guard_->ownership->move);
+  if (is_recorded) recorder_.begin_entry(batch, *guard_->ownership, state_);
+  Keyspace keys(is_recorded ? recorder_ : batch, state_, entry.index, scratch_,
+                budget_of(operation_, bytes.size(), options.is_urgent, cost.is_first));
+  if (is_recorded) keys.report_to(recorder_);
+  if (is_guarded) keys.tag_collections(guard_->ownership->id_tag);
   keys.report_to(gains_);
   keys.report_to(changes_);
   keys.report_to(uses_);
   events_.begin_entry(entry.index, operation_.after_message);
   keys.report_to(events_);
   if (operation_version_of(operation_.type) != 1) state_.is_extended = true;
+  const bool is_awaited = options.awaited.includes(entry.index);
   Result<Outcome> outcome =
-      apply_operation({operation_, keys, options, options.awaited.includes(entry.index)});
+      !is_guarded || guard_.admit(operation_, entry.index, keys.unlimited_rows())
+          ? apply_operation({operation_, keys, options, is_awaited, cost.is_first})
+          : Outcome{Outcome::Kind::kRetry, static_cast<std::int64_t>(entry.index.value),
+                    std::string(is_awaited ? bytes : "")};
   if (keys.is_too_large()) {
     if (options.is_urgent) return detail::not_now();
     outcome = Outcome{Outcome::Kind::kTooLarge, 0, {}};
@@ -386,6 +415,7 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
     events_.drop_from(entry.index);
     gains_.undo();
     changes_.undo();
+    undo_guard();
     users_.begin_batch();
   } else {
     digests_.written(keys.changes_hash());
@@ -412,28 +442,27 @@ inline void KeyValueMachine::add_cost(Keyspace& keys, Outcome& outcome, const Ap
 
 // Only the limits of a first entry decide its outcome. Any other entry that exceeds its limits is
 // applied again as the first one.
-inline Budget KeyValueMachine::budget_of(const raft::Entry& entry, bool is_urgent,
-                                         bool is_first) const {
+inline Budget KeyValueMachine::budget_of(const Operation& operation, std::size_t entry_bytes,
+                                         bool is_urgent, bool is_first) {
   if (is_urgent) return {kUrgentMemoryBytes, kUrgentWorkBytes, true};
-  const std::uint64_t entry_bytes = detail::payload(entry).size();
-  Budget budget{kMaxMemoryBytes + 4 * (entry_bytes + operation_.max_value_size_bytes)};
+  Budget budget{kMaxMemoryBytes + 4 * (entry_bytes + operation.max_value_size_bytes)};
   // 0.2.0 applies the operations that it knows without a limit. remove_expired() ends by itself.
-  const bool has_limit = operation_version_of(operation_.type) != 1 &&
-                         operation_.type != OperationType::kRemoveExpired;
+  const bool has_limit =
+      operation_version_of(operation.type) != 1 && operation.type != OperationType::kRemoveExpired;
   if (!is_first) {
     budget.work_bytes = kSlowWorkBytes;
   } else if (has_limit) {
     constexpr std::uint64_t kCopiesOfValue = 8;  // one value of the largest size can always be used
     const std::uint64_t steps =
-        operation_.max_steps != 0 ? operation_.max_steps : Operation::kDefaultMaxSteps;
+        operation.max_steps != 0 ? operation.max_steps : Operation::kDefaultMaxSteps;
     budget.work_bytes =
-        std::max(steps * kWorkPerStep, kCopiesOfValue * operation_.max_value_size_bytes);
+        std::max(steps * kWorkPerStep, kCopiesOfValue * operation.max_value_size_bytes);
   }
   return budget;
 }
 
 inline Result<Outcome> KeyValueMachine::apply_operation(const Work& work) {
-  const auto& [operation, keys, options, is_awaited] = work;
+  const auto& [operation, keys, options, is_awaited, is_first] = work;
   switch (operation.type) {
     case OperationType::kSet:
       if (operation.arguments.size() != 2) return Error{"SET needs a key and a value"};
@@ -456,6 +485,12 @@ inline Result<Outcome> KeyValueMachine::apply_operation(const Work& work) {
     case OperationType::kOutbox:
     case OperationType::kOutboxScripts:
       return run_outbox(work);
+    case OperationType::kCommitStep:
+    case OperationType::kCommitScripts:
+      return take_commit_step(work);
+    case OperationType::kMoveStep:
+      if (options.is_urgent) return detail::not_now();
+      return MoveSteps(keys, state_, guard_).apply(operation);
     case OperationType::kTime:
       return Outcome{};
     case OperationType::kRemoveExpired:
@@ -498,7 +533,7 @@ inline Result<void> KeyValueMachine::run(const Work& work, std::span<const std::
                          work.is_awaited || budget != nullptr, work.operation.max_key_size_bytes,
                          resp::Protocol::kResp3, work.operation.permissions,
                          work.operation.has_waited, work.operation.max_script_memory_bytes,
-                         work.operation.scope});
+                         scope_of(work.operation.scope, work.keys.database(), args)});
   if (known) return {};
   return Error{"this version of seshat does not know the command '" +
                std::string(args.empty() ? std::string_view() : args[0]) +
@@ -552,47 +587,60 @@ inline Result<Outcome> KeyValueMachine::run_all(const Work& work,
   return replies;
 }
 
+inline Result<Outcome> KeyValueMachine::take_commit_step(const Work& work) {
+  const auto run_part = [&](const Operation& operation, const TransactionRecord& part,
+                            Keyspace& keys) {
+    return run_all({operation, keys, work.options, work.is_awaited}, part);
+  };
+  const auto budget = [&](const Operation& operation, std::size_t size_bytes) {
+    return budget_of(operation, size_bytes, work.options.is_urgent, work.is_first);
+  };
+  return CommitSteps{work.keys, state_, guard_, run_part, budget}.apply(work.operation);
+}
+
 inline Result<Outcome> KeyValueMachine::run_outbox(const Work& work) {
   const std::optional<outbox::Record> record = outbox::read_record(work.operation.arguments);
   if (!record) return Error{"the commands of an outbox are damaged"};
-  const std::string key = outbox::kPrefix + std::string(record->source);
-  std::string row;
-  const Lookup lookup = work.keys.rows().get(key, row);
-  if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) {
-    work.keys.fail();
-    return Outcome{};
-  }
-  outbox::Mark mark(lookup == Lookup::kFound ? row : std::string_view());
+  std::map<std::string, outbox::Mark> marks;
+  const auto mark_at = [&](const std::string& key) -> outbox::Mark& {
+    const auto [at, is_new] = marks.try_emplace(key);
+    std::string row;
+    const Lookup lookup = is_new ? work.keys.rows().get(key, row) : Lookup::kAbsent;
+    if (lookup == Lookup::kFound) at->second = outbox::Mark(row);
+    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) work.keys.fail();
+    return at->second;
+  };
   std::uint64_t max_bytes = work.operation.max_transaction_size_bytes;
   if (work.options.is_urgent) max_bytes = std::min(max_bytes, work.options.max_batch_bytes);
   const Budget budget{max_bytes, max_bytes * Keyspace::kCopiesPerByte};  // of scripts
-  Operation of_row = work.operation;  // with many shards, each script has its own scope
   for (const auto& [id, database, args] : record->rows) {
+    outbox::Mark& mark =
+        mark_at(outbox::mark_key(outbox::unit_of_row(database, args), record->source));
     if (work.keys.is_too_large() || !mark.advance(record->batch, id)) continue;
     if (outbox::is_publish(args)) {
       work.keys.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
       continue;
     }
     work.keys.select(database);
-    if (of_row.scope.kind != KeyScope::Kind::kAll) {
-      const std::vector<std::string_view> keys = kv::keys_of(args);
-      of_row.scope = {database != 0 ? KeyScope::Kind::kDatabase : KeyScope::Kind::kNone};
-      if (database == 0 && !keys.empty()) of_row.scope = {KeyScope::Kind::kSlot, slot_of(keys[0])};
-    }
     unused_reply_.clear();
-    const Result<void> done = run({of_row, work.keys, work.options, true}, args, unused_reply_,
-                                  has_scripts(of_row.type) ? &budget : nullptr);
+    const Result<void> done =
+        run({work.operation, work.keys, work.options, true}, args, unused_reply_,
+            has_scripts(work.operation.type) ? &budget : nullptr);
     if (!done) return done.error();
     if (work.keys.has_exceeded_budget()) {
       if (work.options.is_urgent) return detail::not_now();
       return Outcome{Outcome::Kind::kTooLarge, 0, {}};
     }
-    if (has_scripts(of_row.type))
+    if (has_scripts(work.operation.type))
       (void)work.keys.rows().count_work(kWorkPerReplyValue * count_values(unused_reply_));
     mark.note(unused_reply_);
   }
-  work.keys.rows().put(key, mark.row());
-  return Outcome{Outcome::Kind::kReply, 0, mark.errors_of(record->batch)};
+  Outcome errors{Outcome::Kind::kReply};
+  for (const auto& [key, mark] : marks) {
+    work.keys.rows().put(key, mark.row());
+    errors.reply += mark.errors_of(record->batch);
+  }
+  return errors;
 }
 
 // Removes the keys that have expired by the state's time, which this entry has advanced. A database
@@ -607,6 +655,12 @@ inline Result<Outcome> KeyValueMachine::remove_expired(const Operation& operatio
     const auto key = in.take(1);
     if (in.failed()) return Error{"an expired key has no database"};
     if (!keys.select_number(number)) continue;
+    constexpr std::uint64_t kAnyLayout = ~std::uint64_t{0};
+    if (guard_->version != 0 && guard_->check({{lock_of(keys.database(), key[0])}, false, true},
+                                              kAnyLayout) != Guard::Verdict::kFree) {
+      keys.postpone_expiry(key[0]);
+      continue;
+    }
     outcome.integer += keys.remove_if_expired(key[0]) ? 1 : 0;
     while (keys.rows().work_bytes() <= kBatchWorkBytes && keys.remove_expired_fields(key[0])) {
     }

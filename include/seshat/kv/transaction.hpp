@@ -34,6 +34,7 @@ struct Command;  // kv/command.hpp
 struct WatchedKey {
   std::string key;
   WatchToken token;
+  GroupId group = {};  // that has made the token
 };
 
 // ---- On a connection ----------------------------------------------------------------------------

@@ -5,8 +5,8 @@
 //             The libraries of functions come first.
 //   end()     releases the frozen data
 //
-// With many shards, each is frozen at its own moment. These are milliseconds apart, so a backup may
-// have a write, but lack an earlier one to another shard that was under way when it began.
+// With many shards, all of them hold back their writes until they are frozen (node/coordinator.hpp).
+// A hold has a deadline. If it has ended too early, the frozen rows show that, and all begins again.
 //
 // Shards of which this node has no replica are frozen by their leaders, and read from there.
 //
@@ -55,6 +55,7 @@
 #include "seshat/kv/dumps.hpp"
 #include "seshat/kv/function_store.hpp"
 #include "seshat/kv/replicated_store.hpp"
+#include "seshat/node/coordinator.hpp"
 #include "seshat/node/environment.hpp"
 #include "seshat/store/storage.hpp"
 #include "seshat/version.hpp"
@@ -74,12 +75,20 @@ class FrozenRecords {
     if (state->is_dropped) return Error{"ERR a replica was just moved away; try again"};
     time_ms_ = state->time_ms;
     databases_ = state->databases;
+    if (!read_ownership(*map_, ownership_)) return Error{"ERR storage failure"};
     backup::Info info;
     info.index = state->applied_index.value;
     info.term = state->applied_term.value;
     info.taken_at_ms = state->time_ms;
     info.key_count = state->key_count;
     return info;
+  }
+  // After read_info(): whether the rows belong to the moment of this hold. Without a hold, whether
+  // the group has all keys.
+  [[nodiscard]] bool is_of(TransactionId hold) const {
+    std::string row;
+    if (hold == TransactionId{}) return ownership_.absent.empty() && !ownership_.is_closed;
+    return map_->get(transaction_key(hold), row) == Lookup::kFound;
   }
   // About `size_bytes` of records, but at least one if there is any. Keys that had expired by the
   // time of the last write are left out.
@@ -104,6 +113,7 @@ class FrozenRecords {
           if (has_expired(*value, time_ms_)) return true;
           const std::optional<std::uint32_t> database = databases_.database_of(place->number);
           if (!database) return true;  // it was emptied
+          if (ownership_.absent.has(unit_of(*database, slot_of(place->key)))) return true;
           const auto type =
               has_field_times(*value) ? backup::Type::kExpiringHash : backup_type_of(value->type);
           if (!type) lacking = name_of(value->type);
@@ -195,6 +205,7 @@ class FrozenRecords {
   const bool with_functions_;
   std::uint64_t time_ms_ = 0;
   DatabaseStates databases_;
+  Ownership ownership_;
   std::size_t next_library_ = 0;
   std::string next_row_{1, kValuePrefix};
   std::uint64_t next_element_ = 0;  // of the collection in that row
@@ -212,6 +223,7 @@ struct BackupStep {
   std::vector<backup::ShardPosition> positions = {};
   std::uint64_t key_count = 0;
   std::string piece = {};
+  TransactionId hold = {};  // of kBegin
 };
 
 class Backups final : public BackupSource {
@@ -236,6 +248,7 @@ class Backups final : public BackupSource {
     };
     std::function<void(NodeId, const std::string& request, Waiter&)> call = {};
     const RoutingTable& routing = shared_default<RoutingTable>();
+    Coordinator* coordinator = nullptr;  // for many shards
   };
   using Begun = std::function<void(Result<BackupStart>)>;
   using Read = std::function<void(Result<std::string>)>;
@@ -248,16 +261,18 @@ class Backups final : public BackupSource {
     if (is_stopping_) return done(Error{"ERR this node is stopping; back up another node"});
     if (!environment_.routing.is_known())
       return done(Error{environment_.refusal_text(kFirstDataGroup, Refusal::kNotLeader)});
-    if (readings_.size() - count_of_parts() >= kMaxBackups) {
+    if (holding_ + readings_.size() - count_of_parts() >= kMaxBackups) {
       return done(
           Error{"ERR busy: " + std::to_string(kMaxBackups) +
                 " backups are being read from this node; wait for them, or ask another node"});
     }
-    begin(environment_.routing.data_groups(), done);
+    begin_all(done, 1);
   }
-  void begin(const std::vector<GroupId>& groups, const Begun& done) {
+  void begin(const std::vector<GroupId>& groups, const Begun& done, TransactionId hold = {}) {
     const std::uint64_t id = ++last_id_;
     Reading& reading = readings_.try_emplace(id, *this, id, done).first->second;
+    reading.hold = hold;
+    reading.has_keys_in_group_1 = environment_.routing.find(kFirstDataGroup)->has_keys();
     std::map<NodeId, std::vector<GroupId>> elsewhere;
     for (const GroupId group : groups) {
       const std::optional<Leadership> remote = environment_.remote_leader(group);
@@ -295,6 +310,7 @@ class Backups final : public BackupSource {
     if (!found->second.is_busy) settle(found->second);
   }
   void tick() {
+    for (const auto& repeat : std::exchange(repeats_, {})) repeat();
     const std::uint64_t now_ms = environment_.clock.now_ms();
     for (auto at = readings_.begin(); at != readings_.end();) {
       auto& [id, reading] = *at++;
@@ -321,6 +337,10 @@ class Backups final : public BackupSource {
       readable();
     }
 
+    [[nodiscard]] bool has_keys() const {
+      return id != kFirstDataGroup || reading.has_keys_in_group_1;
+    }
+
     Reading& reading;
     const GroupId id;
     std::shared_ptr<FrozenRecords> records;  // used by the pool while the reading is busy
@@ -333,6 +353,8 @@ class Backups final : public BackupSource {
     Backups& owner;
     const std::uint64_t id;
     Begun done_beginning;
+    TransactionId hold;
+    bool has_keys_in_group_1 = true;
     std::deque<Group> groups;
     std::size_t awaited = 0;  // groups that must still catch up, and then be frozen
     std::size_t next_group = 0;
@@ -345,6 +367,43 @@ class Backups final : public BackupSource {
     bool has_ended = false;
   };
 
+  static constexpr std::string_view kNotOneMoment =
+      "TRYAGAIN the shards could not be frozen at one moment";
+
+  void begin_all(const Begun& done, int attempt) {
+    constexpr int kMaxAttempts = 8;
+    const auto begun = [=, this](Result<BackupStart> start) {
+      const bool repeats =
+          !start && start.error().text == kNotOneMoment && attempt < kMaxAttempts && !is_stopping_;
+      if (!repeats) return done(std::move(start));
+      ++holding_;
+      repeats_.emplace_back([=, this] {
+        --holding_;
+        begin_all(done, attempt + 1);
+      });
+    };
+    const std::vector<GroupId> groups = environment_.routing.data_groups();
+    if (environment_.routing.has_one_owner()) return begin(groups, begun);
+    for (const GroupId group : groups) environment_.storage.write_soon(group);  // shortens the hold
+    const TransactionId hold = environment_.coordinator->next_id();
+    const auto frozen = [=, this,
+                         shards = environment_.routing.shards()](Result<BackupStart> start) {
+      environment_.coordinator->release(hold, shards);
+      begun(std::move(start));
+    };
+    ++holding_;
+    environment_.coordinator->hold_writes(
+        hold,
+        waiters_.add([=, this, layout = environment_.routing.layout()](const Outcome* outcome) {
+          --holding_;
+          if (outcome == nullptr)
+            return begun(
+                Error{"CLUSTERDOWN a shard has no leader, or does not answer; see seshat shards"});
+          if (outcome->kind != Outcome::Kind::kOk) return begun(Error{std::string(kNotOneMoment)});
+          layout == environment_.routing.layout() ? begin(groups, frozen, hold)
+                                                  : frozen(Error{std::string(kNotOneMoment)});
+        }));
+  }
   [[nodiscard]] bool is_placed(GroupId id) const {
     const GroupInfo* group = environment_.routing.find(id);
     return group != nullptr && group->is_placed;
@@ -381,6 +440,8 @@ class Backups final : public BackupSource {
       auto records = std::make_shared<FrozenRecords>(map, group.id == kFirstDataGroup);
       Result<backup::Info> info =
           map != nullptr ? records->read_info() : Error{"ERR storage failure"};
+      if (info && group.has_keys() && !records->is_of(group.reading.hold))
+        info = Error{std::string(kNotOneMoment)};
       environment_.post([this, &group, records = std::move(records), info = std::move(info)] {
         group.records = records;
         if (info) group.info = *info;
@@ -400,10 +461,8 @@ class Backups final : public BackupSource {
   [[nodiscard]] backup::Info info_of(const Reading& reading) const {
     backup::Info info = reading.of_parts;
     for (const Group& group : reading.groups) {
-      if (!is_placed(group.id)) {
-        if (!environment_.routing.find(group.id)->slots.empty()) info = group.info;
-        continue;
-      }
+      if (reading.hold == TransactionId{}) info = group.info;
+      if (reading.hold == TransactionId{} || !group.has_keys()) continue;
       info.key_count += group.info.key_count;
       info.shards.push_back({group.id.value, group.info.index, group.info.term});
     }
@@ -444,6 +503,8 @@ class Backups final : public BackupSource {
   Environment environment_;
   std::map<std::uint64_t, Reading> readings_;
   CallbackWaiters waiters_;
+  std::size_t holding_ = 0;  // backups that have no Reading yet
+  std::vector<std::function<void()>> repeats_;
   // Other nodes may still use the ids of an earlier process.
   std::uint64_t last_id_ = environment_.clock.wall_ms() << 10;
   WorkPool pool_;  // one thread, from the first backup on
@@ -458,13 +519,14 @@ inline void Backups::begin_on(NodeId node, const std::vector<GroupId>& shards, R
     reading.problem = environment_.refusal_text(shards.front(), Refusal::kNotLeader);
     return caught_up(reading);
   }
-  call(node, {Step::kBegin, 0, shards}, [this, node, &reading](const BackupStep& answer) {
-    if (!answer.problem.empty()) reading.problem = answer.problem;
-    if (answer.problem.empty()) reading.parts[node] = answer.id;
-    reading.of_parts.key_count += answer.key_count;
-    std::ranges::copy(answer.positions, std::back_inserter(reading.of_parts.shards));
-    caught_up(reading);
-  });
+  call(node, {.shards = shards, .hold = reading.hold},
+       [this, node, &reading](const BackupStep& answer) {
+         if (!answer.problem.empty()) reading.problem = answer.problem;
+         if (answer.problem.empty()) reading.parts[node] = answer.id;
+         reading.of_parts.key_count += answer.key_count;
+         std::ranges::copy(answer.positions, std::back_inserter(reading.of_parts.shards));
+         caught_up(reading);
+       });
 }
 
 // After a failure, a piece may be lost. So the backup ends.
@@ -502,10 +564,15 @@ inline void Backups::answer(const std::string& request, Waiter& waiter) {
     if (step.shards.empty() || count_of_parts() >= kMaxParts) {
       return reply({.problem = "ERR busy: too many backups are being read from this cluster"});
     }
-    return begin(step.shards, [reply](const Result<BackupStart>& start) {
-      if (!start) return reply({.problem = start.error().text});
-      reply({.id = start->id, .positions = start->info.shards, .key_count = start->info.key_count});
-    });
+    return begin(
+        step.shards,
+        [reply](const Result<BackupStart>& start) {
+          if (!start) return reply({.problem = start.error().text});
+          reply({.id = start->id,
+                 .positions = start->info.shards,
+                 .key_count = start->info.key_count});
+        },
+        step.hold);
   }
   if (step.kind == Step::kRead) {
     return read(step.id, [reply](Result<std::string> piece) {

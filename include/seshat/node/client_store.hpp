@@ -7,6 +7,7 @@
 #ifndef SESHAT_NODE_CLIENT_STORE_HPP
 #define SESHAT_NODE_CLIENT_STORE_HPP
 
+#include "seshat/node/coordinator.hpp"
 #include "seshat/node/info.hpp"
 #include "seshat/node/parts.hpp"
 
@@ -14,7 +15,33 @@ namespace seshat {
 
 class ClientStore final : public ReplicatedStore, public Forwarding::Host {
  public:
-  explicit ClientStore(NodeParts& node) : node_(node) {}
+  // `random`: differs in each process.
+  ClientStore(NodeParts& node, std::uint64_t random)
+      : node_(node), coordinator_(*this, node.groups, node.clock, random) {}
+
+  [[nodiscard]] Coordinator& coordinator() { return coordinator_; }
+  // Counts the reads of this node's clients.
+  [[nodiscard]] std::uint64_t reads() const { return reads_; }
+  [[nodiscard]] bool is_idle() const { return awaiting_.empty() && coordinator_.is_idle(); }
+  // Runs the work of await_change() that is due.
+  void wake(bool is_tick) {
+    if (awaiting_.empty()) return;
+    std::erase_if(awaiting_, [&](Awaiting& each) {
+      if (!is_tick && each.version == version_of(each.group)) return false;
+      post(std::move(each.work));
+      return true;
+    });
+  }
+  // Call it with each new map.
+  void note_map() {
+    for (const GroupInfo& before : std::exchange(
+             shards_, routing().is_known() ? routing().map().shards : std::vector<GroupInfo>())) {
+      const GroupInfo* now = routing().find(before.id);
+      if (now == nullptr || now->slots == before.slots || !was_master(before.id, 0)) continue;
+      former_slots_ = former_slots() | (KeySet{before.slots} - now->keys()).units();
+      former_until_ms_ = node_.clock.now_ms() + Shard::kLongestScanMs;
+    }
+  }
 
   // A member that restarts has the users as they were when it stopped. One that was still joining
   // may have only some of them.
@@ -70,7 +97,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
       operation.after_message = node_.publishing.last_sent();
     const bool is_for_read =
         operation.type == OperationType::kTime || operation.type == OperationType::kKeepRemovals;
-    if (!node_.stopping && may_forward(group) && (is_for_read || forwards(waiter))) {
+    if ((!node_.stopping || ends_transaction(operation)) && may_forward(group) &&
+        (is_for_read || forwards(waiter))) {
       return {{}, node_.forwarding->propose(group, codec::encode(operation), waiter)};
     }
     if (!node_.placement().has_replica(group)) {
@@ -80,7 +108,23 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     limit_scripts(operation);
     return {node_.groups[group].propose(std::move(operation), waiter)};
   }
+  void commit(const Operation& operation, Waiter& waiter) override {
+    coordinator_.commit(operation, waiter);
+  }
+  [[nodiscard]] WriteMark last_commit_step(GroupId group) const override {
+    return coordinator_.last_step(group);
+  }
+  [[nodiscard]] const SharedGuard& guard(GroupId group) const override {
+    return node_.groups[group].guard();
+  }
+  void await_change(GroupId group, std::function<void()> work) override {
+    awaiting_.push_back({group, version_of(group), std::move(work)});
+  }
+  [[nodiscard]] KeyUnits former_slots() const override {
+    return node_.clock.now_ms() < former_until_ms_ ? former_slots_ : KeyUnits{};
+  }
   [[nodiscard]] bool readable(GroupId group, WriteMark after, bool read_only) override {
+    ++reads_;
     return node_.groups[group].replica().readable(after.index) ||
            (read_only && serves_stale(group, after));
   }
@@ -98,7 +142,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     using OnFollower = Config::OnFollower;
     const OnFollower on_follower = node_.config.client.on_follower;
     return on_follower == OnFollower::kForward ||
-           (on_follower == OnFollower::kAuto && (!follows_moved || routing().is_sharded(0)));
+           (on_follower == OnFollower::kAuto && (!follows_moved || !routing().has_one_owner()));
   }
   [[nodiscard]] bool redirects(GroupId group, bool follows_moved) const override {
     return may_forward(group) && !forwards(follows_moved);
@@ -170,6 +214,15 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
 
  private:
+  struct Awaiting {
+    GroupId group;
+    std::uint64_t version;
+    std::function<void()> work;
+  };
+  [[nodiscard]] std::uint64_t version_of(GroupId group) const {
+    return routing().layout() + guard(group).current()->version;
+  }
+
   // ---- Forwarding::Host
   Forwarding::Sent send_forwarded(NodeId to, Forwarded forwarded) override {
     const std::optional<Hello> peer = node_.cluster.membership().peer(to);
@@ -263,6 +316,12 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
 
   NodeParts& node_;
+  Coordinator coordinator_;
+  std::vector<Awaiting> awaiting_;
+  std::uint64_t reads_ = 0;
+  std::vector<GroupInfo> shards_;  // of the last map
+  KeyUnits former_slots_;
+  std::uint64_t former_until_ms_ = 0;
   RemoteReader* remote_reader_ = nullptr;
   bool knows_users_ = false;
   std::optional<Index> users_complete_at_;  // see check_users()

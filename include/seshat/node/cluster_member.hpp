@@ -386,10 +386,11 @@ class ClusterMember final : public Group,
   std::uint64_t last_stamp_ms_ = 0;
 
   PeerStatuses peer_statuses_;
-  Placement placement_{
-      {membership_, routing_, environment_.clock, [this](NodeId node) { return reaches(node); },
-       [this](NodeId node) { return fresh_status(node); },
-       static_cast<std::uint32_t>(environment_.config.cluster.replication_factor)}};
+  Placement placement_{{membership_, routing_, environment_.clock,
+                        [this](NodeId node) { return reaches(node); },
+                        [this](NodeId node) { return fresh_status(node); },
+                        static_cast<std::uint32_t>(environment_.config.cluster.replication_factor),
+                        environment_.config.cluster.replace_after_secs * 1000}};
   ForgettingLog forgetting_{logger_, environment_.config.node.data_dir};
   std::uint64_t next_forget_ms_ = 0;
   std::optional<HelloState> hello_state_;  // of the last Hello
@@ -446,7 +447,8 @@ inline Result<void> ClusterMember::resolve_origin() {
                  "(seshat join)"};
   }
   const FoundingPast past{identity.origin, identity.cluster_id, membership_.record(),
-                          storage.is_new(), routing_.is_known() ? routing_.shards().size() : 0};
+                          storage.is_new(),
+                          routing_.is_known() ? founding_shards(routing_.map()) : 0};
   const Result<ResolvedOrigin> settled =
       seshat::resolve_origin(past, founding_settings(environment_.config));
   if (!settled) return settled.error();
@@ -707,7 +709,7 @@ inline void ClusterMember::set_records(const Result<std::optional<ClusterMembers
   if (*shard_map && *shard_map != placement_.map()) {
     if (Result<void> opened = follow(**shard_map); !opened)
       return environment_.fail(opened.error().text, kBrokenPromise);
-    placement_.set_map(*shard_map);
+    placement_.set_map(routing_.map());
   }
   if (!*membership) return;
   const ClusterMembership& record = **membership;

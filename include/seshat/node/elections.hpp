@@ -34,7 +34,7 @@ class Elections {
     for (const auto& shard : groups.shards()) {
       const Replica& replica = shard->replica();
       const std::optional<Leadership> remote = cluster_.placement().remote_leader(shard->id());
-      const bool may_forward = cluster_.routing().is_sharded(0) ||
+      const bool may_forward = !cluster_.routing().has_one_owner() ||
                                config_.client.on_follower != Config::OnFollower::kRedirect;
       if (remote ? remote->leader != NodeId{} : is_led(replica.raft(), may_forward)) {
         leaderless_since_ms_.erase(shard->id());

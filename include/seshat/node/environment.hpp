@@ -64,6 +64,7 @@ struct NodeEnvironment {
   std::function<Result<void>(std::size_t)> reserve_appliers = [](std::size_t) {
     return Result<void>();
   };
+  std::size_t move_piece_bytes = 256 << 10;  // the rows of a move in one log entry
 };
 
 }  // namespace seshat

@@ -27,6 +27,7 @@ class Group {
     raft::Restored restored;
     std::uint64_t request_timeout_ms;
     Replica::Environment environment;
+    bool joins = false;  // this node is none of its first voters
   };
 
   Group() = default;

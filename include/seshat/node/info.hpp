@@ -355,6 +355,8 @@ inline std::string refusal_text(const NodeParts& node, GroupId group, std::optio
       return "ERR the leader's reply is too large to be forwarded; the command was executed";
     case Refusal::kRequestTooLarge:
       return "ERR request too large to be forwarded to the leader; nothing was done";
+    case Refusal::kRetry:
+      return std::string(kv::kTryAgain);
     case Refusal::kNoQuorum:
       if (!node.has_replica(group) ||
           !node.cluster.reaches_majority(*node.groups.replicas().at(group))) {
@@ -469,6 +471,9 @@ class View final : public NodeView {
       }
     }
     metrics.members = topology.nodes.size();
+    metrics.moves = topology.moves;
+    for (const Shard* shard : node_.groups.shards())
+      metrics.prepared_transactions += shard->guard().current()->prepared.size();
     metrics.reachable_members = static_cast<std::size_t>(std::ranges::count_if(
         topology.nodes,
         [&](const ClusterNode& member) { return node_.cluster.reaches(member.id); }));

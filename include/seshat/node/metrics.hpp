@@ -15,6 +15,7 @@
 #include <vector>
 
 #include "seshat/base/histogram.hpp"
+#include "seshat/cluster/topology.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/store/storage.hpp"
 
@@ -55,6 +56,8 @@ struct NodeMetrics {
   std::size_t members = 0;
   std::size_t reachable_members = 0;  // with this node
   std::size_t shards_with_leader = 0;
+  MoveStatus moves;
+  std::size_t prepared_transactions = 0;
   std::uint64_t keys_expired = 0;
   std::uint64_t state_differences = 0;  // see node/state_check.hpp
   std::map<NodeId, Histogram> round_trips;

@@ -32,6 +32,7 @@ struct NodeParts {
         logger(its_logger.of(LogPart::kNode).with({{"node", config.node.id}})),
         clock(environment.clock),
         callbacks(std::move(its_callbacks)),
+        move_piece_bytes(std::min(environment.move_piece_bytes, max_operation_size_bytes() / 2)),
         storage(std::move(environment.storage)),
         cluster({config, environment.http_addr, *storage, clock, environment.random, post,
                  std::bind_front(&NodeParts::fail, this), std::move(start_groups)},
@@ -70,6 +71,7 @@ struct NodeParts {
   const NodeClock& clock;
   RaftRecorder recorder{[this] { return clock.steady_now(); }, NodeId{config.node.id}};
   const LocalNode::Callbacks callbacks;
+  const std::size_t move_piece_bytes;
   Mailbox<std::function<void()>> mailbox{callbacks.wake, kMaxWaitingFrames};
   const std::function<void(std::function<void()>)> post{
       [this](std::function<void()> work) { mailbox.push(std::move(work)); }};

@@ -30,6 +30,7 @@
 #include "seshat/node/delays.hpp"
 #include "seshat/node/environment.hpp"
 #include "seshat/node/group.hpp"
+#include "seshat/node/lock_queue.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/store/storage.hpp"
 
@@ -60,8 +61,8 @@ class Shard final : public Group {
   [[nodiscard]] StateMachine& machine() override { return machine_; }
   void start(Start with) override {
     // An earlier node with this id may have been a voter, so the first entries would mislead it.
-    const bool is_new = with.restored.base_index == Index{} && with.restored.entries.empty() &&
-                        environment_.storage.identity().origin.joins();
+    const bool is_new =
+        with.restored.base_index == Index{} && with.restored.entries.empty() && with.joins;
     with.restored.is_empty = machine_.was_dropped() || (is_new && with.environment.is_placed);
     Group::start(std::move(with));
     last_restored_ = raft().log().last_index();
@@ -83,7 +84,12 @@ class Shard final : public Group {
     measure_load();
   }
   void end_iteration(bool holds_proposals) override {
+    if (!locks_.is_idle()) update_locks();
     replica_->pump(holds_proposals);
+    if (!locks_.is_idle()) {  // entries may have been applied
+      update_locks();
+      replica_->pump(holds_proposals);
+    }
     if (raft().is_leader()) led_term_ = raft().current_term();
     if (!std::exchange(was_leader_, raft().is_leader()) || was_leader_) return;
     led_until_ms_ = environment_.clock.now_ms();
@@ -96,9 +102,9 @@ class Shard final : public Group {
     return raft().log().knows(index) ? raft().log().term_at(index) == led_term_
                                      : raft().is_leader();
   }
+  static constexpr std::uint64_t kLongestScanMs = 15 * 60'000ULL;
   // See ReplicatedStore::was_master.
   [[nodiscard]] bool has_led_within(std::uint64_t ms) const {
-    constexpr std::uint64_t kLongestScanMs = 15 * 60'000ULL;
     const std::uint64_t ago_ms = environment_.clock.now_ms() - led_until_ms_;
     // A restarted node does not know what it has led.
     const bool may_have_led =
@@ -110,6 +116,8 @@ class Shard final : public Group {
   // ---- clients
   // Stamps and proposes `operation`; see Replica::propose.
   Index propose(Operation operation, Waiter& waiter);
+  [[nodiscard]] const SharedGuard& guard() const { return machine_.guard(); }
+  [[nodiscard]] ChangeRecorder& recorder() { return machine_.recorder(); }
   // The highest stamp that was applied here.
   [[nodiscard]] std::uint64_t state_time_ms() const { return machine_.time_ms(); }
   // The stamp that an entry would get now. Meaningful only on the leader.
@@ -172,6 +180,8 @@ class Shard final : public Group {
     const auto first = std::ranges::upper_bound(events, last_restored_, {}, &KeyEvent::index);
     environment_.notify(id_, {first, events.end()});
   }
+  Index append(Operation&& operation, Waiter& waiter);
+  void update_locks() { locks_.update(raft().is_leader() && !is_stopping_, raft().last_applied()); }
   void measure_load() {
     const std::uint64_t passed_ms = environment_.clock.now_ms() - measured_at_ms_;
     if (passed_ms < 1000) return;
@@ -205,6 +215,7 @@ class Shard final : public Group {
   const std::uint64_t max_steps_;  // as in Operation
   Environment environment_;
   KeyValueMachine machine_;
+  LockQueue locks_{machine_.guard(), environment_.clock, std::bind_front(&Shard::append, this)};
   mutable LeaderClock leader_clock_;
   Expiry expiry_;
   ApplyLag lag_;
@@ -226,10 +237,16 @@ class Shard final : public Group {
 // =================================================================================================
 
 inline Index Shard::propose(Operation operation, Waiter& waiter) {
-  if (is_stopping_) {
+  if (is_stopping_ && !ends_transaction(operation)) {
     waiter.failed(Refusal::kNotLeader);
     return {};
   }
+  if (LockQueue::is_for(operation) && raft().is_leader())
+    return locks_.propose(std::move(operation), waiter);
+  return append(std::move(operation), waiter);
+}
+
+inline Index Shard::append(Operation&& operation, Waiter& waiter) {
   if (raft().is_leader()) operation.time_ms = leader_time_ms();  // else it is refused
   if (operation_version_of(operation.type) != 1) operation.max_steps = max_steps_;
   return replica_->propose(codec::encode(operation), waiter);

@@ -289,7 +289,7 @@ inline Result<CallRequest> decode_call_request(std::string_view bytes) {
     return detail::undecodable("CallRequest", "it is incomplete or damaged");
   }
   const AdminAction action = request.admin ? request.admin->action : AdminAction::kLeave;
-  if (action < AdminAction::kLeave || action > AdminAction::kPreferLeader) {
+  if (action < AdminAction::kLeave || action > AdminAction::kCancelMoves) {
     return detail::undecodable("CallRequest", "its action is unknown");
   }
   if (request.join) detail::complete(request.join->hello);

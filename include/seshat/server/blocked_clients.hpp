@@ -81,6 +81,11 @@ class BlockedClients {
   void found_nothing(Id id, bool may_have_missed);
   // Nothing was done, for a reason that will pass. The request tries again at this time.
   void retry_at(Id id, std::uint64_t ms);
+  // Its keys have moved.
+  void set_group(Id id, GroupId group) {
+    waiting_.at(id).awaited.group = group;
+    redirects_.try_emplace(group);
+  }
   // The request is answered.
   void remove(Id id, std::string_view reply, bool may_have_missed);
   // Ends the wait for this reason. An attempt under way is not interrupted, and may still succeed.

@@ -192,6 +192,7 @@ using ClientPtr = std::shared_ptr<Client>;
   limits.max_request_size_bytes = config.limits.max_request_size_bytes;
   limits.max_transaction_size_bytes = kv::max_transaction_size(limits.max_value_size_bytes);
   limits.max_script_memory_bytes = script_memory_bytes(config.storage.memory_mb);
+  limits.max_retry_ms = config.limits.request_timeout_secs * 1000;
   limits.databases =
       std::min(static_cast<std::uint32_t>(config.client.databases), routing.databases());
   return limits;

@@ -84,7 +84,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   // The node has joined. Earlier clients may have been told of other databases and slots.
   void use_first_map(const Config& config) {
     limits_ = client_limits(config, store().routing());
-    if (!store().routing().is_sharded(0)) return;
+    if (store().routing().has_one_owner()) return;
     for (const ClientPtr& client : open_clients()) close(client);
   }
   // Call it when a shard has another leader.

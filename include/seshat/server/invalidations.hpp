@@ -13,6 +13,7 @@
 #ifndef SESHAT_SERVER_INVALIDATIONS_HPP
 #define SESHAT_SERVER_INVALIDATIONS_HPP
 
+#include <algorithm>
 #include <array>
 #include <cstdint>
 #include <string>
@@ -54,10 +55,17 @@ class Invalidations {
     if (tracked_.clients().empty()) {
       tracked_.forget_writers();
       tracked_.forget_all();
+      layout_ = store.routing().layout();
       tracked_.uncacheable.clear();
       if (tracked_.awaits_reports) return;
       for (const GroupId shard : shards) store.reports().ignore_changed_keys(shard);
       return;
+    }
+    // Keys may have moved to a shard that has not reported its changes so far.
+    const auto reports = [&](GroupId shard) { return store.reports().report_changed_keys(shard); };
+    if (layout_ != store.routing().layout() && std::ranges::all_of(shards, reports)) {
+      layout_ = store.routing().layout();
+      tell_all();
     }
     for (const GroupId shard : shards)
       tell_changes(shard, store.reports().take_changed_keys(shard));
@@ -173,6 +181,7 @@ class Invalidations {
 
   TrackedKeys& tracked_;
   Host& host_;
+  std::uint64_t layout_ = 0;
   std::vector<Held> held_;
   // Keys that clients have changed themselves (NOLOOP). These clients still cache them.
   std::vector<std::pair<std::uint64_t, std::string>> kept_;

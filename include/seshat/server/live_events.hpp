@@ -250,7 +250,15 @@ class LiveEvents final : private EventSink {
     }
     EventLine line = this->line(EventKind::kCluster);
     line.add_json("nodes", nodes + "]");
-    if (topology.shards.size() > 1) line.add_json("shards", shards_json(topology));
+    if (topology.shards.size() > 1 || topology.moves.is_active)
+      line.add_json("shards", shards_json(topology));
+    if (const MoveStatus& moves = topology.moves; moves.is_active) {
+      std::string json = "{\"percent\":" + std::to_string(moves.percent);
+      append_quoted(json += ",\"goal\":", moves.goal);
+      append_quoted(json += ",\"step\":", moves.step);
+      append_quoted(json += ",\"problem\":", moves.problem);
+      line.add_json("move", json + "}");
+    }
     write(EventKind::kCluster, line.finish());
   }
   [[nodiscard]] static std::string shards_json(const Topology& topology) {

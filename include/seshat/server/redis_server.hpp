@@ -300,6 +300,7 @@ class RedisServer final : public Server,
   bool accepts_clients_ = false;
   bool was_ready_ = false;
   bool knows_map_ = false;
+  std::uint64_t layout_ = 0;
   std::string logged_wait_;  // what the node waits for until then
   std::uint64_t logged_wait_ms_ = 0;
   std::uint64_t shutdown_deadline_ms_ = 0;
@@ -510,6 +511,9 @@ inline void RedisServer::flush() {
 
 // To clients of Redis Sentinel. The address of a new member may not be known before a later tick.
 inline void RedisServer::announce_leaders() {
+  const bool has_moved = std::exchange(layout_, routing().layout()) != routing().layout();
+  if (has_moved) clients_->use(live_);  // there may be more databases
+  if (has_moved) clients_->end_moved_subscriptions();
   for (const GroupId shard : routing().shards()) {
     const NodeId leader = node_->view().leader(shard);
     if (leader == NodeId{} || leader == master_changes.leader(shard)) continue;

@@ -8,7 +8,7 @@
 //                    └── LoggedRequest           server/requests/write.hpp
 //                        ├── WriteRequest
 //                        └── TransactionRequest  server/requests/transaction.hpp
-//                    WaitingRequest: a read or write that may wait for keys
+//                    WaitingRequest: server/requests/waiting.hpp
 //
 // Requests also knows what they have in common: which group has their keys, which writes a later
 // read must see, and which requests wait for a leader.
@@ -20,6 +20,8 @@
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
+#include <deque>
+#include <functional>
 #include <map>
 #include <memory>
 #include <optional>
@@ -124,16 +126,14 @@ class CommandTimer {
 class Request;
 class Requests;
 
-[[nodiscard]] constexpr bool leaves_outcome_open(Refusal refusal) {
-  return refusal == Refusal::kUnknown || refusal == Refusal::kTimeout;
-}
-
 // Takes the reply of a request that is a part of another one (server/requests/multi_shard.hpp).
 class RequestPart {
  public:
   [[nodiscard]] virtual Request& whole() const = 0;
   // See Requests::is_alone.
   [[nodiscard]] virtual bool is_alone() const = 0;
+  // False: a locked or moved key ends the part with Refusal::kRetry.
+  [[nodiscard]] virtual bool may_retry() const { return false; }
   virtual void done(std::string reply, std::optional<Refusal> refusal) = 0;
 
  protected:
@@ -162,6 +162,14 @@ class Request : public Waiter, public QueuedReply {
 
   // Begins again: a leader was found, or one of the keys that it waits for has changed.
   virtual void run_again() {}
+  // Begins again with the present map, after Requests::hold(). Returns false, and does nothing, if it
+  // needs goes_alone.
+  virtual bool retry() { return true; }
+  virtual void rerouted() {}
+  // The number of the request that the client has sent.
+  [[nodiscard]] std::uint64_t turn() const {
+    return part != nullptr ? part->whole().turn() : number;
+  }
   // The reply is about to be complete. What the request has kept is not needed any more.
   virtual void ending() {}
 
@@ -181,6 +189,11 @@ class Request : public Waiter, public QueuedReply {
   RequestPart* part = nullptr;  // null: the client gets the reply
   std::uint64_t number = 0;     // counts the requests of its connection
   bool is_repeated_write = false;
+  bool delays_later = false;  // see Requests::delay_later()
+  bool is_held = false;       // also while another request runs in its place
+  bool goes_alone = false;    // no other request of its connection is under way
+  int retries = 0;            // because a key was locked, or has moved
+  std::uint64_t retry_until_ms = 0;
   std::optional<Refusal> refused;     // if that is what the reply says
   WriteMark mark;                     // of a log entry
   int repeats = 0;                    // after the leader has changed
@@ -189,9 +202,12 @@ class Request : public Waiter, public QueuedReply {
   std::optional<CommandTimer> timer;  // runs until the reply is complete
   std::vector<std::string> args;      // of a read, or if it may wait for keys
 
- protected:
   // Replies with an error, because nothing was done, or the outcome is unknown.
   void refuse(Refusal refusal);
+
+ protected:
+  // For retry(). False: the request has ended with an error.
+  [[nodiscard]] bool reroute(const Router& router);
 };
 
 // How much room each stored value in a reply gets before its size is known. If values may be large,
@@ -356,6 +372,34 @@ class Requests {
   // Whether a write is being repeated. Later requests must come after it.
   [[nodiscard]] bool repeats_write() const { return repeated_writes_ != 0; }
 
+  // ---- Keys that are locked, or have moved (kv/shards/guard.hpp)
+  // The request has done nothing. When no other request is under way, the first one that is held is
+  // tried alone. The others follow in their order.
+  void hold(Request& request);
+  void retry_soon() {
+    if (!held_.empty() && !std::exchange(is_retry_posted_, true)) host.store().post(retry_call());
+  }
+  [[nodiscard]] bool holds_earlier(const Request& request) const {
+    return !held_.empty() && held_.begin()->first < request.turn();
+  }
+  // No later request begins until this one is answered.
+  void delay_later(Request& request) {
+    if (!std::exchange(request.delays_later, true)) ++delaying_;
+  }
+  // Whether the next request must wait for all earlier ones. With a new map, it could overtake them.
+  [[nodiscard]] bool must_drain() {
+    if (replies.empty()) layout_ = routing.layout();
+    return delaying_ != 0 || layout_ != routing.layout();
+  }
+  // For a write of several shards. False: it is held until the earlier requests are answered.
+  [[nodiscard]] bool may_go_alone(const Request& request) const {
+    return request.goes_alone || request.turn() == replies.front().number;
+  }
+  // The last entry of this connection that a group has refused.
+  std::map<GroupId, Index> refused_at;
+  // Lets a MultiShardRequest take the place of a request that one shard could execute before.
+  std::function<void(Request&, Args)> run_in_parts;
+
   // ---- Waiting for keys
   // Whether a request waits for keys, or may begin to. Later ones must come after it.
   [[nodiscard]] bool is_blocked() const { return blocked != nullptr; }
@@ -415,6 +459,13 @@ class Requests {
   static constexpr int kMaxRepeats = 64;
 
   [[nodiscard]] std::optional<Route> route(const Router& router);
+  void retry_held();
+  [[nodiscard]] std::function<void()> retry_call() {
+    if (!self_) self_ = std::make_shared<Requests*>(this);
+    return [self = std::weak_ptr(self_)] {
+      if (const auto requests = self.lock()) (*requests)->retry_held();
+    };
+  }
   void note_executed(const Request& request) {
     if (&request == &replies.front()) return;  // the usual case: it has overtaken nothing
     std::uint64_t& last = last_executed_[request.route.group];
@@ -427,121 +478,12 @@ class Requests {
   std::map<GroupId, WriteMark> last_writes_;
   std::map<GroupId, std::uint64_t> last_executed_;  // Request::number; see is_overtaken()
   ValueRoom value_room_;
-};
-
-// How long a request may wait for keys; 0: forever, nullopt: it does not wait.
-[[nodiscard]] inline std::optional<std::uint64_t> wait_ms_of(const Requests& requests,
-                                                             const Command& command, Args args) {
-  if (requests.host.blocked_clients() == nullptr || command.waits == nullptr) return std::nullopt;
-  return command.waits(args);
-}
-
-// A request that waits if it finds nothing, such as BLPOP.
-//
-//   begin() ──> the read or write runs ──> it finds something ───────────> reply
-//                     ^                └─> begin_waiting()
-//                     └── try_again() <── server/blocked_clients.hpp: one of its keys has changed
-//
-// `Type`: ReadRequest or WriteRequest.
-template <class Type>
-class WaitingRequest final : public Type, private BlockedRequest {
- public:
-  using Type::args;
-  using Type::command;
-  using Type::requests;
-  using Type::route;
-  using Type::Type;
-
-  // Call it before the first attempt.
-  void begin(std::uint64_t wait_ms) {
-    const std::vector<std::string_view> words(args.begin(), args.end());
-    AwaitedKeys awaited{route.group, route.database, awaited_keys(*command, words)};
-    if (wait_ms != 0) awaited.until_ms = requests.host.control().now_ms() + wait_ms;
-    awaited.takes = !this->is_read();
-    awaited.shares_with = command->group;
-    if (command->shares_with != nullptr) awaited.shares_with += command->shares_with(words);
-    if (moves_element(*command)) awaited.destination = words[2];
-    id_ = clients().add(*this, std::move(awaited));
-    requests.blocked = this;
-    if (requests.has_input_ended) stop_waiting();
-  }
-
-  // ---- Request
-  void ending() override {
-    requests.blocked = nullptr;
-    requests.session.is_blocked = false;
-    clients().remove(id_, this->reply, may_have_missed());
-    if (this->is_read()) keep_from_caches();
-    Type::ending();
-  }
-  [[nodiscard]] bool may_wait() const override { return true; }
-  [[nodiscard]] bool has_waited() const override { return has_waited_; }
-  void begin_waiting() override {
-    has_waited_ = requests.session.is_blocked = true;
-    clients().found_nothing(id_, may_have_missed());
-  }
-  bool keep_waiting(Refusal refusal) override {
-    constexpr std::uint64_t kPauseMs = 100;
-    const bool may_pass = refusal == Refusal::kNotLeader || refusal == Refusal::kNoQuorum ||
-                          refusal == Refusal::kLogFull || refusal == Refusal::kBusy;
-    if (!may_pass || !has_waited_ || must_leave() || requests.is_disconnected) return false;
-    clients().retry_at(id_, requests.host.control().now_ms() + kPauseMs);
-    return true;
-  }
-  void stop_waiting() override { clients().end(id_, WaitEnd::kTimeout); }
-
- private:
-  // ---- BlockedRequest
-  void try_again() override {
-    if (this->timer) this->timer->restart(requests.host.control().now_us());
-    this->mark = {};
-    this->repeats = this->waits_for_time = 0;
-    // The user may have lost permissions since the last attempt.
-    const std::vector<std::string_view> words(args.begin(), args.end());
-    const Session& session = requests.session;
-    const Verdict verdict =
-        session.permissions ? session.permissions->check(*command, words) : Verdict{};
-    if (verdict.is_allowed()) return this->run_again();
-    acl_commands::log_denial(requests.host.control(), session, verdict, *command, words,
-                             "toplevel");
-    this->writer().error(acl_commands::no_permission_text(session, verdict, command->name));
-    requests.finish(*this);
-  }
-  void give_up(WaitEnd why) override {
-    if (this->timer) this->timer->restart(requests.host.control().now_us());
-    switch (why) {
-      case WaitEnd::kTimeout:
-        this->writer().null_array();
-        break;
-      case WaitEnd::kUnblocked:
-        this->writer().error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
-        break;
-      case WaitEnd::kRedirected:
-        this->writer().error(requests.refusal_text(route, Refusal::kNotLeader));
-        break;
-      case WaitEnd::kStopping:  // clients then connect to another node
-        requests.refuse_while_stopping(this->writer());
-        break;
-    }
-    requests.finish(*this);
-  }
-  [[nodiscard]] std::uint64_t client_id() const override { return requests.session.id; }
-  [[nodiscard]] bool must_leave() const override {
-    const bool reads_here = this->is_read() && requests.session.read_only &&
-                            requests.host.store().replica_number(route.group) != 0;
-    return !reads_here && !route.is_forwarded &&
-           requests.host.store().redirects(route.group, requests.session.follows_moved);
-  }
-
-  [[nodiscard]] BlockedClients& clients() const { return *requests.host.blocked_clients(); }
-  // Whether changes of its keys may have been reported before it looked for them.
-  [[nodiscard]] bool may_have_missed() const {
-    return this->is_read() || this->mark.forwarded_id != 0;
-  }
-  void keep_from_caches();
-
-  BlockedClients::Id id_ = 0;
-  bool has_waited_ = false;
+  std::map<std::uint64_t, Request*> held_;  // by turn()
+  std::size_t delaying_ = 0;
+  std::uint64_t layout_ = 0;  // of the requests under way
+  bool next_goes_alone_ = false;
+  bool is_retry_posted_ = false;
+  std::shared_ptr<Requests*> self_;  // for calls that may come after the connection has ended
 };
 
 // =================================================================================================
@@ -591,8 +533,11 @@ Type& Requests::add(const Command* command, std::size_t reserved_bytes, std::siz
 inline void Requests::finish(Request& request) {
   request.ending();
   if (request.is_repeated_write) --repeated_writes_;
+  if (request.delays_later) --delaying_;
+  retry_soon();
   const bool was_for_group = request.command != nullptr && request.route.group != kSystemGroup;
-  if (was_for_group && request.refused != Refusal::kNotLeader) note_executed(request);
+  if (was_for_group && request.refused != Refusal::kNotLeader && request.refused != Refusal::kRetry)
+    note_executed(request);
   if (request.timer) {
     request.timer->stop(host.control(), session, request.reply);
     if (request.timer->traced) {
@@ -632,6 +577,7 @@ void Requests::reply_at_once(Write write, bool is_notice) {
 
 inline std::optional<Route> Requests::route(const Router& router) {
   if (router.crosses_slots()) ++host.control().stats.cross_slot_commands;
+  if (router.crosses_databases()) ++host.control().stats.cross_database_commands;
   const std::string_view error = router.error();
   if (error.empty()) return router.route();
   reply_error(error);
@@ -683,7 +629,7 @@ inline void Requests::repeat_all() {
   const bool keeps_order = repeats_write() && !refused.empty();
   if (keeps_order) {
     replies.for_each([&](const Request& other) {
-      if (other.is_complete || other.command == nullptr) return;
+      if (other.is_complete || other.is_held || other.command == nullptr) return;
       if (std::ranges::binary_search(refused, other.number, {}, &Request::number)) return;
       other.has_waited() ? note_executed(other) : void(busy.insert(other.route.group));
     });
@@ -701,27 +647,64 @@ inline void Requests::repeat_all() {
   }
 }
 
+inline bool Request::reroute(const Router& router) {
+  if (const std::string_view error = router.error(); !error.empty()) {
+    writer().error(error);
+    requests.finish(*this);
+    return false;
+  }
+  route = router.route();
+  rerouted();
+  return true;
+}
+
+inline void Requests::hold(Request& request) {
+  const std::uint64_t now_ms = host.control().now_ms();
+  if (request.retries++ == 0) request.retry_until_ms = now_ms + host.limits().max_retry_ms;
+  if (request.part != nullptr && !request.part->may_retry()) return request.refuse(Refusal::kRetry);
+  if (host.control().is_shutting_down) return request.refuse(Refusal::kNotLeader);
+  if (is_disconnected || now_ms >= request.retry_until_ms) {
+    if (!request.keep_waiting(Refusal::kRetry)) request.refuse(Refusal::kRetry);
+    return;
+  }
+  delay_later(request);
+  request.is_held = next_goes_alone_ = true;
+  held_[request.turn()] = &request;
+  if (!request.goes_alone || request.route.layout != routing.layout()) return retry_soon();
+  host.store().await_change(std::max(request.route.group, kFirstDataGroup), retry_call());
+}
+
+inline void Requests::retry_held() {
+  is_retry_posted_ = false;
+  bool is_busy = false;
+  replies.for_each([&](const Request& other) {
+    if (other.is_complete || other.is_held || other.command == nullptr || other.has_waited())
+      return;
+    is_busy =
+        is_busy || other.command->is_about_keys() || other.command->kind == CommandKind::kExec;
+  });
+  if (is_busy) return;
+  last_executed_.clear();
+  for (bool is_first = true; !held_.empty() && (is_first || !next_goes_alone_); is_first = false) {
+    Request& request = *held_.extract(held_.begin()).mapped();
+    const bool goes_alone = request.goes_alone = std::exchange(next_goes_alone_, false);
+    request.is_held = false;
+    request.repeats = request.waits_for_time = 0;
+    if (!request.retry()) {
+      request.is_held = next_goes_alone_ = true;
+      held_[request.turn()] = &request;
+      retry_soon();
+    }
+    if (goes_alone) return;
+  }
+}
+
 inline void Requests::remember_keys(const Command& command, Args args) {
   const bool reads = (command.flags & (kReadOnly | kScripting)) != 0;
   if (!reads || !session.tracking.remembers_reads()) return;
   for_each_key(command, args, [&](std::string_view key) {
     host.control().tracked_keys.remember(session.id, key);
   });
-}
-
-// ---- WaitingRequest -----------------------------------------------------------------------------
-
-// For a read that may wait (XREAD). Messages do not wait for its reply, because it may never come.
-// So the client may already have been told about a change that the reply does not show.
-template <class Type>
-void WaitingRequest<Type>::keep_from_caches() {
-  if (!requests.session.tracking.is_on()) return;
-  requests.replies.precedes_messages(*this);
-  const std::vector<std::string_view> words(args.begin(), args.end());
-  for (std::string& key : awaited_keys(*command, words)) {
-    requests.host.control().tracked_keys.uncacheable.emplace_back(requests.session.id,
-                                                                  std::move(key));
-  }
 }
 
 }  // namespace seshat

@@ -12,6 +12,8 @@
 #include <atomic>
 #include <cstdint>
 #include <functional>
+#include <map>
+#include <memory>
 #include <mutex>
 #include <string>
 #include <string_view>
@@ -40,7 +42,10 @@ class SqlKeys final : public sql::Keys {
 
   void tick(Access access) {
     const std::lock_guard lock(mutex_);
-    if (routing_.map().epoch != store_.routing().map().epoch) routing_ = store_.routing();
+    if (routing_.map().epoch != store_.routing().map().epoch) {
+      routing_ = store_.routing();
+      queues_ = queues_of(routing_);
+    }
     limits_.databases = std::min(databases_, routing_.databases());
     access_ = access;
     has_lua_ = store_.all_know_operations(kScriptOperationVersion);
@@ -83,7 +88,7 @@ class SqlKeys final : public sql::Keys {
     }
     if (outbox::is_publish(args) && asked.database < limits_.databases) {
       if (args[1].size() > kMaxChannelBytes) return Error{std::string(kChannelTooLarge)};
-      return routing_.shard_of(asked.database, slot_of(args[1]));
+      return queues_.shard_of(asked.database, slot_of(args[1]));
     }
     const Result<const Command*> found = find(asked.database, args);
     if (!found) return found.error();
@@ -108,29 +113,65 @@ class SqlKeys final : public sql::Keys {
             "tag, or set seshat.database to a single-shard database"};
       }
     }
-    return routing_.shard_of(asked.database, slot);
+    return queues_.shard_of(asked.database, slot);
   }
 
   void execute(Batch batch, std::function<void(Executed)> done) override {
     store_.post([this, batch = std::move(batch), done = std::move(done)] {
-      const std::vector<std::string> arguments = arguments_of(batch);
-      Operation operation;
-      operation.type = OperationType::kOutbox;
-      if (std::ranges::any_of(batch.rows, is_script, &Row::command)) {
-        if (!store_.all_know_operations(kScriptOperationVersion)) return done({});
-        operation.type = OperationType::kOutboxScripts;
-        operation.max_key_size_bytes = limits_.max_key_size_bytes;
-        operation.max_transaction_size_bytes = limits_.max_transaction_size_bytes;
-        if (routing_.is_sharded(0)) operation.scope.kind = KeyScope::Kind::kNone;
+      tick(access_);
+      const auto all =
+          std::make_shared<std::pair<Executed, std::size_t>>(Executed{Executed::Status::kDone}, 1);
+      const auto add = [all, done](Executed part) {
+        if (part.status != Executed::Status::kDone &&
+            all->first.status != Executed::Status::kTooLarge)
+          all->first.status = part.status;
+        all->first.errors.merge(part.errors);
+        if (--all->second == 0) done(std::move(all->first));
+      };
+      std::map<GroupId, std::vector<Row>> of_shard;
+      for (const Row& row : batch.rows) {
+        const std::vector<std::string_view> args(row.command.words.begin(),
+                                                 row.command.words.end());
+        const Result<GroupId> allowed = routing_.layout() == 0
+                                            ? batch.shard
+                                            : check(row.command);  // the rules may have changed
+        if (allowed)
+          of_shard[routing_.shard_of(row.command.database, outbox::slot_of_row(args))].push_back(
+              row);
+        if (!allowed) all->first.errors[row.id] = allowed.error().text;
       }
-      operation.max_value_size_bytes = limits_.max_value_size_bytes;
-      operation.arguments.assign(arguments.begin(), arguments.end());
-      Waiter& waiter = waiters_.add([done](const Outcome* outcome) { done(executed(outcome)); });
-      (void)store_.propose(batch.shard, std::move(operation), waiter);
+      all->second += of_shard.size();
+      for (auto& [shard, rows] : of_shard)
+        propose({shard, batch.source, batch.number, std::move(rows)}, add);
+      add({Executed::Status::kDone});
     });
   }
 
  private:
+  // The outbox has a queue for each shard of the founding. So the commands for a key stay in one
+  // queue, and in their order, wherever the key moves.
+  [[nodiscard]] static RoutingTable queues_of(const RoutingTable& routing) {
+    return RoutingTable(founding_map(founding_shards(routing.map())));
+  }
+  void propose(const Batch& batch, const std::function<void(Executed)>& done) {
+    const std::vector<std::string> arguments = arguments_of(batch);
+    Operation operation;
+    operation.type = OperationType::kOutbox;
+    if (std::ranges::any_of(batch.rows, is_script, &Row::command)) {
+      if (!store_.all_know_operations(kScriptOperationVersion)) return done({});
+      operation.type = OperationType::kOutboxScripts;
+      operation.max_key_size_bytes = limits_.max_key_size_bytes;
+      operation.max_transaction_size_bytes = limits_.max_transaction_size_bytes;
+      operation.scope.kind =
+          routing_.is_sharded(0) ? KeyScope::Kind::kEachSlot : routing_.scope_of(0);
+    }
+    operation.max_value_size_bytes = limits_.max_value_size_bytes;
+    operation.layout = routing_.layout();
+    operation.awaits_locks = !routing_.has_one_owner();
+    operation.arguments.assign(arguments.begin(), arguments.end());
+    (void)store_.propose(batch.shard, std::move(operation),
+                         waiters_.add([done](const Outcome* outcome) { done(executed(outcome)); }));
+  }
   [[nodiscard]] static bool is_script(const sql::KeyCommand& asked) {
     const std::vector<std::string_view> args(asked.words.begin(), asked.words.end());
     const Command* command = kv::find(args);
@@ -168,7 +209,8 @@ class SqlKeys final : public sql::Keys {
     return arguments;
   }
   [[nodiscard]] static Executed executed(const Outcome* outcome) {
-    if (outcome == nullptr) return {Executed::Status::kTryAgain};
+    if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry)
+      return {Executed::Status::kTryAgain};
     if (outcome->kind != Outcome::Kind::kReply) return {Executed::Status::kTooLarge};
     return {Executed::Status::kDone, outbox::errors_by_id(outcome->reply)};
   }
@@ -177,6 +219,7 @@ class SqlKeys final : public sql::Keys {
   ReplicatedStore& store_;
   mutable std::mutex mutex_;  // held while tick() changes the next ones, or other threads read them
   RoutingTable routing_ = store_.routing();
+  RoutingTable queues_ = queues_of(routing_);
   const std::uint32_t databases_;
   kv::Limits limits_;
   CallbackWaiters waiters_;

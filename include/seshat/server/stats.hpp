@@ -191,7 +191,9 @@ class ServerStats {
   std::uint64_t threaded_writes = 0;
   std::uint64_t keyspace_hits = 0;  // keys that reads have found
   std::uint64_t keyspace_misses = 0;
-  std::uint64_t cross_slot_commands = 0;  // with keys of several slots in database 0
+  // Requests that fail, or would fail, with a sharded database 0; and with any second shard.
+  std::uint64_t cross_slot_commands = 0;
+  std::uint64_t cross_database_commands = 0;
   process_info::Rate command_rate;
   process_info::Rate input_rate;  // in bytes
   process_info::Rate output_rate;

@@ -47,7 +47,8 @@ class Keys {
 
   // Runs a command about keys. `done` gets the reply in RESP2.
   virtual void run(KeyCommand command, bool may_write, std::function<void(std::string)> done) = 0;
-  // Where a command for the outbox runs, or why it is refused.
+  // The queue of a command for the outbox, or why it is refused. A queue is named after the shard
+  // that had its keys when the cluster was founded.
   [[nodiscard]] virtual Result<raft::GroupId> check(const KeyCommand& command) const = 0;
   // Whether it is a script, and some node can't run scripts now.
   [[nodiscard]] virtual bool lacks_lua_for(const KeyCommand& command) const = 0;

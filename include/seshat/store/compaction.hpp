@@ -184,6 +184,11 @@ class DeadDatabases {
     });
     last_ = state.databases;
     last_[0] = counts_of(state, 0);
+    // Moves often follow each other, so theirs count less: each compaction has half as much to do.
+    dead_keys_ += (state.purged_rows -
+                   std::min(state.purged_rows, purged_rows_.value_or(state.purged_rows))) /
+                  3;
+    purged_rows_ = state.purged_rows;
   }
   // While the result exists, no other numbers become dead.
   [[nodiscard]] std::shared_ptr<const void> hold() const {
@@ -211,6 +216,7 @@ class DeadDatabases {
   DatabaseStates last_;  // with the counts of database 0, too
   std::uint64_t living_keys_ = 0;
   std::uint64_t dead_keys_ = 0;
+  std::optional<std::uint64_t> purged_rows_;
 };
 
 namespace store_detail {

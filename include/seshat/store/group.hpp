@@ -72,6 +72,13 @@ class StoreGroup {
   [[nodiscard]] Result<std::vector<Outcome>> apply_from_disk(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, WorkPool& readers);
 
+  // The number of shards may have changed.
+  void share_memory(const GroupInfo& info) {
+    has_keys_ = info.has_keys();
+    const std::shared_ptr<const StoreGeneration> generation = data.now();
+    generation->cache().set_limit_bytes(cache_bytes());
+  }
+
   // An empty generation that is not in use yet.
   [[nodiscard]] Result<std::shared_ptr<const StoreGeneration>> make_generation() {
     const auto family = database_.make_generation(id);
@@ -118,12 +125,14 @@ class StoreGroup {
   }
   [[nodiscard]] std::shared_ptr<const StoreGeneration> generation_in(
       rocksdb::ColumnFamilyHandle& family) const {
-    constexpr std::size_t kSqlCacheBytes = 1 << 20;  // its rows are read once
-    const std::size_t cache_bytes =
-        kind == GroupKind::kSql ? kSqlCacheBytes
-                                : database_.options().row_cache_size_bytes / database_.shares();
-    return std::make_shared<const StoreGeneration>(database_.db(), family, cache_bytes,
+    return std::make_shared<const StoreGeneration>(database_.db(), family, cache_bytes(),
                                                    database_.without_waiting(), on_damage_);
+  }
+  // The rows of the SQL group are read once.
+  [[nodiscard]] std::size_t cache_bytes() const {
+    constexpr std::size_t kSmallBytes = 1 << 20;
+    const std::size_t share_bytes = database_.options().row_cache_size_bytes / database_.shares();
+    return kind == GroupKind::kSql || !has_keys_ ? std::min(kSmallBytes, share_bytes) : share_bytes;
   }
   struct RowsAhead {
     std::vector<std::string> keys;
@@ -147,6 +156,7 @@ class StoreGroup {
 
   StoreDatabase& database_;
   StoreMap::OnDamage on_damage_;
+  std::atomic<bool> has_keys_{true};
 };
 
 // =================================================================================================

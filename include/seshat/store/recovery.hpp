@@ -53,6 +53,11 @@ class Recovery {
     GroupInfo info;
     raft::Restored log = {};
     MachineState state = {};
+
+    [[nodiscard]] bool is_missing() const {
+      return info.is_placed &&
+             (state.is_dropped || (log.base_index == Index{} && log.entries.empty()));
+    }
   };
 
   explicit Recovery(StoreOptions options) : database_(with_small_cache(std::move(options))) {}
@@ -193,7 +198,10 @@ inline Result<StoppedNode> Recovery::recover_shards(StoreOptions options) {
   Recovery recovery(std::move(options));
   if (Result<void> loaded = recovery.load(); !loaded) return loaded.error();
   rocksdb::WriteBatch batch;
-  recovery.identity_.recovers = RoutingTable(*recovery.shard_map_).shards();
+  recovery.identity_.recovers.clear();
+  for (const GroupInfo& shard : recovery.shard_map_->shards) {
+    if (shard.is_placed) recovery.identity_.recovers.push_back(shard.id);
+  }
   const rocksdb::Status status =
       batch.Put(StoreDatabase::kIdentityKey, codec::encode(recovery.identity_));
   if (Result<void> written = recovery.write(batch, status); !written) return written.error();
@@ -216,8 +224,8 @@ inline StoppedNode Recovery::contents() const {
     node.was_learner =
         node.was_learner || (!members.voters.empty() && !members.is_voter(identity_.id));
     const Index last = recovery_detail::last_index(log);
-    const bool is_missing = data.state.is_dropped || last == Index{};
-    if (data.info.is_placed && is_missing) node.missing_shards.push_back(id);
+    const bool is_missing = data.is_missing();
+    if (is_missing && owners_of(*shard_map_).contains(id)) node.missing_shards.push_back(id);
     if (data.info.is_placed && !is_missing && is_stuck(members)) node.stuck_shards.push_back(id);
     node.last.value += last.value;
     node.last_term = std::max(node.last_term, recovery_detail::last_term(log));
@@ -339,6 +347,13 @@ inline rocksdb::Status Recovery::add_system_group(rocksdb::WriteBatch& batch) {
   put(kMembershipKey, codec::encode(*membership_));
   ++shard_map_->epoch;
   shard_map_->leaving.clear();
+  const auto is_missing = [this](const GroupInfo& spare) {
+    return data_.at(spare.id).is_missing();
+  };
+  for (const GroupInfo& shard : shard_map_->shards) {
+    if (is_missing(shard)) shard_map_->retired.push_back(shard.id);
+  }
+  std::erase_if(shard_map_->shards, is_missing);
   for (GroupInfo& shard : shard_map_->shards) {
     shard.replicas = {identity_.id};
     if (shard.preferred_leader != NodeId{}) shard.preferred_leader = identity_.id;

@@ -188,8 +188,7 @@ class RowCache {
 
   // May be lower or higher than before.
   void set_limit_bytes(std::size_t limit_bytes) {
-    share_bytes_ = limit_bytes / kShards;
-    shrink(share_bytes_);
+    if (share_bytes_.exchange(limit_bytes / kShards) > limit_bytes / kShards) shrink(share_bytes_);
   }
   // Approximate.
   [[nodiscard]] std::size_t size_bytes() const {
@@ -233,8 +232,13 @@ class RowCache {
       CachedRows young, old;  // freed after unlocking
       const std::lock_guard lock(shard.mutex);
       if (shard.young.size_bytes() + shard.old.size_bytes() <= share_bytes) continue;
+      const std::uint64_t hash = RowTable::hash_of(kept_key_);
+      std::string kept;
+      const bool has_kept =
+          shard.young.get(hash, kept_key_, kept) || shard.old.get(hash, kept_key_, kept);
       std::swap(old, shard.old);
       if (shard.young.size_bytes() > share_bytes) std::swap(young, shard.young);
+      if (has_kept && share_bytes != 0) shard.young.put(hash, kept_key_, kept);
     }
   }
 

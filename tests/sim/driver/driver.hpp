@@ -162,6 +162,8 @@ inline void print(const Counters& counters, std::uint64_t seeds, double wall_sec
       n(counters.old_disks), n(counters.noticed), n(counters.transactions),
       n(counters.watches_refused), n(counters.too_large), n(counters.removals),
       n(counters.received), n(counters.refused_starts));
+  std::printf("%llu moves of keys, %llu cancelled\n", n(counters.moves),
+              n(counters.cancelled_moves));
 }
 
 inline int report(std::uint64_t seed, const Result& result, const std::string& without) {
@@ -253,7 +255,8 @@ inline int run_many(const Arguments& args) {
   };
   Counters sum;
   std::uint64_t next = args.from.value_or(1);
-  const bool needs_shards = args.only == "shards" || args.only == "multi-shard";
+  const bool needs_shards =
+      args.only == "shards" || args.only == "multi-shard" || args.only == "moves";
   if (needs_shards && next < kFirstSeedWithShards) next += kFirstSeedWithShards;
   std::uint64_t seeds = 0;
   int code = 0;

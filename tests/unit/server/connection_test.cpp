@@ -366,12 +366,11 @@ TEST_CASE("a read waits for the later write, whatever became of the one before i
   CHECK(client.got() == "-REFUSED 7629 6\r\n+OK\r\n$1\r\n2\r\n");
 }
 
-TEST_CASE("keys of several groups are refused before anything is done", "[connection]") {
+TEST_CASE("a command that carries values between slots is refused", "[connection]") {
   Client client(RoutingTable(founding_map(2)));
   const std::string crossed = "-" + std::string(key_scope::kCrossSlot) + "\r\n";
-  CHECK(client.send("DEL {user1000}a foo\r\nEXISTS foo {user1000}a\r\n").got() ==
+  CHECK(client.send("RENAME {user1000}a foo\r\nSUNION foo {user1000}a\r\n").got() ==
         crossed + crossed);
-  CHECK(client.send("DEL {user1000}a foo foo\r\n").got() == crossed);
   CHECK(client.db.proposed.empty());
 }
 
@@ -394,25 +393,24 @@ TEST_CASE("FLUSHALL is answered after the last shard", "[connection]") {
   CHECK(client.got() == "+OK\r\n+PONG\r\n");
 }
 
-TEST_CASE("if a part of MSET fails, the error names its keys", "[connection]") {
+TEST_CASE("if a part of FLUSHALL fails, the error names its shard", "[connection]") {
   Client client(RoutingTable(founding_map(2)));
   client.db.forwards_what_is_not_redirected = true;
-  client.send("MSET foo 1 {user1000}a 2 {foo}b 3\r\n");
+  client.send("FLUSHALL\r\n");
   REQUIRE(client.db.proposed.size() == 2);
-  CHECK(client.db.proposed[0].arguments ==
-        std::vector<std::string>{"MSET", "foo", "1", "{foo}b", "3"});
+
   client.db.fail_next(Refusal::kTimeout);
   client.db.apply_next();
   CHECK(client.got() ==
-        "-ERR partly done: the command has succeeded, except for 'foo', '{foo}b'. "
+        "-ERR partly done: the command has succeeded, except for shard 2. "
         "One part has answered: REFUSED 0 5\r\n");
 }
 
-TEST_CASE("if all parts of MSET fail, the error is one that leaves the outcome open",
+TEST_CASE("if all parts of FLUSHALL fail, the error is one that leaves the outcome open",
           "[connection]") {
   Client client(RoutingTable(founding_map(2)));
   client.db.forwards_what_is_not_redirected = true;
-  client.send("MSET foo 1 {user1000}a 2\r\n");
+  client.send("FLUSHALL\r\n");
   const bool is_first = GENERATE(true, false);
   client.db.fail_next(is_first ? Refusal::kTimeout : Refusal::kLogFull);
   client.db.fail_next(is_first ? Refusal::kLogFull : Refusal::kTimeout);
@@ -422,14 +420,14 @@ TEST_CASE("if all parts of MSET fail, the error is one that leaves the outcome o
 TEST_CASE("a part that no leader has accepted is repeated before later requests", "[connection]") {
   Client client(RoutingTable(founding_map(2)));
   client.db.forwards_what_is_not_redirected = true;
-  client.send("DEL foo {user1000}a\r\n");
+  client.send("FLUSHALL\r\n");
   client.db.fail_next(Refusal::kNotLeader);
-  client.db.apply_next({Outcome::Kind::kInteger, 1});
+  client.db.apply_next();
   client.send("SET foo 1\r\n");
   CHECK(client.db.proposed.empty());
   client.db.finish_disk_reads();  // what was posted
-  client.db.apply_next({Outcome::Kind::kInteger, 1});
-  CHECK(client.got() == ":2\r\n");
+  client.db.apply_next();
+  CHECK(client.got() == "+OK\r\n");
   CHECK(client.db.proposed.size() == 1);
 }
 
@@ -632,11 +630,11 @@ TEST_CASE("commands that forget watched keys wait until WATCH is answered", "[co
 }
 
 TEST_CASE(
-    "a transaction over several groups is refused; an empty one is answered "
+    "a transaction with RENAME between slots is refused; an empty one is answered "
     "immediately",
     "[connection]") {
   Client client(RoutingTable(founding_map(2)));
-  client.send("MULTI\r\nSET a 1\r\nSET b 1\r\nEXEC\r\nMULTI\r\nPING\r\nEXEC\r\n");
+  client.send("MULTI\r\nSET a 1\r\nRENAME a b\r\nEXEC\r\nMULTI\r\nPING\r\nEXEC\r\n");
   CHECK_THAT(client.got(), ContainsSubstring("\r\n-CROSSSLOT "));
   client.send("MULTI\r\nEXEC\r\n");
   CHECK(client.got() == "+OK\r\n*0\r\n");

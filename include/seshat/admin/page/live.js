@@ -89,7 +89,7 @@ class Live {
     } catch {
       return;
     }
-    if (event.shards) this.run.shardView.learn(event.node, event.shards, Date.now());
+    if (event.kind === "cluster") this.run.shardView.learn(event.node, event.shards ?? [], Date.now(), event.move);
     if (event.kind === "leader") this.run.shardView.elected(event.group, event.node, Date.now());
     if (event.kind === "cluster") this.learnMembers(member, event);
     else if (event.kind === "processes") this.learnProcesses(event);

@@ -266,6 +266,9 @@ class Page {
           document.body.classList.add("sharded");
           run.groups = [...new Set([...run.groups, run.group, kFirstShard])].sort((a, b) => a - b);
           this.useGroup(kFirstShard);
+        } else if (!run.hasShards && document.body.classList.contains("sharded")) {
+          document.body.classList.remove("sharded");
+          this.useGroup(1);
         }
         this.showGroups();
         document.getElementById("subtitle").textContent = live.status();

@@ -12,8 +12,12 @@ class ShardView {
     this.shards = new Map(); // number -> {leader, replicas, before, changedAt}
   }
 
-  // The shards that `node` has listed.
-  learn(node, listed, now) {
+  // The shards that `node` has listed, and the reshard or move that is under way.
+  learn(node, listed, now, move) {
+    this.move = move;
+    for (const [id, { leader }] of this.shards) {
+      if ((leader === node || !leader) && !listed.some(({ shard }) => shard === id)) this.shards.delete(id);
+    }
     for (const { shard, leader, replicas } of listed) {
       if (!this.shards.has(shard)) this.shards.set(shard, { leader: 0, replicas });
       const known = this.shards.get(shard);
@@ -50,8 +54,11 @@ function shardNews(shards, leaderOf, isNew) {
   return news.join(" ") || "Each shard is a Raft group with its own leader and its own log.";
 }
 
+const moveNews = ({ goal, percent, step, problem }) =>
+  `Under way: ${goal}: ${percent} %, ${step}.${problem && ` Waiting: ${problem}.`}`;
+
 function drawShards(run, { state }, now = Date.now()) {
-  const shards = [...run.shardView.shards];
+  const shards = [...run.shardView.shards].sort(([a], [b]) => a - b);
   const isDown = id => state.nodes[id] !== undefined && !isUp(state.nodes[id]);
   const leaderOf = ({ leader, hasSteppedDown }) => !hasSteppedDown && !isDown(leader) && leader;
   const isNew = ({ changedAt }) => now - changedAt < kShardNewsMs;
@@ -71,5 +78,6 @@ function drawShards(run, { state }, now = Date.now()) {
   const head = shards.map(([id]) => tag("th", { scope: "col", class: id === run.group && "shown" }, id));
   const table = tag("table", {}, tag("tr", {}, tag("th", { scope: "col" }, "shard"), head), rows);
   const scroll = { class: "scroll", tabindex: 0, role: "region", "aria-label": "Which node leads which shard" };
-  return tag("div", scroll, table) + tag("p", {}, shardNews(shards, leaderOf, isNew));
+  const { move } = run.shardView;
+  return tag("div", scroll, table) + tag("p", {}, move ? escaped(moveNews(move)) : shardNews(shards, leaderOf, isNew));
 }

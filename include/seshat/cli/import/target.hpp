@@ -95,7 +95,12 @@ class ImportTarget {
     const Result<resp::Value> shards = cluster_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
     for (const resp::Value& shard : shards->elements) {
-      by_last_slot_[detail::number(shard, "last-slot").value_or(0)] = shards_.size();
+      const resp::Value* slots = detail::field(shard, "slots");
+      if (slots == nullptr || slots->elements.empty())
+        return Error{"shard " + detail::cell(shard, "shard") +
+                     " has no slots, which --follow needs: import first, and reshard afterwards"};
+      for (std::size_t i = 1; i < slots->elements.size(); i += 2)
+        by_last_slot_[static_cast<std::uint64_t>(slots->elements[i].integer)] = shards_.size();
       if (const resp::Value* databases = detail::field(shard, "databases")) {
         for (const resp::Value& database : databases->elements)
           by_database_[database.integer] = shards_.size();

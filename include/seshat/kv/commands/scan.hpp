@@ -158,6 +158,11 @@ Lookup for_each_key_from(const ReadCall& call, std::uint64_t from, std::uint64_t
         const DatabaseRows::Row kind = rows.look_at(row, record, place, skip_to);
         damaged = kind == DatabaseRows::Row::kDamaged;
         if (kind != DatabaseRows::Row::kMine) return kind == DatabaseRows::Row::kSkip;
+        const auto slot = static_cast<KeyUnit>(place.position >> kHashBits);
+        if (call.absent != nullptr && call.database == 0 && call.absent->has(slot)) {
+          skip_to = row_at(place.number, (call.absent->range_from(slot)->last + 1ULL) << kHashBits);
+          return true;
+        }
         const auto value = codec::decode_stored_value(record);
         damaged = !value;
         if (damaged) return false;

@@ -144,8 +144,10 @@ inline StatusRow row_of(const MemberStatus& member, GroupId group, Index commit)
   return row;
 }
 
-inline std::string_view kind_text(const GroupInfo* group) {
-  if (group == nullptr || group->is_placed) return "shard";
+inline std::string_view kind_text(const RoutingTable& routing, GroupId id) {
+  const GroupInfo* group = routing.find(id);
+  if (group == nullptr || (group->has_keys() && !routing.has_one_owner())) return "shard";
+  if (group->is_placed) return "spare";
   return std::array{"data", "system", "sql"}.at(static_cast<std::size_t>(group->kind));
 }
 
@@ -176,7 +178,7 @@ inline void write_row(const StatusRow& row, const RoutingTable& routing, resp::W
   reply.field("version", member.status ? member.status->version : "");
   number_if(reply, "heard-ms-ago",
             member.status ? std::optional(member.heard_ms_ago) : std::nullopt);
-  reply.field("kind", kind_text(routing.find(row.group)));
+  reply.field("kind", kind_text(routing, row.group));
 }
 
 }  // namespace detail
@@ -225,10 +227,13 @@ inline void shards(const LocalCall& call) {
   reply.array(topology.shards.size());
   for (const ClusterShard& shard : topology.shards) {
     const ShardUsage usage = call.server.usage_of(shard.id);
-    reply.map(11);
+    reply.map(12);
     reply.field("shard", shard.id.value);
-    reply.field("first-slot", shard.slots.front().first);
-    reply.field("last-slot", shard.slots.back().last);
+    const bool has_slots = !shard.slots.empty();
+    detail::number_if(reply, "first-slot",
+                      has_slots ? std::optional(shard.slots.front().first) : std::nullopt);
+    detail::number_if(reply, "last-slot",
+                      has_slots ? std::optional(shard.slots.back().last) : std::nullopt);
     std::vector<std::uint32_t> databases;
     for (std::uint32_t i = 1; i < call.session.databases; ++i) {
       if (call.server.routing().shard_of(i, 0) == shard.id) databases.push_back(i);
@@ -251,7 +256,27 @@ inline void shards(const LocalCall& call) {
     detail::number_if(reply, "keys", figure(usage.keys));
     detail::number_if(reply, "bytes", figure(usage.size_bytes));
     detail::number_if(reply, "writes-per-sec", figure(usage.writes_per_sec));
+    reply.bulk("slots");  // the first and the last of each range
+    reply.array(2 * shard.slots.size());
+    for (const auto [first, last] : shard.slots) {
+      reply.integer(first);
+      reply.integer(last);
+    }
   }
+}
+
+// Replies with a map; see MoveStatus.
+inline void moves(const LocalCall& call) {
+  const MoveStatus status = call.server.topology().moves;
+  resp::Writer reply = call.reply();
+  reply.map(7);
+  reply.field("plan", status.plan);
+  reply.field("goal", status.goal);
+  reply.field("state", status.is_active ? "active" : status.is_cancelled ? "cancelled" : "done");
+  reply.field("percent", status.percent);
+  reply.field("step", status.step);
+  reply.field("sent-bytes", status.sent_bytes);
+  reply.field("problem", status.problem);
 }
 
 inline void forward(const LocalCall& call) {
@@ -300,6 +325,44 @@ inline std::optional<std::string> transfer_leader(Args args, AdminRequest& reque
   if (!shard) return "ERR syntax error: SESHAT.TRANSFER-LEADER node-id [SHARD shard]";
   request.shard = GroupId{*shard};
   return detail::node_request(args.first(2), AdminAction::kPreferLeader, false, request);
+}
+
+inline std::optional<std::string> reshard(Args args, AdminRequest& request) {
+  request.action = args.size() == 2 && equals_ignoring_case(args[1], "cancel")
+                       ? AdminAction::kCancelMoves
+                       : AdminAction::kReshard;
+  if (request.action == AdminAction::kCancelMoves) return std::nullopt;
+  request.shards = parse_number<std::uint32_t>(args[1]).value_or(0);
+  for (const std::string_view word : args.subspan(2)) {
+    const bool forces = equals_ignoring_case(word, "force");
+    if (!forces && !equals_ignoring_case(word, "keepdb0"))
+      return "ERR syntax error: SESHAT.RESHARD shards [KEEPDB0] [FORCE] | CANCEL";
+    (forces ? request.force : request.keeps_database_0) = true;
+  }
+  return std::nullopt;
+}
+
+inline std::optional<std::string> move(Args args, AdminRequest& request) {
+  request.action = AdminAction::kMove;
+  request.force = args.size() == 5 && equals_ignoring_case(args[4], "force");
+  request.shard.value = parse_number<std::uint64_t>(args[3]).value_or(0);
+  const bool of_slots = equals_ignoring_case(args[1], "slots");
+  if ((!of_slots && !equals_ignoring_case(args[1], "database")) ||
+      (args.size() > 4 && !request.force))
+    return "ERR syntax error: SESHAT.MOVE SLOTS first[-last] | DATABASE number  shard | NEW  "
+           "[FORCE]";
+  if (request.shard == GroupId{} && !equals_ignoring_case(args[3], "new"))
+    return "ERR invalid shard " + shown(args[3]) + ": must be its number, or new";
+  const std::size_t dash = of_slots ? args[2].find('-') : std::string_view::npos;
+  const Slot first = parse_number<Slot>(args[2].substr(0, dash)).value_or(kSlotCount);
+  const Slot last = parse_number<Slot>(args[2].substr(dash + 1)).value_or(kSlotCount);
+  request.keys = of_slots     ? KeySet{{{first, last}}}
+                 : first == 0 ? KeySet{{{0, kSlotCount - 1}}}
+                              : KeySet{{}, {first}};
+  if (request.keys->is_valid()) return std::nullopt;
+  return of_slots
+             ? "ERR invalid slots " + shown(args[2]) + ": must be one, or a range within 0-16383"
+             : "ERR invalid database " + shown(args[2]) + ": must be a number from 0 to 1023";
 }
 
 inline std::optional<std::string> snapshot(Args, AdminRequest& request) {
@@ -462,10 +525,23 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "seshat.members", .local = &members, .arity = 1, .flags = kAdminOfCluster,
      .group = "server", .since = "0.2.0", .complexity = "O(N) where N is the number of members",
      .summary = "Lists the members of the cluster"},
+    {.name = "seshat.move", .admin = &move, .arity = -4, .flags = kAdminOfCluster,
+     .group = "server", .since = "0.5.0",
+     .complexity = "O(N) where N is the number of keys that move, in the background",
+     .summary = "Begins to move slots or a database to another shard",
+     .arguments = "(keys: SLOTS range | DATABASE db) (to: shard=integer | NEW) [FORCE]"},
+    {.name = "seshat.moves", .local = &moves, .arity = 1, .flags = kAdminOfCluster,
+     .group = "server", .since = "0.5.0", .complexity = "O(1)",
+     .summary = "Shows the progress of the last SESHAT.RESHARD or SESHAT.MOVE"},
     {.name = "seshat.promote", .admin = &promote, .arity = -2, .flags = kAdminOfCluster,
      .group = "server", .since = "0.2.0",
      .complexity = "Waits for two changes of the configuration of each group",
      .summary = "Makes a learner a voter", .arguments = "node-id [FORCE]"},
+    {.name = "seshat.reshard", .admin = &reshard, .arity = -2, .flags = kAdminOfCluster,
+     .group = "server", .since = "0.5.0",
+     .complexity = "O(N) where N is the number of keys that move, in the background",
+     .summary = "Begins to change the number of shards, or cancels all moves",
+     .arguments = "(goal: shards=integer | CANCEL) [KEEPDB0] [FORCE]"},
     {.name = "seshat.shards", .local = &shards, .arity = 1, .flags = kAdminOfCluster,
      .group = "server", .since = "0.5.0", .complexity = "O(N) where N is the number of shards",
      .summary = "Lists the shards with their leaders, sizes and load"},

@@ -103,6 +103,7 @@ inline void append_stats(const ServerControl& server, std::uint64_t keys_expired
   line(out, "keyspace_hits", stats.keyspace_hits);
   line(out, "keyspace_misses", stats.keyspace_misses);
   line(out, "cross_slot_commands", stats.cross_slot_commands);
+  line(out, "cross_database_commands", stats.cross_database_commands);
   const Subscriptions& subscriptions = server.subscriptions;
   line(out, "pubsub_channels", subscriptions.count(SubscriptionKind::kChannel));
   line(out, "pubsub_patterns", subscriptions.count(SubscriptionKind::kPattern));

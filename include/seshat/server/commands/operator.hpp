@@ -231,7 +231,7 @@ inline std::optional<std::size_t> caught_up_replicas(const LocalCall& call) {
   const std::uint64_t written =
       call.session.written_groups >> call.server.routing().shards().front().value;
   for (const ClusterShard& shard : call.server.topology().shards) {
-    if (!shard.is_placed) return call.server.caught_up_replicas(shard.id);
+    if (call.server.routing().has_one_owner()) return call.server.caught_up_replicas(shard.id);
     const bool counts = written == 0 || (call.session.written_groups >> shard.id.value & 1) != 0;
     if (!counts) continue;
     const std::size_t count =

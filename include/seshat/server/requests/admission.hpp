@@ -101,8 +101,8 @@ class Admission {
     return Answer::kRefuse;
   }
   [[nodiscard]] WaitsFor why_delayed(const Command& command, Args args) const {
-    const bool depends_on_reply =
-        requests_.selects_under_way > 0 || requests_.repeats_write() || requests_.is_blocked();
+    const bool depends_on_reply = requests_.must_drain() || requests_.selects_under_way > 0 ||
+                                  requests_.repeats_write() || requests_.is_blocked();
     if (depends_on_reply) return WaitsFor::kReplies;
     const bool may_write = command.is_write() || command.kind == CommandKind::kExec;
     if (requests_.reads_under_way > 0) {
@@ -175,15 +175,19 @@ class Admission {
     };
     const RoutingTable& routing = requests_.routing;
     if (routing.scope_of(0) == KeyScope::Kind::kAll) return awaits({routing.shard_of(0, 0)});
-    if (command.group == "sentinel" || MultiShardRequest::is_needed(requests_, command, args)) {
-      return std::ranges::any_of(
-          MultiShardRequest::possible_groups(routing, command, args),
-          [&](GroupId group) { return awaits({.group = group, .is_forwarded = true}); });
+    if (command.group == "sentinel" ||
+        Router::is_for_all_shards(routing, command, session_.database)) {
+      return std::ranges::any_of(routing.data_groups(), [&](GroupId group) {
+        return awaits({.group = group, .is_forwarded = true});
+      });
     }
     Router router(routing, session_);
     command.kind == CommandKind::kExec ? router.add(session_.transaction)
                                        : router.add(command, args);
-    return router.error().empty() && awaits(router.route());
+    const Route to = router.route();
+    return router.error().empty() && to.any_group([&](GroupId group) {
+      return awaits({.group = group, .is_forwarded = to.is_forwarded});
+    });
   }
   // Whether the request must wait during an election. A client that can be redirected repeats its
   // requests itself. Clients of Redis Sentinel want to know the new leader, not the last one.

@@ -76,7 +76,11 @@ class UsersRequest final : public LoggedRequest {
 
 class Executor {
  public:
-  explicit Executor(Requests& requests) : requests_(requests), backups_(requests.host.store()) {}
+  explicit Executor(Requests& requests) : requests_(requests), backups_(requests.host.store()) {
+    requests.run_in_parts = [this](Request& replaced, Args args) {
+      run_parts(*replaced.command, args, &replaced);
+    };
+  }
   Executor(const Executor&) = delete;
   Executor& operator=(const Executor&) = delete;
 
@@ -188,9 +192,11 @@ class Executor {
     requests_.reply_at_once(run, command.has(kNotice));
   }
   void run_read(const Command& command, Args args) {
-    if (MultiShardRequest::is_needed(requests_, command, args)) return run_parts(command, args);
-    if (const std::optional<Route> to = requests_.route(command, args))
-      reads_.run(command, args, *to);
+    if (Router::is_for_all_shards(requests_.routing, command, requests_.session.database))
+      return run_parts(command, args);
+    if (command.kind == CommandKind::kWatch && !reads_.check_watch(args.size() - 1)) return;
+    const std::optional<Route> to = requests_.route(command, args);
+    if (to) to->groups != 0 ? run_parts(command, args) : reads_.run(command, args, *to);
   }
   void run_write(const Command& command, Args args) {
     if (const Command* reads = kv::read_form(command, args)) return run_read(*reads, args);
@@ -198,16 +204,21 @@ class Executor {
       return requests_.reply_error(
           "NOPERM this command runs others, so its user needs all permissions: ~* &* +@all");
     }
-    const bool has_parts = MultiShardRequest::is_needed(requests_, command, args);
+    if (command.has(kAdmin) && command.reach == Reach::kSlot && !args[4].empty() &&
+        args[3].empty() && is_moving(requests_.routing.map())) {
+      return requests_.reply_error(
+          "ERR an import can't begin while keys move to other shards; see seshat shards");
+    }
+    const bool has_parts =
+        Router::is_for_all_shards(requests_.routing, command, requests_.session.database);
     const std::optional<Route> to = has_parts ? std::nullopt : requests_.route(command, args);
     if (!to && !has_parts) return;
     const auto is_full = [this](GroupId group) {
       return requests_.host.store().disk_is_full(group);
     };
     if (command.has(kDenyOom) &&
-        (to ? is_full(to->group)
-            : std::ranges::any_of(
-                  MultiShardRequest::possible_groups(requests_.routing, command, args), is_full))) {
+        (to ? to->any_group(is_full)
+            : std::ranges::any_of(requests_.routing.data_groups(), is_full))) {
       return requests_.reply_error(kDiskFull);
     }
     const std::string problem =
@@ -221,11 +232,12 @@ class Executor {
     command.has(kScripting) ? transactions_.run_script(command, args, to)
                             : writes_.run(command, args, to);
   }
-  void run_parts(const Command& command, Args args) {
-    if (command.reach == Reach::kEachKey) ++requests_.host.control().stats.cross_slot_commands;
-    requests_.add<MultiShardRequest>(&command, 0).run(args, [&](Args own, const Route& to) {
-      command.is_read() ? reads_.run(command, own, to) : propose(command, own, to);
-    });
+  void run_parts(const Command& command, Args args, Request* replaced = nullptr) {
+    const auto run_part = [this](const Command& own, Args words, const Route& to) {
+      own.is_read() ? reads_.run(own, words, to) : propose(own, words, to);
+    };
+    requests_.add<MultiShardRequest>(&command, TransactionQueue::size_of(args), 0, run_part)
+        .begin(args, replaced);
   }
   // This client sees the cluster as one server, so the counts of all nodes are added up.
   void count_subscribers(const Command& command, Args args) {
@@ -279,7 +291,7 @@ class Executor {
     auto& request = requests_.add<UsersRequest>(&command, TransactionQueue::size_of(args));
     request.route = {
         .group = kFirstDataGroup,
-        .is_forwarded = requests_.routing.is_sharded(0) || requests_.session.is_forwarded};
+        .is_forwarded = !requests_.routing.has_one_owner() || requests_.session.is_forwarded};
     request.propose(std::move(operation));
   }
   void run_backup(const Command& command, admin_commands::BackupStep step) {

@@ -5,8 +5,12 @@
 //
 // The table of commands says how each is split and merged (Reach and Merge in kv/command.hpp).
 //
-// Each part is an ordinary request, and is atomic. The whole request is not: a part may fail while
-// the others succeed. The error is then "ERR partly done", and names what has failed.
+// MGET, EXISTS and TOUCH read each shard twice (kv/shards/versioned_read.hpp). If no key was locked
+// or has changed, the values are those of a moment between both rounds. Otherwise they lock the keys.
+// Writes of keys do not come here; see node/coordinator.hpp.
+//
+// Commands for all keys or scripts, such as FLUSHALL, are not atomic: a part may fail while the others
+// succeed. The error is then "ERR partly done", and names the shards.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_MULTI_SHARD_HPP
@@ -32,24 +36,42 @@
 #include "seshat/kv/commands/scan.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server/requests.hpp"
+#include "seshat/server/requests/read.hpp"
 #include "seshat/server/requests/routing.hpp"
 
 namespace seshat {
 
-class MultiShardRequest final : public Request {
+class MultiShardRequest final : public Request, private RequestPart {
  public:
   // Begins a part, which must add one request to the queue of replies.
-  using RunPart = std::function<void(Args args, const Route& route)>;
+  using RunPart = std::function<void(const Command& command, Args args, const Route& route)>;
 
-  using Request::Request;
+  MultiShardRequest(Requests& of_connection, const Command* its_command, RunPart run_part)
+      : Request(of_connection, its_command), run_part_(std::move(run_part)) {
+    if (is_read()) ++requests.reads_under_way;
+    if (is_watch()) ++requests.watches_under_way;
+  }
 
-  // Whether this request is executed in parts.
-  [[nodiscard]] static bool is_needed(const Requests& requests, const Command& command, Args args);
-  // The groups that such a request may use.
-  [[nodiscard]] static std::vector<GroupId> possible_groups(const RoutingTable& routing,
-                                                            const Command& command, Args args);
-  // The request may be deleted when this returns.
-  void run(Args words, const RunPart& run_part);
+  // `replaced` gets the reply, unless it is null. The request may be deleted when this returns.
+  void begin(Args words, Request* replaced);
+
+  // ---- Request
+  bool retry() override {
+    if (!goes_alone) return false;
+    run();
+    return true;
+  }
+  void done(const Outcome& outcome) override { take_logged_read(*this, outcome); }
+  void failed(Refusal refusal) override {
+    const bool may_pass = refusal == Refusal::kRetry || refusal == Refusal::kNotLeader ||
+                          refusal == Refusal::kUnknown;
+    may_pass ? requests.hold(*this) : refuse(refusal);
+  }
+  void ending() override {
+    if (is_read()) --requests.reads_under_way;
+    if (is_watch()) --requests.watches_under_way;
+    if (is_watch() && !reply.starts_with('+')) requests.session.transaction.fail_watch();
+  }
 
  private:
   struct Part final : RequestPart {
@@ -66,15 +88,29 @@ class MultiShardRequest final : public Request {
     std::vector<std::size_t> positions;  // of its keys among the arguments; empty: it is a copy
     std::string reply;
     std::optional<Refusal> refusal;
+    KeySet keys;  // of its shard, for a write
   };
   using Replies = std::vector<resp::Value>;  // of the parts, in their order
 
   [[nodiscard]] const RoutingTable& routing() const { return requests.routing; }
   // Whether the connection waits for nothing but this request and its parts.
-  [[nodiscard]] bool is_alone() const {
+  [[nodiscard]] bool is_alone() const override {
     return &requests.replies.front() == this && requests.replies.size() <= 1 + parts_.size();
   }
 
+  // ---- RequestPart, for the request that this one replaces
+  [[nodiscard]] Request& whole() const override { return *replaced_; }
+  [[nodiscard]] bool may_retry() const override { return true; }
+  void done(std::string its_reply, std::optional<Refusal> refusal) override {
+    replaced_->reply = std::move(its_reply);
+    replaced_->refused = refusal;
+    requests.finish(*replaced_);
+  }
+
+  [[nodiscard]] bool is_watch() const { return command->kind == CommandKind::kWatch; }
+  [[nodiscard]] bool is_versioned() const { return command->reach == Reach::kEachKey; }
+  void run();
+  void run_parts();
   // ---- Dividing
   void divide_keys(Args words);
   // A client of Redis Cluster reads from every master, so each answers only for its own shards.
@@ -90,75 +126,80 @@ class MultiShardRequest final : public Request {
   }
   [[nodiscard]] std::vector<GroupId> groups_for_copies() const;
   void choose_shard_to_scan(std::string_view cursor);
+  [[nodiscard]] std::optional<Slot> next_slot_to_scan(KeyUnit from) const;
+  void end_scan_of_range(resp::Value& page) const;
   [[nodiscard]] std::vector<std::string_view> arguments_of(const Part& part, Args words) const;
 
   // ---- Merging
   void part_done(Part& part, std::string its_reply);
   void end_one();
-  void merge();
+  [[nodiscard]] Replies take_replies();
+  void compare_versions(Replies replies);
+  void merge(Replies replies);
   [[nodiscard]] std::string error_of(const Replies& replies) const;
   [[nodiscard]] resp::Value merged(Replies replies) const;
   [[nodiscard]] resp::Value merged_values(Replies replies) const;
   void ignore_repetition(Replies& replies) const;
 
+  const RunPart run_part_;
+  Request* replaced_ = nullptr;
   std::deque<Part> parts_;
+  Replies first_round_;
+  std::map<GroupId, KeySet> written_;  // the shards that have executed a write, with their keys
   std::size_t unfinished_ = 0;
   std::size_t reply_bytes_ = 0;    // of all parts
-  std::uint64_t next_cursor_ = 0;  // of SCAN, after the last key of its shard
+  KeyUnit scan_end_ = kSlotCount;  // after the range of slots that SCAN reads
 };
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline bool MultiShardRequest::is_needed(const Requests& requests, const Command& command,
-                                         Args args) {
-  if (command.reach == Reach::kKeys || requests.routing.scope_of(0) == KeyScope::Kind::kAll)
-    return false;
-  const bool is_sharded = requests.routing.is_sharded(requests.session.database);
-  switch (command.reach) {
-    case Reach::kEachKey:
-      return is_sharded && args.size() > 2 && requests.forwards() &&
-             !key_scope::is_in_slot(command, args, slot_of(args[1]));
-    case Reach::kDatabase:
-      return is_sharded;
-    case Reach::kCode:
-      return is_sharded || command.is_write();
-    case Reach::kEverything:
-      return true;
-    default:
-      return false;
+inline void MultiShardRequest::begin(Args words, Request* replaced) {
+  args.assign(words.begin(), words.end());
+  if (replaced != nullptr) {
+    replaced_ = replaced;
+    replaced->is_held = goes_alone = true;
+    protocol = replaced->protocol;
+    part = this;
   }
+  if (command->is_write()) requests.delay_later(*this);
+  command->is_write() && !requests.may_go_alone(*this) ? requests.hold(*this) : run();
 }
 
-inline std::vector<GroupId> MultiShardRequest::possible_groups(const RoutingTable& routing,
-                                                               const Command& command, Args args) {
-  if (command.reach != Reach::kEachKey) return routing.data_groups();
-  std::vector<GroupId> shards;
-  for_each_key(command, args, [&](std::string_view key) {
-    const GroupId shard = routing.shard_of(0, slot_of(key));
-    if (std::ranges::find(shards, shard) == shards.end()) shards.push_back(shard);
-  });
-  return shards;
-}
-
-inline void MultiShardRequest::run(Args words, const RunPart& run_part) {
-  if (command->reach == Reach::kEachKey) {
-    divide_keys(words);
+inline void MultiShardRequest::run() {
+  route = {.group = kSystemGroup, .is_forwarded = true, .layout = routing().layout()};
+  parts_.clear();
+  first_round_.clear();
+  if (key_scope::is_divisible(*command)) {
+    divide_keys(std::vector<std::string_view>(args.begin(), args.end()));
   } else if (const auto shard = shard_without_master()) {
-    writer().error(
-        requests.refusal_text({.group = *shard, .is_forwarded = true}, Refusal::kNoQuorum));
-    return requests.finish(*this);
+    route.group = *shard;
+    return refuse(Refusal::kNoQuorum);
   } else if (command->merge == Merge::kCursor) {
-    choose_shard_to_scan(words[1]);
+    choose_shard_to_scan(args[1]);
   } else {
-    for (const GroupId group : groups_for_copies()) parts_.emplace_back(*this, group);
+    for (const GroupId group : groups_for_copies()) {
+      const KeySet keys = command->is_write() ? routing().find(group)->keys() : KeySet{};
+      const auto written = written_.find(group);
+      const bool has_all = written != written_.end() &&
+                           (command->has(kScripting) || (keys - written->second).empty());
+      if (!has_all) parts_.emplace_back(*this, group).keys = keys;
+    }
+    if (parts_.empty() && command->is_write()) parts_.emplace_back(*this, kFirstDataGroup);
   }
+  run_parts();
+}
+
+inline void MultiShardRequest::run_parts() {
+  const std::vector<std::string_view> words(args.begin(), args.end());
+  reply_bytes_ = 0;
   unfinished_ = parts_.size() + 1;  // a part may be done before the next one has begun
-  for (Part& part : parts_) {
-    const Slot slot = part.positions.empty() ? 0 : slot_of(words[part.positions.front()]);
-    requests.begin_part(part);
-    run_part(arguments_of(part, words), {part.group, slot, 0, {KeyScope::Kind::kNone}, true});
+  for (Part& each : parts_) {
+    const Slot slot = each.positions.empty() ? 0 : slot_of(words[each.positions.front()]);
+    requests.begin_part(each);
+    run_part_(is_versioned() ? versioned_read::kCommand : *command, arguments_of(each, words),
+              {each.group, slot, 0, {KeyScope::Kind::kNone}, true, route.layout});
   }
   end_one();
 }
@@ -172,7 +213,7 @@ inline void MultiShardRequest::divide_keys(Args words) {
     Part*& part = of_shard[shard];
     if (part == nullptr) part = &parts_.emplace_back(*this, shard);
     part->positions.push_back(at);
-    if (command->is_write()) args.emplace_back(words[at]);  // for an error
+    route.groups |= std::uint64_t{1} << shard.value;
   });
 }
 
@@ -193,35 +234,56 @@ inline std::vector<GroupId> MultiShardRequest::groups_for_copies() const {
   return shards;
 }
 
-// A shard that was begun is scanned to its end, even if another node leads it by now. The shard
-// itself refuses a wrong cursor.
+// A range of slots that was begun is scanned to its end, even if another node leads it by now. The
+// shard itself refuses a wrong cursor.
 inline void MultiShardRequest::choose_shard_to_scan(std::string_view cursor) {
-  const std::vector<GroupId> shards = groups_for_copies();
-  const std::uint64_t number = parse_number<std::uint64_t>(cursor).value_or(0);
-  const std::uint64_t slot = key_commands::place_of(number).position >> key_commands::kHashBits;
-  const bool has_begun = number != 0 && slot < kSlotCount;
-  if (!has_begun && shards.empty()) return;
-  const GroupId shard = has_begun ? routing().shard_of(0, static_cast<Slot>(slot)) : shards.front();
-  parts_.emplace_back(*this, shard);
-  const auto next = std::ranges::upper_bound(shards, shard);
-  if (next != shards.end())
-    next_cursor_ = key_commands::cursor_at(routing().find(*next)->slots.front().first);
+  const std::optional<std::uint64_t> number = parse_number<std::uint64_t>(cursor);
+  const std::uint64_t at =
+      key_commands::place_of(number.value_or(0)).position >> key_commands::kHashBits;
+  const std::optional<Slot> slot =
+      number == 0U ? next_slot_to_scan(0)
+                   : static_cast<Slot>(std::min<std::uint64_t>(at, kSlotCount - 1));
+  if (!slot) return;
+  if (number == 0U) args[1] = std::to_string(key_commands::cursor_at(*slot));
+  const GroupId shard = parts_.emplace_back(*this, routing().shard_of(0, *slot)).group;
+  scan_end_ = KeySet{routing().find(shard)->slots}.range_from(*slot)->last + 1U;
+}
+
+inline std::optional<Slot> MultiShardRequest::next_slot_to_scan(KeyUnit from) const {
+  std::uint64_t shards = 0;
+  for (const GroupId shard : groups_for_copies()) shards |= std::uint64_t{1} << shard.value;
+  const KeyUnits former = requests.host.store().former_slots();
+  for (KeyUnit slot = from; slot < kSlotCount; ++slot) {
+    if (former[slot] || (shards >> routing().shard_of(slot).value & 1) != 0)
+      return static_cast<Slot>(slot);
+  }
+  return std::nullopt;
+}
+
+// The shard may have continued in its next range, but other shards have the slots in between.
+inline void MultiShardRequest::end_scan_of_range(resp::Value& page) const {
+  const std::uint64_t cursor = parse_number<std::uint64_t>(page.elements[0].text).value_or(0);
+  if (cursor != 0 && key_commands::place_of(cursor).position >> key_commands::kHashBits < scan_end_)
+    return;
+  std::erase_if(page.elements[1].elements,
+                [this](const resp::Value& key) { return slot_of(key.text) >= scan_end_; });
+  const std::optional<Slot> next = next_slot_to_scan(scan_end_);
+  page.elements[0].text = std::to_string(next ? key_commands::cursor_at(*next) : 0);
 }
 
 inline std::vector<std::string_view> MultiShardRequest::arguments_of(const Part& part,
                                                                      Args words) const {
   if (part.positions.empty()) return {words.begin(), words.end()};
   std::vector<std::string_view> own = {words[0]};
-  for (const std::size_t at : part.positions) {
-    const Args key_and_value = words.subspan(at, static_cast<std::size_t>(command->keys.step));
-    own.insert(own.end(), key_and_value.begin(), key_and_value.end());
-  }
+  if (is_versioned()) own = {versioned_read::kCommand.name, first_round_.empty() ? words[0] : ""};
+  for (const std::size_t at : part.positions) own.push_back(words[at]);
   return own;
 }
 
 // ---- Merging ------------------------------------------------------------------------------------
 
 inline void MultiShardRequest::part_done(Part& part, std::string its_reply) {
+  if (command->is_write() && !its_reply.starts_with('-')) written_[part.group] = part.keys;
   reply_bytes_ += its_reply.size();
   if (reply_bytes_ <= requests.host.max_reply_bytes()) {
     part.reply = std::move(its_reply);
@@ -232,34 +294,57 @@ inline void MultiShardRequest::part_done(Part& part, std::string its_reply) {
 
 inline void MultiShardRequest::end_one() {
   if (--unfinished_ != 0) return;
-  if (reply_bytes_ > requests.host.max_reply_bytes()) {
+  if (reply_bytes_ > requests.host.max_reply_bytes())
     writer().error("ERR reply too large: ask for fewer keys");
-  } else if (!requests.is_disconnected) {
-    merge();
-  }
-  for (Part& part : parts_) std::string().swap(part.reply);
-  requests.finish(*this);
+  if (!reply.empty() || requests.is_disconnected) return requests.finish(*this);
+  Replies replies = take_replies();
+  const auto must_retry = [](const Part& each) { return each.refusal == Refusal::kRetry; };
+  const auto has_failed = [&](const Part& each) { return each.refusal && !must_retry(each); };
+  const bool has_time = retries == 0 || requests.host.control().now_ms() < retry_until_ms;
+  if (std::ranges::any_of(parts_, must_retry) && std::ranges::none_of(parts_, has_failed) &&
+      has_time && !requests.host.control().is_shutting_down)
+    return requests.hold(*this);
+  is_versioned() && error_of(replies).empty() ? compare_versions(std::move(replies))
+                                              : merge(std::move(replies));
 }
 
-inline void MultiShardRequest::merge() {
+inline MultiShardRequest::Replies MultiShardRequest::take_replies() {
   Replies replies;
-  for (const Part& part : parts_) {
+  for (Part& each : parts_) {
     resp::ReplyParser parser(resp::Limits::none());
-    const resp::Status status = parser.parse(part.reply);
+    const resp::Status status = parser.parse(std::exchange(each.reply, {}));
     raft::require(status == resp::Status::kComplete, "the reply of a part is incomplete");
     replies.push_back(parser.take());
   }
+  return replies;
+}
+
+inline void MultiShardRequest::compare_versions(Replies replies) {
+  const auto version_of = [](const resp::Value& each) { return each.elements.at(0).integer; };
+  if (first_round_.empty() && std::ranges::all_of(replies, version_of)) {
+    first_round_ = std::move(replies);
+    return run_parts();
+  }
+  if (!std::ranges::equal(first_round_, replies, {}, version_of, version_of))
+    return read_through_log(*this);
+  std::ranges::transform(std::exchange(first_round_, {}), replies.begin(),
+                         [](resp::Value& each) { return std::move(each.elements.at(1)); });
+  merge(std::move(replies));
+}
+
+inline void MultiShardRequest::merge(Replies replies) {
   if (command->merge == Merge::kOneSucceeded) ignore_repetition(replies);
   resp::Writer to = writer();
   const std::string error = replies.empty() ? "" : error_of(replies);
   error.empty() ? resp::write(to, merged(std::move(replies))) : to.error(error);
+  requests.finish(*this);
 }
 
 // Some shards may have done it already, in an earlier attempt. All of them may, if a client of Redis
 // Cluster has sent the command to another master before.
 inline void MultiShardRequest::ignore_repetition(Replies& replies) const {
   const auto is_missing = [](const auto& reply) { return reply.text.ends_with(" not found"); };
-  if (requests.forwards() && std::ranges::all_of(replies, is_missing)) return;
+  if (requests.forwards() && written_.empty() && std::ranges::all_of(replies, is_missing)) return;
   std::ranges::replace_if(replies, is_missing,
                           resp::Value{.kind = resp::Kind::kSimpleString, .text = "OK"});
 }
@@ -276,15 +361,11 @@ inline std::string MultiShardRequest::error_of(const Replies& replies) const {
   const auto first = worst->refusal ? replies.begin() + (worst - parts_.begin())
                                     : std::ranges::find_if(replies, is_error);
   if (first == replies.end()) return {};
-  if (!command->is_write() || std::ranges::all_of(replies, is_error)) return first->text;
+  if (written_.empty()) return first->text;
   std::vector<std::string> failed;
   for (std::size_t i = 0; i < parts_.size(); ++i) {
     if (replies[i].kind != resp::Kind::kError) continue;
-    if (parts_[i].positions.empty())
-      failed.push_back("shard " + std::to_string(parts_[i].group.value));
-    for (const std::size_t at : parts_[i].positions) {
-      failed.push_back(shown(args[(at - 1) / static_cast<std::size_t>(command->keys.step)]));
-    }
+    failed.push_back("shard " + std::to_string(parts_[i].group.value));
   }
   std::string text = "ERR partly done: the command has succeeded, except for ";
   for (std::size_t i = 0; i < std::min(failed.size(), kMostNamed); ++i) {
@@ -326,7 +407,7 @@ inline resp::Value MultiShardRequest::merged(Replies replies) const {
     case Merge::kCursor:
       all.elements = {{.kind = resp::Kind::kBulkString, .text = "0"}, {.kind = resp::Kind::kArray}};
       if (!replies.empty()) all = std::move(replies.front());
-      if (all.elements[0].text == "0") all.elements[0].text = std::to_string(next_cursor_);
+      end_scan_of_range(all);
   }
   return all;
 }

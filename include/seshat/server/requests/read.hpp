@@ -33,9 +33,11 @@
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/kv/script_calls.hpp"
+#include "seshat/kv/shards/versioned_read.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server/requests.hpp"
+#include "seshat/server/requests/waiting.hpp"
 
 namespace seshat {
 
@@ -50,6 +52,7 @@ struct RemoteRead {
   std::string permissions;  // for scripts
   bool may_wait = false;
   bool has_waited = false;
+  std::uint64_t layout = 0;
 };
 // An empty reply: a read that may wait has found nothing, and has `args` from now on.
 struct RemoteReply {
@@ -60,12 +63,38 @@ struct RemoteReply {
 // Counts and shows what CalledCommands has reported.
 inline void note_called(ServerControl& server, std::string_view report) {
   const auto count = [&](const CalledCommands::Count& called) {
+    if (called.command == CalledCommands::kCrossesSlots) ++server.stats.cross_slot_commands;
+    if (called.command == CalledCommands::kCrossesDatabases) ++server.stats.cross_database_commands;
     const Command* command = script_commands::known_commands().find(split(called.command, "|"));
     if (command != nullptr) server.stats.count_nested(command->name, called.calls, called.failed);
   };
   CalledCommands::read(report, count, [&](std::uint32_t database, std::string_view arguments) {
     if (server.monitor.is_on()) server.monitor.show_call(server.wall_us(), database, arguments);
   });
+}
+
+// For keys that are always locked by one transaction or another: the read takes its turn among
+// them. Request::done() must call take_logged_read().
+inline void read_through_log(Request& request) {
+  ConnectionHost& host = request.requests.host;
+  std::vector<std::string> numbers;
+  Operation operation{
+      .type = OperationType::kTransaction,
+      .arguments = write_transaction({}, {{request.route.database, &request.args}}, numbers),
+      .max_transaction_size_bytes =
+          std::min<std::uint64_t>(host.limits().max_transaction_size_bytes, host.max_reply_bytes()),
+      .layout = request.route.layout,
+      .awaits_locks = true};
+  request.route.is_forwarded = true;
+  if (request.route.groups != 0) return host.store().commit(operation, request);
+  (void)host.store().propose(request.route.group, std::move(operation), request);
+}
+
+inline void take_logged_read(Request& request, const Outcome& outcome) {
+  if (!kv::is_outcome(outcome, true, 1)) return request.failed(Refusal::kRetry);
+  resp::Writer to = request.writer();
+  kv::reply_outcome(outcome, request.command, to);
+  request.requests.finish(request);
 }
 
 // Executes the reads of one connection.
@@ -79,7 +108,8 @@ class Reads {
   [[nodiscard]] Lookup look_up_cached(const Command& command, const Route& route, Args args,
                                       resp::Writer& reply,
                                       std::vector<std::string>* next_args = nullptr,
-                                      bool has_waited = false, bool is_fresh = false);
+                                      bool has_waited = false, bool is_fresh = false,
+                                      Index last_lock = Guard::kAllLocks);
   // Whether these keys are certainly absent, so that a log entry would change nothing. False: they
   // may exist.
   [[nodiscard]] bool are_absent(const Route& route, const std::vector<std::string>& keys);
@@ -87,15 +117,16 @@ class Reads {
   // For OBJECT IDLETIME, of the group that databases() was called for; null: not recorded.
   [[nodiscard]] KeyUses* key_uses() const { return key_uses_; }
 
- private:
   [[nodiscard]] bool check_watch(std::size_t keys);
 
+ private:
   Requests& requests_;
   ReadScratch scratch_;
   // Of the group that was read last, so that not every read asks the store
   GroupId databases_of_;
   const DatabaseNumbers* databases_ = nullptr;
   KeyUses* key_uses_ = nullptr;
+  const SharedGuard* guard_ = nullptr;
 };
 
 // A read that could not be answered at once.
@@ -125,12 +156,14 @@ class ReadRequest : public Request {
   // Of wait_for_time() or read_remotely().
   void done(const Outcome& outcome) override {
     if (requests.is_disconnected) return requests.finish(*this);
+    if (std::exchange(is_logged_, false)) return take_logged_read(*this, outcome);
     is_fresh_ = !is_remote_;
     std::exchange(is_remote_, false) ? take_reply(outcome.reply) : wait_until_readable();
   }
   void readable() override;
   void failed(Refusal refusal) override;
   void run_again() override { wait_until_readable(); }
+  bool retry() override;
   void ending() override;
 
  private:
@@ -142,6 +175,10 @@ class ReadRequest : public Request {
   [[nodiscard]] std::uint64_t replica_number() const {
     return requests.host.store().replica_number(route.group);
   }
+  // False: the request waits, or has ended.
+  [[nodiscard]] bool pass_guard();
+  void wait_for_guard();
+  [[nodiscard]] bool confirm_disk_read();
   void read_remotely();
   void take_reply(std::string_view answer);
   // The reply is complete, but it may be empty.
@@ -150,6 +187,7 @@ class ReadRequest : public Request {
     if (may_wait() && is_null(reply)) {
       reply.clear();
       if (!next_args_.empty()) args = std::exchange(next_args_, {});
+      waits_for_guard_ = 0;
       return begin_waiting();
     }
     requests.note(*this, RequestEvent::Kind::kReply);
@@ -159,8 +197,10 @@ class ReadRequest : public Request {
   // Moves the watched keys from the reply to the session, and replies OK.
   void finish_watch() {
     TransactionQueue& transaction = requests.session.transaction;
+    if (reply.starts_with('+') || (part != nullptr && refused)) return;  // see MultiShardRequest
     if (!reply.starts_with('*')) return transaction.fail_watch();
     for (WatchedKey& watched : watched_keys(args, reply, route.database)) {
+      watched.group = route.group;
       transaction.watch(std::move(watched));
     }
     reply.clear();
@@ -171,6 +211,11 @@ class ReadRequest : public Request {
   std::vector<std::string> next_args_;  // see ReadCall
   std::uint64_t replica_ = 0;           // that is being read from disk
   bool is_remote_ = false;
+  bool is_logged_ = false;
+  std::shared_ptr<const Guard> guard_;  // that has let it pass
+  Index last_lock_ = Guard::kAllLocks;  // that it has to wait for
+  int waits_for_guard_ = 0;
+  std::uint64_t guarded_until_ms_ = 0;
   bool is_fresh_ = false;  // see ReadTimes
 };
 
@@ -197,6 +242,22 @@ inline int first_key_of(const Command& command) {
   return command.keys.first > 0 ? command.keys.first : kNoKey;
 }
 
+// A transaction that locks a key after a read has begun can count as later than that read. This does
+// not hold for several keys of one moment: another of them may show a write that has followed the
+// transaction.
+inline bool needs_one_moment(const Command& command, const Footprint& used) {
+  return !used.is_one_key() && !used.has_all && command.kind != CommandKind::kWatch &&
+         command.waits == nullptr && &command != &versioned_read::kCommand;
+}
+
+// Whether a read that `guard` has let pass must be repeated.
+inline bool is_outdated(const SharedGuard& shared, const Guard& guard, const Command& command,
+                        Args args, const Route& route) {
+  if (shared.has_moved_since(guard)) return true;
+  const Footprint used = footprint_of(command, args, route.database, route.scope);
+  return needs_one_moment(command, used) && shared.was_locked_since(guard, used);
+}
+
 }  // namespace read_detail
 
 // How many stored values the reply may contain. Room for them is reserved before the request runs.
@@ -217,7 +278,6 @@ inline void Reads::run(const Command& command, Args args, const Route& to) {
   const bool is_readable =
       host.store().readable(to.group, requests_.last_write(to.group), requests_.session.read_only);
   const bool is_watch = command.kind == CommandKind::kWatch;
-  if (is_watch && !check_watch(args.size() - 1)) return;
   const std::optional<std::uint64_t> wait_ms = wait_ms_of(requests_, command, args);
   // The usual case: everything is in memory, and the reply goes straight to the output.
   const bool is_usual = !is_watch && !wait_ms && command.kind != CommandKind::kScan;
@@ -269,7 +329,7 @@ inline bool Reads::check_watch(std::size_t keys) {
 
 inline Lookup Reads::look_up_cached(const Command& command, const Route& route, Args args,
                                     resp::Writer& reply, std::vector<std::string>* next_args,
-                                    bool has_waited, bool is_fresh) {
+                                    bool has_waited, bool is_fresh, Index last_lock) {
   ConnectionHost& host = requests_.host;
   const GroupTimes times{host.store(), route.group, requests_.session.read_only, is_fresh};
   scratch_.hits = scratch_.misses = scratch_.read_bytes = 0;
@@ -277,6 +337,11 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
   const DatabaseNumbers& numbers = databases(route.group);
   const std::uint64_t version = numbers.version();
   const std::uint32_t number = numbers.number(route.database);
+  const Guard& guard = *guard_->current();
+  if (!guard.is_clear(route.layout) &&
+      guard.check(footprint_of(command, args, route.database, route.scope), route.layout,
+                  last_lock) != Guard::Verdict::kFree)
+    return Lookup::kGuarded;
   // The commands of a script note which keys it really uses.
   if (!command.has(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
     note_uses(key_uses_, command, args, number);
@@ -301,7 +366,11 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
     call.max_script_memory_bytes = host.limits().max_script_memory_bytes;
   }
   Lookup lookup = command.read(call, reply);
-  if (scratch_.is_exceeded || (lookup == Lookup::kFound && !numbers.is_unchanged(version))) {
+  if (guard_->has_changed_since(guard) &&
+      read_detail::is_outdated(*guard_, guard, command, args, route)) {
+    reply.cut_back(begin);
+    lookup = Lookup::kGuarded;
+  } else if (scratch_.is_exceeded || (lookup == Lookup::kFound && !numbers.is_unchanged(version))) {
     reply.cut_back(begin);
     lookup = Lookup::kNotInMemory;  // read_from_disk() can wait for the end of the change
   }
@@ -319,6 +388,8 @@ inline bool Reads::are_absent(const Route& route, const std::vector<std::string>
   if (keys.size() > kMostKeys) return false;
   const DatabaseNumbers& numbers = databases(route.group);
   const std::uint64_t version = numbers.version();
+  const Guard& guard = *guard_->current();
+  if (!guard.is_clear(route.layout)) return false;
   StoredValue value;
   for (const std::string& key : keys) {
     const Lookup lookup =
@@ -326,13 +397,14 @@ inline bool Reads::are_absent(const Route& route, const std::vector<std::string>
                    slot_of(key), key, scratch_, value);
     if (lookup != Lookup::kAbsent) return false;
   }
-  return numbers.is_unchanged(version);
+  return numbers.is_unchanged(version) && !guard_->has_changed_since(guard);
 }
 
 inline const DatabaseNumbers& Reads::databases(GroupId group) {
   if (databases_ == nullptr || databases_of_ != group) {
     databases_ = &requests_.host.store().databases(group);
     key_uses_ = requests_.host.store().key_uses(group);
+    guard_ = &requests_.host.store().guard(group);
     databases_of_ = group;
   }
   return *databases_;
@@ -346,12 +418,16 @@ inline void ReadRequest::readable() {
   if (!requests.host.has_memory()) {
     return requests.host.store().post([this] { wait_until_readable(); });
   }
+  if (!pass_guard()) return;
   if (command->kind == CommandKind::kScan) return read_from_disk(DiskRead::kFrozen);
   requests.note(*this, RequestEvent::Kind::kReadMemory);
   const std::vector<std::string_view> words(args.begin(), args.end());
   resp::Writer to = writer();
   switch (reads_.look_up_cached(*command, route, words, to, may_wait() ? &next_args_ : nullptr,
-                                has_waited(), is_fresh_)) {
+                                has_waited(), is_fresh_, last_lock_)) {
+    case Lookup::kGuarded:
+      next_args_.clear();
+      return wait_for_guard();
     case Lookup::kNotInMemory:
       return read_from_disk();
     case Lookup::kDue:
@@ -363,6 +439,57 @@ inline void ReadRequest::readable() {
       break;
   }
   reply_found();
+}
+
+inline bool ReadRequest::pass_guard() {
+  guard_ = requests.host.store().guard(route.group).current();
+  Guard::Verdict verdict =
+      requests.holds_earlier(*this) ? Guard::Verdict::kMoved : Guard::Verdict::kFree;
+  if (verdict == Guard::Verdict::kFree && !guard_->is_clear(route.layout)) {
+    const Footprint used =
+        footprint_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
+                     route.database, route.scope);
+    if (waits_for_guard_ == 0 && !read_detail::needs_one_moment(*command, used))
+      last_lock_ = guard_->newest_lock();
+    verdict = guard_->check(used, route.layout, last_lock_);
+  }
+  if (verdict == Guard::Verdict::kFree) return true;
+  verdict == Guard::Verdict::kMoved ? failed(Refusal::kRetry) : wait_for_guard();
+  return false;
+}
+
+// Not for long, because reads of other nodes wait for each other (cluster/forwarding.hpp).
+inline void ReadRequest::wait_for_guard() {
+  constexpr std::uint64_t kMaxWaitMs = 100;
+  const std::uint64_t now_ms = requests.host.control().now_ms();
+  if (waits_for_guard_++ == 0) guarded_until_ms_ = now_ms + kMaxWaitMs;
+  const Footprint used =
+      footprint_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
+                   route.database, route.scope);
+  is_logged_ = waits_for_guard_ > 1 && read_detail::needs_one_moment(*command, used) &&
+               (command->flags & (kNoMulti | kScripting)) == 0;
+  if (is_logged_) return read_through_log(*this);
+  if (now_ms > guarded_until_ms_) return failed(Refusal::kRetry);
+  requests.host.store().await_change(route.group, [this] { wait_until_readable(); });
+}
+
+inline bool ReadRequest::retry() {
+  const std::vector<std::string_view> words(args.begin(), args.end());
+  Router router(requests.routing, requests.session, route.database);
+  if (!reroute(router.add(*command, words))) return true;
+  waits_for_guard_ = 0;
+  last_lock_ = Guard::kAllLocks;
+  replica_ = 0;
+  is_fresh_ = false;
+  if (route.groups != 0 || Router::is_for_all_shards(requests.routing, *command, route.database)) {
+    if (!goes_alone) return false;
+    requests.run_in_parts(*this, words);
+  } else {
+    may_wait() && !requests.host.store().reports().report_gained_keys(route.group)
+        ? wait_for_time()
+        : wait_until_readable();
+  }
+  return true;
 }
 
 inline Budget ReadRequest::budget_for(DiskRead view) const {
@@ -380,6 +507,7 @@ inline Budget ReadRequest::budget_for(DiskRead view) const {
 // begins again if the replica was moved away, because it may have read the empty one.
 inline void ReadRequest::read_from_disk(DiskRead view) {
   if (replica_number() == 0) return read_remotely();
+  if (guard_ == nullptr && !pass_guard()) return;
   if (replica_ == 0) replica_ = replica_number();
   requests.note(*this, RequestEvent::Kind::kReadDisk);
   ReplicatedStore& store = requests.host.store();
@@ -413,6 +541,7 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
     call.scope = route.scope;
     call.max_script_memory_bytes = script_bytes;
     call.is_frozen = view == DiskRead::kFrozen;
+    call.absent = &guard_->ownership->absent;
     const Lookup lookup = command->read(call, to);
     if (!is_scan && !numbers.is_unchanged(version)) {
       to.cut_back(begin);
@@ -431,10 +560,7 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
       to.error(limited.is_exceeded() ? kv::kReadTooLarge : "ERR storage failure");
     }
     store.post([this, hits = scratch.hits, misses = scratch.misses, report = called.report()] {
-      if (std::exchange(replica_, 0) != replica_number()) {
-        reply.clear();
-        return wait_until_readable();
-      }
+      if (!confirm_disk_read()) return;
       requests.host.control().stats.keyspace_hits += hits;
       requests.host.control().stats.keyspace_misses += misses;
       note_called(requests.host.control(), report);
@@ -442,6 +568,20 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
     });
   };
   store.read_from_disk(route.group, is_scan ? DiskRead::kScan : view, std::move(work));
+}
+
+// False: it begins again.
+inline bool ReadRequest::confirm_disk_read() {
+  const SharedGuard& shared = requests.host.store().guard(route.group);
+  const bool is_outdated =
+      shared.has_changed_since(*guard_) &&
+      read_detail::is_outdated(shared, *guard_, *command,
+                               std::vector<std::string_view>(args.begin(), args.end()), route);
+  if (std::exchange(replica_, 0) == replica_number() && !is_outdated) return true;
+  reply.clear();
+  next_args_.clear();
+  is_outdated ? wait_for_guard() : wait_until_readable();
+  return false;
 }
 
 inline void ReadRequest::wait_for_time(OperationType type) {
@@ -460,13 +600,14 @@ inline void ReadRequest::read_remotely() {
   std::string body = protobuf::encode<proto::RemoteRead>(RemoteRead{
       std::string(command->name), args, protocol == resp::Protocol::kResp3, route.database,
       route.slot, route.scope, std::string(command->has(kScripting) ? requests.permissions() : ""),
-      may_wait(), has_waited()});
+      may_wait(), has_waited(), route.layout});
   is_remote_ = true;
   requests.host.store().read_remotely(route.group, requests.last_write(route.group),
                                       std::move(body), *this);
 }
 
 inline void ReadRequest::take_reply(std::string_view answer) {
+  if (requests.holds_earlier(*this)) return failed(Refusal::kRetry);
   RemoteReply taken;
   if (!protobuf::decode<proto::RemoteReply>(answer, taken)) return failed(Refusal::kNotLeader);
   if (!taken.reply.empty()) {
@@ -479,7 +620,8 @@ inline void ReadRequest::take_reply(std::string_view answer) {
 }
 
 inline void ReadRequest::failed(Refusal refusal) {
-  is_remote_ = false;
+  is_remote_ = is_logged_ = false;
+  if (refusal == Refusal::kRetry) return requests.hold(*this);
   // The entry that a read waited for changes no key, so its outcome does not matter.
   if (refusal == Refusal::kUnknown) refusal = Refusal::kNotLeader;
   if (keep_waiting(refusal)) return;

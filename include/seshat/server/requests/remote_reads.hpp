@@ -37,6 +37,7 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
     const bool ok =
         protobuf::decode<proto::RemoteRead>(body, read) && read.database < kMaxDatabases;
     const Command* command = ok ? find_full_name(all_commands(), read.command) : nullptr;
+    if (ok && read.command == versioned_read::kCommand.name) command = &versioned_read::kCommand;
     if (command == nullptr || !command->is_read() || !arity_fits(*command, read.args.size())) {
       return waiter.failed(Refusal::kNotLeader);
     }
@@ -44,7 +45,8 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
     const std::uint64_t id = ++last_id_;
     Client& client = clients_.try_emplace(id, host, id, std::move(read), waiter).first->second;
     auto& request = client.requests.add<Served>(command, 0, 0, client);
-    request.route = {group, client.read.slot, client.read.database, client.read.scope, true};
+    request.route = {group, client.read.slot,  client.read.database, client.read.scope,
+                     true,  client.read.layout};
     request.args = std::move(client.read.args);
     request.readable();
   }

@@ -5,7 +5,7 @@
 //   keys of many slots    group 1     CROSSSLOT, or in parts         the same
 //   no keys               group 1     group 1, or in parts           the same
 //
-// server/requests/multi_shard.hpp executes requests in parts.
+// node/coordinator.hpp executes writes of keys in parts, and server/requests/multi_shard.hpp all others.
 //
 // Clients of Redis Cluster know only the slots of database 0. MOVED for anything else would spoil
 // their map of slots, so nodes forward all other requests to their leaders.
@@ -14,6 +14,7 @@
 #ifndef SESHAT_SERVER_REQUESTS_ROUTING_HPP
 #define SESHAT_SERVER_REQUESTS_ROUTING_HPP
 
+#include <bit>
 #include <cstdint>
 #include <optional>
 #include <string_view>
@@ -23,6 +24,7 @@
 #include "seshat/format/shard_map.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/key_scope.hpp"
+#include "seshat/kv/shards/footprints.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server/commands/connection.hpp"
@@ -37,77 +39,134 @@ struct Route {
   std::uint32_t database = 0;  // that was selected when the request came
   KeyScope scope = {};
   bool is_forwarded = false;  // whatever client.on_follower says
+  std::uint64_t layout = 0;   // of the map
+  std::uint64_t groups = 0;   // a bit for each, if the keys are in several shards
+
+  template <class Test>
+  [[nodiscard]] bool any_group(Test test) const {
+    if (groups == 0) return test(group);
+    for (std::uint64_t left = groups; left != 0; left &= left - 1) {
+      if (test(GroupId{static_cast<std::uint64_t>(std::countr_zero(left))})) return true;
+    }
+    return false;
+  }
 };
 
 // Collects what a request uses.
 class Router {
  public:
   Router(const RoutingTable& routing, const Session& session)
-      : routing_(routing),
-        session_(session),
-        database_(session.database),
-        is_scoped_(routing.scope_of(database_) != KeyScope::Kind::kAll) {}
+      : Router(routing, session, session.database) {}
+  Router(const RoutingTable& routing, const Session& session, std::uint32_t database)
+      : routing_(routing), session_(session), database_(database) {}
+
+  // Whether every shard gets a copy of the request. It needs no Router then.
+  [[nodiscard]] static bool is_for_all_shards(const RoutingTable& routing, const Command& command,
+                                              std::uint32_t database) {
+    if (!has_copies(command) || routing.has_one_owner()) return false;
+    return command.reach == Reach::kEverything || routing.is_sharded(database) ||
+           (command.reach == Reach::kCode && command.is_write());
+  }
 
   // A request of one command.
   Router& add(const Command& command, Args args) {
-    add_command(session_.database, command, args);
+    add_keys(command, args, true);
+    if (command.reach != Reach::kKeys && !has_copies(command)) add_reach(command, args);
     return *this;
   }
   // EXEC: the watched keys and all queued commands.
   Router& add(const TransactionQueue& transaction) {
-    for (const WatchedKey& watched : transaction.watched()) {
-      add_database(watched.token.database);
-      add_slot(slot_of(watched.key));
-    }
+    for (const WatchedKey& watched : transaction.watched()) add_watched(watched.key, watched.token);
     std::uint32_t database = session_.database;
     for (const auto& [command, words] : transaction.commands()) {
       if (command->has(kSelects)) {
         database = connection_commands::selectable(session_, words[1]).value_or(database);
       }
       const std::vector<std::string_view> args(words.begin(), words.end());
-      if (command->is_about_keys()) add_command(database, *command, args);
+      if (command->is_about_keys()) add_queued(database, *command, args);
     }
     return *this;
   }
+  Router& add(const TransactionRecord& transaction) {
+    for (const auto& [key, token] : transaction.watched) add_watched(key, token);
+    for (const auto& [database, args] : transaction.commands)
+      add_queued(database, *kv::find(args), args);
+    return *this;
+  }
 
-  // Whether the request has keys of several slots in database 0. One shard executes it anyway.
-  [[nodiscard]] bool crosses_slots() const { return has_other_slot_ && database_ == 0; }
-  // Why no single group can execute the request; empty: route() can.
+  // Whether the request fails with a sharded database 0, or with any second shard.
+  [[nodiscard]] bool crosses_slots() const { return !if_sharded_.empty(); }
+  [[nodiscard]] bool crosses_databases() const { return !if_many_shards_.empty(); }
+  // Why the request can't be executed; empty: route() says where.
   [[nodiscard]] std::string_view error() const {
     if (!routing_.is_known())
       return "CLUSTERDOWN no leader is known, because this node is joining the cluster";
-    if (!is_scoped_ || !error_.empty()) return error_;
-    return crosses_slots() ? key_scope::kCrossSlot : "";
+    if (routing_.has_one_owner()) return {};
+    return crosses_databases() || !routing_.is_sharded(0) ? if_many_shards_ : if_sharded_;
   }
   [[nodiscard]] Route route() const {
     using Kind = KeyScope::Kind;
     const Slot slot = slot_.value_or(0);
-    const GroupId shard = routing_.shard_of(database_, slot);
-    if (!is_scoped_) return {shard, slot, database_, {}, session_.is_forwarded};
-    if (!routing_.is_sharded(database_)) return {shard, slot, database_, {Kind::kDatabase}, true};
-    if (!slot_) return {kFirstDataGroup, slot, database_, {Kind::kNone}, true};
-    return {shard, slot, database_, {Kind::kSlot, slot}, session_.is_forwarded};
+    Route to{routing_.shard_of(database_, slot),
+             slot,
+             database_,
+             {routing_.scope_of(database_)},
+             session_.is_forwarded,
+             routing_.layout()};
+    if (to.scope.kind == Kind::kAll) return to;
+    // Nodes learn of a move at different times. They would redirect a client to each other.
+    const std::optional<Move>& move = routing_.map().move;
+    if (database_ != 0 || !slot_ || other_groups_ != 0 || (move && move->keys.has(slot)))
+      to.is_forwarded = true;
+    if (to.scope.kind == Kind::kDatabase) return to;
+    if (!slot_) to.group = kFirstDataGroup;
+    to.scope = !slot_               ? KeyScope{Kind::kNone}
+               : other_groups_ != 0 ? KeyScope{Kind::kEachSlot}
+                                    : KeyScope{Kind::kSlot, slot};
+    const std::uint64_t groups = other_groups_ | std::uint64_t{1} << to.group.value;
+    if (!std::has_single_bit(groups)) to.groups = groups;
+    return to;
   }
 
  private:
-  void add_command(std::uint32_t database, const Command& command, Args args) {
-    for_each_key(command, args, [this](std::string_view key) { add_slot(slot_of(key)); });
-    if (!is_scoped_) return;
+  [[nodiscard]] static bool has_copies(const Command& command) {
+    return command.reach == Reach::kDatabase || command.reach >= Reach::kCode;
+  }
+  void add_watched(std::string_view key, const WatchToken& token) {
+    add_database(token.database);
+    add_slot(slot_of(key));
+  }
+  void add_queued(std::uint32_t database, const Command& command, Args args) {
     add_database(database);
-    if (command.reach == Reach::kKeys) return;
+    add_keys(command, args, false);
+    add_reach(command, args);
+  }
+  // In a transaction, a shard could not tell whether MSETNX succeeds in the others.
+  void add_keys(const Command& command, Args args, bool is_alone) {
+    std::optional<Slot> first;
+    for_each_key(command, args, [&](std::string_view key) {
+      const Slot slot = slot_of(key);
+      add_slot(slot);
+      if (!first) first = slot;
+      if (slot == *first || database_ != 0 || key_scope::is_divisible(command)) return;
+      if (!is_alone || command.name != "msetnx") if_sharded_ = key_scope::kCrossSlot;
+    });
+  }
+  void add_reach(const Command& command, Args args) {
     if (command.reach == Reach::kSlot) add_slot_named(args[2]);
-    if (error_.empty())
-      error_ = key_scope::why_not_in_shard(command, args, !routing_.is_sharded(database));
+    if (const auto why = key_scope::why_not_in_shard(command, args, true); !why.empty())
+      return void(if_many_shards_ = why);
+    if (const auto why = key_scope::why_not_in_shard(command, args, database_ != 0); !why.empty())
+      if_sharded_ = why;
   }
   void add_database(std::uint32_t database) {
-    if (!is_scoped_) return;
-    if (has_database_ && database != database_) error_ = key_scope::kTwoDatabases;
+    if (has_database_ && database != database_) if_many_shards_ = key_scope::kTwoDatabases;
     has_database_ = true;
     database_ = database;
   }
   void add_slot(Slot slot) {
     if (!slot_) slot_ = slot;
-    has_other_slot_ = has_other_slot_ || slot != *slot_;
+    if (slot != *slot_) other_groups_ |= std::uint64_t{1} << routing_.shard_of(0, slot).value;
   }
   // The command itself refuses a wrong number.
   void add_slot_named(std::string_view text) {
@@ -118,11 +177,12 @@ class Router {
   const RoutingTable& routing_;
   const Session& session_;
   std::uint32_t database_;
-  const bool is_scoped_;  // no group has all keys
   std::optional<Slot> slot_;
   bool has_database_ = false;
-  bool has_other_slot_ = false;
-  std::string_view error_;
+  std::uint64_t other_groups_ = 0;  // a bit for the shard of each other slot
+  // Errors
+  std::string_view if_sharded_;
+  std::string_view if_many_shards_;
 };
 
 // As in Redis Cluster, a shard channel belongs to the master of its slot. A client that follows that

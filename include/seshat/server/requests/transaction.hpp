@@ -50,6 +50,21 @@ class TransactionRequest final : public LoggedRequest {
   }
 
   [[nodiscard]] const Commands& commands() const { return commands_; }
+  // A token means nothing to another shard. So a watched key that has moved counts as changed.
+  void note_watched(const std::vector<WatchedKey>& watched) {
+    for (const auto& [key, token, group] : watched)
+      watched_.emplace_back(unit_of(token.database, slot_of(key)), group);
+  }
+  [[nodiscard]] bool has_watched_moved() const {
+    return std::ranges::any_of(watched_, [this](const auto& each) {
+      return requests.routing.shard_of(each.first) != each.second;
+    });
+  }
+  bool retry() override {
+    if (!has_watched_moved()) return LoggedRequest::retry();
+    answer({Outcome::Kind::kNone});
+    return true;
+  }
   void ending() override {
     if (changes_session_) --requests.selects_under_way;
     Commands().swap(commands_);
@@ -124,6 +139,7 @@ class TransactionRequest final : public LoggedRequest {
   }
 
   Commands commands_;
+  std::vector<std::pair<KeyUnit, GroupId>> watched_;
   // Later requests may get another database, user or protocol, or find the client subscribed.
   const bool changes_session_;
 };
@@ -178,6 +194,8 @@ class Transactions {
     requests_.replies.set_memory(request, memory_bytes);
     request.route = *to;
     if (!needs_entry) return request.answer({Outcome::Kind::kReply, 0, {}});
+    request.note_watched(transaction.watched());
+    if (request.has_watched_moved()) return request.answer({Outcome::Kind::kNone});
     for (const auto& [queued, words] : request.commands()) {
       const std::vector<std::string_view> args(words.begin(), words.end());
       if (queued->is_about_keys()) requests_.remember_keys(*queued, args);

@@ -48,7 +48,10 @@ class LoggedRequest : public Request {
     Requests& all = requests;
     const GroupId group = route.group;
     if (repeats != 0 && all.is_overtaken(*this)) return refuse(Refusal::kNotLeader);
+    if ((route.layout != 0 || !all.routing.has_one_owner()) && !take_turn(operation))
+      return hold(codec::encode(operation));
     keep_to_repeat(operation);
+    if (route.groups != 0) return all.host.store().commit(operation, *this);
     const WriteMark mark_of_entry = all.host.store().propose(group, std::move(operation), *this);
     if (mark_of_entry.was_refused()) return;
     mark = mark_of_entry;
@@ -57,6 +60,8 @@ class LoggedRequest : public Request {
 
   // ---- Request
   void done(const Outcome& outcome) override {
+    if (outcome.kind == Outcome::Kind::kRetry) return refused_by_guard(outcome);
+    if (route.groups != 0) note_commit();
     requests.slow_writes.learn(may_be_slow_, outcome.was_slow);
     if (!outcome.called.empty()) note_called(requests.host.control(), outcome.called);
     const bool is_reply = outcome.kind == Outcome::Kind::kReply;
@@ -68,7 +73,7 @@ class LoggedRequest : public Request {
     }
     if (!was_undone && (requests.is_disconnected || !is_reply)) lost_replies();
     if (requests.is_disconnected) return requests.finish(*this);
-    if (requests.session.tracking.skips_own && mark.forwarded_id == 0) {
+    if (requests.session.tracking.skips_own && mark.index != Index{}) {
       requests.host.control().tracked_keys.note_write(route.group, mark.index, requests.session.id);
     }
     if (mark.forwarded_id != 0 && !may_be(outcome)) return failed(Refusal::kUnknown);
@@ -92,6 +97,22 @@ class LoggedRequest : public Request {
     raft::require(static_cast<bool>(operation), "a write that is repeated can't be decoded");
     propose(*std::move(operation));
   }
+  bool retry() override {
+    const std::string bytes = to_repeat_;
+    Operation operation = *codec::decode_operation(bytes);
+    Router router(requests.routing, requests.session, route.database);
+    const bool is_exec = command->kind == CommandKind::kExec;
+    const std::vector<std::string_view> words = is_exec ? operation.arguments : words_of(operation);
+    if (!reroute(is_exec ? router.add(*read_transaction(words)) : router.add(*command, words)))
+      return true;
+    const bool has_copies = Router::is_for_all_shards(requests.routing, *command, route.database);
+    if ((has_copies || route.groups != 0) && !goes_alone) return false;
+    if (has_scripts(operation.type)) operation.scope = route.scope;
+    if (may_wait()) (void)requests.host.store().reports().report_gained_keys(route.group);
+    set_to_repeat({});
+    has_copies ? requests.run_in_parts(*this, words) : propose(std::move(operation));
+    return true;
+  }
   void ending() override {
     requests.slow_writes.end(may_be_slow_);
     std::string().swap(to_repeat_);
@@ -114,9 +135,57 @@ class LoggedRequest : public Request {
     constexpr std::size_t kMaxBytes = 1 << 20;
     if (!requests.forwards(route)) return;
     if (TransactionQueue::size_of(operation.arguments) > kMaxBytes) return;
-    const std::size_t other_bytes = memory_bytes - to_repeat_.size();
-    to_repeat_ = codec::encode(operation);
-    requests.replies.set_memory(*this, other_bytes + to_repeat_.size());
+    set_to_repeat(codec::encode(operation));
+  }
+  void set_to_repeat(std::string operation) {
+    requests.replies.set_memory(*this, memory_bytes - to_repeat_.size() + operation.size());
+    to_repeat_ = std::move(operation);
+  }
+
+  // ---- Many shards
+  // Makes sure that the write does not overtake one that is refused. False: it has to be held.
+  [[nodiscard]] bool take_turn(Operation& operation) {
+    if (operation.type == OperationType::kUsers) return true;
+    const bool is_first = part != nullptr || requests.may_go_alone(*this);
+    if (requests.holds_earlier(*this) || (route.groups != 0 && !is_first)) return false;
+    operation.layout = route.layout;
+    operation.awaits_locks = goes_alone || part != nullptr;
+    operation.ordered_since = is_first ? Index{} : requests.refused_at[route.group] + 1;
+    operation.pipeline =
+        operation.awaits_locks || route.groups != 0
+            ? 0
+            : 1 + static_cast<std::uint32_t>(requests.session.id % Guard::kPipelines);
+    if (route.groups == 0) return true;
+    requests.delay_later(*this);
+    if (operation.max_transaction_size_bytes == 0)
+      operation.max_transaction_size_bytes = requests.host.limits().max_transaction_size_bytes;
+    return true;
+  }
+  void refused_by_guard(const Outcome& outcome) {
+    if (!codec::decode_operation(outcome.reply)) return refuse(Refusal::kRetry);
+    Index& last = requests.refused_at[route.group];
+    last.value = std::max(last.value, static_cast<std::uint64_t>(outcome.integer));
+    hold(outcome.reply);
+  }
+  void hold(std::string operation) {
+    set_to_repeat(std::move(operation));
+    mark = {};
+    requests.hold(*this);
+  }
+  void note_commit() {
+    (void)route.any_group([this](GroupId group) {
+      requests.note_write(group, requests.host.store().last_commit_step(group));
+      return false;
+    });
+  }
+  // Of a request of one command.
+  [[nodiscard]] std::vector<std::string_view> words_of(const Operation& operation) const {
+    const Args all = has_scripts(operation.type)
+                         ? read_transaction(operation.arguments)->commands.at(0).args
+                         : operation.arguments;
+    std::vector<std::string_view> words(all.begin(), all.end());
+    if (operation_version_of(operation.type) == 1) words.insert(words.begin(), command->name);
+    return words;
   }
 
   const bool may_be_slow_;

@@ -32,6 +32,7 @@
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
+#include "seshat/base/wakeup.hpp"
 #include "seshat/sql/keys.hpp"
 #include "seshat/sql/postgres/connection.hpp"
 #include "seshat/sql/postgres/databases.hpp"
@@ -112,7 +113,7 @@ class Outbox {
   void resume() {
     const std::lock_guard lock(mutex_);
     --pauses_;
-    for (const auto& [oid, worker] : workers_) worker->alarm->ring();
+    for (const auto& [oid, worker] : workers_) worker->alarm->wake();
   }
 
   // Committed transactions whose commands have not run.
@@ -137,25 +138,6 @@ class Outbox {
 
   using Lock = std::unique_lock<std::mutex>;
 
-  // Wakes one thread. Shards may ring it after the outbox has ended.
-  class Alarm {
-   public:
-    void ring() {
-      const std::lock_guard lock(mutex_);
-      has_rung_ = true;
-      changed_.notify_one();
-    }
-    void wait(std::chrono::milliseconds time) {
-      Lock lock(mutex_);
-      changed_.wait_for(lock, time, [this] { return has_rung_; });
-      has_rung_ = false;
-    }
-
-   private:
-    std::mutex mutex_;
-    std::condition_variable changed_;
-    bool has_rung_ = false;
-  };
   // The transactions of one session that it has not waited for yet.
   struct Client {
     std::map<Xid, bool> waits;
@@ -183,7 +165,7 @@ class Outbox {
     bool may_have_batch = false;
     bool has_ended = false;
     std::shared_ptr<Socket> socket;
-    std::shared_ptr<Alarm> alarm = std::make_shared<Alarm>();
+    std::shared_ptr<Wakeup> alarm = std::make_shared<Wakeup>();  // shards may use it after the end
     std::thread thread;
   };
 
@@ -213,7 +195,7 @@ class Outbox {
   std::map<Oid, std::string> problems_;
   std::map<Oid, std::shared_ptr<Worker>> workers_;
   std::vector<std::shared_ptr<Worker>> ended_;  // their threads are not joined yet
-  Alarm stop_alarm_;
+  Wakeup stop_alarm_;
   std::thread scanner_;
 };
 
@@ -226,9 +208,9 @@ inline void Outbox::stop() {
   is_stopping_ = true;
   for (const auto& [oid, worker] : workers_) {
     if (worker->socket) worker->socket->close();
-    worker->alarm->ring();
+    worker->alarm->wake();
   }
-  stop_alarm_.ring();
+  stop_alarm_.wake();
   changed_.notify_all();
   changed_.wait(lock, [this] { return workers_.empty(); });
   for (const auto& worker : std::exchange(ended_, {})) worker->thread.join();
@@ -247,7 +229,7 @@ inline void Outbox::scan() {
     changed_.notify_all();
     if (unscanned_.empty()) return;
     lock.unlock();
-    stop_alarm_.wait(kPatience);
+    stop_alarm_.wait_until(std::chrono::steady_clock::now() + kPatience);
   }
 }
 
@@ -306,7 +288,7 @@ inline std::optional<std::string> Outbox::await(Oid oid, Pid pid) {
   for (const auto* xids : {&worker->open, &worker->committed}) {
     for (auto at = xids->begin(); pid == 0 && at != xids->end(); ++at) client.waits[*at] = true;
   }
-  worker->alarm->ring();
+  worker->alarm->wake();
   const std::uint64_t snapshots = worker->snapshots_begun;
   const auto is_pending = [&](const auto& each) {
     return each.second &&
@@ -373,7 +355,7 @@ inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connect
   worker.socket = connection.shared_socket();
   OutboxDelivery delivery({connection, environment_.keys,
                            std::to_string(environment_.database.token) + "/" + std::to_string(oid),
-                           [alarm = worker.alarm] { alarm->ring(); }});
+                           [alarm = worker.alarm] { alarm->wake(); }});
   worker.is_connected = true;
   const bool had_batch = std::exchange(worker.may_have_batch, true);
   unscanned_.erase(oid);
@@ -397,7 +379,7 @@ inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connect
         clock_.now_ms() > worker.used_at_ms + kQuietMs)
       break;
     lock.unlock();
-    worker.alarm->wait(kPollInterval);
+    worker.alarm->wait_until(std::chrono::steady_clock::now() + kPollInterval);
     lock.lock();
   }
   return {};

@@ -1,0 +1,171 @@
+// seshat/cli/reshard.hpp - `seshat reshard` and `seshat move`: request a plan, and show its progress.
+//
+// The cluster does the work (cluster/move_plans.hpp), so these commands may be interrupted. If the node
+// that they ask fails, they ask another member.
+//
+// Threads: every function blocks its caller.
+#ifndef SESHAT_CLI_RESHARD_HPP
+#define SESHAT_CLI_RESHARD_HPP
+
+#include <chrono>
+#include <memory>
+#include <ostream>
+#include <string>
+#include <thread>
+#include <vector>
+
+#include "seshat/cli/client.hpp"
+#include "seshat/cli/table.hpp"
+#include "seshat/cluster/move_plans.hpp"
+
+namespace seshat::cli {
+
+// What is wrong with the arguments; empty: nothing.
+[[nodiscard]] inline std::string why_not_move(const Options& options) {
+  if (options.cancels) return {};
+  if (options.subcommand->is_move) {
+    if (options.slots.empty() == options.database.empty())
+      return "say either --slots FIRST-LAST or --database NUMBER";
+    return options.to.empty() ? "--to SHARD is missing" : "";
+  }
+  const std::uint32_t shards = parse_number<std::uint32_t>(options.argument).value_or(0);
+  return shards == 0 || shards > kMaxShards ? "NUMBER must be from 1 to 32" : "";
+}
+
+namespace detail {
+
+// `status`: the reply of SESHAT.MOVES.
+inline std::string progress_text(const resp::Value& status) {
+  std::string text = cell(status, "percent") + "%, " + cell(status, "step");
+  if (const auto bytes = number(status, "sent-bytes"); bytes > 0U)
+    text += " (" + size_text(*bytes) + ")";
+  return cell(status, "problem").empty() ? text : text + "; waiting: " + cell(status, "problem");
+}
+
+inline std::vector<std::string> move_request(const Options& options) {
+  if (options.cancels) return {"SESHAT.RESHARD", "CANCEL"};
+  std::vector<std::string> words = words_of(options);
+  if (options.keeps_database_0) words.emplace_back("KEEPDB0");
+  if (options.subcommand->is_move)
+    words.insert(words.begin() + 1, {options.slots.empty() ? "DATABASE" : "SLOTS",
+                                     options.slots + options.database, options.to});
+  return words;
+}
+
+// How to ask each member. The one that was named comes first.
+inline std::vector<Options> members_of(const Options& options, Client& client) {
+  std::vector<Options> members = {options};
+  members[0].timeout_ms = 0;
+  members[0].answer_timeout_ms = 5'000;
+  const Result<resp::Value> listed = client.ask({"SESHAT.MEMBERS"}, in_ms(5'000));
+  if (!listed) return members;
+  for (const resp::Value& member : listed->elements) {
+    std::optional<HostPort> address = split_address(cell(member, "client-addr"));
+    if (!address || cell(member, "self") == "yes" || cell(member, "state") == "removed") continue;
+    if (options.tls && address->host != options.address.host) address->port = options.address.port;
+    members.push_back(members[0]);
+    members.back().address = *address;
+  }
+  return members;
+}
+
+inline std::string warning_of(const std::vector<Options>& members, bool divides_database_0) {
+  std::uint64_t of_slots = 0;
+  std::uint64_t of_databases = 0;
+  std::size_t answers = 0;
+  for (const Options& member : members) {
+    std::unique_ptr<Client> client;
+    const Answer info = ask_once(member, {"INFO", "stats"}, client);
+    answers += info.code == kDone ? 1 : 0;
+    for (const std::string_view line : split(info.reply.text, "\r\n")) {
+      const std::uint64_t count =
+          parse_number<std::uint64_t>(line.substr(line.find(':') + 1)).value_or(0);
+      if (line.starts_with("cross_slot_commands:")) of_slots += count;
+      if (line.starts_with("cross_database_commands:")) of_databases += count;
+    }
+  }
+  std::string text =
+      "nothing was changed, because some commands would fail afterwards.\nSince their start, " +
+      std::to_string(answers) + " of " + std::to_string(members.size()) +
+      " nodes have counted:\n\n";
+  if (divides_database_0)
+    text +=
+        "  " + count_text(of_slots) +
+        " that need keys of different slots in database 0 together (RENAME, SUNION, scripts ...)\n";
+  text += "  " + count_text(of_databases) +
+          " that need two databases together (MOVE, SWAPDB, SELECT in a transaction ...)\n\nTo do "
+          "it anyway, add --force.";
+  if (divides_database_0 && members[0].subcommand->is_reshard)
+    text +=
+        " To keep database 0 in one shard, where all its commands work,\nadd --keep-database-0, "
+        "too.";
+  return text;
+}
+
+// Prints a line for each step, and every few seconds. Returns the last status.
+inline Answer await_plan(const std::vector<Options>& members, std::uint64_t plan,
+                         std::uint64_t timeout_ms, std::ostream& err) {
+  Deadline give_up = in_ms(timeout_ms);
+  Deadline next_line = in_ms(5'000);
+  std::string step;
+  for (std::size_t asked = 0;; std::this_thread::sleep_for(kFirstWait)) {
+    std::unique_ptr<Client> client;
+    Answer status = ask_once(members[asked % members.size()], {"SESHAT.MOVES"}, client);
+    if (status.code != kDone || number(status.reply, "plan") < plan) {
+      if (++asked >= members.size() && SteadyClock::now() > give_up)
+        return {kUnderWay,
+                "no node reports the progress. The change continues when the cluster runs; see "
+                "`seshat shards`"};
+      continue;
+    }
+    give_up = in_ms(timeout_ms);
+    if (number(status.reply, "plan") > plan)
+      return {kUnderWay, "another change has begun since; see `seshat shards`"};
+    if (cell(status.reply, "state") != "active") return status;
+    const std::string now = cell(status.reply, "step");
+    const bool is_new = now.starts_with("copying") && cell(status.reply, "problem").empty() &&
+                        std::exchange(step, now) != now;
+    if (!is_new && SteadyClock::now() < next_line) continue;
+    next_line = in_ms(5'000);
+    err << progress_text(status.reply) << "\n" << std::flush;
+    if (!cell(status.reply, "problem").empty()) ++asked;  // this node may be cut off
+  }
+}
+
+}  // namespace detail
+
+// For `seshat shards`. Empty: nothing moves.
+[[nodiscard]] inline std::string moves_text(Client& client) {
+  const Result<resp::Value> status = client.ask({"SESHAT.MOVES"}, detail::in_ms(5'000));
+  if (!status || detail::cell(*status, "state") != "active") return {};
+  return "Under way: " + detail::cell(*status, "goal") + ": " + detail::progress_text(*status) +
+         "\n";
+}
+
+[[nodiscard]] inline int move_keys(const Options& options, std::ostream& out, std::ostream& err) {
+  std::unique_ptr<Client> client;
+  detail::Answer answer = detail::ask(options, detail::move_request(options), client, err);
+  const bool divides = answer.problem.starts_with(move_plans::kDividesDatabase0);
+  if (divides || answer.problem.starts_with(move_plans::kSeparatesDatabases))
+    answer.problem = detail::warning_of(detail::members_of(options, *client), divides);
+  if (answer.code != kDone) return detail::fail(options, answer, out, err);
+  std::string message = answer.reply.text;
+  if (const auto plan = parse_number<std::uint64_t>(message.substr(message.find(' ') + 1))) {
+    answer =
+        detail::await_plan(detail::members_of(options, *client), *plan, options.timeout_ms, err);
+    if (answer.code != kDone) return detail::fail(options, answer, out, err);
+    const bool is_cancelled = detail::cell(answer.reply, "state") == "cancelled";
+    message = (is_cancelled ? "cancelled at " + detail::cell(answer.reply, "percent") + "%: "
+                            : "done: ") +
+              detail::cell(answer.reply, "goal");
+    if (is_cancelled) message += "; `seshat shards` shows what has moved";
+    if (is_cancelled && !options.cancels)
+      return detail::fail(options, {kUnderWay, message}, out, err);
+  }
+  out << (options.json ? json_line({{"ok", true}, {"message", message}}) : message + "\n");
+  return kDone;
+}
+
+}  // namespace seshat::cli
+
+#endif  // SESHAT_CLI_RESHARD_HPP

@@ -1,0 +1,273 @@
+// seshat/cluster/move_plans.hpp - decides which keys move to which shard, on the leader of the system group.
+//
+//   seshat reshard, seshat move ──> MovePlan ──> Move ──> kMoved or kCancelled ──> the next Move ...
+//
+// Plan and move are a part of the map, so a new leader continues them. One move runs at a time. A move
+// that fails is cancelled, and repeated with a new number and half of its keys.
+//
+// Threads: any; these are pure functions.
+#ifndef SESHAT_CLUSTER_MOVE_PLANS_HPP
+#define SESHAT_CLUSTER_MOVE_PLANS_HPP
+
+#include <algorithm>
+#include <functional>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "seshat/base/result.hpp"
+#include "seshat/format/shard_map.hpp"
+
+namespace seshat::move_plans {
+
+// The beginnings of the refusals that FORCE overrides.
+inline constexpr std::string_view kDividesDatabase0 = "this divides database 0 among shards";
+inline constexpr std::string_view kSeparatesDatabases = "this puts databases into different shards";
+
+// The lowest id that is not in the map, and not among `taken`.
+[[nodiscard]] inline GroupId unused_id(const ShardMap& map, std::set<GroupId> taken = {}) {
+  taken.merge(owners_of(map));
+  taken.insert(map.retired.begin(), map.retired.end());
+  for (const GroupInfo& group : groups_of(map)) taken.insert(group.id);
+  GroupId id;
+  while (taken.contains(id)) ++id.value;
+  return id;
+}
+
+namespace detail {
+
+[[nodiscard]] inline KeySet keys_of(const ShardMap& map, GroupId id) {
+  const auto found = std::ranges::find(map.shards, id, &GroupInfo::id);
+  return found == map.shards.end() ? KeySet{} : found->keys();
+}
+
+// Group 1 is in the list of shards while it has keys.
+inline void set_keys(ShardMap& map, GroupId id, const KeySet& keys) {
+  if (std::erase_if(map.other_groups, [&](const auto& group) { return group.id == id; }) != 0)
+    map.shards.insert(map.shards.begin(), {id});
+  const auto shard = std::ranges::find(map.shards, id, &GroupInfo::id);
+  shard->slots = keys.slots;
+  shard->databases = keys.databases;
+  if (shard->is_placed || !keys.empty()) return;
+  map.shards.erase(shard);
+  map.other_groups.push_back({id});
+}
+
+// A spare shard, or else a new one.
+[[nodiscard]] inline GroupId further_shard(const ShardMap& map, const std::set<GroupId>& taken) {
+  for (const GroupInfo& shard : map.shards) {
+    if (!shard.has_keys() && !taken.contains(shard.id)) return shard.id;
+  }
+  return unused_id(map, taken);
+}
+
+// Each shard gets as many units as at a founding, and keeps as many of its own as it can.
+inline void divide(const RoutingTable& routing, KeyUnit first, KeyUnit count,
+                   const std::set<GroupId>& shards, std::map<GroupId, KeySet>& gains) {
+  std::map<GroupId, std::size_t> room;
+  const auto start_of = [&](std::size_t i) {
+    return (i * count + shards.size() - 1) / shards.size();
+  };
+  for (std::size_t i = 0; const GroupId id : shards) {
+    room[id] = count < shards.size() ? 1 : start_of(i + 1) - start_of(i);
+    ++i;
+  }
+  std::vector<KeyUnit> surplus;
+  for (KeyUnit unit = first; unit < first + count; ++unit) {
+    std::size_t& left = room[routing.shard_of(unit)];
+    left == 0 ? surplus.push_back(unit) : void(--left);
+  }
+  auto next = room.begin();
+  for (const KeyUnit unit : surplus) {
+    while (next->second == 0) ++next;
+    --next->second;
+    gains[next->first].append(unit);
+  }
+}
+
+// Few programs use high databases. So they are dealt out in rounds, one for each shard.
+[[nodiscard]] inline std::map<GroupId, KeySet> gains_of_reshard(const ShardMap& map,
+                                                                const AdminRequest& request) {
+  const RoutingTable routing(map);
+  const auto slot_count = [](const GroupInfo& shard) {
+    return KeySet{shard.slots}.units().count();
+  };
+  std::set<GroupId> shards;
+  if (request.keeps_database_0) shards = {std::ranges::max_element(map.shards, {}, slot_count)->id};
+  if (request.shards == 1) shards = {kFirstDataGroup};
+  const std::set<GroupId> of_database_0 = shards;
+  for (const GroupId id : routing.shards()) {
+    if (id != kFirstDataGroup && shards.size() < request.shards) shards.insert(id);
+  }
+  while (shards.size() < request.shards) shards.insert(further_shard(map, shards));
+  std::map<GroupId, KeySet> gains;
+  divide(routing, 0, kSlotCount, of_database_0.empty() ? shards : of_database_0, gains);
+  if (request.keeps_database_0 && shards.size() > 1) shards.erase(*of_database_0.begin());
+  const auto round = static_cast<KeyUnit>(shards.size());
+  for (KeyUnit first = unit_of(1, 0); first < kUnitCount; first += round)
+    divide(routing, first, std::min(round, kUnitCount - first), shards, gains);
+  return gains;
+}
+
+[[nodiscard]] inline Result<std::map<GroupId, KeySet>> gains_of(const ShardMap& map,
+                                                                const AdminRequest& request) {
+  using Gains = std::map<GroupId, KeySet>;
+  const Error too_many{"a cluster can have 1 to " + std::to_string(kMaxShards) + " shards"};
+  if (request.action == AdminAction::kReshard) {
+    if (request.shards == 0 || request.shards > kMaxShards) return too_many;
+    return gains_of_reshard(map, request);
+  }
+  const KeySet& keys = *request.keys;
+  if (request.shard == GroupId{}) {
+    if (std::ranges::any_of(map.shards, [&](const auto& shard) { return shard.keys() == keys; }))
+      return Gains{};
+    if (owners_of(map).size() >= kMaxShards) return too_many;
+    return Gains{{further_shard(map, {}), keys}};
+  }
+  if (!owners_of(map).contains(request.shard))
+    return Error{"there is no shard " + std::to_string(request.shard.value) +
+                 "; seshat shards lists them, and --to new adds one"};
+  const KeySet missing = keys - keys_of(map, request.shard);
+  return missing.empty() ? Gains{} : Gains{{request.shard, missing}};
+}
+
+[[nodiscard]] inline std::string goal_of(const AdminRequest& request) {
+  if (request.action == AdminAction::kReshard)
+    return "reshard to " + shards_text(request.shards) +
+           (request.keeps_database_0 ? ", with database 0 in one of them" : "");
+  return "move " + request.keys->text() +
+         (request.shard == GroupId{} ? " to a new shard"
+                                     : " to shard " + std::to_string(request.shard.value));
+}
+
+// The map with the plan for this request. The numbers of both are not set yet.
+[[nodiscard]] inline Result<ShardMap> with_plan(ShardMap map, const AdminRequest& request) {
+  map.founding_shards = founding_shards(map);
+  for (std::uint32_t i = RoutingTable(map).databases(); i < kMaxDatabases; ++i)
+    map.shards.front().databases.push_back(i);
+  const auto gains = gains_of(map, request);
+  if (!gains) return gains.error();
+  map.plan = {.goal = goal_of(request)};
+  for (const auto& [to, keys] : *gains) {
+    map.plan->targets.push_back({to, keys});
+    map.plan->total_units += static_cast<std::uint32_t>(keys.units().count());
+  }
+  if (!is_valid(map))
+    return Error{"all ids of shards are used up: restore a backup into a new cluster"};
+  return map;
+}
+
+inline void decide(ShardMap& map, bool has_moved, std::uint64_t epoch) {
+  constexpr std::uint32_t kMostHalvings = 10;
+  Move& move = *map.move;
+  MovePlan& plan = *map.plan;
+  move.decision = has_moved ? Move::Decision::kMoved : Move::Decision::kCancelled;
+  plan.failures = has_moved ? plan.failures / 2 : std::min(plan.failures + 1, kMostHalvings);
+  if (!has_moved) return;
+  set_keys(map, move.to, keys_of(map, move.to) + move.keys);
+  set_keys(map, move.from, keys_of(map, move.from) - move.keys);
+  map.layout = epoch;
+  plan.moved_units += static_cast<std::uint32_t>(move.keys.units().count());
+  KeySet& left = plan.targets.front().keys;
+  left = left - move.keys;
+  if (left.empty()) plan.targets.erase(plan.targets.begin());
+}
+
+}  // namespace detail
+
+// The reply to kReshard, kMove or kCancelMoves: "plan 17" if that plan does what was requested.
+// nullopt: the request has to be recorded first.
+[[nodiscard]] inline std::optional<CallReply> answer_to(const ShardMap& map,
+                                                        const AdminRequest& request) {
+  const bool cancels = request.action == AdminAction::kCancelMoves;
+  if (request.action == AdminAction::kMove &&
+      (!request.keys || request.keys->empty() || !request.keys->is_valid()))
+    return CallReply{CallStatus::kRefused, "the request names no keys"};
+  if (is_moving(map)) {
+    if (cancels && !map.plan->targets.empty()) return std::nullopt;
+    if (cancels || (!map.plan->is_cancelled && map.plan->goal == detail::goal_of(request)))
+      return CallReply{CallStatus::kAccepted, "plan " + std::to_string(map.plan->number)};
+    return CallReply{CallStatus::kRefused,
+                     "another change is under way (" + map.plan->goal +
+                         "): wait for it, or end it with seshat reshard --cancel"};
+  }
+  if (cancels) return CallReply{CallStatus::kAccepted, "nothing is moving"};
+  const Result<ShardMap> next = detail::with_plan(map, request);
+  if (!next) return CallReply{CallStatus::kRefused, next.error().text};
+  if (!is_moving(*next)) return CallReply{CallStatus::kAccepted, "nothing has to move"};
+  if (request.force || rules_of(*next) <= rules_of(map)) return std::nullopt;
+  const std::string change(rules_of(*next) == KeyScope::Kind::kSlot ? kDividesDatabase0
+                                                                    : kSeparatesDatabases);
+  return CallReply{
+      CallStatus::kRefused,
+      change + ", so that some commands will fail (docs/shards.md); FORCE does it anyway"};
+}
+
+// The next move of a plan that has targets, without its number and its sender.
+[[nodiscard]] inline Move next_move(const ShardMap& map) {
+  const auto& [to, wanted] = map.plan->targets.front();
+  const KeyUnits of_one_kind = (wanted.slots.empty() ? wanted : KeySet{wanted.slots}).units();
+  for (const GroupInfo& shard : map.shards) {
+    const KeyUnits units = of_one_kind & shard.keys().units();
+    if (units.none()) continue;
+    const bool is_divisible = wanted.slots.empty() || rules_of(map) == KeyScope::Kind::kSlot;
+    std::size_t left =
+        std::max<std::size_t>(units.count() >> (is_divisible ? map.plan->failures : 0), 1);
+    Move move{.from = shard.id, .to = to};
+    for (KeyUnit unit = 0; left != 0; ++unit) {
+      if (!units[unit]) continue;
+      move.keys.append(unit);
+      --left;
+    }
+    return move;
+  }
+  return {};
+}
+
+// What the leader knows.
+struct Facts {
+  std::uint64_t epoch = 0;  // of the next map
+  std::optional<AdminRequest> request;
+  MoveReport report;
+  std::uint64_t finished = 0;  // both shards have followed the decision of this move
+  std::function<bool(NodeId)> reaches;
+  std::function<NodeId(GroupId)> leader_of;
+};
+
+// Takes the next step, if there is one. A new shard gets its replicas from the caller.
+inline void advance(ShardMap& map, const Facts& facts) {
+  if (!facts.request && !is_moving(map)) return;
+  const KeyScope::Kind rules = rules_of(map);
+  const bool is_requested = facts.request && !answer_to(map, *facts.request);
+  if (is_requested && facts.request->action == AdminAction::kCancelMoves) {
+    map.plan->targets.clear();
+    map.plan->is_cancelled = true;
+  } else if (is_requested) {
+    map = *detail::with_plan(map, *facts.request);
+    map.plan->number = facts.epoch;
+  } else if (map.move && map.move->decision == Move::Decision::kNone) {
+    using State = MoveReport::State;
+    const State state =
+        facts.report.move == map.move->number ? facts.report.state : State::kCopying;
+    if (state != State::kCopying || map.plan->is_cancelled || !facts.reaches(map.move->sender))
+      detail::decide(map, state == State::kComplete && !map.plan->is_cancelled, facts.epoch);
+  } else if (map.move) {
+    if (facts.finished == map.move->number) map.move.reset();
+  } else if (is_moving(map)) {
+    Move move = next_move(map);
+    move.number = facts.epoch;
+    move.sender = facts.leader_of(move.from);
+    if (std::ranges::count(groups_of(map), move.to, &GroupInfo::id) == 0) {
+      map.shards.push_back({.id = move.to, .is_placed = true});
+      std::ranges::sort(map.shards, {}, &GroupInfo::id);
+    } else if (move.sender != NodeId{} && facts.reaches(move.sender) &&
+               facts.leader_of(move.to) != NodeId{}) {
+      map.move = move;
+    }
+  }
+  if (rules_of(map) != rules) map.layout = map.rules_since = facts.epoch;
+}
+
+}  // namespace seshat::move_plans
+
+#endif  // SESHAT_CLUSTER_MOVE_PLANS_HPP

@@ -1,0 +1,116 @@
+// seshat/format/key_set.hpp - a set of slots and databases: what a shard has, or what moves.
+//
+// Keys move in units. A unit is a slot of database 0, or one of the other databases:
+//
+//   unit   0 ... 16383     16385 ... 17407
+//          the slots       databases 1 to 1023
+//
+// Threads: none inside.
+#ifndef SESHAT_FORMAT_KEY_SET_HPP
+#define SESHAT_FORMAT_KEY_SET_HPP
+
+#include <algorithm>
+#include <bitset>
+#include <cstdint>
+#include <string>
+#include <vector>
+
+#include "seshat/format/databases.hpp"
+#include "seshat/slots.hpp"
+
+namespace seshat {
+
+using KeyUnit = std::uint32_t;
+inline constexpr KeyUnit kUnitCount = kSlotCount + kMaxDatabases;
+using KeyUnits = std::bitset<kUnitCount>;
+
+[[nodiscard]] constexpr KeyUnit unit_of(std::uint32_t database, Slot slot) {
+  return database == 0 ? slot : kSlotCount + database;
+}
+
+struct SlotRange {
+  Slot first = 0;
+  Slot last = 0;  // inclusive
+
+  friend bool operator==(const SlotRange&, const SlotRange&) = default;
+};
+
+// Both lists are sorted.
+struct KeySet {
+  std::vector<SlotRange> slots = {};
+  std::vector<std::uint32_t> databases = {};
+
+  [[nodiscard]] static KeySet of(const KeyUnits& units) {
+    KeySet keys;
+    for (KeyUnit unit = 0; unit < kUnitCount; ++unit) {
+      if (units[unit]) keys.append(unit);
+    }
+    return keys;
+  }
+  // `unit` must be above all that it has.
+  void append(KeyUnit unit) {
+    if (unit >= kSlotCount) return databases.push_back(unit - kSlotCount);
+    const auto slot = static_cast<Slot>(unit);
+    if (slots.empty() || slots.back().last + 1 != slot) slots.push_back({slot});
+    slots.back().last = slot;
+  }
+  template <class Visit>
+  void for_each(Visit visit) const {
+    for (const SlotRange range : slots) {
+      for (KeyUnit unit = range.first; unit <= range.last; ++unit) visit(unit);
+    }
+    for (const std::uint32_t database : databases) visit(unit_of(database, 0));
+  }
+  [[nodiscard]] KeyUnits units() const {
+    KeyUnits units;
+    for_each([&](KeyUnit unit) { units.set(unit); });
+    return units;
+  }
+
+  [[nodiscard]] bool empty() const { return slots.empty() && databases.empty(); }
+  // The first range that ends at this slot or later; null: there is none.
+  [[nodiscard]] const SlotRange* range_from(KeyUnit slot) const {
+    const auto found = std::ranges::lower_bound(
+        slots, slot, {}, [](SlotRange range) -> KeyUnit { return range.last; });
+    return found == slots.end() ? nullptr : &*found;
+  }
+  [[nodiscard]] bool has(KeyUnit unit) const {
+    if (unit >= kSlotCount) return std::ranges::binary_search(databases, unit - kSlotCount);
+    const SlotRange* range = range_from(unit);
+    return range != nullptr && range->first <= unit;
+  }
+  [[nodiscard]] bool is_valid() const {
+    return std::ranges::all_of(slots,
+                               [](SlotRange range) {
+                                 return range.first <= range.last && range.last < kSlotCount;
+                               }) &&
+           std::ranges::all_of(databases,
+                               [](std::uint32_t i) { return i != 0 && i < kMaxDatabases; });
+  }
+  // "slots 0-99,200", or "databases 1,13,25,...". For a set that has only one of both.
+  [[nodiscard]] std::string text() const {
+    constexpr std::size_t kMostNamed = 3;
+    std::vector<std::string> names;
+    names.reserve(slots.size() + databases.size());
+    for (const auto [first, last] : slots)
+      names.push_back(std::to_string(first) + (first == last ? "" : "-" + std::to_string(last)));
+    for (const std::uint32_t database : databases) names.push_back(std::to_string(database));
+    std::string text = slots.empty() ? "database" : "slot";
+    if (units().count() != 1) text += 's';
+    for (std::size_t i = 0; i < std::min(names.size(), kMostNamed); ++i)
+      text.append(i == 0 ? " " : ",") += names[i];
+    return names.size() > kMostNamed ? text + ",..." : text;
+  }
+
+  friend KeySet operator+(const KeySet& left, const KeySet& right) {
+    return of(left.units() | right.units());
+  }
+  friend KeySet operator-(const KeySet& left, const KeySet& right) {
+    return of(left.units() & ~right.units());
+  }
+  friend bool operator==(const KeySet&, const KeySet&) = default;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_FORMAT_KEY_SET_HPP

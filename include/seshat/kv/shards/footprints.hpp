@@ -1,0 +1,132 @@
+// seshat/kv/shards/footprints.hpp - which keys a command or a log entry uses, for kv/shards/guard.hpp.
+//
+// Threads: any.
+#ifndef SESHAT_KV_SHARDS_FOOTPRINTS_HPP
+#define SESHAT_KV_SHARDS_FOOTPRINTS_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <string_view>
+
+#include "seshat/kv/apply.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/kv/key_scope.hpp"
+#include "seshat/kv/outbox.hpp"
+#include "seshat/kv/shards/guard.hpp"
+#include "seshat/kv/transaction.hpp"
+
+namespace seshat {
+
+// The scope of one command in an entry.
+[[nodiscard]] inline KeyScope scope_of(KeyScope of_entry, std::uint32_t database, Args args) {
+  using Kind = KeyScope::Kind;
+  if (of_entry.kind != Kind::kEachSlot) return of_entry;
+  if (database != 0) return {Kind::kDatabase};
+  const std::vector<std::string_view> keys = kv::keys_of(args);
+  return keys.empty() ? KeyScope{Kind::kNone} : KeyScope{Kind::kSlot, slot_of(keys[0])};
+}
+
+[[nodiscard]] inline Footprint::Key lock_of(std::uint32_t database, std::string_view key) {
+  return {unit_of(database, slot_of(key)), static_cast<std::uint32_t>(key_hash(key) >> 16) | 1};
+}
+
+namespace footprint_detail {
+
+inline void add_database(Footprint& used, std::uint32_t database) {
+  database == 0 ? void(used.has_all = true) : used.keys.push_back({unit_of(database, 0)});
+}
+
+// A script may use keys that it does not name.
+inline void add_command(Footprint& used, const Command& command, Args args, std::uint32_t database,
+                        KeyScope scope) {
+  used.writes = used.writes || command.is_write();
+  if (command.has(kScripting) && command.reach == Reach::kKeys) {
+    scope = scope_of(scope, database, args);
+    if (scope.kind == KeyScope::Kind::kAll) used.has_all = true;
+    if (scope.kind == KeyScope::Kind::kDatabase) add_database(used, database);
+    if (scope.kind == KeyScope::Kind::kSlot) used.keys.push_back({scope.slot});
+    return;
+  }
+  for_each_key(command, args,
+               [&](std::string_view key) { used.keys.push_back(lock_of(database, key)); });
+  if (!key_scope::why_not_in_shard(command, args, true).empty()) used.has_all = true;
+  if (command.reach == Reach::kSlot || !key_scope::why_not_in_shard(command, args, false).empty())
+    add_database(used, database);
+}
+
+inline void add_command(Footprint& used, Args args, std::uint32_t database, KeyScope scope) {
+  const Command* command = args.empty() ? nullptr : kv::find(args);
+  if (command != nullptr && arity_fits(*command, args.size()))
+    add_command(used, *command, args, database, scope);
+}
+
+inline void add_transaction(Footprint& used, Args arguments, KeyScope scope) {
+  const TransactionRecord record = read_transaction(arguments).value_or(TransactionRecord{});
+  for (const auto& [key, token] : record.watched) used.keys.push_back(lock_of(token.database, key));
+  for (const auto& [database, args] : record.commands) add_command(used, args, database, scope);
+}
+
+inline void add_outbox(Footprint& used, const Operation& operation) {
+  const outbox::Record record = outbox::read_record(operation.arguments).value_or(outbox::Record{});
+  used.writes = true;
+  for (const auto& [id, database, args] : record.rows) {
+    used.keys.push_back({outbox::unit_of_row(database, args)});
+    add_command(used, args, database, operation.scope);
+  }
+}
+
+}  // namespace footprint_detail
+
+[[nodiscard]] inline Footprint footprint_of(const Command& command, Args args,
+                                            std::uint32_t database, KeyScope scope) {
+  Footprint used;
+  footprint_detail::add_command(used, command, args, database, scope);
+  std::ranges::sort(used.keys);
+  return used;
+}
+
+[[nodiscard]] inline Footprint footprint_of(const KeySet& keys) {
+  Footprint used{.writes = true};
+  keys.for_each([&](KeyUnit unit) { used.keys.push_back({unit}); });
+  return used;
+}
+
+// Empty for the steps of moves, and for the removal of expired keys, which check for themselves.
+[[nodiscard]] inline Footprint footprint_of(const Operation& operation) {
+  Footprint used;
+  const Args args = operation.arguments;
+  if (args.empty()) return used;
+  switch (operation.type) {
+    case OperationType::kSet:
+      return {.keys = {lock_of(0, args[0])}, .writes = true};
+    case OperationType::kDelete:
+      used.writes = true;
+      for (const std::string_view key : args) used.keys.push_back(lock_of(0, key));
+      break;
+    case OperationType::kCommand:
+      footprint_detail::add_command(used, args, operation.database, operation.scope);
+      break;
+    case OperationType::kTransaction:
+    case OperationType::kScripts:
+      footprint_detail::add_transaction(used, args, operation.scope);
+      break;
+    case OperationType::kOutbox:
+    case OperationType::kOutboxScripts:
+      footprint_detail::add_outbox(used, operation);
+      break;
+    case OperationType::kCommitStep:
+    case OperationType::kCommitScripts:
+      footprint_detail::add_transaction(used, args.subspan(1), operation.scope);
+      used.has_all =
+          used.has_all || args.size() == 2;  // an empty transaction: see CommitStep::home
+      break;
+    default:
+      break;
+  }
+  std::ranges::sort(used.keys);
+  return used;
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_KV_SHARDS_FOOTPRINTS_HPP

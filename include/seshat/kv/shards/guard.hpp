@@ -1,0 +1,193 @@
+// seshat/kv/shards/guard.hpp - which keys a shard may use now: those that it owns, unless they are locked.
+//
+//   a log entry, or a read ──> its Footprint ──> Guard ──┬─> kFree:  it runs
+//                                                        ├─> kWait:  locked, or closed for a move
+//                                                        └─> kMoved: it must be routed again
+//
+// Only the shard's own log changes its guard. So a stale map costs a retry, never a wrong answer.
+//
+//   7a                 Ownership (format/shard_steps.hpp)
+//   7b  stamp origin   TransactionRow: a prepared transaction, or a decision
+//   7c                 Guard::aborted_until and refused_at, 8 bytes each
+//
+// Cost:    while is_clear(), nobody computes a footprint.
+// Threads: a Guard does not change once it is shared. See SharedGuard for the rest.
+#ifndef SESHAT_KV_SHARDS_GUARD_HPP
+#define SESHAT_KV_SHARDS_GUARD_HPP
+
+#include <algorithm>
+#include <array>
+#include <atomic>
+#include <cstdint>
+#include <memory>
+#include <mutex>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/format/row_keys.hpp"
+#include "seshat/format/shard_steps.hpp"
+
+namespace seshat {
+
+inline constexpr std::string_view kOwnershipKey = "\x7a";
+inline constexpr char kTransactionPrefix = '\x7b';
+inline constexpr std::string_view kRefusalsKey = "\x7c";
+
+[[nodiscard]] inline std::string transaction_key(TransactionId id) {
+  std::string key(1, kTransactionPrefix);
+  append_big_endian(key, id.stamp, 8);
+  append_big_endian(key, id.origin, 8);
+  return key;
+}
+
+// Returns false if the row can't be read.
+[[nodiscard]] inline bool read_ownership(const OrderedMap& map, Ownership& ownership) {
+  std::string row;
+  const Lookup lookup = map.get(kOwnershipKey, row);
+  return lookup == Lookup::kAbsent ||
+         (lookup == Lookup::kFound && protobuf::decode<proto::Ownership>(row, ownership));
+}
+
+// The keys that a request uses (kv/shards/footprints.hpp). Keys with the same hash share a lock.
+struct Footprint {
+  struct Key {
+    KeyUnit unit;
+    std::uint32_t hash = 0;  // 0: all keys of the unit
+
+    friend auto operator<=>(const Key&, const Key&) = default;
+  };
+
+  std::vector<Key> keys = {};  // sorted
+  bool has_all = false;        // of the shard
+  bool writes = false;
+
+  [[nodiscard]] bool empty() const { return keys.empty() && !has_all; }
+  [[nodiscard]] bool is_one_key() const {
+    return !has_all && keys.size() == 1 && keys[0].hash != 0;
+  }
+  [[nodiscard]] bool conflicts_with(const Footprint& other) const {
+    if (empty() || other.empty() || (!writes && !other.writes)) return false;
+    if (has_all || other.has_all) return true;
+    if (keys.size() > other.keys.size()) return other.conflicts_with(*this);
+    return std::ranges::any_of(keys, [&](Key key) {
+      const auto first = std::ranges::lower_bound(other.keys, Key{key.unit});
+      if (first == other.keys.end() || first->unit != key.unit) return false;
+      return key.hash == 0 || first->hash == 0 || std::binary_search(first, other.keys.end(), key);
+    });
+  }
+};
+
+// A transaction that is prepared here, or that this shard has committed as its home.
+struct OpenTransaction {
+  CommitStep step;
+  Index index;
+  Footprint locks;
+};
+
+struct Guard {
+  enum class Verdict : std::uint8_t { kFree, kWait, kMoved };
+  using Transactions = std::vector<std::shared_ptr<const OpenTransaction>>;
+  static constexpr std::uint32_t kPipelines = 64;
+  static constexpr Index kAllLocks{~std::uint64_t{0}};
+
+  std::shared_ptr<const Ownership> ownership = std::make_shared<const Ownership>();
+  Transactions prepared;
+  Transactions committed;
+  std::uint64_t aborted_until = 0;  // no transaction up to this stamp can commit any more
+  // The last entry of each pipeline that was refused. Many connections share a pipeline.
+  std::array<Index, kPipelines> refused_at{};
+  std::uint64_t version = 0;  // counts the changes in this process
+
+  // Whether every request that was routed by this layout is free.
+  [[nodiscard]] bool is_clear(std::uint64_t layout) const {
+    return version == 0 || (prepared.empty() && !ownership->is_closed &&
+                            ownership->role != Ownership::Role::kReceiving &&
+                            layout >= std::max(ownership->changed_in, ownership->rules_since));
+  }
+  [[nodiscard]] Verdict check_ownership(const Footprint& used, std::uint64_t layout) const {
+    const Ownership& own = *ownership;
+    if (used.empty()) return Verdict::kFree;
+    if (layout < own.rules_since || (used.has_all && layout < own.changed_in))
+      return Verdict::kMoved;
+    if (used.has_all && own.is_closed) return Verdict::kWait;
+    for (const Footprint::Key key : used.keys) {
+      if (own.is_closed && own.keys.has(key.unit)) return Verdict::kWait;
+      if (own.absent.has(key.unit)) return Verdict::kMoved;
+    }
+    return Verdict::kFree;
+  }
+  // Only locks of entries up to `last` count.
+  [[nodiscard]] bool is_locked(const Footprint& used, Index last = kAllLocks) const {
+    return std::ranges::any_of(prepared, [&](const auto& each) {
+      return each->index <= last && each->locks.conflicts_with(used);
+    });
+  }
+  [[nodiscard]] Verdict check(const Footprint& used, std::uint64_t layout,
+                              Index last = kAllLocks) const {
+    const Verdict verdict = check_ownership(used, layout);
+    return verdict == Verdict::kFree && is_locked(used, last) ? Verdict::kWait : verdict;
+  }
+  [[nodiscard]] Index newest_lock() const {
+    Index newest;
+    for (const auto& each : prepared) newest = std::max(newest, each->index);
+    return newest;
+  }
+  // Null: it is not in the list.
+  [[nodiscard]] static const OpenTransaction* find(const Transactions& list, TransactionId id) {
+    const auto found = std::ranges::find(list, id, [](const auto& each) { return each->step.id; });
+    return found == list.end() ? nullptr : found->get();
+  }
+};
+
+// Passes the guard from the thread that applies entries to readers. They take current() before they
+// read rows, and ask afterwards whether it has changed in a way that matters to them. A change is
+// announced before its rows are visible, and published after that.
+class SharedGuard {
+ public:
+  // ---- The event loop
+  [[nodiscard]] const std::shared_ptr<const Guard>& current() const {
+    if (published_version_ != current_->version) refresh();
+    return current_;
+  }
+  [[nodiscard]] bool has_changed_since(const Guard& guard) const {
+    return changed_in_ > guard.version;
+  }
+  [[nodiscard]] bool has_moved_since(const Guard& guard) const { return moved_in_ > guard.version; }
+  [[nodiscard]] bool was_locked_since(const Guard& guard, const Footprint& used) const {
+    return std::ranges::any_of(used.keys, [&](Footprint::Key key) {
+      return locked_in_[key.unit % locked_in_.size()] > guard.version;
+    });
+  }
+
+  // ---- Applying
+  void announce_move(std::uint64_t version) { moved_in_ = changed_in_ = version; }
+  void announce_locks(const Footprint& locks, std::uint64_t version) {
+    for (const Footprint::Key key : locks.keys) locked_in_[key.unit % locked_in_.size()] = version;
+    changed_in_ = version;
+  }
+  void publish(const std::shared_ptr<const Guard>& guard) {
+    if (published_version_ == guard->version) return;
+    const std::lock_guard lock(mutex_);
+    published_ = guard;
+    published_version_ = guard->version;
+  }
+
+ private:
+  void refresh() const {
+    const std::lock_guard lock(mutex_);
+    current_ = published_;
+  }
+
+  mutable std::shared_ptr<const Guard> current_ = std::make_shared<const Guard>();
+  std::atomic<std::uint64_t> published_version_{0};
+  std::atomic<std::uint64_t> changed_in_{0};
+  std::atomic<std::uint64_t> moved_in_{0};
+  std::array<std::atomic<std::uint64_t>, 1024> locked_in_{};
+  mutable std::mutex mutex_;  // guards the next member
+  std::shared_ptr<const Guard> published_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_KV_SHARDS_GUARD_HPP

@@ -1,0 +1,151 @@
+// seshat/kv/shards/guard_writer.hpp - changes the guard of a shard, together with its rows.
+//
+// Threads: the thread that applies entries, except shared().
+#ifndef SESHAT_KV_SHARDS_GUARD_WRITER_HPP
+#define SESHAT_KV_SHARDS_GUARD_WRITER_HPP
+
+#include <memory>
+#include <string>
+#include <utility>
+
+#include "seshat/base/result.hpp"
+#include "seshat/format/codec.hpp"
+#include "seshat/kv/shards/footprints.hpp"
+
+namespace seshat {
+
+class GuardWriter {
+ public:
+  [[nodiscard]] const Guard& operator*() const { return *guard_; }
+  [[nodiscard]] const Guard* operator->() const { return guard_.get(); }
+  [[nodiscard]] const SharedGuard& shared() const { return shared_; }
+
+  [[nodiscard]] Result<void> restore(const OrderedMap& map) {
+    Guard guard;
+    Ownership ownership;
+    if (!read_ownership(map, ownership) || !read_refusals(map, guard) ||
+        !read_transactions(map, guard))
+      return Error{"the locks and the ownership of a shard can't be read"};
+    const bool is_unused = ownership.move == 0 && guard.prepared.empty() &&
+                           guard.committed.empty() && guard.aborted_until == 0 &&
+                           guard.refused_at == Guard{}.refused_at;
+    if (is_unused && version_ == 0) return {};
+    guard.ownership = std::make_shared<const Ownership>(std::move(ownership));
+    guard.version = ++version_;
+    guard_ = std::make_shared<const Guard>(std::move(guard));
+    shared_.announce_move(version_);
+    return {};
+  }
+
+  // ---- Batches
+  void begin_batch() { before_batch_.reset(); }
+  void undo() {
+    if (before_batch_) guard_ = std::exchange(before_batch_, nullptr);
+  }
+  void publish() { shared_.publish(guard_); }
+
+  // ---- Entries
+  // Whether the entry may run. If not, it also stops the entries that follow it in its pipeline.
+  [[nodiscard]] bool admit(const Operation& operation, Index index, Batch& rows) {
+    const std::uint32_t pipeline = operation.pipeline % Guard::kPipelines;
+    const bool would_overtake = operation.ordered_since != Index{} &&
+                                guard_->refused_at[pipeline] >= operation.ordered_since;
+    if (would_overtake) return false;
+    if (guard_->is_clear(operation.layout) ||
+        guard_->check(footprint_of(operation), operation.layout) == Guard::Verdict::kFree)
+      return true;
+    if (operation.pipeline == 0) return false;
+    change().refused_at[pipeline] = index;
+    write_refusals(rows);
+    return false;
+  }
+  void set_ownership(Ownership next, Batch& rows) {
+    const Ownership& before = *guard_->ownership;
+    const bool affects_readers = next.role != before.role || next.is_closed != before.is_closed;
+    rows.put(kOwnershipKey, protobuf::encode<proto::Ownership>(next));
+    change().ownership = std::make_shared<const Ownership>(std::move(next));
+    if (affects_readers) shared_.announce_move(version_);
+  }
+  // `operation`: a kPrepare, or a kCommit without its commands.
+  void open(const CommitStep& step, const Operation& operation, Index index, std::uint64_t time_ms,
+            Batch& rows) {
+    rows.put(transaction_key(step.id), protobuf::encode<proto::TransactionRow>(TransactionRow{
+                                           index, time_ms, codec::encode(operation)}));
+    const Footprint& locks = add(change(), step, operation, index).locks;
+    if (locks.writes) shared_.announce_locks(locks, version_);
+  }
+  void close(std::span<const TransactionId> ids, Batch& rows) {
+    const auto is_closed = [&](const auto& each) {
+      return std::ranges::find(ids, each->step.id) != ids.end();
+    };
+    Guard& guard = change();
+    std::erase_if(guard.prepared, is_closed);
+    std::erase_if(guard.committed, is_closed);
+    for (const TransactionId id : ids) rows.erase(transaction_key(id));
+  }
+  void abort_until(std::uint64_t stamp, Batch& rows) {
+    if (stamp <= guard_->aborted_until) return;
+    change().aborted_until = stamp;
+    write_refusals(rows);
+  }
+
+ private:
+  // The first change of a batch makes a copy, which no reader has yet.
+  [[nodiscard]] Guard& change() {
+    if (!before_batch_) {
+      const auto copy = std::make_shared<Guard>(*guard_);
+      changing_ = copy.get();
+      before_batch_ = std::exchange(guard_, copy);
+    }
+    changing_->version = ++version_;
+    return *changing_;
+  }
+  static const OpenTransaction& add(Guard& guard, const CommitStep& step,
+                                    const Operation& operation, Index index) {
+    Guard::Transactions& list =
+        step.kind == CommitStep::Kind::kPrepare ? guard.prepared : guard.committed;
+    return *list.emplace_back(std::make_shared<const OpenTransaction>(
+        OpenTransaction{step, index, footprint_of(operation)}));
+  }
+  void write_refusals(Batch& rows) const {
+    std::string row;
+    append_big_endian(row, guard_->aborted_until, 8);
+    for (const Index index : guard_->refused_at) append_big_endian(row, index.value, 8);
+    rows.put(kRefusalsKey, row);
+  }
+  [[nodiscard]] static bool read_refusals(const OrderedMap& map, Guard& guard) {
+    std::string row;
+    const Lookup lookup = map.get(kRefusalsKey, row);
+    if (lookup != Lookup::kFound) return lookup == Lookup::kAbsent;
+    if (row.size() != 8 * (1 + guard.refused_at.size())) return false;
+    guard.aborted_until = read_big_endian(row.substr(0, 8));
+    for (std::size_t i = 0; i < Guard::kPipelines; ++i)
+      guard.refused_at[i].value = read_big_endian(row.substr(8 + 8 * i, 8));
+    return true;
+  }
+  [[nodiscard]] static bool read_transactions(const OrderedMap& map, Guard& guard) {
+    bool ok = true;
+    const Lookup lookup = map.scan(std::string(1, kTransactionPrefix), kRefusalsKey,
+                                   [&](std::string_view, std::string_view bytes) {
+                                     TransactionRow row;
+                                     Operation operation;
+                                     ok = protobuf::decode<proto::TransactionRow>(bytes, row) &&
+                                          codec::decode_operation_into(operation, row.operation) &&
+                                          commit_step_of(operation);
+                                     if (ok)
+                                       add(guard, *commit_step_of(operation), operation, row.index);
+                                     return ok;
+                                   });
+    return ok && lookup != Lookup::kFailed;
+  }
+
+  std::shared_ptr<const Guard> guard_ = std::make_shared<const Guard>();
+  std::shared_ptr<const Guard> before_batch_;  // null: this batch has not changed it
+  Guard* changing_ = nullptr;
+  std::uint64_t version_ = 0;
+  SharedGuard shared_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_KV_SHARDS_GUARD_WRITER_HPP

@@ -1,0 +1,232 @@
+// seshat/kv/shards/move_steps.hpp - applies the log entries of a move (node/move_sender.hpp).
+//
+//   source   kSend      [kClose  kReopen]...  kClose                 kFinish  [kPurge... kPurged]
+//   target   kReceive   kRows...                    kRows kComplete  kFinish
+//                                                                  ^ the map decides
+//
+// After a cancelled move, the target purges instead. Every step may be repeated, or come late.
+//
+// Outcomes: kOk: done, now or earlier. kNone: this move can't succeed. kRetry: not now. kFinish
+//           replies the counts, and 1 while rows are left to purge.
+// Threads:  the thread that applies entries.
+#ifndef SESHAT_KV_SHARDS_MOVE_STEPS_HPP
+#define SESHAT_KV_SHARDS_MOVE_STEPS_HPP
+
+#include <algorithm>
+#include <string>
+
+#include "seshat/cluster/replica.hpp"
+#include "seshat/kv/shards/guard_writer.hpp"
+#include "seshat/kv/shards/moved_rows.hpp"
+
+namespace seshat {
+
+// For one entry.
+class MoveSteps {
+ public:
+  MoveSteps(Keyspace& keys, MachineState& state, GuardWriter& guard)
+      : keys_(keys),
+        rows_(keys.unlimited_rows()),
+        state_(state),
+        guard_(guard),
+        own_(*guard->ownership) {}
+
+  [[nodiscard]] Result<Outcome> apply(const Operation& operation) {
+    const std::optional<MoveStep> step = move_step_of(operation);
+    if (!step) return Error{"a step of a move is damaged"};
+    keys_.count_written(step->rows.size());
+    Outcome outcome = step->kind == Kind::kFinish ? finish(*step) : Outcome{take(*step)};
+    if (!keys_.failed()) guard_.set_ownership(std::move(own_), rows_);
+    return outcome;
+  }
+
+ private:
+  using Kind = MoveStep::Kind;
+  using Role = Ownership::Role;
+  static constexpr Outcome::Kind kDone = Outcome::Kind::kOk;
+  static constexpr Outcome::Kind kFailed = Outcome::Kind::kNone;
+
+  [[nodiscard]] Outcome::Kind take(const MoveStep& step) {
+    const bool begins = step.kind == Kind::kSend || step.kind == Kind::kReceive;
+    if (begins && step.move > own_.move) return begin(step);
+    if (step.move != own_.move) return kFailed;
+    if (step.kind == Kind::kPurge || step.kind == Kind::kPurged) return purge(step);
+    const bool is_open = own_.role == Role::kSending || own_.role == Role::kReceiving;
+    if (!is_open || step.token != own_.token || numbers() != own_.numbers) return kFailed;
+    if (step.sequence <= own_.sequence) return kDone;
+    if (step.sequence != own_.sequence + 1) return kFailed;  // a recovery has lost entries
+    if (step.kind == Kind::kClose && guard_->is_locked(footprint_of(own_.keys)))
+      return Outcome::Kind::kRetry;
+    own_.sequence = step.sequence;
+    own_.is_closed = step.kind == Kind::kClose || step.kind == Kind::kComplete;
+    state_.time_ms = std::max(state_.time_ms, step.time_ms);  // or expired keys would return
+    for_each_row(step, [this](MovedRow& row) { receive(row); });
+    return kDone;
+  }
+
+  [[nodiscard]] Outcome::Kind begin(const MoveStep& step) {
+    if (own_.role != Role::kIdle || state_.is_importing) return Outcome::Kind::kRetry;
+    own_.move = step.move;
+    own_.keys = step.keys;
+    own_.token = step.token;
+    own_.sequence = step.sequence;
+    own_.numbers = numbers();
+    own_.counts.clear();
+    own_.role = step.kind == Kind::kSend ? Role::kSending : Role::kReceiving;
+    own_.rules_since = std::max(own_.rules_since, step.layout);
+    if (step.kind == Kind::kSend) return kDone;
+    own_.absent = own_.absent + step.keys;
+    own_.id_tag = step.target.value;
+    if (step.is_new_shard) erase_code();
+    return kDone;
+  }
+  [[nodiscard]] std::uint64_t numbers() const {
+    std::uint64_t hash = 0;
+    for (const auto& [number, database] : databases_of(own_.keys, state_))
+      hash = hash * kSplitmix64Step + number;
+    return hash;
+  }
+  // A spare shard has missed the changes of scripts and functions.
+  void erase_code() {
+    ScriptStore scripts(rows_);
+    FunctionStore functions(rows_);
+    scripts.erase_all();
+    functions.erase_all();
+    if (!functions.save() || scripts.failed() || functions.failed()) keys_.fail();
+  }
+
+  // ---- Rows
+  template <class Visit>
+  void for_each_row(const MoveStep& step, Visit visit) {
+    MovedRow row;
+    for (collections::ByteReader in(step.rows); !in.at_end() && !keys_.failed();)
+      row.read(in) ? visit(row) : keys_.fail();
+  }
+  [[nodiscard]] KeyCount& count_of(std::uint32_t database) {
+    const auto found = std::ranges::find(own_.counts, database, &KeyCount::database);
+    return found != own_.counts.end() ? *found : own_.counts.emplace_back(KeyCount{database});
+  }
+  void receive(MovedRow& row) {
+    const std::uint32_t number = state_.databases.number(row.database);
+    if (const std::optional<ValuePlace> place = place_of_row(row.key)) {
+      return receive_value(row_at(number, place->position).append(place->key), row, number);
+    }
+    if (row.key[0] == kScriptPrefix && row.value) {
+      ScriptStore scripts(rows_);
+      scripts.add(row.key.substr(1), *row.value, static_cast<ScriptStore::Source>(row.database));
+      if (scripts.failed()) keys_.fail();
+      return;
+    }
+    if (is_of_collection(row.key))
+      row.key.replace(kPageNumberAt, 4, big_endian(number).data() + 4, 4);
+    row.value ? rows_.put(row.key, *row.value) : rows_.erase(row.key);
+  }
+  void receive_value(const std::string& key, const MovedRow& row, std::uint32_t number) {
+    KeyCount& count = count_of(row.database);
+    StoredValue value;
+    const Lookup before = keyspace_detail::read_at(rows_, key, record_, value);
+    if (before != Lookup::kFound && before != Lookup::kAbsent) return keys_.fail();
+    if (before == Lookup::kFound) index(key, value, -1, count);
+    if (!row.value) return rows_.erase(key);
+    if (decoded_value(*row.value, value) != Lookup::kFound) return keys_.fail();
+    index(key, value, 1, count);
+    const std::optional<std::string> header = renumbered(value, number);
+    if (header) value.data = *header;
+    value.mod_index = keys_.index();
+    codec::encode(value, record_);
+    rows_.put(key, record_);
+  }
+  // Adds the value to the counts and to the expiry index, or removes it.
+  void index(std::string_view key, const StoredValue& value, std::int64_t change, KeyCount& count) {
+    count.keys += static_cast<std::uint64_t>(change);
+    if (value.expires_at_ms) count.expiring += static_cast<std::uint64_t>(change);
+    if (due_ms(value) == 0) return;
+    std::string row;
+    expiry_key(due_ms(value), key, row);
+    change > 0 ? rows_.put(row, {}) : rows_.erase(row);
+  }
+  // The headers of collections contain the number of their database. nullopt: it is a string.
+  [[nodiscard]] static std::optional<std::string> renumbered(const StoredValue& value,
+                                                             std::uint32_t number) {
+    if (value.type == ValueType::kString) return std::nullopt;
+    std::string_view rest = value.data;
+    std::string head(collections::collection_detail::take_head(rest));
+    if (has_field_times(value)) {
+      collections::FieldTimes times = field_times(value);
+      const std::string sorted_set = collections::in_database(times.sorted_set, number);
+      times.sorted_set = sorted_set;
+      head = times.head();
+    }
+    std::string data;
+    collections::collection_detail::append_head(data, head);
+    return data + collections::in_database(rest, number);
+  }
+
+  // ---- After the decision
+  [[nodiscard]] Outcome finish(const MoveStep& step) {
+    if (step.move > own_.move && own_.role == Role::kIdle) {  // so that it can't begin any more
+      own_.move = step.move;
+      own_.counts.clear();
+    }
+    if (step.move != own_.move) return {kFailed};
+    if (own_.role == Role::kSending || own_.role == Role::kReceiving) {
+      const bool is_source = std::exchange(own_.role, Role::kIdle) == Role::kSending;
+      own_.is_closed = false;
+      if (step.has_moved) change_owner(step, is_source);
+      if (step.has_moved == is_source) discard();
+    }
+    return {Outcome::Kind::kReply, own_.role == Role::kPurging ? 1 : 0,
+            protobuf::encode<proto::MoveStep>(MoveStep{.counts = own_.counts})};
+  }
+  void change_owner(const MoveStep& step, bool is_source) {
+    own_.absent = is_source ? own_.absent + own_.keys : own_.absent - own_.keys;
+    own_.changed_in = step.layout;
+    if (is_source) own_.counts = step.counts;
+    for (const KeyCount& count : own_.counts) {
+      const DatabaseState had = counts_of(state_, count.database);
+      keys_.select(count.database);
+      keys_.count_key(is_source ? -static_cast<std::int64_t>(std::min(count.keys, had.key_count))
+                                : static_cast<std::int64_t>(count.keys));
+      keys_.count_expiring(
+          is_source ? -static_cast<std::int64_t>(std::min(count.expiring, had.expiring_count))
+                    : static_cast<std::int64_t>(count.expiring));
+    }
+    keys_.report_all_changed();
+    if (is_source) return;
+    keys_.expect_expiry(0);
+    // A key that was watched while it was absent may have existed in the other shard.
+    if (state_.removals_since != Index{}) state_.removals_since = keys_.index();
+  }
+  // If no key of a database stays, its rows are left to compactions.
+  void discard() {
+    for (const KeyCount& count : own_.counts) {
+      if (counts_of(state_, count.database).key_count != 0) {
+        own_.role = Role::kPurging;
+        continue;
+      }
+      state_.purged_rows += count.keys;
+      keys_.select(count.database);
+      keys_.renumber();
+    }
+  }
+  [[nodiscard]] Outcome::Kind purge(const MoveStep& step) {
+    if (own_.role != Role::kPurging) return kFailed;
+    for_each_row(step, [this](const MovedRow& row) {
+      rows_.erase(row.key);
+      ++state_.purged_rows;
+    });
+    if (step.kind == Kind::kPurged) own_.role = Role::kIdle;
+    return kDone;
+  }
+
+  Keyspace& keys_;
+  Batch& rows_;
+  MachineState& state_;
+  GuardWriter& guard_;
+  Ownership own_;
+  std::string record_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_KV_SHARDS_MOVE_STEPS_HPP

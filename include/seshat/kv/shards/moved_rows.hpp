@@ -1,0 +1,364 @@
+// seshat/kv/shards/moved_rows.hpp - the rows of keys that move: how they are found, recorded and sent.
+//
+//   RowScanner      the rows that exist: values, then their pages, and the marks of at_commit
+//   CodeScanner     scripts and functions, which the source keeps, too
+//   ChangeRecorder  the rows that entries change during the move
+//
+// The pages of a collection are found through its key, because after RENAME they have another slot.
+// Rows of the expiry index are not sent; the target makes its own.
+//
+// Threads: one at a time, except where ChangeRecorder says otherwise.
+#ifndef SESHAT_KV_SHARDS_MOVED_ROWS_HPP
+#define SESHAT_KV_SHARDS_MOVED_ROWS_HPP
+
+#include <atomic>
+#include <deque>
+#include <map>
+#include <mutex>
+#include <optional>
+#include <set>
+#include <string>
+#include <vector>
+
+#include "seshat/kv/function_store.hpp"
+#include "seshat/kv/keyspace.hpp"
+#include "seshat/kv/outbox.hpp"
+#include "seshat/kv/script_store.hpp"
+#include "seshat/kv/shards/guard.hpp"
+
+namespace seshat {
+
+// In a MoveStep: varints, and texts after their sizes.
+struct MovedRow {
+  std::string key;
+  std::optional<std::string> value = {};  // nullopt: it was erased
+  std::uint32_t database = 0;  // as clients count them; for a script, its ScriptStore::Source
+
+  [[nodiscard]] std::size_t size_bytes() const {
+    return 16 + key.size() + (value ? value->size() : 0);
+  }
+  void append_to(std::string& out) const {
+    collections::append_varint(out, database);
+    collections::append_varint(out, key.size());
+    collections::append_varint(out += key, value ? value->size() + 1 : 0);
+    if (value) out += *value;
+  }
+  // Returns false if the bytes are damaged.
+  [[nodiscard]] bool read(collections::ByteReader& in) {
+    database = in.number32();
+    key = in.bytes(in.number());
+    const std::uint64_t size = in.number();
+    size == 0 ? value.reset() : void(value = in.bytes(size - 1));
+    return !in.failed() && !key.empty() && database < kMaxDatabases;
+  }
+};
+using MovedRows = std::deque<MovedRow>;
+
+// The databases of a move, by their numbers in row keys.
+using MovedDatabases = std::map<std::uint32_t, std::uint32_t>;
+
+[[nodiscard]] inline MovedDatabases databases_of(const KeySet& keys, const MachineState& state) {
+  MovedDatabases databases;
+  if (!keys.slots.empty()) databases[state.databases.number(0)] = 0;
+  for (const std::uint32_t database : keys.databases)
+    databases[state.databases.number(database)] = database;
+  return databases;
+}
+
+inline constexpr std::size_t kPageNumberAt = 3;  // where the key of a page has that of its database
+
+[[nodiscard]] inline bool is_of_collection(std::string_view row) {
+  return row.size() >= collections::kCollectionKeyBytes &&
+         (row[0] == collections::kPagePrefix || row[0] == collections::kGarbagePrefix);
+}
+
+[[nodiscard]] inline std::uint32_t number_of_page(std::string_view row) {
+  return static_cast<std::uint32_t>(read_big_endian(row.substr(kPageNumberAt, 4)));
+}
+
+// Adds the beginnings of the keys of the value's pages.
+inline void add_collections(const StoredValue& value, std::deque<std::string>& prefixes) {
+  if (value.type == ValueType::kString) return;
+  for (const std::string_view data : {value.data, field_times(value).sorted_set}) {
+    if (const auto header = collections::read_header(data))
+      prefixes.push_back(collections::collection_key(collections::kPagePrefix, header->id));
+  }
+}
+
+// Each call may read a later state of the map.
+class RowScanner {
+ public:
+  explicit RowScanner(const KeySet& keys)
+      : keys_(keys), slots_(keys.slots.empty() ? KeySet{{{0, kSlotCount - 1}}} : keys) {}
+
+  [[nodiscard]] bool has_all_values() const { return next_row_ == kImportKey; }
+  [[nodiscard]] bool has_all_pages() const { return collections_.empty(); }
+  // One of the databases was emptied since the first call.
+  [[nodiscard]] bool was_flushed() const { return was_flushed_; }
+  // The last entry that the last read has seen.
+  [[nodiscard]] Index read_at() const { return read_at_; }
+  // How many of the slots it has passed.
+  [[nodiscard]] std::uint32_t percent() const {
+    const std::optional<ValuePlace> place = place_of_row(next_row_);
+    if (!place) return next_row_.empty() ? 0 : 100;
+    const KeyUnits all = slots_.units();
+    return static_cast<std::uint32_t>(100 -
+                                      100 * (all >> (place->position >> 48)).count() / all.count());
+  }
+  // The key may have got a name that the scan has passed.
+  void add_renamed(const std::string& collection) {
+    if (renamed_.insert(collection).second) collections_.push_back(collection);
+  }
+
+  // Appends about `size_bytes` of either values or pages. False: the map can't be read.
+  [[nodiscard]] bool read(const OrderedMap& map, std::size_t size_bytes, MovedRows& rows) {
+    std::string storage;
+    MachineState state;
+    if (read_data_state(map, storage, state) != Lookup::kFound) return false;
+    read_at_ = state.applied_index;
+    if (databases_.empty()) databases_ = databases_of(keys_, state);
+    was_flushed_ = databases_ != databases_of(keys_, state);
+    if (was_flushed_) return true;
+    if (next_row_.empty()) next_row_ = first_row_from(0, 0);
+    left_bytes_ = static_cast<std::int64_t>(size_bytes);
+    if (has_all_pages()) return read_values(map, rows);
+    while (!has_all_pages() && left_bytes_ > 0) {
+      if (!read_pages(map, rows)) return false;
+    }
+    return true;
+  }
+  // The rows that name pages to sweep. What they say is true in any shard.
+  [[nodiscard]] bool read_garbage(const OrderedMap& map, MovedRows& rows) {
+    const auto visit = [&](std::string_view row, std::string_view value) {
+      const auto database =
+          is_of_collection(row) ? databases_.find(number_of_page(row)) : databases_.end();
+      if (database != databases_.end()) take(row, value, database->second, rows);
+      return true;
+    };
+    return map.scan(std::string(1, collections::kGarbagePrefix),
+                    std::string(1, collections::kGarbagePrefix + 1), visit) == Lookup::kFound;
+  }
+
+ private:
+  static constexpr std::int64_t kRowCostBytes = 128;
+
+  void take(std::string_view row, std::string_view value, std::uint32_t database, MovedRows& rows) {
+    rows.push_back({std::string(row), std::string(value), database});
+    left_bytes_ -= static_cast<std::int64_t>(rows.back().size_bytes());
+  }
+  // Number 0 has all its slots first. The other numbers take turns in each slot.
+  [[nodiscard]] std::string first_row_from(KeyUnit slot, std::uint32_t number) const {
+    const SlotRange* range = slots_.range_from(slot);
+    if (number == 0 && (range == nullptr || !databases_.contains(0))) return first_row_from(0, 1);
+    if (range == nullptr || (number != 0 && databases_.rbegin()->first == 0))
+      return {outbox::kPrefix};
+    if (range->first > slot) return first_row_from(range->first, std::min(number, 1U));
+    const auto next = databases_.lower_bound(number);
+    return next == databases_.end() ? first_row_from(slot + 1, 1)
+                                    : row_at(next->first, std::uint64_t{slot} << 48);
+  }
+  [[nodiscard]] bool read_values(const OrderedMap& map, MovedRows& rows) {
+    bool ok = true;
+    const auto visit = [&](std::string_view row, std::string_view record, std::string& skip_to) {
+      if (left_bytes_ <= 0) {
+        next_row_ = row;
+        return false;
+      }
+      left_bytes_ -= kRowCostBytes;
+      if (const std::optional<ValuePlace> place = place_of_row(row)) {
+        const auto slot = static_cast<KeyUnit>(place->position >> 48);
+        if (!slots_.has(slot) || !databases_.contains(place->number)) {
+          skip_to = first_row_from(slot, place->number);
+          return true;
+        }
+        StoredValue value;
+        ok = decoded_value(record, value) == Lookup::kFound;
+        add_collections(value, collections_);
+        take(row, record, databases_.at(place->number), rows);
+      } else if (row[0] != outbox::kPrefix) {
+        skip_to = outbox::kPrefix;
+      } else if (keys_.has(outbox::unit_of_mark(row))) {
+        take(row, record, 0, rows);
+      }
+      return ok;
+    };
+    return map.scan_parts(std::exchange(next_row_, kImportKey), kImportKey, visit) ==
+               Lookup::kFound &&
+           ok;
+  }
+  [[nodiscard]] bool read_pages(const OrderedMap& map, MovedRows& rows) {
+    const std::string prefix = collections_.front();
+    const auto database = databases_.find(number_of_page(prefix));
+    if (database == databases_.end()) return false;
+    const auto visit = [&](std::string_view row, std::string_view page) {
+      left_bytes_ > 0 ? take(row, page, database->second, rows)
+                      : void(next_page_ = row.substr(prefix.size()));
+      return next_page_.empty();
+    };
+    const Lookup lookup =
+        map.scan(prefix + std::exchange(next_page_, {}), prefix + std::string(9, '\xff'), visit);
+    if (next_page_.empty()) collections_.pop_front();
+    return lookup == Lookup::kFound;
+  }
+
+  const KeySet keys_;
+  const KeySet slots_;
+  MovedDatabases databases_;
+  std::string next_row_;
+  std::deque<std::string> collections_;  // whose pages are still to be read
+  std::string next_page_;                // of the first of them
+  std::set<std::string> renamed_;
+  std::int64_t left_bytes_ = 0;
+  Index read_at_;
+  bool was_flushed_ = false;
+};
+
+class CodeScanner {
+ public:
+  explicit CodeScanner(bool with_functions) : with_functions_(with_functions) {}
+
+  // Appends about `size_bytes` of what it has not returned before. False: the map can't be read.
+  [[nodiscard]] bool read(const OrderedMap& map, std::size_t size_bytes, MovedRows& rows) {
+    constexpr std::size_t kSha1Bytes = 20;
+    bool ok = true;
+    const auto get = [&](std::string_view key) -> std::optional<std::string> {
+      std::string value;
+      const Lookup lookup = map.get(key, value);
+      ok = ok && (lookup == Lookup::kFound || lookup == Lookup::kAbsent);
+      return lookup == Lookup::kFound ? std::optional(std::move(value)) : std::nullopt;
+    };
+    const auto add = [&](const std::string& key, char source) {
+      if (size_bytes == 0 || sent_.contains(key + source)) return;
+      MovedRow row{key, get(key), static_cast<std::uint32_t>(source)};
+      if (!row.value) return;
+      sent_.insert(key + source);
+      size_bytes -= std::min(size_bytes, row.size_bytes());
+      rows.push_back(std::move(row));
+    };
+    for (const char source : {'\0', '\1'}) {
+      const std::string list = get(std::string{kScriptPrefix, source}).value_or("");
+      for (std::size_t at = 0; at < list.size(); at += kSha1Bytes)
+        add(kScriptPrefix + list.substr(at, kSha1Bytes), source);
+    }
+    if (!with_functions_) return ok;
+    std::vector<FunctionLibrary> libraries;
+    if (read_libraries(map, libraries) == Lookup::kFailed) return false;
+    for (const FunctionLibrary& library : libraries) add(kFunctionPrefix + library.sha1, 0);
+    MovedRow list{{kFunctionPrefix}, get(std::string{kFunctionPrefix})};
+    if (std::exchange(libraries_, list.value) != list.value) rows.push_back(std::move(list));
+    return ok;
+  }
+
+ private:
+  const bool with_functions_;
+  std::set<std::string> sent_;
+  std::optional<std::string> libraries_;
+};
+
+// Stands between the entries and their batch, on the node that sends a move. It keeps only the last
+// value of each row. The sender closes the keys long before kMaxBytes, at which the move fails.
+class ChangeRecorder final : public Batch, public KeyObserver {
+ public:
+  static constexpr std::size_t kMaxBytes = 32 << 20;
+  struct Changes {
+    std::map<std::string, MovedRow> rows;  // pages come before the rows that make them garbage
+    std::deque<std::string> renamed;       // see add_collections()
+  };
+
+  // ---- The event loop
+  // Call it before kSend is proposed. 0: stop.
+  void record(std::uint64_t move) {
+    const std::lock_guard lock(mutex_);
+    restart(move);
+  }
+  // False after a snapshot, or after too many changes.
+  [[nodiscard]] bool is_recording(std::uint64_t move) const { return move_ == move; }
+  [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
+  [[nodiscard]] Changes take() {
+    const std::lock_guard lock(mutex_);
+    size_bytes_ = 0;
+    return std::exchange(published_, {});
+  }
+
+  // ---- Applying
+  void begin_entry(Batch& batch, const Ownership& ownership, const MachineState& state) {
+    batch_ = &batch;
+    if (std::exchange(batch_move_, ownership.move) == ownership.move) return;
+    keys_ = ownership.keys;
+    databases_ = databases_of(keys_, state);
+    undo();
+  }
+  void publish() {
+    if (rows_.empty()) return;
+    const std::lock_guard lock(mutex_);
+    if (size_bytes_ > kMaxBytes) restart(0);
+    if (move_ != batch_move_) return undo();
+    for (MovedRow& row : rows_) {
+      const auto [at, is_new] = published_.rows.try_emplace(row.key);
+      size_bytes_ +=
+          row.size_bytes() + (is_new ? 2 * sizeof(MovedRow) : 0 - at->second.size_bytes());
+      at->second = std::move(row);
+    }
+    published_.renamed.insert(published_.renamed.end(), renamed_.begin(), renamed_.end());
+    undo();
+  }
+
+  [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
+    return batch_->get(key, value);
+  }
+  void put(std::string_view key, std::string_view value) override {
+    if (const auto database = database_of(key))
+      rows_.push_back({std::string(key), std::string(value), *database});
+    batch_->put(key, value);
+  }
+  void erase(std::string_view key) override {
+    if (const auto database = database_of(key)) rows_.push_back({std::string(key), {}, *database});
+    batch_->erase(key);
+  }
+  // The owner undoes the batch itself.
+  void undo() override {
+    rows_.clear();
+    renamed_.clear();
+  }
+  void on_key(std::uint32_t database, std::string_view key) override {
+    is_key_moving_ = keys_.has(unit_of(database, slot_of(key)));
+  }
+  void on_rename(const StoredValue& value) override {
+    if (is_key_moving_) add_collections(value, renamed_);
+  }
+
+ private:
+  void restart(std::uint64_t move) {
+    move_ = move;
+    published_ = {};
+    size_bytes_ = 0;
+  }
+  // nullopt: the row stays. A page belongs to the slot of the key that was used last, because
+  // commands that carry values between slots are not allowed while only one of them moves.
+  [[nodiscard]] std::optional<std::uint32_t> database_of(std::string_view row) const {
+    if (row[0] == outbox::kPrefix)
+      return keys_.has(outbox::unit_of_mark(row)) ? std::optional(0U) : std::nullopt;
+    const std::optional<ValuePlace> place = place_of_row(row);
+    if (!is_key_moving_ || (!place && !is_of_collection(row))) return std::nullopt;
+    const auto found = databases_.find(place ? place->number : number_of_page(row));
+    return found == databases_.end() ? std::nullopt : std::optional(found->second);
+  }
+
+  // Of the batch that is being applied
+  Batch* batch_ = nullptr;
+  std::uint64_t batch_move_ = 0;
+  KeySet keys_;
+  MovedDatabases databases_;
+  bool is_key_moving_ = false;
+  std::vector<MovedRow> rows_;
+  std::deque<std::string> renamed_;
+
+  std::mutex mutex_;  // held while the next members change
+  std::atomic<std::uint64_t> move_{0};
+  std::atomic<std::size_t> size_bytes_{0};
+  Changes published_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_KV_SHARDS_MOVED_ROWS_HPP

@@ -1,0 +1,73 @@
+// seshat/kv/shards/versioned_read.hpp - reads keys together with a version that changes when one of them does.
+//
+//   seshat.versioned MGET a b ──> [version, the reply of MGET]
+//   seshat.versioned ""   a b ──> [version]
+//
+// Clients can't send this command; server/requests/multi_shard.hpp uses it. The version is 0 if a key
+// is absent, and the shard does not record removals yet (kv/keyspace.hpp).
+//
+// Threads: wherever the map allows it.
+#ifndef SESHAT_KV_SHARDS_VERSIONED_READ_HPP
+#define SESHAT_KV_SHARDS_VERSIONED_READ_HPP
+
+#include <cstdint>
+#include <optional>
+#include <string>
+
+#include "seshat/kv/command.hpp"
+
+namespace seshat::versioned_read {
+
+// The removals are read after the key, so that they cover the time since it was seen absent.
+[[nodiscard]] inline Lookup read_version(const ReadCall& call, std::uint64_t& version) {
+  const auto add = [&](std::uint64_t number) {
+    version += number;
+    version = splitmix64(version);
+  };
+  ReadScratch scratch;
+  std::optional<MachineState> state;
+  add(call.number);
+  for (const std::string_view key : call.args.subspan(2)) {
+    StoredValue value;
+    Lookup lookup = read_value(call.map, call.number, slot_of(key), key, scratch, value);
+    add(value.mod_index.value);
+    if (lookup == Lookup::kFound && may_expire(value)) lookup = at_times(value, call.times());
+    if (lookup == Lookup::kFound) continue;
+    if (lookup == Lookup::kAbsent && !state)
+      lookup = read_data_state(call.map, scratch.record, state.emplace());
+    if (ReadCall::answered(lookup) == Lookup::kFound)
+      lookup = call.map.get(removal_key(call.number, scratch.map_key), scratch.record);
+    if (ReadCall::answered(lookup) != Lookup::kFound) return lookup;
+    add(state->removals_since.value);
+    add(lookup == Lookup::kFound ? read_big_endian(scratch.record) : 0);
+  }
+  version = state && state->removals_since == Index{} ? 0 : version >> 1 | 1;
+  return Lookup::kFound;
+}
+
+inline Lookup read(const ReadCall& call, resp::Writer& reply) {
+  std::uint64_t version = 0;
+  if (const Lookup lookup = read_version(call, version); lookup != Lookup::kFound) return lookup;
+  ReadCall inner = call;
+  inner.args = call.args.subspan(1);
+  inner.first_key = kNoKey;
+  const Command* command = kv::find(inner.args);
+  const bool has_values =
+      command != nullptr && command->reach == Reach::kEachKey && command->is_read();
+  const std::size_t begin = reply.size();
+  reply.array(has_values ? 2 : 1);
+  reply.integer(static_cast<std::int64_t>(version));
+  const Lookup lookup = has_values ? command->read(inner, reply) : Lookup::kFound;
+  if (lookup != Lookup::kFound) reply.cut_back(begin);
+  return lookup;
+}
+
+inline constexpr Command kCommand{.name = "seshat.versioned",
+                                  .read = &read,
+                                  .arity = -3,
+                                  .flags = kReadOnly | kReturnsValues,
+                                  .keys = {2, -1, 1}};
+
+}  // namespace seshat::versioned_read
+
+#endif  // SESHAT_KV_SHARDS_VERSIONED_READ_HPP

@@ -1,0 +1,129 @@
+// seshat/kv/values.hpp - reads the value of a key from its row, and decides whether it has expired.
+//
+// Threads: wherever the map allows it.
+#ifndef SESHAT_KV_VALUES_HPP
+#define SESHAT_KV_VALUES_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <string>
+#include <string_view>
+
+#include "seshat/base/ordered_map.hpp"
+#include "seshat/collections/hash.hpp"
+#include "seshat/format/codec.hpp"
+#include "seshat/format/row_keys.hpp"
+#include "seshat/slots.hpp"
+
+namespace seshat {
+
+// A key that has expired by state_ms, which all replicas share, is absent. A key that has expired
+// by now_ms, the leader's clock, must not be returned any more; a time entry then advances state_ms
+// (docs/consistency.md).
+struct ReadTimes {
+  std::uint64_t state_ms = 0;
+  std::uint64_t now_ms = 0;
+  // A time entry was applied after the request came. Fields then expire by state_ms, because in a
+  // large hash, another one may always be about to expire.
+  bool is_fresh = false;
+  // The later of the two, from which the remaining time to live is computed.
+  [[nodiscard]] std::uint64_t latest_ms() const { return now_ms > state_ms ? now_ms : state_ms; }
+};
+
+// Buffers for reads. Reusing them avoids an allocation for each read.
+struct ReadScratch {
+  std::string map_key;
+  std::string record;
+  // How many keys were found, and not found.
+  std::uint64_t hits = 0;
+  std::uint64_t misses = 0;
+  std::uint64_t read_bytes = 0;  // size of the values that were read
+  bool is_exceeded = false;      // the command needs more than its Budget: do not use its reply
+};
+
+// Reads the value of a key, even if it has expired. `number` is that of the database in row keys.
+// `value.data` points into scratch.record.
+[[nodiscard]] Lookup read_value(const OrderedMap& map, std::uint32_t number, Slot slot,
+                                std::string_view key, ReadScratch& scratch, StoredValue& value);
+// The same. `value.data` points into `storage`.
+[[nodiscard]] Lookup read_value(const OrderedMap& map, std::string_view key, std::string& storage,
+                                StoredValue& value, std::uint32_t number = 0);
+// Decodes a row. kFailed: it is damaged. `value.data` points into `record`.
+[[nodiscard]] Lookup decoded_value(std::string_view record, StoredValue& value);
+[[nodiscard]] inline bool has_field_times(const StoredValue& value) {
+  return value.type == ValueType::kHash && value.data.starts_with(collections::kHeadForm);
+}
+[[nodiscard]] inline collections::FieldTimes field_times(const StoredValue& value) {
+  return has_field_times(value)
+             ? collections::FieldTimes::of(value.data).value_or(collections::FieldTimes{})
+             : collections::FieldTimes{};
+}
+[[nodiscard]] inline bool may_expire(const StoredValue& value) {
+  return value.expires_at_ms || has_field_times(value);
+}
+
+// Whether the key, or its last field, has expired by this time.
+[[nodiscard]] inline bool has_expired(const StoredValue& value, std::uint64_t time_ms) {
+  if (value.expires_at_ms && *value.expires_at_ms <= time_ms) return true;
+  if (!has_field_times(value)) return false;
+  const std::uint64_t last_ms = field_times(value).last_ms;
+  return last_ms != 0 && last_ms <= time_ms;
+}
+
+// How long before a write its row in the expiry index may lie. Scans look further back.
+inline constexpr std::uint64_t kMaxOverdueMs = 5000;
+
+// The time of a value's row in the expiry index: when the key or its first field expires. 0: it has
+// no row.
+[[nodiscard]] inline std::uint64_t due_ms(const StoredValue& value) {
+  if (!may_expire(value)) return 0;
+  std::uint64_t first_ms = value.expires_at_ms.value_or(~std::uint64_t{0});
+  if (has_field_times(value)) first_ms = std::min(first_ms, field_times(value).first_ms);
+  return std::max(first_ms, value.created_at_ms - std::min(value.created_at_ms, kMaxOverdueMs));
+}
+
+// Returns kFound, kAbsent or kDue for a value that was found, by these times.
+[[nodiscard]] Lookup at_times(const StoredValue& value, const ReadTimes& times);
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+inline Lookup decoded_value(std::string_view record, StoredValue& value) {
+  const auto decoded = codec::decode_stored_value(record);
+  if (!decoded) return Lookup::kFailed;
+  value = *decoded;
+  return Lookup::kFound;
+}
+
+namespace keyspace_detail {
+
+inline Lookup read_at(const OrderedMap& map, std::string_view map_key, std::string& storage,
+                      StoredValue& value) {
+  const Lookup lookup = map.get(map_key, storage);
+  return lookup == Lookup::kFound ? decoded_value(storage, value) : lookup;
+}
+
+}  // namespace keyspace_detail
+
+inline Lookup read_value(const OrderedMap& map, std::string_view key, std::string& storage,
+                         StoredValue& value, std::uint32_t number) {
+  std::string map_key;
+  value_key(number, slot_of(key), key, map_key);
+  return keyspace_detail::read_at(map, map_key, storage, value);
+}
+
+inline Lookup read_value(const OrderedMap& map, std::uint32_t number, Slot slot,
+                         std::string_view key, ReadScratch& scratch, StoredValue& value) {
+  value_key(number, slot, key, scratch.map_key);
+  return keyspace_detail::read_at(map, scratch.map_key, scratch.record, value);
+}
+
+inline Lookup at_times(const StoredValue& value, const ReadTimes& times) {
+  if (has_expired(value, times.state_ms)) return Lookup::kAbsent;
+  return has_expired(value, times.now_ms) ? Lookup::kDue : Lookup::kFound;
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_KV_VALUES_HPP

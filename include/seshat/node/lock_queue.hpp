@@ -1,0 +1,147 @@
+// seshat/node/lock_queue.hpp - lets operations wait for locks on the leader of a shard, outside its log.
+//
+// They wait in the order of their arrival. An operation is appended directly after the entry that
+// unlocks its keys, so a stream of transactions can't starve it.
+//
+// This only saves retries. Whether an entry runs is decided when it is applied (kv/shards/guard.hpp).
+//
+// Bounds:  kMaxWaiting operations, each for kMaxWaitMs. Beyond that, the outcome is kRetry.
+// Threads: the loop.
+#ifndef SESHAT_NODE_LOCK_QUEUE_HPP
+#define SESHAT_NODE_LOCK_QUEUE_HPP
+
+#include <deque>
+#include <functional>
+#include <list>
+#include <string>
+
+#include "seshat/cluster/replica.hpp"
+#include "seshat/format/codec.hpp"
+#include "seshat/kv/shards/footprints.hpp"
+
+namespace seshat {
+
+class LockQueue {
+ public:
+  using Append = std::function<Index(Operation, Waiter&)>;
+
+  LockQueue(const SharedGuard& guard, const Clock& clock, Append append)
+      : guard_(guard), clock_(clock), append_(std::move(append)) {}
+
+  [[nodiscard]] static bool is_for(const Operation& operation) {
+    return operation.awaits_locks || is_commit_step(operation.type);
+  }
+  [[nodiscard]] bool is_idle() const { return waiting_.empty() && unapplied_.empty(); }
+
+  // Returns 0 if the operation waits, or was refused.
+  Index propose(Operation operation, Waiter& waiter) {
+    const std::optional<MoveStep> closing = move_step_of(operation);
+    Waiting next{closing ? footprint_of(closing->keys) : footprint_of(operation),
+                 commit_step_of(operation),
+                 closing.has_value(),
+                 operation.layout,
+                 &waiter,
+                 clock_.now_ms() + kMaxWaitMs};
+    const Guard::Verdict verdict = check(next, waiting_.end());
+    if (verdict == Guard::Verdict::kFree) return append(std::move(operation), next);
+    next.operation = codec::encode(operation);
+    const bool waits =
+        verdict == Guard::Verdict::kWait && operation.awaits_locks && waiting_.size() < kMaxWaiting;
+    waits ? waiting_.push_back(std::move(next)) : refuse(next);
+    return {};
+  }
+
+  // Call it in each iteration of the loop, unless is_idle().
+  void update(bool leads, Index applied) {
+    if (!leads) {
+      unapplied_.clear();
+      for (const Waiting& each : std::exchange(waiting_, {}))
+        each.waiter->failed(Refusal::kNotLeader);
+      return;
+    }
+    for (; !unapplied_.empty() && unapplied_.front().index <= applied; unapplied_.pop_front())
+      has_changed_ = true;
+    const std::uint64_t version = guard_.current()->version;
+    const bool is_due = std::exchange(version_, version) != version ||
+                        (!waiting_.empty() && waiting_.front().until_ms <= clock_.now_ms());
+    if (std::exchange(has_changed_, false) || is_due) release();
+  }
+
+ private:
+  static constexpr std::size_t kMaxWaiting = 512;
+  static constexpr std::uint64_t kMaxWaitMs = 500;
+
+  struct Waiting {
+    Footprint used;
+    std::optional<CommitStep> step;
+    bool is_closing;
+    std::uint64_t layout;
+    Waiter* waiter;
+    std::uint64_t until_ms;
+    std::string operation = {};
+    bool is_locked = false;  // false: it waits for a move
+  };
+  using Queue = std::list<Waiting>;
+
+  // A kPrepare does not overtake the operations before `place` that wait for locks.
+  [[nodiscard]] Guard::Verdict check(Waiting& next, Queue::iterator place) const {
+    const Guard& guard = *guard_.current();
+    const Guard::Verdict verdict =
+        next.is_closing ? Guard::Verdict::kFree : guard.check_ownership(next.used, next.layout);
+    const auto locks = [&](const OpenTransaction& other) {
+      return other.locks.conflicts_with(next.used) && !is_finishing(other.step.id);
+    };
+    const auto is_ahead = [&](const Waiting& other) {
+      return other.is_locked && other.used.conflicts_with(next.used);
+    };
+    const bool takes_locks = next.step && next.step->kind == CommitStep::Kind::kPrepare;
+    next.is_locked =
+        verdict == Guard::Verdict::kFree &&
+        (std::ranges::any_of(unapplied_, locks) ||
+         std::ranges::any_of(guard.prepared, [&](const auto& other) { return locks(*other); }) ||
+         (takes_locks && std::any_of(waiting_.begin(), Queue::const_iterator(place), is_ahead)));
+    return next.is_locked ? Guard::Verdict::kWait : verdict;
+  }
+  [[nodiscard]] bool is_finishing(TransactionId id) const {
+    return std::ranges::any_of(unapplied_, [&](const auto& each) {
+      return each.step.id == id && each.step.kind == CommitStep::Kind::kFinish;
+    });
+  }
+  Index append(Operation operation, Waiting& next) {
+    const Index index = append_(std::move(operation), *next.waiter);
+    if (index == Index{} || !next.step || next.step->kind > CommitStep::Kind::kFinish) return index;
+    has_changed_ = has_changed_ || next.step->kind == CommitStep::Kind::kFinish;
+    unapplied_.push_back({*next.step, index, std::move(next.used)});
+    return index;
+  }
+  static void refuse(Waiting& next) {
+    next.waiter->done({Outcome::Kind::kRetry, 0, std::move(next.operation)});
+  }
+  // Waiters may add to the queue.
+  void release() {
+    for (auto at = waiting_.begin(); at != waiting_.end();) {
+      const Guard::Verdict verdict = check(*at, at);
+      if (verdict == Guard::Verdict::kWait && clock_.now_ms() < at->until_ms) {
+        ++at;
+        continue;
+      }
+      Waiting next = std::move(*at);
+      at = waiting_.erase(at);
+      verdict == Guard::Verdict::kFree
+          ? void(append(*codec::decode_operation(next.operation), next))
+          : refuse(next);
+    }
+  }
+
+  const SharedGuard& guard_;
+  const Clock& clock_;
+  const Append append_;
+  Queue waiting_;
+  std::deque<OpenTransaction> unapplied_;  // entries that lock or unlock
+  std::uint64_t version_ = 0;              // of the guard
+  bool has_changed_ = false;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_NODE_LOCK_QUEUE_HPP

@@ -1,0 +1,149 @@
+// seshat/server/requests/waiting.hpp - reads and writes that wait until a key has elements.
+//
+// Threads: the event loop.
+#ifndef SESHAT_SERVER_REQUESTS_WAITING_HPP
+#define SESHAT_SERVER_REQUESTS_WAITING_HPP
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "seshat/server/requests.hpp"
+
+namespace seshat {
+
+// How long a request may wait for keys; 0: forever, nullopt: it does not wait.
+[[nodiscard]] inline std::optional<std::uint64_t> wait_ms_of(const Requests& requests,
+                                                             const Command& command, Args args) {
+  if (requests.host.blocked_clients() == nullptr || command.waits == nullptr) return std::nullopt;
+  return command.waits(args);
+}
+
+// A request that waits if it finds nothing, such as BLPOP.
+//
+//   begin() ──> the read or write runs ──> it finds something ───────────> reply
+//                     ^                └─> begin_waiting()
+//                     └── try_again() <── server/blocked_clients.hpp: one of its keys has changed
+//
+// `Type`: ReadRequest or WriteRequest.
+template <class Type>
+class WaitingRequest final : public Type, private BlockedRequest {
+ public:
+  using Type::args;
+  using Type::command;
+  using Type::requests;
+  using Type::route;
+  using Type::Type;
+
+  // Call it before the first attempt.
+  void begin(std::uint64_t wait_ms) {
+    const std::vector<std::string_view> words(args.begin(), args.end());
+    AwaitedKeys awaited{route.group, route.database, awaited_keys(*command, words)};
+    if (wait_ms != 0) awaited.until_ms = requests.host.control().now_ms() + wait_ms;
+    awaited.takes = !this->is_read();
+    awaited.shares_with = command->group;
+    if (command->shares_with != nullptr) awaited.shares_with += command->shares_with(words);
+    if (moves_element(*command)) awaited.destination = words[2];
+    id_ = clients().add(*this, std::move(awaited));
+    requests.blocked = this;
+    if (requests.has_input_ended) stop_waiting();
+  }
+
+  // ---- Request
+  void ending() override {
+    requests.blocked = nullptr;
+    requests.session.is_blocked = false;
+    clients().remove(id_, this->reply, may_have_missed());
+    if (this->is_read()) keep_from_caches();
+    Type::ending();
+  }
+  [[nodiscard]] bool may_wait() const override { return true; }
+  [[nodiscard]] bool has_waited() const override { return has_waited_; }
+  void begin_waiting() override {
+    has_waited_ = requests.session.is_blocked = true;
+    requests.retry_soon();
+    clients().found_nothing(id_, may_have_missed());
+  }
+  bool keep_waiting(Refusal refusal) override {
+    constexpr std::uint64_t kPauseMs = 100;
+    const bool may_pass = refusal == Refusal::kNotLeader || refusal == Refusal::kNoQuorum ||
+                          refusal == Refusal::kRetry || refusal == Refusal::kLogFull ||
+                          refusal == Refusal::kBusy;
+    if (!may_pass || !has_waited_ || must_leave() || requests.is_disconnected) return false;
+    clients().retry_at(id_, requests.host.control().now_ms() + kPauseMs);
+    return true;
+  }
+  void rerouted() override { clients().set_group(id_, route.group); }
+  void stop_waiting() override { clients().end(id_, WaitEnd::kTimeout); }
+
+ private:
+  // ---- BlockedRequest
+  void try_again() override {
+    if (this->timer) this->timer->restart(requests.host.control().now_us());
+    this->mark = {};
+    this->repeats = this->waits_for_time = this->retries = 0;
+    // The user may have lost permissions since the last attempt.
+    const std::vector<std::string_view> words(args.begin(), args.end());
+    const Session& session = requests.session;
+    const Verdict verdict =
+        session.permissions ? session.permissions->check(*command, words) : Verdict{};
+    if (verdict.is_allowed()) return this->run_again();
+    acl_commands::log_denial(requests.host.control(), session, verdict, *command, words,
+                             "toplevel");
+    this->writer().error(acl_commands::no_permission_text(session, verdict, command->name));
+    requests.finish(*this);
+  }
+  void give_up(WaitEnd why) override {
+    if (this->timer) this->timer->restart(requests.host.control().now_us());
+    switch (why) {
+      case WaitEnd::kTimeout:
+        this->writer().null_array();
+        break;
+      case WaitEnd::kUnblocked:
+        this->writer().error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+        break;
+      case WaitEnd::kRedirected:
+        this->writer().error(requests.refusal_text(route, Refusal::kNotLeader));
+        break;
+      case WaitEnd::kStopping:  // clients then connect to another node
+        requests.refuse_while_stopping(this->writer());
+        break;
+    }
+    requests.finish(*this);
+  }
+  [[nodiscard]] std::uint64_t client_id() const override { return requests.session.id; }
+  [[nodiscard]] bool must_leave() const override {
+    const bool reads_here = this->is_read() && requests.session.read_only &&
+                            requests.host.store().replica_number(route.group) != 0;
+    return !reads_here && !route.is_forwarded &&
+           requests.host.store().redirects(route.group, requests.session.follows_moved);
+  }
+
+  [[nodiscard]] BlockedClients& clients() const { return *requests.host.blocked_clients(); }
+  // Whether changes of its keys may have been reported before it looked for them.
+  [[nodiscard]] bool may_have_missed() const {
+    return this->is_read() || this->mark.forwarded_id != 0;
+  }
+  void keep_from_caches();
+
+  BlockedClients::Id id_ = 0;
+  bool has_waited_ = false;
+};
+
+// For a read that may wait (XREAD). Messages do not wait for its reply, because it may never come.
+// So the client may already have been told about a change that the reply does not show.
+template <class Type>
+void WaitingRequest<Type>::keep_from_caches() {
+  if (!requests.session.tracking.is_on()) return;
+  requests.replies.precedes_messages(*this);
+  const std::vector<std::string_view> words(args.begin(), args.end());
+  for (std::string& key : awaited_keys(*command, words)) {
+    requests.host.control().tracked_keys.uncacheable.emplace_back(requests.session.id,
+                                                                  std::move(key));
+  }
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_SERVER_REQUESTS_WAITING_HPP
