@@ -254,6 +254,13 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
     if (!restored) return restored.error();
     start_group(info, group, *std::move(restored));
   }
+  // A group without keys has hardly any entries.
+  const std::set<GroupId> owners = owners_of(store_.routing().map());
+  for (Shard* shard : node_.groups.shards()) {
+    shard->replica().share_memory(environment_.raft, owners.contains(shard->id())
+                                                         ? owners.size()
+                                                         : store_.routing().map().shards.size());
+  }
   node_.refresh_placement();
   store_.note_map();
   return {};
@@ -274,13 +281,7 @@ inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restore
   };
   if (info.founders.empty()) add_voters(node_.cluster.membership().initial_members());
   if (!joins) add_voters(info.founders);
-  const std::size_t shares = info.id == kFirstDataGroup
-                                 ? 1
-                                 : std::max(owners_of(store_.routing().map()).size(),
-                                            store_.routing().map().shards.size());
   config.seed = info.is_placed ? environment_.random() : seed_;
-  config.max_log_memory_size_bytes /= shares;
-  config.applied_tail_size_bytes /= shares;
   Transport& transport = node_.network ? static_cast<Transport&>(*node_.network) : no_transport_;
   group.start({info.id,
                config,

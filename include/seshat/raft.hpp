@@ -555,6 +555,11 @@ class Raft {
   [[nodiscard]] std::uint64_t leaderless_since_ms() const { return leaderless_since_ms_; }
   [[nodiscard]] std::vector<PeerStatus> peers() const;
   [[nodiscard]] const Config& config() const { return config_; }
+  // Changes these two settings of Config, for an owner whose groups share memory.
+  void limit_log(std::size_t max_size_bytes, std::size_t applied_tail_size_bytes) {
+    config_.max_log_memory_size_bytes = max_size_bytes;
+    config_.applied_tail_size_bytes = applied_tail_size_bytes;
+  }
 
  private:
   struct Inflight {

@@ -114,15 +114,16 @@ class Bank(Background):
 
 
 class Faults(Background):
-    """One after the other. `after` is called when each has ended."""
+    """One after the other. `after` is called when each has ended. `among`: the ids of the victims; empty: all."""
 
-    def __init__(self, cluster, kinds, after=lambda: None):
+    def __init__(self, cluster, kinds, after=lambda: None, among=()):
         super().__init__(self._strike)
         self._cluster, self._kinds, self._after, self.count = cluster, itertools.cycle(kinds), after, 0
+        self._among = [cluster.nodes[number] for number in among]
 
     def _strike(self):
         self.stops.wait(random.uniform(0.2, 1.5))
-        kind, nodes = next(self._kinds), self._cluster.running()
+        kind, nodes = next(self._kinds), self._among or self._cluster.running()
         victims = nodes if kind == "kill all" else [random.choice(nodes)]
         self.count += 1
         try:

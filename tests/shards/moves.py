@@ -1,6 +1,8 @@
 """Moves keys between the shards of real nodes, and runs commands over several shards. Arguments: names of cases."""
 
 import concurrent.futures
+import hashlib
+import itertools
 import signal
 import sys
 import time
@@ -61,6 +63,10 @@ def administer(node, *words):
     return result.stdout
 
 
+def has_metric(node, line):
+    return f"\nseshat_{line}\n".encode() in urllib.request.urlopen(f"http://127.0.0.1:{node.http_port}/metrics").read()
+
+
 def fill(client):
     """Keys of all types. RENAME leaves the pages of a collection in another slot than its key."""
     client("MSET", *(word for number in range(500) for word in (f"string:{number}", number)))
@@ -95,7 +101,7 @@ def all_types_move_there_and_back():
         script = clients[0]("SCRIPT", "LOAD", "return 7")
         before = [contents(client) for client in clients]
         for shards in (3, 4, 1, 2):
-            clients[0]("FUNCTION", "LOAD", "REPLACE", f"#!lua name=a\nredis.register_function('f', function() return {shards} end)")
+            clients[1]("FUNCTION", "LOAD", "REPLACE", f"#!lua name=a\nredis.register_function('f', function() return {shards} end)")
             cluster.reshard(shards)
             same([contents(client) for client in clients], before)
             for key in ("alice", "bob", "x"):
@@ -158,7 +164,7 @@ def waiting_watching_and_caching_clients_follow_a_move():
 
 @case
 def reshard_warns_and_can_keep_database_0():
-    with Cluster(1, 1) as cluster:
+    with Cluster(1, 1, ["--client.databases=100"]) as cluster:
         node = ready(cluster)
         client = Client(node)
         client("MSET", "alice", 1, "bob", 2)
@@ -171,6 +177,7 @@ def reshard_warns_and_can_keep_database_0():
             assert text in refusal.stderr, refusal.stderr
         cluster.reshard(3, "--keep-database-0")
         same(cluster.column("slots"), [[0, 16383], [], []])
+        same(Client(node, 99)("INCR", "high"), 1)
         administer(node, "move", "--database", 0, "--to", "new")
         same(client("EVAL", "return redis.call('RENAME', 'x', 'alice')", 0), b"OK")
         same(Client(node, 1)("GET", "bob"), b"2")
@@ -191,8 +198,7 @@ def a_move_says_why_it_waits_and_can_be_cancelled():
         cluster.nodes[3].stop(signal.SIGTERM)
         assert eventually(lambda: client.call("SESHAT.MOVE", "DATABASE", 1, 4)[0] == "+")
         assert eventually(lambda: "waiting: shard 4 has no leader" in administer(node, "shards"))
-        metrics = f"http://127.0.0.1:{node.http_port}/metrics"
-        assert eventually(lambda: b"seshat_move_waiting 1" in urllib.request.urlopen(metrics).read())
+        assert eventually(lambda: has_metric(node, "move_waiting 1"))
         assert "another change is under way" in node.seshat("reshard", 5).stderr
         administer(node, "move", "--cancel")
         same([cluster.moves()["state"], client("GET", "key")], [b"cancelled", b"value"])
@@ -220,6 +226,48 @@ def commands_over_several_shards_are_atomic():
             commands = [["MULTI"], ["DEL", deleted], ["EVAL", "while true do end", 1, endless], ["EXEC"]]
             assert b"nothing was done" in client.read_all(commands)
         same(client("EXISTS", "alice", "x"), 2)
+
+
+@case
+def a_prepared_command_does_what_it_has_replied():
+    script = "return redis.call('INCR', KEYS[1])"
+    with Cluster(2, 3, ["--cluster.replication_factor=1"]) as cluster:
+        cluster.await_even_replicas(1)
+        ready(cluster)
+        node, home = cluster.leaders()
+        client, other = Client(node), Client(node)
+        evict = [["EVAL", f"{script} -- {number}", 1, "{b}"] for number in range(500)]
+        for change, value in (([["EVAL", script, 1, "{b}"]], None), (evict, b"1")):
+            for command in (["MULTI"], ["EVALSHA", hashlib.sha1(script.encode()).hexdigest(), 1, "alice"], ["INCR", "x"]):
+                client(*command)
+            assert eventually(lambda: has_metric(node, "prepared_transactions 0"))
+            home.process.send_signal(signal.SIGSTOP)
+            client.send("EXEC")
+            assert eventually(lambda: has_metric(node, "prepared_transactions 1"))
+            other.read_all(change)
+            home.process.send_signal(signal.SIGCONT)
+            client.read()  # the pause may have hidden the outcome
+            assert eventually(lambda: client.call("GET", "alice")[0] == "$")
+            same(client("MGET", "alice", "x"), [value, b"2" if value else b"1"])
+
+
+@case
+def large_reads_imports_and_new_scripts_break_nothing():
+    with Cluster(3, 1) as cluster:
+        node = ready(cluster)
+        client, numbers = Client(node), itertools.count()
+        client("SET", "alice", "v" * 60_000)
+        same(len(client("MGET", *["alice"] * 600, "x")), 601)
+        client("SESHAT.IMPORT", "APPLY", 0, "", "mark")
+        same([client.call("MSET", "alice", 7, "x", 7)[1][:8], client("GET", "x")], [b"READONLY", None])
+        client("SESHAT.IMPORT", "APPLY", 0, "mark", "")
+
+        def evaluate(own):
+            own.read_all([["EVAL", f"return redis.call('SET', KEYS[1], {next(numbers)})", 1, "alice"] for _ in range(50)])
+
+        with Background(*(lambda own=Client(node): evaluate(own) for _ in range(4))):
+            client("SESHAT.MOVE", "DATABASE", 1, 3)
+            assert eventually(lambda: cluster.moves()["state"] == b"done")
 
 
 @case

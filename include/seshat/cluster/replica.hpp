@@ -309,6 +309,10 @@ class Replica {
   // ---- state
   [[nodiscard]] GroupId group() const { return group_; }
   [[nodiscard]] const raft::Raft& raft() const { return raft_; }
+  // Gives the log one of so many equal parts of the memory in `whole`.
+  void share_memory(const raft::Config& whole, std::size_t parts) {
+    raft_.limit_log(whole.max_log_memory_size_bytes / parts, whole.applied_tail_size_bytes / parts);
+  }
   [[nodiscard]] bool has_lease() const { return raft_.has_lease(environment_.clock.now_ms()); }
   // No majority can be reached, as far as this node can tell: it stepped down for that reason, or
   // it has seen no leader for longer than the maximum election timeout.

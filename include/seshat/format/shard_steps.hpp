@@ -98,6 +98,8 @@ struct CommitStep {
     kForget = 5,
   };
 
+  static constexpr std::int64_t kImporting = 1;  // `integer` of the outcome kNone
+
   Kind kind = Kind::kPrepare;
   TransactionId id = {};
   GroupId home = {};                 // kPrepare; 0: it only locks the whole shard, for a backup

@@ -56,8 +56,16 @@ class Coordinator {
                             .layout = store_.routing().layout(),
                             .awaits_locks = true};
     const auto attempt = std::make_shared<Attempt>(id, nothing, store_.routing(), waiter);
-    for (const GroupId shard : store_.routing().shards()) attempt->divided.parts()[shard];
-    prepare_next(attempt);
+    // All must answer first, so that one that hangs does not stop the others.
+    const std::vector<GroupId> shards = store_.routing().shards();
+    for (const GroupId shard : shards) {
+      const auto answered = [=, this](const Outcome* outcome) {
+        if (outcome == nullptr) return give_up(*attempt, nullptr, waiters_.refusal());
+        attempt->divided.parts()[shard];
+        if (attempt->divided.parts().size() == shards.size()) prepare_next(attempt);
+      };
+      (void)store_.propose(shard, {OperationType::kTime, 0, {}}, waiters_.add(answered));
+    }
   }
   void release(TransactionId id, const std::vector<GroupId>& shards) {
     for (const GroupId shard : shards) finish(shard, id, false);
@@ -190,7 +198,7 @@ class Coordinator {
     if (std::exchange(attempt.has_failed, true)) return;
     if (outcome == nullptr) return attempt.waiter.failed(refusal);
     if (outcome->kind == Outcome::Kind::kNone)
-      return attempt.waiter.done(attempt.divided.not_executed());
+      return attempt.waiter.done(attempt.divided.not_executed(*outcome));
     if (outcome->kind == Outcome::Kind::kTooLarge) return attempt.waiter.done(*outcome);
     stamp_ = std::max(stamp_, static_cast<std::uint64_t>(outcome->integer));
     attempt.waiter.done({Outcome::Kind::kRetry, 0, attempt.bytes});
@@ -207,15 +215,11 @@ class Coordinator {
     for (const GroupId shard : participants) finish(shard, id, writes(shard), finished);
     finished();
   }
-  // A part can exceed its limits only if it calls a script that was stored or evicted after
-  // kPrepare. It then fails as that command would, instead of keeping its locks forever.
   void finish(
       GroupId shard, TransactionId id, bool is_committed,
       const std::function<void()>& then = [] {}) {
     insist(shard, {.kind = Kind::kFinish, .id = id, .is_committed = is_committed},
-           [=, this](const Outcome& outcome) {
-             outcome.kind == Outcome::Kind::kTooLarge ? finish(shard, id, false, then) : then();
-           });
+           [then](const Outcome&) { then(); });
   }
   void ask_home(TransactionId id, GroupId home, const std::vector<GroupId>& participants) {
     if (home == GroupId{}) return release(id, participants);

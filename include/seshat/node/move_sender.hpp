@@ -156,8 +156,9 @@ class MoveSender final : public MoveTask {
   // Call it every tick. Clients must not wait long for a target that is in trouble.
   void check_progress() {
     constexpr std::uint64_t kMaxClosedMs = 2'000;
-    if (is_closed_ && now_ms() - progress_at_ms_ > kMaxClosedMs &&
-        source_.guard().current()->ownership->is_closed)
+    const Ownership& own = *source_.guard().current()->ownership;
+    if (own.move == move() && own.token != token_) return fail("its sender has restarted");
+    if (is_closed_ && now_ms() - progress_at_ms_ > kMaxClosedMs && own.is_closed)
       fail("the target did not answer in time");
   }
 
@@ -185,7 +186,7 @@ class MoveSender final : public MoveTask {
     if (!is_closed_ && backlog >= kMaxBacklogPieces) return set_closed(true);
     if (rows_.empty() && !has_changes_) take_changes();
     if (!rows_.empty()) return send_next(plan_.to, {.kind = Kind::kRows, .rows = piece_of(rows_)});
-    if (!has_code_) return read_code();
+    if (!code_.has_all()) return read_code();
     if (!scanner_.has_all_values() || !scanner_.has_all_pages()) {
       if (is_closed_) return set_closed(false);
       if (!must_rest()) return read_window();
@@ -239,7 +240,8 @@ class MoveSender final : public MoveTask {
   }
   void set_closed(bool is_closed) {
     is_closed_ = is_closed;
-    if (is_closed) has_changes_ = has_code_ = false;
+    if (is_closed) has_changes_ = false;
+    if (is_closed) code_.begin_pass();
     send_next(plan_.from, {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = plan_.keys});
   }
 
@@ -249,7 +251,7 @@ class MoveSender final : public MoveTask {
     has_changes_ = false;
     read(plan_.from, DiskRead::kFrozen, [this](const OrderedMap& map) {
       return scanner_.read(map, kWindowPieces * node_.move_piece_bytes, rows_) &&
-             scanner_.read_garbage(map, garbage_);
+             scanner_.read_garbage(map, rows_, garbage_);
     });
   }
   // A sweep follows the pages that the target has. So garbage comes after their last changes.
@@ -263,9 +265,7 @@ class MoveSender final : public MoveTask {
   }
   void read_code() {
     read(plan_.from, DiskRead::kBrief, [this](const OrderedMap& map) {
-      const bool ok = code_.read(map, kWindowPieces * node_.move_piece_bytes, rows_);
-      has_code_ = rows_.empty();
-      return ok;
+      return code_.read(map, kWindowPieces * node_.move_piece_bytes, rows_);
     });
   }
 
@@ -292,7 +292,6 @@ class MoveSender final : public MoveTask {
   std::uint64_t progress_at_ms_ = 0;
   int last_rounds_ = 0;
   bool has_changes_ = false;  // up to the last window, or to kClose
-  bool has_code_ = false;
   bool knows_all_collections_ = false;
   bool is_closed_ = false;
   bool is_completing_ = false;

@@ -135,7 +135,7 @@ class RedisServer final : public Server,
   // Updates access.awaits_leader. When an election has ended, or has taken too long, the requests
   // that waited for it continue.
   void note_election() {
-    if (routing().is_known() && !std::exchange(knows_map_, true)) clients_->use_first_map(live_);
+    clients_->follow_map(live_);
     const bool awaited = std::exchange(access.awaits_leader, node_->await_leader());
     if (awaited && !access.awaits_leader) clients_->resume_paused();
   }
@@ -299,8 +299,6 @@ class RedisServer final : public Server,
   const std::string run_id_ = random_id();  // shows clients that the node was started again
   bool accepts_clients_ = false;
   bool was_ready_ = false;
-  bool knows_map_ = false;
-  std::uint64_t layout_ = 0;
   std::string logged_wait_;  // what the node waits for until then
   std::uint64_t logged_wait_ms_ = 0;
   std::uint64_t shutdown_deadline_ms_ = 0;
@@ -511,9 +509,6 @@ inline void RedisServer::flush() {
 
 // To clients of Redis Sentinel. The address of a new member may not be known before a later tick.
 inline void RedisServer::announce_leaders() {
-  const bool has_moved = std::exchange(layout_, routing().layout()) != routing().layout();
-  if (has_moved) clients_->use(live_);  // there may be more databases
-  if (has_moved) clients_->end_moved_subscriptions();
   for (const GroupId shard : routing().shards()) {
     const NodeId leader = node_->view().leader(shard);
     if (leader == NodeId{} || leader == master_changes.leader(shard)) continue;

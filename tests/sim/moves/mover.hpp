@@ -19,6 +19,7 @@ class Mover {
   void start() {
     world_.after(random_.between(1, 3) * kSecond, [this] { request(); });
     send_batch();
+    interfere();
   }
   void stop() { is_stopped_ = true; }
 
@@ -59,6 +60,47 @@ class Mover {
     request.keeps_database_0 = random_.chance(150);
     if (Process* process = any_process()) process->administer(request, [](const CallReply&) {});
     world_.after(random_.between(50, 400) * kMillisecond, [this] { this->request(); });
+  }
+
+  // Takes steps that are allowed at any time, but that faults rarely cause.
+  void interfere() {
+    if (is_stopped_) return;
+    world_.after(random_.between(5, 100) * kMillisecond, [this] { interfere(); });
+    Process* process = any_process();
+    if (process == nullptr) return;
+    process->with_store([this, dice = random_.next()](ReplicatedStore& store) {
+      if (!store.routing().is_known()) return;
+      const GroupId shard = store.routing().shards()[dice % store.routing().shards().size()];
+      dice % 7 == 0 ? send_late_piece(store, shard) : lose_patience(store, shard);
+    });
+  }
+
+  void send_late_piece(ReplicatedStore& store, GroupId shard) {
+    const std::uint64_t last = store.guard(shard).current()->ownership->move;
+    if (last == 0) return;
+    MoveStep step{.kind = MoveStep::Kind::kRows, .move = last - 1};
+    MovedRow row;
+    value_key(0, slot_of(kCounter), kCounter, row.key);
+    row.append_to(step.rows);
+    (void)store.propose(shard,
+                        {OperationType::kMoveStep, 0, {protobuf::encode<proto::MoveStep>(step)}},
+                        waiters_.add([](const Outcome*) {}));
+  }
+
+  void lose_patience(ReplicatedStore& store, GroupId shard) {
+    const Guard::Transactions prepared = store.guard(shard).current()->prepared;
+    if (prepared.empty() || store.routing().find(prepared[0]->step.home) == nullptr) return;
+    const auto take = [this, &store](GroupId in, const CommitStep& step,
+                                     CallbackWaiters::Callback done) {
+      (void)store.propose(
+          in, {OperationType::kCommitStep, 0, {protobuf::encode<proto::CommitStep>(step)}},
+          waiters_.add(std::move(done)));
+    };
+    const TransactionId id = prepared[0]->step.id;
+    take(prepared[0]->step.home, {CommitStep::Kind::kAbort, id}, [=](const Outcome* decision) {
+      if (decision != nullptr && decision->integer == 0)
+        take(shard, {CommitStep::Kind::kFinish, id}, [](const Outcome*) {});
+    });
   }
 
   // Most answers are lost.

@@ -132,6 +132,7 @@ class Follower {
     if (!done) return refusal(done.error().text + "; nothing was written");
     const bool is_again = has_begun();
     done = target_.set_marks(mark);
+    if (done && !is_again) done = target_.check_layout();
     if (done && is_again) done = change_functions({"FUNCTION", "FLUSH"});
     if (done) done = write({"FLUSHALL"}, 0);
     if (done)

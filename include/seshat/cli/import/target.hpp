@@ -94,6 +94,7 @@ class ImportTarget {
   [[nodiscard]] Result<void> open() {
     const Result<resp::Value> shards = cluster_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
+    layout_ = layout_of(*shards);
     for (const resp::Value& shard : shards->elements) {
       const resp::Value* slots = detail::field(shard, "slots");
       if (slots == nullptr || slots->elements.empty())
@@ -118,6 +119,15 @@ class ImportTarget {
     limits_ = {limit("key"), limit("value"), limit("request")};
     const Result<bool> read = read_marks();
     return read ? Result<void>() : read.error();
+  }
+
+  // Keys can move until all shards have marks. If they have moved, this ends the import.
+  [[nodiscard]] Result<void> check_layout() {
+    const Result<resp::Value> shards = cluster_.call({"SESHAT.SHARDS"});
+    if (!shards) return shards.error();
+    if (layout_of(*shards) == layout_) return {};
+    (void)set_marks(ImportMark{});
+    return Error{"keys have moved to other shards since this command began; start it again"};
   }
 
   // Returns whether another program has changed one.
@@ -203,6 +213,19 @@ class ImportTarget {
   }
 
  private:
+  [[nodiscard]] static std::vector<std::int64_t> layout_of(const resp::Value& shards) {
+    std::vector<std::int64_t> numbers;
+    for (const resp::Value& shard : shards.elements) {
+      for (const char* name : {"slots", "databases"}) {
+        numbers.push_back(-1);
+        if (const resp::Value* list = detail::field(shard, name)) {
+          for (const resp::Value& each : list->elements) numbers.push_back(each.integer);
+        }
+      }
+    }
+    return numbers;
+  }
+
   static constexpr std::size_t kBatchBytes = 1 << 20;
   static constexpr std::size_t kBatchCommands = 2048;
 
@@ -343,6 +366,7 @@ class ImportTarget {
 
   RunningCluster cluster_;
   kv::Limits limits_;
+  std::vector<std::int64_t> layout_;
   std::vector<Shard> shards_;
   std::map<std::uint64_t, std::size_t> by_last_slot_;
   std::map<std::int64_t, std::size_t> by_database_;

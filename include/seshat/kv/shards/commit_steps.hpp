@@ -20,8 +20,10 @@
 #include <optional>
 #include <string>
 
+#include "seshat/base/crypto.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/kv/keyspace.hpp"
+#include "seshat/kv/script_store.hpp"
 #include "seshat/kv/shards/guard_writer.hpp"
 
 namespace seshat {
@@ -71,16 +73,24 @@ struct CommitSteps {
     }
     const auto part = read_transaction(Args(operation.arguments).subspan(1));
     if (!part) return damaged();
+    if (keys.is_read_only() && footprint_of(operation).writes)
+      return Outcome{Outcome::Kind::kNone, CommitStep::kImporting};
     if (!check_conditions(*step, *part)) return Outcome{Outcome::Kind::kNone};
     // For reads of several shards (server/requests/multi_shard.hpp).
     if (state.removals_since == Index{} && !part->commands.empty() &&
         !footprint_of(operation).writes)
       state.removals_since = keys.index();
-    return step->kind == CommitStep::Kind::kPrepare ? prepare(*step, operation, *part)
-                                                    : commit(*step, operation, *part);
+    if (step->kind == CommitStep::Kind::kCommit) return commit(*step, operation, *part);
+    if (!has_scripts(operation.type)) return prepare(*step, operation, *part);
+    Scripts scripts;
+    const Operation whole = with_scripts(operation, *part, scripts);
+    if (keys.failed() || keys.is_too_large()) return Outcome{};
+    return prepare(*step, whole, *read_transaction(Args(whole.arguments).subspan(1)));
   }
 
  private:
+  using Scripts = std::map<std::string, std::string>;  // by their SHA-1
+
   [[nodiscard]] static Error damaged() { return Error{"a step of a transaction is damaged"}; }
   [[nodiscard]] bool has_run(const Result<Outcome>& outcome) const {
     return outcome && outcome->kind == Outcome::Kind::kReply && !keys.is_too_large() &&
@@ -95,6 +105,32 @@ struct CommitSteps {
     const auto exists = [this](std::string_view key) { return keys.get(key) != nullptr; };
     return !step.needs_absent_keys || part.commands.empty() ||
            std::ranges::none_of(kv::keys_of(part.commands[0].args), exists);
+  }
+
+  // The stored scripts are not locked. So EVALSHA becomes EVAL, or gets a name that no script has.
+  [[nodiscard]] Operation with_scripts(const Operation& operation, const TransactionRecord& part,
+                                       Scripts& scripts) {
+    Operation whole = operation;
+    ScriptStore stored(keys.rows());
+    std::uint64_t size_bytes = 0;
+    for (const auto& [database, args] : part.commands) {
+      const std::string name = args.size() > 1 ? to_lower(args[0]) : "";
+      if (name == "eval" || name == "eval_ro") scripts.try_emplace(sha1_hex(args[1]), args[1]);
+      if (!name.starts_with("evalsha")) continue;
+      std::string body;
+      if (const auto sha1 = sha1_from_hex(args[1]);
+          sha1 && stored.find(*sha1, body) == Lookup::kFound)
+        scripts.try_emplace(to_lower(args[1]), std::move(body));
+      const auto found = scripts.find(to_lower(args[1]));
+      const auto words = whole.arguments.begin() + (args.data() - operation.arguments.data());
+      if (found != scripts.end()) words[0] = name == "evalsha" ? "eval" : "eval_ro";
+      words[1] = found != scripts.end() ? found->second : std::string_view("unknown");
+      size_bytes += words[1].size();
+      if (size_bytes > operation.max_transaction_size_bytes) keys.rows().exceed();
+      if (keys.is_too_large()) break;
+    }
+    if (stored.failed()) keys.fail();
+    return whole;
   }
 
   [[nodiscard]] Result<Outcome> prepare(const CommitStep& step, const Operation& operation,
@@ -142,8 +178,9 @@ struct CommitSteps {
     return Outcome{};
   }
 
-  // The limits are doubled, because other entries may have changed the list of scripts.
+  // It must not fail, but may have to store scripts that kPrepare has found. So it has wider limits.
   [[nodiscard]] Result<Outcome> run_prepared(TransactionId id) {
+    constexpr std::uint64_t kMargin = 64;
     std::string bytes;
     TransactionRow row;
     Operation operation;
@@ -154,8 +191,9 @@ struct CommitSteps {
     const auto part = read_transaction(Args(operation.arguments).subspan(1));
     if (!part) return damaged();
     const Budget budget = budget_of(operation, row.operation.size());
-    if (!budget.is_urgent) keys.rows().set_budget({2 * budget.memory_bytes, 2 * budget.work_bytes});
-    operation.max_transaction_size_bytes *= 2;
+    if (!budget.is_urgent)
+      keys.rows().set_budget({kMargin * budget.memory_bytes, kMargin * budget.work_bytes});
+    operation.max_transaction_size_bytes *= kMargin;
     keys.use_randoms_of(row.index);
     const std::uint64_t now_ms = std::exchange(state.time_ms, row.time_ms);
     Result<Outcome> outcome = run(operation, *part, keys);

@@ -127,16 +127,21 @@ class RowScanner {
     }
     return true;
   }
-  // The rows that name pages to sweep. What they say is true in any shard.
-  [[nodiscard]] bool read_garbage(const OrderedMap& map, MovedRows& rows) {
-    const auto visit = [&](std::string_view row, std::string_view value) {
-      const auto database =
-          is_of_collection(row) ? databases_.find(number_of_page(row)) : databases_.end();
-      if (database != databases_.end()) take(row, value, database->second, rows);
-      return true;
-    };
-    return map.scan(std::string(1, collections::kGarbagePrefix),
-                    std::string(1, collections::kGarbagePrefix + 1), visit) == Lookup::kFound;
+  // The rows that name pages to sweep, of the collections in `pages`.
+  [[nodiscard]] bool read_garbage(const OrderedMap& map, const MovedRows& pages, MovedRows& rows) {
+    std::string last;
+    for (const MovedRow& page : pages) {
+      if (!is_of_collection(page.key)) continue;
+      const std::string prefix =
+          collections::kGarbagePrefix + page.key.substr(1, collections::kCollectionKeyBytes - 1);
+      if (std::exchange(last, prefix) == prefix) continue;
+      const auto visit = [&](std::string_view row, std::string_view value) {
+        take(row, value, page.database, rows);
+        return true;
+      };
+      if (map.scan(prefix, prefix + std::string(9, '\xff'), visit) != Lookup::kFound) return false;
+    }
+    return true;
   }
 
  private:
@@ -213,46 +218,59 @@ class RowScanner {
   bool was_flushed_ = false;
 };
 
+// A pass returns the code that is there when it begins, unless an earlier pass has returned it.
 class CodeScanner {
  public:
   explicit CodeScanner(bool with_functions) : with_functions_(with_functions) {}
 
-  // Appends about `size_bytes` of what it has not returned before. False: the map can't be read.
+  void begin_pass() { has_list_ = false; }
+  [[nodiscard]] bool has_all() const { return has_list_ && left_.empty(); }
+
+  // Appends about `size_bytes`. False: the map can't be read.
   [[nodiscard]] bool read(const OrderedMap& map, std::size_t size_bytes, MovedRows& rows) {
-    constexpr std::size_t kSha1Bytes = 20;
-    bool ok = true;
-    const auto get = [&](std::string_view key) -> std::optional<std::string> {
-      std::string value;
-      const Lookup lookup = map.get(key, value);
-      ok = ok && (lookup == Lookup::kFound || lookup == Lookup::kAbsent);
-      return lookup == Lookup::kFound ? std::optional(std::move(value)) : std::nullopt;
-    };
-    const auto add = [&](const std::string& key, char source) {
-      if (size_bytes == 0 || sent_.contains(key + source)) return;
-      MovedRow row{key, get(key), static_cast<std::uint32_t>(source)};
-      if (!row.value) return;
-      sent_.insert(key + source);
+    if (!std::exchange(has_list_, true)) list(map);
+    for (; !left_.empty() && size_bytes != 0; left_.pop_front()) {
+      MovedRow& row = left_.front();
+      if (sent_.contains({row.key, row.database})) continue;
+      row.value = get(map, row.key);
+      const bool is_list = row.key.size() == 1;
+      if (!is_list && !row.value) continue;
+      if (!is_list) sent_.emplace(row.key, row.database);
       size_bytes -= std::min(size_bytes, row.size_bytes());
       rows.push_back(std::move(row));
-    };
-    for (const char source : {'\0', '\1'}) {
-      const std::string list = get(std::string{kScriptPrefix, source}).value_or("");
-      for (std::size_t at = 0; at < list.size(); at += kSha1Bytes)
-        add(kScriptPrefix + list.substr(at, kSha1Bytes), source);
     }
-    if (!with_functions_) return ok;
-    std::vector<FunctionLibrary> libraries;
-    if (read_libraries(map, libraries) == Lookup::kFailed) return false;
-    for (const FunctionLibrary& library : libraries) add(kFunctionPrefix + library.sha1, 0);
-    MovedRow list{{kFunctionPrefix}, get(std::string{kFunctionPrefix})};
-    if (std::exchange(libraries_, list.value) != list.value) rows.push_back(std::move(list));
-    return ok;
+    return ok_;
   }
 
  private:
+  [[nodiscard]] std::optional<std::string> get(const OrderedMap& map, const std::string& key) {
+    std::string value;
+    const Lookup lookup = map.get(key, value);
+    ok_ = ok_ && (lookup == Lookup::kFound || lookup == Lookup::kAbsent);
+    return lookup == Lookup::kFound ? std::optional(std::move(value)) : std::nullopt;
+  }
+
+  void list(const OrderedMap& map) {
+    constexpr std::size_t kSha1Bytes = 20;
+    left_.clear();
+    for (const std::uint32_t source : {0U, 1U}) {
+      const std::string all = get(map, {kScriptPrefix, static_cast<char>(source)}).value_or("");
+      for (std::size_t at = 0; at < all.size(); at += kSha1Bytes)
+        left_.push_back({kScriptPrefix + all.substr(at, kSha1Bytes), {}, source});
+    }
+    if (!with_functions_) return;
+    std::vector<FunctionLibrary> libraries;
+    ok_ = ok_ && read_libraries(map, libraries) != Lookup::kFailed;
+    for (const FunctionLibrary& library : libraries)
+      left_.push_back({kFunctionPrefix + library.sha1});
+    left_.push_back({{kFunctionPrefix}});
+  }
+
   const bool with_functions_;
-  std::set<std::string> sent_;
-  std::optional<std::string> libraries_;
+  MovedRows left_;  // without their values
+  std::set<std::pair<std::string, std::uint32_t>> sent_;
+  bool has_list_ = false;
+  bool ok_ = true;
 };
 
 // Stands between the entries and their batch, on the node that sends a move. It keeps only the last

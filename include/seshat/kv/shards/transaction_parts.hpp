@@ -46,7 +46,12 @@ class TransactionParts {
   [[nodiscard]] bool needs_absent_keys() const { return needs_absent_keys_; }
 
   // The outcome if a condition has failed.
-  [[nodiscard]] Outcome not_executed() const {
+  [[nodiscard]] Outcome not_executed(const Outcome& of_part) const {
+    if (of_part.integer == CommitStep::kImporting) {
+      Outcome refusal{Outcome::Kind::kReply};
+      for (std::size_t i = 0; i < commands_.size(); ++i) refusal.reply += kImportingReply;
+      return refusal;
+    }
     return {needs_absent_keys_ ? Outcome::Kind::kInteger : Outcome::Kind::kNone};
   }
   // When all parts have their replies.

@@ -61,7 +61,10 @@ class MultiShardRequest final : public Request, private RequestPart {
     run();
     return true;
   }
-  void done(const Outcome& outcome) override { take_logged_read(*this, outcome); }
+  void done(const Outcome& outcome) override {
+    if (outcome.kind == Outcome::Kind::kTooLarge) fits_log_ = false;
+    take_logged_read(*this, outcome);
+  }
   void failed(Refusal refusal) override {
     const bool may_pass = refusal == Refusal::kRetry || refusal == Refusal::kNotLeader ||
                           refusal == Refusal::kUnknown;
@@ -145,6 +148,7 @@ class MultiShardRequest final : public Request, private RequestPart {
   Request* replaced_ = nullptr;
   std::deque<Part> parts_;
   Replies first_round_;
+  bool fits_log_ = true;
   std::map<GroupId, KeySet> written_;  // the shards that have executed a write, with their keys
   std::size_t unfinished_ = 0;
   std::size_t reply_bytes_ = 0;    // of all parts
@@ -325,8 +329,13 @@ inline void MultiShardRequest::compare_versions(Replies replies) {
     first_round_ = std::move(replies);
     return run_parts();
   }
-  if (!std::ranges::equal(first_round_, replies, {}, version_of, version_of))
-    return read_through_log(*this);
+  if (!std::ranges::equal(first_round_, replies, {}, version_of, version_of)) {
+    if (fits_log_) return read_through_log(*this);
+    const auto without = std::ranges::find(replies, 0, version_of);
+    if (without == replies.end()) return requests.hold(*this);
+    return void(requests.host.store().propose((parts_.begin() + (without - replies.begin()))->group,
+                                              {OperationType::kKeepRemovals, 0, {}}, *this));
+  }
   std::ranges::transform(std::exchange(first_round_, {}), replies.begin(),
                          [](resp::Value& each) { return std::move(each.elements.at(1)); });
   merge(std::move(replies));

@@ -91,7 +91,9 @@ inline void read_through_log(Request& request) {
 }
 
 inline void take_logged_read(Request& request, const Outcome& outcome) {
-  if (!kv::is_outcome(outcome, true, 1)) return request.failed(Refusal::kRetry);
+  // What is too large for a log entry can still be read while no key is locked.
+  if (outcome.kind != Outcome::Kind::kReply || !kv::is_outcome(outcome, true, 1))
+    return request.failed(Refusal::kRetry);
   resp::Writer to = request.writer();
   kv::reply_outcome(outcome, request.command, to);
   request.requests.finish(request);
