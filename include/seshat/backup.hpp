@@ -183,6 +183,7 @@ inline std::string lines_of(const Info& info) {
   append_line("taken-at-ms", std::to_string(info.taken_at_ms), lines);
   append_line("keys", std::to_string(info.key_count), lines);
   append_line("version", info.version, lines);
+  if (info.keeps_database_0) append_line("keep-database-0", "yes", lines);
   if (info.has_sql_file) append_line("sql", "yes", lines);
   for (const auto& [shard, index, term] : info.shards) {
     append_line("shard",
@@ -200,6 +201,7 @@ inline Info info_of(std::string_view lines) {
   info.taken_at_ms = number_of("taken-at-ms", lines);
   info.key_count = number_of("keys", lines);
   info.version = value_of("version", lines);
+  info.keeps_database_0 = value_of("keep-database-0", lines) == "yes";
   info.has_sql_file = value_of("sql", lines) == "yes";
   std::istringstream text{std::string(lines)};
   for (std::string line; std::getline(text, line);) {

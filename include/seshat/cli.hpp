@@ -379,6 +379,7 @@ inline bool is_system_group(const resp::Value& row) { return number(row, "group"
 
 inline std::string group_cell(const resp::Value& row) {
   if (cell(row, "kind") == "sql") return "sql";
+  if (cell(row, "kind") == "spare") return cell(row, "group") + "(spare)";
   return is_system_group(row) ? "system" : cell(row, "group");
 }
 

@@ -4,6 +4,7 @@ import concurrent.futures
 import hashlib
 import itertools
 import signal
+import subprocess
 import sys
 import time
 import traceback
@@ -14,6 +15,7 @@ sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 
 from bank import Background, Bank, Faults  # noqa: E402
 from cluster import Cluster, plain  # noqa: E402
+from nodes import SESHAT, Node, ask  # noqa: E402
 from resp import OK, Connection, encode  # noqa: E402
 from waiting import eventually  # noqa: E402
 
@@ -173,7 +175,7 @@ def reshard_warns_and_can_keep_database_0():
         client("MOVE", "bob", 1)
         refusal = node.seshat("reshard", 3)
         same(refusal.returncode, 1)
-        for text in ("2 that need keys of different slots", "1 that need two databases", "--keep-database-0"):
+        for text in ("2 commands that need keys of different slots", "1 commands that need two databases", "--keep-database-0"):
             assert text in refusal.stderr, refusal.stderr
         cluster.reshard(3, "--keep-database-0")
         same(cluster.column("slots"), [[0, 16383], [], []])
@@ -181,10 +183,15 @@ def reshard_warns_and_can_keep_database_0():
         administer(node, "move", "--database", 0, "--to", "new")
         same(client("EVAL", "return redis.call('RENAME', 'x', 'alice')", 0), b"OK")
         same(Client(node, 1)("GET", "bob"), b"2")
+        backup, restored = node.data.parent / "backup", Node(1, node.data.parent, data="restored")
+        administer(node, "backup", backup)
+        subprocess.run([SESHAT, "restore", backup, "--data-dir", restored.data], capture_output=True, check=True)
+        with restored:
+            assert eventually(lambda: ask(restored.port, "RENAME", "alice", "x") == OK)
         same(node.seshat("move", "--slots", "0-999", "--to", 2).returncode, 1)
         administer(node, "move", "--slots", "0-999", "--to", 2, "--force")
         same([client("GET", "alice"), client.call("RENAME", "alice", "x")[1][:9]], [b"2", b"CROSSSLOT"])
-        for words in (["--slots", "9-1", "--to", 2], ["--database", 1024, "--to", 2], ["--database", 1, "--to", 40]):
+        for words in (["--slots", "9-1", "--to", 2], ["--database", 100, "--to", 2], ["--database", 1, "--to", 40]):
             same(node.seshat("move", *words).returncode, 1)
 
 

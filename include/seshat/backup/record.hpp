@@ -90,6 +90,7 @@ struct Info {
   std::string version = {};                // of the program that made it
   std::vector<ShardPosition> shards = {};  // with many shards, instead of `index` and `term`
   bool has_sql_file = false;               // see backup/sql_file.hpp
+  bool keeps_database_0 = false;           // in one of its many shards
 
   friend bool operator==(const Info&, const Info&) = default;
 };

@@ -69,6 +69,7 @@ class NodeRecords final : public backup::Source {
     info_.version = detail::cell(begun, "version");
     const resp::Value* shards = detail::field(begun, "shards");
     if (shards == nullptr) return;
+    info_.keeps_database_0 = detail::cell(begun, "keep-database-0") == "yes";
     for (const resp::Value& shard : shards->elements) {
       const auto number = [&](const char* name) { return detail::number(shard, name).value_or(0); };
       info_.shards.push_back({number("shard"), number("index"), number("term")});

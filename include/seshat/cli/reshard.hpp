@@ -37,8 +37,8 @@ namespace detail {
 // `status`: the reply of SESHAT.MOVES.
 inline std::string progress_text(const resp::Value& status) {
   std::string text = cell(status, "percent") + "%, " + cell(status, "step");
-  if (const auto bytes = number(status, "sent-bytes"); bytes > 0U)
-    text += " (" + size_text(*bytes) + ")";
+  if (const auto bytes = number(status, "sent-bytes"); bytes > 100'000U)
+    text += " (" + size_text(*bytes) + " copied)";
   return cell(status, "problem").empty() ? text : text + "; waiting: " + cell(status, "problem");
 }
 
@@ -85,15 +85,17 @@ inline std::string warning_of(const std::vector<Options>& members, bool divides_
     }
   }
   std::string text =
-      "nothing was changed, because some commands would fail afterwards.\nSince their start, " +
+      "nothing was changed, because many shards allow fewer commands (docs/shards.md).\nSince "
+      "their start, " +
       std::to_string(answers) + " of " + std::to_string(members.size()) +
       " nodes have counted:\n\n";
   if (divides_database_0)
-    text +=
-        "  " + count_text(of_slots) +
-        " that need keys of different slots in database 0 together (RENAME, SUNION, scripts ...)\n";
+    text += "  " + count_text(of_slots) +
+            " commands that need keys of different slots in database 0 together (RENAME, SUNION, "
+            "scripts ...)\n";
   text += "  " + count_text(of_databases) +
-          " that need two databases together (MOVE, SWAPDB, SELECT in a transaction ...)\n\nTo do "
+          " commands that need two databases together (MOVE, SWAPDB, SELECT in a transaction "
+          "...)\n\nTo do "
           "it anyway, add --force.";
   if (divides_database_0 && members[0].subcommand->is_reshard)
     text +=
@@ -151,6 +153,8 @@ inline Answer await_plan(const std::vector<Options>& members, std::uint64_t plan
   if (answer.code != kDone) return detail::fail(options, answer, out, err);
   std::string message = answer.reply.text;
   if (const auto plan = parse_number<std::uint64_t>(message.substr(message.find(' ') + 1))) {
+    if (!options.cancels)
+      err << "The cluster continues by itself after Ctrl-C; --cancel stops it.\n";
     answer =
         detail::await_plan(detail::members_of(options, *client), *plan, options.timeout_ms, err);
     if (answer.code != kDone) return detail::fail(options, answer, out, err);

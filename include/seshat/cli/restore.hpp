@@ -15,6 +15,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <filesystem>
+#include <future>
 #include <memory>
 #include <mutex>
 #include <ostream>
@@ -35,6 +36,7 @@
 #include "seshat/cli/running_cluster.hpp"
 #include "seshat/cli/subcommands.hpp"
 #include "seshat/cli/table.hpp"
+#include "seshat/cluster/move_plans.hpp"
 #include "seshat/config.hpp"
 #include "seshat/config/credentials.hpp"
 #include "seshat/format/shard_map.hpp"
@@ -60,6 +62,7 @@ struct NewClusterOptions {
   std::uint64_t id = 1;  // of its only node
   backup::Contents contents;
   std::uint64_t shards = 1;
+  bool keeps_database_0 = false;
 };
 
 namespace detail {
@@ -166,6 +169,7 @@ class NewCluster final : public backup::Sink {
     changed_.notify_all();
   }
   [[nodiscard]] Result<void> await_leader();
+  [[nodiscard]] Result<void> keep_database_0(std::uint64_t shards);
   void send(std::string requests) {
     {
       const std::lock_guard lock(mutex_);
@@ -247,6 +251,8 @@ inline Result<std::unique_ptr<NewCluster>> NewCluster::make(const NewClusterOpti
   if (Result<void> created = cluster->create_place(); !created) return created.error();
   if (Result<void> started = cluster->start(options); !started) return started.error();
   if (Result<void> ready = cluster->await_leader(); !ready) return ready.error();
+  if (!options.keeps_database_0) return cluster;
+  if (Result<void> kept = cluster->keep_database_0(options.shards); !kept) return kept.error();
   return cluster;
 }
 
@@ -294,6 +300,22 @@ inline Result<void> NewCluster::await_leader() {
     }
     std::this_thread::sleep_for(std::chrono::milliseconds(10));
   }
+}
+
+// The shards are still empty, so this is quick.
+inline Result<void> NewCluster::keep_database_0(std::uint64_t shards) {
+  const auto give_up = std::chrono::steady_clock::now() + 10 * kStartTimeout;
+  std::string request;
+  resp::append_command(request, {"SESHAT.RESHARD", std::to_string(shards), "KEEPDB0"});
+  while (std::chrono::steady_clock::now() < give_up) {
+    const auto promise = std::make_shared<std::promise<std::string>>();
+    std::future<std::string> reply = promise->get_future();
+    server_->execute(request, [promise](const std::string& text) { promise->set_value(text); });
+    if (reply.wait_for(kStartTimeout) != std::future_status::ready) break;
+    if (reply.get().find(move_plans::kNothingToMove) != std::string::npos) return {};
+    std::this_thread::sleep_for(std::chrono::milliseconds(20));
+  }
+  return Error{"database 0 could not be put into one shard; try --shards 1"};
 }
 
 // ---- Writing ------------------------------------------------------------------------------------
@@ -375,7 +397,8 @@ inline Answer restore(const Options& options, std::ostream& err, BackupSummary& 
   const std::uint64_t shards =
       options.shards != 0 ? options.shards
                           : std::clamp<std::uint64_t>(summary.info.shards.size(), 1, kMaxShards);
-  auto cluster = NewCluster::make({options.data_dir, options.id, *contents, shards});
+  auto cluster = NewCluster::make({options.data_dir, options.id, *contents, shards,
+                                   summary.info.keeps_database_0 && shards > 1});
   if (!cluster) return refusal(cluster.error().text);
   const auto sql_bytes = read_sql_backup(options.argument, summary.info, (*cluster)->place());
   if (!sql_bytes) return refusal(sql_bytes.error().text + "; nothing was written");

@@ -207,6 +207,7 @@ class WatchedNode {
 class LargestKeys {
  public:
   static constexpr std::size_t kKeysAtOnce = 1000;
+  static constexpr std::size_t kMostPages = 8;
 
   void look(WatchedNode& leader, const std::vector<detail::DatabaseSize>& databases) {
     key_count_ = 0;
@@ -218,7 +219,11 @@ class LargestKeys {
       if (size.database > database_) cursor_ = "0";
       database_ = size.database;
       if (seen_ >= enough) return;
-      if (!scan(leader)) problem_ = leader.problem();
+      // A page ends with its range of slots.
+      for (std::size_t pages = 0; pages < kMostPages; ++pages) {
+        if (!scan(leader)) problem_ = leader.problem();
+        if (!problem_.empty() || cursor_ == "0" || seen_ + kKeysAtOnce / 2 >= enough) break;
+      }
       if (!problem_.empty() || cursor_ != "0") return;
       ++database_;
     }

@@ -519,8 +519,9 @@ inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer an
   const NodeId node = request.node;
   const GroupId shard = request.shard;
   if (shard == kFirstDataGroup && !shards_.empty())
-    return answer({CallStatus::kRefused, "shard 1 is on all nodes, so do not name it"});
-  if (!shards_.contains(shard)) {
+    return answer({CallStatus::kRefused, "shard 1 is on all nodes: leave out --shard"});
+  if (!shards_.contains(shard) ||
+      (placement_->map() && !owners_of(*placement_->map()).contains(shard))) {
     return answer({CallStatus::kRefused, shards_.empty()
                                              ? "this cluster has one shard, so do not name it"
                                              : "there is no shard " + std::to_string(shard.value) +

@@ -20,6 +20,7 @@
 
 namespace seshat::move_plans {
 
+inline constexpr std::string_view kNothingToMove = "nothing has to move";
 // The beginnings of the refusals that FORCE overrides.
 inline constexpr std::string_view kDividesDatabase0 = "this divides database 0 among shards";
 inline constexpr std::string_view kSeparatesDatabases = "this puts databases into different shards";
@@ -194,7 +195,7 @@ inline void decide(ShardMap& map, bool has_moved, std::uint64_t epoch) {
   if (cancels) return CallReply{CallStatus::kAccepted, "nothing is moving"};
   const Result<ShardMap> next = detail::with_plan(map, request);
   if (!next) return CallReply{CallStatus::kRefused, next.error().text};
-  if (!is_moving(*next)) return CallReply{CallStatus::kAccepted, "nothing has to move"};
+  if (!is_moving(*next)) return CallReply{CallStatus::kAccepted, std::string(kNothingToMove)};
   if (request.force || rules_of(*next) <= rules_of(map)) return std::nullopt;
   const std::string change(rules_of(*next) == KeyScope::Kind::kSlot ? kDividesDatabase0
                                                                     : kSeparatesDatabases);

@@ -454,9 +454,9 @@ inline constexpr auto kKeys = std::to_array<Key>({
                                       KeyType::kDialAddress, "--join"),
     row<&Config::Cluster::auto_promote>("cluster.auto_promote",
                                         "a node that joined becomes a voter when it has caught up"),
-    integer<&Config::Cluster::replace_after_secs>(
-        "cluster.replace_after_secs", 0, 31'536'000, "seconds",
-        "replace the replicas of a node that is dead for so long"),
+    integer<&Config::Cluster::replace_after_secs>("cluster.replace_after_secs", 0, 31'536'000,
+                                                  "seconds",
+                                                  "replace the replicas of a dead node after this"),
     row<&Config::Cluster::dial>("cluster.dial",
                                 "other addresses for members, used only by this node"),
     secret<&Config::Cluster::secret>("cluster.secret", "a secret that all nodes share"),

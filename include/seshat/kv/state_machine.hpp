@@ -252,8 +252,8 @@ Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry
       return Error{"log entry " + std::to_string(entry.index.value) + " came after entry " +
                    std::to_string(at.applied_index.value) + " was applied: out of order"};
     }
-    Result<Outcome> outcome = Outcome{};
-    if (entry.type == raft::EntryType::kNormal) outcome = apply_one(entry, cost);
+    Result<Outcome> outcome =
+        entry.type == raft::EntryType::kNormal ? apply_one(entry, cost) : Outcome{};
     if (entry.type == raft::EntryType::kConfigChange) outcome = configure(entry, state);
     if (!outcome) {
       state = std::move(before);

@@ -467,6 +467,7 @@ class Backups final : public BackupSource {
       info.shards.push_back({group.id.value, group.info.index, group.info.term});
     }
     std::ranges::sort(info.shards, {}, [](const auto& position) { return position.shard; });
+    info.keeps_database_0 = !info.shards.empty() && !environment_.routing.is_sharded(0);
     info.cluster_id = environment_.cluster_id();
     info.taken_at_ms = environment_.clock.wall_ms();
     info.version = kVersion;

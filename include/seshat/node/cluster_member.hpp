@@ -707,6 +707,14 @@ inline void ClusterMember::set_records(const Result<std::optional<ClusterMembers
   if (!membership) return environment_.fail(membership.error().text, kBrokenPromise);
   if (!shard_map) return environment_.fail(shard_map.error().text, kBrokenPromise);
   if (*shard_map && *shard_map != placement_.map()) {
+    for (const GroupInfo& shard : (*shard_map)->shards) {
+      const GroupInfo* before = routing_.find(shard.id);
+      if (!shard.is_placed || before == nullptr || !raft().is_leader()) continue;
+      for (const NodeId node : before->replicas) {
+        if (!reaches(node) && std::ranges::count(shard.replicas, node) == 0)
+          logger_.info("replaces a dead replica", {{"group", shard.id}, {"peer", node}});
+      }
+    }
     if (Result<void> opened = follow(**shard_map); !opened)
       return environment_.fail(opened.error().text, kBrokenPromise);
     placement_.set_map(routing_.map());

@@ -89,16 +89,19 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
           });
         });
   }
-  // Call it before each window. While there are clients, a task rests longer than it works.
+  // Call it before each window. For every 100 requests a second that this node sees, a task rests as
+  // long as it has worked.
   [[nodiscard]] bool must_rest() {
-    constexpr std::uint64_t kRestFactor = 4;
-    constexpr std::uint64_t kMaxRestMs = 500;
+    constexpr std::uint64_t kMaxRestFactor = 7;
+    constexpr std::uint64_t kMaxRestMs = 700;
     if (working_since_ms_) {
-      const std::uint64_t activity = store_.reads() + node_.groups.sum(&Shard::applied_steps);
-      const bool has_clients = std::exchange(activity_, activity) != activity;
-      rests_until_ms_ =
-          now_ms() +
-          (has_clients ? std::min(kRestFactor * (now_ms() - *working_since_ms_), kMaxRestMs) : 0);
+      std::uint64_t count = store_.reads();
+      for (const Shard* shard : node_.groups.shards()) count += shard->raft().last_applied().value;
+      const std::uint64_t requests = count - std::min(count, std::exchange(counted_, count));
+      const std::uint64_t passed_ms = now_ms() + 1 - counted_at_ms_;
+      counted_at_ms_ = now_ms();
+      const std::uint64_t factor = std::min(10 * requests / passed_ms, kMaxRestFactor);
+      rests_until_ms_ = now_ms() + std::min(factor * (now_ms() - *working_since_ms_), kMaxRestMs);
       working_since_ms_.reset();
     }
     if (now_ms() >= rests_until_ms_) working_since_ms_ = now_ms();
@@ -113,6 +116,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
  private:
   void propose() {
     constexpr std::uint64_t kRepeatMs = 50;
+    ++counted_;
     is_busy_ = true;
     Waiter& waiter = waiters_.add([self = shared_from_this()](const Outcome* outcome) {
       self->is_busy_ = false;
@@ -136,7 +140,8 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   std::uint64_t not_before_ms_ = 0;
   std::optional<std::uint64_t> working_since_ms_;
   std::uint64_t rests_until_ms_ = 0;
-  std::uint64_t activity_ = 0;
+  std::uint64_t counted_ = 0;  // reads and entries, with its own steps
+  std::uint64_t counted_at_ms_ = 0;
 };
 
 class MoveSender final : public MoveTask {

@@ -81,13 +81,10 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
 
   // Takes the limits that can change while the node runs from `config`.
   void use(const Config& config);
-  // Call it often. Clients from before the first map were told of other databases and slots.
-  void follow_map(const Config& config) {
-    const RoutingTable& routing = store().routing();
-    if (!routing.is_known() || layout_ == routing.layout()) return;
-    limits_ = client_limits(config, routing);
-    if (std::exchange(layout_, routing.layout())) return end_moved_subscriptions();
-    if (routing.has_one_owner()) return;
+  // Clients from before the first map may have been told of other databases and slots.
+  void use_map(const Config& config, bool is_first) {
+    limits_ = client_limits(config, store().routing());
+    if (!is_first || store().routing().has_one_owner()) return end_moved_subscriptions();
     for (const ClientPtr& client : open_clients()) close(client);
   }
   // Call it when a shard has another leader.
@@ -315,7 +312,6 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   const Environment environment_;
   AccessControl& access_;
   kv::Limits limits_;
-  std::optional<std::uint64_t> layout_;  // of the map that they were computed for
   resp::Limits resp_limits_;
   bool ends_when_unknown_ = false;
   const std::size_t max_lingering_;

@@ -135,7 +135,8 @@ class RedisServer final : public Server,
   // Updates access.awaits_leader. When an election has ended, or has taken too long, the requests
   // that waited for it continue.
   void note_election() {
-    clients_->follow_map(live_);
+    if (routing().is_known() && layout_ != routing().layout())
+      clients_->use_map(live_, !std::exchange(layout_, routing().layout()));
     const bool awaited = std::exchange(access.awaits_leader, node_->await_leader());
     if (awaited && !access.awaits_leader) clients_->resume_paused();
   }
@@ -299,7 +300,8 @@ class RedisServer final : public Server,
   const std::string run_id_ = random_id();  // shows clients that the node was started again
   bool accepts_clients_ = false;
   bool was_ready_ = false;
-  std::string logged_wait_;  // what the node waits for until then
+  std::optional<std::uint64_t> layout_;  // that the clients use
+  std::string logged_wait_;              // what the node waits for until then
   std::uint64_t logged_wait_ms_ = 0;
   std::uint64_t shutdown_deadline_ms_ = 0;
   bool awaits_sql_handover_ = false;

@@ -159,7 +159,7 @@ TEST_CASE("a reason that is too long for its field is cut to what fits", "[codec
 }
 
 TEST_CASE("numbers that no enum names are refused", "[codec]") {
-  CHECK_FALSE(codec::decode_call_request(encoded(admin_request(static_cast<AdminAction>(6)))));
+  CHECK_FALSE(codec::decode_call_request(encoded(admin_request(static_cast<AdminAction>(9)))));
   CHECK_FALSE(codec::decode_call_request(encoded(admin_request(static_cast<AdminAction>(0)))));
   CallReply call;
   call.status = static_cast<CallStatus>(7);

@@ -391,7 +391,7 @@ inline void backup(const LocalCall& call) {
 }
 
 inline void reply_backup(const backup::Info& info, resp::Writer& reply, bool has_sql = false) {
-  reply.map(6 + (info.shards.empty() ? 0 : 1) + (has_sql ? 1 : 0));
+  reply.map(6 + (info.shards.empty() ? 0 : 2) + (has_sql ? 1 : 0));
   if (has_sql) detail::truth(reply, "sql", true);
   reply.field("cluster", info.cluster_id);
   reply.field("index", info.index);
@@ -400,6 +400,7 @@ inline void reply_backup(const backup::Info& info, resp::Writer& reply, bool has
   reply.field("keys", info.key_count);
   reply.field("version", info.version);
   if (info.shards.empty()) return;
+  detail::truth(reply, "keep-database-0", info.keeps_database_0);
   reply.bulk("shards");
   reply.array(info.shards.size());
   for (const backup::ShardPosition& position : info.shards) {

@@ -260,6 +260,9 @@ class Executor {
     }
     AdminRequest asked;
     if (const auto problem = command.admin(args, asked)) return requests_.reply_error(*problem);
+    if (asked.keys && !asked.keys->databases.empty() &&
+        asked.keys->databases[0] >= requests_.session.databases)
+      return requests_.reply_error("ERR there is no such database; see client.databases");
     Request& request = requests_.add(&command, TransactionQueue::size_of(args));
     requests_.host.store().administer(asked, [&request](const CallReply& reply) {
       resp::Writer writer = request.writer();
