@@ -165,6 +165,29 @@ def waiting_watching_and_caching_clients_follow_a_move():
 
 
 @case
+def no_waiting_client_and_no_script_is_forgotten():
+    with Cluster(3, 3, ["--cluster.replication_factor=1"]) as cluster:
+        ready(cluster)
+
+        def job_on(node):
+            reader, writer, numbers = Client(node, node.id), Client(cluster.nodes[1], node.id), itertools.count(1)
+
+            def job():
+                number = next(numbers)
+                script = f"redis.call('XADD', 's', {number}, 'a', 'b') redis.call('RPUSH', 'list{number}', 1)"
+                reader.send(*(["XREAD", "BLOCK", 9000, "STREAMS", "s", number - 1] if number % 2 else ["BLPOP", f"list{number}", 9]))
+                writer("EVALSHA", writer("SCRIPT", "LOAD", script), 0)
+                reply = reader.read()
+                assert reply[0] == "*" and reply[1], (number, reply)
+
+            return job
+
+        with Background(*map(job_on, cluster.running())):
+            for shards in (1, 2, 3, 1):
+                cluster.reshard(shards)
+
+
+@case
 def reshard_warns_and_can_keep_database_0():
     with Cluster(1, 1, ["--client.databases=100"]) as cluster:
         node = ready(cluster)

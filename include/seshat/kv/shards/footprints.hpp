@@ -49,7 +49,8 @@ inline void add_command(Footprint& used, const Command& command, Args args, std:
   }
   for_each_key(command, args,
                [&](std::string_view key) { used.keys.push_back(lock_of(database, key)); });
-  if (!key_scope::why_not_in_shard(command, args, true).empty()) return void(used.has_all = true);
+  if (command.reach == Reach::kCode || !key_scope::why_not_in_shard(command, args, true).empty())
+    return void(used.has_all = true);
   if (command.reach == Reach::kSlot || !key_scope::why_not_in_shard(command, args, false).empty())
     add_database(used, database);
 }
