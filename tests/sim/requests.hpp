@@ -43,8 +43,8 @@ class WatchedStore final : public ReplicatedStore {
   }
 
   // ---- unchanged
-  void commit(const Operation& operation, Waiter& waiter) override {
-    node_.commit(operation, waiter);
+  void propose_in_parts(const Operation& operation, Waiter& waiter) override {
+    node_.propose_in_parts(operation, waiter);
   }
   [[nodiscard]] WriteMark last_commit_step(GroupId group) const override {
     return node_.last_commit_step(group);

@@ -16,6 +16,7 @@
 #ifndef SESHAT_BASE_SYSTEMD_HPP
 #define SESHAT_BASE_SYSTEMD_HPP
 
+#include <cstddef>
 #include <string>
 #include <string_view>
 

@@ -130,7 +130,7 @@ class ReplicatedStore {
   virtual WriteMark propose(GroupId group, Operation operation, Waiter& waiter) = 0;
   // The same for an operation with keys of several shards (node/coordinator.hpp). last_commit_step()
   // then says what later reads must wait for.
-  virtual void commit(const Operation& /*operation*/, Waiter& waiter) {
+  virtual void propose_in_parts(const Operation& /*operation*/, Waiter& waiter) {
     waiter.failed(Refusal::kNotLeader);
   }
   [[nodiscard]] virtual WriteMark last_commit_step(GroupId /*group*/) const { return {}; }

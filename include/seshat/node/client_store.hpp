@@ -108,7 +108,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     limit_scripts(operation);
     return {node_.groups[group].propose(std::move(operation), waiter)};
   }
-  void commit(const Operation& operation, Waiter& waiter) override {
+  void propose_in_parts(const Operation& operation, Waiter& waiter) override {
     coordinator_.commit(operation, waiter);
   }
   [[nodiscard]] WriteMark last_commit_step(GroupId group) const override {

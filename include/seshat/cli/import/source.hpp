@@ -18,6 +18,7 @@
 #include <vector>
 
 #include "seshat/base/bytes.hpp"
+#include "seshat/base/hash.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/text.hpp"
 #include "seshat/cli/client.hpp"

@@ -26,6 +26,8 @@
 #include "seshat/backup/rdb_value.hpp"
 #include "seshat/backup/record.hpp"
 #include "seshat/base/bytes.hpp"
+#include "seshat/base/hash.hpp"
+#include "seshat/base/random.hpp"
 #include "seshat/cli/table.hpp"
 
 namespace seshat::cli {

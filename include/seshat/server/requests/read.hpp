@@ -86,7 +86,7 @@ inline void read_through_log(Request& request) {
       .layout = request.route.layout,
       .awaits_locks = true};
   request.route.is_forwarded = true;
-  if (request.route.groups != 0) return host.store().commit(operation, request);
+  if (request.route.groups != 0) return host.store().propose_in_parts(operation, request);
   (void)host.store().propose(request.route.group, std::move(operation), request);
 }
 

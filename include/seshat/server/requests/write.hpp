@@ -51,7 +51,7 @@ class LoggedRequest : public Request {
     if ((route.layout != 0 || !all.routing.has_one_owner()) && !take_turn(operation))
       return hold(codec::encode(operation));
     keep_to_repeat(operation);
-    if (route.groups != 0) return all.host.store().commit(operation, *this);
+    if (route.groups != 0) return all.host.store().propose_in_parts(operation, *this);
     const WriteMark mark_of_entry = all.host.store().propose(group, std::move(operation), *this);
     if (mark_of_entry.was_refused()) return;
     mark = mark_of_entry;
