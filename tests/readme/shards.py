@@ -38,9 +38,12 @@ def addresses(node):
 
 
 def change_the_number_of_shards(reader):
-    reader.type("seshat backup data.seshat")
+    reader.type("seshat reshard 3", prints="^done: reshard to 3 shards")
+    reader.type("seshat move --database", prints="^done: move database 3 to a new shard")
+    reader.type("seshat reshard --cancel", prints="nothing is moving")
+    reader.type("seshat backup", {"backup": "backup data.seshat"})
     reader.close_terminals()
-    reader.type("seshat restore", {"NEW": "new-1"})
+    reader.type("seshat restore", {"--data-dir": "data.seshat --data-dir new-1 --shards 12"})
     reader.open_terminal(f"seshat --data-dir new-1 {addresses(1)}").wait_until_ready()
     reader.open_terminal(f"seshat join 127.0.0.1:7379 --id 2 --data-dir new-2 {addresses(2)}").wait_until_ready()
     reader.run("seshat shards", prints=r"\A.*\n(.*\n){12}\Z")
