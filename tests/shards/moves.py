@@ -231,7 +231,8 @@ def a_move_says_why_it_waits_and_can_be_cancelled():
         assert eventually(lambda: has_metric(node, "move_waiting 1"))
         assert "another change is under way" in node.seshat("reshard", 5).stderr
         administer(node, "move", "--cancel")
-        same([cluster.moves()["state"], client("GET", "key")], [b"cancelled", b"value"])
+        assert eventually(lambda: cluster.moves()["state"] == b"cancelled")  # a follower learns it after the leader
+        same(client("GET", "key"), b"value")
         # A shard without a leader does not let the others do their parts.
         same(Client(node).call("MSET", "alice", 1, "x", 1)[0], "-")
         same(Client(node)("GET", "alice"), None)
