@@ -54,15 +54,8 @@ class Writer final : public Sink {
   // Writes the rest. The backup is complete only after this.
   [[nodiscard]] Result<void> finish() override;
 
-  // So far, without records that still wait for a full block.
-  [[nodiscard]] std::uint64_t written_bytes() const { return written_bytes_; }
-
  private:
   [[nodiscard]] Result<void> write_block(std::string_view kind, std::string_view contents);
-  [[nodiscard]] Result<void> write(std::string_view bytes) {
-    written_bytes_ += bytes.size();
-    return write_(bytes);
-  }
 
   struct Free {
     void operator()(ZSTD_CCtx* context) const { ZSTD_freeCCtx(context); }
@@ -75,7 +68,7 @@ class Writer final : public Sink {
   std::string block_;    // reused
   std::uint32_t checksum_ = 0;
   std::uint64_t record_count_ = 0;
-  std::uint64_t written_bytes_ = 0;
+  bool has_begun_ = false;
 };
 
 class Reader final : public Source {
@@ -220,9 +213,9 @@ inline Writer::Writer(const Info& info, Write write)
     : write_(std::move(write)), info_(detail::lines_of(info)) {}
 
 inline Result<void> Writer::write_block(std::string_view kind, std::string_view contents) {
-  if (written_bytes_ == 0) {
+  if (!std::exchange(has_begun_, true)) {
     checksum_ = crc32c(detail::kBeginning);
-    if (Result<void> written = write(detail::kBeginning); !written) return written;
+    if (Result<void> written = write_(detail::kBeginning); !written) return written;
     if (Result<void> written = write_block(detail::kInfo, info_); !written) return written;
   }
   const std::size_t bound_bytes = ZSTD_compressBound(contents.size());
@@ -241,7 +234,7 @@ inline Result<void> Writer::write_block(std::string_view kind, std::string_view 
       crc32c(std::string_view(block_).substr(detail::kBlockHeadBytes), crc32c(head, checksum_));
   append_little_endian(head, checksum_, 4);
   block_.replace(0, head.size(), head);
-  return write(block_);
+  return write_(block_);
 }
 
 inline Result<void> Writer::add(const Record& record) {

@@ -300,10 +300,7 @@ class Store final : public Storage {
     writer_.wait_for_room(group);
   }
   void was_applied(Group& group, const Stopwatch& watch) {
-    counters_.update([&](StoreStats& stats) {
-      ++stats.applied_batches;
-      stats.apply_times.add(watch.elapsed_us());
-    });
+    counters_.update([&](StoreStats& stats) { stats.apply_times.add(watch.elapsed_us()); });
     writer_.note_applied(group);
   }
 

@@ -57,7 +57,6 @@ class Shelf {
 class StoredSnapshotReader final : public SnapshotReader {
  public:
   explicit StoredSnapshotReader(StoredSnapshot stored) : stored_(std::move(stored)) {}
-  [[nodiscard]] const SnapshotMetadata& metadata() const override { return stored_.metadata; }
   [[nodiscard]] Result<SnapshotRows> read(std::string_view after_key,
                                           std::size_t max_size_bytes) override {
     const Records& all = stored_.image->records;

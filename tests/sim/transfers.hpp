@@ -203,7 +203,6 @@ inline void Transfers::send_rows(const OutgoingPtr& transfer, const SnapshotRepl
       transfer->reader->read(reply.after_key, environment_.scenario.compaction.piece_size_bytes);
   must(bool(rows), "snapshot", "it can't be read");
   transfer->is_complete = rows->last;
-  ++transfer->counted.sent_chunks;
   transfer->counted.sent_bytes += rows->rows.size();
   SnapshotChunk chunk;
   chunk.number = reply.received_chunk + 1;

@@ -37,7 +37,6 @@ std::string file_of(const std::vector<Record>& records) {
   });
   for (const Record& record : records) REQUIRE(writer.add(record));
   REQUIRE(writer.finish());
-  CHECK(writer.written_bytes() == file.size());
   return file;
 }
 

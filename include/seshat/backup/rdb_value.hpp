@@ -362,7 +362,6 @@ class RdbStreamWriter {
   static constexpr std::uint64_t kNodeEntries = 100;
 
   struct Pending {
-    std::string consumer;
     std::uint64_t delivered_ms = 0;
     std::uint64_t deliveries = 0;
   };
@@ -432,7 +431,7 @@ class RdbStreamWriter {
     const auto delivered_ms = parse_number<std::uint64_t>(part[6]);
     const auto deliveries = parse_number<std::uint64_t>(part[8]);
     if (!id || !delivered_ms || !deliveries) return false;
-    group->second.pending[*id] = {consumer, *delivered_ms, *deliveries};
+    group->second.pending[*id] = {*delivered_ms, *deliveries};
     ids.push_back(*id);
     return true;
   }

@@ -37,7 +37,6 @@ struct RaftEvent {
   };
   Kind kind = Kind::kProposed;
   GroupId group = {};
-  Term term = {};  // of this node
   Index first = {};
   Index last = {};
   std::uint64_t write_id = 0;

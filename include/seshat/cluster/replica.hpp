@@ -355,7 +355,7 @@ class Replica {
   }
   // Call it only if has_listener().
   void report(RaftEvent::Kind kind, Index first, Index last, std::uint64_t write_id = 0) const {
-    environment_.listener->on_event({kind, group_, raft_.current_term(), first, last, write_id});
+    environment_.listener->on_event({kind, group_, first, last, write_id});
   }
   void report(RequestEvent::Kind kind, const Waiter& read, std::uint64_t round = 0) const {
     environment_.listener->on_request({kind, read.traced().id, group_, round});

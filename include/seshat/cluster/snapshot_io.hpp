@@ -87,8 +87,7 @@ struct SnapshotTransferOptions {
 };
 
 struct SnapshotProgress {
-  std::uint64_t sent_bytes = 0;  // in all attempts
-  std::uint64_t sent_chunks = 0;
+  std::uint64_t sent_bytes = 0;   // in all attempts
   std::uint64_t connections = 0;  // attempts
   bool unreadable = false;        // the reader failed; a retry would not help
 };

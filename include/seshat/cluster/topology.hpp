@@ -131,9 +131,6 @@ struct MemberStatus {
 
 // The members that the system group lists, each with its last report.
 struct ClusterStatus {
-  std::string cluster_id;  // empty: not known yet
-  std::uint64_t membership_version = 0;
-  NodeId system_leader;  // 0: none known
   std::vector<MemberStatus> members;
 };
 

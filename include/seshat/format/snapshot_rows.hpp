@@ -36,7 +36,6 @@ struct SnapshotRows {
 class SnapshotReader {
  public:
   virtual ~SnapshotReader() = default;
-  [[nodiscard]] virtual const SnapshotMetadata& metadata() const = 0;
   // Returns rows that follow `after_key` (empty: from the beginning) until `max_size_bytes` is
   // reached, but at least one row if there is any.
   [[nodiscard]] virtual Result<SnapshotRows> read(std::string_view after_key,

@@ -755,9 +755,6 @@ inline bool ClusterMember::reaches_majority(const Replica& replica) const {
 inline ClusterStatus ClusterMember::status(const NodeStatus& own) const {
   ClusterStatus status;
   if (!membership_.record()) return status;
-  status.cluster_id = membership_.record()->cluster_id;
-  status.membership_version = membership_.record()->membership_version;
-  status.system_leader = replica_->raft().leader();
   for (const auto& [member, info] : membership_.record()->members) {
     MemberStatus& entry = status.members.emplace_back();
     entry.info = info;

@@ -75,7 +75,6 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   void count_sent(std::size_t size_bytes) {
     const std::lock_guard lock(mutex_);
     progress_.sent_bytes += size_bytes;
-    ++progress_.sent_chunks;
   }
   void settle(Result<Index> result);
   void lose(const SnapshotStream& stream, const std::string& reason, bool hopeless);

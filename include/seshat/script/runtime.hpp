@@ -433,7 +433,6 @@ class Text {
     bytes_.append(times, c);
   }
   void append(char c) { append(std::string_view(&c, 1)); }
-  [[nodiscard]] const std::string& bytes() const { return bytes_; }
   [[nodiscard]] std::string& bytes() { return bytes_; }
   int push() {
     push_text(lua_, bytes_);

@@ -9,7 +9,7 @@
 // took `slower_than_ms`. For the last of these, every request is recorded while it runs.
 //
 // Cost:    one branch for each request while nothing is traced. At most kMaxPerSecond traces are
-//          made from samples and slow requests; others are counted in left_out().
+//          made from samples and slow requests; others are left out.
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUEST_TRACES_HPP
 #define SESHAT_SERVER_REQUEST_TRACES_HPP
@@ -96,7 +96,6 @@ class RequestTraces {
     }
     const bool is_full = pending_.size() >= kMaxPending;
     if (!traced.is_asked && (is_full || !limit_.try_take(request.ended_us))) {
-      ++left_out_;
       recorder_->forget(traced.id);
       return recorder_->end();
     }
@@ -133,7 +132,6 @@ class RequestTraces {
     });
   }
   [[nodiscard]] const std::deque<RequestTrace>& recent() const { return recent_; }  // newest first
-  [[nodiscard]] std::uint64_t left_out() const { return left_out_; }
 
  private:
   struct Pending {
@@ -151,7 +149,6 @@ class RequestTraces {
   std::uint64_t slower_than_us_ = 0;
   std::uint64_t requests_ = 0;
   RateLimit limit_{kMaxPerSecond};  // of samples and slow requests
-  std::uint64_t left_out_ = 0;
   std::deque<Pending> pending_;
   std::deque<RequestTrace> recent_;
 };

@@ -83,15 +83,11 @@ class RowTable {
   }
   // Approximate memory of a row in addition to its bytes.
   static constexpr std::size_t kRowOverheadBytes = 96;
-  // The row for this key. A missing one is created, marked as deleted; `made` reports whether it
-  // was.
-  [[nodiscard]] Row& at(std::string_view key, bool* made = nullptr) {
-    return at(hash_of(key), key, made);
-  }
-  [[nodiscard]] Row& at(std::uint64_t hash, std::string_view key, bool* made = nullptr) {
+  // The row for this key. A missing one is created, marked as deleted.
+  [[nodiscard]] Row& at(std::string_view key) { return at(hash_of(key), key); }
+  [[nodiscard]] Row& at(std::uint64_t hash, std::string_view key) {
     bool is_new = false;
     Row& row = row_of(hash, key, is_new);
-    if (made != nullptr) *made = is_new;
     if (is_new) row.set_key(key);
     return row;
   }

@@ -157,7 +157,6 @@ class CheckpointReader final : public SnapshotReader {
                    std::unique_ptr<OpenCheckpoint> checkpoint)
       : kept_(std::move(kept)), checkpoint_(std::move(checkpoint)) {}
 
-  [[nodiscard]] const SnapshotMetadata& metadata() const override { return kept_->metadata; }
   [[nodiscard]] Result<SnapshotRows> read(std::string_view after_key,
                                           std::size_t max_size_bytes) override;
 

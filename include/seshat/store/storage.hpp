@@ -69,8 +69,7 @@ struct StoreStats : StoreMeasurements {
   std::uint64_t unsynced_age_ms = 0;  // age of the oldest write that is not durable
   std::uint64_t batches = 0;          // of log writes
   std::uint64_t syncs = 0;            // of these batches
-  std::uint64_t applied_batches = 0;
-  std::uint64_t written_rows = 0;  // changed rows written to RocksDB
+  std::uint64_t written_rows = 0;     // changed rows written to RocksDB
   std::uint64_t log_cuts = 0;
   std::uint64_t reclaims = 0;  // passes that deleted log entries
   std::uint64_t snapshots_built = 0;

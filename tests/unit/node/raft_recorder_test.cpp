@@ -30,7 +30,7 @@ struct Node {
           std::uint64_t write_id = 0) {
     time.us = us;
     if (recorder.is_listening) {
-      recorder.on_event({kind, kGroup, Term{1}, Index{first}, Index{last}, write_id});
+      recorder.on_event({kind, kGroup, Index{first}, Index{last}, write_id});
     }
   }
   void receive(std::uint64_t us, const raft::Message& message) {

@@ -70,7 +70,6 @@ SnapshotOffer offer_of(std::uint64_t to, std::uint64_t group, std::uint64_t inde
 class MemoryReader final : public SnapshotReader {
  public:
   explicit MemoryReader(Rows rows) : rows_(std::move(rows)) {}
-  const SnapshotMetadata& metadata() const override { return metadata_; }
   Result<SnapshotRows> read(std::string_view after_key, std::size_t max_size_bytes) override {
     overlapped = inside_.exchange(true) || overlapped;
     gate.pass();
@@ -96,7 +95,6 @@ class MemoryReader final : public SnapshotReader {
 
  private:
   const Rows rows_;
-  SnapshotMetadata metadata_;
   std::atomic<bool> inside_ = false;
 };
 

@@ -32,11 +32,8 @@ bool same(const RowTable& table, const Model& model) {
 TEST_CASE("a table finds what was put there last, and nothing else", "[row_table]") {
   RowTable table;
   CHECK(table.find("a") == nullptr);
-  bool made = false;
-  table.at("a", &made).set("1");
-  CHECK(made);
-  table.at("a", &made).set("22");
-  CHECK_FALSE(made);
+  table.at("a").set("1");
+  table.at("a").set("22");
   CHECK(table.find("a")->value() == "22");
   CHECK(table.find("a")->size_bytes() == 3);
   CHECK(table.find("b") == nullptr);

@@ -230,7 +230,7 @@ TEST_CASE("entries whose keys are in memory are applied at once, others not at a
   const std::vector<raft::Entry> log = {set(101, "key77", "2"), set(102, "key77", "3")};
   node.append(kData, write(1, log));
   CHECK_FALSE(node->apply_now(kData, {log[0]}, {}));  // only the disk can tell whether it is there
-  CHECK(node->stats().applied_batches == 0);
+  CHECK(node->stats().apply_times.count() == 0);
   node.apply(kData, {log[0]});
   const auto outcomes = node->apply_now(kData, {log[1]}, {});
   REQUIRE(outcomes);

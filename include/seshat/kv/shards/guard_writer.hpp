@@ -16,7 +16,6 @@ namespace seshat {
 
 class GuardWriter {
  public:
-  [[nodiscard]] const Guard& operator*() const { return *guard_; }
   [[nodiscard]] const Guard* operator->() const { return guard_.get(); }
   [[nodiscard]] const SharedGuard& shared() const { return shared_; }
 
