@@ -491,11 +491,13 @@ TEST_CASE("a dead node takes only its own shards with it", "[shards]") {
   REQUIRE(is_balanced(cluster, 1));
   Client client = forwarded(cluster, 1);
   const std::vector<Placed> placed = placement(cluster, 1);
+  const auto killed = SteadyClock::now();
   cluster.kill(3);
   const std::vector<std::string> keys = keys_of_all_shards();
   for (std::size_t i = 0; i < keys.size(); ++i) {
     const std::string expected = placed[i].leader == 3 ? "-NOQUORUM" : "(nil)";
     CHECK(eventually(10s, [&] { return client.ask("GET", keys[i]).starts_with(expected); }));
+    if (placed[i].leader == 3) CHECK(since(killed) > 500ms);  // not while an election could help
   }
   // New clients of Redis Cluster can connect, and are not given a part of the keys for all.
   CHECK_THAT(client.ask("CLUSTER", "INFO"), ContainsSubstring("cluster_state:ok"));

@@ -182,6 +182,7 @@ class Placement {
     bool is_removed = false;
     std::uint64_t replicas_so_far = 0;
     Leadership remote;
+    std::uint64_t had_quorum_at_ms = 0;
     // While this node leads
     std::uint64_t next_check_ms = 0;
     Index committed_at_check;
@@ -532,6 +533,8 @@ inline std::vector<GroupId> Placement::refresh() {
         reached_at_ms_[node] = environment_.clock.now_ms();
     }
   }
+  if (shards_.empty()) return {};
+  const std::uint64_t now_ms = environment_.clock.now_ms();
   std::vector<GroupId> changed;
   for (Shard& shard : shards_) {
     const raft::Raft& raft = shard.replica->raft();
@@ -540,7 +543,10 @@ inline std::vector<GroupId> Placement::refresh() {
                        log_end <= shard.members_at && !raft.is_leader();
     const bool is_member = raft.is_leader() || raft.configuration().has(self());
     const bool has_replica = is_member && !shard.is_removed && !raft.is_empty();
-    const Leadership remote = has_replica ? Leadership{} : reported_leadership(shard);
+    Leadership remote = has_replica ? Leadership{} : reported_leadership(shard);
+    // Clients do not retry after NOQUORUM. So wait as long as a replica would: connections may be new.
+    if (!remote.lacks_quorum) shard.had_quorum_at_ms = now_ms;
+    remote.lacks_quorum = now_ms - shard.had_quorum_at_ms > raft.config().election_timeout_max_ms;
     if (has_replica == shard.has_replica && remote == shard.remote) continue;
     if (has_replica) ++shard.replicas_so_far;
     shard.has_replica = has_replica;
