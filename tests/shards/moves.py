@@ -230,7 +230,7 @@ def a_move_says_why_it_waits_and_can_be_cancelled():
         assert eventually(lambda: "waiting: shard 4 has no leader" in administer(node, "shards"))
         assert eventually(lambda: has_metric(node, "move_waiting 1"))
         assert "another change is under way" in node.seshat("reshard", 5).stderr
-        administer(node, "move", "--cancel")
+        assert "cancelled at 0%" in administer(node, "move", "--cancel")
         assert eventually(lambda: cluster.moves()["state"] == b"cancelled")  # a follower learns it after the leader
         same(client("GET", "key"), b"value")
         # A shard without a leader does not let the others do their parts.

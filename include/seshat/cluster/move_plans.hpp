@@ -192,6 +192,8 @@ inline void decide(ShardMap& map, bool has_moved, std::uint64_t epoch) {
                      "another change is under way (" + map.plan->goal +
                          "): wait for it, or end it with seshat reshard --cancel"};
   }
+  if (cancels && map.plan && map.plan->is_cancelled)
+    return CallReply{CallStatus::kAccepted, "plan " + std::to_string(map.plan->number)};
   if (cancels) return CallReply{CallStatus::kAccepted, "nothing is moving"};
   const Result<ShardMap> next = detail::with_plan(map, request);
   if (!next) return CallReply{CallStatus::kRefused, next.error().text};

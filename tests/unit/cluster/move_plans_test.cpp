@@ -78,5 +78,15 @@ TEST_CASE("the rules get stricter before a key moves, and return if none has", "
   CHECK(rules_of(leader.map) == KeyScope::Kind::kAll);
 }
 
+TEST_CASE("a plan that is cancelled between two moves is named in the answer", "[move_plans]") {
+  const AdminRequest cancel{.action = AdminAction::kCancelMoves, .node = {}};
+  Leader leader{founding_map(1)};
+  leader.step(reshard(2));
+  leader.step(cancel);
+  REQUIRE_FALSE(is_moving(leader.map));
+  CHECK(move_plans::answer_to(leader.map, cancel)->reason ==
+        "plan " + std::to_string(leader.map.plan->number));
+}
+
 }  // namespace
 }  // namespace seshat::move_plans_test
