@@ -71,7 +71,7 @@ class Database {
   struct Options {
     std::string
         data_dir;  // is created if it does not exist; only one database at a time can open it
-    std::uint64_t memory_mb = 256;
+    std::uint64_t memory_mb = 256;  // of the whole process; above it, the caches shrink
 
     // An address such as "127.0.0.1:6379", at which Redis clients are served as well. Empty: none.
     std::string client_addr = {};
@@ -155,7 +155,7 @@ class Database {
     return wait<Rows>([&](auto done) { scan(prefix, std::move(done)); });
   }
   // Any Redis command that docs/commands.md lists: command({"INCR", "visits"}). Subscriptions are
-  // refused.
+  // refused. Each call has a new session, so SELECT, WATCH and MULTI do not affect the next one.
   Result<resp::Value> command(const std::vector<std::string_view>& words) {
     return wait<resp::Value>([&](auto done) { command(words, std::move(done)); });
   }

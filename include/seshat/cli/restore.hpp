@@ -349,7 +349,7 @@ namespace detail {
 // Follows "restored 5 keys". A node with a new data directory does not run yet.
 inline std::string next_step(const Options& options) {
   if (options.into_cluster) return {};
-  return "; start the node with: seshat --data-dir " + options.data_dir +
+  return "; start the node with your settings, or with: seshat --data-dir " + options.data_dir +
          (options.id == 1 ? "" : " --id " + std::to_string(options.id));
 }
 

@@ -361,7 +361,7 @@ inline constexpr auto kExitTexts = std::to_array<std::string_view>({
     "refused, or the cluster was not ready in time; nothing was changed",
     "wrong usage; nothing was changed",
     "no node could be reached; nothing was changed",
-    "not done yet, but it may still happen: repeat the command, or see `seshat members`",
+    "not done yet, but it may still happen: repeat the command",
     "done, but the output could not be written",
 });
 

@@ -124,7 +124,8 @@ inline Error refusal(const FoundingPast& past, const FoundingSettings& settings)
 inline std::string ignored(const Origin& origin, const FoundingSettings& settings) {
   return std::string(settings.join_addr.empty() ? "cluster.initial_members" : "cluster.join_addr") +
          " is ignored, because this node already belongs to a cluster: " + show(origin) +
-         ". To start over, give it an empty data directory (node.data_dir)";
+         ". You can remove the setting: it counts only with an empty data directory "
+         "(node.data_dir)";
 }
 
 inline std::string other_shards(const FoundingPast& past, const FoundingSettings& settings) {

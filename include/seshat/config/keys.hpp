@@ -605,8 +605,9 @@ inline constexpr auto kKeys = std::to_array<Key>({
     integer<&Config::Limits::min_free_disk_mb>(
         "limits.min_free_disk_mb", 0, kMebi, "MB",
         "with less free disk space, refuse writes that add data"),
-    integer<&Config::Limits::max_memory_per_raft_log_mb>(
-        "limits.max_memory_per_raft_log_mb", 1, kMebi, "MB", "memory for log entries of one group"),
+    integer<&Config::Limits::max_memory_per_raft_log_mb>("limits.max_memory_per_raft_log_mb", 1,
+                                                         kMebi, "MB",
+                                                         "memory for log entries; shards share it"),
     integer<&Config::Limits::request_timeout_secs>("limits.request_timeout_secs", 1, 3600, "s",
                                                    "a request fails after this time"),
     integer<&Config::Limits::raft_rpc_timeout_secs>("limits.raft_rpc_timeout_secs", 1, 3600, "s",

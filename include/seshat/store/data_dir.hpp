@@ -17,9 +17,11 @@
 #define SESHAT_STORE_DATA_DIR_HPP
 
 #include <rocksdb/env.h>
+#include <unistd.h>
 
 #include <algorithm>
 #include <array>
+#include <cerrno>
 #include <filesystem>
 #include <memory>
 #include <string>
@@ -144,6 +146,12 @@ class DataDir {
     }
     std::vector<std::string> names;
     const rocksdb::Status status = env_->GetChildren(path_, &names);
+    // RocksDB also says NotFound if the permission is missing.
+    if (status.IsNotFound() && ::access(path_.c_str(), R_OK | X_OK) != 0 && errno == EACCES) {
+      return Error{
+          "the data directory " + path_ +
+          " can't be read: permission denied. It must belong to the user that runs this node"};
+    }
     if (!status.ok()) {
       return Error{"the data directory " + path_ + " can't be read: " + status.ToString()};
     }
