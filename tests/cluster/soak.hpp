@@ -154,7 +154,7 @@ struct NodeSample {
   double tables = 0;         // on disk
   double disk_mb = 0;
   double raft_log_mb = 0;  // entries in memory
-  double term = 0;         // the sum of both groups; -1 if the node did not answer
+  double term = 0;         // the sum of all groups; -1 if the node did not answer
 };
 
 struct NodeColumn {
@@ -306,6 +306,9 @@ inline Arguments PacedClient::request(const Operation& operation) const {
   const std::string key = key_name(operation.key);
   switch (operation.verb) {
     case Verb::kSet:
+      if (operation.serial % 50 == 0) {  // usually over two shards
+        return {"MSET", key, value_of(operation.key, operation.serial), "mark of " + key, "1"};
+      }
       return {"SET", key, value_of(operation.key, operation.serial)};
     case Verb::kDel:
       return {"DEL", key};
@@ -483,9 +486,13 @@ inline NodeSample sample_node(Cluster& cluster, int node) {
   const std::optional<Info> raft = cluster.info(node, "raft");
   sample.term = -1;
   if (!raft) return sample;
-  sample.raft_log_mb = static_cast<double>(number(*raft, "raft_group_1_log_memory_bytes")) / 1e6;
-  sample.term =
-      static_cast<double>(number(*raft, "raft_group_0_term") + number(*raft, "raft_group_1_term"));
+  sample.term = 0;
+  for (int group = 0;; ++group) {
+    const std::string prefix = "raft_group_" + std::to_string(group);
+    if (!raft->contains(prefix + "_term")) break;
+    sample.term += static_cast<double>(number(*raft, prefix + "_term"));
+    sample.raft_log_mb += static_cast<double>(number(*raft, prefix + "_log_memory_bytes")) / 1e6;
+  }
   return sample;
 }
 

@@ -1,5 +1,5 @@
-// Three nodes under constant load for SOAK_SECONDS: memory, files and latency must not grow. The test is
-// hidden, and runs with `make soak`.
+// Three nodes with 12 shards and SQL under constant load for SOAK_SECONDS: memory, files and latency
+// must not grow. The test is hidden, and runs with `make soak`.
 //
 //   |  warm-up  |  middle third  |  last third  |     compares the last third with the middle one
 //
@@ -42,6 +42,64 @@ std::vector<Behavior> behaviors() {
   behaviors.push_back({.batch = 1000});
   return behaviors;
 }
+
+constexpr int kShards = 12;
+
+// Waits until the leaders are spread evenly. After that, no term may change.
+bool has_even_leaders(const Cluster& cluster) {
+  const auto leads_its_share = [&](int node) {
+    const Info raft = cluster.info(node, "raft").value();
+    int led = 0;
+    for (int shard = 2; shard < 2 + kShards; ++shard) {  // group 1 has the users
+      if (raft.at("raft_group_" + std::to_string(shard) + "_role") == "leader") ++led;
+    }
+    return led == kShards / 3;
+  };
+  return eventually(60s, [&] { return std::ranges::all_of(cluster.nodes(), leads_its_share); });
+}
+
+// 20 transactions per second from pgbench. Each increments a row, and a key with at_commit.
+class SqlLoad {
+ public:
+  SqlLoad(const Cluster& cluster, Port port) : cluster_(cluster), port_(std::to_string(port)) {
+    REQUIRE(eventually(60s, [&] { return query("SELECT 1").done(); }));
+    REQUIRE(query("CREATE TABLE counts AS SELECT generate_series(1, 1000) id, 0 n").done());
+  }
+
+  void start(int seconds) {
+    const std::string script = (cluster_.dir() / "load.sql").string();
+    write_text(script,
+               "\\set id random(1, 1000)\n"
+               "BEGIN;\n"
+               "UPDATE counts SET n = n + 1 WHERE id = :id;\n"
+               "SELECT seshat.at_commit('INCR', 'count ' || :id);\n"
+               "COMMIT;\n");
+    pgbench_.emplace(
+        std::vector<std::string>{"pgbench", "--host=127.0.0.1", "--port=" + port_, "--no-vacuum",
+                                 "--client=2", "--rate=20", "--time=" + std::to_string(seconds),
+                                 "--file=" + script},
+        cluster_.dir() / "pgbench.log");
+  }
+
+  void check() {
+    CHECK(pgbench_->wait(60s) == ExitStatus{0, 0});
+    const std::string log = read_text(cluster_.dir() / "pgbench.log");
+    report(log);
+    CHECK_THAT(log, ContainsSubstring("processed: " + query("SELECT sum(n) FROM counts").output));
+    CHECK(
+        query("SELECT count(*) FROM counts WHERE n <> coalesce(seshat.get('count ' || id)::int, 0)")
+            .output == "0\n");
+  }
+
+ private:
+  [[nodiscard]] Finished query(const std::string& text) const {
+    return run({"psql", "--host=127.0.0.1", "--port=" + port_, "-XAtc", text}, 60s);
+  }
+
+  const Cluster& cluster_;
+  const std::string port_;
+  std::optional<Process> pgbench_;
+};
 
 // The results since the last sample, and the resources that the nodes use now.
 struct Sample {
@@ -287,10 +345,24 @@ TEST_CASE("under load for SOAK_SECONDS, memory, files, threads and latency stay 
   REQUIRE(seconds >= 15);
   // A small cache is full before the warm-up ends. A cache of 256 MB would grow all the time, which
   // looks like a leak.
-  Cluster cluster({.settings = {{"storage.block_cache_mb", "16"}}});
+  Cluster cluster({.started = false,
+                   .settings = {{"storage.block_cache_mb", "16"},
+                                {"cluster.shards", std::to_string(kShards)},
+                                {"client.on_follower", "\"forward\""},
+                                {"sql.enabled", "true"}}});
+  std::map<int, ReservedPort> sql_ports;
+  for (const int node : cluster.nodes()) {
+    const std::string address = "127.0.0.1:" + std::to_string(sql_ports[node].number());
+    cluster.set_settings(node, {{"sql.addr", '"' + address + '"'}});
+  }
+  cluster.start_all();
   REQUIRE(cluster.settled());
+  SqlLoad sql(cluster, sql_ports[1].number());
+  REQUIRE(has_even_leaders(cluster));
+  sql.start(seconds);
   Soak soak(cluster, seconds, setting("SOAK_RATE", 1500));
   soak.run();
+  sql.check();
   CHECK(cluster.caught_up());
   check_load(soak);
   for (const int node : cluster.nodes()) check_node(soak, node);
