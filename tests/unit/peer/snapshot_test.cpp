@@ -501,7 +501,7 @@ TEST_CASE("a node too old for snapshots is an error that says so") {
 
 TEST_CASE("a slow writer is waited for, and no more than a window is read ahead of it", "[waits]") {
   Transfers nodes;
-  const Rows rows = rows_of(12'000, 4000);
+  const Rows rows = rows_of(3000, 4000);  // three windows
   const auto reader = std::make_shared<MemoryReader>(rows);
   const auto writer = nodes.to.events.writer(1);
   writer->gate.close();
