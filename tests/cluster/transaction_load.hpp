@@ -41,13 +41,8 @@ namespace seshat::tests {
 
 class TransactionLoad {
  public:
-  enum class Commands : std::uint8_t {
-    kAll,
-    kStrings,  // without hashes, sorted sets and scripts, which release 0.3.0 did not have
-  };
   // `clocks` is null if the test does not change clocks.
-  explicit TransactionLoad(const Cluster& cluster, const Clocks* clocks = nullptr,
-                           Commands commands = Commands::kAll);
+  explicit TransactionLoad(const Cluster& cluster, const Clocks* clocks = nullptr);
   TransactionLoad(const TransactionLoad&) = delete;
   TransactionLoad& operator=(const TransactionLoad&) = delete;
   ~TransactionLoad() { stop(); }
@@ -96,7 +91,7 @@ class TransactionLoad {
   [[nodiscard]] test::FamilyType type_of(const std::string& family) const;
   void run(Recorder& recorder);
   [[nodiscard]] bool draws_script(Recorder& recorder) const {
-    return script::kIsAvailable && commands_ == Commands::kAll && recorder.random.chance(125);
+    return script::kIsAvailable && recorder.random.chance(125);
   }
   void perform(Recorder& recorder, const Script& script);
   void watch_and_write(Recorder& recorder, const Script& script);
@@ -112,7 +107,6 @@ class TransactionLoad {
 
   std::vector<std::unique_ptr<Recorder>> recorders_;
   const Clocks* clocks_;
-  const Commands commands_;
   std::atomic<std::uint64_t> drawn_{0};
   std::atomic<std::size_t> transactions_{0};
   std::atomic<std::size_t> watches_refused_{0};
@@ -123,9 +117,8 @@ class TransactionLoad {
 // Bodies
 // =================================================================================================
 
-inline TransactionLoad::TransactionLoad(const Cluster& cluster, const Clocks* clocks,
-                                        Commands commands)
-    : clocks_(clocks), commands_(commands) {
+inline TransactionLoad::TransactionLoad(const Cluster& cluster, const Clocks* clocks)
+    : clocks_(clocks) {
   for (std::uint64_t i = 0; i < kClients; ++i) {
     recorders_.push_back(std::make_unique<Recorder>(cluster.ports(), i));
   }
@@ -143,7 +136,6 @@ inline void TransactionLoad::stop() {
 
 inline test::FamilyType TransactionLoad::type_of(const std::string& family) const {
   using Type = test::FamilyType;
-  if (commands_ == Commands::kStrings) return Type::kStrings;
   switch (std::stoull(family.substr(1)) % 4) {
     case 1:
       return Type::kHash;

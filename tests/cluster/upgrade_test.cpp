@@ -99,8 +99,7 @@ TEST_CASE("a cluster of the last release is upgraded under load without an error
   // Release 0.2.0 had no transactions. In that case, they start after the upgrade.
   std::unique_ptr<TransactionLoad> transactions;
   if (cluster.cluster_client().ask("INCR", "counter") == ":1") {
-    transactions =
-        std::make_unique<TransactionLoad>(cluster, nullptr, TransactionLoad::Commands::kStrings);
+    transactions = std::make_unique<TransactionLoad>(cluster);
   }
   std::vector<int> order = cluster.followers();
   order.push_back(cluster.leader());
@@ -114,7 +113,7 @@ TEST_CASE("a cluster of the last release is upgraded under load without an error
            " ms without an acknowledged write");
   }
   REQUIRE(serves_new_commands(cluster));
-  // Database 1 is new. Emptying it must not touch the keys of the load.
+  // Emptying database 1 must not touch the keys of the load.
   auto client = cluster.client(cluster.leader());
   CHECK(client.ask("SELECT", "1") == "+OK");
   CHECK(client.ask("SET", "k", "v") == "+OK");
@@ -218,20 +217,6 @@ TEST_CASE(
   cluster.start_all();
   REQUIRE(cluster.settled(60s));
   CHECK(cluster.has_members({1, 2, 3}));
-}
-
-TEST_CASE("the last release refuses a directory with many shards, and leaves it intact",
-          "[.upgrade]") {
-  Cluster cluster({.nodes = 1, .settings = {{"cluster.shards", "12"}}});
-  REQUIRE(cluster.cluster_client().ask("SET", "a", "1") == "+OK");
-  cluster.kill(1);
-  const Finished old = run({required_variable("SESHAT_LAST_RELEASE"), "--data-dir",
-                            cluster.data_dir(1).string(), "--client-addr", cluster.client_addr(1)},
-                           20s);
-  CHECK(old.status == ExitStatus{1, 0});
-  CHECK_THAT(old.output, ContainsSubstring("run the newer seshat that wrote it"));
-  cluster.start(1);
-  CHECK(cluster.cluster_client().ask("GET", "a") == "1");
 }
 
 }  // namespace

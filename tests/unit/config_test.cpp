@@ -1137,6 +1137,20 @@ TEST_CASE("a configuration with every key of release 0.2.0 still loads") {
   CHECK(lines_of(old.problems).empty());
 }
 
+TEST_CASE("every setting of release 1.0.0 still exists, and takes its default of that release") {
+  const std::string text = read_example("tests/compat/1.0.0.toml");
+  CHECK(lines_of(load(text).problems).empty());
+  std::istringstream lines(text);
+  std::string section;
+  for (std::string line; std::getline(lines, line);) {
+    if (line.starts_with("[")) section = line.substr(1, line.size() - 2);
+    if (section.empty() || !line.starts_with("# ")) continue;
+    const std::string path = section + "." + line.substr(2);
+    CAPTURE(path);
+    CHECK(std::ranges::count(seshat::config::keys(), path, &Key::path) == 1);
+  }
+}
+
 TEST_CASE("seshat.toml.example has every key in the order of the table, with a comment before it") {
   std::istringstream lines(example_with_defaults_set());
   std::string previous;

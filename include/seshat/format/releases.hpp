@@ -1,7 +1,7 @@
 // seshat/format/releases.hpp - the formats of each version, to tell whether an older version could
 // read what a newer one has written.
 //
-//   can_read("0.2.0", "0.5.0")     false: 0.5.0 writes newer records and operations
+//   can_read("0.2.0", "1.0.0")     false: 1.0.0 writes newer records and operations
 //
 // Whenever a format changes, the version has to change, too (version.hpp). The static_assert below
 // and tests/unit/format/releases_test.cpp fail otherwise.
@@ -32,7 +32,8 @@ struct Release {
 inline constexpr auto kReleases = std::to_array<Release>({
     {"0.1.0", 1, 1, 1},
     {"0.2.0", 2, 1, 2},
-    {"0.5.0", 6, 5, 6},
+    {"0.5.0", 6, 5, 6},  // the last builds before 1.0.0
+    {"1.0.0", 6, 5, 6},
 });
 
 static_assert(
@@ -42,10 +43,13 @@ static_assert(
     "a format or the version has changed: raise the version in version.hpp, and add a row "
     "to kReleases");
 
-// Returns null for a version that this program does not know.
+// Returns null for a version that this program does not know. From 1.0.0 on, a patch release has the
+// formats of its minor release.
 [[nodiscard]] constexpr const Release* find_release(std::string_view version) {
   for (const Release& release : kReleases) {
-    if (release.version == version) return &release;
+    const std::string_view minor = release.version.substr(0, release.version.rfind('.') + 1);
+    if (minor.starts_with("0.") ? version == release.version : version.starts_with(minor))
+      return &release;
   }
   return nullptr;
 }

@@ -595,7 +595,7 @@ inline constexpr auto kDumpTable = in_group("generic", std::to_array<Command>({
          "seconds] [FREQ@5.0.0 frequency=integer]"},
     {.name = "seshat.xrestore", .write = &xrestore, .arity = -3,
      .flags = kWrite | kDangerous | kDenyOom | kChecksSizes, .keys = {1, 1, 1, "RW update"},
-     .since = "0.5.0", .complexity = "O(N) where N is the number of parts",
+     .since = "1.0.0", .complexity = "O(N) where N is the number of parts",
      .summary = "Adds entries, groups and consumers from a backup to a stream",
      .arguments = "key part ..."},
 }));

@@ -36,10 +36,10 @@ std::string definitions(const std::string& schema) {
   return definitions;
 }
 
-// The hash of proto/seshat.proto in each version since 0.5.0. Add a row for each new version, and
+// The hash of proto/seshat.proto in each version since 1.0.0. Add a row for each new version, and
 // never change the row of a release.
 const std::map<std::string, std::uint64_t> kSchemas = {
-    {"0.5.0", 0x7b71ce606ee3f3a2},
+    {"1.0.0", 0x7b71ce606ee3f3a2},
 };
 
 }  // namespace
@@ -70,10 +70,11 @@ TEST_CASE("each version is newer than the one before, and its formats, too", "[f
 }
 
 TEST_CASE("an older release reads newer data only if no format has changed", "[format]") {
-  CHECK(can_read("0.5.0", "0.2.0"));
-  CHECK_FALSE(can_read("0.2.0", "0.5.0"));
+  CHECK(can_read("1.0.0", "0.2.0"));
+  CHECK_FALSE(can_read("0.2.0", "1.0.0"));
   CHECK(can_read("0.2.0", "0.2.0"));
-  CHECK_FALSE(can_read("0.5.0", "99.0.0"));
+  CHECK(can_read("1.0.0", "1.0.99"));
+  CHECK_FALSE(can_read("1.0.0", "99.0.0"));
 }
 
 TEST_CASE("a data directory says which version has written it", "[format]") {

@@ -134,6 +134,7 @@ A step looks at one byte of a pattern. The number of subscriptions has no limit;
 ## Different
 
 These commands do not do all that they do in Redis 7.4. `tests/redis/differences.txt` has the details of replies.
+With many shards, [more differences](shards.md#what-changes-for-programs) apply.
 
 | command | difference |
 |---|---|
@@ -166,8 +167,8 @@ search and pgvector work. Other commands of Redis 8 and Valkey that this page do
 |---|---|
 | `SAVE`, `BGREWRITEAOF` | every write is on disk when it is acknowledged; use `seshat backup` for copies |
 | `REPLICAOF`, `SLAVEOF`, `PSYNC`, `FAILOVER`, `RESTORE-ASKING` | nodes replicate by Raft; use `seshat join`, `seshat leave` and `seshat transfer-leader` |
-| `CLUSTER ADDSLOTS`, `CLUSTER ADDSLOTSRANGE`, `CLUSTER BUMPEPOCH`, `CLUSTER COUNT-FAILURE-REPORTS`, `CLUSTER DELSLOTS`, `CLUSTER DELSLOTSRANGE`, `CLUSTER FAILOVER`, `CLUSTER FLUSHSLOTS`, `CLUSTER FORGET`, `CLUSTER MEET`, `CLUSTER REPLICAS`, `CLUSTER REPLICATE`, `CLUSTER RESET`, `CLUSTER SAVECONFIG`, `CLUSTER SET-CONFIG-EPOCH`, `CLUSTER SETSLOT`, `CLUSTER SLAVES` | one shard has all slots, and [members](membership.md) change with the commands above |
-| `MIGRATE` | use `DUMP` and `RESTORE`, or [`seshat import`](backup.md#moving-from-redis-and-back) |
+| `CLUSTER ADDSLOTS`, `CLUSTER ADDSLOTSRANGE`, `CLUSTER BUMPEPOCH`, `CLUSTER COUNT-FAILURE-REPORTS`, `CLUSTER DELSLOTS`, `CLUSTER DELSLOTSRANGE`, `CLUSTER FAILOVER`, `CLUSTER FLUSHSLOTS`, `CLUSTER FORGET`, `CLUSTER MEET`, `CLUSTER REPLICAS`, `CLUSTER REPLICATE`, `CLUSTER RESET`, `CLUSTER SAVECONFIG`, `CLUSTER SET-CONFIG-EPOCH`, `CLUSTER SETSLOT`, `CLUSTER SLAVES` | `seshat reshard` moves [slots](shards.md), and [members](membership.md) change with the commands above |
+| `MIGRATE` | use `DUMP` and `RESTORE`, or [`seshat import`](moving.md) |
 | `MODULE LOAD`, `MODULE LOADEX`, `MODULE UNLOAD` | there are no modules |
 | `MEMORY DOCTOR`, `MEMORY MALLOC-STATS`, `MEMORY PURGE`, `MEMORY STATS`, `LATENCY GRAPH` | use `INFO memory`, `LATENCY HISTOGRAM` and [metrics](monitoring.md) |
 | `DEBUG`, `SCRIPT DEBUG`, `PFSELFTEST`, `LOLWUT` | of use only to the developers of Redis |
@@ -185,8 +186,7 @@ inline std::string commands_page() {
     for (const Command& subcommand : command.subcommands) add(subcommand);
   }
   std::string page = "# Commands\n\n" + std::to_string(count) + R"( commands, subcommands included.
-This page is made from the tables of commands (`include/seshat/kv/commands/*.hpp` and
-`include/seshat/server/commands/*.hpp`); a test compares them.
+`COMMAND DOCS NAME` also gives the cost of a command. `tests/unit/server/commands_page.hpp` generates this page.
 
 `since` is the version of Redis that introduced a command; for `SESHAT.*` it is a version of Seshat.
 Options, replies and errors are those of Redis 7.4, with [exceptions](#different). Some commands are
@@ -201,11 +201,10 @@ Options, replies and errors are those of Redis 7.4, with [exceptions](#different
 | `cluster` | answered when the cluster has done it |
 )";
   for (const auto& [group, commands] : groups) {
-    page += "\n## " + group + "\n\n| command | | kind | since | |\n|---|---|---|---|---|\n";
+    page += "\n## " + group + "\n\n| command | | kind | since |\n|---|---|---|---|\n";
     for (const Command* command : commands) {
       page += "| `" + usage_of(*command) + "` | " + std::string(command->summary) + " | " +
-              std::string(kind_of(*command)) + " | " + std::string(command->since) + " | " +
-              std::string(command->complexity) + " |\n";
+              std::string(kind_of(*command)) + " | " + std::string(command->since) + " |\n";
     }
     page += notes_on(group);
   }

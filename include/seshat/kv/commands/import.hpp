@@ -91,18 +91,18 @@ inline constexpr std::uint32_t kForTool = kAdmin | kNoScript | kNoMulti;
 // clang-format off
 inline constexpr auto kImportCommands = in_group("server", std::to_array<Command>({
     {.name = "seshat.import|apply", .write = &apply, .arity = -5,
-     .flags = kForTool | kDenyOom | kChecksSizes, .since = "0.5.0",
+     .flags = kForTool | kDenyOom | kChecksSizes, .since = "1.0.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies a batch of `seshat import --follow` once",
      .arguments = "slot expected-mark next-mark [(command: db count word ...) ...]",
      .reach = Reach::kSlot},
-    {.name = "seshat.import|mark", .read = &mark, .arity = 3, .flags = kForTool, .since = "0.5.0",
+    {.name = "seshat.import|mark", .read = &mark, .arity = 3, .flags = kForTool, .since = "1.0.0",
      .complexity = "O(1)",
      .summary = "Returns how far `seshat import --follow` has come in a shard",
      .arguments = "slot", .reach = Reach::kSlot},
 }));
 inline constexpr auto kTable = in_group("server", std::to_array<Command>({
-    {.name = "seshat.import", .arity = -2, .since = "0.5.0",
+    {.name = "seshat.import", .arity = -2, .since = "1.0.0",
      .complexity = "Depends on subcommand.",
      .summary = "A container for commands that import keys", .subcommands = kImportCommands},
 }));
