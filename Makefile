@@ -69,7 +69,6 @@ FUZZ_DRIVER   := $(wildcard tests/fuzz/driver/main.cpp)
 CLUSTER_SRCS  := $(sort $(wildcard tests/cluster/*.cpp))
 BENCH_SRCS    := $(sort $(wildcard tests/bench/*.cpp))
 BUDGET_SRCS   := $(sort $(wildcard tests/budget/*.cpp))
-MICRO_SRCS    := $(sort $(wildcard tests/micro/*.cpp))
 GEN           := build/gen
 # Tests that need the same headers are compiled as one unit, because most of the time goes into headers. That
 # is why each test file has a namespace of its own.
@@ -83,18 +82,16 @@ TESTS_parts   := $(filter-out $(TESTS_core) $(TESTS_store) $(TESTS_node) $(TESTS
 TESTS_sim     := $(SIM_SRCS)
 TESTS_crash   := tests/cluster/harness.cpp tests/cluster/crash_test.cpp
 TESTS_cluster := $(filter-out $(TESTS_crash),$(filter %_test.cpp,$(CLUSTER_SRCS)))
-TESTS_micro   := $(filter %_bench.cpp,$(MICRO_SRCS))
 unity          = $(patsubst %,$(GEN)/unity/%.cpp,$(1))
 CORE_UNITY    := $(call unity,core store)
 OTHER_UNITY   := $(call unity,node parts peer)
 UNITY_SRCS    := $(OTHER_UNITY) $(CORE_UNITY)
 SIM_UNITY     := $(call unity,sim)
 CLUSTER_UNITY := $(call unity,cluster crash)
-MICRO_UNITY   := $(call unity,micro) tests/micro/main.cpp
 SHIM_SRCS     := $(sort $(wildcard tests/cluster/*_shim.c))
 CATCH_MAIN    := $(wildcard tests/support/main.cpp)
 CXX_SRCS      := $(DAEMON_SRCS) $(LIBRARY_SRCS) $(CATCH_MAIN) $(UNITY_SRCS) $(SIM_UNITY) $(SIM_DRIVER) \
-                   $(SQL_DRIVER) $(FUZZ_DRIVER) $(CLUSTER_UNITY) $(BENCH_SRCS) $(BUDGET_SRCS) $(MICRO_UNITY)
+                   $(SQL_DRIVER) $(FUZZ_DRIVER) $(CLUSTER_UNITY) $(BENCH_SRCS) $(BUDGET_SRCS)
 FORMAT_SRCS   := $(HEADERS) $(sort $(wildcard src/*.cpp src/*/*.cpp docs/examples/*.cpp docs/learn/lab/*.?pp tests/*/*.cpp tests/*/*.hpp tests/*/*.c \
                    tests/*/*/*.cpp tests/*/*/*.hpp))
 
@@ -108,7 +105,7 @@ FLAGS_release := -O2
 # Sanitizers confuse g++ 12's -Wmaybe-uninitialized; the release build keeps it.
 SANITIZED     := -O1 -g1 -fno-omit-frame-pointer -Wno-maybe-uninitialized
 FLAGS_asan    := $(SANITIZED) -fsanitize=address,undefined -fno-sanitize-recover=all
-FLAGS_tsan    := $(SANITIZED) -fsanitize=thread
+FLAGS_tsan    := $(SANITIZED) -fsanitize=thread $(if $(CLANG),,-Wno-tsan)
 # toml++ is compiled in, so that libFuzzer sees where its branches lead; asan does without that.
 FLAGS_fuzz    := -O1 -g1 -fno-omit-frame-pointer -fsanitize=fuzzer-no-link,address,undefined \
                    -fno-sanitize-recover=all -UTOML_SHARED_LIB -UTOML_HEADER_ONLY -DTOML_HEADER_ONLY=1
@@ -121,7 +118,7 @@ endif
 REQUIRED  := rocksdb grpc++ libzstd
 NO_BUILD  := default help deps run cluster test bench bench-scale check check-rest portable-test lint lint-format \
                lint-layers asan tsan fuzz format uninstall clean export single-header sim-show lesson exercise \
-               slides learn-links
+               slides learn-links release deb
 ifneq ($(filter-out $(NO_BUILD),$(MAKECMDGOALS)),)
 include build/packages.mk
 endif
@@ -188,12 +185,10 @@ UNIT_BIN    := $(B)/unit_tests
 CRASH_BIN   := $(B)/crash_tests
 IO_BIN      := $(B)/portable_tests
 PORTABLE_O  := $(B)/portable/tests/unit/server/io_threads_test.o
-SIM_BIN     := $(if $(SIM_SRCS),$(if $(filter tsan,$(VARIANT)),,$(B)/sim_tests))# the simulator has only one thread
-CLUSTER_BIN := $(if $(CLUSTER_SRCS),$(B)/cluster_tests)
-BUDGET_BIN  := $(if $(BUDGET_SRCS),$(B)/budget)
-MICRO_BIN   := $(if $(MICRO_SRCS),$(B)/micro)
-DAEMON      := $(if $(DAEMON_SRCS),$(B)/seshat)
-TEST_BINS   := $(UNIT_BIN) $(CORE_BIN) $(IO_BIN) $(SIM_BIN) $(CLUSTER_BIN) $(BUDGET_BIN)
+SIM_BIN     := $(if $(filter tsan,$(VARIANT)),,$(B)/sim_tests)# the simulator has only one thread
+CLUSTER_BIN := $(B)/cluster_tests
+BUDGET_BIN  := $(B)/budget
+DAEMON      := $(B)/seshat
 
 # ---- Building ------------------------------------------------------------------------------------
 
@@ -203,7 +198,7 @@ first_build = [ -e $(1) ] || echo "building $(2): the first time takes $(3) on t
 .PHONY: default all deps run cluster
 default:
 	@[ -e $(DAEMON) ] || { [ -n "$(NANOPB)" ] && $(PKG_CONFIG) --exists $(REQUIRED); } 2>/dev/null || scripts/deps.sh --build-only
-	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
+	@$(call first_build,$(DAEMON),Seshat,3 to 4 minutes)
 	@$(MAKE) all
 
 all: $(DAEMON) ## build ./seshat; plain `make` first installs the libraries if they are missing
@@ -217,18 +212,15 @@ WITH_SQL         = $(filter-out 0 no,$(SQL))
 
 run: ## install missing packages, build, and start one node on port 6379
 	@scripts/deps.sh --run $(if $(WITH_SQL),--with-sql)
-	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
+	@$(call first_build,$(DAEMON),Seshat,3 to 4 minutes)
 	@$(MAKE) all
 	@exec ./seshat $(FOR_APPLICATIONS) $(if $(WITH_SQL),--sql.enabled true) $(ARGS)
 
 cluster: ## the same with NODES=3 nodes and SHARDS=1 shards; Ctrl-C stops them all
 	@scripts/deps.sh --run $(if $(WITH_SQL),--with-sql)
-	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
+	@$(call first_build,$(DAEMON),Seshat,3 to 4 minutes)
 	@$(MAKE) all
 	@exec scripts/cluster --nodes $(NODES) --shards $(SHARDS) $(FOR_APPLICATIONS) $(if $(WITH_SQL),--sql) $(ARGS)
-
-.PHONY: build-all
-build-all: all $(TEST_BINS) $(SHIMS) ## build the daemon and every test program
 
 # A warning in an object of an earlier build is kept in a file next to it; -Werror compiles such an object again.
 ifneq ($(WERROR),)
@@ -284,7 +276,7 @@ SEPARATE := -DSESHAT_SEPARATE_UNITS
 OG       := -Og
 $(call objects,$(UNITY_SRCS) $(CLUSTER_UNITY)) $(B)/tests/unit/%.o: private EXTRA := $(SEPARATE) $(OG)
 $(call objects,$(SIM_UNITY) $(SIM_DRIVER) $(SQL_DRIVER)): private EXTRA := $(SEPARATE) -O1
-$(call objects,$(BUDGET_SRCS) $(MICRO_UNITY)): private EXTRA := $(SEPARATE)
+$(call objects,$(BUDGET_SRCS)): private EXTRA := $(SEPARATE)
 $(MAIN_O): private EXTRA := -O0
 # src/units/ compiles the parts of a node, each once and in parallel. Requests spend most of their time in the
 # units of commands and in node.cpp. In the others, a fast build matters more than the fastest code.
@@ -357,8 +349,6 @@ $(B)/bench_load: $(call objects,$(BENCH_SRCS)) $(B)/link-flags
 # Without debug information: callgrind needs only names, and valgrind 3.19 can't read clang's DWARF 5.
 $(B)/budget: $(call objects,$(BUDGET_SRCS)) $(COMMANDS_O) $(B)/link-flags
 	$(link) -Wl,-S $(CORE_LIBS) $(LDLIBS)
-$(B)/micro: $(call objects,$(MICRO_UNITY)) $(UNITS_O) $(B)/link-flags
-	$(link) $(CATCH_LIBS) $(LINK_LIBS)
 $(B)/one/%_test: $(MAIN_O) $(B)/tests/unit/%_test.o $(UNITS_O) $(B)/link-flags
 	@mkdir -p $(@D)
 	$(link) $(CATCH_LIBS) $(LINK_LIBS)
@@ -391,17 +381,20 @@ $(B)/libseshat.a: $(LIBRARY_O)
 # Tests of database.hpp run against the library.
 $(B)/unit_tests $(B)/one/database_test $(B)/cluster_tests: $(LIBRARY_O)
 
-.PHONY: install install-program install-test deb uninstall export single-header clean help
+.PHONY: install install-program install-test deb release uninstall export single-header clean help
 install: install-program $(B)/libseshat.a ## install program, library and headers; PREFIX=/usr/local DESTDIR=
 	@$(INSTALL) library $(B) '$(REQUIRES)' '$(NANOPB_CFLAGS) $(DEFINES)' '$(NANOPB_LIBS)'
 
 install-program: all ## install only what a machine needs to run nodes
 	@$(INSTALL) program $(B)
 
-deb: ## build a Debian package in build/deb
+deb: default ## build a Debian package for this system in build/deb
 	@rm -rf build/deb
 	@$(MAKE) install-program PREFIX=/usr DESTDIR=build/deb/root ZSH_DIR=share/zsh/vendor-completions
 	@scripts/package-deb build/deb/root $(VERSION) build/deb
+
+release: ## build the packages, the source archive and the single headers in build/dist; ARGS=--help
+	@VERSION=$(VERSION) scripts/release $(ARGS)
 
 uninstall: ## remove installed files
 	@$(INSTALL) remove

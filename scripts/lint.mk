@@ -43,7 +43,7 @@ $(H)/two_units: tests/headers/everything.cpp tests/headers/main.cpp $(HEADERS) $
 # ---- Lint and format -----------------------------------------------------------------------------
 
 # Programs that `make check` does not run. Only clang checks them.
-NOT_RUN  := $(SIM_DRIVER) $(SQL_DRIVER) $(FUZZ_DRIVER) $(BENCH_SRCS) $(MICRO_UNITY)
+NOT_RUN  := $(SIM_DRIVER) $(SQL_DRIVER) $(FUZZ_DRIVER) $(BENCH_SRCS)
 # src/main.cpp is compiled as one unit here, so it contains all that src/units/ has.
 # The short form leaves it out: two_units has the same headers, and PLAIN_OK the rest.
 FOR_CLANG := $(LIBRARY_SRCS) $(if $(SHORT_LINT),$(NOT_RUN),$(CXX_SRCS))
@@ -73,7 +73,7 @@ lint-format:
 lint-layers:
 	@$(PYTHON) scripts/check-layers --self-test
 	@$(PYTHON) scripts/check-layers
-	@$(PYTHON) scripts/check-testing
+	@$(PYTHON) scripts/check-docs
 
 lint-werror:
 	@$(MAKE) WERROR=1 objects

@@ -9,16 +9,18 @@ TEST_ARG      = $(if $(TEST),'$(TEST)')
 .PHONY: test unit-test cluster-test clients-test apps-test redis-test slow-test backup-test readme-test monitoring-test header-test check asan tsan
 test: ## install missing packages, build, and run the tests for each commit
 	@scripts/deps.sh --test
-	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
+	@$(call first_build,$(DAEMON),Seshat,3 to 4 minutes)
 	@$(call first_build,$(CORE_BIN),and running the tests,3 to 4 minutes)
 	@$(MAKE) quick-test
 
 # Each word is a process, and all run side by side. Tests that fork have their own, because forking is not safe once
-# other tests have started threads. The simulator has only one thread, so TSan does without it.
+# other tests have started threads. TSan does without the simulator and the long tests of Raft and
+# commands, which have only one thread.
 CORE_RUNS  := $(CORE_BIN):[store]~[long] $(CORE_BIN):~[store]~[long]
 QUICK_RUNS := $(CORE_RUNS) $(SIM_BIN:%=%:[quick])
 LONG_RUNS  := $(UNIT_BIN):[waits] $(UNIT_BIN):[forks] $(UNIT_BIN):~[waits]~[forks]~[.] \
-                $(CORE_BIN):[long][crash] $(CORE_BIN):[long][store]~[crash] $(CORE_BIN):[long]~[store]~[crash] \
+                $(CORE_BIN):[long][crash] $(CORE_BIN):[long][store]~[crash] \
+                $(if $(filter tsan,$(VARIANT)),,$(CORE_BIN):[long]~[store]~[crash]) \
                 $(SIM_BIN:%=%:~[quick]) $(IO_BIN)
 # $(call run_tests,<runs>): with TEST, each of their programs runs these tests instead.
 programs_of = $(sort $(foreach run,$(1),$(firstword $(subst :, ,$(run)))))
@@ -66,7 +68,7 @@ cluster-others:
 chaos: $(DAEMON) $(CLUSTER_BIN) $(SHIMS) ## all kinds of faults with real processes, CHAOS_SECONDS=300
 	@CHAOS_SECONDS=$${CHAOS_SECONDS:-300} $(CLUSTER_ENV) $(CLUSTER_BIN) $(or $(TEST_ARG),'[chaos]')
 
-soak: $(DAEMON) $(CLUSTER_BIN) ## three nodes under load for SOAK_SECONDS=3600; results in build/soak.csv
+soak: $(DAEMON) $(CLUSTER_BIN) ## 12 shards and SQL under load for SOAK_SECONDS=3600; results in build/soak.csv
 	@SOAK_CSV=$${SOAK_CSV:-build/soak.csv} $(CLUSTER_ENV) $(CLUSTER_BIN) '[.soak]'
 
 # The last release is built from this repository's history, once; or SESHAT_LAST_RELEASE=FILE is its program.
@@ -74,11 +76,12 @@ LAST_RELEASE        := 34838bd
 SESHAT_LAST_RELEASE ?= $(CURDIR)/build/releases/$(LAST_RELEASE)/seshat
 
 $(CURDIR)/build/releases/%/seshat:
-	@scripts/build-release $* $@
+	@scripts/build-commit $* $@
 
 .PHONY: upgrade-test
 upgrade-test: $(DAEMON) $(CLUSTER_BIN) $(SESHAT_LAST_RELEASE) ## upgrade clusters of the last release under load
 	@SESHAT_LAST_RELEASE=$(SESHAT_LAST_RELEASE) $(CLUSTER_ENV) $(CLUSTER_BIN) $(or $(TEST_ARG),'[.upgrade]')
+	@$(if $(TEST),,SESHAT_LAST_RELEASE=$(SESHAT_LAST_RELEASE) $(CLUSTER_ENV) $(PYTHON) -B tests/sql/run upgrade)
 
 # SESHAT_BIN=FILE measures a daemon that was built elsewhere.
 BENCHMARKS := bench bench-scale bench-large bench-commands bench-shards bench-growth bench-move bench-sql bench-monitoring
@@ -98,16 +101,12 @@ $(BENCHMARKS):
 	@QUICK=$(QUICK) BENCH_LOAD=$(CURDIR)/$(B)/bench_load $(PYTHON) -B scripts/$@ $(ARGS)
 
 # ARGS=--profile says where the instructions go, ARGS=--update takes what is counted now as the budget.
-.PHONY: budget micro
+.PHONY: budget
 budget: $(BUDGET_BIN) all ## check the instructions, allocations, system calls and messages of a request
-	@$(if $(BUDGET_BIN),BUDGET_BIN=$(CURDIR)/$(BUDGET_BIN) scripts/budget $(ARGS),echo "no tests in tests/budget")
-
-micro: $(MICRO_BIN) ## measure single parts; TEST='[codec]' selects some
-	@$(if $(MICRO_BIN),$(MICRO_BIN) $(TEST_ARG) $(ARGS),echo "no benchmarks in tests/micro")
+	@BUDGET_BIN=$(CURDIR)/$(BUDGET_BIN) scripts/budget $(ARGS)
 
 clients-test: all ## test Redis' tools and common client libraries
-	@if [ -x tests/clients/run ]; then SESHAT_BIN=$(CURDIR)/seshat PYTHON=$(PYTHON) tests/clients/run; \
-	else echo "no tests in tests/clients"; fi
+	@SESHAT_BIN=$(CURDIR)/seshat PYTHON=$(PYTHON) tests/clients/run
 
 redis-test: all ## compare replies with Redis; ARGS='random --seed 7 --count 100000'
 	@SESHAT_BIN=$(CURDIR)/seshat $(PYTHON) -B tests/redis/run $(ARGS)
@@ -136,7 +135,7 @@ slow-test: all ## check that slow scripts and commands hurt no other client; ARG
 backup-test: all ## back up and restore 10 GB; ARGS='--gb 1 --nodes 1'
 	@SESHAT_BIN=$(CURDIR)/seshat $(PYTHON) -B tests/backup/run $(ARGS)
 
-readme-test: all ## run the commands of the README and of four guides, and check their output
+readme-test: all ## run the commands of the README and of the guides, and check their output
 	@$(PYTHON) -B tests/readme/run $(ARGS)
 
 monitoring-test: all ## monitor three nodes with Prometheus, and check dashboard and alerts

@@ -40,7 +40,7 @@ groups:
           summary: Nodes have different data
           description: >-
             If a majority agrees, the node that is wrong has stopped, and its log says what to do. Otherwise find out
-            which node is wrong, and rebuild it from the others (docs/operations.md, "When nodes have different data").
+            which node is wrong, and rebuild it from the others (docs/recovery.md, "Nodes have different data").
 
       - alert: SeshatManyLeaderChanges
         expr: max by (job) (increase(seshat_leader_changes_seen_total[15m])) > 6

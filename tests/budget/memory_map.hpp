@@ -1,5 +1,5 @@
 // tests/budget/memory_map.hpp - the least that a state machine can live in: a hash table. What the
-// budget counts is the code around the map, and RocksDB is measured elsewhere (tests/micro, make bench).
+// budget counts is the code around the map, and RocksDB is measured elsewhere (make bench).
 #ifndef SESHAT_TESTS_BUDGET_MEMORY_MAP_HPP
 #define SESHAT_TESTS_BUDGET_MEMORY_MAP_HPP
 
