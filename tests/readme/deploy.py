@@ -47,7 +47,7 @@ def settings_for(reader, machine, secret):
 
 def start_node(reader, machine, settings):
     edit_settings(machine.path(SETTINGS), settings)
-    reader.type("sudo seshat --config", on=machine, prints=r"\Athe configuration is valid\n\Z")
+    reader.type("sudo -u seshat seshat --config", on=machine, prints=r"\Athe configuration is valid\n\Z")
     reader.type("sudo systemctl enable", on=machine)
 
 
@@ -68,11 +68,11 @@ def use_the_profile(reader, founders):
 
 
 def reload_settings(reader, machine):
-    """The new line is one of those that the files of earlier packages have."""
+    """The new line repeats a default, and so cancels the profile."""
     reader.type("systemctl start", {"start": "start seshat"}, on=machine)
     edit_settings(machine.path(SETTINGS), "[limits]\nmax_key_size_bytes = 256")
     warning = rf"{SETTINGS}:\d+: limits.max_key_size_bytes = 256: cancels node.profile"
-    reader.type("sudo seshat --config", on=machine, prints=warning)
+    reader.type("sudo -u seshat seshat --config", on=machine, prints=warning)
     reader.type("systemctl reload", on=machine)
     reader.type("journalctl", on=machine, prints=warning, repeat=True)
 
@@ -80,7 +80,8 @@ def reload_settings(reader, machine):
 def upgrade(reader, machine):
     """The next release is the same package with a higher version."""
     reader.run("dpkg-deb --raw-extract build/deb/seshat_*.deb next && sed -i '/^Version:/s/$/+1/' next/DEBIAN/control"
-               " && dpkg-deb --build next .", on=machine, env=FAST_PACKAGES)  # fmt: skip
+               " && dpkg-deb --build next . && sha256sum *.deb > SHA256SUMS", on=machine, env=FAST_PACKAGES)  # fmt: skip
+    reader.type("sha256sum", on=machine, prints="OK")
     process, settings = machine.path("/run/seshat.pid").read_text(), machine.path(SETTINGS).read_text()
     reader.type("sudo apt install ./seshat_", on=machine)
     reader.type("curl", on=machine, repeat=True)
@@ -116,7 +117,10 @@ def join_and_leave(reader, machine, secret):
 
 
 def remove_package(reader, machine):
+    reader.run("cp /usr/bin/seshat /tmp/seshat", on=machine)
     reader.type("apt remove", on=machine, keys="y\n")
     reader.run(f"! systemctl is-active seshat && ls {SETTINGS} /var/lib/seshat/rocksdb", on=machine)
+    reader.run(f"chown root /var/lib/seshat && sudo -u seshat /tmp/seshat --config {SETTINGS}", on=machine, exit_code=1,
+               prints="must belong to the user that runs this node")  # fmt: skip
     reader.type("apt purge", on=machine, keys="y\n")
     reader.run(f"! test -e {SETTINGS} && ! test -e /var/lib/seshat && ! getent passwd seshat", on=machine)

@@ -48,7 +48,7 @@ def differ(command, shown, printed):
 # Code within a sentence is a command if it has this form.
 INLINE_COMMAND = re.compile(
     r"([A-Z_]+=\S+ )*(sudo |\./)?"
-    r"(seshat|make|apt|systemctl|journalctl|curl|openssl|docker|kubectl|redis-cli|psql|pg_\w+) ")
+    r"(seshat|make|apt|systemctl|journalctl|curl|openssl|docker|kubectl|cp|grep|redis-cli|psql|pg_\w+) ")
 # Other tests, and `make install`, which tests/install runs.
 OTHER_TEST = re.compile(r"make (\w+-test\b|install$)")
 

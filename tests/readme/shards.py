@@ -1,23 +1,17 @@
 """Follows docs/shards.md."""
 
-import os
-import re
-import signal
-from concurrent.futures import ThreadPoolExecutor
-
-from pages import Wrong, edit_settings
+from pages import edit_settings
 from reader import reading
 
 NODES = range(1, 6)
-# A row of `seshat shards`: the shard, and its replicas.
-SHARD = re.compile(r"^ *(\d+) .* (\d,\d,\d) ", re.MULTILINE)
 
 
 def follow(text, folder, report):
     with reading(text, folder, report) as reader:
         try_it(reader)
         change_the_number_of_shards(reader)
-        lose_two_of_five_nodes(reader)
+        found_cluster(reader)
+        remove_a_node(reader)
 
 
 def try_it(reader):
@@ -30,7 +24,7 @@ def try_it(reader):
     reader.type("seshat status --all", prints=r"(^ +\d+ .*\n){36}")
     reader.type("seshat members", prints="127.0.0.1:7381")
     reader.type("seshat top")
-    reader.type("seshat trace", {"trace": "trace SET greeting hello"}, prints="OK")
+    reader.run("seshat trace SET greeting hello", prints="OK")
 
 
 def addresses(node):
@@ -52,17 +46,13 @@ def change_the_number_of_shards(reader):
 
 
 def found_cluster(reader):
-    """Starts five founders with the setting of the page. Returns their terminals."""
+    """Starts five founders with the setting of the page."""
     members = ", ".join(f'{{id = {node}, addr = "127.0.0.1:{7378 + node}"}}' for node in NODES)
     reader.run("cp seshat.toml.example seshat.toml")
     edit_settings(reader.folder / "seshat.toml", f"{reader.page.take('[cluster]')}\ninitial_members = [{members}]")
-    terminals = {node: start_node(reader, node) for node in NODES}
+    for node in NODES:
+        reader.open_terminal(f"seshat --config seshat.toml --id {node} --data-dir data-{node} {addresses(node)}")
     reader.run("seshat status", prints=r"(^ +\d .* active\n){5}", repeat=True)
-    return terminals
-
-
-def start_node(reader, node):
-    return reader.open_terminal(f"seshat --config seshat.toml --id {node} --data-dir data-{node} {addresses(node)}")
 
 
 def write_to_every_shard(reader):
@@ -70,33 +60,8 @@ def write_to_every_shard(reader):
         reader.run(f"redis-cli -n {database} set greeting hello", prints="OK", repeat=True)
 
 
-def lose_two_of_five_nodes(reader):
-    terminals, lost = found_cluster(reader), {4, 5}
+def remove_a_node(reader):
     write_to_every_shard(reader)
-    last_replicas = {}  # node -> the shards that will depend on it
-    for shard, replicas in SHARD.findall(reader.type("seshat shards")):
-        if len(left := set(map(int, replicas.split(","))) - lost) == 1:
-            last_replicas.setdefault(*left, []).append(shard)
-    if not last_replicas:
-        raise Wrong(f"the test needs a shard on the nodes {lost}")
-    for node in lost:
-        os.killpg(terminals[node].process.pid, signal.SIGKILL)
-    # The procedure begins when these shards have no leader. Until then, `seshat leave` would start a move.
-    without_leader = " ".join(sorted(sum(last_replicas.values(), []), key=int))
-    reader.run("seshat status", prints=rf" down\n.* down\nShards without a leader: {without_leader}$", repeat=True)
-    with ThreadPoolExecutor(len(lost)) as pool:  # each gives up after half a minute
-        list(pool.map(lambda node: reader.type("seshat leave ID", {"ID": node}, exit_code=4), lost))
-    for node, shards in last_replicas.items():
-        terminals[node].interrupt()
-        recover(reader, node, shards)
-    reader.run("seshat members", prints=r"(^ +[45] .* removed .*\n){2}", repeat=True)
+    reader.type("seshat leave", {"leave": "leave 5"}, repeat=True)
+    reader.run("seshat shards", prints=r"(^.* [1-4],[1-4],[1-4] .*\n){12}", repeat=True)
     write_to_every_shard(reader)
-
-
-def recover(reader, node, shards):
-    where = {"DIR": f"data-{node}"}
-    reader.type("seshat recover --data-dir", where, exit_code=1, prints=f"shards?: {', '.join(shards)}$")
-    reader.type("seshat recover --data-dir", {**where, "--shards": f"--shards {reader.page.quote('--yes')}"})
-    start_node(reader, node)
-    for shard in shards:
-        reader.run("seshat shards", prints=rf"^ *{shard} .* 1,2,3 ", repeat=True)

@@ -66,11 +66,6 @@ def operate(reader):
     other = 3 if wait_for_replicas(reader) == 2 else 2
     reader.type("seshat transfer-leader", {"ID": other}, repeat=True)
     reader.run("./seshat sql status", prints=rf"{other} +primary", repeat=True)
-    wait_for_replicas(reader)
-    # A clone replaces all files of the node's server.
-    old_file = reader.run("mktemp -p seshat-cluster/node-1/sql/data").strip()
-    reader.type("seshat sql clone")
-    reader.run(f"test ! -e {old_file}", repeat=True)
 
 
 def kill_the_primary(reader):

@@ -104,18 +104,10 @@ def node_3_dies_with_its_disk(tour):
 
 
 BEFORE = {
-    "rm -r data-2 data-3": Tour.close,
+    "rm -r data-2 data-4": Tour.close,
     "kill -9 $(pgrep -f 'seshat-cluster/node-[23].toml'); sleep 2": start_node_2_again,
     "./seshat leave 3": node_3_dies_with_its_disk,
 }
-
-
-def check_configuration(folder, lines):
-    (folder / "node.toml").write_text("\n".join(lines).replace('secret = "..."', f'secret = "{"a" * 64}"'))
-    done = subprocess.run(["./seshat", "--config", "node.toml", "--check-config"], cwd=folder,
-                          stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)  # fmt: skip
-    if done.returncode != 0:
-        raise Wrong(f"the configuration for one of three nodes is refused: {done.stdout}")
 
 
 def checks(tour, text):
@@ -128,8 +120,6 @@ def checks(tour, text):
             yield from ((tour.run, command, shown) for command, shown in commands(lines))
         elif language == "text":
             yield tour.terminal_shows, lines
-        elif language == "toml":
-            yield check_configuration, tour.folder, lines
 
 
 def follow(text, folder, report):

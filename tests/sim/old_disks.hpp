@@ -4,7 +4,7 @@
 //   └── the others hold elections without it ──┘
 //
 // Nobody can tell such a node from one that has restarted until a leader has reached it. So the
-// simulator keeps to the conditions of docs/operations.md, "A node that was set back":
+// simulator keeps to the conditions of docs/recovery.md, "A node was set back":
 //
 // - One machine at a time is set back.
 // - No election is under way at that moment, and no replaced leader is in office
