@@ -67,6 +67,7 @@ class WalContinuity final : public rocksdb::WalFilter {
   [[nodiscard]] std::uint64_t next_sequence() const { return next_sequence_; }
   // The file with the last good record, or the file that starts with a record that does not follow.
   [[nodiscard]] const std::string& file() const { return file_; }
+  [[nodiscard]] bool has_gap() const { return has_gap_; }
 
  private:
   Mode mode_;

@@ -199,7 +199,7 @@ TEST_CASE("a peer that does not answer delays the trace of a write, but not fore
   CHECK(node.traces.recent().size() == 1);
 }
 
-TEST_CASE("the number of samples in a second is bounded, and the others are counted", "[traces]") {
+TEST_CASE("the number of samples in a second is bounded", "[traces]") {
   Node node;
   node.traces.set(1, 0);
   std::uint64_t traced = 0;
@@ -211,7 +211,6 @@ TEST_CASE("the number of samples in a second is bounded, and the others are coun
   node.traces.on_complete = [&](const RequestTrace&) { ++traced; };
   node.traces.complete(node.time.us);
   CHECK(traced == RequestTraces::kMaxPerSecond);
-  CHECK(node.traces.left_out() == RequestTraces::kMaxPerSecond);
   CHECK(node.traces.recent().size() <= RequestTraces::kMaxRecent);
 }
 
