@@ -239,6 +239,20 @@ def a_move_says_why_it_waits_and_can_be_cancelled():
 
 
 @case
+def a_backup_fails_if_a_node_with_its_shards_hangs():
+    with Cluster(3, 3, ["--cluster.replication_factor=1"]) as cluster:
+        cluster.await_even_replicas(1)
+        node = ready(cluster)
+        client = Client(node)
+        client("SESHAT.BACKUP", "BEGIN")
+        cluster.nodes[3].process.send_signal(signal.SIGSTOP)
+        while (reply := client.call("SESHAT.BACKUP", "READ"))[0] == "$":
+            assert reply[1], "the backup has ended without the shard of node 3"
+        assert reply[0] == "-" and b"node 3, which has some shards of the backup, does not answer" in reply[1], reply
+        same(Client(node).call("SESHAT.BACKUP", "BEGIN")[0], "-")
+
+
+@case
 def commands_over_several_shards_are_atomic():
     with Cluster(3) as cluster:
         client, other = Client(ready(cluster)), Connection(cluster.nodes[2].port)

@@ -294,6 +294,7 @@ class Forwarding {
     for (Waiter* reader : request.readers) reader->failed(of_reads);
   }
   [[nodiscard]] Refusal no_leader_refusal(GroupId group) const {
+    if (!replicas_.contains(group)) return Refusal::kNotLeader;  // a call for a backup has no group
     return leadership(group).lacks_quorum ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
   template <class Which>

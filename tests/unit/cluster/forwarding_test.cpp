@@ -523,4 +523,16 @@ TEST_CASE("writes that wait for one group leave room for the others", "[forwardi
   CHECK_FALSE(follower.is_full(GroupId{2}));
 }
 
+TEST_CASE("a call for a backup fails if its node refuses it or goes down", "[forwarding]") {
+  Three three;
+  three.serves = GENERATE(true, false);
+  CallbackWaiters waiters;
+  bool has_failed = false;
+  Waiter& waiter = waiters.add([&](const Outcome* outcome) { has_failed = outcome == nullptr; });
+  three.here().call_backup(NodeId{three.third()}, "step", kTimeoutMs, waiter);
+  three.settle();
+  if (three.serves) three.here().peer_down(NodeId{three.third()});
+  CHECK(has_failed);
+}
+
 }  // namespace seshat::forwarding_test
