@@ -72,7 +72,8 @@ soak: $(DAEMON) $(CLUSTER_BIN) ## 12 shards and SQL under load for SOAK_SECONDS=
 	@SOAK_CSV=$${SOAK_CSV:-build/soak.csv} $(CLUSTER_ENV) $(CLUSTER_BIN) '[.soak]'
 
 # The last release is built from this repository's history, once; or SESHAT_LAST_RELEASE=FILE is its program.
-LAST_RELEASE        := 34838bd
+# For 0.2.0, which has neither shards nor SQL: make upgrade-test LAST_RELEASE=34838bd TEST='[.upgrade]'
+LAST_RELEASE        := 35c112bf
 SESHAT_LAST_RELEASE ?= $(CURDIR)/build/releases/$(LAST_RELEASE)/seshat
 
 $(CURDIR)/build/releases/%/seshat:
