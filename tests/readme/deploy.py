@@ -59,6 +59,7 @@ def found_cluster(reader, founders, secret):
     for machine in founders:
         start_node(reader, machine, settings_for(reader, machine, secret))
     wait_for_members(reader, founders[0], 3)
+    reader.type("REDISCLI_AUTH=", {"PASSWORD": PASSWORD}, on=founders[2], prints=r"\AOK$", repeat=True)
 
 
 def use_the_profile(reader, founders):
