@@ -76,6 +76,12 @@ def contents(*servers):
     return found
 
 
+def first_difference(*values):
+    texts = [*map(str, values)]
+    start = max(0, len(os.path.commonprefix(texts)) - 100)
+    return "\n".join(text[start : start + 300] for text in texts)
+
+
 class Source:
     """One master, or a cluster of three. The first master has a replica."""
 
@@ -195,12 +201,9 @@ class Move:
         self.claim(done[0] == code and all(text in done[1] for text in texts), what, done)
 
     def claim_equal(self, what, *details):
-        def differences():
-            theirs, ours = contents(*self.source.masters), contents(self.node)
-            return [f"{key}: {str(theirs.get(key))[-300:]}\n{str(ours.get(key))[-300:]}"
-                    for key in theirs.keys() | ours.keys() if theirs.get(key) != ours.get(key)]  # fmt: skip
-
-        found = differences()
+        theirs, ours = contents(*self.source.masters), contents(self.node)
+        found = [f"{key}: {first_difference(theirs.get(key), ours.get(key))}"
+                 for key in theirs.keys() | ours.keys() if theirs.get(key) != ours.get(key)]  # fmt: skip
         self.claim(not found, f"values, expiry times and groups are equal {what}", *details, *found[:3])
 
     # ---- Copies

@@ -123,6 +123,7 @@ class Keyspace {
     is_import_batch_ = true;
     state_.is_importing = !is_last;
   }
+  [[nodiscard]] bool is_import_batch() const { return is_import_batch_; }
   // Whether only the batches of an import may change keys, and this entry is none.
   [[nodiscard]] bool is_read_only() const { return state_.is_importing && !is_import_batch_; }
   // For commands that read. Beyond the bounds of an entry, lookups fail.

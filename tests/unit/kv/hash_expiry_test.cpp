@@ -129,4 +129,19 @@ TEST_CASE("during an import, expired keys are hidden but kept, and clients can't
   CHECK(r.state.key_count == 2);
 }
 
+TEST_CASE("an import keeps delivery times from a clock that is ahead", "[import]") {
+  Replica r;
+  const std::string claim = "XCLAIM s g c 0 1-1 TIME 9000000000000 FORCE";
+  const auto has_time = [&] {
+    return r.run("XINFO STREAM s FULL").find(":9000000000000") != std::string::npos;
+  };
+  r.run("XADD s 1-1 f v");
+  r.run("XGROUP CREATE s g 0");
+  r.run(claim);
+  CHECK_FALSE(has_time());
+  r.run({"SESHAT.IMPORT", "APPLY", "0", "", "a"});
+  CHECK(r.run("SESHAT.IMPORT APPLY 0 a b 0 9 " + claim) == "+OK");
+  CHECK(has_time());
+}
+
 }  // namespace seshat::hash_expiry_test

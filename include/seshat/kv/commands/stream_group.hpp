@@ -476,10 +476,12 @@ inline bool claim_option(const WriteCall& call, std::size_t& at, ClaimArguments&
     if (*number >= 0) parsed.claim.deliveries = static_cast<std::uint64_t>(*number);
     return true;
   }
-  // Clients may compute the time from a clock that is ahead of this one.
+  // Clients may compute the time from a clock that is ahead of this one. An import keeps the times of
+  // its source, as a dump does.
   std::int64_t delivered_ms = *number;
   if (is("idle") && __builtin_sub_overflow(now_ms, *number, &delivered_ms)) delivered_ms = now_ms;
-  if (delivered_ms < 0 || delivered_ms > now_ms) delivered_ms = now_ms;
+  if (delivered_ms < 0 || (delivered_ms > now_ms && !call.keys->is_import_batch()))
+    delivered_ms = now_ms;
   parsed.claim.delivered_ms = static_cast<std::uint64_t>(delivered_ms);
   return true;
 }
