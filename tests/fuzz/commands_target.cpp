@@ -88,7 +88,8 @@ class SlowMap final : public OrderedMap {
 
 class Node final : public ReplicatedStore {
  public:
-  Node(Options options, Chance& chance) : options_(options), chance_(chance) {}
+  Node(Options options, Chance& chance, std::uint64_t& clock_ms)
+      : options_(options), chance_(chance), clock_ms_(clock_ms) {}
 
   [[nodiscard]] const RoutingTable& routing() const override {
     static const RoutingTable kThree(founding_map(3));
@@ -130,6 +131,11 @@ class Node final : public ReplicatedStore {
     disk_reads_.emplace_back(id, std::move(work));
   }
   void post(std::function<void()> work) override { posted_.push_back(std::move(work)); }
+  // Nothing changes here, so time passes until the request gives up.
+  void await_change(GroupId, std::function<void()> work) override {
+    clock_ms_ += kv::Limits{}.max_retry_ms / 3;
+    post(std::move(work));
+  }
   [[nodiscard]] std::string refusal_text(GroupId, std::optional<Slot> slot, Refusal,
                                          bool) const override {
     return "REFUSED " + std::to_string(slot.value_or(0));
@@ -206,6 +212,7 @@ class Node final : public ReplicatedStore {
 
   Options options_;
   Chance& chance_;
+  std::uint64_t& clock_ms_;  // of the server
   std::uint64_t time_ms_ = 1'000;
   mutable std::map<GroupId, Group> groups_;  // made when first asked for
   mutable std::optional<SlowMap> cold_;
@@ -225,7 +232,7 @@ class FuzzedServer final : public tests::FixedServer {
 
 class Host final : public ConnectionHost {
  public:
-  Host(Options options, Chance& chance) : node(options, chance) {
+  Host(Options options, Chance& chance) : node(options, chance, fixed_server.clock_ms) {
     if (options.tight) limits_ = {.max_key_size_bytes = 4, .max_value_size_bytes = 8};
   }
   [[nodiscard]] ReplicatedStore& store() override { return node; }
@@ -233,8 +240,8 @@ class Host final : public ConnectionHost {
   [[nodiscard]] const kv::Limits& limits() const override { return limits_; }
   void wants_attention(std::uint64_t) override {}
 
-  Node node;
   FuzzedServer fixed_server;
+  Node node;
 
  private:
   kv::Limits limits_;

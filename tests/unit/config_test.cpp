@@ -441,6 +441,14 @@ TEST_CASE("a '}' in place of a value is refused with its line and ends no proces
   }
 }
 
+TEST_CASE("a date without its time is refused with its line and ends no process") {
+  for (const std::string date : {"2026-01-01T:", "2026-01-01tx07:32:00Z"}) {
+    CHECK(refusal("[node]\nid = " + date + "\n") ==
+          "seshat.toml:2: not valid TOML: a time must follow the T of a date\n");
+  }
+  CHECK(refusal("[node]\ndata_dir = '2026-01-01T:'\n").empty());
+}
+
 TEST_CASE("brackets in texts and comments mean nothing") {
   const CommandLine line = load(R"([node] # [ ,}
 data_dir = "[,} \" # ["  # [}

@@ -146,11 +146,18 @@ inline constexpr std::string_view kBareKeyCharacters =
          consists_of(text.substr(0, 1), kBareKeyCharacters);
 }
 
-// Two mistakes make toml++ up to 3.4 fail an assertion instead of returning an error: a section
-// without a name ("[.raft]", marzer/tomlplusplus#301), and a '}' where a list expects a value
-// ("[{...}, }]"). Letters from U+FB26 to U+FEFE cause undefined behavior. So such input is refused
-// before toml++ sees it: outside of strings and comments, only ASCII is valid. Returns the position
-// of the first such mistake, or npos.
+// Whether the text begins with a date and a 'T', but no time follows.
+[[nodiscard]] inline bool lacks_time(std::string_view text) {
+  std::string shape = to_lower(text.substr(0, 12));
+  std::ranges::replace_if(shape, [](char c) { return c >= '1' && c <= '9'; }, '0');
+  return shape.starts_with("0000-00-00t") && !shape.ends_with('0');
+}
+
+// Three mistakes make toml++ up to 3.4 fail an assertion instead of returning an error: a section
+// without a name ("[.raft]", marzer/tomlplusplus#301), a '}' where a list expects a value
+// ("[{...}, }]"), and a date without its time ("2026-01-01T:"). Letters from U+FB26 to U+FEFE cause
+// undefined behavior. So such input is refused before toml++ sees it: outside of strings and
+// comments, only ASCII is valid. Returns the position of the first such mistake, or npos.
 [[nodiscard]] inline std::size_t find_misplaced_character(std::string_view text) {
   std::size_t depth = 0;
   char previous = '\n';  // the last significant character; line ends count outside of brackets
@@ -162,7 +169,7 @@ inline constexpr std::string_view kBareKeyCharacters =
     const bool opens_section = c == '[' && depth == 0 && previous == '\n';
     if (opens_section && !is_section_named(text, i)) return i;
     if (c == '}' && (previous == '[' || previous == ',')) return i;
-    if (static_cast<unsigned char>(c) >= 0x80) return i;
+    if (static_cast<unsigned char>(c) >= 0x80 || lacks_time(text.substr(i))) return i;
     if (c == '"' || c == '\'') i = end_of_string(text, i) - 1;
     if ((c == '[' || c == '{') && !opens_section) ++depth;
     if ((c == ']' || c == '}') && depth > 0) --depth;
