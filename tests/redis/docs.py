@@ -6,7 +6,7 @@ are left out; their `since` tells them. docs/commands.md has every command of Re
 import re
 from pathlib import Path
 
-from resp import Connection
+from resp import Connection, plain
 
 DIFFERENT = {
     "sort": "Redis lists patterns as keys that it does not know",
@@ -57,15 +57,6 @@ def documented(port):
         docs.update(command.get("subcommands", {}))
     return {name: {"since": command["since"], "group": command["group"],
                    "arguments": known(command.get("arguments", []))} for name, command in docs.items()}
-
-
-def plain(reply):
-    kind, value = reply
-    if kind == "%":
-        return {plain(key): plain(item) for key, item in value}
-    if kind in "*~":
-        return [plain(element) for element in value]
-    return value.decode() if isinstance(value, bytes) else value
 
 
 def is_newer(documentation):

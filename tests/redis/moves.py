@@ -9,12 +9,11 @@ import signal
 import threading
 import time
 
-from docs import plain
 from dump import COLLECTIONS, FAR_MS, LIBRARY, run_seshat
 from measured import peak_mb
 from nodes import HOST, Cluster, Process, ask
 from ports import free_port
-from resp import Connection, encode, is_error
+from resp import Connection, encode, is_error, plain
 from servers import RedisProcess
 from waiting import eventually
 

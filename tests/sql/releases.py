@@ -9,7 +9,7 @@ from pathlib import Path
 from cases import case, same
 from cluster import SESHAT, Cluster, postgres_dir, require
 from copies import CALM, Writer, restart
-from resp import Connection
+from resp import Connection, plain
 
 COMPAT = Path(__file__).resolve().parents[1] / "compat"
 RELEASES = ["1.0.0"]
@@ -39,11 +39,6 @@ KEYS = [
     ("SELECT 3", "SELECT 3", "OK"),
     ("SET string three", "GET string", "three"),
 ]  # fmt: skip
-
-
-def plain(reply):
-    value = reply[1]
-    return [plain(each) for each in value] if reply[0] == "*" else value.decode() if isinstance(value, bytes) else value
 
 
 def replies(node, commands):

@@ -106,6 +106,16 @@ def encode(args):
     return b"".join(parts)
 
 
+def plain(reply):
+    """A reply as Python values, with text instead of bytes."""
+    kind, value = reply
+    if kind == "%":
+        return {plain(key): plain(item) for key, item in value}
+    if kind in "*~":
+        return [plain(element) for element in value]
+    return value.decode() if isinstance(value, bytes) else value
+
+
 def is_error(reply):
     return reply[0] == "-"
 
