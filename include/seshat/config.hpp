@@ -197,11 +197,7 @@ struct Entry {
   };
   if (const std::size_t at = find_misplaced_character(text); at != std::string::npos) {
     const auto lines = std::ranges::count(std::string_view(text).substr(0, at), '\n');
-    const std::string what = text[at] == '['               ? "a section must be [name]"
-                             : text[at] == '}'             ? "misplaced '}'"
-                             : lacks_time(text.substr(at)) ? "a time must follow the T of a date"
-                                                           : "text that is not ASCII needs quotes";
-    return Problem{"", static_cast<std::size_t>(lines) + 1, "", "", what};
+    return Problem{"", static_cast<std::size_t>(lines) + 1, "", "", why_misplaced(text, at)};
   }
 #if TOML_EXCEPTIONS
   try {

@@ -442,11 +442,20 @@ TEST_CASE("a '}' in place of a value is refused with its line and ends no proces
 }
 
 TEST_CASE("a date without its time is refused with its line and ends no process") {
-  for (const std::string date : {"2026-01-01T:", "2026-01-01tx07:32:00Z"}) {
+  for (const std::string date :
+       {"2026-01-01T:", "2026-01-01tx07:32:00Z", "2026-01-01 1", "['''x'''', 2026-01-01T:]"}) {
     CHECK(refusal("[node]\nid = " + date + "\n") ==
-          "seshat.toml:2: not valid TOML: a time must follow the T of a date\n");
+          "seshat.toml:2: not valid TOML: a time must be HH:MM:SS\n");
   }
   CHECK(refusal("[node]\ndata_dir = '2026-01-01T:'\n").empty());
+}
+
+TEST_CASE("only ASCII may follow a backslash in a long string") {
+  const auto with = [](const std::string& text) {
+    return refusal("[node]\ndata_dir = \"\"\"" + text + "\"\"\"\n");
+  };
+  CHECK(with("\\\n é") == "seshat.toml:3: not valid TOML: only ASCII may follow a backslash\n");
+  CHECK(with("\\\\é").empty());
 }
 
 TEST_CASE("brackets in texts and comments mean nothing") {

@@ -120,7 +120,12 @@ inline constexpr std::string_view kBareKeyCharacters =
   return std::nullopt;
 }
 
-// The position after the string that begins at `start`, with one quote or three.
+inline constexpr std::string_view kWhitespace = " \t\r\n";
+
+[[nodiscard]] inline bool is_ascii(char c) { return static_cast<unsigned char>(c) < 0x80; }
+
+// The position after the string that begins at `start`, with one quote or three. In the long form, it
+// stops at a character beyond ASCII that follows a backslash, which toml++ can't read.
 [[nodiscard]] inline std::size_t end_of_string(std::string_view text, std::size_t start) {
   const char quote = text[start];
   const std::string three(3, quote);
@@ -128,9 +133,11 @@ inline constexpr std::string_view kBareKeyCharacters =
   const std::string_view closing = std::string_view(three).substr(0, long_form ? 3 : 1);
   for (std::size_t i = start + closing.size(); i < text.size(); ++i) {
     if (quote == '"' && text[i] == '\\') {
-      ++i;
+      const std::size_t next = text.find_first_not_of(kWhitespace, ++i);
+      if (long_form && next < text.size() && !is_ascii(text[next])) return next;
     } else if (text.substr(i).starts_with(closing)) {
-      return i + closing.size();
+      const std::string_view last = text.substr(i, long_form ? 5 : 1);  // two more may be content
+      return i + std::min(last.find_first_not_of(quote), last.size());
     } else if (!long_form && text[i] == '\n') {
       return i;
     }
@@ -146,16 +153,17 @@ inline constexpr std::string_view kBareKeyCharacters =
          consists_of(text.substr(0, 1), kBareKeyCharacters);
 }
 
-// Whether the text begins with a date and a 'T', but no time follows.
+// Whether the text begins with a date, and a time that lacks its hour.
 [[nodiscard]] inline bool lacks_time(std::string_view text) {
-  std::string shape = to_lower(text.substr(0, 12));
+  std::string shape = to_lower(text.substr(0, 13));
   std::ranges::replace_if(shape, [](char c) { return c >= '1' && c <= '9'; }, '0');
-  return shape.starts_with("0000-00-00t") && !shape.ends_with('0');
+  return (shape.starts_with("0000-00-00t") || shape.starts_with("0000-00-00 0")) &&
+         !shape.ends_with("00");
 }
 
 // Three mistakes make toml++ up to 3.4 fail an assertion instead of returning an error: a section
 // without a name ("[.raft]", marzer/tomlplusplus#301), a '}' where a list expects a value
-// ("[{...}, }]"), and a date without its time ("2026-01-01T:"). Letters from U+FB26 to U+FEFE cause
+// ("[{...}, }]"), and a date without its time ("2026-01-01T:"). Many letters beyond ASCII cause
 // undefined behavior. So such input is refused before toml++ sees it: outside of strings and
 // comments, only ASCII is valid. Returns the position of the first such mistake, or npos.
 [[nodiscard]] inline std::size_t find_misplaced_character(std::string_view text) {
@@ -169,13 +177,23 @@ inline constexpr std::string_view kBareKeyCharacters =
     const bool opens_section = c == '[' && depth == 0 && previous == '\n';
     if (opens_section && !is_section_named(text, i)) return i;
     if (c == '}' && (previous == '[' || previous == ',')) return i;
-    if (static_cast<unsigned char>(c) >= 0x80 || lacks_time(text.substr(i))) return i;
+    if (!is_ascii(c) || lacks_time(text.substr(i))) return i;
     if (c == '"' || c == '\'') i = end_of_string(text, i) - 1;
     if ((c == '[' || c == '{') && !opens_section) ++depth;
     if ((c == ']' || c == '}') && depth > 0) --depth;
     previous = c;
   }
   return std::string_view::npos;
+}
+
+// What is wrong at the position that find_misplaced_character() has returned.
+[[nodiscard]] inline std::string why_misplaced(std::string_view text, std::size_t at) {
+  if (text[at] == '[') return "a section must be [name]";
+  if (text[at] == '}') return "misplaced '}'";
+  if (is_ascii(text[at])) return "a time must be HH:MM:SS";
+  const std::size_t before = text.substr(0, at).find_last_not_of(kWhitespace);
+  return before < at && text[before] == '\\' ? "only ASCII may follow a backslash"
+                                             : "text that is not ASCII needs quotes";
 }
 
 }  // namespace seshat::config::detail

@@ -3,8 +3,8 @@
 //   records of each side ──> a digest for each key ──> 128 temporary files, by the hash of the key
 //
 // The files are then compared one at a time. The comparison ignores keys and fields that expire during
-// it. It also ignores what Redis does not send to its replicas: idle consumers, the counters and times
-// of deliveries, and the cached count of a HyperLogLog.
+// it. It also ignores what Redis does not always send to its replicas: idle consumers, the counters and
+// times of deliveries, and the cached count of a HyperLogLog.
 //
 // Memory:  the names of a 128th of the keys.
 // Threads: every function blocks its caller.
