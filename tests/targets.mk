@@ -73,7 +73,7 @@ soak: $(DAEMON) $(CLUSTER_BIN) ## 12 shards and SQL under load for SOAK_SECONDS=
 
 # The last release is built from this repository's history, once; or SESHAT_LAST_RELEASE=FILE is its program.
 # For 0.2.0, which has neither shards nor SQL: make upgrade-test LAST_RELEASE=34838bd TEST='[.upgrade]'
-LAST_RELEASE        := 35c112bf
+LAST_RELEASE        := 23427153
 SESHAT_LAST_RELEASE ?= $(CURDIR)/build/releases/$(LAST_RELEASE)/seshat
 
 $(CURDIR)/build/releases/%/seshat:

@@ -51,6 +51,7 @@ void serve(int client) {
 int main(int argc, char** argv) {
   sockaddr_in address{};
   address.sin_family = AF_INET;
+  address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
   address.sin_port = htons(argc > 1 ? std::stoi(argv[1]) : 6379);
   const int listener = socket(AF_INET, SOCK_STREAM, 0);
   if (bind(listener, reinterpret_cast<sockaddr*>(&address), sizeof address) != 0) return 1;
