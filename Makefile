@@ -147,7 +147,7 @@ LUA_LIBS   := $(B)/lua/libseshat-lua.a
 endif
 LUA ?= $(if $(LUA_LIBS),yes,no)
 
-# Outside Debian, nanopb's headers have a folder of their own.
+# Except on Debian 12, nanopb's headers have a folder of their own.
 NANOPB_CFLAGS ?= $(addprefix -isystem ,$(wildcard /usr/include/nanopb /usr/local/include/nanopb \
                    /opt/homebrew/include/nanopb))
 NANOPB_LIBS   ?= -lprotobuf-nanopb
@@ -403,7 +403,7 @@ install-test: all ## install into an empty folder, and run all examples from the
 	@MAKE='$(MAKE)' CXX='$(CXX)' $(PYTHON) -B tests/install/run $(ARGS)
 
 export: $(if $(filter include/seshat/$(PART).hpp,$(COPYABLE)),,$(GEN_HDRS)) ## copy a part with everything it includes: PART=raft|store|kv|... DEST=folder
-	@$(if $(and $(PART),$(DEST)),scripts/export part '$(PART)' '$(DEST)',echo "usage: make export PART=raft DEST=folder"; exit 2)
+	@$(if $(and $(PART),$(DEST)),NANOPB_CFLAGS='$(NANOPB_CFLAGS)' scripts/export part '$(PART)' '$(DEST)',echo "usage: make export PART=raft DEST=folder"; exit 2)
 
 single-header: ## write raft, resp and slots into one header: DEST=build/seshat_core.hpp
 	@scripts/export single-header '$(or $(DEST),build/seshat_core.hpp)'
