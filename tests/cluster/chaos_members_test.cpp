@@ -27,6 +27,17 @@ class SentRequest {
   Client client_;
 };
 
+// A node that has left stops with 0. If a fault starts it again after that, it must refuse with 1.
+void check_exit_after_leaving(Cluster& cluster, int node, Milliseconds bound) {
+  const auto status = cluster.process(node).wait(bound);
+  REQUIRE(status.has_value());
+  const std::string log = cluster.log(node);
+  const std::size_t refusal = log.rfind("could not start reason=\"this node was removed");
+  const bool has_refused =
+      refusal != std::string::npos && log.find('\n', refusal) + 1 == log.size();
+  CHECK(*status == ExitStatus{has_refused ? 1 : 0, 0});
+}
+
 // ---- The leader is killed during a change -------------------------------------------------------
 
 enum class Moment { kAsked, kRecorded, kInSystemGroup, kInDataGroup };
@@ -95,9 +106,7 @@ class InterruptedChange {
     ask_again("leave", node, 1);
     cluster().remove_from_nodes(node);
     check_members({1, 2, 3});
-    const auto status = cluster().process(node).wait(20s);
-    REQUIRE(status.has_value());
-    CHECK(*status == ExitStatus{0, 0});
+    check_exit_after_leaving(cluster(), node, 20s);
     cluster().wipe(node);
   }
 
@@ -169,7 +178,10 @@ TEST_CASE("chaos, a leader is killed while it leaves the cluster, and still leav
   change.ask_again("leave", leader, other);
   change.cluster().remove_from_nodes(leader);
   change.check_members(as_set(change.cluster().nodes()));
-  CHECK(change.cluster().process(leader).wait(20s) == ExitStatus{0, 0});
+  check_exit_after_leaving(change.cluster(), leader, 20s);
+  change.cluster().start(leader);
+  check_exit_after_leaving(change.cluster(), leader, 20s);
+  CHECK(change.cluster().process(leader).wait(0ms) == ExitStatus{1, 0});
   change.chaos.finish();
 }
 
@@ -326,7 +338,7 @@ void RandomChanges::check_not_crashed(int node) {
 void RandomChanges::check_has_left(int node) {
   INFO("node " << node << " has left");
   if (!cluster().was_started(node) || killed_.contains(node)) return;
-  CHECK(cluster().process(node).wait(0ms).value_or(ExitStatus{}) == ExitStatus{0, 0});
+  check_exit_after_leaving(cluster(), node, 0ms);
 }
 
 void RandomChanges::begin_fault() {
