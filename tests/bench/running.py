@@ -19,7 +19,8 @@ def generate(peer, settings, operation, *more):
     command = [GENERATOR, "--peer", peer.protocol, "--addr", f"127.0.0.1:{peer.port}", "--op", operation]
     command += ["--pids", ",".join(map(str, peer.pids())), "--keys", str(settings.keys)]
     command += ["--value-size", str(settings.value_size), *map(str, more)]
-    timeout = 120 + settings.warm_up + settings.seconds
+    count = int(more[more.index("--count") + 1]) if "--count" in more else 0
+    timeout = 120 + settings.warm_up + settings.seconds + count / 5000  # millions of requests take minutes
     done = subprocess.run(command, capture_output=True, text=True, timeout=timeout)
     if done.returncode != 0:
         raise RuntimeError(f"{peer.title}: {done.stderr.strip()}")
