@@ -15,6 +15,7 @@ from cases import same
 from cluster import Cluster, Node, can_mount, children_of, paused, postgres_dir, require, signal_all
 
 ACCOUNTS, BALANCE, WORKERS = 50, 1000, 4
+USUAL_OUTAGE_S = 10  # see docs/sql.md
 SETTINGS = {"limits.min_free_disk_mb": 64, "sql.settings": "wal_keep_size = 128MB; max_wal_size = 256MB"}
 
 
@@ -213,6 +214,9 @@ def run(seconds, seed, size_mb):
             with fault(cluster, victim):
                 if fault in (kill_node, hang_postgres, stall_disk) and victim is primary and is_healthy:
                     outages[fault.__name__].append(time.monotonic() - began_at + bank.await_commit(time.monotonic()))
+                    if (outage_s := outages[fault.__name__][-1]) > USUAL_OUTAGE_S:
+                        print(f"  no commit for {outage_s:.1f} s after {fault.__name__} on node {victim.id}")
+                        print(*(node.end_of_log() for node in cluster.nodes), sep="\n", flush=True)
                 time.sleep(chance.uniform(0, 3))  # how long the fault lasts
             for node in itertools.filterfalse(Node.runs, cluster.nodes):
                 assert fault is fill_disk or node.process.returncode in (0, -signal.SIGKILL), f"node {node.id} has crashed"
