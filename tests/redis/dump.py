@@ -109,7 +109,7 @@ class Content:
         questions = self._about_collections()
         for question, expected in zip(questions, self._collections):
             found = connection.call(*question)
-            if found != expected:
+            if comparable(question, found) != comparable(question, expected):
                 wrong.append(f"{question}: {show(expected)} and {show(found)}")
         for keys, replies in self._batches:
             found = connection.read_all(self._questions(keys))
@@ -119,6 +119,13 @@ class Content:
         if size != (":", self.count + len({ask[1] for _, ask in COLLECTIONS})):
             wrong.append(f"DBSIZE: {show(size)}")
         run.claim(not wrong, f"{what}: {size[1]} keys are equal", wrong[:5])
+
+
+def comparable(question, reply):
+    """Scores become numbers, because Redis 7.0 prints the same double with more digits than Redis 7.4."""
+    if "WITHSCORES" not in question or reply[0] != "*":
+        return reply
+    return reply[1][::2], [float(score) for _, score in reply[1][1::2]]
 
 
 def difference(expected, found):
