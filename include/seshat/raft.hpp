@@ -559,6 +559,7 @@ class Raft {
   void limit_log(std::size_t max_size_bytes, std::size_t applied_tail_size_bytes) {
     config_.max_log_memory_size_bytes = max_size_bytes;
     config_.applied_tail_size_bytes = applied_tail_size_bytes;
+    trim_log();
   }
 
  private:
@@ -735,6 +736,12 @@ class Raft {
     const bool held =
         holds_proposals_ && role_ == Role::kLeader && !transfer_ && !hard_state_pending();
     return held ? write_from_ - 1 : log_.last_index();
+  }
+  // Drops applied entries from memory. They must never fill the log, because a full log accepts no
+  // entry that could displace them.
+  void trim_log() {
+    log_.trim(last_applied_,
+              std::min(config_.applied_tail_size_bytes, config_.max_log_memory_size_bytes / 2));
   }
   [[nodiscard]] bool log_memory_is_full() const {
     return log_.size_bytes() > config_.max_log_memory_size_bytes;
@@ -2035,7 +2042,7 @@ inline void Raft::applied(std::uint64_t, Index index) {
   require(index <= apply_handed_ && index >= last_applied_,
           "applied() was called with an index that was not handed out");
   last_applied_ = index;
-  log_.trim(last_applied_, config_.applied_tail_size_bytes);
+  trim_log();
   if (transfer_ && transfer_->is_patient) advance_transfer(0);
 }
 

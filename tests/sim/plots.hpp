@@ -238,7 +238,8 @@ inline Scenario moves(Random random, std::uint64_t seed) {
   scenario.forwards = random.chance(800);
   scenario.queue_clients = 8;
   scenario.client_timeout_us = 4 * kSecond;
-  scenario.raft.max_log_memory_size_bytes = 1 << 20;
+  // With little memory, the applied entries of one shard exceed the share of each of several.
+  scenario.raft.max_log_memory_size_bytes = random.fork(11).chance(300) ? 60'000 : 1 << 20;
   scenario.raft.applied_tail_size_bytes = 30'000;
   scenario.network.max_delay_us = random.scattered(200, 5 * kMillisecond);
   scenario.network.loss_permille /= 20;

@@ -840,6 +840,17 @@ TEST_CASE("a full log refuses proposals until something has been applied", "[raf
   CHECK(leader.raft.propose(leader.now, payload("x")).status == ProposeStatus::kAccepted);
 }
 
+TEST_CASE("applied entries never fill the log, even after its limit was lowered", "[raft]") {
+  Solo leader = leader_of_3();
+  for (int i = 0; i < 100; ++i) (void)leader.raft.propose(leader.now, payload("x"));
+  leader.sync();
+  leader.ack(2, 101);
+  leader.drain();
+  REQUIRE(leader.raft.log().size_bytes() > 2'000);
+  leader.raft.limit_log(1'000, GENERATE(100U, 2'000U));
+  CHECK(leader.raft.propose(leader.now, payload("x")).status == ProposeStatus::kAccepted);
+}
+
 TEST_CASE("a follower whose apply is behind takes no more than its memory holds", "[raft]") {
   Solo follower = follower_of_2({}, [](Config& config) {
     config.max_log_memory_size_bytes = 1'000;

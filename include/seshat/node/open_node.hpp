@@ -52,8 +52,6 @@ inline raft::Config raft_defaults(const Config& config) {
   raft.lease_ms = config.raft.lease_ms;
   raft.max_log_memory_size_bytes = config.limits.max_memory_per_raft_log_mb << 20;
   if (!config.listens_for_peers()) raft.applied_tail_size_bytes = 1 << 20;  // it has no followers
-  raft.applied_tail_size_bytes =
-      std::min(raft.applied_tail_size_bytes, raft.max_log_memory_size_bytes / 2);
   return raft;
 }
 
