@@ -111,6 +111,10 @@ class LimitedMap final : public LimitedRows<const OrderedMap> {
                                   const VisitOrSkip& visit) const override {
     return rows_.scan_parts(from, to, visit);
   }
+  [[nodiscard]] Lookup scan_bounded(std::string_view from, std::string_view to,
+                                    const VisitOrSkip& visit, const Passed& passed) const override {
+    return rows_.scan_bounded(from, to, visit, passed);
+  }
 };
 
 // Every replica must exceed the budget at the same change, so only what the entry reads and changes

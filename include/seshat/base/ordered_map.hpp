@@ -47,7 +47,16 @@ class OrderedMap {
                                           const VisitOrSkip& /*visit*/) const {
     return Lookup::kNotInMemory;
   }
-  // The same for visit(key, value).
+  // Like scan_parts(). A store has to step over deleted rows until they are compacted. After about a
+  // thousand in a row, it calls passed(key) with its position, and ends if that returns false. All rows
+  // before that key have been visited.
+  using Passed = std::function<bool(std::string_view key)>;
+  [[nodiscard]] virtual Lookup scan_bounded(std::string_view from, std::string_view to,
+                                            const VisitOrSkip& visit,
+                                            const Passed& /*passed*/) const {
+    return scan_parts(from, to, visit);
+  }
+  // Like scan_parts(), for visit(key, value).
   template <class Visit>
   [[nodiscard]] Lookup scan(std::string_view from, std::string_view to, Visit visit) const {
     return scan_parts(from, to, [&](std::string_view key, std::string_view value, std::string&) {

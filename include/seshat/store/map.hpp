@@ -106,18 +106,28 @@ class StoreMap final : public OrderedMap {
   // One iterator reads all parts, so they belong to the same moment.
   [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
                                   const VisitOrSkip& visit) const override {
+    return scan_bounded(from, to, visit, nullptr);
+  }
+  [[nodiscard]] Lookup scan_bounded(std::string_view from, std::string_view to,
+                                    const VisitOrSkip& visit, const Passed& passed) const override {
     if (reads_memory()) return Lookup::kNotInMemory;
     rocksdb::ReadOptions options;
     options.fill_cache = false;
     options.snapshot = options_.snapshot;
+    if (passed) options.max_skippable_internal_keys = 1024;
     const rocksdb::Slice end = slice(to);
     options.iterate_upper_bound = &end;
     const std::unique_ptr<rocksdb::Iterator> row(db_->NewIterator(options, family_));
     std::string skip_to;
     row->Seek(slice(from));
-    while (row->Valid()) {
-      if (!visit(row->key().ToStringView(), row->value().ToStringView(), skip_to)) {
-        return Lookup::kFound;
+    while (row->Valid() || (passed && row->status().IsIncomplete())) {
+      if (row->Valid()) {
+        if (!visit(row->key().ToStringView(), row->value().ToStringView(), skip_to))
+          return Lookup::kFound;
+      } else {
+        if (!row->GetProperty("rocksdb.iterator.internal-key", &skip_to).ok())
+          return Lookup::kFailed;
+        if (!passed(skip_to)) return Lookup::kFound;
       }
       skip_to.empty() ? row->Next() : row->Seek(slice(skip_to));
       skip_to.clear();
@@ -172,6 +182,10 @@ class BufferedMap final : public OrderedMap {
   [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
                                   const VisitOrSkip& visit) const override {
     return below_.scan_parts(from, to, visit);
+  }
+  [[nodiscard]] Lookup scan_bounded(std::string_view from, std::string_view to,
+                                    const VisitOrSkip& visit, const Passed& passed) const override {
+    return below_.scan_bounded(from, to, visit, passed);
   }
 
  private:

@@ -123,6 +123,16 @@ class DatabaseRows {
     return Row::kSkip;
   }
 
+  // Returns the first position that can follow when the scan has reached `row`; nullopt: unknown.
+  [[nodiscard]] std::optional<std::uint64_t> position_at(std::string_view row) const {
+    const std::optional<ValuePlace> place = place_of_row(row);
+    if (!number_ || !place) return std::nullopt;
+    if (place->number == *number_) return place->position;
+    if (*number_ == 0) return kPositionsEnd;
+    const std::uint64_t slot = (place->position >> kHashBits) + (place->number > *number_ ? 1 : 0);
+    return std::max(from_, slot << kHashBits);
+  }
+
  private:
   // A group without a state has its first numbers.
   [[nodiscard]] Row begin(std::string_view row, std::string_view record, std::string& skip_to) {
@@ -143,7 +153,8 @@ class DatabaseRows {
 };
 
 // Visits the keys of the selected database that exist, from one position to another. A damaged row
-// makes the scan fail. With a type, keys of other types count as absent.
+// makes the scan fail. With a type, keys of other types count as absent. A long run of deleted rows is
+// reported as an absent key, so that the caller can stop.
 template <class Visit>
 Lookup for_each_key_from(const ReadCall& call, std::uint64_t from, std::uint64_t to, Visit visit,
                          std::optional<ValueType> type = {}) {
@@ -152,7 +163,7 @@ Lookup for_each_key_from(const ReadCall& call, std::uint64_t from, std::uint64_t
   const ReadTimes times{now_ms, now_ms};
   DatabaseRows rows(call.database, from, to);
   ValuePlace place;
-  const Lookup lookup = call.map.scan_parts(
+  const Lookup lookup = call.map.scan_bounded(
       kDataStateKey, std::string(1, kNumberedValuePrefix + 1),
       [&](std::string_view row, std::string_view record, std::string& skip_to) {
         const DatabaseRows::Row kind = rows.look_at(row, record, place, skip_to);
@@ -169,6 +180,10 @@ Lookup for_each_key_from(const ReadCall& call, std::uint64_t from, std::uint64_t
         const bool there =
             (!type || value->type == *type) && at_times(*value, times) == Lookup::kFound;
         return visit(place.position, place.key, there);
+      },
+      [&](std::string_view row) {
+        const std::optional<std::uint64_t> position = rows.position_at(row);
+        return !position || (*position < to && visit(*position, std::string_view(), false));
       });
   return damaged ? Lookup::kFailed : lookup;
 }
