@@ -7,9 +7,12 @@
 // others (kv/keyspace.hpp). So the next key to expire, in any database, is the first row of one
 // part.
 //
-// The time of the next scan comes from the last scan and, for keys that were changed since, from
-// the state machine. Scans are at least kPauseMs apart, because each writes the applied state to
-// disk first.
+// Each scan continues at the row where the last one has ended, so it does not step over the tombstones
+// of earlier ones. The state machine reports rows that were added before that place.
+//
+// A round removes all keys that have expired when it begins. Rounds begin at least kPauseMs apart,
+// because each writes the applied state to disk first. The scans of a round follow each other at once.
+// They grow with the rate at which clients set expiry times, so removal keeps up with any rate.
 //
 // Reads never return expired keys, whether their rows exist or not (kv/keyspace.hpp). The entry
 // names the keys, and each replica removes those that have expired by the time of its state. Its
@@ -20,11 +23,13 @@
 #define SESHAT_KV_EXPIRY_HPP
 
 #include <algorithm>
+#include <array>
 #include <cstddef>
 #include <cstdint>
 #include <optional>
 #include <string>
 #include <string_view>
+#include <utility>
 #include <vector>
 
 #include "seshat/cluster/replica.hpp"
@@ -33,116 +38,168 @@
 
 namespace seshat {
 
-// Rows of the expiry index, from one time to another.
+// A place in each part of the expiry index: the key of a row without its first byte.
+using ExpiryCursor = std::array<std::string, 2>;
+
 struct ExpiryScan {
-  static constexpr std::size_t kMaxKeys = 512;
-  std::uint64_t from_ms = 0;
+  static constexpr std::size_t kKeysPerEntry = 512;
+  static constexpr std::size_t kMaxBytes = 1 << 20;  // of the keys from each part
+
+  ExpiryCursor from = {};
   std::uint64_t until_ms = 0;
+  std::size_t max_keys = kKeysPerEntry;  // from each part
+  DiskRead how = DiskRead::kScan;
 };
 
 struct ExpiredKeys {
-  std::vector<std::string> keys;  // at most kMaxKeys for each part of the index
-  // When the next key expires; 0: it has expired, or the time is unknown.
+  std::vector<std::string> keys;
+  // No other key expires before this time; 0: the scan has failed.
   std::uint64_t next_ms = 0;
   std::vector<std::uint32_t> numbers = {};  // that their databases have in row keys
+  ExpiryCursor begin = {};                  // at the first of the keys
+  ExpiryCursor end = {};                    // after the last one
+
+  // Returns how many log entries remove these keys; see removal_of().
+  [[nodiscard]] std::size_t entries() const {
+    return (keys.size() + ExpiryScan::kKeysPerEntry - 1) / ExpiryScan::kKeysPerEntry;
+  }
 };
 
+// Returns the place before all rows of this time.
+[[nodiscard]] inline std::string expiry_place(std::uint64_t time_ms) {
+  std::string place;
+  append_big_endian(place, time_ms, 8);
+  return place;
+}
+
+//   kIdle ── begin() ──> kScanning ── found() ──> kRemoving ── all entries have ended ──> kIdle
+//                            ^                        │ the round has more keys
+//                            └── begin() ── kHasMore <┘
 class Expiry final : public Waiter {
  public:
-  // Returns the scan to make now; nullopt: none. `new_expiry_ms`: the earliest expiry time that was
-  // set since the last scan began (KeyValueMachine::earliest_new_expiry_ms). `time_ms`: the
-  // leader's clock.
-  [[nodiscard]] std::optional<ExpiryScan> begin(std::uint64_t now_ms, std::uint64_t time_ms,
-                                                std::uint64_t new_expiry_ms) {
-    if (under_way_ || now_ms < next_ms_ || std::min(known_next_ms_, new_expiry_ms) > time_ms) {
-      return std::nullopt;
-    }
-    under_way_ = true;
-    from_ms_ = std::min(from_ms_, new_expiry_ms);  // of a key that was locked, or has moved here
-    return ExpiryScan{from_ms_, time_ms};
+  // Notes what entries have added to the index: the earliest time, and the number of rows.
+  void add(std::uint64_t earliest_ms, std::uint64_t rows) {
+    added_ms_ = std::min(added_ms_, earliest_ms);
+    added_rows_ += rows;
   }
-  void found(const ExpiryScan& scan, const ExpiredKeys& found, std::uint64_t now_ms) {
-    const bool all = found.next_ms > scan.until_ms;
-    known_next_ms_ = found.next_ms;
-    next_ms_ = all || found.keys.empty() ? now_ms + kPauseMs : now_ms;
-    // done() makes this the beginning of the next scan. Without keys to remove, that happens here.
-    found_until_ms_ = all ? scan.until_ms - std::min(scan.until_ms, kOverlapMs) : from_ms_;
-    if (found.keys.empty()) from_ms_ = found_until_ms_;
-  }
-  void end() { under_way_ = false; }
-  // Call it while this node does not lead.
-  void reset() { from_ms_ = found_until_ms_ = known_next_ms_ = 0; }
+  // Makes the next round read the index from its beginning.
+  void reset() { added_ms_ = 0; }
 
+  // Returns the scan to make now; nullopt: none. `time_ms`: the leader's clock.
+  [[nodiscard]] std::optional<ExpiryScan> begin(std::uint64_t now_ms, std::uint64_t time_ms) {
+    if (state_ == State::kScanning || state_ == State::kRemoving) return std::nullopt;
+    const std::uint64_t added_rows = std::exchange(added_rows_, 0);
+    if (state_ == State::kHasMore) {
+      scan_.how = DiskRead::kLive;
+      scan_.max_keys = ExpiryScan::kKeysPerEntry + 2 * added_rows;
+    } else {
+      if (now_ms < pause_until_ms_ || std::min(next_ms_, added_ms_) > time_ms) return std::nullopt;
+      const std::string added = expiry_place(std::exchange(added_ms_, Keyspace::kNever));
+      scan_ = {{std::min(scan_.from[0], added), std::min(scan_.from[1], added)}, time_ms};
+      pause_until_ms_ = now_ms + kPauseMs;
+    }
+    state_ = State::kScanning;
+    return scan_;
+  }
+  // Takes the result of the scan. The caller then proposes each of its entries with this waiter.
+  void found(const ExpiredKeys& found) {
+    state_ = State::kRemoving;
+    next_ms_ = found.next_ms;
+    if (next_ms_ != 0) scan_.from = found.begin;
+    end_ = found.end;
+    waiting_entries_ = found.entries();
+    left_keys_ = found.keys.size();
+    was_slow_ = false;
+    if (waiting_entries_ == 0) end_scan();
+  }
+  // Returns whether begin() should be called without waiting for the next tick.
+  [[nodiscard]] bool has_more() const { return state_ == State::kHasMore; }
   // How many keys were removed by entries of this node.
   [[nodiscard]] std::uint64_t removed() const { return removed_; }
 
-  // The entry was applied, or was refused.
   void done(const Outcome& outcome) override {
     removed_ += static_cast<std::uint64_t>(outcome.integer);
-    if (outcome.was_slow) {
-      known_next_ms_ = next_ms_ = 0;  // it may have left some of the keys or fields
-    } else {
-      from_ms_ = found_until_ms_;
-    }
-    end();
+    left_keys_ -= static_cast<std::size_t>(outcome.integer);
+    was_slow_ = was_slow_ || outcome.was_slow;
+    if (--waiting_entries_ == 0) end_scan();
   }
   void readable() override {}
-  void failed(Refusal) override {
-    known_next_ms_ = 0;
-    end();
+  void failed(Refusal refusal) override {
+    next_ms_ = 0;
+    if (refusal == Refusal::kLogFull) pause_until_ms_ = 0;  // clients would take all new room
+    if (--waiting_entries_ == 0) end_scan();
   }
 
  private:
   static constexpr std::uint64_t kPauseMs = 200;
-  // A scan steps over rows that were removed since the last compaction. So it begins only a little
-  // before the end of the last scan.
-  static constexpr std::uint64_t kOverlapMs = 2 * kMaxOverdueMs;
+  enum class State : std::uint8_t { kIdle, kScanning, kRemoving, kHasMore };
 
-  bool under_way_ = false;
-  std::uint64_t next_ms_ = 0;
-  std::uint64_t from_ms_ = 0;
-  std::uint64_t found_until_ms_ = 0;
-  std::uint64_t known_next_ms_ = 0;
+  // A slow entry may have left some of its keys or fields. Then, and after a failure, a new round reads
+  // the same rows again.
+  void end_scan() {
+    if (was_slow_ && left_keys_ != 0) next_ms_ = pause_until_ms_ = 0;
+    if (next_ms_ != 0) scan_.from = end_;
+    const bool continues = next_ms_ != 0 && next_ms_ <= scan_.until_ms;
+    state_ = continues ? State::kHasMore : State::kIdle;
+  }
+
+  State state_ = State::kIdle;
+  ExpiryScan scan_;
+  std::uint64_t pause_until_ms_ = 0;
+  std::uint64_t added_ms_ = Keyspace::kNever;  // since the round began
+  std::uint64_t added_rows_ = 0;               // since the scan began
   std::uint64_t removed_ = 0;
+
+  // Of the last scan
+  std::uint64_t next_ms_ = 0;
+  ExpiryCursor end_;
+  std::size_t waiting_entries_ = 0;
+  std::size_t left_keys_ = 0;
+  bool was_slow_ = false;
 };
 
 namespace expiry_detail {
 
-// Rows of databases that were emptied remain in the index until a compaction removes them. After
-// this many of them that are not due yet, the search for the next key stops, and the time of the
-// next row is used instead. So the next scan may come too early, but never too late.
-inline constexpr std::size_t kMaxDeadRows = 10'000;
+// Tombstones, and the rows of databases that were emptied, remain in the index until a compaction removes
+// them. A scan ends after this many, and reports the time that it has reached. So the next scan may come
+// too early, but never too late.
+inline constexpr std::size_t kMaxDeadRows = 1024;
 
 // Adds the expired keys of one part of the index.
-inline Lookup find_in(char prefix, const OrderedMap& map, const ExpiryScan& scan,
+inline Lookup find_in(std::size_t part, const OrderedMap& map, const ExpiryScan& scan,
                       const MachineState& state, const KeySet& absent, ExpiredKeys& found) {
-  std::string from;
-  expiry_key(scan.from_ms, std::string_view("\0", 1), from);
-  from[0] = prefix;
-  const std::size_t most = found.keys.size() + ExpiryScan::kMaxKeys;
+  const char prefix = part == 0 ? kExpiryPrefix : kNumberedExpiryPrefix;
+  const std::size_t keys_before = found.keys.size();
   std::size_t dead_rows = 0;
-  const auto is_dead = [&](const ValuePlace& place) {
-    const auto database = state.databases.database_of(place.number);
-    return !database || absent.has(unit_of(*database, static_cast<Slot>(place.position >> 48)));
+  std::size_t size_bytes = 0;
+  found.end[part] = expiry_place(scan.until_ms + 1);
+  const auto end_at = [&](std::string_view row) {
+    found.next_ms = std::min(found.next_ms, std::max<std::uint64_t>(expiry_of(row), 1));
+    if (expiry_of(row) <= scan.until_ms) found.end[part] = row.substr(1);
+    return false;
   };
-  return map.scan(from, std::string(1, static_cast<char>(prefix + 1)),
-                  [&](std::string_view row, std::string_view) {
-                    if (row.size() < kExpiryKeyHeadBytes) return true;
-                    const std::string value_row = value_key_of(row);
-                    const std::optional<ValuePlace> place = place_of_row(value_row);
-                    if (!place) return true;
-                    const std::uint64_t expires_at_ms = expiry_of(row);
-                    const bool has_expired = expires_at_ms <= scan.until_ms;
-                    if (is_dead(*place) && (has_expired || ++dead_rows <= kMaxDeadRows))
-                      return true;
-                    if (!has_expired || found.keys.size() == most) {
-                      found.next_ms = std::min(found.next_ms, expires_at_ms);
-                      return false;
-                    }
-                    found.keys.emplace_back(place->key);
-                    found.numbers.push_back(place->number);
-                    return true;
-                  });
+  const auto visit = [&](std::string_view row, std::string_view, std::string&) {
+    if (row.size() < kExpiryKeyHeadBytes) return true;
+    const std::string value_row = value_key_of(row);
+    const std::optional<ValuePlace> place = place_of_row(value_row);
+    if (!place) return true;
+    const auto database = state.databases.database_of(place->number);
+    if (!database || absent.has(unit_of(*database, static_cast<Slot>(place->position >> 48))))
+      return ++dead_rows <= kMaxDeadRows || end_at(row);
+    const std::size_t keys = found.keys.size() - keys_before;
+    if (expiry_of(row) > scan.until_ms || keys == scan.max_keys ||
+        size_bytes >= ExpiryScan::kMaxBytes)
+      return end_at(row);
+    if (keys == 0) found.begin[part] = row.substr(1);
+    size_bytes += place->key.size();
+    found.keys.emplace_back(place->key);
+    found.numbers.push_back(place->number);
+    return true;
+  };
+  const Lookup lookup = map.scan_bounded(
+      prefix + scan.from[part], std::string(1, static_cast<char>(prefix + 1)), visit, end_at);
+  if (found.keys.size() == keys_before) found.begin[part] = found.end[part];
+  return lookup;
 }
 
 }  // namespace expiry_detail
@@ -156,23 +213,25 @@ inline Lookup find_in(char prefix, const OrderedMap& map, const ExpiryScan& scan
   if (lookup == Lookup::kAbsent) lookup = Lookup::kFound;
   Ownership ownership;
   if (!read_ownership(map, ownership)) lookup = Lookup::kFailed;
-  for (const char prefix : {kExpiryPrefix, kNumberedExpiryPrefix}) {
+  for (std::size_t part = 0; part < scan.from.size(); ++part) {
     if (lookup == Lookup::kFound) {
-      lookup = expiry_detail::find_in(prefix, map, scan, state, ownership.absent, found);
+      lookup = expiry_detail::find_in(part, map, scan, state, ownership.absent, found);
     }
   }
   if (lookup != Lookup::kFound) found.next_ms = 0;
   return found;
 }
 
-// The entry that removes these keys. Its arguments point into `found` and `numbers`.
+// Returns one of the entries that remove these keys. Its arguments point into `found` and `numbers`.
 [[nodiscard]] inline Operation removal_of(const ExpiredKeys& found,
-                                          std::vector<std::string>& numbers) {
+                                          std::vector<std::string>& numbers,
+                                          std::size_t entry = 0) {
   Operation operation;
   operation.type = OperationType::kRemoveExpired;
   numbers.clear();
-  numbers.reserve(found.keys.size());
-  for (std::size_t i = 0; i < found.keys.size(); ++i) {
+  numbers.reserve(ExpiryScan::kKeysPerEntry);
+  const std::size_t end = std::min(found.keys.size(), (entry + 1) * ExpiryScan::kKeysPerEntry);
+  for (std::size_t i = entry * ExpiryScan::kKeysPerEntry; i < end; ++i) {
     operation.arguments.push_back(numbers.emplace_back(std::to_string(found.numbers[i])));
     operation.arguments.push_back(found.keys[i]);
   }

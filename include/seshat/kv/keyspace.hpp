@@ -172,6 +172,7 @@ class Keyspace {
   [[nodiscard]] bool is_unchanged(std::string_view key, const struct WatchToken& token);
   // The earliest expiry time that put() has set.
   [[nodiscard]] std::uint64_t earliest_new_expiry_ms() const { return earliest_new_expiry_ms_; }
+  [[nodiscard]] std::uint64_t new_expiries() const { return new_expiries_; }
   // What the entry costs every replica in addition to its own size: the values that it has written,
   // and a small part of what it has read and copied.
   [[nodiscard]] std::uint64_t cost_bytes() const {
@@ -204,6 +205,7 @@ class Keyspace {
   // The expiry index has a row of this time, which scans may have passed.
   void expect_expiry(std::uint64_t at_ms) {
     earliest_new_expiry_ms_ = std::min(earliest_new_expiry_ms_, at_ms);
+    ++new_expiries_;
   }
   void postpone_expiry(std::string_view key) {
     load(key);
@@ -310,6 +312,7 @@ class Keyspace {
   std::uint64_t copied_bytes_ = 0;
   bool failed_ = false;
   std::uint64_t earliest_new_expiry_ms_ = kNever;
+  std::uint64_t new_expiries_ = 0;
   // The key that was loaded last
   bool loaded_ = false;
   std::string& key_;

@@ -105,9 +105,11 @@ class KeyValueMachine final : public StateMachine {
   [[nodiscard]] bool was_dropped() const { return state_.is_dropped; }
   // The numbers of the databases in row keys, as last committed. Any thread.
   [[nodiscard]] const DatabaseNumbers& databases() const { return databases_; }
-  // The earliest expiry time that was set since the last forget_new_expiries().
-  [[nodiscard]] std::uint64_t earliest_new_expiry_ms() const { return earliest_new_expiry_ms_; }
-  void forget_new_expiries() { earliest_new_expiry_ms_ = Keyspace::kNever; }
+  // Return the earliest expiry time that was set since the last call, and about how many were set.
+  [[nodiscard]] std::uint64_t take_earliest_new_expiry_ms() {
+    return earliest_new_expiry_ms_.exchange(Keyspace::kNever);
+  }
+  [[nodiscard]] std::uint64_t take_new_expiries() { return new_expiries_.exchange(0); }
   // The work of all entries since the start, including those that were undone. Any thread.
   [[nodiscard]] std::uint64_t applied_steps() const { return work_bytes_ / kWorkPerStep; }
 
@@ -182,6 +184,7 @@ class KeyValueMachine final : public StateMachine {
   ChangeRecorder recorder_;
   std::uint64_t batch_expiry_ms_ = Keyspace::kNever;  // not committed yet
   std::atomic<std::uint64_t> earliest_new_expiry_ms_{Keyspace::kNever};
+  std::atomic<std::uint64_t> new_expiries_{0};
 };
 
 // The system group: the members of the cluster, and the slots of each group.
@@ -423,6 +426,7 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
   add_cost(keys, *outcome, options, cost);
   if (options.is_urgent && cost.is_full) return detail::not_now();
   batch_expiry_ms_ = std::min(batch_expiry_ms_, keys.earliest_new_expiry_ms());
+  if (keys.new_expiries() != 0) new_expiries_ += keys.new_expiries();
   return outcome;
 }
 
@@ -648,7 +652,10 @@ inline Result<Outcome> KeyValueMachine::run_outbox(const Work& work) {
 // values are large, the other keys are left to a later entry (Expiry::done).
 inline Result<Outcome> KeyValueMachine::remove_expired(const Operation& operation, Keyspace& keys) {
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
-  if (keys.is_read_only()) return outcome;
+  if (keys.is_read_only()) {
+    keys.expect_expiry(0);  // so that they are found again after the import
+    return outcome;
+  }
   ArgumentReader in(operation.arguments);
   while (!in.at_end() && keys.rows().work_bytes() <= kBatchWorkBytes) {
     const auto number = in.number<std::uint32_t>();

@@ -70,7 +70,7 @@ struct ReadScratch {
   return last_ms != 0 && last_ms <= time_ms;
 }
 
-// How long before a write its row in the expiry index may lie. Scans look further back.
+// How long before a write its row in the expiry index may lie.
 inline constexpr std::uint64_t kMaxOverdueMs = 5000;
 
 // The time of a value's row in the expiry index: when the key or its first field expires. 0: it has

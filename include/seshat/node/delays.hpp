@@ -65,6 +65,26 @@ class ApplyLag {
   bool has_caught_up_ = false;  // has applied first_
 };
 
+// Notices that a group has work, but commits nothing.
+class CommitStall {
+ public:
+  static constexpr std::uint64_t kLimitMs = 5000;
+
+  // Call this with each tick. `has_work`: entries are not committed yet, or the log refuses new ones.
+  void note(std::uint64_t now_ms, bool has_work, Index committed) {
+    if (!has_work || committed != committed_) since_ms_.reset();
+    if (has_work && !since_ms_) since_ms_ = now_ms;
+    committed_ = committed;
+  }
+  [[nodiscard]] bool is_stalled(std::uint64_t now_ms) const {
+    return since_ms_ && now_ms - *since_ms_ >= kLimitMs;
+  }
+
+ private:
+  std::optional<std::uint64_t> since_ms_;
+  Index committed_;
+};
+
 //   leader ── heartbeat of round 7 ──> follower
 //          <── reply of round 7 ──────┘            the time in between is added to the histogram
 //

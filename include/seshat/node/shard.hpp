@@ -80,6 +80,9 @@ class Shard final : public Group {
     lag_.note(environment_.clock.now_ms(), raft().leader() != NodeId{}, known_commit_index(),
               raft().last_applied());
     if (behind_ms() <= kMaxBehindMs) current_at_ms_ = environment_.clock.now_ms();
+    stall_.note(environment_.clock.now_ms(),
+                raft().log_is_full() || raft().log().last_index() > raft().commit_index(),
+                raft().commit_index());
     remove_expired();
     measure_load();
   }
@@ -90,6 +93,7 @@ class Shard final : public Group {
       update_locks();
       replica_->pump(holds_proposals);
     }
+    if (expiry_.has_more()) remove_expired();
     if (raft().is_leader()) led_term_ = raft().current_term();
     if (!std::exchange(was_leader_, raft().is_leader()) || was_leader_) return;
     led_until_ms_ = environment_.clock.now_ms();
@@ -165,6 +169,8 @@ class Shard final : public Group {
   [[nodiscard]] Index known_commit_index() const {
     return std::max(raft().commit_index(), raft().leader_commit_index());
   }
+  // Returns whether writes have waited for seconds without a commit.
+  [[nodiscard]] bool is_stalled() const { return stall_.is_stalled(environment_.clock.now_ms()); }
   // How far this node is behind the leader; see node/delays.hpp.
   [[nodiscard]] std::uint64_t behind_ms() const {
     return lag_.behind_ms(environment_.clock.now_ms(), raft().last_applied());
@@ -189,26 +195,24 @@ class Shard final : public Group {
     const Index before = std::exchange(measured_index_, raft().last_applied());
     entries_per_sec_ = (measured_index_ - before) * 1000 / passed_ms;
   }
-  // A few hundred keys at a time.
   void remove_expired() {
-    if (!raft().is_leader() || is_stopping_) return expiry_.reset();
-    if (!machine_.may_expire()) return;
-    const std::optional<ExpiryScan> scan = expiry_.begin(
-        environment_.clock.now_ms(), leader_time_ms(), machine_.earliest_new_expiry_ms());
+    if (!raft().is_leader() || is_stopping_ || !machine_.may_expire()) return;
+    if (std::exchange(expiry_term_, raft().current_term()) != raft().current_term())
+      expiry_.reset();
+    expiry_.add(machine_.take_earliest_new_expiry_ms(), machine_.take_new_expiries());
+    const std::optional<ExpiryScan> scan =
+        expiry_.begin(environment_.clock.now_ms(), leader_time_ms());
     if (!scan) return;
-    machine_.forget_new_expiries();  // the scan finds these keys
     environment_.storage.read_from_disk(
-        id_, DiskRead::kScan, [this, scan = *scan](const OrderedMap& map) {
-          ExpiredKeys found = expired_keys(map, scan);
-          environment_.post(
-              [this, scan, found = std::move(found)] { propose_removal(scan, found); });
+        id_, scan->how, [this, scan = *scan](const OrderedMap& map) {
+          environment_.post([this, found = expired_keys(map, scan)] { propose_removal(found); });
         });
   }
-  void propose_removal(const ExpiryScan& scan, const ExpiredKeys& found) {
-    expiry_.found(scan, found, environment_.clock.now_ms());
-    if (found.keys.empty() || !raft().is_leader()) return expiry_.end();
+  void propose_removal(const ExpiredKeys& found) {
+    expiry_.found(found);
     std::vector<std::string> numbers;
-    (void)propose(removal_of(found, numbers), expiry_);
+    for (std::size_t entry = 0; entry < found.entries(); ++entry)
+      (void)propose(removal_of(found, numbers, entry), expiry_);
   }
 
   const GroupId id_;
@@ -218,7 +222,9 @@ class Shard final : public Group {
   LockQueue locks_{machine_.guard(), environment_.clock, std::bind_front(&Shard::append, this)};
   mutable LeaderClock leader_clock_;
   Expiry expiry_;
+  Term expiry_term_;  // in which it was last used
   ApplyLag lag_;
+  CommitStall stall_;
   Index last_restored_;              // the end of the log when this node started
   std::uint64_t current_at_ms_ = 0;  // when this node last knew what has changed
   std::uint64_t measured_at_ms_ = 0;

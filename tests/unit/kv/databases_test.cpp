@@ -443,10 +443,10 @@ TEST_CASE("expired keys of all databases are found, but none of those that were 
   r.run(2, "set two 1 PX 50");
   r.run(3, "set three 1 PX 200");
   const std::uint64_t now = r.time_ms;
-  CHECK(expired_keys(r.rows, {0, now}).next_ms == now + 50);
+  CHECK(expired_keys(r.rows, {{}, now}).next_ms == now + 50);
   r.run(2, "flushdb");
-  CHECK(expired_keys(r.rows, {0, now}).next_ms == now + 100);
-  const ExpiredKeys found = expired_keys(r.rows, {0, now + 250});
+  CHECK(expired_keys(r.rows, {{}, now}).next_ms == now + 100);
+  const ExpiredKeys found = expired_keys(r.rows, {{}, now + 250});
   CHECK(found.keys == Keys{"one", "three"});
   CHECK(found.next_ms == now + 300);
   r.time_ms += 250;
@@ -455,7 +455,7 @@ TEST_CASE("expired keys of all databases are found, but none of those that were 
   CHECK(r.apply(removal_of(found, numbers)) == Outcome{Outcome::Kind::kInteger, 1, {}});
   CHECK(r.counts() == std::vector<std::uint64_t>{1, 0, 0, 0});
   r.time_ms += 50;
-  const ExpiredKeys last = expired_keys(r.rows, {0, now + 300});
+  const ExpiredKeys last = expired_keys(r.rows, {{}, now + 300});
   CHECK(r.apply(removal_of(last, numbers)) == Outcome{Outcome::Kind::kInteger, 1, {}});
   CHECK(r.state().expiring_count == 0);
 }

@@ -22,7 +22,9 @@ struct Replica : tests::CommandReplica {
   // As the leader and its log entries do.
   void remove_expired() {
     for (const std::string& key :
-         expired_keys(tests::ScannedMap(map), {state.time_ms - 10'000, state.time_ms}).keys) {
+         expired_keys(tests::ScannedMap(map),
+                      {{expiry_place(state.time_ms - 10'000)}, state.time_ms})
+             .keys) {
       in_entry([&](Keyspace& keys) {
         return keys.remove_if_expired(key) || keys.remove_expired_fields(key);
       });

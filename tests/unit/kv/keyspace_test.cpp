@@ -632,7 +632,7 @@ TEST_CASE("expired keys are found in the order of their times, up to a limit", "
   const tests::ScannedMap rows(r.map);
   const std::uint64_t now = r.time_ms;
   const auto found = [&](std::uint64_t from_ms, std::uint64_t until_ms) {
-    return expired_keys(rows, {from_ms, until_ms});
+    return expired_keys(rows, {{expiry_place(from_ms)}, until_ms});
   };
   using Keys = std::vector<std::string>;
   CHECK(found(0, now + 99).keys.empty());
@@ -646,44 +646,52 @@ TEST_CASE("expired keys are found in the order of their times, up to a limit", "
     const std::string key = "k" + std::to_string(i);
     r.run(Words{"set", key, "1", "PX", "50"});
   }
-  CHECK(found(0, now + 400).keys.size() == ExpiryScan::kMaxKeys);
+  CHECK(found(0, now + 400).keys.size() == ExpiryScan::kKeysPerEntry);
   CHECK(found(0, now + 400).next_ms == now + 50);  // of the same moment
-  CHECK(expired_keys(FailedMap(), {0, now + 400}).next_ms == 0);
+  CHECK(expired_keys(FailedMap(), {{}, now + 400}).next_ms == 0);
 }
 
 TEST_CASE("keys that expire are looked for when the time of the next is over", "[expiry]") {
-  constexpr std::uint64_t kNever = Keyspace::kNever;
   constexpr std::uint64_t kNow = 1'000'000;
-  const std::vector<std::string> full(ExpiryScan::kMaxKeys, "k");
+  const ExpiryCursor end{expiry_place(kNow + 1), expiry_place(kNow + 1)};
   Expiry expiry;
-  const auto first = expiry.begin(0, kNow, kNever);  // a new leader scans first
-  REQUIRE(first);
-  CHECK(first->from_ms == 0);
-  CHECK(first->until_ms == kNow);
-  CHECK_FALSE(expiry.begin(10'000, kNow, kNever));  // one at a time
-  expiry.found(*first, {full, kNow}, 0);
+  CHECK(expiry.begin(0, kNow).value().from == ExpiryCursor{});  // a new leader scans first
+  CHECK_FALSE(expiry.begin(10'000, kNow));                      // one at a time
+  expiry.found({{"k"}, kNow + 900, {0}, {}, end});
   expiry.done({});
-  const auto more = expiry.begin(0, kNow, kNever);  // there were more: at once
-  REQUIRE(more);
-  CHECK(more->from_ms == 0);
-  expiry.found(*more, {{"k"}, kNow + 900}, 0);
+  CHECK_FALSE(expiry.begin(800, kNow + 800));
+  SECTION("its time is over") { CHECK(expiry.begin(900, kNow + 900).value().from == end); }
+  SECTION("a row was added that scans have passed") {
+    expiry.add(kNow - 5, 1);
+    CHECK_FALSE(expiry.begin(1, kNow + 1));  // not twice in a moment
+    CHECK(expiry.begin(801, kNow + 801).value().from[0] == expiry_place(kNow - 5));
+  }
+  SECTION("the node leads again") {
+    expiry.reset();
+    CHECK(expiry.begin(801, kNow + 801).value().from[0] == expiry_place(0));
+  }
+}
+
+TEST_CASE("a scan continues after the keys that were removed, also within a millisecond",
+          "[expiry]") {
+  Replica1 r;
+  for (int i = 0; i < 3000; ++i) r.run("set k" + std::to_string(i) + " 1 PX 50");
+  Expiry expiry;
+  const auto scan = [&](std::uint64_t now_ms) {
+    const ExpiredKeys found =
+        expired_keys(tests::ScannedMap(r.map), expiry.begin(now_ms, r.time_ms + 50).value());
+    expiry.found(found);
+    return found.keys;
+  };
+  const std::vector<std::string> first = scan(0);
   expiry.done({});
-  CHECK_FALSE(expiry.begin(1, kNow + 1, kNow + 1));  // not twice in a moment
-  CHECK_FALSE(expiry.begin(800, kNow + 800, kNever));
-  const auto given = expiry.begin(801, kNow + 801, kNow + 801);  // another was given a time
-  REQUIRE(given);
-  CHECK(given->from_ms > 0);
-  CHECK(given->from_ms < kNow);
-  expiry.found(*given, {{"k"}, kNow + 900}, 801);
-  expiry.failed(Refusal::kUnknown);  // they may be there still
-  REQUIRE(expiry.begin(1'001, kNow + 802, kNever));
-  expiry.found(*given, {{}, kNever}, 1'001);
-  expiry.end();
-  CHECK_FALSE(expiry.begin(1'000'000, kNow + 1'000'000, kNever));
-  expiry.reset();
-  const auto again = expiry.begin(1'000'000, kNow + 1'000'000, kNever);
-  REQUIRE(again);
-  CHECK(again->from_ms == 0);
+  expiry.add(r.time_ms + 9'000, 256);  // clients are fast, so the next scan is larger
+  const std::vector<std::string> second = scan(0);
+  CHECK(second.size() == 1024);
+  CHECK(std::ranges::find_first_of(second, first) == second.end());
+  expiry.failed(Refusal::kUnknown);  // these keys may still be there
+  expiry.done({});
+  CHECK(scan(1000).front() == second.front());
 }
 
 }  // namespace seshat::keyspace_test

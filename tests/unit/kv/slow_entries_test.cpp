@@ -133,11 +133,11 @@ TEST_CASE("large values that expire together are removed by several entries", "[
   }
   Expiry expiry;
   int entries = 0;
-  for (std::uint64_t now_ms = 100'000;
-       const auto scan = expiry.begin(now_ms, now_ms, Keyspace::kNever); now_ms += 1000) {
+  for (std::uint64_t now_ms = 100'000; const auto scan = expiry.begin(now_ms, now_ms);
+       now_ms += 1000) {
     REQUIRE(++entries < 10);
     const ExpiredKeys found = expired_keys(tests::ScannedMap(r.map), *scan);
-    expiry.found(*scan, found, now_ms);
+    expiry.found(found);
     std::vector<std::string> numbers;
     Operation removal = removal_of(found, numbers);
     removal.time_ms = now_ms;

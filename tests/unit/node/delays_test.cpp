@@ -29,6 +29,19 @@ TEST_CASE("a node is behind by the age of the first entry that it has not applie
   CHECK(lag.behind_ms(1300, Index{200}) == 100);
 }
 
+TEST_CASE("a group is stalled if it has had work for five seconds without a commit", "[metrics]") {
+  CommitStall stall;
+  stall.note(0, false, Index{7});
+  stall.note(60'000, true, Index{7});
+  stall.note(64'000, true, Index{7});
+  CHECK_FALSE(stall.is_stalled(64'999));
+  CHECK(stall.is_stalled(65'000));
+  stall.note(65'000, true, Index{8});
+  CHECK_FALSE(stall.is_stalled(69'999));
+  stall.note(70'000, false, Index{8});
+  CHECK_FALSE(stall.is_stalled(99'000));
+}
+
 TEST_CASE("a node that returns is behind until it has what was committed before", "[metrics]") {
   ApplyLag lag;
   CHECK(lag.behind_ms(1000, Index{10}) == ApplyLag::kLong);
