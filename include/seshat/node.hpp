@@ -157,6 +157,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   std::map<GroupId, NodeId> leaders_;          // when leadership_changed() was last called; 0: none
   std::uint64_t next_status_ms_ = 0;
   std::uint64_t declines_until_ms_ = 0;
+  bool reported_disk_low_ = false;
   bool is_dirty_ = false;  // other nodes should get the status now
 };
 
@@ -336,6 +337,7 @@ inline void Node::tick() {
   moves_.tick();
   if (node_.stopping) transfer_leadership();
   tick_placement();
+  if (node_.storage->disk_low() != reported_disk_low_) is_dirty_ = true;
   if (node_.clock.now_ms() >= next_status_ms_) send_status();
 }
 
@@ -357,6 +359,7 @@ inline void Node::send_status() {
   const std::uint64_t now_ms = node_.clock.now_ms();
   next_status_ms_ = now_ms + ClusterMember::kStatusIntervalMs;
   is_dirty_ = false;
+  reported_disk_low_ = node_.storage->disk_low();
   if (!node_.network) return;
   NodeStatus status = node_info::status_of(node_);
   status.max_script_memory_bytes = script_memory_bytes(node_.config.storage.memory_mb);

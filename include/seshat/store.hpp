@@ -91,6 +91,7 @@
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
 #include "seshat/raft.hpp"
+#include "seshat/store/compactor.hpp"
 #include "seshat/store/database.hpp"
 #include "seshat/store/generation.hpp"
 #include "seshat/store/group.hpp"
@@ -153,6 +154,7 @@ class Store final : public Storage {
   void read_from_disk(GroupId group, DiskRead how,
                       std::function<void(const OrderedMap&)> work) override;
   void freeze(GroupId group, const Frozen& done) override;
+  void compact(const Compacted& done) override;
   [[nodiscard]] StoreStats stats() const override {
     StoreStats stats = counters_.read();
     const std::uint64_t since_ms = unsynced_since_ms_;
@@ -190,7 +192,7 @@ class Store final : public Storage {
   [[nodiscard]] std::uint64_t log_size_until(GroupId group, Index last) const override {
     return find(group).log.size_until(last);
   }
-  [[nodiscard]] bool disk_low() const override { return meter_->disk_low(); }
+  [[nodiscard]] bool disk_low() const override { return database_.space().is_low(); }
   void build_snapshot(GroupId group, ClusterMembership membership, Built done) override;
   [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const override {
     return shelf_->newest(group);
@@ -202,7 +204,11 @@ class Store final : public Storage {
     // Its destructor blocks on the disk.
     slow_pool_.post([kept = shelf_->take(group, index)]() mutable { kept.reset(); });
   }
-  void receive_snapshot(SnapshotMetadata metadata, Receiving done) override;
+  void receive_snapshot(SnapshotMetadata metadata, Receiving done) override {
+    pool_.post([this, metadata = std::move(metadata), done = std::move(done)] {
+      done(shelf_->receive(metadata, database_.of(metadata.group).rows_options, database_.space()));
+    });
+  }
   void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) override;
   void discard_snapshot(std::shared_ptr<SnapshotWriter> snapshot) override {
     pool_.post([snapshot = std::move(snapshot)]() mutable { snapshot.reset(); });
@@ -291,6 +297,7 @@ class Store final : public Storage {
     const Stopwatch watch;
     Result<std::vector<Outcome>> outcomes = group.apply_from_disk(entries, awaited, readers_);
     turn = {};
+    const auto delay = StoreCompactor::delay_for(group, group.changed_bytes);
     if (!outcomes) return fail(outcomes.error().text);
     was_applied(group, watch);
     const Index last = entries[outcomes->size() - 1].index;
@@ -298,6 +305,8 @@ class Store final : public Storage {
         [&](StoreEvents& events) { events.on_applied(group.id, last, std::move(*outcomes)); });
     reports_.end_batch(false);
     writer_.wait_for_room(group);
+    counters_.update([&](StoreStats& stats) { stats.delayed_us += std::uint64_t(delay.count()); });
+    std::this_thread::sleep_for(delay);
   }
   void was_applied(Group& group, const Stopwatch& watch) {
     counters_.update([&](StoreStats& stats) { stats.apply_times.add(watch.elapsed_us()); });
@@ -346,7 +355,7 @@ class Store final : public Storage {
       group.reclaim_queued = false;
       if (failed() || stopping_) return;
       counters_.count(&StoreStats::reclaims);
-      group.log.reclaim(database_.options().write_buffer_size_bytes / 4);
+      group.reclaim_log();
     });
   }
 
@@ -358,10 +367,7 @@ class Store final : public Storage {
     }
     if (!failed()) sync_mark();
     if (!failed()) housekeeping_.note_databases();
-    if (!failed() && !disk_low()) {
-      housekeeping_.merge_level_0();
-      housekeeping_.free_memory_at_rest(counters_.read());
-    }
+    if (!failed()) housekeeping_.free_at_rest(counters_.read());
     meter_->measure();
   }
   void post_optional(std::function<void()> work) {
@@ -437,6 +443,7 @@ class Store final : public Storage {
   std::thread storage_thread_;
   PeriodicThread housekeeping_thread_;
   StoreWriter writer_;
+  StoreCompactor compactor_{database_, groups_, [this] { return shelf_->has_checkpoint(); }};
   WorkPool pool_;
   WorkPool readers_;
   WorkLimit applying_{kMostApplyingShards};
@@ -532,11 +539,13 @@ inline void Store::start(StoreEvents& events) {
   housekeeping_thread_.start("seshat-periodic", kHousekeepingInterval, [this] { keep_house(); });
   pool_.start(kPoolThreads, "seshat-pool");
   slow_pool_.start(1, "seshat-slow");
+  compactor_.start();
 }
 
 inline Store::~Store() {
   stop();
   if (database_.is_open() && !failed() && reports_.has_started()) flush();
+  compactor_.join();
   queue_.forget_installs();  // an uninstalled snapshot is dropped at the next start
   groups_.close();
   database_.close();  // its threads may report failures until here
@@ -554,6 +563,7 @@ inline void Store::stop() {
   writer_.give_up();
   writer_.stop();
   housekeeping_thread_.stop();
+  compactor_.stop();
   if (database_.is_open()) db().DisableManualCompaction();  // one may occupy slow_pool_ for minutes
   slow_pool_.stop();
   readers_.stop();
@@ -568,7 +578,8 @@ inline std::optional<std::vector<Outcome>> Store::apply_now(GroupId id,
                                                             const AwaitedEntries& awaited) {
   Group& group = find(id);
   raft::require(group.machine != nullptr, "apply() was called before restore()");
-  if (id == kSystemGroup || failed() || writer_.is_full(group)) return std::nullopt;
+  if (id == kSystemGroup || failed() || writer_.is_full(group) || StoreCompactor::is_behind(group))
+    return std::nullopt;
   const Stopwatch watch;
   std::optional<std::vector<Outcome>> outcomes = group.apply_in_memory(entries, awaited);
   if (outcomes) was_applied(group, watch);
@@ -596,6 +607,18 @@ inline void Store::freeze(GroupId id, const Frozen& done) {
       frozen = frozen_map(db(), group.data.now(), database_.of(group.id).dead_databases->hold());
     });
     done(is_written && !failed() ? std::move(frozen) : nullptr);
+  });
+}
+
+inline void Store::compact(const Compacted& done) {
+  slow_pool_.post([this, done] {
+    for (Group& group : groups_) {
+      if (writer_.write_out(group)) writer_.wait_for_sweep(group);
+    }
+    if (stopping_ || sync({}) == 0) return done(Error{"the node is stopping"});
+    housekeeping_.note_databases();
+    housekeeping_.flush_all();
+    compactor_.compact_all(done);
   });
 }
 
@@ -738,16 +761,6 @@ inline void Store::build_snapshot(GroupId id, ClusterMembership membership, Buil
         }
         done(std::move(built));
       });
-}
-
-inline void Store::receive_snapshot(SnapshotMetadata metadata, Receiving done) {
-  pool_.post([this, metadata = std::move(metadata), done = std::move(done)] {
-    const Result<std::string> directory = shelf_->make_directory("incoming");
-    if (!directory) return done(directory.error());
-    done(std::shared_ptr<SnapshotWriter>(
-        std::make_shared<IncomingSnapshot>(*database_.options().env, *directory, metadata,
-                                           database_.of(metadata.group).rows_options)));
-  });
 }
 
 inline void Store::install_snapshot(GroupId id, std::shared_ptr<SnapshotWriter> snapshot) {

@@ -26,6 +26,24 @@ TEST_CASE("without a majority, a node is alive, but neither healthy nor ready") 
   CHECK(nodes.ask(1, "/live").status == 200);
 }
 
+TEST_CASE("a leader that can't commit is not ready") {
+  const TemporaryDir dir;
+  const ReservedPort port;
+  const std::string addr = "\"127.0.0.1:" + std::to_string(port.number()) + '"';
+  Cluster cluster({.nodes = 1, .started = false, .settings = {{"admin.http_addr", addr}}});
+  cluster.set_variables(1, {{"LD_PRELOAD", shim("slow_fsync")},
+                            {"SESHAT_FSYNC_DELAY_MS", "60000"},
+                            {"SESHAT_FSYNC_DELAY_WHILE", (dir.path() / "slow").string()}});
+  cluster.start_all();
+  REQUIRE(eventually(20s, [&] { return http_get(port.number(), "/ready").status == 200; }));
+  write_text(dir.path() / "slow", "");
+  Client client = cluster.client(1);
+  client.send({"SET", "k", "v"});
+  CHECK(eventually(20s, [&] { return http_get(port.number(), "/ready").status == 503; }));
+  CHECK_THAT(http_get(port.number(), "/ready").body, StartsWith("group 1 can't commit"));
+  cluster.kill(1);
+}
+
 TEST_CASE("a node that was offline is ready when it has caught up") {
   HttpNodes nodes;
   REQUIRE(nodes.cluster.settled());

@@ -358,13 +358,16 @@ class MetricsPage {
     histogram("seshat_wal_fsync_duration_seconds", "An fsync of the log", store.sync_times);
     histogram("seshat_apply_duration_seconds", "Applying a batch of committed entries",
               store.apply_times);
+    gauge("seshat_live_bytes", "The estimated disk space of current data", store.live_bytes);
+    gauge("seshat_dead_bytes", "The estimated disk space of deleted and overwritten data",
+          store.dead_bytes);
     gauge("seshat_disk_free_bytes", "Free disk space", store.free_disk_bytes);
     gauge("seshat_disk_low", "1 if less than limits.min_free_disk_mb is free",
           node_.disk_low ? 1 : 0);
     counter("seshat_rocksdb_compactions_total", "Compactions that have ended", store.compactions);
     page_.single("seshat_rocksdb_stall_seconds_total", "counter",
                  "How long writes to RocksDB had to wait for compactions",
-                 static_cast<double>(store.stalled_us) / 1e6);
+                 static_cast<double>(store.stalled_us + store.delayed_us) / 1e6);
     counter("seshat_rocksdb_block_cache_hits_total", "Blocks that were found in memory",
             store.block_cache_hits);
     counter("seshat_rocksdb_block_cache_misses_total", "Blocks that were read from disk",

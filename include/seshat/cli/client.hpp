@@ -474,7 +474,10 @@ inline Answer ask_once(const Options& options, const std::vector<std::string>& w
   Answer answer = connect(options, client);
   if (answer.code != kDone) return answer;
   answer.code = kNotReachable;
-  Result<resp::Value> reply = client->ask(words, in_ms(options.answer_timeout_ms));
+  constexpr std::uint64_t kDayMs = 86'400'000;
+  const bool takes_long = options.subcommand != nullptr && options.subcommand->takes_long;
+  Result<resp::Value> reply =
+      client->ask(words, in_ms(takes_long ? kDayMs : options.answer_timeout_ms));
   if (!reply) {
     answer.problem = "no answer from " + address + ": " + reply.error().text;
     if (!options.subcommand->done.empty()) {

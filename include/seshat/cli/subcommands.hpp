@@ -45,6 +45,7 @@ struct Subcommand {
   bool moves_keys = false;     // then it is one of the next two
   bool is_reshard = false;
   bool is_move = false;
+  bool takes_long = false;  // its reply may take hours
   std::string_view summary;
   std::string_view details;
   std::string_view done = {};  // printed on success, with %s for the argument; empty: print a table
@@ -166,6 +167,14 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "Clients are still served. The snapshot shares files with the database, so it needs\n"
          "little disk space at first.",
      .done = "a snapshot of every group was built"},
+    {.name = "compact",
+     .command = "SESHAT.COMPACT",
+     .takes_long = true,
+     .summary = "free the disk space of deleted data on the node that is asked",
+     .details = "A node does this by itself when much of its data is dead. This rewrites all data "
+                "now, and\n"
+                "waits until that is done. Clients are still served.",
+     .done = "the data was compacted"},
     {.name = "recover",
      .command = "",
      .takes_yes = true,

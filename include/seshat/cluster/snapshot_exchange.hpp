@@ -4,7 +4,8 @@
 //   leader    send_snapshot ──> does the log continue after the newest one? ──> open ──> stream ──> ended
 //                                └── no: build one, for all members that wait ──┘
 //   follower  offered ──> (rows arrive) ──> received ──> Raft, then the disk ──> installed
-// A log is compacted every snapshot_interval_entries, or when it reaches snapshot_interval_bytes.
+// A log is compacted every snapshot_interval_entries, or when all logs together reach
+// snapshot_interval_bytes (a tenth of that while the disk is low).
 // An entry can be deleted when it is applied here and no reachable member needs it
 // (Raft::compactable_index). If the log exceeds max_log_size_bytes, entries are deleted that a
 // member still needs, and this member is sent a snapshot. Until it has caught up, the log may grow
@@ -14,8 +15,8 @@
 // Guarantees: Each group receives at most one snapshot at a time. When its connection breaks, the
 //             received rows stay, and the next offer of the same snapshot continues after them. A
 //             snapshot is removed after its last transfer, or if it was not used for a minute. A
-//             snapshot that an administrator requested stays until there is a newer one or the node
-//             stops.
+//             snapshot that an administrator requested stays until there is a newer one, the disk is
+//             low, release_unused() is called, or the node stops.
 // Limits:     a follower needs a second snapshot if the log grows by more than the size of the
 //             first one during its transfer.
 // Threads:    the loop. Answers of the store and the peers come back through `post`.
@@ -82,6 +83,11 @@ class SnapshotExchange final : public SnapshotSender {
   [[nodiscard]] bool has_long_log() const;
   // Takes a snapshot of every group that has applied an entry, and keeps it. `done` receives the result.
   void take_all(const std::function<void(CallReply)>& done);
+  // Removes all snapshots that no member needs, because they keep the space of deleted data.
+  void release_unused() {
+    to_keep_.clear();
+    for (const auto& [group, replica] : replicas_) remove_if_unused(group);
+  }
 
   // ---- the leader
   void send_snapshot(GroupId group, NodeId peer) override;
@@ -111,6 +117,7 @@ class SnapshotExchange final : public SnapshotSender {
   // be compacted. Writing them later is cheaper, because later changes replace earlier ones.
   static constexpr std::uint64_t kMaxIntervals = 8;
   static constexpr std::uint64_t kRetryMs = 1'000;
+  static constexpr std::uint64_t kQuickRetries = 30;
   static constexpr std::uint64_t kAbandonedMs = 60'000;  // for snapshots without a transfer
 
   using Route = std::pair<GroupId, NodeId>;
@@ -165,20 +172,18 @@ class SnapshotExchange final : public SnapshotSender {
     for (const GroupId group : abandoned) drop_incoming(group);
   }
 
-  void consider_cut(GroupId group, Replica& replica);
-  // The cut removes a whole interval of entries, or a tenth of a log that is too long.
-  [[nodiscard]] bool is_worth_a_cut(GroupId group, Index cut, Index to, bool too_long) const {
-    if (to - cut >= options_.snapshot_interval_entries) return true;
+  // `share_bytes`: the size above which this log is compacted.
+  void consider_cut(GroupId group, Replica& replica, std::uint64_t share_bytes);
+  // Returns that size. While all logs together are too large, the long ones get equal shares.
+  [[nodiscard]] std::uint64_t log_share_bytes() const {
     const SnapshotStore& store = environment_.store;
-    if (!too_long && store.log_stats(group).size_bytes <= options_.snapshot_interval_bytes) {
-      return false;
-    }
-    return store.log_size_until(group, to) - store.log_size_until(group, cut) >=
-           interval_bytes() / 10;
-  }
-  // The log size above which it is compacted.
-  [[nodiscard]] std::uint64_t interval_bytes() const {
-    return std::min(options_.snapshot_interval_bytes, options_.max_log_size_bytes);
+    const std::uint64_t limit_bytes =
+        std::min(options_.snapshot_interval_bytes, options_.max_log_size_bytes) /
+        (store.disk_low() ? 10 : 1);
+    if (replicas_.size() <= 2) return limit_bytes;  // the system group's log is tiny
+    std::uint64_t total_bytes = 0;
+    for (const auto& [group, replica] : replicas_) total_bytes += store.log_stats(group).size_bytes;
+    return total_bytes > limit_bytes ? limit_bytes / (replicas_.size() - 1) : limit_bytes;
   }
   [[nodiscard]] std::uint64_t max_log_size_bytes(GroupId group) const {
     std::uint64_t held_bytes = 0;
@@ -309,6 +314,7 @@ class SnapshotExchange final : public SnapshotSender {
   std::uint64_t next_number_ = 1;
   std::map<Route, Outgoing> outgoing_;
   std::map<Route, Served> served_;
+  std::map<Route, std::uint64_t> failures_;      // of transfers, since the last success
   std::map<GroupId, std::set<NodeId>> waiting_;  // for a snapshot that is being built
   std::multiset<GroupId> building_;
   std::map<GroupId, Index> to_keep_;             // the snapshot that an administrator asked for
@@ -328,7 +334,8 @@ class SnapshotExchange final : public SnapshotSender {
 
 inline void SnapshotExchange::tick() {
   release_served();
-  for (const auto& [group, replica] : replicas_) consider_cut(group, *replica);
+  const std::uint64_t share_bytes = log_share_bytes();
+  for (const auto& [group, replica] : replicas_) consider_cut(group, *replica, share_bytes);
   stop_unneeded();
   retry_due();
   for (auto& [group, dropping] : dropping_) {
@@ -350,7 +357,8 @@ inline bool SnapshotExchange::has_long_log() const {
 
 // ---- Compaction ---------------------------------------------------------------------------------
 
-inline void SnapshotExchange::consider_cut(GroupId group, Replica& replica) {
+inline void SnapshotExchange::consider_cut(GroupId group, Replica& replica,
+                                           std::uint64_t share_bytes) {
   if (replica.raft().is_installing()) return;
   const LogStats log = environment_.store.log_stats(group);
   const Index cut = std::max(cut_asked_[group], log.first_index - 1);
@@ -359,11 +367,18 @@ inline void SnapshotExchange::consider_cut(GroupId group, Replica& replica) {
   const bool too_long = log.size_bytes > most_bytes;
   if (too_long) to = std::max(to, environment_.store.cut_point(group, most_bytes));
   const bool many = to > cut && to - cut > kMaxIntervals * options_.snapshot_interval_entries;
-  if (to > log.applied_durable && (many || log.size_bytes > interval_bytes())) {
+  if (to > log.applied_durable && (many || log.size_bytes > share_bytes)) {
     environment_.store.write_soon(group);
   }
   to = std::min(to, log.applied_durable);
-  if (to <= cut || !is_worth_a_cut(group, cut, to, too_long)) return;
+  if (to <= cut) return;
+  // A cut removes a whole interval of entries, or a tenth of a log that is too large.
+  if (to - cut < options_.snapshot_interval_entries) {
+    const SnapshotStore& store = environment_.store;
+    if (log.size_bytes <= share_bytes) return;
+    if (store.log_size_until(group, to) - store.log_size_until(group, cut) < share_bytes / 10)
+      return;
+  }
   cut_asked_[group] = to;
   environment_.store.cut_log(group, to);
 }
@@ -474,8 +489,13 @@ inline void SnapshotExchange::ended(Route route, std::uint64_t number,
       found->second.transfer ? found->second.transfer->progress() : SnapshotProgress{};
   if (!outcome) {
     if (progress.unreadable) remove_damaged(group, found->second.index);
-    return send_again_later(route, outcome.error().text);
+    send_again_later(route, outcome.error().text);
+    // The cause lasts, for example a full disk. Until the next attempt, the snapshot would only take space.
+    if (++failures_[route] % kQuickRetries != 0) return;
+    found->second.retry_at_ms = environment_.clock.now_ms() + kAbandonedMs;
+    return remove_newest(group);
   }
+  failures_.erase(route);
   logger_.info(
       "a peer has installed a snapshot",
       {{"group", group}, {"peer", peer}, {"index", *outcome}, {"sent_bytes", progress.sent_bytes}});
@@ -486,6 +506,7 @@ inline void SnapshotExchange::ended(Route route, std::uint64_t number,
 
 // Also removes snapshots of an earlier process.
 inline void SnapshotExchange::remove_unused() {
+  if (environment_.store.disk_low()) release_unused();
   const std::uint64_t now_ms = environment_.clock.now_ms();
   for (const auto& [group, replica] : replicas_) {
     const bool used =

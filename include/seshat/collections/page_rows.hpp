@@ -144,8 +144,9 @@ struct Sweep {
 
 // Finds up to `most` rows. A part is swept from its leaves upwards, so that a sweep
 // that was interrupted can continue. Returns why a row could not be read, or kFound.
+// `swept_until`: the last row that the previous call has found for this garbage row.
 [[nodiscard]] Lookup sweep(const OrderedMap& map, std::string_view garbage_row, std::size_t most,
-                           Sweep& found);
+                           Sweep& found, std::string_view swept_until = {});
 
 // =================================================================================================
 // Bodies
@@ -215,7 +216,7 @@ inline Lookup sweep_page(const OrderedMap& map, std::string_view collection, std
 }  // namespace garbage_detail
 
 inline Lookup sweep(const OrderedMap& map, std::string_view garbage_row, std::size_t most,
-                    Sweep& found) {
+                    Sweep& found, std::string_view swept_until) {
   found = {};
   std::string collection(garbage_row.substr(0, kCollectionKeyBytes));
   if (collection.size() < kCollectionKeyBytes) return Lookup::kFailed;
@@ -224,7 +225,8 @@ inline Lookup sweep(const OrderedMap& map, std::string_view garbage_row, std::si
   Lookup lookup = Lookup::kFound;
   if (page.empty()) {
     const std::string end = collection + std::string(9, '\xff');  // behind every page number
-    lookup = map.scan(collection, end, [&](std::string_view row, std::string_view) {
+    const std::string_view from = swept_until.empty() ? collection : swept_until;
+    lookup = map.scan(from, end, [&](std::string_view row, std::string_view) {
       found.rows.emplace_back(row);
       return found.rows.size() < most;
     });

@@ -667,6 +667,7 @@ enum class AdminAction : std::uint8_t {
   kReshard = 6,         // divide all keys among `shards` shards
   kMove = 7,            // move `keys` to `shard`; 0: to a new one
   kCancelMoves = 8,
+  kCompact = 9,  // free the space of deleted data on the node that is asked; never sent to a peer
 };
 
 struct AdminRequest {

@@ -185,6 +185,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
   void administer(AdminRequest request, std::function<void(CallReply)> done) override {
     if (request.action == AdminAction::kSnapshot) return node_.exchange->take_all(done);
+    if (request.action == AdminAction::kCompact) return compact(done);
     node_.cluster.administer(request, std::move(done));
   }
   [[nodiscard]] bool has_sql() const override { return node_.sql != nullptr; }
@@ -214,6 +215,16 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
 
  private:
+  void compact(const std::function<void(CallReply)>& done) {
+    node_.exchange->release_unused();
+    node_.storage->compact([this, done](const Result<void>& result) {
+      CallReply reply{CallStatus::kAccepted};
+      if (!result)
+        reply = {CallStatus::kRefused, "the compaction is incomplete: " + result.error().text};
+      node_.post([done, reply] { done(reply); });
+    });
+  }
+
   struct Awaiting {
     GroupId group;
     std::uint64_t version;

@@ -150,6 +150,9 @@ inline void append_memory(std::string& out, const NodeParts& node) {
 // The lines about the disk in section "persistence".
 inline void append_store(std::string& out, const StoreStats& stats, bool disk_low) {
   line(out, "store_size_bytes", stats.size_bytes);
+  line(out, "store_live_bytes", stats.live_bytes);
+  line(out, "store_dead_bytes", stats.dead_bytes);
+  line(out, "store_skipped_rows", stats.skipped_rows);
   line(out, "store_free_disk_bytes", stats.free_disk_bytes);
   line(out, "store_disk_low", disk_low ? 1 : 0);
   line(out, "store_unsynced_age_ms", stats.unsynced_age_ms);
@@ -294,6 +297,12 @@ inline std::string why_not_serving(const NodeParts& node, const Replica& replica
     return "this node has forgotten entries of " + name + " and must catch up";
   }
   if (replica.raft().leader() == NodeId{}) return name + " has no leader";
+  // One of many shards must not make all nodes unready, so there it counts only for its leader.
+  if (replica.kind() == GroupKind::kData && node.groups[replica.group()].is_stalled() &&
+      (!replica.is_placed() || replica.raft().is_leader()) &&
+      node.cluster.reaches_majority(replica)) {
+    return name + " can't commit its writes: check the disks of its nodes";
+  }
   // Members that catch up keep their leader in office, even if it can't commit without them.
   if (!replica.raft().members_that_forgot().empty()) return why_no_majority(node.cluster, replica);
   return {};

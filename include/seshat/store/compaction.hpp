@@ -1,5 +1,5 @@
 // seshat/store/compaction.hpp - removes rows that nobody needs any more: deleted log entries, and
-// the rows of databases that were emptied. It also merges tables that make lookups slow (Level0).
+// the rows of databases that were emptied. store/compactor.hpp decides when states are compacted.
 //
 // Log entries: a log starts after its base, a record that names the last deleted entry
 // (store/log.hpp). Rows before it are ignored and need no tombstones, which would slow down reads
@@ -17,26 +17,22 @@
 //
 //   next number 18, databases have 0, 1, 17, 3, ... 15   ──>   2 and 16 are dead
 //
-// Compactions skip dead rows. If they are many, a compaction is started for them.
+// Compactions skip dead rows.
 //
 // Guarantees: A row is removed only after the state in which its number is dead is durable.
 //             Otherwise a crash could bring back an older state that needs the row. A frozen state
 //             (frozen_map()) keeps its rows, although RocksDB ignores snapshots here.
-// Threads:    any. RocksDB calls the filters on its own threads. reclaim(), remove_dead_rows()
-//             and Level0::merge() block on the disk.
-// Limits:     Of a log, up to that quarter, and old rows in the newest tables, may remain. No
-//             compaction is started for fewer than 10,000 dead keys, however large their
-//             collections are, nor for rows that were dead before a restart. Other compactions
-//             remove these rows later.
+// Threads:    any. RocksDB calls the filters on its own threads. reclaim() blocks on the disk.
+// Limits:     Of a log, up to that quarter, and old rows in the newest tables, may remain.
 #ifndef SESHAT_STORE_COMPACTION_HPP
 #define SESHAT_STORE_COMPACTION_HPP
 
 #include <rocksdb/compaction_filter.h>
 #include <rocksdb/convenience.h>
 #include <rocksdb/db.h>
-#include <rocksdb/metadata.h>
 #include <rocksdb/options.h>
 #include <rocksdb/slice.h>
+#include <rocksdb/sst_partitioner.h>
 
 #include <algorithm>
 #include <cstdint>
@@ -166,11 +162,10 @@ class DeadDatabases {
     }
   };
 
-  // Call it with states in their order, each when it is durable. Does nothing while a hold exists.
+  // Takes the numbers of a state that is durable. Does nothing while a hold exists.
   void note_durable(const MachineState& state) {
     const std::lock_guard lock(mutex_);
-    if (hold_.use_count() > 1) return;  // the next state says the same
-    living_keys_ = state.key_count;
+    if (is_held()) return;  // the next state says the same
     numbers_.next = state.next_database_number;
     numbers_.alive.clear();
     numbers_.replaced.clear();
@@ -179,16 +174,6 @@ class DeadDatabases {
       const std::uint32_t first = DatabaseStates::first_number(i);
       if (i >= kDatabases && database.number != first) numbers_.replaced.push_back(first);
     });
-    last_.for_each([&](std::uint32_t, const DatabaseState& before) {
-      if (numbers_.is_dead(before.number)) dead_keys_ += before.key_count;
-    });
-    last_ = state.databases;
-    last_[0] = counts_of(state, 0);
-    // Moves often follow each other, so theirs count less: each compaction has half as much to do.
-    dead_keys_ += (state.purged_rows -
-                   std::min(state.purged_rows, purged_rows_.value_or(state.purged_rows))) /
-                  3;
-    purged_rows_ = state.purged_rows;
   }
   // While the result exists, no other numbers become dead.
   [[nodiscard]] std::shared_ptr<const void> hold() const {
@@ -199,24 +184,12 @@ class DeadDatabases {
     const std::lock_guard lock(mutex_);
     return numbers_;
   }
-  // True once when there are so many dead rows that remove_dead_rows() is worth its work.
-  // A compaction reads and writes all rows, so dead ones should be a quarter of them.
-  [[nodiscard]] bool take_worth_compacting() {
-    constexpr std::uint64_t kLeastKeys = 10'000;
-    const std::lock_guard lock(mutex_);
-    if (dead_keys_ < kLeastKeys || dead_keys_ < living_keys_ / 3) return false;
-    dead_keys_ = 0;
-    return true;
-  }
+  [[nodiscard]] bool is_held() const { return hold_.use_count() > 1; }
 
  private:
   mutable std::mutex mutex_;
   std::shared_ptr<const int> hold_ = std::make_shared<const int>(0);
   Numbers numbers_;
-  DatabaseStates last_;  // with the counts of database 0, too
-  std::uint64_t living_keys_ = 0;
-  std::uint64_t dead_keys_ = 0;
-  std::optional<std::uint64_t> purged_rows_;
 };
 
 namespace store_detail {
@@ -269,75 +242,40 @@ class DeadRows final : public rocksdb::CompactionFilter {
       });
 }
 
-// Compacts the rows of all databases in `data`, which removes the dead ones. Disk errors are
-// reported to the listener of `db`.
-inline void remove_dead_rows(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& data) {
-  rocksdb::CompactRangeOptions options;
-  options.exclusive_manual_compaction = false;
-  // Otherwise rows in the lowest level, which has most of them, would stay.
-  options.bottommost_level_compaction = rocksdb::BottommostLevelCompaction::kForceOptimized;
-  for (const auto& [first, last] :
-       {std::pair(kValuePrefix, kNumberedValuePrefix),
-        std::pair(kExpiryPrefix, kNumberedExpiryPrefix),
-        std::pair(collections::kPagePrefix, collections::kGarbagePrefix)}) {
-    const std::string from(1, first);
-    const std::string to(1, static_cast<char>(last + 1));
-    const rocksdb::Slice begin(from);
-    const rocksdb::Slice end(to);
-    db.CompactRange(options, &data, &begin, &end).PermitUncheckedError();
-  }
-}
+// ---- Splitting tables ---------------------------------------------------------------------------
 
-// The newest tables of a state. RocksDB lets 16 of them gather, which is best for writes
-// (store/options.hpp). But nearly every lookup asks the filters of all of them.
-class Level0 {
+// Makes a compaction begin a new table at each of some keys.
+class SplitKeys final : public rocksdb::SstPartitionerFactory {
  public:
-  Level0(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& data) : db_(db), data_(data) {
-    db.GetColumnFamilyMetaData(&data, &all_);
-  }
+  const char* Name() const override { return "seshat.SplitKeys"; }
 
-  [[nodiscard]] bool can_merge() const {
-    constexpr std::size_t kLeastTables = 4;
-    return tables().size() >= kLeastTables &&
-           std::ranges::none_of(tables(), &rocksdb::SstFileMetaData::being_compacted);
-  }
-  // A merge pays when lookups have wasted as much time as it takes. Small data is always merged.
-  // `filter_misses`: how often a table was asked for a key that it does not have.
-  [[nodiscard]] bool is_worth_merging(std::uint64_t filter_misses,
-                                      std::uint64_t small_bytes) const {
-    // An estimate: merging this many bytes takes as long as one filter miss.
-    constexpr std::uint64_t kMergedBytesPerMiss = 400;
-    const std::uint64_t merged_bytes = all_.levels.front().size + next_level_bytes();
-    return can_merge() &&
-           (all_.size <= small_bytes || filter_misses * kMergedBytesPerMiss >= merged_bytes);
-  }
-  void merge() const {
-    if (!can_merge()) return;
-    if (next_level_bytes() == 0) {  // RocksDB ignores suggestions for its only level
-      rocksdb::CompactRangeOptions options;
-      options.exclusive_manual_compaction = false;
-      return db_.CompactRange(options, &data_, nullptr, nullptr).PermitUncheckedError();
-    }
-    // The tables of level 0 overlap, so one key selects all of them. In each deeper level, it
-    // selects at most one table.
-    const rocksdb::Slice key(tables().front().smallestkey);
-    db_.SuggestCompactRange(&data_, &key, &key).PermitUncheckedError();
+  // Sets the sorted keys for the next compaction. Call it on the thread that runs the compaction.
+  void set(std::vector<std::string> keys) { keys_ = std::move(keys); }
+
+  std::unique_ptr<rocksdb::SstPartitioner> CreatePartitioner(
+      const rocksdb::SstPartitioner::Context&) const override {
+    return keys_.empty() ? nullptr : std::make_unique<Partitioner>(keys_);
   }
 
  private:
-  [[nodiscard]] const std::vector<rocksdb::SstFileMetaData>& tables() const {
-    return all_.levels.front().files;
-  }
-  [[nodiscard]] std::uint64_t next_level_bytes() const {
-    for (const rocksdb::LevelMetaData& level : all_.levels) {
-      if (level.level > 0 && level.size > 0) return level.size;
-    }
-    return 0;
-  }
+  class Partitioner final : public rocksdb::SstPartitioner {
+   public:
+    explicit Partitioner(const std::vector<std::string>& keys) : keys_(keys) {}
+    const char* Name() const override { return "seshat.SplitKeys"; }
 
-  rocksdb::DB& db_;
-  rocksdb::ColumnFamilyHandle& data_;
-  rocksdb::ColumnFamilyMetaData all_;
+    rocksdb::PartitionerResult ShouldPartition(const rocksdb::PartitionerRequest& rows) override {
+      const auto next =
+          std::upper_bound(keys_.begin(), keys_.end(), rows.prev_user_key->ToStringView());
+      const bool splits = next != keys_.end() && *next <= rows.current_user_key->ToStringView();
+      return splits ? rocksdb::kRequired : rocksdb::kNotRequired;
+    }
+    bool CanDoTrivialMove(const rocksdb::Slice&, const rocksdb::Slice&) override { return false; }
+
+   private:
+    const std::vector<std::string>& keys_;
+  };
+
+  std::vector<std::string> keys_;
 };
 
 }  // namespace store_detail

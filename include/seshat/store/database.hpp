@@ -42,7 +42,10 @@
 #include "seshat/format/records.hpp"
 #include "seshat/format/releases.hpp"
 #include "seshat/store/compaction.hpp"
+#include "seshat/store/compaction_picker.hpp"
 #include "seshat/store/data_dir.hpp"
+#include "seshat/store/dead_bytes.hpp"
+#include "seshat/store/disk_space.hpp"
 #include "seshat/store/file_cache.hpp"
 #include "seshat/store/generation.hpp"
 #include "seshat/store/leftovers.hpp"
@@ -98,6 +101,11 @@ class StoreDatabase {
   [[nodiscard]] bool is_open() const { return db_ != nullptr; }
   [[nodiscard]] rocksdb::DB& db() const { return *db_; }
   [[nodiscard]] DurableMark& mark() { return *mark_; }
+  [[nodiscard]] DiskSpace& space() const { return *space_; }
+  // Returns one of RocksDB's counters.
+  [[nodiscard]] std::uint64_t ticker(rocksdb::Tickers counter) const {
+    return db_options_.statistics->getTickerCount(counter);
+  }
   [[nodiscard]] const NodeIdentity& identity() const { return identity_; }
   // Durable when it returns. Call it before other threads write.
   [[nodiscard]] Result<void> record_origin(Origin origin) {
@@ -127,7 +135,7 @@ class StoreDatabase {
   [[nodiscard]] std::uint64_t size_bytes(rocksdb::ColumnFamilyHandle& family) const;
   // Measures everything about RocksDB, and deletes obsolete files faster while the disk is full.
   // Call it regularly. `families`: all that count for the size.
-  void measure(const std::vector<rocksdb::ColumnFamilyHandle*>& families, bool disk_low,
+  void measure(const std::vector<rocksdb::ColumnFamilyHandle*>& families,
                StoreMeasurements& measured) const;
   // The current family of a state. Call it once for each, and destroy the result before the
   // database.
@@ -140,8 +148,29 @@ class StoreDatabase {
   // up the families of a batch without a lock.
   [[nodiscard]] rocksdb::Status write(const rocksdb::WriteOptions& options,
                                       rocksdb::WriteBatch& batch) {
+    space_->note_written(batch.GetDataSize());
     const std::shared_lock lock(families_mutex_);
     return db_->Write(options, &batch);
+  }
+  // Runs a step of a state's compaction on this thread; one thread at a time.
+  [[nodiscard]] rocksdb::Status compact(rocksdb::ColumnFamilyHandle& family,
+                                        const CompactionStep& step, std::uint64_t table_bytes) {
+    rocksdb::CompactionOptions options;
+    options.compression = store_detail::compression();
+    options.output_file_size_limit = table_bytes;
+    split_keys_->set(step.split_keys);
+    space_->set_compaction(step.size_bytes);
+    store_detail::hurry_deletion(*db_options_.sst_file_manager, *space_);
+    rocksdb::Status status = db_->CompactFiles(options, &family, step.tables, step.output_level);
+    space_->set_compaction(0);
+    ++compaction_steps_;
+    return status;
+  }
+  // Writes the families' buffers to tables, unless that could fill the disk. Any thread; it blocks. The
+  // listener reports errors.
+  void flush_if_room(const std::vector<rocksdb::ColumnFamilyHandle*>& families) {
+    if (space_->free_bytes() / 2 <= db_options_.write_buffer_manager->memory_usage()) return;
+    db_->Flush(rocksdb::FlushOptions(), families).PermitUncheckedError();
   }
   void drop(rocksdb::ColumnFamilyHandle& family) {
     const std::unique_lock lock(families_mutex_);
@@ -164,7 +193,8 @@ class StoreDatabase {
  private:
   class Listener final : public rocksdb::EventListener {
    public:
-    explicit Listener(OnFailure on_failure) : on_failure_(std::move(on_failure)) {}
+    Listener(OnFailure on_failure, DiskSpace& space)
+        : on_failure_(std::move(on_failure)), space_(space) {}
     void OnBackgroundError(rocksdb::BackgroundErrorReason, rocksdb::Status* error) override {
       // Repeats an error of another thread, which reports it with its cause.
       if (error->ToString().find("previous error") != std::string::npos) return;
@@ -182,10 +212,15 @@ class StoreDatabase {
     void OnCompactionCompleted(rocksdb::DB*, const rocksdb::CompactionJobInfo&) override {
       ++compactions_;
     }
+    void OnTableFileCreated(const rocksdb::TableFileCreationInfo& table) override {
+      if (table.reason == rocksdb::TableFileCreationReason::kCompaction)
+        space_.add_compaction_output(table.file_size);
+    }
     [[nodiscard]] std::uint64_t compactions() const { return compactions_; }
 
    private:
     OnFailure on_failure_;
+    DiskSpace& space_;
     std::atomic<std::uint64_t> compactions_{0};
   };
 
@@ -269,6 +304,10 @@ class StoreDatabase {
   StoreOptions options_;
   std::optional<DataDir> dir_;
   std::optional<DurableMark> mark_;
+  std::unique_ptr<DiskSpace> space_;
+  std::shared_ptr<store_detail::SplitKeys> split_keys_ =
+      std::make_shared<store_detail::SplitKeys>();
+  std::atomic<std::uint64_t> compaction_steps_{0};
   WalContinuity continuity_{WalContinuity::Mode::kReplay};  // the database has a pointer to it
   std::unique_ptr<rocksdb::Env> wal_env_;                   // used by the database
   std::shared_ptr<rocksdb::Cache> block_cache_;
@@ -294,7 +333,8 @@ inline Result<void> StoreDatabase::open(OnFailure on_failure) {
   db_options_ = store_detail::database_options(options_);
   wal_env_ = env_with_wal_room(*options_.env);
   db_options_.env = wal_env_.get();
-  listener_ = std::make_shared<Listener>(std::move(on_failure));
+  space_ = std::make_unique<DiskSpace>(*options_.env, path(), options_.min_free_disk_mb << 20);
+  listener_ = std::make_shared<Listener>(std::move(on_failure), *space_);
   db_options_.listeners.push_back(listener_);
   if (options_.read_only) db_options_.sst_file_manager.reset();  // it would delete files
   if (Result<void> whole = check_synced_data(); !whole) return whole;
@@ -304,7 +344,7 @@ inline Result<void> StoreDatabase::open(OnFailure on_failure) {
   if (options_.read_only) return {};
   for (const std::string& wal : empty_wals) options_.env->DeleteFile(wal).PermitUncheckedError();
   for (rocksdb::ColumnFamilyHandle* family : fixed_families()) merge_small_tables(*db_, *family);
-  for (const auto& [id, group] : groups()) merge_small_tables(*db_, *group.rows);
+  merge_small_tables(*db_, *of(kSystemGroup).rows);
   return {};
 }
 
@@ -398,6 +438,9 @@ inline StoreDatabase::OfGroup& StoreDatabase::add_group(GroupId id) {
   if (id == kSystemGroup) return group;
   group.rows_options.compaction_filter_factory =
       store_detail::dead_rows_factory(group.dead_databases);
+  group.rows_options.sst_partitioner_factory = split_keys_;
+  group.rows_options.table_properties_collector_factories = {
+      std::make_shared<store_detail::RowSamplerFactory>()};
   return group;
 }
 
@@ -517,17 +560,17 @@ inline std::uint64_t StoreDatabase::size_bytes(rocksdb::ColumnFamilyHandle& fami
 }
 
 inline void StoreDatabase::measure(const std::vector<rocksdb::ColumnFamilyHandle*>& families,
-                                   bool disk_low, StoreMeasurements& measured) const {
+                                   StoreMeasurements& measured) const {
   measured.size_bytes = 0;
   for (rocksdb::ColumnFamilyHandle* family : families) measured.size_bytes += size_bytes(*family);
-  const rocksdb::Statistics& counters = *db_options_.statistics;
   measured.block_cache_bytes = block_cache_->GetUsage();
   measured.write_buffers_bytes = db_options_.write_buffer_manager->memory_usage();
-  measured.compactions = listener_->compactions();
-  measured.stalled_us = counters.getTickerCount(rocksdb::STALL_MICROS);
-  measured.block_cache_hits = counters.getTickerCount(rocksdb::BLOCK_CACHE_HIT);
-  measured.block_cache_misses = counters.getTickerCount(rocksdb::BLOCK_CACHE_MISS);
-  store_detail::hurry_deletion(*db_options_.sst_file_manager, disk_low);
+  measured.compactions = listener_->compactions() + compaction_steps_;
+  measured.stalled_us = ticker(rocksdb::STALL_MICROS);
+  measured.skipped_rows = ticker(rocksdb::NUMBER_ITER_SKIP);
+  measured.block_cache_hits = ticker(rocksdb::BLOCK_CACHE_HIT);
+  measured.block_cache_misses = ticker(rocksdb::BLOCK_CACHE_MISS);
+  store_detail::hurry_deletion(*db_options_.sst_file_manager, *space_);
 }
 
 // Checks all families except the one with the identity, also those of groups that were not

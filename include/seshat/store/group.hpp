@@ -30,6 +30,7 @@
 #include "seshat/store/generation.hpp"
 #include "seshat/store/log.hpp"
 #include "seshat/store/map.hpp"
+#include "seshat/store/page_sweeper.hpp"
 #include "seshat/store/row_table.hpp"
 
 namespace seshat {
@@ -72,6 +73,11 @@ class StoreGroup {
   [[nodiscard]] Result<std::vector<Outcome>> apply_from_disk(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, WorkPool& readers);
 
+  // Removes deleted log entries from the disk. Any thread; it blocks.
+  void reclaim_log() {
+    log.reclaim(database_.options().write_buffer_size_bytes / 4 / database_.shares());
+  }
+
   // The number of shards may have changed.
   void share_memory(const GroupInfo& info) {
     has_keys_ = info.has_keys();
@@ -101,21 +107,24 @@ class StoreGroup {
   GenerationMap data;
   // Used by the thread that applies
   StateMachine* machine = nullptr;
-  RowTable changes;  // of one batch; empty in between
+  RowTable changes;                 // of one batch; empty in between
+  std::uint64_t changed_bytes = 0;  // by the last apply_from_disk()
 
   std::atomic<std::uint64_t> applied{0};
   std::atomic<std::uint64_t> written{0};  // applied and in RocksDB (store/writer.hpp)
   std::atomic<std::uint64_t> applied_durable{0};
   std::atomic<bool> reclaim_queued{false};  // deleted entries are about to be removed from disk
-  mutable std::atomic<std::uint64_t> size_bytes{0};  // of the state, when it was last measured
+  // Of the state, when they were last measured
+  std::atomic<std::uint64_t> size_bytes{0};
+  std::atomic<std::uint64_t> dead_bytes{0};
+  std::atomic<std::uint64_t> level_0_tables{0};
 
   // Used by StoreWriter
   std::atomic<std::int64_t> unwritten_since_ns{0};  // steady clock; 0: everything is written
   std::atomic<bool> write_asked{false};
   bool writing = false;
-  bool has_swept =
-      false;  // what an earlier process has left; this and the next: the writer's thread
   bool is_sweeping = false;
+  PageSweeper sweeper;  // on the writer's thread
 
   WorkPool applier;  // one thread, for the entries that the event loop does not apply
 
@@ -144,8 +153,8 @@ class StoreGroup {
   // Makes the changes visible.
   void commit(StoreBatch& batch, Index last) {
     batch.commit(last);
+    applied = last.value;  // first, so that a scan sees the rows that the machine reports
     machine->committed();
-    applied = last.value;
   }
   [[nodiscard]] Error refused(const std::string& why) const {
     return database_.refused("group " + std::to_string(id.value) + ": " + why);
@@ -229,6 +238,8 @@ inline Result<std::vector<Outcome>> StoreGroup::apply_from_disk(
     return Error{name + " could not be read: " + batch.failure().ToString()};
   }
   if (!outcomes) return Error{name + ": " + outcomes.error().text};
+  changed_bytes = 0;
+  for (const RowTable::Row& row : changes) changed_bytes += row.size_bytes();
   commit(batch, entries[outcomes->size() - 1].index);
   return outcomes;
 }

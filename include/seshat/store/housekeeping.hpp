@@ -1,18 +1,15 @@
-// seshat/store/housekeeping.hpp - decides once a second whether a store should tidy up: remove the
-// rows of emptied databases, merge tables, or free memory.
+// seshat/store/housekeeping.hpp - tidies up a store once a second: it notes emptied databases, and
+// frees memory and disk space after the last write.
 //
-// Threads: one thread makes all calls. The work itself runs where `post` puts it.
+// Threads: free_at_rest(): one; otherwise any. The work itself runs where `post` puts it.
 #ifndef SESHAT_STORE_HOUSEKEEPING_HPP
 #define SESHAT_STORE_HOUSEKEEPING_HPP
 
 #include <rocksdb/db.h>
-#include <rocksdb/options.h>
-#include <rocksdb/statistics.h>
 
 #include <algorithm>
 #include <cstdint>
 #include <functional>
-#include <map>
 #include <memory>
 #include <string>
 #include <utility>
@@ -47,44 +44,28 @@ class StoreHousekeeping {
       const StoreMap written(db(), generation->family(), ReadFrom::kDisk);
       if (read_data_state(written, storage, state) != Lookup::kFound) continue;
       if (state.applied_index > Index{group.applied_durable}) continue;  // next time
-      DeadDatabases& databases = *database_.of(group.id).dead_databases;
-      databases.note_durable(state);
-      if (!databases.take_worth_compacting()) continue;
-      post_([this, generation] { store_detail::remove_dead_rows(db(), generation->family()); });
+      database_.of(group.id).dead_databases->note_durable(state);
     }
   }
 
-  void merge_level_0() {
-    // RocksDB counts for all families together, so each shard gets an equal share.
-    const std::size_t shards = database_.shares();
-    const std::uint64_t small_bytes = database_.options().small_data_size_bytes / shards;
-    const std::uint64_t misses =
-        db().GetDBOptions().statistics->getTickerCount(rocksdb::BLOOM_FILTER_USEFUL) / shards;
-    for (const StoreGroup& group : groups_) {
-      if (group.id == kSystemGroup) continue;
-      const std::shared_ptr<const StoreGeneration> generation = group.data.now();
-      const store_detail::Level0 level(db(), generation->family());
-      std::uint64_t& seen = filter_misses_seen_[group.id];
-      if (!level.can_merge()) seen = misses;
-      if (!level.is_worth_merging(misses - seen, small_bytes)) continue;
-      seen = misses;
-      post_([this, generation] { store_detail::Level0(db(), generation->family()).merge(); });
-    }
+  // Frees the write buffers, the WAL, and deleted log entries. Any thread; it blocks.
+  void flush_all() {
+    std::vector<std::shared_ptr<const StoreGeneration>> generations;  // keeps families alive
+    database_.flush_if_room(all_families(database_, groups_, generations));
+    for (StoreGroup& group : groups_) group.reclaim_log();
+    give_back_free_memory();
   }
 
   // After a burst of writes, RocksDB's write buffers and malloc would keep their memory forever.
-  void free_memory_at_rest(const StoreStats& stats) {
+  void free_at_rest(const StoreStats& stats) {
     constexpr int kQuietRounds = 5;
     constexpr std::uint64_t kWorthFreeingBytes = 8 << 20;
     const bool is_quiet = std::exchange(batches_seen_, stats.batches) == stats.batches;
     quiet_rounds_ = is_quiet ? std::min(quiet_rounds_, kQuietRounds) + 1 : 0;
-    if (quiet_rounds_ != kQuietRounds || stats.write_buffers_bytes < kWorthFreeingBytes) return;
-    post_([this] {
-      std::vector<std::shared_ptr<const StoreGeneration>> generations;  // keeps families alive
-      const auto families = all_families(database_, groups_, generations);
-      // The database's listener reports disk errors.
-      db().Flush(rocksdb::FlushOptions(), families).PermitUncheckedError();
-      give_back_free_memory();
+    if (quiet_rounds_ != kQuietRounds) return;
+    post_([this, is_worth_flushing = stats.write_buffers_bytes >= kWorthFreeingBytes] {
+      if (is_worth_flushing) return flush_all();
+      for (StoreGroup& group : groups_) group.reclaim_log();
     });
   }
 
@@ -94,8 +75,6 @@ class StoreHousekeeping {
   StoreDatabase& database_;
   const StoreGroups& groups_;
   const Post post_;
-  std::map<GroupId, std::uint64_t>
-      filter_misses_seen_;  // when a merge was last queued or impossible
   std::uint64_t batches_seen_ = 0;
   int quiet_rounds_ = 0;  // without a log write
 };

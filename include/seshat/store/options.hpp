@@ -42,6 +42,7 @@
 #include "seshat/cluster/founding.hpp"
 #include "seshat/config/file_shares.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/store/disk_space.hpp"
 
 namespace seshat {
 
@@ -163,10 +164,10 @@ inline constexpr std::int64_t kDeletedPerSecondBytes = 100 << 20;
                                  true, nullptr, kNoTrashLimit, kPieceBytes));
 }
 
-// Call it regularly. Deletes at full speed while disk space is low or many files wait for deletion.
-inline void hurry_deletion(rocksdb::SstFileManager& files, bool disk_low) {
-  constexpr std::uint64_t kMostWaitingBytes = 1 << 30;
-  const bool hurries = disk_low || files.GetTotalTrashSize() > kMostWaitingBytes;
+// Call it regularly. Deletes at full speed while disk space is short or many files wait for deletion.
+inline void hurry_deletion(rocksdb::SstFileManager& files, const DiskSpace& space) {
+  const std::uint64_t most_bytes = std::min<std::uint64_t>(1 << 30, space.free_bytes() / 8);
+  const bool hurries = space.is_nearly_low() || files.GetTotalTrashSize() > most_bytes;
   files.SetDeleteRateBytesPerSecond(hurries ? 0 : kDeletedPerSecondBytes);
 }
 
@@ -196,6 +197,7 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, bool disk_low) {
   // return, a RocksDB snapshot may contain part of a batch that is being written. Checkpoints are
   // not affected, because they flush and wait for running batches.
   db.unordered_write = true;
+  db.max_manifest_file_size = 16 << 20;  // it grows with each flush, by default to 1 GB
   db.compaction_readahead_size = 256 << 10;
   // Flushes write continuously, so that their final fsync does not delay SyncWAL.
   db.bytes_per_sync = 1 << 20;
@@ -247,15 +249,7 @@ inline void hurry_deletion(rocksdb::SstFileManager& files, bool disk_low) {
   table.cache_index_and_filter_blocks_with_high_priority = true;
   table.pin_l0_filter_and_index_blocks_in_cache = true;
   if (family == kDataKv) {
-    // Keys are hashed, so each compaction of level 0 rewrites the entire next level. This makes
-    // compactions four times rarer than RocksDB's default, and reads check the filters of up to
-    // four times as many tables. A new database also skips the intermediate levels up to 2 GB,
-    // which would be rewritten too. With small write buffers, level 0 is full sooner, so the next
-    // level must be smaller.
-    cf.level0_file_num_compaction_trigger = 16;
-    cf.level0_slowdown_writes_trigger = 32;
-    cf.level0_stop_writes_trigger = 48;
-    cf.max_bytes_for_level_base = std::uint64_t{32} * options.write_buffer_size_bytes;
+    cf.disable_auto_compactions = true;  // store/compactor.hpp starts them
     // Level 0 is rewritten soon, so compressing it does not pay.
     cf.compression_per_level = {rocksdb::kNoCompression, cf.compression};
     // For lookups of absent keys: a SET checks whether its key exists.

@@ -100,26 +100,33 @@ class StoreMeter {
   void measure() {
     const StoreOptions& options = database_.options();
     StoreMeasurements measured = counters_.read();
-    if (options.env->GetFreeSpace(database_.path(), &measured.free_disk_bytes).ok()) {
-      disk_low_ = measured.free_disk_bytes >> 20 < options.min_free_disk_mb;
-    }
+    database_.space().measure();
+    measured.free_disk_bytes = database_.space().free_bytes();
     std::vector<std::shared_ptr<const StoreGeneration>> generations;  // keeps the families alive
-    database_.measure(all_families(database_, groups_, generations), disk_low_, measured);
+    database_.measure(all_families(database_, groups_, generations), measured);
     measured.row_cache_bytes = measured.write_behind_bytes = 0;
     for (const auto& generation : generations) {
       measured.row_cache_bytes += generation->cache().size_bytes();
       measured.write_behind_bytes += generation->buffer().memory_bytes();
     }
-    for (const StoreGroup& group : groups_) {
-      group.size_bytes = database_.size_bytes(group.data.now()->family());
-    }
+    measured.live_bytes = measured.dead_bytes = 0;
+    for (StoreGroup& group : groups_) measure_state(group, measured);
     counters_.update([&](StoreMeasurements& stats) { stats = measured; });
     if (options.memory_size_bytes != 0) fit_row_cache();
   }
-  // Less than min_free_disk_mb is left.
-  [[nodiscard]] bool disk_low() const { return disk_low_.load(std::memory_order_relaxed); }
 
  private:
+  void measure_state(StoreGroup& group, StoreMeasurements& measured) const {
+    const std::shared_ptr<const StoreGeneration> generation = group.data.now();
+    group.size_bytes = database_.size_bytes(generation->family());
+    const std::uint64_t dead_bytes = std::min<std::uint64_t>(group.dead_bytes, group.size_bytes);
+    measured.dead_bytes += dead_bytes;
+    measured.live_bytes += group.size_bytes - dead_bytes;
+    std::string tables;
+    database_.db().GetProperty(&generation->family(), "rocksdb.num-files-at-level0", &tables);
+    group.level_0_tables = parse_number<std::uint64_t>(tables).value_or(0);
+  }
+
   // The row cache shrinks when other memory exceeds its share, for example large requests or memory
   // that malloc keeps.
   void fit_row_cache() {
@@ -145,7 +152,6 @@ class StoreMeter {
   const StoreDatabase& database_;
   const StoreGroups& groups_;
   StoreCounters& counters_;
-  std::atomic<bool> disk_low_{false};
   std::size_t row_cache_limit_bytes_;
 };
 

@@ -29,6 +29,7 @@
 #include <rocksdb/table.h>
 #include <rocksdb/utilities/checkpoint.h>
 
+#include <array>
 #include <atomic>
 #include <cstddef>
 #include <cstdint>
@@ -76,6 +77,7 @@ class RowSum {
     metadata.checksum = checksum_;
   }
   [[nodiscard]] std::uint64_t row_count() const { return row_count_; }
+  [[nodiscard]] std::uint64_t size_bytes() const { return size_bytes_; }
   [[nodiscard]] bool matches(const SnapshotMetadata& metadata) const {
     return metadata.row_count == row_count_ && metadata.size_bytes == size_bytes_ &&
            metadata.checksum == checksum_;
@@ -209,6 +211,16 @@ class SnapshotDirectory {
   // destroyed.
   [[nodiscard]] std::shared_ptr<const store_detail::KeptSnapshot> take(GroupId group, Index index);
 
+  // Begins to receive a snapshot. An error: it can't be written, or the last attempt has shown that the
+  // disk is too small.
+  [[nodiscard]] Result<std::shared_ptr<SnapshotWriter>> receive(
+      const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family,
+      DiskSpace& space);
+  // Returns whether a snapshot keeps tables of the database from being deleted.
+  [[nodiscard]] bool has_checkpoint() const {
+    const std::lock_guard lock(mutex_);
+    return is_building_ || !kept_.empty();
+  }
   // A new empty directory, which the next open() deletes.
   [[nodiscard]] Result<std::string> make_directory(const char* purpose);
 
@@ -275,6 +287,9 @@ class SnapshotDirectory {
   rocksdb::Env& env_;
   const std::string path_;
   std::atomic<std::uint64_t> next_number_{1};
+  std::atomic<bool> is_building_{false};
+  // For each group: the disk space that 1,024 bytes of its last snapshot took, if that did not fit.
+  std::array<std::atomic<std::uint64_t>, kMaxGroups> disk_bytes_per_kb_{};
   mutable std::mutex mutex_;  // guards the members below
   std::map<Id, Kept> kept_;
 };
@@ -290,10 +305,14 @@ class SnapshotDirectory {
 // One call at a time.
 class IncomingSnapshot final : public SnapshotWriter {
  public:
+  // Is called before more rows are written, with the bytes of all rows so far, and of their tables.
+  using CheckRoom = std::function<Result<void>(std::uint64_t row_bytes, std::uint64_t disk_bytes)>;
+
   // `directory` is empty. It is deleted with this object.
   IncomingSnapshot(rocksdb::Env& env, std::string directory, SnapshotMetadata metadata,
-                   const rocksdb::ColumnFamilyOptions& family)
+                   const rocksdb::ColumnFamilyOptions& family, CheckRoom check_room)
       : env_(env),
+        check_room_(std::move(check_room)),
         directory_(std::move(directory)),
         metadata_(std::move(metadata)),
         options_(rocksdb::DBOptions(), family) {
@@ -331,6 +350,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   }
   // Also syncs it.
   [[nodiscard]] rocksdb::Status end_table() {
+    finished_bytes_ += table_->FileSize();
     rocksdb::Status status = table_->Finish();
     table_.reset();
     return status;
@@ -352,6 +372,8 @@ class IncomingSnapshot final : public SnapshotWriter {
   }
 
   rocksdb::Env& env_;
+  CheckRoom check_room_;
+  std::uint64_t finished_bytes_ = 0;  // of complete tables
   std::string directory_;
   SnapshotMetadata metadata_;
   rocksdb::Options options_;
@@ -485,7 +507,9 @@ inline Result<SnapshotMetadata> SnapshotDirectory::build(rocksdb::DB& db, GroupI
   SnapshotMetadata metadata;
   metadata.group = group;
   metadata.membership = membership;
+  is_building_ = true;
   Result<void> built = fill(*directory, db, group, family, sync, stop, metadata);
+  is_building_ = false;
   if (!built) {
     store_detail::remove_tree(env_, *directory).PermitUncheckedError();
     return built.error();
@@ -575,7 +599,35 @@ inline std::shared_ptr<const store_detail::KeptSnapshot> SnapshotDirectory::take
 
 // ---- Receiving a snapshot -----------------------------------------------------------------------
 
+// A snapshot leaves a part of the reserve free, so that the node keeps running. Its size
+// on disk depends on compression, so the first attempt always begins.
+inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::receive(
+    const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family,
+    DiskSpace& space) {
+  const std::uint64_t kept_bytes = std::min<std::uint64_t>(space.reserve_bytes() / 2, 256 << 20);
+  const Error no_room{
+      "the disk of " + path_ + " has no room for a snapshot of " +
+      std::to_string(metadata.size_bytes >> 20) +
+      " MB in addition to the old data: enlarge the disk, or replace this node by an empty one"};
+  std::atomic<std::uint64_t>& per_kb = disk_bytes_per_kb_.at(metadata.group.value);
+  const std::uint64_t needed_bytes = metadata.size_bytes / 1024 * per_kb;
+  if (needed_bytes != 0 && needed_bytes + kept_bytes > space.free_bytes()) return no_room;
+  const Result<std::string> directory = make_directory("incoming");
+  if (!directory) return directory.error();
+  const auto check_room = [&space, &per_kb, kept_bytes, no_room](
+                              std::uint64_t row_bytes, std::uint64_t disk_bytes) -> Result<void> {
+    space.measure();
+    if (row_bytes == 0 || space.free_bytes() >= kept_bytes) return {};
+    per_kb = disk_bytes * 1024 / row_bytes + 1;
+    return no_room;
+  };
+  return std::shared_ptr<SnapshotWriter>(
+      std::make_shared<IncomingSnapshot>(env_, *directory, metadata, family, check_room));
+}
+
 inline Result<void> IncomingSnapshot::write(std::string_view rows) {
+  const std::uint64_t disk_bytes = finished_bytes_ + (table_ != nullptr ? table_->FileSize() : 0);
+  if (Result<void> room = check_room_(sum_.size_bytes(), disk_bytes); !room) return room;
   std::string_view key;
   std::string_view value;
   while (take_row(rows, key, value)) {

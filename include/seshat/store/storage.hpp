@@ -53,6 +53,9 @@ class StoreEvents {
 struct StoreMeasurements {
   std::uint64_t size_bytes = 0;       // tables on disk, and data in memory that will become tables
   std::uint64_t free_disk_bytes = 0;  // of the file system
+  // Of the states; estimates (store/dead_bytes.hpp)
+  std::uint64_t live_bytes = 0;
+  std::uint64_t dead_bytes = 0;
   // Memory in use
   std::uint64_t row_cache_bytes = 0;
   std::uint64_t block_cache_bytes = 0;
@@ -60,7 +63,8 @@ struct StoreMeasurements {
   std::uint64_t write_behind_bytes = 0;
   // Of RocksDB
   std::uint64_t compactions = 0;
-  std::uint64_t stalled_us = 0;  // how long writes had to wait for compactions
+  std::uint64_t stalled_us = 0;    // how long writes had to wait for compactions
+  std::uint64_t skipped_rows = 0;  // deleted or overwritten rows that scans have stepped over
   std::uint64_t block_cache_hits = 0;
   std::uint64_t block_cache_misses = 0;
 };
@@ -70,6 +74,7 @@ struct StoreStats : StoreMeasurements {
   std::uint64_t batches = 0;          // of log writes
   std::uint64_t syncs = 0;            // of these batches
   std::uint64_t written_rows = 0;     // changed rows written to RocksDB
+  std::uint64_t delayed_us = 0;       // how long applying had to wait for compactions
   std::uint64_t log_cuts = 0;
   std::uint64_t reclaims = 0;  // passes that deleted log entries
   std::uint64_t snapshots_built = 0;
@@ -126,6 +131,10 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // destroyed.
   using Frozen = std::function<void(std::shared_ptr<const OrderedMap>)>;
   virtual void freeze(GroupId /*group*/, const Frozen& done) { done(nullptr); }
+
+  // Frees the disk space of everything that is deleted now, and then calls `done` on any thread.
+  using Compacted = std::function<void(Result<void>)>;
+  virtual void compact(const Compacted& done) { done({}); }
 
   [[nodiscard]] virtual StoreStats stats() const = 0;
   // Of the applied data of a group, approximately.

@@ -32,7 +32,6 @@
 
 #include "seshat/base/bytes.hpp"
 #include "seshat/base/work_pool.hpp"
-#include "seshat/collections/page_rows.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/store/database.hpp"
@@ -43,52 +42,6 @@
 #include "seshat/store/write_buffer.hpp"
 
 namespace seshat {
-
-// One call removes at most this many rows.
-inline constexpr std::size_t kSweptRows = 2000;
-
-// Removes the pages of deleted collections from the disk. A log entry that deletes a large
-// collection only writes a row that names it (collections/page_rows.hpp). The writer calls this after
-// it has written such a row. By then, RocksDB also has the index of that log entry. So entries that
-// are applied again after a crash do not need the pages.
-//
-// Returns the first error. If `has_more` is true afterwards, there is more to remove. This reads
-// RocksDB without the buffer in front of it, which may have newer rows.
-[[nodiscard]] inline rocksdb::Status sweep_pages(StoreDatabase& database,
-                                                 const StoreGeneration& generation,
-                                                 bool& has_more) {
-  const StoreMap map(database.db(), generation.family(), ReadFrom::kDisk);
-  has_more = false;
-  const std::string end(1, collections::kGarbagePrefix + 1);
-  std::string garbage;
-  rocksdb::WriteBatch batch;
-  for (std::size_t removed = 0; removed < kSweptRows;) {
-    // The garbage row that was swept before is still there until the batch is written.
-    const std::string from =
-        garbage.empty() ? std::string(1, collections::kGarbagePrefix) : garbage + '\0';
-    garbage.clear();
-    const Lookup scanned = map.scan(from, end, [&](std::string_view row, std::string_view) {
-      garbage = row;
-      return false;
-    });
-    if (scanned != Lookup::kFound) return rocksdb::Status::Corruption("pages can't be swept");
-    if (garbage.empty()) break;
-    collections::Sweep found;
-    const Lookup swept = collections::sweep(map, garbage, kSweptRows - removed, found);
-    if (swept != Lookup::kFound) return rocksdb::Status::Corruption("pages can't be swept");
-    for (const std::string& row : found.rows) {
-      rocksdb::Status status = batch.Delete(&generation.family(), StoreMap::slice(row));
-      if (!status.ok()) return status;
-    }
-    removed += found.rows.size();
-    has_more = !found.is_complete || removed >= kSweptRows;
-    if (has_more) break;
-  }
-  if (batch.Count() == 0) return {};
-  rocksdb::WriteOptions options;
-  options.ignore_missing_column_families = true;  // a snapshot may have replaced this generation
-  return database.write(options, batch);
-}
 
 class StoreWriter {
  public:
@@ -155,6 +108,11 @@ class StoreWriter {
   // The same, and then calls `look` while nothing of `group` is being written. A RocksDB snapshot
   // that is taken at another moment may contain a part of a batch (unordered_write).
   [[nodiscard]] bool write_out(StoreGroup& group, const std::function<void()>& look);
+  // Waits until the pages of the group's deleted collections are removed, after write_out().
+  void wait_for_sweep(const StoreGroup& group) {
+    std::unique_lock lock(mutex_);
+    changed_.wait(lock, [&] { return !group.is_sweeping || gave_up_; });
+  }
   // After installing a snapshot: nothing up to `index` needs to be written.
   void set_written(StoreGroup& group, Index index);
   // Ends all waits, because the store has failed or is stopping.
@@ -195,8 +153,7 @@ class StoreWriter {
              const std::shared_ptr<const StoreGeneration>& generation,
              const StoreBuffer::Frozen& frozen);
   // Removes pages of deleted collections, a few at a time, between the writes.
-  void sweep(StoreDatabase& database, StoreGroup& group,
-             const std::shared_ptr<const StoreGeneration>& generation);
+  void sweep(StoreDatabase& database, StoreGroup& group);
   // The first bytes of a key as a number that sorts like the key. They include the slot and the
   // hash (kv/state_machine.hpp), so they nearly always decide the order.
   [[nodiscard]] static std::uint64_t sort_prefix(std::string_view key) {
@@ -211,7 +168,7 @@ class StoreWriter {
   Options options_;
   std::atomic<std::size_t> limit_bytes_{0};
   Callbacks callbacks_;
-  std::mutex mutex_;  // guards the members below, and `writing` of each group
+  std::mutex mutex_;  // guards the members below, and `writing` and `is_sweeping` of each group
   std::condition_variable changed_;
   bool gave_up_ = false;
   std::size_t waiting_looks_ = 0;  // until they are done, no batch begins; see write_out()
@@ -275,12 +232,9 @@ inline void StoreWriter::write(StoreDatabase& database, StoreGroup& group,
                                const StoreBuffer::Frozen& frozen) {
   // These come before put(), which returns the rows to the buffer.
   const std::size_t rows_count = frozen.rows->size();
-  const bool has_garbage = std::any_of(
-      frozen.rows->begin(), frozen.rows->end(),
-      [](const RowTable::Row& row) { return row.key().starts_with(collections::kGarbagePrefix); });
+  if (group.id != kSystemGroup) group.sweeper.note(*generation, *frozen.rows);
   const rocksdb::Status status = put(database, *generation, frozen);
-  const bool sweeps = group.id != kSystemGroup && (has_garbage || !group.has_swept);
-  if (status.ok() && sweeps && !group.is_sweeping) sweep(database, group, generation);
+  if (status.ok() && group.sweeper.has_work() && !group.is_sweeping) sweep(database, group);
   if (status.ok()) {
     group.written = frozen.last.value;
   } else {
@@ -294,19 +248,14 @@ inline void StoreWriter::write(StoreDatabase& database, StoreGroup& group,
   if (status.ok()) callbacks_.on_written(rows_count);
 }
 
-inline void StoreWriter::sweep(StoreDatabase& database, StoreGroup& group,
-                               const std::shared_ptr<const StoreGeneration>& generation) {
-  group.has_swept = group.is_sweeping = true;
-  pool_.post([this, &database, &group, generation] {
-    group.is_sweeping = false;
-    {
-      const std::lock_guard lock(mutex_);
-      if (gave_up_) return;
-    }
-    bool has_more = false;
-    const rocksdb::Status status = sweep_pages(database, *generation, has_more);
+inline void StoreWriter::sweep(StoreDatabase& database, StoreGroup& group) {
+  const std::lock_guard lock(mutex_);
+  group.is_sweeping = group.sweeper.has_work() && !gave_up_;
+  if (!group.is_sweeping) return changed_.notify_all();
+  pool_.post([this, &database, &group] {
+    const rocksdb::Status status = group.sweeper.sweep(database, *group.data.now());
     if (!status.ok()) return callbacks_.on_failed(status);
-    if (has_more) sweep(database, group, generation);
+    sweep(database, group);
   });
 }
 

@@ -534,6 +534,11 @@ TEST_CASE("a snapshot that an administrator asked for stays; those for members g
     CHECK(site.offered.indexes().front() > asked);
     CHECK(site.pass_until([&] { return !site.kept(); }));
   }
+  SECTION("the one that it asked for goes when the disk is low") {
+    CHECK(site.take_all().status == CallStatus::kAccepted);
+    disk.set_free_space(100 << 20);
+    CHECK(site.pass_until([&] { return !site.kept(); }));
+  }
   SECTION("the one that it asked for stays, however long nobody uses it") {
     CHECK(site.take_all().status == CallStatus::kAccepted);
     const auto asked = site.kept();
@@ -584,6 +589,18 @@ TEST_CASE("a snapshot that nobody uses goes after a while", "[snapshot][exchange
     CHECK(site.offered.indexes().size() == offers);
     site.follower_is_up = true;
     CHECK(site.pass_until([&] { return site.offered.indexes().size() > offers; }));
+  }
+  SECTION("the member keeps refusing it") {
+    Site site(disk, every_entry());
+    site.offered.does(Offered::Does::kRefuse);
+    site.lead();
+    site.write(20, 100);
+    site.outgrow(Index{10});
+    site.add_follower();
+    REQUIRE(site.pass_until([&] { return site.offered.indexes().size() > 1 && !site.kept(); }));
+    site.offered.does(Offered::Does::kTake);
+    site.pass(60'000);
+    CHECK(site.pass_until([&] { return site.offered.received() != 0; }));
   }
   SECTION("it was there at the start") {
     {

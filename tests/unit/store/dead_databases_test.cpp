@@ -96,24 +96,6 @@ TEST_CASE("a frozen state keeps the rows of databases that are emptied later", "
   CHECK(removes(databases, value_row(1)));
 }
 
-TEST_CASE("a compaction is worth its work if a quarter of the keys is dead", "[store]") {
-  DeadDatabases databases;
-  MachineState full;
-  full.key_count = 100'000;
-  full.databases[1].key_count = 20'000;
-  databases.note_durable(full);
-  MachineState next = emptied();
-  next.key_count = 80'000;
-  databases.note_durable(next);
-  CHECK_FALSE(databases.take_worth_compacting());  // a fifth
-  next.databases[0].number = kDatabases + 1;
-  next.next_database_number = kDatabases + 2;
-  next.key_count = 0;
-  databases.note_durable(next);
-  CHECK(databases.take_worth_compacting());
-  CHECK_FALSE(databases.take_worth_compacting());
-}
-
 TEST_CASE("dead rows disappear from tables on disk", "[store]") {
   const tests::TemporaryDir dir;
   const auto databases = std::make_shared<DeadDatabases>();
@@ -139,10 +121,10 @@ TEST_CASE("dead rows disappear from tables on disk", "[store]") {
   std::ranges::sort(alive);
   REQUIRE(db->Flush({}).ok());
   databases->note_durable(MachineState{});
-  store_detail::remove_dead_rows(*db, *db->DefaultColumnFamily());
+  REQUIRE(db->CompactRange({}, nullptr, nullptr).ok());
   CHECK(keys().size() == 9);
   databases->note_durable(emptied());
-  store_detail::remove_dead_rows(*db, *db->DefaultColumnFamily());
+  REQUIRE(db->CompactRange({}, nullptr, nullptr).ok());
   CHECK(keys() == alive);
 }
 

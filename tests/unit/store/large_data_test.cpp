@@ -248,11 +248,7 @@ TEST_CASE("level 0 of large data is merged when lookups have wasted enough time"
   groups.add(std::make_unique<StoreGroup>(GroupInfo{kData}, database, nullptr));
   rocksdb::ColumnFamilyHandle& data = groups.find(kData)->data.now()->family();
   rocksdb::DB& db = database.db();
-  int merges = 0;
-  StoreHousekeeping housekeeping(database, groups, [&](const std::function<void()>& work) {
-    work();
-    ++merges;
-  });
+  StoreCompactor compactor(database, groups, [] { return false; });
   const auto add_tables = [&](int count) {
     for (int i = 0; i < count; ++i) {
       for (const char* row : {"a", "z"}) REQUIRE(db.Put({}, &data, row, "value").ok());
@@ -266,13 +262,11 @@ TEST_CASE("level 0 of large data is merged when lookups have wasted enough time"
   for (int round = 1; round <= 2; ++round) {  // without a next level, and with one
     add_tables(3);
     read_absent_keys();
-    housekeeping.merge_level_0();
+    CHECK_FALSE(compactor.run_once());
     add_tables(1);
-    housekeeping.merge_level_0();
-    CHECK(merges == round - 1);
+    CHECK_FALSE(compactor.run_once());
     read_absent_keys();
-    housekeeping.merge_level_0();
-    CHECK(merges == round);
+    CHECK(compactor.run_once());
     CHECK(eventually([&] {
       std::string count;
       return db.GetProperty(&data, "rocksdb.num-files-at-level0", &count) && count == "0";

@@ -1,5 +1,6 @@
 // Several shards in one store.
 #include <deque>
+#include <future>
 #include <memory>
 #include <string>
 #include <string_view>
@@ -43,6 +44,12 @@ struct TwoShards {
     REQUIRE(listener.wait_synced(shard, index));
     store->apply(shard, {logged}, {});
     REQUIRE(listener.wait_applied(shard, logged.index));
+  }
+  void compact() const {
+    const auto result = std::make_shared<std::promise<Result<void>>>();
+    auto ended = result->get_future();
+    store->compact([result](const Result<void>& done) { result->set_value(done); });
+    REQUIRE(ended.get());
   }
   // Whether RocksDB has the row, even if its database was emptied.
   [[nodiscard]] bool has_row(GroupId shard, std::uint32_t database, std::string_view key) const {
@@ -104,22 +111,16 @@ TEST_CASE("each shard has its own log, term and rows after a restart", "[store]"
   CHECK((node.has_row(kFirst, 0, "a") && !node.has_row(kSecond, 0, "a")));
 }
 
-TEST_CASE("compactions remove an emptied database only from its own shard", "[store][long]") {
+TEST_CASE("compactions remove an emptied database only from its own shard", "[store]") {
   const TemporaryDir dir;
   TwoShards node(dir);
   const std::uint32_t database = GENERATE(0U, 1000U);
-  std::deque<std::string> words = {"MSET"};
-  for (int i = 0; i < 12'000; ++i) words.insert(words.end(), 2, std::to_string(i));
-  for (const GroupId shard : {kFirst, kSecond})
-    node.run(shard, 1, database, {words.begin(), words.end()});
-  // The store notices how many keys have died only if it has seen them alive.
-  const auto is_durable = [&] { return node.store->log_stats(kFirst).applied_durable == Index{1}; };
-  REQUIRE(eventually(is_durable));
-  const std::uint64_t syncs = node.store->stats().syncs;
-  node.run(kSecond, 2, database, {"SET", "later", "1"});
-  REQUIRE(eventually([&] { return node.store->stats().syncs > syncs + 1; }));
+  for (const GroupId shard : {kFirst, kSecond}) node.run(shard, 1, database, {"SET", "7", "7"});
+  node.compact();
+  REQUIRE(node.has_row(kFirst, database, "7"));
   node.run(kFirst, 2, database, {"FLUSHDB"});
-  CHECK(eventually([&] { return !node.has_row(kFirst, database, "7"); }));
+  node.compact();
+  CHECK(!node.has_row(kFirst, database, "7"));
   CHECK(node.has_row(kSecond, database, "7"));
 }
 

@@ -148,6 +148,23 @@ bool has(const std::vector<std::string>& names, const std::string& name) {
 
 // ---- Configurations --------------------------------------------------------------------------------
 
+TEST_CASE("a snapshot that does not fit is refused before it fills the disk", "[store]") {
+  const Sent sent = snapshot_of_leader(200, 1'000);
+  MemoryDisk disk;
+  Node follower(disk);
+  {
+    const auto writer = open_writer(*follower, sent.metadata);
+    REQUIRE((*writer)->write(sent.chunks[0]));
+    disk.set_free_space(100 << 20);
+    const Result<void> written = (*writer)->write(sent.chunks[1]);
+    REQUIRE_FALSE(written);
+    CHECK(written.error().text.find("has no room") != std::string::npos);
+  }
+  CHECK_FALSE(open_writer(*follower, sent.metadata));
+  disk.set_free_space(1 << 30);
+  CHECK(eventually([&] { return bool(open_writer(*follower, sent.metadata)); }));
+}
+
 TEST_CASE("the configuration that was applied is restored", "[store][snapshot]") {
   MemoryDisk disk;
   {

@@ -524,9 +524,11 @@ TEST_CASE("a large file that is done with leaves the disk a piece at a time", "[
 
 TEST_CASE("where space is short, files go at once", "[store]") {
   const auto files = store_detail::slow_deletion(*rocksdb::Env::Default());
-  store_detail::hurry_deletion(*files, /*disk_low=*/true);
+  store_detail::hurry_deletion(
+      *files, DiskSpace(*rocksdb::Env::Default(), ".", /*reserve_bytes=*/1ULL << 60));
   CHECK(files->GetDeleteRateBytesPerSecond() == 0);
-  store_detail::hurry_deletion(*files, /*disk_low=*/false);
+  store_detail::hurry_deletion(*files,
+                               DiskSpace(*rocksdb::Env::Default(), ".", /*reserve_bytes=*/0));
   CHECK(files->GetDeleteRateBytesPerSecond() == store_detail::kDeletedPerSecondBytes);
 }
 

@@ -365,6 +365,11 @@ inline std::optional<std::string> move(Args args, AdminRequest& request) {
              : "ERR invalid database " + shown(args[2]) + ": must be a number from 0 to 1023";
 }
 
+inline std::optional<std::string> compact(Args, AdminRequest& request) {
+  request.action = AdminAction::kCompact;
+  return std::nullopt;
+}
+
 inline std::optional<std::string> snapshot(Args, AdminRequest& request) {
   request.action = AdminAction::kSnapshot;
   return std::nullopt;
@@ -516,6 +521,10 @@ inline constexpr auto kTable = std::to_array<Command>({
      .complexity = "O(N) where N is the number of keys, for all calls together",
      .summary = "Reads all keys as they were at one moment, in several steps",
      .arguments = "(step: BEGIN | READ | END)", .kind = CommandKind::kBackup},
+    {.name = "seshat.compact", .admin = &compact, .arity = 1, .flags = kAdminOfCluster,
+     .group = "server", .since = "1.1.0",
+     .complexity = "O(N) where N is the size of the data, in the background",
+     .summary = "Frees the disk space of deleted data on this node"},
     {.name = "seshat.forward", .local = &forward, .arity = 1, .flags = kAbout | kNoScript | kFast,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Forwards the requests of this connection to their leaders, instead of MOVED"},

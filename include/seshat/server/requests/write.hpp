@@ -33,7 +33,7 @@ namespace seshat {
 
 inline constexpr std::string_view kDiskFull =
     "ERR disk full: less than limits.min_free_disk_mb is left on a majority of the nodes; "
-    "free some space there";
+    "delete keys, or free some space there";
 
 // A request with a log entry.
 class LoggedRequest : public Request {

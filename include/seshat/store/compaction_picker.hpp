@@ -1,0 +1,192 @@
+// seshat/store/compaction_picker.hpp - chooses compactions that fit into the free disk space.
+//
+// RocksDB's own choice can't promise that. It merges all of level 0 with the next level at once, and
+// keys are hashed, so that includes the whole level. If its SstFileManager cancels this compaction,
+// it tries the same one again, until level 0 is full and even deletes stop.
+//
+// This is leveled compaction in steps of limited size:
+//
+//   level 0   [ new ] [ ] [ old ]            the oldest tables join the top level; if that level is
+//   level 4   [  ][  ]                       too large, they become a new one above it
+//   level 5   [ ][ ][ ][ ][ ]                a level with more than an eighth of the next one's size
+//   level 6   [][][][][][][][][][][][][]     merges one table at a time into it
+//
+// A table that overlaps too much of the next level, such as a table of tombstones, is split first.
+//
+// Threads: none inside. It does no I/O.
+#ifndef SESHAT_STORE_COMPACTION_PICKER_HPP
+#define SESHAT_STORE_COMPACTION_PICKER_HPP
+
+#include <rocksdb/metadata.h>
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <optional>
+#include <span>
+#include <string>
+#include <utility>
+#include <vector>
+
+namespace seshat {
+
+// The arguments of one call of DB::CompactFiles.
+struct CompactionStep {
+  std::vector<std::string> tables = {};
+  std::uint64_t size_bytes = 0;  // of these tables
+  int output_level = 0;
+  std::vector<std::string> split_keys = {};  // sorted; a new table begins at each
+
+  void add(std::span<const rocksdb::SstFileMetaData> inputs) {
+    for (const rocksdb::SstFileMetaData& table : inputs) {
+      tables.push_back(table.name);
+      size_bytes += table.size;
+    }
+  }
+};
+
+// A compaction of all rows that existed when it began. It takes many steps.
+struct FullCompaction {
+  std::uint64_t last_sequence = 0;  // of these rows
+  std::uint64_t last_file_number = 0;
+};
+
+class CompactionPicker {
+ public:
+  // Merges of level 0 are four times rarer than by RocksDB's default, which is best for writes.
+  static constexpr std::size_t kLevel0Tables = 16;
+  static constexpr std::uint64_t kLevelRatio = 8;
+
+  // A step exceeds `max_step_bytes` only if it has at most one table of each of its levels.
+  CompactionPicker(rocksdb::ColumnFamilyMetaData family, std::uint64_t max_step_bytes)
+      : family_(std::move(family)),
+        max_level_0_step_bytes_(std::min<std::uint64_t>(max_step_bytes, 2ULL << 30)),
+        max_step_bytes_(std::min<std::uint64_t>(max_step_bytes, 768ULL << 20)) {}
+
+  [[nodiscard]] std::uint64_t size_bytes() const { return family_.size; }
+  [[nodiscard]] std::size_t level_0_tables() const { return tables(0).size(); }
+
+  // Returns a step for a level that is too large, if there is one. Level 0 comes last, so its size
+  // shows whether compactions keep up.
+  [[nodiscard]] std::optional<CompactionStep> next_step() const {
+    for (int level = level_below(0); level < bottom(); level = level_below(level)) {
+      const int next = level_below(level);
+      if (size_of(level) * kLevelRatio > size_of(next)) return merge_down(level, next);
+    }
+    if (level_0_tables() >= kLevel0Tables || size_of(0) > max_level_0_step_bytes_ / 2)
+      return merge_level_0();
+    return std::nullopt;
+  }
+
+  // Returns a step that shrinks level 0, or makes room for that. Level 0 must not be empty.
+  [[nodiscard]] CompactionStep merge_level_0() const {
+    CompactionStep step;
+    for (Tables left = tables(0); !left.empty(); left = left.first(left.size() - 1)) {
+      if (!step.tables.empty() &&
+          step.size_bytes + left.back().size > max_level_0_step_bytes_ / 3 * 2)
+        break;
+      step.add(left.last(1));
+    }
+    const int top = level_below(0);
+    const bool fits =
+        size_of(top) == 0 || step.size_bytes + size_of(top) <= max_level_0_step_bytes_;
+    if (!fits && top == 1) return merge_down(1, 2);
+    const bool is_cheap = size_of(top) <= std::max(kLevelRatio * step.size_bytes, kSmallLevelBytes);
+    step.output_level = fits && (is_cheap || top == 1) ? top : top - 1;
+    step.add(tables(step.output_level));
+    return step;
+  }
+
+  [[nodiscard]] FullCompaction begin_full() const {
+    FullCompaction full;
+    for (int level = 0; level <= bottom(); ++level) {
+      for (const Table& table : tables(level)) {
+        full.last_sequence = std::max(full.last_sequence, table.largest_seqno);
+        full.last_file_number = std::max(full.last_file_number, table.file_number);
+      }
+    }
+    return full;
+  }
+
+  // Returns the next step of `full`; nullopt: it is complete. Its rows first move to the bottom level.
+  // Then the tables are rewritten that this has not touched.
+  [[nodiscard]] std::optional<CompactionStep> next_step(const FullCompaction& full) const {
+    for (int level = 0; level < bottom(); ++level) {
+      for (const Table& table : tables(level)) {
+        if (table.smallest_seqno > full.last_sequence) continue;
+        return level == 0 ? merge_level_0() : merge_down(table, level, level_below(level));
+      }
+    }
+    CompactionStep step{.output_level = bottom()};
+    for (const Table& table : tables(bottom())) {
+      const bool is_old = table.file_number <= full.last_file_number;
+      if (!step.tables.empty() && (!is_old || step.size_bytes + table.size > max_step_bytes_))
+        break;
+      if (is_old) step.add({&table, 1});
+    }
+    return step.tables.empty() ? std::nullopt : std::optional(std::move(step));
+  }
+
+ private:
+  using Table = rocksdb::SstFileMetaData;
+  using Tables = std::span<const Table>;
+
+  static constexpr std::uint64_t kSmallLevelBytes = 8 << 20;
+
+  [[nodiscard]] int bottom() const { return static_cast<int>(family_.levels.size()) - 1; }
+  // Level 0 begins with its newest table. The other levels are sorted by key.
+  [[nodiscard]] Tables tables(int level) const {
+    return family_.levels[static_cast<std::size_t>(level)].files;
+  }
+  [[nodiscard]] std::uint64_t size_of(int level) const { return size_of(tables(level)); }
+  [[nodiscard]] static std::uint64_t size_of(Tables some) {
+    std::uint64_t size_bytes = 0;
+    for (const Table& table : some) size_bytes += table.size;
+    return size_bytes;
+  }
+  // Returns the next level that has tables, or else the bottom one.
+  [[nodiscard]] int level_below(int level) const {
+    do ++level;
+    while (level < bottom() && tables(level).empty());
+    return level;
+  }
+  [[nodiscard]] Tables overlap(const Table& table, int level) const {
+    return {std::ranges::lower_bound(tables(level), table.smallestkey, {}, &Table::largestkey),
+            std::ranges::upper_bound(tables(level), table.largestkey, {}, &Table::smallestkey)};
+  }
+
+  // Takes the table that rewrites the fewest bytes for each of its own.
+  [[nodiscard]] CompactionStep merge_down(int level, int next) const {
+    const auto cost = [&](const Table& table) {
+      return static_cast<double>(size_of(overlap(table, next))) / static_cast<double>(table.size);
+    };
+    return merge_down(*std::ranges::min_element(tables(level), {}, cost), level, next);
+  }
+  [[nodiscard]] CompactionStep merge_down(const Table& table, int level, int next) const {
+    const Tables below = overlap(table, next);
+    CompactionStep step{.output_level = next};
+    step.add({&table, 1});
+    if (below.size() <= 1 || table.size + size_of(below) <= max_step_bytes_) {
+      step.add(below);
+      return step;
+    }
+    step.output_level = level;
+    std::uint64_t part_bytes = table.size + below.front().size;
+    for (const Table& lower : below.subspan(1)) {
+      part_bytes += lower.size;
+      if (part_bytes <= max_step_bytes_) continue;
+      step.split_keys.push_back(lower.smallestkey);
+      part_bytes = table.size + lower.size;
+    }
+    return step;
+  }
+
+  const rocksdb::ColumnFamilyMetaData family_;
+  // Both have an upper limit, because the steps of other groups have to wait.
+  const std::uint64_t max_level_0_step_bytes_;
+  const std::uint64_t max_step_bytes_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_STORE_COMPACTION_PICKER_HPP

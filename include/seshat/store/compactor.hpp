@@ -1,0 +1,319 @@
+// seshat/store/compactor.hpp - runs the compactions of all states, one step at a time.
+//
+//   a level is too large, or lookups waste time in level 0 ──> one step (store/compaction_picker.hpp)
+//   many bytes are dead (store/dead_bytes.hpp)             ─┐
+//   the disk is low, and something was deleted              ├─> a full compaction of that state
+//   scans waste time on tombstones                          │
+//   `seshat compact`                                       ─┘
+//
+// Groups take turns. RocksDB itself compacts only the logs and the system group.
+//
+// Guarantees: No step begins unless it fits into the free space (store/disk_space.hpp). If compactions
+//             fall behind, entries are applied more slowly (delay_for), but logs are written as before.
+// Limits:     A backup or a snapshot keeps the rows that it contains, so their space returns later.
+// Threads:    It has one, with low priority. The owner calls start(), stop() and join(). A test may call
+//             run_once() instead. Any thread may call the other functions.
+#ifndef SESHAT_STORE_COMPACTOR_HPP
+#define SESHAT_STORE_COMPACTOR_HPP
+
+#include <rocksdb/convenience.h>
+#include <rocksdb/db.h>
+#include <rocksdb/statistics.h>
+
+#include <algorithm>
+#include <array>
+#include <atomic>
+#include <chrono>
+#include <cstdint>
+#include <functional>
+#include <memory>
+#include <mutex>
+#include <optional>
+#include <string>
+#include <thread>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/result.hpp"
+#include "seshat/base/thread.hpp"
+#include "seshat/base/wakeup.hpp"
+#include "seshat/store/compaction_picker.hpp"
+#include "seshat/store/database.hpp"
+#include "seshat/store/dead_bytes.hpp"
+#include "seshat/store/group.hpp"
+
+namespace seshat {
+
+class StoreCompactor {
+ public:
+  using Done = std::function<void(Result<void>)>;
+
+  // `has_checkpoint` returns whether a snapshot has hard links to tables.
+  StoreCompactor(StoreDatabase& database, const StoreGroups& groups,
+                 std::function<bool()> has_checkpoint)
+      : database_(database), groups_(groups), has_checkpoint_(std::move(has_checkpoint)) {}
+
+  void start() {
+    thread_ = std::thread([this] {
+      name_this_thread("seshat-compact");
+      lower_thread_priority();
+      while (!is_stopping_) {
+        if (!run_once()) wakeup_.wait_until(Clock::now() + kPause);
+      }
+    });
+  }
+  // Fails all requests. No further step begins.
+  void stop() {
+    is_stopping_ = true;
+    wakeup_.wake();
+    const std::lock_guard lock(mutex_);
+    answer(requests_.size(), Error{kStopping});
+  }
+  // Cancels the running step, after stop(). RocksDB can't flush afterwards.
+  void join() {
+    if (!thread_.joinable()) return;
+    rocksdb::CancelAllBackgroundWork(&db(), false);
+    thread_.join();
+  }
+
+  // Compacts all rows that RocksDB has now, and then calls `done`, which must not call this object.
+  void compact_all(Done done) {
+    const std::lock_guard lock(mutex_);
+    if (is_stopping_) return done(Error{kStopping});
+    requests_.push_back(std::move(done));
+    wakeup_.wake();
+  }
+
+  // Returns how long `group` must wait after it has changed this many bytes. A delay begins at 64 MB/s,
+  // and doubles with every four further tables in level 0.
+  [[nodiscard]] static std::chrono::microseconds delay_for(const StoreGroup& group,
+                                                           std::uint64_t size_bytes) {
+    if (!is_behind(group)) return {};
+    const std::uint64_t tables = std::max<std::uint64_t>(group.level_0_tables, kTooManyTables);
+    const std::uint64_t doublings = std::min<std::uint64_t>((tables - kTooManyTables) / 4, 6);
+    return std::chrono::microseconds(
+        std::min<std::uint64_t>((size_bytes << doublings) / 64, 1'000'000));
+  }
+  [[nodiscard]] static bool is_behind(const StoreGroup& group) {
+    return group.level_0_tables >= kTooManyTables;
+  }
+
+  // Gives each group its turn. Returns false if no step was taken.
+  bool run_once() {
+    database_.space().measure();
+    begin_requests();
+    if (Clock::now() >= next_estimate_) estimate_all();
+    bool has_worked = false;
+    bool is_complete = true;
+    for (StoreGroup& group : groups_) {
+      if (group.id == kSystemGroup) continue;
+      has_worked = keep_levels(group) || has_worked;
+      has_worked = continue_full(group) || has_worked;
+      is_complete = is_complete && !of(group).full;
+    }
+    if (running_requests_ != 0 && (is_complete || !has_worked)) end_requests(is_complete);
+    return has_worked;
+  }
+
+ private:
+  using Clock = std::chrono::steady_clock;
+
+  static constexpr const char* kStopping = "the node is stopping";
+  static constexpr std::chrono::seconds kPause{1};
+  static constexpr std::uint64_t kTooManyTables = 2 * CompactionPicker::kLevel0Tables;
+  // Estimates: compacting this many bytes takes as long as asking a table for a key that it does not
+  // have, and as skipping a tombstone.
+  static constexpr std::uint64_t kBytesPerFilterMiss = 400;
+  static constexpr std::uint64_t kBytesPerSkippedRow = 20;
+
+  struct Progress {
+    std::optional<FullCompaction> full;
+    Clock::time_point full_began;
+    Clock::time_point rested_at;  // four times as long after the last one as that took
+    DeadBytes estimate;
+    // RocksDB's counters, when they last led to a compaction
+    std::uint64_t filter_misses = 0;
+    std::uint64_t skipped_rows = 0;
+  };
+
+  [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
+  [[nodiscard]] Progress& of(const StoreGroup& group) { return progress_[group.id.value]; }
+  // RocksDB counts for all families together, so each shard gets an equal share.
+  [[nodiscard]] std::uint64_t share_of(rocksdb::Tickers counter) const {
+    return database_.ticker(counter) / database_.shares();
+  }
+  [[nodiscard]] CompactionPicker picker_for(const StoreGeneration& generation) const {
+    rocksdb::ColumnFamilyMetaData tables;
+    db().GetColumnFamilyMetaData(&generation.family(), &tables);
+    return {std::move(tables), database_.space().compaction_bytes()};
+  }
+
+  // ---- Steps
+
+  // Nearly every lookup asks all tables of level 0. So they are also merged when lookups have wasted as
+  // much time as that takes, and always if the data is small.
+  bool keep_levels(StoreGroup& group) {
+    constexpr std::size_t kWorthMergingTables = 4;
+    const std::shared_ptr<const StoreGeneration> generation = group.data.now();
+    const CompactionPicker picker = picker_for(*generation);
+    if (const auto step = picker.next_step()) return run(*generation, *step);
+    const std::uint64_t misses = share_of(rocksdb::BLOOM_FILTER_USEFUL);
+    std::uint64_t& seen = of(group).filter_misses;
+    if (picker.level_0_tables() < kWorthMergingTables) {
+      seen = misses;
+      return false;
+    }
+    const CompactionStep step = picker.merge_level_0();
+    const bool is_small =
+        picker.size_bytes() <= database_.options().small_data_size_bytes / database_.shares();
+    if (!is_small && misses <= seen + step.size_bytes / kBytesPerFilterMiss) return false;
+    seen = misses;
+    return run(*generation, step);
+  }
+
+  void begin_full(StoreGroup& group) {
+    const std::shared_ptr<const StoreGeneration> generation = group.data.now();
+    database_.flush_if_room({&generation->family()});
+    of(group).full = picker_for(*generation).begin_full();
+    of(group).full_began = Clock::now();
+  }
+  bool continue_full(StoreGroup& group) {
+    Progress& progress = of(group);
+    if (!progress.full) return false;
+    const std::shared_ptr<const StoreGeneration> generation = group.data.now();
+    if (const auto step = picker_for(*generation).next_step(*progress.full))
+      return run(*generation, *step);
+    progress.full.reset();
+    progress.rested_at = Clock::now() + 4 * (Clock::now() - progress.full_began);
+    progress.skipped_rows = share_of(rocksdb::NUMBER_ITER_SKIP);
+    estimate(group);
+    return false;
+  }
+
+  // Returns false, and sets problem_, if the step was not taken. The database's listener also reports
+  // errors of the disk.
+  bool run(const StoreGeneration& generation, const CompactionStep& step) {
+    const DiskSpace& space = database_.space();
+    if (is_stopping_) {
+      problem_ = kStopping;
+    } else if (step.size_bytes > space.free_bytes() / 4 * 3) {
+      problem_ = "its next step needs " + std::to_string((step.size_bytes / 3 * 4 >> 20) + 1) +
+                 " MB of free disk space; free some space, or enlarge the disk";
+    } else if (space.is_nearly_low() && has_checkpoint_()) {
+      problem_ = "the disk is nearly full, and a snapshot keeps the old files; try again later";
+    } else {
+      const rocksdb::Status status = database_.compact(generation.family(), step, table_bytes());
+      if (status.ok()) return true;
+      problem_ = status.ToString();
+    }
+    return false;
+  }
+  // Small tables allow small steps, but each needs a file descriptor.
+  [[nodiscard]] std::uint64_t table_bytes() const {
+    std::uint64_t size_bytes = 0;
+    for (const StoreGroup& group : groups_) size_bytes += group.size_bytes;
+    return std::clamp<std::uint64_t>(size_bytes / 128, 8 << 20, 64 << 20);
+  }
+
+  // ---- Dead bytes
+
+  void estimate(StoreGroup& group) {
+    const std::shared_ptr<const StoreGeneration> generation = group.data.now();
+    const DeadBytes found = estimate_dead_bytes(db(), generation->family(),
+                                                database_.of(group.id).dead_databases->numbers());
+    of(group).estimate = found;
+    group.dead_bytes = found.dead_bytes;
+  }
+  // Takes about a hundredth of the time, and a tenth while the disk is low.
+  // The estimates are repeated for a while after the last write,
+  // because rows reach tables later, and databases become dead later.
+  void estimate_all() {
+    constexpr std::chrono::seconds kLongestPause{20};
+    constexpr std::chrono::seconds kSettleTime{5};
+    const Clock::time_point began = Clock::now();
+    const std::uint64_t sequence = db().GetLatestSequenceNumber();
+    if (std::exchange(sequence_, sequence) != sequence) changed_at_ = began;
+    for (StoreGroup& group : groups_) {
+      if (database_.of(group.id).dead_databases->is_held()) changed_at_ = began;
+    }
+    if (estimated_at_ < changed_at_ + 2 * kSettleTime) {
+      estimated_at_ = began;
+      for (StoreGroup& group : groups_) {
+        if (group.id != kSystemGroup && !is_stopping_) estimate(group);
+      }
+    }
+    const int factor = database_.space().is_low() ? 10 : 100;
+    next_estimate_ =
+        Clock::now() + std::min<Clock::duration>(factor * (Clock::now() - began), kLongestPause);
+    for (StoreGroup& group : groups_) {
+      if (group.id != kSystemGroup && needs_full(group, began >= changed_at_ + kSettleTime))
+        begin_full(group);
+    }
+  }
+  // A busy node rewrites at most three live bytes for each dead one, unless space is short.
+  [[nodiscard]] bool needs_full(const StoreGroup& group, bool is_idle) {
+    constexpr std::uint64_t kWorthFreeingBytes = 16 << 20;
+    constexpr std::uint64_t kWorthRemovingTombstones = 10'000;
+    const Progress& progress = of(group);
+    if (progress.full || database_.of(group.id).dead_databases->is_held()) return false;
+    const DeadBytes& found = progress.estimate;
+    const DiskSpace& space = database_.space();
+    const std::uint64_t allowed_bytes =
+        std::max(kWorthFreeingBytes / database_.shares(),
+                 std::min(found.table_bytes / (is_idle ? 10 : 4),
+                          space.free_bytes() / 2 / database_.shares()));
+    if (found.dead_bytes + found.unsampled_bytes > allowed_bytes) return true;
+    if (Clock::now() < progress.rested_at) return false;
+    if (space.is_low()) return found.tombstones != 0 || found.dead_bytes != 0;
+    const std::uint64_t cost_rows = 4 * found.tombstones + found.table_bytes / kBytesPerSkippedRow;
+    return found.tombstones >= kWorthRemovingTombstones &&
+           share_of(rocksdb::NUMBER_ITER_SKIP) > progress.skipped_rows + cost_rows;
+  }
+
+  // ---- Requests
+
+  void begin_requests() {
+    {
+      const std::lock_guard lock(mutex_);
+      if (running_requests_ != 0 || requests_.empty()) return;
+      running_requests_ = requests_.size();
+    }
+    for (StoreGroup& group : groups_) {
+      if (group.id != kSystemGroup) begin_full(group);
+    }
+  }
+  void end_requests(bool is_complete) {
+    const std::lock_guard lock(mutex_);
+    answer(std::exchange(running_requests_, 0), is_complete ? Result<void>{} : Error{problem_});
+  }
+  // Answers the oldest requests. mutex_ is held.
+  void answer(std::size_t count, const Result<void>& result) {
+    for (; count != 0 && !requests_.empty(); --count) {
+      requests_.front()(result);
+      requests_.erase(requests_.begin());
+    }
+  }
+
+  StoreDatabase& database_;
+  const StoreGroups& groups_;
+  const std::function<bool()> has_checkpoint_;
+
+  // Used by its thread
+  std::array<Progress, kMaxGroups> progress_;
+  std::string problem_;
+  std::size_t running_requests_ = 0;
+  std::uint64_t sequence_ = 0;  // of the last write that estimate_all() has seen
+  Clock::time_point changed_at_;
+  Clock::time_point estimated_at_;
+  Clock::time_point next_estimate_;
+
+  std::mutex mutex_;            // guards requests_
+  std::vector<Done> requests_;  // limited by the requests of clients
+  std::atomic<bool> is_stopping_{false};
+  Wakeup wakeup_;
+  std::thread thread_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_STORE_COMPACTOR_HPP

@@ -1,0 +1,173 @@
+// seshat/store/dead_bytes.hpp - estimates how many bytes of a state's tables are dead.
+//
+// A row is dead if it was deleted or overwritten, if it is a tombstone, or if its database was emptied.
+// RocksDB counts tombstones, but one of them may hide ten bytes or ten megabytes. So each table names
+// some of its rows in a property, at equal distances in its file:
+//
+//   table      │ a │ b       │c│d│ e               │ f │
+//   samples      ^     ^      ^      ^      ^      ^        a, b, c, e, e, f: key, hash of the value
+//
+// A sample is dead if the database no longer returns that value. The estimate needs no counter, so it
+// is also right after a crash or a snapshot. Its standard error is about 5 % of the tables' size,
+// and more if rows that compress well share their blocks with others.
+//
+// Threads: any. estimate_dead_bytes() blocks on the disk.
+#ifndef SESHAT_STORE_DEAD_BYTES_HPP
+#define SESHAT_STORE_DEAD_BYTES_HPP
+
+#include <rocksdb/db.h>
+#include <rocksdb/table_properties.h>
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/bytes.hpp"
+#include "seshat/base/hash.hpp"
+#include "seshat/base/random.hpp"
+#include "seshat/format/snapshot_rows.hpp"
+#include "seshat/store/compaction.hpp"
+
+namespace seshat {
+
+namespace store_detail {
+
+// Its value has the format of format/snapshot_rows.hpp.
+inline constexpr const char* kSamplesProperty = "seshat.samples";
+
+[[nodiscard]] inline std::string sample_hash(const rocksdb::Slice& value) {
+  std::string hash;
+  append_big_endian(hash, fold_hash(value.ToStringView()), 4);
+  return hash;
+}
+
+// Takes the samples of one table. When it has too many, it doubles their distance. Only whole blocks have
+// a compressed size, so one row stands for each block; the chance of a row follows its size.
+class RowSampler final : public rocksdb::TablePropertiesCollector {
+ public:
+  const char* Name() const override { return "seshat.RowSampler"; }
+
+  // `file_bytes`: where the block of this row begins.
+  rocksdb::Status AddUserKey(const rocksdb::Slice& key, const rocksdb::Slice& value,
+                             rocksdb::EntryType type, rocksdb::SequenceNumber,
+                             std::uint64_t file_bytes) override {
+    if (file_bytes != block_offset_) end_block(file_bytes);
+    const std::uint64_t row_bytes = 1 + key.size() + value.size();
+    block_bytes_ += row_bytes;
+    if (splitmix64(random_) % block_bytes_ >= row_bytes) return {};
+    candidate_.clear();
+    append_row(key.ToStringView(), type == rocksdb::kEntryPut ? sample_hash(value) : "",
+               candidate_);
+    return {};
+  }
+  rocksdb::Status Finish(rocksdb::UserCollectedProperties* properties) override {
+    end_block(block_offset_ + block_bytes_);
+    std::string& all = (*properties)[kSamplesProperty];
+    for (const std::string& sample : samples_) all += sample;
+    return {};
+  }
+  rocksdb::UserCollectedProperties GetReadableProperties() const override { return {}; }
+
+ private:
+  static constexpr std::size_t kMaxSamples = 64;
+
+  void end_block(std::uint64_t file_bytes) {
+    block_offset_ = file_bytes;
+    block_bytes_ = 0;
+    while ((samples_.size() + 1) * distance_bytes_ <= file_bytes) {
+      samples_.push_back(candidate_);
+      if (samples_.size() < kMaxSamples) continue;
+      for (std::size_t i = 0; i < kMaxSamples / 2; ++i) samples_[i].swap(samples_[2 * i + 1]);
+      samples_.resize(kMaxSamples / 2);
+      distance_bytes_ *= 2;
+    }
+  }
+
+  std::uint64_t block_offset_ = 0;
+  std::uint64_t block_bytes_ = 0;  // of its rows so far
+  std::string candidate_;          // one of them
+  std::uint64_t random_ = 0;
+  std::uint64_t distance_bytes_ = 1024;
+  std::vector<std::string> samples_;
+};
+
+class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory {
+ public:
+  const char* Name() const override { return "seshat.RowSamplerFactory"; }
+  rocksdb::TablePropertiesCollector* CreateTablePropertiesCollector(Context) override {
+    return new RowSampler;
+  }
+};
+
+// Looks up the sample at `position` of a table, from 0 to below 1. An unreadable row counts as live.
+[[nodiscard]] inline bool is_sample_dead(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
+                                         const DeadDatabases::Numbers& numbers,
+                                         std::string_view property, double position) {
+  std::vector<std::pair<std::string_view, std::string_view>> samples;
+  for (std::string_view key, hash; take_row(property, key, hash);) samples.emplace_back(key, hash);
+  if (samples.empty()) return false;
+  const auto [key, hash] =
+      samples[static_cast<std::size_t>(position * static_cast<double>(samples.size()))];
+  if (const auto number = number_of_row(key); number && numbers.is_dead(*number)) return true;
+  rocksdb::ReadOptions options;
+  options.fill_cache = false;
+  rocksdb::PinnableSlice value;
+  const rocksdb::Status status = db.Get(options, &family, {key.data(), key.size()}, &value);
+  return status.ok() ? sample_hash(value) != hash : status.IsNotFound();
+}
+
+}  // namespace store_detail
+
+struct DeadBytes {
+  std::uint64_t table_bytes = 0;  // live and dead
+  std::uint64_t dead_bytes = 0;
+  std::uint64_t unsampled_bytes = 0;  // in tables of 1.0
+  std::uint64_t tombstones = 0;       // exact, and including those that are not in a table yet
+};
+
+// Looks up at most 128 samples. Returns zeros if the tables can't be read.
+[[nodiscard]] inline DeadBytes estimate_dead_bytes(rocksdb::DB& db,
+                                                   rocksdb::ColumnFamilyHandle& family,
+                                                   const DeadDatabases::Numbers& numbers) {
+  constexpr std::uint64_t kLookups = 128;
+  constexpr std::uint64_t kMinDistanceBytes = 64 << 10;
+  DeadBytes found;
+  rocksdb::TablePropertiesCollection unordered;
+  if (!db.GetPropertiesOfAllTables(&family, &unordered).ok()) return found;
+  const std::map tables(unordered.begin(), unordered.end());
+  const auto size_of = [](const rocksdb::TableProperties& table) {
+    return table.data_size + table.index_size + table.filter_size;
+  };
+  db.GetIntProperty(&family, rocksdb::DB::Properties::kNumDeletesActiveMemTable, &found.tombstones);
+  for (const auto& [name, table] : tables) {
+    found.table_bytes += size_of(*table);
+    found.tombstones += table->num_deletions;
+  }
+  const std::uint64_t distance_bytes = std::max(found.table_bytes / kLookups, kMinDistanceBytes);
+  std::uint64_t offset = distance_bytes / 2;
+  for (const auto& [name, table] : tables) {
+    const std::uint64_t size_bytes = size_of(*table);
+    const auto samples = table->user_collected_properties.find(store_detail::kSamplesProperty);
+    if (samples == table->user_collected_properties.end()) {
+      found.unsampled_bytes += size_bytes;
+      continue;
+    }
+    for (; offset < size_bytes; offset += distance_bytes) {
+      const double position = static_cast<double>(offset) / static_cast<double>(size_bytes);
+      if (store_detail::is_sample_dead(db, family, numbers, samples->second, position))
+        found.dead_bytes += distance_bytes;
+    }
+    offset -= size_bytes;
+  }
+  found.dead_bytes = std::min(found.dead_bytes, found.table_bytes);
+  return found;
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_STORE_DEAD_BYTES_HPP

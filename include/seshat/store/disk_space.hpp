@@ -1,0 +1,90 @@
+// seshat/store/disk_space.hpp - divides the free disk space between clients and compactions.
+//
+//   │ used │ for clients; compactions borrow a quarter │ the reserve: limits.min_free_disk_mb │
+//                                                        └ a third for compactions; the rest for
+//                                                          writes in flight, deletes and restarts
+//
+// A compaction writes its new tables before it deletes the old ones. What it takes from the reserve
+// counts as free, so that it does not cause refusals. What it borrows counts as used from its start.
+//
+// Threads: any. One compaction runs at a time. measure() makes a system call.
+#ifndef SESHAT_STORE_DISK_SPACE_HPP
+#define SESHAT_STORE_DISK_SPACE_HPP
+
+#include <rocksdb/env.h>
+
+#include <algorithm>
+#include <atomic>
+#include <cstdint>
+#include <mutex>
+#include <string>
+#include <utility>
+
+namespace seshat {
+
+class DiskSpace {
+ public:
+  DiskSpace(rocksdb::Env& env, std::string path, std::uint64_t reserve_bytes)
+      : env_(env), path_(std::move(path)), reserve_bytes_(reserve_bytes) {}
+
+  // Asks the file system for the free space. If that fails, the last result stays.
+  void measure() {
+    const std::lock_guard lock(mutex_);
+    std::uint64_t free_bytes = 0;
+    if (!env_.GetFreeSpace(path_, &free_bytes).ok()) return;
+    free_bytes_ = free_bytes;
+    const std::uint64_t borrowed_bytes = input_bytes_ - std::min(input_bytes_, reserve_bytes_ / 3);
+    is_low_ = free_bytes + std::min(output_bytes_, input_bytes_) < reserve_bytes_ + borrowed_bytes;
+  }
+  // Measures after every few megabytes, because a fast disk can fill the reserve within a second.
+  void note_written(std::uint64_t size_bytes) {
+    constexpr std::uint64_t kIntervalBytes = 4 << 20;
+    if ((unmeasured_bytes_ += size_bytes) < kIntervalBytes) return;
+    unmeasured_bytes_ = 0;
+    measure();
+  }
+
+  [[nodiscard]] std::uint64_t free_bytes() const { return free_bytes_; }
+  [[nodiscard]] std::uint64_t reserve_bytes() const { return reserve_bytes_; }
+  // Returns whether clients have used up their part.
+  [[nodiscard]] bool is_low() const { return is_low_.load(std::memory_order_relaxed); }
+  // Returns whether less than twice the reserve is free.
+  [[nodiscard]] bool is_nearly_low() const { return free_bytes_ / 2 < reserve_bytes_; }
+
+  // Returns how many bytes the next compaction should write at most.
+  [[nodiscard]] std::uint64_t compaction_bytes() const {
+    const std::uint64_t free_bytes = free_bytes_;
+    const std::uint64_t reserved_bytes = std::min(free_bytes, reserve_bytes_);
+    return reserved_bytes / 3 + (free_bytes - reserved_bytes) / 4;
+  }
+  // Sets the size of the compaction that begins now; 0: it has ended.
+  void set_compaction(std::uint64_t input_bytes) {
+    {
+      const std::lock_guard lock(mutex_);
+      input_bytes_ = input_bytes;
+      output_bytes_ = 0;
+    }
+    measure();
+  }
+  // Counts a table that the compaction has written.
+  void add_compaction_output(std::uint64_t size_bytes) {
+    const std::lock_guard lock(mutex_);
+    output_bytes_ += size_bytes;
+  }
+
+ private:
+  rocksdb::Env& env_;
+  const std::string path_;
+  const std::uint64_t reserve_bytes_;
+  std::atomic<std::uint64_t> free_bytes_{std::uint64_t{1} << 50};  // until it is known
+  std::atomic<std::uint64_t> unmeasured_bytes_{0};
+  std::atomic<bool> is_low_{false};
+
+  std::mutex mutex_;  // guards the sizes of the running compaction
+  std::uint64_t input_bytes_ = 0;
+  std::uint64_t output_bytes_ = 0;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_STORE_DISK_SPACE_HPP

@@ -1,0 +1,104 @@
+// seshat/store/page_sweeper.hpp - removes the pages of deleted collections from the disk.
+//
+// A log entry that deletes a large collection only writes a garbage row that names it
+// (collections/page_rows.hpp). The writer passes that row on when it is in RocksDB. By then, RocksDB also
+// has the index of the entry. So entries that are applied again after a crash do not need the pages.
+//
+// The sweep never steps over its own tombstones: it continues where it has stopped, and searches for
+// garbage rows only after a start or a snapshot, or if it had too many to remember.
+//
+// Threads: one. sweep() blocks on the disk.
+#ifndef SESHAT_STORE_PAGE_SWEEPER_HPP
+#define SESHAT_STORE_PAGE_SWEEPER_HPP
+
+#include <rocksdb/write_batch.h>
+
+#include <cstddef>
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+
+#include "seshat/collections/page_rows.hpp"
+#include "seshat/store/database.hpp"
+#include "seshat/store/generation.hpp"
+#include "seshat/store/map.hpp"
+#include "seshat/store/row_table.hpp"
+
+namespace seshat {
+
+// One call of PageSweeper::sweep() removes at most this many rows.
+inline constexpr std::size_t kSweptRows = 2000;
+
+class PageSweeper {
+ public:
+  // Notes the garbage rows among `rows`, which are written to `generation` before the next sweep().
+  void note(const StoreGeneration& generation, const RowTable& rows) {
+    const std::uint32_t family = generation.family().GetID();
+    if (std::exchange(family_, family) != family) {
+      garbage_.clear();
+      search_from_ = collections::kGarbagePrefix;
+    }
+    for (const RowTable::Row& row : rows) {
+      if (!row.key().starts_with(collections::kGarbagePrefix)) continue;
+      garbage_[std::string(row.key())].clear();
+      if (garbage_.size() <= kMaxGarbageRows) continue;
+      garbage_.clear();
+      search_from_ = collections::kGarbagePrefix;
+    }
+  }
+  [[nodiscard]] bool has_work() const { return !garbage_.empty() || !search_from_.empty(); }
+
+  // Removes some pages. It reads RocksDB without the buffer in front of it, which may have newer rows.
+  [[nodiscard]] rocksdb::Status sweep(StoreDatabase& database, const StoreGeneration& generation) {
+    note(generation, {});
+    const StoreMap map(database.db(), generation.family(), ReadFrom::kDisk);
+    rocksdb::WriteBatch batch;
+    bool ok = !garbage_.empty() || search(map);
+    collections::Sweep found{{}, true};
+    while (ok && found.is_complete && !garbage_.empty() && batch.Count() < kSweptRows) {
+      ok = sweep_first(map, kSweptRows - batch.Count(), found);
+      for (const std::string& row : found.rows)
+        ok = ok && batch.Delete(&generation.family(), row).ok();
+    }
+    if (!ok) return rocksdb::Status::Corruption("pages can't be swept");
+    if (batch.Count() == 0) return {};
+    rocksdb::WriteOptions options;
+    options.ignore_missing_column_families = true;  // a snapshot may have replaced this generation
+    return database.write(options, batch);
+  }
+
+ private:
+  static constexpr std::size_t kMaxGarbageRows = 20'000;
+
+  [[nodiscard]] bool search(const StoreMap& map) {
+    if (search_from_.empty()) return true;
+    const std::string end(1, collections::kGarbagePrefix + 1);
+    const auto visit = [&](std::string_view row, std::string_view) {
+      if (garbage_.size() < kSweptRows) return garbage_.emplace(row, "").second;
+      search_from_ = row;
+      return false;
+    };
+    return map.scan(std::exchange(search_from_, {}), end, visit) == Lookup::kFound;
+  }
+  [[nodiscard]] bool sweep_first(const StoreMap& map, std::size_t most, collections::Sweep& found) {
+    auto& [row, swept_until] = *garbage_.begin();
+    std::string unused;
+    found = {{}, true};
+    Lookup lookup = map.get(row, unused);  // a move may have erased it
+    if (lookup == Lookup::kFound) lookup = collections::sweep(map, row, most, found, swept_until);
+    if (!found.rows.empty()) swept_until = found.rows.back();
+    if (found.is_complete) garbage_.erase(garbage_.begin());
+    return lookup == Lookup::kFound || lookup == Lookup::kAbsent;
+  }
+
+  std::optional<std::uint32_t> family_;
+  std::map<std::string, std::string> garbage_;  // each with the last page that was removed for it
+  std::string search_from_;                     // empty: all garbage rows are known
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_STORE_PAGE_SWEEPER_HPP

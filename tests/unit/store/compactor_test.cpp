@@ -1,0 +1,266 @@
+// Compactions within the free space, the estimate of dead bytes, and work that steps over tombstones.
+#include "seshat/store/compactor.hpp"
+
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/kv/commands/scan.hpp"
+#include "seshat/kv/expiry.hpp"
+#include "support/catch.hpp"
+#include "support/eventually.hpp"
+#include "support/store_harness.hpp"
+
+namespace seshat::compactor_test {
+namespace {
+
+using namespace seshat::tests;  // NOLINT(google-build-using-namespace)
+
+constexpr std::uint64_t kMb = 1 << 20;
+
+std::string row_of(int i, std::uint32_t number = 0) {
+  const std::string key = std::to_string(i);
+  std::string row;
+  value_key(number, slot_of(key), key, row);
+  return row;
+}
+
+// The rows of one group, without the threads of a store.
+struct Rows {
+  Rows() {
+    REQUIRE(database.open([](const std::string&) {}));
+    groups.add(std::make_unique<StoreGroup>(GroupInfo{kData}, database, nullptr));
+  }
+  [[nodiscard]] StoreGroup& group() const { return *groups.find(kData); }
+  [[nodiscard]] rocksdb::ColumnFamilyHandle* family() const {
+    return &group().data.now()->family();
+  }
+  [[nodiscard]] const OrderedMap& map() const { return group().data.now()->on_disk(); }
+
+  void put(const std::string& row, const std::string& value) const {
+    REQUIRE(database.db().Put({}, family(), row, value).ok());
+  }
+  void erase(const std::string& row) const {
+    REQUIRE(database.db().Delete({}, family(), row).ok());
+  }
+  void flush() const { REQUIRE(database.db().Flush({}, family()).ok()); }
+  // Writes a table with values that can't be compressed. With `size_bytes` 0, it deletes the keys.
+  void write(int from, int to, std::size_t size_bytes) {
+    for (int i = from; i < to; ++i) {
+      std::string value;
+      while (value.size() < size_bytes) append_big_endian(value, splitmix64(random), 8);
+      if (size_bytes == 0) erase(row_of(i));
+      if (size_bytes != 0) put(row_of(i), value);
+    }
+    flush();
+  }
+  [[nodiscard]] DeadBytes estimate(const DeadDatabases::Numbers& numbers = {}) const {
+    return estimate_dead_bytes(database.db(), *family(), numbers);
+  }
+  [[nodiscard]] CompactionPicker picker(std::uint64_t max_step_bytes) const {
+    rocksdb::ColumnFamilyMetaData tables;
+    database.db().GetColumnFamilyMetaData(family(), &tables);
+    return {tables, max_step_bytes};
+  }
+  [[nodiscard]] Result<void> compact_all() {
+    std::optional<Result<void>> result;
+    compactor.compact_all([&](const Result<void>& done) { result = done; });
+    while (!result) compactor.run_once();
+    return *result;
+  }
+  [[nodiscard]] std::uint64_t skipped_rows() const {
+    return database.ticker(rocksdb::NUMBER_ITER_SKIP);
+  }
+
+  MemoryDisk disk;
+  std::unique_ptr<rocksdb::Env> env = disk.env();
+  StoreDatabase database{options_for("/data", env.get())};
+  StoreGroups groups;
+  bool has_checkpoint = false;
+  StoreCompactor compactor{database, groups, [this] { return has_checkpoint; }};
+  std::uint64_t random = 1;
+};
+
+}  // namespace
+
+TEST_CASE("no step exceeds its limit, although tombstones overlap all of the data", "[store]") {
+  constexpr std::uint64_t kLimitBytes = 400'000;
+  Rows rows;
+  const auto run = [&](const CompactionStep& step) {
+    CHECK(step.size_bytes <= kLimitBytes);
+    REQUIRE(rows.database.compact(*rows.family(), step, kLimitBytes / 8).ok());
+  };
+  for (int i = 0; i < 4000; i += 100) {
+    rows.write(i, i + 100, 1000);
+    while (const auto step = rows.picker(kLimitBytes).next_step()) run(*step);
+  }
+  CHECK(rows.picker(kLimitBytes).level_0_tables() < 3);
+  rows.write(0, 3000, 0);
+  const FullCompaction full = rows.picker(kLimitBytes).begin_full();
+  while (const auto step = rows.picker(kLimitBytes).next_step(full)) run(*step);
+  CHECK(rows.estimate().table_bytes < 1'100'000);
+  CHECK(rows.estimate().tombstones == 0);
+  std::string value;
+  for (int i = 0; i < 4000; ++i)
+    REQUIRE(rows.map().get(row_of(i), value) == (i < 3000 ? Lookup::kAbsent : Lookup::kFound));
+}
+
+TEST_CASE("dead rows are counted by their size, however they have died", "[store]") {
+  Rows rows;
+  rows.write(0, 40, 100'000);
+  rows.write(40, 4040, 1000);
+  REQUIRE(rows.compact_all());
+  CHECK(rows.estimate().dead_bytes == 0);
+  CHECK(rows.estimate({.next = 1}).dead_bytes > 7'900'000);  // the database was emptied
+  rows.write(0, 40, GENERATE(0U, 8U));                       // deleted, or overwritten
+  CHECK(rows.estimate().dead_bytes > 3'000'000);
+  CHECK(rows.estimate().dead_bytes < 5'000'000);
+}
+
+TEST_CASE("live values that compress well do not hide dead ones", "[store]") {
+  Rows rows;
+  for (int i = 40; i < 440; ++i) rows.put(row_of(i), std::string(100'000, 'a'));
+  rows.write(0, 40, 100'000);
+  REQUIRE(rows.compact_all());
+  rows.write(0, 40, 0);
+  CHECK(rows.estimate().dead_bytes > 3'000'000);
+}
+
+TEST_CASE("on a low disk, the space of a single deleted key returns", "[store]") {
+  Rows rows;
+  rows.write(0, 1000, 1000);
+  rows.erase(row_of(7));
+  CHECK_FALSE(rows.compactor.run_once());
+  const std::uint64_t before_bytes = rows.estimate().table_bytes;
+  rows.disk.set_free_space(100 * kMb);
+  REQUIRE(eventually([&] { return rows.compactor.run_once(); }));
+  CHECK(rows.estimate().table_bytes < before_bytes - 900);
+}
+
+TEST_CASE("a compaction that could fill the disk does not begin, and says why", "[store]") {
+  Rows rows;
+  rows.write(0, 1000, 1000);
+  rows.has_checkpoint = GENERATE(false, true);
+  rows.disk.set_free_space(rows.has_checkpoint ? 600 * kMb : kMb);
+  const Result<void> result = rows.compact_all();
+  REQUIRE_FALSE(result);
+  CHECK(result.error().text.find(rows.has_checkpoint ? "a snapshot" : "needs 2 MB") !=
+        std::string::npos);
+  rows.disk.set_free_space(2000 * kMb);
+  CHECK(rows.compact_all());
+}
+
+TEST_CASE("clients can't use the space that a running compaction needs", "[store]") {
+  Rows rows;
+  DiskSpace space(*rows.env, "/data", 300 * kMb);
+  rows.disk.set_free_space(1100 * kMb);
+  space.measure();
+  REQUIRE(space.compaction_bytes() == 300 * kMb);
+  space.set_compaction(300 * kMb);
+  space.add_compaction_output(250 * kMb);
+  rows.disk.set_free_space(250 * kMb);
+  space.note_written(600 * kMb);
+  CHECK_FALSE(space.is_low());
+  rows.disk.set_free_space(245 * kMb);
+  space.note_written(5 * kMb);
+  CHECK(space.is_low());
+}
+
+TEST_CASE("writes slow down while level 0 grows, but never stop", "[store]") {
+  const Rows rows;
+  const auto delay_ms = [&](std::uint64_t tables) {
+    rows.group().level_0_tables = tables;
+    return StoreCompactor::delay_for(rows.group(), 640'000).count() / 1000;
+  };
+  CHECK(delay_ms(31) == 0);
+  CHECK(delay_ms(32) == 10);
+  CHECK(delay_ms(40) == 40);
+  CHECK(delay_ms(1000) == 640);
+}
+
+// ---- Tombstones ---------------------------------------------------------------------------------
+
+TEST_CASE("a call of SCAN steps over a limited number of tombstones, and misses no key",
+          "[store]") {
+  Rows rows;
+  const std::uint32_t database = GENERATE(0U, 2U);
+  std::string value;
+  codec::encode(StoredValue{}, value);
+  rows.put(std::string(kDataStateKey), codec::encode(MachineState{}));
+  for (int i = 0; i < 40'000; ++i) rows.erase(row_of(i, static_cast<std::uint32_t>(i % 4)));
+  for (int i = 0; i < 5; ++i) rows.put(row_of(i, database), value);
+  ReadScratch scratch;
+  ReadCall call{rows.map(), {}, 0, scratch, ReadTimes{}};
+  call.database = database;
+  key_commands::ScanOptions options{.count = 2};
+  key_commands::ScanPage page{0, {}};
+  do {
+    const std::uint64_t before = rows.skipped_rows();
+    bool crowded = false;
+    REQUIRE(key_commands::scan_sections(call, options, page, crowded) == Lookup::kFound);
+    CHECK(rows.skipped_rows() - before < 4'000);
+  } while (page.cursor != 0);
+  std::ranges::sort(page.keys);
+  CHECK(page.keys == std::vector<std::string>{"0", "1", "2", "3", "4"});
+}
+
+TEST_CASE("tombstones are compacted when scans have wasted enough time on them", "[store]") {
+  Rows rows;
+  rows.write(0, 12'000, 0);
+  CHECK_FALSE(rows.compactor.run_once());
+  for (int i = 0; i < 10; ++i)
+    REQUIRE(rows.map().scan("\x10", "\x11", [](auto, auto) { return true; }) == Lookup::kFound);
+  REQUIRE(eventually([&] { return rows.compactor.run_once(); }));
+  CHECK(rows.estimate().tombstones == 0);
+}
+
+TEST_CASE("expiry steps over each tombstone at most once", "[store]") {
+  constexpr int kKeys = 10'000;
+  const Rows rows;
+  const auto index_row = [](int i, std::uint64_t at_ms) {
+    std::string row;
+    expiry_key(at_ms, row_of(i), row);
+    return row;
+  };
+  for (int i = 0; i < kKeys; ++i) {
+    rows.erase(index_row(i, 10));
+    rows.put(index_row(i, 20), "");
+    rows.erase(index_row(i, 99'000));
+  }
+  Expiry expiry;
+  while (const auto scan = expiry.begin(0, 1000)) {
+    const ExpiredKeys found = expired_keys(rows.map(), *scan);
+    expiry.found(found);
+    for (const std::string& key : found.keys) rows.erase(index_row(std::stoi(key), 20));
+    if (!found.keys.empty()) expiry.done({Outcome::Kind::kInteger, std::ssize(found.keys)});
+  }
+  CHECK(expiry.removed() == kKeys);
+  CHECK(rows.skipped_rows() < kKeys + 2'000);
+}
+
+TEST_CASE("the sweep of pages does not step over its own tombstones", "[store]") {
+  Rows rows;
+  PageSweeper sweeper;
+  for (std::uint64_t number = 0; number < 200; ++number) {
+    for (std::uint64_t page = 0; page < (number == 0 ? 5 * kSweptRows : 1); ++page) {
+      std::string row = collections::collection_key(collections::kPagePrefix, {7, 0, number});
+      collections::append_page(row, page);
+      rows.put(row, "page");
+    }
+    const std::string garbage =
+        collections::collection_key(collections::kGarbagePrefix, {7, 0, number});
+    rows.put(garbage, "1");
+    RowTable written;
+    if (number != 0) written.put(garbage, "1");  // the first one is from before a restart
+    sweeper.note(*rows.group().data.now(), written);
+    while (sweeper.has_work()) REQUIRE(sweeper.sweep(rows.database, *rows.group().data.now()).ok());
+  }
+  CHECK(rows.skipped_rows() < 1'000);
+  REQUIRE(rows.compact_all());
+  CHECK(rows.estimate().table_bytes == 0);
+}
+
+}  // namespace seshat::compactor_test
