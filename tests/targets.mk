@@ -68,8 +68,13 @@ cluster-others:
 chaos: $(DAEMON) $(CLUSTER_BIN) $(SHIMS) ## all kinds of faults with real processes, CHAOS_SECONDS=300
 	@CHAOS_SECONDS=$${CHAOS_SECONDS:-300} $(CLUSTER_ENV) $(CLUSTER_BIN) $(or $(TEST_ARG),'[chaos]')
 
-soak: $(DAEMON) $(CLUSTER_BIN) ## 12 shards and SQL under load for SOAK_SECONDS=3600; results in build/soak.csv
+soak: $(DAEMON) $(CLUSTER_BIN) ## three runs of SOAK_SECONDS=3600: shards with SQL, and aging with 1 and 12 shards
 	@SOAK_CSV=$${SOAK_CSV:-build/soak.csv} $(CLUSTER_ENV) $(CLUSTER_BIN) '[.soak]'
+	@$(MAKE) aging-test ARGS=long
+
+.PHONY: aging-test
+aging-test: all ## let data grow, expire and fill small disks; ARGS=--help
+	@SESHAT_BIN=$(CURDIR)/seshat $(PYTHON) -B tests/aging/run $(ARGS)
 
 # The last release is built from this repository's history, once; or SESHAT_LAST_RELEASE=FILE is its program.
 # For 0.2.0, which has neither shards nor SQL: make upgrade-test LAST_RELEASE=34838bd TEST='[.upgrade]'
@@ -213,7 +218,7 @@ tsan: ## unit tests with ThreadSanitizer
 
 # ---- Everything CI checks ------------------------------------------------------------------------
 
-CHECK_STAGES := deps build-first budget cluster-alone cluster-others moves-test clients-test redis-test sql-test \
+CHECK_STAGES := deps build-first budget cluster-alone cluster-others moves-test aging-test clients-test redis-test sql-test \
                   readme-test learn-test install-test monitoring-test page-test lint long-unit-test
 
 .PHONY: build-first

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import nodes
 import psycopg2
+from limits import can_mount
 from nodes import HOST, SESHAT
 from ports import free_port
 from resp import Connection
@@ -54,10 +55,6 @@ def children_of(pid):
             if int(Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()[1]) == pid:
                 children.append(int(process))
     return children
-
-
-def can_mount():
-    return os.geteuid() == 0 and os.path.exists("/dev/loop-control")
 
 
 @contextlib.contextmanager
