@@ -326,14 +326,6 @@ class ReplyParser {
   }
   Status parse_integer_reply(std::string_view text);
   Status parse_double(std::string_view text);
-  Status parse_big_number(std::string_view text) {
-    const bool sign = text.starts_with('-') || text.starts_with('+');
-    const std::string_view digits = text.substr(sign ? 1 : 0);
-    if (digits.empty() || digits.find_first_not_of("0123456789") != std::string_view::npos) {
-      return fail("invalid big number");
-    }
-    return parse_text(Kind::kBigNumber, text);
-  }
   Status open_bulk(char type, std::string_view text) {
     if (text == "?") return fail("streamed types are not supported");
     const auto size = parse_integer(text);
@@ -728,7 +720,7 @@ inline Status ReplyParser::parse_line(char type, std::string_view text) {
   if (type == '#' && text == "f") return add({.kind = Kind::kBoolean, .integer = 0});
   if (type == '#') return fail("invalid boolean");
   if (type == ',') return parse_double(text);
-  if (type == '(') return parse_big_number(text);
+  if (type == '(') return parse_text(Kind::kBigNumber, text);  // a script may put any text there
   return open_aggregate(type, text);
 }
 

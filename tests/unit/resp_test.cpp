@@ -819,7 +819,6 @@ TEST_CASE("a malformed reply is an error that says what is wrong") {
   CHECK(reply_error(",1,5\r\n") == "Protocol error: invalid double");
   CHECK(reply_error("#x\r\n") == "Protocol error: invalid boolean");
   CHECK(reply_error("_x\r\n") == "Protocol error: invalid null");
-  CHECK(reply_error("(1x\r\n") == "Protocol error: invalid big number");
   CHECK(reply_error("$-2\r\n") == "Protocol error: invalid bulk length");
   CHECK(reply_error("=3\r\n") == "Protocol error: invalid bulk length");
   CHECK(reply_error("=5\r\ntxt-a\r\n") == "Protocol error: invalid verbatim string");
