@@ -455,6 +455,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
   call.number = number;
   if (command->keys.first == 0) call.key_count = keys.key_count();  // for DBSIZE
   call.random_seed = keys.next_random();
+  call.cluster_version = keys.cluster_version();
   if (to_apply.budget != nullptr) call.budget = *to_apply.budget;
   call.budget.is_urgent = keys.rows().budget().is_urgent;
   if (command->read(call, reply) != Lookup::kFound) keys.fail();

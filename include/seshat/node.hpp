@@ -238,7 +238,7 @@ inline Group& Node::make_group(const GroupInfo& info) {
   raft::require(info.kind == GroupKind::kData, "the map has a group of an unknown kind");
   Shard& shard = node_.groups.make_shard(
       info.id, node_.config.limits.max_steps_per_write,
-      {*node_.storage, node_.clock, node_.post,
+      {*node_.storage, node_.clock, node_.cluster.membership(), node_.post,
        [this](GroupId group, auto events) { node_.reports.applied(group, events); }});
   shard.set_key_event_classes(key_event_classes_);
   return shard;

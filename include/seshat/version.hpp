@@ -1,6 +1,6 @@
 // seshat/version.hpp - the version of Seshat.
 //
-//   seshat::kVersion                       "1.0.0"
+//   seshat::kVersion                       "1.1.0"
 //   #if SESHAT_VERSION_MAJOR >= 1          for the preprocessor
 //
 // Versions follow semantic versioning (semver.org). Whenever a format on disk or between nodes
@@ -13,7 +13,7 @@
 #include <string_view>
 
 #define SESHAT_VERSION_MAJOR 1
-#define SESHAT_VERSION_MINOR 0
+#define SESHAT_VERSION_MINOR 1
 #define SESHAT_VERSION_PATCH 0
 
 // Two steps, so that the numbers are expanded before they become text.

@@ -130,6 +130,36 @@ TEST_CASE("a cluster of the last release is upgraded under load without an error
   check_history(load, cluster);
 }
 
+TEST_CASE("a node can return to the last release until the cluster's version has risen",
+          "[.upgrade]") {
+  OldCluster cluster;
+  RecordedLoad load(cluster);
+  const auto version = [&] { return cluster.info(2, "raft").value().at("raft_cluster_version"); };
+  const auto downgrade = [&] {
+    REQUIRE(load.await_writes(1000, 60s));
+    cluster.kill(2);
+    use_last_release(cluster, 2);
+    cluster.start(2);
+  };
+  cluster.set_settings(1, {{"cluster.auto_upgrade", "false"}});
+  for (const int node : cluster.nodes()) upgrade(cluster, node);
+  CHECK(cluster.client(2).ask("SESHAT.COMPACT") == "+OK");
+  downgrade();
+  REQUIRE(cluster.caught_up(60s));
+  upgrade(cluster, 2);
+  CHECK(version() == "1.0");
+  cluster.set_settings(1, {{"cluster.auto_upgrade", "true"}});
+  upgrade(cluster, 1);
+  REQUIRE(eventually(20s, [&] { return version() == "1.1"; }));
+  downgrade();
+  CHECK(cluster.process(2).wait(20s) == ExitStatus{1, 0});
+  CHECK_THAT(cluster.log(2), ContainsSubstring("use the newer version"));
+  use_this_program(cluster, 2);
+  cluster.start(2);
+  REQUIRE(cluster.caught_up(60s));
+  check_history(load, cluster);
+}
+
 // Kills `node`, and starts it again when it needs a snapshot.
 void send_snapshot_to(Cluster& cluster, int node) {
   cluster.kill(node);

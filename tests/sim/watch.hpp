@@ -329,7 +329,7 @@ inline void NodeWatch::check_read_round(const Asked& asked) const {
 
 // ---- Writes
 
-// The entry is the client's operation, with the leader's time and its limit for scripts.
+// The entry is the client's operation, with the leader's time, version and limit for scripts.
 inline raft::Payload NodeWatch::proposed(GroupId group, Index index, Operation operation) {
   if (index == Index{}) return nullptr;
   check_clock();
@@ -338,6 +338,7 @@ inline raft::Payload NodeWatch::proposed(GroupId group, Index index, Operation o
   if (data && operation.type == OperationType::kScripts) {
     operation.max_script_memory_bytes = codec::decode_operation(*data)->max_script_memory_bytes;
   }
+  if (data) operation.cluster_version = codec::decode_operation(*data)->cluster_version;
   must(data && *data == codec::encode(operation), "another entry than proposed", name());
   return data;
 }

@@ -189,6 +189,12 @@ struct PortFacts {
     return {{Severity::kNote, "the data was written by seshat " + then + ", and this program is " +
                                   now + ". You can go back: both use the same formats"}};
   }
+  if (!is_older(written, "1.0.0")) {
+    return {{Severity::kNote, "the data was written by seshat " + then + ", and this program is " +
+                                  now +
+                                  ". You can go back until all nodes are upgraded, and with "
+                                  "cluster.auto_upgrade = false also after that"}};
+  }
   return {{Severity::kWarning,
            "the data was written by seshat " + then + ", and this program is " + now +
                ". Once it was started, there is no way back: " + then + " can't read its data",

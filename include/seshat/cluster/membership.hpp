@@ -121,6 +121,15 @@ class Membership {
   [[nodiscard]] std::optional<ClusterMembership> proposal(const std::string& fresh_cluster_id,
                                                           std::uint64_t time_ms) const;
 
+  // ---- the cluster version (format/cluster_version.hpp)
+  [[nodiscard]] ClusterVersion cluster_version() const {
+    return record_ ? record_->cluster_version() : ClusterVersion::k1_0;
+  }
+  // Returns the record with a higher version, if all members are connected and accept it. A member that is
+  // down may return with its older release.
+  [[nodiscard]] std::optional<ClusterMembership> upgraded(
+      const std::function<bool(NodeId)>& is_connected) const;
+
   // ---- members
   // All members that are not removed, including this node, with their addresses for peers.
   [[nodiscard]] std::map<NodeId, std::string> members() const;
@@ -240,6 +249,12 @@ class Membership {
     const auto peer = peers_.find(id);
     return peer == peers_.end() ? 0 : peer->second.incarnation;
   }
+  [[nodiscard]] std::optional<std::string> why_too_old(const Hello& hello) const {
+    if (hello.max_cluster_version() >= cluster_version()) return std::nullopt;
+    return "node " + std::to_string(hello.node_id.value) +
+           " runs a release of seshat that is older than the cluster's version, " +
+           version_text(cluster_version()) + ": upgrade it";
+  }
   [[nodiscard]] std::optional<CallReply> check_address(const Hello& hello) const;
   [[nodiscard]] std::optional<std::string> why_other_cluster(const Hello& hello) const;
   [[nodiscard]] bool is_of_this_cluster(const Hello& hello) const {
@@ -327,6 +342,7 @@ inline std::optional<std::string> Membership::why_refused(const Hello& hello) co
            "cluster.initial_members";
   }
   if (auto problem = why_other_cluster(hello)) return problem;
+  if (auto problem = why_too_old(hello)) return problem;
   const std::uint64_t known = known_incarnation(hello.node_id);
   if (known == 0 || known == hello.incarnation) return std::nullopt;
   return who +
@@ -400,6 +416,24 @@ inline std::optional<ClusterMembership> Membership::proposal(const std::string& 
     describe(known, info);
   }
   if (record_ && next == *record_) return std::nullopt;
+  ++next.membership_version;
+  return next;
+}
+
+inline std::optional<ClusterMembership> Membership::upgraded(
+    const std::function<bool(NodeId)>& is_connected) const {
+  ClusterVersion version = self_.max_cluster_version();
+  if (!record_ || version <= cluster_version() || self_.holds_version) return std::nullopt;
+  for (const auto& [id, info] : record_->members) {
+    if (id == self_.node_id || info.state == MemberState::kRemoved) continue;
+    const auto peer = peers_.find(id);
+    if (peer == peers_.end() || !is_connected(id) || peer->second.holds_version)
+      return std::nullopt;
+    version = std::min(version, peer->second.max_cluster_version());
+  }
+  if (version <= cluster_version()) return std::nullopt;
+  ClusterMembership next = *record_;
+  next.version = record_version_in(version);
   ++next.membership_version;
   return next;
 }
@@ -486,6 +520,7 @@ inline CallReply Membership::answer_join(const Hello& hello) const {
                 std::to_string(hello.node_id.value) + ")"};
   }
   if (auto taken = check_address(hello)) return *std::move(taken);
+  if (auto problem = why_too_old(hello)) return {CallStatus::kRefused, *std::move(problem)};
   if (has_other_shards(hello)) {
     return {.status = CallStatus::kRefused,
             .reason = "the cluster has " + shards_text(self_.shards) + ", but " + who + " has " +

@@ -87,6 +87,7 @@ struct Config {
     std::uint64_t shards = 1;              // of a new cluster
     std::string join_addr;                 // empty: this node does not join a cluster
     bool auto_promote = true;
+    bool auto_upgrade = true;
     std::uint64_t replace_after_secs = 0;       // 0: never
     std::map<std::uint64_t, std::string> dial;  // wins over a member's replicated address
     std::string secret;                         // empty: see secret_file
@@ -454,6 +455,8 @@ inline constexpr auto kKeys = std::to_array<Key>({
                                       KeyType::kDialAddress, "--join"),
     row<&Config::Cluster::auto_promote>("cluster.auto_promote",
                                         "a node that joined becomes a voter when it has caught up"),
+    row<&Config::Cluster::auto_upgrade>("cluster.auto_upgrade",
+                                        "the cluster's version rises when all nodes are upgraded"),
     integer<&Config::Cluster::replace_after_secs>("cluster.replace_after_secs", 0, 31'536'000,
                                                   "seconds",
                                                   "replace the replicas of a dead node after this"),

@@ -63,7 +63,9 @@ void describe(auto& field, Is<StoredValue> auto& value) {
 }
 
 void describe(auto& field, Is<Operation> auto& operation) {
-  field.version(operation_version_of(operation.type));
+  field.version(operation.cluster_version == ClusterVersion::k1_0
+                    ? operation_version_of(operation.type)
+                    : operation_version_in(operation.cluster_version));
   proto::Operation::describe(field, operation);
 }
 
@@ -279,7 +281,7 @@ void describe(auto& field, Is<PlacedDatabase> auto& placed) {
 void describe(auto& field, const MachineState& state) {
   const bool is_configured = state.configuration_index != Index{};
   const std::uint32_t version = is_configured ? kConfigurationRecordVersion : 1;
-  field.version(state.is_extended ? kDatabasesRecordVersion : version);
+  field.version(state.is_extended ? record_version_in(state.cluster_version) : version);
   field(2, state.applied_index);
   field(3, state.applied_term);
   field(4, state.key_count);
@@ -324,6 +326,7 @@ inline Result<MachineState> decode_machine_state(std::string_view bytes) {
   if (auto fault = detail::fault_of("MachineState", version, ok)) return *fault;
   if (state.next_database_number == 0) state.next_database_number = kDatabases;
   state.is_extended = version >= kDatabasesRecordVersion;
+  state.cluster_version = cluster_version_of_record(version);
   return std::move(state);
 }
 
@@ -381,10 +384,15 @@ inline Result<void> decode_operation_into(Operation& operation, std::string_view
   operation = Operation{.type = {}, .arguments = std::move(operation.arguments)};
   const bool ok = read(bytes, operation, version);
   if (auto fault =
-          detail::fault_of("Operation", version, ok, kOperationVersion, was_operation_released)) {
+          detail::fault_of("Operation", version, ok, operation_version_in(ClusterVersion::kNewest),
+                           was_operation_released)) {
     return *fault;
   }
   if (operation_version_of(operation.type) == 0) return detail::unreleased("Operation");
+  if (operation_version_of(operation.type) > kOperationVersion)
+    return Error{"Operation has a script, but this build of seshat has no Lua"};
+  if (version > kScriptOperationVersion)
+    operation.cluster_version = static_cast<ClusterVersion>(version - kScriptOperationVersion);
   return {};
 }
 

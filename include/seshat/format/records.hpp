@@ -17,6 +17,7 @@
 #include <variant>
 #include <vector>
 
+#include "seshat/format/cluster_version.hpp"
 #include "seshat/format/databases.hpp"
 #include "seshat/format/key_set.hpp"
 #include "seshat/raft.hpp"
@@ -34,8 +35,8 @@ using raft::Term;
 
 // The newest version that this program reads. Each record is written with the lowest version that
 // can express it. 2 added configurations in the log, 6 everything that commands other than SET and
-// DEL need, and log entries that share a row.
-inline constexpr std::uint32_t kRecordVersion = 6;
+// DEL need, and log entries that share a row, 7 the cluster version 1.1.
+inline constexpr std::uint32_t kRecordVersion = 7;
 inline constexpr std::uint32_t kConfigurationRecordVersion = 2;
 inline constexpr std::uint32_t kDatabasesRecordVersion = 6;
 // 1 has SET and DEL in database 0, 4 all other commands, and 5 scripts. A build without Lua reports
@@ -47,6 +48,19 @@ inline constexpr std::uint32_t kOperationVersion = 4;
 #endif
 inline constexpr std::uint32_t kDatabasesOperationVersion = 4;
 inline constexpr std::uint32_t kScriptOperationVersion = 5;
+// After 1.0, each cluster version has its own version of operations, and of the records that contain
+// it. So older releases refuse them.
+[[nodiscard]] constexpr std::uint32_t operation_version_in(ClusterVersion version) {
+  return kScriptOperationVersion + static_cast<std::uint32_t>(version);
+}
+[[nodiscard]] constexpr std::uint32_t record_version_in(ClusterVersion version) {
+  return kDatabasesRecordVersion + static_cast<std::uint32_t>(version);
+}
+[[nodiscard]] constexpr ClusterVersion cluster_version_of_record(std::uint32_t version) {
+  return static_cast<ClusterVersion>(
+      version > kDatabasesRecordVersion ? version - kDatabasesRecordVersion : 0);
+}
+static_assert(record_version_in(ClusterVersion::kNewest) == kRecordVersion);
 // The versions of the peer protocol that this program speaks. 2 added snapshots and calls, 6
 // forwarding to the leader, a sign of life for the opposite stream, and large values in pieces.
 inline constexpr std::uint32_t kMinProtocolVersion = 1;
@@ -118,8 +132,9 @@ struct MachineState {
   std::uint32_t next_database_number = kDatabases;
   // The replica was moved to another node, and its keys were deleted; see raft::Raft::is_empty.
   bool is_dropped = false;
-  bool is_importing = false;      // see kv/commands/import.hpp
-  std::uint64_t purged_rows = 0;  // deleted after moves, in total
+  bool is_importing = false;            // see kv/commands/import.hpp
+  std::uint64_t purged_rows = 0;        // deleted after moves, in total
+  ClusterVersion cluster_version = {};  // the highest of all applied entries
 
   friend bool operator==(const MachineState&, const MachineState&) = default;
 };
@@ -265,7 +280,8 @@ struct Operation {
   std::uint32_t pipeline = 0;  // stands for its connection; 0: it has none
   // Not 0: it runs only if no entry of its pipeline was refused at this index or later.
   Index ordered_since = {};
-  bool awaits_locks = false;  // on the leader (node/lock_queue.hpp)
+  bool awaits_locks = false;            // on the leader (node/lock_queue.hpp)
+  ClusterVersion cluster_version = {};  // as the leader knew it
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };
@@ -303,6 +319,9 @@ struct ClusterMembership {
   std::uint64_t sql_founder = 0;
 
   std::uint32_t version = 1;
+  [[nodiscard]] ClusterVersion cluster_version() const {
+    return cluster_version_of_record(version);
+  }
   friend bool operator==(const ClusterMembership&, const ClusterMembership&) = default;
 };
 
@@ -446,8 +465,13 @@ struct Hello {
   std::string http_addr;              // as in NodeInfo
   // The node that is dialed. Another node at this address refuses. 0: sent by an older release.
   NodeId to;
-  std::uint32_t shards = 0;  // 0: it does not know the map yet, or is an older release
-  std::string zone = {};     // as in NodeInfo
+  std::uint32_t shards = 0;    // 0: it does not know the map yet, or is an older release
+  std::string zone = {};       // as in NodeInfo
+  bool holds_version = false;  // cluster.auto_upgrade is false
+
+  [[nodiscard]] ClusterVersion max_cluster_version() const {
+    return cluster_version_of_record(max_record_version);
+  }
 
   friend bool operator==(const Hello&, const Hello&) = default;
 };

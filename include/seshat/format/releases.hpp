@@ -34,11 +34,12 @@ inline constexpr auto kReleases = std::to_array<Release>({
     {"0.2.0", 2, 1, 2},
     {"0.5.0", 6, 5, 6},  // the last builds before 1.0.0
     {"1.0.0", 6, 5, 6},
+    {"1.1.0", 7, 6, 6},
 });
 
 static_assert(
     kReleases.back().version == kVersion && kReleases.back().record == kRecordVersion &&
-        kReleases.back().operation == kScriptOperationVersion &&
+        kReleases.back().operation == operation_version_in(ClusterVersion::kNewest) &&
         kReleases.back().protocol == kProtocolVersion,
     "a format or the version has changed: raise the version in version.hpp, and add a row "
     "to kReleases");

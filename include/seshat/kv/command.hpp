@@ -81,6 +81,7 @@ struct ReadCall {
   KeyScope scope = {};                        // of a script
   CalledCommands* called = nullptr;           // the same; may be null
   const KeySet* absent = nullptr;             // for scans: see Ownership; may be null
+  ClusterVersion cluster_version = ClusterVersion::kNewest;  // older only in log entries
 
   [[nodiscard]] ReadTimes times() const;
 

@@ -114,6 +114,11 @@ class Keyspace {
 
   [[nodiscard]] Index index() const { return index_; }
   [[nodiscard]] std::uint64_t now_ms() const { return state_.time_ms; }
+  [[nodiscard]] ClusterVersion cluster_version() const { return state_.cluster_version; }
+  // Counts work that earlier versions did not count. Returns false beyond the limit.
+  [[nodiscard]] bool count_work_since(ClusterVersion version, std::uint64_t bytes) {
+    return cluster_version() < version || rows_.count_work(bytes);
+  }
   // Keys and fields that expire at this time or earlier are absent.
   [[nodiscard]] std::uint64_t expired_by_ms() const {
     return is_import_batch_ ? 0 : state_.time_ms;

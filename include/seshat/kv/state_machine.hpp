@@ -384,6 +384,9 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
   const auto decoded = codec::decode_operation_into(operation_, detail::payload(entry));
   if (!decoded) return decoded.error();
   state_.time_ms = std::max(state_.time_ms, operation_.time_ms);
+  // A new leader may not have heard yet that the version has risen.
+  state_.cluster_version = operation_.cluster_version =
+      std::max(state_.cluster_version, operation_.cluster_version);
   const std::string_view bytes = detail::payload(entry);
   const bool is_guarded = guard_->version != 0;
   const bool is_recorded = is_guarded && guard_->ownership->role == Ownership::Role::kSending &&
@@ -398,7 +401,8 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
   keys.report_to(uses_);
   events_.begin_entry(entry.index, operation_.after_message);
   keys.report_to(events_);
-  if (operation_version_of(operation_.type) != 1) state_.is_extended = true;
+  if (operation_version_of(operation_.type) != 1 || state_.cluster_version != ClusterVersion::k1_0)
+    state_.is_extended = true;
   const bool is_awaited = options.awaited.includes(entry.index);
   Result<Outcome> outcome =
       !is_guarded || guard_.admit(operation_, entry.index, keys.unlimited_rows())

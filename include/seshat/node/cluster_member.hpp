@@ -309,6 +309,7 @@ class ClusterMember final : public Group,
     if (is_proposing_ || is_stopping_ || !is_settled) return;
     std::optional<ClusterMembership> next = membership_.proposal(fresh_cluster_id_, stamp_ms());
     if (!next && !placement_.map()) return propose_map();  // before a node can join
+    if (!next) next = membership_.upgraded([this](NodeId node) { return reaches(node); });
     if (!next) next = changes_->next_record(stamp_ms());
     if (!next) next = with_sql_founder();
     next ? propose(OperationType::kSetMembership, codec::encode(*next)) : propose_map();
@@ -419,7 +420,8 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
                     .http_addr = environment_.http_addr,
                     .to = {},
 
-                    .zone = environment_.config.node.zone},
+                    .zone = environment_.config.node.zone,
+                    .holds_version = !environment_.config.cluster.auto_upgrade},
                    environment_.storage.is_new()},
                   {}),
       fresh_cluster_id_(hex_16(environment_.random())) {

@@ -171,6 +171,7 @@ inline void append_raft(std::string& out, const NodeParts& node) {
   const Membership& membership = node.cluster.membership();
   line(out, "raft_node_id", node.cluster.id().value);
   line(out, "raft_cluster_id", membership.cluster_id());
+  line(out, "raft_cluster_version", version_text(membership.cluster_version()));
   line(out, "raft_shards", node.cluster.routing().shards().size());
   line(out, "raft_may_vote", node.cluster.may_vote() ? 1 : 0);
   line(out, "raft_wiped", membership.was_wiped() ? 1 : 0);

@@ -17,6 +17,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/cluster/membership.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
@@ -41,6 +42,7 @@ class Shard final : public Group {
   struct Environment {
     Storage& storage;
     const NodeClock& clock;
+    const Membership& membership;
     // Runs `work` on the loop. Any thread.
     std::function<void(std::function<void()>)> post;
     // Keyspace notifications and messages of scripts, of entries that were applied.
@@ -255,6 +257,7 @@ inline Index Shard::propose(Operation operation, Waiter& waiter) {
 inline Index Shard::append(Operation&& operation, Waiter& waiter) {
   if (raft().is_leader()) operation.time_ms = leader_time_ms();  // else it is refused
   if (operation_version_of(operation.type) != 1) operation.max_steps = max_steps_;
+  operation.cluster_version = environment_.membership.cluster_version();
   return replica_->propose(codec::encode(operation), waiter);
 }
 

@@ -3,9 +3,8 @@
 //   own digests ─────────────┐
 //   reports of other nodes ──┴──> compare_states() ──> confirmed, a warning, or: this node must stop
 //
-// Nodes are compared only with nodes of the same version, because the hash can change with a
-// version. The rows must be the same in all versions: those that were written before an upgrade
-// remain, and later entries depend on them (docs/compatibility.md).
+// Nodes of different releases are compared, too, from 1.0.0 on. So neither the rows of an entry nor their
+// hash may change without the cluster version (format/cluster_version.hpp).
 //
 // Threads: the loop. Needs: node/cluster_member.hpp.
 #ifndef SESHAT_NODE_STATE_CHECK_HPP
@@ -90,9 +89,9 @@ class StateCheck {
     for (const GroupStatus& status : own.groups) {
       const raft::Configuration& members = replicas.at(status.group)->raft().configuration();
       if (members.is_joint()) continue;
-      const StateComparison comparison = compare_states(
-          status.digests, reports(own, status.group, members.voters, cluster, now_ms),
-          members.voters.size(), members.is_voter(cluster.id()));
+      const StateComparison comparison =
+          compare_states(status.digests, reports(status.group, members.voters, cluster, now_ms),
+                         members.voters.size(), members.is_voter(cluster.id()));
       Group& group = groups_[status.group];
       group.confirmed = std::max(group.confirmed, comparison.confirmed);
       if (!comparison.difference) continue;
@@ -123,7 +122,7 @@ class StateCheck {
   };
 
   // Old reports do not count: a node that has stopped must not outvote another one.
-  [[nodiscard]] static std::vector<ReportedDigests> reports(const NodeStatus& own, GroupId group,
+  [[nodiscard]] static std::vector<ReportedDigests> reports(GroupId group,
                                                             const std::vector<NodeId>& voters,
                                                             const ClusterMember& cluster,
                                                             std::uint64_t now_ms) {
@@ -131,7 +130,7 @@ class StateCheck {
     for (const NodeId voter : voters) {
       if (voter == cluster.id() || !cluster.is_connected(voter)) continue;
       const std::optional<NodeStatus> status = cluster.peer_statuses().fresh_status(voter, now_ms);
-      if (!status || status->version != own.version) continue;
+      if (!status || status->version.starts_with("0.")) continue;
       const auto found = std::ranges::find(status->groups, group, &GroupStatus::group);
       if (found != status->groups.end()) reports.push_back({voter, found->digests});
     }

@@ -325,6 +325,7 @@ inline ClusterMembership Recovery::new_membership() const {
   next.recovered_from = identity_.cluster_id.empty() ? old.cluster_id : identity_.cluster_id;
   next.members[identity_.id] = std::move(self);
   next.membership_version = old.membership_version + 1;
+  next.version = old.version;
   return next;
 }
 

@@ -139,6 +139,7 @@ TEST_CASE("before an upgrade, it is said whether there is a way back", "[cli][do
       StartsWith("WARNING  the data was written by seshat 0.2.0, and this program is " + now +
                  ". Once it was started, there is no way back: 0.2.0 can't read its data\n"
                  "         -> copy the data directories of all nodes"));
+  CHECK_THAT(shown(cli::check_way_back("1.0.0")), ContainsSubstring("cluster.auto_upgrade"));
   CHECK(cli::check_way_back(now).empty());
   CHECK_THAT(shown(cli::check_way_back("99.0.0")),
              StartsWith("PROBLEM  the data was written by seshat 99.0.0, and this program is"));

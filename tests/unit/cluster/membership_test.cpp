@@ -87,6 +87,29 @@ Hello joiner(std::uint64_t id, std::uint64_t incarnation = 0) {
   return Membership(self, {}).hello(true, false);
 }
 
+TEST_CASE("the cluster's version rises only when all members are connected and accept it",
+          "[membership]") {
+  Membership one = node(1);
+  one.set_record(record_of({1, 2, 3}));
+  const auto all = [](NodeId) { return true; };
+  one.note_peer(hello_of(2));
+  CHECK_FALSE(one.upgraded(all));  // node 3 is unknown
+  Hello old = hello_of(3);
+  old.max_record_version = record_version_in(ClusterVersion::k1_0);
+  Hello holding = hello_of(3);
+  holding.holds_version = true;
+  for (const Hello& hello : {old, holding}) {
+    CHECK_FALSE(one.why_refused(hello));
+    one.note_peer(hello);
+    CHECK_FALSE(one.upgraded(all));
+  }
+  one.note_peer(hello_of(3));
+  CHECK_FALSE(one.upgraded([](NodeId id) { return id != NodeId{3}; }));
+  one.set_record(one.upgraded(all).value());
+  CHECK(one.cluster_version() == ClusterVersion::kNewest);
+  CHECK_THAT(one.why_refused(old).value(), ContainsSubstring("older than the cluster's version"));
+}
+
 // ---- A small cluster: what node.hpp does with Membership, with elections in one step ------------
 
 struct Founder {

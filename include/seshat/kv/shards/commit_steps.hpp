@@ -8,8 +8,8 @@
 //
 //   home          kAbort     replies 1 if the transaction is committed; otherwise it never will be
 //
-// kFinish runs with the time and the random numbers of kPrepare, on keys that could not change. So it
-// has the replies that kPrepare has returned, and stays within the limits.
+// kFinish runs with the time, the cluster version and the random numbers of kPrepare, on keys that
+// could not change. So it has the replies that kPrepare has returned, and stays within the limits.
 //
 // Threads: the thread that applies entries.
 #ifndef SESHAT_KV_SHARDS_COMMIT_STEPS_HPP
@@ -196,8 +196,10 @@ struct CommitSteps {
     operation.max_transaction_size_bytes *= kMargin;
     keys.use_randoms_of(row.index);
     const std::uint64_t now_ms = std::exchange(state.time_ms, row.time_ms);
+    const ClusterVersion version = std::exchange(state.cluster_version, operation.cluster_version);
     Result<Outcome> outcome = run(operation, *part, keys);
     state.time_ms = now_ms;
+    state.cluster_version = version;
     return outcome;
   }
 };

@@ -1,0 +1,39 @@
+// seshat/format/cluster_version.hpp - the release whose rules all nodes of a cluster follow.
+//
+//   each node's Hello ──> ClusterMembership ──> Operation ──> MachineState ──> Keyspace
+//   the newest version    rises when all        stamped by    the highest      commands ask it
+//   that it knows         members know more     the leader    applied stamp
+//
+// The log contains commands, not their effects. So a change of what a command writes, replies or
+// counts as steps must depend on this version:
+//
+//   if (keys.cluster_version() >= ClusterVersion::k1_1) ...
+//
+// Until the version has risen, nodes write only what the older release can read.
+//
+// Threads: any.
+#ifndef SESHAT_FORMAT_CLUSTER_VERSION_HPP
+#define SESHAT_FORMAT_CLUSTER_VERSION_HPP
+
+#include <cstdint>
+#include <string>
+
+namespace seshat {
+
+// The minor number of a release. A record without it is from 1.0.
+enum class ClusterVersion : std::uint8_t {
+  k1_0 = 0,  // NOLINT(readability-identifier-naming)
+  // More work counts as steps, reads do not visit all expired fields of a hash, and scripts can't add
+  // data to a full disk.
+  k1_1 = 1,  // NOLINT(readability-identifier-naming)
+  kNewest = k1_1,
+};
+
+// Returns a text such as "1.1".
+[[nodiscard]] inline std::string version_text(ClusterVersion version) {
+  return "1." + std::to_string(static_cast<int>(version));
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_FORMAT_CLUSTER_VERSION_HPP
