@@ -82,9 +82,9 @@ inline constexpr std::string_view kReadTooLarge =
     "ERR command too large: it reads too much at once; ask for fewer elements";
 
 // Returns the error reply if the arguments of a write are wrong; otherwise it is empty.
-// `database`: the selected one.
+// `database`: the selected one. `is_urgent`: see WriteCall.
 [[nodiscard]] std::string check_write(const Command& command, Args args, const Limits& limits,
-                                      std::uint32_t database = 0);
+                                      std::uint32_t database = 0, bool is_urgent = false);
 // The operations of 0.2.0 have no limit for their work. So a DEL of more keys than this is an
 // ordinary command, unless `has_old_nodes`.
 inline constexpr std::size_t kMaxPlainKeys = 16;
@@ -249,11 +249,12 @@ inline void reply_outcome(const Outcome& outcome, const Command* command, resp::
 // ---- Writes -------------------------------------------------------------------------------------
 
 inline std::string check_write(const Command& command, Args args, const Limits& limits,
-                               std::uint32_t database) {
+                               std::uint32_t database, bool is_urgent) {
   std::string problem;
   resp::Writer reply(problem, resp::Protocol::kResp2);
   WriteCall call{nullptr,  command.name,    args, limits.max_value_size_bytes, reply,
                  database, limits.databases};
+  call.is_urgent = is_urgent;
   command.write(call);
   return problem;
 }

@@ -59,8 +59,10 @@ void backup_file(std::string_view input) {
   if (input[0] == 'd') read_file<backup::RdbReader>(rest.view());
   if (input[0] == 'r') read_records(rest.view());
   if (input[0] != 'p') return;
-  for (const unsigned version : {14U, 80U})
-    (void)dump_payloads::is_fine(rest.view(), version, 1 << 16);
+  for (const unsigned version : {14U, 80U}) {
+    dump_payloads::Input payload(rest.view(), 1 << 16);
+    (void)dump_payloads::is_fine(payload, rest.view().size(), version, 1 << 16);
+  }
 }
 
 }  // namespace seshat::fuzz

@@ -30,6 +30,7 @@ class ScriptReplica {
     Operation operation;
     operation.type = OperationType::kScripts;
     operation.time_ms = 1'000'000;
+    operation.cluster_version = cluster_version;
     operation.max_key_size_bytes = 100;
     operation.max_value_size_bytes = 1000;
     operation.max_transaction_size_bytes = 1'000'000;
@@ -69,6 +70,7 @@ class ScriptReplica {
   KeyValueMachine machine;
   MemoryMap map;
   std::uint64_t index = 0;
+  ClusterVersion cluster_version = ClusterVersion::kNewest;
 };
 
 }  // namespace seshat::tests

@@ -301,6 +301,25 @@ class RdbInput {
                ": " + std::string(why) + "; use another copy of it, or make a new dump"});
   }
 
+  // A few bytes may unpack to many elements. So readers count their work, in the unit of base/budget.hpp,
+  // and the input fails beyond a limit.
+  static constexpr std::uint64_t kWorkPerElement = 60;
+  void limit_work(std::uint64_t max_bytes) { max_work_bytes_ = max_bytes; }
+  void count_work(std::uint64_t bytes) {
+    work_bytes_ += bytes;
+    if (work_bytes_ > max_work_bytes_) fail(Error{"it takes too long to read"});
+  }
+  [[nodiscard]] std::uint64_t work_bytes() const { return work_bytes_; }
+  // Appends the elements of a packed string to `out`. Returns false if it is damaged, or too much work.
+  [[nodiscard]] bool unpack(void (*format)(Unpacker&, std::vector<std::string>&),
+                            std::string_view packed, std::vector<std::string>& out) {
+    if (!is_fine()) return false;
+    Unpacker in(packed, (max_work_bytes_ - work_bytes_) / kWorkPerElement);
+    format(in, out);
+    count_work(kWorkPerElement * in.takes());
+    return !in.is_damaged() && in.is_at_end();
+  }
+
   [[nodiscard]] std::uint8_t read_byte() {
     const std::string_view byte = take_some(1);
     return byte.empty() ? std::uint8_t{0} : static_cast<std::uint8_t>(byte.front());
@@ -401,6 +420,7 @@ class RdbInput {
     if (size_bytes > max_string_size_bytes_) {
       return fail_damaged("a string has an impossible length");
     }
+    count_work(2 * size_bytes);
     std::string compressed;
     read_bytes(compressed_size_bytes, compressed);
     if (is_fine() && !decompress_lzf(compressed, size_bytes, out)) {
@@ -410,6 +430,8 @@ class RdbInput {
 
   // Returns at least one byte, unless there is a problem. Valid until the next call.
   [[nodiscard]] std::string_view take_some(std::uint64_t at_most) {
+    constexpr std::uint64_t kWorkPerRead = 20;
+    count_work(kWorkPerRead);
     if (is_fine() && taken_bytes_ == buffer_.size()) refill();
     if (is_fine() && buffer_.empty()) {
       fail(Error{"the file is incomplete: it ends after " + std::to_string(earlier_bytes_) +
@@ -440,6 +462,8 @@ class RdbInput {
   std::size_t checked_bytes_ = 0;  // of buffer_: they are in checksum_
   std::uint64_t checksum_ = 0;
   std::uint64_t earlier_bytes_ = 0;  // before buffer_
+  std::uint64_t work_bytes_ = 0;
+  std::uint64_t max_work_bytes_ = ~std::uint64_t{0};
 };
 
 // ---- Writing ------------------------------------------------------------------------------------

@@ -179,10 +179,7 @@ class RdbStreamReader {
     node_id_ = rdb_stream_detail::parse_raw_id(bytes);
     input_.read_string(bytes);
     std::vector<std::string> elements;
-    if (!input_.is_fine()) return;
-    Unpacker packed(bytes);
-    unpack_listpack(packed, elements);
-    if (packed.is_damaged() || !packed.is_at_end()) return fail();
+    if (!input_.unpack(unpack_listpack, bytes, elements)) return fail();
     rdb_stream_detail::NodeElements& in = node_.emplace(std::move(elements));
     (void)in.number();  // entries
     (void)in.number();  // deleted entries
@@ -283,7 +280,10 @@ class RdbStreamReader {
     return std::to_string(
         std::max<std::int64_t>(0, static_cast<std::int64_t>(input_.read_little_endian(8))));
   }
-  void add(const StreamPart& part) { parts_.push_back(write_part(part)); }
+  void add(const StreamPart& part) {
+    parts_.push_back(write_part(part));
+    input_.count_work(RdbInput::kWorkPerElement * part.size() + parts_.back().size());
+  }
   [[nodiscard]] EntryId read_id() { return {input_.read_length(), input_.read_length()}; }
 
   [[nodiscard]] EntryId read_raw_id() {
@@ -650,9 +650,7 @@ class RdbElements {
     const bool is_single = encoding_.number == kQuicklist2 && input_.read_length() == kIsOneElement;
     input_.read_string(value_);
     if (is_single) return unpacked_.push_back(value_);
-    Unpacker in(value_);
-    encoding_.unpack(in, unpacked_);
-    if (in.is_damaged() || !in.is_at_end()) fail();
+    if (!input_.unpack(encoding_.unpack, value_, unpacked_)) fail();
   }
 
   void fail() { input_.fail_damaged("a value can't be read"); }

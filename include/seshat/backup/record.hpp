@@ -369,13 +369,16 @@ inline void append_element(Type type, const Element& element, std::string& out) 
 // Takes pieces of a packed string. After its end, it returns nothing.
 class Unpacker {
  public:
-  explicit Unpacker(std::string_view packed) : rest_(packed) {}
+  // It fails after `max_takes` calls of take().
+  explicit Unpacker(std::string_view packed, std::uint64_t max_takes = ~std::uint64_t{0})
+      : rest_(packed), max_takes_(max_takes) {}
+  [[nodiscard]] std::uint64_t takes() const { return takes_; }
   [[nodiscard]] bool is_damaged() const { return is_damaged_; }
   [[nodiscard]] bool is_at_end() const { return rest_.empty(); }
   void fail() { is_damaged_ = true; }
 
   [[nodiscard]] std::string_view take(std::uint64_t size) {
-    is_damaged_ = is_damaged_ || size > rest_.size();
+    is_damaged_ = is_damaged_ || size > rest_.size() || ++takes_ > max_takes_;
     if (is_damaged_) return {};
     const std::string_view bytes = rest_.substr(0, size);
     rest_.remove_prefix(size);
@@ -399,6 +402,8 @@ class Unpacker {
 
  private:
   std::string_view rest_;
+  std::uint64_t max_takes_;
+  std::uint64_t takes_ = 0;
   bool is_damaged_ = false;
 };
 

@@ -24,6 +24,8 @@ namespace seshat {
 
 class Decimal {
  public:
+  static constexpr std::size_t kWorkPerDigit = 4;  // of parse(); see base/budget.hpp
+
   // Accepts "3.25", "-1e3", ".5", "0x1p3" and "inf". Returns nullopt for anything else, including
   // NaN.
   [[nodiscard]] static std::optional<Decimal> parse(std::string_view text);
@@ -92,7 +94,7 @@ inline std::optional<Decimal> Decimal::parse(std::string_view text) {
   if (std::isnan(decimal.number_)) return std::nullopt;
   decimal.is_exact_ = !is_hex && decimal.number_ < kExactBelow;
   if (decimal.is_exact_) {
-    const std::size_t e = std::min(rest.find_first_of("eE"), rest.size());
+    const std::size_t e = std::min({rest.find('e'), rest.find('E'), rest.size()});
     int exponent = 0;
     if (e < rest.size()) {
       std::string_view power = rest.substr(e + 1);

@@ -26,6 +26,7 @@
 #include <vector>
 
 #include "seshat/format/records.hpp"
+#include "seshat/kv/apply.hpp"
 #include "seshat/kv/key_uses.hpp"
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/replicated_store.hpp"
@@ -35,7 +36,6 @@
 namespace seshat {
 
 struct Command;
-struct CommandToApply;                           // kv/apply.hpp
 struct LocalCall;                                // server/control.hpp
 using Args = std::span<const std::string_view>;  // the command's name first
 
@@ -107,10 +107,15 @@ struct WriteCall {
   resp::Writer& reply;
   std::uint32_t database = 0;             // that the client has selected
   std::uint32_t databases = kDatabases;   // how many it may name
-  const CommandToApply* entry = nullptr;  // for scripts; null: check the arguments only
+  const CommandToApply* entry = nullptr;  // null: the request is not in the log yet
   bool has_waited = false;                // as in Operation
+  bool is_urgent = false;                 // the check may leave slow parts to the log entry
 
   [[nodiscard]] bool checking() const { return keys == nullptr; }
+  // As Keyspace::count_work_since(). It also counts while the arguments of a script's call are checked.
+  [[nodiscard]] bool count_work_since(ClusterVersion version, std::uint64_t bytes) const {
+    return entry == nullptr || entry->keys.count_work_since(version, bytes);
+  }
   // As in Redis, a client that waits for a key keeps waiting if the key gets another type.
   [[nodiscard]] bool waits_past(std::string_view key, ValueType type) const {
     const StoredValue* const value = has_waited ? keys->get(key) : nullptr;

@@ -5,8 +5,8 @@
 //               2 bytes: the version of the RDB format
 //               8 bytes: a CRC-64 of everything before it
 //
-// RESTORE accepts the types that it knows, of any version. Its payload is checked completely before it is
-// logged.
+// RESTORE accepts the types that it knows, of any version. Its payload is checked completely before a key
+// changes.
 //
 // Threads: DUMP runs wherever its map allows it, RESTORE where entries are applied.
 #ifndef SESHAT_KV_DUMPS_HPP
@@ -34,6 +34,7 @@
 #include "seshat/collections/sorted_set.hpp"
 #include "seshat/collections/stream.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/kv/apply.hpp"
 #include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/commands/collection_calls.hpp"
@@ -282,13 +283,12 @@ class Input {
 // Three bytes of a compressed string may stand for 264. So there is a limit for all elements
 // together, which is about what a log entry may need (KeyValueMachine). Without it, a payload of 8
 // MB could take a second here and 700 MB of memory on every node.
-inline bool is_fine(std::string_view value, std::uint64_t version,
+inline bool is_fine(Input& input, std::size_t size_bytes, std::uint64_t version,
                     std::uint64_t max_value_size_bytes) {
   constexpr std::uint64_t kAlwaysAllowedBytes = 64ULL << 20;
   constexpr std::size_t kElementHeadBytes = 4;
-  const std::uint64_t most_bytes = kAlwaysAllowedBytes + 4 * (value.size() + max_value_size_bytes);
+  const std::uint64_t most_bytes = kAlwaysAllowedBytes + 4 * (size_bytes + max_value_size_bytes);
   std::uint64_t total_bytes = 0;
-  Input input(value, max_value_size_bytes);
   const std::uint8_t type = input->read_byte();
   std::uint64_t count = 1;
   std::size_t longest_bytes = 0;
@@ -308,6 +308,15 @@ inline bool is_fine(std::string_view value, std::uint64_t version,
   }
   return input->is_fine() && input->find_end() && count > 0 &&
          longest_bytes <= max_value_size_bytes;
+}
+
+// Returns how much work `call` may spend on reading a payload. A check that runs out of it must pass: the
+// payload is read again when the command is applied, and there its work counts.
+[[nodiscard]] inline std::uint64_t max_work_bytes(const WriteCall& call) {
+  constexpr std::uint64_t kOnEventLoopBytes = 50'000;
+  if (call.entry == nullptr) return call.is_urgent ? kOnEventLoopBytes : Budget::kUnlimited;
+  if (call.entry->keys.cluster_version() < ClusterVersion::k1_1) return Budget::kUnlimited;
+  return call.checking() ? 0 : call.keys->rows().work_left_bytes();
 }
 
 }  // namespace dump_payloads
@@ -497,8 +506,11 @@ inline void restore_expiring_hash(WriteCall& call, backup::RdbElements& fields,
 // SESHAT.XRESTORE key part ... (backup/record.hpp). Parts that do not fit the stream are ignored, so
 // they can be sent again. Other commands can't make a deleted entry pending.
 inline void xrestore(WriteCall& call) {
+  constexpr std::uint64_t kWorkPerWord = 20;
   for (const std::string_view part : call.args.subspan(2)) {
-    if (!backup::read_part(part)) return call.reply.error("ERR Bad data format");
+    const auto words = backup::read_part(part);
+    if (!words) return call.reply.error("ERR Bad data format");
+    if (!call.count_work_since(ClusterVersion::k1_1, kWorkPerWord * words->size())) return;
     if (!arguments::fits(call, backup::Element{.name = part, .is_part = true}.longest_bytes()))
       return;
   }
@@ -553,30 +565,43 @@ inline void restore_value(WriteCall& call, std::string_view value,
   }
 }
 
+inline void restore_key(WriteCall& call, const RestoreOptions& options, std::string_view value) {
+  if (!options.replaces && call.keys->get(call.args[1]) != nullptr) {
+    return call.reply.error("BUSYKEY Target key name already exists.");
+  }
+  std::optional<std::uint64_t> expires_at_ms;
+  if (options.ttl_ms != 0) {
+    const std::uint64_t since_ms = options.is_absolute ? 0 : call.keys->now_ms();
+    expires_at_ms = since_ms + static_cast<std::uint64_t>(options.ttl_ms);
+  }
+  (void)call.keys->erase(call.args[1]);
+  if (!expires_at_ms || *expires_at_ms > call.keys->expired_by_ms()) {
+    restore_value(call, value, expires_at_ms);
+  }
+  call.reply.simple_string("OK");
+}
+
 // RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
+// It counts the work of unpacking or that of storing, whichever is more.
 inline void restore(WriteCall& call) {
+  constexpr std::uint64_t kWorkPerPayload = 5000;
   const auto options = parse_restore(call);
   if (!options) return;
   const auto value = dump_payloads::without_footer(call.args[3]);
   if (!value) return call.reply.error("ERR DUMP payload version or checksum are wrong");
-  if (!dump_payloads::is_fine(*value, backup::version_of_payload(call.args[3]),
-                              call.max_value_size_bytes)) {
-    return call.reply.error("ERR Bad data format");
-  }
+  const std::uint64_t max_work_bytes = dump_payloads::max_work_bytes(call);
+  dump_payloads::Input input(*value, call.max_value_size_bytes);
+  input->limit_work(max_work_bytes);
+  input->count_work(kWorkPerPayload + value->size());
+  const bool is_fine = dump_payloads::is_fine(
+      input, value->size(), backup::version_of_payload(call.args[3]), call.max_value_size_bytes);
+  if (!is_fine && input->work_bytes() <= max_work_bytes) call.reply.error("ERR Bad data format");
   if (call.checking()) return;
-  if (!options->replaces && call.keys->get(call.args[1]) != nullptr) {
-    return call.reply.error("BUSYKEY Target key name already exists.");
-  }
-  std::optional<std::uint64_t> expires_at_ms;
-  if (options->ttl_ms != 0) {
-    const std::uint64_t since_ms = options->is_absolute ? 0 : call.keys->now_ms();
-    expires_at_ms = since_ms + static_cast<std::uint64_t>(options->ttl_ms);
-  }
-  (void)call.keys->erase(call.args[1]);
-  if (!expires_at_ms || *expires_at_ms > call.keys->expired_by_ms()) {
-    restore_value(call, *value, expires_at_ms);
-  }
-  call.reply.simple_string("OK");
+  const LimitedBatch& rows = call.keys->rows();
+  const std::uint64_t least_bytes = rows.work_bytes() + input->work_bytes();
+  if (is_fine) restore_key(call, *options, *value);
+  (void)call.keys->count_work_since(ClusterVersion::k1_1,
+                                    least_bytes - std::min(least_bytes, rows.work_bytes()));
 }
 
 // ---- The table ----------------------------------------------------------------------------------

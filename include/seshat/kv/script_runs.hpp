@@ -324,6 +324,7 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
       WriteCall check{nullptr, command->name,
                       args,    to_apply_.max_value_size_bytes,
                       writer,  to_apply_.keys.database()};
+      check.entry = &to_apply_;
       command->write(check);
       if (!reply.empty()) return true;
     }
@@ -337,6 +338,9 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
   }
   [[nodiscard]] std::optional<bool> may_call(Args args) const override {
     return is_permitted(args, user_);
+  }
+  [[nodiscard]] bool counts_patterns() const override {
+    return to_apply_.keys.cluster_version() >= ClusterVersion::k1_1;
   }
 
  private:

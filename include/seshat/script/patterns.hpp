@@ -29,7 +29,11 @@ class Matcher {
   // Both texts must outlive it. A leading `^` has no special meaning here: to anchor a pattern,
   // callers remove it and try only one position.
   Matcher(lua_State* lua, std::string_view subject, std::string_view pattern)
-      : lua_(lua), subject_(subject), pattern_(pattern.substr(0, pattern.find('\0'))) {}
+      : lua_(lua), subject_(subject), pattern_(pattern.substr(0, pattern.find('\0'))) {
+    const Commands* const commands = Runtime::of(lua).commands;
+    if (commands != nullptr && commands->counts_patterns())
+      charge(lua, pattern_.size() / kBytesPerStep);
+  }
 
   // Returns the end of the match that begins at `from`; kNone: there is none.
   [[nodiscard]] std::size_t match(std::size_t from) {

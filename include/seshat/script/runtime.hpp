@@ -71,6 +71,8 @@ class Commands {
       std::span<const std::string_view> /*args*/) const {
     return 0;
   }
+  // Returns whether the length of a pattern counts as steps. In log entries of 1.0, it does not.
+  [[nodiscard]] virtual bool counts_patterns() const { return true; }
   // redis.acl_check_cmd(): whether the user may run this command; nullopt: there is no such command.
   [[nodiscard]] virtual std::optional<bool> may_call(
       std::span<const std::string_view> /*args*/) const {

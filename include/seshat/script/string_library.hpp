@@ -128,7 +128,7 @@ inline int repeat(lua_State* lua) {
 }
 
 [[nodiscard]] inline bool is_plain(std::string_view pattern) {
-  return pattern.substr(0, pattern.find('\0')).find_first_of("^$*+?.([%-") == pattern.npos;
+  return std::strpbrk(pattern.data(), "^$*+?.([%-") == nullptr;  // texts of Lua end with '\0'
 }
 
 inline int search(lua_State* lua, bool wants_positions) {
@@ -296,7 +296,8 @@ struct Conversion {
 inline Conversion parse_conversion(lua_State* lua, std::string_view& rest) {
   constexpr std::string_view kFlags = "-+ #0";
   const auto at = [&](std::size_t i) { return i < rest.size() ? rest[i] : '\0'; };
-  std::size_t end = std::min(rest.find_first_not_of(kFlags), rest.size());
+  std::size_t end =
+      std::min(rest.substr(0, kFlags.size() + 1).find_first_not_of(kFlags), rest.size());
   if (end > kFlags.size()) raise(lua, "invalid format (repeated flags)");
   const auto skip_number = [&] {
     for (int digits = 0; digits < 2 && is_digit(at(end)); ++digits) ++end;

@@ -100,7 +100,7 @@ class SqlKeys final : public sql::Keys {
     }
     const kv::TooLarge too_large = kv::too_large(command, args, limits_);
     if (too_large != kv::TooLarge::kNothing) return Error{kv::too_large_text(too_large, limits_)};
-    const std::string problem = kv::check_write(command, args, limits_, asked.database);
+    const std::string problem = kv::check_write(command, args, limits_, asked.database, true);
     if (!problem.empty()) return Error{problem.substr(1, problem.size() - 3)};
     const Slot slot = keys.empty() ? 0 : slot_of(keys.front());
     if (routing_.scope_of(asked.database) != KeyScope::Kind::kAll) {

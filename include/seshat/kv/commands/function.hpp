@@ -167,27 +167,29 @@ inline bool add_libraries(WriteCall& call, FunctionStore& store, std::vector<New
   return false;
 }
 
-// The codes in a payload of FUNCTION DUMP. nullopt: an error was written.
-inline std::optional<std::vector<std::string>> codes_in(std::string_view payload,
-                                                        resp::Writer& reply) {
+// Returns the codes in the payload of FUNCTION RESTORE. nullopt: an error was written, or it takes too long.
+inline std::optional<std::vector<std::string>> codes_in(const WriteCall& call) {
   constexpr std::size_t kMaxBytes = 16 << 20;  // a small payload may be decompressed to a large one
   std::vector<std::string> codes;
-  const auto records = dump_payloads::without_footer(payload);
+  const auto records = dump_payloads::without_footer(call.args[2]);
   if (!records) {
-    reply.error("ERR DUMP payload version or checksum are wrong");
+    call.reply.error("ERR DUMP payload version or checksum are wrong");
     return std::nullopt;
   }
+  const std::uint64_t max_work_bytes = dump_payloads::max_work_bytes(call);
   dump_payloads::Input input(*records, kMaxBytes);
+  input->limit_work(max_work_bytes);
+  bool are_libraries = true;
   for (std::size_t size_bytes = 0; !input->find_end() && size_bytes <= kMaxBytes;) {
-    if (input->read_byte() != backup::kRdbLibrary) {
-      reply.error("ERR given type is not a function");
-      return std::nullopt;
-    }
+    are_libraries = input->read_byte() == backup::kRdbLibrary;
+    if (!are_libraries) break;
     input->read_string(codes.emplace_back());
     size_bytes += sizeof(std::string) + codes.back().size();  // empty ones need memory, too
   }
-  if (input->is_fine() && input->find_end()) return codes;
-  reply.error("ERR Bad data format");
+  (void)call.count_work_since(ClusterVersion::k1_1, input->work_bytes());
+  if (input->work_bytes() > max_work_bytes) return std::nullopt;
+  if (are_libraries && input->is_fine() && input->find_end()) return codes;
+  call.reply.error(are_libraries ? "ERR Bad data format" : "ERR given type is not a function");
   return std::nullopt;
 }
 
@@ -240,7 +242,7 @@ inline void restore(WriteCall& call) {
     return call.reply.error(
         "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.");
   }
-  const auto codes = codes_in(call.args[2], call.reply);
+  const auto codes = codes_in(call);
   if (!codes) return;
   std::vector<NewLibrary> added;
   for (const std::string& code : *codes) {

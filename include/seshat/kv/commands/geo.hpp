@@ -76,8 +76,14 @@ inline std::optional<Place> parse_place(Args texts, resp::Writer& reply) {
   }
   const Place place{*longitude, *latitude};
   if (place.is_valid()) return place;
-  reply.error("ERR invalid longitude,latitude pair " + std::to_string(place.longitude) + "," +
-              std::to_string(place.latitude));
+  const auto text = [](double number) {  // as std::to_string(), which is slow for huge numbers
+    std::array<char, 320> digits{};
+    return std::string(digits.data(), std::to_chars(digits.data(), digits.data() + digits.size(),
+                                                    number, std::chars_format::fixed, 6)
+                                          .ptr);
+  };
+  reply.error("ERR invalid longitude,latitude pair " + text(place.longitude) + "," +
+              text(place.latitude));
   return std::nullopt;
 }
 

@@ -157,7 +157,9 @@ inline void hincrbyfloat(WriteCall& call) {
   if (call.checking()) return;
   ChangedHash hash(call, call.args[1]);
   if (hash.is_refused()) return;
-  const auto before = Decimal::parse(value_or(*hash, call.args[2], "0"));
+  const std::string stored = value_or(*hash, call.args[2], "0");
+  if (!call.count_work_since(ClusterVersion::k1_1, Decimal::kWorkPerDigit * stored.size())) return;
+  const auto before = Decimal::parse(stored);
   if (!before) return call.reply.error("ERR hash value is not a float");
   const std::optional<Decimal> total = sum(*before, *increment);
   if (!total) return call.reply.error("ERR increment would produce NaN or Infinity");

@@ -493,7 +493,9 @@ inline void incrbyfloat(WriteCall& call) {
   if (call.checking()) return;
   const StoredValue* value = call.keys->get(call.args[1]);
   if (refuses(value, call.reply)) return;
-  const std::optional<Decimal> before = Decimal::parse(value != nullptr ? value->data : "0");
+  const std::string_view stored = value != nullptr ? value->data : "0";
+  if (!call.count_work_since(ClusterVersion::k1_1, Decimal::kWorkPerDigit * stored.size())) return;
+  const std::optional<Decimal> before = Decimal::parse(stored);
   if (!before) return call.reply.error(kNotAFloat);
   const std::optional<Decimal> total = sum(*before, *increment);
   if (!total) return call.reply.error("ERR increment would produce NaN or Infinity");

@@ -222,7 +222,7 @@ class Executor {
       return requests_.reply_error(kDiskFull);
     }
     const std::string problem =
-        kv::check_write(command, args, requests_.host.limits(), requests_.session.database);
+        kv::check_write(command, args, requests_.host.limits(), requests_.session.database, true);
     if (!problem.empty()) {
       return requests_.reply_at_once([&](std::string& out) { out += problem; });
     }
