@@ -77,6 +77,9 @@ class Hash {
     if (stored->first_ms <= now_ms) expired_ = count_expired_by(now_ms);
   }
 
+  // Lets visit() search for the live fields if nearly all have expired. The hash must not change afterwards.
+  void allow_search() { may_search_ = true; }
+
   // It includes expired fields.
   [[nodiscard]] Collection& collection() { return fields_; }
   // Null: no field expires.
@@ -106,6 +109,15 @@ class Hash {
   template <class Visit>
   bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit) {
     if (count == 0) return !failed();
+    if (!live_ranks_.empty() || find_few_live_ranks()) {
+      bool wants_more = true;
+      const auto visit_one = [&](const Element& field) { return wants_more = visit(field); };
+      for (std::uint64_t i = 0; i < count && wants_more && !failed(); ++i) {
+        const std::uint64_t rank = first + (direction == Direction::kForward ? i : count - 1 - i);
+        if (rank < live_ranks_.size()) fields_.visit(live_ranks_[rank], 1, direction, visit_one);
+      }
+      return wants_more && !failed();
+    }
     const std::uint64_t from = first == 0 ? 0 : stored_rank(first);
     const std::uint64_t end =
         first + count >= size() ? fields_.size() : stored_rank(first + count - 1) + 1;
@@ -211,6 +223,37 @@ class Hash {
     return rank + static_cast<std::uint64_t>(std::ranges::upper_bound(gaps_, rank) - gaps_.begin());
   }
 
+  // Fills live_ranks_, unless it is cheaper to step over the expired fields.
+  bool find_few_live_ranks() {
+    constexpr std::uint64_t kFieldsPerSearch = 32;
+    if (!may_search_ || expired_ <= kFieldsPerSearch * size() || fields_.is_packed() ||
+        times()->is_packed())
+      return false;
+    times_->visit(expired_, times_->size() - expired_, Direction::kForward,
+                  [&](std::string_view field, double) {
+                    live_ranks_.push_back(fields_.find(field).rank);
+                    return !failed();
+                  });
+    find_persistent(0, fields_.size(), 0, times_->size());
+    std::ranges::sort(live_ranks_);
+    return true;
+  }
+  // Adds the ranks of the fields without a time, by bisection. The members of times_ have the same order as
+  // the fields, so a range has such a field if it is longer than the same range of members.
+  void find_persistent(std::uint64_t from, std::uint64_t to, std::uint64_t members_from,
+                       std::uint64_t members_to) {
+    if (to - from <= members_to - members_from || failed()) return;
+    if (to - from == 1) return live_ranks_.push_back(from);
+    const std::uint64_t middle = from + (to - from) / 2;
+    std::uint64_t members_middle = 0;
+    fields_.visit(middle, 1, Direction::kForward, [&](const Element& field) {
+      members_middle = times()->members()->find(Collection::hashed(field.key)).rank;
+      return false;
+    });
+    find_persistent(from, middle, members_from, members_middle);
+    find_persistent(middle, to, members_middle, members_to);
+  }
+
   Collection fields_;
   const std::uint64_t now_ms_;
   Batch* const batch_ = nullptr;
@@ -218,6 +261,8 @@ class Hash {
   std::unique_ptr<SortedSet> times_;
   std::uint64_t expired_ = 0;        // the first members of times_
   std::vector<std::uint64_t> gaps_;  // for each expired field: how many others come before it
+  bool may_search_ = false;
+  std::vector<std::uint64_t> live_ranks_;  // in fields_; empty: they were not searched
 };
 
 // Copies the pages of the expiry times, as copy_pages() does. `data` then names the copy.

@@ -56,6 +56,26 @@ TEST_CASE("an expired field is absent before it is removed", "[hash][expiry]") {
   CHECK(r.run("HLEN h") == ":3");
 }
 
+TEST_CASE("reading the live fields does not visit all expired ones", "[hash][expiry]") {
+  Replica r;
+  r.fill(10'000);
+  r.run("HSET h a 1 b 2 c 3");
+  r.state.time_ms += 9998;
+  const auto read_in = [&](ClusterVersion version) {
+    r.state.cluster_version = version;
+    return r.in_entry([](Keyspace& keys) {
+      std::string reply;
+      REQUIRE(kv::apply_command({keys, tests::split("HGETALL h"), 100, reply}));
+      return std::pair(reply, keys.rows().work_bytes());
+    });
+  };
+  const auto [old_reply, old_work] = read_in(ClusterVersion::k1_0);
+  const auto [reply, work] = read_in(ClusterVersion::k1_1);
+  CHECK(reply.starts_with("%5"));
+  CHECK(reply == old_reply);
+  CHECK(work < old_work / 4);
+}
+
 TEST_CASE("a hash ends with its last field, and a copy has times of its own", "[hash][expiry]") {
   Replica r;
   r.fill(900);

@@ -162,6 +162,7 @@ class CollectionReader {
                                      ? 0
                                      : std::max(times.state_ms, value.created_at_ms);
     auto hash = std::make_shared<Hash>(call_.map, value.data, now_ms);
+    if (call_.cluster_version >= ClusterVersion::k1_1) hash->allow_search();
     const bool may_be_due = !times.is_fresh && field_times(value).first_ms <= times.now_ms;
     if (may_be_due && hash->loses_field_by(times.now_ms)) problem_ = Lookup::kDue;
     opened_.push_back({std::string(key), value.mod_index, hash, hash->times()});
