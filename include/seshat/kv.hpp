@@ -236,6 +236,7 @@ inline void reply_outcome(const Outcome& outcome, const Command* command, resp::
     case Outcome::Kind::kNone:
       return reply.null_array();
     case Outcome::Kind::kTooLarge:
+      if (outcome.integer == Outcome::kOutOfDisk) return reply.error(kDiskFull);
       return reply.error(outcome.integer == Outcome::kOutOfSteps ? kTransactionTooSlow
                                                                  : kTransactionTooLarge);
     case Outcome::Kind::kRetry:

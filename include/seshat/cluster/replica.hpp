@@ -80,6 +80,7 @@ struct Outcome {
     kRetry = 5,
   };
   static constexpr std::int64_t kOutOfSteps = 1;  // `integer` of kTooLarge; 0: another limit
+  static constexpr std::int64_t kOutOfDisk = 2;   // the same
 
   Kind kind = Kind::kOk;
   std::int64_t integer = 0;  // with kReply: the index of the entry, if a script has published

@@ -282,6 +282,7 @@ struct Operation {
   Index ordered_since = {};
   bool awaits_locks = false;            // on the leader (node/lock_queue.hpp)
   ClusterVersion cluster_version = {};  // as the leader knew it
+  bool is_disk_full = false;            // scripts must not add data; since 1.1
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };

@@ -189,6 +189,9 @@ inline constexpr std::size_t kMaxChannelBytes = 16'384;
 inline constexpr std::string_view kChannelTooLarge =
     "ERR channel too large: a name or pattern may have at most 16384 bytes";
 
+inline constexpr std::string_view kDiskFull =
+    "ERR disk full: less than limits.min_free_disk_mb is left on a majority of the nodes; "
+    "delete keys, or free some space there";
 inline constexpr std::string_view kScriptStopped =
     "ERR the script was stopped, and nothing was changed: it needed too much memory (see "
     "storage.memory_mb), or wrote or replied too much";

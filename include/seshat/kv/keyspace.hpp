@@ -140,6 +140,9 @@ class Keyspace {
   // A command needs more than the Budget that it has in a transaction. Its reply can't be used.
   void exceed_budget() { has_exceeded_budget_ = true; }
   [[nodiscard]] bool has_exceeded_budget() const { return has_exceeded_budget_; }
+  // Notes that a script was stopped because it would add data to a full disk.
+  void exceed_disk() { has_exceeded_budget_ = has_exceeded_disk_ = true; }
+  [[nodiscard]] bool has_exceeded_disk() const { return has_exceeded_disk_; }
 
   // ---- Databases
   // Until the first call, get(), put() and the others mean the keys of database 0.
@@ -340,6 +343,7 @@ class Keyspace {
   KeyUses* uses_ = nullptr;  // null: no OBJECT IDLETIME yet
   CalledCommands* called_ = nullptr;
   bool has_exceeded_budget_ = false;
+  bool has_exceeded_disk_ = false;
   bool is_import_batch_ = false;
   bool adds_nothing_ = false;
   CompiledScripts scripts_;

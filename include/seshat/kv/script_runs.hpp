@@ -44,6 +44,7 @@
 #include "seshat/kv/script_calls.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/script.hpp"
+#include "seshat/script/library_function.hpp"
 
 namespace seshat::script_commands {
 
@@ -52,19 +53,16 @@ inline constexpr std::string_view kUnknownScript = "NOSCRIPT No matching script.
 // What the first line of a script says, such as "#!lua flags=no-writes".
 struct Header {
   std::string_view source;  // the script without that line, but with its end
-  bool is_read_only = false;
+  std::uint32_t flags = 0;  // see script::kFunctionFlags
   std::string problem = {};
 };
 
 inline void read_flags(std::string_view flags, Header& header) {
-  constexpr std::array<std::string_view, 4> kOthers = {"allow-oom", "allow-stale", "no-cluster",
-                                                       "allow-cross-slot-keys"};
   while (!flags.empty() && header.problem.empty()) {
     const std::string_view flag = flags.substr(0, flags.find(','));
     flags.remove_prefix(std::min(flag.size() + 1, flags.size()));
-    if (flag == "no-writes") {
-      header.is_read_only = true;
-    } else if (std::ranges::find(kOthers, flag) == kOthers.end()) {
+    header.flags |= script::function_flag(flag);
+    if (script::function_flag(flag) == 0) {
       header.problem = "ERR Unexpected flag in script shebang: " + std::string(flag);
     }
   }
@@ -77,10 +75,10 @@ inline constexpr std::string_view kScriptTooLarge =
 
 inline Header read_header(std::string_view body) {
   Header header{body};
-  if (body.size() > kMaxScriptBytes) return {body, false, std::string(kScriptTooLarge)};
+  if (body.size() > kMaxScriptBytes) return {body, 0, std::string(kScriptTooLarge)};
   if (!body.starts_with("#!")) return header;
   const std::size_t end = body.find('\n');
-  if (end == body.npos) return {body, false, "ERR Invalid script shebang"};
+  if (end == body.npos) return {body, 0, "ERR Invalid script shebang"};
   header.source = body.substr(end);
   std::string_view rest = body.substr(2, end - 2);
   const auto take_word = [&] {
@@ -290,10 +288,11 @@ class CommandsWithLimit : public script::Commands {
 // redis.call() of a script whose entry is being applied.
 class CommandsOfEntry final : public CommandsWithLimit<Batch> {
  public:
-  CommandsOfEntry(const CommandToApply& to_apply, bool is_read_only)
+  CommandsOfEntry(const CommandToApply& to_apply, std::uint32_t flags)
       : CommandsWithLimit(to_apply.keys.rows(), to_apply.permissions, to_apply.keys.called()),
         to_apply_(to_apply),
-        is_read_only_(is_read_only) {}
+        is_read_only_((flags & script::kNoWrites) != 0),
+        may_add_data_(!to_apply.is_disk_full || (flags & script::kAllowOom) != 0) {}
 
   // Returns false if the entry can't be applied now, or writes or reads too much.
   bool run(const Command* command, Args args, resp::Protocol protocol,
@@ -328,6 +327,10 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
       command->write(check);
       if (!reply.empty()) return true;
     }
+    if (command->has(kDenyOom) && !may_add_data_) {
+      to_apply_.keys.exceed_disk();
+      return false;
+    }
     const Keyspace& keys = to_apply_.keys;
     (void)kv::apply_command({to_apply_.keys, args, to_apply_.max_value_size_bytes, reply,
                              to_apply_.budget, true, to_apply_.max_key_size_bytes, protocol});
@@ -359,6 +362,7 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
 
   const CommandToApply& to_apply_;
   const bool is_read_only_;
+  const bool may_add_data_;
 };
 
 // Counts what the interpreter has needed to compile this script (CompiledScripts).
@@ -375,13 +379,13 @@ inline void count_compilation(Keyspace& keys, const script::Script& script) {
 
 // Appends the reply of a script or function. Returns false if it could not be compiled.
 inline bool run_script(const CommandToApply& to_apply, const script::Script& script,
-                       bool is_read_only) {
+                       std::uint32_t flags) {
   Keyspace& keys = to_apply.keys;
   if (!interpreter().problem().empty() || to_apply.budget == nullptr) {
     keys.fail();
     return false;
   }
-  CommandsOfEntry of_entry(to_apply, is_read_only);
+  CommandsOfEntry of_entry(to_apply, flags);
   script::Limits limits;
   limits.steps = of_entry.steps_left();
   limits.is_urgent = keys.rows().budget().is_urgent;

@@ -541,7 +541,8 @@ inline Result<void> KeyValueMachine::run(const Work& work, std::span<const std::
                          work.is_awaited || budget != nullptr, work.operation.max_key_size_bytes,
                          resp::Protocol::kResp3, work.operation.permissions,
                          work.operation.has_waited, work.operation.max_script_memory_bytes,
-                         scope_of(work.operation.scope, work.keys.database(), args)});
+                         scope_of(work.operation.scope, work.keys.database(), args),
+                         work.operation.is_disk_full});
   if (known) return {};
   return Error{"this version of seshat does not know the command '" +
                std::string(args.empty() ? std::string_view() : args[0]) +
@@ -589,7 +590,8 @@ inline Result<Outcome> KeyValueMachine::run_all(const Work& work,
     const bool is_exceeded = work.keys.has_exceeded_budget() || work.keys.is_too_large();
     if (!is_exceeded && reply_bytes + work.keys.cost_bytes() <= max_bytes) continue;
     if (work.options.is_urgent) return detail::not_now();
-    return Outcome{Outcome::Kind::kTooLarge, 0, {}};
+    return Outcome{Outcome::Kind::kTooLarge,
+                   work.keys.has_exceeded_disk() ? Outcome::kOutOfDisk : 0};
   }
   if (events_.has_published()) replies.integer = static_cast<std::int64_t>(work.keys.index().value);
   return replies;

@@ -105,7 +105,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
       waiter.failed(remote_refusal(group));
       return {};
     }
-    limit_scripts(operation);
+    limit_scripts(group, operation);
     return {node_.groups[group].propose(std::move(operation), waiter)};
   }
   void propose_in_parts(const Operation& operation, Waiter& waiter) override {
@@ -255,7 +255,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
       waiter.failed(Refusal::kNotLeader);
       return {};
     }
-    limit_scripts(*operation);
+    limit_scripts(group, *operation);
     return node_.groups[group].propose(*std::move(operation), waiter);
   }
   [[nodiscard]] std::uint64_t leader_time_ms(GroupId group) const override {
@@ -284,7 +284,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
                                                  : Forwarding::Sent::kNo;
   }
   // Every node runs the script, so the one with the least memory sets the limit.
-  void limit_scripts(Operation& operation) const {
+  void limit_scripts(GroupId group, Operation& operation) const {
     if (!has_scripts(operation.type)) return;
     std::uint64_t limit_bytes = script_memory_bytes(node_.config.storage.memory_mb);
     for (const auto& [node, addr] : node_.cluster.other_nodes()) {
@@ -294,6 +294,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
       if (other_bytes != 0) limit_bytes = std::min(limit_bytes, other_bytes);
     }
     operation.max_script_memory_bytes = limit_bytes;
+    operation.is_disk_full = node_.cluster.membership().cluster_version() >= ClusterVersion::k1_1 &&
+                             operation.type != OperationType::kOutboxScripts && disk_is_full(group);
   }
   [[nodiscard]] bool reads_stale() const {
     return node_.config.client.follower_reads == Config::FollowerReads::kStale;

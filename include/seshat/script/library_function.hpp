@@ -17,6 +17,7 @@ namespace seshat::script {
 inline constexpr std::array<std::string_view, 5> kFunctionFlags = {
     "no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"};
 inline constexpr std::uint32_t kNoWrites = 1;
+inline constexpr std::uint32_t kAllowOom = 2;
 
 struct LibraryFunction {
   std::string name;

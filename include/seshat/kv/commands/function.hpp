@@ -451,8 +451,7 @@ inline void apply(WriteCall& call) {
   std::string_view refusal = key_count_error(call.args);
   if (refusal.empty()) refusal = refusal_of(call.name, function);
   if (!refusal.empty()) return call.reply.error(refusal);
-  script_commands::run_script(*call.entry, script_of(call.args, function, code),
-                              function.is_read_only());
+  script_commands::run_script(*call.entry, script_of(call.args, function, code), function.flags);
 }
 
 // As script_commands::answer().

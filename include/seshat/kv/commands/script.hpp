@@ -104,8 +104,9 @@ inline void apply(WriteCall& call) {
   if (!header.problem.empty()) return call.reply.error(header.problem);
   const std::string_view count_error = key_count_error(call.args);
   if (!count_error.empty()) return call.reply.error(count_error);
-  const bool is_compiled = run_script(*call.entry, script_of(call.args, sha1, header.source),
-                                      header.is_read_only || is_read_form(call.name));
+  const bool is_compiled =
+      run_script(*call.entry, script_of(call.args, sha1, header.source),
+                 header.flags | (is_read_form(call.name) ? script::kNoWrites : 0));
   if (!is_compiled || is_by_sha1(call.name)) return;
   ScriptStore scripts(call.keys->rows());
   scripts.add(*sha1_from_hex(sha1), body, ScriptStore::Source::kEval);
@@ -155,7 +156,7 @@ inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
   const std::string_view count_error = key_count_error(call.args);
   if (!count_error.empty()) return refuse(reply, count_error);
   const Lookup lookup = answer(call, RecordingMap(call), script_of(call.args, sha1, header.source),
-                               header.is_read_only || only_reads, reply);
+                               (header.flags & script::kNoWrites) != 0 || only_reads, reply);
   const bool is_new = stored == Lookup::kAbsent && !has_sha1;
   if (is_new && interpreter().has_compiled(sha1)) scripts_of_reads().add(sha1, body);
   return lookup;

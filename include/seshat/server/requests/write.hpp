@@ -31,10 +31,6 @@
 
 namespace seshat {
 
-inline constexpr std::string_view kDiskFull =
-    "ERR disk full: less than limits.min_free_disk_mb is left on a majority of the nodes; "
-    "delete keys, or free some space there";
-
 // A request with a log entry.
 class LoggedRequest : public Request {
  public:
@@ -213,7 +209,7 @@ class WriteRequest : public LoggedRequest {
   void answer(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kReply && outcome.reply == kv::kValueTooLargeReply) {
       writer().error(kv::too_large_text(kv::TooLarge::kValue, requests.host.limits()));
-    } else if (outcome.kind == Outcome::Kind::kTooLarge) {
+    } else if (outcome.kind == Outcome::Kind::kTooLarge && outcome.integer != Outcome::kOutOfDisk) {
       const bool is_script = command->has(kScripting);
       if (outcome.integer == Outcome::kOutOfSteps) {
         writer().error(is_script ? kScriptTooSlow : kv::kCommandTooSlow);
