@@ -207,6 +207,14 @@ fuzz: ## random input for each parser for FUZZ_SECONDS=60; FUZZ=name selects one
 	  echo "fuzzing needs clang with its libFuzzer (clang, libclang-rt-dev): run \`make deps\`" >&2; exit 1; }
 	@$(MAKE) VARIANT=fuzz CXX=$(CLANGXX) fuzz-binary
 	@FUZZ_BIN=build/fuzz-clang/fuzz FUZZ_SECONDS=$(FUZZ_SECONDS) scripts/fuzz $(FUZZ)
+	@$(if $(FUZZ),,$(MAKE) fuzz-replies ARGS=--seconds=$(FUZZ_SECONDS))
+	@$(if $(FUZZ),,$(MAKE) fuzz-steps ARGS=--seconds=$(FUZZ_SECONDS))
+
+.PHONY: fuzz-replies fuzz-steps
+fuzz-replies: ## send random commands and scripts to real nodes; ARGS=--seconds=60
+fuzz-steps: ## search for the write with the most time for each counted step; ARGS=--seconds=60
+fuzz-replies fuzz-steps: fuzz-%: all
+	@SESHAT_BIN=$(CURDIR)/seshat $(PYTHON) -B tests/fuzz/nodes/run $* $(or $(ARGS),--seconds=4 --seed=1)
 
 fuzz-binary: $(B)/fuzz
 
@@ -219,7 +227,7 @@ tsan: ## unit tests with ThreadSanitizer
 # ---- Everything CI checks ------------------------------------------------------------------------
 
 CHECK_STAGES := deps build-first budget cluster-alone cluster-others moves-test aging-test clients-test redis-test sql-test \
-                  readme-test learn-test install-test monitoring-test page-test lint long-unit-test
+                  fuzz-replies readme-test learn-test install-test monitoring-test page-test lint long-unit-test
 
 .PHONY: build-first
 # The last object keeps the second processor busy.
