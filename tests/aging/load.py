@@ -55,6 +55,10 @@ class Client:
         self._connection = Connection(self.node.port)
         self._connection.call("SESHAT.FORWARD")
 
+    def fields(self, *command):
+        words = plain(*self(command))
+        return dict(zip(words[::2], words[1::2]))
+
     def __call__(self, *commands):
         """Sends a pipeline, and returns its replies."""
         encoded = [*map(encode, commands)]
