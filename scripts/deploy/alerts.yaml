@@ -70,7 +70,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is full, or will be within 4 hours"
           description: >-
-            Free space on the disk, or enlarge it. When a majority of the nodes has less than limits.min_free_disk_mb,
+            Delete keys, or enlarge the disk. When a majority of the nodes has less than limits.min_free_disk_mb,
             the cluster refuses writes that add data.
 
       - alert: SeshatCertificateExpires
