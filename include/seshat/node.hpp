@@ -52,7 +52,8 @@ class Node final : public LocalNode, private LeadershipObserver {
   void end_iteration() override;
   [[nodiscard]] std::uint64_t tick_interval_ms() const override {
     if (node_.cluster.is_joining() || node_.stopping || node_.exchange->has_long_log() ||
-        node_.forwarding->has_queued_reads() || !store_.is_idle() || !moves_.is_idle())
+        node_.forwarding->has_queued_reads() || node_.forwarding->has_delayed() ||
+        !store_.is_idle() || !moves_.is_idle())
       return kTickIntervalMs;
     std::uint64_t interval_ms = kMaxTickIntervalMs;
     for (const auto& [id, replica] : node_.groups.replicas()) {
@@ -377,6 +378,7 @@ inline void Node::send_status() {
 inline void Node::end_iteration() {
   if (node_.failure) return;
   if (!moves_.is_idle() && moves_.update()) is_dirty_ = true;
+  if (node_.forwarding->has_delayed()) node_.forwarding->serve_delayed();
   node_.storage->hold_appends(true);
   node_.groups.end_iteration();
   node_.storage->hold_appends(false);

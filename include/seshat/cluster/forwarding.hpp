@@ -19,7 +19,8 @@
 // Bounds:     for each group, kMaxWaiting own requests with kMaxWaitingSizeBytes of operations, and
 //             kMaxWaiting requests from each other node. Further ones are refused with kBusy. To
 //             avoid that, the owner delays writes while is_full(). A leader executes remote reads
-//             only as fast as their replies leave.
+//             only as fast as their replies leave. While its log is full, it delays kMaxDelayedBytes of
+//             requests for half of their timeout; beyond that, it refuses them with kLogFull.
 // Threads:    the loop.
 // Needs:      cluster/replica.hpp, format/records.hpp. The owner sends the messages (Host).
 #ifndef SESHAT_CLUSTER_FORWARDING_HPP
@@ -48,7 +49,8 @@ class Forwarding {
  public:
   static constexpr std::size_t kMaxWaiting = 65536;
   static constexpr std::size_t kMaxWaitingSizeBytes = 64U << 20;
-  static constexpr std::size_t kSlowBytesPerMs = 4'000;  // large requests get a longer timeout
+  static constexpr std::size_t kMaxDelayedBytes = 32U << 20;  // of all groups
+  static constexpr std::size_t kSlowBytesPerMs = 4'000;       // large requests get a longer timeout
   // A node that loses leadership still answers earlier requests. This is how long a follower waits
   // for these answers after it has learned of a new leader.
   static constexpr std::uint64_t kOldLeaderTimeoutMs = 500;
@@ -147,11 +149,14 @@ class Forwarding {
                                     load->second.size_bytes >= kMaxWaitingSizeBytes);
   }
   [[nodiscard]] bool has_queued_reads() const { return !remote_reads_.empty(); }
+  [[nodiscard]] bool has_delayed() const { return !delayed_.empty(); }
   // Requests of this node without an answer.
   [[nodiscard]] std::size_t waiting() const { return sent_.size() + batches_.size(); }
 
   // ---- events
-  void receive(NodeId from, const ForwardedRequest& request) { serve(from, request, std::nullopt); }
+  void receive(NodeId from, const ForwardedRequest& request);
+  // Proposes the requests that have waited for room in the log. Call it before the replicas are pumped.
+  void serve_delayed();
   void receive(NodeId from, ForwardedReply reply) {
     const auto found = sent_.find(reply.id);
     if (found == sent_.end() || found->second.to != from) return;  // it has timed out
@@ -235,6 +240,15 @@ class Forwarding {
   struct RemoteReads {
     std::deque<Asked*> waiting;
     std::size_t running = 0;
+  };
+  struct Delayed {
+    NodeId from;
+    ForwardedRequest request;
+    std::uint64_t deadline_ms;
+
+    [[nodiscard]] std::size_t size_bytes() const {
+      return sizeof(Delayed) + request.operation.size();
+    }
   };
   struct Load {
     std::size_t count = 0;
@@ -380,6 +394,8 @@ class Forwarding {
   AskedMap asked_reads_;
   std::map<std::pair<NodeId, GroupId>, std::size_t> asked_count_;
   std::map<std::pair<NodeId, GroupId>, RemoteReads> remote_reads_;
+  std::map<GroupId, std::deque<Delayed>> delayed_;  // none is empty
+  std::size_t delayed_bytes_ = 0;
 };
 
 // =================================================================================================
@@ -544,6 +560,31 @@ inline void Forwarding::tick() {
 }
 
 // ---- The leader ---------------------------------------------------------------------------------
+
+// A read that must see a write stays behind it.
+inline void Forwarding::receive(NodeId from, const ForwardedRequest& request) {
+  const bool is_ordered = !request.operation.empty() || request.after_id != 0;
+  const bool is_full = replicas_.contains(request.group) && raft(request.group).log_is_full();
+  if (!is_ordered || (!is_full && !delayed_.contains(request.group)))
+    return serve(from, request, std::nullopt);
+  std::deque<Delayed>& queue = delayed_[request.group];
+  queue.push_back({from, request, clock_.now_ms() + timeout_ms_ / 2});
+  delayed_bytes_ += queue.back().size_bytes();
+}
+
+inline void Forwarding::serve_delayed() {
+  for (auto& [group, queue] : delayed_) {
+    for (; !queue.empty(); queue.pop_front()) {
+      const Delayed& next = queue.front();
+      const bool may_wait = clock_.now_ms() < next.deadline_ms &&
+                            delayed_bytes_ <= kMaxDelayedBytes && host_.serves_forwarded();
+      if (may_wait && raft(group).log_is_full()) break;
+      delayed_bytes_ -= next.size_bytes();
+      serve(next.from, next.request, std::nullopt);
+    }
+  }
+  std::erase_if(delayed_, [](const auto& each) { return each.second.empty(); });
+}
 
 inline void Forwarding::serve(NodeId from, const ForwardedRequest& request,
                               std::optional<MessageKind> rpc) {

@@ -42,6 +42,7 @@ class Channel {
   // What was sent arrives; then everything that follows from it, until nothing does.
   void settle() {
     for (bool busy = true; busy;) {
+      for (auto& end : ends_) end->forwarding->serve_delayed();
       for (auto& end : ends_) end->forwarding->end_iteration();
       group.settle();
       notice_leaders();
@@ -167,6 +168,28 @@ TEST_CASE("a write goes to the leader, is applied everywhere and answered once",
   three.run_for(300);
   for (std::uint64_t id = 1; id <= 3; ++id) {
     CHECK(three.group.at(id).applied == std::vector<std::string>{"x"});
+  }
+}
+
+TEST_CASE("a write waits for room in the leader's log, but not for ever", "[forwarding]") {
+  Three three([](raft::Config& config) { config.max_log_memory_size_bytes = 500; });
+  Recorder large;
+  Recorder small;
+  Recorder reader;
+  three.stall_disks(true);
+  three.here().propose(kFirstDataGroup, std::string(1000, 'x'), large);
+  three.here().read(kFirstDataGroup, three.here().propose(kFirstDataGroup, "y", small), reader);
+  three.run_for(100);
+  CHECK((small.heard.empty() && reader.heard.empty()));
+  SECTION("the log drains") {
+    three.stall_disks(false);
+    three.run_for(300);
+    CHECK_THAT(small.only(), StartsWith("done "));
+    CHECK(reader.heard.size() == 1);
+  }
+  SECTION("it stays full") {
+    three.run_for(kTimeoutMs / 2);
+    CHECK(small.last == Refusal::kLogFull);
   }
 }
 
