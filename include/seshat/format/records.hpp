@@ -248,6 +248,13 @@ struct KeyScope {
   friend bool operator==(const KeyScope&, const KeyScope&) = default;
 };
 
+// Which scripts may add data. These numbers must never change.
+enum class DiskState : std::uint8_t {
+  kHasRoom = 0,  // all
+  kLow = 1,      // as in Redis, those with allow-oom, and those that have written already
+  kFull = 2,     // none
+};
+
 // The arguments are views, as in StoredValue. An operation contains everything that its result
 // depends on: applying it uses no clock and no setting of the node.
 struct Operation {
@@ -282,7 +289,7 @@ struct Operation {
   Index ordered_since = {};
   bool awaits_locks = false;            // on the leader (node/lock_queue.hpp)
   ClusterVersion cluster_version = {};  // as the leader knew it
-  bool is_disk_full = false;            // scripts must not add data; since 1.1
+  DiskState disk_state = {};            // since 1.1
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };

@@ -35,7 +35,7 @@ struct CommandToApply {
   bool has_waited = false;                    // the same
   std::uint64_t max_script_memory_bytes = 0;  // the same
   KeyScope scope = {};                        // the same
-  bool is_disk_full = false;                  // the same
+  DiskState disk_state = {};                  // the same
 };
 
 namespace kv {

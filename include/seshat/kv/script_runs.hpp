@@ -292,7 +292,7 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
       : CommandsWithLimit(to_apply.keys.rows(), to_apply.permissions, to_apply.keys.called()),
         to_apply_(to_apply),
         is_read_only_((flags & script::kNoWrites) != 0),
-        may_add_data_(!to_apply.is_disk_full || (flags & script::kAllowOom) != 0) {}
+        may_use_reserve_((flags & script::kAllowOom) != 0) {}
 
   // Returns false if the entry can't be applied now, or writes or reads too much.
   bool run(const Command* command, Args args, resp::Protocol protocol,
@@ -327,10 +327,12 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
       command->write(check);
       if (!reply.empty()) return true;
     }
-    if (command->has(kDenyOom) && !may_add_data_) {
+    if (command->has(kDenyOom) &&
+        to_apply_.disk_state >= (may_use_reserve_ ? DiskState::kFull : DiskState::kLow)) {
       to_apply_.keys.exceed_disk();
       return false;
     }
+    may_use_reserve_ = may_use_reserve_ || command->is_write();
     const Keyspace& keys = to_apply_.keys;
     (void)kv::apply_command({to_apply_.keys, args, to_apply_.max_value_size_bytes, reply,
                              to_apply_.budget, true, to_apply_.max_key_size_bytes, protocol});
@@ -362,7 +364,7 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
 
   const CommandToApply& to_apply_;
   const bool is_read_only_;
-  const bool may_add_data_;
+  bool may_use_reserve_;
 };
 
 // Counts what the interpreter has needed to compile this script (CompiledScripts).

@@ -542,7 +542,7 @@ inline Result<void> KeyValueMachine::run(const Work& work, std::span<const std::
                          resp::Protocol::kResp3, work.operation.permissions,
                          work.operation.has_waited, work.operation.max_script_memory_bytes,
                          scope_of(work.operation.scope, work.keys.database(), args),
-                         work.operation.is_disk_full});
+                         work.operation.disk_state});
   if (known) return {};
   return Error{"this version of seshat does not know the command '" +
                std::string(args.empty() ? std::string_view() : args[0]) +

@@ -294,8 +294,17 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
       if (other_bytes != 0) limit_bytes = std::min(limit_bytes, other_bytes);
     }
     operation.max_script_memory_bytes = limit_bytes;
-    operation.is_disk_full = node_.cluster.membership().cluster_version() >= ClusterVersion::k1_1 &&
-                             operation.type != OperationType::kOutboxScripts && disk_is_full(group);
+    operation.disk_state =
+        operation.type == OperationType::kOutboxScripts ? DiskState::kHasRoom : disk_state(group);
+  }
+  // Scripts that drain a queue may use half of the reserve. This node can only measure its own.
+  [[nodiscard]] DiskState disk_state(GroupId group) const {
+    if (node_.cluster.membership().cluster_version() < ClusterVersion::k1_1 || !disk_is_full(group))
+      return DiskState::kHasRoom;
+    const std::uint64_t free_mb = node_.storage->stats().free_disk_bytes >> 20;
+    const std::uint64_t reserve_mb = node_.config.limits.min_free_disk_mb;
+    return free_mb >= reserve_mb / 2 && free_mb < 2 * reserve_mb ? DiskState::kLow
+                                                                 : DiskState::kFull;
   }
   [[nodiscard]] bool reads_stale() const {
     return node_.config.client.follower_reads == Config::FollowerReads::kStale;
