@@ -193,6 +193,7 @@ class Store final : public Storage {
     return find(group).log.size_until(last);
   }
   [[nodiscard]] bool disk_low() const override { return database_.space().is_low(); }
+  [[nodiscard]] bool disk_nearly_low() const override { return database_.space().is_nearly_low(); }
   void build_snapshot(GroupId group, ClusterMembership membership, Built done) override;
   [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const override {
     return shelf_->newest(group);

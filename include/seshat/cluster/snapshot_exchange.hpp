@@ -16,7 +16,7 @@
 //             received rows stay, and the next offer of the same snapshot continues after them. A
 //             snapshot is removed after its last transfer, or if it was not used for a minute. A
 //             snapshot that an administrator requested stays until there is a newer one, the disk is
-//             low, release_unused() is called, or the node stops.
+//             nearly low, release_unused() is called, or the node stops.
 // Limits:     a follower needs a second snapshot if the log grows by more than the size of the
 //             first one during its transfer.
 // Threads:    the loop. Answers of the store and the peers come back through `post`.
@@ -506,7 +506,7 @@ inline void SnapshotExchange::ended(Route route, std::uint64_t number,
 
 // Also removes snapshots of an earlier process.
 inline void SnapshotExchange::remove_unused() {
-  if (environment_.store.disk_low()) release_unused();
+  if (environment_.store.disk_nearly_low()) release_unused();
   const std::uint64_t now_ms = environment_.clock.now_ms();
   for (const auto& [group, replica] : replicas_) {
     const bool used =

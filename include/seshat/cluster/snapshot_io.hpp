@@ -48,6 +48,8 @@ class SnapshotStore {
   virtual void write_soon(GroupId group) = 0;
   // Whether less than min_free_disk_mb of disk space is free.
   [[nodiscard]] virtual bool disk_low() const = 0;
+  // Returns whether compactions need the space that snapshots keep.
+  [[nodiscard]] virtual bool disk_nearly_low() const { return disk_low(); }
 
   using Built = std::function<void(Result<SnapshotMetadata>)>;
   using Opened = std::function<void(Result<std::shared_ptr<SnapshotReader>>)>;

@@ -131,6 +131,7 @@ class StoreCompactor {
     Clock::time_point full_began;
     Clock::time_point rested_at;  // four times as long after the last one as that took
     DeadBytes estimate;
+    bool was_flushed = true;  // before the last one; otherwise it may have freed nothing
     // RocksDB's counters, when they last led to a compaction
     std::uint64_t filter_misses = 0;
     std::uint64_t skipped_rows = 0;
@@ -173,7 +174,7 @@ class StoreCompactor {
 
   void begin_full(StoreGroup& group) {
     const std::shared_ptr<const StoreGeneration> generation = group.data.now();
-    database_.flush_if_room({&generation->family()});
+    of(group).was_flushed = database_.flush_if_room({&generation->family()});
     of(group).full = picker_for(*generation).begin_full();
     of(group).full_began = Clock::now();
   }
@@ -262,7 +263,8 @@ class StoreCompactor {
         std::max(kWorthFreeingBytes / database_.shares(),
                  std::min(found.table_bytes / (is_idle ? 10 : 4),
                           space.free_bytes() / 2 / database_.shares()));
-    if (found.dead_bytes + found.unsampled_bytes > allowed_bytes) return true;
+    if (found.dead_bytes + found.unsampled_bytes > allowed_bytes)
+      return progress.was_flushed || Clock::now() >= progress.rested_at;
     if (Clock::now() < progress.rested_at) return false;
     if (space.is_low()) return found.tombstones != 0 || found.dead_bytes != 0;
     const std::uint64_t cost_rows = 4 * found.tombstones + found.table_bytes / kBytesPerSkippedRow;

@@ -167,10 +167,11 @@ class StoreDatabase {
     return status;
   }
   // Writes the families' buffers to tables, unless that could fill the disk. Any thread; it blocks. The
-  // listener reports errors.
-  void flush_if_room(const std::vector<rocksdb::ColumnFamilyHandle*>& families) {
-    if (space_->free_bytes() / 2 <= db_options_.write_buffer_manager->memory_usage()) return;
+  // listener reports errors. Returns false if there is no room.
+  bool flush_if_room(const std::vector<rocksdb::ColumnFamilyHandle*>& families) {
+    if (space_->free_bytes() / 2 <= db_options_.write_buffer_manager->memory_usage()) return false;
     db_->Flush(rocksdb::FlushOptions(), families).PermitUncheckedError();
+    return true;
   }
   void drop(rocksdb::ColumnFamilyHandle& family) {
     const std::unique_lock lock(families_mutex_);

@@ -111,7 +111,8 @@ class StoreWriter {
   // Waits until the pages of the group's deleted collections are removed, after write_out().
   void wait_for_sweep(const StoreGroup& group) {
     std::unique_lock lock(mutex_);
-    changed_.wait(lock, [&] { return !group.is_sweeping || gave_up_; });
+    constexpr std::chrono::seconds kTimeout{10};  // clients may keep deleting
+    changed_.wait_for(lock, kTimeout, [&] { return !group.is_sweeping || gave_up_; });
   }
   // After installing a snapshot: nothing up to `index` needs to be written.
   void set_written(StoreGroup& group, Index index);
