@@ -1,6 +1,6 @@
 """Three nodes with small disks and little memory, under the same load from their first minute to their last.
 
-    fill 40 % │ first sixth │ fill, kill -9, delete half │ ... │ fill, delete half │ ... │ last sixth │ no writes
+    fill 40 % │ first sixth │ fill, kill -9, delete half │ overwrite │ fill, delete half │ ... │ last sixth │ no writes
 """
 
 import contextlib
@@ -56,15 +56,19 @@ class Aging:
     def add_values(self):
         return any([each.add() for each in self.values])
 
-    def serve_until(self, sixths):
+    def written_disks(self):
+        return sum(each.written_bytes for each in self.clients) / MB / self.form.disk_mb
+
+    def serve(self, seconds):
         """Returns when that began and ended."""
         began, refusals = time.monotonic(), sum(each.refusals for each in self.clients)
         with self.load(with_values=True) as wait:
-            wait(max(self.began + self.form.seconds * sixths / 6 - began, self.form.seconds / 60))
+            wait(seconds)
         assert sum(each.refusals for each in self.clients) == refusals, "writes were refused on a disk that is half empty"
         return began, time.monotonic()
 
     def fill(self):
+        self.say("filling the disks")
         with self.load(with_values=False) as wait:
             while self.add_values():
                 wait(0)
@@ -74,6 +78,15 @@ class Aging:
         last = self.live_bytes() / MB / self.form.disk_mb
         self.say(f"values take {last:.0%} of the disk; the first refusal came at {first:.0%}")
         assert last >= self.form.usable
+
+    def overwrite_until(self, disks):
+        """Writes at full speed, so that a slow machine also reaches the size that judge() requires."""
+        with self.load(with_values=False) as wait:
+            while self.written_disks() < disks:
+                for each in self.values:
+                    each.overwrite(range(16))
+                wait(0)
+        self.say(f"clients have written {self.written_disks():.1f} times the size of a disk")
 
     def restart(self):
         self.cpu_before_restart += sum(map(cpu_seconds, self.nodes))
@@ -97,18 +110,20 @@ class Aging:
         self.say("all nodes have room again")
 
     def run(self):
-        while self.live_bytes() < 0.55 * self.form.usable * self.form.disk_mb * MB:
+        while self.live_bytes() < 0.59 * self.form.usable * self.form.disk_mb * MB:
             assert self.add_values()
-        self.began = time.monotonic()
-        first = self.serve_until(1)
+        self.began, sixth = time.monotonic(), self.form.seconds / 6
+        self.say("measuring the first sixth")
+        first = self.serve(sixth)
         self.fill()
         self.restart()
         self.delete_half()
-        self.serve_until(3)
+        self.overwrite_until(3.9 * self.form.seconds / 3600)
         self.fill()
         self.delete_half()
-        self.serve_until(5)
-        last = self.serve_until(6)
+        self.serve(max(self.began + 5 * sixth - time.monotonic(), sixth / 10))
+        self.say("measuring the last sixth")
+        last = self.serve(sixth)
         with repeated((self.sample, 1)):
             allowed = 1.5 * self.live_bytes() + 200 * MB
             assert eventually(lambda: self.most_used_bytes() <= allowed, 120, 0.5), f"{self.most_used_bytes() // MB} MB stay"
@@ -129,7 +144,7 @@ class Aging:
                 "fullest disk, MB": max(each[2] for each in samples) / MB, "values, MB": samples[-1][3] / MB}  # fmt: skip
 
     def judge(self, first, last):
-        disks = sum(each.written_bytes for each in self.clients) / MB / self.form.disk_mb
+        disks = self.written_disks()
         self.say(f"clients have written {disks:.1f} times the size of a disk")
         for name in first:
             self.say(f"{name}: {first[name]:.1f} at first, {last[name]:.1f} at last ({last[name] / first[name]:.2f})")
@@ -138,7 +153,7 @@ class Aging:
         assert throughput >= 0.8 and p99 <= 1.2 and cpu <= 1.2, "the nodes have become slower"
 
     def plot(self, caption):
-        step = self.form.seconds / 60
+        step = (self.samples[-1][0] - self.began) / 60
         rows = [self.figures(self.began + i * step, self.began + (i + 1) * step) for i in range(60)]
         names = [f"at {i * step / 60:.0f}" if i % 10 == 0 else f"{i} " for i in range(60)]
         rounds = [{"seshat": {"loads": {name: row for name, row in zip(names, rows) if row}}}]
@@ -173,5 +188,5 @@ def age(shards, form):
             print(*(node.end_of_log() for node in nodes), sep="\n")
             raise
         finally:
-            if aging and form.is_long:
-                Path(f"build/aging-{shards}.svg").write_text(aging.plot(f"Three nodes, minute by minute. Shards: {shards}"))
+            if aging and aging.samples and form.is_long:
+                Path(f"build/aging-{shards}.svg").write_text(aging.plot(f"Three nodes, over the minutes of the run. Shards: {shards}"))

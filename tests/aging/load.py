@@ -141,11 +141,15 @@ class Values(Client):
         self._values += [each for each, reply in zip(new, replies) if reply == OK]
         return OK in replies
 
+    def overwrite(self, places):
+        new = [self._draw(self._values[place][0]) for place in places]
+        replies = self(*[("SET", key, noise(*value)) for key, *value in new])
+        for place, each, reply in zip(places, new, replies):
+            if reply == OK:
+                self._values[place] = each
+
     def step(self):
-        place = random.randrange(len(self._values) if random.random() < 0.25 else min(50, len(self._values)))
-        new = self._draw(self._values[place][0])
-        if self(("SET", new[0], noise(*new[1:]))) == [OK]:
-            self._values[place] = new
+        self.overwrite([random.randrange(len(self._values) if random.random() < 0.25 else min(50, len(self._values)))])
         self.check([random.choice(self._values)])
 
     def check(self, values=None):
