@@ -371,6 +371,13 @@ class Requests {
   [[nodiscard]] bool awaits_leader() const { return !leaderless_.empty(); }
   // Whether a write is being repeated. Later requests must come after it.
   [[nodiscard]] bool repeats_write() const { return repeated_writes_ != 0; }
+  // Whether an earlier write for the same group was refused, and has not been sent again yet.
+  [[nodiscard]] bool follows_refused_write(const Request& request) const {
+    return repeats_write() && std::ranges::any_of(leaderless_, [&](const Request* other) {
+             return other->is_repeated_write && other->number < request.number &&
+                    other->route.group == request.route.group;
+           });
+  }
 
   // ---- Keys that are locked, or have moved (kv/shards/guard.hpp)
   // The request has done nothing. When no other request is under way, the first one that is held is

@@ -805,6 +805,20 @@ TEST_CASE("the writes of a pipeline are repeated in their order when all were re
   CHECK(client.got() == "+OK\r\n+OK\r\n");
 }
 
+TEST_CASE("a read does not overtake a write that was refused during a handover", "[connection]") {
+  Client client;
+  client.db.forwards_what_is_not_redirected = true;
+  client.send("SET a 1\r\nGET a\r\n");
+  client.db.fail_next(Refusal::kNotLeader);
+  client.db.read_next();
+  client.connection.pause_changed();  // the server does this with each tick
+  REQUIRE(client.db.proposed.size() == 1);
+  client.db.apply_next();
+  REQUIRE(client.db.reads.size() == 1);
+  client.db.read_next();
+  CHECK(client.got() == "+OK\r\n$1\r\n1\r\n");
+}
+
 TEST_CASE("a write is not repeated if a later one may have been executed", "[connection]") {
   Client client;
   client.db.forwards_what_is_not_redirected = true;

@@ -160,7 +160,8 @@ class ReadRequest : public Request {
     if (requests.is_disconnected) return requests.finish(*this);
     if (std::exchange(is_logged_, false)) return take_logged_read(*this, outcome);
     is_fresh_ = !is_remote_;
-    std::exchange(is_remote_, false) ? take_reply(outcome.reply) : wait_until_readable();
+    if (!std::exchange(is_remote_, false)) return wait_until_readable();
+    if (!repeat_after_refused_write()) take_reply(outcome.reply);
   }
   void readable() override;
   void failed(Refusal refusal) override;
@@ -172,6 +173,11 @@ class ReadRequest : public Request {
   // While a read waits for one key to expire, others may expire. This limits how often it waits.
   static constexpr int kMaxWaitsForTime = 16;
 
+  // A leader that hands over refuses writes, but still serves reads. If this read overtook such a
+  // write, that could not be repeated. Returns whether the read is repeated after it.
+  [[nodiscard]] bool repeat_after_refused_write() {
+    return requests.follows_refused_write(*this) && requests.repeat_later(*this, !may_wait());
+  }
   [[nodiscard]] bool is_watch() const { return command->kind == CommandKind::kWatch; }
   [[nodiscard]] Budget budget_for(DiskRead view) const;
   [[nodiscard]] std::uint64_t replica_number() const {
@@ -416,6 +422,7 @@ inline const DatabaseNumbers& Reads::databases(GroupId group) {
 
 inline void ReadRequest::readable() {
   if (requests.is_disconnected) return requests.finish(*this);
+  if (repeat_after_refused_write()) return;
   if (replica_number() == 0) return read_remotely();
   if (!requests.host.has_memory()) {
     return requests.host.store().post([this] { wait_until_readable(); });
