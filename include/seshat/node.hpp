@@ -142,6 +142,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   [[nodiscard]] Result<void> start_groups(const std::vector<GroupInfo>& groups);
   void start_group(const GroupInfo& info, Group& group, raft::Restored restored);
   void tick_placement();
+  void log_changes();
   void send_status();
   void leadership_changed(GroupId group) override;
 
@@ -159,6 +160,8 @@ class Node final : public LocalNode, private LeadershipObserver {
   std::uint64_t next_status_ms_ = 0;
   std::uint64_t declines_until_ms_ = 0;
   bool reported_disk_low_ = false;
+  bool logged_disk_low_ = false;
+  ClusterVersion logged_version_ = ClusterVersion::kNewest;  // a new node logs no upgrade
   bool is_dirty_ = false;  // other nodes should get the status now
 };
 
@@ -169,6 +172,11 @@ inline Result<void> Node::begin() {
   ClusterMember& cluster = node_.cluster;
   Result<raft::Restored> system = cluster.restore();
   if (!system) return system.error();
+  if (cluster.membership().record()) logged_version_ = cluster.membership().cluster_version();
+  if (logged_version_ < ClusterVersion::kNewest && !node_.config.cluster.auto_upgrade) {
+    node_.logger.info("holds the cluster's version back, because cluster.auto_upgrade is false",
+                      {{"version", version_text(logged_version_)}});
+  }
   if (Result<void> done = cluster.resolve_origin(); !done) return done;
   if (const NodeEnvironment::Connect connect = std::exchange(environment_.connect, {})) {
     auto network =
@@ -338,8 +346,23 @@ inline void Node::tick() {
   moves_.tick();
   if (node_.stopping) transfer_leadership();
   tick_placement();
+  log_changes();
   if (node_.storage->disk_low() != reported_disk_low_) is_dirty_ = true;
   if (node_.clock.now_ms() >= next_status_ms_) send_status();
+}
+
+inline void Node::log_changes() {
+  const ClusterVersion version = node_.cluster.membership().cluster_version();
+  if (version > logged_version_) {
+    logged_version_ = version;
+    node_.logger.info("the cluster's version has risen; older releases can't run here any more",
+                      {{"version", version_text(version)}});
+  }
+  const bool is_low = node_.storage->disk_low();
+  if (std::exchange(logged_disk_low_, is_low) == is_low) return;
+  if (!is_low) return node_.logger.info("the disk has room again");
+  node_.logger.warn("the disk is low, so writes may be refused: delete keys, or enlarge it",
+                    {{"min_free_disk_mb", node_.config.limits.min_free_disk_mb}});
 }
 
 // A replica that the map has moved away is closed. A node that was just added again may still be

@@ -148,9 +148,11 @@ TEST_CASE("a node can return to the last release until the cluster's version has
   REQUIRE(cluster.caught_up(60s));
   upgrade(cluster, 2);
   CHECK(version() == "1.0");
+  CHECK_THAT(cluster.log(1), ContainsSubstring("holds the cluster's version back"));
   cluster.set_settings(1, {{"cluster.auto_upgrade", "true"}});
   upgrade(cluster, 1);
   REQUIRE(eventually(20s, [&] { return version() == "1.1"; }));
+  CHECK(eventually(20s, [&] { return cluster.log(2).find("has risen") != std::string::npos; }));
   downgrade();
   CHECK(cluster.process(2).wait(20s) == ExitStatus{1, 0});
   CHECK_THAT(cluster.log(2), ContainsSubstring("use the newer version"));
