@@ -2,7 +2,7 @@
 //
 //   DiskFacts, ClockFacts, ... ── check() ──> Finding { severity, what, advice }
 //   PROBLEM  the disk of /data has 100.0MB left; below 536.8MB, nodes refuse new data
-//            -> free some space, or lower limits.min_free_disk_mb
+//            -> free some space: delete keys, or enlarge the disk
 //
 // Threads: any; these are pure functions. cli/doctor.hpp measures.
 #ifndef SESHAT_CLI_FINDINGS_HPP
@@ -87,7 +87,7 @@ struct DiskFacts {
   if (is_full) {
     findings.push_back({Severity::kProblem,
                         left + "; below " + size_text(needed_bytes) + ", nodes refuse new data",
-                        "free some space, or lower limits.min_free_disk_mb"});
+                        "free some space: delete keys, or enlarge the disk"});
   } else if (disk.free_bytes < std::max(2 * needed_bytes, disk.size_bytes / 10)) {
     findings.push_back({Severity::kWarning, left + " of " + size_text(disk.size_bytes),
                         "free some space, or use a larger disk"});

@@ -171,10 +171,10 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .command = "SESHAT.COMPACT",
      .takes_long = true,
      .summary = "free the disk space of deleted data on the node that is asked",
-     .details = "A node does this by itself when much of its data is dead. This rewrites all data "
-                "now, and\n"
-                "waits until that is done. Clients are still served.",
-     .done = "the data was compacted"},
+     .details =
+         "A node does this by itself when much of its data is dead. This rewrites all data now,\n"
+         "and waits until that is done. Clients are still served. Repeat it for each node.",
+     .done = "the node has compacted its data"},
     {.name = "recover",
      .command = "",
      .takes_yes = true,
