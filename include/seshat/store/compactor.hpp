@@ -254,15 +254,19 @@ class StoreCompactor {
   // A busy node rewrites at most three live bytes for each dead one, unless space is short.
   [[nodiscard]] bool needs_full(const StoreGroup& group, bool is_idle) {
     constexpr std::uint64_t kWorthFreeingBytes = 16 << 20;
+    constexpr std::uint64_t kHarmlessBytes = 128 << 20;  // they wait, because more may die soon
     constexpr std::uint64_t kWorthRemovingTombstones = 10'000;
     const Progress& progress = of(group);
     if (progress.full || database_.of(group.id).dead_databases->is_held()) return false;
     const DeadBytes& found = progress.estimate;
     const DiskSpace& space = database_.space();
+    const std::uint64_t free_bytes = space.free_bytes() / database_.shares();
+    const std::uint64_t harmless_bytes =
+        std::min(kHarmlessBytes / database_.shares(), free_bytes / 32);
+    const std::uint64_t usual_bytes =
+        is_idle ? found.table_bytes / 10 : std::max(found.table_bytes / 4, harmless_bytes);
     const std::uint64_t allowed_bytes =
-        std::max(kWorthFreeingBytes / database_.shares(),
-                 std::min(found.table_bytes / (is_idle ? 10 : 4),
-                          space.free_bytes() / 2 / database_.shares()));
+        std::max(kWorthFreeingBytes / database_.shares(), std::min(usual_bytes, free_bytes / 2));
     if (found.dead_bytes + found.unsampled_bytes > allowed_bytes)
       return progress.was_flushed || Clock::now() >= progress.rested_at;
     if (Clock::now() < progress.rested_at) return false;
