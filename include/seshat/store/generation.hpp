@@ -28,6 +28,7 @@
 #include "seshat/base/text.hpp"
 #include "seshat/cluster/state_machine.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/format/row_keys.hpp"
 #include "seshat/store/map.hpp"
 #include "seshat/store/options.hpp"
 #include "seshat/store/write_buffer.hpp"
@@ -42,7 +43,8 @@ class StoreGeneration {
                   StoreMap::OnDamage on_damage)
       : db_(db),
         family_(family),
-        cache_(row_cache_size_bytes, kDataStateKey),
+        // Only scans read the expiry index.
+        cache_(row_cache_size_bytes, kDataStateKey, {kExpiryPrefix, kNumberedExpiryPrefix}),
         in_memory_(buffer_, cache_, StoreMap(db, family, ReadFrom::kMemory)),
         cached_(buffer_, cache_, StoreMap(db, family, without_waiting, on_damage)),
         on_disk_(buffer_, cache_, StoreMap(db, family, ReadFrom::kDisk, std::move(on_damage))) {}

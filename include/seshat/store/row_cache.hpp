@@ -131,9 +131,13 @@ class CachedRows {
 
 class RowCache {
  public:
-  // 0: caches nothing. Other rows never displace the one with `kept_key`.
-  explicit RowCache(std::size_t limit_bytes, std::string_view kept_key = {})
-      : kept_key_(kept_key), share_bytes_(limit_bytes / kShards) {}
+  // 0: caches nothing. Other rows never displace the one with `kept_key`. Rows whose keys begin with one of
+  // the bytes of `skipped_prefixes` are never cached.
+  explicit RowCache(std::size_t limit_bytes, std::string_view kept_key = {},
+                    std::string skipped_prefixes = {})
+      : kept_key_(kept_key),
+        skipped_prefixes_(std::move(skipped_prefixes)),
+        share_bytes_(limit_bytes / kShards) {}
 
   // False: the row is not cached.
   [[nodiscard]] bool get(std::string_view key, std::string& value) {
@@ -158,7 +162,7 @@ class RowCache {
   [[nodiscard]] std::uint64_t version() const { return version_; }
   // Adds a row that was read from RocksDB; the read started at `version`.
   void keep(std::string_view key, std::string_view value, std::uint64_t version) {
-    if (!fits(key.size() + value.size())) return;
+    if (!fits(key.size() + value.size()) || is_skipped(key)) return;
     const std::uint64_t hash = RowTable::hash_of(key);
     Shard& shard = shard_of(hash);
     CachedRows forgotten;
@@ -173,6 +177,7 @@ class RowCache {
     ++version_;
     if (share_bytes_ == 0) return;
     for (const RowTable::Row& row : rows) {
+      if (is_skipped(row.key())) continue;
       const std::uint64_t hash = RowTable::hash_of(row.key());
       Shard& shard = shard_of(hash);
       CachedRows forgotten;
@@ -213,6 +218,9 @@ class RowCache {
   // Uses other bits of the hash than those that select a slot or form the tag.
   [[nodiscard]] Shard& shard_of(std::uint64_t hash) { return shards_[(hash >> 24) % kShards]; }
   [[nodiscard]] bool fits(std::size_t size_bytes) const { return size_bytes <= share_bytes_ / 8; }
+  [[nodiscard]] bool is_skipped(std::string_view key) const {
+    return !key.empty() && skipped_prefixes_.find(key.front()) != std::string::npos;
+  }
   // The shard's lock is held. Rows to drop are moved to `forgotten`, to be freed after unlocking.
   void put(Shard& shard, std::uint64_t hash, std::string_view key, std::string_view value,
            CachedRows& forgotten) {
@@ -243,6 +251,7 @@ class RowCache {
   }
 
   const std::string kept_key_;
+  const std::string skipped_prefixes_;
   std::atomic<std::size_t> share_bytes_;  // for one shard
   std::atomic<std::uint64_t> version_{0};
   std::atomic<bool> is_full_{false};  // it has dropped rows to make room

@@ -50,6 +50,15 @@ TEST_CASE("what was read or written is found", "[row_cache]") {
   CHECK(read(cache, "read") == "3");
 }
 
+TEST_CASE("rows with a skipped prefix take no room", "[row_cache]") {
+  RowCache cache(kRoom, {}, "xy");
+  cache.keep("x1", "1", cache.version());
+  write(cache, "y1", "2");
+  CHECK(cache.size_bytes() == 0);
+  write(cache, "ax", "3");
+  CHECK(read(cache, "ax") == "3");
+}
+
 TEST_CASE("of what was erased nothing is known, until it is there again", "[row_cache]") {
   RowCache cache(kRoom);
   erase(cache, "k");
