@@ -394,7 +394,7 @@ class Forwarding {
   AskedMap asked_reads_;
   std::map<std::pair<NodeId, GroupId>, std::size_t> asked_count_;
   std::map<std::pair<NodeId, GroupId>, RemoteReads> remote_reads_;
-  std::map<GroupId, std::deque<Delayed>> delayed_;  // none is empty
+  std::map<GroupId, std::deque<Delayed>> delayed_;  // empty queues are erased
   std::size_t delayed_bytes_ = 0;
 };
 
