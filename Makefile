@@ -333,11 +333,11 @@ $(B)/portable/%.o: %.cpp $(B)/flags | $(GEN_HDRS)
 	$(object)
 $(B)/portable_tests: $(MAIN_O) $(PORTABLE_O) $(B)/link-flags
 	$(link) $(CATCH_LIBS) $(LINK_LIBS)
-$(B)/sim_tests: $(MAIN_O) $(call objects,$(SIM_UNITY)) $(COMMANDS_O) $(B)/link-flags
+$(B)/sim_tests: $(MAIN_O) $(call objects,$(SIM_UNITY)) $(UNITS_O) $(B)/link-flags
 	$(link) $(CATCH_LIBS) $(LINK_LIBS)
 # One program for random, replayed and shrunk runs; the fixed seeds of `make test` are tests/sim/*.cpp.
-$(B)/sim: $(call objects,$(SIM_DRIVER)) $(COMMANDS_O) $(B)/link-flags
-	$(link) $(CORE_LIBS) -pthread $(LDLIBS)
+$(B)/sim: $(call objects,$(SIM_DRIVER)) $(UNITS_O) $(B)/link-flags
+	$(link) $(LINK_LIBS)
 $(B)/sim_sql: $(call objects,$(SQL_DRIVER)) $(COMMANDS_O) $(B)/link-flags
 	$(link) $(CORE_LIBS) -pthread $(LDLIBS)
 $(B)/fuzz: $(call objects,$(filter %_target.cpp,$(FUZZ_SRCS)) $(FUZZ_DRIVER)) $(B)/link-flags

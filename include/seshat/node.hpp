@@ -30,15 +30,12 @@ class Node final : public LocalNode, private LeadershipObserver {
  public:
   // Restores the state on disk and opens the peer port. One of `callbacks` is called when drain()
   // has work. After an error, no thread is left running.
-  [[nodiscard]] static Result<std::unique_ptr<Node>> start(const Config& config,
-                                                           NodeEnvironment environment,
-                                                           const Logger& logger,
-                                                           Callbacks callbacks) {
-    std::unique_ptr<Node> node(
-        new Node(config, std::move(environment), logger, std::move(callbacks)));
-    if (Result<void> done = node->begin(); !done) return done.error();
-    return node;
-  }
+  // It is a template, so that src/units/node.cpp can compile it for the daemon and the simulator.
+  template <class = void>
+  [[nodiscard]] static Result<std::unique_ptr<LocalNode>> start(const Config& config,
+                                                                NodeEnvironment environment,
+                                                                const Logger& logger,
+                                                                Callbacks callbacks);
   ~Node() override;
   Node(const Node&) = delete;
   Node& operator=(const Node&) = delete;
@@ -164,6 +161,20 @@ class Node final : public LocalNode, private LeadershipObserver {
   ClusterVersion logged_version_ = ClusterVersion::kNewest;  // a new node logs no upgrade
   bool is_dirty_ = false;  // other nodes should get the status now
 };
+
+template <class>
+Result<std::unique_ptr<LocalNode>> Node::start(const Config& config, NodeEnvironment environment,
+                                               const Logger& logger, Callbacks callbacks) {
+  std::unique_ptr<Node> node(
+      new Node(config, std::move(environment), logger, std::move(callbacks)));
+  if (Result<void> done = node->begin(); !done) return done.error();
+  return std::unique_ptr<LocalNode>(std::move(node));
+}
+
+#ifdef SESHAT_SEPARATE_UNITS
+extern template Result<std::unique_ptr<LocalNode>> Node::start<>(const Config&, NodeEnvironment,
+                                                                 const Logger&, Callbacks);
+#endif
 
 // ---- Starting -----------------------------------------------------------------------------------
 

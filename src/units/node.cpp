@@ -7,6 +7,8 @@ namespace seshat {
 template Result<std::unique_ptr<LocalNode>> open_node<>(const Config&, const PeerSecurity&,
                                                         const Logger&, LocalNode::Callbacks,
                                                         std::string);
+template Result<std::unique_ptr<LocalNode>> Node::start<>(const Config&, NodeEnvironment,
+                                                          const Logger&, Callbacks);
 // Other units call these without seeing their bodies, so this one must keep a copy.
 [[gnu::used]] static constexpr std::pair kSharedFunctions(&kv::apply_command, &kv::keys_of);
 }  // namespace seshat

@@ -88,7 +88,7 @@ class Process {
 
   // ---- for the checks
   [[nodiscard]] NodeId id() const { return machine_.id; }
-  [[nodiscard]] const Node& node() const { return *node_; }
+  [[nodiscard]] Node& node() const { return static_cast<Node&>(*node_); }
   [[nodiscard]] const raft::Raft& raft(GroupId group) const { return watch_.raft(group); }
   // If the run is recorded: the state of its groups.
   void record_state();
@@ -123,8 +123,8 @@ class Process {
   Random shortage_;
   Config config_;
   NodeWatch watch_;
-  std::optional<EventWriter> events_;  // if the run is recorded
-  std::unique_ptr<Node> node_;
+  std::optional<EventWriter> events_;    // if the run is recorded
+  std::unique_ptr<LocalNode> node_;      // direct calls would make this unit compile Node again
   SimulatedStorage* storage_ = nullptr;  // the node owns it
   SimulatedNetwork* network_ = nullptr;  // and this
   std::optional<WatchedStore> store_;
@@ -205,15 +205,15 @@ inline NodeEnvironment Process::environment() {
 
 inline Result<void> Process::start() {
   const auto wake = [this] { this->wake(); };
-  Result<std::unique_ptr<Node>> node =
+  Result<std::unique_ptr<LocalNode>> started =
       Node::start(config_, environment(), logger(), {.wake = wake, .run_loop = wake});
-  if (!node) return node.error();
-  node_ = *std::move(node);
+  if (!started) return started.error();
+  node_ = *std::move(started);
   store_.emplace(node_->store(), watch_);
-  requests_.emplace(*node_, machine_.disk, *store_);
+  requests_.emplace(node(), machine_.disk, *store_);
   sessions_.emplace(environment_.world, *store_);
   node_->set_remote_reader(&sessions_->remote_reader());
-  watch_.started(*node_);
+  watch_.started(node());
   if (Recording* recording = environment_.world.recording()) begin_recording(*recording);
   schedule_tick(0);
   this->wake();
@@ -286,7 +286,7 @@ inline void Process::flush() {
   if (sessions_->serve_blocked()) wake();
   if (!environment_.checks.leaves_to_others(machine_.id) && node_->store().routing().is_known()) {
     for (const GroupId shard : node_->store().routing().shards()) {
-      cached_values_[shard].look(*node_, shard, machine_.disk.written().groups.at(shard));
+      cached_values_[shard].look(node(), shard, machine_.disk.written().groups.at(shard));
     }
   }
   wait_for_more();

@@ -85,10 +85,7 @@ Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSec
                           events);
     };
   }
-  Result<std::unique_ptr<Node>> node =
-      Node::start(config, std::move(environment), logger, std::move(callbacks));
-  if (!node) return node.error();
-  return std::unique_ptr<LocalNode>(*std::move(node));
+  return Node::start(config, std::move(environment), logger, std::move(callbacks));
 }
 
 }  // namespace seshat
