@@ -21,7 +21,7 @@
 #include "linearizability/commands.hpp"
 #include "seshat/format/shard_map.hpp"
 #include "seshat/resp.hpp"
-#include "seshat/script.hpp"
+#include "seshat/script/availability.hpp"
 #include "sim/queues.hpp"
 #include "sim/retrying_clients.hpp"
 #include "sim/world.hpp"

@@ -25,7 +25,7 @@
 
 #include "linearizability/commands.hpp"
 #include "seshat/resp.hpp"
-#include "seshat/script.hpp"
+#include "seshat/script/availability.hpp"
 #include "sim/retrying_clients.hpp"
 #include "sim/world.hpp"
 

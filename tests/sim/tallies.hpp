@@ -24,7 +24,7 @@
 #include <vector>
 
 #include "seshat/resp.hpp"
-#include "seshat/script.hpp"
+#include "seshat/script/availability.hpp"
 #include "sim/queues.hpp"
 #include "sim/retrying_clients.hpp"
 #include "sim/world.hpp"

@@ -26,7 +26,7 @@
 #include "seshat/base/glob.hpp"
 #include "seshat/base/keyed_hash.hpp"
 #include "seshat/base/ordered_map.hpp"
-#include "seshat/script.hpp"
+#include "seshat/script/library_function.hpp"
 
 namespace seshat {
 

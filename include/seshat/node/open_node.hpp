@@ -17,7 +17,7 @@
 #include "seshat/node.hpp"
 #include "seshat/node/environment.hpp"
 #include "seshat/node/local_node.hpp"
-#include "seshat/script.hpp"
+#include "seshat/script/availability.hpp"
 
 namespace seshat {
 

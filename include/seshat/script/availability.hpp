@@ -1,0 +1,36 @@
+// seshat/script/availability.hpp - whether this program can run scripts. It does not include Lua.
+//
+// Threads: any.
+#ifndef SESHAT_SCRIPT_AVAILABILITY_HPP
+#define SESHAT_SCRIPT_AVAILABILITY_HPP
+
+#include <cstddef>
+#include <string_view>
+
+#include "seshat/script/arena.hpp"
+
+namespace seshat::script {
+
+#ifdef SESHAT_WITH_LUA
+inline constexpr bool kIsAvailable = true;
+#else
+inline constexpr bool kIsAvailable = false;
+#endif
+
+inline constexpr std::string_view kNotAvailable =
+    "ERR this program was built without Lua, so it can't run scripts; `make help` says how to "
+    "build it with Lua";
+
+// Keeps address space for this many threads that run scripts. A node that could not run a script
+// would have to stop, so it finds out at its start. Returns false if the system refuses.
+[[nodiscard]] inline bool reserve_threads([[maybe_unused]] std::size_t count) {
+#ifdef SESHAT_WITH_LUA
+  return Arena::reserve(count);
+#else
+  return true;
+#endif
+}
+
+}  // namespace seshat::script
+
+#endif  // SESHAT_SCRIPT_AVAILABILITY_HPP
