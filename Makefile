@@ -174,7 +174,8 @@ LAZY_GC    := $(if $(CLANG)$(LIMITED),,$(if $(AMPLE),--param ggc-min-heapsize=15
 objects  = $(patsubst %,$(B)/%.o,$(basename $(1)))
 PROTO_HDR := $(GEN)/seshat/format/proto.hpp
 RAFT_PAGE := $(GEN)/seshat/admin/page
-GEN_HDRS := $(PROTO_HDR) $(RAFT_PAGE).hpp $(OWN_LUA)
+RAFT_TYPES := $(GEN)/raft_types.inc
+GEN_HDRS := $(PROTO_HDR) $(RAFT_TYPES) $(RAFT_PAGE).hpp $(OWN_LUA)
 MAIN_O  := $(call objects,$(CATCH_MAIN))
 UNITS_O    := $(call objects,$(UNITS))
 COMMANDS_O := $(filter %_commands.o,$(UNITS_O))  # these need neither RocksDB nor gRPC
@@ -272,7 +273,7 @@ $(B)/%.o: %.cpp $(B)/flags | $(GEN_HDRS)
 # Test programs contain the objects of src/units/, so they compile only what they test themselves. They
 # compile in two thirds of the time with -Og. The simulator has to be fast, too: with -O1, it needs a tenth more
 # time to run and a quarter less to compile than with -O2.
-SEPARATE := -DSESHAT_SEPARATE_UNITS
+SEPARATE := -DSESHAT_SEPARATE_UNITS -DSESHAT_EXTRACTED_RAFT_TYPES
 OG       := -Og
 $(call objects,$(UNITY_SRCS) $(CLUSTER_UNITY)) $(B)/tests/unit/%.o: private EXTRA := $(SEPARATE) $(OG)
 $(call objects,$(SIM_UNITY) $(SIM_DRIVER) $(SQL_DRIVER)): private EXTRA := $(SEPARATE) -O1
@@ -285,10 +286,15 @@ $(B)/src/%.o: private EXTRA := $(SEPARATE)
 $(QUICK_O): private EXTRA := $(SEPARATE) -O1
 $(B)/src/main.o: private EXTRA := $(SEPARATE) $(OG)
 
+# Writes its input to the target, but keeps the date of a target that has not changed.
+update = { mkdir -p $(@D); new=$@.$$$$; cat > $$new; if cmp -s $$new $@; then rm $$new; else mv $$new $@; fi; }
+
 $(GEN)/unity/%.cpp: FORCE
-	@mkdir -p $(@D)
-	@new=$@.$$$$; printf '#include "%s"\n' $(TESTS_$*:tests/%=%) > $$new; \
-	if cmp -s $$new $@; then rm $$new; else mv $$new $@; fi
+	@printf '#include "%s"\n' $(TESTS_$*:tests/%=%) | $(update)
+
+# See include/seshat/format/raft_types.hpp.
+$(RAFT_TYPES): include/seshat/raft.hpp
+	@{ echo '#line 1 "$<"'; sed 's/.*SESHAT_RAFT_HPP//; /^#endif.*SESHAT_RAFT_TYPES/q' $<; echo '}'; } | $(update)
 
 $(PROTO_HDR): proto/seshat.proto proto/seshat.options scripts/build-proto
 	@mkdir -p $(@D)

@@ -64,6 +64,7 @@
 #include "seshat/base/work_pool.hpp"
 #include "seshat/config/file_shares.hpp"
 #include "seshat/config/keys.hpp"
+#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
 #include "seshat/peer/call.hpp"
@@ -73,7 +74,6 @@
 #include "seshat/peer/network.hpp"
 #include "seshat/peer/snapshot_sender.hpp"
 #include "seshat/peer/stream.hpp"
-#include "seshat/raft.hpp"
 
 namespace seshat {
 

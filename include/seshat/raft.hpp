@@ -70,6 +70,9 @@
 
 namespace seshat::raft {
 
+#ifndef SESHAT_RAFT_TYPES  // Seshat's own build also includes this part alone
+#define SESHAT_RAFT_TYPES
+
 // ---- The paper's numbers, as types that cannot be mixed up --------------------------------------
 
 template <class Tag>
@@ -113,7 +116,9 @@ struct Configuration {
     return std::find(voters.begin(), voters.end(), id) != voters.end() ||
            std::find(outgoing.begin(), outgoing.end(), id) != outgoing.end();
   }
-  [[nodiscard]] bool has(NodeId id) const;  // voter or learner
+  [[nodiscard]] bool has(NodeId id) const {  // as a voter or a learner
+    return is_voter(id) || std::find(learners.begin(), learners.end(), id) != learners.end();
+  }
 
   friend bool operator==(const Configuration&, const Configuration&) = default;
 };
@@ -307,7 +312,20 @@ struct Ready {
 
 enum class Role : std::uint8_t { kFollower, kPreCandidate, kCandidate, kLeader };
 
-[[nodiscard]] std::string_view role_name(Role role);  // for log lines and INFO
+// Returns the name for log lines and INFO.
+[[nodiscard]] inline std::string_view role_name(Role role) {
+  switch (role) {
+    case Role::kFollower:
+      return "follower";
+    case Role::kPreCandidate:
+      return "pre-candidate";
+    case Role::kCandidate:
+      return "candidate";
+    case Role::kLeader:
+      return "leader";
+  }
+  return "unknown";
+}
 
 enum class ProposeStatus : std::uint8_t {
   kAccepted,      // in this leader's log; it may still fail to commit
@@ -335,11 +353,39 @@ struct PeerStatus {
 
 // nullopt if the state is consistent, else a description of the problem (a gap in the log, a
 // decreasing term, an applied index beyond the log).
-[[nodiscard]] std::optional<std::string> check_restored(const Restored& restored);
+[[nodiscard]] inline std::optional<std::string> check_restored(const Restored& restored) {
+  Term term = restored.base_term;
+  Index index = restored.base_index;
+  for (const Entry& entry : restored.entries) {
+    const std::string at = std::to_string(entry.index.value);
+    if (entry.index != ++index) return "the log has a hole before entry " + at;
+    if (entry.term < term) return "the term falls at log entry " + at;
+    term = entry.term;
+  }
+  if (restored.applied_index > index) {
+    return "the state machine has applied entry " + std::to_string(restored.applied_index.value) +
+           ", but the log ends at " + std::to_string(index.value);
+  }
+  if (restored.applied_index < restored.base_index) {
+    return "the log begins after the last applied entry, " +
+           std::to_string(restored.applied_index.value);
+  }
+  if (term > restored.hard_state.term) return "the log has a term above the saved one";
+  return std::nullopt;
+}
 
 // Reports a broken invariant and ends the process: its state can't be trusted any more.
-[[noreturn]] void broken_invariant(const char* what);
-void require(bool holds, const char* what);
+[[noreturn]] inline void broken_invariant(const char* what) {
+  std::fprintf(stderr, "seshat: broken invariant: %s; stopping to protect the data\n", what);
+  std::fflush(stderr);
+  std::abort();
+}
+
+inline void require(bool holds, const char* what) {
+  if (!holds) broken_invariant(what);
+}
+
+#endif  // SESHAT_RAFT_TYPES
 
 // ---- The in-memory part of the log --------------------------------------------------------------
 
@@ -842,55 +888,6 @@ class Raft {
 // =================================================================================================
 // Bodies
 // =================================================================================================
-
-[[noreturn]] inline void broken_invariant(const char* what) {
-  std::fprintf(stderr, "seshat: broken invariant: %s; stopping to protect the data\n", what);
-  std::fflush(stderr);
-  std::abort();
-}
-
-inline void require(bool holds, const char* what) {
-  if (!holds) broken_invariant(what);
-}
-
-inline std::string_view role_name(Role role) {
-  switch (role) {
-    case Role::kFollower:
-      return "follower";
-    case Role::kPreCandidate:
-      return "pre-candidate";
-    case Role::kCandidate:
-      return "candidate";
-    case Role::kLeader:
-      return "leader";
-  }
-  return "unknown";
-}
-
-inline bool Configuration::has(NodeId id) const {
-  return is_voter(id) || std::find(learners.begin(), learners.end(), id) != learners.end();
-}
-
-inline std::optional<std::string> check_restored(const Restored& restored) {
-  Term term = restored.base_term;
-  Index index = restored.base_index;
-  for (const Entry& entry : restored.entries) {
-    const std::string at = std::to_string(entry.index.value);
-    if (entry.index != ++index) return "the log has a hole before entry " + at;
-    if (entry.term < term) return "the term falls at log entry " + at;
-    term = entry.term;
-  }
-  if (restored.applied_index > index) {
-    return "the state machine has applied entry " + std::to_string(restored.applied_index.value) +
-           ", but the log ends at " + std::to_string(index.value);
-  }
-  if (restored.applied_index < restored.base_index) {
-    return "the log begins after the last applied entry, " +
-           std::to_string(restored.applied_index.value);
-  }
-  if (term > restored.hard_state.term) return "the log has a term above the saved one";
-  return std::nullopt;
-}
 
 // ---- Log ----------------------------------------------------------------------------------------
 

@@ -9,7 +9,7 @@
 #include <map>
 #include <utility>
 
-#include "seshat/cluster/replica.hpp"
+#include "seshat/cluster/replica_io.hpp"
 
 namespace seshat {
 

@@ -32,9 +32,9 @@
 #include <utility>
 
 #include "seshat/base/hash.hpp"
+#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
-#include "seshat/raft.hpp"
 
 namespace seshat {
 

@@ -12,7 +12,7 @@
 #include <vector>
 
 #include "seshat/base/ordered_map.hpp"
-#include "seshat/cluster/replica.hpp"
+#include "seshat/cluster/replica_io.hpp"
 #include "seshat/format/codec.hpp"
 
 namespace seshat {

@@ -36,9 +36,9 @@
 #include "seshat/base/result.hpp"
 #include "seshat/format/fields.hpp"
 #include "seshat/format/protobuf.hpp"
+#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
-#include "seshat/raft.hpp"
 
 namespace seshat::codec {
 

@@ -32,7 +32,7 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/cluster/replica.hpp"
+#include "seshat/cluster/replica_io.hpp"
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/shards/guard.hpp"
 

@@ -30,6 +30,7 @@
 #include "seshat/collections/hash.hpp"
 #include "seshat/collections/page_rows.hpp"
 #include "seshat/format/codec.hpp"
+#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/row_keys.hpp"
 #include "seshat/kv/applied_reports.hpp"
@@ -37,7 +38,6 @@
 #include "seshat/kv/key_events.hpp"
 #include "seshat/kv/key_uses.hpp"
 #include "seshat/kv/values.hpp"
-#include "seshat/raft.hpp"
 #include "seshat/slots.hpp"
 
 namespace seshat {

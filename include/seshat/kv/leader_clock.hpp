@@ -17,7 +17,7 @@
 #include <utility>
 
 #include "seshat/base/clock.hpp"
-#include "seshat/raft.hpp"
+#include "seshat/format/raft_types.hpp"
 
 namespace seshat {
 

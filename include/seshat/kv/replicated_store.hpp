@@ -16,7 +16,7 @@
 
 #include "seshat/backup/record.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/cluster/replica.hpp"
+#include "seshat/cluster/replica_io.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
 #include "seshat/kv/applied_reports.hpp"

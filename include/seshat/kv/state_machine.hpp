@@ -31,8 +31,9 @@
 
 #include "seshat/base/ordered_map.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/cluster/replica.hpp"
+#include "seshat/cluster/replica_io.hpp"
 #include "seshat/format/codec.hpp"
+#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/apply.hpp"
@@ -45,7 +46,6 @@
 #include "seshat/kv/state_digests.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "seshat/kv/users.hpp"
-#include "seshat/raft.hpp"
 #include "seshat/resp.hpp"
 
 namespace seshat {

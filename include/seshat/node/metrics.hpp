@@ -2,7 +2,7 @@
 //
 // The event loop fills in a NodeMetrics (node/info.hpp). Other threads may then read it.
 //
-// Threads: plain data. Needs: base/histogram.hpp, raft.hpp, store/storage.hpp.
+// Threads: plain data.
 #ifndef SESHAT_NODE_METRICS_HPP
 #define SESHAT_NODE_METRICS_HPP
 
@@ -16,8 +16,8 @@
 
 #include "seshat/base/histogram.hpp"
 #include "seshat/cluster/topology.hpp"
-#include "seshat/raft.hpp"
-#include "seshat/store/storage.hpp"
+#include "seshat/format/raft_types.hpp"
+#include "seshat/store/stats.hpp"
 
 namespace seshat {
 

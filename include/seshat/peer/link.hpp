@@ -37,9 +37,9 @@
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/snapshot_io.hpp"
 #include "seshat/config/peer_security.hpp"
+#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
-#include "seshat/raft.hpp"
 
 namespace seshat::peer_detail {
 

@@ -27,6 +27,7 @@
 
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
+#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/peer/call.hpp"
 #include "seshat/peer/credentials.hpp"
@@ -37,7 +38,6 @@
 #include "seshat/peer/snapshot_receiver.hpp"
 #include "seshat/peer/stream.hpp"
 #include "seshat/peer/stripes.hpp"
-#include "seshat/raft.hpp"
 
 namespace seshat::peer_detail {
 

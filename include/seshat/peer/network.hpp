@@ -21,7 +21,7 @@
 
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/cluster/replica.hpp"
+#include "seshat/cluster/replica_io.hpp"
 #include "seshat/cluster/snapshot_io.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/config/peer_security.hpp"

@@ -55,6 +55,7 @@
 #include "seshat/base/result.hpp"
 #include "seshat/base/work_pool.hpp"
 #include "seshat/config/peer_security.hpp"
+#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
 #include "seshat/peer/codec.hpp"
@@ -62,7 +63,6 @@
 #include "seshat/peer/link.hpp"
 #include "seshat/peer/reactor.hpp"
 #include "seshat/peer/stripes.hpp"
-#include "seshat/raft.hpp"
 
 namespace seshat {
 

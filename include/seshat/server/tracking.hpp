@@ -29,9 +29,9 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/applied_reports.hpp"
-#include "seshat/raft.hpp"
 #include "seshat/resp.hpp"
 
 namespace seshat {

@@ -14,8 +14,8 @@
 #include <vector>
 
 #include "seshat/base/result.hpp"
+#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/raft.hpp"
 #include "seshat/sql/wal_log.hpp"
 
 namespace seshat::sql {

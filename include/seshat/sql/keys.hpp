@@ -14,7 +14,7 @@
 #include <vector>
 
 #include "seshat/base/result.hpp"
-#include "seshat/raft.hpp"
+#include "seshat/format/raft_types.hpp"
 
 namespace seshat::sql {
 

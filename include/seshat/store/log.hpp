@@ -40,7 +40,7 @@
 
 #include "seshat/base/result.hpp"
 #include "seshat/format/codec.hpp"
-#include "seshat/raft.hpp"
+#include "seshat/format/raft_types.hpp"
 #include "seshat/store/compaction.hpp"
 
 namespace seshat::store_detail {

@@ -21,7 +21,7 @@
 #include <string>
 
 #include "seshat/base/crypto.hpp"
-#include "seshat/cluster/replica.hpp"
+#include "seshat/cluster/replica_io.hpp"
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/script_store.hpp"
 #include "seshat/kv/shards/guard_writer.hpp"

@@ -15,7 +15,7 @@
 #include <algorithm>
 #include <string>
 
-#include "seshat/cluster/replica.hpp"
+#include "seshat/cluster/replica_io.hpp"
 #include "seshat/kv/shards/guard_writer.hpp"
 #include "seshat/kv/shards/moved_rows.hpp"
 

@@ -19,7 +19,7 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/cluster/replica.hpp"
+#include "seshat/cluster/replica_io.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/kv/command.hpp"

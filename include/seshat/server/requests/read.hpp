@@ -24,7 +24,7 @@
 #include <vector>
 
 #include "seshat/base/budget.hpp"
-#include "seshat/cluster/replica.hpp"
+#include "seshat/cluster/replica_io.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv.hpp"

@@ -17,7 +17,7 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/cluster/replica.hpp"
+#include "seshat/cluster/replica_io.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/kv/replicated_store.hpp"

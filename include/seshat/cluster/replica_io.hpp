@@ -1,0 +1,156 @@
+// seshat/cluster/replica_io.hpp - the interfaces between a Replica (cluster/replica.hpp) and the
+// disk, the network, the state machine and the requests of clients.
+//
+// Threads: the owner of the replica makes every call.
+#ifndef SESHAT_CLUSTER_REPLICA_IO_HPP
+#define SESHAT_CLUSTER_REPLICA_IO_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "seshat/cluster/raft_events.hpp"
+#include "seshat/format/raft_types.hpp"
+#include "seshat/format/records.hpp"
+
+namespace seshat {
+
+// ---- What a replica needs -----------------------------------------------------------------------
+
+class LogStore {
+ public:
+  virtual ~LogStore() = default;
+  // Makes `write` durable. Replica::on_synced(write.id) follows. The writes of a group keep their
+  // order.
+  virtual void append(GroupId group, raft::Write write) = 0;
+  // Reads entries that are no longer in memory. Replica::on_fetched follows.
+  virtual void fetch(GroupId group, raft::Fetch fetch) = 0;
+};
+
+class Transport {
+ public:
+  virtual ~Transport() = default;
+  // Sends the message soon, or loses it: Raft repeats what matters. Never blocks.
+  virtual void send(GroupId group, raft::Message message) = 0;
+};
+
+class SnapshotSender {
+ public:
+  virtual ~SnapshotSender() = default;
+  // Sends `peer` a snapshot of the group, as soon as there is one. Replica::on_sending_snapshot and
+  // on_snapshot_ended follow.
+  virtual void send_snapshot(GroupId group, NodeId peer) = 0;
+};
+
+// The result of applying one entry. Nodes send each other these numbers: never change them.
+struct Outcome {
+  enum class Kind : std::uint8_t {
+    kOk = 0,
+    kInteger = 1,
+    kReply = 2,     // `reply`, in RESP3. For a transaction: the replies to all its commands
+    kNone = 3,      // a transaction was not executed, because a watched key has changed
+    kTooLarge = 4,  // a transaction was not executed, because it would have exceeded its limit
+    // Nothing was done, because a key is locked or has moved (kv/shards/guard.hpp). `reply` is the
+    // operation, and `integer` the index of its entry, if it had one.
+    kRetry = 5,
+  };
+  static constexpr std::int64_t kOutOfSteps = 1;  // `integer` of kTooLarge; 0: another limit
+  static constexpr std::int64_t kOutOfDisk = 2;   // the same
+
+  Kind kind = Kind::kOk;
+  std::int64_t integer = 0;  // with kReply: the index of the entry, if a script has published
+  std::string reply = {};
+  bool was_slow = false;    // other entries had to wait for this one
+  std::string called = {};  // see kv/called_commands.hpp
+
+  friend bool operator==(const Outcome&, const Outcome&) = default;
+};
+
+// The entries whose Outcome a client waits for. Replies to other entries need not be produced.
+struct AwaitedEntries {
+  Index from = {};                 // the first one
+  std::vector<Index> except = {};  // in order
+
+  [[nodiscard]] bool includes(Index index) const {
+    return index >= from && !std::binary_search(except.begin(), except.end(), index);
+  }
+};
+
+class Applier {
+ public:
+  virtual ~Applier() = default;
+  // Applies these entries in order, or only the first of them. Replica::on_applied follows with an
+  // Outcome for each entry that was applied. The replica passes the remaining entries again.
+  virtual void apply(GroupId group, std::vector<raft::Entry> entries, AwaitedEntries awaited) = 0;
+  // Applies all of them at once if that takes little time and no disk access. nullopt: nothing was
+  // done.
+  [[nodiscard]] virtual std::optional<std::vector<Outcome>> apply_now(
+      GroupId /*group*/, const std::vector<raft::Entry>& /*entries*/,
+      const AwaitedEntries& /*awaited*/) {
+    return std::nullopt;
+  }
+};
+
+// ---- Waiting requests ---------------------------------------------------------------------------
+
+// Why a request was not served. Nodes send each other these numbers (cluster/forwarding.hpp): never
+// change them.
+enum class Refusal : std::uint8_t {
+  kNotLeader = 1,        // nothing was appended: another node leads, or an election is under way
+  kNoQuorum = 2,         // nothing was appended: a majority of the group is out of reach
+  kLogFull = 3,          // nothing was appended: the log in memory is full
+  kStorage = 4,          // nothing was appended: the disk has failed, and this node is stopping
+  kTimeout = 5,          // not committed in time; the write may still take effect
+  kUnknown = 6,          // leadership, disk or connection was lost; the write may still take effect
+  kBusy = 7,             // nothing was appended: too many requests wait for the leader's answer
+  kReplyTooLarge = 8,    // it was executed, but the leader's answer is too large to be sent
+  kRequestTooLarge = 9,  // nothing was appended: too large to be sent to the leader
+  kRetry = 10,           // nothing was done: a key is locked, or has moved
+};
+
+[[nodiscard]] constexpr bool leaves_outcome_open(Refusal refusal) {
+  return refusal == Refusal::kUnknown || refusal == Refusal::kTimeout;
+}
+
+// Receives the result of one request. Exactly one of done(), readable() and failed() is called,
+// once, perhaps before propose() or read() returns. That call may propose and read again. The
+// object must live until then.
+class Waiter {
+ public:
+  virtual void done(const Outcome& outcome) = 0;  // a proposal was committed and applied
+  virtual void readable() = 0;                    // a read may look at the state machine now
+  virtual void failed(Refusal refusal) = 0;
+  // False: the reply in done() is not needed, because the client is gone.
+  [[nodiscard]] virtual bool wants_reply() const { return true; }
+  // The client has asked which nodes exist, so it follows MOVED (client.on_follower = "auto").
+  [[nodiscard]] virtual bool follows_moved() const { return false; }
+  // A follower forwards this request, whatever client.on_follower says.
+  [[nodiscard]] virtual bool is_forwarded() const { return false; }
+  // The trace of the request. Called only while a RaftListener is listening.
+  [[nodiscard]] virtual Traced traced() const { return {}; }
+
+ protected:
+  ~Waiter() = default;
+};
+
+// Who leads a group, as far as one node knows.
+struct Leadership {
+  NodeId leader;  // 0: unknown
+  Term term;
+  bool lacks_quorum = false;  // see Replica::lacks_quorum
+
+  friend bool operator==(const Leadership&, const Leadership&) = default;
+};
+
+// pump() calls it when the leader has changed.
+class LeadershipObserver {
+ public:
+  virtual ~LeadershipObserver() = default;
+  virtual void leadership_changed(GroupId group) = 0;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_CLUSTER_REPLICA_IO_HPP

@@ -1,0 +1,53 @@
+// seshat/store/stats.hpp - what a storage counts and measures.
+//
+// Threads: plain data.
+#ifndef SESHAT_STORE_STATS_HPP
+#define SESHAT_STORE_STATS_HPP
+
+#include <cstdint>
+
+#include "seshat/base/histogram.hpp"
+
+namespace seshat {
+
+// Measured once a second.
+struct StoreMeasurements {
+  std::uint64_t size_bytes = 0;       // tables on disk, and data in memory that will become tables
+  std::uint64_t free_disk_bytes = 0;  // of the file system
+  // Of the states; estimates (store/dead_bytes.hpp)
+  std::uint64_t live_bytes = 0;
+  std::uint64_t dead_bytes = 0;
+  // Memory in use
+  std::uint64_t row_cache_bytes = 0;
+  std::uint64_t block_cache_bytes = 0;
+  std::uint64_t write_buffers_bytes = 0;
+  std::uint64_t write_behind_bytes = 0;
+  // Of RocksDB
+  std::uint64_t compactions = 0;
+  std::uint64_t stalled_us = 0;    // how long writes had to wait for compactions
+  std::uint64_t skipped_rows = 0;  // deleted or overwritten rows that scans have stepped over
+  std::uint64_t block_cache_hits = 0;
+  std::uint64_t block_cache_misses = 0;
+};
+
+struct StoreStats : StoreMeasurements {
+  std::uint64_t unsynced_age_ms = 0;  // age of the oldest write that is not durable
+  std::uint64_t batches = 0;          // of log writes
+  std::uint64_t syncs = 0;            // of these batches
+  std::uint64_t written_rows = 0;     // changed rows written to RocksDB
+  std::uint64_t delayed_us = 0;       // how long applying had to wait for compactions
+  std::uint64_t log_cuts = 0;
+  std::uint64_t reclaims = 0;  // passes that deleted log entries
+  std::uint64_t snapshots_built = 0;
+  std::uint64_t snapshots_received = 0;  // completely received
+  std::uint64_t snapshots_installed = 0;
+  std::uint64_t last_build_ms = 0;  // duration of the last build
+  // Durations: of each fsync of the log, of each batch of entries, of each snapshot.
+  Histogram sync_times;
+  Histogram apply_times;
+  Histogram build_times;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_STORE_STATS_HPP
