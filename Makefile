@@ -353,8 +353,8 @@ $(B)/cluster_tests: $(MAIN_O) $(call objects,$(CLUSTER_UNITY)) $(UNITS_O) $(B)/l
 $(B)/bench_load: $(call objects,$(BENCH_SRCS)) $(B)/link-flags
 	$(link) $(PKG_LIBS) -pthread $(LDLIBS)
 # Without debug information: callgrind needs only names, and valgrind 3.19 can't read clang's DWARF 5.
-$(B)/budget: $(call objects,$(BUDGET_SRCS)) $(COMMANDS_O) $(B)/link-flags
-	$(link) -Wl,-S $(CORE_LIBS) $(LDLIBS)
+$(B)/budget: $(call objects,$(BUDGET_SRCS)) $(UNITS_O) $(B)/link-flags
+	$(link) -Wl,-S $(LINK_LIBS)
 $(B)/one/%_test: $(MAIN_O) $(B)/tests/unit/%_test.o $(UNITS_O) $(B)/link-flags
 	@mkdir -p $(@D)
 	$(link) $(CATCH_LIBS) $(LINK_LIBS)

@@ -6,4 +6,5 @@ namespace seshat {
 template Result<std::unique_ptr<Server>> open_server<>(const Config&, const Credentials&,
                                                        const Logger&, ReloadSettings);
 template Settings load_server_settings<>(const Arguments&, const Environment&);
+template const CommandIndex& server_detail::index<>();
 }  // namespace seshat

@@ -32,13 +32,18 @@ namespace seshat {
 
 namespace server_detail {
 
-[[nodiscard]] inline const CommandIndex& index() {
+template <class = void>
+[[nodiscard]] const CommandIndex& index() {
   static const CommandIndex kIndex(
       {kv::commands(), acl_commands::kTable, admin_commands::kTable, client_commands::kTable,
        command_docs::kTable, connection_commands::kTable, info_commands::kTable,
        operator_commands::kTable, pubsub_commands::kTable, sentinel_commands::kTable});
   return kIndex;
 }
+
+#ifdef SESHAT_SEPARATE_UNITS  // src/units/server.cpp compiles the commands
+extern template const CommandIndex& index<>();
+#endif
 
 }  // namespace server_detail
 
