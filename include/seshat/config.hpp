@@ -92,6 +92,7 @@ struct CommandLine {
 
 // Reads all sources in their order. --help and --version take precedence over everything, even over
 // problems. If a flag is given twice, the last one counts.
+template <class = void>
 [[nodiscard]] CommandLine parse_command_line(const Arguments& arguments,
                                              const Environment& environment);
 
@@ -668,9 +669,14 @@ inline std::string Problem::text() const {
   return out;
 }
 
-inline CommandLine parse_command_line(const Arguments& arguments, const Environment& environment) {
+template <class>
+CommandLine parse_command_line(const Arguments& arguments, const Environment& environment) {
   return config::detail::Reader().read(arguments, environment);
 }
+
+#ifdef SESHAT_SEPARATE_UNITS  // src/units/server.cpp compiles it
+extern template CommandLine parse_command_line<>(const Arguments&, const Environment&);
+#endif
 
 inline Environment environment_of(const char* const* variables) {
   Environment environment;
