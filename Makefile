@@ -5,6 +5,7 @@
 #   make LUA=no             without Lua, and so without scripts (EVAL)
 #   make LUA_SRC=FOLDER     with Lua built from FOLDER, the unpacked lua-5.1.5.tar.gz (default: ./lua-5.1.5)
 #   make CXX=clang++        another compiler (g++ 12 or clang 14 and newer); objects in build/clang
+#   make VARIANT=optimized  with -O2 instead of -O1, as in packages
 #   make VARIANT=asan all   a daemon with the sanitizers of `make asan`; also tsan
 #   make test/store/queue   build and run tests/unit/store/queue_test.cpp alone
 #   make tidy/store/queue   clang-tidy over include/seshat/store/queue.hpp alone
@@ -101,7 +102,9 @@ CXX_VERSION := $(shell $(CXX) --version 2>/dev/null | head -n 1)
 CLANG := $(findstring clang,$(CXX_VERSION))
 B     := build/$(if $(CLANG),$(patsubst release-clang,clang,$(VARIANT)-clang),$(VARIANT))
 
-FLAGS_release := -O2
+# -O2 takes half as long again to compile; docs/performance.md says what it gains.
+FLAGS_release := -O1
+FLAGS_optimized := -O2
 # Sanitizers confuse g++ 12's -Wmaybe-uninitialized; the release build keeps it.
 SANITIZED     := -O1 -g1 -fno-omit-frame-pointer -Wno-maybe-uninitialized
 FLAGS_asan    := $(SANITIZED) -fsanitize=address,undefined -fno-sanitize-recover=all
@@ -110,7 +113,7 @@ FLAGS_tsan    := $(SANITIZED) -fsanitize=thread $(if $(CLANG),,-Wno-tsan)
 FLAGS_fuzz    := -O1 -g1 -fno-omit-frame-pointer -fsanitize=fuzzer-no-link,address,undefined \
                    -fno-sanitize-recover=all -UTOML_SHARED_LIB -UTOML_HEADER_ONLY -DTOML_HEADER_ONLY=1
 ifeq ($(FLAGS_$(VARIANT)),)
-$(error no such variant: VARIANT=$(VARIANT); there are release, asan, tsan and, by clang, fuzz)
+$(error no such variant: VARIANT=$(VARIANT); there are release, optimized, asan, tsan and, by clang, fuzz)
 endif
 
 # pkg-config takes a second (gRPC needs 100 libraries), so its output is kept in a file. Targets that build
@@ -195,10 +198,11 @@ DAEMON      := $(B)/seshat
 
 # $(call first_build,<file>,<what>,<how long>): says so if <file> has to be built for the first time.
 first_build = [ -e $(1) ] || echo "building $(2): the first time takes $(3) on two cores ..."
+install_libraries = { [ -n "$(NANOPB)" ] && $(PKG_CONFIG) --exists $(REQUIRED); } 2>/dev/null || scripts/deps.sh --build-only
 
 .PHONY: default all deps run cluster
 default:
-	@[ -e $(DAEMON) ] || { [ -n "$(NANOPB)" ] && $(PKG_CONFIG) --exists $(REQUIRED); } 2>/dev/null || scripts/deps.sh --build-only
+	@[ -e $(DAEMON) ] || $(install_libraries)
 	@$(call first_build,$(DAEMON),Seshat,3 to 4 minutes)
 	@$(MAKE) all
 
@@ -270,21 +274,19 @@ define object
 endef
 $(B)/%.o: %.cpp $(B)/flags | $(GEN_HDRS)
 	$(object)
-# Test programs contain the objects of src/units/, so they compile only what they test themselves. They
-# compile in two thirds of the time with -Og. The simulator has to be fast, too: with -O1, it needs a tenth more
-# time to run and a quarter less to compile than with -O2.
+# src/units/ compiles the parts of a node, each once and in parallel. Test programs link these objects, so they compile
+# only what they test themselves.
 SEPARATE := -DSESHAT_SEPARATE_UNITS -DSESHAT_EXTRACTED_RAFT_TYPES
-OG       := -Og
-$(call objects,$(UNITY_SRCS) $(CLUSTER_UNITY)) $(B)/tests/unit/%.o: private EXTRA := $(SEPARATE) $(OG)
-$(call objects,$(SIM_UNITY) $(SIM_DRIVER) $(SQL_DRIVER)): private EXTRA := $(SEPARATE) -O1
-$(call objects,$(BUDGET_SRCS)): private EXTRA := $(SEPARATE)
-$(MAIN_O): private EXTRA := -O0
-# src/units/ compiles the parts of a node, each once and in parallel. Requests spend most of their time in the
-# units of commands and in node.cpp. In the others, a fast build matters more than the fastest code.
-QUICK_O  := $(patsubst %,$(B)/src/%.o,units/server units/http units/network units/storage units/sql main)
+TESTS_O  := $(call objects,$(UNITY_SRCS) $(CLUSTER_UNITY) $(UNIT_SRCS))
+SIM_O    := $(call objects,$(SIM_UNITY) $(SIM_DRIVER) $(SQL_DRIVER))
+BUDGET_O := $(call objects,$(BUDGET_SRCS))
 $(B)/src/%.o: private EXTRA := $(SEPARATE)
-$(QUICK_O): private EXTRA := $(SEPARATE) -O1
-$(B)/src/main.o: private EXTRA := $(SEPARATE) $(OG)
+$(B)/src/main.o: private EXTRA := $(SEPARATE) $(if $(filter optimized,$(VARIANT)),,-Og)
+$(TESTS_O): private EXTRA := $(SEPARATE) -Og
+$(SIM_O): private EXTRA := $(SEPARATE)
+$(BUDGET_O): private EXTRA := $(SEPARATE) -O2
+$(call objects,$(BENCH_SRCS)): private EXTRA := -O2
+$(MAIN_O): private EXTRA := -O0
 
 # Writes its input to the target, but keeps the date of a target that has not changed.
 update = { mkdir -p $(@D); new=$@.$$$$; cat > $$new; if cmp -s $$new $@; then rm $$new; else mv $$new $@; fi; }
@@ -316,10 +318,10 @@ $(B)/%_shim.so: tests/cluster/%_shim.c $(B)/flags
 	@echo "  SHIM  $@"
 	@$(CXX) -x c -std=gnu11 -O2 -fPIC -shared $< -o $@ -ldl
 
-# Of a function that several objects contain, the linker keeps the first copy. Those of QUICK_O are less
-# optimised, so they come last.
+# Of a function that several objects contain, the linker keeps the first copy. So the best optimised come first.
+FIRST_O := $(BUDGET_O) $(UNITS_O)
 link = @echo "  LINK  $@"; $(CXX) $(FLAGS_$(VARIANT)) $(CXXFLAGS) $(LDFLAGS) \
-         $(filter-out $(QUICK_O),$(filter %.o,$^)) $(filter $^,$(QUICK_O)) -o $@
+         $(filter $^,$(FIRST_O)) $(filter-out $(FIRST_O),$(filter %.o,$^)) -o $@
 
 NO_LUA := this build has no Lua, and so no scripts (EVAL): install liblua5.1-0-dev, or unpack \
             https://www.lua.org/ftp/lua-5.1.5.tar.gz in this folder
@@ -391,12 +393,14 @@ $(B)/unit_tests $(B)/one/database_test $(B)/cluster_tests: $(LIBRARY_O)
 install: install-program $(B)/libseshat.a ## install program, library and headers; PREFIX=/usr/local DESTDIR=
 	@$(INSTALL) library $(B) '$(REQUIRES)' '$(NANOPB_CFLAGS) $(DEFINES)' '$(NANOPB_LIBS)'
 
-install-program: all ## install only what a machine needs to run nodes
+install-program: $(DAEMON) ## install only what a machine needs to run nodes
 	@$(INSTALL) program $(B)
 
-deb: default ## build a Debian package for this system in build/deb
+deb: ## build a Debian package for this system in build/deb; VARIANT=release builds faster
+	@$(install_libraries)
 	@rm -rf build/deb
-	@$(MAKE) install-program PREFIX=/usr DESTDIR=build/deb/root ZSH_DIR=share/zsh/vendor-completions
+	@$(MAKE) install-program PREFIX=/usr DESTDIR=build/deb/root ZSH_DIR=share/zsh/vendor-completions \
+	  $(if $(filter file,$(origin VARIANT)),VARIANT=optimized)
 	@scripts/package-deb build/deb/root $(VERSION) build/deb
 
 release: ## build the packages, the source archive and the single headers in build/dist; ARGS=--help

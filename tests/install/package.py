@@ -130,7 +130,7 @@ def debian_package_in_a_cluster(prefix, folder):
         raise Skipped("it needs root")
     folder.mkdir()
     os.environ["DPKG_DEB_COMPRESSOR_TYPE"] = "none"  # half of the time
-    run(*shlex.split(os.environ.get("MAKE", "make")), "-C", ROOT, "deb")
+    run(*shlex.split(os.environ.get("MAKE", "make")), "-C", ROOT, "deb", "VARIANT=release")
     package, = (ROOT / "build/deb").glob("*.deb")
     with Machine(folder) as machine:
         shutil.copy(older(package, folder / "older"), machine.path("/old.deb"))

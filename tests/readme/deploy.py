@@ -9,7 +9,7 @@ from reader import reading
 SETTINGS = "/etc/seshat/seshat.toml"
 PASSWORD = "for-clients"
 REDIS_CLI = f"redis-cli --no-auth-warning -a {PASSWORD}"
-FAST_PACKAGES = {"DPKG_DEB_COMPRESSOR_TYPE": "none"}
+FAST_PACKAGES = {"DPKG_DEB_COMPRESSOR_TYPE": "none", "VARIANT": "release"}
 
 
 def follow(text, folder, report):
