@@ -5,6 +5,7 @@
 #   make LUA=no             without Lua, and so without scripts (EVAL)
 #   make LUA_SRC=FOLDER     with Lua built from FOLDER, the unpacked lua-5.1.5.tar.gz (default: ./lua-5.1.5)
 #   make CXX=clang++        another compiler (g++ 12 or clang 14 and newer); objects in build/clang
+#   make CCACHE=            without ccache, which is used if it is installed
 #   make VARIANT=optimized  with -O2 instead of -O1, as in packages
 #   make VARIANT=asan all   a daemon with the sanitizers of `make asan`; also tsan
 #   make test/store/queue   build and run tests/unit/store/queue_test.cpp alone
@@ -49,6 +50,7 @@ CLANGXX      ?= $(shell command -v clang++ || true)
 CLANG_FORMAT ?= $(shell command -v clang-format-19 || echo clang-format)
 CLANG_TIDY   ?= clang-tidy
 PKG_CONFIG   ?= pkg-config
+CCACHE       ?= $(shell command -v ccache || true)
 
 # ---- Sources -------------------------------------------------------------------------------------
 
@@ -93,7 +95,7 @@ SHIM_SRCS     := $(sort $(wildcard tests/cluster/*_shim.c))
 CATCH_MAIN    := $(wildcard tests/support/main.cpp)
 CXX_SRCS      := $(DAEMON_SRCS) $(LIBRARY_SRCS) $(CATCH_MAIN) $(UNITY_SRCS) $(SIM_UNITY) $(SIM_DRIVER) \
                    $(SQL_DRIVER) $(FUZZ_DRIVER) $(CLUSTER_UNITY) $(BENCH_SRCS) $(BUDGET_SRCS)
-FORMAT_SRCS   := $(HEADERS) $(sort $(wildcard src/*.cpp src/*/*.cpp docs/examples/*.cpp docs/learn/lab/*.?pp tests/*/*.cpp tests/*/*.hpp tests/*/*.c \
+FORMAT_SRCS   := $(HEADERS) $(sort $(wildcard src/*.cpp src/*/*.?pp docs/examples/*.cpp docs/learn/lab/*.?pp tests/*/*.cpp tests/*/*.hpp tests/*/*.c \
                    tests/*/*/*.cpp tests/*/*/*.hpp))
 
 # ---- Flags ---------------------------------------------------------------------------------------
@@ -270,7 +272,7 @@ lint install-test learn-test: export GLIBC_TUNABLES := glibc.malloc.hugetlb=1
 define object
 	@mkdir -p $(@D)
 	@echo "  CXX   $@"
-	@$(call compile,$(CXX) $(CXX_FLAGS) $(if $(WERROR),-Werror) $(COLOUR) $(LAZY_GC) -MMD -MP -c $< -o $@)
+	@$(call compile,$(CCACHE) $(CXX) $(CXX_FLAGS) $(PCH) $(if $(WERROR),-Werror) $(COLOUR) $(LAZY_GC) -MMD -MP -c $< -o $@)
 endef
 $(B)/%.o: %.cpp $(B)/flags | $(GEN_HDRS)
 	$(object)
@@ -287,6 +289,19 @@ $(SIM_O): private EXTRA := $(SEPARATE)
 $(BUDGET_O): private EXTRA := $(SEPARATE) -O2
 $(call objects,$(BENCH_SRCS)): private EXTRA := -O2
 $(MAIN_O): private EXTRA := -O0
+
+# The compiler takes x.hpp.gch in place of x.hpp. ccache needs the two settings to cache objects that use one.
+PCH = $(patsubst %.gch,-include %,$(filter %.gch,$^)) $(if $(CLANG),,-fpch-preprocess)
+export CCACHE_SLOPPINESS := pch_defines,time_macros
+ASIO_O := $(patsubst %,$(B)/src/%.o,main units/server units/network units/sql) $(call objects,$(call unity,server peer parts))
+$(ASIO_O): $(B)/precompiled/asio.hpp.gch
+$(filter-out $(ASIO_O),$(UNITS_O) $(TESTS_O) $(SIM_O) $(BUDGET_O)): $(B)/precompiled/standard.hpp.gch
+
+$(B)/precompiled/%.hpp.gch: src/precompiled/%.hpp src/precompiled/standard.hpp $(B)/flags
+	@mkdir -p $(@D)
+	@echo "  PCH   $<"
+	@echo '#include "../../../$<"' > $(basename $@)
+	@$(CCACHE) $(CXX) $(CXX_FLAGS) -x c++-header -c $(basename $@) -o $@
 
 # Writes its input to the target, but keeps the date of a target that has not changed.
 update = { mkdir -p $(@D); new=$@.$$$$; cat > $$new; if cmp -s $$new $@; then rm $$new; else mv $$new $@; fi; }
