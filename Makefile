@@ -75,19 +75,18 @@ BUDGET_SRCS   := $(sort $(wildcard tests/budget/*.cpp))
 GEN           := build/gen
 # Tests that need the same headers are compiled as one unit, because most of the time goes into headers. That
 # is why each test file has a namespace of its own.
-# `make test` compiles only core, store, sim and crash.
+# `make test` compiles only core, store, peer and crash.
 tests_in       = $(sort $(wildcard $(foreach part,$(1),tests/unit/$(part)/*_test.cpp)))
-TESTS_core    := $(call tests_in,raft kv script) $(patsubst %,tests/unit/%_test.cpp,raft kv resp slots)
-TESTS_store   := $(call tests_in,store)
-TESTS_node    := $(call tests_in,cli cluster node server)
-TESTS_peer    := $(call tests_in,admin peer)
-TESTS_parts   := $(filter-out $(TESTS_core) $(TESTS_store) $(TESTS_node) $(TESTS_peer),$(UNIT_SRCS) $(FUZZ_SRCS))
+TESTS_core    := $(call tests_in,raft kv script server) $(patsubst %,tests/unit/%_test.cpp,raft kv resp slots)
+TESTS_store   := $(call tests_in,store node)
+TESTS_peer    := $(filter-out %/snapshot_exchange_test.cpp,$(call tests_in,cluster peer))
+TESTS_parts   := $(filter-out $(TESTS_core) $(TESTS_store) $(TESTS_peer),$(UNIT_SRCS) $(FUZZ_SRCS))
 TESTS_sim     := $(SIM_SRCS)
 TESTS_crash   := tests/cluster/harness.cpp tests/cluster/crash_test.cpp
 TESTS_cluster := $(filter-out $(TESTS_crash),$(filter %_test.cpp,$(CLUSTER_SRCS)))
 unity          = $(patsubst %,$(GEN)/unity/%.cpp,$(1))
-CORE_UNITY    := $(call unity,core store)
-OTHER_UNITY   := $(call unity,node parts peer)
+CORE_UNITY    := $(call unity,core peer store)
+OTHER_UNITY   := $(call unity,parts)
 UNITY_SRCS    := $(OTHER_UNITY) $(CORE_UNITY)
 SIM_UNITY     := $(call unity,sim)
 CLUSTER_UNITY := $(call unity,cluster crash)
@@ -293,7 +292,7 @@ $(MAIN_O): private EXTRA := -O0
 # The compiler takes x.hpp.gch in place of x.hpp. ccache needs the two settings to cache objects that use one.
 PCH = $(patsubst %.gch,-include %,$(filter %.gch,$^)) $(if $(CLANG),,-fpch-preprocess)
 export CCACHE_SLOPPINESS := pch_defines,time_macros
-ASIO_O := $(patsubst %,$(B)/src/%.o,main units/server units/network units/sql) $(call objects,$(call unity,server peer parts))
+ASIO_O := $(patsubst %,$(B)/src/%.o,main units/server units/network units/sql) $(call objects,$(call unity,core peer parts))
 $(ASIO_O): $(B)/precompiled/asio.hpp.gch
 $(filter-out $(ASIO_O),$(UNITS_O) $(TESTS_O) $(SIM_O) $(BUDGET_O)): $(B)/precompiled/standard.hpp.gch
 
@@ -344,7 +343,7 @@ NO_LUA := this build has no Lua, and so no scripts (EVAL): install liblua5.1-0-d
 $(B)/seshat: $(call objects,$(DAEMON_SRCS)) $(B)/link-flags
 	$(link) $(LINK_LIBS)
 	@$(if $(filter yes,$(LUA)),,echo "$(NO_LUA)")
-$(CORE_BIN): $(MAIN_O) $(call objects,$(CORE_UNITY)) $(UNITS_O) $(B)/link-flags
+$(CORE_BIN): $(call objects,$(CORE_UNITY)) $(MAIN_O) $(UNITS_O) $(B)/link-flags
 	$(link) $(CATCH_LIBS) $(LINK_LIBS)
 $(UNIT_BIN): $(MAIN_O) $(call objects,$(OTHER_UNITY)) $(UNITS_O) $(B)/link-flags
 	$(link) $(CATCH_LIBS) $(LINK_LIBS)

@@ -16,12 +16,10 @@ test: ## install missing packages, build, and run the tests for each commit
 # Each word is a process, and all run side by side. Tests that fork have their own, because forking is not safe once
 # other tests have started threads. TSan does without the simulator and the long tests of Raft and
 # commands, which have only one thread.
-CORE_RUNS  := $(CORE_BIN):[store]~[long] $(CORE_BIN):~[store]~[long]
-QUICK_RUNS := $(CORE_RUNS) $(SIM_BIN:%=%:[quick])
-LONG_RUNS  := $(UNIT_BIN):[waits] $(UNIT_BIN):[forks] $(UNIT_BIN):~[waits]~[forks]~[.] \
+CORE_RUNS  := $(CORE_BIN):[store]~[long]~[waits] $(CORE_BIN):~[store]~[long]~[waits]~[.]
+LONG_RUNS  := $(UNIT_BIN):[waits] $(UNIT_BIN):[forks] $(UNIT_BIN):~[waits]~[forks]~[.] $(CORE_BIN):[waits]~[long] \
                 $(CORE_BIN):[long][crash] $(CORE_BIN):[long][store]~[crash] \
-                $(if $(filter tsan,$(VARIANT)),,$(CORE_BIN):[long]~[store]~[crash]) \
-                $(SIM_BIN:%=%:~[quick]) $(IO_BIN)
+                $(if $(filter tsan,$(VARIANT)),,$(CORE_BIN):[long]~[store]~[crash]) $(SIM_BIN) $(IO_BIN)
 # $(call run_tests,<runs>): with TEST, each of their programs runs these tests instead.
 programs_of = $(sort $(foreach run,$(1),$(firstword $(subst :, ,$(run)))))
 run_tests   = $(CLUSTER_ENV) $(PYTHON) -B tests/unit/run \
@@ -31,14 +29,14 @@ run_tests   = $(CLUSTER_ENV) $(PYTHON) -B tests/unit/run \
 core-test: $(CORE_BIN)
 	@$(call run_tests,$(CORE_RUNS))
 
-quick-test: $(SIM_BIN) $(CORE_BIN) $(CRASH_BIN) all
-	@$(call run_tests,$(QUICK_RUNS) $(CRASH_BIN):[quick])
+quick-test: $(CORE_BIN) $(CRASH_BIN) all
+	@$(call run_tests,$(CORE_RUNS) $(CRASH_BIN):[quick])
 
 long-unit-test: $(SIM_BIN) $(UNIT_BIN) $(CORE_BIN) $(IO_BIN)
 	@$(call run_tests,$(LONG_RUNS))
 
 unit-test: $(SIM_BIN) $(UNIT_BIN) $(CORE_BIN) $(IO_BIN) ## all unit tests, and fixed seeds of the simulator
-	@$(call run_tests,$(QUICK_RUNS) $(LONG_RUNS))
+	@$(call run_tests,$(CORE_RUNS) $(LONG_RUNS))
 
 .PHONY: portable-test
 portable-test: ## build and test on Debian 12 and 13, with the newest libraries, and for ARM64
@@ -231,7 +229,7 @@ CHECK_STAGES := deps build-first budget cluster-alone cluster-others moves-test 
 
 .PHONY: build-first
 # The last object keeps the second processor busy.
-build-first: $(CLUSTER_BIN) $(BUDGET_BIN) $(SHIMS) all $(call objects,$(call unity,peer))
+build-first: $(CLUSTER_BIN) $(BUDGET_BIN) $(SHIMS) all $(PORTABLE_O)
 
 .PHONY: check-rest
 check: CHECK_STAGES := test $(CHECK_STAGES)
