@@ -26,7 +26,7 @@
 #include "linearizability/commands.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/script/availability.hpp"
-#include "sim/retrying_clients.hpp"
+#include "sim/question.hpp"
 #include "sim/world.hpp"
 
 namespace seshat::sim {

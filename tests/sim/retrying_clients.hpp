@@ -21,31 +21,12 @@
 
 #include "linearizability/commands.hpp"
 #include "seshat/resp.hpp"
+#include "sim/question.hpp"
 #include "sim/scenario.hpp"
 #include "sim/sessions.hpp"
 #include "sim/world.hpp"
 
 namespace seshat::sim {
-
-struct Question {
-  std::vector<std::string> words;
-  // Not called if the request was certainly not executed before the client gave up.
-  std::function<void(const resp::Value*)> heard;
-  // Sent before `words`, in one pipeline. After any error, the outcome counts as unknown.
-  std::vector<std::vector<std::string>> earlier = {};
-  // Makes the next question of the same connection from the reply.
-  std::function<Question(const resp::Value&)> then = {};
-  std::optional<std::uint32_t> database = {};  // nullopt: that of the queues
-};
-
-[[nodiscard]] inline bool is_unknown(const std::string& error) {
-  return error.starts_with("ERR timeout") || error.starts_with("ERR outcome unknown");
-}
-
-// Whether the error is only about some parts of a request to several shards.
-[[nodiscard]] inline bool names_parts(const std::string& error) {
-  return error.starts_with("ERR partly done");
-}
 
 class RetryingClients {
  public:

@@ -25,8 +25,8 @@
 
 #include "seshat/resp.hpp"
 #include "seshat/script/availability.hpp"
+#include "sim/question.hpp"
 #include "sim/queues.hpp"
-#include "sim/retrying_clients.hpp"
 #include "sim/world.hpp"
 
 namespace seshat::sim {
