@@ -75,7 +75,6 @@ aging-test: all ## let data grow, expire and fill small disks; ARGS=--help
 	@SESHAT_BIN=$(CURDIR)/seshat $(PYTHON) -B tests/aging/run $(ARGS)
 
 # The last release is built from this repository's history, once; or SESHAT_LAST_RELEASE=FILE is its program.
-# For 0.2.0, which has neither shards nor SQL: make upgrade-test LAST_RELEASE=34838bd TEST='[.upgrade]'
 LAST_RELEASE        := 23427153
 SESHAT_LAST_RELEASE ?= $(CURDIR)/build/releases/$(LAST_RELEASE)/seshat
 

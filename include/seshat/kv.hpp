@@ -85,12 +85,12 @@ inline constexpr std::string_view kReadTooLarge =
 // `database`: the selected one. `is_urgent`: see WriteCall.
 [[nodiscard]] std::string check_write(const Command& command, Args args, const Limits& limits,
                                       std::uint32_t database = 0, bool is_urgent = false);
-// The operations of 0.2.0 have no limit for their work. So a DEL of more keys than this is an
-// ordinary command, unless `has_old_nodes`.
+// Plain operations have no limit for their work. So a DEL of more keys than this is an
+// ordinary command.
 inline constexpr std::size_t kMaxPlainKeys = 16;
-// Returns the operation for the log, of the lowest version that can express it.
+// Returns the operation for the log.
 [[nodiscard]] Operation operation_of(const Command& command, Args args, const Limits& limits,
-                                     std::uint32_t database = 0, bool has_old_nodes = false);
+                                     std::uint32_t database = 0);
 // Whether a connection could have made this operation within these limits. This checks operations
 // that another node has forwarded.
 [[nodiscard]] bool is_proposable(const Operation& operation, const Limits& limits);
@@ -387,11 +387,11 @@ inline bool is_outcome(const Outcome& outcome, bool of_transaction, std::size_t 
 }
 
 inline Operation operation_of(const Command& command, Args args, const Limits& limits,
-                              std::uint32_t database, bool has_old_nodes) {
+                              std::uint32_t database) {
   Operation operation;
   const bool has_options = command.plain == OperationType::kSet && args.size() > 3;
   const bool is_plain = command.plain != OperationType::kCommand && database == 0 && !has_options &&
-                        (args.size() - 1 <= kMaxPlainKeys || has_old_nodes);
+                        args.size() - 1 <= kMaxPlainKeys;
   if (is_plain) {
     operation.type = command.plain;
     operation.arguments.assign(args.begin() + 1, args.end());

@@ -343,7 +343,6 @@ inline bool is_refusal(std::string_view reply) {
   return reply.starts_with("-MOVED ") || reply.starts_with("-CLUSTERDOWN") ||
          reply.starts_with("-NOQUORUM") || reply.starts_with("-LOADING ") ||
          reply.starts_with("-ERR disk full") || reply.starts_with("-ERR busy") ||
-         reply.starts_with("-ERR some nodes run an older version") ||
          reply == "-ERR storage failure";
 }
 

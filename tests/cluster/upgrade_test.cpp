@@ -71,12 +71,6 @@ std::vector<std::string> failures(const RecordedLoad& load, const RecordedLoad::
   return failures;
 }
 
-// New commands are refused until the leader knows that every node was upgraded.
-bool serves_new_commands(Cluster& cluster) {
-  return eventually(
-      20s, [&] { return cluster.cluster_client().ask("INCR", "counter").starts_with(":"); });
-}
-
 // Removes the settings that only matter at the first start of a node.
 void remove_initial_settings(Cluster& cluster, int node) {
   std::istringstream before(read_text(cluster.config_file(node)));
@@ -96,11 +90,7 @@ TEST_CASE("a cluster of the last release is upgraded under load without an error
   OldCluster cluster;
   RecordedLoad load(cluster);
   REQUIRE(load.await_writes(2000, 60s));
-  // Release 0.2.0 had no transactions. In that case, they start after the upgrade.
-  std::unique_ptr<TransactionLoad> transactions;
-  if (cluster.cluster_client().ask("INCR", "counter") == ":1") {
-    transactions = std::make_unique<TransactionLoad>(cluster);
-  }
+  const auto transactions = std::make_unique<TransactionLoad>(cluster);
   std::vector<int> order = cluster.followers();
   order.push_back(cluster.leader());
   for (const int node : order) {
@@ -112,7 +102,6 @@ TEST_CASE("a cluster of the last release is upgraded under load without an error
     report("node ", node, " upgraded, ", load.worst_unavailability(begin).count(),
            " ms without an acknowledged write");
   }
-  REQUIRE(serves_new_commands(cluster));
   // Emptying database 1 must not touch the keys of the load.
   auto client = cluster.client(cluster.leader());
   CHECK(client.ask("SELECT", "1") == "+OK");
@@ -121,7 +110,6 @@ TEST_CASE("a cluster of the last release is upgraded under load without an error
   CHECK(client.ask("FLUSHDB") == "+OK");
   CHECK(client.ask("DBSIZE") == ":0");
   CHECK(client.ask("EVAL", "return redis.call('set', KEYS[1], 1)", "1", "by a script") == "+OK");
-  if (!transactions) transactions = std::make_unique<TransactionLoad>(cluster);
   const int leader = cluster.leader();
   const std::uint64_t first = first_index(cluster, leader);
   CHECK(eventually(60s, [&] { return first_index(cluster, leader) > first; }));
@@ -232,7 +220,6 @@ TEST_CASE("a cluster of the last release restarts with this program without its 
   cluster.start_all();
   REQUIRE(cluster.has_members({1, 2, 3}, 60s));
   CHECK(cluster.cluster_client().ask("GET", "written by") == "the last release");
-  CHECK(serves_new_commands(cluster));
 }
 
 TEST_CASE(

@@ -89,9 +89,7 @@ class WatchedStore final : public ReplicatedStore {
   [[nodiscard]] ReadTimes times(GroupId group, bool read_only) const override {
     return node_.times(group, read_only);
   }
-  [[nodiscard]] bool all_know_operations(std::uint32_t version) const override {
-    return node_.all_know_operations(version);
-  }
+  [[nodiscard]] bool all_have_lua() const override { return node_.all_have_lua(); }
   void post(std::function<void()> work) override { node_.post(std::move(work)); }
   [[nodiscard]] std::string refusal_text(GroupId group, std::optional<Slot> slot, Refusal refusal,
                                          bool by_tls) const override {

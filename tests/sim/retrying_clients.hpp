@@ -163,8 +163,7 @@ inline void RetryingClients::hear(const CallPtr& call, const SessionReply& reply
     const bool is_refused = is_moved || text.starts_with("TRYAGAIN") ||
                             text.starts_with("CLUSTERDOWN") || text.starts_with("NOQUORUM") ||
                             text.starts_with("LOADING") || text.starts_with("ERR busy") ||
-                            text == "ERR storage failure" ||
-                            text.starts_with("ERR some nodes run an older version");
+                            text == "ERR storage failure";
     if (is_refused) {
       return try_again(call, is_moved ? NodeId{std::stoull(text.substr(6))} : NodeId{});
     }

@@ -96,9 +96,6 @@ class MachineStore final : public ReplicatedStore, public KeyReports {
     const bool moves = refused == Refusal::kNotLeader || refused == Refusal::kNoQuorum;
     return moves ? "MOVED 2" : "ERR outcome unknown";
   }
-  [[nodiscard]] bool all_know_operations(std::uint32_t /*version*/) const override {
-    return !has_old_nodes;
-  }
   [[nodiscard]] bool disk_is_full(GroupId) const override { return false; }
   void administer(AdminRequest /*request*/, std::function<void(CallReply)> done) override {
     done(call_reply(CallStatus::kAccepted));
@@ -110,7 +107,6 @@ class MachineStore final : public ReplicatedStore, public KeyReports {
   std::optional<Refusal> refusal;  // of everything
   bool refuses_outcomes = false;   // what was applied is reported as unknown
   bool forwards_writes = false;    // as a follower does
-  bool has_old_nodes = false;      // they know SET and DEL alone
 
  private:
   std::vector<raft::Entry> entries_;

@@ -127,9 +127,7 @@ class MemoryStore final : public ReplicatedStore, public BackupSource {
     if (how == DiskRead::kFrozen) return work(frozen);
     disk_reads.push_back(std::move(work));
   }
-  [[nodiscard]] bool all_know_operations(std::uint32_t version) const override {
-    return version <= known_operations;
-  }
+  [[nodiscard]] bool all_have_lua() const override { return has_lua; }
   void post(std::function<void()> work) override { posted.push_back(std::move(work)); }
   [[nodiscard]] std::string refusal_text(GroupId /*group*/, std::optional<Slot> slot,
                                          Refusal refused, bool /*by_tls*/) const override {
@@ -191,8 +189,8 @@ class MemoryStore final : public ReplicatedStore, public BackupSource {
   bool disk_full = false;
   bool log_full = false;
   RoutingTable shards;
-  std::optional<GroupId> full_group;                   // its log
-  std::uint32_t known_operations = kOperationVersion;  // to every node
+  std::optional<GroupId> full_group;            // its log
+  bool has_lua = !lacks_lua(kOwnCapabilities);  // on every node
   std::optional<Refusal> refusal;
   std::deque<Proposed> proposed;
   std::deque<Read> reads;

@@ -652,7 +652,8 @@ TEST_CASE("--json prints one document with stable names", "[cli]") {
         "{\"members\": [{\"id\": 1, \"addr\": \"10.0.0.1:7379\", \"client_addr\": "
         "\"10.0.0.1:6379\", \"state\": \"active\", \"incarnation\": \"0000000000000001\", "
         "\"joined_at_ms\": 1795305181000, \"max_record_version\": 0, \"max_operation_version\": 0, "
-        "\"connected\": true, \"self\": true, \"zone\": \"\"}]}\n");
+        "\"connected\": true, \"self\": true, \"zone\": \"\", \"max_cluster_version\": \"1.0\", "
+        "\"lua\": false}]}\n");
   const std::string status = run_at(node, {"status", "--json"}).out;
   CHECK_THAT(status, StartsWith("{\"status\": [{\"node\": 1, \"address\": \"10.0.0.1:6379\", "
                                 "\"group\": 0, \"role\": \"leader\", \"term\": 3, "));

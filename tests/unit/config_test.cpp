@@ -1149,11 +1149,6 @@ TEST_CASE("the defaults that seshat.toml.example shows load without a word and a
   CHECK(example.config == seshat::parse_command_line({}, {}).config);
 }
 
-TEST_CASE("a configuration with every key of release 0.2.0 still loads") {
-  const CommandLine old = load(read_example("tests/compat/0.2.0.toml"));
-  CHECK(lines_of(old.problems).empty());
-}
-
 TEST_CASE("every setting of release 1.0.0 still exists, and takes its default of that release") {
   const std::string text = read_example("tests/compat/1.0.0.toml");
   CHECK(lines_of(load(text).problems).empty());

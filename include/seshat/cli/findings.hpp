@@ -176,7 +176,6 @@ struct PortFacts {
 [[nodiscard]] inline Findings check_way_back(std::string_view written) {
   const std::string now(kVersion);
   const std::string then(written);
-  const std::string copy = "copy the data directories of all nodes before you start this program";
   if (is_older(now, written)) {
     if (can_read(now, written)) return {};
     return {{Severity::kProblem,
@@ -189,16 +188,10 @@ struct PortFacts {
     return {{Severity::kNote, "the data was written by seshat " + then + ", and this program is " +
                                   now + ". You can go back: both use the same formats"}};
   }
-  if (!is_older(written, "1.0.0")) {
-    return {{Severity::kNote, "the data was written by seshat " + then + ", and this program is " +
-                                  now +
-                                  ". You can go back until all nodes are upgraded, and with "
-                                  "cluster.auto_upgrade = false also after that"}};
-  }
-  return {{Severity::kWarning,
-           "the data was written by seshat " + then + ", and this program is " + now +
-               ". Once it was started, there is no way back: " + then + " can't read its data",
-           copy}};
+  return {{Severity::kNote, "the data was written by seshat " + then + ", and this program is " +
+                                now +
+                                ". You can go back until all nodes are upgraded, and with "
+                                "cluster.auto_upgrade = false also after that"}};
 }
 
 // Checks the data of a node that does not run.
@@ -218,7 +211,7 @@ struct PortFacts {
                         "to return, start it with an empty data directory and let it join "
                         "(seshat join)"});
   }
-  for (Finding& finding : check_way_back(written_by(identity))) {
+  for (Finding& finding : check_way_back(identity.written_by)) {
     findings.push_back(std::move(finding));
   }
   return findings;

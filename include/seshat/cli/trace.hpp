@@ -42,7 +42,7 @@ struct TracedReply {
   constexpr std::chrono::milliseconds kInterval{5};
   const Result<resp::Value> id = client.ask({"SESHAT.TRACE", "NEXT"}, deadline);
   if (!id) return id.error();
-  if (id->kind != resp::Kind::kInteger) return TracedReply{*id, {}};  // an older version
+  if (id->kind != resp::Kind::kInteger) return TracedReply{*id, {}};  // it is refused
   Result<resp::Value> reply = client.ask(words, deadline);
   if (!reply) return reply.error();
   const std::vector<std::string> get = {"SESHAT.TRACE", "GET", std::to_string(id->integer)};

@@ -389,12 +389,7 @@ inline void ClusterChanges::administer(const AdminRequest& request, Answer answe
   }
   const NodeId leader = system().raft().leader();
   if (leads_system() || leader == NodeId{}) return change(request, std::move(answer));
-  other_nodes_.call(leader, call_for(request), [answer = std::move(answer)](CallReply reply) {
-    // Older versions reply kAccepted with this text instead of kUnderWay.
-    const bool is_done = !reply.reason.starts_with("it is under way");
-    if (reply.status == CallStatus::kAccepted && !is_done) reply.status = CallStatus::kUnderWay;
-    answer(std::move(reply));
-  });
+  other_nodes_.call(leader, call_for(request), std::move(answer));
 }
 
 inline void ClusterChanges::handle(const CallRequest& request, Answer answer) {
@@ -498,10 +493,6 @@ inline std::optional<std::string> ClusterChanges::why_not_promote(NodeId node, b
 inline void ClusterChanges::plan_moves(const AdminRequest& request, Answer answer) {
   if (placement_ == nullptr || !placement_->map() || !system().raft().is_current() || moves_) {
     return answer({CallStatus::kNotReady, "the leader is not ready for this request"});
-  }
-  if (!membership_.all_know_operation_version(kDatabasesOperationVersion)) {
-    return answer(
-        {CallStatus::kRefused, "some nodes run an older version of seshat; upgrade them"});
   }
   moves_ = request;
   const auto verdict = [this] { return move_plans::answer_to(*placement_->map(), *moves_); };
@@ -673,9 +664,7 @@ inline std::optional<ClusterMembership> ClusterChanges::next_record(std::uint64_
 
 // Changes nothing while this node's copy of the record may be outdated.
 inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
-  // A founder that never started has reported no version, but all nodes of many shards know it.
-  const bool all_know = membership_.all_know_record_version(kConfigurationRecordVersion);
-  if (!all_know && !replica.is_placed()) return;
+  if (!membership_.has_seen_all() && !replica.is_placed()) return;
   const raft::Raft& raft = replica.raft();
   if (raft.configuration_index() == Index{}) {
     // Records the founding members in the log. From now on, configuration files do not matter.

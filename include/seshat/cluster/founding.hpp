@@ -16,7 +16,6 @@
 #include <cstddef>
 #include <cstdint>
 #include <functional>
-#include <limits>
 #include <map>
 #include <optional>
 #include <string>
@@ -26,6 +25,7 @@
 #include "seshat/base/result.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/format/releases.hpp"
 #include "seshat/format/shard_map.hpp"
 
 namespace seshat {
@@ -139,39 +139,11 @@ inline std::string other_shards(const FoundingPast& past, const FoundingSettings
          ". If that was a mistake, delete the data directory (node.data_dir) and start it again";
 }
 
-// All founders are recorded at the same moment, and other members later.
-inline Origin origin_in(const ClusterMembership& record, const FoundingSettings& settings) {
-  std::uint64_t founded_ms = std::numeric_limits<std::uint64_t>::max();
-  for (const auto& [id, info] : record.members)
-    founded_ms = std::min(founded_ms, info.joined_at_ms);
-  Origin origin;
-  for (const auto& [id, info] : record.members) {
-    if (info.joined_at_ms == founded_ms) origin.founders[id] = info.addr;
-  }
-  if (origin.founders.contains(settings.id)) return origin;
-  const std::string member = origin.founders.empty() ? "" : origin.founders.begin()->second;
-  return {{}, settings.join_addr.empty() ? member : settings.join_addr};
-}
-
-// Releases up to 0.2.0 did not record an origin.
-inline Result<ResolvedOrigin> resolve_older(const FoundingPast& past,
-                                            const FoundingSettings& settings) {
-  if (past.record) return ResolvedOrigin{origin_in(*past.record, settings), {}};
-  if (!settings.initial_members.empty() || !settings.join_addr.empty()) {
-    return ResolvedOrigin{first_origin(settings), {}};
-  }
-  return Error{
-      "this data directory was created by an older release, which did not record how the node was "
-      "first started. Start it once with its original cluster.initial_members or "
-      "cluster.join_addr. If it is the only member, use cluster.initial_members with this node "
-      "alone"};
-}
-
 }  // namespace founding_detail
 
 inline Result<ResolvedOrigin> resolve_origin(const FoundingPast& past,
                                              const FoundingSettings& settings) {
-  if (!past.origin.is_recorded()) return founding_detail::resolve_older(past, settings);
+  if (!past.origin.is_recorded()) return Error{std::string(kDataIsTooOld)};
   ResolvedOrigin resolved{past.origin, {}};
   if (settings.shards != 1 && past.shards != 0 && settings.shards != past.shards) {
     const std::string problem = founding_detail::other_shards(past, settings);
@@ -249,7 +221,7 @@ class Joining {
     switch (answer->status) {
       case CallStatus::kAccepted:
         if (answer->membership) membership_ = *answer->membership;
-        map_ = completed(answer->map.value_or(ShardMap{}));
+        map_ = answer->map.value_or(founding_map(1));
         if (!membership_)
           failure_ = addr + " accepted this node, but did not send the list of members";
         return;

@@ -140,14 +140,18 @@ class Membership {
   }
   // The desired configuration of every group.
   [[nodiscard]] raft::Configuration roles() const;
-  // Whether all members can read records of this version. Leaving members do not count.
-  [[nodiscard]] bool all_know_record_version(std::uint32_t version) const {
-    if (!record_) return false;
-    return std::all_of(record_->members.begin(), record_->members.end(), [&](const auto& member) {
-      return knows_record_version(member.second, version);
+  // Returns whether every founder has started, or is being removed.
+  [[nodiscard]] bool has_seen_all() const {
+    return record_ && std::ranges::none_of(record_->members, [](const auto& member) {
+             return is_unseen(member.second);
+           });
+  }
+  // Returns whether all members can run scripts. Founders that have not started yet count as able.
+  [[nodiscard]] bool all_have_lua() const {
+    return !record_ || std::ranges::none_of(record_->members, [](const auto& member) {
+      return stays(member.second) && lacks_lua(member.second.capabilities);
     });
   }
-  [[nodiscard]] bool all_know_operation_version(std::uint32_t version) const;
   // The reply to a node that asks to join. For the leader of the system group.
   [[nodiscard]] CallReply answer_join(const Hello& hello) const;
   // The record with this node added; nullopt: it already is a member.
@@ -206,12 +210,10 @@ class Membership {
   [[nodiscard]] const std::string& cluster_id() const { return self_.cluster_id; }
 
  private:
-  // The hash is FNV-1a over "id=addr," and the number of many shards. Nodes compare it while the cluster has no id yet.
   [[nodiscard]] bool has_other_shards(const Hello& hello) const {
-    const std::uint32_t shards =
-        hello.max_protocol_version < kForwardingProtocolVersion ? 1 : hello.shards;
-    return shards != 0 && self_.shards != 0 && shards != self_.shards;
+    return hello.shards != 0 && self_.shards != 0 && hello.shards != self_.shards;
   }
+  // The hash is FNV-1a over "id=addr," and the number of many shards. Nodes compare it while the cluster has no id yet.
   void set_addresses(std::map<NodeId, std::string> addresses) {
     addresses_ = std::move(addresses);
     self_.members_hash = kFnv1aStart;
@@ -228,16 +230,17 @@ class Membership {
     info.client_tls_port = hello.client_tls_port;
     info.http_addr = hello.http_addr;
     info.zone = hello.zone;
-    if (!hello.addr.empty()) info.addr = hello.addr;  // version 0.1 does not report it
+    if (!hello.addr.empty()) info.addr = hello.addr;
     info.max_record_version = hello.max_record_version;
-    info.max_operation_version = hello.max_operation_version;
+    info.capabilities = hello.capabilities;
   }
   template <class Value>
   [[nodiscard]] Value known(NodeId id, Value Hello::* reported, Value NodeInfo::* recorded) const;
-  // Leaving members do not count.
-  [[nodiscard]] static bool knows_record_version(const NodeInfo& info, std::uint32_t version) {
-    const bool stays = info.state == MemberState::kActive || info.state == MemberState::kJoining;
-    return !stays || info.max_record_version >= version;
+  [[nodiscard]] static bool stays(const NodeInfo& info) {
+    return info.state == MemberState::kActive || info.state == MemberState::kJoining;
+  }
+  [[nodiscard]] static bool is_unseen(const NodeInfo& info) {
+    return stays(info) && info.incarnation == 0;
   }
   [[nodiscard]] std::uint64_t known_incarnation(NodeId id) const {
     if (record_) {
@@ -313,10 +316,6 @@ inline std::optional<std::string> Membership::why_refused(const Hello& hello) co
            std::to_string(hello.max_protocol_version) + ", this node " +
            std::to_string(kMinProtocolVersion) + " to " + std::to_string(kProtocolVersion) +
            ": use versions of seshat that are at most one release apart";
-  }
-  if (!was_protocol_released(hello.max_protocol_version) ||
-      !was_operation_released(hello.max_operation_version)) {
-    return who + " runs a build of seshat between two releases: use a release on every node";
   }
   if (hello.node_id == self_.node_id) {
     return who + " has the same node.id as this node: give each node its own node.id";
@@ -465,16 +464,6 @@ inline raft::Configuration Membership::roles() const {
   return roles;
 }
 
-// Founders that have not started yet count as able: they will run a current version.
-inline bool Membership::all_know_operation_version(std::uint32_t version) const {
-  if (!record_) return true;
-  return std::all_of(record_->members.begin(), record_->members.end(), [&](const auto& member) {
-    const NodeInfo& info = member.second;
-    const bool stays = info.state == MemberState::kActive || info.state == MemberState::kJoining;
-    return !stays || info.max_operation_version == 0 || info.max_operation_version >= version;
-  });
-}
-
 // Two members must not have the same address.
 inline std::optional<CallReply> Membership::check_address(const Hello& hello) const {
   for (const auto& [id, info] : record_->members) {
@@ -528,26 +517,18 @@ inline CallReply Membership::answer_join(const Hello& hello) const {
                       ": start it with the same version of seshat, and "
                       "with an empty node.data_dir"};
   }
-  if (hello.max_record_version < kConfigurationRecordVersion) {
-    return {CallStatus::kNotReady,
-            who + " runs a version of seshat that does not support membership " +
-                "changes: upgrade it first"};
-  }
-  if (hello.max_operation_version < kOperationVersion &&
-      all_know_operation_version(hello.max_operation_version + 1)) {
-    return {CallStatus::kNotReady, who +
-                                       " runs a version of seshat that can't read the logs "
-                                       "of the other nodes: upgrade it first"};
+  if (lacks_lua(hello.capabilities) && all_have_lua()) {
+    return {CallStatus::kRefused,
+            who +
+                " was built without Lua, but the logs of this cluster may contain scripts: `make "
+                "help` says how to build Seshat with Lua"};
   }
   for (const auto& [id, info] : record_->members) {
-    if (knows_record_version(info, kConfigurationRecordVersion)) continue;
-    const std::string which = "node " + std::to_string(id.value);
+    if (!is_unseen(info)) continue;
     return {CallStatus::kNotReady,
-            info.incarnation == 0
-                ? which + " has never been seen: start it, or remove it (seshat leave " +
-                      std::to_string(id.value) + ")"
-                : which + " runs a version of seshat that does not support membership " +
-                      "changes: upgrade it first"};
+            "node " + std::to_string(id.value) +
+                " has never been seen: start it, or remove it (seshat leave " +
+                std::to_string(id.value) + ")"};
   }
   return {.status = CallStatus::kAccepted, .membership = record_};
 }

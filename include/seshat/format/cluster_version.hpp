@@ -29,6 +29,22 @@ enum class ClusterVersion : std::uint8_t {
   kNewest = k1_1,
 };
 
+// The optional parts of a build, as bits. A cluster uses a part only if all its members have it.
+// Nodes of 1.0 send the same numbers, 4 and 5, as the newest version of their operations.
+using Capabilities = std::uint32_t;
+inline constexpr Capabilities kCanRunScripts = 1;
+inline constexpr Capabilities kCanRunCommands = 4;  // every build
+#ifdef SESHAT_WITH_LUA
+inline constexpr Capabilities kOwnCapabilities = kCanRunCommands | kCanRunScripts;
+#else
+inline constexpr Capabilities kOwnCapabilities = kCanRunCommands;
+#endif
+
+// Returns whether a node is known to have no Lua.
+[[nodiscard]] constexpr bool lacks_lua(Capabilities capabilities) {
+  return capabilities != 0 && (capabilities & kCanRunScripts) == 0;
+}
+
 // Returns a text such as "1.1".
 [[nodiscard]] inline std::string version_text(ClusterVersion version) {
   return "1." + std::to_string(static_cast<int>(version));

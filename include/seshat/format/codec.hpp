@@ -88,22 +88,15 @@ inline Error undecodable(const char* record, const char* why) {
   return Error{std::string(record) + " is damaged: " + why};
 }
 
-inline Error unreleased(const char* record) {
-  return Error{std::string(record) + " was written by a build of seshat between two releases. " +
-               std::string(kUnreleasedAdvice)};
-}
-
 // What is wrong with a record that has a version. The version is the first field, so a newer
 // version is recognized even if the other fields cannot be read.
 inline std::optional<Error> fault_of(const char* name, std::uint32_t version, bool ok,
-                                     std::uint32_t newest = kRecordVersion,
-                                     bool was_released(std::uint32_t) = was_record_released) {
+                                     std::uint32_t newest = kRecordVersion) {
   if (version > newest) {
     return Error{std::string(name) + " has version " + std::to_string(version) +
                  ", but this version of seshat supports only up to " + std::to_string(newest) +
                  ": use the newer version that wrote it"};
   }
-  if (!was_released(version)) return unreleased(name);
   if (!ok) return undecodable(name, "it is incomplete or damaged");
   if (version == 0) return undecodable(name, "it has no version");
   return std::nullopt;
@@ -128,8 +121,6 @@ Result<Record> decoded(std::string_view bytes) {
 
 // ---- Log entries and hard state -----------------------------------------------------------------
 
-// The lowest version that can express the entry: older releases can read everything except
-// configurations.
 inline std::uint32_t version_of(const raft::Entry& entry) {
   return entry.type == raft::EntryType::kConfigChange ? kConfigurationRecordVersion : 1;
 }
@@ -280,8 +271,7 @@ void describe(auto& field, Is<PlacedDatabase> auto& placed) {
 
 void describe(auto& field, const MachineState& state) {
   const bool is_configured = state.configuration_index != Index{};
-  const std::uint32_t version = is_configured ? kConfigurationRecordVersion : 1;
-  field.version(state.is_extended ? record_version_in(state.cluster_version) : version);
+  field.version(record_version_in(state.cluster_version));
   field(2, state.applied_index);
   field(3, state.applied_term);
   field(4, state.key_count);
@@ -325,7 +315,6 @@ inline Result<MachineState> decode_machine_state(std::string_view bytes) {
   }
   if (auto fault = detail::fault_of("MachineState", version, ok)) return *fault;
   if (state.next_database_number == 0) state.next_database_number = kDatabases;
-  state.is_extended = version >= kDatabasesRecordVersion;
   state.cluster_version = cluster_version_of_record(version);
   return std::move(state);
 }
@@ -383,13 +372,13 @@ inline Result<void> decode_operation_into(Operation& operation, std::string_view
   operation.arguments.clear();
   operation = Operation{.type = {}, .arguments = std::move(operation.arguments)};
   const bool ok = read(bytes, operation, version);
-  if (auto fault =
-          detail::fault_of("Operation", version, ok, operation_version_in(ClusterVersion::kNewest),
-                           was_operation_released)) {
+  if (auto fault = detail::fault_of("Operation", version, ok,
+                                    operation_version_in(ClusterVersion::kNewest))) {
     return *fault;
   }
-  if (operation_version_of(operation.type) == 0) return detail::unreleased("Operation");
-  if (operation_version_of(operation.type) > kOperationVersion)
+  if (operation_version_of(operation.type) == 0)
+    return detail::undecodable("Operation", "its type is unknown");
+  if (has_scripts(operation.type) && lacks_lua(kOwnCapabilities))
     return Error{"Operation has a script, but this build of seshat has no Lua"};
   if (version > kScriptOperationVersion)
     operation.cluster_version = static_cast<ClusterVersion>(version - kScriptOperationVersion);

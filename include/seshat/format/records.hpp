@@ -30,22 +30,12 @@ using raft::Index;
 using raft::NodeId;
 using raft::Term;
 
-// The versions of records, of operations and of the peer protocol that are missing below were used
-// only by builds between releases. They are refused, and never used again.
-
-// The newest version that this program reads. Each record is written with the lowest version that
-// can express it. 2 added configurations in the log, 6 everything that commands other than SET and
-// DEL need, and log entries that share a row, 7 the cluster version 1.1.
+// The newest version that this program reads. Up to 6, the version of a record follows from its kind.
+// 7 marks the cluster version 1.1.
 inline constexpr std::uint32_t kRecordVersion = 7;
 inline constexpr std::uint32_t kConfigurationRecordVersion = 2;
 inline constexpr std::uint32_t kDatabasesRecordVersion = 6;
-// 1 has SET and DEL in database 0, 4 all other commands, and 5 scripts. A build without Lua reports
-// version 4, so that nobody sends it scripts.
-#ifdef SESHAT_WITH_LUA
-inline constexpr std::uint32_t kOperationVersion = 5;
-#else
-inline constexpr std::uint32_t kOperationVersion = 4;
-#endif
+// In 1.0, the version of an operation follows from its type; see operation_version_of().
 inline constexpr std::uint32_t kDatabasesOperationVersion = 4;
 inline constexpr std::uint32_t kScriptOperationVersion = 5;
 // After 1.0, each cluster version has its own version of operations, and of the records that contain
@@ -61,25 +51,9 @@ inline constexpr std::uint32_t kScriptOperationVersion = 5;
       version > kDatabasesRecordVersion ? version - kDatabasesRecordVersion : 0);
 }
 static_assert(record_version_in(ClusterVersion::kNewest) == kRecordVersion);
-// The versions of the peer protocol that this program speaks. 2 added snapshots and calls, 6
-// forwarding to the leader, a sign of life for the opposite stream, and large values in pieces.
-inline constexpr std::uint32_t kMinProtocolVersion = 1;
+// The versions of the peer protocol that this program speaks.
+inline constexpr std::uint32_t kMinProtocolVersion = 6;
 inline constexpr std::uint32_t kProtocolVersion = 6;
-inline constexpr std::uint32_t kForwardingProtocolVersion = 6;
-
-// What to do with data that has such a version.
-inline constexpr std::string_view kUnreleasedAdvice =
-    "Make a backup with that build (seshat backup), and restore it into an empty data directory "
-    "(seshat restore)";
-[[nodiscard]] constexpr bool was_record_released(std::uint32_t version) {
-  return version <= kConfigurationRecordVersion || version >= kDatabasesRecordVersion;
-}
-[[nodiscard]] constexpr bool was_operation_released(std::uint32_t version) {
-  return version <= 1 || version >= kDatabasesOperationVersion;
-}
-[[nodiscard]] constexpr bool was_protocol_released(std::uint32_t version) {
-  return version <= 2 || version >= kForwardingProtocolVersion;
-}
 
 // Every cluster has these two: the members and the map, and the users. The ShardMap says which other
 // groups there are, and which groups have the keys.
@@ -119,8 +93,6 @@ struct MachineState {
   // The Raft configuration that was applied last. Index 0: none was.
   Index configuration_index = {};
   raft::Configuration configuration = {};
-  // An operation was applied that 0.2.0 does not know. The fields below have changed only then.
-  bool is_extended = false;
   std::uint64_t expiring_count = 0;  // number of keys with a time to live, in all databases
   // Since this entry, removals are recorded by key (kv/keyspace.hpp). 0: they are not.
   Index removals_since = {};
@@ -154,7 +126,7 @@ inline constexpr std::string_view kDataStateKey{"\x00", 1};
 
 // The number of a database and how many keys it has. The counts of database 0 are not stored: they
 // are the totals minus the counts of the other databases. So a write to database 0 costs the same
-// as with one database, and a state that older releases have written means the same.
+// as with one database.
 [[nodiscard]] inline DatabaseState counts_of(const MachineState& state, std::uint32_t database) {
   if (database != 0) return state.databases[database];
   DatabaseState rest{state.databases[0].number, state.key_count, state.expiring_count};
@@ -174,7 +146,7 @@ enum class OperationType : std::uint8_t {
   kDelete = 2,         // in database 0; arguments: keys
   kSetMembership = 3,  // system group; arguments: ClusterMembership record
   kSetShardMap = 4,    // system group; arguments: ShardMap record
-  // 5, 6, 8 and 10 to 14 were used only by builds between releases.
+  // 5, 6, 8 and 10 to 14 are not used.
   kTime = 7,            // no arguments: only moves the time of the data forward
   kKeepRemovals = 9,    // no arguments: from here on, removals are recorded by key
   kUsers = 15,          // arguments: see kv/users.hpp
@@ -191,7 +163,7 @@ enum class OperationType : std::uint8_t {
   kCommitScripts = 24,  // the same, with scripts
 };
 
-// 0: this program does not know the type.
+// Returns the version that an operation has while the cluster version is 1.0; 0: the type is unknown.
 [[nodiscard]] constexpr std::uint32_t operation_version_of(OperationType type) {
   switch (type) {
     case OperationType::kSet:
@@ -217,8 +189,14 @@ enum class OperationType : std::uint8_t {
   return 0;
 }
 
+// Returns whether the type itself names the command. Its work has no limit.
+[[nodiscard]] constexpr bool is_plain(OperationType type) {
+  return type == OperationType::kSet || type == OperationType::kDelete;
+}
+
 [[nodiscard]] constexpr bool has_scripts(OperationType type) {
-  return operation_version_of(type) == kScriptOperationVersion;
+  return type == OperationType::kScripts || type == OperationType::kOutboxScripts ||
+         type == OperationType::kCommitScripts;
 }
 
 // Identifies a published message (cluster/message_order.hpp).
@@ -307,7 +285,7 @@ struct NodeInfo {
   std::uint64_t joined_at_ms = 0;
   std::uint64_t promoted_at_ms = 0;  // when it became a voter; 0: unknown, or it is none
   std::uint32_t max_record_version = 0;
-  std::uint32_t max_operation_version = 0;
+  Capabilities capabilities = 0;  // 0: it was never seen
   // The port for clients with TLS, on the host of client_addr. 0: none.
   std::uint16_t client_tls_port = 0;
   std::string http_addr = {};  // where browsers find its HTTP endpoint; empty: none, or unknown
@@ -422,8 +400,7 @@ struct SnapshotMetadata {
   friend bool operator==(const SnapshotMetadata&, const SnapshotMetadata&) = default;
 };
 
-// How a node began: it founded a cluster, or joined one. Both are empty in data directories of
-// releases up to 0.2.0.
+// How a node began: it founded a cluster, or joined one.
 struct Origin {
   std::map<NodeId, std::string> founders;  // including itself, with their peer addresses
   std::string join_addr;                   // the member that it asked
@@ -441,7 +418,7 @@ struct NodeIdentity {
   std::string cluster_id;
   Origin origin = {};
   bool removed = false;
-  // The newest version of Seshat that has opened the directory. Empty: up to 0.3.0.
+  // The newest version of Seshat that has opened the directory.
   std::string written_by = {};
   std::uint32_t shards = 0;            // that a founder begins with; 0: one
   std::vector<GroupId> recovers = {};  // `seshat recover --shards` lets it continue these alone
@@ -454,8 +431,7 @@ struct NodeIdentity {
 
 // The first message of a stream. The listener answers with its own, or refuses the stream.
 struct Hello {
-  // The range of versions; both sides use the highest common one. Nodes of 0.1.0 send only the
-  // first, and require it to be 1.
+  // The range of versions; both sides use the highest common one.
   std::uint32_t min_protocol_version = kMinProtocolVersion;
   std::uint32_t max_protocol_version = kProtocolVersion;
   std::string cluster_id;          // empty: not known yet
@@ -468,12 +444,12 @@ struct Hello {
   std::string addr;                      // where other nodes connect
   std::uint64_t membership_version = 0;  // version of its membership record; 0: none
   std::uint32_t max_record_version = kRecordVersion;
-  std::uint32_t max_operation_version = kOperationVersion;
+  Capabilities capabilities = kOwnCapabilities;
   std::uint16_t client_tls_port = 0;  // as in NodeInfo
   std::string http_addr;              // as in NodeInfo
-  // The node that is dialed. Another node at this address refuses. 0: sent by an older release.
+  // The node that is dialed. Another node at this address refuses. 0: any node.
   NodeId to;
-  std::uint32_t shards = 0;    // 0: it does not know the map yet, or is an older release
+  std::uint32_t shards = 0;    // 0: it does not know the map yet
   std::string zone = {};       // as in NodeInfo
   bool holds_version = false;  // cluster.auto_upgrade is false
 
@@ -746,7 +722,7 @@ struct CallReply {
   std::string leader_addr = {};  // kNotLeader: the leader's address for other nodes
   std::string client_addr = {};  // ... and for clients
   std::optional<ClusterMembership> membership = {};  // for a node that joins
-  std::optional<ShardMap> map = {};                  // the same; 0.2.0 sends none
+  std::optional<ShardMap> map = {};                  // the same
 
   friend bool operator==(const CallReply&, const CallReply&) = default;
 };

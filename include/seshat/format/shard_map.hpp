@@ -49,7 +49,8 @@ namespace seshat {
   return map;
 }
 
-// A map of 0.2.0 has only the slots and replicas of its one shard.
+// 1.0 does not rewrite the map of a cluster that it has upgraded. Such a map has only the slots and
+// replicas of its one shard.
 [[nodiscard]] inline ShardMap completed(ShardMap map) {
   if (!map.other_groups.empty() && !map.shards.empty()) return map;
   ShardMap complete = founding_map(1);

@@ -386,7 +386,7 @@ struct Command {
   std::string_view arguments = {};  // "key value [NX | XX]"; see server/commands/syntax.hpp
   CommandKind kind =
       usual_kind(flags, read.is_set(), write.is_set(), local.is_set(), admin.is_set());
-  // Without options and in database 0, its log entry has this type, which every release knows.
+  // Without options and in database 0, its log entry has this type.
   OperationType plain = OperationType::kCommand;
   std::span<const Command> subcommands = {};
   WaitFunction waits = nullptr;

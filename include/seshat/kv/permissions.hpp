@@ -38,7 +38,7 @@ namespace seshat {
 // They follow from the table of commands, so that a new command needs no list of its own.
 //
 // Entries of the log can name a category, so every replica must know the same commands in it: a
-// command may change its categories only together with a new kOperationVersion.
+// command may change its categories only with the cluster version.
 
 // In the order in which ACL CAT lists them.
 inline constexpr auto kCategories = std::to_array<std::string_view>(

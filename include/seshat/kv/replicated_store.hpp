@@ -174,8 +174,8 @@ class ReplicatedStore {
   // The times by which a read of this group decides whether a key has expired. `read_only` as in
   // read().
   [[nodiscard]] virtual ReadTimes times(GroupId /*group*/, bool /*read_only*/) const { return {}; }
-  // Whether every node of the cluster can apply operations of this version.
-  [[nodiscard]] virtual bool all_know_operations(std::uint32_t /*version*/) const { return true; }
+  // Returns whether every node of the cluster can run scripts.
+  [[nodiscard]] virtual bool all_have_lua() const { return true; }
   // Runs `work` on the event loop. Any thread.
   virtual void post(std::function<void()> work) = 0;
   // The error text for a refused request to `group`. The client is redirected only if there is a `slot`; with `by_tls`, to a port for TLS.

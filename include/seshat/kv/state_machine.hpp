@@ -309,7 +309,7 @@ inline Result<MachineState> KeyValueMachine::restore(const OrderedMap& map) {
 inline void KeyValueMachine::publish() {
   databases_.publish(state_.databases);
   time_ms_ = state_.time_ms;
-  may_expire_ = state_.is_extended && state_.key_count != 0 && !state_.is_importing;
+  may_expire_ = state_.key_count != 0 && !state_.is_importing;
   const std::uint64_t next_ms = std::exchange(batch_expiry_ms_, Keyspace::kNever);
   std::uint64_t soonest_ms = earliest_new_expiry_ms_;
   while (next_ms < soonest_ms &&
@@ -401,8 +401,6 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
   keys.report_to(uses_);
   events_.begin_entry(entry.index, operation_.after_message);
   keys.report_to(events_);
-  if (operation_version_of(operation_.type) != 1 || state_.cluster_version != ClusterVersion::k1_0)
-    state_.is_extended = true;
   const bool is_awaited = options.awaited.includes(entry.index);
   Result<Outcome> outcome =
       !is_guarded || guard_.admit(operation_, entry.index, keys.unlimited_rows())
@@ -454,9 +452,9 @@ inline Budget KeyValueMachine::budget_of(const Operation& operation, std::size_t
                                          bool is_urgent, bool is_first) {
   if (is_urgent) return {kUrgentMemoryBytes, kUrgentWorkBytes, true};
   Budget budget{kMaxMemoryBytes + 4 * (entry_bytes + operation.max_value_size_bytes)};
-  // 0.2.0 applies the operations that it knows without a limit. remove_expired() ends by itself.
+  // Plain operations are small, and remove_expired() ends by itself.
   const bool has_limit =
-      operation_version_of(operation.type) != 1 && operation.type != OperationType::kRemoveExpired;
+      !is_plain(operation.type) && operation.type != OperationType::kRemoveExpired;
   if (!is_first) {
     budget.work_bytes = kSlowWorkBytes;
   } else if (has_limit) {

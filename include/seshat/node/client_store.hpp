@@ -176,8 +176,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     const bool stale = read_only && reads_stale();
     return {state_ms, stale ? state_ms : node_.forwarding->heard_time_ms(group)};
   }
-  [[nodiscard]] bool all_know_operations(std::uint32_t version) const override {
-    return node_.cluster.membership().all_know_operation_version(version);
+  [[nodiscard]] bool all_have_lua() const override {
+    return node_.cluster.membership().all_have_lua();
   }
   [[nodiscard]] std::string refusal_text(GroupId group, std::optional<Slot> slot, Refusal refusal,
                                          bool by_tls) const override {
@@ -236,9 +236,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
 
   // ---- Forwarding::Host
   Forwarding::Sent send_forwarded(NodeId to, Forwarded forwarded) override {
-    const std::optional<Hello> peer = node_.cluster.membership().peer(to);
-    const bool knows = peer && peer->max_protocol_version >= kForwardingProtocolVersion;
-    if (!node_.network || !knows) return Forwarding::Sent::kNo;
+    if (!node_.network || !node_.cluster.membership().peer(to)) return Forwarding::Sent::kNo;
     return sent(node_.network->forward(to, std::move(forwarded)));
   }
   Index propose_forwarded(GroupId group, const std::string& bytes, Waiter& waiter) override {
@@ -249,7 +247,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
         node_.config.limits.max_request_size_bytes,
         kv::max_transaction_size(node_.config.limits.max_value_size_bytes), routing().databases()};
     const bool is_served = operation && bytes.size() <= node_.max_operation_size_bytes() &&
-                           all_know_operations(operation_version_of(operation->type)) &&
+                           (!has_scripts(operation->type) || all_have_lua()) &&
                            kv::is_proposable(*operation, limits);
     if (!is_served) {
       waiter.failed(Refusal::kNotLeader);

@@ -314,11 +314,9 @@ class ClusterMember final : public Group,
     if (!next) next = with_sql_founder();
     next ? propose(OperationType::kSetMembership, codec::encode(*next)) : propose_map();
   }
-  // An older leader would remove a group that it does not know.
   void propose_map() {
     Placement::Overrides overrides = changes_->overrides();
-    overrides.wants_sql = environment_.config.sql.enabled &&
-                          membership_.all_know_record_version(kDatabasesRecordVersion);
+    overrides.wants_sql = environment_.config.sql.enabled && membership_.has_seen_all();
     const ShardMap wanted = placement_.wanted_map(overrides);
     if (placement_.map() != wanted) propose(OperationType::kSetShardMap, codec::encode(wanted));
   }

@@ -256,7 +256,7 @@ inline Index Shard::propose(Operation operation, Waiter& waiter) {
 
 inline Index Shard::append(Operation&& operation, Waiter& waiter) {
   if (raft().is_leader()) operation.time_ms = leader_time_ms();  // else it is refused
-  if (operation_version_of(operation.type) != 1) operation.max_steps = max_steps_;
+  if (!is_plain(operation.type)) operation.max_steps = max_steps_;
   operation.cluster_version = environment_.membership.cluster_version();
   return replica_->propose(codec::encode(operation), waiter);
 }

@@ -3,7 +3,7 @@
 //   own digests ─────────────┐
 //   reports of other nodes ──┴──> compare_states() ──> confirmed, a warning, or: this node must stop
 //
-// Nodes of different releases are compared, too, from 1.0.0 on. So neither the rows of an entry nor their
+// Nodes of different releases are compared, too. So neither the rows of an entry nor their
 // hash may change without the cluster version (format/cluster_version.hpp).
 //
 // Threads: the loop. Needs: node/cluster_member.hpp.
@@ -130,7 +130,7 @@ class StateCheck {
     for (const NodeId voter : voters) {
       if (voter == cluster.id() || !cluster.is_connected(voter)) continue;
       const std::optional<NodeStatus> status = cluster.peer_statuses().fresh_status(voter, now_ms);
-      if (!status || status->version.starts_with("0.")) continue;
+      if (!status) continue;
       const auto found = std::ranges::find(status->groups, group, &GroupStatus::group);
       if (found != status->groups.end()) reports.push_back({voter, found->digests});
     }

@@ -90,9 +90,6 @@ class OutgoingCall final : public DialedCall, public Dialed {
     });
   }
   [[nodiscard]] Result<CallReply> result_of(const grpc::Status& status) const {
-    if (status.error_code() == grpc::StatusCode::UNIMPLEMENTED) {
-      return failure("its version of seshat is too old for this request: upgrade it");
-    }
     if (status.error_code() == grpc::StatusCode::DEADLINE_EXCEEDED) {
       return failure("no answer within " + std::to_string(timeout_ms_) + " ms");
     }

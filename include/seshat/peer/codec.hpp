@@ -103,11 +103,6 @@ void describe(auto& field, Message& message) {
 
 namespace detail {
 
-// Version 0.1 supports a single version of the protocol, and names it as the lowest one.
-inline void complete(Hello& hello) {
-  hello.max_protocol_version = std::max(hello.min_protocol_version, hello.max_protocol_version);
-}
-
 // Calls same(field, member) for each number of a message, and returns its type.
 template <class Body>
 MessageType pair([[maybe_unused]] auto same, MessageNumbers& flat, Body& body) {
@@ -267,10 +262,6 @@ inline Result<Frame> decode_frame(std::string_view bytes) {
   if (!read(bytes, frame) || !detail::is_valid(frame)) {
     return detail::undecodable("Frame", "it is incomplete or damaged");
   }
-  for (Hello* hello : {frame.hello ? &*frame.hello : nullptr,
-                       frame.hello_reply ? &frame.hello_reply->self : nullptr}) {
-    if (hello != nullptr) detail::complete(*hello);
-  }
   // Kinds that only newer nodes know are skipped.
   std::erase_if(frame.published,
                 [](const Published& part) { return part.kind > PublishedKind::kCountReply; });
@@ -292,7 +283,6 @@ inline Result<CallRequest> decode_call_request(std::string_view bytes) {
   if (action < AdminAction::kLeave || action > AdminAction::kCancelMoves) {
     return detail::undecodable("CallRequest", "its action is unknown");
   }
-  if (request.join) detail::complete(request.join->hello);
   return request;
 }
 

@@ -139,7 +139,7 @@ struct PeerQueueLimits {
   // neither sent nor accepted.
   std::size_t max_message_size_bytes = 32u << 20;
   // Frames end before this size, so that heartbeats need not wait long. A value above a quarter of
-  // it is sent in pieces, or in one larger frame to a node of an older release.
+  // it is sent in pieces.
   std::size_t frame_size_bytes = 1u << 20;
   // Forwarded requests and replies have their own queue and up to a quarter of each frame.
   std::size_t max_forwarded = 65536;
@@ -289,7 +289,7 @@ class PeerLink {
   [[nodiscard]] bool dial_due(std::uint64_t now_ms) const { return now_ms >= dial_at_ms_; }
   void dial_at_once() { dial_at_ms_ = 0; }
   void dialed(std::uint64_t now_ms) { dialed_at_ms_ = now_ms; }
-  void up(std::uint64_t now_ms, bool takes_pieces = false);
+  void up(std::uint64_t now_ms);
   // Drops all queued messages.
   void down(std::uint64_t now_ms);
   // Delays the next attempt by the maximum: the peer refused, or was disconnected on purpose.
@@ -354,8 +354,7 @@ class PeerLink {
   // Whether the next message of a lane, or of kEntries, goes in pieces.
   [[nodiscard]] bool has_large(std::size_t lane) const {
     if (lane == kEntries) return !queue_.empty() && goes_in_pieces(queue_.front());
-    return takes_pieces_ && !lanes_[lane].items.empty() &&
-           lanes_[lane].items.front().second > share_bytes();
+    return !lanes_[lane].items.empty() && lanes_[lane].items.front().second > share_bytes();
   }
   // Whether such messages may be sent now, between the pieces of a large value.
   [[nodiscard]] bool has_small(std::size_t lane) const {
@@ -437,7 +436,6 @@ class PeerLink {
   std::map<GroupId, Heartbeat> heartbeats_;  // the latest of each group
 
   // A large value that is being sent in pieces; the message it belongs to was sent before.
-  bool takes_pieces_ = false;
   std::shared_ptr<const std::string> body_;
   std::size_t body_sent_bytes_ = 0;
   std::size_t body_lane_ = kEntries;
@@ -525,7 +523,7 @@ inline PeerLink::Pushed PeerLink::push(Lane& lane, std::size_t max_size_bytes, I
 // ---- The next frame -----------------------------------------------------------------------------
 
 inline bool PeerLink::goes_in_pieces(const Queued& queued) const {
-  if (!takes_pieces_ || queued.size_bytes <= share_bytes()) return false;
+  if (queued.size_bytes <= share_bytes()) return false;
   return peer_detail::body_of(queued.message.message) != nullptr;
 }
 
@@ -591,9 +589,8 @@ inline void PeerLink::move_first(Lane& lane, Frame& frame) {
 
 // ---- The schedule -------------------------------------------------------------------------------
 
-inline void PeerLink::up(std::uint64_t now_ms, bool takes_pieces) {
+inline void PeerLink::up(std::uint64_t now_ms) {
   stats_.up = true;
-  takes_pieces_ = takes_pieces;
   up_at_ms_ = now_ms;
   unreachable_logged_ = false;
   refusal_logged_.clear();

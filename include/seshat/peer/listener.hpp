@@ -94,7 +94,6 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
     NodeId from;
     {
       const std::lock_guard lock(mutex_);
-      if (!reads_heard_) return false;
       from = peer_;
     }
     const std::shared_ptr<Peer> peer = core_->peer(from);
@@ -120,7 +119,6 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
   State state_ = State::kSilent;
   NodeId peer_;
   std::uint64_t incarnation_ = 0;
-  bool reads_heard_ = false;  // the peer's release supports Frame::heard
 };
 
 inline void Incoming::tick() {
@@ -197,7 +195,6 @@ inline std::optional<std::string> Incoming::receive_hello(Frame frame) {
     state_ = State::kAsking;
     peer_ = frame.hello->node_id;
     incarnation_ = frame.hello->incarnation;
-    reads_heard_ = frame.hello->max_protocol_version >= kForwardingProtocolVersion;
   }
   // Otherwise it would replace the existing stream from the same node.
   if (const NodeId to = frame.hello->to; to != NodeId{} && to != core_->options.self) {

@@ -155,13 +155,8 @@ class SnapshotStream final : public DialedStream, public Dialed {
   }
   void on_written(bool ok) override;
   void on_done(const grpc::Status& status) override {
-    const bool too_old = status.error_code() == grpc::StatusCode::UNIMPLEMENTED;
-    if (too_old) {
-      settle("its version of seshat is too old to receive snapshots: upgrade it", true);
-    } else {
-      const std::string& reason = status.error_message();
-      settle(reason.empty() ? "it ended the stream" : reason, false);
-    }
+    const std::string& reason = status.error_message();
+    settle(reason.empty() ? "it ended the stream" : reason, false);
     core_->forget<Dialed>(core_->outgoing, this);
   }
   void write_next();

@@ -670,7 +670,7 @@ inline void Outgoing::on_reply(const HelloReply& reply) {
     state_ = refusal.empty() ? State::kUp : State::kRefused;
     wrote_at_ms_ = core_->now_ms();
     if (state_ == State::kUp) {
-      peer_.link.up(core_->now_ms(), reply.self.max_protocol_version >= kForwardingProtocolVersion);
+      peer_.link.up(core_->now_ms());
     }
   }
   if (!refusal.empty()) return context_.TryCancel();

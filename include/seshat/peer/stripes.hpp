@@ -7,7 +7,7 @@
 // gRPC 1.51, which Debian 12 and 13 have, sends a window update when a read begins on a call that has
 // received anything since the last update. With one call, that doubles the messages and wake-ups of
 // a round. But an update covers all calls of the connection. So with stripes, only every 16th frame
-// causes one. Nodes of 0.2.0 do not ask for stripes or grant them, and use the stream's own call.
+// causes one.
 //
 // Order:    if a stripe fails, the listener reads no later frame, and ends the stream.
 // Security: a stripe shows the random token of its stream instead of the cluster's secret.

@@ -329,19 +329,8 @@ class Requests {
     return host.store().refusal_text(route.group, slot, refusal, session.by_tls);
   }
 
-  // Whether every member of the cluster can apply such an operation.
-  [[nodiscard]] bool is_known_to_all(OperationType type) const {
-    const std::uint32_t version = operation_version_of(type);
-    return version == 1 || host.store().all_know_operations(version);
-  }
-  // The error text if they can't.
-  [[nodiscard]] std::string why_not_known_to_all() const;
-  // The same. False: an error was sent.
-  [[nodiscard]] bool check_known_to_all(OperationType type) {
-    if (is_known_to_all(type)) return true;
-    reply_error(why_not_known_to_all());
-    return false;
-  }
+  // Returns false, and sends an error, if the operation has scripts that a member can't run.
+  [[nodiscard]] bool check_lua(OperationType type);
 
   // ---- What later reads must see
   [[nodiscard]] WriteMark last_write(GroupId group) const {
@@ -591,20 +580,17 @@ inline std::optional<Route> Requests::route(const Router& router) {
   return std::nullopt;
 }
 
-// Only a build without Lua knows all operations except scripts.
-inline std::string Requests::why_not_known_to_all() const {
-  if (!host.store().all_know_operations(kDatabasesOperationVersion)) {
-    return "ERR some nodes run an older version of seshat that does not know this command; upgrade "
-           "them";
-  }
+inline bool Requests::check_lua(OperationType type) {
+  if (!has_scripts(type) || host.store().all_have_lua()) return true;
   std::string nodes;
   for (const MemberStatus& member : host.control().cluster_status().members) {
-    if (member.info.max_operation_version != kDatabasesOperationVersion) continue;
+    if (!lacks_lua(member.info.capabilities)) continue;
     if (member.info.state == MemberState::kRemoved) continue;
     nodes += (nodes.empty() ? "node " : " and node ") + std::to_string(member.info.id.value);
   }
-  return "ERR scripts need Lua on every node, but " + (nodes.empty() ? "one" : nodes) +
-         " has none; `make help` says how to build Seshat with Lua";
+  reply_error("ERR scripts need Lua on every node, but " + (nodes.empty() ? "one" : nodes) +
+              " has none; `make help` says how to build Seshat with Lua");
+  return false;
 }
 
 // ---- Waiting ------------------------------------------------------------------------------------

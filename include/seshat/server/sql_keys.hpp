@@ -48,7 +48,7 @@ class SqlKeys final : public sql::Keys {
     }
     limits_.databases = std::min(databases_, routing_.databases());
     access_ = access;
-    has_lua_ = store_.all_know_operations(kScriptOperationVersion);
+    has_lua_ = store_.all_have_lua();
   }
   [[nodiscard]] Access access() const override { return access_; }
   [[nodiscard]] bool lacks_lua_for(const sql::KeyCommand& asked) const override {
@@ -158,7 +158,7 @@ class SqlKeys final : public sql::Keys {
     Operation operation;
     operation.type = OperationType::kOutbox;
     if (std::ranges::any_of(batch.rows, is_script, &Row::command)) {
-      if (!store_.all_know_operations(kScriptOperationVersion)) return done({});
+      if (!store_.all_have_lua()) return done({});
       operation.type = OperationType::kOutboxScripts;
       operation.max_key_size_bytes = limits_.max_key_size_bytes;
       operation.max_transaction_size_bytes = limits_.max_transaction_size_bytes;

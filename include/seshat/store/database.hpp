@@ -414,8 +414,7 @@ inline Result<std::vector<rocksdb::ColumnFamilyDescriptor>> StoreDatabase::find_
     }
   }
   if (descriptors.size() < existing.size()) {
-    return refused("it has Raft groups of another build of seshat. " +
-                   std::string(kUnreleasedAdvice));
+    return refused("it has unknown Raft groups: use the release of seshat that wrote it");
   }
   return descriptors;
 }
@@ -540,10 +539,8 @@ inline Result<void> StoreDatabase::open_identity() {
              ? ": delete this directory, which holds no data because its join never succeeded"
              : ": give each node its own data directory, or start this one as node " + theirs)};
   }
-  if (is_of_unreleased_version(*found)) {
-    return refused("seshat " + std::string(written_by(*found)) +
-                   " has written it, which was never released. " + std::string(kUnreleasedAdvice));
-  }
+  if (is_older(found->written_by, kReleases.front().version))
+    return refused(std::string(kDataIsTooOld));
   identity_ = std::move(*found);
   if (options_.read_only || !is_older(identity_.written_by, kVersion)) return {};
   identity_.written_by = kVersion;  // before this version writes anything else

@@ -100,13 +100,13 @@ inline constexpr std::array<const char*, 7> kFamilyNames{
     "default",         "system_raft_log", "system_raft_state", "system_data", "data_raft_log",
     "data_raft_state", "data_kv"};
 
-// Every data directory has the families of these groups, as in 0.2.0.
+// Every data directory has the families of these groups.
 [[nodiscard]] inline bool has_fixed_families(GroupId group) { return group <= kFirstDataGroup; }
 [[nodiscard]] inline std::string log_family_name(GroupId group) {
   if (!has_fixed_families(group)) return "group_" + std::to_string(group.value) + "_log";
   return kFamilyNames[group == kSystemGroup ? kSystemLog : kDataLog];
 }
-// Of its first generation. Older releases delete unknown families that begin with "data_kv.".
+// Of its first generation.
 [[nodiscard]] inline std::string rows_family_name(GroupId group) {
   if (!has_fixed_families(group)) return "group_" + std::to_string(group.value) + "_rows";
   return kFamilyNames[group == kSystemGroup ? kSystemData : kDataKv];

@@ -319,7 +319,7 @@ inline ClusterMembership Recovery::new_membership() const {
   if (self.joined_at_ms == 0) self.joined_at_ms = now_ms;
   if (self.promoted_at_ms == 0) self.promoted_at_ms = now_ms;
   self.max_record_version = kRecordVersion;
-  self.max_operation_version = kOperationVersion;
+  self.capabilities = kOwnCapabilities;
   ClusterMembership next;
   next.cluster_id = random_hex(32);
   next.recovered_from = identity_.cluster_id.empty() ? old.cluster_id : identity_.cluster_id;

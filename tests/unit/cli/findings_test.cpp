@@ -134,18 +134,13 @@ TEST_CASE("a data directory that does not fit the node is found", "[cli][doctor]
 
 TEST_CASE("before an upgrade, it is said whether there is a way back", "[cli][doctor]") {
   const std::string now(kVersion);
-  CHECK_THAT(
-      shown(cli::check_way_back("0.2.0")),
-      StartsWith("WARNING  the data was written by seshat 0.2.0, and this program is " + now +
-                 ". Once it was started, there is no way back: 0.2.0 can't read its data\n"
-                 "         -> copy the data directories of all nodes"));
   CHECK_THAT(shown(cli::check_way_back("1.0.0")), ContainsSubstring("cluster.auto_upgrade"));
   CHECK(cli::check_way_back(now).empty());
   CHECK_THAT(shown(cli::check_way_back("99.0.0")),
              StartsWith("PROBLEM  the data was written by seshat 99.0.0, and this program is"));
   const Config config;
-  CHECK_THAT(shown(cli::check(Result<StoppedNode>(stopped("0.2.0")), config)),
-             ContainsSubstring("there is no way back"));
+  CHECK_THAT(shown(cli::check(Result<StoppedNode>(stopped("1.0.0")), config)),
+             ContainsSubstring("You can go back until"));
 }
 
 TEST_CASE("other nodes that can't be reached are found, and a lost majority", "[cli][doctor]") {

@@ -39,7 +39,6 @@ struct Citizen final : ClusterChanges::OtherNodes {
   bool proposing = false;
   bool has_voted = false;
   std::size_t read = 0;               // of the records that were applied
-  std::uint32_t record_version = 2;   // that its program knows
   bool reads_nothing = false;         // of what was recorded
   bool says_nothing = false;          // of how far it is
   std::optional<GroupId> restoring;   // says so, of this group
@@ -139,14 +138,6 @@ class Town {
     if (reply.membership) at(node).membership.set_joined(*reply.membership);
     return reply;
   }
-  // A founder that knows no configurations in the log, and does not lead.
-  void be_of_version_before(std::uint64_t node) {
-    at(node).record_version = 1;
-    cut_off({NodeId{node}});
-    run_until([&] { return leader() != 0 && data.leader() != 0; });
-    cut_off({});
-    run_for(1'000);
-  }
   // With an empty data directory, under the same id.
   void wipe(std::uint64_t node) {
     at(node).membership = membership_of(node, at(node).membership.self().incarnation + 1'000);
@@ -195,7 +186,6 @@ class Town {
   [[nodiscard]] Hello hello_of(std::uint64_t node) {
     Hello hello = at(node).membership.hello(system.raft(node).log().last_index() == Index{},
                                             system.raft(node).voted_for() != NodeId{});
-    hello.max_record_version = at(node).record_version;
     return hello;
   }
 
@@ -340,22 +330,6 @@ TEST_CASE("the founding members are recorded in the log of every group, once", "
       CHECK(group->at(id).configurations == std::vector<raft::Configuration>{founders});
     }
   }
-}
-
-TEST_CASE("no change before every node knows how, and then it goes on by itself", "[changes]") {
-  Town town(3, 4);
-  town.be_of_version_before(3);
-  town.run_for(5'000);
-  CHECK(town.leading().membership.peer(NodeId{3}));
-  CHECK(town.system.raft(town.leader()).configuration_index() == Index{});
-  const CallReply refused = town.join(4);
-  CHECK(refused.status == CallStatus::kNotReady);
-  CHECK(
-      refused.reason ==
-      "node 3 runs a version of seshat that does not support membership changes: upgrade it first");
-  town.at(3).record_version = 2;
-  town.run_until([&] { return town.is_settled(); });
-  CHECK(town.join(4).status == CallStatus::kAccepted);
 }
 
 // ---- Join ---------------------------------------------------------------------------------------
@@ -548,15 +522,6 @@ TEST_CASE("a dead node is removed while the others serve", "[changes]") {
   town->cut_off({NodeId{node}});
   CHECK(town->done(AdminAction::kLeave, node).status == CallStatus::kAccepted);
   CHECK(town->state(node) == MemberState::kRemoved);
-}
-
-TEST_CASE("a dead node of the version before is removed as well", "[changes]") {
-  Town town(3);
-  town.be_of_version_before(3);
-  town.cut_off({NodeId{3}});
-  town.run_for(1'000);
-  CHECK(town.done(AdminAction::kLeave, 3).status == CallStatus::kAccepted);
-  CHECK(town.state(3) == MemberState::kRemoved);
 }
 
 TEST_CASE("what would end the cluster is refused, in words that say what to do", "[changes]") {

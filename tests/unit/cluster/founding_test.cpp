@@ -67,28 +67,8 @@ TEST_CASE("a node alone may get another address, one that joins may ask another 
   CHECK(resolve_origin(past(kJoiner), settings({}, "c:7379"))->origin == Origin{{}, "c:7379"});
 }
 
-TEST_CASE("a directory of 0.2.0 tells by its record, or its settings do, or they are asked for",
-          "[founding]") {
-  FoundingPast older = past({});
-  CHECK(resolve_origin(older, settings(kThree))->origin == kFounder);
-  CHECK(resolve_origin(older, settings({}, "b:7379"))->origin == kJoiner);
-  REQUIRE_FALSE(resolve_origin(older, settings()));
-  CHECK_THAT(resolve_origin(older, settings()).error().text,
-             ContainsSubstring("Start it once with"));
-  ClusterMembership record;
-  const auto add = [&](NodeId id, const std::string& addr, std::uint64_t joined_at_ms) {
-    NodeInfo& info = record.members[id];
-    info.id = id;
-    info.addr = addr;
-    info.joined_at_ms = joined_at_ms;
-  };
-  for (const auto& [id, addr] : kThree) add(id, addr, 5);
-  add({4}, "d:7379", 9);
-  older.record = record;
-  CHECK(resolve_origin(older, settings())->origin == kFounder);
-  FoundingSettings fourth = settings();
-  fourth.id = {4};
-  CHECK(resolve_origin(older, fourth)->origin == Origin{{}, "a:7379"});
+TEST_CASE("a directory whose upgrade to 1.0 has failed is refused", "[founding]") {
+  CHECK(resolve_origin(past({}), settings(kThree)).error().text == kDataIsTooOld);
 }
 
 }  // namespace seshat::founding_test

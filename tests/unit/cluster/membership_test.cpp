@@ -75,7 +75,7 @@ ClusterMembership with_states(const std::map<std::uint64_t, MemberState>& states
     info.client_addr = "node-" + std::to_string(id) + ":6379";
     info.state = state;
     info.max_record_version = kRecordVersion;
-    info.max_operation_version = kOperationVersion;
+    info.capabilities = kOwnCapabilities;
   }
   return record;
 }
@@ -277,14 +277,9 @@ TEST_CASE("what is wrong with a peer is said, and what to do", "[membership]") {
   other_protocol.min_protocol_version = 9;
   other_protocol.max_protocol_version = 9;
   CHECK_THAT(*node(1).why_refused(other_protocol),
-             StartsWith("node 2 speaks peer protocol 9 to 9, this node 1 to 6"));
-  Hello unreleased = hello_of(2);
-  unreleased.max_protocol_version = 4;
-  CHECK_THAT(*node(1).why_refused(unreleased),
-             StartsWith("node 2 runs a build of seshat between two releases: use a release"));
-  unreleased = hello_of(2);
-  unreleased.max_operation_version = 3;  // 0.3.1
-  CHECK_THAT(*node(1).why_refused(unreleased), StartsWith("node 2 runs a build"));
+             StartsWith("node 2 speaks peer protocol 9 to 9, this node 6 to 6"));
+  other_protocol.min_protocol_version = other_protocol.max_protocol_version = 2;
+  CHECK_THAT(*node(1).why_refused(other_protocol), EndsWith("at most one release apart"));
   CHECK_THAT(*node(1).why_refused(hello_of(1, 7)), StartsWith("node 1 has the same node.id"));
   CHECK_THAT(*node(1).why_refused(hello_of(4)),
              StartsWith("node 4 is not a member of this cluster"));
@@ -618,21 +613,20 @@ TEST_CASE("active nodes vote, joining ones learn, the others are in no group", "
 
 TEST_CASE("a change of members waits for those who stay, not for those who go", "[membership]") {
   Membership one = node(1);
-  CHECK_FALSE(one.all_know_record_version(1));  // no record
+  CHECK_FALSE(one.has_seen_all());  // no record
   ClusterMembership record = with_states({{1, MemberState::kActive},
                                           {2, MemberState::kJoining},
                                           {3, MemberState::kLeaving},
                                           {4, MemberState::kRemoved}});
-  record.members[NodeId{3}].max_record_version = 1;
-  record.members[NodeId{4}].max_record_version = 1;
+  record.members[NodeId{3}].incarnation = 0;
+  record.members[NodeId{4}].incarnation = 0;
   one.set_record(record);
-  CHECK(one.all_know_record_version(2));
-  CHECK_FALSE(one.all_know_record_version(kRecordVersion + 1));
+  CHECK(one.has_seen_all());
   for (const std::uint64_t stays : {1, 2}) {
     ClusterMembership older = record;
-    older.members[NodeId{stays}].max_record_version = 1;
+    older.members[NodeId{stays}].incarnation = 0;
     one.set_record(older);
-    CHECK_FALSE(one.all_know_record_version(2));
+    CHECK_FALSE(one.has_seen_all());
   }
 }
 
@@ -719,18 +713,15 @@ TEST_CASE("who may join: every answer, and what to do", "[membership]") {
   CHECK_THAT(judge(joiner(3)).reason, ContainsSubstring("start it with an empty node.data_dir"));
   CHECK(judge(joiner(3, 999)).status == CallStatus::kAccepted);
 
-  Hello older = joiner(4);
-  older.max_record_version = 1;
-  CHECK(judge(older).status == CallStatus::kNotReady);
-  older = joiner(4);
-  older.max_operation_version = kOperationVersion - 1;  // the log may have newer ones
-  CHECK(judge(older).status == CallStatus::kNotReady);
+  Hello plain = joiner(4);
+  plain.capabilities = kCanRunCommands;
+  CHECK_THAT(judge(plain).reason,
+             StartsWith(lacks_lua(kOwnCapabilities) ? "" : "node 4 was built without Lua"));
   ClusterMembership mixed = *leader.record();
-  mixed.members[NodeId{2}].max_record_version = 1;
+  mixed.members[NodeId{2}].incarnation = 0;
   leader.set_record(mixed);
   CHECK(judge(joiner(4)).status == CallStatus::kNotReady);
-  CHECK_THAT(judge(joiner(4)).reason,
-             ContainsSubstring("node 2 runs a version of seshat that does not support"));
+  CHECK_THAT(judge(joiner(4)).reason, ContainsSubstring("node 2 has never been seen"));
 }
 
 TEST_CASE("a node that joins is recorded as one that joins, once", "[membership]") {

@@ -73,7 +73,7 @@ NodeInfo node_info(std::uint64_t id) {
   info.joined_at_ms = 1'700'000'000'000;
   info.promoted_at_ms = 1'700'000'000'001;
   info.max_record_version = 1;
-  info.max_operation_version = 2;
+  info.capabilities = 2;
   return info;
 }
 
@@ -285,7 +285,7 @@ TEST_CASE("a stored value comes back, expiring or not", "[codec]") {
 TEST_CASE("hard state, machine state and identity come back", "[codec]") {
   const raft::HardState hard_state{Term{~0ULL}, NodeId{3}, Index{77}};
   CHECK(*codec::decode_hard_state(codec::encode(hard_state)) == hard_state);
-  CHECK(codec::encode(MachineState{Index{7}, Term{2}, 3, 4}).substr(0, 2) == bytes_of({0x08, 1}));
+  CHECK(codec::encode(MachineState{Index{7}, Term{2}, 3, 4}).substr(0, 2) == bytes_of({0x08, 6}));
   const MachineState state{Index{~0ULL}, Term{2}, 3, 4, Index{11}, joint()};
   CHECK(*codec::decode_machine_state(codec::encode(state)) == state);
   const NodeIdentity identity{NodeId{9}, ~0ULL, std::string(64, 'f')};
@@ -417,24 +417,9 @@ TEST_CASE("a newer record is refused with its name, its version and what to do",
   CHECK_THAT(codec::decode_operation(kNewer).error().text, StartsWith("Operation has version 99"));
 }
 
-TEST_CASE("what only builds between releases have written is refused", "[codec]") {
-  for (const int version : {3, 4, 5}) {
-    const std::string record = bytes_of({0x08, version, 0x18, 1});
-    CHECK(codec::decode_entry(record).error().text ==
-          "VersionedLogEntry was written by a build of seshat between two releases. Make a backup "
-          "with that build (seshat backup), and restore it into an empty data directory (seshat "
-          "restore)");
-    CHECK_THAT(codec::decode_entries(record).error().text, ContainsSubstring("between two"));
-    CHECK_THAT(codec::decode_machine_state(record).error().text, ContainsSubstring("between two"));
-  }
-  for (const int version : {2, 3}) {
-    CHECK_THAT(codec::decode_operation(bytes_of({0x08, version, 0x10, 7})).error().text,
-               StartsWith("Operation was written by a build of seshat between two releases"));
-  }
-  for (const int type : {5, 6, 8, 10, 11, 12, 13, 14}) {
-    CHECK_THAT(codec::decode_operation(bytes_of({0x08, 4, 0x10, type})).error().text,
-               StartsWith("Operation was written by a build of seshat between two releases"));
-  }
+TEST_CASE("an operation of an unknown type is refused", "[codec]") {
+  CHECK(codec::decode_operation(bytes_of({0x08, 4, 0x10, 5})).error().text ==
+        "Operation is damaged: its type is unknown");
 }
 
 TEST_CASE("a newer record is named as newer even if it can't be read further", "[codec]") {
@@ -536,7 +521,8 @@ TEST_CASE("the version comes first, so that every later seshat finds it", "[code
   for (const Sample& s : samples()) {
     if (std::string_view(s.name) == "frame") continue;  // has one in its Hello
     INFO(s.name);
-    const int version = std::string_view(s.name) == "entries" ? 6 : 1;
+    const std::string_view name = s.name;
+    const int version = name == "state" || name == "entries" ? 6 : 1;
     CHECK(s.bytes.substr(0, 2) == bytes_of({0x08, version}));
   }
 }

@@ -91,7 +91,6 @@ class Random {
       state.next_database_number = 1 + static_cast<std::uint32_t>(below(1000));
       state.last_creation = Index{number()};
       state.creation_before_flush = Index{number()};
-      state.is_extended = true;
     }
     return state;
   }
@@ -265,7 +264,7 @@ std::string by_nanopb(const MachineState& state) {
     std::vector<codec::PlacedDatabase> databases = {};
   } flat{{state}};
   if (state.configuration_index != Index{}) flat.configuration = state.configuration;
-  flat.version = state.is_extended ? 6 : flat.configuration ? 2 : 1;
+  flat.version = 6;
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
     if (database != DatabaseState{i}) flat.databases.push_back({i, database});
   });

@@ -161,24 +161,11 @@ TEST_CASE("a row says where it belongs, and so does its row in the expiry index"
   CHECK_FALSE(place_of_row(std::string(40, '\x20')));
 }
 
-TEST_CASE("0.2.0 can read the state until another command than SET or DEL was applied",
-          "[databases]") {
+TEST_CASE("the stored state has the counts of each database", "[databases]") {
   Replica1 r;
-  const auto version = [&] {
-    const std::string& bytes = r.map.bytes.at(std::string(kDataStateKey));
-    return static_cast<std::uint32_t>(bytes[1]);
-  };
-  r.apply({OperationType::kSet, 0, {"a", "1"}});
-  r.apply({OperationType::kDelete, 0, {"a"}});
-  CHECK(version() == 1);
-  r.run(0, "get a");
-  CHECK(version() == kDatabasesRecordVersion);
-  r.apply({OperationType::kSet, 0, {"a", "1"}});
-  CHECK(version() == kDatabasesRecordVersion);
-  Replica1 other;
-  other.run(1, "set a 1");
-  CHECK(other.state().databases[1].key_count == 1);
-  CHECK(other.state() == *codec::decode_machine_state(codec::encode(other.state())));
+  r.run(1, "set a 1");
+  CHECK(r.state().databases[1].key_count == 1);
+  CHECK(r.state() == *codec::decode_machine_state(codec::encode(r.state())));
 }
 
 // ---- Commands -----------------------------------------------------------------------------------

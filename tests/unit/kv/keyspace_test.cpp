@@ -366,25 +366,6 @@ TEST_CASE("SCAN returns keys of the same hash in small parts, and misses none", 
   CHECK(scan.calls < 1200);
 }
 
-TEST_CASE("SCAN continues where an older release's cursor says, also one that was rounded",
-          "[scan]") {
-  tests::MemoryMap map;
-  for (int i = 0; i < 1000; ++i) map.set("k" + std::to_string(i), "x");
-  std::set<std::string> after;  // what that cursor had not returned
-  for (auto row = map.bytes.rbegin(); row != map.bytes.rend(); ++row) {
-    after.insert(row->first.substr(kValueKeyHeadBytes));
-    if (after.size() % 90 != 0) continue;
-    const std::uint64_t position = place_of_row(row->first)->position;
-    for (const std::uint64_t cursor : {position, std::uint64_t(double(position))}) {
-      Scan scan(map);
-      scan.cursor = cursor;
-      while (scan.next_page("10")) {
-      }
-      CHECK(std::ranges::includes(scan.found, after));
-    }
-  }
-}
-
 TEST_CASE("a transaction is read as it was written, and nothing else is", "[transaction]") {
   const std::vector<WatchedKey> watched = {{"a", {Index{7}, true, Index{9}, 3, 40}}, {"", {}}};
   const TransactionQueue::Words first = {"set", "", "3"};

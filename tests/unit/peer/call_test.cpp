@@ -180,21 +180,6 @@ TEST_CASE("a call to a node that takes nothing any more ends in time", "[waits]"
   CHECK(since(start) < 3s);
 }
 
-TEST_CASE("a node too old for calls is an error that says so") {
-  struct OldService final : grpc::CallbackGenericService {};  // nothing is implemented
-  OldService service;
-  int port = 0;
-  grpc::ServerBuilder builder;
-  builder.AddListeningPort(at(0), grpc::InsecureServerCredentials(), &port);
-  builder.RegisterCallbackGenericService(&service);
-  const std::unique_ptr<grpc::Server> old = builder.BuildAndStart();
-  Answers answers;
-  const auto asking = node(7);
-  asking->peers->call(at(port), join_request(), 5000, answers.take());
-  REQUIRE(answers.wait(1));
-  CHECK(answers.error().find("its version of seshat is too old") != std::string::npos);
-}
-
 TEST_CASE("the end of the channel ends its calls, each with one error, before it returns") {
   Answers answers;
   const auto asked = node(1);

@@ -142,7 +142,7 @@ TEST_CASE("what is forwarded has a queue and bounds of its own, and up to a quar
   CHECK(link.push(request(10'000)) == PeerLink::Pushed::kTooLarge);
   CHECK(link.push(request(1'000)) == PeerLink::Pushed::kQueued);
   CHECK(link.push(ForwardedReply{2, 0, {}, 0, 0, 0, "reply"}) == PeerLink::Pushed::kQueued);
-  CHECK(link.push(request(9'000)) == PeerLink::Pushed::kQueued);
+  CHECK(link.push(request(1'500)) == PeerLink::Pushed::kQueued);
   for (int i = 0; i < 3; ++i) CHECK(link.push(request(1)) == PeerLink::Pushed::kQueued);
   CHECK(link.push(request(1)) == PeerLink::Pushed::kLost);  // too many
   std::vector<std::vector<std::size_t>> counts;
@@ -152,7 +152,7 @@ TEST_CASE("what is forwarded has a queue and bounds of its own, and up to a quar
     counts.push_back(
         {frame->messages.size(), frame->forwarded.size(), frame->forwarded_replies.size()});
   }
-  CHECK(counts == std::vector<std::vector<std::size_t>>{{1, 1, 1}, {0, 1, 0}, {0, 3, 0}});
+  CHECK(counts == std::vector<std::vector<std::size_t>>{{1, 1, 1}, {0, 4, 0}});
   CHECK(link.push(request(1)) == PeerLink::Pushed::kQueued);
   link.down(0);
   link.up(0);
@@ -164,25 +164,23 @@ TEST_CASE("what is forwarded has a queue and bounds of its own, and up to a quar
   CHECK(full.push(request(1)) == PeerLink::Pushed::kLost);  // too much
 }
 
-TEST_CASE("a frame ends at its size, and a larger message travels alone") {
-  PeerLink link({.frame_size_bytes = 3'000}, 1);
+TEST_CASE("a frame ends at its size") {
+  PeerLink link({.frame_size_bytes = 30'000}, 1);
   link.up(0);
-  for (const std::size_t size : {1'000U, 1'000U, 9'000U, 1'000U}) {
-    link.push({GroupId{0}, append(1, 2, 1, std::string(size, 'x'))});
-  }
+  for (int i = 0; i < 6; ++i) link.push({GroupId{0}, append(1, 2, 1, std::string(6'500, 'x'))});
   std::vector<std::size_t> counts;
   std::size_t size_bytes = 0;
   while (const auto frame = link.take(size_bytes)) {
     CHECK(size_bytes >= seshat::peer_detail::encoded(*frame).size());
     counts.push_back(frame->messages.size());
   }
-  CHECK(counts == std::vector<std::size_t>{2, 1, 1});
+  CHECK(counts == std::vector<std::size_t>{4, 2});
   CHECK(link.stats().queued_size_bytes == 0);
 }
 
 TEST_CASE("urgent messages go between the pieces of a large value, and before all other entries") {
   PeerLink link({.frame_size_bytes = 4'000}, 1);
-  link.up(0, true);
+  link.up(0);
   const std::string value(2'500, 'x');
   link.push({GroupId{0}, append(1, 2, 1, value)});
   link.push({GroupId{0}, append(1, 2, 2, "small")});
@@ -578,29 +576,6 @@ TEST_CASE("a stream on which nothing comes back stays up while the peer's own sa
     to_b.hold_answers();
     CHECK(goes_down(a, 2s));
   }
-}
-
-TEST_CASE("an old node gets signs of life on its own stream, because it expects them there",
-          "[waits]") {
-  const int port = free_port();
-  Node dialed(2, options_of(2, port, {}));
-  Node node(1, options_of(1, free_port(), {{{2}, at(port)}}));
-  REQUIRE(node.events.wait_up(2));
-  RawStream older(node.peers->port());
-  Frame frame;
-  frame.hello = hello_of(2);
-  frame.hello->max_protocol_version = 2;
-  older.send(frame);
-  REQUIRE(older.wait_received(1));
-  // It is heard all the time, and the node's own stream says so each time.
-  bool has_sign = false;
-  for (int i = 0; i < 100 && !has_sign; ++i) {
-    older.send(Frame{});
-    node.peers->send_status({});
-    node.peers->flush();
-    has_sign = older.wait_received(2, 50ms);
-  }
-  CHECK(has_sign);
 }
 
 TEST_CASE("a restarted peer is up again within 2 s", "[waits]") {

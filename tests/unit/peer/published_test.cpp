@@ -26,7 +26,7 @@ std::string sent_text(const std::vector<Published>& parts) {
 TEST_CASE("a long message is cut into parts, between which other messages go", "[published]") {
   PeerLink link({.frame_size_bytes = 8'000}, 1);
   CHECK(link.push(message("lost")) == PeerLink::Pushed::kLost);  // not up
-  link.up(0, true);
+  link.up(0);
   const std::string text(5'000, 'x');
   link.push(message(text));
   link.push(message("next"));
@@ -43,7 +43,7 @@ TEST_CASE("a long message is cut into parts, between which other messages go", "
 
 TEST_CASE("floods of all other kinds neither drop nor delay a message of SQL", "[published]") {
   PeerLink link({.max_forwarded = 100, .max_published = 100}, 1);
-  link.up(0, true);
+  link.up(0);
   const std::string text(100'000, 'x');
   const auto flood = [&](const auto& each) {
     while (link.push(each) == PeerLink::Pushed::kQueued) continue;
@@ -60,7 +60,7 @@ TEST_CASE("floods of all other kinds neither drop nor delay a message of SQL", "
 TEST_CASE("a large reply keeps its place among its kind, and other kinds overtake it",
           "[published]") {
   PeerLink link({}, 1);
-  link.up(0, true);
+  link.up(0);
   const EncodedMessage large{MessageKind::kRemoteReply, std::string(3 << 20, 'x')};
   const EncodedMessage next{MessageKind::kRemoteReply, "next"};
   const EncodedMessage other{MessageKind::kSqlReport, "other"};

@@ -483,20 +483,6 @@ TEST_CASE("a node that isn't there, or never answers, is given up when nothing m
   CHECK(nodes.ends.error().find("no progress within 700 ms") != std::string::npos);
 }
 
-TEST_CASE("a node too old for snapshots is an error that says so") {
-  struct OldService final : grpc::CallbackGenericService {};  // nothing is implemented
-  OldService service;
-  int port = 0;
-  grpc::ServerBuilder builder;
-  builder.AddListeningPort(at(0), grpc::InsecureServerCredentials(), &port);
-  builder.RegisterCallbackGenericService(&service);
-  const std::unique_ptr<grpc::Server> old = builder.BuildAndStart();
-  Transfers nodes;
-  nodes.send(std::make_shared<MemoryReader>(rows_of(1, 10)), 1, {}, at(port));
-  REQUIRE(nodes.ends.wait());
-  CHECK(nodes.ends.error().find("its version of seshat is too old") != std::string::npos);
-}
-
 // ---- Pace ---------------------------------------------------------------------------------------
 
 TEST_CASE("a slow writer is waited for, and no more than a window is read ahead of it", "[waits]") {

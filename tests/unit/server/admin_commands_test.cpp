@@ -28,7 +28,7 @@ MemberStatus member(std::uint64_t id, bool connected, MemberState state = Member
   status.info.state = state;
   status.info.joined_at_ms = 1000 * id;
   status.info.max_record_version = 2;
-  status.info.max_operation_version = 1;
+  status.info.capabilities = 1;
   status.connected = connected;
   return status;
 }
@@ -122,7 +122,7 @@ TEST_CASE("SESHAT.MEMBERS gives a map for each member", "[admin]") {
 TEST_CASE("to a RESP2 client maps are flat and truth is a number", "[admin]") {
   const auto members = ask(five_nodes(), "SESHAT.MEMBERS", resp::Protocol::kResp2);
   CHECK(members.elements[0].kind == resp::Kind::kArray);
-  CHECK(members.elements[0].elements.size() == 22);
+  CHECK(members.elements[0].elements.size() == 26);
   CHECK(at(members.elements[0], "self").kind == resp::Kind::kInteger);
   const auto rows = ask(five_nodes(), "SESHAT.STATUS", resp::Protocol::kResp2);
   CHECK(rows.elements[0].kind == resp::Kind::kArray);

@@ -208,15 +208,6 @@ TEST_CASE("all clients that wait for a stream get the entries after the last one
 }
 
 // It would need a log entry that this node does not know.
-TEST_CASE("while a node runs 0.2.0, a read does not wait for changes that are not reported yet",
-          "[blocking]") {
-  Node node;
-  node.host.db.has_old_nodes = true;
-  node.host.db.machine.gains().begin_batch();
-  CHECK(node.ask(1, "XREAD BLOCK 0 STREAMS s $")
-            .starts_with("-ERR some nodes run an older version of seshat"));
-  CHECK(node.host.db.proposed() == 0);
-}
 
 TEST_CASE("each entry goes to one of the consumers that wait in a group", "[blocking]") {
   Node node;

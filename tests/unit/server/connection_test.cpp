@@ -523,30 +523,6 @@ TEST_CASE("SELECT inside MULTI counts from there on, and after EXEC only if that
   }
 }
 
-TEST_CASE("while some nodes run 0.2.0, only SET and DEL in database 0 are proposed",
-          "[connection]") {
-  Client client;
-  client.db.known_operations = 1;
-  client.send("SET a 1\r\nDEL a\r\n");
-  REQUIRE(client.db.proposed.size() == 2);
-  CHECK(client.db.proposed[0].type == OperationType::kSet);
-  CHECK(client.db.proposed[1].type == OperationType::kDelete);
-  client.db.apply_next();
-  client.db.apply_next({Outcome::Kind::kInteger, 1, {}});
-  CHECK(client.got() == "+OK\r\n:1\r\n");
-  for (const char* requests :
-       {"FLUSHALL\r\n", "SET a 1 EX 10\r\n", "INCR a\r\n", "MULTI\r\nSET a 1\r\nEXEC\r\n",
-        "WATCH k\r\nMULTI\r\nSET a 1\r\nEXEC\r\n",
-        "EVAL \"return redis.call('set', KEYS[1], 1)\" 1 a\r\n", "SELECT 1\r\nSET a 1\r\n",
-        "DEL a\r\n"}) {
-    INFO(requests);
-    CHECK_THAT(client.send(requests).got(),
-               ContainsSubstring("-ERR some nodes run an older version of seshat that does not "
-                                 "know "));
-    CHECK(client.db.proposed.empty());
-  }
-}
-
 TEST_CASE("the first WATCH of an absent key has removals remembered", "[connection]") {
   Client client;
   client.send("WATCH k\r\nMULTI\r\nSET k v\r\nEXEC\r\n");
@@ -1335,28 +1311,14 @@ TEST_CASE("the error says which node was built without Lua", "[connection]") {
   if (tests::skips(script::kIsAvailable ? std::nullopt : std::optional("built without Lua")))
     return;
   Client client;
-  client.db.known_operations = kDatabasesOperationVersion;
+  client.db.has_lua = false;
   MemberStatus& member = client.host.fixed_server.status.members.emplace_back();
   member.info.id = NodeId{3};
-  member.info.max_operation_version = kDatabasesOperationVersion;
+  member.info.capabilities = kCanRunCommands;
   CHECK_THAT(client.send("SCRIPT LOAD return\r\n").got(),
              StartsWith("-ERR scripts need Lua on every node, but node 3 has none"));
 }
 
 // A log entry that one node can't apply would stop it.
-TEST_CASE("commands for lists and other types need nodes that know them", "[connection]") {
-  Client client;
-  client.send("RPUSH l a\r\n");
-  REQUIRE(client.db.proposed.size() == 1);
-  CHECK(client.db.proposed.front().type == OperationType::kCommand);
-  client.db.apply_next({Outcome::Kind::kReply, 0, ":1\r\n"});
-  CHECK(client.got() == ":1\r\n");
-  client.db.known_operations = kDatabasesOperationVersion - 1;
-  CHECK(client.send("RPUSH l a\r\n").got().starts_with("-ERR some nodes run an older version"));
-  client.send("MULTI\r\nRPUSH l a\r\n");
-  (void)client.got();
-  CHECK(client.send("EXEC\r\n").got().starts_with("-ERR some nodes run an older version"));
-  CHECK(client.db.proposed.empty());
-}
 
 }  // namespace seshat::connection_test

@@ -174,24 +174,23 @@ TEST_CASE("the first start after an upgrade records the new version on disk", "[
   MemoryDisk disk = survivor();
   NodeIdentity identity = examine(disk)->identity;
   CHECK(identity.written_by == kVersion);
-  identity.written_by = "0.2.0";
+  identity.written_by = "1.0.0";
   tamper(*disk.env(), store_detail::kDefault, "identity", codec::encode(identity));
-  CHECK(examine(disk)->identity.written_by == "0.2.0");
+  CHECK(examine(disk)->identity.written_by == "1.0.0");
   {
     const Node upgraded(disk);
   }
   CHECK(examine(disk)->identity.written_by == kVersion);
 }
 
-TEST_CASE("data of a version between two releases is refused at the start", "[store]") {
+TEST_CASE("data from before 1.0 is refused, with the way to upgrade it", "[store]") {
   MemoryDisk disk = survivor();
   NodeIdentity identity = examine(disk)->identity;
-  identity.written_by = "0.3.1";
+  identity.written_by = GENERATE(as<std::string>{}, "", "0.5.0");
   tamper(*disk.env(), store_detail::kDefault, "identity", codec::encode(identity));
   const auto refused = examine(disk);
   REQUIRE_FALSE(refused);
-  CHECK_THAT(refused.error().text, ContainsSubstring("can't be used: seshat 0.3.1 has written it, "
-                                                     "which was never released. Make a backup"));
+  CHECK_THAT(refused.error().text, ContainsSubstring("upgrade all nodes to seshat 1.0 first"));
 }
 
 // A crash leaves either the old cluster or the new one, and the command can be repeated.

@@ -42,9 +42,7 @@ inline constexpr std::uint64_t kPositionsEnd = std::uint64_t{kSlotCount} << 48;
 //
 // Slot and hash bits select a section of the rows. Nearly every section has one row or none, and is
 // returned as a whole. The keys of a crowded section, whose hashes may all be equal, are divided
-// into parts by another hash. The mark distinguishes these cursors from those of earlier releases,
-// which were positions of 62 bits. Few of those are below 2^53 (slots 0 to 31), and of these one in
-// 65,536 has the same mark.
+// into parts by another hash. A number without the mark, such as 0, is taken as a position.
 inline constexpr int kHashBits = 48;
 inline constexpr int kSectionHashBits = 17;
 inline constexpr int kPartBits = 6;
@@ -83,9 +81,7 @@ inline ScanPlace place_of(std::uint64_t cursor) {
     const std::uint64_t place = cursor >> kMarkBits;
     return {(place >> kPartBits) * kSectionSize, place % kParts};
   }
-  // A position from an earlier release, which a double may have rounded by up to 512.
-  constexpr std::uint64_t kRounded = 512;
-  return {cursor < kCursorEnd ? cursor : cursor - kRounded, 0};
+  return {cursor, 0};
 }
 
 // Keys with equal positions, by accident or on purpose, usually differ in this hash.

@@ -73,7 +73,7 @@ inline void members(const LocalCall& call) {
   resp::Writer reply = call.reply();
   reply.array(cluster.members.size());
   for (const MemberStatus& member : cluster.members) {
-    reply.map(11);
+    reply.map(13);
     reply.field("id", member.info.id.value);
     reply.field("addr", member.info.addr);
     reply.field("client-addr", member.info.client_addr);
@@ -81,10 +81,13 @@ inline void members(const LocalCall& call) {
     reply.field("incarnation", hex_16(member.info.incarnation));
     reply.field("joined-at-ms", member.info.joined_at_ms);
     reply.field("max-record-version", member.info.max_record_version);
-    reply.field("max-operation-version", member.info.max_operation_version);
+    reply.field("max-operation-version", member.info.capabilities);  // its name in 1.0
     detail::truth(reply, "connected", member.connected);
     detail::truth(reply, "self", member.is_self);
     reply.field("zone", member.info.zone);
+    reply.field("max-cluster-version",
+                version_text(cluster_version_of_record(member.info.max_record_version)));
+    detail::truth(reply, "lua", (member.info.capabilities & kCanRunScripts) != 0);
   }
 }
 

@@ -290,7 +290,6 @@ class Executor {
     Operation operation;
     operation.type = OperationType::kUsers;
     operation.arguments.assign(arguments.begin(), arguments.end());
-    if (!requests_.check_known_to_all(operation.type)) return;
     auto& request = requests_.add<UsersRequest>(&command, TransactionQueue::size_of(args));
     request.route = {
         .group = kFirstDataGroup,

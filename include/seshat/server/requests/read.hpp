@@ -595,10 +595,6 @@ inline bool ReadRequest::confirm_disk_read() {
 
 inline void ReadRequest::wait_for_time(OperationType type) {
   if (++waits_for_time > kMaxWaitsForTime) return failed(Refusal::kNotLeader);
-  if (!requests.is_known_to_all(type)) {
-    writer().error(requests.why_not_known_to_all());
-    return requests.finish(*this);
-  }
   requests.note(*this, RequestEvent::Kind::kExpire);
   Operation operation;
   operation.type = type;
@@ -656,7 +652,6 @@ inline void ReadRequest::ending() {
 // do.
 inline bool ReadRequest::begin_keeping_removals() {
   if (!reply.starts_with('*') || waits_for_time >= kMaxWaitsForTime) return false;
-  if (!requests.is_known_to_all(OperationType::kKeepRemovals)) return false;
   const auto is_unsure = [](const WatchedKey& watched) {
     return !watched.token.there && watched.token.seen_at == Index{};
   };

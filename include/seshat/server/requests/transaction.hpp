@@ -185,7 +185,7 @@ class Transactions {
                              std::ranges::any_of(transaction.commands(), is_about_keys);
     std::vector<std::string> numbers;
     Operation operation = operation_of(transaction, *to, numbers);
-    if (needs_entry && !requests_.check_known_to_all(operation.type)) return;
+    if (needs_entry && !requests_.check_lua(operation.type)) return;
     const std::size_t size_bytes = transaction.size_bytes();
     const std::size_t memory_bytes = transaction.memory_bytes();
     const std::size_t values = values_in_replies(transaction);  // before the commands are taken
@@ -216,7 +216,7 @@ class Transactions {
     script.queue(command, args);
     std::vector<std::string> numbers;
     Operation operation = operation_of(script, to, numbers);
-    if (!requests_.check_known_to_all(operation.type)) return;
+    if (!requests_.check_lua(operation.type)) return;
     auto& request = requests_.add<WriteRequest>(&command, script.size_bytes(), 1);
     request.route = to;
     requests_.keep_before_messages(request);

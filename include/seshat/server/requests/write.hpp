@@ -180,7 +180,7 @@ class LoggedRequest : public Request {
                          ? read_transaction(operation.arguments)->commands.at(0).args
                          : operation.arguments;
     std::vector<std::string_view> words(all.begin(), all.end());
-    if (operation_version_of(operation.type) == 1) words.insert(words.begin(), command->name);
+    if (is_plain(operation.type)) words.insert(words.begin(), command->name);
     return words;
   }
 
@@ -233,11 +233,7 @@ class Writes {
   Writes(Requests& requests, Reads& reads) : requests_(requests), reads_(reads) {}
   // Scripts are run by server/requests/transaction.hpp.
   void run(const Command& command, Args args, const Route& to) {
-    const bool has_old_nodes =
-        args.size() > kv::kMaxPlainKeys && !requests_.is_known_to_all(OperationType::kCommand);
-    Operation operation =
-        kv::operation_of(command, args, requests_.host.limits(), to.database, has_old_nodes);
-    if (!requests_.check_known_to_all(operation.type)) return;
+    Operation operation = kv::operation_of(command, args, requests_.host.limits(), to.database);
     const std::size_t args_bytes = TransactionQueue::size_of(args);
     const std::size_t values = values_in_reply(command, args);
     if (const std::optional<std::uint64_t> wait_ms = wait_ms_of(requests_, command, args)) {
