@@ -89,6 +89,7 @@ class WatchedStore final : public ReplicatedStore {
   [[nodiscard]] ReadTimes times(GroupId group, bool read_only) const override {
     return node_.times(group, read_only);
   }
+  [[nodiscard]] ClusterVersion cluster_version() const override { return node_.cluster_version(); }
   [[nodiscard]] bool all_have_lua() const override { return node_.all_have_lua(); }
   void post(std::function<void()> work) override { node_.post(std::move(work)); }
   [[nodiscard]] std::string refusal_text(GroupId group, std::optional<Slot> slot, Refusal refusal,

@@ -127,6 +127,7 @@ class MemoryStore final : public ReplicatedStore, public BackupSource {
     if (how == DiskRead::kFrozen) return work(frozen);
     disk_reads.push_back(std::move(work));
   }
+  [[nodiscard]] ClusterVersion cluster_version() const override { return version; }
   [[nodiscard]] bool all_have_lua() const override { return has_lua; }
   void post(std::function<void()> work) override { posted.push_back(std::move(work)); }
   [[nodiscard]] std::string refusal_text(GroupId /*group*/, std::optional<Slot> slot,
@@ -189,7 +190,8 @@ class MemoryStore final : public ReplicatedStore, public BackupSource {
   bool disk_full = false;
   bool log_full = false;
   RoutingTable shards;
-  std::optional<GroupId> full_group;            // its log
+  std::optional<GroupId> full_group;  // its log
+  ClusterVersion version = ClusterVersion::kNewest;
   bool has_lua = !lacks_lua(kOwnCapabilities);  // on every node
   std::optional<Refusal> refusal;
   std::deque<Proposed> proposed;

@@ -396,6 +396,8 @@ struct Command {
   Resp2Form resp2 = Resp2Form::kUsual;
   Reach reach = Reach::kKeys;
   Merge merge = Merge::kAllSucceeded;
+  // Until the cluster has this version, clients get an error, and scripts do not see the command.
+  ClusterVersion first_version = ClusterVersion::k1_0;
   std::string_view short_name = name_after_bar(name);  // "list" of "client|list"
 
   [[nodiscard]] constexpr bool has(CommandFlag flag) const { return (flags & flag) != 0; }
@@ -406,6 +408,13 @@ struct Command {
   // Whether it runs in log entries: in transactions and scripts, it does so even if it only reads.
   [[nodiscard]] constexpr bool is_about_keys() const { return is_read() || is_write(); }
 };
+
+// Returns the error for a command that is newer than the cluster's version.
+[[nodiscard]] inline std::string too_new_text(const Command& command) {
+  return "ERR '" + std::string(command.name) + "' needs the cluster version " +
+         version_text(command.first_version) +
+         ": upgrade all nodes, and check that none has cluster.auto_upgrade = false";
+}
 
 // Completes a table whose commands belong to the same group, except for those that name another.
 template <std::size_t kCount>
@@ -444,7 +453,12 @@ using CommandTable = std::span<const Command>;
 // The commands of several tables, sorted by name, with a hash table of their names.
 class CommandIndex {
  public:
-  explicit CommandIndex(std::initializer_list<CommandTable> tables);
+  // Takes the commands and subcommands that a cluster of this version has.
+  explicit CommandIndex(std::initializer_list<CommandTable> tables,
+                        ClusterVersion version = ClusterVersion::kNewest);
+  CommandIndex(const CommandIndex&) = delete;
+  CommandIndex& operator=(const CommandIndex&) = delete;
+
   [[nodiscard]] CommandTable all() const { return commands_; }
   // The command or subcommand that a request names; nullptr: there is none.
   [[nodiscard]] const Command* find(Args args) const {
@@ -472,6 +486,7 @@ class CommandIndex {
   }
 
   std::vector<Command> commands_;
+  std::vector<std::vector<Command>> subcommands_;  // those lists that had to be shortened
   // A command's number, counted from 1, stands at the place of its name or soon after it. 0: empty.
   std::array<std::uint16_t, kPlaces> places_{};
 };
@@ -536,9 +551,18 @@ inline void note_uses(KeyUses* uses, const Command& command, Args args, std::uin
 // Bodies
 // =================================================================================================
 
-inline CommandIndex::CommandIndex(std::initializer_list<CommandTable> tables) {
+inline CommandIndex::CommandIndex(std::initializer_list<CommandTable> tables,
+                                  ClusterVersion version) {
   for (const CommandTable table : tables) {
     commands_.insert(commands_.end(), table.begin(), table.end());
+  }
+  const auto is_newer = [&](const Command& command) { return command.first_version > version; };
+  std::erase_if(commands_, is_newer);
+  for (Command& command : commands_) {
+    if (std::ranges::none_of(command.subcommands, is_newer)) continue;
+    std::erase_if(subcommands_.emplace_back(command.subcommands.begin(), command.subcommands.end()),
+                  is_newer);
+    command.subcommands = subcommands_.back();
   }
   std::ranges::sort(commands_, {}, &Command::name);
   raft::require(commands_.size() * 2 < kPlaces, "there are too many commands for CommandIndex");

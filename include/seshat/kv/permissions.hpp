@@ -482,11 +482,13 @@ class ScriptUser {
 [[nodiscard]] inline const ScriptUser* script_user(std::string_view permissions,
                                                    CommandTable commands) {
   thread_local std::string text;
+  thread_local const Command* table = nullptr;
   thread_local std::optional<ScriptUser> last;
   if (permissions.empty()) return nullptr;
-  if (!last || text != permissions) {
+  if (!last || text != permissions || table != commands.data()) {
     last.emplace(permissions, commands);
     text = permissions;
+    table = commands.data();
   }
   return &*last;
 }

@@ -174,6 +174,8 @@ class ReplicatedStore {
   // The times by which a read of this group decides whether a key has expired. `read_only` as in
   // read().
   [[nodiscard]] virtual ReadTimes times(GroupId /*group*/, bool /*read_only*/) const { return {}; }
+  // Returns the version as this node knows it. It never falls.
+  [[nodiscard]] virtual ClusterVersion cluster_version() const { return ClusterVersion::k1_0; }
   // Returns whether every node of the cluster can run scripts.
   [[nodiscard]] virtual bool all_have_lua() const { return true; }
   // Runs `work` on the event loop. Any thread.

@@ -12,6 +12,7 @@
 
 #include <array>
 #include <cstdint>
+#include <deque>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -52,9 +53,16 @@ inline constexpr auto kOtherCommands = std::to_array<Command>({
 });
 // clang-format on
 
-[[nodiscard]] inline const CommandIndex& known_commands() {
-  static const CommandIndex kIndex({kv::commands(), kOtherCommands});
-  return kIndex;
+// Returns the commands that scripts see in a cluster of this version.
+[[nodiscard]] inline const CommandIndex& known_commands(ClusterVersion version) {
+  static const auto kIndexes = [] {
+    std::deque<CommandIndex> indexes;
+    const std::initializer_list<CommandTable> tables = {kv::commands(), kOtherCommands};
+    while (indexes.size() <= static_cast<std::size_t>(ClusterVersion::kNewest))
+      indexes.emplace_back(tables, static_cast<ClusterVersion>(indexes.size()));
+    return indexes;
+  }();
+  return kIndexes[static_cast<std::size_t>(version)];
 }
 
 // The error for a request that names none of known_commands().
@@ -71,18 +79,19 @@ inline constexpr auto kOtherCommands = std::to_array<Command>({
 }
 
 // For redis.acl_check_cmd(); nullopt: the command is unknown. A null `user` may do everything.
-[[nodiscard]] inline std::optional<bool> is_permitted(Args args, const ScriptUser* user) {
-  const Command* const command = known_commands().find(args);
+[[nodiscard]] inline std::optional<bool> is_permitted(const CommandIndex& known, Args args,
+                                                      const ScriptUser* user) {
+  const Command* const command = known.find(args);
   if (command == nullptr) return std::nullopt;
   return user == nullptr || user->refusal(*command, args).empty();
 }
 
 // What COMMAND costs in addition to its reply: it looks at each command that it is asked about.
-[[nodiscard]] inline std::uint64_t steps_to_describe(Args args) {
+[[nodiscard]] inline std::uint64_t steps_to_describe(const CommandIndex& known, Args args) {
   constexpr std::uint64_t kStepsPerCommand = 400;
   constexpr std::uint64_t kStepsPerByteOfPattern = 4;
   if (!equals_ignoring_case(args[0], "command")) return 0;
-  const std::uint64_t all = known_commands().all().size();
+  const std::uint64_t all = known.all().size();
   if (args.size() > 1 && equals_ignoring_case(args[1], "list")) {
     return all * (kStepsPerCommand + kStepsPerByteOfPattern * args.back().size());
   }
@@ -90,9 +99,9 @@ inline constexpr auto kOtherCommands = std::to_array<Command>({
 }
 
 // Answers one of kOtherCommands, except SELECT, PUBLISH and SPUBLISH. `now_ms`: for TIME.
-inline void answer_without_keys(const Command& command, Args args, std::uint64_t now_ms,
-                                resp::Writer& reply) {
-  const CommandTable all = known_commands().all();
+inline void answer_without_keys(const CommandIndex& known, const Command& command, Args args,
+                                std::uint64_t now_ms, resp::Writer& reply) {
+  const CommandTable all = known.all();
   const std::string_view name = command.short_name;
   if (name == "time") {
     reply.array(2);

@@ -241,7 +241,7 @@ class CommandsWithLimit : public script::Commands {
   }
 
   bool call(Args args, resp::Protocol protocol, std::string& reply) final {
-    const Command* const command = known_commands().find(args);
+    const Command* const command = known_.find(args);
     const bool may_continue = run(command, args, protocol, reply);
     if (called_ != nullptr && command != nullptr)
       called_->add(command->name, database(), args, reply.starts_with('-'));
@@ -250,8 +250,9 @@ class CommandsWithLimit : public script::Commands {
 
  protected:
   CommandsWithLimit(const LimitedRows<Rows>& rows, std::string_view permissions,
-                    CalledCommands* called)
-      : user_(script_user(permissions, known_commands().all())),
+                    CalledCommands* called, ClusterVersion version)
+      : known_(known_commands(version)),
+        user_(script_user(permissions, known_.all())),
         rows_(rows),
         given_(steps_left()),
         called_(called) {}
@@ -275,6 +276,7 @@ class CommandsWithLimit : public script::Commands {
       called_->note(CalledCommands::kCrossesSlots);
   }
 
+  const CommandIndex& known_;
   const ScriptUser* const user_;  // null: it may do everything
 
  private:
@@ -289,7 +291,8 @@ class CommandsWithLimit : public script::Commands {
 class CommandsOfEntry final : public CommandsWithLimit<Batch> {
  public:
   CommandsOfEntry(const CommandToApply& to_apply, std::uint32_t flags)
-      : CommandsWithLimit(to_apply.keys.rows(), to_apply.permissions, to_apply.keys.called()),
+      : CommandsWithLimit(to_apply.keys.rows(), to_apply.permissions, to_apply.keys.called(),
+                          to_apply.keys.cluster_version()),
         to_apply_(to_apply),
         is_read_only_((flags & script::kNoWrites) != 0),
         may_use_reserve_((flags & script::kAllowOom) != 0) {}
@@ -316,7 +319,7 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
       return true;
     }
     if (!command->is_about_keys()) {
-      answer_without_keys(*command, args, to_apply_.keys.now_ms(), writer);
+      answer_without_keys(known_, *command, args, to_apply_.keys.now_ms(), writer);
       return true;
     }
     if (command->is_write()) {
@@ -339,10 +342,10 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
     return !keys.failed() && !keys.is_too_large() && !keys.has_exceeded_budget() && has_room();
   }
   [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
-    return steps_to_describe(args);
+    return steps_to_describe(known_, args);
   }
   [[nodiscard]] std::optional<bool> may_call(Args args) const override {
-    return is_permitted(args, user_);
+    return is_permitted(known_, args, user_);
   }
   [[nodiscard]] bool counts_patterns() const override {
     return to_apply_.keys.cluster_version() >= ClusterVersion::k1_1;
@@ -469,7 +472,7 @@ class RecordingMap final : public OrderedMap {
 class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
  public:
   CommandsOfRead(const ReadCall& read, const LimitedMap& map, bool is_read_only)
-      : CommandsWithLimit(map, read.permissions, read.called),
+      : CommandsWithLimit(map, read.permissions, read.called, read.cluster_version),
         read_(read),
         map_(map),
         is_read_only_(is_read_only),
@@ -493,7 +496,7 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
     }
     if (publishes || command->is_write()) return stop(Lookup::kAbsent);
     if (!command->is_about_keys()) {
-      answer_without_keys(*command, args, times_.latest_ms(), writer);
+      answer_without_keys(known_, *command, args, times_.latest_ms(), writer);
       return true;
     }
     const std::uint32_t number = read_.numbers->number(database_);
@@ -512,10 +515,10 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
     return !scratch.is_exceeded || (read_.budget.is_urgent && stop(Lookup::kNotInMemory));
   }
   [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
-    return steps_to_describe(args);
+    return steps_to_describe(known_, args);
   }
   [[nodiscard]] std::optional<bool> may_call(Args args) const override {
-    return is_permitted(args, user_);
+    return is_permitted(known_, args, user_);
   }
   // Why a command has stopped the script; kFound: none has. kAbsent: it wants to write.
   [[nodiscard]] Lookup stopped_by() const { return stopped_by_; }

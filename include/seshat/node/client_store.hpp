@@ -176,6 +176,9 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     const bool stale = read_only && reads_stale();
     return {state_ms, stale ? state_ms : node_.forwarding->heard_time_ms(group)};
   }
+  [[nodiscard]] ClusterVersion cluster_version() const override {
+    return node_.cluster.membership().cluster_version();
+  }
   [[nodiscard]] bool all_have_lua() const override {
     return node_.cluster.membership().all_have_lua();
   }
@@ -297,7 +300,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
   // Scripts that drain a queue may use half of the reserve. This node can only measure its own.
   [[nodiscard]] DiskState disk_state(GroupId group) const {
-    if (node_.cluster.membership().cluster_version() < ClusterVersion::k1_1 || !disk_is_full(group))
+    if (cluster_version() < ClusterVersion::k1_1 || !disk_is_full(group))
       return DiskState::kHasRoom;
     const std::uint64_t free_mb = node_.storage->stats().free_disk_bytes >> 20;
     const std::uint64_t reserve_mb = node_.config.limits.min_free_disk_mb;

@@ -48,6 +48,7 @@ class SqlKeys final : public sql::Keys {
     }
     limits_.databases = std::min(databases_, routing_.databases());
     access_ = access;
+    cluster_version_ = store_.cluster_version();
     has_lua_ = store_.all_have_lua();
   }
   [[nodiscard]] Access access() const override { return access_; }
@@ -187,6 +188,7 @@ class SqlKeys final : public sql::Keys {
       const std::string_view name = args.empty() ? "" : args[0].substr(0, 64);
       return Error{"ERR '" + std::string(name) + "' is not a command about keys"};
     }
+    if (command->first_version > cluster_version_) return Error{too_new_text(*command)};
     const std::string name(command->name);
     if (!arity_fits(*command, args.size())) {
       return Error{"ERR wrong number of arguments for '" + name + "' command"};
@@ -225,6 +227,7 @@ class SqlKeys final : public sql::Keys {
   CallbackWaiters waiters_;
   std::atomic<Access> access_{Access::kUnknown};
   std::atomic<bool> has_lua_{false};
+  std::atomic<ClusterVersion> cluster_version_{ClusterVersion::k1_0};
 };
 
 }  // namespace seshat

@@ -55,6 +55,18 @@ TEST_CASE("the event loop leaves a large payload to the log entry", "[kv][versio
   CHECK(ScriptReplica().run({args.begin(), args.end()}) == "-ERR Bad data format\r\n");
 }
 
+TEST_CASE("scripts see neither commands nor subcommands of a later version", "[kv][version]") {
+  const auto parts = std::to_array<Command>(
+      {{.name = "old|old"}, {.name = "old|new", .first_version = ClusterVersion::k1_1}});
+  const auto table =
+      std::to_array<Command>({{.name = "old", .subcommands = parts},
+                              {.name = "new", .first_version = ClusterVersion::k1_1}});
+  const CommandIndex before({table}, ClusterVersion::k1_0);
+  const CommandIndex after({table}, ClusterVersion::k1_1);
+  CHECK((before.find("new") == nullptr && before.find("old")->subcommands.size() == 1));
+  CHECK((after.find("new") != nullptr && after.find("old")->subcommands.size() == 2));
+}
+
 TEST_CASE("the version of a state never falls, and survives a restart", "[kv][version]") {
   ScriptReplica replica;
   for (const auto& [stamp, version] : {std::pair(ClusterVersion::k1_0, ClusterVersion::k1_0),

@@ -1307,6 +1307,24 @@ TEST_CASE("every request gets one reply, in order, whatever Raft and the disk do
   }
 }
 
+TEST_CASE("a command is refused until the cluster has its first version", "[connection]") {
+  Client client;
+  Session session;
+  ReplyQueue<Request> replies;
+  Requests requests(client.host, session, replies);
+  Executor executor(requests);
+  const std::vector<std::string_view> args = {"INCR", "n"};
+  Command newer = *kv::find(args);
+  newer.first_version = ClusterVersion::k1_1;
+  client.db.version = ClusterVersion::k1_0;
+  executor.execute(newer, args);
+  CHECK(client.db.proposed.empty());
+  client.db.version = ClusterVersion::k1_1;
+  executor.execute(newer, args);
+  REQUIRE(client.db.proposed.size() == 1);
+  client.db.apply_next();
+}
+
 TEST_CASE("the error says which node was built without Lua", "[connection]") {
   if (tests::skips(script::kIsAvailable ? std::nullopt : std::optional("built without Lua")))
     return;

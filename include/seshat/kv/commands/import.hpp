@@ -41,6 +41,9 @@ inline std::string apply_all(WriteCall& call) {
     const std::uint32_t database = in.database();
     const Args args = in.take(in.number());
     const Command* command = in.failed() ? nullptr : kv::find(args);
+    if (command != nullptr && !call.checking() &&
+        command->first_version > call.keys->cluster_version())
+      command = nullptr;  // as on older replicas
     const bool is_plain = command != nullptr && command->has(kWrite) && !command->has(kScripting);
     if (!is_plain || !arity_fits(*command, args.size())) return "a batch may contain only writes";
     if (call.checking()) continue;

@@ -88,6 +88,9 @@ class Executor {
   void execute(const Command& command, Args args) {
     Session& session = requests_.session;
     session.last_command = command.name;
+    if (command.first_version != ClusterVersion::k1_0 &&
+        command.first_version > requests_.host.store().cluster_version())
+      return refuse(args, "-" + too_new_text(command) + "\r\n");
     if (session.queues(command)) return transactions_.queue(command, args);
     if (requests_.host.control().monitor.is_on()) show(command, args);
     switch (command.kind) {

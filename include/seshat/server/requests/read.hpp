@@ -65,7 +65,8 @@ inline void note_called(ServerControl& server, std::string_view report) {
   const auto count = [&](const CalledCommands::Count& called) {
     if (called.command == CalledCommands::kCrossesSlots) ++server.stats.cross_slot_commands;
     if (called.command == CalledCommands::kCrossesDatabases) ++server.stats.cross_database_commands;
-    const Command* command = script_commands::known_commands().find(split(called.command, "|"));
+    const Command* command =
+        script_commands::known_commands(ClusterVersion::kNewest).find(split(called.command, "|"));
     if (command != nullptr) server.stats.count_nested(command->name, called.calls, called.failed);
   };
   CalledCommands::read(report, count, [&](std::uint32_t database, std::string_view arguments) {
