@@ -380,11 +380,12 @@ $(B)/one/%_test: $(MAIN_O) $(B)/tests/unit/%_test.o $(UNITS_O) $(B)/link-flags
 
 include tests/targets.mk scripts/lint.mk
 
-# For editors and other clang tools.
-compile_commands.json: $(CXX_SRCS) $(B)/flags
-	@{ sep='['; for f in $(CXX_SRCS); do \
+# For editors and other clang tools. It lists the test files themselves, not the units that include them.
+EDITED_SRCS := $(filter-out $(GEN)/%,$(CXX_SRCS)) $(UNIT_SRCS) $(FUZZ_SRCS) $(SIM_SRCS) $(CLUSTER_SRCS)
+compile_commands.json: $(GEN_HDRS) FORCE
+	@{ sep='['; for f in $(EDITED_SRCS); do \
 	  printf '%s\n{"directory": "%s", "file": "%s", "command": "%s"}' "$$sep" '$(CURDIR)' $$f \
-	    '$(CXX) $(CXX_FLAGS) -c '$$f; sep=','; done; printf '\n]\n'; } > $@
+	    '$(CXX) $(CXX_FLAGS) -DSESHAT_SEPARATE_UNITS -c '$$f; sep=','; done; printf '\n]\n'; } > $@
 
 # ---- Installing ----------------------------------------------------------------------------------
 
