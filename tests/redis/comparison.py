@@ -26,9 +26,9 @@ import math
 import re
 import time
 
+from recording import FAR_S, RecordedRedis
 from resp import CLOSED, QUEUED, Connection, encode, is_error, is_nil, show
 
-FAR_S = 3_000_000_000
 SCAN_CALLS = 10_000
 SOON_S = 5
 NO_FLOAT = ("-", b"ERR value is not a valid float")
@@ -123,7 +123,7 @@ class Both:
         self._sides, self._ids = [], None
         try:
             for port in ports:
-                self._sides.append(Connection(port, protocol))
+                self._sides.append(port if isinstance(port, RecordedRedis) else Connection(port, protocol))
         except BaseException:
             self.close()
             raise

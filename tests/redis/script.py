@@ -30,6 +30,7 @@ import sys
 import time
 
 from comparison import SOON_S, Both
+from recording import RecordedRedis
 from resp import CLOSED, Connection, show
 
 HERE = os.path.dirname(os.path.abspath(__file__))
@@ -186,6 +187,8 @@ class Comparison:
         self._ports, self._protocol, self._differences = ports, protocol, differences
         self.lines = self.agreed = self.documented = 0
         self.wrong = []
+        self.heard = []  # from Redis
+        self._is_recorded = isinstance(ports[0], RecordedRedis)
 
     def run(self, families):
         for lines in families.values():
@@ -224,7 +227,7 @@ class Comparison:
         both = connections[line.connection]
         ids = both.ids()
         both.send(line.args())
-        for port, client in zip(self._ports, ids):
+        for port, client in [*zip(self._ports, ids)][self._is_recorded :]:
             observer, deadline = Connection(port), time.monotonic() + SOON_S
             while b" flags=b" not in observer.call("CLIENT", "LIST", "ID", client)[1]:
                 if time.monotonic() > deadline:
@@ -234,6 +237,8 @@ class Comparison:
             observer.close()
 
     def _call(self, line, connections):
+        if self._is_recorded:
+            self._ports[0].go_to(line)
         both = connections[line.connection]
         if line.directive == "inline":
             result = both.call_bytes(line.rest.encode() + b"\r\n", line.mode)
@@ -249,6 +254,7 @@ class Comparison:
         return result
 
     def _compare(self, line, result):
+        self.heard.append((line.family, line.text, round(time.time(), 3), result.left))
         self.lines += 1
         known = [one for one in self._differences if one.covers(line, self._protocol)]
         for difference in known:

@@ -1,19 +1,19 @@
-// Runs every script of scripts.txt here and in a real redis-server, and compares the bytes of the
-// replies. redis.call() asks that server, too, so that only the language and its libraries count.
+// Runs every script of scripts.txt, and compares the bytes of its reply with those of Redis 7.4.
+// redis.call() gets the replies of that server, too, so that only the language and its libraries count.
 //
-// Without redis-server 7.4, the test is skipped.
+// scripts.resp has the recorded requests and replies. To record them again, start a Redis 7.4 with
+// `--unixsocket FILE`, and run `SESHAT_RECORD_REDIS=FILE make test/script/redis_comparison`.
 #ifdef SESHAT_WITH_LUA
 
-#include <signal.h>
 #include <sys/socket.h>
 #include <sys/un.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #include <cstddef>
+#include <cstdlib>
 #include <cstring>
-#include <filesystem>
 #include <fstream>
+#include <sstream>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -21,72 +21,27 @@
 #include "seshat/resp.hpp"
 #include "seshat/script/interpreter.hpp"
 #include "support/catch.hpp"
-#include "support/eventually.hpp"
-#include "support/skips.hpp"
-#include "support/temporary_dir.hpp"
 
 namespace seshat::redis_comparison_test {
 
-// A redis-server without files, on a Unix socket.
-class RedisServer {
- public:
-  RedisServer() : socket_path_((dir_.path() / "socket").string()) {
-    process_ = fork();
-    if (process_ != 0) return;
-    const std::string log = (dir_.path() / "log").string();
-    // `make redis-test` installs the first one. Debian's redis-tools has the server, too, but only under another name.
-    for (const char* program :
-         {"build/servers/redis-7.4/bin/redis-server", "redis-server", "redis-check-rdb"}) {
-      execlp(program, "redis-server", "--port", "0", "--unixsocket", socket_path_.c_str(), "--save",
-             "", "--logfile", log.c_str(), nullptr);
-    }
-    _exit(127);
-  }
-  RedisServer(const RedisServer&) = delete;
-  RedisServer& operator=(const RedisServer&) = delete;
-  ~RedisServer() {
-    if (!has_ended_) {
-      kill(process_, SIGKILL);
-      waitpid(process_, nullptr, 0);
-    }
-  }
-  // Returns -1 if there is no redis-server.
-  [[nodiscard]] int connect() {
-    sockaddr_un address{};
-    address.sun_family = AF_UNIX;
-    std::strncpy(address.sun_path, socket_path_.c_str(), sizeof(address.sun_path) - 1);
-    int connected = -1;
-    REQUIRE(tests::eventually([&] {
-      const int socket = ::socket(AF_UNIX, SOCK_STREAM, 0);
-      if (::connect(socket, reinterpret_cast<sockaddr*>(&address), sizeof(address)) == 0) {
-        connected = socket;
-        return true;
-      }
-      ::close(socket);
-      has_ended_ = waitpid(process_, nullptr, WNOHANG) == process_;
-      return has_ended_;
-    }));
-    return connected;
-  }
+constexpr const char* kRecording = "tests/unit/script/scripts.resp";
 
- private:
-  tests::TemporaryDir dir_;
-  std::string socket_path_;
-  pid_t process_ = 0;
-  bool has_ended_ = false;
-};
-
+// To a real server, whose requests and replies it records.
 class Connection {
  public:
-  explicit Connection(int socket) : socket_(socket) {}
+  explicit Connection(const char* path) {
+    sockaddr_un address{};
+    address.sun_family = AF_UNIX;
+    std::strncpy(address.sun_path, path, sizeof(address.sun_path) - 1);
+    REQUIRE(::connect(socket_, reinterpret_cast<sockaddr*>(&address), sizeof(address)) == 0);
+    recording_.open(kRecording, std::ios::binary);
+  }
   Connection(const Connection&) = delete;
   Connection& operator=(const Connection&) = delete;
   ~Connection() { ::close(socket_); }
 
   // Returns the reply as it was sent.
-  std::string ask(std::span<const std::string_view> args) {
-    std::string request;
-    resp::append_command(request, args);
+  std::string ask(const std::string& request) {
     REQUIRE(::write(socket_, request.data(), request.size()) ==
             static_cast<ssize_t>(request.size()));
     std::string reply;
@@ -99,38 +54,53 @@ class Connection {
       REQUIRE(size > 0);
       reply.append(bytes.data(), static_cast<std::size_t>(size));
     }
+    recording_ << request << reply;
     return reply;
   }
 
  private:
-  int socket_;
+  int socket_ = ::socket(AF_UNIX, SOCK_STREAM, 0);
+  std::ofstream recording_;
 };
 
-class AskRedis final : public script::Commands {
+class Redis final : public script::Commands {
  public:
-  explicit AskRedis(Connection& connection) : connection_(connection) {}
+  Redis() {
+    if (const char* path = std::getenv("SESHAT_RECORD_REDIS")) real_.emplace(path);
+    recorded_ = (std::ostringstream() << std::ifstream(kRecording, std::ios::binary).rdbuf()).str();
+    rest_ = recorded_;
+  }
+  std::string ask(std::span<const std::string_view> args) {
+    std::string request;
+    resp::append_command(request, args);
+    if (real_) return real_->ask(request);
+    REQUIRE(take(request.size()) == request);  // or else the recording is outdated
+    resp::ReplyParser parser(resp::Limits::none());
+    REQUIRE(parser.parse(rest_) == resp::Status::kComplete);
+    return take(parser.consumed());
+  }
   bool call(std::span<const std::string_view> args, resp::Protocol /*protocol*/,
             std::string& reply) override {
-    reply = connection_.ask(args);
+    reply = ask(args);
     return true;
   }
 
  private:
-  Connection& connection_;
+  std::string take(std::size_t size) {
+    std::string bytes(rest_.substr(0, size));
+    rest_.remove_prefix(bytes.size());
+    return bytes;
+  }
+
+  std::optional<Connection> real_;
+  std::string recorded_;
+  std::string_view rest_;
 };
 
 TEST_CASE("scripts have the same replies as in Redis 7.4", "[script]") {
-  RedisServer server;
-  const int socket = server.connect();
-  if (tests::skips(socket < 0 ? std::optional("there is no redis-server") : std::nullopt)) return;
-  Connection redis(socket);
-  const std::string info = redis.ask(std::vector<std::string_view>{"INFO", "server"});
-  const bool is_7_4 = info.find("redis_version:7.4.") != std::string::npos;
-  if (tests::skips(is_7_4 ? std::nullopt : std::optional("redis-server is not version 7.4")))
-    return;
-  AskRedis commands(redis);
+  Redis redis;
   script::Interpreter lua;
-  std::ifstream scripts(std::filesystem::path(__FILE__).parent_path() / "scripts.txt");
+  std::ifstream scripts("tests/unit/script/scripts.txt");
   REQUIRE(scripts);
   std::size_t compared = 0;
   for (std::string body; std::getline(scripts, body);) {
@@ -144,7 +114,7 @@ TEST_CASE("scripts have the same replies as in Redis 7.4", "[script]") {
     redis.ask(std::vector<std::string_view>{"FLUSHALL"});
     std::string reply;
     resp::Writer writer(reply, resp::Protocol::kResp2);
-    const script::Stop stopped = lua.run({sha1_hex(body), body, keys, args}, {}, commands, writer);
+    const script::Stop stopped = lua.run({sha1_hex(body), body, keys, args}, {}, redis, writer);
     CHECK(stopped == script::Stop::kNone);
     CHECK(reply == expected);
     ++compared;
