@@ -1,4 +1,4 @@
-# Seshat. `make help` lists the targets, also those of tests/targets.mk; everything that is built goes under build/.
+# Seshat. `make help` lists the usual targets; everything that is built goes under build/.
 #
 #   make TLS=no             without OpenSSL, and so without TLS for clients
 #   make HTTP=no            without libmicrohttpd, and so without metrics, health probes and the live page
@@ -46,6 +46,7 @@ WERROR   ?=
 LUA_SRC  ?= $(wildcard lua-5.1.5)
 
 PYTHON       ?= $(firstword $(wildcard /usr/bin/python3) python3)
+export PYTHON
 CLANGXX      ?= $(shell command -v clang++ || true)
 CLANG_FORMAT ?= $(shell command -v clang-format-19 || echo clang-format)
 CLANG_TIDY   ?= clang-tidy
@@ -120,7 +121,7 @@ endif
 # pkg-config takes a second (gRPC needs 100 libraries), so its output is kept in a file. Targets that build
 # nothing themselves do not read it: `make deps` must work before pkg-config is installed.
 REQUIRED  := rocksdb grpc++ libzstd
-NO_BUILD  := default help deps run cluster test bench bench-scale check check-rest portable-test lint lint-format \
+NO_BUILD  := default help deps run cluster test bench check check-rest portable-test lint lint-format \
                lint-layers asan tsan fuzz format uninstall clean export single-header sim-show lesson exercise \
                slides learn-links release deb
 ifneq ($(filter-out $(NO_BUILD),$(MAKECMDGOALS)),)
@@ -210,7 +211,8 @@ default:
 all: $(DAEMON) ## build ./seshat; plain `make` first installs the libraries if they are missing
 	@[ $(DAEMON) -ef seshat ] || ln -f $(DAEMON) seshat
 
-deps: ## install missing packages (Debian, Ubuntu); elsewhere, print their names
+# Install missing packages (Debian, Ubuntu); elsewhere, print their names.
+deps:
 	@scripts/deps.sh
 
 FOR_APPLICATIONS = $(if $(filter-out 0 no,$(APPLICATIONS)),--applications)
@@ -266,7 +268,7 @@ compile = $(1) 2> $(@:.o=.warn) || { cat $(@:.o=.warn) >&2; exit 1; }; cat $(@:.
 
 # Huge pages make compilers faster.
 $(B)/%.o: export GLIBC_TUNABLES := glibc.malloc.hugetlb=1
-lint install-test learn-test: export GLIBC_TUNABLES := glibc.malloc.hugetlb=1
+lint install-test learn-test check-processes: export GLIBC_TUNABLES := glibc.malloc.hugetlb=1
 
 define object
 	@mkdir -p $(@D)
@@ -404,11 +406,12 @@ $(B)/libseshat.a: $(LIBRARY_O)
 # Tests of database.hpp run against the library.
 $(B)/unit_tests $(B)/one/database_test $(B)/cluster_tests: $(LIBRARY_O)
 
-.PHONY: install install-program install-test deb release uninstall export single-header clean help
+.PHONY: install install-program deb release uninstall export single-header clean help
 install: install-program $(B)/libseshat.a ## install program, library and headers; PREFIX=/usr/local DESTDIR=
 	@$(INSTALL) library $(B) '$(REQUIRES)' '$(NANOPB_CFLAGS) $(DEFINES)' '$(NANOPB_LIBS)'
 
-install-program: $(DAEMON) ## install only what a machine needs to run nodes
+# Install only what a machine needs to run nodes.
+install-program: $(DAEMON)
 	@$(INSTALL) program $(B)
 
 deb: ## build a Debian package for this system in build/deb; VARIANT=release builds faster
@@ -418,24 +421,26 @@ deb: ## build a Debian package for this system in build/deb; VARIANT=release bui
 	  $(if $(filter file,$(origin VARIANT)),VARIANT=optimized)
 	@scripts/package-deb build/deb/root $(VERSION) build/deb
 
-release: ## build the packages, the source archive and the single headers in build/dist; ARGS=--help
+# Build the packages, the source archive and the single headers in build/dist; ARGS=--help.
+release:
 	@VERSION=$(VERSION) scripts/release $(ARGS)
 
-uninstall: ## remove installed files
+# Remove installed files.
+uninstall:
 	@$(INSTALL) remove
 
-install-test: all ## install into an empty folder, and run all examples from there
-	@MAKE='$(MAKE)' CXX='$(CXX)' $(PYTHON) -B tests/install/run $(ARGS)
-
-export: $(if $(filter include/seshat/$(PART).hpp,$(COPYABLE)),,$(GEN_HDRS)) ## copy a part with everything it includes: PART=raft|store|kv|... DEST=folder
+# Copy a part with everything it includes: PART=raft|store|kv|... DEST=folder.
+export: $(if $(filter include/seshat/$(PART).hpp,$(COPYABLE)),,$(GEN_HDRS))
 	@$(if $(and $(PART),$(DEST)),NANOPB_CFLAGS='$(NANOPB_CFLAGS)' scripts/export part '$(PART)' '$(DEST)',echo "usage: make export PART=raft DEST=folder"; exit 2)
 
-single-header: ## write raft, resp and slots into one header: DEST=build/seshat_core.hpp
+# Write raft, resp and slots into one header: DEST=build/seshat_core.hpp.
+single-header:
 	@scripts/export single-header '$(or $(DEST),build/seshat_core.hpp)'
 
 clean: ## remove all build output
 	rm -rf build seshat compile_commands.json
 
-help: ## show this list
+help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' Makefile tests/targets.mk scripts/lint.mk
+	@echo; echo "  tests/README.md has the other tests, and docs/embedding.md the targets that export headers."
 	@echo; sed -n '3,/^#$$/s/^# \{0,1\}//p' Makefile

@@ -9,7 +9,7 @@ usage: scripts/deps.sh [--build-only | --run | --test | --check] [--with-sql] [-
   --build-only  only what `make` needs: a compiler, asio, RocksDB, zstd, gRPC and toml++; where they are
                 packaged, also OpenSSL, libmicrohttpd and Lua 5.1, which are optional
   --run         also what `make run` and `make cluster` need: redis-cli and Python
-  --test        also what `make test` needs: Catch2
+  --test        also what `make test` needs: Catch2 and pytest
   --check       also what `make check` needs: redis-py, hiredis, clang's tools, valgrind (the default)
   --with-sql    also PostgreSQL, for sql.enabled; --check includes it
   --with-node   also Node.js and npm, for the tests of JavaScript clients and of the page; npm is large
@@ -26,7 +26,7 @@ END
 build_packages=(make=make g++=g++ pkg-config=pkg-config libasio-dev librocksdb-dev libzstd-dev libgrpc++-dev
   libprotobuf-dev libssl-dev libmicrohttpd-dev libtomlplusplus-dev libnanopb-dev nanopb liblua5.1-0-dev)
 run_packages=(redis-tools=redis-cli python3=python3)
-test_packages=(catch2)
+test_packages=(catch2 python3-pytest python3-pytest-xdist)
 check_packages=(redis-tools=redis-benchmark python3 python3-redis python3-yaml python3-psycopg2 clang=clang++
   clang-format-19=clang-format-19 clang-tidy=clang-tidy openssl=openssl iproute2=ip mount=mount e2fsprogs=mkfs.ext4 xz-utils=xz
   curl=curl dpkg-dev=dpkg-shlibdeps procps=pgrep
@@ -153,6 +153,7 @@ missing_elsewhere() {
   command -v redis-cli >/dev/null || echo "redis-cli is not installed; any other Redis client works, too" >&2
   if [ $level -lt $test ]; then return; fi
   have_header catch2/catch.hpp || have_header catch2/catch_all.hpp || echo "Catch2 (catch2/)"
+  "${PYTHON:-python3}" -c 'import xdist' 2>/dev/null || echo "pytest and pytest-xdist (python3 -c 'import xdist')"
   if [ $level -lt $check ]; then return; fi
   for tool in redis-cli redis-benchmark python3 clang++ clang-tidy cmake prometheus; do
     command -v $tool >/dev/null || echo "$tool"

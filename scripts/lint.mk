@@ -13,8 +13,7 @@ HEADER_N := $(words $(ALONE) $(COPIED) $(H)/two_units)
 
 header-test: $(ALONE) $(COPIED) $(H)/two_units
 	@$(H)/two_units
-	@printf '%s\n' "==> header tests: first, alone and twice; by copy; two units that include everything" \
-	  "$(HEADER_N) passed, 0 failed, 0 skipped"
+	@echo "header-test: $(HEADER_N) checks: first, alone and twice; by copy; two units that include everything"
 
 $(H)/%.ok: include/seshat/%.hpp $(B)/flags | $(GEN_HDRS)
 	@mkdir -p $(@D)

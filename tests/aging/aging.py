@@ -9,11 +9,12 @@ import tempfile
 import time
 from pathlib import Path
 
-import report
 from limits import memory_limit, small_disk
-from load import MB, Hashes, Queues, Sessions, Values, cpu_seconds, figure, repeated, used_bytes
 from nodes import await_writer, founders
 from waiting import eventually
+
+from ..bench import report
+from .load import MB, Hashes, Queues, Sessions, Values, cpu_seconds, figure, repeated, used_bytes
 
 
 @dataclasses.dataclass

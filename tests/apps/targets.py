@@ -13,7 +13,8 @@ import threading
 import waiting
 from nodes import HOST, Node, Process, ask, founders
 from ports import free_port
-from servers import RedisProcess, redis_executable
+
+from ..redis.servers import RedisProcess, redis_executable
 
 START_LIMIT_S = 90
 SENTINEL_FILE = """port {port}

@@ -9,17 +9,14 @@ import os
 import shutil
 import socket
 import subprocess
-import sys
 import time
 import urllib.request
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "support"))
+from nodes import Process, founders
+from ports import free_port
+from waiting import eventually
 
-from nodes import Process, founders  # noqa: E402
-from ports import free_port  # noqa: E402
-from running import GENERATOR  # noqa: E402
-from waiting import eventually  # noqa: E402
+from .running import GENERATOR
 
 START_TIMEOUT_S = 30
 STOP_TIMEOUT_S = 10

@@ -95,10 +95,10 @@ def goals():
 
 # Goals that this program does not measure; they stand in the table so that nobody takes it for whole.
 NOT_MEASURED = [
-    "system calls of a round (scripts/budget)",
+    "system calls of a round (make budget)",
     "elections in 10 minutes at c=256",
-    "throughput with 3 million keys / with 10,000 (scripts/bench-scale)",
-    "throughput with 10,000 idle connections / with none (scripts/bench-scale)",
+    "throughput with 3 million keys / with 10,000 (scripts/bench scale)",
+    "throughput with 10,000 idle connections / with none (scripts/bench scale)",
 ]
 
 
@@ -191,7 +191,7 @@ COLOURS = {
     "redis-wait": "#2a7f3f",
     "redis-aof": "#8a6d1f",
     "redis": "#6b7280",
-    # The series of scripts/bench-scale.
+    # The series of scripts/bench scale.
     "set": "#c1121f",
     "get": "#1d70b7",
 }

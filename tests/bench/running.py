@@ -1,4 +1,4 @@
-"""What scripts/bench and scripts/bench-scale share: how the generator is run, and on which machine."""
+"""What the benchmarks share: how the generator is run, and on which machine."""
 
 import json
 import os

@@ -5,7 +5,7 @@ import sys
 import time
 from pathlib import Path
 
-from cluster import keys_of_shards
+from ..shards.cluster import keys_of_shards
 
 
 def cpu_us(cluster):

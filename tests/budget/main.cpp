@@ -1,4 +1,4 @@
-// Runs requests without disk, network and clock, to count what they cost. scripts/budget runs this under
+// Runs requests without disk, network and clock, to count what they cost. make budget runs this under
 // callgrind, which counts the instructions inside seshat_budget_measured(). Allocations are counted here.
 //
 //   budget --load set --batch 1 --count 1000 --member leader     prints one object of JSON

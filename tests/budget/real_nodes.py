@@ -1,4 +1,4 @@
-"""Counts the system calls and messages of one round of replication on three real nodes, for scripts/budget.
+"""Counts the system calls and messages of one round of replication on three real nodes, for make budget.
 
 One client sends one SET at a time. strace counts on one node at a time, which makes that node slow. So the
 calls of timers and heartbeats are measured, too, and subtracted. Threads that happen to meet at a lock add
@@ -9,15 +9,11 @@ import contextlib
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from collections import Counter
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "support"))
-
-from nodes import SESHAT, Cluster  # noqa: E402, F401
-from resp import Connection  # noqa: E402
+from nodes import Cluster
+from resp import Connection
 
 SETS, SAMPLES = 160, 4
 PAUSE_S = 0.002  # lets the slower follower end its round

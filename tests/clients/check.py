@@ -1,5 +1,5 @@
 """What the Python scripts here share: `@check("claim")` runs the function below it and prints
-`ok <claim>` or `not ok <claim>: reason`, which `run` counts; and where the cluster is."""
+`ok <claim>` or `not ok <claim>: reason`, which clients_test.py reads; and where the cluster is."""
 
 import contextlib
 import os
@@ -69,7 +69,7 @@ def raises(kind, text):
 
 
 def kill(port):
-    """kill -9, so that nothing is handed over; `run` starts the node again afterwards."""
+    """kill -9, so that nothing is handed over."""
     os.kill(int(_PIDS[f"{HOST}:{port}"]), signal.SIGKILL)
 
 

@@ -309,7 +309,7 @@ int main(void) {
   const char* list = getenv("SESHAT_FOLLOWERS");
   if (leader == NULL || list == NULL || getenv("SESHAT_PIDS") == NULL ||
       getenv("SESHAT_GUARDED") == NULL || getenv("SESHAT_PASSWORD") == NULL) {
-    fprintf(stderr, "what cluster.sh exports is not in the environment\n");
+    fprintf(stderr, "what clients_test.py exports is not in the environment\n");
     return 2;
   }
   snprintf(host, sizeof host, "%.*s", (int)(strrchr(leader, ':') - leader), leader);

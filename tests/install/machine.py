@@ -6,8 +6,10 @@ import shlex
 import subprocess
 from pathlib import Path
 
-from service import PATIENCE_S, ROOT, Skipped
+import pytest
 from waiting import eventually
+
+from .service_test import PATIENCE_S, ROOT
 
 
 def run(*command):
@@ -30,7 +32,7 @@ class Machine:
         mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
         groups = next((target for _, target, kind, *_ in mounts if kind == "cgroup2"), None)
         if not groups:
-            raise Skipped("this system has no control groups of version 2")
+            pytest.skip("this system has no control groups of version 2")
         own = next(line[3:] for line in Path("/proc/self/cgroup").read_text().splitlines() if line.startswith("0::"))
         self.group = Path(groups + own, f"seshat-test-{os.getpid()}")
 
@@ -61,7 +63,7 @@ class Machine:
         if self.process.poll() is not None:
             log = (self.folder / "boot.log").read_text().strip()
             if self.process.returncode == 77:
-                raise Skipped(log.splitlines()[-1])
+                pytest.skip(log.splitlines()[-1])
             raise AssertionError(f"the copy of this system did not start: {log}")
         with contextlib.suppress(AssertionError, FileNotFoundError):
             return self.path("/run/systemd/private").exists() and self.run("systemctl", "is-system-running")

@@ -1,4 +1,4 @@
-// What the page says about SQL. tests/monitoring/run checks that real nodes send these figures.
+// What the page says about SQL. tests/monitoring/monitoring_test.py checks that real nodes send these figures.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 

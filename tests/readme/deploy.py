@@ -2,9 +2,9 @@
 
 import shutil
 
-from machines import PATH, Network, need
-from pages import edit_settings
-from reader import reading
+from .machines import PATH, Network, need
+from .pages import edit_settings
+from .reader import reading
 
 SETTINGS = "/etc/seshat/seshat.toml"
 PASSWORD = "for-clients"

@@ -13,7 +13,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from pages import Skipped
+from .pages import Skipped
 
 STAND_INS = Path(__file__).resolve().parent / "stand-ins"
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"

@@ -5,9 +5,10 @@ import os
 import re
 import subprocess
 
-from pages import Page, Wrong, differ, matches, shape
-from terminal import PATIENCE_S, Terminal
 from waiting import eventually
+
+from .pages import Page, Wrong, differ, matches, shape
+from .terminal import PATIENCE_S, Terminal
 
 LONGEST_COMMAND_S = 10 * PATIENCE_S  # `make deb` on a busy machine
 

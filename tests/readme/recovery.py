@@ -10,8 +10,8 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from pages import Skipped, Wrong
-from reader import fill, reading
+from .pages import Skipped, Wrong
+from .reader import fill, reading
 
 SHARDS = 5
 DATABASES = range(1, SHARDS + 1)  # one in each shard

@@ -1,7 +1,7 @@
 """Follows docs/shards.md."""
 
-from pages import edit_settings
-from reader import reading
+from .pages import edit_settings
+from .reader import reading
 
 NODES = range(1, 6)
 

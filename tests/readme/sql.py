@@ -6,8 +6,8 @@ import re
 import shutil
 import signal
 
-from pages import Skipped, edit_settings
-from reader import reading
+from .pages import Skipped, edit_settings
+from .reader import reading
 
 PSQL = "psql -h 127.0.0.1"
 

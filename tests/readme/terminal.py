@@ -5,8 +5,9 @@ import re
 import signal
 import subprocess
 
-from pages import Wrong, differ, matches
 from waiting import eventually
+
+from .pages import Wrong, differ, matches
 
 PATIENCE_S = 30
 READY = re.compile("ready for clients|stop with Ctrl-C")  # a node, or `make cluster`

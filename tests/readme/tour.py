@@ -6,9 +6,10 @@ import shutil
 import signal
 import subprocess
 
-from pages import Wrong, blocks, commands, differ, matches, shape
-from terminal import PATIENCE_S, Terminal
 from waiting import eventually
+
+from .pages import Wrong, blocks, commands, differ, matches, shape
+from .terminal import PATIENCE_S, Terminal
 
 # These commands run until Ctrl-C. They also stop the nodes that were started before.
 BEGINS = re.compile(r"make (run|cluster)\b|\./seshat --internal-addr")

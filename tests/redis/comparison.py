@@ -26,8 +26,9 @@ import math
 import re
 import time
 
-from recording import FAR_S, RecordedRedis
 from resp import CLOSED, QUEUED, Connection, encode, is_error, is_nil, show
+
+from .recording import FAR_S, RecordedRedis
 
 SCAN_CALLS = 10_000
 SOON_S = 5

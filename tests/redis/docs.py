@@ -6,6 +6,7 @@ are left out; their `since` tells them. docs/commands.md has every command of Re
 import re
 from pathlib import Path
 
+from claims import claim
 from resp import Connection, plain
 
 DIFFERENT = {
@@ -14,24 +15,24 @@ DIFFERENT = {
 }
 
 
-def check_docs(run, servers):
-    redis, seshat = (documented(port) for port in run.start(servers))
+def check_docs(ports):
+    redis, seshat = (documented(port) for port in ports)
     both = sorted(redis.keys() & seshat.keys())
     wrong = [name for name in both if name not in DIFFERENT and redis[name] != seshat[name]]
-    run.claim(both and not wrong, f"{len(both)} commands have the same documentation",
+    claim(both and not wrong, f"{len(both)} commands have the same documentation",
               [f"{name}\n    redis:  {redis[name]}\n    seshat: {seshat[name]}" for name in wrong])
     alike = [name for name in DIFFERENT if redis[name] == seshat[name]]
-    run.claim(run.options.against_redis or not alike, "the documented differences are there", alike)
+    claim(not alike, "the documented differences are there", alike)
     newer = [name for name in seshat.keys() - redis.keys()
              if not name.startswith(("seshat.", "sentinel")) and not is_newer(seshat[name])]
-    run.claim(not newer, "commands that Redis 7.4 lacks are newer, SESHAT.*, or those of its Sentinel", newer)
+    claim(not newer, "commands that Redis 7.4 lacks are newer, SESHAT.*, or those of its Sentinel", newer)
     page = (Path(__file__).parents[2] / "docs/commands.md").read_text()
     there, missing = names_in(page.split("\n## Missing\n"))
     all_names = without_containers(redis)
     forgotten = sorted(all_names - there - missing)
-    run.claim(not forgotten, f"docs/commands.md has all {len(all_names)} commands of Redis", forgotten)
+    claim(not forgotten, f"docs/commands.md has all {len(all_names)} commands of Redis", forgotten)
     wrong = sorted(missing & without_containers(seshat))
-    run.claim(not wrong, "commands that it calls missing are missing", wrong)
+    claim(not wrong, "commands that it calls missing are missing", wrong)
 
 
 def without_containers(names):

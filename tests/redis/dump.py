@@ -8,6 +8,7 @@ import subprocess
 import time
 
 import resp
+from claims import claim
 from measured import Measured, peak_mb
 from resp import Connection, encode, is_error, show
 
@@ -118,7 +119,7 @@ class Content:
         connection.close()
         if size != (":", self.count + len({ask[1] for _, ask in COLLECTIONS})):
             wrong.append(f"DBSIZE: {show(size)}")
-        run.claim(not wrong, f"{what}: {size[1]} keys are equal", wrong[:5])
+        claim(not wrong, f"{what}: {size[1]} keys are equal", wrong[:5])
 
 
 def comparable(question, reply):
@@ -142,7 +143,7 @@ def run_seshat(binary, *arguments, **variables):
 def claim_done(run, text, command, place=None):
     """Runs a command, and returns its output."""
     done = Measured(command, place)
-    run.claim(done.is_done, f"{text} ({done})", [] if done.is_done else [done.output])
+    claim(done.is_done, f"{text} ({done})", [] if done.is_done else [done.output])
     return done.output
 
 
@@ -193,7 +194,7 @@ def check_import(run, binary, port, target_port, expected):
     output = claim_done(run, f"an import of a running Redis that was killed after {before} keys is repeated", command,
                         place)
     continues = f"continuing after {before:,} keys" in output
-    run.claim(continues, "it continues where it was", [] if continues else [output])
+    claim(continues, "it continues where it was", [] if continues else [output])
     expected.compare(run, "Redis and the cluster", target_port)
 
 
@@ -202,7 +203,7 @@ def check_refused(run, binary, directory, what, path, texts):
     code, output = run_seshat(binary, "restore", path, "--data-dir", data)
     fine = code == 1 and "nothing was written" in output and all(text in output for text in texts)
     fine = fine and not os.path.exists(data)
-    run.claim(fine, f"{what} is refused before anything is written", [] if fine else [output])
+    claim(fine, f"{what} is refused before anything is written", [] if fine else [output])
 
 
 def changed(path, name, change):

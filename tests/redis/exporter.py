@@ -1,11 +1,11 @@
 """prometheus-redis-exporter finds the same metrics in a Seshat as in a redis-server, except for those that have
 no meaning for Seshat."""
 
-import shutil
 import subprocess
 import time
 import urllib.request
 
+from claims import claim
 from ports import free_port
 from resp import Connection
 
@@ -35,13 +35,12 @@ MISSING = {
 }
 
 
-def check_exporter(run, servers):
-    redis, seshat = (metrics(port) for port in run.start(servers))
-    listed = {f"redis_{name}" for names in MISSING.values() for name in names.split()}
-    missing = set() if run.options.against_redis else listed
-    run.claim(redis - seshat <= missing, f"{COMMAND} finds {len(redis & seshat)} metrics of Redis",
+def check_exporter(ports):
+    redis, seshat = (metrics(port) for port in ports)
+    missing = {f"redis_{name}" for names in MISSING.values() for name in names.split()}
+    claim(redis - seshat <= missing, f"{COMMAND} finds {len(redis & seshat)} metrics of Redis",
               sorted(redis - seshat - missing))
-    run.claim(missing <= redis - seshat, f"the {len(missing)} metrics in MISSING are missing",
+    claim(missing <= redis - seshat, f"the {len(missing)} metrics in MISSING are missing",
               sorted(missing - (redis - seshat)))
 
 
@@ -74,7 +73,3 @@ def fetch(url):
             if time.monotonic() > deadline:
                 raise
             time.sleep(0.05)
-
-
-def is_installed():
-    return shutil.which(COMMAND) is not None

@@ -4,8 +4,10 @@ import os
 import shutil
 import subprocess
 
-from dump import Content, call_all, run_seshat
+from claims import claim
 from ports import free_port
+
+from .dump import Content, call_all, run_seshat
 
 CERTIFICATES = os.path.join(os.path.dirname(os.path.abspath(__file__)), "../clients/certificates.sh")
 KEYS = 3000
@@ -42,13 +44,13 @@ class ImportTest:
 
     def check_copied(self, what, expected, done):
         code, output = done
-        self.run.claim(code == 0, f"{what} is imported", [output] if code else [])
+        claim(code == 0, f"{what} is imported", [output] if code else [])
         expected.compare(self.run, what, self.target)
 
     def check_refused(self, what, text, done):
         code, output = done
         fine = code != 0 and text in output and "p@ss" not in output and call_all(self.target, [["DBSIZE"]]) == [(":", 0)]
-        self.run.claim(fine, f"{what} is refused before anything is written", [] if fine else [output])
+        claim(fine, f"{what} is refused before anything is written", [] if fine else [output])
 
     def logins_and_databases(self):
         port = self.started(self.start_redis)
@@ -56,7 +58,7 @@ class ImportTest:
         call_all(port, [READER, BLIND, ["SELECT", 3], ["SET", "third", "database"]])
         self.check_copied("a Redis without a password", expected, self.import_keys(f"redis://127.0.0.1:{port}"))
         found = call_all(self.target, [["SELECT", 3], ["GET", "third"]])
-        self.run.claim(found[1] == ("$", b"database"), "keys keep their database", [str(found)])
+        claim(found[1] == ("$", b"database"), "keys keep their database", [str(found)])
         call_all(port, [["CONFIG", "SET", "requirepass", "s3cret"]])
         self.check_refused("an import without the password", "a password is required; set REDISCLI_AUTH",
                            self.import_keys(f"redis://127.0.0.1:{port}"))
@@ -67,7 +69,7 @@ class ImportTest:
         code, output = self.import_keys(f"redis://reader@127.0.0.1:{port}/3", REDISCLI_AUTH="p@ss/word")
         found = call_all(self.target, [["DBSIZE"], ["SELECT", 3], ["GET", "third"]])
         fine = code == 0 and found[0] == (":", 0) and found[2] == ("$", b"database")
-        self.run.claim(fine, "database 3 is imported, for a user with REDISCLI_AUTH", [] if fine else [output])
+        claim(fine, "database 3 is imported, for a user with REDISCLI_AUTH", [] if fine else [output])
         self.check_refused("a wrong user", "the user name or the password is wrong",
                            self.import_keys(f"redis://nobody:p@ss@127.0.0.1:{port}"))
         self.check_refused("a user who may not read expiry times", "PTTL: NOPERM",
@@ -84,7 +86,7 @@ class ImportTest:
         code, output = self.import_keys(f"redis://127.0.0.1:{port}", REDISCLI_AUTH="s3cret")
         value, left = call_all(self.target, [["GET", "key"], ["TTL", "key"]])
         fine = code == 0 and value[1] == b"value" and 900 < left[1] <= 1000
-        self.run.claim(fine, "a Redis that lacks HELLO and PEXPIRETIME is imported", [] if fine else [output])
+        claim(fine, "a Redis that lacks HELLO and PEXPIRETIME is imported", [] if fine else [output])
 
     def large_value(self):
         port = self.started(self.start_redis)
@@ -93,7 +95,7 @@ class ImportTest:
                            self.import_keys(f"redis://127.0.0.1:{port}"))
         data = os.path.join(self.run.place("seshat"), "data")
         code, output = run_seshat(self.binary, "import", f"redis://127.0.0.1:{port}", "--data-dir", data)
-        self.run.claim(code == 0, "a value of 20 MB is imported into a new cluster", [output] if code else [])
+        claim(code == 0, "a value of 20 MB is imported into a new cluster", [output] if code else [])
 
     def with_tls(self):
         """The source, and then every subcommand that asks a node."""
@@ -124,4 +126,4 @@ class ImportTest:
                       ["trace", "--addr", address, "SET", "key", "value"]):
             words.insert(1, "--tls")
             code, output = run_seshat(self.binary, *words, **variables)
-            self.run.claim(code == 0, f"seshat {words[0]} works with TLS", [output] if code else [])
+            claim(code == 0, f"seshat {words[0]} works with TLS", [output] if code else [])

@@ -9,13 +9,15 @@ import signal
 import threading
 import time
 
-from dump import COLLECTIONS, FAR_MS, LIBRARY, run_seshat
+from claims import claim
 from measured import peak_mb
-from nodes import HOST, Cluster, Process, ask
+from nodes import HOST, SESHAT, Cluster, Process, ask
 from ports import free_port
 from resp import Connection, encode, is_error, plain
-from servers import RedisProcess
 from waiting import eventually
+
+from .dump import COLLECTIONS, FAR_MS, LIBRARY, run_seshat
+from .servers import RedisProcess
 
 # Each server runs those that it knows.
 NEWER = [
@@ -183,7 +185,7 @@ class Move:
         self._stack.close()
 
     def seshat(self, *words):
-        return run_seshat(self.run.binary(), *words, "--into", f"{HOST}:{self.node.port}")
+        return run_seshat(SESHAT, *words, "--into", f"{HOST}:{self.node.port}")
 
     def importing(self, *flags):
         return self.seshat("import", self.source.url, *flags)
@@ -194,7 +196,7 @@ class Move:
             return connection.call(*words)
 
     def claim(self, holds, text, *details):
-        self.run.claim(holds, f"{self.name}: {text}", [] if holds else [*map(str, details)])
+        claim(holds, f"{self.name}: {text}", [] if holds else [*map(str, details)])
 
     def claim_output(self, done, code, texts, what):
         self.claim(done[0] == code and all(text in done[1] for text in texts), what, done)
@@ -235,7 +237,7 @@ class Move:
     # ---- --follow
 
     def start_tool(self, *flags):
-        self.tool.command = [self.run.binary(), "import", self.source.url, "--follow", "--into", f"{HOST}:{self.node.port}", *flags]
+        self.tool.command = [SESHAT, "import", self.source.url, "--follow", "--into", f"{HOST}:{self.node.port}", *flags]
         self.tool.start()
 
     def await_write(self, limit_s=60):

@@ -1,12 +1,14 @@
 """DUMP on one server, RESTORE on the other, in both directions and for each encoding."""
 
-from dump import COLLECTIONS, FAR_MS, call_all, difference
+from claims import claim
 from resp import Connection, show
+
+from .dump import COLLECTIONS, FAR_MS, call_all, difference
 
 STRINGS = [b"", b"hello", b"12345", b"-1", b"ab" * 5000, bytes(range(256))]
 
 
-def check_payloads(run, ports):
+def check_payloads(ports):
     questions = [(command[1], ask) for command, ask in COLLECTIONS if command[1] == ask[1]]
     questions += [(f"string{number}", ["GET", f"string{number}"]) for number in range(len(STRINGS))]
     for port in ports:
@@ -22,4 +24,4 @@ def check_payloads(run, ports):
                 wrong.append(f"{key}: {show(done)} {difference(show(expected), show(found))}")
             if taker.call("PEXPIRETIME", "copy") != (":", FAR_MS):
                 wrong.append(f"{key} does not expire when it should")
-        run.claim(not wrong, f"{len(questions)} values from {what}", wrong[:5])
+        claim(not wrong, f"{len(questions)} values from {what}", wrong[:5])

@@ -5,7 +5,7 @@ report different ones.
 PFCOUNT stores its result in Redis alone, so of a HyperLogLog only the registers are compared.
 """
 
-from random_test import Generator, Step
+from .random_commands import Generator, Step
 
 BITS, COUNTERS, PLACES, TEXTS = [b"b1", b"b2", b"b3"], [b"p1", b"p2", b"p3"], [b"g1", b"g2", b"g3"], [b"t1", b"t2"]
 OTHER = [b"list", b"b1", b"g1", b"none"]

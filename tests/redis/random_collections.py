@@ -9,7 +9,7 @@ are asked for. Ranges by name are asked only of sets whose scores are all equal:
 the reply. There is no score -0: Redis makes it 0 in small sorted sets only.
 """
 
-from random_test import FLOATS, INTEGERS, KEYS, NO_FLOATS, NO_INTEGERS, Generator, Step
+from .random_commands import KEYS, Generator, Step
 
 OWN_KEYS = {
     "hash": [b"h1", b"h2"],

@@ -7,7 +7,7 @@ Seshat trims by 100 entries where the client allows an approximation, Redis by n
 4096 bytes. So `~` is only used for the keys with few and small entries, where both are the same.
 """
 
-from random_test import Generator, Step
+from .random_commands import Generator, Step
 
 SMALL, LARGE, OTHER, CLOCK = [b"x1", b"x2"], [b"x3", b"x4"], [b"text", b"none"], b"clock"
 GROUPS, CONSUMERS = [b"g1", b"g2", b"g"], [b"ann", b"bob", b"carol", b"", b"\xff\x00"]

@@ -1,10 +1,11 @@
 """The replies of Redis 7.4 to our scripts, so that the comparison runs on machines without that server.
 
-A file of recorded/ has one Python literal for each compared line: its text, the Unix time, and the reply. `xzless` shows it.
+A file of recorded/ has one Python literal for each compared line: its family and text, the Unix time, and the reply. `xzless` shows it.
 """
 
 import ast
 import lzma
+import re
 import time
 from pathlib import Path
 
@@ -14,6 +15,22 @@ RECORD_AGAIN = "the script has changed: run `make redis-test ARGS=--record`, whi
 
 def path_of(script, protocol):
     return Path(__file__).with_name("recorded") / f"{Path(script).stem}-resp{protocol}.xz"
+
+
+def essence(mode, reply):
+    """Leaves out what the mode does not compare, such as help texts and facts about the machine."""
+    kind, value = reply
+    if mode == "kind" and kind in "$=*%~" and value:
+        return kind, value[:0]
+    if mode == "keys" and kind == "%":
+        return kind, [(key, ("_", None)) for key, _ in value]
+    if mode == "keys" and kind == "*":
+        return kind, [("_", None) if place % 2 else each for place, each in enumerate(value)]
+    if kind == "*" and value and value[0][0] == "+" and b"Subcommands" in value[0][1]:
+        return kind, value[:1]
+    if mode.startswith("match:") and kind in "$=" and (found := re.search(mode[6:].encode("latin-1"), value or b"")):
+        return kind, found[0]
+    return reply
 
 
 def save(script, protocol, heard):

@@ -29,9 +29,10 @@ import re
 import sys
 import time
 
-from comparison import SOON_S, Both
-from recording import RecordedRedis
 from resp import CLOSED, Connection, show
+
+from .comparison import SOON_S, Both
+from .recording import RecordedRedis, essence
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 
@@ -254,7 +255,7 @@ class Comparison:
         return result
 
     def _compare(self, line, result):
-        self.heard.append((line.family, line.text, round(time.time(), 3), result.left))
+        self.heard.append((line.family, line.text, round(time.time(), 3), essence(line.mode, result.left)))
         self.lines += 1
         known = [one for one in self._differences if one.covers(line, self._protocol)]
         for difference in known:

@@ -1,6 +1,7 @@
 """Starts what is compared, each on a free port of 127.0.0.1 and with nothing in it: a `redis-server`
 and a Seshat of one or several nodes. `stop()` ends exactly the process that was started."""
 
+import fcntl
 import functools
 import itertools
 import re
@@ -10,7 +11,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from nodes import Node, Process, founders
+from nodes import Node, Process
 from ports import free_port
 from resp import Connection
 
@@ -61,9 +62,12 @@ def release(name):
         return name
     folder = Path(__file__).resolve().parents[2] / "build/servers" / name
     program = folder / "bin/redis-server"
-    if not program.exists() and shutil.which("micromamba"):
-        package = name.replace("-", "-server=")
-        subprocess.run(["micromamba", "create", "-qy", "-p", folder, "-c", "conda-forge", package], check=False)
+    folder.parent.mkdir(parents=True, exist_ok=True)
+    with open(folder.parent / "lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not program.exists() and shutil.which("micromamba"):
+            package = name.replace("-", "-server=")
+            subprocess.run(["micromamba", "create", "-qy", "-p", folder, "-c", "conda-forge", package], check=False)
     return str(program) if program.exists() else None
 
 
@@ -100,7 +104,3 @@ def redis_server(directory, *options, name="redis", password=None, program=None)
 def seshat(directory, binary, *options, password=None):
     options += ("--client.requirepass", password) if password else ()
     return Server("seshat", [Node(1, directory, *options, program=binary, data="data")], password)
-
-
-def seshat_cluster(directory, binary, nodes):
-    return Server("cluster", founders(nodes, directory, program=binary))

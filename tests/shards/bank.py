@@ -10,10 +10,11 @@ import signal
 import threading
 import time
 
-from cluster import plain
 from nodes import ask
 from resp import OK, Connection
 from waiting import eventually
+
+from .cluster import plain
 
 ACCOUNTS = [f"account:{number}" for number in range(40)]
 TOTAL, LONGEST_LOCK_S = 1000 * len(ACCOUNTS), 5

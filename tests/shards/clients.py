@@ -13,11 +13,12 @@ import sys
 import tempfile
 from pathlib import Path
 
-from cluster import Cluster
 from nodes import HOST, ask
 from ports import free_port
-from servers import RedisProcess
 from waiting import eventually
+
+from ..redis.servers import RedisProcess
+from .cluster import Cluster
 
 CENSUS = Path(__file__).resolve().parent / "census"
 PACKAGES = CENSUS.parents[2] / "build/cluster-clients"

@@ -1,4 +1,4 @@
-// Counts with a cluster client until its input ends; see tests/shards/run.
+// Counts with a cluster client until its input ends; see tests/shards/clients_test.py.
 // Arguments: `ioredis` or `node-redis`, and the ports of the nodes.
 'use strict';
 

@@ -1,4 +1,4 @@
-"""Counts with redis-py's RedisCluster until its input ends; see tests/shards/run. Arguments: the ports of the nodes."""
+"""Counts with redis-py's RedisCluster until its input ends; see tests/shards/clients_test.py. Arguments: the ports of the nodes."""
 
 import collections
 import json

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import nodes
 import psycopg2
+import pytest
 from limits import can_mount
 from nodes import HOST, SESHAT
 from ports import free_port
@@ -24,10 +25,6 @@ from waiting import eventually
 
 if "SESHAT_PG_BIN" in os.environ:  # the programs of another PostgreSQL
     os.environ["PATH"] = os.environ["SESHAT_PG_BIN"] + os.pathsep + os.environ["PATH"]
-
-
-class Skipped(Exception):
-    """This machine can't run the test."""
 
 
 @functools.cache
@@ -180,7 +177,7 @@ class Cluster:
 
     def __init__(self, founders=3, settings=None, each=None, disk_mb=0, starts=True):
         if disk_mb and not can_mount():
-            raise Skipped("it needs root and loop devices")
+            pytest.skip("it needs root and loop devices")
         self._directory = tempfile.TemporaryDirectory(prefix="seshat-sql-")
         self.directory, self._settings, self._mounted = Path(self._directory.name), settings or {}, []
         self.nodes = [Node(number, self.directory, {**self._settings, **(each or {}).get(number, {})})

@@ -1,5 +1,6 @@
-// Catch2's own code, compiled once for every test program, and the number of skipped tests.
+// Catch2's own code, compiled once for every test program, and the result of each test for catch2.py.
 #define CATCH_CONFIG_RUNNER
+#include <cstdlib>
 #include <iostream>
 
 #include "support/catch.hpp"
@@ -13,29 +14,27 @@ using ListenerBase = Catch::TestEventListenerBase;
 using ListenerBase = Catch::EventListenerBase;
 #endif
 
-class SkipCounter final : public ListenerBase {
+class ResultPrinter final : public ListenerBase {
  public:
   using ListenerBase::ListenerBase;
 
-  void testCaseStarting(const Catch::TestCaseInfo&) override {
+  void testCaseStarting(const Catch::TestCaseInfo& test) override {
     seshat::tests::test_is_skipped = false;
+    name_ = test.name;
   }
   void testCaseEnded(const Catch::TestCaseStats& stats) override {
-    if (seshat::tests::test_is_skipped && stats.totals.assertions.failed == 0) ++count_;
-  }
-  // Catch2 v2 counts skipped tests as passed. `make check` corrects its sum with this line.
-  void testRunEnded(const Catch::TestRunStats&) override {
-    if (count_ == 0) return;
-    std::cout << "test cases: " << count_ << " | " << count_ << " skipped | -" << count_
-              << " passed (Catch2 counts them as passed)" << std::endl;
+    if (std::getenv("PYTEST_CURRENT_TEST") == nullptr) return;
+    const char* verdict = seshat::tests::test_is_skipped ? "skipped" : "passed";
+    if (stats.totals.assertions.failed != 0) verdict = "failed";
+    std::cout << "\n==> " << verdict << ": " << name_ << std::endl;
   }
 
  private:
-  int count_ = 0;
+  std::string name_;
 };
 
 }  // namespace
 
-CATCH_REGISTER_LISTENER(SkipCounter)
+CATCH_REGISTER_LISTENER(ResultPrinter)
 
 int main(int argc, char* argv[]) { return Catch::Session().run(argc, argv); }

@@ -9,6 +9,7 @@ import os
 import signal
 import subprocess
 import tempfile
+import weakref
 from pathlib import Path
 
 from ports import free_port
@@ -26,11 +27,20 @@ def ask(port, *command):
     return None
 
 
+_servers = weakref.WeakSet()
+
+
+def ends_of_logs():
+    """Returns a title and a text for each server whose log still exists."""
+    return sorted((str(each.log), each.end_of_log()) for each in _servers if each.log.exists())
+
+
 class Process:
     """A server whose output goes to a file. `with` starts and kills it. `options` are those of Popen."""
 
     def __init__(self, command, log, **options):
         self.command, self.log, self._options, self.process = command, Path(log), options, None
+        _servers.add(self)
 
     def __enter__(self):
         return self.start()
@@ -94,6 +104,12 @@ def founders(count, folder, *flags, program=SESHAT):
     return nodes
 
 
+def tls_flags(folder):
+    """Makes certificates in `folder`, and returns the flags with which a node shows them to its clients."""
+    subprocess.run([Path(__file__).parents[1] / "clients/certificates.sh", folder], check=True, capture_output=True)
+    return [f"--client.tls_{name}_file={folder}/{file}" for name, file in (("ca", "ca.crt"), ("cert", "node.crt"), ("key", "node.key"))]
+
+
 def await_writer(nodes, key="probe"):
     """The node that takes a write of this key. The write deletes it."""
     found = eventually(lambda: next((node for node in nodes if (ask(node.port, "DEL", key) or "-")[0] == ":"), None), 60)
@@ -105,9 +121,13 @@ def await_writer(nodes, key="probe"):
 class Cluster:
     """Use it with `with`, which shows the logs after an error. `nodes`: by their numbers."""
 
-    def __init__(self, count, *flags):
+    def __init__(self, count, *flags, own_flags=list):
+        """`own_flags` is called for each founder, and returns more flags."""
         self._flags, self._folder = flags, tempfile.TemporaryDirectory(prefix="seshat-")
-        self.nodes = {node.id: node.start() for node in founders(count, self._folder.name, *flags)}
+        self.nodes = {node.id: node for node in founders(count, self._folder.name, *flags)}
+        for node in self.nodes.values():
+            node.command += own_flags()
+            node.start()
 
     def __enter__(self):
         return self

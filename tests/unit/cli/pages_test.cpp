@@ -1,4 +1,4 @@
-// Manual pages and completion. tests/install/service.py gives them to groff and bash.
+// Manual pages and completion. tests/install/service_test.py gives them to groff and bash.
 #include "seshat/cli/pages.hpp"
 
 #include <algorithm>

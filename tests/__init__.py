@@ -1,0 +1,6 @@
+"""See README.md. All tests and benchmarks import the modules of support/ by their plain names."""
+
+import sys
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).with_name("support")))

@@ -1,0 +1,149 @@
+"""Data, backups and nodes of releases since 1.0.0, with shards, SQL and users (tests/compat/README.md)."""
+
+import contextlib
+import os
+import shlex
+import subprocess
+from pathlib import Path
+
+import pytest
+from resp import Connection, plain
+
+from .basics_test import same
+from .cluster import SESHAT, Cluster, postgres_dir, require
+from .copies_test import CALM, Writer, restart
+
+COMPAT = Path(__file__).resolve().parents[1] / "compat"
+RELEASES = ["1.0.0"]
+YEAR_2200 = 7258118400
+LARGE = range(2000)  # a collection of this size has a row for each element
+LIBRARY = "#!lua name=kept\nredis.register_function('answer', function() return 42 end)"
+
+# A write, a read, and its reply. The archives contain these writes, so never change them.
+KEYS = [
+    (f"SET string text EXAT {YEAR_2200}", "EXPIRETIME string", YEAR_2200),
+    ("MSET " + " ".join(f"key:{n} {n}" for n in range(200)), "MGET " + " ".join(f"key:{n}" for n in range(200)),
+     [str(n) for n in range(200)]),
+    ("HSET hash a 1 b 2", "HMGET hash a b", ["1", "2"]),
+    (f"HEXPIREAT hash {YEAR_2200} FIELDS 1 a", "HEXPIRETIME hash FIELDS 2 a b", [YEAR_2200, -1]),
+    ("RPUSH list a b", "LRANGE list 0 -1", ["a", "b"]),
+    ("SADD set a b", "SMISMEMBER set a b c", [1, 1, 0]),
+    ("ZADD sorted 2 a 1 b", "ZRANGE sorted 0 -1", ["b", "a"]),
+    ("HSET large-hash " + " ".join(f"{n} {n}" for n in LARGE), "HGET large-hash 1999", "1999"),
+    ("RPUSH large-list " + " ".join(map(str, LARGE)), "LINDEX large-list 1500", "1500"),
+    ("SADD large-set " + " ".join(map(str, LARGE)), "SISMEMBER large-set 1500", 1),
+    ("ZADD large-sorted " + " ".join(f"{n} {n}" for n in LARGE), "ZRANK large-sorted 1500", 1500),
+    ("XADD stream 1-1 a 1", "XRANGE stream - +", [["1-1", ["a", "1"]]]),
+    ("XGROUP CREATE stream workers 0", "XLEN stream", 1),
+    ("XREADGROUP GROUP workers ann STREAMS stream >", "XPENDING stream workers", [1, "1-1", "1-1", [["ann", "1"]]]),
+    ("PFADD visitors a b c", "PFCOUNT visitors", 3),
+    (f'FUNCTION LOAD "{LIBRARY}"', "FCALL answer 1 string", 42),
+    ("SELECT 3", "SELECT 3", "OK"),
+    ("SET string three", "GET string", "three"),
+]  # fmt: skip
+
+
+def replies(node, commands):
+    require(lambda: node.page("/ready"), "the node is ready")
+    with contextlib.closing(Connection(node.port)) as connection:
+        connection.call("SESHAT.FORWARD")
+        return [connection.call(*shlex.split(command)) for command in commands]
+
+
+def done(process):
+    assert process.returncode == 0, process.stdout + process.stderr
+
+
+def fill(node):
+    """The keys are written to two shards, and some of them move to two more."""
+    same([reply for reply in replies(node, [write for write, _, _ in KEYS]) if reply[0] == "-"], [])
+    same(node.redis("ACL", "SETUSER", "ann", "on", ">secret", "~*", "+get"), b"OK")
+    node.sql("CREATE TABLE kept AS SELECT generate_series(1, 100) id", "SELECT seshat.at_commit('INCR', 'commits')")
+    done(node.seshat("reshard", 4))
+
+
+def check_keys(node):
+    same([plain(reply) for reply in replies(node, [read for _, read, _ in KEYS])], [reply for _, _, reply in KEYS])
+    same(len(node.redis("SESHAT.SHARDS")), 4)
+
+
+def check(cluster):
+    node = cluster.await_healthy()
+    check_keys(node)
+    same(node.sql("SELECT sum(id) FROM kept"), [(5050,)])
+    same(node.sql("SELECT seshat.at_commit('INCR', 'commits')", "SELECT seshat.get('commits')"), [("2",)])
+    return node
+
+
+def keep_data():
+    """Writes the data of this release after kill -9, and a backup, to tests/compat."""
+    version = subprocess.check_output([SESHAT, "--version"], text=True).split()[1]
+    archive = COMPAT / f"{version}.tar.xz"
+    assert not archive.exists(), f"{archive} exists, and the archive of a release is never replaced"
+    with Cluster(1, {"cluster.shards": 2}) as cluster:
+        node = cluster.await_healthy()
+        fill(node)
+        done(node.seshat("backup", node.disk / "backup"))
+        servers = node.servers()
+        node.kill()
+        require(lambda: not any(Path(f"/proc/{pid}/cwd").exists() for pid in servers), "PostgreSQL has ended")
+        subprocess.run(["tar", "-C", node.disk, "--sparse", "--exclude=LOG*", "-I", "xz --lzma2=preset=6,dict=192MiB",
+                        "-cf", archive, "."], check=True)  # fmt: skip
+
+
+def unpack(release, node):
+    """Returns whether the PostgreSQL of this machine can read the SQL database."""
+    subprocess.run(["tar", "-C", node.disk, "-xf", COMPAT / f"{release}.tar.xz"], check=True)
+    major = (node.data / "sql/data/PG_VERSION").read_text().strip()
+    return f"(PostgreSQL) {major}." in subprocess.check_output([postgres_dir() / "postgres", "--version"], text=True)
+
+
+def restore(node, has_sql):
+    """From the standard input, only the keys are restored."""
+    node.lose_disk()
+    with open(node.disk / "backup", "rb") as backup:
+        done(subprocess.run([SESHAT, "restore", backup.name if has_sql else "-", "--data-dir", node.data], stdin=backup,
+                            capture_output=True, text=True, check=False))  # fmt: skip
+    node.start()
+
+
+def test_data_of_releases():
+    """the data and the backup of each release have all their keys, shards and tables"""
+    for release in RELEASES:
+        with Cluster(1, starts=False) as cluster:
+            node = cluster.nodes[0]
+            has_sql = node.settings["sql.enabled"] = unpack(release, node)
+            cluster.write_configs()
+            node.start()
+            check(cluster) if has_sql else check_keys(node)
+            same(node.redis("AUTH", "ann", "secret"), b"OK")
+            restore(node, has_sql)
+            check(cluster) if has_sql else check_keys(node)
+        if not has_sql:
+            print(f"    only the keys of {release} were checked: its tables need another major version of PostgreSQL")
+
+
+@pytest.mark.long
+@pytest.mark.alone
+@pytest.mark.skipif("SESHAT_LAST_RELEASE" not in os.environ, reason="run it with `make upgrade-test`")
+def test_upgrade(start_cluster):
+    """three nodes of the last release with shards and SQL are upgraded, go back, and are upgraded again, while a client commits"""
+    cluster = start_cluster(3, {**CALM, "cluster.shards": 2}, starts=False)
+    for node in cluster.nodes:
+        node.command[0] = os.environ["SESHAT_LAST_RELEASE"]
+        node.start()
+    fill(cluster.await_healthy())
+    with Writer(cluster) as writer:
+        for program, holds in (SESHAT, True), (os.environ["SESHAT_LAST_RELEASE"], False), (SESHAT, False):
+            for node in cluster.nodes:
+                node.command = [program, "--config", node.config, *["--cluster.auto_upgrade=false"] * holds]
+                restart(node)
+                writer.await_commit()
+                check_keys(node)
+        require(lambda: all(node.count("version has risen") for node in cluster.nodes), "the cluster's version has risen")
+        writer.await_commit()
+    same(check(cluster).redis("AUTH", "ann", "secret"), b"OK")
+
+
+if __name__ == "__main__":
+    keep_data()
