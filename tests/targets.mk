@@ -150,7 +150,14 @@ asan:
 # The long tests of Raft and commands have only one thread.
 WITH_THREADS := ~[long]~[.],[store]~[.],[crash]~[.]
 tsan:
-	@$(MAKE) VARIANT=tsan unit-test TEST='$(or $(TEST),$(WITH_THREADS))'
+	@$(MAKE) VARIANT=tsan planted-races unit-test TEST='$(or $(TEST),$(WITH_THREADS))'
+
+.PHONY: planted-races
+planted-races: $(B)/tests/support/planted_race.o
+	@$(CXX) $(FLAGS_tsan) $< -o $(B)/planted_race -pthread
+	@for race in increment swap function; do \
+	  [[ $$($(SAN_ENV) $(B)/planted_race $$race 2>&1) == *'data race'* ]] || { echo "tests/tsan.supp hides the race: $$race"; exit 1; }; \
+	  echo "ThreadSanitizer finds the planted race: $$race"; done
 
 # ---- Everything CI checks ------------------------------------------------------------------------
 
