@@ -107,6 +107,8 @@ B     := build/$(if $(CLANG),$(patsubst release-clang,clang,$(VARIANT)-clang),$(
 # -O2 takes half as long again to compile; docs/performance.md says what it gains.
 FLAGS_release := -O1
 FLAGS_optimized := -O2
+# The counters are in a mapped file, so they survive kill -9.
+FLAGS_coverage := -O1 -fprofile-instr-generate -fcoverage-mapping -mllvm -runtime-counter-relocation -Wno-unused-command-line-argument
 # Sanitizers confuse g++ 12's -Wmaybe-uninitialized; the release build keeps it.
 SANITIZED     := -O1 -g1 -fno-omit-frame-pointer -Wno-maybe-uninitialized
 FLAGS_asan    := $(SANITIZED) -fsanitize=address,undefined -fno-sanitize-recover=all
@@ -115,14 +117,14 @@ FLAGS_tsan    := $(SANITIZED) -fsanitize=thread $(if $(CLANG),,-Wno-tsan)
 FLAGS_fuzz    := -O1 -g1 -fno-omit-frame-pointer -fsanitize=fuzzer-no-link,address,undefined \
                    -fno-sanitize-recover=all -UTOML_SHARED_LIB -UTOML_HEADER_ONLY -DTOML_HEADER_ONLY=1
 ifeq ($(FLAGS_$(VARIANT)),)
-$(error no such variant: VARIANT=$(VARIANT); there are release, optimized, asan, tsan and, by clang, fuzz)
+$(error no such variant: VARIANT=$(VARIANT); there are release, optimized, asan, tsan and, by clang, coverage and fuzz)
 endif
 
 # pkg-config takes a second (gRPC needs 100 libraries), so its output is kept in a file. Targets that build
 # nothing themselves do not read it: `make deps` must work before pkg-config is installed.
 REQUIRED  := rocksdb grpc++ libzstd
 NO_BUILD  := default help deps run cluster test bench check check-rest portable-test lint lint-format \
-               lint-layers asan tsan fuzz format uninstall clean export single-header sim-show lesson exercise \
+               lint-layers asan tsan coverage fuzz format uninstall clean export single-header sim-show lesson exercise \
                slides learn-links release deb
 ifneq ($(filter-out $(NO_BUILD),$(MAKECMDGOALS)),)
 include build/packages.mk

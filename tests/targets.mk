@@ -4,6 +4,7 @@
 # The libraries that stand in for bad disks and clocks come before the sanitizer's own.
 SAN_ENV_asan := ASAN_OPTIONS=detect_stack_use_after_return=1:verify_asan_link_order=0 UBSAN_OPTIONS=print_stacktrace=1
 SAN_ENV_tsan := TSAN_OPTIONS=ignore_noninstrumented_modules=1:second_deadlock_stack=1:suppressions=$(CURDIR)/tests/tsan.supp
+SAN_ENV_coverage := LLVM_PROFILE_FILE=$(CURDIR)/build/coverage/%c%m.profraw
 SAN_ENV      := $(SAN_ENV_$(VARIANT))
 TEST_ARG      = $(if $(TEST),'$(TEST)')
 TEST_ENV      = $(SAN_ENV) SESHAT_BIN=$(abspath $(or $(SESHAT_BIN),$(DAEMON))) SESHAT_BUILD=$(B) SESHAT_SHIMS=$(CURDIR)/$(B)
@@ -158,6 +159,17 @@ planted-races: $(B)/tests/support/planted_race.o
 	@for race in increment swap function; do \
 	  [[ $$($(SAN_ENV) $(B)/planted_race $$race 2>&1) == *'data race'* ]] || { echo "tests/tsan.supp hides the race: $$race"; exit 1; }; \
 	  echo "ThreadSanitizer finds the planted race: $$race"; done
+
+# clang also counts the inline functions that nothing calls, which gcov leaves out.
+.PHONY: coverage coverage-report
+coverage:
+	@command -v llvm-cov >/dev/null || { echo "make coverage needs llvm-cov, of the package llvm" >&2; exit 1; }
+	@rm -rf build/coverage
+	@$(MAKE) VARIANT=coverage CXX=$(CLANGXX) coverage-report
+
+coverage-report: $(DAEMON) $(CORE_BIN) $(UNIT_BIN) $(SIM_BIN) $(CLUSTER_BIN) | $(SHIMS)
+	@status=0; $(call short_tests,$(call of_programs,$^) $(addprefix tests/,aging clients monitoring redis shards sql) \
+	  -m 'not long and not alone') || status=$$?; $(PYTHON) scripts/coverage $^; exit $$status
 
 # ---- Everything CI checks ------------------------------------------------------------------------
 
