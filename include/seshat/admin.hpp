@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/admin.hpp - the HTTP endpoint of a node: metrics for Prometheus, health probes, and a page
 // that shows the cluster at work.
 //

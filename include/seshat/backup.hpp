@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/backup.hpp - reads and writes backup files.
 //
 //   Record, Record, ... ──> Writer ──> blocks: compressed, with checksums ──> Reader ──> Record, ...

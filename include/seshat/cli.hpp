@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli.hpp - the subcommands that administer a cluster, such as `seshat members`.
 //
 //   $ seshat status

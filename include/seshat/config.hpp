@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/config.hpp - reads all settings from defaults, a TOML file, the environment and flags.
 //
 //   defaults  <  seshat.toml  <  SESHAT_RAFT_LEASE_MS=200  <  --raft.lease_ms=200

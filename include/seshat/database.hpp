@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/database.hpp - a replicated key-value store inside a program.
 //
 //   auto db = seshat::Database::open({.data_dir = "data"});

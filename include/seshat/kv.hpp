@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv.hpp - runs the commands about keys: how a write becomes a log entry, and is applied.
 //
 //   SET k v ──> check_write(): arguments are right ──> operation_of() ──> log entry

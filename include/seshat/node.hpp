@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node.hpp - one node: opens the Raft groups that the map names, and drives them.
 //
 //   server ──> ClientStore (node/client_store.hpp) ──> Groups (node/groups.hpp) ──> Storage, Network

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/peer.hpp - the channel between nodes: long-lived gRPC streams that carry Raft messages.
 //
 //   node A                                                                node B

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/pgwire.hpp - messages of the PostgreSQL protocol, version 3.
 //
 //   first packet    length (4)  code (4)  ...     a startup, or a request for TLS or to cancel

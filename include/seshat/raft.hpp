@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/raft.hpp - Raft as a pure state machine.
 //
 //   tick()  step(message)  propose(bytes)  read(id) ──> Raft ──> Ready

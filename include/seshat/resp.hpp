@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/resp.hpp - the Redis protocol, RESP2 and RESP3: incremental parsers and a writer.
 //
 //   a server   bytes read ──> RequestParser ──> args()      bytes to send <── Writer

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script.hpp - runs scripts as Redis does: Lua 5.1, with the same result on every node.
 //
 //   script::Interpreter lua;

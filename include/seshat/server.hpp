@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server.hpp - a node that serves Redis clients.
 //
 //   auto server = open_server(config, credentials, logger, reload);

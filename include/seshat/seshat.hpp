@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/seshat.hpp - includes all public headers, and so is the table of contents.
 //
 // x.hpp is the public header of the folder x/. To use a part, include its public header; open the

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/slots.hpp - computes the hash slot of a key, as in Redis Cluster.
 //
 //   key ──> its hash tag, or the whole key ──> CRC16/XMODEM ──> modulo 16384 ──> slot

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql.hpp - SQL on one node: a PostgreSQL server, and the ports for its clients.
 //
 //   psql ──> Session ──> on the leader: its PostgreSQL ── WAL ──> sql::Group ──> all nodes

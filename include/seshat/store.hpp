@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store.hpp - a node's disk: the logs, votes and state machines of its groups in one
 // RocksDB.
 //

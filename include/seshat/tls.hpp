@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/tls.hpp - TLS 1.2 and 1.3 on bytes in memory, without sockets.
 //
 //   socket ── encrypted ──> Session::open() ──> plain text ──> application

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/version.hpp - the version of Seshat.
 //
 //   seshat::kVersion                       "1.1.0"

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/admin/browser_access.hpp - what browsers may do: tokens that open an event stream for a
 // short time, and the policy of the page / (Content-Security-Policy).
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/admin/event_feed.hpp - events on their way from the event loop to the streams of browsers.
 //
 //   event loop ── write() ──> [ arriving ] ── take() ──> [ kMaxBatches batches ] ──> read() of each

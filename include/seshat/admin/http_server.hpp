@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/admin/http_server.hpp - serves the pages of admin/pages.hpp with libmicrohttpd.
 //
 //   accept ──> read the request ──> refuse, or show the page ──> send ──> close

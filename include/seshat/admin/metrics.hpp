@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/admin/metrics.hpp - the page /metrics: all metrics of a node, with their names and labels.
 //
 //   event loop ── ServerMetrics ──> metrics_page() ──> Prometheus

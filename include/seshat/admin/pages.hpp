@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/admin/pages.hpp - the pages of the HTTP endpoint, and who may see them.
 //
 //   HttpRequest ──> refuse() ──> find_page() ──> Page::show(AdminView) ──> HttpAnswer

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/backup/disk_file.hpp - files and pipes from which and to which backups are copied.
 //
 //   NewFile    NAME.partial ── fsync, rename ──> NAME, which is complete from the start

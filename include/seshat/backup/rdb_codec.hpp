@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/backup/rdb_codec.hpp - the numbers, strings and plain values of RDB files and DUMP.
 //
 //   a length   00xxxxxx                    6 bits

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/backup/rdb_file.hpp - reads and writes the keys and functions of an RDB file of Redis.
 //
 //   "REDIS0010" or "VALKEY080"             the digits are the version of the format

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/backup/rdb_value.hpp - reads hashes, lists, sets, sorted sets and streams from RDB files
 // and from payloads of DUMP.
 //

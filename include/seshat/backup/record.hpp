@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/backup/record.hpp - the keys and functions of a backup; their sources and sinks.
 //
 //   Source ── Record, Record, ... ──> Sink

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/backup/sql_file.hpp - the backup of the SQL database: FILE.sql.tar, next to the keys in FILE.
 //
 // It is a series of tar archives: a base backup of PostgreSQL, its WAL up to the moment of the keys,

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/acceptors.hpp - listening sockets, and a thread that accepts their connections.
 //
 //   listen_tcp(), listen_unix() ──> start() ──> take(listener, socket), for each connection

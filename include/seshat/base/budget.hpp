@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/budget.hpp - Budget: what one command or log entry may read, keep and reply.
 //
 //                 who counts                           beyond the budget

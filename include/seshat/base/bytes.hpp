@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/bytes.hpp - numbers as bytes and as hexadecimal digits, and a buffer for input.
 //
 //   append_big_endian(out, 0x0102, 4)       00 00 01 02      the highest byte first

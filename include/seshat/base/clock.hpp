@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/clock.hpp - the clock for leases and timeouts, the time of day, a clock that ignores
 // pauses of the process, and RateLimit.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/crc.hpp - the checksums CRC-32C (Castagnoli), as in iSCSI and RocksDB, and CRC-64
 // (Jones), as in the RDB files of Redis.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/crypto.hpp - SHA-1 and SHA-256 (FIPS 180-4), and how to compare secrets.
 //
 //   sha1_hex("return 1")  ──>  "e0e1f9fabfc9d4800c877a703b823ac0578ff8db"        names a script

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/decimal.hpp - decimal numbers for INCRBYFLOAT: 0.1 + 0.2 is exactly 0.3.
 //
 // Redis adds long doubles, which differ between machines, and prints 17 decimal places. Replicas

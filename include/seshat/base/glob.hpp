@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/glob.hpp - Redis' glob patterns: * ? [a-z] [^a-z], and \ to escape a character.
 //
 //   glob_matches("max*", "maxclients")                         true

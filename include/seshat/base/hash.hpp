@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/hash.hpp - two 64-bit hashes: FNV-1a for everything that is stored, and a faster one.
 //
 // Both give the same result on every processor and with every compiler. They detect torn writes and

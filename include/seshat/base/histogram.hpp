@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/histogram.hpp - how many durations were short, and how many long.
 //
 //   Histogram took;                bucket 0: 0 µs, 1: 1 µs, 2: 2-3 µs, 3: 4-7 µs, ...

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/keyed_hash.hpp - hash tables for keys that clients choose.
 //
 //   HashSet<std::string_view> seen;          HashMap<std::uint64_t, std::size_t> sizes;

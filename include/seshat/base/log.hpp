@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/log.hpp - structured log lines with levels, as text or JSON.
 //
 //   seshat::Logger log(LogLevel::kInfo, LogFormat::kText);   // writes to stderr

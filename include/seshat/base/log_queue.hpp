@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/log_queue.hpp - writes log lines on its own thread, so that logging never blocks.
 //
 //   any thread ── sink() ──> waiting lines, at most 1 MiB ──> log thread ──> stderr

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/mailbox.hpp - how many threads pass work to one, with few wake-ups.
 //
 //   gRPC, storage, pool ──push──> [ . . . . ] ──take──> event loop

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/ordered_map.hpp - OrderedMap and Batch: the rows that keys and values are stored in.
 //
 //   OrderedMap   reads rows: RocksDB, a buffer in front of it, or a simulated disk

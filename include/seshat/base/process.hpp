@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/process.hpp - how many files and how much memory this process may use, and how much
 // it uses, and whether its threads wait for a CPU core.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/random.hpp - random numbers: some that nobody can guess, and some that follow from a
 // seed.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/result.hpp - a value, or the reason why there is none.
 //
 //   Result<Config> config = load(path);

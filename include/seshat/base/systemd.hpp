@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/systemd.hpp - tells systemd when a service is ready, reloads its settings, or stops.
 //
 //   systemd ── NOTIFY_SOCKET=/run/systemd/notify ──> service       (units with Type=notify)

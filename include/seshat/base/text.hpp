@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/text.hpp - the letter case, the parts and the numbers of text.
 //
 // Threads: any. Copy: this file alone; it needs only the standard library.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/thread.hpp - the name and the priority of the calling thread.
 //
 // Threads: any; each call is about the thread that makes it.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/unauthenticated.hpp - chooses the connection to close when a port is full.
 //
 // A full port that refuses new

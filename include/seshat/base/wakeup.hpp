@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/wakeup.hpp - lets one thread sleep until another one has work for it.
 //
 // A condition variable of glibc makes a further system call after each wake-up, to unlock its mutex. A

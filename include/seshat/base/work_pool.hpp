@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/base/work_pool.hpp - a few threads for work that may wait for the disk.
 //
 // Order:   work begins in the order in which it was posted, but several pieces may run at the same

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/backup.hpp - `seshat backup`: copies all keys of a running cluster to a file.
 //
 //   SESHAT.BACKUP BEGIN, READ, READ, ... ──> NodeRecords ──> backup::Writer ──> FILE

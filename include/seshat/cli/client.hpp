@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/client.hpp - a blocking client for one node, and requests that are repeated while the
 // cluster is not ready.
 //

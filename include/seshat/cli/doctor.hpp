@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/doctor.hpp - `seshat doctor`: checks everything that a node needs, even if the
 // node does not start.
 //

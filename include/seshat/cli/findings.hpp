@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/findings.hpp - what `seshat doctor` concludes from its measurements, and what to do.
 //
 //   DiskFacts, ClockFacts, ... ── check() ──> Finding { severity, what, advice }

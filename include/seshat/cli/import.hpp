@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/import.hpp - `seshat import`: copies the keys of a running Redis or Seshat.
 //
 //   RunningKeys (cli/import/running_keys.hpp) ──┬──> a running cluster

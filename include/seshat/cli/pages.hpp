@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/pages.hpp - manual pages and shell completion, made from the tables behind --help.
 //
 //   $ seshat generate seshat.1 > seshat.1         also seshat.toml.5, seshat.bash, _seshat (zsh)

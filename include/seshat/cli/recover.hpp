@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/recover.hpp - `seshat recover`: shows what a surviving data directory contains, and
 // with --yes turns it into a new cluster.
 //

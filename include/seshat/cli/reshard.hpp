@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/reshard.hpp - `seshat reshard` and `seshat move`: request a plan, and show its progress.
 //
 // The cluster does the work (cluster/move_plans.hpp), so these commands may be interrupted. If the node

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/restore.hpp - `seshat restore`: makes a cluster from a backup.
 //
 //   FILE ── is it complete and undamaged? ──> backup::Source ──┬──> a new data directory

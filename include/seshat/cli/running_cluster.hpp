@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/running_cluster.hpp - writes the keys of a backup into a running cluster.
 //
 //   Record ──> SELECT, SET key value [PXAT ms]         ──> batches of about 1 MB ──> the leader

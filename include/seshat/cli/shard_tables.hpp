@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/shard_tables.hpp - the output of `seshat shards`, and that of `seshat status` for a
 // cluster with many shards.
 //

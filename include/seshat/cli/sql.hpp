@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/sql.hpp - `seshat sql`: sends SESHAT.SQL to a node, and prints the answer.
 //
 // Threads: every function blocks its caller.

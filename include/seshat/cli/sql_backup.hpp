@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/sql_backup.hpp - the SQL part of `seshat backup` and `seshat restore`.
 //
 //   BEGIN, READ ...     a base backup, and the WAL so far

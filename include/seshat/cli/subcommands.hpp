@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/subcommands.hpp - the tables of subcommands, their flags and their exit codes.
 //
 //   kSubcommands, kSubcommandFlags ──> seshat SUBCOMMAND --help

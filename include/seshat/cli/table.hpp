@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/table.hpp - formats replies as tables and as JSON, and shows progress.
 //
 //   NODE  ADDRESS         ROLE      COMMIT  STATE     Columns are as wide as their widest cell and

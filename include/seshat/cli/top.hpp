@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/top.hpp - `seshat top`: one screen that shows what a cluster does, once a second.
 //
 //   NODE  ADDRESS         ROLE       OPS/S     P50     P99  LAG  CLIENTS  MEMORY

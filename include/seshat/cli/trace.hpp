@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/trace.hpp - `seshat trace SET k v`: runs a command and shows where its time went.
 //
 //   OK

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/callback_waiters.hpp - Waiters that call a function, for requests of other threads.
 //
 // Threads: the loop. Needs: cluster/replica.hpp.

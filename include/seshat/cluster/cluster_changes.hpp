@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/cluster_changes.hpp - membership changes: from a request to the configuration of
 // every Raft group.
 //   join, leave, promote ──> requests ──> next_record() ──> record of the system group (membership.hpp)

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/event_line.hpp - one event as a line of JSON, for people who watch a cluster.
 //
 //   {"time":1204.5,"node":2,"group":1,"term":7,"kind":"leader","why":"...","paper":"5.2"}

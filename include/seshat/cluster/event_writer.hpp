@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/event_writer.hpp - what a node's Raft groups do, as a stream of events to look at.
 //
 //   raft::Raft ── on_received, on_step, on_sending ──> EventWriter ── lines of JSON ──> EventSink

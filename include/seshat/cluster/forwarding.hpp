@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/forwarding.hpp - a follower sends client requests to the leader.
 //
 //   the follower                           the peer channel                   the leader

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/founding.hpp - how a node began: alone, as a founder of a cluster, or by joining
 // one; and how it joins.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/membership.hpp - which nodes are members, which may vote, and which are refused.
 //
 //   initial_members ─┐

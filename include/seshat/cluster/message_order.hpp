@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/message_order.hpp - keeps the order of messages that reach a node on different ways.
 //
 //   a client of node 1:   PUBLISH a   ── from node 1, number 7 ───────────────────> ┐

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/move_plans.hpp - decides which keys move to which shard, on the leader of the system group.
 //
 //   seshat reshard, seshat move ──> MovePlan ──> Move ──> kMoved or kCancelled ──> the next Move ...

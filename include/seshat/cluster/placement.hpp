@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/placement.hpp - where the replicas of placed shards are, and how they move.
 //
 //   1. The leader of the system group records where they should be    wanted_map()

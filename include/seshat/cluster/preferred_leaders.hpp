@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/preferred_leaders.hpp - spreads the leaders of many shards over the nodes.
 //
 //   replicas move ──> balance_leaders() ──> the map of shards names a preferred leader for each

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/publishing.hpp - carries published messages to the subscribers of other nodes.
 //
 //   PUBLISH on node 1 ──> publish() ── Published ──> receive() on node 2

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/raft_events.hpp - what happens in the Raft groups of a node, step by step.
 //
 //   Replica ──────────────── RaftEvent, messages ──> RaftListener

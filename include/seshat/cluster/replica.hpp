@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/replica.hpp - one Raft group on one node: the Raft core, and the client requests
 // that wait for it.
 //

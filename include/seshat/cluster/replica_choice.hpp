@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/replica_choice.hpp - which nodes should have a replica of which shard.
 //
 //   complete_replicas()   what must change: nodes that leave lose their replicas, and each shard

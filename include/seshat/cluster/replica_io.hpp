@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/replica_io.hpp - the interfaces between a Replica (cluster/replica.hpp) and the
 // disk, the network, the state machine and the requests of clients.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/snapshot_exchange.hpp - log compaction, and snapshots for members that need
 // deleted log entries.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/snapshot_io.hpp - interfaces for the storage and the transfer of snapshots.
 //
 //   SnapshotExchange ──> SnapshotStore       the disk (store.hpp), or a simulated one

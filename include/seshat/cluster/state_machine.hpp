@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/state_machine.hpp - the interface through which the storage applies log entries.
 //
 //   Storage ──> StateMachine <── KeyValueMachine, SystemMachine (kv/), SqlMachine (node/)

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/topology.hpp - the cluster as one node sees it: nodes, shards, members.
 //
 // node.hpp fills it in; CLUSTER, HELLO and SESHAT.STATUS show it to clients.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/collections/collection.hpp - Collection: the elements of a hash, list, set, sorted set or
 // stream.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/collections/consumer_groups.hpp - ConsumerGroup: the consumers of a stream, and the
 // entries that they have not acknowledged.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/collections/hash.hpp - Hash: fields with values, some of which may expire.
 //
 //   hash.put("a", "1")   hash.set_expiry("a", 1700000000000)   hash.expiry("a")

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/collections/page.hpp - Page: one row of a large collection, and how it is encoded.
 //
 // A page begins with its level. Pages of level 0 (leaves) hold elements: keys with values, in

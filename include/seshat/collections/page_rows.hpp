@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/collections/page_rows.hpp - PageRows: the rows that belong to one large collection.
 //
 //   40  SS SS  DD DD DD DD  II (8 bytes)   PP (8 bytes)     a page, or the rest of an element

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/collections/sorted_set.hpp - SortedSet: members with scores, in the order of their scores.
 //
 //   set.put("ann", 3)   set.score("ann") ──> 3   set.rank("ann") ──> 0   set.visit(0, 10, ...)

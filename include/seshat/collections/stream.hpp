@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/collections/stream.hpp - Stream: entries in the order of their ids.
 //
 //   stream.append({1700000000000, 0}, fields)   stream.visit(stream.between(first, last), ...)

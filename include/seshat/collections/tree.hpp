@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/collections/tree.hpp - Tree: a B+ tree that counts its elements, with a row for each page.
 //
 //            [ 30 elements | from "p": 20 elements ]     inner page: children, counts, separators

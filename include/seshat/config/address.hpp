@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/config/address.hpp - addresses of the form "host:port".
 //
 // Threads: any.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/config/client_limits.hpp - parses the memory limits for clients, in the format of Redis.
 //
 //   maxmemory-clients            256mb | 5% | 0        for all clients together

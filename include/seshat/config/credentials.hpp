@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/config/credentials.hpp - loads and checks certificates, keys and secrets.
 //
 //   arguments, environment ── load_settings() ──> Settings { line, credentials }

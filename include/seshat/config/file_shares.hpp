@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/config/file_shares.hpp - divides the limit of open files among the parts of a node.
 //
 // A store that can't open a file ends the node. So each part that accepts connections stays within

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/config/ignored_settings.hpp - settings of Redis that CONFIG SET accepts without effect.
 //
 //   CONFIG SET hz 100 timeout 60 ──> change() remembers hz, and leaves timeout to live_settings.hpp

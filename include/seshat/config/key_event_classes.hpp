@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/config/key_event_classes.hpp - parses notify-keyspace-events, in the format of Redis.
 //
 //   "KEA"    both kinds of channels, all classes of events

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/config/keys.hpp - every setting with its type, default and range.
 //
 //   Config           the values, grouped like the sections of seshat.toml, with their defaults

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/config/live_settings.hpp - settings that can change while a node runs.
 //
 //   CONFIG SET timeout 60 requirepass s3cret

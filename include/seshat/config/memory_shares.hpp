@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/config/memory_shares.hpp - how the memory of a node is divided.
 //
 //   storage.memory_mb   the whole process

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/config/mistakes.hpp - explains typical mistakes in settings, flags and subcommands.
 //
 //   suggestion("lease", names)       "did you mean lease_ms?"

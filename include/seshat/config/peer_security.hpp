@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/config/peer_security.hpp - how nodes authenticate each other, and the files for HTTPS.
 //
 // Nodes use TLS, a shared secret, both, or neither; all nodes of a cluster must use the same.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/config/profile.hpp - node.profile: settings that are changed together for one purpose.
 //
 //   profile = "applications"    for programs that were written for Redis: pages and jobs of up to

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/config/rules.hpp - rules between settings, and defaults that depend on others.
 //
 //   broken_rules(config, given)         all violated rules, as errors and warnings

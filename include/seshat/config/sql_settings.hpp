@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/config/sql_settings.hpp - the text of sql.settings: "name = value; name = value".
 //
 // Threads: any.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/database/embedded_node.hpp - the node behind a Database: a server on its own thread.
 //
 //   any thread ── execute(requests) ──> Server's event loop ──> replies ──> the caller's callback

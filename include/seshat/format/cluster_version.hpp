@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/format/cluster_version.hpp - the release whose rules all nodes of a cluster follow.
 //
 //   each node's Hello ──> ClusterMembership ──> Operation ──> MachineState ──> Keyspace

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/format/codec.hpp - converts records and operations to bytes and back.
 //
 // The format is Protocol Buffers, defined in proto/seshat.proto. nanopb converts most records

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/format/databases.hpp - the databases of a data group: their numbers in row keys, and how
 // many keys they have.
 //

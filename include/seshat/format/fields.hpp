@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/format/fields.hpp - the fast encoder, for the records on the path of each request.
 //
 // nanopb would take 70 % of the time of a SET. All other records use it (format/protobuf.hpp).

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/format/key_set.hpp - a set of slots and databases: what a shard has, or what moves.
 //
 // Keys move in units. A unit is a slot of database 0, or one of the other databases:

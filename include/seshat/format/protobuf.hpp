@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/format/protobuf.hpp - the adapter for nanopb: converts C++ records to Protocol Buffers and back.
 //
 //   std::string bytes = protobuf::encode<proto::ShardMap>(map);

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/format/raft_types.hpp - the numbers, entries and messages of raft.hpp, for headers that
 // do not call the class Raft.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/format/records.hpp - the records on disk and the messages between nodes, as plain structs.
 //
 // format/codec.hpp converts them to bytes and back; proto/seshat.proto defines the field numbers.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/format/releases.hpp - the formats of each version, to tell whether an older version could
 // read what a newer one has written.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/format/row_keys.hpp - the keys of the rows that store a data group.
 //
 // The rows of a data group (column family data_kv). The slot comes first, so that the keys of a

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/format/shard_map.hpp - which Raft groups a cluster has, and which of them has a key.
 //
 // The system group records a ShardMap. Nodes open the groups that it names, and route by it.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/format/shard_steps.hpp - the log entries of moves and of transactions over several shards,
 // and what a shard stores about them.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/format/snapshot_rows.hpp - the rows of a snapshot, and interfaces to read and write them.
 //
 //   a checkpoint ──> SnapshotReader ── rows ──> network ──> SnapshotWriter ──> new data

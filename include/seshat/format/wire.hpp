@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/format/wire.hpp - a small, fast encoder and decoder for Protocol Buffers.
 //
 //   08 01        field 1, a varint: 1     a tag is the field number << 3 | the type

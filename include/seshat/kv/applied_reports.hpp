@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/applied_reports.hpp - tells the event loop and readers what applied entries have changed.
 //
 //   applying     begin_batch() ──> batch() ... ──> the rows are visible ──> publish()

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/apply.hpp - what a state machine needs of the commands, which kv.hpp implements.
 //
 // Threads: see kv/state_machine.hpp.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/arguments.hpp - reads numbers, ranges and options from the arguments of commands.
 //
 // What these functions accept, and their errors, are those of Redis 7.4.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/called_commands.hpp - the commands that scripts have called, for MONITOR and INFO commandstats.
 //
 // A script may run on another thread or node, and may be stopped and run again. So the report of its

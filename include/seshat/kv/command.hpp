@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/command.hpp - what a command is: an entry of a table, and what its function is given.
 //
 //   {.name = "get", .read = &get, .arity = 2, .flags = kReadOnly, .keys = {1, 1, 1}, ...}

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/command_info.hpp - the replies of COMMAND: flags, keys and categories of commands.
 //
 // Each function answers one subcommand from a table. Clients are told about all commands

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands.hpp - finds the commands about keys by their names.
 //
 //   kv/commands/string.hpp: functions, and their table ─┐

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/dumps.hpp - DUMP and RESTORE: a value as bytes, in the format of Redis.
 //
 //   a payload   1 byte: the type                            } as in RDB files:

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/expiry.hpp - finds expired keys, so that their rows are removed.
 //
 //   leader, when the next key expires:  scan the expiry index ──> keys ──> entry that removes them

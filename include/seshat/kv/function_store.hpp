@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/function_store.hpp - the libraries of FUNCTION LOAD, as rows of the replicated data.
 //
 //   61                      the libraries, sorted by name. For each: name, SHA-1, number of

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/key_events.hpp - keyspace notifications: names what log entries do to keys, as Redis
 // does. It also collects the messages that scripts publish.
 //

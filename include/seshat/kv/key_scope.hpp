@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/key_scope.hpp - what a command, transaction or script may use in a cluster with many
 // shards.
 //

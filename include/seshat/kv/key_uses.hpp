@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/key_uses.hpp - when this node last saw a key used, for OBJECT IDLETIME.
 //
 //   reads, log entries ──> note(key) ──> a table of times: the hash of the key gives the place

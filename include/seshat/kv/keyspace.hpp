@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/keyspace.hpp - keys, values and expiry times, stored as rows of an ordered map.
 //
 //   Batch, MachineState ──> Keyspace: get, put, erase; updates counts and expiry index

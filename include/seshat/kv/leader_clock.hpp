@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/leader_clock.hpp - the timestamps that a leader gives to its entries.
 //
 //   timestamp = wall time at the beginning of the term + monotonic time since then,

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/outbox.hpp - executes the commands of seshat.at_commit() exactly once.
 //
 // A committed SQL transaction leaves its commands in a table. The SQL leader gives some rows a batch

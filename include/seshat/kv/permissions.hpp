@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/permissions.hpp - decides whether a user may run a request.
 //
 //   selectors of a User, table of commands ──> Permissions ──> check(GET, [get, a]): kNothing

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/replicated_store.hpp - the interface through which commands access the replicated keys.
 //
 //   propose() ──> log entry ──> applied by every replica ──> Waiter::done(outcome)

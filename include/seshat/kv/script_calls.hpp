@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/script_calls.hpp - the commands that scripts know, and those of them that need no keys.
 //
 //   kv::commands()   GET, SET, ...                          ─┬─> known_commands()

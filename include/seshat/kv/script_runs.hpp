@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/script_runs.hpp - runs a script: as a read, or for a log entry.
 //
 //   EVAL, EVAL_RO ──> answer() ──> kFound:       the reply was appended

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/script_store.hpp - the scripts that EVALSHA finds, as rows of the replicated data.
 //
 //   60  SHA-1 (20 bytes)   the body of a script

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/state_digests.hpp - digests of what log entries have written, to find a replica whose
 // data differs.
 //

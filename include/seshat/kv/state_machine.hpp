@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/state_machine.hpp - applies committed entries: the deterministic part of a replica.
 //
 //   entries, in order ──> StateMachine::apply(batch, entries) ──> one Outcome for each entry

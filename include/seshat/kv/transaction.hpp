@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/transaction.hpp - MULTI, EXEC and WATCH: queued commands, and their log entry.
 //
 //   WATCH a     reads a token for the key, which changes with the key

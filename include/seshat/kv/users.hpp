@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/users.hpp - the users of a cluster: the rules of ACL SETUSER, and how they are stored.
 //
 //   ACL SETUSER alice on >secret ~cache:* +@read (~log +xadd)

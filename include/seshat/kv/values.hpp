@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/values.hpp - reads the value of a key from its row, and decides whether it has expired.
 //
 // Threads: wherever the map allows it.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/backups.hpp - the backups that clients are reading from this node, and BGSAVE.
 //
 //   begin()   this node has applied all acknowledged writes ──> Storage::freeze() ──> Info

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/client_store.hpp - a node as its clients use it: runs a request here, or on its leader.
 //
 //   server ──> ReplicatedStore ──┬──> Shard, if this node leads or may read

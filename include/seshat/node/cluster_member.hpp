@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/cluster_member.hpp - a node as a member of its cluster: the system group and the
 // handshakes.
 //   cluster.join_addr ──> Joining ──> joined ──┐

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/coordinator.hpp - makes an operation over several shards atomic, by a two-phase commit.
 //
 //   1. participants   kPrepare: check, and lock the keys

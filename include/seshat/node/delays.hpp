@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/delays.hpp - how far a node is behind its leader, how long its peers take to answer,
 // and how long writes wait for each other.
 //

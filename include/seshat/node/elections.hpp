@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/elections.hpp - which groups have no leader that this node can reach, but should have
 // one soon. Requests that would be forwarded wait for these groups, instead of failing.
 //

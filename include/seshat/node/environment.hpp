@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/environment.hpp - what a node needs from outside: disk, network, clocks and random
 // numbers.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/forgetting_log.hpp - logs which members have forgotten entries, and which have caught up.
 //
 // Threads: the loop.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/group.hpp - what a node needs of a Raft group, whatever its kind.
 //
 //   GroupKind::kSystem   ClusterMember   node/cluster_member.hpp

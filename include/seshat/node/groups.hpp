@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/groups.hpp - the Raft groups that a node has opened, and what they do together.
 //
 //   end_iteration()   all groups that this node leads send their new proposals at the same time, or

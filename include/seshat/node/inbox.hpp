@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/inbox.hpp - passes the events of the disk and of other nodes to the parts of a node.
 //
 // The loop handles them in Node::drain(), those of one thread in order. Waking another thread is the

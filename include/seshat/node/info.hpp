@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/info.hpp - what a node tells about itself: INFO, metrics, the status for its peers,
 // and why it refuses a request.
 //

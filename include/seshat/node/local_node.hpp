@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/local_node.hpp - this process's node, as its event loop and its server use it.
 //
 //   Server ──> LocalNode <── Node (node.hpp) ──> Raft groups, disk, peers

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/lock_queue.hpp - lets operations wait for locks on the leader of a shard, outside its log.
 //
 // They wait in the order of their arrival. An operation is appended directly after the entry that

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/metrics.hpp - the state of a node in numbers, for monitoring, and the lines of INFO.
 //
 // The event loop fills in a NodeMetrics (node/info.hpp). Other threads may then read it.

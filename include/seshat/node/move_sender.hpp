@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/move_sender.hpp - copies the keys of one move from their shard to the target, while clients use them.
 //
 //   1. copy a window of rows, then the rows that have changed; repeat until all are copied

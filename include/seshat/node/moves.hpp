@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/moves.hpp - the parts that one node has in a move of keys.
 //
 //   the sender that the map names     MoveSender (node/move_sender.hpp): copies the keys

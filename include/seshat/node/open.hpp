@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/open.hpp - a node as the daemon runs it: over RocksDB, gRPC and the system's clocks.
 //
 //   Config ──> open_node() ──> open_storage()  store.hpp: RocksDB ┐

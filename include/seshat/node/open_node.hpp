@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/open_node.hpp - the body of open_node() in node/open.hpp: settings for node.hpp.
 //
 // Threads: see open_node(). Needs: node.hpp. Neither RocksDB nor gRPC.

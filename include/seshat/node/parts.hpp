@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/parts.hpp - the parts of one node. node.hpp starts and drives them.
 //
 // Threads: the loop. Any thread may use `post` and `mailbox`.

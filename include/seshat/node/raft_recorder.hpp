@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/raft_recorder.hpp - when each step of a log entry or of a client's request happened,
 // on this node and on others.
 //

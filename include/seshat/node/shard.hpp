@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/shard.hpp - one data shard on one node: a Raft group, its keys, and the duties of its
 // leader.
 //   propose(operation) ── stamped by the leader's clock ──> Replica ──> KeyValueMachine

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/shard_reports.hpp - tells the clients of this node what the entries of a shard have
 // changed, also if the node has no replica of that shard.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/sql_group.hpp - the Raft group for SQL on one node. It implements sql/group.hpp.
 //
 // Every node with sql.enabled is a member. SQL may be enabled long after the cluster was founded, so

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/sql_machine.hpp - the state machine of the SQL group: a sql::WalLog and its pieces, as rows.
 //
 //   00                           MachineState

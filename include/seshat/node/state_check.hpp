@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/node/state_check.hpp - checks whether the data of this node differs from that of others.
 //
 //   own digests ─────────────┐

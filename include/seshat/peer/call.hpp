@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/peer/call.hpp - a single request to another node, outside the streams.
 //
 //   Peers::call ──> OutgoingCall ── CallRequest ──> IncomingCall ──> PeerEvents::on_call

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/peer/codec.hpp - encodes and decodes the messages between nodes: frames, calls and
 // snapshots.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/peer/credentials.hpp - TLS and the shared secret between nodes, and readable errors about
 // both.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/peer/incoming.hpp - how incoming streams end; shared by peer streams and snapshots.
 //
 // gRPC wants exactly one Finish, no write in progress at that time, and no other call after it. So

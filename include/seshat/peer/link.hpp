@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/peer/link.hpp - the interface between the peer channel and its owner, and the state of one
 // peer.
 //

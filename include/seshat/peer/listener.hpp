@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/peer/listener.hpp - accepts gRPC streams, calls and snapshots from other nodes.
 //
 // Limits:  at most kMaxPendingHandshakes streams may wait for their handshake. A peer has one

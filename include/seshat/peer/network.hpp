@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/peer/network.hpp - the connections to other nodes: the interface between node.hpp and
 // peer.hpp.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/peer/port.hpp - accepts TCP connections on the peer port, and limits their number.
 //
 //   accept ──> unauthenticated ── trust(): a call had the secret ──> trusted, until it ends

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/peer/reactor.hpp - gRPC calls as objects with callbacks, all on one thread of the channel.
 //
 //   any thread       read, write, finish ──> gRPC ──> completion queue

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/peer/snapshot_receiver.hpp - receives snapshots from other nodes.
 //
 //   silent ── offer ──> asking ── kGoOn ──> waiting ──> taking ── last chunk ──> finishing ──┐

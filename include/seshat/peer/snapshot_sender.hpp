@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/peer/snapshot_sender.hpp - sends a snapshot to another node, on its own connection.
 //
 //   OutgoingSnapshot: the transfer            SnapshotStream: one attempt

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/peer/stream.hpp - the gRPC stream from this node to a peer, and the state that all streams
 // share.
 //

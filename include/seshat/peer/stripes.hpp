@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/peer/stripes.hpp - sends the frames of one stream over several gRPC calls in turn.
 //
 //   the stream's own call    Hello ──>   <── HelloReply, with a token in its metadata

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/arena.hpp - the memory of an interpreter, saved and restored as a whole.
 //
 //   build the interpreter ──> save() ──> Image

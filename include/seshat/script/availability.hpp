@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/availability.hpp - whether this program can run scripts. It does not include Lua.
 //
 // Threads: any.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/base_library.hpp - Lua's basic functions and coroutines, sandboxed.
 //
 // Most come from Lua itself. This header replaces those that could catch what stops a script, show

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/elementary.hpp - exp, log, sin and others, with the same result on every machine.
 //
 // The functions of the C library differ in the last digit between versions and processors, which

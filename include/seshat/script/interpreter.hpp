@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/interpreter.hpp - a sandboxed Lua 5.1 that runs scripts as Redis does.
 //
 //   run(script, commands, reply) ──> Stop::kNone: the reply was appended

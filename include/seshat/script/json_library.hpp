@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/json_library.hpp - the table `cjson`, as Redis has it (Lua CJSON 2.1).
 //
 //   cjson.encode({1, 2, {a = cjson.null}})  ──>  [1,2,{"a":null}]

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/library_function.hpp - what redis.register_function() says about a function.
 //
 // Threads: none inside. Copy: this file alone; it needs only the standard library.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/math_library.hpp - the tables `math` and `bit`, with the same results everywhere.
 //
 // Functions whose results IEEE 754 defines are Lua's own; the others come from elementary.hpp.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/msgpack_library.hpp - the table `cmsgpack`, as Redis has it: MessagePack.
 //
 // A table with the keys 1 to n becomes an array, every other a map. Functions become nil.

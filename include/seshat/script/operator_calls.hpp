@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/operator_calls.hpp - replaces the operators ^, % and / in Lua source by calls.
 //
 //   x = a % b ^ 2    becomes    x = (("")["%"](a , (("")["^"](b , 2))))

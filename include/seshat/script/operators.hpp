@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/operators.hpp - the operators ^, % and /, with the same results on every processor.
 //
 // Lua's own results depend on the machine, also where its compiler computes them from constants:

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/patterns.hpp - the patterns of string.find, match, gmatch and gsub.
 //
 //   Matcher(lua, "key = value", "(%w+) = (%w+)").match(0) ──> end of the match; captures()

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/read_only.hpp - makes the globals and the tables of libraries read-only.
 //
 //   math (empty) ── metatable ──> __index ──> its contents, which scripts can't reach

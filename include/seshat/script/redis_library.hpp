@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/redis_library.hpp - the table `redis`: commands, replies, log, libraries.
 //
 // redis.call() raises the errors of commands, redis.pcall() returns them. An error is a table with

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/reply.hpp - replies of commands as values of Lua, and back.
 //
 //   redis.call():  ":1\r\n" ──> 1      "+OK\r\n" ──> {ok = "OK"}      "$-1\r\n" ──> false

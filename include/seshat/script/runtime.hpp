@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/runtime.hpp - counts what a running script uses, and stops it at its limits.
 //
 //   instructions ── hook ──> Runtime::spend() <── charge() ── library functions

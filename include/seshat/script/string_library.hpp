@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/string_library.hpp - the table `string` of Lua 5.1.
 //
 // Lua's own functions are not used: they can run for hours without being counted, and depend on the

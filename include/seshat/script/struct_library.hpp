@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/struct_library.hpp - the table `struct`, as Redis has it: C structures as texts.
 //
 //   struct.pack(">I2 s", 258, "ab")  ──>  01 02 61 62 00

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/table_library.hpp - the table `table` of Lua 5.1, which counts its work.
 //
 // table.sort() is Lua's own, so that equal elements end up in the same order as in Redis.

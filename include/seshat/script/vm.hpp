@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/vm.hpp - reads the internal structures of Lua 5.1, and never changes them.
 //
 // Lua's API shows neither the current instruction nor collisions in hash tables. With slow

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/vm_costs.hpp - what the instructions of Lua's virtual machine cost.
 //
 // A simple instruction takes a few nanoseconds, and counts as one step. Others cost more: calls,

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/script/vm_tables.hpp - what Lua 5.1 does with a table in addition to looking up one key.
 //
 //   #t                 searches for the end of the list, with many lookups

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/access.hpp - which clients and requests a node accepts, and which must wait.
 //
 //   accept  ──> refuses(client)?  -DENIED, closed                          (protected mode)

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/blocked_clients.hpp - requests that wait for the elements of keys: BLPOP, XREAD.
 //
 //   add() ──> the first attempt ──> found_nothing() ──> a key gained something ──> try_again() ──┐

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/client.hpp - one client: its socket, its connection, and its memory usage.
 //
 // Threads: the event loop.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/client_sockets.hpp - accepts clients, and reads and writes their sockets, with and
 // without TLS.
 //

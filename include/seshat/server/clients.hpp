@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/clients.hpp - all clients of a node, from accept() to the end of their connections.
 //
 //   accept() ──> read ──> Connection::consume() ──> replies ──> write ──> linger() ──> close()

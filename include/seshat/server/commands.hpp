@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands.hpp - finds all commands by their names, and checks every request.
 //
 //   kv::commands()                     GET, SET, ...: about keys   ─┐

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/connection.hpp - the protocol side of one client: requests in, replies out.
 //
 //   bytes ──> parse ──> check ──> execute ──────────────> reply ──> bytes

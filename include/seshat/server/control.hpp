@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/control.hpp - what local commands get: the request, its client, and the server.
 //
 //   LocalCall ──> Session          what the node remembers about the client of one connection

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/event_loop.hpp - handles sockets, timers and signals in iterations.
 //
 //   loop's thread    wait ──> [ handlers ──> serve_sockets() ──> flush() ] ──> wait ...

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/in_process.hpp - requests of the program that embeds the server, without a socket.
 //
 //   execute(requests, answer) ──> its own Connection ──> answer(replies), when all are complete

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/invalidations.hpp - tells clients which of the keys that they cache have changed.
 //
 //   ReplicatedStore: changed keys ──> TrackedKeys: who caches them ──> Connection::send_message()

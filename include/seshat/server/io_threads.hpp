@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/io_threads.hpp - threads that read from and write to the sockets of clients.
 //
 //   event loop ── read, write, close ──> IoThread: its own ClientSockets ──> events ──> event loop

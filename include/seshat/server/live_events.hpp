@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/live_events.hpp - what this node tells its HTTP endpoint: metrics, and events as
 // they happen.
 //

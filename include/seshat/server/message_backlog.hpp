@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/message_backlog.hpp - spreads the search for subscribers over iterations of the
 // event loop.
 //

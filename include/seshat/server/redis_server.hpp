@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/redis_server.hpp - the implementation of server.hpp: a node that serves Redis
 // clients.
 //

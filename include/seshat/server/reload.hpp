@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/reload.hpp - takes over the settings and credentials that SIGHUP has read again.
 //
 // Threads: the event loop.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/reply_queue.hpp - the replies of one connection, in the order of its requests.
 //
 //   add() ──> [ complete, waiting, complete ] ──> output() ──> socket

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/request_traces.hpp - where single requests spent their time, on all nodes.
 //
 //   begin() ──> [ the request runs; node/raft_recorder.hpp records ] ──> end() ──> pending

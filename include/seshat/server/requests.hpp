@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests.hpp - the requests of one connection that are under way.
 //
 //   executor.hpp ──> add() ──> a Request in the ReplyQueue ──> finish() ──> its reply is sent

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/slow_log.hpp - what operators see of requests: SLOWLOG, LATENCY and MONITOR.
 //
 //   SlowLog          the last commands that took longer than a threshold, newest first

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/socket_watch.hpp - reports which of many sockets are ready to be read or written.
 //
 //   sockets ──> one epoll for all of them ──> wakes the event loop ──> take(): all that are ready

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/sql_keys.hpp - the keys of the cluster for SQL. It implements sql/keys.hpp.
 //
 // Commands of queries run as those of a client inside the process, whose requests are forwarded to

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/stats.hpp - what a node counts and measures, for INFO, SLOWLOG and LATENCY.
 //
 // Threads: one at a time.

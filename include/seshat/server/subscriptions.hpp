@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/subscriptions.hpp - which clients of this node have subscribed to which channels.
 //
 //   SUBSCRIBE news      add()    ──> channels        "news" ──> clients 7, 9

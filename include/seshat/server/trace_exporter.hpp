@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/trace_exporter.hpp - sends traces to a collector, by OTLP over HTTP.
 //
 //   event loop ── add() ──> [ at most kMaxWaiting traces ] ──> own thread ──> POST /v1/traces

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/tracking.hpp - which clients cache which keys (CLIENT TRACKING).
 //
 //   GET k                                 remember()   k ──> clients 7, 9

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/users.hpp - the users that clients of this node can log in as.
 //
 //   ACL SETUSER ──> every node: UserChanges (kv/users.hpp) ──> Users::apply()  ─┐

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/copy.hpp - this node's copy of the database, and what it is good for.
 //
 // A replica has only WAL that the log contains, so it can always follow the log. A primary writes its

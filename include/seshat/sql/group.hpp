@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/group.hpp - the Raft group for SQL, as the threads that run PostgreSQL see it.
 //
 // node/sql_group.hpp implements this interface.

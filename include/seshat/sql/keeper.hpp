@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/keeper.hpp - keeps this node's PostgreSQL server in the role that the SQL group gives it.
 //
 //   the copy is    on the leader                               on another node

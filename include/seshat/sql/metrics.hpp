@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/metrics.hpp - figures about SQL on one node, for /metrics and /sql.
 //
 // Threads: none inside.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres.hpp - what the keeper needs of a PostgreSQL server.
 //
 // sql/postgres/server.hpp implements this interface with real programs, and the simulator with a model.

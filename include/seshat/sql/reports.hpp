@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/reports.hpp - what the nodes tell each other about their servers, and what follows from it.
 //
 // Threads: none inside.

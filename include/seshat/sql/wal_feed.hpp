@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/wal_feed.hpp - carries the WAL of the primary into the log, and says how far it is safe.
 //
 //   PostgreSQL ── add() ──> Piece ──> Group::propose() ──> await_copies() ──> acknowledge

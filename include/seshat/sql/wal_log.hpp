@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/wal_log.hpp - the write-ahead log (WAL) of PostgreSQL, as the SQL group has agreed on it.
 //
 //   piece      7       8       9            10      11

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/compaction.hpp - removes rows that nobody needs any more: deleted log entries, and
 // the rows of databases that were emptied. store/compactor.hpp decides when states are compacted.
 //

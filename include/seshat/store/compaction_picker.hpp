@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/compaction_picker.hpp - chooses compactions that fit into the free disk space.
 //
 // RocksDB's own choice can't promise that. It merges all of level 0 with the next level at once, and

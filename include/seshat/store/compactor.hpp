@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/compactor.hpp - runs the compactions of all states, one step at a time.
 //
 //   a level is too large, or lookups waste time in level 0 ──> one step (store/compaction_picker.hpp)

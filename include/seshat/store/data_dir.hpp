@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/data_dir.hpp - creates, checks and locks the directory that contains all data of a
 // node.
 //

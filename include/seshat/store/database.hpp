@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/database.hpp - opens a node's RocksDB, and checks that it belongs to this node and
 // that no data is missing.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/dead_bytes.hpp - estimates how many bytes of a state's tables are dead.
 //
 // A row is dead if it was deleted or overwritten, if it is a tombstone, or if its database was emptied.

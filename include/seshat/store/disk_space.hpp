@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/disk_space.hpp - divides the free disk space between clients and compactions.
 //
 //   │ used │ for clients; compactions borrow a quarter │ the reserve: limits.min_free_disk_mb │

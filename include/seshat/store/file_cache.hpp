@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/file_cache.hpp - lets RocksDB read tables from the system's file cache without
 // waiting for the disk.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/generation.hpp - which column family contains the current state of a group.
 //
 //   default      generation:1 = data_kv.2                  the pointer; absent: the first one

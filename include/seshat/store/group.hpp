@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/group.hpp - the log, the state and the progress of one group.
 //
 // Threads: log: see store/log.hpp; the storage thread writes. data: any thread reads, the storage

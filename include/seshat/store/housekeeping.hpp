@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/housekeeping.hpp - tidies up a store once a second: it notes emptied databases, and
 // frees memory and disk space after the last write.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/leftovers.hpp - keeps restarts from adding files for ever.
 //
 // At each start, RocksDB begins a new write-ahead log, and writes what the old one contains to one

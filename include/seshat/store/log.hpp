@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/log.hpp - the Raft log and hard state of one group in RocksDB.
 //
 //   family of the log     log:00000000000000000042   VersionedLogEntry, several to a row (below)

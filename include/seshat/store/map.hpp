@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/map.hpp - a RocksDB column family as the ordered map that a state machine uses.
 //
 // Threads: any thread may read the maps; a StoreBatch belongs to the thread that applies.

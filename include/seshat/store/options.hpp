@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/options.hpp - the options of a store, and how it configures RocksDB.
 //
 // Each node has one database with seven column families. Installing a snapshot renames system_data

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/page_sweeper.hpp - removes the pages of deleted collections from the disk.
 //
 // A log entry that deletes a large collection only writes a garbage row that names it

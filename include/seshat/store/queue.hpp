@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/queue.hpp - the work queue of the storage thread.
 //
 //   loop, pool ── add() ──> [ log writes, log cuts, snapshots ] ── take() ──> the storage thread

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/recovery.hpp - the bodies of store/stopped_node.hpp.
 //
 //                  before                                   after

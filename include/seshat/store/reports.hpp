@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/reports.hpp - what a store reports: events, the first failure, counters, and
 // measurements of disk and memory.
 //

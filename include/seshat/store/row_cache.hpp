@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/row_cache.hpp - a cache of rows that were recently read from or written to RocksDB.
 //
 //   shard   [ young ]  recently added or used rows; when it is full, it becomes ...

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/row_table.hpp - a hash table of rows (key and value) that reuses its memory.
 //
 //   slots  [ . | tag 3 | . | tag 1 | tag 2 | . ]      open addressing, at most half full

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/snapshot.hpp - builds, stores, reads and receives the snapshots of a node.
 //
 //   snapshots/building-3/                      being built; removed at the start after a crash

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/stats.hpp - what a storage counts and measures.
 //
 // Threads: plain data.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/stopped_node.hpp - what the data directory of a node contains while the node does
 // not run, and how to make a new cluster of it.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/storage.hpp - the disk of a node: the interface between node.hpp and store.hpp.
 //
 //   Node ──> Storage ──┬── Store (store.hpp): RocksDB

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/wal.hpp - checks that RocksDB's write-ahead log is complete up to the durable mark,
 // and makes its syncs fast.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/write_buffer.hpp - changes that are applied but not yet in RocksDB (write-behind
 // buffer).
 //

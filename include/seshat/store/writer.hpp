@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/store/writer.hpp - writes applied changes from the buffers to RocksDB (write-behind).
 //
 //   applied: 1 ... written ... applied        after a crash: applied again from `written` on

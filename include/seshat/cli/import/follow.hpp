@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/import/follow.hpp - `seshat import --follow`: copies a running server, and applies its writes.
 //
 //   each master ──> ReplicaLink ──> its RDB file: checked, and then written ──┬──> ImportTarget

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/import/replay.hpp - what to do with a command that a Redis master sends to its replicas.
 //
 // A master sends only commands that have changed something, and the effects of scripts. Relative

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/import/replica_link.hpp - receives what a Redis master sends to its replicas.
 //
 //   PSYNC ? -1         ──> +FULLRESYNC id offset, an RDB file, and the writes after it

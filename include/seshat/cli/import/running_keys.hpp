@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/import/running_keys.hpp - reads the keys of a running server, or of all masters of a cluster.
 //
 //   SCAN ──> STRLEN, TYPE, PEXPIRETIME ──> GET, DUMP ──> records

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/import/source.hpp - finds the servers that have the keys of an import.
 //
 //   URL ──> a node of a Redis Cluster ──> CLUSTER SLOTS ──> all its masters

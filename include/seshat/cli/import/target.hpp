@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/import/target.hpp - sends commands to the shards of a cluster, each exactly once.
 //
 //   add() ──> a queue for each shard ── flush() ──> SESHAT.IMPORT APPLY (kv/commands/import.hpp)

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/cli/import/verify.hpp - `seshat import --verify`: compares all keys of two sides.
 //
 //   records of each side ──> a digest for each key ──> 128 temporary files, by the hash of the key

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/bit.hpp - SETBIT, BITCOUNT, BITFIELD and other commands for bits of strings.
 //
 //   SETBIT a 7 1 ──> "\x01"       bit 0 is the highest bit of the first byte

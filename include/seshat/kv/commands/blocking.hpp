@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/blocking.hpp - BLPOP, BLMOVE, BZPOPMIN and others: pops that can wait.
 //
 // These functions never wait: they pop, or reply null. The server repeats the request when one of

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/collection_calls.hpp - how commands read and change hashes, lists, sets, sorted sets
 // and streams.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/encodings.hpp - TYPE and OBJECT ENCODING: what Redis calls a value.
 //
 // Seshat stores collections differently (collections/collection.hpp). But some clients and tests

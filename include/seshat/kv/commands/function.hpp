@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/function.hpp - FUNCTION, FCALL and FCALL_RO.
 //
 //   FUNCTION LOAD ──> the code runs once, and registers functions ──> rows (kv/function_store.hpp)

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/geo.hpp - GEOADD, GEOSEARCH and other commands for places on the earth.
 //
 //   GEOSEARCH bikes FROMLONLAT 15 37 BYRADIUS 200 km ASC COUNT 10 WITHDIST

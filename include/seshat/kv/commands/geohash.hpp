@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/geohash.hpp - places on the earth as scores of a sorted set, and their distances.
 //
 //   score_of({13.361389, 38.115556}) ──> 3479099956230698

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/hash.hpp - HSET, HGET, HGETALL and other commands for hashes.
 //
 // Replies and errors are those of Redis 7.4. Functions that write run twice: first to check the

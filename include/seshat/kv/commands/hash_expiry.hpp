@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/hash_expiry.hpp - HEXPIRE, HSETEX and other commands for fields that expire.
 //
 // Replies and errors are those of Redis 7.4; HGETDEL, HGETEX and HSETEX are those of Redis 8. Fields

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/hyperloglog.hpp - PFADD, PFCOUNT, PFMERGE and PFDEBUG: a HyperLogLog estimates
 // how many different elements were added, with 12 KB.
 //

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/import.hpp - SESHAT.IMPORT: applies the writes of another server exactly once.
 //
 // `seshat import --follow` stores a mark in each shard, which says how far it has come. A batch of

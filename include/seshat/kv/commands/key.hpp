@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/key.hpp - DEL, EXPIRE, RENAME and others for keys of any type.
 //
 // Replies and errors are those of Redis 7.4. SCAN and KEYS are in kv/commands/scan.hpp.

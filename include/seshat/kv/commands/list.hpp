@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/list.hpp - LPUSH, LRANGE, LMOVE and other commands for lists.
 //
 // Replies and errors are those of Redis 7.4. Functions that write run twice: first to check the

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/scan.hpp - SCAN, KEYS, RANDOMKEY and others that read all keys of a database.
 //
 // Replies and errors are those of Redis 7.4.

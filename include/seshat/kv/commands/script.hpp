@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/script.hpp - EVAL, EVALSHA and SCRIPT.
 //
 //   EVAL ──> check the arguments ─> answer(): it only reads ──────> reply

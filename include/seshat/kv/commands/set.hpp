@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/set.hpp - SADD, SMEMBERS, SINTER and other commands for sets.
 //
 // Replies and errors are those of Redis 7.4. Functions that write run twice: first to check the

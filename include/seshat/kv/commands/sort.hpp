@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/sort.hpp - SORT and SORT_RO, for lists, sets and sorted sets.
 //
 //   SORT jobs BY job:*->priority GET # GET job:*->name LIMIT 0 10 DESC

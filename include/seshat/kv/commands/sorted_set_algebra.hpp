@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/sorted_set_algebra.hpp - ZUNION, ZINTER, ZDIFF, and commands that store their results.
 //
 //   ZUNION 2 a b WEIGHTS 2 1 AGGREGATE MAX WITHSCORES

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/stream_deletion.hpp - XDELEX and XACKDEL: delete entries with regard to consumer groups.
 //
 //   KEEPREF   the entry stays pending in the groups, as with XDEL

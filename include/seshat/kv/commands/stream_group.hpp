@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/stream_group.hpp - XREADGROUP, XACK, XCLAIM and other commands for consumer groups.
 //
 // Replies and errors are those of Redis 7.4. Functions run twice: first to check the arguments,

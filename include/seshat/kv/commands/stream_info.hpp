@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/stream_info.hpp - XPENDING and XINFO: what is in a stream and its consumer groups.
 //
 // Replies and errors are those of Redis 7.4. Idle times are computed with the clock of the node

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/string.hpp - GET, SET, INCR, LCS and other commands for strings.
 //
 // Replies and errors are those of Redis 7.4; IFEQ, IFNE, DELEX and MSETEX are those of Redis 8.4, and

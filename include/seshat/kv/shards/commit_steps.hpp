@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/shards/commit_steps.hpp - applies the log entries of a two-phase commit (node/coordinator.hpp).
 //
 //   participant   kPrepare   checks WATCH, tries its commands without keeping their changes, and

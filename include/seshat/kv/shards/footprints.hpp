@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/shards/footprints.hpp - which keys a command or a log entry uses, for kv/shards/guard.hpp.
 //
 // Threads: any.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/shards/guard.hpp - which keys a shard may use now: those that it owns, unless they are locked.
 //
 //   a log entry, or a read ──> its Footprint ──> Guard ──┬─> kFree:  it runs

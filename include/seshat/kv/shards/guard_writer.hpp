@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/shards/guard_writer.hpp - changes the guard of a shard, together with its rows.
 //
 // Threads: the thread that applies entries, except shared().

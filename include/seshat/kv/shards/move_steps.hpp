@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/shards/move_steps.hpp - applies the log entries of a move (node/move_sender.hpp).
 //
 //   source   kSend      [kClose  kReopen]...  kClose                 kFinish  [kPurge... kPurged]

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/shards/moved_rows.hpp - the rows of keys that move: how they are found, recorded and sent.
 //
 //   RowScanner      the rows that exist: values, then their pages, and the marks of at_commit

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/shards/transaction_parts.hpp - divides an operation among the shards of its keys, and merges their replies.
 //
 //   MULTI  INCR a  MSET b 1 c 2  EXEC  ──>  shard 2:  INCR a  MSET c 2

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/kv/shards/versioned_read.hpp - reads keys together with a version that changes when one of them does.
 //
 //   seshat.versioned MGET a b ──> [version, the reply of MGET]

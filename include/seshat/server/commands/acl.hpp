@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/acl.hpp - ACL: users, and what they may do.
 //
 //   ACL SETUSER, DELUSER ──> change_of_users(): no passwords ──> Executor ──> log entry

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/admin.hpp - SESHAT.*: the state of the cluster, and changes to it.
 //
 //   MEMBERS, STATUS                              answered from what this node knows

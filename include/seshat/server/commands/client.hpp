@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/client.hpp - CLIENT: the clients of this node, and the own connection.
 //
 // Replies and errors are those of Redis 7.4.

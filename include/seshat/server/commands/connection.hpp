@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/connection.hpp - PING, AUTH, HELLO, MULTI: commands about one connection.
 //
 // They are answered from the Session, without Raft. Replies and errors are those of Redis 7.4.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/docs.hpp - COMMAND, HELP, and errors about unknown commands.
 //
 // Replies have the layout of Redis 7.4.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/info.hpp - INFO and CLUSTER.
 //
 // Replies contain this node's own knowledge, without Raft. Replies have the layout of Redis 7.4.

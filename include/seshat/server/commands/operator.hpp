@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/operator.hpp - CONFIG, SLOWLOG, LATENCY, MONITOR, BGSAVE and others.
 //
 // Replies and errors are those of Redis 7.4. If Seshat can't do what Redis does, the reply is an

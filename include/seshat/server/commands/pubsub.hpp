@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/pubsub.hpp - SUBSCRIBE, PUBLISH, PUBSUB and the commands like them.
 //
 //   SUBSCRIBE a b   ──> Subscriptions ──> a confirmation for each name

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/sentinel.hpp - ROLE and SENTINEL: how clients of Redis Sentinel find the
 // leader.
 //

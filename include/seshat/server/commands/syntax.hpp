@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/syntax.hpp - the arguments of a command, parsed from the text in its entry
 // of the table.
 //

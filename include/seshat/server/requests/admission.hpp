@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/admission.hpp - decides whether a request may run, and whether it may run now.
 //
 //   args ──> admit() ──> kRun      its command is right, and its user may run it

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/backup.hpp - the backup that one connection reads.
 //
 //   SESHAT.BACKUP BEGIN, READ, ..., READ, END   server/commands/admin.hpp

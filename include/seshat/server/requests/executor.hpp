@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/executor.hpp - executes the requests of one connection, after Connection has
 // checked them.
 //

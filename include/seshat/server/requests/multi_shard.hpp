@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/multi_shard.hpp - a request that several shards execute, each its own part.
 //
 //   MGET a b c ──> MGET a c ──> shard 2 ──┐

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/read.hpp - GET and other commands that only read.
 //
 //   run() ──> this node may serve reads, and the rows are in memory ──> reply at once

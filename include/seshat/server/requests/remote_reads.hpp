@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/remote_reads.hpp - executes reads for clients of nodes that have no replica.
 //
 //   the client's node    ReadRequest ── RemoteRead ──>  answer() ──> a ReadRequest of its own

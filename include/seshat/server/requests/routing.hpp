@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/routing.hpp - which group executes a request.
 //
 //                         one shard   many shards: database 0        other databases

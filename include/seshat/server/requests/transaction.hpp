@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/transaction.hpp - MULTI and EXEC, and scripts.
 //
 //   MULTI, commands ──> queue() ──> EXEC ──> one log entry with the watched keys and the commands

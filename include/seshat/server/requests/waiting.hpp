@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/waiting.hpp - reads and writes that wait until a key has elements.
 //
 // Threads: the event loop.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/write.hpp - SET and other commands that need a log entry.
 //
 //   run() ──> check the arguments ──> propose() ──> Raft, state machine ──> done() ──> reply

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/archive.hpp - keeps all committed WAL in sql.archive_dir, for `seshat restore --until`.
 //
 //   DIR/<database>/node-2/000000020000000100000003   WAL files and histories, as in pg_wal

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/base_backup.hpp - produces the bytes of FILE.sql.tar (backup/sql_file.hpp), on any node.
 //
 //   read() ...   pg_basebackup's archive, then the WAL files that are complete

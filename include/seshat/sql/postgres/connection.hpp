@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/connection.hpp - Seshat's own connection to a PostgreSQL server, as its superuser.
 //
 // Threads: every function blocks its caller. Any thread may call socket().close() to end that.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/copy_maker.hpp - makes this node's copy of the database.
 //
 //   create   initdb, or the files of `seshat restore`

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/databases.hpp - opens the databases of this node's primary, and upgrades their schema.
 //
 // Nothing here waits for the log: the next primary repeats what was lost.

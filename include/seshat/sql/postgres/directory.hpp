@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/directory.hpp - the files in a directory that may belong to another user.
 //
 // That user could replace any name by a link. So a node that runs as root uses these files only with

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/early_commits.hpp - notices when the server shows a commit that the log may lack.
 //
 // A commit waits for the log before anybody sees it. But if its statement is cancelled or times out,

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/extensions.hpp - installs an extension that needs the superuser.
 //
 // Its script runs as the superuser, and finds names in its own schema and in those of the extensions

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/guard.hpp - ends sessions that would stop the other users of this node's server.
 //
 // PostgreSQL has no limits for these things, or only for each process. The guard keeps its connection,

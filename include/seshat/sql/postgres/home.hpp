@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/home.hpp - the directory `sql` in the data directory, where PostgreSQL lives.
 //
 //   sql/data/             PostgreSQL's data directory

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/installation.hpp - finds the programs of PostgreSQL, and the user who runs them.
 //
 // Threads: every function blocks its caller.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/log_line.hpp - one line of the server's log.
 //
 //   @4711|57P01|client backend|FATAL:  terminating connection due to administrator command

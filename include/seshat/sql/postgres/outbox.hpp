@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/outbox.hpp - runs the commands of at_commit in all databases of this node's primary.
 //
 //   at_commit() ── announce() ──> the worker of its database ──> OutboxDelivery

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/outbox_delivery.hpp - executes the commands in the table seshat.outbox of one database.
 //
 //   1. When a transaction has committed, its rows join the queues of their shards.

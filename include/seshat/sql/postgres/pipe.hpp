@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/pipe.hpp - a stream of bytes in both directions, and sockets as such streams.
 //
 // Threads: one thread reads, another one may write, and any thread may close.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/point_in_time.hpp - lets PostgreSQL replay the archive on a backup, up to a given time.
 //
 //   sql/restored.tar ── unpack, add WAL, recover to recovery_target_time, pack ──> sql/restored.tar

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/probe.hpp - finds out whether this node's primary serves, as a client would.
 //
 // A probe makes a new connection, commits, and expects that commit in the log. A server that is full

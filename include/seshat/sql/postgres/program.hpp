@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/program.hpp - runs one program of PostgreSQL, and reads what it prints.
 //
 // Guarantees: On Linux, the program gets SIGQUIT when this process ends, even by kill -9. It inherits

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/schema.hpp - Seshat's roles, and the schema `seshat` that every database has.
 //
 //   seshat_owner     owns the outbox and the functions, and nothing else

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/server.hpp - the PostgreSQL server of this node. It implements sql/postgres.hpp.
 //
 // Threads: the keeper's; see sql/postgres.hpp.

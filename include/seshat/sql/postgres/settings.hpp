@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/settings.hpp - the configuration files of the server. Each start writes them again.
 //
 // Threads: none inside.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/settings_check.hpp - lets PostgreSQL check sql.settings, on an empty database in a temporary folder.
 //
 // Threads: every function blocks its caller, for about a second.

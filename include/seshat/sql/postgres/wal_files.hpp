@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/wal_files.hpp - writes the pieces of the log into pg_wal, where a replica finds them.
 //
 //   pg_wal/00000002 00000001 0000003A    16 MB of timeline 2, from position 1/3A000000 on

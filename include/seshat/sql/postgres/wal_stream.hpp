@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/wal_stream.hpp - receives the WAL of the primary, as a synchronous standby would.
 //
 //   server ── XLogData ──> WalFeed::add()        WalFeed ── standby status update ──> server

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/commands.hpp - the actions of SESHAT.SQL.
 //
 //   STATUS   LOG [count]   CLONE   EXTENSION name database

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/gate.hpp - decides when the replies of this node's primary may go to their clients.
 //
 // A reply leaves only if both are true after it was produced:

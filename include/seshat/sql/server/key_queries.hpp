@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/key_queries.hpp - answers commands about keys in the protocol of PostgreSQL.
 //
 //   psql -d keys          HGETALL cart:7;                        any command about keys; SELECT 3

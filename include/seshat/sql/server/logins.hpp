@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/logins.hpp - decides who may stay connected after PostgreSQL has checked the password.
 //
 // PostgreSQL lets every user into every new database. Here, a user must own it, be an operator, or have

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/primary.hpp - what exists while this node's server is the primary.
 //
 // Threads: any. Functions block on the server.

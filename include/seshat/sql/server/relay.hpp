@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/relay.hpp - copies bytes between SQL clients and their servers, on shared event loops.
 //
 //   await bytes ──> read ──> check ──────────────────────────────> write ──> await bytes ...

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/service.hpp - the implementation of sql.hpp.
 //
 //   sql::Group ── view, reports ──> the keeper's thread ──> postgres::Server, Primary

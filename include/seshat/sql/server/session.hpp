@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/session.hpp - one connection of a PostgreSQL client.
 //
 //   first packets: TLS, then a startup or a request to cancel

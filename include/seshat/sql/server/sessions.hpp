@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/sessions.hpp - accepts connections, and owns their sessions.
 //
 // Bounds:  sql.max_connections clients and a few more. When there are that many, a connection that

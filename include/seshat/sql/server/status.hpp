@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/status.hpp - what the keeper's thread tells the threads of clients and operators.
 //
 // Threads: any.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/tls_pipe.hpp - TLS around another Pipe, for a client that has asked for it.
 //
 // Threads: as for every Pipe. The first read() does the handshake; do the rest only after it.

@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/tunnels.hpp - carries SQL connections from any node to the leader.
 //
 // A tunnel is a Pipe over the connections between nodes, so it needs no port, and has their secret

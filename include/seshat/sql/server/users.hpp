@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/users.hpp - the users that `seshat sql` makes, lists, locks and removes.
 //
 // Users can make databases, and from PostgreSQL 16 on also roles, under any free name. Nothing here
