@@ -277,6 +277,7 @@ class Move:
                     self.tool.kill()
                     self.start_tool()
                 leader.start()
+                require(lambda: ask(leader.port, "PING"), "the restarted node listens")
                 self.await_write()
         self.outlives_expiry()
         for words in UNUSUAL:
