@@ -5,8 +5,9 @@
 # clang reads a header in two thirds of the time of g++.
 HEADER_CXX := $(or $(CLANGXX),$(CXX))
 H        := build/headers/$(notdir $(lastword $(HEADER_CXX)))
+# The short form takes the public headers, except seshat.hpp, which two_units compiles.
 # Without Lua, the headers of script/ can't be compiled, and nothing includes them.
-CHOSEN   := $(if $(SHORT_LINT),$(wildcard include/seshat/*.hpp),$(HEADERS))
+CHOSEN   := $(if $(SHORT_LINT),$(filter-out %/seshat.hpp,$(wildcard include/seshat/*.hpp)),$(HEADERS))
 ALONE    := $(filter-out $(if $(filter yes,$(LUA)),,$(H)/script/%),$(CHOSEN:include/seshat/%.hpp=$(H)/%.ok))
 COPIED   := $(COPYABLE:include/seshat/%.hpp=$(H)/copied/%.ok)
 HEADER_N := $(words $(ALONE) $(COPIED) $(H)/two_units)
