@@ -397,7 +397,7 @@ struct Command {
   Resp2Form resp2 = Resp2Form::kUsual;
   Reach reach = Reach::kKeys;
   Merge merge = Merge::kAllSucceeded;
-  // Until the cluster has this version, clients get an error, and scripts do not see the command.
+  // Until the cluster has this version, clients get an error, and logged scripts do not see it.
   ClusterVersion first_version = ClusterVersion::k1_0;
   std::string_view short_name = name_after_bar(name);  // "list" of "client|list"
 

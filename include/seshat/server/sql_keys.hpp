@@ -121,6 +121,8 @@ class SqlKeys final : public sql::Keys {
   void execute(Batch batch, std::function<void(Executed)> done) override {
     store_.post([this, batch = std::move(batch), done = std::move(done)] {
       tick(access_);
+      if (std::ranges::any_of(batch.rows, [this](const Row& row) { return is_too_new(row); }))
+        return done({});
       const auto all =
           std::make_shared<std::pair<Executed, std::size_t>>(Executed{Executed::Status::kDone}, 1);
       const auto add = [all, done](Executed part) {
@@ -200,6 +202,12 @@ class SqlKeys final : public sql::Keys {
     return command;
   }
 
+  // An earlier primary has accepted the row, so this node will soon learn that the version has risen.
+  [[nodiscard]] bool is_too_new(const Row& row) const {
+    const std::vector<std::string_view> args(row.command.words.begin(), row.command.words.end());
+    const Command* command = kv::find(args);
+    return command != nullptr && command->first_version > cluster_version_;
+  }
   [[nodiscard]] static std::vector<std::string> arguments_of(const Batch& batch) {
     std::vector<std::string> arguments = {batch.source, std::to_string(batch.number)};
     for (const auto& [id, command] : batch.rows) {
