@@ -42,6 +42,8 @@ def pytest_configure():
 
 def pytest_collection_modifyitems(items):
     """Tests that need the whole machine come first. Those that wait are spread among the others."""
+    # If --catch matches nothing in any program, no test remains, and pytest fails.
+    items[:] = [item for item in items if "empty parameter set" not in str(item.get_closest_marker("skip"))]
     alone = [item for item in items if item.get_closest_marker("alone")]
     others = [item for item in items if not item.get_closest_marker("alone")]
     kinds = [[item for item in others if bool(item.get_closest_marker("waits")) == waits] for waits in (True, False)]
@@ -68,7 +70,7 @@ def pytest_runtest_makereport():
     if report.skipped and os.environ.get("CI"):
         reason = report.longrepr[2].removeprefix("Skipped: ")
         allowed = re.findall(r"^[^#\n].*", Path(__file__).with_name("skips.txt").read_text(), re.MULTILINE)
-        if not any(text in reason for text in allowed):
+        if not all(any(text in line for text in allowed) for line in reason.splitlines() or [""]):
             report.outcome, report.longrepr = "failed", f"it was skipped for a reason that tests/skips.txt lacks: {reason}"
 
 

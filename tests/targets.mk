@@ -28,7 +28,7 @@ test: ## install missing packages, build, and run the tests for each commit
 core-test quick-test: MARKS := $(if $(TEST),,-m quick)
 core-test: $(CORE_BIN)
 quick-test: $(CORE_BIN) $(CRASH_BIN) all
-unit-test: $(UNIT_BIN) $(CORE_BIN) $(SIM_BIN) $(IO_BIN)
+unit-test: $(SIM_BIN) $(CORE_BIN) $(UNIT_BIN) $(IO_BIN)
 cluster-test: $(DAEMON) $(CLUSTER_BIN) $(SHIMS)
 core-test quick-test unit-test cluster-test:
 	@$(call short_tests,$(call of_programs,$^) $(MARKS))
@@ -81,9 +81,10 @@ SHORT_SUITES := aging clients fuzz install learn monitoring page readme redis sh
 LONG_SUITES  := apps backup slow
 SUITE_TESTS  := $(SHORT_SUITES:%=%-test) $(LONG_SUITES:%=%-test)
 .PHONY: $(SUITE_TESTS) app-packages
-$(LONG_SUITES:%=%-test): LONG := 1
+backup-test slow-test: LONG := 1
+apps-test: MARKS := -m long
 $(SUITE_TESTS): %-test: $(if $(SESHAT_BIN),,all)
-	@$(call $(if $(LONG),long_tests,short_tests),tests/$*)
+	@$(call $(if $(LONG),long_tests,short_tests),tests/$* $(MARKS))
 
 page-test: $(RAFT_PAGE).html
 apps-test $(if $(LONG),shards-test): app-packages
@@ -173,16 +174,17 @@ coverage-report: $(DAEMON) $(CORE_BIN) $(UNIT_BIN) $(SIM_BIN) $(CLUSTER_BIN) | $
 
 # ---- Everything CI checks ------------------------------------------------------------------------
 
-CHECK_STAGES := check-build check-alone check-processes lint check-units
+CHECK_STAGES := check-build check-alone check-processes check-units lint
 
-.PHONY: check-build check-alone check-processes check-units
+.PHONY: check-unit-programs check-build check-alone check-processes check-units
 check-build: $(CLUSTER_BIN) $(BUDGET_BIN) $(SHIMS) $(IO_BIN) $(B)/libseshat.a $(RAFT_PAGE).html all
 check-alone:
 	@$(call short_tests,$(call of_programs,$(CLUSTER_BIN)) tests/budget -m alone)
 check-processes: TEST := ~[alone]~[quick]~[.]
 check-processes:
 	@$(call short_tests,$(SHORT_SUITES:%=tests/%) tests/budget/budget_test.py::test_a_request $(call of_programs,$(CLUSTER_BIN)))
-check-units: $(UNIT_BIN) $(SIM_BIN) $(CORE_BIN) $(IO_BIN)
+check-unit-programs check-units: $(SIM_BIN) $(CORE_BIN) $(UNIT_BIN) $(IO_BIN)
+check-units:
 	@$(call short_tests,$(call of_programs,$^) -m 'not quick')
 
 .PHONY: check-rest

@@ -118,6 +118,7 @@ def test_application(name, count, options, folder, cleanup):
 
 @pytest.mark.alone
 @pytest.mark.parametrize("kind", [targets.ManyShards, targets.Resharding])
+@pytest.mark.skipif("config.option.against_redis", reason="it needs the shards of Seshat")
 def test_all_share_one_cluster(kind, folder, cleanup):
     """Each application has a database of its own."""
 

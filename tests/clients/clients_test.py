@@ -58,6 +58,8 @@ def environment(start_cluster, folder):
 @pytest.fixture(scope="module")
 def javascript_clients():
     need_node()
+    if not shutil.which("npm"):
+        pytest.skip("there is no npm")
     for name, version in VERSIONS.items():
         about = PACKAGES / "node_modules" / name / "package.json"
         if not about.exists() or json.loads(about.read_text())["version"] != version:

@@ -14,5 +14,5 @@ def test_page(file):
     done = subprocess.run(["node", "--test", "--test-reporter=tap", file], capture_output=True, text=True, timeout=300, check=False)
     print(done.stdout, done.stderr)
     assert done.returncode == 0
-    if skipped := re.search(r"# SKIP (.*)", done.stdout):
-        pytest.skip(skipped[1])
+    if skipped := sorted(set(re.findall(r"# SKIP (.*)", done.stdout))):
+        pytest.skip("\n".join(skipped))

@@ -57,7 +57,7 @@ class Server:
 @functools.cache
 def release(name):
     """The program of a release such as "redis-7.4" or "valkey-9.1", which micromamba installs in build/servers. A path
-    stands for itself. None: there is no micromamba, or it has no such release."""
+    stands for itself. None: there is no micromamba."""
     if "/" in name:
         return name
     folder = Path(__file__).resolve().parents[2] / "build/servers" / name
@@ -67,7 +67,7 @@ def release(name):
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not program.exists() and shutil.which("micromamba"):
             package = name.replace("-", "-server=")
-            subprocess.run(["micromamba", "create", "-qy", "-p", folder, "-c", "conda-forge", package], check=False)
+            subprocess.run(["micromamba", "create", "-qy", "-p", folder, "-c", "conda-forge", package], check=True)
     return str(program) if program.exists() else None
 
 

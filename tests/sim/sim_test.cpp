@@ -77,7 +77,7 @@ Mutation put(const std::string& key, const std::string& value) {
 
 TEST_CASE("seeds 1 to 400 break no promise", "[sim]") { run_seeds(1, 400); }
 
-TEST_CASE("30 seeds with one shard and 5 with three break no promise", "[sim][quick]") {
+TEST_CASE("30 seeds with one shard and 5 with three break no promise", "[sim]") {
   for (std::uint64_t i = 0; i < 35; ++i) {
     const std::uint64_t seed = i < 30 ? 401 + i : kFirstSeedWithShards + 40 + i;
     const Result result = run(seed, {});

@@ -36,7 +36,10 @@ def is_v2(program):
 
 def names(program, specification):
     listing = ["--list-test-names-only"] if is_v2(program) else ["--list-tests", "--verbosity", "quiet", "--order", "decl"]
-    return [line for line in run(program, *listing, specification)[1].splitlines() if line.strip()]
+    code, output = run(program, *listing, specification)
+    found = [line for line in output.splitlines() if line.strip()]
+    assert code in (0, min(len(found), 255), len(found) % 256), f"{program} has ended with {code}: {output}"  # v2 returns the count
+    return found
 
 
 class Batch:
@@ -73,7 +76,7 @@ class Batch:
 def parametrize(metafunc, program, batch_size):
     """Gives the test a `case` for each test case: its batch and its name. The tags [alone] and [waits] become marks."""
     if not (BUILD / program).exists():
-        return metafunc.parametrize("case", [(Batch(program), "")], ids=["the program was not built"])
+        return metafunc.parametrize("case", [pytest.param((Batch(program), ""), id="not built", marks=pytest.mark.quick)])
     tagged = {tag: set(names(program, f"[{tag}]")) for tag in ("alone", "waits", "long", "forks")}
     tagged["quick"] = set(names(program, QUICK[program])) if program in QUICK else set()
     cases, batches = [], {}
