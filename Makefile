@@ -293,17 +293,25 @@ $(BUDGET_O): private EXTRA := $(SEPARATE) -O2
 $(call objects,$(BENCH_SRCS)): private EXTRA := -O2
 $(MAIN_O): private EXTRA := -O0
 
-# The compiler takes x.hpp.gch in place of x.hpp. ccache needs the two settings to cache objects that use one.
-PCH = $(patsubst %.gch,-include %,$(filter %.gch,$^)) $(if $(CLANG),,-fpch-preprocess)
+# Precompiled headers: the compiler takes x.hpp.gch in place of x.hpp. It must have the same -O as the object, or g++ may
+# crash. -fpch-preprocess and the variable are for ccache.
+PCH = $(if $(USES),-include $(basename $(USES)) $(if $(CLANG),,-fpch-preprocess))
 export CCACHE_SLOPPINESS := pch_defines,time_macros
-ASIO_O := $(patsubst %,$(B)/src/%.o,main units/server units/network units/sql) $(call objects,$(call unity,core peer parts))
-$(ASIO_O): $(B)/precompiled/asio.hpp.gch
-$(filter-out $(ASIO_O),$(UNITS_O) $(TESTS_O) $(SIM_O) $(BUDGET_O)): $(B)/precompiled/standard.hpp.gch
+STANDARD_PCH := $(B)/src/precompiled/standard.hpp.gch
+ASIO_PCH     := $(B)/src/precompiled/asio.hpp.gch
+TESTS_PCH    := $(B)/tests/support/precompiled.hpp.gch
+$(UNITS_O) $(SIM_O): $(STANDARD_PCH) $(ASIO_PCH)
+$(UNITS_O) $(SIM_O): private USES := $(STANDARD_PCH)
+$(patsubst %,$(B)/src/units/%.o,server network sql): private USES := $(ASIO_PCH)
+$(TESTS_O): $(TESTS_PCH)
+$(filter-out %/crash.o,$(TESTS_O)): private USES := $(TESTS_PCH)
+$(TESTS_PCH): private EXTRA := -Og
+$(TESTS_PCH): tests/support/catch.hpp
 
-$(B)/precompiled/%.hpp.gch: src/precompiled/%.hpp src/precompiled/standard.hpp $(B)/flags
+$(B)/%.hpp.gch: %.hpp src/precompiled/standard.hpp $(B)/flags
 	@mkdir -p $(@D)
 	@echo "  PCH   $<"
-	@echo '#include "../../../$<"' > $(basename $@)
+	@echo '#include "../../../../$<"' > $(basename $@)
 	@$(CCACHE) $(CXX) $(CXX_FLAGS) -x c++-header -c $(basename $@) -o $@
 
 # Writes its input to the target, but keeps the date of a target that has not changed.
