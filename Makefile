@@ -58,10 +58,10 @@ CCACHE       ?= $(shell command -v ccache || true)
 HEADERS       := $(sort $(wildcard include/seshat/*.hpp include/seshat/*/*.hpp include/seshat/*/*/*.hpp))
 # The headers that promise it. scripts/check-layers reads the same promise.
 COPYABLE      := $(shell grep -lE 'Copy: +this file alone; it needs only the standard library' $(HEADERS))
-UNITS         := $(sort $(wildcard src/units/*.cpp))
 # Those that take longest come first, so that all processors finish at the same time.
-LONGEST       := $(wildcard src/units/server.cpp src/units/node.cpp src/main.cpp)
-DAEMON_SRCS   := $(LONGEST) $(filter-out $(LONGEST),$(UNITS))
+LONGEST       := $(patsubst %,src/units/%.cpp,server node collection_commands sql network storage)
+UNITS         := $(LONGEST) $(filter-out $(LONGEST),$(sort $(wildcard src/units/*.cpp)))
+DAEMON_SRCS   := $(UNITS) src/main.cpp
 LIBRARY_SRCS  := $(sort $(wildcard src/library/*.cpp))
 UNIT_SRCS     := $(sort $(wildcard tests/unit/*_test.cpp tests/unit/*/*_test.cpp \
                    tests/linearizability/*_test.cpp))
@@ -86,7 +86,7 @@ TESTS_sim     := $(SIM_SRCS)
 TESTS_crash   := tests/cluster/harness.cpp tests/cluster/crash_test.cpp
 TESTS_cluster := $(filter-out $(TESTS_crash),$(filter %_test.cpp,$(CLUSTER_SRCS)))
 unity          = $(patsubst %,$(GEN)/unity/%.cpp,$(1))
-CORE_UNITY    := $(call unity,core peer store)
+CORE_UNITY    := $(call unity,core store peer)
 OTHER_UNITY   := $(call unity,parts)
 UNITY_SRCS    := $(OTHER_UNITY) $(CORE_UNITY)
 SIM_UNITY     := $(call unity,sim)
@@ -104,7 +104,7 @@ CXX_VERSION := $(shell $(CXX) --version 2>/dev/null | head -n 1)
 CLANG := $(findstring clang,$(CXX_VERSION))
 B     := build/$(if $(CLANG),$(patsubst release-clang,clang,$(VARIANT)-clang),$(VARIANT))
 
-# -O2 takes half as long again to compile; docs/performance.md says what it gains.
+# -O2 takes half as long again to compile.
 FLAGS_release := -O1
 FLAGS_optimized := -O2
 # The counters are in a mapped file, so they survive kill -9.
@@ -295,7 +295,9 @@ $(MAIN_O): private EXTRA := -O0
 
 # Precompiled headers: the compiler takes x.hpp.gch in place of x.hpp. It must have the same -O as the object, or g++ may
 # crash. -fpch-preprocess and the variable are for ccache.
-PCH = $(if $(USES),-include $(basename $(USES)) $(if $(CLANG),,-fpch-preprocess))
+# clang does without them, because it would refuse them after each upgrade of a library.
+ifeq ($(CLANG),)
+PCH = $(if $(USES),-include $(basename $(USES)) -fpch-preprocess)
 export CCACHE_SLOPPINESS := pch_defines,time_macros
 STANDARD_PCH := $(B)/src/precompiled/standard.hpp.gch
 ASIO_PCH     := $(B)/src/precompiled/asio.hpp.gch
@@ -307,6 +309,11 @@ $(TESTS_O): $(TESTS_PCH)
 $(filter-out %/crash.o,$(TESTS_O)): private USES := $(TESTS_PCH)
 $(TESTS_PCH): private EXTRA := -Og
 $(TESTS_PCH): tests/support/catch.hpp
+# With one target to wait for, make starts the objects in their order.
+.PHONY: precompiled
+$(UNITS_O) $(TESTS_O): | precompiled
+precompiled: $(ASIO_PCH) $(STANDARD_PCH) $(if $(filter quick-test,$(MAKECMDGOALS)),$(TESTS_PCH))
+endif
 
 $(B)/%.hpp.gch: %.hpp src/precompiled/standard.hpp $(B)/flags
 	@mkdir -p $(@D)
