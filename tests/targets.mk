@@ -119,7 +119,7 @@ sim-sql: $(B)/sim_sql
 .PHONY: sim-show
 sim-show:
 	@scripts/deps.sh --build-only
-	@$(call first_build,$(B)/sim,the simulator,1 to 2 minutes)
+	@$(call first_build,$(B)/sim,the simulator,3 to 4 minutes)
 	@$(MAKE) $(B)/sim
 	@SIM_BIN=$(CURDIR)/$(B)/sim scripts/sim --show "$(or $(SEED),7)" $(if $(FROM),--from $(FROM)) \
 	  $(if $(SECONDS),--seconds $(SECONDS)) $(if $(ALL_GROUPS),--all-groups)
