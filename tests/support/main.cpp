@@ -6,6 +6,10 @@
 #include "support/catch.hpp"
 #include "support/skips.hpp"
 
+#ifdef __SANITIZE_THREAD__
+#include <sanitizer/common_interface_defs.h>
+#endif
+
 namespace {
 
 #if __has_include(<catch2/catch.hpp>)
@@ -37,4 +41,12 @@ class ResultPrinter final : public ListenerBase {
 
 CATCH_REGISTER_LISTENER(ResultPrinter)
 
-int main(int argc, char* argv[]) { return Catch::Session().run(argc, argv); }
+int main(int argc, char* argv[]) {
+#ifdef __SANITIZE_THREAD__
+  // To match its first race with tests/tsan.supp, ThreadSanitizer loads all symbols, and blocks other
+  // threads for seconds. That must not happen during a test.
+  char name[8];
+  __sanitizer_symbolize_pc(__builtin_return_address(0), "%f", name, sizeof(name));
+#endif
+  return Catch::Session().run(argc, argv);
+}
