@@ -46,7 +46,6 @@ WERROR   ?=
 LUA_SRC  ?= $(wildcard lua-5.1.5)
 
 PYTHON       ?= $(firstword $(wildcard /usr/bin/python3) python3)
-export PYTHON
 CLANGXX      ?= $(shell command -v clang++ || true)
 CLANG_FORMAT ?= $(shell command -v clang-format-19 || echo clang-format)
 CLANG_TIDY   ?= clang-tidy
