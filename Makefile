@@ -58,8 +58,7 @@ HEADERS       := $(sort $(wildcard include/seshat/*.hpp include/seshat/*/*.hpp i
 # The headers that promise it. scripts/check-layers reads the same promise.
 COPYABLE      := $(shell grep -lE 'Copy: +this file alone; it needs only the standard library' $(HEADERS))
 # Those that take longest come first, so that all processors finish at the same time.
-LONGEST       := $(patsubst %,src/units/%.cpp,server node collection_commands sql network storage)
-UNITS         := $(LONGEST) $(filter-out $(LONGEST),$(sort $(wildcard src/units/*.cpp)))
+UNITS         := $(patsubst %,src/units/%.cpp,server node commands sql network storage)
 DAEMON_SRCS   := $(UNITS) src/main.cpp
 LIBRARY_SRCS  := $(sort $(wildcard src/library/*.cpp))
 UNIT_SRCS     := $(sort $(wildcard tests/unit/*_test.cpp tests/unit/*/*_test.cpp \
@@ -184,7 +183,7 @@ RAFT_TYPES := $(GEN)/raft_types.inc
 GEN_HDRS := $(PROTO_HDR) $(RAFT_TYPES) $(RAFT_PAGE).hpp $(OWN_LUA)
 MAIN_O  := $(call objects,$(CATCH_MAIN))
 UNITS_O    := $(call objects,$(UNITS))
-COMMANDS_O := $(filter %_commands.o,$(UNITS_O))  # these need neither RocksDB nor gRPC
+COMMANDS_O := $(B)/src/units/commands.o  # it needs neither RocksDB nor gRPC
 SHIMS   := $(patsubst tests/cluster/%.c,$(B)/%.so,$(SHIM_SRCS))
 
 CORE_BIN    := $(B)/core_tests

@@ -13,7 +13,7 @@
 // needs some, and at most every kFreshMs. It asks for events only while somebody reads them. So
 // clients can't slow the event loop down.
 //
-// Build:   with SESHAT_SEPARATE_UNITS, this header does not include libmicrohttpd; src/units/http.cpp
+// Build:   with SESHAT_SEPARATE_UNITS, this header does not include libmicrohttpd; src/units/server.cpp
 //          does. Without SESHAT_WITH_HTTP there is no endpoint (kHasHttp).
 // Threads: see HttpEndpoint. Needs: admin/pages.hpp; libmicrohttpd.
 #ifndef SESHAT_ADMIN_HPP

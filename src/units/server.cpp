@@ -1,8 +1,10 @@
 // A translation unit of its own, so that builds run in parallel and changes of other parts do not
-// compile it again. The code is in seshat/server/redis_server.hpp.
+// compile it again. The code is in these headers.
+#include "seshat/admin/http_server.hpp"
 #include "seshat/server/redis_server.hpp"
 
 namespace seshat {
+template Result<std::unique_ptr<HttpEndpoint>> open_http<>(HttpEndpoint::Options);
 template Result<std::unique_ptr<Server>> open_server<>(const Config&, const Credentials&,
                                                        const Logger&, ReloadSettings);
 template Settings load_server_settings<>(const Arguments&, const Environment&);

@@ -9,8 +9,7 @@
 // (docs/adding-a-command.md). Commands about the node, the cluster and the connection are in
 // server/commands.hpp.
 //
-// Build:   with SESHAT_SEPARATE_UNITS, this header does not include the commands. Three files in
-//          src/units/ define which part of them they compile.
+// Build:   with SESHAT_SEPARATE_UNITS, only src/units/commands.cpp includes the commands.
 // Threads: any.
 #ifndef SESHAT_KV_COMMANDS_HPP
 #define SESHAT_KV_COMMANDS_HPP
@@ -19,46 +18,28 @@
 
 namespace seshat::kv {
 
-// The tables of several headers together. They are templates, so that src/units/ can compile them.
+// It is a template, so that src/units/commands.cpp can compile it.
 template <class = void>
-[[nodiscard]] CommandTable string_table();
-template <class = void>
-[[nodiscard]] CommandTable collection_table();
-template <class = void>
-[[nodiscard]] CommandTable script_table();
-
-[[nodiscard]] inline const CommandIndex& index() {
-  static const CommandIndex kIndex({string_table(), collection_table(), script_table()});
-  return kIndex;
-}
+[[nodiscard]] const CommandIndex& index();
 
 inline CommandTable commands() { return index().all(); }
 inline const Command* find(Args args) { return index().find(args); }
 
 }  // namespace seshat::kv
 
-#if !defined(SESHAT_SEPARATE_UNITS) || defined(SESHAT_STRING_COMMANDS)
+#if !defined(SESHAT_SEPARATE_UNITS) || defined(SESHAT_COMMANDS_UNIT)
 #include "seshat/kv/commands/bit.hpp"
-#include "seshat/kv/commands/hyperloglog.hpp"
-#include "seshat/kv/commands/string.hpp"
-
-template <class>
-seshat::CommandTable seshat::kv::string_table() {
-  static const CommandIndex kIndex(
-      {bit_commands::kTable, hyperloglog_commands::kTable, string_commands::kTable});
-  return kIndex.all();
-}
-#endif
-
-#if !defined(SESHAT_SEPARATE_UNITS) || defined(SESHAT_COLLECTION_COMMANDS)
 #include "seshat/kv/commands/blocking.hpp"
+#include "seshat/kv/commands/function.hpp"
 #include "seshat/kv/commands/geo.hpp"
 #include "seshat/kv/commands/hash.hpp"
 #include "seshat/kv/commands/hash_expiry.hpp"
+#include "seshat/kv/commands/hyperloglog.hpp"
 #include "seshat/kv/commands/import.hpp"
 #include "seshat/kv/commands/key.hpp"
 #include "seshat/kv/commands/list.hpp"
 #include "seshat/kv/commands/scan.hpp"
+#include "seshat/kv/commands/script.hpp"
 #include "seshat/kv/commands/set.hpp"
 #include "seshat/kv/commands/sort.hpp"
 #include "seshat/kv/commands/sorted_set.hpp"
@@ -67,29 +48,34 @@ seshat::CommandTable seshat::kv::string_table() {
 #include "seshat/kv/commands/stream_deletion.hpp"
 #include "seshat/kv/commands/stream_group.hpp"
 #include "seshat/kv/commands/stream_info.hpp"
+#include "seshat/kv/commands/string.hpp"
 #include "seshat/kv/dumps.hpp"
 
 template <class>
-seshat::CommandTable seshat::kv::collection_table() {
-  static const CommandIndex kIndex(
-      {blocking_commands::kTable, geo_commands::kTable, hash_commands::kTable,
-       hash_commands::kExpiryTable, import_commands::kTable, stream_group_commands::kDeletionTable,
-       key_commands::kTable, key_commands::kDumpTable, key_commands::kScanTable,
-       list_commands::kTable, set_commands::kTable, sort_commands::kTable,
-       sorted_set_commands::kAlgebraTable, sorted_set_commands::kTable, stream_commands::kTable,
-       stream_group_commands::kTable, stream_group_commands::kStreamInfoTable});
-  return kIndex.all();
-}
-#endif
-
-#if !defined(SESHAT_SEPARATE_UNITS) || defined(SESHAT_SCRIPT_COMMANDS)
-#include "seshat/kv/commands/function.hpp"
-#include "seshat/kv/commands/script.hpp"
-
-template <class>
-seshat::CommandTable seshat::kv::script_table() {
-  static const CommandIndex kIndex({function_commands::kTable, script_commands::kTable});
-  return kIndex.all();
+const seshat::CommandIndex& seshat::kv::index() {
+  static const CommandIndex kIndex({bit_commands::kTable,
+                                    hyperloglog_commands::kTable,
+                                    string_commands::kTable,
+                                    blocking_commands::kTable,
+                                    geo_commands::kTable,
+                                    hash_commands::kTable,
+                                    hash_commands::kExpiryTable,
+                                    import_commands::kTable,
+                                    stream_group_commands::kDeletionTable,
+                                    key_commands::kTable,
+                                    key_commands::kDumpTable,
+                                    key_commands::kScanTable,
+                                    list_commands::kTable,
+                                    set_commands::kTable,
+                                    sort_commands::kTable,
+                                    sorted_set_commands::kAlgebraTable,
+                                    sorted_set_commands::kTable,
+                                    stream_commands::kTable,
+                                    stream_group_commands::kTable,
+                                    stream_group_commands::kStreamInfoTable,
+                                    function_commands::kTable,
+                                    script_commands::kTable});
+  return kIndex;
 }
 #endif
 
