@@ -74,17 +74,16 @@ BUDGET_SRCS   := $(sort $(wildcard tests/budget/*.cpp))
 GEN           := build/gen
 # Tests that need the same headers are compiled as one unit, because most of the time goes into headers. That
 # is why each test file has a namespace of its own.
-# `make test` compiles only core, store, peer and crash.
+# `make test` compiles only core, peer and crash. The tests that include RocksDB are in parts.
 tests_in       = $(sort $(wildcard $(foreach part,$(1),tests/unit/$(part)/*_test.cpp)))
 TESTS_core    := $(call tests_in,raft kv script server) $(patsubst %,tests/unit/%_test.cpp,raft kv resp slots)
-TESTS_store   := $(call tests_in,store node)
-TESTS_peer    := $(filter-out %/snapshot_exchange_test.cpp,$(call tests_in,cluster peer))
-TESTS_parts   := $(filter-out $(TESTS_core) $(TESTS_store) $(TESTS_peer),$(UNIT_SRCS) $(FUZZ_SRCS))
+TESTS_peer    := $(filter-out %/snapshot_exchange_test.cpp %/backups_test.cpp,$(call tests_in,cluster peer node))
+TESTS_parts   := $(filter-out $(TESTS_core) $(TESTS_peer),$(UNIT_SRCS) $(FUZZ_SRCS))
 TESTS_sim     := $(SIM_SRCS)
 TESTS_crash   := tests/cluster/harness.cpp tests/cluster/crash_test.cpp
 TESTS_cluster := $(filter-out $(TESTS_crash),$(filter %_test.cpp,$(CLUSTER_SRCS)))
 unity          = $(patsubst %,$(GEN)/unity/%.cpp,$(1))
-CORE_UNITY    := $(call unity,core store peer)
+CORE_UNITY    := $(call unity,core peer)
 OTHER_UNITY   := $(call unity,parts)
 UNITY_SRCS    := $(OTHER_UNITY) $(CORE_UNITY)
 SIM_UNITY     := $(call unity,sim)
