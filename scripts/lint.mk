@@ -10,10 +10,13 @@ H        := build/headers/$(notdir $(lastword $(HEADER_CXX)))
 CHOSEN   := $(if $(SHORT_LINT),$(filter-out %/seshat.hpp,$(wildcard include/seshat/*.hpp)),$(HEADERS))
 ALONE    := $(filter-out $(if $(filter yes,$(LUA)),,$(H)/script/%),$(CHOSEN:include/seshat/%.hpp=$(H)/%.ok))
 COPIED   := $(COPYABLE:include/seshat/%.hpp=$(H)/copied/%.ok)
-HEADER_N := $(words $(ALONE) $(COPIED) $(H)/two_units)
+# Without TLS, HTTP and Lua. The short form checks such a build together with two_units.
+CXX_PLAIN = $(filter-out -DSESHAT_WITH_%,$(CXX_COMMON))
+TWO_UNITS := $(H)/two_units$(if $(SHORT_LINT),-plain)
+HEADER_N := $(words $(ALONE) $(COPIED) $(TWO_UNITS))
 
-header-test: $(ALONE) $(COPIED) $(H)/two_units
-	@$(H)/two_units
+header-test: $(ALONE) $(COPIED) $(TWO_UNITS)
+	@$(TWO_UNITS)
 	@echo "header-test: $(HEADER_N) checks: first, alone and twice; by copy; two units that include everything"
 
 $(H)/%.ok: include/seshat/%.hpp $(B)/flags | $(GEN_HDRS)
@@ -32,10 +35,10 @@ $(H)/copied/%.ok: include/seshat/%.hpp $(B)/flags
 	@touch $@
 
 # The object is linked twice on purpose.
-$(H)/two_units: tests/headers/everything.cpp tests/headers/main.cpp $(HEADERS) $(B)/flags | $(GEN_HDRS)
+$(TWO_UNITS): tests/headers/everything.cpp tests/headers/main.cpp $(HEADERS) $(B)/flags | $(GEN_HDRS)
 	@mkdir -p $(@D)
 	@echo "  TWICE $<"
-	@$(HEADER_CXX) $(CXX_COMMON) $(CPPFLAGS) -Werror $(COLOUR) -c $< -o $@.o
+	@$(HEADER_CXX) $(if $(SHORT_LINT),$(CXX_PLAIN),$(CXX_COMMON)) $(CPPFLAGS) -Werror $(COLOUR) -c $< -o $@.o
 	@$(HEADER_CXX) $(LDFLAGS) tests/headers/main.cpp $@.o $@.o -o $@ $(LINK_LIBS)
 
 -include $(ALONE:.ok=.d)
@@ -45,11 +48,10 @@ $(H)/two_units: tests/headers/everything.cpp tests/headers/main.cpp $(HEADERS) $
 # Programs that `make check` does not run. Only clang checks them.
 NOT_RUN  := $(SIM_DRIVER) $(SQL_DRIVER) $(FUZZ_DRIVER) $(BENCH_SRCS)
 # src/main.cpp is compiled as one unit here, so it contains all that src/units/ has.
-# The short form leaves it out: two_units has the same headers, and PLAIN_OK the rest.
-FOR_CLANG := $(LIBRARY_SRCS) $(if $(SHORT_LINT),$(NOT_RUN),$(CXX_SRCS))
+# The short form leaves it to clang-tidy, which also reports warnings. A test includes the simulator's driver.
+FOR_CLANG := $(LIBRARY_SRCS) $(if $(SHORT_LINT),$(filter-out $(SIM_DRIVER),$(NOT_RUN)),$(CXX_SRCS))
 CLANG_OK := $(if $(CLANGXX),$(patsubst %.cpp,build/lint/clang/%.ok,$(sort $(FOR_CLANG))))
-# Compiled without TLS, HTTP and Lua.
-PLAIN_OK := $(if $(CLANGXX),build/lint/plain/src/main.ok)
+PLAIN_OK := $(if $(SHORT_LINT),,$(if $(CLANGXX),build/lint/plain/src/main.ok))
 # The short form leaves out one check, for which clang-tidy 19 needs ten minutes.
 TIDY_DIR := build/lint/tidy$(if $(SHORT_LINT),-short)
 TIDY_OK  := $(patsubst %.cpp,$(TIDY_DIR)/%.ok,$(wildcard src/*.cpp))
@@ -97,7 +99,7 @@ build/lint/clang/%.ok: %.cpp $(B)/flags | $(GEN_HDRS)
 build/lint/plain/%.ok: %.cpp $(B)/flags | $(GEN_HDRS)
 	@mkdir -p $(@D)
 	@echo "  PLAIN $<"
-	@$(CLANGXX) $(filter-out -DSESHAT_WITH_%,$(CXX_COMMON)) -Werror $(COLOUR) -fsyntax-only \
+	@$(CLANGXX) $(CXX_PLAIN) -Werror $(COLOUR) -fsyntax-only \
 	  -MMD -MP -MF $(@:.ok=.d) -MT $@ $<
 	@touch $@
 
