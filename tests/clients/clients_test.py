@@ -75,12 +75,14 @@ def check(command, environment):
 
 
 @pytest.mark.parametrize("script", ["redis_cli.py", "redis_benchmark.py", "redis_py.py", "redis_py_cluster.py", "recipes.py"])
+@pytest.mark.waits
 def test_python(script, environment):
     check([sys.executable, "-B", HERE / script], environment)
 
 
 @pytest.mark.xdist_group("npm")
 @pytest.mark.parametrize("script", ["ioredis.js", "ioredis_cluster.js", "node_redis.js"])
+@pytest.mark.waits
 def test_javascript(script, javascript_clients, environment):
     check(["node", HERE / script], environment)
 

@@ -7,6 +7,7 @@ import subprocess
 import time
 import urllib.request
 
+import pytest
 from nodes import SESHAT, Node, ask
 from resp import OK, Connection, encode
 from waiting import eventually
@@ -222,6 +223,7 @@ def test_a_move_says_why_it_waits_and_can_be_cancelled(start_cluster):
     same(Client(node)("GET", "alice"), None)
 
 
+@pytest.mark.waits
 def test_a_backup_fails_if_a_node_with_its_shards_hangs(start_cluster):
     cluster = start_cluster(3, 3, ["--cluster.replication_factor=1"])
     cluster.await_even_replicas(1)
@@ -305,6 +307,7 @@ def test_a_bank_keeps_its_sum_while_keys_move_and_nodes_die(start_cluster):
             cluster.reshard(shards)
 
 
+@pytest.mark.waits
 def test_the_replicas_of_a_dead_node_are_replaced(start_cluster):
     cluster = start_cluster(4, 4, ["--cluster.replace_after_secs=3"])
     cluster.await_even_replicas(3)

@@ -17,6 +17,7 @@ def warnings_of(node, statement, **parameters):
         return "".join(client.notices)
 
 
+@pytest.mark.waits
 def test_commands_have_run(start_cluster):
     """when COMMIT returns, its commands have run, in the order of the commits"""
     cluster = start_cluster(1, {"cluster.shards": 3, "sql.settings": "max_prepared_transactions = 2"})
@@ -81,6 +82,7 @@ def check_drop_after_restart(cluster, node):
     same(cluster.primary().redis("GET", "last"), b"700")
 
 
+@pytest.mark.waits
 def test_keys_move():
     """each command runs once and in its order while its key moves to other shards"""
     with Cluster(1) as cluster, concurrent.futures.ThreadPoolExecutor() as pool:

@@ -12,6 +12,7 @@ import threading
 from pathlib import Path
 
 import psycopg2
+import pytest
 
 from .cluster import HOST, SESHAT, Cluster, postgres_dir, require
 
@@ -61,6 +62,7 @@ def other_postgres(directory, version=None, lacks=None):
     return str(programs)
 
 
+@pytest.mark.waits
 def test_one_node(start_cluster):
     """one node serves SQL and keys in queries, refuses bad clients, and keeps its data"""
     cluster = start_cluster(1)
@@ -239,6 +241,7 @@ def check_cancel(node):
         watcher.join()
 
 
+@pytest.mark.waits
 def test_backup_and_growth():
     """a backup has both databases at one moment, and the restored node grows, moves, and recovers"""
     with Cluster(1) as cluster, Cluster(1, starts=False) as restored:
@@ -286,6 +289,7 @@ def test_backup_and_growth():
         same(restored.primary([survivor]).sql("SELECT count(*) FROM t"), [(rows + 1,)])
 
 
+@pytest.mark.waits
 def test_users_and_tls(start_cluster):
     """the first user ends access without a password, and TLS can be required"""
     cluster = start_cluster(1, starts=False)
@@ -346,6 +350,7 @@ def check_connection_limit(node, user, limit):
             connection.close()
 
 
+@pytest.mark.waits
 def test_bad_installations(start_cluster):
     """a missing, old or different PostgreSQL, and a missing extension, get clear messages"""
     cluster = start_cluster(3, starts=False)
@@ -387,6 +392,7 @@ def test_bad_installations(start_cluster):
     same(cluster.await_equal("SELECT a FROM t"), [(1,)])
 
 
+@pytest.mark.waits
 def test_full_disk(start_cluster):
     """with too little disk space, transactions are read-only and say why"""
     cluster = start_cluster(1)

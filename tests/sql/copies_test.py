@@ -103,6 +103,7 @@ def check_point_in_time(node, backup, archive):
         same(restored.primary().sql("SELECT count(*) FROM written"), [(rows,)])
 
 
+@pytest.mark.waits
 def test_failing_archive(start_cluster):
     """a node that can't write its archive says so, and keeps the WAL until it can"""
     cluster = start_cluster(1, starts=False)

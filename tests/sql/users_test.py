@@ -29,6 +29,7 @@ def has_ended(connection):
     return connection.closed
 
 
+@pytest.mark.waits
 def test_no_way_up(start_cluster):
     """users stay in their databases and with their rights, and an operator controls them"""
     cluster = start_cluster(1, {"sql.max_connections": 10, "sql.settings": "log_statement = ddl; tcp_keepalives_idle = 17"})
