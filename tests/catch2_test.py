@@ -1,4 +1,4 @@
-"""The C++ tests of unit/, sim/ and cluster/. Each function stands for one program; the Makefile says what is in it."""
+"""The C++ tests of unit/, sim/ and cluster/. Each name stands for one program; the Makefile says what is in it."""
 
 import catch2
 
@@ -6,35 +6,13 @@ BATCH_SIZES = {"core": 30, "unit": 30, "portable": 30, "sim": 1, "crash": 1, "cl
 
 
 def pytest_generate_tests(metafunc):
-    name = metafunc.function.__name__.removeprefix("test_")
+    name = metafunc.definition.name.removeprefix("test_")
     catch2.parametrize(metafunc, f"{name}_tests", BATCH_SIZES[name])
 
 
-def test_core(case, request):
+def run_case(case, request):
     batch, name = case
     batch.check(name, request.session)
 
 
-def test_unit(case, request):
-    batch, name = case
-    batch.check(name, request.session)
-
-
-def test_portable(case, request):
-    batch, name = case
-    batch.check(name, request.session)
-
-
-def test_sim(case, request):
-    batch, name = case
-    batch.check(name, request.session)
-
-
-def test_crash(case, request):
-    batch, name = case
-    batch.check(name, request.session)
-
-
-def test_cluster(case, request):
-    batch, name = case
-    batch.check(name, request.session)
+test_core = test_unit = test_portable = test_sim = test_crash = test_cluster = run_case

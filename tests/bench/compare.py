@@ -36,7 +36,6 @@ LOADS = [
     ("get", 50, 16),
 ]
 SETTLE_S = 2  # after a start or a load, until a cluster is at rest
-OTHER_WORK_CORES = 0.5  # more than this by other programs is reported
 
 
 def arguments(parser):
@@ -138,24 +137,6 @@ def installed(names):
 # ---- Saying it -----------------------------------------------------------------------------------
 
 
-def warnings(rounds):
-    """What a reader has to know before believing the figures."""
-    lines, others = [], []
-    for where, load in all_loads(rounds):
-        others.append(load["other_cores"])
-        if load["errors"]:
-            lines.append(f"{where}: {load['errors']} wrong answers; the first: {load['first_error']}")
-        if load["generator_is_bottleneck"]:
-            lines.append(f"{where}: the generator is the limit ({load['driver_share']:.2f} of its core)")
-    disturbed = [cores for cores in others if cores > OTHER_WORK_CORES]
-    if disturbed:
-        lines.append(
-            f"other programs disturbed the measurement: they used more than {OTHER_WORK_CORES} cores in "
-            f"{len(disturbed)} of {len(others)} measurements, up to {max(disturbed):.1f}"
-        )
-    return lines
-
-
 def all_loads(rounds):
     """Where each measurement was made, and its figures."""
     for number, one in enumerate(rounds, 1):
@@ -170,7 +151,7 @@ def conclude(results):
     titles = {name: peer["title"] for name, peer in results["peers"].items()}
     names = [report.load_name(*load) for load in LOADS]
     results["goals"] = report.judged(rounds)
-    results["warnings"] = warnings(rounds)
+    results["warnings"] = report.warnings(all_loads(rounds))
     (OUTPUT / "results.json").write_text(json.dumps(results, indent=1) + "\n")
     host, settings = results["machine"], results["settings"]
     caption = (

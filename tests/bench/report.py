@@ -8,9 +8,29 @@ import math
 import statistics
 from dataclasses import dataclass
 
+OTHER_WORK_CORES = 0.5  # more than this by other programs is reported
+
 
 def load_name(operation, clients, pipeline):
     return f"{operation} c={clients}" + (f" P={pipeline}" if pipeline > 1 else "")
+
+
+def warnings(loads):
+    """What a reader has to know before believing the figures. `loads`: pairs of a place and its figures."""
+    lines, others = [], []
+    for where, load in loads:
+        others.append(load["other_cores"])
+        if load["errors"]:
+            lines.append(f"{where}: {load['errors']} wrong answers; the first: {load['first_error']}")
+        if load["generator_is_bottleneck"]:
+            lines.append(f"{where}: the generator is the limit ({load['driver_share']:.2f} of its core)")
+    disturbed = [cores for cores in others if cores > OTHER_WORK_CORES]
+    if disturbed:
+        lines.append(
+            f"other programs disturbed the measurement: they used more than {OTHER_WORK_CORES} cores in "
+            f"{len(disturbed)} of {len(others)} measurements, up to {max(disturbed):.1f}"
+        )
+    return lines
 
 
 # ---- Goals ---------------------------------------------------------------------------------------

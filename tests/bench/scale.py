@@ -34,7 +34,6 @@ OPERATIONS = {"set": "SET", "get": "GET"}
 IDLE_CLIENTS = 10000
 AT_REST_CORES = 0.03  # all clusters together use less
 REST_TIMEOUT_S = 60
-OTHER_WORK_CORES = 0.5  # more than this by other programs is reported
 
 
 @dataclass
@@ -409,24 +408,6 @@ def all_loads(rounds):
                 yield f"round {number}, {title} {name}", figures
 
 
-def warnings(rounds):
-    """What a reader has to know before believing the figures."""
-    lines, others = [], []
-    for where, figures in all_loads(rounds):
-        others.append(figures["other_cores"])
-        if figures["errors"]:
-            lines.append(f"{where}: {figures['errors']} wrong answers; the first: {figures['first_error']}")
-        if figures["generator_is_bottleneck"]:
-            lines.append(f"{where}: the generator is the limit ({figures['driver_share']:.2f} of its core)")
-    disturbed = [cores for cores in others if cores > OTHER_WORK_CORES]
-    if disturbed:
-        lines.append(
-            f"other programs disturbed the measurement: they used more than {OTHER_WORK_CORES} cores in "
-            f"{len(disturbed)} of {len(others)} measurements, up to {max(disturbed):.1f}"
-        )
-    return lines
-
-
 def plot(rounds, caption):
     panels = [
         report.Panel(rounds, OPERATIONS, PLOTTED[axis], "per_second", f"operations a second by {title}")
@@ -438,7 +419,7 @@ def plot(rounds, caption):
 def conclude(results):
     rounds, host = results["rounds"], results["machine"]
     results["goals"] = report.judged(rounds, goals())
-    results["warnings"] = warnings(rounds)
+    results["warnings"] = report.warnings(all_loads(rounds))
     (OUTPUT / "scale.json").write_text(json.dumps(results, indent=1) + "\n")
     caption = (
         f"{host['cores']} cores shared by nodes and load; rounds: {len(rounds)} of "
