@@ -17,14 +17,19 @@ from nodes import SESHAT
 ROOT = Path(__file__).resolve().parents[2]
 BUILD = ROOT / os.environ.get("SESHAT_BUILD", "build/release")
 QUICK = {"core_tests": "~[long]~[waits]~[.]", "crash_tests": "[quick]"}  # what `make test` runs
+TIMEOUT_S = 3600 if "san" in BUILD.name or "EMULATOR" in os.environ else 600  # then a program hangs
 ENDED = re.compile(r"\n==> (passed|failed|skipped): (.*)\n")  # see main.cpp
 
 
 def run(program, *arguments):
     """Returns the exit code and the output. A pipe would stay open as long as a child of the program lives."""
     with tempfile.TemporaryFile("w+", errors="replace") as output:
-        code = subprocess.call([*shlex.split(os.environ.get("EMULATOR", "")), BUILD / program, *arguments], cwd=ROOT, stdout=output,
-                               stderr=output, env={**os.environ, "SESHAT_BIN": SESHAT, "SESHAT_SHIMS": str(BUILD)})  # fmt: skip
+        try:
+            code = subprocess.call([*shlex.split(os.environ.get("EMULATOR", "")), BUILD / program, *arguments], cwd=ROOT, stdout=output,
+                                   stderr=output, env={**os.environ, "SESHAT_BIN": SESHAT, "SESHAT_SHIMS": str(BUILD)},
+                                   timeout=TIMEOUT_S)  # fmt: skip
+        except subprocess.TimeoutExpired:
+            code = f"a timeout of {TIMEOUT_S} s"
         output.seek(0)
         return code, output.read()
 
