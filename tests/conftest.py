@@ -1,8 +1,6 @@
 """The options, fixtures and rules that all tests share (README.md)."""
 
 import contextlib
-import os
-import re
 import signal
 import tempfile
 from pathlib import Path
@@ -10,6 +8,7 @@ from pathlib import Path
 import cores
 import nodes
 import pytest
+import skips
 
 OPTIONS = {
     "catch": (str, "unit, cluster: a test specification of Catch2, such as [raft]"),
@@ -67,11 +66,8 @@ def pytest_runtest_makereport():
     report = (yield).get_result()
     if report.failed:
         report.sections += nodes.ends_of_logs()
-    if report.skipped and os.environ.get("CI"):
-        reason = report.longrepr[2].removeprefix("Skipped: ")
-        allowed = re.findall(r"^[^#\n].*", Path(__file__).with_name("skips.txt").read_text(), re.MULTILINE)
-        if not all(any(text in line for text in allowed) for line in reason.splitlines() or [""]):
-            report.outcome, report.longrepr = "failed", f"it was skipped for a reason that tests/skips.txt lacks: {reason}"
+    if report.skipped and (refusal := skips.refusal(report.longrepr[2].removeprefix("Skipped: "))):
+        report.outcome, report.longrepr = "failed", refusal
 
 
 @pytest.fixture

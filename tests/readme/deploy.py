@@ -98,7 +98,7 @@ def install_program(reader, network):
     if shutil.which("systemd-sysusers", path=PATH):
         reader.type("sudo systemd-sysusers", on=machine)
     else:
-        reader.skip("sudo systemd-sysusers", "it is not installed")
+        reader.skip("sudo systemd-sysusers", "systemd-sysusers is not installed")
         reader.run("useradd --system --user-group seshat", on=machine)
     for start in ("sudo install", "sudo sed", "sudo systemctl daemon-reload"):
         reader.type(start, on=machine)

@@ -27,6 +27,7 @@ import time
 from pathlib import Path
 
 import pytest
+import skips
 
 from . import deploy, recovery, shards, sql, tour
 from .pages import Skipped, Wrong
@@ -55,6 +56,8 @@ class Report:
 
     def skips(self, why):
         print(f"left out: {why}", flush=True)
+        if refusal := skips.refusal(" ".join(why.split())):
+            self.fails(refusal)
 
 
 # ---- One page, in its namespaces ------------------------------------------------------------------------
