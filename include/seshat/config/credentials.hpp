@@ -170,7 +170,7 @@ class Loader {
     peers.server_name = tls.server_name;
   }
 
-  // One secret per line. Only the first line has to be valid, because earlier releases ignored the
+  // One secret per line. Only the first line has to be valid, because 1.0 ignores invalid
   // others.
   void load_secret() {
     std::vector<std::string>& secrets = credentials_.peers.secrets;

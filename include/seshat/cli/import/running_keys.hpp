@@ -174,7 +174,7 @@ class RunningKeys final : public backup::Source {
   }
 
   // READONLY lets a follower answer. Without SESHAT.FORWARD, SCAN would find only the shards that
-  // the node leads; older releases refuse it.
+  // the node leads.
   [[nodiscard]] Result<void> begin_server() {
     if (server().is_seshat()) {
       for (const char* command : {"READONLY", "SESHAT.FORWARD"}) (void)ask({command});
