@@ -57,8 +57,8 @@ CCACHE       ?= $(shell command -v ccache || true)
 HEADERS       := $(sort $(wildcard include/seshat/*.hpp include/seshat/*/*.hpp include/seshat/*/*/*.hpp))
 # The headers that promise it. scripts/check-layers reads the same promise.
 COPYABLE      := $(shell grep -lE 'Copy: +this file alone; it needs only the standard library' $(HEADERS))
-# Those that take longest come first, so that all processors finish at the same time.
-UNITS         := $(patsubst %,src/units/%.cpp,server node commands sql network storage)
+# In this order, two processors finish at about the same time.
+UNITS         := $(patsubst %,src/units/%.cpp,server node sql network commands storage)
 DAEMON_SRCS   := $(UNITS) src/main.cpp
 LIBRARY_SRCS  := $(sort $(wildcard src/library/*.cpp))
 UNIT_SRCS     := $(sort $(wildcard tests/unit/*_test.cpp tests/unit/*/*_test.cpp \
@@ -204,7 +204,7 @@ install_libraries = { [ -n "$(NANOPB)" ] && $(PKG_CONFIG) --exists $(REQUIRED); 
 .PHONY: default all deps run cluster
 default:
 	@[ -e $(DAEMON) ] || $(install_libraries)
-	@$(call first_build,$(DAEMON),Seshat,3 to 4 minutes)
+	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
 	@$(MAKE) all
 
 all: $(DAEMON) ## build ./seshat; plain `make` first installs the libraries if they are missing
@@ -219,13 +219,13 @@ WITH_SQL         = $(filter-out 0 no,$(SQL))
 
 run: ## install missing packages, build, and start one node on port 6379
 	@scripts/deps.sh --run $(if $(WITH_SQL),--with-sql)
-	@$(call first_build,$(DAEMON),Seshat,3 to 4 minutes)
+	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
 	@$(MAKE) all
 	@exec ./seshat $(FOR_APPLICATIONS) $(if $(WITH_SQL),--sql.enabled true) $(ARGS)
 
 cluster: ## the same with NODES=3 nodes and SHARDS=1 shards; Ctrl-C stops them all
 	@scripts/deps.sh --run $(if $(WITH_SQL),--with-sql)
-	@$(call first_build,$(DAEMON),Seshat,3 to 4 minutes)
+	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
 	@$(MAKE) all
 	@exec scripts/cluster --nodes $(NODES) --shards $(SHARDS) $(FOR_APPLICATIONS) $(if $(WITH_SQL),--sql) $(ARGS)
 
