@@ -210,8 +210,7 @@ default:
 all: $(DAEMON) ## build ./seshat; plain `make` first installs the libraries if they are missing
 	@[ $(DAEMON) -ef seshat ] || ln -f $(DAEMON) seshat
 
-# Install missing packages (Debian, Ubuntu); elsewhere, print their names.
-deps:
+deps: ## install the packages for all checks; outside Debian and Ubuntu, print their names
 	@scripts/deps.sh
 
 FOR_APPLICATIONS = $(if $(filter-out 0 no,$(APPLICATIONS)),--applications)
@@ -373,7 +372,7 @@ $(B)/portable_tests: $(MAIN_O) $(PORTABLE_O) $(B)/link-flags
 	$(link) $(CATCH_LIBS) $(LINK_LIBS)
 $(B)/sim_tests: $(MAIN_O) $(call objects,$(SIM_UNITY)) $(UNITS_O) $(B)/link-flags
 	$(link) $(CATCH_LIBS) $(LINK_LIBS)
-# One program for random, replayed and shrunk runs; the fixed seeds of `make test` are tests/sim/*.cpp.
+# One program for random, replayed and shrunk runs; the fixed seeds of `make unit-test` are tests/sim/*.cpp.
 $(B)/sim: $(call objects,$(SIM_DRIVER)) $(UNITS_O) $(B)/link-flags
 	$(link) $(LINK_LIBS)
 $(B)/sim_sql: $(call objects,$(SQL_DRIVER)) $(COMMANDS_O) $(B)/link-flags
@@ -397,7 +396,8 @@ $(B)/one/%_test: $(MAIN_O) $(B)/tests/unit/%_test.o $(UNITS_O) $(B)/link-flags
 include tests/targets.mk scripts/lint.mk
 
 # For editors and other clang tools. It lists the test files themselves, not the units that include them.
-EDITED_SRCS := $(filter-out $(GEN)/%,$(CXX_SRCS)) $(UNIT_SRCS) $(FUZZ_SRCS) $(SIM_SRCS) $(CLUSTER_SRCS)
+EDITED_SRCS := $(filter-out $(GEN)/%,$(CXX_SRCS)) $(UNIT_SRCS) $(FUZZ_SRCS) $(SIM_SRCS) $(CLUSTER_SRCS) \
+                 $(wildcard docs/examples/*.cpp docs/learn/lab/*.cpp tests/compat/*.cpp)
 compile_commands.json: $(GEN_HDRS) FORCE
 	@{ sep='['; for f in $(EDITED_SRCS); do \
 	  printf '%s\n{"directory": "%s", "file": "%s", "command": "%s"}' "$$sep" '$(CURDIR)' $$f \

@@ -177,6 +177,7 @@ Package names (not tested):
   Homebrew  make pkgconf asio rocksdb zstd grpc protobuf openssl libmicrohttpd tomlplusplus catch2 nanopb;
             tests: redis hiredis llvm prometheus
             (build with `gmake CPPFLAGS=-I$(brew --prefix)/include LDFLAGS=-L$(brew --prefix)/lib`)
+The tests also need cmake, and pytest, pytest-xdist and psycopg2 for Python.
 Lua scripts (EVAL) also need the source of Lua 5.1.5: see "Systems" in README.md.
 END
 }

@@ -67,8 +67,8 @@ upgrade-test: $(DAEMON) $(CLUSTER_BIN) $(SESHAT_LAST_RELEASE)
 
 # SESHAT_BIN=FILE measures a daemon that was built elsewhere.
 .PHONY: bench
-bench: ## compare the speed with Redis and etcd; QUICK=1 for a short run; ARGS=--help lists the others
-	@scripts/deps.sh --build-only
+bench: ## compare the speed with Redis and etcd; QUICK=1 for a short run; `scripts/bench --help` lists others
+	@scripts/deps.sh $(if $(filter sql,$(NAME)),--check,--run)
 	@$(MAKE) $(if $(SESHAT_BIN),,all) $(B)/bench_load
 	@QUICK=$(QUICK) BENCH_LOAD=$(CURDIR)/$(B)/bench_load $(PYTHON) -B scripts/bench $(if $(filter command%,$(origin NAME)),$(NAME)) $(ARGS)
 
@@ -79,15 +79,17 @@ budget: $(BUDGET_BIN) all
 # `make x-test` runs the tests of the folder x that are in `make check`, and with LONG=1 the others.
 SHORT_SUITES := aging clients fuzz install learn monitoring page readme redis shards sql
 LONG_SUITES  := apps backup slow
+IS_LONG       = $(filter-out 0 no,$(LONG))
 SUITE_TESTS  := $(SHORT_SUITES:%=%-test) $(LONG_SUITES:%=%-test)
 .PHONY: $(SUITE_TESTS) app-packages
 backup-test slow-test: LONG := 1
 apps-test: MARKS := -m long
 $(SUITE_TESTS): %-test: $(if $(SESHAT_BIN),,all)
-	@$(call $(if $(LONG),long_tests,short_tests),tests/$* $(MARKS))
+	$(if $(TEST),$(error TEST selects tests in C++; here, use ARGS='-k NAME'))
+	@$(call $(if $(IS_LONG),long_tests,short_tests),tests/$* $(MARKS))
 
 page-test: $(RAFT_PAGE).html
-apps-test $(if $(LONG),shards-test): app-packages
+apps-test $(if $(IS_LONG),shards-test): app-packages
 app-packages:
 	@scripts/deps.sh --with-apps
 
@@ -149,7 +151,7 @@ fuzz-binary: $(B)/fuzz
 asan:
 	@$(MAKE) VARIANT=asan unit-test
 
-# The long tests of Raft and commands have only one thread.
+# The tests of Raft and commands with the tag [long] have only one thread.
 WITH_THREADS := ~[long]~[.],[store]~[.],[crash]~[.]
 tsan:
 	@$(MAKE) VARIANT=tsan planted-races unit-test TEST='$(or $(TEST),$(WITH_THREADS))'
@@ -189,7 +191,7 @@ check-units:
 
 .PHONY: check-rest
 check: CHECK_STAGES := test $(CHECK_STAGES)
-check: ## everything that CI runs: build, lint and all tests
+check: ## everything that CI runs: a short lint, and the short tests
 check-rest:
 check check-rest:
 	@scripts/deps.sh

@@ -37,13 +37,15 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [asan, tsan, sim-mutants, sim-sql, fuzz]
+        target: [asan, tsan, sim, sim-mutants, sim-sql, fuzz, upgrade-test]
     container:
       image: debian:12
       options: --privileged --init  # for loop devices, namespaces and control groups
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make
       - uses: actions/checkout@v4
+        with: {fetch-depth: 0}  # upgrade-test builds the last release
+      - run: git config --global --add safe.directory "$PWD"
       - run: make deps
       - run: make ${{ matrix.target }}
 
