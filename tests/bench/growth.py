@@ -1,7 +1,7 @@
 """Measures whether writes grow with shards and nodes. Each node gets the same small share of a core, as if it had a
 slow machine of its own.
 
-  scripts/bench growth                        3, 6 and 9 nodes, 3 alternating rounds; about 4 minutes
+  scripts/bench growth                        3, 6 and 9 nodes, 3 alternating rounds; a few minutes
   scripts/bench growth --layouts 3x1,3x12     NODESxSHARDS; each shard has three replicas
 
 The clients write to all shards. Needs redis-benchmark, root, and the cpu controller of Linux's control groups. Writes

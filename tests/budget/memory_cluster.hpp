@@ -162,7 +162,7 @@ inline WriteMark Member::propose(GroupId, Operation operation, Waiter& waiter) {
   return {replica_.propose(codec::encode(operation), waiter)};
 }
 
-// As store_log.hpp: one batch a write.
+// As store/log.hpp: one batch a write.
 inline void Member::append(GroupId, raft::Write write) {
   log_batch_.clear();
   for (const raft::Entry& entry : write.entries) codec::encode(entry, log_batch_);

@@ -148,7 +148,7 @@ TEST_CASE(
 }
 
 // The node must stop and report the reason. It notices a full disk only when its log needs more space,
-// and it reserves 256 KB in advance (wal_room.hpp). So write large values.
+// and it reserves 256 KB in advance (store/wal.hpp). So write large values.
 void check_ended(Cluster& cluster, int node) {
   ClusterClient client = cluster.cluster_client();
   const Arguments large = {"SET", "large", std::string(60'000, 'x')};
@@ -495,7 +495,7 @@ TEST_CASE("chaos, a damaged write-ahead log or table: the node does not start, a
   chaos.cluster.kill(node);
   const fs::path wal = files(chaos, node, ".log").back();
   const std::size_t middle =
-      read_text(wal).find_last_not_of('\0') / 2;  // zeros follow (wal_room.hpp)
+      read_text(wal).find_last_not_of('\0') / 2;  // zeros follow (store/wal.hpp)
   flip(wal, middle);
   check_refuses_to_start(chaos, node, "synced data is missing or damaged");
   undisturbed.check("a follower's WAL is damaged");

@@ -129,13 +129,13 @@ void check_values(Cluster& cluster, BulkLoad& load, int node) {
 }
 
 // The size of the tables and of RocksDB's log. With the small sizes, that log has its own bound:
-// three quarters of a write buffer (store_options.hpp).
+// three quarters of a write buffer (store/options.hpp).
 void check_disk(Cluster& cluster, int node, std::uint64_t live_bytes) {
   const std::uint64_t window_bytes =
       sized<std::uint64_t>(1'000'000, 100'000'000);  // raft.snapshot_interval_bytes
   constexpr std::uint64_t kWriteBufferBytes = 64 << 20;
   // Each flush writes a table with all keys, because all of them have changed. RocksDB merges 16
-  // such tables with the older data (store_options.hpp), and writes one more copy while doing so.
+  // such tables with the older data (store/options.hpp), and writes one more copy while doing so.
   constexpr std::uint64_t kCopies = 18;
   const std::uint64_t bound_bytes = kCopies * live_bytes + window_bytes;
   const std::filesystem::path rocksdb = cluster.data_dir(node) / "rocksdb";

@@ -191,7 +191,7 @@ std::optional<State> state_after(const State& state, const HistoryOperation& ope
       return State{next};
     }
     default:
-      return std::nullopt;  // of linearizability_family_test.cpp
+      return std::nullopt;  // of family_test.cpp
   }
 }
 

@@ -1,5 +1,5 @@
 // What the Raft paper leaves open: the disk, leases, hand-over, flow control, a bad network. The
-// paper's own claims are in raft_paper_test.cpp.
+// paper's own claims are in raft/paper_test.cpp.
 #include "support/catch.hpp"
 #include "unit/raft/harness.hpp"
 #include "unit/raft/random_group.hpp"

@@ -1,4 +1,4 @@
-// thread_priority.hpp: who yields yields alone.
+// base/thread.hpp: who yields yields alone.
 #include "seshat/base/thread.hpp"
 
 #include <algorithm>

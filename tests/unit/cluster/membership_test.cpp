@@ -644,7 +644,7 @@ TEST_CASE("the address of a peer is recorded anew from what it says, unless it s
   Membership leader = node(1);
   leader.set_record(with_states({{1, MemberState::kActive}, {2, MemberState::kActive}}));
   Hello silent = joiner(2);
-  silent.addr.clear();  // as version 0.1
+  silent.addr.clear();
   leader.note_peer(silent);
   auto record = leader.proposal("fresh", 1);
   if (record) CHECK(record->members.at(NodeId{2}).addr == "node-2:7379");

@@ -1,4 +1,4 @@
-// Random inputs and random faults for a Cluster of raft_harness.hpp; a seed replays a run exactly.
+// Random inputs and random faults for a Cluster of harness.hpp; a seed replays a run exactly.
 #ifndef SESHAT_TESTS_UNIT_RAFT_RANDOM_GROUP_HPP
 #define SESHAT_TESTS_UNIT_RAFT_RANDOM_GROUP_HPP
 

@@ -1,4 +1,4 @@
-// Where a replay of RocksDB's log ends. What a damaged log means for a store: store_crash_test.cpp.
+// Where a replay of RocksDB's log ends. What a damaged log means for a store: crash_test.cpp.
 #include "seshat/store/wal.hpp"
 
 #include <rocksdb/write_batch.h>
