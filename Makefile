@@ -407,8 +407,9 @@ compile_commands.json: $(GEN_HDRS) FORCE
 
 VERSION = $(shell awk '/define SESHAT_VERSION_(MAJOR|MINOR|PATCH)/ { v = v s $$3; s = "." } END { print v }' include/seshat/version.hpp)
 INSTALL = DESTDIR='$(DESTDIR)' PREFIX='$(PREFIX)' VERSION=$(VERSION) OWN_LUA=$(OWN_LUA) scripts/install
-REQUIRES = $(PACKAGES) $(if $(filter yes,$(TLS)),openssl) $(if $(filter yes,$(HTTP)),libmicrohttpd gnutls) \
-             $(if $(filter yes,$(LUA)),$(if $(OWN_LUA),,lua5.1-c++))
+REQUIRES = $(PACKAGES) $(if $(filter yes,$(TLS)),openssl) $(if $(filter yes,$(HTTP)),libmicrohttpd gnutls)
+# Lua's own .pc file names its shared library.
+system_lua = $(if $(filter yes,$(LUA)),$(if $(OWN_LUA),,$(1)))
 
 # The library shares the daemon's units.
 LIBRARY_O := $(call objects,$(LIBRARY_SRCS)) $(UNITS_O)
@@ -422,7 +423,8 @@ $(B)/unit_tests $(B)/one/database_test $(B)/cluster_tests: $(LIBRARY_O)
 
 .PHONY: install install-program deb release uninstall export single-header clean help
 install: install-program $(B)/libseshat.a ## install program, library and headers; PREFIX=/usr/local DESTDIR=
-	@$(INSTALL) library $(B) '$(REQUIRES)' '$(NANOPB_CFLAGS) $(DEFINES)' '$(NANOPB_LIBS)'
+	@$(INSTALL) library $(B) '$(REQUIRES)' '$(NANOPB_CFLAGS) $(DEFINES) $(call system_lua,$(LUA_CFLAGS))' \
+	  '$(NANOPB_LIBS) $(call system_lua,-L$(dir $(LUA_LIBS)) -l:$(notdir $(LUA_LIBS)))'
 
 # Install only what a machine needs to run nodes.
 install-program: $(DAEMON)

@@ -140,8 +140,10 @@ inline Lookup refuse(resp::Writer& reply, std::string_view text) {
 inline constexpr std::int64_t kUrgentSteps = 500'000;  // of a read on the event loop: about 2 ms
 inline constexpr std::int64_t kStepsOfRead = 250'000'000;  // on a thread for which no write waits
 
-inline script::Interpreter& interpreter() {
+// Returns the interpreter of this thread, with the rules of this version.
+inline script::Interpreter& interpreter(ClusterVersion version = ClusterVersion::kNewest) {
   thread_local script::Interpreter lua;
+  lua.set_version(version);
   return lua;
 }
 
@@ -348,9 +350,6 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
   [[nodiscard]] std::optional<bool> may_call(Args args) const override {
     return is_permitted(known_, args, user_);
   }
-  [[nodiscard]] bool counts_patterns() const override {
-    return to_apply_.keys.cluster_version() >= ClusterVersion::k1_1;
-  }
 
  private:
   [[nodiscard]] std::uint32_t database() const override { return to_apply_.keys.database(); }
@@ -400,7 +399,8 @@ inline bool run_script(const CommandToApply& to_apply, const script::Script& scr
   if (to_apply.max_script_memory_bytes != 0) limits.memory_bytes = to_apply.max_script_memory_bytes;
   limits.seed = static_cast<std::uint32_t>(keys.next_random());
   resp::Writer reply(to_apply.reply, resp::Protocol::kResp3);
-  const script::Stop stopped = interpreter().run(script, limits, of_entry, reply);
+  const script::Stop stopped =
+      interpreter(keys.cluster_version()).run(script, limits, of_entry, reply);
   if (stopped != script::Stop::kNone) keys.exceed_budget();
   count_compilation(keys, script);
   return interpreter().compilation().succeeded;

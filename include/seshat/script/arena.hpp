@@ -54,6 +54,8 @@ class Arena {
   // False: the system has refused the addresses, and nothing else may be called.
   [[nodiscard]] bool is_open() const { return base_ != nullptr; }
 
+  // Frees all blocks.
+  void clear();
   // As the allocator of Lua: `old_size` is what the block was asked for. Returns null if there is
   // no room, which never happens if a block shrinks.
   [[nodiscard]] void* resize(void* block, std::size_t old_size, std::size_t size);
@@ -292,7 +294,10 @@ inline Arena::Arena() {
     base_ = reserve.blocks.back();
     reserve.blocks.pop_back();
   }
-  if (base_ == nullptr) return;
+  if (is_open()) clear();
+}
+
+inline void Arena::clear() {
   head() = Head{};
   head().end = static_cast<Offset>((sizeof(Head) + kPage - 1) / kPage * kPage);
 }

@@ -20,11 +20,12 @@
 // that, so it can't see what an earlier call has changed.
 //
 // Threads: one owner. Different interpreters may run at the same time.
-// Needs:   liblua5.1-c++, if SESHAT_WITH_LUA is defined; see script.hpp.
+// Needs:   liblua5.1-c++.a, if SESHAT_WITH_LUA is defined; see script.hpp.
 #ifndef SESHAT_SCRIPT_INTERPRETER_HPP
 #define SESHAT_SCRIPT_INTERPRETER_HPP
 
 #include <algorithm>
+#include <array>
 #include <cstddef>
 #include <cstdint>
 #include <lua.hpp>
@@ -51,6 +52,7 @@
 #include "seshat/script/reply.hpp"
 #include "seshat/script/runtime.hpp"
 #include "seshat/script/string_library.hpp"
+#include "seshat/script/string_table.hpp"
 #include "seshat/script/struct_library.hpp"
 #include "seshat/script/table_library.hpp"
 #include "seshat/script/vm_costs.hpp"
@@ -83,6 +85,9 @@ class Interpreter {
 
   // Why it can't run scripts; empty: it can. If there is a problem, nothing else may be called.
   [[nodiscard]] std::string_view problem() const { return problem_; }
+
+  // All later calls follow the rules of this version. The default is the newest.
+  void set_version(ClusterVersion version) { runtime_.version = version; }
 
   // Appends the reply of a script, which may be an error. If the script was stopped, nothing is
   // appended.
@@ -117,7 +122,9 @@ class Interpreter {
                                     resp::Writer& reply);
 
   // Whether run() needs no body for this script, which was run before.
-  [[nodiscard]] bool has_compiled(std::string_view sha1) const { return compiled_.contains(sha1); }
+  [[nodiscard]] bool has_compiled(std::string_view sha1) const {
+    return compiled_.contains(id_of({sha1, {}}));
+  }
 
   // Remembers which scripts and functions write, so that callers do not try to run them as reads.
   // This is forgotten when the compiled script is evicted.
@@ -140,13 +147,16 @@ class Interpreter {
   };
 
   // A script and a library may have the same body.
-  [[nodiscard]] static std::string id_of(const Script& script) {
-    return (script.function ? "library " : "") + std::string(script.sha1);
+  [[nodiscard]] std::string id_of(const Script& script) const {
+    return std::string{static_cast<char>(runtime_.version), script.function ? 'l' : 's'}.append(
+        script.sha1);
   }
   // How many of the `given` steps were used.
   [[nodiscard]] std::uint64_t steps_of(std::int64_t given) const {
     return static_cast<std::uint64_t>(given - std::max<std::int64_t>(runtime_.steps_left(), 0));
   }
+  // Makes an interpreter of the current version, and returns its memory.
+  [[nodiscard]] Arena::Image open();
   void collect();
   // Leaves the function of a script, or those of a library, in the registry. Null: an error was
   // appended. The result is valid until the next call.
@@ -172,7 +182,8 @@ class Interpreter {
   Runtime runtime_;
   lua_State* lua_ = nullptr;
   std::string_view problem_;
-  Arena::Image empty_;  // no script was compiled yet
+  // By version: the memory before a script is compiled. lua_ has the same address in all.
+  std::array<Arena::Image, static_cast<std::size_t>(ClusterVersion::kNewest) + 1> empty_;
   std::map<std::string, Compiled, std::less<>> compiled_;
   std::size_t compiled_bytes_ = 0;
   std::size_t max_compiled_bytes_ = 2 * kMaxImageBytes;  // follows the limit of the last run
@@ -256,6 +267,19 @@ inline void push_function(lua_State* lua, std::string_view name) {
   lua_remove(lua, -2);
 }
 
+// As in Redis, `os` has only clock(). It counts steps, so that all nodes get the same result.
+inline void open_os_library(lua_State* lua) {
+  const auto clock = [](lua_State* thread) {
+    constexpr double kStepsPerSecond = 250e6;
+    lua_pushnumber(thread,
+                   static_cast<double>(Runtime::of(thread).spent_steps()) / kStepsPerSecond);
+    return 1;
+  };
+  lua_newtable(lua);
+  add_functions(lua, {{"clock", clock}});
+  lua_setglobal(lua, "os");
+}
+
 inline int open_libraries(lua_State* lua) {
   open_base_library(lua);
   open_string_library(lua);
@@ -266,6 +290,7 @@ inline int open_libraries(lua_State* lua) {
   open_json_library(lua);
   open_msgpack_library(lua);
   open_redis_library(lua);
+  if (Runtime::of(lua).version >= ClusterVersion::k1_1) open_os_library(lua);
   disable_weak_tables(lua);
   lua_pushvalue(lua, LUA_GLOBALSINDEX);
   lua_newtable(lua);
@@ -340,16 +365,26 @@ inline Interpreter::Interpreter() {
     return;
   }
   runtime_.hook = &count_instructions;
+  for (std::size_t version = 0; version < empty_.size(); ++version) {
+    set_version(static_cast<ClusterVersion>(version));
+    empty_[version] = open();
+  }
+  if (problem_.empty() && !string_table::is_linked(lua_))
+    problem_ = "this program must link the static library of Lua, after Seshat";
+}
+
+inline Arena::Image Interpreter::open() {
+  runtime_.arena.clear();
   lua_ = lua_newstate(&Runtime::allocate, &runtime_);
   const bool is_open =
       lua_ != nullptr && lua_cpcall(lua_, &interpreter_detail::open_libraries, nullptr) == 0;
   if (!is_open || !knows_this_lua(lua_)) {
     problem_ = "this program was built with an unknown version of Lua; it needs 5.1.5";
-    return;
+    return {};
   }
   collect();
   if (!runtime_.arena.begin_scripts()) problem_ = "the interpreter needs too much memory";
-  empty_ = runtime_.arena.save();
+  return runtime_.arena.save();
 }
 
 // The next collection begins when ten times as much memory is in use, which few scripts reach.
@@ -374,7 +409,7 @@ inline const Interpreter::Library* Interpreter::prepare(const Script& script, bo
     return &known->second.library;
   }
   library_ = {};
-  runtime_.arena.restore(empty_);
+  runtime_.arena.restore(empty_[static_cast<std::size_t>(runtime_.version)]);
   runtime_.arena.set_limit(kBytesToCompile);
   bool succeeded = compile_body(script, is_urgent ? kUrgentStepsToCompile : kStepsToCompile, reply);
   library_.has_large_text = runtime_.has_large_text();

@@ -31,8 +31,7 @@ class Matcher {
   // callers remove it and try only one position.
   Matcher(lua_State* lua, std::string_view subject, std::string_view pattern)
       : lua_(lua), subject_(subject), pattern_(pattern.substr(0, pattern.find('\0'))) {
-    const Commands* const commands = Runtime::of(lua).commands;
-    if (commands != nullptr && commands->counts_patterns())
+    if (Runtime::of(lua).version >= ClusterVersion::k1_1)
       charge(lua, pattern_.size() / kBytesPerStep);
   }
 

@@ -37,6 +37,7 @@
 #include <string_view>
 #include <vector>
 
+#include "seshat/format/cluster_version.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/script/arena.hpp"
 #include "seshat/script/library_function.hpp"
@@ -72,8 +73,6 @@ class Commands {
       std::span<const std::string_view> /*args*/) const {
     return 0;
   }
-  // Returns whether the length of a pattern counts as steps. In log entries of 1.0, it does not.
-  [[nodiscard]] virtual bool counts_patterns() const { return true; }
   // redis.acl_check_cmd(): whether the user may run this command; nullopt: there is no such command.
   [[nodiscard]] virtual std::optional<bool> may_call(
       std::span<const std::string_view> /*args*/) const {
@@ -158,6 +157,7 @@ class Runtime {
     random.seed(seed);
     sampler_.seed(seed * kOther + kOther);
     steps_left_ = steps;
+    spent_steps_ = 0;
     stopped_ = Stop::kNone;
     counts_each_ = false;
     has_large_text_ = false;
@@ -173,10 +173,13 @@ class Runtime {
   // Returns false if nothing is left.
   [[nodiscard]] bool spend(std::uint64_t steps) {
     if (!is_running_) return true;
+    spent_steps_ += steps;
     steps_left_ -= static_cast<std::int64_t>(std::min<std::uint64_t>(steps, 1ULL << 40));
     return steps_left_ >= 0;
   }
   [[nodiscard]] std::int64_t steps_left() const { return steps_left_; }
+  // Returns the steps since begin(), without those inside of commands.
+  [[nodiscard]] std::uint64_t spent_steps() const { return spent_steps_; }
   // See Commands::share_steps(). Returns false if nothing is left.
   [[nodiscard]] bool share_steps() {
     steps_left_ = commands->share_steps(steps_left_);
@@ -241,6 +244,7 @@ class Runtime {
   }
 
   Arena arena;
+  ClusterVersion version = ClusterVersion::kNewest;    // whose rules the script follows
   Commands* commands = nullptr;                        // null: a library is being loaded
   std::vector<LibraryFunction>* registered = nullptr;  // by that library
   std::string script_sha1;
@@ -277,6 +281,7 @@ class Runtime {
 
   bool is_running_ = false;
   std::int64_t steps_left_ = 0;
+  std::uint64_t spent_steps_ = 0;
   Stop stopped_ = Stop::kNone;
   lua_State* thread_ = nullptr;
   bool counts_each_ = false;

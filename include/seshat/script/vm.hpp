@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/script/vm.hpp - reads the internal structures of Lua 5.1, and never changes them.
+// seshat/script/vm.hpp - the internal structures of Lua 5.1. Only string_table.hpp changes them.
 //
 // Lua's API shows neither the current instruction nor collisions in hash tables. With slow
 // instructions and with collisions, a script could run for hours while few steps are counted. So
@@ -37,8 +37,10 @@ struct Value {
   int type;
 };
 struct String {
-  Header* next;
-  std::uint8_t type[4];
+  String* next;
+  std::uint8_t type;
+  std::uint8_t marked;
+  std::uint8_t keyword;
   std::uint32_t hash;
   std::size_t size;
 };
@@ -56,6 +58,14 @@ struct Table {
   const void* gray_list;
   int list_size;
 };
+struct UserData {
+  Header* next;
+  std::uint8_t type;
+  std::uint8_t marked;
+  const Table* metatable;
+  const Table* environment;
+  std::size_t size;
+};
 struct Prototype {
   Header header;
   const Value* constants;
@@ -72,10 +82,16 @@ struct Call {
   const Value* function;
 };
 struct Global {
-  const Header* const* strings;  // all texts, by their hash
+  String** strings;  // all texts, by their hash
   std::uint32_t string_count;
   int string_places;
-  std::uint64_t unused[26];
+  lua_Alloc allocate;
+  void* allocator;
+  std::uint8_t current_white;
+  std::uint8_t collector_state;
+  std::uint64_t unused[17];
+  Header* main_thread;
+  std::uint64_t open_upvalues[5];
   const Table* metatables[9];          // by type
   const Header* metamethod_names[17];  // __index, __newindex, ...
 };
@@ -83,7 +99,7 @@ struct Thread {
   Header header;
   const Value* top;
   const Value* base;
-  const Global* global;
+  Global* global;
   const Call* call;
   const std::uint32_t* next_instruction;
 };

@@ -278,6 +278,29 @@ TEST_CASE("COMMAND counts steps for the commands that it looks at", "[scripts]")
   CHECK(lists("10").empty());  // too long for the event loop
 }
 
+TEST_CASE("similar texts cost no more than others, except in entries of 1.0", "[scripts]") {
+  const std::string body =
+      "local seen, n = {}, 0 for i = 100000, 105000 do seen[i .. ARGV[1]] = i end "
+      "for text in pairs(seen) do n = n + 1 end return n";
+  const Words eval = {"eval", body, "0", std::string(1000, 'x')};
+  Replica r;
+  r.cluster_version = ClusterVersion::k1_0;
+  CHECK(r.apply(eval).kind == Outcome::Kind::kTooLarge);
+  r.cluster_version = ClusterVersion::k1_1;
+  CHECK(r.run(eval) == ":5001\r\n");
+}
+
+TEST_CASE("os.clock() advances in the same way on every replica", "[scripts]") {
+  const Words eval = {"eval", "local n = 0 while os.clock() < 0.001 do n = n + 1 end return n",
+                      "0"};
+  Replica first, second, old;
+  const std::string reply = first.run(eval);
+  CHECK(reply.starts_with(':'));
+  CHECK(second.try_to_apply(eval, {.awaited = {}, .is_urgent = true})->at(0).reply == reply);
+  old.cluster_version = ClusterVersion::k1_0;
+  CHECK(old.run(eval).find("nonexistent global variable 'os'") != std::string::npos);
+}
+
 }  // namespace seshat::script_commands_test
 
 #endif  // SESHAT_WITH_LUA

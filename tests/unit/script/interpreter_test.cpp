@@ -124,11 +124,12 @@ TEST_CASE("an instruction or a function that takes long counts as many steps", "
       {"local a = ('1'):rep(1000)", "x = math.floor(a)", 200},
       {"local a = ('\\1'):rep(100)", "x = cjson.encode(a)", 300},
       {"local a = ('ab'):rep(500)", "x = a:upper()", 200},
-      {"local t = {}", "t[i] = ('y'):rep(1000) .. i", 1000},  // Lua hashes few of their characters
+      {"local t = {}", "t[i] = ('y'):rep(1000) .. i", 1000},  // 1.0 hashes few of their characters
       {"", "coroutine.wrap(function() for j = 1, 100 do x = j ^ 0.5 end end)()", 10'000},
   }));
   constexpr std::uint64_t kTimes = 1000;
   Interpreter lua;
+  if (body.starts_with("t[i]")) lua.set_version(ClusterVersion::k1_0);
   INFO(body);
   (void)run(lua, "local x " + before + " for i = 1, 1000 do " + body + " end");
   CHECK(lua.used_steps() >= kTimes * least_steps);
@@ -181,6 +182,7 @@ TEST_CASE("the limit of memory includes what libraries and commands need", "[scr
 // minutes.
 TEST_CASE("source whose texts or numbers all collide is refused soon", "[script]") {
   Interpreter lua;
+  lua.set_version(ClusterVersion::k1_0);  // in which such texts are easy to find
   std::string texts = "return {";
   std::string numbers = "return {";
   for (std::uint32_t i = 0; i < 20'000; ++i) {

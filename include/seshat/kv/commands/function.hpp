@@ -117,6 +117,7 @@ inline std::optional<NewLibrary> examine(WriteCall& call, std::string_view code)
   }
   if (call.checking() || !script_commands::may_compile(*call.keys)) return std::nullopt;
   const std::string sha1 = *sha1_from_hex(sha1_hex(code));
+  lua.set_version(call.keys->cluster_version());
   const script::Interpreter::Library* const loaded = lua.load(sha1, header.source, call.reply);
   (void)call.keys->rows().count_work(code.size() * script_commands::kWorkPerHashedByte +
                                      lua.compilation().steps * kWorkPerStep);

@@ -127,7 +127,8 @@ inline bool compile(WriteCall& call, std::string_view body, std::string& sha1) {
     return false;
   }
   sha1 = sha1_hex(body);
-  const bool is_compiled = interpreter().compile({sha1, header.source}, call.reply);
+  const bool is_compiled =
+      interpreter(call.keys->cluster_version()).compile({sha1, header.source}, call.reply);
   const std::uint64_t work_bytes =
       body.size() * kWorkPerHashedByte + interpreter().compilation().steps * kWorkPerStep;
   return call.keys->rows().count_work(work_bytes) && is_compiled;

@@ -1,0 +1,135 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/script/string_table.hpp - replaces the table in which Lua stores each text once.
+//
+// Lua 5.1 hashes at most 32 bytes of a text. The jobs of a queue often differ only in other bytes,
+// so each new one is compared with all earlier ones. Since the cluster version 1.1, the hash covers
+// the whole text, as in Redis.
+//
+// Lua has no option for this. The three functions below have the symbols of its module lstring, so
+// the linker leaves that module out. This needs Lua's static library. Interpreter checks that it has
+// worked. For entries of 1.0, and for any other interpreter in the program, they behave as Lua's own.
+//
+// Threads: those of the interpreter.
+#ifndef SESHAT_SCRIPT_STRING_TABLE_HPP
+#define SESHAT_SCRIPT_STRING_TABLE_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <limits>
+#include <span>
+#include <string_view>
+#include <utility>
+
+#include "seshat/base/keyed_hash.hpp"
+#include "seshat/script/runtime.hpp"
+#include "seshat/script/vm.hpp"
+
+namespace seshat::script::string_table {
+
+// The names that a C++ compiler gives to luaM_realloc_, luaS_resize, luaS_newlstr and luaS_newudata.
+void* reallocate(lua_State* lua, void* block, std::size_t old_size,
+                 std::size_t size) asm("_Z13luaM_realloc_P9lua_StatePvmm");
+inline void resize(lua_State* lua, int places) asm("_Z11luaS_resizeP9lua_Statei");
+inline vm::String* intern(lua_State* lua, const char* bytes,
+                          std::size_t size) asm("_Z12luaS_newlstrP9lua_StatePKcm");
+inline vm::UserData* new_user_data(
+    lua_State* lua, std::size_t size,
+    const vm::Table* environment) asm("_Z13luaS_newudataP9lua_StatemP5Table");
+
+// The garbage collector alternates between two bits for objects that it has not reached yet.
+inline constexpr std::uint8_t kWhiteBits = 3;
+
+[[nodiscard]] inline vm::Global& global_of(lua_State* lua) {
+  return *reinterpret_cast<vm::Thread*>(lua)->global;
+}
+
+// The order of pairs() depends on it, so it may change only with the cluster's version.
+[[nodiscard]] inline std::uint32_t hash_of(std::string_view text, ClusterVersion version) {
+  const std::size_t distance = text.size() / 32 + 1;  // between the bytes that Lua reads
+  if (distance > 1 && version >= ClusterVersion::k1_1)
+    return static_cast<std::uint32_t>(sip_hash(text, {}));
+  auto hash = static_cast<std::uint32_t>(text.size());
+  for (; text.size() >= distance; text.remove_suffix(distance))
+    hash ^= (hash << 5) + (hash >> 2) + static_cast<std::uint8_t>(text.back());
+  return hash;
+}
+
+[[nodiscard]] inline vm::String*& chain_of(vm::Global& global, std::uint32_t hash) {
+  return global.strings[hash & static_cast<std::uint32_t>(global.string_places - 1)];
+}
+
+// Allocates an object that `size` bytes follow. Raises Lua's error if there is no memory.
+template <class Object>
+[[nodiscard]] Object& new_object(lua_State* lua, std::uint8_t type, std::size_t size,
+                                 std::size_t padding) {
+  constexpr std::size_t kTooLarge = std::numeric_limits<std::size_t>::max() / 2;
+  auto& object = *new (
+      reallocate(lua, nullptr, 0, sizeof(Object) + std::min(size, kTooLarge) + padding)) Object{};
+  object.type = type;
+  object.marked = global_of(lua).current_white & kWhiteBits;
+  object.size = size;
+  return object;
+}
+
+[[gnu::used]] inline void resize(lua_State* lua, int places) {
+  constexpr std::uint8_t kSweepsTexts = 2;
+  vm::Global& global = global_of(lua);
+  if (global.collector_state == kSweepsTexts) return;
+  const std::span old(global.strings, static_cast<std::size_t>(global.string_places));
+  global.strings = static_cast<vm::String**>(
+      reallocate(lua, nullptr, 0, static_cast<std::size_t>(places) * sizeof(void*)));
+  global.string_places = places;
+  std::fill_n(global.strings, places, nullptr);
+  for (vm::String* rest : old) {
+    while (rest != nullptr) {
+      vm::String* const text = std::exchange(rest, rest->next);
+      text->next = std::exchange(chain_of(global, text->hash), text);
+    }
+  }
+  (void)reallocate(lua, old.data(), old.size_bytes(), 0);
+}
+
+[[gnu::used]] inline vm::String* intern(lua_State* lua, const char* bytes, std::size_t size) {
+  vm::Global& global = global_of(lua);
+  const std::string_view wanted(bytes, size);
+  const bool is_ours = global.allocate == &Runtime::allocate;
+  const std::uint32_t hash = hash_of(
+      wanted, is_ours ? static_cast<Runtime*>(global.allocator)->version : ClusterVersion::k1_0);
+  for (vm::String* text = chain_of(global, hash); text != nullptr; text = text->next) {
+    if (text->hash != hash ||
+        wanted != std::string_view(reinterpret_cast<char*>(text + 1), text->size))
+      continue;
+    const bool was_garbage = (text->marked & ~global.current_white & kWhiteBits) != 0;
+    if (was_garbage) text->marked ^= kWhiteBits;
+    return text;
+  }
+  auto& text = new_object<vm::String>(lua, LUA_TSTRING, size, 1);
+  *std::copy_n(bytes, size, reinterpret_cast<char*>(&text + 1)) = '\0';
+  text.hash = hash;
+  text.next = std::exchange(chain_of(global, hash), &text);
+  const int places = global.string_places;
+  if (std::cmp_greater(++global.string_count, places) && places < 1 << 30) resize(lua, 2 * places);
+  return &text;
+}
+
+[[gnu::used]] inline vm::UserData* new_user_data(lua_State* lua, std::size_t size,
+                                                 const vm::Table* environment) {
+  auto& data = new_object<vm::UserData>(lua, LUA_TUSERDATA, size, 0);
+  data.environment = environment;
+  data.next = std::exchange(global_of(lua).main_thread->next, reinterpret_cast<vm::Header*>(&data));
+  return &data;
+}
+
+// Returns whether Lua calls these functions. The interpreter must have a version after 1.0.
+[[nodiscard]] inline bool is_linked(lua_State* lua) {
+  constexpr std::string_view kText = "a text of which Lua would hash only a part";
+  lua_pushlstring(lua, kText.data(), kText.size());
+  const std::uint32_t hash =
+      reinterpret_cast<const vm::String*>(vm::value_at(lua, -1).object)->hash;
+  lua_pop(lua, 1);
+  return hash == hash_of(kText, ClusterVersion::k1_1);
+}
+
+}  // namespace seshat::script::string_table
+
+#endif  // SESHAT_SCRIPT_STRING_TABLE_HPP
