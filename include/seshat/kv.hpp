@@ -19,6 +19,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/base/glob.hpp"
 #include "seshat/config/profile.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/apply.hpp"
@@ -65,20 +66,11 @@ inline constexpr std::string_view kValueTooLargeReply = "-ERR value too large\r\
 // Writes a reply that is given in RESP3, in the protocol of `reply`. `command` is what it replies
 // to; null: no command of this table.
 void reply_resp3(std::string_view resp3, const Command* command, resp::Writer& reply);
-// Writes the reply to a write that was applied, or to a transaction.
-void reply_outcome(const Outcome& outcome, const Command* command, resp::Writer& reply);
+// Writes the reply to a write that was applied, or to a transaction. `limits` are for its errors.
+void reply_outcome(const Outcome& outcome, const Command* command, resp::Writer& reply,
+                   const Limits& limits = {});
 inline constexpr std::string_view kTryAgain =
     "TRYAGAIN a key is locked, or is moving to another shard; nothing was done";
-inline constexpr std::string_view kTransactionTooLarge =
-    "ERR transaction too large: its replies and what it writes exceed the limit; nothing was done";
-inline constexpr std::string_view kTransactionTooSlow =
-    "ERR transaction too large: it needs more steps than limits.max_steps_per_write allows; "
-    "nothing was done";
-inline constexpr std::string_view kCommandTooLarge =
-    "ERR command too large: it changes too much at once; nothing was done";
-inline constexpr std::string_view kCommandTooSlow =
-    "ERR command too large: it needs more steps than limits.max_steps_per_write allows; nothing "
-    "was done";
 inline constexpr std::string_view kReadTooLarge =
     "ERR command too large: it reads too much at once; ask for fewer elements";
 
@@ -228,7 +220,39 @@ inline void reply_resp3(std::string_view resp3, const Command* command, resp::Wr
   resp::write(reply, value);
 }
 
-inline void reply_outcome(const Outcome& outcome, const Command* command, resp::Writer& reply) {
+// Returns the error for Outcome::Kind::kTooLarge.
+inline std::string undone_text(std::int64_t limit, const Command* command, const Limits& limits) {
+  const std::string undone = "; nothing was done";
+  const auto because = [&](const std::string& why) {
+    if (command == nullptr || command->kind == CommandKind::kExec)
+      return "ERR transaction too large: " + why + undone;
+    if (command->has(kScripting)) return std::string(kScriptStopped) + why;
+    return "ERR command too large: " + why + undone;
+  };
+  switch (limit) {
+    case Outcome::kOutOfSteps:
+      return because(std::string(kNeedsMoreSteps));
+    case Outcome::kOutOfDisk:
+      return std::string(kDiskFull);
+    case Outcome::kKeyTooLarge:
+      return too_large_text(TooLarge::kKey, limits) + undone;
+    case Outcome::kValueTooLarge:
+      return too_large_text(TooLarge::kValue, limits) + undone;
+    case Outcome::kChannelTooLarge:
+      return std::string(kChannelTooLarge) + undone;
+    case Outcome::kPatternTooSlow:
+      return std::string(kPatternTooSlow) + undone;
+    case Outcome::kReplyTooLarge:
+      if (command != nullptr && command->has(kScripting)) break;
+      return because("its replies may take only 32 MB more than limits.max_value_size_bytes");
+    default:
+      break;
+  }
+  return because(std::string(kNeedsMoreMemory));
+}
+
+inline void reply_outcome(const Outcome& outcome, const Command* command, resp::Writer& reply,
+                          const Limits& limits) {
   switch (outcome.kind) {
     case Outcome::Kind::kInteger:
       return reply.integer(outcome.integer);
@@ -237,9 +261,7 @@ inline void reply_outcome(const Outcome& outcome, const Command* command, resp::
     case Outcome::Kind::kNone:
       return reply.null_array();
     case Outcome::Kind::kTooLarge:
-      if (outcome.integer == Outcome::kOutOfDisk) return reply.error(kDiskFull);
-      return reply.error(outcome.integer == Outcome::kOutOfSteps ? kTransactionTooSlow
-                                                                 : kTransactionTooLarge);
+      return reply.error(undone_text(outcome.integer, command, limits));
     case Outcome::Kind::kRetry:
       return reply.error(kTryAgain);
     case Outcome::Kind::kOk:
@@ -417,6 +439,21 @@ inline std::string_view size_error(const Command& command, Args args,
   return problem == TooLarge::kKey ? "ERR key too large" : "ERR value too large";
 }
 
+inline void undo_after_limit(const CommandToApply& to_apply, std::string_view reply) {
+  if (!reply.starts_with('-') || to_apply.budget == nullptr ||
+      to_apply.keys.cluster_version() < ClusterVersion::k1_1)
+    return;
+  static constexpr std::pair<std::string_view, Outcome::Limit> kErrors[] = {
+      {"ERR key too large", Outcome::kKeyTooLarge},
+      {"ERR value too large", Outcome::kValueTooLarge},
+      {kChannelTooLarge, Outcome::kChannelTooLarge},
+      {kPatternTooSlow, Outcome::kPatternTooSlow},
+      {"ERR reply too large", Outcome::kReplyTooLarge}};
+  for (const auto& [text, limit] : kErrors) {
+    if (reply.substr(1).starts_with(text)) to_apply.keys.exceed_budget(limit);
+  }
+}
+
 inline std::vector<std::string_view> keys_of(Args args) {
   std::vector<std::string_view> keys;
   const Command* command = args.empty() ? nullptr : find(args);
@@ -434,6 +471,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
   constexpr std::uint64_t kWorkPerArgument = 250;
   if (!keys.rows().count_work(kWorkPerCommand + kWorkPerArgument * args.size())) return true;
   resp::Writer reply(to_apply.reply, to_apply.protocol);
+  const std::size_t begin = to_apply.reply.size();
   if (keys.is_read_only() && command->has(kWrite) && !command->has(kScripting)) {
     reply.raw(kImportingReply);
     return true;
@@ -444,6 +482,8 @@ inline bool apply_command(const CommandToApply& to_apply) {
                    reply, keys.database(), kDatabases, &to_apply};
     call.has_waited = to_apply.has_waited;
     command->write(call);
+    if (!command->has(kScripting))
+      undo_after_limit(to_apply, std::string_view(to_apply.reply).substr(begin));
     return true;
   }
   if (command->read == nullptr) return false;
@@ -462,6 +502,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
   if (to_apply.budget != nullptr) call.budget = *to_apply.budget;
   call.budget.is_urgent = keys.rows().budget().is_urgent;
   if (command->read(call, reply) != Lookup::kFound) keys.fail();
+  undo_after_limit(to_apply, std::string_view(to_apply.reply).substr(begin));
   if (scratch.is_exceeded) keys.exceed_budget();
   keys.count_copied(scratch.read_bytes);
   return true;

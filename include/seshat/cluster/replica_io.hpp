@@ -57,8 +57,18 @@ struct Outcome {
     // operation, and `integer` the index of its entry, if it had one.
     kRetry = 5,
   };
-  static constexpr std::int64_t kOutOfSteps = 1;  // `integer` of kTooLarge; 0: another limit
-  static constexpr std::int64_t kOutOfDisk = 2;   // the same
+  // The `integer` of kTooLarge. These numbers must never change.
+  enum Limit : std::int64_t {
+    kOutOfMemory = 0,
+    kOutOfSteps = 1,
+    kOutOfDisk = 2,
+    // Since the cluster version 1.1
+    kKeyTooLarge = 3,
+    kValueTooLarge = 4,
+    kChannelTooLarge = 5,
+    kPatternTooSlow = 6,
+    kReplyTooLarge = 7,
+  };
 
   Kind kind = Kind::kOk;
   std::int64_t integer = 0;  // with kReply: the index of the entry, if a script has published

@@ -49,6 +49,9 @@ namespace kv {
 [[nodiscard]] std::string_view size_error(const Command& command,
                                           std::span<const std::string_view> args,
                                           const CommandToApply& to_apply);
+// Undoes the transaction or script if `reply` is the error of a limit that Redis does not have.
+// Programs do not expect such errors, and would leave their work half done.
+void undo_after_limit(const CommandToApply& to_apply, std::string_view reply);
 
 }  // namespace kv
 

@@ -193,14 +193,13 @@ inline constexpr std::string_view kChannelTooLarge =
 inline constexpr std::string_view kDiskFull =
     "ERR disk full: less than limits.min_free_disk_mb is left on a majority of the nodes; "
     "delete keys, or free some space there";
+// A reason follows, such as one of the next two.
 inline constexpr std::string_view kScriptStopped =
-    "ERR the script was stopped, and nothing was changed: it needed too much memory (see "
-    "storage.memory_mb), or wrote or replied too much";
-inline constexpr std::string_view kScriptTooSlow =
-    "ERR the script was stopped, and nothing was changed: it ran longer than "
-    "limits.max_steps_per_write allows";
-inline constexpr std::string_view kReadingScriptTooSlow =
-    "ERR the script was stopped, and nothing was changed: it ran longer than a read may";
+    "ERR the script was stopped, and nothing was changed: ";
+inline constexpr std::string_view kNeedsMoreSteps =
+    "it needs more steps than limits.max_steps_per_write allows";
+inline constexpr std::string_view kNeedsMoreMemory =
+    "it needs more memory than limits.max_memory_per_write_mb allows, or replies too much";
 
 using LocalFunction = void (*)(const LocalCall& call);
 // Appends the reply and returns kFound. If it returns anything else, it has appended nothing.

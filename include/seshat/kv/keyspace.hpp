@@ -27,6 +27,7 @@
 #include "seshat/base/bytes.hpp"
 #include "seshat/base/ordered_map.hpp"
 #include "seshat/base/random.hpp"
+#include "seshat/cluster/replica_io.hpp"
 #include "seshat/collections/collection.hpp"
 #include "seshat/collections/hash.hpp"
 #include "seshat/collections/page_rows.hpp"
@@ -138,12 +139,15 @@ class Keyspace {
   [[nodiscard]] LimitedBatch& rows() { return rows_; }
   // The entry reads or needs too much. Nothing of it may count (Outcome::Kind::kTooLarge).
   [[nodiscard]] bool is_too_large() const { return rows_.is_exceeded(); }
-  // A command needs more than the Budget that it has in a transaction. Its reply can't be used.
-  void exceed_budget() { has_exceeded_budget_ = true; }
-  [[nodiscard]] bool has_exceeded_budget() const { return has_exceeded_budget_; }
-  // Notes that a script was stopped because it would add data to a full disk.
-  void exceed_disk() { has_exceeded_budget_ = has_exceeded_disk_ = true; }
-  [[nodiscard]] bool has_exceeded_disk() const { return has_exceeded_disk_; }
+  // Notes that a command of a transaction or script has exceeded a limit, which undoes all of it.
+  void exceed_budget(Outcome::Limit limit = Outcome::kOutOfMemory) {
+    if (!exceeded_limit_) exceeded_limit_ = limit;
+  }
+  [[nodiscard]] bool has_exceeded_budget() const { return exceeded_limit_.has_value(); }
+  // Returns the first such limit.
+  [[nodiscard]] Outcome::Limit exceeded_limit() const {
+    return exceeded_limit_.value_or(Outcome::kOutOfMemory);
+  }
 
   // ---- Databases
   // Until the first call, get(), put() and the others mean the keys of database 0.
@@ -343,8 +347,7 @@ class Keyspace {
   ChangedKeys* changes_ = nullptr;
   KeyUses* uses_ = nullptr;  // null: no OBJECT IDLETIME yet
   CalledCommands* called_ = nullptr;
-  bool has_exceeded_budget_ = false;
-  bool has_exceeded_disk_ = false;
+  std::optional<Outcome::Limit> exceeded_limit_;
   bool is_import_batch_ = false;
   bool adds_nothing_ = false;
   CompiledScripts scripts_;

@@ -303,6 +303,19 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
   // Returns false if the entry can't be applied now, or writes or reads too much.
   bool run(const Command* command, Args args, resp::Protocol protocol,
            std::string& reply) override {
+    const bool may_continue = execute(command, args, protocol, reply);
+    kv::undo_after_limit(to_apply_, reply);
+    return may_continue && !to_apply_.keys.has_exceeded_budget();
+  }
+  [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
+    return steps_to_describe(known_, args);
+  }
+  [[nodiscard]] std::optional<bool> may_call(Args args) const override {
+    return is_permitted(known_, args, user_);
+  }
+
+ private:
+  bool execute(const Command* command, Args args, resp::Protocol protocol, std::string& reply) {
     resp::Writer writer(reply, protocol);
     note_reach(command, args, to_apply_.args);
     if (is_select(args)) {
@@ -335,23 +348,15 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
     }
     if (command->has(kDenyOom) &&
         to_apply_.disk_state >= (may_use_reserve_ ? DiskState::kFull : DiskState::kLow)) {
-      to_apply_.keys.exceed_disk();
+      to_apply_.keys.exceed_budget(Outcome::kOutOfDisk);
       return false;
     }
     may_use_reserve_ = may_use_reserve_ || command->is_write();
     const Keyspace& keys = to_apply_.keys;
     (void)kv::apply_command({to_apply_.keys, args, to_apply_.max_value_size_bytes, reply,
                              to_apply_.budget, true, to_apply_.max_key_size_bytes, protocol});
-    return !keys.failed() && !keys.is_too_large() && !keys.has_exceeded_budget() && has_room();
+    return !keys.failed() && !keys.is_too_large() && has_room();
   }
-  [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
-    return steps_to_describe(known_, args);
-  }
-  [[nodiscard]] std::optional<bool> may_call(Args args) const override {
-    return is_permitted(known_, args, user_);
-  }
-
- private:
   [[nodiscard]] std::uint32_t database() const override { return to_apply_.keys.database(); }
   [[nodiscard]] bool has_room() const {
     return to_apply_.keys.cost_bytes() <= to_apply_.budget->memory_bytes;
@@ -563,7 +568,8 @@ inline Lookup answer(const ReadCall& call, const RecordingMap& map, const script
   if (of_read.stopped_by() != Lookup::kFound) return of_read.stopped_by();
   if (stopped != script::Stop::kNone) {
     if (call.budget.is_urgent) return Lookup::kNotInMemory;
-    return refuse(reply, limited.is_exceeded() ? kReadingScriptTooSlow : kScriptStopped);
+    return refuse(reply, std::string(kScriptStopped)
+                             .append(limited.is_exceeded() ? kNeedsMoreSteps : kNeedsMoreMemory));
   }
   if (map.is_one_moment() && call.numbers->is_unchanged(version)) return Lookup::kFound;
   reply.cut_back(begin);

@@ -589,8 +589,7 @@ inline Result<Outcome> KeyValueMachine::run_all(const Work& work,
     const bool is_exceeded = work.keys.has_exceeded_budget() || work.keys.is_too_large();
     if (!is_exceeded && reply_bytes + work.keys.cost_bytes() <= max_bytes) continue;
     if (work.options.is_urgent) return detail::not_now();
-    return Outcome{Outcome::Kind::kTooLarge,
-                   work.keys.has_exceeded_disk() ? Outcome::kOutOfDisk : 0};
+    return Outcome{Outcome::Kind::kTooLarge, work.keys.exceeded_limit()};
   }
   if (events_.has_published()) replies.integer = static_cast<std::int64_t>(work.keys.index().value);
   return replies;

@@ -56,8 +56,6 @@ TEST_CASE("a script publishes messages when its entry has taken effect", "[scrip
   r.machine.committed();
   CHECK(published == std::vector<std::string>{"news: hi"});
   CHECK(r.run({"eval_ro", "return redis.call('publish', 'news', 'hi')", "0"}).starts_with("-ERR"));
-  CHECK(r.run({"eval", "return redis.call('publish', ('x'):rep(16385), '')", "0"})
-            .starts_with("-ERR channel too large"));
   // One that is stopped publishes nothing.
   const std::string endless =
       "while true do redis.call('publish', 'news', string.rep('x', 10000)) end";
@@ -142,7 +140,7 @@ TEST_CASE("the scripts of a transaction have a limit for their time together", "
   CHECK(r.try_to_apply(script, {}, 0, 100)->at(0).kind == Outcome::Kind::kTooLarge);
 }
 
-TEST_CASE("scripts may not call some commands, nor exceed the limits of others", "[scripts]") {
+TEST_CASE("scripts may not call some commands", "[scripts]") {
   Replica r;
   const auto error_of = [&](const std::string& call) {
     return r.run({"eval", "return redis.pcall(" + call + ")", "0"});
@@ -151,8 +149,6 @@ TEST_CASE("scripts may not call some commands, nor exceed the limits of others",
   CHECK(error_of("'eval', 'return 1', 0") ==
         "-ERR This Redis command is not allowed from script\r\n");
   CHECK(error_of("'keys', '*'") == "-ERR This Redis command is not allowed from script\r\n");
-  CHECK(error_of("'set', ('k'):rep(101), 1") == "-ERR key too large\r\n");
-  CHECK(error_of("'set', 'k', ('v'):rep(1001)") == "-ERR value too large\r\n");
   CHECK(error_of("'set', 'k', 1, 'nope'") == "-ERR syntax error\r\n");
   CHECK(r.run({"eval_ro", "return redis.pcall('set', 'k', 1)", "0"}) ==
         "-ERR Write commands are not allowed from read-only scripts.\r\n");
@@ -299,6 +295,31 @@ TEST_CASE("os.clock() advances in the same way on every replica", "[scripts]") {
   CHECK(second.try_to_apply(eval, {.awaited = {}, .is_urgent = true})->at(0).reply == reply);
   old.cluster_version = ClusterVersion::k1_0;
   CHECK(old.run(eval).find("nonexistent global variable 'os'") != std::string::npos);
+}
+
+TEST_CASE("a limit that Redis does not have undoes the script, except in 1.0", "[scripts]") {
+  const std::pair<std::string, Outcome::Limit> calls[] = {
+      {"'set', ('k'):rep(101), 1", Outcome::kKeyTooLarge},
+      {"'hset', 'h', 'f', ('v'):rep(1001)", Outcome::kValueTooLarge},
+      {"'append', 'n', ('v'):rep(1000)", Outcome::kValueTooLarge},
+      {"'setrange', 'n', 1000, 'v'", Outcome::kValueTooLarge},
+      {"'publish', ('c'):rep(16385), ''", Outcome::kChannelTooLarge}};
+  for (const auto& [call, limit] : calls) {
+    const Words eval = {"eval", "redis.call('incr', 'n') redis.pcall(" + call + ") return 7", "0"};
+    Replica r;
+    r.cluster_version = ClusterVersion::k1_0;
+    CHECK(r.run(eval) == ":7\r\n");
+    r.cluster_version = ClusterVersion::k1_1;
+    CHECK(r.apply(eval).integer == limit);
+    CHECK(r.run({"get", "n"}) == "$1\r\n1\r\n");
+  }
+}
+
+TEST_CASE("a value that grows too large undoes its transaction", "[scripts]") {
+  Replica r;
+  CHECK(r.try_to_apply({"append", "k", std::string(600, 'v')}, {}, 0, 2)->at(0).integer ==
+        Outcome::kValueTooLarge);
+  CHECK(r.run({"exists", "k"}) == ":0\r\n");
 }
 
 }  // namespace seshat::script_commands_test

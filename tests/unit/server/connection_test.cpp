@@ -553,7 +553,8 @@ TEST_CASE("a transaction is limited by what it uses, not by what it could use", 
   client.send("EXEC\r\n");
   CHECK(client.db.proposed.size() == 1);
   client.db.apply_next({Outcome::Kind::kTooLarge, 0, {}});
-  CHECK_THAT(client.got(), EndsWith("\r\n-" + std::string(kv::kTransactionTooLarge) + "\r\n"));
+  CHECK_THAT(client.got(),
+             EndsWith("\r\n-" + kv::undone_text(Outcome::kOutOfMemory, nullptr, {}) + "\r\n"));
 }
 
 TEST_CASE("after a WATCH that failed, EXEC does nothing", "[connection]") {

@@ -76,7 +76,7 @@ class TransactionRequest final : public LoggedRequest {
       reply_all(outcome.reply);
     } else {
       resp::Writer to = writer();
-      kv::reply_outcome(outcome, command, to);
+      kv::reply_outcome(outcome, command, to, requests.host.limits());
     }
     requests.finish(*this);
   }

@@ -210,16 +210,9 @@ class WriteRequest : public LoggedRequest {
   void answer(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kReply && outcome.reply == kv::kValueTooLargeReply) {
       writer().error(kv::too_large_text(kv::TooLarge::kValue, requests.host.limits()));
-    } else if (outcome.kind == Outcome::Kind::kTooLarge && outcome.integer != Outcome::kOutOfDisk) {
-      const bool is_script = command->has(kScripting);
-      if (outcome.integer == Outcome::kOutOfSteps) {
-        writer().error(is_script ? kScriptTooSlow : kv::kCommandTooSlow);
-      } else {
-        writer().error(is_script ? kScriptStopped : kv::kCommandTooLarge);
-      }
     } else {
       resp::Writer to = writer();
-      kv::reply_outcome(outcome, command, to);
+      kv::reply_outcome(outcome, command, to, requests.host.limits());
     }
     requests.finish(*this);
   }
