@@ -46,9 +46,10 @@ struct Limits {
   std::size_t max_request_size_bytes = 1 << 20;  // also of all commands that a transaction queues
   // The bound for what a transaction replies and writes.
   std::uint64_t max_transaction_size_bytes = max_transaction_size(65'536);
-  std::uint32_t databases = kDatabases;       // how many clients may use
-  std::uint64_t max_script_memory_bytes = 0;  // of scripts that run as reads; 0: 256 MB
-  std::uint64_t max_retry_ms = 30'000;        // for keys that are locked or moving
+  std::uint32_t databases = kDatabases;  // how many clients may use
+  std::uint64_t max_memory_bytes = 0;    // of scripts that run as reads; 0: 256 MB
+  std::uint64_t max_retry_ms = 30'000;   // for keys that are locked or moving
+  std::uint64_t max_steps_per_read = kMinStepsOfRead;
 };
 
 // SORT, GEORADIUS, GEORADIUSBYMEMBER and BITFIELD are writes, but often change nothing. Then this
@@ -72,7 +73,8 @@ void reply_outcome(const Outcome& outcome, const Command* command, resp::Writer&
 inline constexpr std::string_view kTryAgain =
     "TRYAGAIN a key is locked, or is moving to another shard; nothing was done";
 inline constexpr std::string_view kReadTooLarge =
-    "ERR command too large: it reads too much at once; ask for fewer elements";
+    "ERR command too large: it reads too much at once; ask for fewer elements, or raise "
+    "limits.max_steps_per_write";
 
 // Returns the error reply if the arguments of a write are wrong; otherwise it is empty.
 // `database`: the selected one. `is_urgent`: see WriteCall.

@@ -86,6 +86,11 @@ class Node final : public LocalNode, private LeadershipObserver {
   void set_security(PeerSecurity security) override {
     if (node_.network) node_.network->set_security(std::move(security));
   }
+  void set_write_limits(const Config::Limits& limits) override {
+    node_.limits = limits;
+    node_.forwarding->set_timeout_ms(node_.forwarding_timeout_ms());
+    is_dirty_ = true;
+  }
   void set_dial(const config::Dial& dial) override { node_.cluster.set_dial(dial); }
   [[nodiscard]] RaftRecorder& recorder() override { return node_.recorder; }
 
@@ -219,7 +224,7 @@ inline void Node::make_services() {
                                     [&](NodeId member) { return cluster.dial_addr(member); }},
       node_.logger);
   node_.forwarding = std::make_unique<Forwarding>(
-      node_.groups.replicas(), node_.clock, config.limits.raft_rpc_timeout_secs * 1000,
+      node_.groups.replicas(), node_.clock, node_.forwarding_timeout_ms(),
       environment_.random() >> 1, store_, &node_.recorder);
   node_.backups = std::make_unique<Backups>(Backups::Environment{
       *node_.storage, node_.clock, node_.post,
@@ -258,9 +263,8 @@ inline Group& Node::make_group(const GroupInfo& info) {
   if (info.kind == GroupKind::kSql) return *node_.sql;
   raft::require(info.kind == GroupKind::kData, "the map has a group of an unknown kind");
   Shard& shard = node_.groups.make_shard(
-      info.id, node_.config.limits.max_steps_per_write,
-      {*node_.storage, node_.clock, node_.cluster.membership(), node_.post,
-       [this](GroupId group, auto events) { node_.reports.applied(group, events); }});
+      info.id, {*node_.storage, node_.clock, node_.cluster.membership(), node_.post,
+                [this](GroupId group, auto events) { node_.reports.applied(group, events); }});
   shard.set_key_event_classes(key_event_classes_);
   return shard;
 }
@@ -398,7 +402,7 @@ inline void Node::send_status() {
   reported_disk_low_ = node_.storage->disk_low();
   if (!node_.network) return;
   NodeStatus status = node_info::status_of(node_);
-  status.max_script_memory_bytes = script_memory_bytes(node_.config.storage.memory_mb);
+  status.max_memory_bytes = node_.write_memory_bytes();
   status.is_stopping = node_.stopping;
   status.move = moves_.report();
   status.disk_has_stalled = now_ms < declines_until_ms_;

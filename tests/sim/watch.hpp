@@ -329,14 +329,14 @@ inline void NodeWatch::check_read_round(const Asked& asked) const {
 
 // ---- Writes
 
-// The entry is the client's operation, with the leader's time, version and limit for scripts.
+// The entry is the client's operation, with the leader's time, version and limit for memory.
 inline raft::Payload NodeWatch::proposed(GroupId group, Index index, Operation operation) {
   if (index == Index{}) return nullptr;
   check_clock();
   operation.time_ms = node_->store().times(group, false).now_ms;
   const raft::Payload data = raft(group).log().at(index).data;
-  if (data && operation.type == OperationType::kScripts) {
-    operation.max_script_memory_bytes = codec::decode_operation(*data)->max_script_memory_bytes;
+  if (data && !is_plain(operation.type)) {
+    operation.max_memory_bytes = codec::decode_operation(*data)->max_memory_bytes;
   }
   if (data) operation.cluster_version = codec::decode_operation(*data)->cluster_version;
   must(data && *data == codec::encode(operation), "another entry than proposed", name());

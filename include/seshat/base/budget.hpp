@@ -50,6 +50,8 @@ struct Budget {
   // The calling thread must not take more than about a millisecond. What would take longer fails,
   // and runs again on another thread.
   bool is_urgent = false;
+  // The memory that a change takes in addition to its bytes. 0: the keys of changes do not count either.
+  std::uint64_t change_overhead_bytes = 0;
 };
 
 // Counts the work of all lookups, and refuses them beyond the budget. `Rows`: OrderedMap or Batch.
@@ -130,6 +132,11 @@ class LimitedBatch final : public LimitedRows<Batch> {
     needed_bytes_ += bytes;
     return check();
   }
+  // Counts the memory for a change of this key, without its value.
+  void count_change(std::string_view key) {
+    if (budget_.change_overhead_bytes != 0)
+      (void)count_memory(budget_.change_overhead_bytes + key.size());
+  }
   void exceed() { is_exceeded_ = true; }
   void set_budget(const Budget& budget) { budget_ = budget; }
   // The size of the changed rows, each as it is now.
@@ -139,6 +146,7 @@ class LimitedBatch final : public LimitedRows<Batch> {
     const auto [changed, is_first] = sizes_.try_emplace(id_of(key));
     std::size_t& size_bytes = changed->second;
     (void)spend(is_first ? kFirstChangeBytes + value.size() : kLookupBytes + value.size() / 4);
+    if (is_first) count_change(key);
     changed_bytes_ += value.size();
     changed_bytes_ -= size_bytes;
     size_bytes = value.size();
@@ -151,6 +159,7 @@ class LimitedBatch final : public LimitedRows<Batch> {
       sizes_.erase(changed);
     }
     (void)spend(kFirstChangeBytes);
+    count_change(key);
     rows_.erase(key);
   }
   void undo() override {

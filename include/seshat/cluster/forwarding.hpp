@@ -125,6 +125,7 @@ class Forwarding {
     call(to.leader, MessageKind::kRemoteRead, {0, group, body, after_id, to.term}, timeout_ms_,
          waiter);
   }
+  void set_timeout_ms(std::uint64_t timeout_ms) { timeout_ms_ = timeout_ms; }
   void call_backup(NodeId node, std::string_view body, std::uint64_t timeout_ms, Waiter& waiter) {
     call(node, MessageKind::kBackupRequest, {0, {}, body, 0, {}}, timeout_ms, waiter);
   }
@@ -379,7 +380,7 @@ class Forwarding {
 
   std::map<GroupId, Replica*> replicas_;
   const Clock& clock_;
-  const std::uint64_t timeout_ms_;
+  std::uint64_t timeout_ms_;
   std::uint64_t last_id_;
   Host& host_;
   RaftListener* const listener_;

@@ -200,6 +200,7 @@ struct Config {
     std::uint64_t max_value_size_bytes = 65536;
     std::uint64_t max_request_size_bytes = 8388608;
     std::uint64_t max_steps_per_write = 30'000'000;
+    std::uint64_t max_memory_per_write_mb = 0;  // 0: see write_memory_bytes()
     std::uint64_t max_concurrent_client_connections = 10000;
     std::string maxmemory_clients;  // empty: an eighth of storage.memory_mb
     std::string client_output_buffer_limit = "normal 256mb 0 0 pubsub 32mb 8mb 60";
@@ -597,8 +598,11 @@ inline constexpr auto kKeys = std::to_array<Key>({
         "limits.max_request_size_bytes", 1024, 1024 * kMebi, "bytes",
         "the longest request, and the largest MULTI queue"),
     integer<&Config::Limits::max_steps_per_write>("limits.max_steps_per_write", 10'000'000,
-                                                  5'000'000'000, "steps",
+                                                  100'000'000'000, "steps",
                                                   "the work of one write, transaction or script"),
+    integer<&Config::Limits::max_memory_per_write_mb>(
+        "limits.max_memory_per_write_mb", 0, 1024, "MB",
+        "the memory of one write, transaction or script; 0: automatic"),
     integer<&Config::Limits::max_concurrent_client_connections>(
         "limits.max_concurrent_client_connections", 1, 1'000'000, "connections",
         "the number of connected clients"),

@@ -47,6 +47,10 @@ inline constexpr auto kLiveSettings = std::to_array<LiveSetting>({
     {"log-peer-level", "log.peer_level"},
     {"log-server-level", "log.server_level"},
     {"loglevel", "log.level"},
+    {"max-key-size", "limits.max_key_size_bytes"},
+    {"max-memory-per-write-mb", "limits.max_memory_per_write_mb"},
+    {"max-steps-per-write", "limits.max_steps_per_write"},
+    {"max-value-size", "limits.max_value_size_bytes"},
     {"maxclients", "limits.max_concurrent_client_connections"},
     {"maxmemory-clients", "limits.maxmemory_clients"},
     {"notify-keyspace-events", "client.notify_keyspace_events"},
@@ -270,6 +274,14 @@ inline bool exists(std::string_view name, const Config& config) {
       const auto now =
           parse_output_limits(std::get<std::string>(*value), before.value_or(OutputLimits{}));
       value = show_output_limits(now.value_or(OutputLimits{}));
+    }
+    const bool is_size =
+        key.path == "limits.max_key_size_bytes" || key.path == "limits.max_value_size_bytes";
+    if (is_size &&
+        std::cmp_greater(std::get<std::int64_t>(*value), config.limits.max_request_size_bytes)) {
+      return config_set_error(names_and_values[2 * i],
+                              "argument must be at most the size of a request, " +
+                                  std::to_string(config.limits.max_request_size_bytes));
     }
     key.set(changed, *value);
   }

@@ -52,8 +52,11 @@ struct MemoryShares {
   return shares;
 }
 
-// What one script may use while it runs, in addition to the shares.
-[[nodiscard]] constexpr std::uint64_t script_memory_bytes(std::uint64_t memory_mb) {
+// Returns what one write may use in addition to the shares: once for its changes, and once for its
+// script. `setting_mb`: limits.max_memory_per_write_mb.
+[[nodiscard]] constexpr std::uint64_t write_memory_bytes(std::uint64_t memory_mb,
+                                                         std::uint64_t setting_mb) {
+  if (setting_mb != 0) return std::max(setting_mb, kMinMemoryMb / 8) << 20;
   return std::min<std::uint64_t>(memory_mb / 8, 256) << 20;
 }
 

@@ -257,8 +257,9 @@ struct Operation {
   std::uint64_t max_steps = 0;
   // Subscribers get the messages of scripts after this one.
   MessageId after_message = {};
-  // The memory of each script: the smallest limit of all nodes that the leader knew. 0: 256 MB.
-  std::uint64_t max_script_memory_bytes = 0;
+  // The smallest limits.max_memory_per_write_mb of all nodes that the leader knew. It limits each
+  // script (0: 256 MB), and since 1.1 also what the entry changes.
+  std::uint64_t max_memory_bytes = 0;
   KeyScope scope = {};
   bool is_monitored = false;  // the node of its client shows the calls of scripts to MONITOR
   // The next ones are 0 in a cluster that has always had one shard; see kv/shards/guard.hpp.
@@ -538,7 +539,7 @@ struct NodeStatus {
   bool disk_low = false;     // less than min_free_disk_mb is free
   std::string version = {};  // of its program
   std::vector<GroupStatus> groups = {};
-  std::uint64_t max_script_memory_bytes = 0;  // that it can afford; 0: unknown
+  std::uint64_t max_memory_bytes = 0;  // that it can afford; 0: unknown
   bool is_stopping = false;
   bool disk_has_stalled = false;  // lately
   std::optional<MoveReport> move = {};

@@ -32,11 +32,11 @@ struct CommandToApply {
   // For scripts
   std::uint64_t max_key_size_bytes = 0;
   resp::Protocol protocol = resp::Protocol::kResp3;
-  std::string_view permissions = {};          // as in Operation
-  bool has_waited = false;                    // the same
-  std::uint64_t max_script_memory_bytes = 0;  // the same
-  KeyScope scope = {};                        // the same
-  DiskState disk_state = {};                  // the same
+  std::string_view permissions = {};   // as in Operation
+  bool has_waited = false;             // the same
+  std::uint64_t max_memory_bytes = 0;  // the same
+  KeyScope scope = {};                 // the same
+  DiskState disk_state = {};           // the same
 };
 
 namespace kv {

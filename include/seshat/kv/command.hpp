@@ -42,7 +42,8 @@ using Args = std::span<const std::string_view>;  // the command's name first
 
 // ---- What a command's function is given ---------------------------------------------------------
 
-inline constexpr int kNoKey = 1 << 30;  // for ReadCall::first_key
+inline constexpr int kNoKey = 1 << 30;                         // for ReadCall::first_key
+inline constexpr std::uint64_t kMinStepsOfRead = 250'000'000;  // no write waits for a read
 
 // Asks ReplicatedStore::times() only when a key with an expiry time is found. For the event loop.
 struct GroupTimes {
@@ -76,13 +77,14 @@ struct ReadCall {
   KeyUses* uses = nullptr;
   // For scripts, which may select databases. Null in log entries.
   const DatabaseNumbers* numbers = nullptr;
-  std::string_view permissions = {};          // of a script, as in Operation
-  std::uint64_t max_script_memory_bytes = 0;  // the same
-  bool is_frozen = false;                     // the map is a snapshot, which nobody changes
-  KeyScope scope = {};                        // of a script
-  CalledCommands* called = nullptr;           // the same; may be null
-  const KeySet* absent = nullptr;             // for scans: see Ownership; may be null
+  std::string_view permissions = {};   // of a script, as in Operation
+  std::uint64_t max_memory_bytes = 0;  // the same
+  bool is_frozen = false;              // the map is a snapshot, which nobody changes
+  KeyScope scope = {};                 // of a script
+  CalledCommands* called = nullptr;    // the same; may be null
+  const KeySet* absent = nullptr;      // for scans: see Ownership; may be null
   ClusterVersion cluster_version = ClusterVersion::kNewest;  // older only in log entries
+  std::uint64_t max_steps = kMinStepsOfRead;                 // of a script that is not urgent
 
   [[nodiscard]] ReadTimes times() const;
 

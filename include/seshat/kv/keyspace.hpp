@@ -187,9 +187,17 @@ class Keyspace {
   [[nodiscard]] std::uint64_t earliest_new_expiry_ms() const { return earliest_new_expiry_ms_; }
   [[nodiscard]] std::uint64_t new_expiries() const { return new_expiries_; }
   // What the entry costs every replica in addition to its own size: the values that it has written,
-  // and a small part of what it has read and copied.
+  // and in 1.0 a small part of what it has read and copied.
   [[nodiscard]] std::uint64_t cost_bytes() const {
-    return kept_bytes_ + rows_.changed_bytes() + copied_bytes_ / kCopiesPerByte;
+    const bool counts_copies = cluster_version() == ClusterVersion::k1_0;
+    return kept_bytes_ + rows_.changed_bytes() +
+           (counts_copies ? copied_bytes_ / kCopiesPerByte : 0);
+  }
+  // Returns the limit for cost_bytes(), given the limits of an Operation for replies and for memory.
+  [[nodiscard]] std::uint64_t memory_limit_bytes(std::uint64_t reply_bytes,
+                                                 std::uint64_t memory_bytes) const {
+    if (cluster_version() == ClusterVersion::k1_0 || rows_.budget().is_urgent) return reply_bytes;
+    return std::max(reply_bytes, memory_bytes);
   }
   void count_copied(std::uint64_t bytes) { copied_bytes_ += bytes; }
   void count_written(std::uint64_t bytes) { kept_bytes_ += bytes; }
@@ -439,6 +447,7 @@ inline void Keyspace::index_expiry(const StoredValue* next) {
   if (next_ms == 0) return;
   expiry_key(next_ms, map_key_, expiry_key_);
   batch_.put(expiry_key_, {});
+  rows_.count_change(expiry_key_);
   (void)rows_.count_work(kFirstChangeBytes);
   expect_expiry(next_ms);
 }
@@ -474,6 +483,7 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   if (!found_) count_key(1);
   if (may_expire(next) || (found_ && may_expire(value_))) index_expiry(&next);
   batch_.put(map_key_, encoded_);
+  rows_.count_change(key);
   (void)rows_.count_work(kFirstChangeBytes);
   count_copied(data.size());
   (void)rows_.count_work(2 * data.size());
@@ -494,6 +504,7 @@ inline void Keyspace::report_write(std::optional<std::uint64_t> expires_at_ms) {
 
 inline void Keyspace::publish(bool is_sharded, std::string_view channel, std::string_view text) {
   count_written(channel.size() + text.size());
+  rows_.count_change({});
   (void)rows_.count_work(kFirstChangeBytes);
   if (events_ != nullptr) events_->published(is_sharded, channel, text);
 }
@@ -510,6 +521,7 @@ inline bool Keyspace::erase(std::string_view key, Pages pages) {
   }
   index_expiry(nullptr);
   batch_.erase(map_key_);
+  rows_.count_change(key);
   (void)rows_.count_work(kFirstChangeBytes);
   forget_kept();
   count_key(-1);
@@ -572,13 +584,14 @@ inline void Keyspace::report(ValueType type, std::string_view data) {
   }
 }
 
-// Each counts as 16 KB, so that the limit for transactions (at most 544 MB) allows fewer than 2^16
-// in one entry.
+// An entry has 2^16 ids. In 1.0, each counts as 16 KB, so that the limit for transactions (at most
+// 544 MB) allows fewer.
 inline collections::CollectionId Keyspace::new_collection(std::string_view key) {
   constexpr int kOrdinalBits = 16;
   constexpr int kTagShift = 58;
   constexpr std::uint64_t kLeastBytes = 16 << 10;
-  count_written(kLeastBytes);
+  if (cluster_version() == ClusterVersion::k1_0) count_written(kLeastBytes);
+  if (new_collections_ >> kOrdinalBits != 0) rows_.exceed();
   if (observer_ != nullptr) observer_->on_key(database_, key);
   return {slot_of(key), number_,
           id_tag_ << kTagShift | index_.value << kOrdinalBits | new_collections_++};

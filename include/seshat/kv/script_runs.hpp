@@ -138,7 +138,6 @@ inline Lookup refuse(resp::Writer& reply, std::string_view text) {
 #ifdef SESHAT_WITH_LUA
 
 inline constexpr std::int64_t kUrgentSteps = 500'000;  // of a read on the event loop: about 2 ms
-inline constexpr std::int64_t kStepsOfRead = 250'000'000;  // on a thread for which no write waits
 
 // Returns the interpreter of this thread, with the rules of this version.
 inline script::Interpreter& interpreter(ClusterVersion version = ClusterVersion::kNewest) {
@@ -234,8 +233,8 @@ class CommandsWithLimit : public script::Commands {
   // The steps that a script may use now; less than 0: the limit is exceeded.
   [[nodiscard]] std::int64_t steps_left() const {
     if (rows_.is_exceeded()) return -1;
-    constexpr std::uint64_t kMost = std::uint64_t{1} << 60;
-    return static_cast<std::int64_t>(std::min(rows_.work_left_bytes(), kMost) / kWorkPerStep);
+    return static_cast<std::int64_t>(
+        std::min(rows_.work_left_bytes() / kWorkPerStep, max_steps_at_once_));
   }
   std::int64_t share_steps(std::int64_t left) final {
     const std::uint64_t checks_bytes = user_ != nullptr ? user_->take_work_bytes() : 0;
@@ -253,10 +252,12 @@ class CommandsWithLimit : public script::Commands {
 
  protected:
   CommandsWithLimit(const LimitedRows<Rows>& rows, std::string_view permissions,
-                    CalledCommands* called, ClusterVersion version)
+                    CalledCommands* called, ClusterVersion version,
+                    std::uint64_t max_steps_at_once = Budget::kUnlimited)
       : known_(known_commands(version)),
         user_(script_user(permissions, known_.all())),
         rows_(rows),
+        max_steps_at_once_(max_steps_at_once),
         given_(steps_left()),
         called_(called) {}
 
@@ -284,19 +285,31 @@ class CommandsWithLimit : public script::Commands {
 
  private:
   const LimitedRows<Rows>& rows_;
-  std::int64_t given_;  // to the script, by the last call
+  const std::uint64_t max_steps_at_once_;  // between two commands
+  std::int64_t given_;                     // to the script, by the last call
   CalledCommands* const called_;
 };
 
 // ---- Log entries --------------------------------------------------------------------------------
+
+// A high limit is meant for commands, which take longer than in Redis. An endless loop without
+// commands should end sooner.
+[[nodiscard]] inline std::uint64_t max_steps_between_commands(Keyspace& keys) {
+  if (keys.cluster_version() == ClusterVersion::k1_0) return Budget::kUnlimited;
+  return std::max(Operation::kDefaultMaxSteps, keys.rows().budget().work_bytes / kWorkPerStep / 4);
+}
 
 // redis.call() of a script whose entry is being applied.
 class CommandsOfEntry final : public CommandsWithLimit<Batch> {
  public:
   CommandsOfEntry(const CommandToApply& to_apply, std::uint32_t flags)
       : CommandsWithLimit(to_apply.keys.rows(), to_apply.permissions, to_apply.keys.called(),
-                          to_apply.keys.cluster_version()),
+                          to_apply.keys.cluster_version(),
+                          max_steps_between_commands(to_apply.keys)),
         to_apply_(to_apply),
+        budget_{to_apply.keys.memory_limit_bytes(to_apply.budget->memory_bytes,
+                                                 to_apply.max_memory_bytes),
+                to_apply.budget->work_bytes},
         is_read_only_((flags & script::kNoWrites) != 0),
         may_use_reserve_((flags & script::kAllowOom) != 0) {}
 
@@ -353,13 +366,13 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
     }
     may_use_reserve_ = may_use_reserve_ || command->is_write();
     const Keyspace& keys = to_apply_.keys;
-    (void)kv::apply_command({to_apply_.keys, args, to_apply_.max_value_size_bytes, reply,
-                             to_apply_.budget, true, to_apply_.max_key_size_bytes, protocol});
+    (void)kv::apply_command({to_apply_.keys, args, to_apply_.max_value_size_bytes, reply, &budget_,
+                             true, to_apply_.max_key_size_bytes, protocol});
     return !keys.failed() && !keys.is_too_large() && has_room();
   }
   [[nodiscard]] std::uint32_t database() const override { return to_apply_.keys.database(); }
   [[nodiscard]] bool has_room() const {
-    return to_apply_.keys.cost_bytes() <= to_apply_.budget->memory_bytes;
+    return to_apply_.keys.cost_bytes() <= budget_.memory_bytes;
   }
   // The nodes have different subscribers, but every script must get the same result on all of them.
   // So the number of receivers is always 0.
@@ -371,6 +384,7 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
   }
 
   const CommandToApply& to_apply_;
+  const Budget budget_;  // of each command
   const bool is_read_only_;
   bool may_use_reserve_;
 };
@@ -401,11 +415,13 @@ inline bool run_script(const CommandToApply& to_apply, const script::Script& scr
   limits.is_urgent = keys.rows().budget().is_urgent;
   limits.max_reply_bytes =
       std::min<std::uint64_t>(limits.max_reply_bytes, to_apply.budget->memory_bytes);
-  if (to_apply.max_script_memory_bytes != 0) limits.memory_bytes = to_apply.max_script_memory_bytes;
+  if (to_apply.max_memory_bytes != 0) limits.memory_bytes = to_apply.max_memory_bytes;
   limits.seed = static_cast<std::uint32_t>(keys.next_random());
   resp::Writer reply(to_apply.reply, resp::Protocol::kResp3);
   const script::Stop stopped =
       interpreter(keys.cluster_version()).run(script, limits, of_entry, reply);
+  if (stopped == script::Stop::kSteps && keys.cluster_version() >= ClusterVersion::k1_1)
+    keys.exceed_budget(Outcome::kOutOfSteps);
   if (stopped != script::Stop::kNone) keys.exceed_budget();
   count_compilation(keys, script);
   return interpreter().compilation().succeeded;
@@ -554,12 +570,12 @@ inline Lookup answer(const ReadCall& call, const RecordingMap& map, const script
   if (!is_read_only && lua.is_known_to_write(script)) return Lookup::kAbsent;
   script::Limits limits;
   limits.is_urgent = call.budget.is_urgent;
-  limits.steps = limits.is_urgent ? kUrgentSteps : kStepsOfRead;
+  limits.steps = limits.is_urgent ? kUrgentSteps : static_cast<std::int64_t>(call.max_steps);
   const LimitedMap limited(map, static_cast<std::uint64_t>(limits.steps) * kWorkPerStep);
   CommandsOfRead of_read(call, limited, is_read_only);
   limits.max_reply_bytes =
       std::min<std::uint64_t>(limits.max_reply_bytes, call.budget.memory_bytes);
-  if (call.max_script_memory_bytes != 0) limits.memory_bytes = call.max_script_memory_bytes;
+  if (call.max_memory_bytes != 0) limits.memory_bytes = call.max_memory_bytes;
   limits.seed = static_cast<std::uint32_t>(call.times().latest_ms());
   const std::size_t begin = reply.size();
   const std::uint64_t version = call.numbers->version();

@@ -155,6 +155,7 @@ class KeyValueMachine final : public StateMachine {
   // The memory that an entry may need while it is applied, in addition to a few copies of its
   // arguments. The same on every replica.
   static constexpr std::uint64_t kMaxMemoryBytes = 64ULL << 20;
+  static constexpr std::uint64_t kChangeOverheadBytes = 100;
   static constexpr std::uint64_t kUrgentMemoryBytes = 4ULL << 20;
   // Limits for work (base/budget.hpp). The clients of a batch get their replies together, so a slow
   // entry is a batch of its own: only the first entry may be slow, and a long one ends its batch.
@@ -456,6 +457,10 @@ inline Budget KeyValueMachine::budget_of(const Operation& operation, std::size_t
   // Plain operations are small, and remove_expired() ends by itself.
   const bool has_limit =
       !is_plain(operation.type) && operation.type != OperationType::kRemoveExpired;
+  if (has_limit && operation.cluster_version >= ClusterVersion::k1_1) {
+    budget.memory_bytes = std::max(budget.memory_bytes, operation.max_memory_bytes);
+    budget.change_overhead_bytes = kChangeOverheadBytes;
+  }
   if (!is_first) {
     budget.work_bytes = kSlowWorkBytes;
   } else if (has_limit) {
@@ -539,7 +544,7 @@ inline Result<void> KeyValueMachine::run(const Work& work, std::span<const std::
       kv::apply_command({work.keys, args, max_value_size_bytes, reply, budget,
                          work.is_awaited || budget != nullptr, work.operation.max_key_size_bytes,
                          resp::Protocol::kResp3, work.operation.permissions,
-                         work.operation.has_waited, work.operation.max_script_memory_bytes,
+                         work.operation.has_waited, work.operation.max_memory_bytes,
                          scope_of(work.operation.scope, work.keys.database(), args),
                          work.operation.disk_state});
   if (known) return {};
@@ -572,6 +577,8 @@ inline Result<Outcome> KeyValueMachine::run_all(const Work& work,
                                                 const TransactionRecord& transaction) {
   std::uint64_t max_bytes = work.operation.max_transaction_size_bytes;
   if (work.options.is_urgent) max_bytes = std::min(max_bytes, work.options.max_batch_bytes);
+  const std::uint64_t max_total_bytes =
+      work.keys.memory_limit_bytes(max_bytes, work.operation.max_memory_bytes);
   Outcome replies{Outcome::Kind::kReply, 0, {}};
   std::uint64_t reply_bytes = 0;
   for (const auto& [database, args] : transaction.commands) {
@@ -586,8 +593,10 @@ inline Result<Outcome> KeyValueMachine::run_all(const Work& work,
     if (reply.size() > begin && reply[begin] != '-') reply_bytes += reply.size() - begin;
     (void)work.keys.rows().count_work(kWorkPerReplyValue *
                                       count_values(std::string_view(reply).substr(begin)));
+    if (reply_bytes > max_bytes && work.keys.cluster_version() >= ClusterVersion::k1_1)
+      work.keys.exceed_budget(Outcome::kReplyTooLarge);
     const bool is_exceeded = work.keys.has_exceeded_budget() || work.keys.is_too_large();
-    if (!is_exceeded && reply_bytes + work.keys.cost_bytes() <= max_bytes) continue;
+    if (!is_exceeded && reply_bytes + work.keys.cost_bytes() <= max_total_bytes) continue;
     if (work.options.is_urgent) return detail::not_now();
     return Outcome{Outcome::Kind::kTooLarge, work.keys.exceeded_limit()};
   }

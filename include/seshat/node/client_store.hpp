@@ -106,7 +106,11 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
       waiter.failed(remote_refusal(group));
       return {};
     }
-    limit_scripts(group, operation);
+    if (!fits_in_message(operation)) {
+      waiter.failed(Refusal::kRequestTooLarge);
+      return {};
+    }
+    set_limits(group, operation);
     return {node_.groups[group].propose(std::move(operation), waiter)};
   }
   void propose_in_parts(const Operation& operation, Waiter& waiter) override {
@@ -245,11 +249,10 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
   Index propose_forwarded(GroupId group, const std::string& bytes, Waiter& waiter) override {
     Result<Operation> operation = codec::decode_operation(bytes);
-    // Accepts only what a client of this node could propose.
-    const kv::Limits limits{
-        node_.config.limits.max_key_size_bytes, node_.config.limits.max_value_size_bytes,
-        node_.config.limits.max_request_size_bytes,
-        kv::max_transaction_size(node_.config.limits.max_value_size_bytes), routing().databases()};
+    // CONFIG SET may have raised the limits for keys and values on the other node.
+    const std::uint64_t most_bytes = node_.config.limits.max_request_size_bytes;
+    const kv::Limits limits{most_bytes, most_bytes, most_bytes,
+                            kv::max_transaction_size(most_bytes), routing().databases()};
     const bool is_served = operation && bytes.size() <= node_.max_operation_size_bytes() &&
                            (!has_scripts(operation->type) || all_have_lua()) &&
                            kv::is_proposable(*operation, limits);
@@ -257,7 +260,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
       waiter.failed(Refusal::kNotLeader);
       return {};
     }
-    limit_scripts(group, *operation);
+    set_limits(group, *operation);
     return node_.groups[group].propose(*std::move(operation), waiter);
   }
   [[nodiscard]] std::uint64_t leader_time_ms(GroupId group) const override {
@@ -285,17 +288,27 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     return pushed == PeerLink::Pushed::kTooLarge ? Forwarding::Sent::kTooLarge
                                                  : Forwarding::Sent::kNo;
   }
-  // Every node runs the script, so the one with the least memory sets the limit.
-  void limit_scripts(GroupId group, Operation& operation) const {
-    if (!has_scripts(operation.type)) return;
-    std::uint64_t limit_bytes = script_memory_bytes(node_.config.storage.memory_mb);
+  // After CONFIG SET, watched keys may be longer than the messages between nodes allow for.
+  [[nodiscard]] bool fits_in_message(const Operation& operation) const {
+    if (node_.limits.max_key_size_bytes <= node_.config.limits.max_key_size_bytes) return true;
+    std::size_t size_bytes = 0;
+    for (const std::string_view argument : operation.arguments) size_bytes += argument.size() + 4;
+    return size_bytes <= node_.max_operation_size_bytes();
+  }
+  // Every node applies the entry, so the one with the least memory sets that limit.
+  void set_limits(GroupId group, Operation& operation) const {
+    if (is_plain(operation.type)) return;
+    const std::uint64_t steps = node_.limits.max_steps_per_write;
+    operation.max_steps = steps == Operation::kDefaultMaxSteps ? 0 : steps;
+    if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;
+    std::uint64_t limit_bytes = node_.write_memory_bytes();
     for (const auto& [node, addr] : node_.cluster.other_nodes()) {
       const auto* heard = node_.cluster.peer_statuses().last_heard(node);
-      const std::uint64_t other_bytes =
-          heard != nullptr ? heard->status.max_script_memory_bytes : 0;
+      const std::uint64_t other_bytes = heard != nullptr ? heard->status.max_memory_bytes : 0;
       if (other_bytes != 0) limit_bytes = std::min(limit_bytes, other_bytes);
     }
-    operation.max_script_memory_bytes = limit_bytes;
+    operation.max_memory_bytes = limit_bytes;
+    if (!has_scripts(operation.type)) return;
     operation.disk_state =
         operation.type == OperationType::kOutboxScripts ? DiskState::kHasRoom : disk_state(group);
   }

@@ -28,8 +28,8 @@ class Groups final : public LogStore {
  public:
   Groups(Storage& storage, const NodeClock& clock) : storage_(storage), clock_(clock) {}
 
-  Shard& make_shard(GroupId id, std::uint64_t max_steps, const Shard::Environment& environment) {
-    return owned_.emplace_back(id, max_steps, environment);
+  Shard& make_shard(GroupId id, const Shard::Environment& environment) {
+    return owned_.emplace_back(id, environment);
   }
   // When it has started.
   void add(Group& group) {

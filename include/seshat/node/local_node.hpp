@@ -105,6 +105,8 @@ class LocalNode {
   [[nodiscard]] virtual RaftRecorder& recorder() = 0;
   // See Network::set_security.
   virtual void set_security(PeerSecurity security) = 0;
+  // Takes max_steps_per_write and max_memory_per_write_mb.
+  virtual void set_write_limits(const Config::Limits& limits) = 0;
   // See cluster.dial.
   virtual void set_dial(const config::Dial& dial) = 0;
 

@@ -51,6 +51,14 @@ struct NodeParts {
     return 2 * config.limits.max_request_size_bytes +
            TransactionQueue::kMaxWatched * config.limits.max_key_size_bytes;
   }
+  [[nodiscard]] std::uint64_t write_memory_bytes() const {
+    return seshat::write_memory_bytes(config.storage.memory_mb, limits.max_memory_per_write_mb);
+  }
+  // A forwarded request may have to wait for the slowest write.
+  [[nodiscard]] std::uint64_t forwarding_timeout_ms() const {
+    constexpr std::uint64_t kStepsPerSecond = 250'000'000;
+    return 1000 * (limits.raft_rpc_timeout_secs + limits.max_steps_per_write / kStepsPerSecond);
+  }
   void fail(std::string what, std::string_view headline) {
     if (failure) return;
     logger.error(headline, {{"reason", what}});
@@ -68,6 +76,7 @@ struct NodeParts {
   }
 
   const Config& config;
+  Config::Limits limits = config.limits;  // with the changes of CONFIG SET
   Logger logger;
   const NodeClock& clock;
   RaftRecorder recorder{[this] { return clock.steady_now(); }, NodeId{config.node.id}};

@@ -50,10 +50,8 @@ class Shard final : public Group {
     std::function<void(GroupId, std::span<const KeyEvent>)> notify;
   };
 
-  // `max_steps`: the limit for the entries that this node appends as the leader.
-  Shard(GroupId id, std::uint64_t max_steps, Environment environment)
+  Shard(GroupId id, Environment environment)
       : id_(id),
-        max_steps_(max_steps == Operation::kDefaultMaxSteps ? 0 : max_steps),
         environment_(std::move(environment)),
         leader_clock_([&clock = environment_.clock] { return clock.wall_ms(); }) {
     machine_.set_on_events([this](std::vector<KeyEvent> events) {
@@ -219,7 +217,6 @@ class Shard final : public Group {
   }
 
   const GroupId id_;
-  const std::uint64_t max_steps_;  // as in Operation
   Environment environment_;
   KeyValueMachine machine_;
   LockQueue locks_{machine_.guard(), environment_.clock, std::bind_front(&Shard::append, this)};
@@ -257,7 +254,6 @@ inline Index Shard::propose(Operation operation, Waiter& waiter) {
 
 inline Index Shard::append(Operation&& operation, Waiter& waiter) {
   if (raft().is_leader()) operation.time_ms = leader_time_ms();  // else it is refused
-  if (!is_plain(operation.type)) operation.max_steps = max_steps_;
   operation.cluster_version = environment_.membership.cluster_version();
   return replica_->propose(codec::encode(operation), waiter);
 }

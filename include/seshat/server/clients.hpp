@@ -358,13 +358,13 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
 inline Clients::Clients(Environment environment, const Config& config)
     : environment_(environment),
       access_(environment.control.access),
+      limits_(client_limits(config, environment.store.routing())),
       max_lingering_(file_shares(config).closing),
       threads_(environment.loop, [this](SocketEvent& event) { handle(event); }),
       handshake_timer_(environment.loop),
       pause_timer_(environment.loop),
       idle_timer_(environment.loop),
       blocked_timer_(environment.loop) {
-  limits_ = client_limits(config, environment_.store.routing());
   ends_when_unknown_ = config.client.on_unknown_outcome == Config::OnUnknownOutcome::kDisconnect;
   resp_limits_.max_request_size_bytes = config.limits.max_request_size_bytes;
   if (!environment_.store.check_users()) {
@@ -383,6 +383,7 @@ inline Clients::~Clients() {
 }
 
 inline void Clients::use(const Config& config) {
+  limits_ = client_limits(config, store().routing());
   max_clients_ = config.limits.max_concurrent_client_connections;
   max_memory_bytes_ = max_client_memory_bytes(config);
   output_limits_ = output_limits(config);

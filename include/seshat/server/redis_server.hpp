@@ -677,6 +677,7 @@ inline void RedisServer::use_settings() {
   clients_->use(live_);
   node_->set_key_event_classes(
       parse_key_event_classes(live_.client.notify_keyspace_events).value_or(0));
+  node_->set_write_limits(live_.limits);
   if (http_) http_->set_password(live_.client.requirepass);
 }
 

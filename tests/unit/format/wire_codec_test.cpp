@@ -216,7 +216,7 @@ auto with_operation(Random& random, Then then) {
   for (std::uint64_t* number :
        {&operation.max_value_size_bytes, &operation.max_transaction_size_bytes,
         &operation.max_key_size_bytes, &operation.max_steps, &operation.after_message.source.value,
-        &operation.after_message.number, &operation.max_script_memory_bytes})
+        &operation.after_message.number, &operation.max_memory_bytes})
     *number = random.number();
   operation.scope = {static_cast<KeyScope::Kind>(random.below(4)),
                      static_cast<Slot>(random.below(kSlotCount))};

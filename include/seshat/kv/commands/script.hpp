@@ -237,7 +237,7 @@ inline Lookup exists(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
-// A script ends by itself within a second, on every replica at the same instruction.
+// A script ends by itself, on every replica at the same instruction.
 inline Lookup kill(const ReadCall& /*call*/, resp::Writer& reply) {
   reply.error("NOTBUSY No scripts in execution right now.");
   return Lookup::kFound;

@@ -193,7 +193,8 @@ struct CommitSteps {
     if (!part) return damaged();
     const Budget budget = budget_of(operation, row.operation.size());
     if (!budget.is_urgent)
-      keys.rows().set_budget({kMargin * budget.memory_bytes, kMargin * budget.work_bytes});
+      keys.rows().set_budget({kMargin * budget.memory_bytes, kMargin * budget.work_bytes, false,
+                              budget.change_overhead_bytes});
     operation.max_transaction_size_bytes *= kMargin;
     keys.use_randoms_of(row.index);
     const std::uint64_t now_ms = std::exchange(state.time_ms, row.time_ms);

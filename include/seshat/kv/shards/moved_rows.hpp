@@ -310,7 +310,7 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   void publish() {
     if (rows_.empty()) return;
     const std::lock_guard lock(mutex_);
-    if (size_bytes_ > kMaxBytes) restart(0);
+    if (size_bytes_ > kMaxBytes || has_lost_rows_) restart(0);
     if (move_ != batch_move_) return undo();
     for (MovedRow& row : rows_) {
       const auto [at, is_new] = published_.rows.try_emplace(row.key);
@@ -327,16 +327,18 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   }
   void put(std::string_view key, std::string_view value) override {
     if (const auto database = database_of(key))
-      rows_.push_back({std::string(key), std::string(value), *database});
+      add({std::string(key), std::string(value), *database});
     batch_->put(key, value);
   }
   void erase(std::string_view key) override {
-    if (const auto database = database_of(key)) rows_.push_back({std::string(key), {}, *database});
+    if (const auto database = database_of(key)) add({std::string(key), {}, *database});
     batch_->erase(key);
   }
   // The owner undoes the batch itself.
   void undo() override {
     rows_.clear();
+    batch_bytes_ = 0;
+    has_lost_rows_ = false;
     renamed_.clear();
   }
   void on_key(std::uint32_t database, std::string_view key) override {
@@ -347,6 +349,13 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   }
 
  private:
+  // One write can change pages millions of times. The move then copies the keys again.
+  void add(MovedRow row) {
+    has_lost_rows_ = batch_bytes_ > 4 * kMaxBytes;
+    if (has_lost_rows_) return;
+    batch_bytes_ += row.size_bytes() + sizeof(row);
+    rows_.push_back(std::move(row));
+  }
   void restart(std::uint64_t move) {
     move_ = move;
     published_ = {};
@@ -371,6 +380,8 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   bool is_key_moving_ = false;
   std::vector<MovedRow> rows_;
   std::deque<std::string> renamed_;
+  std::size_t batch_bytes_ = 0;  // of rows_
+  bool has_lost_rows_ = false;
 
   std::mutex mutex_;  // held while the next members change
   std::atomic<std::uint64_t> move_{0};

@@ -373,7 +373,7 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
     call.called = called.get();
     call.permissions = requests_.permissions();
     call.scope = route.scope;
-    call.max_script_memory_bytes = host.limits().max_script_memory_bytes;
+    call.max_memory_bytes = host.limits().max_memory_bytes;
   }
   Lookup lookup = command.read(call, reply);
   if (guard_->has_changed_since(guard) &&
@@ -505,7 +505,9 @@ inline bool ReadRequest::retry() {
 
 inline Budget ReadRequest::budget_for(DiskRead view) const {
   const std::uint64_t reply_bytes = requests.host.max_reply_bytes();
-  if (view != DiskRead::kBrief) return {reply_bytes, read_detail::kMaxBytesOnPool};
+  if (view != DiskRead::kBrief)
+    return {reply_bytes, std::max(read_detail::kMaxBytesOnPool,
+                                  requests.host.limits().max_steps_per_read * kWorkPerStep)};
   const std::uint64_t brief_bytes =
       read_detail::kMaxBytesAtOnce + requests.host.limits().max_value_size_bytes;
   return {std::min(reply_bytes, brief_bytes), brief_bytes, true};
@@ -528,7 +530,7 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
   auto work = [this, &store, view, is_scan, budget, &numbers, version = numbers.version(),
                times = store.times(route.group, requests.session.read_only),
                uses = reads_.key_uses(), is_monitored = requests.host.control().monitor.is_on(),
-               script_bytes = requests.host.limits().max_script_memory_bytes,
+               limits = requests.host.limits(),
                permissions = std::string(command->has(kScripting) ? requests.permissions() : "")](
                   const OrderedMap& map) {
     resp::Writer to = writer();
@@ -550,7 +552,8 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
     call.numbers = &numbers;
     call.permissions = permissions;
     call.scope = route.scope;
-    call.max_script_memory_bytes = script_bytes;
+    call.max_memory_bytes = limits.max_memory_bytes;
+    call.max_steps = limits.max_steps_per_read;
     call.is_frozen = view == DiskRead::kFrozen;
     call.absent = &guard_->ownership->absent;
     const Lookup lookup = command->read(call, to);
