@@ -42,6 +42,15 @@ groups:
             If a majority agrees, the node that is wrong has stopped, and its log says what to do. Otherwise find out
             which node is wrong, and rebuild it from the others (docs/recovery.md, "Nodes have different data").
 
+      - alert: SeshatLimitRefusesRequests
+        expr: increase(seshat_limit_refusals_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has refused requests because of {{ $labels.setting }}"
+          description: >-
+            The program may repeat them for ever without reporting an error. The node's log names the client and the
+            command. Raise the limit on every node (docs/guide.md, "Limits"), or send smaller requests.
+
       - alert: SeshatManyLeaderChanges
         expr: max by (job) (increase(seshat_leader_changes_seen_total[15m])) > 6
         labels: {severity: warning}

@@ -21,6 +21,7 @@
 #include <cstdio>
 #include <functional>
 #include <initializer_list>
+#include <map>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -74,6 +75,7 @@ struct ServerMetrics {
   std::uint64_t client_memory_bytes = 0;
   std::uint64_t connections_received = 0;
   std::uint64_t connections_rejected = 0;
+  std::map<std::string_view, std::uint64_t> limit_refusals;  // by setting
   std::uint64_t bytes_read = 0;
   std::uint64_t bytes_written = 0;
 };
@@ -383,6 +385,9 @@ class MetricsPage {
             metrics_.connections_received);
     counter("seshat_connections_rejected_total", "Clients that were refused",
             metrics_.connections_rejected);
+    page_.begin("seshat_limit_refusals_total", "counter", "Requests that a limit has refused");
+    for (const auto& [setting, count] : metrics_.limit_refusals)
+      page_.sample({{"setting", setting}}, count);
     counter("seshat_received_bytes_total", "Received from clients", metrics_.bytes_read);
     counter("seshat_sent_bytes_total", "Sent to clients", metrics_.bytes_written);
   }

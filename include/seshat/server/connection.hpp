@@ -189,6 +189,7 @@ class Connection {
     send_message(std::make_shared<const std::string>(std::move(text)));
   }
   void reject(std::string_view error) {
+    server_.note_limit(session_, "unknown", error);
     requests_.reply_error(error);
     closing_ = true;
   }

@@ -21,6 +21,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/base/log.hpp"
 #include "seshat/base/text.hpp"
 #include "seshat/cluster/raft_events.hpp"
 #include "seshat/cluster/topology.hpp"
@@ -105,8 +106,9 @@ class ServerControl {
   RequestTraces traces;
   Monitor monitor;
   Subscriptions subscriptions;
-  TrackedKeys tracked_keys;      // that clients cache
-  MasterChanges master_changes;  // for clients of Redis Sentinel
+  TrackedKeys tracked_keys;            // that clients cache
+  MasterChanges master_changes;        // for clients of Redis Sentinel
+  const Logger* limits_log = nullptr;  // for note_limit()
   // The names of the one master, for SENTINEL MASTERS; separated by commas.
   std::string master_names = "mymaster";
   // client.on_follower = "auto"
@@ -145,6 +147,22 @@ class ServerControl {
   [[nodiscard]] virtual std::optional<std::string> load_users() {
     return "ERR This node has no client.acl_file. Other users need no file: the cluster stores "
            "them";
+  }
+  // Counts and logs an error if a limit has caused it, because many libraries hide such errors.
+  void note_limit(const Session& session, std::string_view command, std::string_view error) {
+    constexpr std::size_t kLongestErrorBytes = 256;
+    for (auto& [setting, count] : stats.limit_refusals) {
+      if (error.substr(0, kLongestErrorBytes).find(setting) == error.npos ||
+          command == "config|set")
+        continue;
+      ++count;
+      if (limits_log == nullptr) continue;
+      limits_log->warn("a limit has refused a request", {{"client", session.address},
+                                                         {"name", session.name},
+                                                         {"user", session.user},
+                                                         {"command", command},
+                                                         {"setting", setting}});
+    }
   }
   void reset_statistics() {
     stats.reset();

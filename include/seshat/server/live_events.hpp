@@ -71,6 +71,7 @@ namespace seshat {
   metrics.client_memory_bytes = clients.memory_bytes();
   metrics.connections_received = stats.connections_received;
   metrics.connections_rejected = stats.connections_rejected;
+  metrics.limit_refusals = stats.limit_refusals;
   metrics.bytes_read = stats.bytes_read;
   metrics.bytes_written = stats.bytes_written;
   return metrics;

@@ -81,7 +81,10 @@ void count_command(ServerControl& server, const Session& session, const Command&
     stats.on_answered({session.address, session.name, command.name, command.has(kWrite), took_us,
                        failed ? reply.substr(1) : std::string_view()});
   }
-  if (failed) stats.count_error(reply.substr(1));
+  if (failed) {
+    stats.count_error(reply.substr(1));
+    server.note_limit(session, command.name, reply);
+  }
   if (failed && command.has(kScripting) && session.permissions != nullptr) {
     acl_commands::log_script_denial(server, session, command, reply.substr(1));
   }

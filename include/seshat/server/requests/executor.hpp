@@ -144,6 +144,8 @@ class Executor {
       stats.count_error(reply.substr(1));
       const Command* refused = named_command(args);
       stats.count_refused(refused == nullptr ? std::string_view() : refused->name);
+      if (refused != nullptr)
+        requests_.host.control().note_limit(requests_.session, refused->name, reply);
     }
     if (reply.empty() || !equals_ignoring_case(args[0], "exec")) {
       return requests_.reply_at_once([&](std::string& out) { out += reply; });
