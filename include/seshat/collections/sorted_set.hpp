@@ -111,12 +111,15 @@ class SortedSet {
   }
   // Costs O(log n) for each member, or for each of the others if these are fewer.
   void erase_range(std::uint64_t first, std::uint64_t count);
+  // Makes erase_range() read fewer members at a time if they are large. This changes its pages.
+  void limit_memory() { max_bytes_at_once_ = 16 << 20; }
 
  private:
   // How many members erase_range() reads into memory at a time.
   static constexpr std::uint64_t kAtOnce = 65'536;
-  void forget_members(std::uint64_t first, std::uint64_t count);
-  void remember_members(std::uint64_t first, std::uint64_t count);
+  // Both return with how many members they are done, which may be fewer than `count`.
+  std::uint64_t forget_members(std::uint64_t first, std::uint64_t count);
+  std::uint64_t remember_members(std::uint64_t first, std::uint64_t count);
   // Puts pairs of Collection::hashed() and a score into the tree of members.
   void put_members(std::vector<std::pair<std::string, std::string>> by_name) {
     std::ranges::sort(by_name);
@@ -127,6 +130,7 @@ class SortedSet {
   }
 
   Collection elements_;
+  std::uint64_t max_bytes_at_once_ = Budget::kUnlimited;
 };
 
 // =================================================================================================
@@ -210,25 +214,30 @@ inline void SortedSet::add_all(std::span<const Scored> members) {
   put_members(std::move(by_name));
 }
 
-inline void SortedSet::forget_members(std::uint64_t first, std::uint64_t count) {
-  if (!elements_.count_work(count * kSortBytes)) return;
+inline std::uint64_t SortedSet::forget_members(std::uint64_t first, std::uint64_t count) {
+  if (!elements_.count_work(count * kSortBytes)) return count;
+  std::uint64_t size_bytes = 0;
   std::vector<std::string> gone;
   (void)visit(first, count, Direction::kForward, [&](std::string_view member, double) {
     gone.push_back(Collection::hashed(member));
-    return true;
+    return (size_bytes += member.size()) < max_bytes_at_once_;
   });
   std::ranges::sort(gone);
   elements_.members()->erase_all(std::vector<std::string_view>(gone.begin(), gone.end()));
+  return size_bytes < max_bytes_at_once_ ? count : gone.size();
 }
 
-inline void SortedSet::remember_members(std::uint64_t first, std::uint64_t count) {
-  if (!elements_.count_work(count * kSortBytes)) return;
+inline std::uint64_t SortedSet::remember_members(std::uint64_t first, std::uint64_t count) {
+  if (!elements_.count_work(count * kSortBytes)) return count;
+  std::uint64_t size_bytes = 0;
   std::vector<std::pair<std::string, std::string>> by_name;
   (void)visit(first, count, Direction::kForward, [&](std::string_view member, double score) {
     by_name.emplace_back(Collection::hashed(member), score_key(score, {}));
-    return true;
+    return (size_bytes += member.size()) < max_bytes_at_once_;
   });
+  if (size_bytes >= max_bytes_at_once_) count = by_name.size();
   put_members(std::move(by_name));
+  return count;
 }
 
 inline void SortedSet::erase_range(std::uint64_t first, std::uint64_t count) {
@@ -236,14 +245,14 @@ inline void SortedSet::erase_range(std::uint64_t first, std::uint64_t count) {
   count = std::min(count, size() - first);
   const bool has_members = elements_.members() != nullptr && count > 0;
   const bool goes_most = count > size() - count;
-  for (std::uint64_t done = 0; has_members && !goes_most && done < count; done += kAtOnce) {
-    forget_members(first + done, std::min(kAtOnce, count - done));
+  for (std::uint64_t done = 0; has_members && !goes_most && done < count;) {
+    done += forget_members(first + done, std::min(kAtOnce, count - done));
   }
   elements_.erase_range(first, count);
   if (!has_members || !goes_most) return;
   elements_.members()->erase_range(0, elements_.members()->size());
-  for (std::uint64_t done = 0; done < size(); done += kAtOnce) {
-    remember_members(done, std::min(kAtOnce, size() - done));
+  for (std::uint64_t done = 0; done < size();) {
+    done += remember_members(done, std::min(kAtOnce, size() - done));
   }
 }
 

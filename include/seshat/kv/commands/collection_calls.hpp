@@ -272,6 +272,9 @@ class ChangedValue {
     } else {
       contents_ = std::make_unique<Collection>(rows, data, collections::order_of(kType), new_id);
     }
+    if constexpr (kType == ValueType::kSortedSet) {
+      if (call_.keys->cluster_version() >= ClusterVersion::k1_1) contents_->limit_memory();
+    }
   }
   bool check() {
     if (contents_ == nullptr) return true;
