@@ -492,6 +492,10 @@ inline bool apply_command(const CommandToApply& to_apply) {
   const std::uint32_t number = keys.database_number();
   note_uses(keys.uses(), *command, args, number);
   if (!to_apply.is_awaited) return true;
+  if (command->kind == CommandKind::kScan && keys.rows().budget().is_urgent) {
+    keys.rows().exceed();
+    return true;
+  }
   ReadScratch scratch;
   const ReadTimes times{keys.now_ms(), keys.now_ms()};
   ReadCall call{keys.batch(), args, 0, scratch, times};
@@ -499,6 +503,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
   call.database = keys.database();
   call.number = number;
   if (command->keys.first == 0) call.key_count = keys.key_count();  // for DBSIZE
+  call.is_nested = true;
   call.random_seed = keys.next_random();
   call.cluster_version = keys.cluster_version();
   if (to_apply.budget != nullptr) call.budget = *to_apply.budget;

@@ -297,7 +297,8 @@ class Store final : public Storage {
     std::unique_lock turn(applying_, std::defer_lock);
     if (group.kind == GroupKind::kData) turn.lock();
     const Stopwatch watch;
-    Result<std::vector<Outcome>> outcomes = group.apply_from_disk(entries, awaited, readers_);
+    Result<std::vector<Outcome>> outcomes =
+        group.apply_from_disk(entries, awaited, readers_, [&] { return writer_.write_out(group); });
     turn = {};
     const auto delay = StoreCompactor::delay_for(group, group.changed_bytes);
     if (!outcomes) return fail(outcomes.error().text);

@@ -87,6 +87,10 @@ class ChangeBatch final : public Batch {
     value = *changed->second;
     return Lookup::kFound;
   }
+  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
+                                  const VisitOrSkip& visit) const override {
+    return scan_with_changes(RecordMap(records_), changes_in(latest_), from, to, visit);
+  }
   void put(std::string_view key, std::string_view value) override {
     latest_[std::string(key)] = std::string(value);
   }

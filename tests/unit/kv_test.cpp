@@ -184,7 +184,8 @@ TEST_CASE(
   CHECK_FALSE(taken({}, {{"nosuch"}}));
   CHECK_FALSE(taken({}, {{"ping"}}));
   CHECK_FALSE(taken({}, {{"watch", "key"}}));
-  CHECK_FALSE(taken({}, {{"keys", "*"}}));
+  CHECK(taken({}, {{"keys", "*"}}));
+  CHECK_FALSE(taken({}, {{"script", "kill"}}));
   CHECK_FALSE(taken(std::vector<WatchedKey>(TransactionQueue::kMaxWatched + 1), {}));
   CHECK(taken({}, std::vector<Queued>(10, {"get", "key"})));
   CHECK_FALSE(taken({}, std::vector<Queued>(20, {"get", "key"})));  // more than a request may bring

@@ -77,6 +77,11 @@ class LimitedRows : public Rows {
     return lookup;
   }
   [[nodiscard]] bool count_work(std::uint64_t bytes) const final { return spend(bytes); }
+  // Scans have bounds of their own.
+  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
+                                  const OrderedMap::VisitOrSkip& visit) const final {
+    return rows_.scan_parts(from, to, visit);
+  }
 
  protected:
   [[nodiscard]] virtual std::uint64_t extra_cost(std::string_view /*key*/,
@@ -108,11 +113,6 @@ class LimitedMap final : public LimitedRows<const OrderedMap> {
       return may_continue && visit(found, value);
     });
     return is_exceeded_ ? Lookup::kNotInMemory : lookup;
-  }
-  // Scans have bounds of their own.
-  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
-                                  const VisitOrSkip& visit) const override {
-    return rows_.scan_parts(from, to, visit);
   }
   [[nodiscard]] Lookup scan_bounded(std::string_view from, std::string_view to,
                                     const VisitOrSkip& visit, const Passed& passed) const override {

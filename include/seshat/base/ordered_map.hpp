@@ -11,6 +11,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <optional>
 #include <span>
 #include <string>
 #include <string_view>
@@ -102,6 +103,50 @@ class Batch : public OrderedMap {
   virtual void undo() = 0;
 };
 
+// A change in a batch.
+struct ChangedRow {
+  std::string_view key;
+  std::optional<std::string_view> value;  // nullopt: the row is erased
+};
+
+// Implements scan_parts() of a batch. first_change(key) returns its first ChangedRow from this key
+// on, or nullopt.
+template <class FirstChange>
+[[nodiscard]] Lookup scan_with_changes(const OrderedMap& below, FirstChange first_change,
+                                       std::string_view from, std::string_view to,
+                                       const OrderedMap::VisitOrSkip& visit) {
+  std::string next(from);  // earlier rows were visited or skipped
+  bool continues = true;
+  std::optional<ChangedRow> change = first_change(next);
+  const auto take = [&](ChangedRow row) {
+    next.clear();
+    continues = !row.value || visit(row.key, *row.value, next);
+    if (next.empty()) next.assign(row.key) += '\0';
+    if (change && change->key < next) change = first_change(next);
+  };
+  const Lookup lookup = below.scan_parts(
+      from, to, [&](std::string_view key, std::string_view value, std::string& skip_to) {
+        while (continues && change && change->key <= key) take(*change);
+        if (continues && next <= key) take({key, value});
+        const bool is_adjacent =
+            next.size() == key.size() + 1 && next.starts_with(key) && next.back() == '\0';
+        if (!is_adjacent) skip_to = next;
+        return continues;
+      });
+  while (lookup == Lookup::kFound && continues && change && change->key < to) take(*change);
+  return lookup;
+}
+
+// Returns first_change() for a std::map from keys to optional values.
+template <class Changes>
+[[nodiscard]] auto changes_in(const Changes& changes) {
+  return [&changes](std::string_view key) -> std::optional<ChangedRow> {
+    const auto found = changes.lower_bound(key);
+    if (found == changes.end()) return std::nullopt;
+    return ChangedRow{found->first, found->second};
+  };
+}
+
 // Passes changes to another batch, and hashes them.
 class HashedBatch final : public Batch {
  public:
@@ -112,6 +157,10 @@ class HashedBatch final : public Batch {
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     return batch_.get(key, value);
+  }
+  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
+                                  const VisitOrSkip& visit) const override {
+    return batch_.scan_parts(from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
     hash_ += fold_hash(value, fold_hash(key));

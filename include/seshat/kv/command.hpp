@@ -65,7 +65,7 @@ struct ReadCall {
   // A longer reply is an error. Only commands with many keys or values come near it.
   Budget budget = {};
   std::uint32_t database = 0;  // that the client has selected
-  std::uint32_t number = 0;    // of this database in row keys; scans read it themselves
+  std::uint32_t number = 0;    // of this database in row keys; a scan alone reads it itself
   // For commands that choose elements at random. In a log entry, it is the same on every replica.
   // 0: any choice will do.
   std::uint64_t random_seed = 0;
@@ -85,6 +85,7 @@ struct ReadCall {
   const KeySet* absent = nullptr;      // for scans: see Ownership; may be null
   ClusterVersion cluster_version = ClusterVersion::kNewest;  // older only in log entries
   std::uint64_t max_steps = kMinStepsOfRead;                 // of a script that is not urgent
+  bool is_nested = false;                                    // in a transaction or script
 
   [[nodiscard]] ReadTimes times() const;
 
@@ -234,7 +235,7 @@ using AdminFunction = std::optional<std::string> (*)(Args args, AdminRequest& re
 enum class CommandKind : std::uint8_t {
   kContainer,  // has only subcommands
   kRead,       // looks up keys once this node may serve a linearizable read
-  kScan,       // a read of all keys: always on the pool
+  kScan,       // a read of all keys: never on the event loop
   kWatch,      // a read for a later EXEC
   kWrite,      // changes keys when its log entry is applied, on every replica
   kAdmin,      // turns its arguments into an AdminRequest, which the cluster carries out
@@ -407,6 +408,10 @@ struct Command {
   [[nodiscard]] constexpr bool is_read() const {
     return kind == CommandKind::kRead || kind == CommandKind::kScan || kind == CommandKind::kWatch;
   }
+  // Returns whether transactions may contain it in a cluster of this version.
+  [[nodiscard]] constexpr bool may_be_nested(ClusterVersion version) const {
+    return !has(kNoMulti) && (kind != CommandKind::kScan || version >= ClusterVersion::k1_1);
+  }
   // Whether it runs in log entries: in transactions and scripts, it does so even if it only reads.
   [[nodiscard]] constexpr bool is_about_keys() const { return is_read() || is_write(); }
 };
@@ -561,6 +566,7 @@ inline CommandIndex::CommandIndex(std::initializer_list<CommandTable> tables,
   const auto is_newer = [&](const Command& command) { return command.first_version > version; };
   std::erase_if(commands_, is_newer);
   for (Command& command : commands_) {
+    if (!command.may_be_nested(version)) command.flags |= kNoMulti;
     if (std::ranges::none_of(command.subcommands, is_newer)) continue;
     std::erase_if(subcommands_.emplace_back(command.subcommands.begin(), command.subcommands.end()),
                   is_newer);

@@ -461,6 +461,10 @@ class RecordingMap final : public OrderedMap {
     value = *row->second;
     return Lookup::kFound;
   }
+  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
+                                  const VisitOrSkip& visit) const override {
+    return is_frozen_ ? map_.scan_parts(from, to, visit) : Lookup::kNotInMemory;
+  }
   [[nodiscard]] bool count_work(std::uint64_t bytes) const override {
     return map_.count_work(bytes);
   }
@@ -528,6 +532,7 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
     call.first_key = kNoKey;
     call.database = database_;
     call.number = number;
+    call.is_nested = true;
     call.budget = {read_.budget.memory_bytes, Budget::kUnlimited, read_.budget.is_urgent};
     const Lookup lookup = command->read(call, writer);
     if (map_.is_exceeded()) return false;

@@ -70,9 +70,10 @@ class StoreGroup {
   [[nodiscard]] std::optional<std::vector<Outcome>> apply_in_memory(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited);
   // On the applier: everything else. Applies all entries, or the first ones if the rest
-  // would produce too much. An error: the store can't continue.
+  // would produce too much. An error: the store can't continue. `write_out`: see StoreBatch.
   [[nodiscard]] Result<std::vector<Outcome>> apply_from_disk(
-      const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, WorkPool& readers);
+      const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, WorkPool& readers,
+      std::function<bool()> write_out);
 
   // Removes deleted log entries from the disk. Any thread; it blocks.
   void reclaim_log() {
@@ -227,11 +228,13 @@ inline std::optional<std::vector<Outcome>> StoreGroup::apply_in_memory(
 }
 
 inline Result<std::vector<Outcome>> StoreGroup::apply_from_disk(
-    const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, WorkPool& readers) {
+    const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, WorkPool& readers,
+    std::function<bool()> write_out) {
   const std::shared_ptr<const StoreGeneration> generation = data.now();
   StoreBatch batch(generation->buffer(), generation->cached(), changes);
   std::shared_ptr<RowsAhead> ahead;
   batch.fall_back_to(generation->on_disk(), [&] { ahead = read_ahead(entries, readers); });
+  batch.allow_scans(std::move(write_out));
   Result<std::vector<Outcome>> outcomes = machine->apply(batch, entries, {awaited});
   if (ahead != nullptr) ahead->next = ahead->keys.size();  // the readers stop
   const std::string name = "group " + std::to_string(id.value);

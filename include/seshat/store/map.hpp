@@ -20,6 +20,7 @@
 #include <limits>
 #include <memory>
 #include <optional>
+#include <set>
 #include <span>
 #include <string>
 #include <string_view>
@@ -300,6 +301,9 @@ class StoreBatch final : public Batch {
     disk_ = &disk;
     on_first_ = std::move(on_first);
   }
+  // Allows scans after fall_back_to(). `write_out` waits until RocksDB has all earlier batches, and
+  // returns false if it never will.
+  void allow_scans(std::function<bool()> write_out) { write_out_ = std::move(write_out); }
 
   // The cause of the last read that returned kFailed; ok if there was none.
   [[nodiscard]] const rocksdb::Status& failure() const { return failure_; }
@@ -315,11 +319,37 @@ class StoreBatch final : public Batch {
     left_bytes_ -= std::min<std::uint64_t>(left_bytes_, kLookupBytes + found_bytes);
     return lookup;
   }
+  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
+                                  const VisitOrSkip& visit) const override {
+    if (!write_out_ || !write_out_()) return Lookup::kFailed;
+    while (sorted_.size() < changes_.size()) sorted_.insert(sorted_.size());
+    const auto first_change = [this](std::string_view key) -> std::optional<ChangedRow> {
+      const auto found = sorted_.lower_bound(key);
+      if (found == sorted_.end()) return std::nullopt;
+      const RowTable::Row& row = changes_.begin()[*found];
+      return ChangedRow{row.key(), row.erased() ? std::nullopt : std::optional(row.value())};
+    };
+    return scan_with_changes(*disk_, first_change, from, to, visit);
+  }
   void put(std::string_view key, std::string_view value) override { changes_.put(key, value); }
   void erase(std::string_view key) override { changes_.at(key).erase(); }
-  void undo() override { changes_.clear(); }
+  void undo() override {
+    sorted_.clear();
+    changes_.clear();
+  }
 
  private:
+  // Orders the positions of rows by their keys.
+  struct ByKey {
+    using is_transparent = void;
+    const RowTable* rows;
+    [[nodiscard]] std::string_view key(std::size_t position) const {
+      return rows->begin()[position].key();
+    }
+    bool operator()(std::size_t a, std::size_t b) const { return key(a) < key(b); }
+    bool operator()(std::size_t a, std::string_view b) const { return key(a) < b; }
+  };
+
   [[nodiscard]] Lookup look_up(std::string_view key, std::string& value) const {
     const std::optional<bool> changed = changes_.get(RowTable::hash_of(key), key, value);
     if (changed) return *changed ? Lookup::kFound : Lookup::kAbsent;
@@ -338,6 +368,9 @@ class StoreBatch final : public Batch {
   const BufferedMap* disk_ = nullptr;
   mutable std::function<void()> on_first_;
   RowTable& changes_;
+  std::function<bool()> write_out_;
+  mutable std::set<std::size_t, ByKey> sorted_{
+      ByKey{&changes_}};  // the changes until the last scan
   mutable std::uint64_t left_bytes_;
   mutable rocksdb::Status failure_;
   mutable bool missed_ = false;

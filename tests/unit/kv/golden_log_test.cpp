@@ -94,7 +94,7 @@ TEST_CASE("each command is in the log of a release, or names a later version", "
          parent.subcommands.empty() ? CommandTable(&parent, 1) : parent.subcommands) {
       const bool can_be_logged =
           command.is_write() ||
-          (command.is_read() && !command.has(kNoMulti) && !command.has(kRunsInMulti));
+          (command.is_read() && command.may_be_nested(kLastRelease) && !command.has(kRunsInMulti));
       if (can_be_logged && command.first_version <= kLastRelease && !logged.contains(&command))
         without_first_version.push_back(command.name);
     }

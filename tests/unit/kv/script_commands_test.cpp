@@ -148,7 +148,6 @@ TEST_CASE("scripts may not call some commands", "[scripts]") {
   CHECK(error_of("'nope'") == "-ERR Unknown Redis command called from script\r\n");
   CHECK(error_of("'eval', 'return 1', 0") ==
         "-ERR This Redis command is not allowed from script\r\n");
-  CHECK(error_of("'keys', '*'") == "-ERR This Redis command is not allowed from script\r\n");
   CHECK(error_of("'set', 'k', 1, 'nope'") == "-ERR syntax error\r\n");
   CHECK(r.run({"eval_ro", "return redis.pcall('set', 'k', 1)", "0"}) ==
         "-ERR Write commands are not allowed from read-only scripts.\r\n");
@@ -320,6 +319,53 @@ TEST_CASE("a value that grows too large undoes its transaction", "[scripts]") {
   CHECK(r.try_to_apply({"append", "k", std::string(600, 'v')}, {}, 0, 2)->at(0).integer ==
         Outcome::kValueTooLarge);
   CHECK(r.run({"exists", "k"}) == ":0\r\n");
+}
+
+TEST_CASE("KEYS, SCAN and RANDOMKEY in a script see its own changes, since 1.1", "[scripts]") {
+  const std::uint32_t database = GENERATE(0U, 3U);
+  const Words eval = {
+      "eval",
+      "redis.call('set', 'a', 1) redis.call('flushdb') redis.call('mset', 'b', 1, 'c', 1) "
+      "redis.call('del', 'c') "
+      "return redis.call('keys', '*')[1] .. #redis.call('scan', 0)[2] .. redis.call('randomkey')",
+      "0"};
+  Replica r;
+  r.cluster_version = ClusterVersion::k1_0;
+  r.run({"set", "other", "1"}, 5);
+  CHECK(r.run(eval, database).starts_with("-ERR This Redis command is not allowed from script"));
+  r.cluster_version = ClusterVersion::k1_1;
+  CHECK(r.run(eval, database) == "$3\r\nb1b\r\n");
+  CHECK(r.apply({"eval", "while true do redis.call('keys', '*') end", "0"}).integer ==
+        Outcome::kOutOfSteps);
+}
+
+TEST_CASE("a scan of a batch finds the same rows as a scan after its changes", "[scripts]") {
+  std::uint64_t seed = 1;
+  const auto key = [&] { return std::to_string(splitmix64(seed) % 30); };
+  for (int round = 0; round < 500; ++round) {
+    tests::MemoryMap before;
+    for (int i = 0; i < round % 20; ++i) before.bytes[key()] = "old";
+    tests::MemoryMap after = before;
+    const tests::ScannedMap below(before);
+    TrialBatch batch(below);
+    for (int i = 0; i < round % 7; ++i) {
+      const std::string added = key(), erased = key();
+      batch.put(added, after.bytes[added] = "new");
+      batch.erase(erased);
+      after.bytes.erase(erased);
+    }
+    const auto scan = [from = key(), skips = key(), to = key(),
+                       last = key()](const OrderedMap& map) {
+      std::string seen;
+      (void)map.scan_parts(from, "8", [&](auto row, auto value, std::string& skip_to) {
+        seen.append(row).append(value);
+        if (row >= skips && row < to) skip_to = to;
+        return row != last;
+      });
+      return seen;
+    };
+    REQUIRE(scan(batch) == scan(tests::ScannedMap(after)));
+  }
 }
 
 }  // namespace seshat::script_commands_test

@@ -465,7 +465,7 @@ TEST_CASE("a transaction is one proposal, and its replies come in order", "[conn
 }
 
 TEST_CASE("if a command could not be queued, EXEC refuses the whole transaction", "[connection]") {
-  for (const char* wrong : {"GET", "NOSUCH", "KEYS *", "SESHAT.SNAPSHOT"}) {
+  for (const char* wrong : {"GET", "NOSUCH", "SCRIPT KILL", "SESHAT.SNAPSHOT"}) {
     Client client;
     client.send("MULTI\r\nSET k v\r\n" + std::string(wrong) + "\r\nEXEC\r\nPING\r\n");
     CHECK(client.db.proposed.empty());

@@ -3,7 +3,10 @@
 //
 // Replies and errors are those of Redis 7.4.
 //
-// Threads: the pool, where scans wait for the disk.
+// In a log entry, every replica must get the same reply and count the same work. So only the rows of
+// the database count there, and not deleted ones, which each replica removes at its own time.
+//
+// Threads: the pool or an applier, where scans may wait for the disk.
 #ifndef SESHAT_KV_COMMANDS_SCAN_HPP
 #define SESHAT_KV_COMMANDS_SCAN_HPP
 
@@ -98,6 +101,12 @@ class DatabaseRows {
   DatabaseRows(std::uint32_t database, std::uint64_t from, std::uint64_t to)
       : database_(database), from_(from), to_(to) {}
 
+  // For a caller that knows the number. Returns the row at which its scan begins.
+  [[nodiscard]] std::string begin_with(std::uint32_t number) {
+    number_ = number;
+    return row_at(number, from_);
+  }
+
   enum class Row : std::uint8_t { kMine, kSkip, kEnd, kDamaged };
   // kMine: `place` describes the row. kSkip: continue at `skip_to`.
   [[nodiscard]] Row look_at(std::string_view row, std::string_view record, ValuePlace& place,
@@ -149,19 +158,50 @@ class DatabaseRows {
   std::optional<std::uint32_t> number_;
 };
 
+// Counts the work of a scan in a transaction or script. The functions return false beyond its limit.
+class ScanWork {
+ public:
+  ScanWork(const ReadCall& call, std::uint64_t from) : call_(call), slot_(from >> kHashBits) {}
+
+  [[nodiscard]] bool count(std::uint64_t position, std::string_view key, std::string_view record) {
+    return advance(position, kWorkPerRow + kWorkPerKeyByte * key.size() + record.size());
+  }
+  [[nodiscard]] bool end(std::uint64_t position) { return advance(position, kWorkPerScan); }
+
+ private:
+  static constexpr std::uint64_t kWorkPerScan = 10'000;
+  static constexpr std::uint64_t kWorkPerRow = 400;
+  static constexpr std::uint64_t kWorkPerKeyByte = 8;
+  static constexpr std::uint64_t kWorkPerSlot =
+      250;  // it may have deleted rows, or other databases
+
+  [[nodiscard]] bool advance(std::uint64_t position, std::uint64_t work_bytes) {
+    const std::uint64_t before = std::exchange(slot_, std::max(slot_, position >> kHashBits));
+    return !call_.is_nested || call_.map.count_work(work_bytes + kWorkPerSlot * (slot_ - before));
+  }
+
+  const ReadCall& call_;
+  std::uint64_t slot_;
+};
+
 // Visits the keys of the selected database that exist, from one position to another. A damaged row
 // makes the scan fail. With a type, keys of other types count as absent. A long run of deleted rows is
 // reported as an absent key, so that the caller can stop.
 template <class Visit>
 Lookup for_each_key_from(const ReadCall& call, std::uint64_t from, std::uint64_t to, Visit visit,
                          std::optional<ValueType> type = {}) {
+  if (from >= to) return Lookup::kFound;
   bool damaged = false;
   const std::uint64_t now_ms = call.times().latest_ms();
   const ReadTimes times{now_ms, now_ms};
   DatabaseRows rows(call.database, from, to);
   ValuePlace place;
+  ScanWork work(call, from);
+  bool continues = true;
+  const std::string first =
+      call.is_nested ? rows.begin_with(call.number) : std::string(kDataStateKey);
   const Lookup lookup = call.map.scan_bounded(
-      kDataStateKey, std::string(1, kNumberedValuePrefix + 1),
+      first, std::string(1, kNumberedValuePrefix + 1),
       [&](std::string_view row, std::string_view record, std::string& skip_to) {
         const DatabaseRows::Row kind = rows.look_at(row, record, place, skip_to);
         damaged = kind == DatabaseRows::Row::kDamaged;
@@ -176,13 +216,16 @@ Lookup for_each_key_from(const ReadCall& call, std::uint64_t from, std::uint64_t
         if (damaged) return false;
         const bool there =
             (!type || value->type == *type) && at_times(*value, times) == Lookup::kFound;
-        return visit(place.position, place.key, there);
+        continues = work.count(place.position, place.key, record) &&
+                    visit(place.position, place.key, there);
+        return continues;
       },
       [&](std::string_view row) {
         const std::optional<std::uint64_t> position = rows.position_at(row);
         return !position || (*position < to && visit(*position, std::string_view(), false));
       });
-  return damaged ? Lookup::kFailed : lookup;
+  if (damaged) return Lookup::kFailed;
+  return work.end(continues ? to : from) ? lookup : Lookup::kNotInMemory;
 }
 
 inline void reply_keys(const std::vector<std::string>& keys, resp::Writer& reply) {
@@ -359,7 +402,8 @@ inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
 // Begins at a random place and searches all rows once.
 inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
   thread_local std::mt19937_64 random{std::random_device{}()};
-  const std::uint64_t middle = random() % (std::uint64_t{kSlotCount} << kHashBits);
+  const std::uint64_t middle = (call.random_seed != 0 ? call.random_seed : random()) %
+                               (std::uint64_t{kSlotCount} << kHashBits);
   std::optional<std::string> found;
   const auto take = [&](std::uint64_t, std::string_view key, bool there) {
     if (there) found = std::string(key);
@@ -415,14 +459,14 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
 
 // clang-format off
 inline constexpr auto kScanTable = in_group("generic", std::to_array<Command>({
-    {.name = "keys", .read = &keys, .arity = 2, .flags = kReadOnly | kDangerous | kNoMulti,
+    {.name = "keys", .read = &keys, .arity = 2, .flags = kReadOnly | kDangerous,
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Lists the keys that match a pattern", .arguments = "pattern",
      .kind = CommandKind::kScan, .reach = Reach::kDatabase, .merge = Merge::kConcatenate},
-    {.name = "randomkey", .read = &randomkey, .arity = 1, .flags = kReadOnly | kNoMulti,
+    {.name = "randomkey", .read = &randomkey, .arity = 1, .flags = kReadOnly,
      .since = "1.0.0", .complexity = "O(1)", .summary = "Returns a random key",
      .kind = CommandKind::kScan, .reach = Reach::kDatabase, .merge = Merge::kRandom},
-    {.name = "scan", .read = &scan, .arity = -2, .flags = kReadOnly | kNoMulti, .since = "2.8.0",
+    {.name = "scan", .read = &scan, .arity = -2, .flags = kReadOnly, .since = "2.8.0",
      .complexity = "O(1) for each call", .summary = "Lists keys in several steps",
      .arguments = "cursor [MATCH pattern] [COUNT count] [TYPE@6.0.0 type]",
      .kind = CommandKind::kScan, .reach = Reach::kDatabase, .merge = Merge::kCursor},

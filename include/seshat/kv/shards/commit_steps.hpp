@@ -41,6 +41,10 @@ class TrialBatch final : public Batch {
     value = *found->second;
     return Lookup::kFound;
   }
+  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
+                                  const VisitOrSkip& visit) const override {
+    return scan_with_changes(below_, changes_in(changes_), from, to, visit);
+  }
   void put(std::string_view key, std::string_view value) override {
     changes_[std::string(key)] = value;
   }

@@ -325,6 +325,10 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     return batch_->get(key, value);
   }
+  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
+                                  const VisitOrSkip& visit) const override {
+    return batch_->scan_parts(from, to, visit);
+  }
   void put(std::string_view key, std::string_view value) override {
     if (const auto database = database_of(key))
       add({std::string(key), std::string(value), *database});

@@ -478,7 +478,8 @@ inline void ReadRequest::wait_for_guard() {
       footprint_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
                    route.database, route.scope);
   is_logged_ = waits_for_guard_ > 1 && read_detail::needs_one_moment(*command, used) &&
-               (command->flags & (kNoMulti | kScripting)) == 0;
+               (command->flags & (kNoMulti | kScripting)) == 0 &&
+               command->kind != CommandKind::kScan;
   if (is_logged_) return read_through_log(*this);
   if (now_ms > guarded_until_ms_) return failed(Refusal::kRetry);
   requests.host.store().await_change(route.group, [this] { wait_until_readable(); });

@@ -156,7 +156,8 @@ class Transactions {
     const std::size_t max_bytes = requests_.host.limits().max_request_size_bytes;
     std::string problem;
     const bool mutes = command.name == "client|reply";  // it would leave gaps in the reply of EXEC
-    if (command.kind == CommandKind::kAdmin || command.has(kNoMulti) || mutes) {
+    if (command.kind == CommandKind::kAdmin ||
+        !command.may_be_nested(requests_.host.store().cluster_version()) || mutes) {
       problem = "ERR Command not allowed inside a transaction";
     } else if (command.has(kDenyOom) &&
                requests_.host.store().disk_is_full(
