@@ -270,6 +270,7 @@ struct Operation {
   bool awaits_locks = false;            // on the leader (node/lock_queue.hpp)
   ClusterVersion cluster_version = {};  // as the leader knew it
   DiskState disk_state = {};            // since 1.1
+  bool tracks_keys = false;  // since 1.1: its client caches the keys that its scripts read
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };

@@ -6,14 +6,17 @@
 //
 //   set 2 0               for each command: how often it was called, and how often it failed
 //   0 "set" "k" "v"       for each call, if MONITOR is on: the database and the arguments
+//   @6b                   for each key that was read, if the client tracks keys: its name in hex
 //
 // Threads: none inside.
 #ifndef SESHAT_KV_CALLED_COMMANDS_HPP
 #define SESHAT_KV_CALLED_COMMANDS_HPP
 
 #include <algorithm>
+#include <charconv>
 #include <cstddef>
 #include <cstdint>
+#include <optional>
 #include <span>
 #include <string>
 #include <string_view>
@@ -32,7 +35,8 @@ class CalledCommands {
     std::uint64_t failed = 0;
   };
 
-  explicit CalledCommands(bool is_monitored) : is_monitored_(is_monitored) {}
+  explicit CalledCommands(bool is_monitored, bool tracks_keys = false)
+      : is_monitored_(is_monitored), tracks_keys_(tracks_keys) {}
 
   // `command`: a name from the table of commands.
   void add(std::string_view command, std::uint32_t database, std::span<const std::string_view> args,
@@ -51,6 +55,30 @@ class CalledCommands {
     if (lines_.size() >= kMaxLinesBytes) lines_ += "0 \"... (further calls are not shown)\"\n";
   }
 
+  [[nodiscard]] bool tracks_keys() const { return tracks_keys_; }
+  void add_read(std::string_view key) {
+    tracks_keys_ = tracks_keys_ && keys_.size() < kMaxKeysBytes;
+    if (!tracks_keys_) return;
+    keys_ += '@';
+    for (const char byte : key) append_hex(keys_, static_cast<unsigned char>(byte), 2);
+    keys_ += '\n';
+  }
+  // Returns the keys of a report. nullopt: it has no list of them, or they were too many.
+  [[nodiscard]] static std::optional<std::vector<std::string>> keys_in(std::string_view report) {
+    if (!report.starts_with(kHasKeys)) return std::nullopt;
+    std::vector<std::string> keys;
+    for (const std::string_view line : split(report, "\n")) {
+      if (!line.starts_with('@')) continue;
+      std::string& key = keys.emplace_back();
+      for (std::size_t i = 1; i + 2 <= line.size(); i += 2) {
+        unsigned char byte = 0;
+        (void)std::from_chars(line.data() + i, line.data() + i + 2, byte, 16);
+        key += static_cast<char>(byte);
+      }
+    }
+    return keys;
+  }
+
   // The script would fail with a sharded database 0, or with any second shard. Its report then has
   // one call of this name.
   static constexpr std::string_view kCrossesSlots = "!slots";
@@ -60,7 +88,7 @@ class CalledCommands {
   }
 
   [[nodiscard]] std::string report() const {
-    std::string text;
+    std::string text = tracks_keys_ ? std::string(kHasKeys) + keys_ : "";
     for (const auto& [command, calls, failed] : counts_) {
       text.append(command)
           .append(" ")
@@ -86,11 +114,15 @@ class CalledCommands {
   }
 
  private:
+  static constexpr std::string_view kHasKeys = "!keys\n";
+  static constexpr std::size_t kMaxKeysBytes = 256 << 10;
   static constexpr std::size_t kMaxLinesBytes = 64 << 10;
   static constexpr std::size_t kMaxArguments = 32;
   static constexpr std::size_t kMaxArgumentBytes = 128;
 
   bool is_monitored_;
+  bool tracks_keys_;
+  std::string keys_;  // lines of the report
   std::vector<Count> counts_;
   std::string lines_;
 };

@@ -247,6 +247,12 @@ class CommandsWithLimit : public script::Commands {
     const bool may_continue = run(command, args, protocol, reply);
     if (called_ != nullptr && command != nullptr)
       called_->add(command->name, database(), args, reply.starts_with('-'));
+    const bool is_tracked =
+        called_ != nullptr && called_->tracks_keys() && command != nullptr &&
+        command->has(kReadOnly) && arity_fits(*command, args.size()) &&
+        denial_in(std::string_view(reply).substr(reply.empty() ? 0 : 1)) == Denial::kNothing;
+    if (is_tracked)
+      for_each_key(*command, args, [this](std::string_view key) { called_->add_read(key); });
     return may_continue;
   }
 

@@ -488,7 +488,7 @@ inline Result<Outcome> KeyValueMachine::apply_operation(const Work& work) {
     case OperationType::kTransaction:
       return transact(work);
     case OperationType::kScripts: {
-      CalledCommands called(operation.is_monitored);
+      CalledCommands called(operation.is_monitored, operation.tracks_keys);
       if (is_awaited) keys.report_to(called);
       Result<Outcome> outcome = transact(work);
       if (outcome) outcome->called = called.report();

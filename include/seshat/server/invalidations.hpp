@@ -167,9 +167,10 @@ class Invalidations {
     for (const auto& [id, key] : std::exchange(tracked_.uncacheable, {})) {
       Connection* const client = host_.connection_of(id);
       if (client == nullptr) continue;
-      const StaleKeys stale{{{key, Index{}}}};
+      StaleKeys stale;
+      if (key) stale.keys.emplace_back(*key, Index{});
       Texts texts;
-      send(*client, &stale, texts);
+      send(*client, key ? &stale : nullptr, texts);
     }
   }
 

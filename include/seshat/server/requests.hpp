@@ -35,6 +35,7 @@
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv.hpp"
+#include "seshat/kv/called_commands.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/kv/transaction.hpp"
@@ -130,6 +131,9 @@ class CommandTimer {
 class Request;
 class Requests;
 
+// For a script whose client caches what it reads: TrackedKeys::reports() when it was sent.
+using ScriptTracking = std::optional<std::uint64_t>;
+
 // Takes the reply of a request that is a part of another one (server/requests/multi_shard.hpp).
 class RequestPart {
  public:
@@ -205,6 +209,7 @@ class Request : public Waiter, public QueuedReply {
   std::size_t reserved_values = 0;    // stored values that the reply may contain
   std::optional<CommandTimer> timer;  // runs until the reply is complete
   std::vector<std::string> args;      // of a read, or if it may wait for keys
+  ScriptTracking script_tracking;
 
   // Replies with an error, because nothing was done, or the outcome is unknown.
   void refuse(Refusal refusal);
@@ -411,6 +416,17 @@ class Requests {
   // ---- Clients that cache values (server/tracking.hpp)
   // Keys are remembered before they are read, so that no change is missed.
   void remember_keys(const Command& command, Args args);
+  // Call the first before a command runs, and the second with its CalledCommands::report().
+  [[nodiscard]] ScriptTracking track_script(const Command& command) const {
+    const bool is_script = command.has(kScripting) && command.keys.count_at != 0;
+    if (!is_script || !session.tracking.remembers_reads()) return std::nullopt;
+    return host.control().tracked_keys.reports();
+  }
+  void remember_script_keys(ScriptTracking tracking, std::string_view report) {
+    if (tracking)
+      host.control().tracked_keys.remember_read(session.id, CalledCommands::keys_in(report),
+                                                *tracking);
+  }
   // The values in the reply may have changed already. The client must be told so after the reply,
   // or it would cache an old value.
   void keep_before_messages(Request& request) {
@@ -697,7 +713,7 @@ inline void Requests::retry_held() {
 }
 
 inline void Requests::remember_keys(const Command& command, Args args) {
-  const bool reads = (command.flags & (kReadOnly | kScripting)) != 0;
+  const bool reads = command.has(kReadOnly) && !command.has(kScripting);
   if (!reads || !session.tracking.remembers_reads()) return;
   for_each_key(command, args, [&](std::string_view key) {
     host.control().tracked_keys.remember(session.id, key);

@@ -23,6 +23,7 @@
 #include <functional>
 #include <iterator>
 #include <map>
+#include <optional>
 #include <set>
 #include <span>
 #include <string>
@@ -30,6 +31,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/base/hash.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/applied_reports.hpp"
@@ -110,6 +112,7 @@ class TrackedKeys {
   template <class Visit>
   void forget(const ChangedKeys& changed, Visit visit);
   void forget_all() {
+    all_changed_at_ = ++reports_;
     keys_.clear();
     size_bytes_ = item_count_ = 0;
   }
@@ -117,9 +120,28 @@ class TrackedKeys {
   template <class Visit>
   void make_room(Visit visit);
 
+  // ---- Scripts, whose keys are known only after they were read
+  // Counts the reports of changes.
+  [[nodiscard]] std::uint64_t reports() const { return reports_; }
+  // `keys`: nullopt if they are unknown. `reports_before`: reports() when the script was sent. A key
+  // that may have changed since then is not remembered, but becomes uncacheable.
+  void remember_read(std::uint64_t client, const std::optional<std::vector<std::string>>& keys,
+                     std::uint64_t reports_before) {
+    if (!keys) {
+      uncacheable.emplace_back(client, std::nullopt);
+      return;
+    }
+    for (const std::string& key : *keys) {
+      if (std::max(all_changed_at_, changed_at(key)) <= reports_before) {
+        remember(client, key);
+      } else {
+        uncacheable.emplace_back(client, key);
+      }
+    }
+  }
   // Replies about these keys must not be cached. So the clients are told to forget the keys
-  // directly after these replies.
-  std::vector<std::pair<std::uint64_t, std::string>> uncacheable;
+  // directly after these replies. nullopt: all keys.
+  std::vector<std::pair<std::uint64_t, std::optional<std::string>>> uncacheable;
 
   // ---- NOLOOP
   // The client has written this entry.
@@ -145,6 +167,12 @@ class TrackedKeys {
   static constexpr std::size_t kMaxBytes = 32 << 20;
   static constexpr std::size_t kOverheadBytes = 120;  // of each key; an estimate
 
+  // Returns the last report with this key, or with another one of the same hash.
+  [[nodiscard]] std::uint64_t& changed_at(std::string_view key) {
+    constexpr std::size_t kHashes = 16'384;
+    changed_at_.resize(kHashes);
+    return changed_at_[fnv1a(key) % kHashes];
+  }
   void add_prefix(std::uint64_t client, std::string_view prefix) {
     auto known = prefixes_.find(prefix);
     if (known == prefixes_.end()) {
@@ -176,6 +204,9 @@ class TrackedKeys {
   Names prefixes_;
   std::map<std::size_t, std::size_t> prefix_sizes_;  // how many prefixes have this size
   std::map<std::pair<GroupId, Index>, std::uint64_t> writers_;
+  std::uint64_t reports_ = 0;
+  std::uint64_t all_changed_at_ = 0;
+  std::vector<std::uint64_t> changed_at_;
 };
 
 // Which form a client understands. kChannel: in RESP2, a message of the channel
@@ -255,6 +286,8 @@ TrackedKeys::Names::iterator TrackedKeys::forget_key(Names::iterator key, Index 
 
 template <class Visit>
 void TrackedKeys::forget(const ChangedKeys& changed, Visit visit) {
+  ++reports_;
+  for (const auto& [key, index] : changed.keys()) changed_at(key) = reports_;
   if (!keys_.empty()) {
     for (const auto& [key, index] : changed.keys()) {
       const auto known = keys_.find(key);

@@ -216,12 +216,25 @@ TEST_CASE("changes are reported only while a client tracks keys", "[tracking]") 
   CHECK_FALSE(is_reported());
 }
 
-TEST_CASE("scripts count as reads of their declared keys", "[tracking]") {
+#ifdef SESHAT_WITH_LUA
+TEST_CASE("scripts count as reads of the keys that they read", "[tracking]") {
   Node node;
   (void)node.ask(1, "CLIENT TRACKING ON");
-  (void)node.ask(1, "EVAL_RO return 1 k");
-  (void)node.ask(2, "SET k 1");
+  (void)node.ask(1, "EVAL_RO redis.call([[get]],ARGV[1]) 1 declared k");
+  (void)node.ask(2, "MSET declared 1 k 1");
   CHECK(node.got(1) == stale("k"));
+}
+#endif
+
+TEST_CASE("a key that has changed while its script ran must not be cached", "[tracking]") {
+  TrackedKeys tracked;
+  const std::uint64_t before = tracked.reports();
+  ChangedKeys changed;
+  changed.add("changed", Index{1});
+  tracked.forget(changed, [](const auto&, const auto&) {});
+  tracked.remember_read(1, std::vector<std::string>{"changed", "same"}, before);
+  CHECK(tracked.key_count() == 1);
+  CHECK(tracked.uncacheable.at(0).second == "changed");
 }
 
 TEST_CASE("FLUSHALL, SWAPDB and a snapshot make clients forget everything", "[tracking]") {

@@ -54,11 +54,13 @@ struct RemoteRead {
   bool may_wait = false;
   bool has_waited = false;
   std::uint64_t layout = 0;
+  bool tracks_keys = false;
 };
 // An empty reply: a read that may wait has found nothing, and has `args` from now on.
 struct RemoteReply {
   std::string reply;
   std::vector<std::string> args;
+  std::string called = {};  // with RemoteRead::tracks_keys
 };
 
 // Counts and shows what CalledCommands has reported.
@@ -109,11 +111,24 @@ class Reads {
   void run(const Command& command, Args args, const Route& to);
   // Returns kFound if `reply` is complete. A large read would delay heartbeats, so it counts as
   // kNotInMemory. `next_args` and `has_waited` as in ReadCall, `is_fresh` as in ReadTimes.
+  // `report` gets that of CalledCommands, with the keys that a script has read.
   [[nodiscard]] Lookup look_up_cached(const Command& command, const Route& route, Args args,
                                       resp::Writer& reply,
                                       std::vector<std::string>* next_args = nullptr,
                                       bool has_waited = false, bool is_fresh = false,
-                                      Index last_lock = Guard::kAllLocks);
+                                      Index last_lock = Guard::kAllLocks,
+                                      std::string* report = nullptr);
+  // The same for a request that is answered at once.
+  [[nodiscard]] Lookup answer_at_once(const Command& command, const Route& route, Args args) {
+    resp::Writer reply(requests_.replies.direct_output(), requests_.session.protocol);
+    const ScriptTracking tracking = requests_.track_script(command);
+    if (!tracking) return look_up_cached(command, route, args, reply);
+    std::string report;
+    const Lookup lookup = look_up_cached(command, route, args, reply, nullptr, false, false,
+                                         Guard::kAllLocks, &report);
+    if (lookup == Lookup::kFound) requests_.remember_script_keys(tracking, report);
+    return lookup;
+  }
   // Whether these keys are certainly absent, so that a log entry would change nothing. False: they
   // may exist.
   [[nodiscard]] bool are_absent(const Route& route, const std::vector<std::string>& keys);
@@ -170,6 +185,9 @@ class ReadRequest : public Request {
   void run_again() override { wait_until_readable(); }
   bool retry() override;
   void ending() override;
+
+ protected:
+  std::string called_;  // with script_tracking: the report of CalledCommands
 
  private:
   // While a read waits for one key to expire, others may expire. This limits how often it waits.
@@ -294,8 +312,7 @@ inline void Reads::run(const Command& command, Args args, const Route& to) {
   if (!is_watch && !wait_ms) requests_.remember_keys(command, args);
   Lookup lookup = Lookup::kFound;
   if (is_readable && is_usual && requests_.replies.empty()) {
-    resp::Writer reply(requests_.replies.direct_output(), requests_.session.protocol);
-    lookup = look_up_cached(command, to, args, reply);
+    lookup = answer_at_once(command, to, args);
     if (lookup == Lookup::kFound) return;
   }
   const std::size_t args_bytes = TransactionQueue::size_of(args);
@@ -307,6 +324,7 @@ inline void Reads::run(const Command& command, Args args, const Route& to) {
   ReadRequest& request =
       waiting ? *waiting : requests_.add<ReadRequest>(&command, args_bytes, values, *this);
   request.route = to;
+  request.script_tracking = requests_.track_script(command);
   request.args.assign(args.begin(), args.end());
   requests_.replies.set_memory(request, args_bytes);
   ++requests_.reads_under_way;
@@ -339,7 +357,8 @@ inline bool Reads::check_watch(std::size_t keys) {
 
 inline Lookup Reads::look_up_cached(const Command& command, const Route& route, Args args,
                                     resp::Writer& reply, std::vector<std::string>* next_args,
-                                    bool has_waited, bool is_fresh, Index last_lock) {
+                                    bool has_waited, bool is_fresh, Index last_lock,
+                                    std::string* report) {
   ConnectionHost& host = requests_.host;
   const GroupTimes times{host.store(), route.group, requests_.session.read_only, is_fresh};
   scratch_.hits = scratch_.misses = scratch_.read_bytes = 0;
@@ -369,7 +388,7 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
   call.numbers = &numbers;
   std::unique_ptr<CalledCommands> called;
   if (command.has(kScripting)) {
-    called = std::make_unique<CalledCommands>(host.control().monitor.is_on());
+    called = std::make_unique<CalledCommands>(host.control().monitor.is_on(), report != nullptr);
     call.called = called.get();
     call.permissions = requests_.permissions();
     call.scope = route.scope;
@@ -388,6 +407,7 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
     host.control().stats.keyspace_hits += scratch_.hits;
     host.control().stats.keyspace_misses += scratch_.misses;
     if (called) note_called(host.control(), called->report());
+    if (called && report != nullptr) *report = called->report();
   }
   read_detail::free_large(scratch_);
   return lookup;
@@ -435,7 +455,8 @@ inline void ReadRequest::readable() {
   const std::vector<std::string_view> words(args.begin(), args.end());
   resp::Writer to = writer();
   switch (reads_.look_up_cached(*command, route, words, to, may_wait() ? &next_args_ : nullptr,
-                                has_waited(), is_fresh_, last_lock_)) {
+                                has_waited(), is_fresh_, last_lock_,
+                                script_tracking ? &called_ : nullptr)) {
     case Lookup::kGuarded:
       next_args_.clear();
       return wait_for_guard();
@@ -541,7 +562,7 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
     const LimitedMap limited(map, budget.work_bytes);
     ReadCall call{limited, words, route.slot, scratch,
                   ReadTimes{times.state_ms, times.now_ms, is_fresh_}};
-    CalledCommands called(is_monitored);
+    CalledCommands called(is_monitored, script_tracking.has_value());
     call.called = &called;
     call.first_key = read_detail::first_key_of(*command);
     call.budget = view == DiskRead::kBrief ? budget : Budget{budget.memory_bytes};
@@ -579,6 +600,7 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
       requests.host.control().stats.keyspace_hits += hits;
       requests.host.control().stats.keyspace_misses += misses;
       note_called(requests.host.control(), report);
+      if (script_tracking) called_ = report;
       reply_found();
     });
   };
@@ -611,7 +633,7 @@ inline void ReadRequest::read_remotely() {
   std::string body = protobuf::encode<proto::RemoteRead>(RemoteRead{
       std::string(command->name), args, protocol == resp::Protocol::kResp3, route.database,
       route.slot, route.scope, std::string(command->has(kScripting) ? requests.permissions() : ""),
-      may_wait(), has_waited(), route.layout});
+      may_wait(), has_waited(), route.layout, script_tracking.has_value()});
   is_remote_ = true;
   requests.host.store().read_remotely(route.group, requests.last_write(route.group),
                                       std::move(body), *this);
@@ -623,6 +645,7 @@ inline void ReadRequest::take_reply(std::string_view answer) {
   if (!protobuf::decode<proto::RemoteReply>(answer, taken)) return failed(Refusal::kNotLeader);
   if (!taken.reply.empty()) {
     reply = std::move(taken.reply);
+    called_ = std::move(taken.called);
     return reply_found();
   }
   if (!may_wait() || !arity_fits(*command, taken.args.size())) return failed(Refusal::kNotLeader);
@@ -643,6 +666,7 @@ inline void ReadRequest::failed(Refusal refusal) {
 }
 
 inline void ReadRequest::ending() {
+  if (!refused) requests.remember_script_keys(script_tracking, called_);
   --requests.reads_under_way;
   if (is_watch()) {
     --requests.watches_under_way;

@@ -49,6 +49,7 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
     request.route = {group, client.read.slot,  client.read.database, client.read.scope,
                      true,  client.read.layout};
     request.args = std::move(client.read.args);
+    if (client.read.tracks_keys) request.script_tracking = 0;
     request.readable();
   }
   // Call it in each iteration of the event loop.
@@ -93,7 +94,7 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
       if (!reply.empty()) args.clear();
       Outcome outcome{Outcome::Kind::kReply};
       outcome.reply = protobuf::encode<proto::RemoteReply>(
-          RemoteReply{std::exchange(reply, {}), std::move(args)});
+          RemoteReply{std::exchange(reply, {}), std::move(args), std::move(called_)});
       client_.waiter.done(outcome);
     }
 

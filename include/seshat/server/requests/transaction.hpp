@@ -201,18 +201,17 @@ class Transactions {
     for (const auto& [queued, words] : request.commands()) {
       const std::vector<std::string_view> args(words.begin(), words.end());
       if (queued->is_about_keys()) requests_.remember_keys(*queued, args);
+      if (!request.script_tracking) request.script_tracking = requests_.track_script(*queued);
     }
     requests_.keep_before_messages(request);
     request.propose(std::move(operation));
   }
   // Most scripts that only read need no log entry.
   void run_script(const Command& command, Args args, const Route& to) {
-    requests_.remember_keys(command, args);
     const bool may_read = command.read != nullptr && requests_.replies.empty();
     if (may_read && requests_.host.store().readable(to.group, requests_.last_write(to.group),
                                                     requests_.session.read_only)) {
-      resp::Writer reply(requests_.replies.direct_output(), requests_.session.protocol);
-      if (reads_.look_up_cached(command, to, args, reply) == Lookup::kFound) return;
+      if (reads_.answer_at_once(command, to, args) == Lookup::kFound) return;
     }
     TransactionQueue script;
     script.queue(command, args);
@@ -221,6 +220,7 @@ class Transactions {
     if (!requests_.check_lua(operation.type)) return;
     auto& request = requests_.add<WriteRequest>(&command, script.size_bytes(), 1);
     request.route = to;
+    request.script_tracking = requests_.track_script(command);
     requests_.keep_before_messages(request);
     request.propose(std::move(operation));
   }
@@ -265,6 +265,8 @@ class Transactions {
       operation.permissions = requests_.permissions();
       operation.scope = to.scope;
       operation.is_monitored = requests_.host.control().monitor.is_on();
+      operation.tracks_keys = requests_.session.tracking.remembers_reads() &&
+                              requests_.host.store().cluster_version() >= ClusterVersion::k1_1;
     }
     operation.arguments = write_transaction(transaction.watched(), commands, numbers);
     return operation;

@@ -70,6 +70,7 @@ class LoggedRequest : public Request {
     }
     if (!was_undone && (requests.is_disconnected || !is_reply)) lost_replies();
     if (requests.is_disconnected) return requests.finish(*this);
+    if (!was_undone) requests.remember_script_keys(script_tracking, outcome.called);
     if (requests.session.tracking.skips_own && mark.index != Index{}) {
       requests.host.control().tracked_keys.note_write(route.group, mark.index, requests.session.id);
     }
