@@ -70,7 +70,7 @@ def compare_with_redis():
     only_masters = with_replicas | census_of_redis(0, ["redis-rb"])
     print(f"  Redis Cluster: {with_replicas}; redis-rb without replicas: {only_masters['redis-rb']}")
     # With two shards, one master has no slots.
-    for shards, founders, *flags in (1, 3), (12, 3), (12, 5), (2, 3), (12, 5, "--applications"):
+    for shards, founders, *flags in (1, 3), (12, 3), (12, 5), (2, 3), (12, 5, "--applications", "--client.mode=cluster"):
         with Cluster(shards, founders, flags) as cluster:
             cluster.await_even_replicas(3)
             cluster.await_even_leaders()

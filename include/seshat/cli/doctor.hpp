@@ -355,6 +355,7 @@ class Doctor {
     if (Result<void> reached = client.connect(to, deadline, {settings.requirepass}); !reached) {
       return reached.error();
     }
+    if (words[0] == "CLUSTER") (void)client.ask({"CLUSTER", "SLOTS"}, deadline);  // see client.mode
     Result<resp::Value> reply = client.ask(words, deadline);
     if (reply && reply->kind == resp::Kind::kError) return Error{reply->text};
     return reply;

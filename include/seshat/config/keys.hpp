@@ -51,6 +51,7 @@ struct Config {
   enum class Profile : std::uint8_t { kDefault, kApplications };
   enum class ReadMode : std::uint8_t { kLease, kReadIndex };
   enum class Moved : std::uint8_t { kRedis, kLeaderId };
+  enum class Mode : std::uint8_t { kAuto, kCluster };
   enum class OnFollower : std::uint8_t {
     kRedirect,
     kForward,
@@ -123,6 +124,7 @@ struct Config {
   struct Client {
     Moved moved = Moved::kRedis;
     OnFollower on_follower = OnFollower::kRedirect;
+    Mode mode = Mode::kAuto;
     FollowerReads follower_reads = FollowerReads::kLinearizable;
     OnUnknownOutcome on_unknown_outcome = OnUnknownOutcome::kError;
     std::string master_names = "mymaster";  // separated by commas
@@ -326,6 +328,7 @@ inline constexpr Choices<0> kNoChoices = {};
 inline constexpr Choices<2> kProfiles = {"default", "applications"};
 inline constexpr Choices<2> kReadModes = {"lease", "read-index"};
 inline constexpr Choices<2> kMovedReplies = {"redis", "leader-id"};
+inline constexpr Choices<2> kModes = {"auto", "cluster"};
 inline constexpr Choices<3> kOnFollower = {"redirect", "forward", "auto"};
 inline constexpr Choices<3> kFollowerReads = {"linearizable", "stale", "off"};
 inline constexpr Choices<2> kOnUnknownOutcome = {"error", "disconnect"};
@@ -506,6 +509,8 @@ inline constexpr auto kKeys = std::to_array<Key>({
         "client.moved", "what MOVED contains: the address or the id of the leader"),
     row<&Config::Client::on_follower, kOnFollower>(
         "client.on_follower", "what a follower does with commands for the leader"),
+    row<&Config::Client::mode, kModes>("client.mode",
+                                       "\"cluster\": never call this node standalone"),
     row<&Config::Client::follower_reads, kFollowerReads>("client.follower_reads",
                                                          "reads on a follower after READONLY"),
     row<&Config::Client::on_unknown_outcome, kOnUnknownOutcome>(

@@ -111,7 +111,7 @@ class ServerControl {
   const Logger* limits_log = nullptr;  // for note_limit()
   // The names of the one master, for SENTINEL MASTERS; separated by commas.
   std::string master_names = "mymaster";
-  // client.on_follower = "auto"
+  // See client.mode.
   bool hides_cluster = false;
   // Whether a client is told that this is a standalone server. Tools that find a cluster use only
   // database 0.

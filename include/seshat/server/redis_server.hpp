@@ -434,7 +434,8 @@ inline Result<void> RedisServer::open() {
   node_->set_remote_reader(&clients_->remote_reader());
   limits_log = &logger_;
   master_names = config_.client.master_names;
-  hides_cluster = config_.client.on_follower == Config::OnFollower::kAuto;
+  hides_cluster = config_.client.on_follower == Config::OnFollower::kAuto &&
+                  config_.client.mode == Config::Mode::kAuto;
   for (const std::string_view name : split(master_names, ", ")) master_changes.add_name(name);
   if (http_) {
     live_events_.emplace(LiveEvents::Environment{

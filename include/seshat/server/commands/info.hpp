@@ -48,9 +48,7 @@ inline bool section_is_wanted(Args wanted, std::string_view section) {
   });
 }
 
-// The lines that say what kind of server this is. The cluster client of redis-py 4 begins with INFO
-// without a section, and gives up unless that has cluster_enabled:1. Tools that only want to know
-// whether there is a cluster ask for the section.
+// The lines that say what kind of server this is.
 inline void append_identity(const LocalCall& call, std::string_view section, std::string& out) {
   const bool is_standalone = call.server.seems_standalone(call.session);
   if (section == "server") {
@@ -58,7 +56,7 @@ inline void append_identity(const LocalCall& call, std::string_view section, std
     node_info::line(out, "seshat_version", kVersion);
     node_info::line(out, "redis_mode", is_standalone ? "standalone" : "cluster");
   } else if (section == "cluster") {
-    node_info::line(out, "cluster_enabled", is_standalone && call.args.size() > 1 ? "0" : "1");
+    node_info::line(out, "cluster_enabled", is_standalone ? "0" : "1");
   }
 }
 
@@ -144,6 +142,8 @@ inline void info(const LocalCall& call) {
 // ---- CLUSTER ------------------------------------------------------------------------------------
 
 inline void cluster_info(const LocalCall& call) {
+  if (call.server.seems_standalone(call.session))
+    return call.reply().error("ERR This instance has cluster support disabled");
   const Topology topology = call.server.topology();
   const std::string epoch = std::to_string(topology.epoch.value);
   std::size_t led = 0;

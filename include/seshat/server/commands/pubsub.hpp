@@ -82,7 +82,8 @@ inline void subscribe(const LocalCall& call, SubscriptionKind kind) {
     const std::string_view problem = name_error(kind, name);
     if (!problem.empty()) return call.reply().error(problem);
   }
-  if (kind == SubscriptionKind::kShardChannel && !have_one_slot(names)) {
+  if (kind == SubscriptionKind::kShardChannel && !call.server.seems_standalone(call.session) &&
+      !have_one_slot(names)) {
     return call.reply().error("CROSSSLOT Keys in request don't hash to the same slot");
   }
   Subscriptions& subscriptions = call.server.subscriptions;
