@@ -313,13 +313,33 @@ void for_each_key_access(const Command& command, Args args, Visit visit) {
 
 namespace permissions_detail {
 
+// Returns whether Redis 7.4 has this command, but our table does not. Rules for hardened users name
+// many of them.
+inline bool is_only_in_redis(std::string_view name, CommandTable commands) {
+  // clang-format off
+  constexpr auto kNames = std::to_array<std::string_view>({
+      "bgrewriteaof", "cluster|addslots", "cluster|addslotsrange", "cluster|bumpepoch",
+      "cluster|count-failure-reports", "cluster|delslots", "cluster|delslotsrange",
+      "cluster|failover", "cluster|flushslots", "cluster|forget", "cluster|meet",
+      "cluster|replicas", "cluster|replicate", "cluster|reset", "cluster|saveconfig",
+      "cluster|set-config-epoch", "cluster|setslot", "cluster|slaves", "debug",
+      "failover", "latency|graph", "lolwut", "memory|doctor", "memory|malloc-stats",
+      "memory|purge", "memory|stats", "migrate", "module|load", "module|loadex", "module|unload",
+      "pfselftest", "psync", "replicaof", "restore-asking", "save", "script|debug", "slaveof"});
+  // clang-format on
+  const Command* parent = find_command(commands, name.substr(0, name.find('|')));
+  const bool is_help =
+      parent != nullptr && !parent->subcommands.empty() && name_after_bar(name) == "help";
+  return is_help || std::ranges::count(kNames, name) != 0 || name.starts_with("debug|");
+}
+
 inline std::string_view name_error(std::string_view name, bool allows, CommandTable commands) {
   if (name.starts_with('@')) {
     const bool exists = std::ranges::find(kCategories, name) != kCategories.end();
     return exists || name == "@all" ? std::string_view() : acl::kUnknownName;
   }
   const std::size_t bar = name.rfind('|');
-  if (find_full_name(commands, name) != nullptr) return {};
+  if (find_full_name(commands, name) != nullptr || is_only_in_redis(name, commands)) return {};
   if (!allows || bar == name.npos) return acl::kUnknownName;
   const Command* command = find_full_name(commands, name.substr(0, bar));
   if (command == nullptr) return acl::kUnknownName;
