@@ -221,7 +221,7 @@ class Parser {
     if (name == "--addr" || name == "--into") {
       addr_ = value;
       options_.into_cluster = name == "--into";
-      read_address(name, value);
+      read_address(name, options_.subcommand->is_import ? take_database(value) : value);
     } else if (name == "--every") {
       options_.every_secs = seconds_of(value);
       if (options_.every_secs != 0) return;
@@ -262,6 +262,14 @@ class Parser {
 
   // ---- Servers
 
+  // Returns the address in HOST:PORT/DATABASE.
+  [[nodiscard]] std::string take_database(const std::string& text) {
+    const std::size_t slash = text.rfind('/');
+    if (slash != text.npos)
+      options_.into_database = parse_number<std::uint16_t>(text.substr(slash + 1));
+    return options_.into_database ? text.substr(0, slash) : text;
+  }
+
   void read_source() {
     if ((options_.follows || options_.finishes || options_.verify) && !options_.into_cluster)
       refuse("--follow, --finish and --verify need --into HOST:PORT");
@@ -270,6 +278,9 @@ class Parser {
     const Result<ServerUrl> source = parse_server_url(options_.argument);
     if (!source) return refuse(source.error().text);
     options_.source = *source;
+    options_.assumes_one_database = options_.into_database && !source->database;
+    if (options_.assumes_one_database) options_.source.database = 0;
+    if (!options_.into_database) options_.into_database = source->database;
     if (source->password.empty()) options_.source.password = variable("REDISCLI_AUTH");
     if (options_.source.password.empty() && !source->user.empty()) {
       refuse("the user name in the URL needs a password: set REDISCLI_AUTH in the environment");

@@ -25,6 +25,7 @@
 #include "seshat/kv/apply.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/commands.hpp"
+#include "seshat/kv/key_scope.hpp"
 #include "seshat/kv/outbox.hpp"
 #include "seshat/kv/shards/moved_rows.hpp"
 #include "seshat/kv/transaction.hpp"
@@ -474,7 +475,10 @@ inline bool apply_command(const CommandToApply& to_apply) {
   if (!keys.rows().count_work(kWorkPerCommand + kWorkPerArgument * args.size())) return true;
   resp::Writer reply(to_apply.reply, to_apply.protocol);
   const std::size_t begin = to_apply.reply.size();
-  if (keys.is_read_only() && command->has(kWrite) && !command->has(kScripting)) {
+  const bool may_reach_import =
+      keys.imported_database() && !key_scope::why_not_in_shard(*command, args, true).empty();
+  if ((keys.is_read_only() || may_reach_import) && command->has(kWrite) &&
+      !command->has(kScripting)) {
     reply.raw(kImportingReply);
     return true;
   }

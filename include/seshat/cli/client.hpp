@@ -356,10 +356,13 @@ struct Options {
   std::uint64_t id = 1;          // of its node
   std::uint64_t shards = 0;      // of that cluster; 0: not given
   bool into_cluster = false;     // the one at `address`
-  std::string until;             // empty: the moment of the backup
-  Config::Sql sql;               // for `until`
-  ServerUrl source;              // of `import`
-  tls::Files source_tls = {      // for rediss://
+  // The database that gets the keys of source.database. nullopt: keys stay in their databases.
+  std::optional<std::uint16_t> into_database = {};
+  bool assumes_one_database = false;  // only --into has named one
+  std::string until;                  // empty: the moment of the backup
+  Config::Sql sql;                    // for `until`
+  ServerUrl source;                   // of `import`
+  tls::Files source_tls = {           // for rediss://
       {"--tls-cert-file", {}},
       {"--tls-key-file", {}},
       {"--tls-ca-file", {}}};

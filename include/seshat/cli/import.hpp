@@ -59,7 +59,10 @@ class ImportPosition {
   explicit ImportPosition(const Options& options)
       : path_("seshat-import-" + name_of(options.source.address) +
               (options.source.database ? "-" + std::to_string(*options.source.database) : "") +
-              "-to-" + name_of(options.address)) {}
+              "-to-" + name_of(options.address) +
+              (options.into_database != options.source.database
+                   ? "-" + std::to_string(*options.into_database)
+                   : "")) {}
 
   // Between which servers keys are copied. If one of the ids is unknown, nothing is stored.
   void begin(std::string run_id, std::string cluster_id) {
@@ -196,7 +199,7 @@ inline Answer verify_import(const Options& options, std::ostream& err, std::uint
     Answer begun = ask(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
     if (begun.code != kDone) return begun;
     NodeRecords target(std::move(client), begun.reply, options);
-    read = comparison.read(target, Comparison::kTarget, options.source.database, progress);
+    read = comparison.read(target, Comparison::kTarget, options.into_database, progress);
     if (!read) return refusal(read.error().text);
     key_count = *read;
   }

@@ -183,7 +183,8 @@ class RunningCluster final : public backup::Sink {
   // accepts keys and values of these sizes.
   [[nodiscard]] Result<void> prepare(const backup::Contents& contents) {
     return insist([&] {
-      detail::Answer answer = check_database(contents.highest_database);
+      detail::Answer answer =
+          check_database(options_.into_database.value_or(contents.highest_database));
       if (answer.code == kDone && !options_.force)
         answer = check_empty(
             "With --force, keys with the same names are overwritten, and all others are kept");
@@ -199,7 +200,9 @@ class RunningCluster final : public backup::Sink {
   }
 
   [[nodiscard]] Result<void> add(const backup::Record& record) override {
-    requests_.add(record);
+    backup::Record placed = record;
+    if (options_.into_database) placed.database = *options_.into_database;
+    requests_.add(placed);
     const bool is_full =
         requests_.size_bytes() >= kBatchSizeBytes || requests_.count() >= kBatchRequests;
     return is_full ? send_batch() : Result<void>();
@@ -320,7 +323,17 @@ class RunningCluster final : public backup::Sink {
 
   // ---- Checks
 
+  [[nodiscard]] detail::Answer check_empty(std::uint32_t database, const std::string& advice) {
+    detail::Answer size = check_database(database);
+    if (size.code == kDone) size = ask({"SELECT", std::to_string(database)});
+    if (size.code == kDone) size = ask({"DBSIZE"});
+    if (size.code != kDone) return size;
+    if (size.reply.integer == 0) return ask({"SELECT", "0"});
+    return {kRefused, "database " + std::to_string(database) + " is not empty: it has " +
+                          std::to_string(size.reply.integer) + " keys. " + advice};
+  }
   [[nodiscard]] detail::Answer check_empty(const std::string& advice) {
+    if (options_.into_database) return check_empty(*options_.into_database, advice);
     detail::Answer size = ask({"DBSIZE"});
     if (size.code != kDone) return size;
     detail::Answer keyspace = ask({"INFO", "keyspace"});

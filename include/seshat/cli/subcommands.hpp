@@ -296,6 +296,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "  seshat import URL --into HOST:PORT --follow   runs until the import is finished\n"
          "  seshat import URL --into HOST:PORT --finish   after writes to URL were paused\n"
          "\n"
+         "--into HOST:PORT/3 puts the keys into database 3, and only that one must be empty.\n"
+         "\n"
          "With --force, a plain import accepts a cluster that has keys, --follow replaces its\n"
          "earlier copy, and --finish does not wait for missing writes.\n"
          "\n"

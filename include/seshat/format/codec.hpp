@@ -292,6 +292,7 @@ void describe(auto& field, const MachineState& state) {
   field(15, state.is_dropped);
   field(16, state.is_importing);
   field(17, state.purged_rows);
+  field(18, state.imported_database);
 }
 
 struct MachineStateFields : MachineState {

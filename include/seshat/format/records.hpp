@@ -108,6 +108,13 @@ struct MachineState {
   bool is_importing = false;            // see kv/commands/import.hpp
   std::uint64_t purged_rows = 0;        // deleted after moves, in total
   ClusterVersion cluster_version = {};  // the highest of all applied entries
+  std::uint32_t imported_database =
+      0;  // since 1.1: the only database of the import, plus 1; 0: all
+
+  [[nodiscard]] bool imports_all() const { return is_importing && imported_database == 0; }
+  [[nodiscard]] bool imports(std::uint32_t database) const {
+    return imports_all() || imported_database == database + 1;
+  }
 
   friend bool operator==(const MachineState&, const MachineState&) = default;
 };

@@ -185,7 +185,8 @@ inline Lookup find_in(std::size_t part, const OrderedMap& map, const ExpiryScan&
     const std::optional<ValuePlace> place = place_of_row(value_row);
     if (!place) return true;
     const auto database = state.databases.database_of(place->number);
-    if (!database || absent.has(unit_of(*database, static_cast<Slot>(place->position >> 48))))
+    if (!database || state.imports(*database) ||
+        absent.has(unit_of(*database, static_cast<Slot>(place->position >> 48))))
       return ++dead_rows <= kMaxDeadRows || end_at(row);
     const std::size_t keys = found.keys.size() - keys_before;
     if (expiry_of(row) > scan.until_ms || keys == scan.max_keys ||

@@ -126,13 +126,21 @@ class Keyspace {
     return is_import_batch_ ? 0 : state_.time_ms;
   }
   // Makes this entry a batch of an import (kv/commands/import.hpp), in which nothing expires.
-  void begin_import_batch(bool is_last) {
+  // `database`: the only one that it changes; nullopt: any.
+  void begin_import_batch(bool is_last, std::optional<std::uint32_t> database) {
     is_import_batch_ = true;
     state_.is_importing = !is_last;
+    state_.imported_database = database && !is_last ? *database + 1 : 0;
+    if (is_last) expect_expiry(0);  // scans have passed its keys
+  }
+  // Returns the database of an import that has only one.
+  [[nodiscard]] std::optional<std::uint32_t> imported_database() const {
+    return state_.imported_database != 0 ? std::optional(state_.imported_database - 1)
+                                         : std::nullopt;
   }
   [[nodiscard]] bool is_import_batch() const { return is_import_batch_; }
-  // Whether only the batches of an import may change keys, and this entry is none.
-  [[nodiscard]] bool is_read_only() const { return state_.is_importing && !is_import_batch_; }
+  // Whether only the batches of an import may change the selected database, and this entry is none.
+  [[nodiscard]] bool is_read_only() const { return state_.imports(database_) && !is_import_batch_; }
   // For commands that read. Beyond the bounds of an entry, lookups fail.
   [[nodiscard]] const Batch& batch() const { return rows_; }
   // The same for rows that belong to no key, such as the pages of collections.

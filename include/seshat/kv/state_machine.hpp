@@ -311,7 +311,7 @@ inline Result<MachineState> KeyValueMachine::restore(const OrderedMap& map) {
 inline void KeyValueMachine::publish() {
   databases_.publish(state_.databases);
   time_ms_ = state_.time_ms;
-  may_expire_ = state_.key_count != 0 && !state_.is_importing;
+  may_expire_ = state_.key_count != 0 && !state_.imports_all();
   const std::uint64_t next_ms = std::exchange(batch_expiry_ms_, Keyspace::kNever);
   std::uint64_t soonest_ms = earliest_new_expiry_ms_;
   while (next_ms < soonest_ms &&
@@ -665,16 +665,12 @@ inline Result<Outcome> KeyValueMachine::run_outbox(const Work& work) {
 // values are large, the other keys are left to a later entry (Expiry::done).
 inline Result<Outcome> KeyValueMachine::remove_expired(const Operation& operation, Keyspace& keys) {
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
-  if (keys.is_read_only()) {
-    keys.expect_expiry(0);  // so that they are found again after the import
-    return outcome;
-  }
   ArgumentReader in(operation.arguments);
   while (!in.at_end() && keys.rows().work_bytes() <= kBatchWorkBytes) {
     const auto number = in.number<std::uint32_t>();
     const auto key = in.take(1);
     if (in.failed()) return Error{"an expired key has no database"};
-    if (!keys.select_number(number)) continue;
+    if (!keys.select_number(number) || keys.is_read_only()) continue;
     constexpr std::uint64_t kAnyLayout = ~std::uint64_t{0};
     if (guard_->version != 0 && guard_->check({{lock_of(keys.database(), key[0])}, false, true},
                                               kAnyLayout) != Guard::Verdict::kFree) {

@@ -73,7 +73,7 @@ class Follower {
   [[nodiscard]] Result<void> require_empty() {
     return target_.cluster().require_empty(
         "--follow needs an empty one, because it may have to delete all keys and copy them again. "
-        "After a rehearsal, run FLUSHALL there");
+        "After a rehearsal, delete its keys");
   }
   [[nodiscard]] Result<std::vector<Master>> masters() { return source_.masters(positions_); }
 
@@ -232,7 +232,11 @@ class Follower {
     return target_.is_full() ? target_.flush() : added;
   }
   // Each master of a cluster deletes the same library.
-  [[nodiscard]] Result<void> change_functions(const Words& words) {
+  [[nodiscard]] Result<void> change_functions(Words words) {
+    if (options_.into_database) {  // other programs may have functions, too
+      if (equals_ignoring_case(words[1], "flush")) return {};
+      if (equals_ignoring_case(words[1], "restore")) words.back() = "REPLACE";
+    }
     const Result<resp::Value> reply = target_.cluster().call(words);
     return reply || reply.error().text.ends_with("not found") ? Result<void>() : reply.error();
   }

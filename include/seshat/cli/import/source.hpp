@@ -23,6 +23,7 @@
 #include "seshat/base/result.hpp"
 #include "seshat/base/text.hpp"
 #include "seshat/cli/client.hpp"
+#include "seshat/cli/running_cluster.hpp"
 #include "seshat/slots.hpp"
 
 namespace seshat::cli {
@@ -124,6 +125,12 @@ class ImportSource {
     const Result<resp::Value> info = server.ask({"INFO"}, timeout_ms_);
     if (!info) return detail::Answer{kRefused, info.error().text};
     server.info = info->text;
+    for (const detail::DatabaseSize& found : detail::databases_in(server.info)) {
+      if (!options_.assumes_one_database || found.database == 0) continue;
+      return detail::Answer{
+          kRefused, server.name() + " also has keys in database " + std::to_string(found.database) +
+                        ": name the one to copy, as in redis://" + server.name() + "/0"};
+    }
     server.keys = url.database ? "db" + std::to_string(*url.database) : "all";
     return server;
   }

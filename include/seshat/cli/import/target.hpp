@@ -80,7 +80,8 @@ class ImportTarget {
     std::size_t at_once = kBatchCommands;
   };
 
-  ImportTarget(const Options& options, std::ostream& err) : cluster_(patient(options), err) {}
+  ImportTarget(const Options& options, std::ostream& err)
+      : cluster_(patient(options), err), database_(options.into_database) {}
 
   [[nodiscard]] RunningCluster& cluster() { return cluster_; }
   [[nodiscard]] const std::vector<Shard>& shards() const { return shards_; }
@@ -171,22 +172,25 @@ class ImportTarget {
         excess != kv::TooLarge::kNothing) {
       return Error{kv::too_large_text(excess, limits_).substr(4)};
     }
-    const auto whole = by_database_.find(origin.database);
-    if (origin.database != 0 && whole == by_database_.end()) {
-      return Error{"the cluster has no database " + std::to_string(origin.database) +
+    if (database_ && command.reach == Reach::kEverything) {
+      const Words flush = {"FLUSHDB"};
+      return add(*kv::find(flush), flush, origin);
+    }
+    const std::uint32_t database = database_.value_or(origin.database);
+    const auto whole = by_database_.find(database);
+    if (database != 0 && whole == by_database_.end()) {
+      return Error{"the cluster has no database " + std::to_string(database) +
                    ": raise client.databases on every node"};
     }
     if (shards_.size() == 1) return queue(0, args, origin);
     if (command.reach == Reach::kEverything ||
-        (command.reach == Reach::kDatabase && origin.database == 0)) {
+        (command.reach == Reach::kDatabase && database == 0)) {
       for (std::size_t i = 0; i < shards_.size(); ++i) (void)queue(i, args, origin);
       return {};
     }
-    const std::string_view problem =
-        key_scope::why_not_in_shard(command, args, origin.database != 0);
+    const std::string_view problem = key_scope::why_not_in_shard(command, args, database != 0);
     if (!problem.empty()) return Error{std::string(problem.substr(4))};
-    return origin.database != 0 ? queue(whole->second, args, origin)
-                                : add_by_slots(command, args, origin);
+    return database != 0 ? queue(whole->second, args, origin) : add_by_slots(command, args, origin);
   }
 
   void note_gap() {
@@ -280,7 +284,7 @@ class ImportTarget {
       return {};
     Queued queued{{}, args.size() + 2, origin.offset, origin.database};
     resp::Writer out(queued.words, resp::Protocol::kResp2);
-    out.bulk(std::to_string(origin.database));
+    out.bulk(std::to_string(database_.value_or(origin.database)));
     out.bulk(std::to_string(args.size()));
     for (const std::string_view word : args) out.bulk(word);
     const std::size_t needed_bytes = queued.words.size() + 3 * shard.stored.size();
@@ -351,21 +355,23 @@ class ImportTarget {
             std::string(kOrCopyAgain)};
   }
 
-  static constexpr std::size_t kHeadWords = 5;
+  static constexpr std::size_t kHeadWords = 6;  // with a database
   void append_request(Batch& batch, std::string& requests) {
     const Shard& shard = *batch.shard;
     if (!batch.mark.positions.empty()) batch.text = batch.mark.text(hex_16(++batch_id_));
-    std::size_t count = kHeadWords;
+    std::size_t count = kHeadWords - (database_ ? 0 : 1);
     for (std::size_t i = 0; i < batch.count; ++i) count += shard.queue[i].count;
     resp::Writer out(requests, resp::Protocol::kResp2);
     out.array(count);
-    for (const std::string_view word :
-         Words{"SESHAT.IMPORT", "APPLY", shard.slot, shard.stored, batch.text})
+    for (const std::string_view word : Words{"SESHAT.IMPORT", database_ ? "APPLYDB" : "APPLY",
+                                             shard.slot, shard.stored, batch.text})
       out.bulk(word);
+    if (database_) out.bulk(std::to_string(*database_));
     for (std::size_t i = 0; i < batch.count; ++i) out.raw(shard.queue[i].words);
   }
 
   RunningCluster cluster_;
+  const std::optional<std::uint32_t> database_;  // that gets all keys; nullopt: they keep theirs
   kv::Limits limits_;
   std::vector<std::int64_t> layout_;
   std::vector<Shard> shards_;

@@ -46,6 +46,7 @@ class Comparison {
                                            std::optional<std::uint16_t> database,
                                            Progress& progress) {
     side_ = side;
+    if (side == kSource) source_database_ = database;
     std::uint64_t count = 0;
     for (backup::Record record; written_;) {
       const Result<bool> more = source.next(record);
@@ -55,6 +56,7 @@ class Comparison {
       if (record.type == backup::Type::kLibrary || (database && record.database != *database))
         continue;
       count += record.begins_key() ? 1 : 0;
+      if (source_database_) record.database = *source_database_;
       add(record);
       if (progress.is_due()) progress.show(count, source.info().key_count, count, 0);
     }
@@ -157,7 +159,8 @@ class Comparison {
   }
 
   Side side_ = kSource;
-  std::optional<Item> key_;  // whose records are being read
+  std::optional<std::uint16_t> source_database_;  // the keys of both sides are named by it
+  std::optional<Item> key_;                       // whose records are being read
   std::array<std::pair<backup::Spool, std::string>, 128> buckets_;
   Result<void> written_;
 };

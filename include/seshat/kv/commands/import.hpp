@@ -8,7 +8,7 @@
 // The commands of a batch may be old. A key that has expired by now may get more time from a later
 // one. So, as on a replica of Redis, expired keys and fields are hidden from clients, but a batch
 // still finds them, and they are not removed while there is a mark. Other clients can't write
-// during that time.
+// during that time. With APPLYDB, all this holds for only one database, and the others work as usual.
 //
 // Threads: MARK runs wherever its map allows it, APPLY where entries are applied.
 #ifndef SESHAT_KV_COMMANDS_IMPORT_HPP
@@ -36,9 +36,9 @@ inline Lookup mark(const ReadCall& call, resp::Writer& reply) {
 }
 
 // Returns the error of the first command that fails; empty: none does.
-inline std::string apply_all(WriteCall& call) {
+inline std::string apply_all(WriteCall& call, std::optional<std::uint32_t> only) {
   std::string reply;
-  for (ArgumentReader in(call.args.subspan(5)); !in.at_end(); reply.clear()) {
+  for (ArgumentReader in(call.args.subspan(only ? 6 : 5)); !in.at_end(); reply.clear()) {
     const std::uint32_t database = in.database();
     const Args args = in.take(in.number());
     const Command* command = in.failed() ? nullptr : kv::find(args);
@@ -47,6 +47,7 @@ inline std::string apply_all(WriteCall& call) {
       command = nullptr;  // as on older replicas
     const bool is_plain = command != nullptr && command->has(kWrite) && !command->has(kScripting);
     if (!is_plain || !arity_fits(*command, args.size())) return "a batch may contain only writes";
+    if (only && database != *only) return "a batch may change only its own database";
     if (call.checking()) continue;
     call.keys->select(database);
     (void)kv::apply_command({*call.keys, args, call.max_value_size_bytes, reply});
@@ -66,11 +67,15 @@ inline std::string apply_all(WriteCall& call) {
 //
 // An empty mark ends the import. If a command fails, the later ones do not run, and "failed " is put
 // before the mark, so that no tool continues from there.
-inline void apply(WriteCall& call) {
+inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only) {
   if (call.checking()) {
-    if (const std::string problem = apply_all(call); !problem.empty())
+    if (const std::string problem = apply_all(call, only); !problem.empty())
       call.reply.error("ERR " + problem);
     return;
+  }
+  if (const auto other = call.keys->imported_database(); other && other != only) {
+    return call.reply.error("ERR an import into database " + std::to_string(*other) +
+                            " is not finished yet");
   }
   std::string stored;
   const Lookup lookup = call.keys->rows().get(kImportKey, stored);
@@ -79,12 +84,22 @@ inline void apply(WriteCall& call) {
   std::string next(call.args[4]);
   if (stored == next) return call.reply.simple_string("OK");
   if (stored != call.args[3]) return call.reply.error("CONFLICT the import has another mark");
-  call.keys->begin_import_batch(next.empty());
-  const std::string problem = apply_all(call);
+  call.keys->begin_import_batch(next.empty(), only);
+  const std::string problem = apply_all(call, only);
   if (!problem.empty() && !next.empty()) next.insert(0, "failed ");
   next.empty() ? call.keys->rows().erase(kImportKey) : call.keys->rows().put(kImportKey, next);
   problem.empty() ? call.reply.simple_string("OK")
                   : call.reply.error("ERR a write has failed: " + problem);
+}
+
+inline void apply(WriteCall& call) { apply_batch(call, std::nullopt); }
+
+// The same, with the database after the marks.
+inline void apply_to_database(WriteCall& call) {
+  ArgumentReader in(call.args.subspan(5));
+  const std::uint32_t database = in.database();
+  if (in.failed()) return call.reply.error("ERR DB index is out of range");
+  apply_batch(call, database);
 }
 
 // ---- The table ----------------------------------------------------------------------------------
@@ -100,6 +115,12 @@ inline constexpr auto kImportCommands = in_group("server", std::to_array<Command
      .summary = "Applies a batch of `seshat import --follow` once",
      .arguments = "slot expected-mark next-mark [(command: db count word ...) ...]",
      .reach = Reach::kSlot},
+    {.name = "seshat.import|applydb", .write = &apply_to_database, .arity = -6,
+     .flags = kForTool | kDenyOom | kChecksSizes, .since = "1.1.0",
+     .complexity = "O(N) where N is the number of commands",
+     .summary = "Applies such a batch to one database, while clients use the others",
+     .arguments = "slot expected-mark next-mark database [(command: db count word ...) ...]",
+     .reach = Reach::kSlot, .first_version = ClusterVersion::k1_1},
     {.name = "seshat.import|mark", .read = &mark, .arity = 3, .flags = kForTool, .since = "1.0.0",
      .complexity = "O(1)",
      .summary = "Returns how far `seshat import --follow` has come in a shard",
