@@ -297,9 +297,15 @@ class Follower {
       links_[i] = std::make_unique<ReplicaLink>(std::move(master), positions_[i]);
     }
     const std::string lag = "lag " + size_text(lag_bytes);
-    is_in_sync&& lag_bytes < kMaxLagBytes
-        ? report("in sync", lag + "; safe to switch: pause the writes, and run --finish", lag_bytes)
-        : report("catching up", lag, lag_bytes);
+    if (!is_in_sync || lag_bytes >= kMaxLagBytes) {
+      report("catching up", lag, lag_bytes);
+    } else if (is_due("in sync")) {
+      const std::string danger = source_.why_unsafe_to_pause(found->front());
+      report("in sync",
+             lag + (danger.empty() ? "; safe to switch: pause the writes, and run --finish"
+                                   : "; do not switch yet: " + danger),
+             lag_bytes);
+    }
     return {kDone};
   }
 
@@ -458,13 +464,18 @@ inline Result<void> await_last_write(const Options& options, ImportTarget& targe
   const auto refuse = [](const std::string& why) { return Error{std::string(kNotFinished) + why}; };
   ImportSource source(options);
   Result<std::vector<Master>> masters = source.masters(target.shards().front().mark.positions);
+  if (const std::string danger = masters ? source.why_unsafe_to_pause(masters->front()) : "";
+      !danger.empty())
+    return refuse(danger);
   if (const Result<void> paused = masters ? check_paused(*masters) : masters.error(); !paused)
     return refuse(paused.error().text);
   for (const Deadline give_up = in_ms(options.timeout_ms);;
        std::this_thread::sleep_for(kFirstWait)) {
     if (const auto read = target.read_marks(); !read) return refuse(read.error().text);
     masters = source.masters();
-    const std::string problem = masters ? why_behind(target, *masters) : masters.error().text;
+    std::string problem = masters ? why_behind(target, *masters) : masters.error().text;
+    // Sentinels reconnect to a paused master, so the first check may have missed them.
+    if (problem.empty()) problem = source.why_unsafe_to_pause(masters->front());
     if (problem.empty()) return {};
     if (SteadyClock::now() > give_up) return refuse(problem);
   }

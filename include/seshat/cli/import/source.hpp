@@ -125,6 +125,15 @@ class ImportSource {
     const Result<resp::Value> info = server.ask({"INFO"}, timeout_ms_);
     if (!info) return detail::Answer{kRefused, info.error().text};
     server.info = info->text;
+    if (server.fact("redis_mode") == "sentinel" || server.fact("server_mode") == "sentinel")
+      return detail::Answer{kRefused, server.name() + " is a Sentinel: name its master instead"};
+    const std::string version = server.fact("redis_version");
+    if (options_.follows &&
+        parse_number<int>(version.substr(0, version.find('.'))).value_or(0) < 7) {
+      return detail::Answer{kRefused, server.name() + " has Redis " + version +
+                                          ", which replicates relative expiry times. Upgrade it to "
+                                          "7, or import without --follow"};
+    }
     for (const detail::DatabaseSize& found : detail::databases_in(server.info)) {
       if (!options_.assumes_one_database || found.database == 0) continue;
       return detail::Answer{
@@ -161,6 +170,28 @@ class ImportSource {
     return Error{problem};
   }
 
+  // Sentinel takes a paused master for dead, and promotes a replica, whose writes would never
+  // arrive. Returns what the operator must do against that; empty: nothing.
+  [[nodiscard]] std::string why_unsafe_to_pause(const Master& master) const {
+    if (master.fact("cluster_enabled") == "1") return {};
+    const auto listeners = master.ask({"PUBSUB", "NUMSUB", "__sentinel__:hello"}, timeout_ms_);
+    if (!listeners) return "can't tell whether Sentinel watches it: " + listeners.error().text;
+    if (listeners->elements.size() < 2 || listeners->elements[1].integer == 0) return {};
+    const std::string watched = "Sentinel watches " + master.name();
+    const std::vector<HostPort> replicas = replicas_of(master);
+    if (replicas.empty())
+      return watched +
+             ", which has no replica, so one may have taken over. Name the current master, or stop "
+             "the Sentinels";
+    for (const HostPort& address : replicas) {
+      if (const auto replica = connect(address); replica && replica->fact("slave_priority") == "0")
+        continue;
+      return watched + ", and would promote " + join_address(address.host, address.port) +
+             " during the pause. Before it, run CONFIG SET replica-priority 0 on each replica";
+    }
+    return {};
+  }
+
  private:
   [[nodiscard]] std::string hint_for(const std::string& problem) const {
     if (problem.find("certificate") != std::string::npos)
@@ -192,16 +223,21 @@ class ImportSource {
     return one;
   }
 
-  // A replica is, for example, "slave0:ip=10.0.0.2,port=6379,state=online".
-  void remember_neighbors(const Master& server) {
-    remember(
-        {server.fact("master_host"), static_cast<std::uint16_t>(server.number("master_port"))});
+  // A replica is, for example, "slave0:ip=10.0.0.2,port=6379,state=online". An import has port 0.
+  [[nodiscard]] static std::vector<HostPort> replicas_of(const Master& server) {
+    std::vector<HostPort> replicas;
     for (int i = 0;; ++i) {
       const std::string replica = server.fact("slave" + std::to_string(i));
       const std::vector<std::string_view> words = split(replica, "=,");
-      if (words.size() < 4) return;
-      remember({std::string(words[1]), parse_number<std::uint16_t>(words[3]).value_or(0)});
+      if (words.size() < 4) return replicas;
+      const std::uint16_t port = parse_number<std::uint16_t>(words[3]).value_or(0);
+      if (port != 0) replicas.push_back({std::string(words[1]), port});
     }
+  }
+  void remember_neighbors(const Master& server) {
+    remember(
+        {server.fact("master_host"), static_cast<std::uint16_t>(server.number("master_port"))});
+    for (const HostPort& replica : replicas_of(server)) remember(replica);
   }
 
   [[nodiscard]] Result<std::vector<Master>> masters_of_cluster(const Master& node) {
