@@ -145,6 +145,9 @@ class Cluster:
     def await_writer(self, key="probe"):
         return await_writer(self.running(), key)
 
+    def await_newest_version(self):
+        assert eventually(lambda: all(b"cluster_version:1.1" in (ask(node.port, "INFO", "raft") or ("", b""))[1] for node in self.running()))
+
     def join(self, number, *flags):
         self.nodes[number] = Node(number, self._folder.name, "--join", self.running()[0].peer_addr, *self._flags, *flags).start()
 

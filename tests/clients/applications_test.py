@@ -1,0 +1,93 @@
+"""What job queues and caches do at their real sizes, and what they see of a limit."""
+
+import json
+import urllib.request
+
+import pytest
+from nodes import HOST, ask
+from resp import OK, Connection, is_error, plain
+from waiting import eventually
+
+MOVE_DUE_JOBS = """local due = redis.call('ZRANGE', KEYS[1], 0, ARGV[1], 'BYSCORE')
+for _, job in ipairs(due) do redis.call('RPUSH', KEYS[2], job) end
+return redis.call('ZREMRANGEBYSCORE', KEYS[1], 0, ARGV[1])"""
+
+
+@pytest.fixture
+def connect(start_cluster):
+    """Returns a client of each node, when the cluster has the newest version."""
+
+    def connected(count, *flags, protocol=2):
+        cluster = start_cluster(count, "--applications", "--storage.memory_mb=2048", *flags)
+        cluster.await_writer()
+        cluster.await_newest_version()
+        return [Connection(node.port, protocol) for node in cluster.running()]
+
+    return connected
+
+
+def test_one_script_moves_50000_similar_jobs(connect):
+    (client,) = connect(1)
+    for first in range(0, 50_000, 10_000):
+        jobs = [json.dumps({"user": 100_000 + i, "text": "x" * 1000}) for i in range(first, first + 10_000)]
+        assert client.call("ZADD", "later", *(word for job in jobs for word in (1, job))) == (":", 10_000)
+    assert client.call("EVAL", MOVE_DUE_JOBS, 2, "later", "ready", 2) == client.call("LLEN", "ready") == (":", 50_000)
+    assert client.call("LREM", "ready", 1, jobs[-1]) == (":", 1)
+
+
+def test_one_transaction_adds_10000_jobs(connect):
+    (client,) = connect(1)
+    adds = [add for i in range(10_000) for add in (("HSET", i, "data", "x" * 1000), ("RPUSH", "queue", i), ("XADD", "events", "*", "added", i))]
+    client.read_all([("MULTI",), *adds, ("EXEC",)])
+    assert client.call("LLEN", "queue") == (":", 10_000)
+
+
+def test_a_refusal_is_logged_and_counted_and_config_set_ends_it(start_cluster):
+    cluster = start_cluster(1)
+    node = cluster.await_writer()
+    cluster.await_newest_version()
+    ask(node.port, "CONFIG", "SET", "limits.max_memory_per_write_mb", 8)
+    for setting, enough, work in [("limits.max_key_size_bytes", 1000, "redis.call('GET', ('k'):rep(300))"),
+                                  ("limits.max_value_size_bytes", 10**6, "redis.call('SET', 'k', ('v'):rep(1e5))"),
+                                  ("limits.max_steps_per_write", 10**9, "for i = 1, 4e7 do end"),
+                                  ("limits.max_memory_per_write_mb", 64, "local text = ('x'):rep(1e7)")]:  # fmt: skip
+        command = "EVAL", f"local n = redis.call('INCR', KEYS[1]) {work} return n", 1, setting
+        assert setting in plain(ask(node.port, *command))
+        with urllib.request.urlopen(f"http://{HOST}:{node.http_port}/metrics") as page:
+            assert f'seshat_limit_refusals_total{{setting="{setting}"}} 1' in page.read().decode()
+        assert eventually(lambda setting=setting: f"command=eval setting={setting}" in node.log.read_text())
+        assert ask(node.port, "CONFIG", "SET", setting, enough) == OK
+        assert ask(node.port, *command) == (":", 1)
+
+
+@pytest.mark.parametrize(("shards", "database"), [(1, 0), (3, 2)])
+def test_scripts_and_transactions_list_keys(connect, shards, database):
+    clients = connect(3, f"--shards={shards}")
+    for client in clients:
+        client.read_all([("SELECT", database), ("FLUSHDB",), *(("SET", f"p:{i}", i) for i in range(100))])
+        assert client.call("EVAL_RO", "return #redis.call('KEYS', 'p:*')", 0) == (":", 100)
+        assert client.call("EVAL", "redis.call('SET', 'p:new', 1) return redis.call('DEL', unpack(redis.call('KEYS', 'p:*')))", 0) == (":", 101)
+        for command in ("MULTI",), ("SET", "last", 1), ("SCAN", 0), ("RANDOMKEY",):
+            client.call(*command)
+        assert plain(client.call("EXEC")) == ["OK", ["0", ["last"]], "last"]
+
+
+@pytest.mark.parametrize(("count", "shards"), [(3, 1), (4, 2)])
+def test_a_client_is_told_of_the_keys_that_its_script_has_read(connect, count, shards):
+    clients = connect(count, f"--shards={shards}", protocol=3)
+    for number, client in enumerate(clients):
+        assert client.call("CLIENT", "TRACKING", "ON") == OK
+        for command in "EVAL_RO", "EVAL":
+            key = f"{{a}}\n{command} {number}"
+            client.send(command, "return redis.call('EXISTS', ARGV[1])", 1, "a", key)
+            while (reply := client.read())[0] == ">":
+                pass
+            assert reply == (":", 0)
+            clients[(number + 1) % count].read_all([("SET", key, 1)])
+            assert plain(client.read()[1][1]) == [key]
+
+
+def test_acl_rules_may_name_commands_that_only_redis_has(connect):
+    (client,) = connect(1)
+    assert client.call("ACL", "SETUSER", "app", "+@all", "-DEBUG", "-save", "-cluster|reset", "-module|load") == OK
+    assert is_error(client.call("ACL", "SETUSER", "app", "-debgu"))
