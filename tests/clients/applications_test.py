@@ -26,6 +26,11 @@ def connect(start_cluster):
     return connected
 
 
+def metrics_of(node):
+    with urllib.request.urlopen(f"http://{HOST}:{node.http_port}/metrics") as page:
+        return page.read().decode()
+
+
 def test_one_script_moves_50000_similar_jobs(connect):
     (client,) = connect(1)
     for first in range(0, 50_000, 10_000):
@@ -45,7 +50,6 @@ def test_one_transaction_adds_10000_jobs(connect):
 def test_a_refusal_is_logged_and_counted_and_config_set_ends_it(start_cluster):
     cluster = start_cluster(1)
     node = cluster.await_writer()
-    cluster.await_newest_version()
     ask(node.port, "CONFIG", "SET", "limits.max_memory_per_write_mb", 8)
     for setting, enough, work in [("limits.max_key_size_bytes", 1000, "redis.call('GET', ('k'):rep(300))"),
                                   ("limits.max_value_size_bytes", 10**6, "redis.call('SET', 'k', ('v'):rep(1e5))"),
@@ -53,8 +57,7 @@ def test_a_refusal_is_logged_and_counted_and_config_set_ends_it(start_cluster):
                                   ("limits.max_memory_per_write_mb", 64, "local text = ('x'):rep(1e7)")]:  # fmt: skip
         command = "EVAL", f"local n = redis.call('INCR', KEYS[1]) {work} return n", 1, setting
         assert setting in plain(ask(node.port, *command))
-        with urllib.request.urlopen(f"http://{HOST}:{node.http_port}/metrics") as page:
-            assert f'seshat_limit_refusals_total{{setting="{setting}"}} 1' in page.read().decode()
+        assert eventually(lambda setting=setting: f'seshat_limit_refusals_total{{setting="{setting}"}} 1' in metrics_of(node))
         assert eventually(lambda setting=setting: f"command=eval setting={setting}" in node.log.read_text())
         assert ask(node.port, "CONFIG", "SET", setting, enough) == OK
         assert ask(node.port, *command) == (":", 1)

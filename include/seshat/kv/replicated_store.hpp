@@ -190,6 +190,8 @@ class ReplicatedStore {
   // the leader. Further writes stay in the input buffers of their connections until
   // Connection::pause_changed().
   [[nodiscard]] virtual bool pause_if_full(GroupId /*group*/) { return false; }
+  // The same for a request that depends on the version of a new cluster, which is about to rise.
+  [[nodiscard]] virtual bool pause_for_version() { return false; }
   // Sends the request to the node that can execute it. `done` is called exactly once, on the event
   // loop, perhaps before this returns.
   virtual void administer(AdminRequest request, std::function<void(CallReply)> done) = 0;

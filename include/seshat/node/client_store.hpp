@@ -48,6 +48,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   // may have only some of them.
   void start() {
     const ClusterMember& cluster = node_.cluster;
+    awaits_version_ = !cluster.membership().record() && node_.config.cluster.auto_upgrade;
     knows_users_ = node_.replica(kFirstDataGroup).raft().last_applied() != Index{} &&
                    !cluster.is_joining() &&
                    cluster.membership().state(cluster.id()) != MemberState::kJoining;
@@ -59,6 +60,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     bool may_continue = std::erase_if(paused_, has_room) != 0;
     for (const auto& shard : node_.groups.shards())
       may_continue = shard->end_write_pause() || may_continue;
+    if (version_due_ms_ != 0 && !pause_for_version())
+      may_continue = std::exchange(awaits_version_, false) || may_continue;
     return node_.elections.take_end() || may_continue;
   }
   // Calls the waiter when this node has applied every write that is acknowledged now. Unlike
@@ -221,6 +224,13 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     paused_.insert(group);
     return true;
   }
+  // A new cluster begins with 1.0. The wait ends, because a founder may be missing or older.
+  [[nodiscard]] bool pause_for_version() override {
+    constexpr std::uint64_t kMaxWaitMs = 2000;
+    if (!awaits_version_ || cluster_version() == ClusterVersion::kNewest) return false;
+    if (version_due_ms_ == 0) version_due_ms_ = node_.clock.now_ms() + kMaxWaitMs;
+    return node_.clock.now_ms() < version_due_ms_;
+  }
 
  private:
   void compact(const std::function<void(CallReply)>& done) {
@@ -361,6 +371,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   std::uint64_t former_until_ms_ = 0;
   RemoteReader* remote_reader_ = nullptr;
   bool knows_users_ = false;
+  bool awaits_version_ = false;
+  std::uint64_t version_due_ms_ = 0;        // 0: no request has waited for it
   std::optional<Index> users_complete_at_;  // see check_users()
   std::set<GroupId> paused_;                // too many of their writes are forwarded
 };

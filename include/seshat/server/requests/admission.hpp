@@ -118,6 +118,8 @@ class Admission {
     const bool is_delayed =
         (access_.delays(may_write) && access_.delays(writes(command))) ||
         ((may_write || access_.awaits_leader) && awaits_group(command, args, may_write)) ||
+        ((command.has(kScripting) || session_.transaction.active()) &&
+         store_.pause_for_version()) ||
         (command.has(kPublishes) && !server_.may_publish()) ||
         (subscribes(command) && !server_.hear_other_nodes()) ||
         (command.has(kHearsChanges) && !hear_changes());
