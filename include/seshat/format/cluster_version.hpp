@@ -24,8 +24,7 @@ namespace seshat {
 // The minor number of a release. A record without it is from 1.0.
 enum class ClusterVersion : std::uint8_t {
   k1_0 = 0,  // NOLINT(readability-identifier-naming)
-  // More work counts as steps, reads do not visit all expired fields of a hash, and scripts can't add
-  // data to a full disk.
+  // Its changes have a star in docs/changelog.md.
   k1_1 = 1,  // NOLINT(readability-identifier-naming)
   kNewest = k1_1,
 };

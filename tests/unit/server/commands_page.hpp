@@ -103,9 +103,9 @@ that nodes remember only 16 bits of the hash of each removed key. Each removal b
 with a probability of 1 in 65,536. With 1,000 removals a second and 10 ms between `WATCH` and `EXEC`, it happens to
 one transaction in 6,500. Clients try again, as they do when a watched key has changed.
 
-The replies and writes of a transaction may take 32 MB plus `limits.max_value_size_bytes`. If they need more, the
-whole transaction is undone, and `EXEC` answers `ERR transaction too large`. Values that are only read or copied count
-for a 32nd of their size. A transaction runs at most 256 slow commands about the server, such as `INFO` or `CONFIG GET`.
+The replies of a transaction may take 32 MB plus `limits.max_value_size_bytes`, and its writes
+`limits.max_memory_per_write_mb`. At these and [all other limits](guide.md#limits), the whole transaction is undone.
+A transaction runs at most 256 slow commands about the server, such as `INFO` or `CONFIG GET`.
 )";
 }
 
@@ -138,7 +138,7 @@ With many shards, [more differences](shards.md#what-changes-for-programs) apply.
 
 | command | difference |
 |---|---|
-| `KEYS`, `SCAN`, `RANDOMKEY` | not allowed inside `MULTI` and scripts |
+| `KEYS`, `SCAN`, `RANDOMKEY` | inside `MULTI` and scripts only if one shard has the whole database |
 | `CLIENT TRACKING`, `CLIENT REPLY` | not allowed inside `MULTI` |
 | `EVAL`, `EVALSHA`, `FCALL` | run on every node, so their time is limited; [scripts.md](scripts.md) |
 | `PUBLISH`, `SPUBLISH` | return 0 inside a script, because every node sends the message to its own clients |
