@@ -8,6 +8,7 @@ metadata:
 data:
   seshat.toml: |
     [node]
+    profile = "applications"
     client_addr = "0.0.0.0:6379"
     internal_addr = "0.0.0.0:7379"
     data_dir = "/var/lib/seshat/data"

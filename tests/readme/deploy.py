@@ -36,6 +36,7 @@ def install_package(reader, network):
     reader.type("sudo apt install ./build", on=first)
     reader.run("systemctl is-active seshat", on=first, exit_code=3)
     reader.run(f"grep ^data_dir {SETTINGS}", on=first, prints='"/var/lib/seshat"')
+    reader.run(f"grep ^profile {SETTINGS}", on=first, prints='"applications"')
     return [first, network.add(2, copy_of=first), network.add(3, copy_of=first)]
 
 
