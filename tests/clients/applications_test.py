@@ -1,7 +1,9 @@
 """What job queues and caches do at their real sizes, and what they see of a limit."""
 
 import json
+import re
 import urllib.request
+from pathlib import Path
 
 import pytest
 from nodes import HOST, ask
@@ -45,6 +47,21 @@ def test_one_transaction_adds_10000_jobs(connect):
     adds = [add for i in range(10_000) for add in (("HSET", i, "data", "x" * 1000), ("RPUSH", "queue", i), ("XADD", "events", "*", "added", i))]
     client.read_all([("MULTI",), *adds, ("EXEC",)])
     assert client.call("LLEN", "queue") == (":", 10_000)
+
+
+def test_a_high_limit_for_steps_does_not_lift_the_limits_for_memory(connect):
+    (client,) = connect(1)
+    assert client.call("EVAL", "local v = ('x'):rep(1e6) for i = 1, 400 do redis.call('HSET', i, 'f', v) redis.call('HSET', i, 'f', '') end return 1", 0) == (":", 1)
+    error = "EVAL", "return {err = ('x'):rep(1e3):rep(1e3)}", 0
+    assert b"transaction too large" in client.read_all([("MULTI",), *[error] * 300, ("EXEC",)])
+    assert is_error(client.call("EVAL", "local a, b = {}, {} for i = 1, 2000 do a[i], b[i] = 1, a end return b", 0))
+    pid = re.search(rb"process_id:(\d+)", client.call("INFO")[1])[1].decode()
+    assert int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) < 300_000
+
+
+def test_the_profile_raises_the_steps_only_with_the_version_1_1(start_cluster):
+    node = start_cluster(1, "--applications", "--cluster.auto_upgrade=false").await_writer()
+    assert "limits.max_steps_per_write" in plain(ask(node.port, "EVAL", "for i = 1, 4e7 do end return 'done'", 0))
 
 
 def test_a_refusal_is_logged_and_counted_and_config_set_ends_it(start_cluster):

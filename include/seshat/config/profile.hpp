@@ -38,7 +38,7 @@ inline constexpr auto kApplicationSettings = std::to_array<ProfileSetting>({
     {"limits.max_key_size_bytes", 8U << 10},
     {"limits.max_value_size_bytes", 16U << 20},
     {"limits.max_request_size_bytes", 32U << 20},
-    {"limits.max_steps_per_write", 5'000'000'000},
+    {"limits.max_steps_per_write", 6'000'000'000},
 });
 
 // Which limit was exceeded, and what raises it:

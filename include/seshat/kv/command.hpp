@@ -202,7 +202,8 @@ inline constexpr std::string_view kScriptStopped =
 inline constexpr std::string_view kNeedsMoreSteps =
     "it needs more steps than limits.max_steps_per_write allows";
 inline constexpr std::string_view kNeedsMoreMemory =
-    "it needs more memory than limits.max_memory_per_write_mb allows, or replies too much";
+    "it needs more memory than limits.max_memory_per_write_mb allows, or more than 256 MB for Lua, "
+    "or replies too much";
 
 using LocalFunction = void (*)(const LocalCall& call);
 // Appends the reply and returns kFound. If it returns anything else, it has appended nothing.

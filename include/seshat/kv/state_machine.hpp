@@ -166,6 +166,8 @@ class KeyValueMachine final : public StateMachine {
   static constexpr std::uint64_t kUrgentBatchWorkBytes = 16ULL << 20;
   // The event loop parses the replies of a transaction once more.
   static constexpr std::uint64_t kWorkPerReplyValue = 200;
+  static constexpr std::uint64_t kMaxReplyValues = 1 << 20;
+  static constexpr std::size_t kLongestErrorBytes = 256;  // only scripts make longer ones
   MachineState state_;
   // Kept to reuse their memory
   Operation operation_;
@@ -581,6 +583,7 @@ inline Result<Outcome> KeyValueMachine::run_all(const Work& work,
       work.keys.memory_limit_bytes(max_bytes, work.operation.max_memory_bytes);
   Outcome replies{Outcome::Kind::kReply, 0, {}};
   std::uint64_t reply_bytes = 0;
+  std::uint64_t reply_values = 0;
   for (const auto& [database, args] : transaction.commands) {
     work.keys.select(database);
     unused_reply_.clear();
@@ -590,10 +593,14 @@ inline Result<Outcome> KeyValueMachine::run_all(const Work& work,
     const Budget budget{left_bytes, left_bytes * Keyspace::kCopiesPerByte};
     const Result<void> done = run(work, args, reply, &budget);
     if (!done) return done.error();
-    if (reply.size() > begin && reply[begin] != '-') reply_bytes += reply.size() - begin;
-    (void)work.keys.rows().count_work(kWorkPerReplyValue *
-                                      count_values(std::string_view(reply).substr(begin)));
-    if (reply_bytes > max_bytes && work.keys.cluster_version() >= ClusterVersion::k1_1)
+    const std::string_view own = std::string_view(reply).substr(begin);
+    const bool is_old = work.keys.cluster_version() == ClusterVersion::k1_0;
+    if (!own.starts_with('-') || (!is_old && own.size() > kLongestErrorBytes))
+      reply_bytes += own.size();
+    const std::uint64_t values = count_values(own);
+    (void)work.keys.rows().count_work(kWorkPerReplyValue * values);
+    reply_values += values;
+    if (!is_old && (reply_bytes > max_bytes || reply_values > kMaxReplyValues))
       work.keys.exceed_budget(Outcome::kReplyTooLarge);
     const bool is_exceeded = work.keys.has_exceeded_budget() || work.keys.is_too_large();
     if (!is_exceeded && reply_bytes + work.keys.cost_bytes() <= max_total_bytes) continue;

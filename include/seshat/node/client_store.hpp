@@ -309,7 +309,9 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   void set_limits(GroupId group, Operation& operation) const {
     if (is_plain(operation.type)) return;
     const std::uint64_t steps = node_.limits.max_steps_per_write;
-    operation.max_steps = steps == Operation::kDefaultMaxSteps ? 0 : steps;
+    // 1.0 has no higher setting, and only the steps bound the memory of its entries.
+    const bool is_too_high = cluster_version() == ClusterVersion::k1_0 && steps > 5'000'000'000;
+    operation.max_steps = steps == Operation::kDefaultMaxSteps || is_too_high ? 0 : steps;
     if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;
     std::uint64_t limit_bytes = node_.write_memory_bytes();
     for (const auto& [node, addr] : node_.cluster.other_nodes()) {

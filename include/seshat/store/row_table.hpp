@@ -41,15 +41,21 @@ class RowTable {
     void set(std::string_view value) {
       bytes_.resize(key_size_);
       bytes_.append(value);
+      free_old_value();
       erased_ = false;
     }
     void erase() {
       bytes_.resize(key_size_);
+      free_old_value();
       erased_ = true;
     }
 
    private:
     friend class RowTable;
+    // The limit for the memory of a write counts only the present size of its rows.
+    void free_old_value() {
+      if (!erased_ && bytes_.capacity() > 3 * bytes_.size() + 256) bytes_.shrink_to_fit();
+    }
     void set_key(std::string_view key) {
       bytes_.assign(key);
       key_size_ = static_cast<std::uint32_t>(key.size());

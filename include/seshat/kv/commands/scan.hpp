@@ -254,6 +254,7 @@ class KeyFilter {
 
 // COUNT is a hint. If it is larger, a page still has this size.
 inline constexpr std::uint64_t kMaxScanCount = 100'000;
+inline constexpr std::size_t kMaxPageBytes = 8 << 20;
 
 struct ScanOptions {
   std::uint64_t cursor = 0;
@@ -308,6 +309,7 @@ inline Lookup scan_sections(const ReadCall& call, ScanOptions& options, ScanPage
   std::uint64_t rows = 0;             // in this section
   std::uint64_t rows_before = 0;
   std::size_t keys_before = 0;
+  std::size_t size_bytes = 0;
   const std::uint64_t from = place_of(std::exchange(page.cursor, 0)).position;
   return for_each_key_from(
       call, from, kPositionsEnd,
@@ -318,13 +320,14 @@ inline Lookup scan_sections(const ReadCall& call, ScanOptions& options, ScanPage
           keys_before = page.keys.size();
         }
         const bool is_crowded = ++rows > kMaxSectionRows;
-        if (is_crowded || rows_before >= options.count) {
+        if (is_crowded || rows_before >= options.count ||
+            (rows == 1 && size_bytes > kMaxPageBytes)) {
           page.keys.resize(keys_before);
           page.cursor = cursor_of(section, 0);
           crowded = is_crowded && rows_before == 0;
           return false;
         }
-        if (there && options.match(key)) page.keys.emplace_back(key);
+        if (there && options.match(key)) size_bytes += page.keys.emplace_back(key).size();
         return true;
       },
       options.type);

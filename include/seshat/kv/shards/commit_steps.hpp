@@ -46,7 +46,7 @@ class TrialBatch final : public Batch {
     return scan_with_changes(below_, changes_in(changes_), from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
-    changes_[std::string(key)] = value;
+    changes_[std::string(key)].emplace(value);
   }
   void erase(std::string_view key) override { changes_[std::string(key)].reset(); }
   void undo() override { changes_.clear(); }
