@@ -20,7 +20,6 @@
 #include <limits>
 #include <memory>
 #include <optional>
-#include <set>
 #include <span>
 #include <string>
 #include <string_view>
@@ -28,6 +27,7 @@
 #include <vector>
 
 #include "seshat/base/budget.hpp"
+#include "seshat/store/batch_scans.hpp"
 #include "seshat/store/file_cache.hpp"
 #include "seshat/store/row_cache.hpp"
 #include "seshat/store/row_table.hpp"
@@ -322,34 +322,20 @@ class StoreBatch final : public Batch {
   [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
                                   const VisitOrSkip& visit) const override {
     if (!write_out_ || !write_out_()) return Lookup::kFailed;
-    while (sorted_.size() < changes_.size()) sorted_.insert(sorted_.size());
-    const auto first_change = [this](std::string_view key) -> std::optional<ChangedRow> {
-      const auto found = sorted_.lower_bound(key);
-      if (found == sorted_.end()) return std::nullopt;
-      const RowTable::Row& row = changes_.begin()[*found];
-      return ChangedRow{row.key(), row.erased() ? std::nullopt : std::optional(row.value())};
-    };
-    return scan_with_changes(*disk_, first_change, from, to, visit);
+    if (!scans_) scans_ = std::make_unique<BatchScans>(*disk_, changes_);
+    return scans_->scan(from, to, visit);
   }
-  void put(std::string_view key, std::string_view value) override { changes_.put(key, value); }
+  void put(std::string_view key, std::string_view value) override {
+    const RowTable::Row& row = changes_.put(key, value);
+    if (scans_) scans_->note_put(row);
+  }
   void erase(std::string_view key) override { changes_.at(key).erase(); }
   void undo() override {
-    sorted_.clear();
+    scans_.reset();
     changes_.clear();
   }
 
  private:
-  // Orders the positions of rows by their keys.
-  struct ByKey {
-    using is_transparent = void;
-    const RowTable* rows;
-    [[nodiscard]] std::string_view key(std::size_t position) const {
-      return rows->begin()[position].key();
-    }
-    bool operator()(std::size_t a, std::size_t b) const { return key(a) < key(b); }
-    bool operator()(std::size_t a, std::string_view b) const { return key(a) < b; }
-  };
-
   [[nodiscard]] Lookup look_up(std::string_view key, std::string& value) const {
     const std::optional<bool> changed = changes_.get(RowTable::hash_of(key), key, value);
     if (changed) return *changed ? Lookup::kFound : Lookup::kAbsent;
@@ -369,8 +355,7 @@ class StoreBatch final : public Batch {
   mutable std::function<void()> on_first_;
   RowTable& changes_;
   std::function<bool()> write_out_;
-  mutable std::set<std::size_t, ByKey> sorted_{
-      ByKey{&changes_}};  // the changes until the last scan
+  mutable std::unique_ptr<BatchScans> scans_;  // from the first scan on
   mutable std::uint64_t left_bytes_;
   mutable rocksdb::Status failure_;
   mutable bool missed_ = false;

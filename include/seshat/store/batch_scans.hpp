@@ -1,0 +1,126 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/store/batch_scans.hpp - scans of a batch, for KEYS and SCAN in log entries.
+//
+//   rows of RocksDB that the batch has not changed ─┬─> scan_with_changes()
+//   rows that it has written, sorted               ─┘
+//
+// Deleted rows can't count as steps, because replicas compact them at different times. A script
+// could step over the same ones for hours. So ranges without rows are remembered if they took long,
+// and later scans skip them. That changes no result.
+//
+// Threads: the one that applies.
+#ifndef SESHAT_STORE_BATCH_SCANS_HPP
+#define SESHAT_STORE_BATCH_SCANS_HPP
+
+#include <chrono>
+#include <map>
+#include <optional>
+#include <set>
+#include <string>
+#include <string_view>
+
+#include "seshat/base/ordered_map.hpp"
+#include "seshat/store/row_table.hpp"
+
+namespace seshat {
+
+class BatchScans final : private OrderedMap {
+ public:
+  // `disk` must not change, and `changes` must not be cleared.
+  BatchScans(const OrderedMap& disk, const RowTable& changes) : disk_(disk), changes_(changes) {
+    for (const RowTable::Row& row : changes) note_put(row);
+  }
+
+  // Call it for each row of `changes` that gets a value.
+  void note_put(const RowTable::Row& row) {
+    written_.insert(static_cast<std::size_t>(&row - changes_.begin()));
+  }
+
+  // As OrderedMap::scan_parts().
+  [[nodiscard]] Lookup scan(std::string_view from, std::string_view to, const VisitOrSkip& visit) {
+    const auto first_change = [this](std::string_view key) -> std::optional<ChangedRow> {
+      for (auto at = written_.lower_bound(key); at != written_.end(); at = written_.erase(at)) {
+        const RowTable::Row& row = changes_.begin()[*at];
+        if (!row.erased()) return ChangedRow{row.key(), row.value()};
+      }
+      return std::nullopt;
+    };
+    return scan_with_changes(*this, first_change, from, to, visit);
+  }
+
+ private:
+  using Clock = std::chrono::steady_clock;
+  static constexpr std::chrono::microseconds kSlow{20};
+  static constexpr std::size_t kMaxGapsBytes = 16 << 20;
+
+  // Orders the positions of rows by their keys.
+  struct ByKey {
+    using is_transparent = void;
+    const RowTable* rows;
+    [[nodiscard]] std::string_view key(std::size_t position) const {
+      return rows->begin()[position].key();
+    }
+    bool operator()(std::size_t a, std::size_t b) const { return key(a) < key(b); }
+    bool operator()(std::size_t a, std::string_view b) const { return key(a) < b; }
+  };
+
+  // ---- OrderedMap: the unchanged rows
+  [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
+    return changes_.find(key) != nullptr ? Lookup::kAbsent : disk_.get(key, value);
+  }
+  [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
+                                  const VisitOrSkip& visit) const override {
+    std::string begin(from);  // of the search for the next row
+    Clock::time_point began = Clock::now();
+    bool continues = true;
+    const auto visit_unchanged = [&](std::string_view key, std::string_view value,
+                                     std::string& skip_to) {
+      if (changes_.find(key) != nullptr) {
+        skip_gap(key, skip_to);
+        return true;
+      }
+      note_gap(begin, key, began);
+      continues = visit(key, value, skip_to);
+      begin = skip_to;
+      if (begin.empty()) begin.assign(key) += '\0';
+      skip_gap(begin, skip_to);
+      began = Clock::now();
+      return continues;
+    };
+    std::string first(from);
+    skip_gap(from, first);
+    const Lookup lookup = disk_.scan_parts(first, to, visit_unchanged);
+    if (lookup == Lookup::kFound && continues) note_gap(begin, to, began);
+    return lookup;
+  }
+
+  // Sets `skip_to` if `key` is in a gap.
+  void skip_gap(std::string_view key, std::string& skip_to) const {
+    const auto gap = gaps_.upper_bound(key);
+    if (gap != gaps_.end() && gap->second <= key) skip_to = gap->first;
+  }
+  void note_gap(std::string_view begin, std::string_view end, Clock::time_point began) const {
+    if (Clock::now() - began < kSlow || begin >= end) return;
+    gaps_bytes_ += begin.size() + end.size() + RowTable::kRowOverheadBytes;
+    if (gaps_bytes_ > kMaxGapsBytes) {
+      gaps_.clear();
+      gaps_bytes_ = 0;
+    }
+    std::string first(begin);
+    for (auto gap = gaps_.upper_bound(begin); gap != gaps_.end() && gap->first <= end;
+         gap = gaps_.erase(gap))
+      first = std::min(first, gap->second);
+    gaps_.emplace(end, std::move(first));
+  }
+
+  const OrderedMap& disk_;
+  const RowTable& changes_;
+  std::set<std::size_t, ByKey> written_{ByKey{&changes_}};  // some may be erased by now
+  // Ranges without unchanged rows: their first keys, by the keys after them.
+  mutable std::map<std::string, std::string, std::less<>> gaps_;
+  mutable std::size_t gaps_bytes_ = 0;  // of all that were added
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_STORE_BATCH_SCANS_HPP
