@@ -77,6 +77,7 @@ def test_a_move_does_not_finish_while_sentinel_could_promote_a_replica(start_clu
     cleanup.enter_context(Process(["redis-server", folder / "sentinel.conf", "--sentinel"], folder / "sentinel.log", executable=redis_executable()))
     move = Import(folder, master, port)
     move.follow(cleanup, says="replica-priority 0")
+    assert "all databases is not finished" in Import(folder, master, f"{port}/3").run("--follow").stderr
     assert "is a Sentinel" in Import(folder, sentinel, port).run().stderr
     ask(master, "CLIENT", "PAUSE", 60000, "WRITE")
     assert "not finished: Sentinel watches" in move.run("--finish").stderr
