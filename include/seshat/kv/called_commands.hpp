@@ -17,6 +17,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <optional>
+#include <set>
 #include <span>
 #include <string>
 #include <string_view>
@@ -58,7 +59,7 @@ class CalledCommands {
   [[nodiscard]] bool tracks_keys() const { return tracks_keys_; }
   void add_read(std::string_view key) {
     tracks_keys_ = tracks_keys_ && keys_.size() < kMaxKeysBytes;
-    if (!tracks_keys_) return;
+    if (!tracks_keys_ || !read_.emplace(key).second) return;
     keys_ += '@';
     for (const char byte : key) append_hex(keys_, static_cast<unsigned char>(byte), 2);
     keys_ += '\n';
@@ -122,7 +123,8 @@ class CalledCommands {
 
   bool is_monitored_;
   bool tracks_keys_;
-  std::string keys_;  // lines of the report
+  std::set<std::string> read_;
+  std::string keys_;  // their lines in the report
   std::vector<Count> counts_;
   std::string lines_;
 };
