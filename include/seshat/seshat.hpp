@@ -17,17 +17,17 @@
 #include "seshat/tls.hpp"             // TLS on bytes in memory, without sockets
 #include "seshat/version.hpp"         // the version of Seshat
 
-// 2. format/: records and messages as bytes. config/: settings. backup/: files of keys. script/: Lua.
+// 2. format/: records and messages as bytes. config/: settings. backup/: files of keys.
 //    collections/: hashes, lists, sets, sorted sets and streams as rows; it has no public header.
 #include "seshat/backup.hpp"              // reads and writes backups (zstd)
 #include "seshat/backup/disk_file.hpp"    // files that appear only when they are complete
 #include "seshat/config.hpp"              // settings from a TOML file, the environment and flags
 #include "seshat/config/credentials.hpp"  // certificates, keys and secrets from their files
 #include "seshat/format/codec.hpp"        // converts records and operations to bytes and back
-#include "seshat/script.hpp"              // scripts in Lua, as Redis runs them
 
-// 3. cluster/: Raft groups and members. sql/: PostgreSQL, its replication and its clients.
+// 3. cluster/: Raft groups and members. sql/: PostgreSQL, its replication and its clients. script/: Lua.
 #include "seshat/cluster/event_writer.hpp"  // what Raft groups do, as events for people and tools
+#include "seshat/script.hpp"                // scripts in Lua, as Redis runs them
 #include "seshat/sql.hpp"
 
 // 4. Keys and their commands, the disk, and the network between nodes.

@@ -111,10 +111,11 @@ struct ChangedRow {
 
 // Implements scan_parts() of a batch. first_change(key) returns its first ChangedRow from this key
 // on, or nullopt.
-template <class FirstChange>
-[[nodiscard]] Lookup scan_with_changes(const OrderedMap& below, FirstChange first_change,
-                                       std::string_view from, std::string_view to,
-                                       const OrderedMap::VisitOrSkip& visit) {
+using FirstChange = std::function<std::optional<ChangedRow>(std::string_view key)>;
+[[nodiscard]] inline Lookup scan_with_changes(const OrderedMap& below,
+                                              const FirstChange& first_change,
+                                              std::string_view from, std::string_view to,
+                                              const OrderedMap::VisitOrSkip& visit) {
   std::string next(from);  // earlier rows were visited or skipped
   bool continues = true;
   std::optional<ChangedRow> change = first_change(next);
@@ -139,7 +140,7 @@ template <class FirstChange>
 
 // Returns first_change() for a std::map from keys to optional values.
 template <class Changes>
-[[nodiscard]] auto changes_in(const Changes& changes) {
+[[nodiscard]] FirstChange changes_in(const Changes& changes) {
   return [&changes](std::string_view key) -> std::optional<ChangedRow> {
     const auto found = changes.lower_bound(key);
     if (found == changes.end()) return std::nullopt;

@@ -358,7 +358,6 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
 inline Clients::Clients(Environment environment, const Config& config)
     : environment_(environment),
       access_(environment.control.access),
-      limits_(client_limits(config, environment.store.routing())),
       max_lingering_(file_shares(config).closing),
       threads_(environment.loop, [this](SocketEvent& event) { handle(event); }),
       handshake_timer_(environment.loop),

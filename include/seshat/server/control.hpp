@@ -25,6 +25,7 @@
 #include "seshat/base/text.hpp"
 #include "seshat/cluster/raft_events.hpp"
 #include "seshat/cluster/topology.hpp"
+#include "seshat/config/keys.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
 #include "seshat/kv/command.hpp"
@@ -147,6 +148,14 @@ class ServerControl {
   [[nodiscard]] virtual std::optional<std::string> load_users() {
     return "ERR This node has no client.acl_file. Other users need no file: the cluster stores "
            "them";
+  }
+  // Takes the settings that never change. `logger` must outlive all requests.
+  void set_up(const Config::Client& settings, const Logger& logger) {
+    limits_log = &logger;
+    master_names = settings.master_names;
+    hides_cluster =
+        settings.on_follower == Config::OnFollower::kAuto && settings.mode == Config::Mode::kAuto;
+    for (const std::string_view name : split(master_names, ", ")) master_changes.add_name(name);
   }
   // Counts and logs an error if a limit has caused it, because many libraries hide such errors.
   void note_limit(const Session& session, std::string_view command, std::string_view error) {

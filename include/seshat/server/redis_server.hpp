@@ -432,11 +432,7 @@ inline Result<void> RedisServer::open() {
   use_settings();
   node_->publishing().set_subscribers(this);
   node_->set_remote_reader(&clients_->remote_reader());
-  limits_log = &logger_;
-  master_names = config_.client.master_names;
-  hides_cluster = config_.client.on_follower == Config::OnFollower::kAuto &&
-                  config_.client.mode == Config::Mode::kAuto;
-  for (const std::string_view name : split(master_names, ", ")) master_changes.add_name(name);
+  set_up(config_.client, logger_);
   if (http_) {
     live_events_.emplace(LiveEvents::Environment{
         *http_, *node_, stats, *clients_, NodeId{config_.node.id}, config_.admin.page_addr,
