@@ -51,6 +51,10 @@ inline constexpr auto kOtherCommands = std::to_array<Command>({
     {.name = "spublish", .arity = 3, .flags = kSendsMessage, .keys = {1, 1, 1, "not_key"},
      .group = "pubsub"},
     {.name = "time", .arity = 1, .flags = kLoading | kStale | kFast, .group = "server"},
+    {.name = "wait", .arity = 3, .flags = kAboutConnection, .group = "generic",
+     .first_version = ClusterVersion::k1_1},
+    {.name = "waitaof", .arity = 4, .flags = kAboutConnection, .group = "generic",
+     .first_version = ClusterVersion::k1_1},
 });
 // clang-format on
 
@@ -113,6 +117,9 @@ inline void answer_without_keys(const CommandIndex& known, const Command& comman
   if (name == "ping" || name == "echo") {
     return args.size() == 2 ? reply.bulk(args[1]) : reply.error(wrong_arity_text(name));
   }
+  // As in Redis, a script can't wait, and its writes are not complete on any node yet.
+  if (name == "wait") return reply.integer(0);
+  if (name == "waitaof") return reply.raw("*2\r\n:0\r\n:0\r\n");
   if (name == "keyslot") return reply.integer(slot_of(args[2]));
   if (name == "count") return command_info::count(all, args, reply);
   if (name == "getkeys") return command_info::get_keys(all, args, reply);

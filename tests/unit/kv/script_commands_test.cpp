@@ -368,6 +368,11 @@ TEST_CASE("a scan of a batch finds the same rows as a scan after its changes", "
   }
 }
 
+TEST_CASE("WAIT in a script returns at once", "[scripts]") {
+  CHECK(Replica().run({"eval", "return {redis.call('wait', 1, 0), redis.call('waitaof', 0, 1, 0)}",
+                       "0"}) == "*2\r\n:0\r\n*2\r\n:0\r\n:0\r\n");
+}
+
 }  // namespace seshat::script_commands_test
 
 #endif  // SESHAT_WITH_LUA

@@ -703,7 +703,7 @@ TEST_CASE("flags and categories of the commands of operators are those of Redis"
   CHECK(words("shutdown") ==
         "admin noscript loading stale no_multi allow_busy @admin @slow @dangerous ");
   CHECK(words("time") == "loading stale fast @fast ");
-  CHECK(words("wait") == "noscript @slow @connection ");
+  CHECK(words("wait") == "@slow @connection ");
   CHECK(words("cluster|links") == "stale @slow ");
 }
 

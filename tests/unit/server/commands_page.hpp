@@ -144,10 +144,17 @@ With many shards, [more differences](shards.md#what-changes-for-programs) apply.
 | `PUBLISH`, `SPUBLISH` | return 0 inside a script, because every node sends the message to its own clients |
 | `INCRBYFLOAT`, `HINCRBYFLOAT` | add decimals exactly, up to the largest double; Redis rounds as its processor does |
 | `BGSAVE`, `LASTSAVE` | `BGSAVE` writes a copy of all keys for Redis to `dump.rdb`; the node never reads it, because all data is on disk already |
-| `WAIT`, `WAITAOF` | returns at once, because a majority has every acknowledged write on disk; it counts the other voters that have all of them |
+| `WAIT`, `WAITAOF` | returns at once, because a majority has every acknowledged write on disk; it counts the other voters that have all of them; in a script, it counts 0 |
 | `INFO` | with `--applications`, shows a standalone server to clients that have not asked for the slots, and `CLUSTER INFO` refuses them, unless `client.mode` is `cluster` |
 | `CONFIG SET` | changes the settings that can change while a node runs, until it is restarted; [some settings of Redis](operations.md#settings-of-redis-that-have-no-effect) are accepted, and have no effect |
 | `ACL SETUSER`, `ACL DELUSER` | not allowed inside `MULTI`; users belong to the whole cluster, so `ACL SAVE` does nothing |
+| `CLIENT PAUSE` | with `WRITE`, it delays every `EVAL` and `FCALL`, also with the flag `no-writes`, but not `PFCOUNT` or a `PUBLISH` outside of `MULTI` |
+| `COMMAND LIST` | shows subcommands only with a filter, and never `HELP` |
+| `COMMAND GETKEYS`, `COMMAND GETKEYSANDFLAGS` | give all keys of a command the same flags, name the destination of `ZUNIONSTORE` and the like last, and refuse a script without keys |
+| `XADD`, `XTRIM` | with `~`, may keep another number of entries than Redis, but never fewer than asked for |
+| `ZRANGE`, `ZRANGEBYLEX` | ranges by `BYLEX` need equal scores; for other sets, Redis leaves the result open, and it differs |
+| `HGETALL`, `HKEYS`, `HVALS` | do not keep the order in which fields were added, which Redis does for small hashes |
+| `RESTORE` | checks its payload before it checks that the key is free |
 | `CLIENT NO-EVICT` | has no effect: such a client may still be disconnected for `maxmemory-clients` |
 | `CLIENT NO-TOUCH` | only for reads outside of `MULTI` and scripts |
 | `MONITOR` | shows the commands of a script when it has ended, and at most 64 kB of them |
