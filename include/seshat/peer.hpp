@@ -476,8 +476,8 @@ inline PeerOptions peer_options(const Config& config, const PeerSecurity& securi
   options.listen_addr = config.node.internal_addr;
   options.security = security;
   options.rpc_timeout_ms = config.limits.raft_rpc_timeout_secs * 1000;
-  options.limits.max_message_size_bytes = std::max<std::size_t>(
-      options.limits.max_message_size_bytes, settings.max_operation_size_bytes + (1U << 16));
+  options.limits.usual_message_size_bytes = std::max<std::size_t>(
+      options.limits.usual_message_size_bytes, settings.max_operation_size_bytes + (1U << 16));
   options.repeats_heartbeats = config.limits.max_value_size_bytes > kLargeValueBytes;
   options.dial = settings.dial;
   options.max_connections = file_shares(config).peers / 4 * 3;  // the others are dialed

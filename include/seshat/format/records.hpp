@@ -54,7 +54,8 @@ inline constexpr std::uint32_t kScriptOperationVersion = 5;
 static_assert(record_version_in(ClusterVersion::kNewest) == kRecordVersion);
 // The versions of the peer protocol that this program speaks.
 inline constexpr std::uint32_t kMinProtocolVersion = 6;
-inline constexpr std::uint32_t kProtocolVersion = 6;
+inline constexpr std::uint32_t kProtocolVersion = 7;
+inline constexpr std::uint32_t kProtocolWithLargeMessages = 7;  // see PeerQueueLimits
 
 // Every cluster has these two: the members and the map, and the users. The ShardMap says which other
 // groups there are, and which groups have the keys.

@@ -32,7 +32,7 @@ struct Release {
 // All releases since 1.0.0, and last the version of this program. Never change the row of a release.
 inline constexpr auto kReleases = std::to_array<Release>({
     {"1.0.0", 6, 5, 6},
-    {"1.1.0", 7, 6, 6},
+    {"1.1.0", 7, 6, 7},
 });
 
 static_assert(

@@ -136,9 +136,11 @@ struct PeerQueueLimits {
   // Above this, no entries are accepted; the last one accepted may be of any size. Entries share
   // their memory with the log.
   std::size_t max_size_bytes = 64u << 20;
-  // Must be the same on all nodes and above the size of the largest log entry. Larger messages are
-  // neither sent nor accepted.
-  std::size_t max_message_size_bytes = 32u << 20;
+  // Larger messages are neither sent nor accepted. It does not follow the settings, because the log
+  // and the data may have been written with other ones.
+  std::size_t max_message_size_bytes = 2040u << 20;
+  // The largest message that the settings of all nodes provide for. 1.0 accepts no more.
+  std::size_t usual_message_size_bytes = 32u << 20;
   // Frames end before this size, so that heartbeats need not wait long. A value above a quarter of
   // it is sent in pieces.
   std::size_t frame_size_bytes = 1u << 20;
@@ -290,7 +292,7 @@ class PeerLink {
   [[nodiscard]] bool dial_due(std::uint64_t now_ms) const { return now_ms >= dial_at_ms_; }
   void dial_at_once() { dial_at_ms_ = 0; }
   void dialed(std::uint64_t now_ms) { dialed_at_ms_ = now_ms; }
-  void up(std::uint64_t now_ms);
+  void up(std::uint64_t now_ms, std::uint32_t protocol_version = kProtocolVersion);
   // Drops all queued messages.
   void down(std::uint64_t now_ms);
   // Delays the next attempt by the maximum: the peer refused, or was disconnected on purpose.
@@ -340,6 +342,11 @@ class PeerLink {
       5000;  // an owner that is busy for longer loses its leadership
 
   [[nodiscard]] std::size_t share_bytes() const { return limits_.frame_size_bytes / 4; }
+  [[nodiscard]] bool is_too_large(std::size_t size_bytes) const {
+    return size_bytes > (protocol_version_ >= kProtocolWithLargeMessages
+                             ? limits_.max_message_size_bytes
+                             : limits_.usual_message_size_bytes);
+  }
   [[nodiscard]] bool goes_in_pieces(const Queued& queued) const;
   [[nodiscard]] static std::size_t lane_of(MessageKind kind) {
     return 1 + static_cast<std::size_t>(kind) - static_cast<std::size_t>(MessageKind::kFirst);
@@ -431,8 +438,9 @@ class PeerLink {
   }
 
   PeerQueueLimits limits_;
-  std::deque<PeerMessage> urgent_;  // without entries
-  std::deque<Queued> queue_;        // with entries
+  std::uint32_t protocol_version_ = kProtocolVersion;  // of the peer
+  std::deque<PeerMessage> urgent_;                     // without entries
+  std::deque<Queued> queue_;                           // with entries
   std::array<Lane, kLanes> lanes_;
   std::map<GroupId, Heartbeat> heartbeats_;  // the latest of each group
 
@@ -477,7 +485,7 @@ inline PeerLink::Pushed PeerLink::push(PeerMessage message) {
   const std::size_t size_bytes = message_size_bytes(message.message);
   const auto* append = std::get_if<raft::AppendEntries>(&message.message.body);
   const bool urgent = append == nullptr || append->entries.empty();
-  const bool too_large = size_bytes > limits_.max_message_size_bytes;
+  const bool too_large = is_too_large(size_bytes);
   const bool full = urgent ? urgent_.size() >= limits_.max_messages
                            : queue_.size() >= limits_.max_messages ||
                                  stats_.queued_size_bytes >= limits_.max_size_bytes;
@@ -514,7 +522,7 @@ inline PeerLink::Pushed PeerLink::push(Lane& lane, std::size_t max_size_bytes, I
   const auto* reply = std::get_if<ForwardedReply>(&item);
   const std::size_t size_bytes =
       value_of(item).size() + 64 * (1 + (reply != nullptr ? reply->steps.size() : 0));
-  if (size_bytes > limits_.max_message_size_bytes) return Pushed::kTooLarge;
+  if (is_too_large(size_bytes)) return Pushed::kTooLarge;
   if (!stats_.up || lane.size_bytes >= max_size_bytes) return Pushed::kLost;
   lane.items.emplace_back(std::move(item), size_bytes);
   lane.size_bytes += size_bytes;
@@ -590,7 +598,8 @@ inline void PeerLink::move_first(Lane& lane, Frame& frame) {
 
 // ---- The schedule -------------------------------------------------------------------------------
 
-inline void PeerLink::up(std::uint64_t now_ms) {
+inline void PeerLink::up(std::uint64_t now_ms, std::uint32_t protocol_version) {
+  protocol_version_ = protocol_version;
   stats_.up = true;
   up_at_ms_ = now_ms;
   unreachable_logged_ = false;

@@ -261,7 +261,7 @@ struct Core : std::enable_shared_from_this<Core> {
   // The longest silence of a snapshot's sender: one value of maximum size may take that long at 4
   // MB/s.
   [[nodiscard]] std::uint64_t max_chunk_silence_ms() const {
-    return options.liveness_timeout_ms + options.limits.max_message_size_bytes / 4096;
+    return options.liveness_timeout_ms + options.limits.usual_message_size_bytes / 4096;
   }
   // Logs a fault of another node, at most one line a second.
   void log_fault(std::string_view what, NodeId peer, std::string_view from);
@@ -671,7 +671,7 @@ inline void Outgoing::on_reply(const HelloReply& reply) {
     state_ = refusal.empty() ? State::kUp : State::kRefused;
     wrote_at_ms_ = core_->now_ms();
     if (state_ == State::kUp) {
-      peer_.link.up(core_->now_ms());
+      peer_.link.up(core_->now_ms(), reply.self.max_protocol_version);
     }
   }
   if (!refusal.empty()) return context_.TryCancel();

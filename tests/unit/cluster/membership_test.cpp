@@ -277,7 +277,7 @@ TEST_CASE("what is wrong with a peer is said, and what to do", "[membership]") {
   other_protocol.min_protocol_version = 9;
   other_protocol.max_protocol_version = 9;
   CHECK_THAT(*node(1).why_refused(other_protocol),
-             StartsWith("node 2 speaks peer protocol 9 to 9, this node 6 to 6"));
+             StartsWith("node 2 speaks peer protocol 9 to 9, this node 6 to 7"));
   other_protocol.min_protocol_version = other_protocol.max_protocol_version = 2;
   CHECK_THAT(*node(1).why_refused(other_protocol), EndsWith("at most one release apart"));
   CHECK_THAT(*node(1).why_refused(hello_of(1, 7)), StartsWith("node 1 has the same node.id"));

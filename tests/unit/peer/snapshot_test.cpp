@@ -508,7 +508,7 @@ TEST_CASE("a slow reader keeps its connection", "[waits]") {
   // So that the receiver's patience is the liveness timeout, and little more.
   nodes.to.peers.reset();
   PeerOptions options = options_of(2, free_port(), {});
-  options.limits.max_message_size_bytes = 1 << 20;
+  options.limits.usual_message_size_bytes = 1 << 20;
   nodes.to.start(options);
   const auto reader = std::make_shared<MemoryReader>(rows_of(3000, 1000));
   reader->gate.close();
@@ -690,7 +690,7 @@ TEST_CASE("senders that say nothing are ended in time, and are bounded until the
   Transfers nodes;
   nodes.to.peers.reset();
   PeerOptions options = options_of(2, free_port(), {});
-  options.limits.max_message_size_bytes = 1 << 20;
+  options.limits.usual_message_size_bytes = 1 << 20;
   nodes.to.start(options);
   std::vector<std::unique_ptr<RawStream>> silent;
   for (std::size_t i = 0; i < seshat::peer_detail::kMaxIncomingSnapshots; ++i) {
