@@ -246,9 +246,7 @@ inline std::string undone_text(std::int64_t limit, const Command* command, const
     case Outcome::kPatternTooSlow:
       return std::string(kPatternTooSlow) + undone;
     case Outcome::kReplyTooLarge:
-      if (command != nullptr && command->has(kScripting)) break;
-      return because(
-          "its replies may have a million values, and 32 MB more than limits.max_value_size_bytes");
+      return because(std::string(kRepliesTooMuch));
     default:
       break;
   }

@@ -45,6 +45,7 @@
 #include <cstdlib>
 #include <initializer_list>
 #include <iterator>
+#include <limits>
 #include <optional>
 #include <span>
 #include <string>
@@ -71,6 +72,13 @@ struct Limits {
   // The depth of nested aggregates in a reply. Requests do not nest.
   std::size_t max_nesting = 32;
 
+  // Returns limits for requests of this size. Large ones may have more arguments.
+  [[nodiscard]] static constexpr Limits for_size(std::size_t size_bytes) {
+    constexpr std::size_t kBytesPerArgument = 64;  // about its memory in a server
+    Limits limits{.max_request_size_bytes = size_bytes};
+    limits.max_arguments = std::max(limits.max_arguments, size_bytes / kBytesPerArgument);
+    return limits;
+  }
   // For data that this program has written itself.
   [[nodiscard]] static constexpr Limits none() {
     constexpr std::size_t kAny = static_cast<std::size_t>(-1) / 2;
@@ -111,6 +119,8 @@ class RequestParser {
   // Untrusted clients may send only few and short arguments, enough for AUTH (as
   // processMultibulkBuffer in Redis). Takes effect with the next request.
   void set_trusted(bool trusted) { trusted_ = trusted; }
+  // Changes the limits, also for the rest of the current request.
+  void set_limits(const Limits& limits) { limits_ = limits; }
 
   // How many bytes to drop from the front after any call. This can be more than 0 on kIncomplete,
   // after empty requests.
@@ -481,12 +491,13 @@ inline Status RequestParser::parse_count(std::string_view request) {
   if (end == LineEnd::kTooLong) return fail("ERR Protocol error: too big mbulk count string");
   if (end == LineEnd::kNoLineFeed) return fail("ERR Protocol error: invalid multibulk length");
   const auto count = parse_integer(request.substr(1, scanned_ - 1));
-  if (!count || (*count > 0 && static_cast<std::uint64_t>(*count) > limits_.max_arguments)) {
+  if (!count || *count > std::numeric_limits<std::int32_t>::max()) {
     return fail("ERR Protocol error: invalid multibulk length");
   }
   if (!trusted_ && *count > kMaxUntrustedArguments) {
     return fail("ERR Protocol error: unauthenticated multibulk length");
   }
+  if (std::cmp_greater(*count, limits_.max_arguments)) return fail("ERR request too large");
   missing_args_ = *count > 0 ? static_cast<std::size_t>(*count) : 0;
   position_ = scanned_ += 2;
   step_ = Step::kBulkHeader;
@@ -507,7 +518,7 @@ inline Status RequestParser::parse_bulk_header(std::string_view request) {
   if (!trusted_ && *size > kMaxUntrustedSizeBytes) {
     return fail("ERR Protocol error: unauthenticated bulk length");
   }
-  if (static_cast<std::uint64_t>(*size) > limits_.max_request_size_bytes - total_size_) {
+  if (total_size_ + static_cast<std::uint64_t>(*size) > limits_.max_request_size_bytes) {
     return fail("ERR request too large");
   }
   bulk_size_ = static_cast<std::size_t>(*size);
@@ -544,9 +555,7 @@ inline Status RequestParser::parse_inline(std::string_view request) {
   if (!split_inline(line.substr(0, has_cr ? end - 1 : end))) {
     return fail("ERR Protocol error: unbalanced quotes in request");
   }
-  if (args_.size() > limits_.max_arguments) {
-    return fail("ERR Protocol error: invalid multibulk length");
-  }
+  if (args_.size() > limits_.max_arguments) return fail("ERR request too large");
   for (const std::string_view arg : args_) total_size_ += arg.size();
   if (total_size_ > limits_.max_request_size_bytes) return fail("ERR request too large");
   position_ = end + 1;

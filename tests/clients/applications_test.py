@@ -3,9 +3,9 @@
 import json
 import re
 import urllib.request
-from pathlib import Path
 
 import pytest
+from measured import peak_mb
 from nodes import HOST, ask
 from resp import OK, Connection, is_error, plain
 from waiting import eventually
@@ -49,14 +49,35 @@ def test_one_transaction_adds_10000_jobs(connect):
     assert client.call("LLEN", "queue") == (":", 10_000)
 
 
+def test_config_set_raises_the_size_of_requests_for_connected_clients(start_cluster):
+    cluster = start_cluster(3, "--client.on_follower=forward", "--storage.memory_mb=512")
+    cluster.await_newest_version()
+    follower = next(node for node in cluster.running() if plain(ask(node.port, "ROLE"))[0] != "master")
+    client, value = Connection(follower.port), b"v" * (40 << 20)
+    assert is_error(client.call("CONFIG", "SET", "limits.max_value_size_bytes", len(value)))
+    assert "an eighth" in plain(client.call("CONFIG", "SET", "limits.max_request_size_bytes", 65 << 20))
+    assert client.call("CONFIG", "SET", "limits.max_value_size_bytes", len(value), "limits.max_request_size_bytes", 64 << 20) == OK
+    assert client.call("SET", "large", value) == OK
+    assert all(ask(node.port, "STRLEN", "large") == (":", len(value)) for node in cluster.running())
+
+
+@pytest.mark.parametrize("flag", ["--cluster.auto_upgrade=false", "--limits.max_memory_per_write_mb=16"])
+def test_a_node_refuses_a_request_that_another_node_could_not_take(start_cluster, flag):
+    client = Connection(start_cluster(1, "--storage.memory_mb=512", flag).await_writer().port)
+    assert client.call("CONFIG", "SET", "limits.max_request_size_bytes", 64 << 20) == OK
+    assert "too large for another node" in plain(client.call("RPUSH", "list", *["x" * 60_000] * 400))
+    assert b"too large for another node" in client.read_all([("MULTI",), *[("SET", "k", "x" * 60_000)] * 400, ("EXEC",)])
+    assert b"transaction too large" in client.read_all([("SET", "k", "x" * 60_000), ("MULTI",), *[("GET", "k")] * 700, ("EXEC",)])
+
+
 def test_a_high_limit_for_steps_does_not_lift_the_limits_for_memory(connect):
-    (client,) = connect(1)
+    (client,) = connect(1, f"--limits.max_request_size_bytes={32 << 20}")
     assert client.call("EVAL", "local v = ('x'):rep(1e6) for i = 1, 400 do redis.call('HSET', i, 'f', v) redis.call('HSET', i, 'f', '') end return 1", 0) == (":", 1)
     error = "EVAL", "return {err = ('x'):rep(1e3):rep(1e3)}", 0
     assert b"transaction too large" in client.read_all([("MULTI",), *[error] * 300, ("EXEC",)])
     assert is_error(client.call("EVAL", "local a, b = {}, {} for i = 1, 2000 do a[i], b[i] = 1, a end return b", 0))
     pid = re.search(rb"process_id:(\d+)", client.call("INFO")[1])[1].decode()
-    assert int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) < 300_000
+    assert peak_mb(pid) < 300
 
 
 def test_the_profile_raises_the_steps_only_with_the_version_1_1(start_cluster):

@@ -7,6 +7,7 @@
            client must succeed.
   endless  With the limits of --applications, endless scripts end and change nothing. The leaders stay, probes and other
            shards answer, and the memory stays within its limit.
+  large    The same holds for writes of 100 MB or a million elements, which must succeed.
 """
 
 import glob
@@ -17,10 +18,10 @@ import threading
 import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor, wait
-from pathlib import Path
 
 import pytest
 import resp
+from measured import peak_mb
 from nodes import HOST, SESHAT
 from resp import OK, Connection, encode, is_error, show
 
@@ -29,6 +30,7 @@ from .work import SIZES, WORK, fill
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 MOST_TIMES_AVERAGE = 4
+SHARED_LOG_BYTES_PER_S = 25e6  # the logs of all shards share the disk and the connections
 # Work may only fail because of a limit. Any other error means that it did not do what it should.
 LIMITS = re.compile(rb"ERR (the script was stopped|command too large|transaction too large)")
 pytestmark = [pytest.mark.long, pytest.mark.alone]
@@ -200,8 +202,10 @@ ENDLESS = {
 }
 
 
-@pytest.mark.parametrize("name", ENDLESS)
-def test_endless(name, start_cluster, options, monkeypatch):
+@pytest.fixture
+def run_watched(start_cluster, options, monkeypatch):
+    """Returns a function that sends commands to a database with the key "a", and returns the bytes of their replies. It
+    checks that the rest of the cluster keeps working."""
     monkeypatch.setattr(resp, "REPLY_TIMEOUT_S", 120)
     cluster = start_cluster(options.nodes or 3, "--applications", "--shards=2", "--storage.memory_mb=2048")
     node = cluster.await_writer()
@@ -209,18 +213,50 @@ def test_endless(name, start_cluster, options, monkeypatch):
     slow, other = Connection(node.port), Connection(node.port)
     for database, connection in (1, slow), (2, other):
         assert connection.call("SELECT", database) == connection.call("SET", "a", 1) == OK
-    terms = [info(other, f"raft_group_{group}_term") for group in range(3)]
-    began, longest_s = time.monotonic(), 0
-    with ThreadPoolExecutor(1) as pool:
-        script = pool.submit(slow.call, "EVAL", f"redis.call('DEL', 'a') for i = 1, math.huge do {ENDLESS[name]} end", 0, "x" * 1000)
-        while wait([script], 0.1).not_done:
-            asked = time.monotonic()
-            assert other.call("SET", "a", 1) == OK
-            for each in cluster.running():
-                urllib.request.urlopen(f"http://{HOST}:{each.http_port}/health", timeout=5).close()
-            longest_s = max(longest_s, time.monotonic() - asked)
-    peak_mb = int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())[1]) >> 10
-    print(f"ended after {time.monotonic() - began:.1f} s with {peak_mb} MB; others waited {longest_s:.2f} s: {show(script.result())}")
-    assert LIMITS.match(script.result()[1] or b"") and slow.call("KEYS", "*") == ("*", [("$", b"a")])
-    assert [info(other, f"raft_group_{group}_term") for group in range(3)] == terms
-    assert peak_mb < 2048 and longest_s < 1
+
+    def run(*commands):
+        requests = b"".join(map(encode, commands))
+        terms = [info(other, f"raft_group_{group}_term") for group in range(3)]
+        began, longest_s = time.monotonic(), 0
+        with ThreadPoolExecutor(1) as pool:
+            replies = pool.submit(slow.read_all, [], after=requests)
+            while wait([replies], 0.1).not_done:
+                asked = time.monotonic()
+                assert other.call("SET", "a", 1) == OK
+                for each in cluster.running():
+                    urllib.request.urlopen(f"http://{HOST}:{each.http_port}/health", timeout=5).close()
+                longest_s = max(longest_s, time.monotonic() - asked)
+        most_mb = max(peak_mb(each.process.pid) for each in cluster.running())
+        print(f"{len(requests) >> 20} MB took {time.monotonic() - began:.1f} s and {most_mb} MB; others waited {longest_s:.2f} s")
+        assert [info(other, f"raft_group_{group}_term") for group in range(3)] == terms
+        assert most_mb < 2048
+        assert longest_s < 1 + len(requests) / SHARED_LOG_BYTES_PER_S
+        return replies.result()
+
+    return run
+
+
+@pytest.mark.parametrize("name", ENDLESS)
+def test_endless(name, run_watched):
+    script = f"redis.call('DEL', 'a') for i = 1, math.huge do {ENDLESS[name]} end"
+    replies = run_watched(("EVAL", script, 0, "x" * 1000), ("KEYS", "*"))
+    assert LIMITS.match(replies, 1) and b"*1\r\n$1\r\na\r\n" in replies
+
+
+def jobs():
+    return [os.urandom(500).hex() for _ in range(100_000)]
+
+
+LARGE = {
+    "RPUSH": lambda: [("RPUSH", "list", *jobs()), ("COPY", "list", "copy"), ("LTRIM", "list", 0, 0)],
+    "ZADD": lambda: [("ZADD", "later", *(word for job in jobs() for word in (1, job))), ("ZREMRANGEBYRANK", "later", 1, -1)],
+    "MULTI": lambda: [("MULTI",), *(("HSET", i, "data", job) for i, job in enumerate(jobs())), ("EXEC",)],
+    "EVAL": lambda: [("EVAL", "for _, job in ipairs(ARGV) do redis.call('RPUSH', 'list', job) end return ARGV", 0, *jobs())],
+    "SADD": lambda: [("SADD", "set", *range(1_200_000)), ("SUNIONSTORE", "copy", "set")],
+    "MSET": lambda: [("MSET", *range(1_000_000)), ("DEL", *range(0, 1_000_000, 2))],
+}
+
+
+@pytest.mark.parametrize("name", LARGE)
+def test_large(name, run_watched):
+    assert re.findall(rb"(?m)^-.*", run_watched(*LARGE[name]()))[:1] == []

@@ -949,7 +949,8 @@ TEST_CASE("the profile for applications changes what no other setting does") {
   CHECK(lines_of(file.problems).empty());
   CHECK(file.config.limits.max_key_size_bytes == 512);
   CHECK(file.config.limits.max_value_size_bytes == 16'777'216);
-  CHECK(file.config.limits.max_request_size_bytes == 33'554'432);
+  CHECK(file.config.limits.max_request_size_bytes == 64 << 20);
+  CHECK(file.config.common_request_bytes() == 32 << 20);
   CHECK(file.config.client.on_follower == Config::OnFollower::kAuto);
   const CommandLine flag = seshat::parse_command_line({"--applications", memory}, {});
   CHECK(flag.config.limits.max_key_size_bytes == 8192);

@@ -457,7 +457,7 @@ TEST_CASE("the size of a request starts anew with each") {
 }
 
 TEST_CASE("a request with too many arguments is refused by its count") {
-  const std::string error = "ERR Protocol error: invalid multibulk length";
+  const std::string error = "ERR request too large";
   CHECK(error_of("*1048576\r\n").empty());
   CHECK(error_of("*1048577\r\n") == error);
   const Limits limits{.max_arguments = 2};

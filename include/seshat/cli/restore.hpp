@@ -72,7 +72,6 @@ namespace detail {
 inline Settings new_cluster_settings(const NewClusterOptions& options,
                                      const std::filesystem::path& data_dir) {
   constexpr std::uint64_t kMemoryMb = 512;
-  constexpr std::uint64_t kCopies = 8;  // see RuleCheck::check_request_size()
   constexpr std::uint64_t kOverheadBytes = 1024;
   const Config::Limits usual;
   const std::uint64_t key_bytes =
@@ -83,8 +82,8 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
       std::max<std::uint64_t>(key_bytes + value_bytes, options.contents.longest_library_bytes);
   const std::uint64_t request_bytes =
       std::max(usual.max_request_size_bytes, needed_bytes + kOverheadBytes);
-  const std::uint64_t memory_mb =
-      std::max(std::min(default_memory_mb(), kMemoryMb), (kCopies * request_bytes >> 20) + 1);
+  const std::uint64_t memory_mb = std::max(std::min(default_memory_mb(), kMemoryMb),
+                                           (kCopiesOfRequest * request_bytes >> 20) + 1);
   Arguments arguments = {"--node.data_dir=" + data_dir.string(),
                          "--node.client_addr=localhost:1",  // must be valid; removed below
                          "--admin.http_addr=", "--node.threads=1",

@@ -117,7 +117,7 @@ enum class Refusal : std::uint8_t {
   kUnknown = 6,          // leadership, disk or connection was lost; the write may still take effect
   kBusy = 7,             // nothing was appended: too many requests wait for the leader's answer
   kReplyTooLarge = 8,    // it was executed, but the leader's answer is too large to be sent
-  kRequestTooLarge = 9,  // nothing was appended: too large to be sent to the leader
+  kRequestTooLarge = 9,  // nothing was appended: too large for another node
   kRetry = 10,           // nothing was done: a key is locked, or has moved
 };
 

@@ -36,6 +36,7 @@
 #include "seshat/config/client_limits.hpp"
 #include "seshat/config/key_event_classes.hpp"
 #include "seshat/config/memory_shares.hpp"
+#include "seshat/config/profile.hpp"
 
 namespace seshat {
 
@@ -201,6 +202,8 @@ struct Config {
     std::uint64_t max_key_size_bytes = 256;
     std::uint64_t max_value_size_bytes = 65536;
     std::uint64_t max_request_size_bytes = 8388608;
+    // No setting: the profile has derived max_request_size_bytes from the memory of this node.
+    bool has_automatic_request_size = false;
     std::uint64_t max_steps_per_write = 30'000'000;
     std::uint64_t max_memory_per_write_mb = 0;  // 0: see write_memory_bytes()
     std::uint64_t max_concurrent_client_connections = 10000;
@@ -224,6 +227,11 @@ struct Config {
   // Whether other nodes can connect. Even a single node may have a port, so that others can join
   // it.
   [[nodiscard]] bool listens_for_peers() const { return !node.internal_addr.empty(); }
+  // Returns the size of a request that every node accepts, whatever its memory and its release.
+  [[nodiscard]] std::uint64_t common_request_bytes() const {
+    if (!limits.has_automatic_request_size) return limits.max_request_size_bytes;
+    return std::max(config::kMinApplicationRequestBytes, limits.max_value_size_bytes);
+  }
   // Whether nodes use TLS with each other.
   [[nodiscard]] bool has_peer_tls() const { return !peer_tls.cert_file.empty(); }
   // Whether a port uses client.tls_auth_clients. The ports for SQL do not.

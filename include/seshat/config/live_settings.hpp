@@ -55,6 +55,7 @@ inline constexpr auto kLiveSettings = std::to_array<LiveSetting>({
     {"maxmemory-clients", "limits.maxmemory_clients"},
     {"notify-keyspace-events", "client.notify_keyspace_events"},
     {"protected-mode", "client.protected_mode"},
+    {"proto-max-bulk-len", "limits.max_request_size_bytes"},
     {"requirepass", "client.requirepass"},
     {"slowlog-log-slower-than", "client.slowlog_slower_than_us"},
     {"slowlog-max-len", "client.slowlog_max_entries"},
@@ -137,7 +138,6 @@ inline std::uint64_t room_for_a_request(const Config& config, std::uint64_t limi
       {"io-threads", std::to_string(at_start.node.threads)},
       {"maxmemory", std::to_string(at_start.storage.memory_mb << 20)},
       {"port", address && !at_start.client.tls_only ? std::to_string(address->port) : "0"},
-      {"proto-max-bulk-len", std::to_string(at_start.limits.max_request_size_bytes)},
       {"tls-auth-clients",
        std::get<std::string>(config::find_key("client.tls_auth_clients")->get(live))},
       {"tls-ca-cert-file", live.client.tls_ca_file},
@@ -216,6 +216,23 @@ inline std::optional<config::Value> parse(const config::Key& key, std::string_vi
   return std::nullopt;
 }
 
+// Returns which rule the changed limits for sizes break, or an empty text.
+inline std::string why_not_sizes(const Config& before, const Config& now) {
+  const auto sizes_of = [](const Config::Limits& limits) {
+    return std::array{limits.max_key_size_bytes, limits.max_value_size_bytes,
+                      limits.max_request_size_bytes};
+  };
+  if (sizes_of(before.limits) == sizes_of(now.limits)) return {};
+  const auto [key_bytes, value_bytes, request_bytes] = sizes_of(now.limits);
+  if (std::max(key_bytes, value_bytes) > request_bytes)
+    return "keys and values must fit in limits.max_request_size_bytes, " +
+           std::to_string(request_bytes);
+  const std::uint64_t most_bytes = (now.storage.memory_mb << 20) / kCopiesOfRequest;
+  if (request_bytes <= most_bytes) return {};
+  return "a request can take at most an eighth of storage.memory_mb, " +
+         std::to_string(most_bytes) + " bytes";
+}
+
 // Whether CONFIG GET knows this name. Secrets exist, but are not shown.
 inline bool exists(std::string_view name, const Config& config) {
   if (config::find_key(name) != nullptr) return true;
@@ -275,16 +292,10 @@ inline bool exists(std::string_view name, const Config& config) {
           parse_output_limits(std::get<std::string>(*value), before.value_or(OutputLimits{}));
       value = show_output_limits(now.value_or(OutputLimits{}));
     }
-    const bool is_size =
-        key.path == "limits.max_key_size_bytes" || key.path == "limits.max_value_size_bytes";
-    if (is_size &&
-        std::cmp_greater(std::get<std::int64_t>(*value), config.limits.max_request_size_bytes)) {
-      return config_set_error(names_and_values[2 * i],
-                              "argument must be at most the size of a request, " +
-                                  std::to_string(config.limits.max_request_size_bytes));
-    }
     key.set(changed, *value);
   }
+  if (const std::string why = live_settings_detail::why_not_sizes(config, changed); !why.empty())
+    return config_set_error(names_and_values[0], why);
   config = std::move(changed);
   return std::nullopt;
 }

@@ -28,6 +28,10 @@ namespace seshat {
 inline constexpr std::uint64_t kMinMemoryMb = 64;
 inline constexpr std::uint64_t kMaxMemoryMb = 1'048'576;
 
+// While a request is stored, its data exists several times: as received, in the log, on the way to the
+// disk, and applied.
+inline constexpr std::uint64_t kCopiesOfRequest = 8;
+
 struct MemoryShares {
   std::uint64_t program_mb = 0;
   std::uint64_t row_cache_mb = 0;

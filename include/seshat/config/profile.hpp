@@ -28,16 +28,21 @@ struct ProfileSetting {
   std::string_view choice = {};
 };
 
-// A request has room for two of the largest values. Other limits follow from these: what a
-// transaction may write and reply (kv::max_transaction_size), the largest log entry
-// (Node::max_operation_size_bytes), the largest message between nodes, and the lowest memory for
-// clients (max_client_memory_bytes).
+// With the profile, a request has room for two of the largest values. It may be larger on a node with
+// much memory, because libraries send a whole batch of jobs as one command or transaction.
+inline constexpr std::uint64_t kMinApplicationRequestBytes = 32U << 20;
+[[nodiscard]] constexpr std::uint64_t application_request_bytes(std::uint64_t memory_mb) {
+  return std::clamp<std::uint64_t>((memory_mb / 16) << 20, kMinApplicationRequestBytes, 256U << 20);
+}
+
+// Other limits follow from these: the replies of a transaction (client_limits), and the lowest memory
+// for clients (max_client_memory_bytes).
 inline constexpr auto kApplicationSettings = std::to_array<ProfileSetting>({
     {"client.on_follower", 0, "auto"},
     {"client.on_unknown_outcome", 0, "disconnect"},
     {"limits.max_key_size_bytes", 8U << 10},
     {"limits.max_value_size_bytes", 16U << 20},
-    {"limits.max_request_size_bytes", 32U << 20},
+    {"limits.max_request_size_bytes", kMinApplicationRequestBytes},
     {"limits.max_steps_per_write", 6'000'000'000},
 });
 

@@ -219,16 +219,13 @@ class RuleCheck {
               "and fixed parts of the node. Lower one of these, or raise this one");
   }
 
-  // While a request is stored, its data exists several times: as received, in the log, on the way
-  // to the disk, and applied.
   void check_request_size() {
-    constexpr std::uint64_t kCopies = 8;
     const std::uint64_t size_bytes = config_.limits.max_request_size_bytes;
-    const std::uint64_t needed_mb = (kCopies * size_bytes) >> 20;
+    const std::uint64_t needed_mb = (kCopiesOfRequest * size_bytes) >> 20;
     if (needed_mb <= config_.storage.memory_mb) return;
     error(
         "limits.max_request_size_bytes", "storage.memory_mb",
-        "is too large for this node: a request takes up to " + std::to_string(kCopies) +
+        "is too large for this node: a request takes up to " + std::to_string(kCopiesOfRequest) +
             " times its size in memory while it is stored. Lower it, or set storage.memory_mb to " +
             std::to_string(needed_mb) + " or more (" + std::to_string(config_.storage.memory_mb) +
             " here)");
@@ -517,6 +514,10 @@ inline std::vector<std::string_view> fill_profile(Config& config, const GivenKey
     if (given.contains(setting.path)) continue;
     find_key(setting.path)->set(config, detail::value_of(setting));
     changed.push_back(setting.path);
+  }
+  if (!given.contains("limits.max_request_size_bytes")) {
+    config.limits.max_request_size_bytes = application_request_bytes(config.storage.memory_mb);
+    config.limits.has_automatic_request_size = true;
   }
   return changed;
 }

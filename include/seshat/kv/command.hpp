@@ -196,14 +196,17 @@ inline constexpr std::string_view kChannelTooLarge =
 inline constexpr std::string_view kDiskFull =
     "ERR disk full: less than limits.min_free_disk_mb is left on a majority of the nodes; "
     "delete keys, or free some space there";
-// A reason follows, such as one of the next two.
+// A reason follows, such as one of the next three.
 inline constexpr std::string_view kScriptStopped =
     "ERR the script was stopped, and nothing was changed: ";
 inline constexpr std::string_view kNeedsMoreSteps =
     "it needs more steps than limits.max_steps_per_write allows";
 inline constexpr std::string_view kNeedsMoreMemory =
-    "it needs more memory than limits.max_memory_per_write_mb allows, or more than 256 MB for Lua, "
-    "or replies too much";
+    "it needs more memory than limits.max_memory_per_write_mb allows; Lua gets at most 256 MB of "
+    "it";
+inline constexpr std::string_view kRepliesTooMuch =
+    "its replies need a higher limits.max_request_size_bytes and limits.max_memory_per_write_mb, "
+    "or are above 256 MB";
 
 using LocalFunction = void (*)(const LocalCall& call);
 // Appends the reply and returns kFound. If it returns anything else, it has appended nothing.

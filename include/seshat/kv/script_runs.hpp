@@ -419,15 +419,16 @@ inline bool run_script(const CommandToApply& to_apply, const script::Script& scr
   script::Limits limits;
   limits.steps = of_entry.steps_left();
   limits.is_urgent = keys.rows().budget().is_urgent;
-  limits.max_reply_bytes =
-      std::min<std::uint64_t>(limits.max_reply_bytes, to_apply.budget->memory_bytes);
+  const bool is_old = keys.cluster_version() == ClusterVersion::k1_0;
+  if (!is_old || to_apply.budget->memory_bytes < limits.max_reply_bytes)
+    limits.max_reply_bytes = to_apply.budget->memory_bytes;
   if (to_apply.max_memory_bytes != 0) limits.memory_bytes = to_apply.max_memory_bytes;
   limits.seed = static_cast<std::uint32_t>(keys.next_random());
   resp::Writer reply(to_apply.reply, resp::Protocol::kResp3);
   const script::Stop stopped =
       interpreter(keys.cluster_version()).run(script, limits, of_entry, reply);
-  if (stopped == script::Stop::kSteps && keys.cluster_version() >= ClusterVersion::k1_1)
-    keys.exceed_budget(Outcome::kOutOfSteps);
+  if (stopped == script::Stop::kSteps && !is_old) keys.exceed_budget(Outcome::kOutOfSteps);
+  if (stopped == script::Stop::kReply && !is_old) keys.exceed_budget(Outcome::kReplyTooLarge);
   if (stopped != script::Stop::kNone) keys.exceed_budget();
   count_compilation(keys, script);
   return interpreter().compilation().succeeded;
@@ -584,8 +585,7 @@ inline Lookup answer(const ReadCall& call, const RecordingMap& map, const script
   limits.steps = limits.is_urgent ? kUrgentSteps : static_cast<std::int64_t>(call.max_steps);
   const LimitedMap limited(map, static_cast<std::uint64_t>(limits.steps) * kWorkPerStep);
   CommandsOfRead of_read(call, limited, is_read_only);
-  limits.max_reply_bytes =
-      std::min<std::uint64_t>(limits.max_reply_bytes, call.budget.memory_bytes);
+  limits.max_reply_bytes = call.budget.memory_bytes;
   if (call.max_memory_bytes != 0) limits.memory_bytes = call.max_memory_bytes;
   limits.seed = static_cast<std::uint32_t>(call.times().latest_ms());
   const std::size_t begin = reply.size();
@@ -595,6 +595,8 @@ inline Lookup answer(const ReadCall& call, const RecordingMap& map, const script
   if (of_read.stopped_by() != Lookup::kFound) return of_read.stopped_by();
   if (stopped != script::Stop::kNone) {
     if (call.budget.is_urgent) return Lookup::kNotInMemory;
+    if (stopped == script::Stop::kReply)
+      return refuse(reply, std::string(kScriptStopped).append(kRepliesTooMuch));
     return refuse(reply, std::string(kScriptStopped)
                              .append(limited.is_exceeded() ? kNeedsMoreSteps : kNeedsMoreMemory));
   }

@@ -166,7 +166,9 @@ class KeyValueMachine final : public StateMachine {
   static constexpr std::uint64_t kUrgentBatchWorkBytes = 16ULL << 20;
   // The event loop parses the replies of a transaction once more.
   static constexpr std::uint64_t kWorkPerReplyValue = 200;
-  static constexpr std::uint64_t kMaxReplyValues = 1 << 20;
+  static constexpr std::uint64_t max_reply_values(std::uint64_t max_bytes) {
+    return std::max<std::uint64_t>(1 << 20, max_bytes / 128);
+  }
   static constexpr std::size_t kLongestErrorBytes = 256;  // only scripts make longer ones
   MachineState state_;
   // Kept to reuse their memory
@@ -600,7 +602,7 @@ inline Result<Outcome> KeyValueMachine::run_all(const Work& work,
     const std::uint64_t values = count_values(own);
     (void)work.keys.rows().count_work(kWorkPerReplyValue * values);
     reply_values += values;
-    if (!is_old && (reply_bytes > max_bytes || reply_values > kMaxReplyValues))
+    if (!is_old && (reply_bytes > max_bytes || reply_values > max_reply_values(max_bytes)))
       work.keys.exceed_budget(Outcome::kReplyTooLarge);
     const bool is_exceeded = work.keys.has_exceeded_budget() || work.keys.is_too_large();
     if (!is_exceeded && reply_bytes + work.keys.cost_bytes() <= max_total_bytes) continue;

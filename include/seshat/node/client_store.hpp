@@ -99,6 +99,10 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (operation.type == OperationType::kScripts)
       operation.after_message = node_.publishing.last_sent();
+    if (!fit_to_all_nodes(operation)) {
+      waiter.failed(Refusal::kRequestTooLarge);
+      return {};
+    }
     const bool is_for_read =
         operation.type == OperationType::kTime || operation.type == OperationType::kKeepRemovals;
     if ((!node_.stopping || ends_transaction(operation)) && may_forward(group) &&
@@ -109,15 +113,12 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
       waiter.failed(remote_refusal(group));
       return {};
     }
-    if (!fits_in_message(operation)) {
-      waiter.failed(Refusal::kRequestTooLarge);
-      return {};
-    }
-    set_limits(group, operation);
-    return {node_.groups[group].propose(std::move(operation), waiter)};
+    return {append(group, std::move(operation), waiter)};
   }
   void propose_in_parts(const Operation& operation, Waiter& waiter) override {
-    coordinator_.commit(operation, waiter);
+    Operation limited = operation;
+    if (!fit_to_all_nodes(limited)) return waiter.failed(Refusal::kRequestTooLarge);
+    coordinator_.commit(limited, waiter);
   }
   [[nodiscard]] WriteMark last_commit_step(GroupId group) const override {
     return coordinator_.last_step(group);
@@ -233,6 +234,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
 
  private:
+  static constexpr std::size_t kAnySize = std::size_t{1} << 31;
+
   void compact(const std::function<void(CallReply)>& done) {
     node_.exchange->release_unused();
     node_.storage->compact([this, done](const Result<void>& result) {
@@ -259,19 +262,15 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
   Index propose_forwarded(GroupId group, const std::string& bytes, Waiter& waiter) override {
     Result<Operation> operation = codec::decode_operation(bytes);
-    // CONFIG SET may have raised the limits for keys and values on the other node.
-    const std::uint64_t most_bytes = node_.config.limits.max_request_size_bytes;
-    const kv::Limits limits{most_bytes, most_bytes, most_bytes,
-                            kv::max_transaction_size(most_bytes), routing().databases()};
-    const bool is_served = operation && bytes.size() <= node_.max_operation_size_bytes() &&
-                           (!has_scripts(operation->type) || all_have_lua()) &&
+    // The limits for sizes are those of the client's node.
+    const kv::Limits limits{kAnySize, kAnySize, kAnySize, kAnySize, routing().databases()};
+    const bool is_served = operation && (!has_scripts(operation->type) || all_have_lua()) &&
                            kv::is_proposable(*operation, limits);
     if (!is_served) {
       waiter.failed(Refusal::kNotLeader);
       return {};
     }
-    set_limits(group, *operation);
-    return node_.groups[group].propose(*std::move(operation), waiter);
+    return append(group, *std::move(operation), waiter);
   }
   [[nodiscard]] std::uint64_t leader_time_ms(GroupId group) const override {
     return times(group, false).latest_ms();
@@ -298,12 +297,45 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     return pushed == PeerLink::Pushed::kTooLarge ? Forwarding::Sent::kTooLarge
                                                  : Forwarding::Sent::kNo;
   }
-  // After CONFIG SET, watched keys may be longer than the messages between nodes allow for.
-  [[nodiscard]] bool fits_in_message(const Operation& operation) const {
-    if (node_.limits.max_key_size_bytes <= node_.config.limits.max_key_size_bytes) return true;
-    std::size_t size_bytes = 0;
-    for (const std::string_view argument : operation.arguments) size_bytes += argument.size() + 4;
-    return size_bytes <= node_.max_operation_size_bytes();
+  Index append(GroupId group, Operation&& operation, Waiter& waiter) {
+    set_limits(group, operation);
+    return node_.groups[group].propose(std::move(operation), waiter);
+  }
+  // This node may allow its clients more than another node can receive or hold. Lowers the limit for
+  // replies if necessary, and returns false if the request is too large.
+  [[nodiscard]] bool fit_to_all_nodes(Operation& operation) const {
+    const std::uint64_t usual_reply_bytes =
+        kv::max_transaction_size(node_.limits.max_value_size_bytes);
+    std::uint64_t& reply_bytes = operation.max_transaction_size_bytes;
+    if (reply_bytes > usual_reply_bytes)
+      reply_bytes = std::clamp(spare_bytes(), usual_reply_bytes, reply_bytes);
+
+    using enum OperationType;
+    const OperationType type = operation.type;
+    const bool is_transaction = type == kTransaction || type == kScripts;
+    const bool is_request = is_transaction || type == kSet || type == kDelete || type == kCommand;
+    const std::uint64_t usual_bytes = node_.config.common_request_bytes();
+    const std::size_t queued_bytes = TransactionQueue::size_of(operation.arguments);
+    if (!is_request || queued_bytes <= usual_bytes) return true;
+    const std::size_t size_bytes = queued_bytes - operation.arguments.size() * sizeof(std::string);
+    if (size_bytes <= spare_bytes()) return true;
+    if (!is_transaction) return size_bytes <= usual_bytes;
+    return size_bytes + 4 * operation.arguments.size() <= node_.max_operation_size_bytes() &&
+           kv::is_proposable(operation,
+                             {kAnySize, kAnySize, usual_bytes, kAnySize, routing().databases()});
+  }
+  // Returns how large a request or its replies may be, if they exceed the usual limits.
+  [[nodiscard]] std::uint64_t spare_bytes() const {
+    return cluster_version() == ClusterVersion::k1_0 ? 0 : least_write_memory_bytes();
+  }
+  [[nodiscard]] std::uint64_t least_write_memory_bytes() const {
+    std::uint64_t limit_bytes = node_.write_memory_bytes();
+    for (const auto& [node, addr] : node_.cluster.other_nodes()) {
+      const auto* heard = node_.cluster.peer_statuses().last_heard(node);
+      const std::uint64_t other_bytes = heard != nullptr ? heard->status.max_memory_bytes : 0;
+      if (other_bytes != 0) limit_bytes = std::min(limit_bytes, other_bytes);
+    }
+    return limit_bytes;
   }
   // Every node applies the entry, so the one with the least memory sets that limit.
   void set_limits(GroupId group, Operation& operation) const {
@@ -313,13 +345,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     const bool is_too_high = cluster_version() == ClusterVersion::k1_0 && steps > 5'000'000'000;
     operation.max_steps = steps == Operation::kDefaultMaxSteps || is_too_high ? 0 : steps;
     if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;
-    std::uint64_t limit_bytes = node_.write_memory_bytes();
-    for (const auto& [node, addr] : node_.cluster.other_nodes()) {
-      const auto* heard = node_.cluster.peer_statuses().last_heard(node);
-      const std::uint64_t other_bytes = heard != nullptr ? heard->status.max_memory_bytes : 0;
-      if (other_bytes != 0) limit_bytes = std::min(limit_bytes, other_bytes);
-    }
-    operation.max_memory_bytes = limit_bytes;
+    operation.max_memory_bytes = least_write_memory_bytes();
     if (!has_scripts(operation.type)) return;
     operation.disk_state =
         operation.type == OperationType::kOutboxScripts ? DiskState::kHasRoom : disk_state(group);

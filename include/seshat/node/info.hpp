@@ -365,7 +365,8 @@ inline std::string refusal_text(const NodeParts& node, GroupId group, std::optio
     case Refusal::kReplyTooLarge:
       return "ERR the leader's reply is too large to be forwarded; the command was executed";
     case Refusal::kRequestTooLarge:
-      return "ERR request too large to be forwarded to the leader; nothing was done";
+      return "ERR request too large for another node: it needs the cluster version 1.1, and more "
+             "limits.max_memory_per_write_mb on all nodes; nothing was done";
     case Refusal::kRetry:
       return std::string(kv::kTryAgain);
     case Refusal::kNoQuorum:

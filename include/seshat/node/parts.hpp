@@ -46,9 +46,9 @@ struct NodeParts {
   [[nodiscard]] bool has_keys_or_members(GroupId group) const {
     return replica(group).kind() != GroupKind::kSql && has_replica(group);
   }
-  // The largest log entry: a request, the overhead of its arguments, and watched keys.
+  // The largest log entry that every node accepts: a request, the overhead of its arguments, and watched keys.
   [[nodiscard]] std::size_t max_operation_size_bytes() const {
-    return 2 * config.limits.max_request_size_bytes +
+    return 2 * config.common_request_bytes() +
            TransactionQueue::kMaxWatched * config.limits.max_key_size_bytes;
   }
   [[nodiscard]] std::uint64_t write_memory_bytes() const {

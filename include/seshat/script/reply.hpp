@@ -152,7 +152,8 @@ class ReplyBuilder {
     }
     lua_pop(lua_, 1);
     const std::size_t size = reply_.size() - begin_;
-    if (size > max_bytes_) stop(lua_, Stop::kMemory);
+    if (size > max_bytes_)
+      stop(lua_, size > Runtime::of(lua_).arena.limit_bytes() ? Stop::kMemory : Stop::kReply);
     charge(lua_, 12 + (size - counted_) / kBytesPerStep);
     counted_ = size;
   }

@@ -57,6 +57,7 @@ enum class Stop : std::uint8_t {
   kNone,
   kSteps,      // it ran too long
   kMemory,     // it needed too much memory
+  kReply,      // its reply was too large
   kAbandoned,  // Commands::call() returned false
 };
 

@@ -189,11 +189,12 @@ using ClientPtr = std::shared_ptr<Client>;
 [[nodiscard]] inline kv::Limits client_limits(const Config& config, const RoutingTable& routing) {
   kv::Limits limits;
   limits.max_key_size_bytes = config.limits.max_key_size_bytes;
-  // SIGHUP may have raised both in the file, but only the first changes without a restart.
+  // SIGHUP may have changed one, and CONFIG SET the other.
   limits.max_value_size_bytes =
       std::min(config.limits.max_value_size_bytes, config.limits.max_request_size_bytes);
   limits.max_request_size_bytes = config.limits.max_request_size_bytes;
-  limits.max_transaction_size_bytes = kv::max_transaction_size(limits.max_value_size_bytes);
+  limits.max_transaction_size_bytes = std::max<std::uint64_t>(
+      kv::max_transaction_size(limits.max_value_size_bytes), limits.max_request_size_bytes / 2 * 3);
   limits.max_memory_bytes =
       write_memory_bytes(config.storage.memory_mb, config.limits.max_memory_per_write_mb);
   limits.max_steps_per_read = std::max(kMinStepsOfRead, config.limits.max_steps_per_write / 4);

@@ -365,7 +365,6 @@ inline Clients::Clients(Environment environment, const Config& config)
       idle_timer_(environment.loop),
       blocked_timer_(environment.loop) {
   ends_when_unknown_ = config.client.on_unknown_outcome == Config::OnUnknownOutcome::kDisconnect;
-  resp_limits_.max_request_size_bytes = config.limits.max_request_size_bytes;
   if (!environment_.store.check_users()) {
     access_.users.begin_waiting(all_commands());
     access_.awaits_users = true;
@@ -382,6 +381,8 @@ inline Clients::~Clients() {
 }
 
 inline void Clients::use(const Config& config) {
+  resp_limits_ = resp::Limits::for_size(config.limits.max_request_size_bytes);
+  for (const auto& [id, client] : clients_) client->connection.set_limits(resp_limits_);
   limits_ = client_limits(config, store().routing());
   max_clients_ = config.limits.max_concurrent_client_connections;
   max_memory_bytes_ = max_client_memory_bytes(config);

@@ -54,6 +54,7 @@ class Connection {
   Connection& operator=(const Connection&) = delete;
 
   // ---- Input
+  void set_limits(const resp::Limits& limits) { parser_.set_limits(limits); }
   // Executes the complete requests at the front of `input`, as far as the bounds allow. Returns how
   // many bytes it used. The caller drops these and passes the rest again.
   [[nodiscard]] std::size_t consume(std::string_view input) {

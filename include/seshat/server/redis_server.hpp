@@ -454,7 +454,7 @@ inline Result<void> RedisServer::open_sql() {
     }
     return {};
   }
-  sql_keys_.emplace(*this, node_->store(), clients_->limits(), config_.client.databases);
+  sql_keys_.emplace(*this, node_->store(), clients_->limits(), config_);
   auto opened = open_sql_server({config_, *group, *sql_keys_, credentials_.sql_clients}, logger_);
   if (!opened) return opened.error();
   sql_ = *std::move(opened);

@@ -23,6 +23,7 @@
 
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/callback_waiters.hpp"
+#include "seshat/config/keys.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/kv/key_scope.hpp"
 #include "seshat/kv/outbox.hpp"
@@ -35,11 +36,14 @@ namespace seshat {
 
 class SqlKeys final : public sql::Keys {
  public:
-  SqlKeys(Server& server, ReplicatedStore& store, const kv::Limits& limits, std::uint64_t databases)
+  SqlKeys(Server& server, ReplicatedStore& store, const kv::Limits& limits, const Config& config)
       : server_(server),
         store_(store),
-        databases_(static_cast<std::uint32_t>(databases)),
-        limits_(limits) {}
+        databases_(static_cast<std::uint32_t>(config.client.databases)),
+        limits_(limits) {
+    // Every node must be able to take what SQL has committed.
+    limits_.max_request_size_bytes = config.common_request_bytes();
+  }
 
   void tick(Access access) {
     const std::lock_guard lock(mutex_);

@@ -150,7 +150,6 @@ TEST_CASE("a script that needs too much memory is stopped, whatever it catches",
       "local s = ('x'):rep(1000) while true do s = s .. s end",
       "local t = {} while true do t[#t + 1] = ('x'):rep(1e6 + #t) end",
       "while true do pcall(string.rep, 'x', 1e10) end",
-      "local t = {} for i = 1, 1000 do t[i] = ('x'):rep(1e6) end return t",
       "local s = ('x'):rep(1e7) local t = {} for i = 1, 1000 do t[i] = s end return "
       "cjson.encode(t)",
       "local s = ('x'):rep(1e7) local t = {} for i = 1, 1000 do t[i] = s end return "
@@ -159,6 +158,13 @@ TEST_CASE("a script that needs too much memory is stopped, whatever it catches",
   INFO(body);
   CHECK(run(lua, body, {.steps = 500'000'000}).stopped == Stop::kMemory);
   CHECK(reply_of(lua, "return 1") == ":1\r\n");
+}
+
+TEST_CASE("a script whose reply is too large is stopped", "[script]") {
+  Interpreter lua;
+  const std::string_view body =
+      "local t = {} for i = 1, 1000 do t[i] = ('x'):rep(1e6) end return t";
+  CHECK(run(lua, body, {.steps = 500'000'000}).stopped == Stop::kReply);
 }
 
 TEST_CASE("the limit of memory includes what libraries and commands need", "[script]") {

@@ -103,7 +103,9 @@ that nodes remember only 16 bits of the hash of each removed key. Each removal b
 with a probability of 1 in 65,536. With 1,000 removals a second and 10 ms between `WATCH` and `EXEC`, it happens to
 one transaction in 6,500. Clients try again, as they do when a watched key has changed.
 
-The replies of a transaction may have a million values and take 32 MB plus `limits.max_value_size_bytes`, and its writes
+The replies of a transaction may take 32 MB plus `limits.max_value_size_bytes`. If all nodes have the
+memory, they may take 1.5 times `limits.max_request_size_bytes`, up to 256 MB.
+Above a million values, each counts as at least 128 bytes. Its writes may take
 `limits.max_memory_per_write_mb`. At these and [all other limits](guide.md#limits), the whole transaction is undone.
 A transaction runs at most 256 slow commands about the server, such as `INFO` or `CONFIG GET`.
 )";

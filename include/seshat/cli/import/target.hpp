@@ -291,8 +291,9 @@ class ImportTarget {
     if (needed_bytes > limits_.max_request_size_bytes)
       return Error{"it needs limits.max_request_size_bytes = " + std::to_string(needed_bytes) +
                    " or more"};
-    if (queued.count + kHeadWords > resp::Limits{}.max_arguments)
-      return Error{"it has too many arguments"};
+    if (queued.count + kHeadWords >
+        resp::Limits::for_size(limits_.max_request_size_bytes).max_arguments)
+      return Error{"it has too many arguments for limits.max_request_size_bytes"};
     ++queued_;
     queued_bytes_ += queued.words.size();
     shard.queue.push_back(std::move(queued));
