@@ -16,7 +16,7 @@ OPTIONS = {
     "seed": (int, "fuzz, redis, the bank of sql: of the random commands or faults"),
     "mb": (int, "backup, the moves of redis, the bank of sql: the size of the data"),
     "nodes": (int, "backup, slow: the size of the cluster"),
-    "count": (int, "redis: the number of random commands, or of keys in a dump"),
+    "count": (int, "redis: the number of random commands, or of keys in a dump; apps: of jobs"),
     "round": (int, "redis: only this round of the seed"),
     "family": (str, "redis: only this family of script.txt"),
     "source": (str, "redis: move in from this server, such as redis-7.2, valkey-9.0, or a path"),

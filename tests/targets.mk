@@ -83,7 +83,7 @@ IS_LONG       = $(filter-out 0 no,$(LONG))
 SUITE_TESTS  := $(SHORT_SUITES:%=%-test) $(LONG_SUITES:%=%-test)
 .PHONY: $(SUITE_TESTS) app-packages
 backup-test slow-test: LONG := 1
-apps-test: MARKS := -m long
+apps-test: MARKS = -m long --ignore=tests/apps/$(if $(IS_LONG),apps,large)_test.py
 $(SUITE_TESTS): %-test: $(if $(SESHAT_BIN),,all)
 	$(if $(TEST),$(error TEST selects tests in C++; here, use ARGS='-k NAME'))
 	@$(call $(if $(IS_LONG),long_tests,short_tests),tests/$* $(MARKS))

@@ -6,8 +6,8 @@ import os
 import random
 import threading
 import time
-from pathlib import Path
 
+import measured
 from nodes import ask
 from resp import CLOSED, OK, Connection, encode, plain
 
@@ -26,7 +26,7 @@ def figure(node, name):
 
 
 def cpu_seconds(node):
-    return sum(map(int, Path(f"/proc/{node.process.pid}/stat").read_text().split()[13:15])) / os.sysconf("SC_CLK_TCK")
+    return measured.cpu_seconds(node.process.pid)
 
 
 def used_bytes(node):

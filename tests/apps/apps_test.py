@@ -6,101 +6,17 @@ to continue with all its data. packages.txt names the applications with their pa
 """
 
 import concurrent.futures
-import fcntl
-import os
-import re
-import signal
-import subprocess
-import threading
 
 import pytest
 from nodes import SESHAT
 
 from . import targets
-from .packages import MODULES, install, read_packages, what_is_missing
+from .packages import PACKAGES, what_is_missing
+from .running import run_application
 
-HERE = os.path.dirname(os.path.abspath(__file__))
-APPLICATION_LIMIT_S = 240
-REFUSAL = re.compile(r"(\b(ERR|(?!ECONN)[A-Z]{5,}) \w|unknown command).*")  # such as ERR, MOVED and CLUSTERDOWN
 TWO_DATABASES = {"django-redis", "laravel-cache", "laravel-queue"}
-LANGUAGES = {".py": ["/usr/bin/python3", "-B"], ".js": ["node"], ".rb": ["ruby"], ".php": ["php"]}
-PACKAGES = read_packages()
-SCRIPTS = {os.path.splitext(file)[0]: os.path.join(HERE, file) for file in os.listdir(HERE)}
 SHARDS = 12
 pytestmark = pytest.mark.long
-
-
-@pytest.fixture(autouse=True, scope="module")
-def installed_packages():
-    os.makedirs(MODULES, exist_ok=True)
-    with open(os.path.join(MODULES, "lock"), "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        install([package for packages in PACKAGES.values() for package in packages])
-
-
-def run_application(name, directory, server, databases=(0, 1)):
-    environment = dict(
-        os.environ, APP_NODES=" ".join(server.addresses), APP_SENTINELS=" ".join(server.sentinels),
-        APP_DATABASES=" ".join(map(str, databases)), APP_DIRECTORY=str(directory), NODE_PATH=os.path.join(MODULES, "node_modules"),
-        PYTHONPATH=os.path.join(HERE, "support"), PYTHONDONTWRITEBYTECODE="1", PYTHONWARNINGS="ignore",
-    )
-    script, log, progress = SCRIPTS[name], directory / "application.log", Progress(lambda step: print(f"{name}: {step}"))
-    with open(log, "wb") as errors:  # in a session of its own, so that its workers end with it
-        process = subprocess.Popen([*LANGUAGES[os.path.splitext(script)[1]], script], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-                                   stderr=errors, text=True, cwd=directory, env=environment, start_new_session=True)  # fmt: skip
-    timer = threading.Timer(APPLICATION_LIMIT_S, end_session, [process])
-    timer.start()
-    try:
-        progress.read(process, server)
-    finally:
-        timer.cancel()
-        end_session(process)
-        process.wait()
-    assert progress.end == "done", f"{name}: {progress.step}: {progress.end}{last_refusal(log, progress.end)}"
-    assert progress.leader_was_killed, f"{name} did not ask for another leader"
-
-
-class Progress:
-    """Reads the progress of an application from the lines that it prints: see support/app.py."""
-
-    def __init__(self, tell_step):
-        self.step, self.end, self.leader_was_killed = "it starts", "it ended too early, or took too long", False
-        self._tell_step = tell_step
-
-    def read(self, process, server):
-        for line in process.stdout:
-            word, _, text = line.rstrip("\n").partition(" ")
-            if word == "step":
-                self.step = text
-                self._tell_step(text)
-            elif word == "kill":
-                server.kill_leader()
-                self.leader_was_killed = True
-                process.stdin.write("killed\n")
-                process.stdin.flush()
-            elif word in ("done", "failed"):
-                self.end = text or word
-                return
-            else:
-                self.end = f"printed {line!r}"
-                return
-
-
-def end_session(process):
-    """Ends a process that began a session, and its children. Call it before wait(), which frees the process id."""
-    try:
-        os.killpg(process.pid, signal.SIGKILL)
-    except ProcessLookupError:
-        pass
-
-
-def last_refusal(log, known):
-    """What the server refused last: workers only log it, and the application then waits in vain."""
-    if REFUSAL.search(known):
-        return ""
-    with open(log, errors="replace") as file:
-        found = [match[0] for match in map(REFUSAL.search, file) if match]
-    return f"; the server said: {found[-1]}" if found else ""
 
 
 @pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.waits)])

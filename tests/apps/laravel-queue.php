@@ -8,7 +8,7 @@ use Illuminate\Contracts\Queue\ShouldQueue;
 use Illuminate\Queue\InteractsWithQueue;
 use Illuminate\Queue\WorkerOptions;
 
-use function App\{done, equal, eventually, kill_leader, laravel, record, recorded, step};
+use function App\{done, equal, eventually, kill_leader, laravel, record, recorded, start_worker, step};
 
 class Send implements ShouldQueue
 {
@@ -53,12 +53,7 @@ function missing(int $from, int $to): array
 }
 
 $queue = laravel(1)['queue'];
-foreach ([0, 1, 2] as $node) {
-    // A worker ends when it lost its connection. It has to be started again, as by systemd or Supervisor.
-    $again = ['sh', '-c', 'while :; do "$@"; sleep 0.2; done', 'sh', 'php', __FILE__, 'worker', $node];
-    $files = [0 => ['file', '/dev/null', 'r'], 1 => STDERR, 2 => STDERR];
-    $workers[] = proc_open(array_map('strval', $again), $files, $pipes);
-}
+$workers = array_map(fn ($node) => start_worker(__FILE__, $node), [0, 1, 2]);
 
 step('each job is processed once');
 foreach (range(1, 20) as $number) {

@@ -1,5 +1,6 @@
 """The packages of the applications, as packages.txt names them: which are there, and how to install those of npm."""
 
+import fcntl
 import json
 import os
 import re
@@ -41,6 +42,16 @@ def read_packages():
             if words:
                 found[words[0]] = [Package(words[1], text) for text in words[2:]]
     return found
+
+
+PACKAGES = read_packages()
+
+
+def install_all():
+    os.makedirs(MODULES, exist_ok=True)
+    with open(os.path.join(MODULES, "lock"), "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        install([package for packages in PACKAGES.values() for package in packages])
 
 
 def install(packages):

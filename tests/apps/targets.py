@@ -48,6 +48,9 @@ class Servers:
         self._processes.append(process.start())
         return self._processes[-1]
 
+    def pids(self):
+        return [each.process.pid for each in self._processes if each.runs()]
+
     def stop(self):
         for process in self._processes:
             process.kill()

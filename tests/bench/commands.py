@@ -11,11 +11,12 @@ Exits with 1 if a goal is missed.
 """
 
 import csv
-import os
 import socket
 import statistics
 import subprocess
 import time
+
+from measured import cpu_seconds
 
 from . import peers
 from .running import OUTPUT
@@ -91,8 +92,7 @@ def fill(port):
 
 
 def cpu_us(pid):
-    with open(f"/proc/{pid}/stat") as stat:
-        return sum(map(int, stat.read().rsplit(")", 1)[1].split()[11:13])) * 1e6 / os.sysconf("SC_CLK_TCK")
+    return cpu_seconds(pid) * 1e6
 
 
 def measure_large(cluster, options):

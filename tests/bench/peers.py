@@ -12,6 +12,7 @@ import subprocess
 import time
 import urllib.request
 
+from measured import cpu_seconds
 from nodes import Process, founders
 from ports import free_port
 from waiting import eventually
@@ -139,12 +140,8 @@ class Peer:
         return max(memory_mib(pid) for pid in self.pids())
 
     def cpu_seconds(self):
-        """Of all processes together: fields 14 to 17 of /proc/PID/stat."""
-        ticks = 0
-        for pid in self.pids():
-            with open(f"/proc/{pid}/stat") as stat:
-                ticks += sum(int(field) for field in stat.read().rsplit(")", 1)[1].split()[11:15])
-        return ticks / os.sysconf("SC_CLK_TCK")
+        """Of all processes together."""
+        return sum(map(cpu_seconds, self.pids()))
 
     def elections(self):
         """A number that grows with every election; None where there are none."""

@@ -1,9 +1,16 @@
 """Runs programs, and measures their time and memory."""
 
+import os
 import re
 import subprocess
 import tempfile
 import time
+
+
+def cpu_seconds(pid):
+    """The CPU time of a process and of its ended children: fields 14 to 17 of /proc/PID/stat."""
+    with open(f"/proc/{pid}/stat") as stat:
+        return sum(map(int, stat.read().rsplit(")", 1)[1].split()[11:15])) / os.sysconf("SC_CLK_TCK")
 
 
 def peak_mb(pid):

@@ -6,7 +6,7 @@ const { readSync } = require('node:fs');
 const { createServer } = require('node:net');
 const { inspect, isDeepStrictEqual } = require('node:util');
 
-const kLimitMs = 60000; // for every wait, including elections
+const kLimitMs = 1000 * process.env.APP_LIMIT_S; // for every wait, including elections
 
 const addresses = (text) => text.split(' ').map((address) => {
   const [host, port] = address.split(':');

@@ -3,7 +3,7 @@
 
 namespace App;
 
-const LIMIT_S = 60; // for every wait, including elections
+define('App\LIMIT_S', (int) getenv('APP_LIMIT_S')); // for every wait, including elections
 
 ini_set('display_errors', 'stderr');
 error_reporting(E_ALL & ~E_DEPRECATED & ~E_USER_DEPRECATED); // libraries may be older than this PHP

@@ -12,7 +12,7 @@ import sys
 import time
 import traceback
 
-LIMIT_S = 60  # for every wait, including elections
+LIMIT_S = int(os.environ["APP_LIMIT_S"])  # for every wait, including elections
 
 
 def _addresses(name):

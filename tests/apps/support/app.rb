@@ -3,7 +3,7 @@
 $stdout.sync = true
 
 module App
-  LIMIT_S = 60 # for every wait, including elections
+  LIMIT_S = ENV.fetch("APP_LIMIT_S").to_i # for every wait, including elections
 
   def self.addresses(name)
     ENV.fetch(name).split.map { |text| text.split(":") }.map { |host, port| { host: host, port: port.to_i } }

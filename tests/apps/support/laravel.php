@@ -74,3 +74,10 @@ function laravel(int $node): Application
     $application->boot();
     return $application;
 }
+
+/** Runs `php FILE worker NODE`. A worker ends when it has lost its connection, so it is started again, as by systemd. */
+function start_worker(string $file, int $node)
+{
+    $again = ['sh', '-c', 'while :; do "$@"; sleep 0.2; done', 'sh', 'php', $file, 'worker', "$node"];
+    return proc_open($again, [0 => ['file', '/dev/null', 'r'], 1 => STDERR, 2 => STDERR], $pipes);
+}

@@ -12,6 +12,7 @@ options = if ENV["APP_REDIS"] == "sentinel"
 Sidekiq.configure_client { |config| config.redis = options }
 Sidekiq.configure_server do |config|
   config.redis = options
+  config.logger.level = Logger::WARN
   config.options[:poll_interval_average] = 1
 end
 
@@ -33,5 +34,18 @@ class Flaky
   def perform
     App.record("tried", 0)
     raise "try again" if App.jobs("tried").size < 2
+  end
+end
+
+# For large/sidekiq.rb
+class Letter
+  include Sidekiq::Worker
+  sidekiq_retry_in { 86_400 }
+
+  def perform(number, text)
+    raise RuntimeError, "try again", [] if (number % 10).zero? && !App.released?
+
+    App.equal text.size, 1000
+    App.record("done", number)
   end
 end
