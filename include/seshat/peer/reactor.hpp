@@ -163,11 +163,19 @@ class DialedStream : public StreamReactor {
     call_->Write(out, write_done_.tag());
   }
 
+  // Returns what the other end has sent before its first message. Call it after the first read.
+  [[nodiscard]] const auto& server_metadata() {
+    const std::lock_guard lock(metadata_mutex_);
+    return context_.GetServerInitialMetadata();
+  }
+
   grpc::ClientContext context_;
 
  private:
   void over() override { on_done(status_); }
 
+  // The first read sets a flag in the context after Callback::tag(), so only gRPC would order it.
+  std::mutex metadata_mutex_;
   std::unique_ptr<grpc::GenericClientAsyncReaderWriter> call_;
   grpc::Status status_;
   Callback finish_done_{[this](bool) { release(); }};
@@ -305,7 +313,10 @@ inline void DialedStream::begin(const std::shared_ptr<grpc::Channel>& channel,
   call_ = grpc::GenericStub(channel).PrepareCall(&context_, method, callbacks_->queue());
   call_->StartCall(nullptr);  // sent with the first write
   write(out);
-  read(in);
+  {
+    const std::lock_guard lock(metadata_mutex_);
+    read(in);
+  }
   // Requested at the start, so that the peer's status is not lost if this node cancels the call.
   call_->Finish(&status_, finish_done_.tag());
 }

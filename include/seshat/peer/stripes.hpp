@@ -59,9 +59,7 @@ class StripedStream : public DialedStream {
     context_.AddMetadata(kStripesName, std::to_string(kStripes));
   }
   // Call it after the first read.
-  void use_granted_stripes() {
-    token_ = number_in(context_.GetServerInitialMetadata(), kTokenName);
-  }
+  void use_granted_stripes() { token_ = number_in(server_metadata(), kTokenName); }
   // As write(), but true means that the write has ended, and on_written() does not follow. The caller
   // must hold the object. After a large frame, the peers' thread always continues, because many may follow.
   [[nodiscard]] bool write_frame(const grpc::ByteBuffer& out) {
