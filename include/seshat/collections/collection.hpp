@@ -25,7 +25,7 @@
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
-#include <deque>
+#include <forward_list>
 #include <functional>
 #include <optional>
 #include <span>
@@ -172,7 +172,7 @@ class Collection {
     key_ = hashed(key);
     return key_;
   }
-  [[nodiscard]] std::string_view keep(std::string_view bytes) { return kept_.emplace_back(bytes); }
+  [[nodiscard]] std::string_view keep(std::string_view bytes) { return kept_.emplace_front(bytes); }
 
   const OrderedMap& map_;
   Batch* batch_;
@@ -186,7 +186,7 @@ class Collection {
   // Packed
   Page page_;
   std::size_t page_bytes_ = 0;
-  std::deque<std::string> kept_;  // what changes have added to the page
+  std::forward_list<std::string> kept_;  // what changes have added to the page
   std::string_view value_;
   // A tree
   Header header_;
@@ -233,6 +233,7 @@ inline std::optional<Header> read_header(std::string_view data) {
   header.numbers.next = in.number();
   const std::uint64_t free = in.number();
   if (free > PageNumbers::kMaxFree) return std::nullopt;
+  header.numbers.free.reserve(free);
   for (std::uint64_t i = 0; i < free; ++i) header.numbers.free.push_back(in.number());
   header.root = {in.number(), in.number()};
   if (!in.at_end()) header.members = {in.number(), in.number()};
@@ -270,8 +271,8 @@ inline Collection::Collection(const OrderedMap& map, Batch* batch, std::string_v
                               Order order, NewId new_id)
     : map_(map), batch_(batch), order_(order), new_id_(std::move(new_id)), data_(data) {
   if (data_.empty()) data_.assign(1, kPackedForm);
-  if (const auto header = read_header(data_)) {
-    header_ = *header;
+  if (auto header = read_header(data_)) {
+    header_ = *std::move(header);
     open_trees();
   } else {
     std::string_view elements = data_;
@@ -333,12 +334,13 @@ inline void Collection::unpack_if_large() {
 inline void Collection::pack_if_small() {
   if (size() > kUnpackedBytes / 2 || failed()) return;
   Page page;
-  std::deque<std::string> kept;
+  std::forward_list<std::string> kept;
   std::size_t bytes = 1;
   tree_->visit(0, size(), Direction::kForward, [&](const Element& element) {
     const std::string_view key =
         order_ == Order::kHash ? element.key.substr(kHashBytes) : element.key;
-    page.entries.push_back(small_element(kept.emplace_back(key), kept.emplace_back(element.value)));
+    page.entries.push_back(
+        small_element(kept.emplace_front(key), kept.emplace_front(element.value)));
     bytes += size_bytes(page.entries.back(), true);
     return bytes < kUnpackedBytes;
   });

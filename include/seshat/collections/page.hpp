@@ -47,6 +47,9 @@ struct Entry {
   std::uint64_t count = 1;      // elements: 1, or all below a child, whose page is `row`
   std::size_t key_bytes = 0;    // of the whole element
   std::size_t value_bytes = 0;
+  // The bytes from which an element was decoded, so that encode() can copy them. Replace such an
+  // element as a whole. Empty for children and new elements.
+  std::string_view encoded = {};
 };
 
 [[nodiscard]] inline Entry small_element(std::string_view key, std::string_view value) {
@@ -66,6 +69,9 @@ struct Page {
 void encode(const Page& page, std::string& out);
 // Returns false if the bytes are damaged.
 [[nodiscard]] bool decode(std::string_view bytes, Page& page);
+// Changes the count of a child in the `bytes` from which it was decoded. Returns false, and
+// leaves them, if the new number has another length.
+[[nodiscard]] bool set_count(const Entry& child, std::uint64_t count, std::string& bytes);
 
 // ---- Numbers ------------------------------------------------------------------------------------
 
@@ -93,6 +99,7 @@ class ByteReader {
       : at_(bytes.data()), end_(bytes.data() + bytes.size()) {}
   [[nodiscard]] bool failed() const { return failed_; }
   [[nodiscard]] bool at_end() const { return at_ == end_; }
+  [[nodiscard]] const char* position() const { return at_; }
 
   [[nodiscard]] std::uint64_t number() {
     if (at_ == end_ || static_cast<unsigned char>(*at_) >= 0x80) return long_number();
@@ -153,33 +160,30 @@ inline std::size_t size_bytes(const Entry& entry, bool is_leaf) {
 
 inline std::size_t Page::size_bytes() const {
   std::size_t size = 1;
-  for (const Entry& entry : entries) size += collections::size_bytes(entry, is_leaf());
+  for (const Entry& entry : entries)
+    size +=
+        entry.encoded.empty() ? collections::size_bytes(entry, is_leaf()) : entry.encoded.size();
   return size;
-}
-
-inline void encode(const Page& page, std::string& out) {
-  out.resize(page.size_bytes());
-  char* at = out.data();
-  *at++ = static_cast<char>(page.level);
-  for (const Entry& entry : page.entries) {
-    if (page.is_leaf()) {
-      at = write_varint(at, entry.key_bytes * 2 + (entry.row != 0 ? 1 : 0));
-      at = write_varint(at, entry.value_bytes);
-      if (entry.row != 0) at = write_varint(at, entry.row);
-    } else {
-      at = write_varint(at, entry.row);
-      at = write_varint(at, entry.count);
-      at = write_varint(at, entry.key.size());
-    }
-    at = std::copy(entry.key.begin(), entry.key.end(), at);
-    at = std::copy(entry.value.begin(), entry.value.end(), at);
-  }
 }
 
 namespace page_detail {
 
-inline Entry read_element(ByteReader& in) {
-  Entry entry;
+inline char* write_entry(char* at, const Entry& entry, bool is_leaf) {
+  if (is_leaf) {
+    at = write_varint(at, entry.key_bytes * 2 + (entry.row != 0 ? 1 : 0));
+    at = write_varint(at, entry.value_bytes);
+    if (entry.row != 0) at = write_varint(at, entry.row);
+  } else {
+    at = write_varint(at, entry.row);
+    at = write_varint(at, entry.count);
+    at = write_varint(at, entry.key.size());
+  }
+  at = std::copy(entry.key.begin(), entry.key.end(), at);
+  return std::copy(entry.value.begin(), entry.value.end(), at);
+}
+
+inline void read_element(ByteReader& in, Entry& entry) {
+  const char* const begin = in.position();
   const std::uint64_t key = in.number();
   entry.key_bytes = static_cast<std::size_t>(key / 2);
   entry.value_bytes = static_cast<std::size_t>(in.number());
@@ -190,31 +194,63 @@ inline Entry read_element(ByteReader& in) {
     entry.row = in.number();
     entry.key = in.bytes(entry.key_bytes < kKeyPartBytes ? entry.key_bytes : kKeyPartBytes);
   }
-  return entry;
+  entry.encoded = {begin, in.position()};
 }
 
-inline Entry read_child(ByteReader& in) {
-  Entry entry;
+inline void read_child(ByteReader& in, Entry& entry) {
   entry.row = in.number();
   entry.count = in.number();
   entry.key = in.bytes(in.number());
-  return entry;
 }
 
 }  // namespace page_detail
 
-inline bool decode(std::string_view bytes, Page& page) {
+inline void encode(const Page& page, std::string& out) {
+  out.resize(page.size_bytes());
+  char* at = out.data();
+  *at++ = static_cast<char>(page.level);
+  for (auto entry = page.entries.begin(); entry != page.entries.end();) {
+    if (entry->encoded.empty()) {
+      at = page_detail::write_entry(at, *entry++, page.is_leaf());
+      continue;
+    }
+    // Elements that are still adjacent are copied together.
+    const char* const begin = entry->encoded.data();
+    const char* end = begin;
+    for (; entry != page.entries.end() && entry->encoded.data() == end; ++entry)
+      end += entry->encoded.size();
+    at = std::copy(begin, end, at);
+  }
+}
+
+// `flatten` keeps the reader in registers, also with -O1.
+[[gnu::flatten]] inline bool decode(std::string_view bytes, Page& page) {
   page.entries.clear();
   if (bytes.empty()) return false;
-  constexpr std::size_t kUsualEntryBytes = 12;
-  page.entries.reserve(bytes.size() / kUsualEntryBytes);
   page.level = static_cast<std::uint8_t>(bytes.front());
+  constexpr std::size_t kFewEntries = 12;  // small blocks are much cheaper to allocate
+  page.entries.reserve(kFewEntries);
   ByteReader in(bytes.substr(1));
   while (!in.at_end()) {
-    page.entries.push_back(page.is_leaf() ? page_detail::read_element(in)
-                                          : page_detail::read_child(in));
+    if (page.entries.size() == kFewEntries) {
+      const auto read_bytes = static_cast<std::size_t>(in.position() - bytes.data());
+      page.entries.reserve(kFewEntries + kFewEntries * bytes.size() / read_bytes);
+    }
+    Entry& entry = page.entries.emplace_back();
+    if (page.is_leaf()) {
+      page_detail::read_element(in, entry);
+    } else {
+      page_detail::read_child(in, entry);
+    }
   }
   return !in.failed();
+}
+
+inline bool set_count(const Entry& child, std::uint64_t count, std::string& bytes) {
+  if (varint_bytes(child.count) != varint_bytes(count)) return false;
+  char* const separator = bytes.data() + (child.key.data() - bytes.data());
+  (void)write_varint(separator - varint_bytes(child.key.size()) - varint_bytes(count), count);
+  return true;
 }
 
 }  // namespace seshat::collections

@@ -19,7 +19,7 @@
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
-#include <deque>
+#include <forward_list>
 #include <optional>
 #include <span>
 #include <string>
@@ -50,7 +50,7 @@ enum class Direction : std::uint8_t { kForward, kBackward };
 class Tree {
  public:
   // Both must outlive the tree. Changes update `root`.
-  Tree(PageRows& rows, TreeRoot& root) : rows_(rows), root_(root) { path_.reserve(kMaxLevels); }
+  Tree(PageRows& rows, TreeRoot& root) : rows_(rows), root_(root) {}
   Tree(const Tree&) = delete;
   Tree& operator=(const Tree&) = delete;
 
@@ -95,9 +95,18 @@ class Tree {
     std::string bytes = {};
     Page page = {};
     std::size_t at = 0;
+    // `bytes` encodes `page`, so that it needs no decoding or encoding. Only enter() sets it.
+    bool is_encoded = false;
   };
 
+  Node& extend_path() {
+    path_.reserve(kMaxLevels);
+    return path_.emplace_back();
+  }
+  // Reads a page as this level of the path. A leaf ends the path. False: it can't be read.
+  bool enter(std::size_t level, std::uint64_t number);
   bool read(std::uint64_t number, Node& node);
+  bool decode_page(Node& node);
   void write(Node& node);
   [[nodiscard]] int compare(const Entry& entry, std::string_view key);
   // Sets path_, rank_ and found_. Returns false if a row can't be read.
@@ -129,6 +138,11 @@ class Tree {
   // Writes the leaf of the path after a change, and updates the pages above. Splits and merges
   // pages if needed.
   void settle(std::int64_t added, bool check_all = false);
+  static void set_count_in(Node& parent, std::uint64_t count) {
+    Entry& child = parent.page.entries[parent.at];
+    parent.is_encoded = parent.is_encoded && set_count(child, count, parent.bytes);
+    child.count = count;
+  }
   void remove_empty(std::size_t level);
   void split(std::size_t level, std::size_t changed);
   [[nodiscard]] std::size_t split_at(std::size_t level, std::size_t changed) const;
@@ -149,8 +163,8 @@ class Tree {
   std::vector<Node> path_;  // never grows beyond what is reserved: its pages point into its strings
   std::uint64_t rank_ = 0;
   bool found_ = false;
-  bool is_after_find_ = false;          // the path is still valid
-  std::deque<std::string> separators_;  // of this change
+  bool is_after_find_ = false;                 // the path is still valid
+  std::forward_list<std::string> separators_;  // of this change
   std::string encoded_;
   std::string large_;     // an element that has a row of its own
   std::string other_;     // another one, to compare with
@@ -166,13 +180,34 @@ class Tree {
 
 inline bool Tree::read(std::uint64_t number, Node& node) {
   node.number = number;
-  if (!rows_.read(number, node.bytes)) return false;
-  if (!decode(node.bytes, node.page) || node.page.entries.empty()) return rows_.fail();
+  node.is_encoded = false;
+  return rows_.read(number, node.bytes) && decode_page(node);
+}
+
+inline bool Tree::decode_page(Node& node) {
+  if (!node.is_encoded && (!decode(node.bytes, node.page) || node.page.entries.empty()))
+    return rows_.fail();
   return rows_.count_work(node.page.entries.size() * kDecodeBytes);
+}
+
+// The upper pages are usually those of the last search. They are read again all the same, because
+// the steps of an entry count each read.
+inline bool Tree::enter(std::size_t level, std::uint64_t number) {
+  if (level == kMaxLevels) (void)rows_.fail();
+  if (!rows_.read(number, encoded_)) return false;
+  if (level == path_.size()) extend_path();
+  Node& node = path_[level];
+  node.number = number;
+  node.is_encoded = node.is_encoded && node.bytes == encoded_;
+  if (!node.is_encoded) node.bytes.swap(encoded_);
+  node.is_encoded = decode_page(node);
+  if (node.page.is_leaf()) path_.resize(level + 1);
+  return node.is_encoded;
 }
 
 inline void Tree::write(Node& node) {
   (void)rows_.count_work(node.page.entries.size() * kDecodeBytes);
+  if (node.is_encoded) return rows_.write(node.number, node.bytes);
   if (!node.page.is_leaf()) node.page.entries.front().key = {};
   encode(node.page, encoded_);
   rows_.write(node.number, encoded_);
@@ -200,13 +235,12 @@ inline int Tree::compare(const Entry& entry, std::string_view key) {
 }
 
 inline bool Tree::descend_to_key(std::string_view key) {
-  path_.clear();
+  if (root_.page == 0) path_.clear();
   rank_ = 0;
   found_ = is_after_find_ = false;
-  for (std::uint64_t number = root_.page; number != 0;) {
-    if (path_.size() == kMaxLevels) return rows_.fail();
-    Node& node = path_.emplace_back();
-    if (!read(number, node)) return false;
+  for (std::uint64_t level = 0, number = root_.page; number != 0; ++level) {
+    if (!enter(level, number)) return false;
+    Node& node = path_[level];
     if (node.page.is_leaf()) {
       find_in_leaf(key);
       return !rows_.failed();
@@ -218,7 +252,7 @@ inline bool Tree::descend_to_key(std::string_view key) {
     for (std::size_t i = 0; i < node.at; ++i) rank_ += entries[i].count;
     number = entries[node.at].row;
   }
-  return true;
+  return path_.empty() || rows_.fail();
 }
 
 // Adds the position in the leaf to rank_.
@@ -246,13 +280,12 @@ inline bool Tree::seek(std::string_view key) {
 
 // Rank size() leads behind the last element.
 inline bool Tree::descend_to_rank(std::uint64_t rank) {
-  path_.clear();
+  if (root_.page == 0) path_.clear();
   rank_ = rank;
   found_ = is_after_find_ = false;
-  for (std::uint64_t number = root_.page; number != 0;) {
-    if (path_.size() == kMaxLevels) return rows_.fail();
-    Node& node = path_.emplace_back();
-    if (!read(number, node)) return false;
+  for (std::uint64_t level = 0, number = root_.page; number != 0; ++level) {
+    if (!enter(level, number)) return false;
+    Node& node = path_[level];
     const std::vector<Entry>& entries = node.page.entries;
     if (node.page.is_leaf()) {
       if (rank > entries.size()) return rows_.fail();
@@ -265,7 +298,7 @@ inline bool Tree::descend_to_rank(std::uint64_t rank) {
     }
     number = entries[node.at].row;
   }
-  return true;
+  return path_.empty() || rows_.fail();
 }
 
 inline Tree::Place Tree::find(std::string_view key) {
@@ -363,7 +396,7 @@ inline bool Tree::erase(std::string_view key) {
 inline void Tree::insert_here(std::string_view key, std::string_view value) {
   const Entry entry = make_entry(key, value, 0);
   if (path_.empty()) {
-    Node& leaf = path_.emplace_back();
+    Node& leaf = extend_path();
     leaf.number = root_.page = rows_.allocate();
   }
   Node& leaf = path_.back();
@@ -512,7 +545,8 @@ inline void Tree::settle(std::int64_t added, bool check_all) {
   std::size_t changed = path_.back().at;  // the entry that was added, if one was
   for (std::size_t level = path_.size(); level-- > 0;) {
     Node& node = path_[level];
-    const std::size_t size = node.page.size_bytes();
+    if (check_all || node.page.is_leaf()) node.is_encoded = false;
+    const std::size_t size = node.is_encoded ? node.bytes.size() : node.page.size_bytes();
     const std::size_t least = node.page.is_leaf() ? 2 : kMinSplit;
     if (node.page.entries.empty()) {
       remove_empty(level);
@@ -525,7 +559,7 @@ inline void Tree::settle(std::int64_t added, bool check_all) {
     } else {
       write(node);
       if (level == 0) break;
-      path_[level - 1].page.entries[path_[level - 1].at].count = node.page.count();
+      set_count_in(path_[level - 1], node.page.count());
       if (added == 0 && !check_all) return;
       changed = path_[level - 1].at;
       continue;
@@ -567,6 +601,7 @@ inline std::size_t Tree::split_at(std::size_t level, std::size_t changed) const 
 
 inline void Tree::split(std::size_t level, std::size_t changed) {
   Node& left = path_[level];
+  left.is_encoded = false;
   std::vector<Entry>& entries = left.page.entries;
   const auto at = static_cast<std::ptrdiff_t>(split_at(level, changed));
   Node right;
@@ -601,7 +636,7 @@ inline std::string_view Tree::separator(const Entry& left, const Entry& right) {
   const std::string_view high = whole(right, large_).key;
   const auto differ = std::mismatch(low.begin(), low.end(), high.begin(), high.end()).second;
   const auto common = static_cast<std::size_t>(differ - high.begin());
-  return separators_.emplace_back(high.substr(0, common + 1));
+  return separators_.emplace_front(high.substr(0, common + 1));
 }
 
 // Joins a small page with the next or the previous one, if both are small enough. To avoid reads of
@@ -620,6 +655,7 @@ inline bool Tree::merge(std::size_t level) {
   Node sibling;
   if (!read(other.row, sibling) || sibling.page.level != node.page.level) return false;
   if (size + sibling.page.size_bytes() + siblings[at + 1].key.size() > kMergedBytes) return false;
+  node.is_encoded = false;
   Node& left = is_last ? sibling : node;
   Node& right = is_last ? node : sibling;
   if (!right.page.is_leaf()) right.page.entries.front().key = siblings[at + 1].key;
