@@ -107,9 +107,11 @@ class CalledCommands {
       const std::string_view first = line.substr(0, line.find(' '));
       if (const auto database = parse_number<std::uint32_t>(first)) {
         on_call(*database, line.substr(first.size()));
-      } else if (const auto words = split(line, " "); words.size() == 3) {
-        on_count(Count{first, parse_number<std::uint64_t>(words[1]).value_or(0),
-                       parse_number<std::uint64_t>(words[2]).value_or(0)});
+      } else if (const std::size_t last = line.rfind(' ');
+                 last != line.npos && last > first.size()) {
+        const std::string_view calls = line.substr(0, last).substr(first.size() + 1);
+        on_count(Count{first, parse_number<std::uint64_t>(calls).value_or(0),
+                       parse_number<std::uint64_t>(line.substr(last + 1)).value_or(0)});
       }
     }
   }

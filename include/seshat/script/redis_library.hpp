@@ -61,9 +61,10 @@ struct Arguments {
   [[nodiscard]] const char* read(lua_State* lua) {
     const int count = lua_gettop(lua);
     if (count == 0) return "ERR Please specify at least one argument for this redis lib call";
-    numbers.reserve(static_cast<std::size_t>(count));  // so that no text moves
+    words.reserve(static_cast<std::size_t>(count));
     for (int i = 1; i <= count; ++i) {
       if (lua_type(lua, i) == LUA_TNUMBER) {
+        numbers.reserve(static_cast<std::size_t>(count));  // so that no text moves
         charge(lua, kStepsPerNumber);
         const double number = lua_tonumber(lua, i) + 0.0;  // -0 becomes 0
         words.push_back(
