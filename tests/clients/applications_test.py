@@ -70,6 +70,12 @@ def test_a_node_refuses_a_request_that_another_node_could_not_take(start_cluster
     assert b"transaction too large" in client.read_all([("SET", "k", "x" * 60_000), ("MULTI",), *[("GET", "k")] * 700, ("EXEC",)])
 
 
+def test_a_transaction_that_is_too_long_counts_as_one_refusal(start_cluster):
+    node = start_cluster(1).await_writer()
+    assert b"request too large" in Connection(node.port).read_all([("MULTI",), *[("SET", "k", "x" * 60_000)] * 200, ("EXEC",)])
+    assert eventually(lambda: 'seshat_limit_refusals_total{setting="limits.max_request_size_bytes"} 1\n' in metrics_of(node))
+
+
 def test_a_high_limit_for_steps_does_not_lift_the_limits_for_memory(connect):
     (client,) = connect(1, f"--limits.max_request_size_bytes={32 << 20}")
     assert client.call("EVAL", "local v = ('x'):rep(1e6) for i = 1, 400 do redis.call('HSET', i, 'f', v) redis.call('HSET', i, 'f', '') end return 1", 0) == (":", 1)

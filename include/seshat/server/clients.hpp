@@ -292,10 +292,8 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   void check_memory(const ClientPtr& client);
   void evict();
   void disconnect_for_memory(const ClientPtr& client, std::string_view limit) {
-    environment_.logger.warn("disconnected a client that used too much memory",
-                             {{"client", client->connection.session().address},
-                              {"bytes", std::uint64_t{client->memory.size_bytes()}},
-                              {"limit", limit}});
+    environment_.control.note_eviction(client->connection.session(), client->memory.size_bytes(),
+                                       limit);
     close(client);
   }
   void schedule_idle_check();

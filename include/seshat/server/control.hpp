@@ -173,6 +173,17 @@ class ServerControl {
                                                          {"setting", setting}});
     }
   }
+  // The same for a client that is disconnected. `limit`: its name for CONFIG SET.
+  void note_eviction(const Session& session, std::uint64_t size_bytes, std::string_view limit) {
+    if (const auto count = stats.limit_refusals.find(limit); count != stats.limit_refusals.end())
+      ++count->second;
+    if (limits_log == nullptr) return;
+    limits_log->warn("disconnected a client that used too much memory",
+                     {{"client", session.address},
+                      {"bytes", size_bytes},
+                      {"limit", limit},
+                      {"last_command", session.last_command}});
+  }
   void reset_statistics() {
     stats.reset();
     access.acl_log.reset_counts();

@@ -199,10 +199,14 @@ class ServerStats {
   process_info::Rate input_rate;  // in bytes
   process_info::Rate output_rate;
   // Refused requests, by the setting that their error names.
-  std::map<std::string_view, std::uint64_t> limit_refusals = {
-      {"limits.max_key_size_bytes", 0},     {"limits.max_memory_per_write_mb", 0},
-      {"limits.max_request_size_bytes", 0}, {"limits.max_steps_per_write", 0},
-      {"limits.max_value_size_bytes", 0},   {"limits.min_free_disk_mb", 0}};
+  std::map<std::string_view, std::uint64_t> limit_refusals = {{"limits.max_key_size_bytes", 0},
+                                                              {"limits.max_memory_per_write_mb", 0},
+                                                              {"limits.max_request_size_bytes", 0},
+                                                              {"limits.max_steps_per_write", 0},
+                                                              {"limits.max_value_size_bytes", 0},
+                                                              {"limits.min_free_disk_mb", 0},
+                                                              {"maxmemory-clients", 0},
+                                                              {"client-output-buffer-limit", 0}};
 
   // Since the start
   std::uint64_t in_flight = 0;                  // requests whose reply comes later

@@ -168,6 +168,8 @@ class Transactions {
                 config::explain_limit("limits.max_request_size_bytes", max_bytes);
     }
     if (!problem.empty()) {
+      if (!transaction.broken())
+        requests_.host.control().note_limit(requests_.session, command.name, problem);
       transaction.break_off();
       return requests_.reply_error(problem);
     }
