@@ -88,6 +88,7 @@ $(SUITE_TESTS): %-test: $(if $(SESHAT_BIN),,all)
 	$(if $(TEST),$(error TEST selects tests in C++; here, use ARGS='-k NAME'))
 	@$(call $(if $(IS_LONG),long_tests,short_tests),tests/$* $(MARKS))
 
+clients-test: $(SHIMS)
 page-test: $(RAFT_PAGE).html
 apps-test $(if $(IS_LONG),shards-test): app-packages
 app-packages:

@@ -35,4 +35,5 @@ def test_many_jobs(name, options, folder, cleanup):
     lost, repeated, most_mb = len(set(range(jobs)) - runs.keys()), runs.total() - len(runs), max(map(peak_mb, server.pids()))
     print(f"{time.monotonic() - began:5.0f} s  {lost} jobs were lost, and {repeated} repeated; a server took {most_mb} MB")
     assert lost <= AT_A_KILL[name][0] and repeated <= AT_A_KILL[name][1] and most_mb < MEMORY_MB
-    assert not any("a limit has refused" in log.read_text() for log in folder.glob("node-*.log"))
+    logs = "".join(log.read_text() for log in folder.glob("node-*.log"))
+    assert "a limit has refused" not in logs and "hands over its leadership" not in logs

@@ -1,6 +1,7 @@
 """What job queues and caches do at their real sizes, and what they see of a limit."""
 
 import json
+import os
 import re
 import urllib.request
 
@@ -74,6 +75,17 @@ def test_a_transaction_that_is_too_long_counts_as_one_refusal(start_cluster):
     node = start_cluster(1).await_writer()
     assert b"request too large" in Connection(node.port).read_all([("MULTI",), *[("SET", "k", "x" * 60_000)] * 200, ("EXEC",)])
     assert eventually(lambda: 'seshat_limit_refusals_total{setting="limits.max_request_size_bytes"} 1\n' in metrics_of(node))
+
+
+def test_the_leader_stays_while_the_changes_of_a_script_slow_its_disk(start_cluster, folder, monkeypatch):
+    monkeypatch.setenv("LD_PRELOAD", f"{os.environ['SESHAT_SHIMS']}/slow_fsync_shim.so")
+    monkeypatch.setenv("SESHAT_FSYNC_DELAY_MS", "1500")
+    monkeypatch.setenv("SESHAT_FSYNC_DELAY_WHILE", str(folder / "slow"))
+    leader = start_cluster(3, "--applications").await_writer()
+    assert ask(leader.port, "EVAL", "for i = 1, 500 do redis.call('SET', i, ARGV[1]) end return 1", 0, "x" * 60_000) == (":", 1)
+    (folder / "slow").touch()
+    assert ask(leader.port, "SET", "k", 1) == OK
+    assert "hands over its leadership" not in leader.log.read_text()
 
 
 def test_a_high_limit_for_steps_does_not_lift_the_limits_for_memory(connect):

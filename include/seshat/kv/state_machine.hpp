@@ -111,6 +111,10 @@ class KeyValueMachine final : public StateMachine {
     return earliest_new_expiry_ms_.exchange(Keyspace::kNever);
   }
   [[nodiscard]] std::uint64_t take_new_expiries() { return new_expiries_.exchange(0); }
+  // Returns the size of the most rows that one entry has changed since the last call. Any thread.
+  [[nodiscard]] std::uint64_t take_largest_change_bytes() {
+    return largest_change_bytes_.exchange(0);
+  }
   // The work of all entries since the start, including those that were undone. Any thread.
   [[nodiscard]] std::uint64_t applied_steps() const { return work_bytes_ / kWorkPerStep; }
 
@@ -191,6 +195,7 @@ class KeyValueMachine final : public StateMachine {
   std::uint64_t batch_expiry_ms_ = Keyspace::kNever;  // not committed yet
   std::atomic<std::uint64_t> earliest_new_expiry_ms_{Keyspace::kNever};
   std::atomic<std::uint64_t> new_expiries_{0};
+  std::atomic<std::uint64_t> largest_change_bytes_{0};
 };
 
 // The system group: the members of the cluster, and the slots of each group.
@@ -430,6 +435,8 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
     users_.begin_batch();
   } else {
     digests_.written(keys.changes_hash());
+    if (keys.rows().changed_bytes() > largest_change_bytes_)
+      largest_change_bytes_ = keys.rows().changed_bytes();
   }
   add_cost(keys, *outcome, options, cost);
   if (options.is_urgent && cost.is_full) return detail::not_now();

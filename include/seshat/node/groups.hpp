@@ -58,6 +58,10 @@ class Groups final : public LogStore {
   }
 
   // ---- the event loop
+  // A small entry can change many rows. While they are written, the disk is busy, not stalled.
+  void warn_of_large_changes() {
+    for (const auto& shard : shards_) warn_of_large(shard->take_largest_change_bytes(), {});
+  }
   void end_iteration() {
     const bool holds_proposals = delays_proposals();
     for (Group* group : all_) group->end_iteration(holds_proposals);
@@ -77,7 +81,9 @@ class Groups final : public LogStore {
 
   // ---- LogStore
   void append(GroupId group, raft::Write write) override {
-    warn_of_large(group, write);
+    std::size_t size_bytes = 0;
+    for (const raft::Entry& entry : write.entries) size_bytes += entry.size_bytes();
+    warn_of_large(size_bytes, group);
     storage_.append(group, std::move(write));
   }
   void fetch(GroupId group, raft::Fetch fetch) override { storage_.fetch(group, fetch); }
@@ -98,13 +104,11 @@ class Groups final : public LogStore {
     if (std::exchange(led_, led) != led) batching_.reset();
     return led != 0 && batching_.waits(log, clock_.steady_now());
   }
-  void warn_of_large(GroupId group, const raft::Write& write) {
+  void warn_of_large(std::size_t size_bytes, std::optional<GroupId> except) {
     constexpr std::size_t kLargeBytes = 1 << 20;
-    std::size_t size_bytes = 0;
-    for (const raft::Entry& entry : write.entries) size_bytes += entry.size_bytes();
     if (size_bytes < kLargeBytes) return;
     for (const auto& shard : shards_) {
-      if (shard->id() != group) shard->replica().expect_busy_disk(size_bytes);
+      if (shard->id() != except) shard->replica().expect_busy_disk(size_bytes);
     }
   }
 

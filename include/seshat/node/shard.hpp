@@ -159,6 +159,10 @@ class Shard final : public Group {
                      raft().log().size_bytes() > raft().config().max_log_memory_size_bytes / 4 * 3;
     return !writes_paused_;
   }
+  // See KeyValueMachine.
+  [[nodiscard]] std::uint64_t take_largest_change_bytes() {
+    return machine_.take_largest_change_bytes();
+  }
   // How many other voters have all committed entries; nullopt: this node does not lead.
   [[nodiscard]] std::optional<std::size_t> caught_up_replicas() const;
 
