@@ -51,12 +51,13 @@ def test_a_second_program_moves_in_while_the_first_works(start_cluster, start_re
     assert "database 3 is not empty" in Import(folder, second, f"{port}/3").run("--follow").stderr
     move = Import(folder, second, f"{port}/4")
     move.follow(cleanup)
-    for command in ("SET", "old", 1), ("FLUSHALL",), ("SET", "name", "second"):
+    for command in ("SET", "old", 1), ("FLUSHALL",), ("SET", "name", "second"), ("ZADD", "later", *range(40_000)):
         ask(second, *command)
     assert in_3.call("SET", "brief", 1, "PX", 50) == OK
     assert eventually(lambda: in_3.call("DBSIZE") == (":", 1)), "keys of other databases expire"
     assert plain(in_4.call("SET", "name", "x")).startswith("READONLY") and plain(in_3.call("FLUSHALL")).startswith("READONLY")
-    assert "database 4 is not finished" in Import(folder, second, port).run("--follow", "--force").stderr
+    for flags in ["--follow", "--force"], ["--follow"], ["--finish"]:
+        assert "database 4 is not finished" in Import(folder, second, port).run(*flags).stderr
     ask(second, "CLIENT", "PAUSE", 60000, "WRITE")
     move.run("--finish", "--verify").check_returncode()
     assert [plain(client.call("GETDEL", "name")) for client in (in_3, in_4)] == ["first", "second"]

@@ -73,7 +73,8 @@ class Follower {
   [[nodiscard]] Result<void> require_empty() {
     return target_.cluster().require_empty(
         "--follow needs an empty one, because it may have to delete all keys and copy them again. "
-        "After a rehearsal, delete its keys");
+        "After a rehearsal, delete its keys. If other programs use the cluster, name an empty "
+        "database: --into HOST:PORT/3");
   }
   [[nodiscard]] Result<std::vector<Master>> masters() { return source_.masters(positions_); }
 

@@ -37,7 +37,8 @@ namespace seshat::cli {
   return to_upper(args[0]) + (args.size() > 1 ? " " + backup::quoted_key(args[1]) : "");
 }
 inline constexpr std::string_view kOrCopyAgain =
-    ". With --force, a new copy of all keys gets past this write";
+    ". If that is a limit, raise it on every node, and run this again. Otherwise, with --force, a "
+    "new copy of all keys gets past this write";
 
 struct ImportMark {
   bool is_complete = false;  // the shard has the copy, and all writes up to `positions`
@@ -120,7 +121,20 @@ class ImportTarget {
     };
     limits_ = {limit("key"), limit("value"), limit("request")};
     const Result<bool> read = read_marks();
-    return read ? Result<void>() : read.error();
+    return read ? check_database() : read.error();
+  }
+
+  // Fails if the import in progress has another database. It sends a batch that changes nothing.
+  [[nodiscard]] Result<void> check_database() {
+    const Shard& shard = shards_.front();
+    if (shard.stored.empty()) return {};
+    const std::string database = std::to_string(database_.value_or(0));
+    Words words{"SESHAT.IMPORT", database_ ? "APPLYDB" : "APPLY", shard.slot, shard.stored,
+                shard.stored};
+    if (database_) words.emplace_back(database);
+    const Result<resp::Value> reply = cluster_.call(words);
+    if (reply || reply.error().text.find("is not finished yet") == std::string::npos) return {};
+    return Error{reply.error().text + "; --finish needs the same --into as its --follow"};
   }
 
   // Keys can move until all shards have marks. If they have moved, this ends the import.
