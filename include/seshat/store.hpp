@@ -92,6 +92,7 @@
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
+#include "seshat/store/cache_limits.hpp"
 #include "seshat/store/compactor.hpp"
 #include "seshat/store/database.hpp"
 #include "seshat/store/generation.hpp"
@@ -175,9 +176,10 @@ class Store final : public Storage {
   void apply(GroupId id, std::vector<raft::Entry> entries, AwaitedEntries awaited) override {
     Group& group = find(id);
     raft::require(group.machine != nullptr, "apply() was called before restore()");
-    group.applier.post([this, &group, entries = std::move(entries), awaited = std::move(awaited)] {
-      if (!failed()) apply_to_machine(group, entries, awaited);
-    });
+    group.applier.post(
+        [this, &group, entries = std::move(entries), awaited = std::move(awaited)]() mutable {
+          if (!failed()) apply_to_machine(group, std::move(entries), awaited);
+        });
   }
   [[nodiscard]] std::optional<std::vector<Outcome>> apply_now(
       GroupId group, const std::vector<raft::Entry>& entries,
@@ -272,8 +274,7 @@ class Store final : public Storage {
     }
     Round round;
     round.cuts = take_cuts({});
-    const std::uint64_t synced = write_log(round) ? sync(round) : 0;
-    advance_mark(synced);
+    if (write_log(round)) advance_mark(sync(round));
   }
   // Returns the cuts whose applied state is written. The others wait.
   [[nodiscard]] std::vector<Cut> take_cuts(std::vector<Cut> asked) {
@@ -292,7 +293,7 @@ class Store final : public Storage {
   // The applier of a group
   // After the report, the event loop may apply the next entries at once. So neither the machine nor
   // the memory of a batch may be used after it.
-  void apply_to_machine(Group& group, const std::vector<raft::Entry>& entries,
+  void apply_to_machine(Group& group, std::vector<raft::Entry> entries,
                         const AwaitedEntries& awaited) {
     std::unique_lock turn(applying_, std::defer_lock);
     if (group.kind == GroupKind::kData) turn.lock();
@@ -300,14 +301,16 @@ class Store final : public Storage {
     Result<std::vector<Outcome>> outcomes =
         group.apply_from_disk(entries, awaited, readers_, [&] { return writer_.write_out(group); });
     turn = {};
+    caches_.expect(group.changed_bytes, 3);  // a batch, a write buffer, and cached rows
     const auto delay = StoreCompactor::delay_for(group, group.changed_bytes);
     if (!outcomes) return fail(outcomes.error().text);
     was_applied(group, watch);
     const Index last = entries[outcomes->size() - 1].index;
+    entries.clear();  // frees their memory before the waits below
     reports_.report(
         [&](StoreEvents& events) { events.on_applied(group.id, last, std::move(*outcomes)); });
     reports_.end_batch(false);
-    writer_.wait_for_room(group);
+    writer_.wait_for_room(database_, group);
     counters_.update([&](StoreStats& stats) { stats.delayed_us += std::uint64_t(delay.count()); });
     std::this_thread::sleep_for(delay);
   }
@@ -364,14 +367,12 @@ class Store final : public Storage {
 
   // The housekeeping thread
   void keep_house() {
-    if (!failed() && unsynced_) {
-      const std::uint64_t synced = sync({});
-      advance_mark(synced);
-    }
+    if (!failed() && unsynced_) advance_mark(sync({}));
     if (!failed()) sync_mark();
     if (!failed()) housekeeping_.note_databases();
     if (!failed()) housekeeping_.free_at_rest(counters_.read());
     meter_->measure();
+    caches_.adapt();
   }
   void post_optional(std::function<void()> work) {
     slow_pool_.post([this, work = std::move(work)] {
@@ -442,6 +443,7 @@ class Store final : public Storage {
   // Of the oldest write that is not durable. 0: there is none.
   std::atomic<std::uint64_t> unsynced_since_ms_{0};
   std::optional<StoreMeter> meter_;  // from open() on
+  CacheLimits caches_{database_, groups_};
 
   std::thread storage_thread_;
   PeriodicThread housekeeping_thread_;
@@ -646,11 +648,8 @@ inline void Store::do_round(Round& round) {
 
 // The writes of a round become durable together or not at all.
 inline bool Store::write_log(Round& round) {
-  std::size_t size_bytes = 256;  // for keys and hard states, so that memory is allocated once
-  for (const LogWrite& work : round.writes) {
-    for (const raft::Entry& entry : work.write.entries) size_bytes += entry.size_bytes();
-  }
-  rocksdb::WriteBatch batch(size_bytes);
+  caches_.expect(round.largest_entry_bytes(), kCopiesOfRequest);
+  rocksdb::WriteBatch batch(round.size_bytes());
   rocksdb::Status status;
   if (Result<void> cut = add_cuts(round, batch); !cut) {
     fail(cut.error().text);

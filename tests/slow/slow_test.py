@@ -7,7 +7,8 @@
            client must succeed.
   endless  With the limits of --applications, endless scripts end and change nothing. The leaders stay, probes and other
            shards answer, and the memory stays within its limit.
-  large    The same holds for writes of 100 MB or a million elements, which must succeed.
+  large    The same holds for writes of 100 MB or a million elements, which must succeed. The memory also suffices
+           for several of them while the caches are full.
 """
 
 import glob
@@ -203,43 +204,44 @@ ENDLESS = {
 
 
 @pytest.fixture
-def run_watched(start_cluster, options, monkeypatch):
-    """Returns a function that sends commands to a database with the key "a", and returns the bytes of their replies. It
-    checks that the rest of the cluster keeps working."""
+def large_cluster(start_cluster, options, monkeypatch):
+    """Its databases 1 to 3 are in different shards."""
     monkeypatch.setattr(resp, "REPLY_TIMEOUT_S", 120)
-    cluster = start_cluster(options.nodes or 3, "--applications", "--shards=2", "--storage.memory_mb=2048")
-    node = cluster.await_writer()
+    cluster = start_cluster(options.nodes or 3, "--applications", "--shards=3", "--storage.memory_mb=2048")
+    cluster.await_writer()
     cluster.await_newest_version()
-    slow, other = Connection(node.port), Connection(node.port)
-    for database, connection in (1, slow), (2, other):
+    return cluster
+
+
+def run_watched(cluster, commands, databases=(1,)):
+    """Sends the commands to databases with the key "a", to all at once, and returns the bytes of the replies. Checks that
+    the rest of the cluster keeps working."""
+    connections = {database: Connection(cluster.await_writer().port) for database in (*databases, 3)}
+    for database, connection in connections.items():
         assert connection.call("SELECT", database) == connection.call("SET", "a", 1) == OK
-
-    def run(*commands):
-        requests = b"".join(map(encode, commands))
-        terms = [info(other, f"raft_group_{group}_term") for group in range(3)]
-        began, longest_s = time.monotonic(), 0
-        with ThreadPoolExecutor(1) as pool:
-            replies = pool.submit(slow.read_all, [], after=requests)
-            while wait([replies], 0.1).not_done:
-                asked = time.monotonic()
-                assert other.call("SET", "a", 1) == OK
-                for each in cluster.running():
-                    urllib.request.urlopen(f"http://{HOST}:{each.http_port}/health", timeout=5).close()
-                longest_s = max(longest_s, time.monotonic() - asked)
-        most_mb = max(peak_mb(each.process.pid) for each in cluster.running())
-        print(f"{len(requests) >> 20} MB took {time.monotonic() - began:.1f} s and {most_mb} MB; others waited {longest_s:.2f} s")
-        assert [info(other, f"raft_group_{group}_term") for group in range(3)] == terms
-        assert most_mb < 2048
-        assert longest_s < 1 + len(requests) / SHARED_LOG_BYTES_PER_S
-        return replies.result()
-
-    return run
+    other, requests = connections.pop(3), b"".join(map(encode, commands))
+    terms = [info(other, f"raft_group_{group}_term") for group in range(4)]
+    began, longest_s = time.monotonic(), 0
+    with ThreadPoolExecutor(len(databases)) as pool:
+        replies = [pool.submit(slow.read_all, [], after=requests) for slow in connections.values()]
+        while wait(replies, 0.1).not_done:
+            asked = time.monotonic()
+            assert other.call("SET", "a", 1) == OK
+            for each in cluster.running():
+                urllib.request.urlopen(f"http://{HOST}:{each.http_port}/health", timeout=5).close()
+            longest_s = max(longest_s, time.monotonic() - asked)
+    most_mb = max(peak_mb(each.process.pid) for each in cluster.running())
+    print(f"{len(requests) >> 20} MB took {time.monotonic() - began:.1f} s and {most_mb} MB; others waited {longest_s:.2f} s")
+    assert [info(other, f"raft_group_{group}_term") for group in range(4)] == terms
+    assert most_mb < 2048
+    assert longest_s < 1 + len(databases) * len(requests) / SHARED_LOG_BYTES_PER_S
+    return b"".join(each.result() for each in replies)
 
 
 @pytest.mark.parametrize("name", ENDLESS)
-def test_endless(name, run_watched):
+def test_endless(name, large_cluster):
     script = f"redis.call('DEL', 'a') for i = 1, math.huge do {ENDLESS[name]} end"
-    replies = run_watched(("EVAL", script, 0, "x" * 1000), ("KEYS", "*"))
+    replies = run_watched(large_cluster, [("EVAL", script, 0, "x" * 1000), ("KEYS", "*")])
     assert LIMITS.match(replies, 1) and b"*1\r\n$1\r\na\r\n" in replies
 
 
@@ -258,5 +260,18 @@ LARGE = {
 
 
 @pytest.mark.parametrize("name", LARGE)
-def test_large(name, run_watched):
-    assert re.findall(rb"(?m)^-.*", run_watched(*LARGE[name]()))[:1] == []
+def test_large(name, large_cluster):
+    assert re.findall(rb"(?m)^-.*", run_watched(large_cluster, LARGE[name]()))[:1] == []
+
+
+def test_large_writes_together_with_full_caches(large_cluster):
+    filler, value = Connection(large_cluster.await_writer().port), os.urandom(10_000)
+    assert filler.call("READONLY") == OK
+    for command, *rest in ("SET", value), ("GETRANGE", 0, 0):
+        for first in range(0, 100_000, 1000):
+            filler.read_all([(command, key, *rest) for key in range(first, first + 1000)])
+    assert info(filler, "mem_row_cache") + info(filler, "mem_block_cache") > 600 << 20
+    commands = [("RPUSH", "list", *jobs())]
+    for length in 100_000, 200_000, 300_000:
+        # A third client would exceed limits.maxmemory_clients.
+        assert run_watched(large_cluster, commands, (1, 2)).count(b":%d\r\n" % length) == 2

@@ -91,6 +91,7 @@ class StoreDatabase {
   void close();
 
   [[nodiscard]] const StoreOptions& options() const { return options_; }
+  [[nodiscard]] rocksdb::Cache& block_cache() const { return *block_cache_; }
   [[nodiscard]] const std::string& path() const {  // until it is open, the path as it was given
     return dir_ ? dir_->path() : options_.data_dir;
   }
@@ -152,6 +153,12 @@ class StoreDatabase {
     space_->note_written(batch.GetDataSize());
     const std::shared_lock lock(families_mutex_);
     return db_->Write(options, &batch);
+  }
+  // Returns whether a large batch would take the write buffers far beyond their share. RocksDB limits only the number of a family's buffers, and a buffer takes a batch of any size.
+  [[nodiscard]] bool would_overfill_buffers(std::size_t batch_bytes) const {
+    const rocksdb::WriteBufferManager& buffers = *db_options_.write_buffer_manager;
+    const bool is_large = batch_bytes > buffers.buffer_size() / 2;
+    return is_large && buffers.memory_usage() + batch_bytes > 2 * buffers.buffer_size();
   }
   // Runs a step of a state's compaction on this thread; one thread at a time.
   [[nodiscard]] rocksdb::Status compact(rocksdb::ColumnFamilyHandle& family,

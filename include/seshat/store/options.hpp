@@ -55,7 +55,7 @@ struct StoreOptions {
   std::vector<GroupId> groups;  // to open at once; see Storage::open_groups
   Origin origin;                // recorded in a new directory
   std::uint32_t shards = 0;     // the same
-  // Memory of the whole process above which the row cache shrinks. 0: no limit.
+  // Memory of the whole process above which the caches shrink. 0: no limit.
   std::size_t memory_size_bytes = 0;
   std::size_t row_cache_size_bytes = 16u << 20;  // divided among the shards
   std::size_t block_cache_size_bytes = 256u << 20;

@@ -54,6 +54,22 @@ class StoreQueue {
     std::optional<NodeIdentity> identity;
     std::optional<Install> install;
 
+    [[nodiscard]] std::size_t largest_entry_bytes() const {
+      std::size_t largest = 0;
+      for (const LogWrite& work : writes) {
+        for (const raft::Entry& entry : work.write.entries)
+          largest = std::max(largest, entry.size_bytes());
+      }
+      return largest;
+    }
+    // Returns the size of the round's RocksDB batch, with some room for keys and hard states.
+    [[nodiscard]] std::size_t size_bytes() const {
+      std::size_t total = 256;
+      for (const LogWrite& work : writes) {
+        for (const raft::Entry& entry : work.write.entries) total += entry.size_bytes();
+      }
+      return total;
+    }
     // The last write of each group, which includes the earlier ones.
     [[nodiscard]] std::map<GroupId, std::uint64_t> last_writes() const {
       std::map<GroupId, std::uint64_t> last;

@@ -16,7 +16,7 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/base/process.hpp"
+#include "seshat/base/text.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/store/database.hpp"
 #include "seshat/store/generation.hpp"
@@ -87,19 +87,15 @@ class StoreCounters {
   StoreStats stats_;
 };
 
-// Measures disk and memory once a second, and limits the row cache.
+// Measures disk and memory once a second.
 class StoreMeter {
  public:
   // `database` is open.
   StoreMeter(const StoreDatabase& database, const StoreGroups& groups, StoreCounters& counters)
-      : database_(database),
-        groups_(groups),
-        counters_(counters),
-        row_cache_limit_bytes_(database.options().row_cache_size_bytes) {}
+      : database_(database), groups_(groups), counters_(counters) {}
 
   // One thread.
   void measure() {
-    const StoreOptions& options = database_.options();
     StoreMeasurements measured = counters_.read();
     database_.space().measure();
     measured.free_disk_bytes = database_.space().free_bytes();
@@ -113,7 +109,6 @@ class StoreMeter {
     measured.live_bytes = measured.dead_bytes = 0;
     for (StoreGroup& group : groups_) measure_state(group, measured);
     counters_.update([&](StoreMeasurements& stats) { stats = measured; });
-    if (options.memory_size_bytes != 0) fit_row_cache();
   }
 
  private:
@@ -128,32 +123,9 @@ class StoreMeter {
     group.level_0_tables = parse_number<std::uint64_t>(tables).value_or(0);
   }
 
-  // The row cache shrinks when other memory exceeds its share, for example large requests or memory
-  // that malloc keeps.
-  void fit_row_cache() {
-    const StoreOptions& options = database_.options();
-    const std::size_t step_bytes = options.memory_size_bytes / 32;
-    const std::size_t used_bytes = process_memory().used_bytes;
-    const std::size_t before_bytes = row_cache_limit_bytes_;
-    if (used_bytes > options.memory_size_bytes) {
-      const std::size_t excess_bytes = used_bytes - options.memory_size_bytes + step_bytes;
-      row_cache_limit_bytes_ -= std::min(before_bytes, excess_bytes);
-    } else if (used_bytes + 2 * step_bytes < options.memory_size_bytes) {
-      row_cache_limit_bytes_ = std::min(options.row_cache_size_bytes, before_bytes + step_bytes);
-    }
-    if (row_cache_limit_bytes_ != before_bytes) {
-      for (const StoreGroup& group : groups_) {
-        if (group.kind != GroupKind::kData) continue;
-        group.data.now()->cache().set_limit_bytes(row_cache_limit_bytes_ / database_.shares());
-      }
-    }
-    if (used_bytes > options.memory_size_bytes) give_back_free_memory();
-  }
-
   const StoreDatabase& database_;
   const StoreGroups& groups_;
   StoreCounters& counters_;
-  std::size_t row_cache_limit_bytes_;
 };
 
 }  // namespace seshat

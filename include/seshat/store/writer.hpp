@@ -91,8 +91,11 @@ class StoreWriter {
     return group.data.now()->buffer().size_bytes() >= kMaxFillFactor * limit_bytes_;
   }
   // If the buffer is full, waits until its changes are being written. note_applied() has asked for
-  // that.
-  void wait_for_room(const StoreGroup& group) {
+  // that. If large writes arrive faster than RocksDB flushes them, it also waits for a flush.
+  void wait_for_room(StoreDatabase& database, StoreGroup& group) {
+    if (database.would_overfill_buffers(group.changed_bytes) && write_out(group)) {
+      database.flush_if_room({&group.data.now()->family()});
+    }
     if (!is_full(group)) return;
     std::unique_lock lock(mutex_);
     changed_.wait(lock, [&] { return !is_full(group) || gave_up_; });

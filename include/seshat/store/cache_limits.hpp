@@ -1,0 +1,101 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/store/cache_limits.hpp - shrinks the caches when the process needs their memory.
+//
+// A large write needs several times its size for a few seconds, and malloc keeps some memory. Neither has a share of its own (config/memory_shares.hpp). The row cache gives way first, then the block cache. Afterwards both grow back slowly.
+//
+// Threads: any. A call blocks while it frees memory.
+#ifndef SESHAT_STORE_CACHE_LIMITS_HPP
+#define SESHAT_STORE_CACHE_LIMITS_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <mutex>
+
+#include "seshat/base/process.hpp"
+#include "seshat/store/database.hpp"
+#include "seshat/store/group.hpp"
+
+namespace seshat {
+
+class CacheLimits {
+ public:
+  CacheLimits(const StoreDatabase& database, const StoreGroups& groups)
+      : database_(database), groups_(groups) {}
+
+  // Makes room for so many further copies of a write. Small writes fit into their shares.
+  void expect(std::uint64_t write_bytes, std::uint64_t copies) {
+    if (options_.memory_size_bytes == 0 || write_bytes < step_bytes_) return;
+    const std::lock_guard lock(mutex_);
+    expected_bytes_ =
+        std::min<std::uint64_t>(expected_bytes_ + copies * write_bytes, options_.memory_size_bytes);
+    const std::uint64_t excess_bytes = excess_of(process_memory().used_bytes + expected_bytes_);
+    std::uint64_t freed_bytes = shrink_rows(excess_bytes);
+    freed_bytes += shrink_blocks(excess_bytes - freed_bytes);
+    if (freed_bytes >= step_bytes_) give_back_free_memory();
+  }
+  // Adapts the caches to the memory in use. Call it once a second.
+  void adapt() {
+    if (options_.memory_size_bytes == 0) return;
+    const std::lock_guard lock(mutex_);
+    expected_bytes_ /= 2;  // assumes that half has been allocated
+    const std::uint64_t used_bytes = process_memory().used_bytes;
+    shrink_rows(excess_of(used_bytes + expected_bytes_));
+    if (used_bytes > options_.memory_size_bytes) give_back_free_memory();
+    const bool has_room =
+        used_bytes + expected_bytes_ + 2 * step_bytes_ < options_.memory_size_bytes;
+    if (has_room && rows_limit_bytes_ < options_.row_cache_size_bytes) {
+      limit_rows(
+          std::min<std::uint64_t>(rows_limit_bytes_ + step_bytes_, options_.row_cache_size_bytes));
+    }
+    // Reads are slow without indexes and filters, so blocks give way only during large writes.
+    if (expected_bytes_ < step_bytes_) {
+      blocks_.SetCapacity(std::min<std::uint64_t>(blocks_.GetCapacity() + step_bytes_,
+                                                  options_.block_cache_size_bytes));
+    }
+  }
+
+ private:
+  // Returns how much the caches should free, including a margin.
+  [[nodiscard]] std::uint64_t excess_of(std::uint64_t needed_bytes) const {
+    if (needed_bytes <= options_.memory_size_bytes) return 0;
+    return needed_bytes - options_.memory_size_bytes + step_bytes_;
+  }
+  // These two free up to `wanted_bytes`, and return how much that was.
+  std::uint64_t shrink_rows(std::uint64_t wanted_bytes) {
+    if (wanted_bytes == 0) return 0;
+    std::uint64_t used_bytes = 0;
+    for (const StoreGroup& group : groups_) used_bytes += group.data.now()->cache().size_bytes();
+    const std::uint64_t freed_bytes = std::min(used_bytes, wanted_bytes);
+    limit_rows(std::min(rows_limit_bytes_, used_bytes - freed_bytes));
+    return freed_bytes;
+  }
+  std::uint64_t shrink_blocks(std::uint64_t wanted_bytes) {
+    if (wanted_bytes == 0) return 0;
+    const std::uint64_t least_bytes = options_.block_cache_size_bytes / 8;
+    const std::uint64_t used_bytes =
+        std::clamp<std::uint64_t>(blocks_.GetUsage(), least_bytes, blocks_.GetCapacity());
+    const std::uint64_t freed_bytes = std::min(used_bytes - least_bytes, wanted_bytes);
+    blocks_.SetCapacity(used_bytes - freed_bytes);
+    return freed_bytes;
+  }
+  void limit_rows(std::uint64_t limit_bytes) {
+    rows_limit_bytes_ = limit_bytes;
+    for (const StoreGroup& group : groups_) {
+      if (group.kind != GroupKind::kData) continue;
+      group.data.now()->cache().set_limit_bytes(limit_bytes / database_.shares());
+    }
+  }
+
+  const StoreDatabase& database_;
+  const StoreGroups& groups_;
+  const StoreOptions& options_ = database_.options();
+  rocksdb::Cache& blocks_ = database_.block_cache();
+  const std::uint64_t step_bytes_ = options_.memory_size_bytes / 32;
+  std::mutex mutex_;                                                // guards the members below
+  std::uint64_t rows_limit_bytes_ = options_.row_cache_size_bytes;  // of all shards together
+  std::uint64_t expected_bytes_ = 0;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_STORE_CACHE_LIMITS_HPP
