@@ -25,6 +25,7 @@ import resp
 from measured import peak_mb
 from nodes import HOST, SESHAT
 from resp import OK, Connection, encode, is_error, show
+from waiting import eventually
 
 from ..apps.targets import Seshat
 from .work import SIZES, WORK, fill
@@ -275,3 +276,12 @@ def test_large_writes_together_with_full_caches(large_cluster):
     for length in 100_000, 200_000, 300_000:
         # A third client would exceed limits.maxmemory_clients.
         assert run_watched(large_cluster, commands, (1, 2)).count(b":%d\r\n" % length) == 2
+
+
+def test_no_node_keeps_the_memory_of_a_large_request(start_cluster):
+    cluster = start_cluster(3, "--applications", "--storage.memory_mb=2048")
+    cluster.await_writer()
+    cluster.await_newest_version()
+    clients = [Connection(node.port) for node in cluster.running()]
+    assert clients[0].call("EVAL", "return redis.call('INCR', 'n')", 0, *[b"x" * 1_000_000] * 100) == (":", 1)
+    assert eventually(lambda: max(info(client, "used_memory") for client in clients) < 80 << 20, 30)

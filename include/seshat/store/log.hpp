@@ -518,6 +518,8 @@ inline rocksdb::Status StoreLog::add(std::span<const raft::Entry> entries,
     const std::lock_guard lock(mutex_);
     size_.add(row.back().index, key.bytes.size() + scratch_.size());
   }
+  constexpr std::size_t kKeptSizeBytes = 256 << 10;
+  if (scratch_.capacity() > kKeptSizeBytes) std::string().swap(scratch_);
   return {};
 }
 
