@@ -379,6 +379,8 @@ class Model {
     if (reply.kind == resp::Kind::kError) {
       check(!must_succeed(request), "a plain request was refused");
       if (name == "exec") queued_.reset();
+      // A script that fails keeps its earlier writes.
+      if (name.starts_with("eval") || name == "fcall") knows_all_ = false;
       return;
     }
     if (name == "exec" && queued_) {
