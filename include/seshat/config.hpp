@@ -413,7 +413,7 @@ class Reader {
     }
     const std::vector<std::string> names = sections();
     for (const auto& [name, node] : std::get<toml::table>(parsed)) {
-      const std::string section(name.str());
+      const std::string section(name.empty() ? R"("")" : name.str());
       const Place place = place_in_file(name.source());
       const bool known = std::ranges::find(names, section) != names.end();
       if (known && node.is_table()) {

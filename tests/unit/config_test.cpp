@@ -510,6 +510,8 @@ TEST_CASE("an unknown key is refused, with the one that was probably meant") {
         "server_level, node_level, cluster_level, peer_level\n");
   CHECK(refusal("client_addr = \"h:1\"\n") ==
         "seshat.toml:1: client_addr: must be in a section; did you mean node.client_addr?\n");
+  CHECK(refusal("colour = 1\n") ==
+        "seshat.toml:1: colour: must be in a section; no section has this key\n");
 }
 
 TEST_CASE("a value of the wrong type is refused with the right one") {

@@ -76,6 +76,7 @@ inline constexpr std::size_t kLongestGuess = 64;
     if (key.name() == name) return "did you mean " + std::string(key.path) + "?";
     if (key.section() == section) in_section.emplace_back(key.name());
   }
+  if (section.empty()) return "no section has this key";
   return suggestion(name, in_section);
 }
 
