@@ -194,6 +194,8 @@ class RowCache {
 
   // May be lower or higher than before.
   void set_limit_bytes(std::size_t limit_bytes) {
+    // wrote() updates nothing at the limit 0, so all rows must be gone before it rises again.
+    const std::lock_guard one_at_a_time(resizing_);
     if (share_bytes_.exchange(limit_bytes / kShards) > limit_bytes / kShards) shrink(share_bytes_);
   }
   // Approximate.
@@ -253,6 +255,7 @@ class RowCache {
 
   const std::string kept_key_;
   const std::string skipped_prefixes_;
+  std::mutex resizing_;
   std::atomic<std::size_t> share_bytes_;  // for one shard
   std::atomic<std::uint64_t> version_{0};
   std::atomic<bool> is_full_{false};  // it has dropped rows to make room
