@@ -93,6 +93,8 @@ WORK = {
     "struct": loop("struct.unpack('>I4I1s', struct.pack('>I4I1s', i, 4, 'textandmore'))"),
     "redis.sha1hex": loop("redis.sha1hex(x)", "local x = string.rep('a', 10000)"),
     "loadstring": loop("loadstring(x)", "local x = string.rep('a = b + c * 2 ', 1000)"),
+    "loadstring with a long name": loop("loadstring('', x)", "local x = string.rep('a', 500000)"),
+    "long name of a missing global": loop("pcall(f)", "local x = string.rep('a', 500000) local function f() return _G[x] end"),
     "long reply": script(TABLE % (1000, "j") + " local u = {} for j = 1, 1500 do u[j] = t end return u"),
     "compiling": transaction(*[("EVAL", f"do return {i} end local x {CONSTANTS}", 0) for i in range(20)]),
     "many scripts": transaction(*[("EVAL", f"return {i}", 0) for i in range(50_000)]),

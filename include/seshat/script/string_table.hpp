@@ -93,14 +93,17 @@ template <class Object>
   vm::Global& global = global_of(lua);
   const std::string_view wanted(bytes, size);
   const bool is_ours = global.allocate == &Runtime::allocate;
-  const std::uint32_t hash = hash_of(
-      wanted, is_ours ? static_cast<Runtime*>(global.allocator)->version : ClusterVersion::k1_0);
+  Runtime* const runtime = is_ours ? static_cast<Runtime*>(global.allocator) : nullptr;
+  const ClusterVersion version = is_ours ? runtime->version : ClusterVersion::k1_0;
+  const std::uint32_t hash = hash_of(wanted, version);
   for (vm::String* text = chain_of(global, hash); text != nullptr; text = text->next) {
     if (text->hash != hash ||
         wanted != std::string_view(reinterpret_cast<char*>(text + 1), text->size))
       continue;
     const bool was_garbage = (text->marked & ~global.current_white & kWhiteBits) != 0;
     if (was_garbage) text->marked ^= kWhiteBits;
+    // A new text pays when it is allocated; this one pays for the hash and the comparison. The hook stops a script that has no steps left.
+    if (version >= ClusterVersion::k1_1) (void)runtime->spend(2 * (size / kBytesPerStep));
     return text;
   }
   auto& text = new_object<vm::String>(lua, LUA_TSTRING, size, 1);

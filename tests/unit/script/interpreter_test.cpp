@@ -124,6 +124,8 @@ TEST_CASE("an instruction or a function that takes long counts as many steps", "
       {"local a = ('1'):rep(1000)", "x = math.floor(a)", 200},
       {"local a = ('\\1'):rep(100)", "x = cjson.encode(a)", 300},
       {"local a = ('ab'):rep(500)", "x = a:upper()", 200},
+      {"local a = ('a'):rep(1e5)", "loadstring('', a)", 5000},
+      {"local a = ('a'):rep(1e5)", "pcall(function() return _G[a] end)", 5000},
       {"local t = {}", "t[i] = ('y'):rep(1000) .. i", 1000},  // 1.0 hashes few of their characters
       {"", "coroutine.wrap(function() for j = 1, 100 do x = j ^ 0.5 end end)()", 10'000},
   }));
