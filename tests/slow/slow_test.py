@@ -28,6 +28,7 @@ from resp import OK, Connection, encode, is_error, show
 from waiting import eventually
 
 from ..apps.targets import Seshat
+from ..shards.cluster import Cluster
 from .work import SIZES, WORK, fill
 
 HERE = os.path.dirname(os.path.abspath(__file__))
@@ -205,11 +206,11 @@ ENDLESS = {
 
 
 @pytest.fixture
-def large_cluster(start_cluster, options, monkeypatch):
+def large_cluster(cleanup, options, monkeypatch):
     """Its databases 1 to 3 are in different shards."""
     monkeypatch.setattr(resp, "REPLY_TIMEOUT_S", 120)
-    cluster = start_cluster(options.nodes or 3, "--applications", "--shards=3", "--storage.memory_mb=2048")
-    cluster.await_writer()
+    cluster = cleanup.enter_context(Cluster(3, options.nodes or 3, ["--applications", "--storage.memory_mb=2048"]))
+    cluster.await_even_leaders()
     cluster.await_newest_version()
     return cluster
 
@@ -221,7 +222,7 @@ def run_watched(cluster, commands, databases=(1,)):
     for database, connection in connections.items():
         assert connection.call("SELECT", database) == connection.call("SET", "a", 1) == OK
     other, requests = connections.pop(3), b"".join(map(encode, commands))
-    terms = [info(other, f"raft_group_{group}_term") for group in range(4)]
+    terms = [info(other, f"raft_group_{group}_term") for group in range(5)]
     began, longest_s = time.monotonic(), 0
     with ThreadPoolExecutor(len(databases)) as pool:
         replies = [pool.submit(slow.read_all, [], after=requests) for slow in connections.values()]
@@ -233,7 +234,7 @@ def run_watched(cluster, commands, databases=(1,)):
             longest_s = max(longest_s, time.monotonic() - asked)
     most_mb = max(peak_mb(each.process.pid) for each in cluster.running())
     print(f"{len(requests) >> 20} MB took {time.monotonic() - began:.1f} s and {most_mb} MB; others waited {longest_s:.2f} s")
-    assert [info(other, f"raft_group_{group}_term") for group in range(4)] == terms
+    assert [info(other, f"raft_group_{group}_term") for group in range(5)] == terms
     assert most_mb < 2048
     assert longest_s < 1 + len(databases) * len(requests) / SHARED_LOG_BYTES_PER_S
     return b"".join(each.result() for each in replies)
