@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/cache_limits.hpp - shrinks the caches when the process needs their memory.
 //
-// A large write needs several times its size for a few seconds, and malloc keeps some memory. Neither has a share of its own (config/memory_shares.hpp). The row cache gives way first, then the block cache. Afterwards both grow back slowly.
+// A large write needs several times its size for a few seconds, and malloc keeps some memory.
+// Neither has a share of its own (config/memory_shares.hpp). The row cache gives way first, then
+// the block cache. Afterwards both grow back slowly.
 //
 // Threads: any. A call blocks while it frees memory.
 #ifndef SESHAT_STORE_CACHE_LIMITS_HPP

@@ -154,7 +154,8 @@ class StoreDatabase {
     const std::shared_lock lock(families_mutex_);
     return db_->Write(options, &batch);
   }
-  // Returns whether a large batch would take the write buffers far beyond their share. RocksDB limits only the number of a family's buffers, and a buffer takes a batch of any size.
+  // Returns whether a large batch would take the write buffers far beyond their share. RocksDB
+  // limits only the number of a family's buffers, and a buffer takes a batch of any size.
   [[nodiscard]] bool would_overfill_buffers(std::size_t batch_bytes) const {
     const rocksdb::WriteBufferManager& buffers = *db_options_.write_buffer_manager;
     const bool is_large = batch_bytes > buffers.buffer_size() / 2;
