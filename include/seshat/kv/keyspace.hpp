@@ -194,12 +194,13 @@ class Keyspace {
   // The earliest expiry time that put() has set.
   [[nodiscard]] std::uint64_t earliest_new_expiry_ms() const { return earliest_new_expiry_ms_; }
   [[nodiscard]] std::uint64_t new_expiries() const { return new_expiries_; }
+  // Returns the size of the values and pages that the entry has written.
+  [[nodiscard]] std::uint64_t written_bytes() const { return kept_bytes_ + rows_.changed_bytes(); }
   // What the entry costs every replica in addition to its own size: the values that it has written,
   // and in 1.0 a small part of what it has read and copied.
   [[nodiscard]] std::uint64_t cost_bytes() const {
     const bool counts_copies = cluster_version() == ClusterVersion::k1_0;
-    return kept_bytes_ + rows_.changed_bytes() +
-           (counts_copies ? copied_bytes_ / kCopiesPerByte : 0);
+    return written_bytes() + (counts_copies ? copied_bytes_ / kCopiesPerByte : 0);
   }
   // Returns the limit for cost_bytes(), given the limits of an Operation for replies and for memory.
   [[nodiscard]] std::uint64_t memory_limit_bytes(std::uint64_t reply_bytes,

@@ -435,8 +435,7 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
     users_.begin_batch();
   } else {
     digests_.written(keys.changes_hash());
-    if (keys.rows().changed_bytes() > largest_change_bytes_)
-      largest_change_bytes_ = keys.rows().changed_bytes();
+    if (keys.written_bytes() > largest_change_bytes_) largest_change_bytes_ = keys.written_bytes();
   }
   add_cost(keys, *outcome, options, cost);
   if (options.is_urgent && cost.is_full) return detail::not_now();
