@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import time
 import urllib.request
 
 import pytest
@@ -84,7 +85,9 @@ def test_the_leader_stays_while_the_changes_of_a_script_slow_its_disk(start_clus
     leader = start_cluster(3, "--applications").await_writer()
     assert ask(leader.port, "EVAL", "for i = 1, 500 do redis.call('SET', i, ARGV[1]) end return 1", 0, "x" * 60_000) == (":", 1)
     (folder / "slow").touch()
+    began = time.monotonic()
     assert ask(leader.port, "SET", "k", 1) == OK
+    assert time.monotonic() - began >= 1.5, "the disk was not slow"
     assert "hands over its leadership" not in leader.log.read_text()
 
 
