@@ -111,7 +111,7 @@ class KeyValueMachine final : public StateMachine {
     return earliest_new_expiry_ms_.exchange(Keyspace::kNever);
   }
   [[nodiscard]] std::uint64_t take_new_expiries() { return new_expiries_.exchange(0); }
-  // Returns the size of the most rows that one entry has changed since the last call. Any thread.
+  // Returns the most bytes that one entry has written since the last call. Any thread.
   [[nodiscard]] std::uint64_t take_largest_change_bytes() {
     return largest_change_bytes_.exchange(0);
   }

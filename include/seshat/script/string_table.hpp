@@ -102,8 +102,8 @@ template <class Object>
       continue;
     const bool was_garbage = (text->marked & ~global.current_white & kWhiteBits) != 0;
     if (was_garbage) text->marked ^= kWhiteBits;
-    // A new text pays when it is allocated; this one pays for the hash and the comparison. The hook
-    // stops a script that has no steps left.
+    // Counts the steps for hashing and comparing the text. The allocator counts those of a new text.
+    // The hook stops a script that has no steps left.
     if (version >= ClusterVersion::k1_1) (void)runtime->spend(2 * (size / kBytesPerStep));
     return text;
   }

@@ -24,7 +24,7 @@ class CacheLimits {
   CacheLimits(const StoreDatabase& database, const StoreGroups& groups)
       : database_(database), groups_(groups) {}
 
-  // Makes room for so many further copies of a write. Small writes fit into their shares.
+  // Makes room for `copies` more copies of a write. Small writes fit into their shares.
   void expect(std::uint64_t write_bytes, std::uint64_t copies) {
     if (options_.memory_size_bytes == 0 || write_bytes < step_bytes_) return;
     const std::lock_guard lock(mutex_);
