@@ -1,5 +1,6 @@
 """What job queues and caches do at their real sizes, and what they see of a limit."""
 
+import itertools
 import json
 import os
 import re
@@ -136,17 +137,25 @@ def test_scripts_and_transactions_list_keys(connect, shards, database):
 
 @pytest.mark.parametrize(("count", "shards"), [(3, 1), (4, 2)])
 def test_a_client_is_told_of_the_keys_that_its_script_has_read(connect, count, shards):
+    """While a new cluster places its replicas and leaders, clients are told to forget all keys. That proves nothing."""
     clients = connect(count, f"--shards={shards}", protocol=3)
-    for number, client in enumerate(clients):
+    names = (f"{{a}}\n{number}" for number in itertools.count())
+
+    def names_the_key(client, writer, command):
+        key = next(names)
+        client.send(command, "return redis.call('EXISTS', ARGV[1])", 1, "a", key)
+        while (reply := client.read())[0] == ">":
+            pass
+        assert reply == (":", 0)
+        writer.read_all([("SET", key, 1)])
+        told = plain(client.read()[1][1])
+        assert told == [key] or (told is None and shards > 1)
+        return told is not None
+
+    for client, writer in zip(clients, clients[1:] + clients[:1]):
         assert client.call("CLIENT", "TRACKING", "ON") == OK
         for command in "EVAL_RO", "EVAL":
-            key = f"{{a}}\n{command} {number}"
-            client.send(command, "return redis.call('EXISTS', ARGV[1])", 1, "a", key)
-            while (reply := client.read())[0] == ">":
-                pass
-            assert reply == (":", 0)
-            clients[(number + 1) % count].read_all([("SET", key, 1)])
-            assert plain(client.read()[1][1]) == [key]
+            assert eventually(lambda: names_the_key(client, writer, command))
 
 
 def test_acl_rules_may_name_commands_that_only_redis_has(connect):
