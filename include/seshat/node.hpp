@@ -341,7 +341,7 @@ inline Node::~Node() {
 
 inline void Node::tick() {
   if (node_.failure) return;
-  node_.groups.warn_of_large_changes();
+  node_.groups.allow_for_large_changes();
   for (const auto& [id, replica] : node_.groups.replicas()) {
     const raft::Raft& raft = replica->raft();
     const bool was_leading = raft.is_leader() && !raft.transferring();

@@ -283,6 +283,12 @@ struct Write {
   std::uint64_t id = 0;
   std::optional<HardState> hard_state;
   std::vector<Entry> entries;
+
+  [[nodiscard]] std::size_t size_bytes() const {
+    std::size_t total = 0;
+    for (const Entry& entry : entries) total += entry.size_bytes();
+    return total;
+  }
 };
 
 struct ReadResult {

@@ -59,8 +59,8 @@ class Groups final : public LogStore {
 
   // ---- the event loop
   // A small entry can change many rows. While they are written, the disk is busy, not stalled.
-  void warn_of_large_changes() {
-    for (const auto& shard : shards_) warn_of_large(shard->take_largest_change_bytes(), {});
+  void allow_for_large_changes() {
+    for (const auto& shard : shards_) expect_busy_disk(shard->take_largest_change_bytes(), {});
   }
   void end_iteration() {
     const bool holds_proposals = delays_proposals();
@@ -81,9 +81,7 @@ class Groups final : public LogStore {
 
   // ---- LogStore
   void append(GroupId group, raft::Write write) override {
-    std::size_t size_bytes = 0;
-    for (const raft::Entry& entry : write.entries) size_bytes += entry.size_bytes();
-    warn_of_large(size_bytes, group);
+    expect_busy_disk(write.size_bytes(), group);
     storage_.append(group, std::move(write));
   }
   void fetch(GroupId group, raft::Fetch fetch) override { storage_.fetch(group, fetch); }
@@ -104,7 +102,7 @@ class Groups final : public LogStore {
     if (std::exchange(led_, led) != led) batching_.reset();
     return led != 0 && batching_.waits(log, clock_.steady_now());
   }
-  void warn_of_large(std::size_t size_bytes, std::optional<GroupId> except) {
+  void expect_busy_disk(std::size_t size_bytes, std::optional<GroupId> except) {
     constexpr std::size_t kLargeBytes = 1 << 20;
     if (size_bytes < kLargeBytes) return;
     for (const auto& shard : shards_) {

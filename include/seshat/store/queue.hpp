@@ -65,9 +65,7 @@ class StoreQueue {
     // Returns the size of the round's RocksDB batch, with some room for keys and hard states.
     [[nodiscard]] std::size_t size_bytes() const {
       std::size_t total = 256;
-      for (const LogWrite& work : writes) {
-        for (const raft::Entry& entry : work.write.entries) total += entry.size_bytes();
-      }
+      for (const LogWrite& work : writes) total += work.write.size_bytes();
       return total;
     }
     // The last write of each group, which includes the earlier ones.
@@ -143,11 +141,6 @@ class StoreQueue {
  private:
   static constexpr std::size_t kMaxWritesBytes = 8 << 20;  // of log writes in one round
 
-  [[nodiscard]] static std::size_t size_bytes(const LogWrite& write) {
-    std::size_t bytes = 0;
-    for (const raft::Entry& entry : write.write.entries) bytes += entry.size_bytes();
-    return bytes;
-  }
   // Calls change() under the lock, then wakes the storage thread.
   template <class Change>
   void update(const Change& change) {
@@ -169,7 +162,7 @@ class StoreQueue {
   void take_writes(Round& round) {
     std::size_t taken_bytes = 0;
     while (!writes_.empty() && taken_bytes < kMaxWritesBytes) {
-      taken_bytes += size_bytes(writes_.front());
+      taken_bytes += writes_.front().write.size_bytes();
       round.writes.push_back(std::move(writes_.front()));
       writes_.pop_front();
     }
