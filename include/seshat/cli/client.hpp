@@ -417,8 +417,8 @@ inline std::string text_for_users(const std::string& error, const std::string& a
     return "the server at " + address +
            " does not know this command; it is not Seshat, or an older version";
   }
-  for (const std::string_view code :
-       {"ERR ", "DENIED ", "NOPERM ", "CLUSTERDOWN ", "LOADING ", "TRYAGAIN ", "INPROGRESS "}) {
+  for (const std::string_view code : {"ERR ", "DENIED ", "NOPERM ", "CLUSTERDOWN ", "LOADING ",
+                                      "TRYAGAIN ", "INPROGRESS ", "OTHERIMPORT "}) {
     if (error.starts_with(code)) return error.substr(code.size());
   }
   return error;

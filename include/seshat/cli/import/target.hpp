@@ -132,9 +132,13 @@ class ImportTarget {
     Words words{"SESHAT.IMPORT", database_ ? "APPLYDB" : "APPLY", shard.slot, shard.stored,
                 shard.stored};
     if (database_) words.emplace_back(database);
-    const Result<resp::Value> reply = cluster_.call(words);
-    if (reply || reply.error().text.find("is not finished yet") == std::string::npos) return {};
-    return Error{reply.error().text + "; --finish needs the same --into as its --follow"};
+    std::string request;
+    resp::append_command(request, words);
+    const auto replies = cluster_.call_all(request, 1);
+    if (!replies) return replies.error();
+    if (detail::code_of(replies->front()) != "OTHERIMPORT") return {};
+    return Error{detail::text_for_users(replies->front().text, {}) +
+                 "; --finish needs the same --into as its --follow"};
   }
 
   // Keys can move until all shards have marks. If they have moved, this ends the import.

@@ -74,11 +74,11 @@ inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only) {
     return;
   }
   if (const auto other = call.keys->imported_database(); other && other != only) {
-    return call.reply.error("ERR an import into database " + std::to_string(*other) +
+    return call.reply.error("OTHERIMPORT an import into database " + std::to_string(*other) +
                             " is not finished yet");
   }
   if (only && !call.keys->imported_database() && call.keys->is_read_only())
-    return call.reply.error("ERR an import of all databases is not finished yet");
+    return call.reply.error("OTHERIMPORT an import of all databases is not finished yet");
   std::string stored;
   const Lookup lookup = call.keys->rows().get(kImportKey, stored);
   if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return call.keys->fail();
