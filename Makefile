@@ -266,7 +266,7 @@ compile = $(1) 2> $(@:.o=.warn) || { cat $(@:.o=.warn) >&2; exit 1; }; cat $(@:.
 
 # Huge pages make compilers faster.
 $(B)/%.o: export GLIBC_TUNABLES := glibc.malloc.hugetlb=1
-lint install-test learn-test check-processes: export GLIBC_TUNABLES := glibc.malloc.hugetlb=1
+lint install-test learn-test: export GLIBC_TUNABLES := glibc.malloc.hugetlb=1
 
 define object
 	@mkdir -p $(@D)
