@@ -1,6 +1,6 @@
 """Uses an installation as another project would.
 
-Builds every program of docs/examples with pkg-config and with CMake, and runs it. Exports parts and the single header, and
+Builds every program of docs/examples with pkg-config, and two with CMake, and runs them. Exports parts and the single header, and
 compiles them alone.
 """
 
@@ -107,10 +107,10 @@ def test_docs_show_an_example():
 def test_builds_with_pkg_config(prefix, build):
     build.mkdir()
     environment = os.environ | {"PKG_CONFIG_PATH": str(prefix / "lib/pkgconfig")}
+    of_core, of_all = (run("pkg-config", "--cflags", "--libs", package, env=environment).split() for package in ("seshat-core", "seshat"))
 
     def compile_example(name):
-        package = "seshat-core" if name in CORE else "seshat"
-        flags = run("pkg-config", "--cflags", "--libs", package, env=environment).split()
+        flags = of_core if name in CORE else of_all
         run(*CXX, *FLAGS, EXAMPLES / f"{name}.cpp", "-o", build / name, *flags, "-pthread")
 
     side_by_side(compile_example, PRINTS)
@@ -121,8 +121,9 @@ def test_builds_with_pkg_config(prefix, build):
 def test_builds_with_cmake(prefix, build):
     run("cmake", "-S", EXAMPLES, "-B", build, f"-DCMAKE_PREFIX_PATH={prefix}", f"-DCMAKE_CXX_COMPILER={CXX[-1]}",
         f"-DCMAKE_CXX_FLAGS={shlex.join(FLAGS[1:])}")
-    run("cmake", "--build", build, "--parallel", os.cpu_count())
-    for name in PRINTS:
+    names = "hello", "replicated_map"  # one for each target of the package
+    run("cmake", "--build", build, "--target", *names)
+    for name in names:
         check_program(build / name)
 
 
