@@ -337,6 +337,7 @@ struct GroupInfo {
   NodeId survivor = {};  // its majority is lost, and this node may continue alone; 0: none
   // Of a shard that was added later: its first voters, with their incarnations.
   std::map<NodeId, std::uint64_t> founders = {};
+  std::uint64_t changed_in = 0;  // since 1.1: the epoch in which it last gained or lost keys
 
   [[nodiscard]] KeySet keys() const { return {slots, databases}; }
   [[nodiscard]] bool has_keys() const { return !slots.empty() || !databases.empty(); }
@@ -525,7 +526,8 @@ struct GroupStatus {
   bool lacks_replica = false;
   bool wants_gained_keys = false;
   bool wants_changed_keys = false;
-  bool wants_recovery = false;  // see GroupInfo::survivor
+  bool wants_recovery = false;      // see GroupInfo::survivor
+  std::uint64_t received_move = 0;  // the replica has all rows of this move, and of earlier ones
 
   friend bool operator==(const GroupStatus&, const GroupStatus&) = default;
 };
