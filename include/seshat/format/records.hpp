@@ -314,6 +314,10 @@ struct ClusterMembership {
   std::string recovered_from = {};
   // The incarnation of the node that begins the SQL group. 0: none.
   std::uint64_t sql_founder = 0;
+  // Since 1.1
+  bool has_restored_sql = false;  // a node has brought an SQL database, so no node may create one
+  std::uint64_t sql_history = 0;  // random after `seshat recover`, which may lose commits; else 0
+  std::uint64_t last_backup_ms = 0;  // the moment of the last complete backup, since 1970; 0: none
 
   std::uint32_t version = 1;
   [[nodiscard]] ClusterVersion cluster_version() const {

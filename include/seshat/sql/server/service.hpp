@@ -272,8 +272,9 @@ inline void Service::step(sql::Keeper& keeper, const postgres::Server& server) {
   if (keeper.report().primary_in != Term{} && !primary_) {
     const std::size_t workers =
         environment_.config.sql.max_connections + postgres::kSpareConnections;
-    auto started = Primary::start(
-        {home_, environment_.keys, counts_, logger_, view.log.database, workers}, clock_);
+    auto started = Primary::start({home_, environment_.keys, counts_, logger_, view.log.database,
+                                   view.history_name(), workers},
+                                  clock_);
     if (!started) keeper.restart({"the outbox can't start: " + started.error().text});
     if (started) primary_ = *std::move(started);
   }
