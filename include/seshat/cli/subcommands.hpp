@@ -178,6 +178,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .done = "the node has compacted its data"},
     {.name = "recover",
      .command = "",
+     .takes_force = true,
      .takes_yes = true,
      .summary = "make a new cluster from one surviving data directory",
      .details =
@@ -189,6 +190,10 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "\n"
          "The node is then the only member of a new cluster. Start it as before, and let new\n"
          "nodes join. Nodes of the old cluster are refused until their data directory is empty.\n"
+         "\n"
+         "--config FILE can name the directory, too. If whole slots, databases or the SQL "
+         "database\n"
+         "would be lost, it lists them, and needs --force.\n"
          "\n"
          "With --shards, the node stays in its cluster. It becomes the only voter of the shards\n"
          "whose other nodes are lost. Run seshat leave for these nodes first.\n"
