@@ -693,6 +693,7 @@ enum class AdminAction : std::uint8_t {
   kMove = 7,            // move `keys` to `shard`; 0: to a new one
   kCancelMoves = 8,
   kCompact = 9,  // free the space of deleted data on the node that is asked; never sent to a peer
+  kNoteBackup = 10,  // since 1.1: the backup of `backup_ms` is complete
 };
 
 struct AdminRequest {
@@ -703,6 +704,7 @@ struct AdminRequest {
   std::uint32_t shards = 0;
   bool keeps_database_0 = false;  // in one shard
   std::optional<KeySet> keys = {};
+  std::uint64_t backup_ms = 0;
 
   friend bool operator==(const AdminRequest&, const AdminRequest&) = default;
 };

@@ -413,6 +413,8 @@ inline sql::Metrics Service::metrics() const {
   }
   metrics.commits_wait = now->commits_wait;
   metrics.archive_fails = !archive_.problem().empty();
+  metrics.archive_lag_secs = archive_.lag_secs();
+  metrics.archive_gaps = archive_.gaps();
   metrics.outbox_waiting = now->primary ? now->primary->outbox.waiting() : 0;
   metrics.has_copy = has_copy(now->own());
   for (const auto& [node, report] : now->reports) metrics.copies += has_copy(report) ? 1 : 0;
