@@ -4,11 +4,12 @@
 //   Record, Record, ... ──> Writer ──> blocks: compressed, with checksums ──> Reader ──> Record, ...
 //
 //   the file      "seshat backup 1\n"     16 bytes; the digit is the version of the format
+//                 SQL blocks              only in version 2: the SQL database (backup/sql_file.hpp)
 //                 an INFO block           text: where and when the records were read
 //                 DATA blocks             records (backup/record.hpp), cut anywhere
 //                 an END block            text: how many records there are
 //
-//   a block   0   "INFO", "DATA" or "END "
+//   a block   0   "SQL ", "INFO", "DATA" or "END "
 //             4   size of the contents before compression: at most 1 MiB
 //             8   size of the compressed contents
 //            12   CRC-32C of everything in the file up to the end of this block, except checksums
@@ -51,6 +52,9 @@ class Writer final : public Sink {
   using Write = std::function<Result<void>(std::string_view bytes)>;
 
   Writer(const Info& info, Write write);
+  // For a backup with SQL, whose Info is known only later. Call both before add().
+  [[nodiscard]] Result<void> add_sql(std::string_view bytes);
+  void set_info(const Info& info);
   [[nodiscard]] Result<void> add(const Record& record) override;
   // Writes the rest. The backup is complete only after this.
   [[nodiscard]] Result<void> finish() override;
@@ -64,7 +68,7 @@ class Writer final : public Sink {
 
   Write write_;
   std::unique_ptr<ZSTD_CCtx, Free> zstd_{ZSTD_createCCtx()};
-  std::string info_;     // until it is written, with the first block
+  std::string info_;     // until it is written, before the first record
   std::string records_;  // that are not written yet
   std::string block_;    // reused
   std::uint32_t checksum_ = 0;
@@ -78,8 +82,10 @@ class Reader final : public Source {
   using Read = std::function<Result<std::size_t>(char* into, std::size_t size)>;
 
   // Reads the beginning. Errors are about "the file"; the caller knows its name.
-  [[nodiscard]] static Result<std::unique_ptr<Reader>> open(Read read) {
+  // `on_sql` gets the SQL database piece by piece, if there is one.
+  [[nodiscard]] static Result<std::unique_ptr<Reader>> open(Read read, Writer::Write on_sql = {}) {
     std::unique_ptr<Reader> reader(new Reader(std::move(read)));
+    reader->on_sql_ = std::move(on_sql);
     if (Result<void> begun = reader->read_beginning(); !begun) return begun.error();
     return reader;
   }
@@ -123,6 +129,7 @@ class Reader final : public Source {
   };
 
   Read read_;
+  Writer::Write on_sql_;
   std::unique_ptr<ZSTD_DCtx, Free> zstd_{ZSTD_createDCtx()};
   Info info_;
   std::string records_;
@@ -132,6 +139,7 @@ class Reader final : public Source {
   std::uint64_t record_count_ = 0;
   std::uint64_t read_bytes_ = 0;
   bool has_ended_ = false;
+  bool has_info_ = false;
 };
 
 // =================================================================================================
@@ -142,6 +150,8 @@ namespace detail {
 
 inline constexpr std::string_view kMagic = "seshat backup ";
 inline constexpr std::string_view kBeginning = "seshat backup 1\n";
+inline constexpr std::string_view kBeginningWithSql = "seshat backup 2\n";
+inline constexpr std::string_view kSql = "SQL ";
 inline constexpr std::string_view kInfo = "INFO";
 inline constexpr std::string_view kData = "DATA";
 inline constexpr std::string_view kEnd = "END ";
@@ -179,6 +189,7 @@ inline std::string lines_of(const Info& info) {
   append_line("version", info.version, lines);
   if (info.keeps_database_0) append_line("keep-database-0", "yes", lines);
   if (info.has_sql_file) append_line("sql", "yes", lines);
+  if (info.has_high_databases) append_line("high-databases", "yes", lines);
   for (const auto& [shard, index, term] : info.shards) {
     append_line("shard",
                 std::to_string(shard) + " " + std::to_string(index) + " " + std::to_string(term),
@@ -197,6 +208,7 @@ inline Info info_of(std::string_view lines) {
   info.version = value_of("version", lines);
   info.keeps_database_0 = value_of("keep-database-0", lines) == "yes";
   info.has_sql_file = value_of("sql", lines) == "yes";
+  info.has_high_databases = value_of("high-databases", lines) == "yes";
   std::istringstream text{std::string(lines)};
   for (std::string line; std::getline(text, line);) {
     std::istringstream numbers{std::string(value_of("shard", line))};
@@ -215,9 +227,14 @@ inline Writer::Writer(const Info& info, Write write)
 
 inline Result<void> Writer::write_block(std::string_view kind, std::string_view contents) {
   if (!std::exchange(has_begun_, true)) {
-    checksum_ = crc32c(detail::kBeginning);
-    if (Result<void> written = write_(detail::kBeginning); !written) return written;
-    if (Result<void> written = write_block(detail::kInfo, info_); !written) return written;
+    const std::string_view beginning =
+        kind == detail::kSql ? detail::kBeginningWithSql : detail::kBeginning;
+    checksum_ = crc32c(beginning);
+    if (Result<void> written = write_(beginning); !written) return written;
+  }
+  if (kind != detail::kSql && !info_.empty()) {
+    if (Result<void> written = write_block(detail::kInfo, std::exchange(info_, {})); !written)
+      return written;
   }
   const std::size_t bound_bytes = ZSTD_compressBound(contents.size());
   block_.resize(detail::kBlockHeadBytes + bound_bytes);
@@ -236,6 +253,17 @@ inline Result<void> Writer::write_block(std::string_view kind, std::string_view 
   append_little_endian(head, checksum_, 4);
   block_.replace(0, head.size(), head);
   return write_(block_);
+}
+
+inline void Writer::set_info(const Info& info) { info_ = detail::lines_of(info); }
+
+inline Result<void> Writer::add_sql(std::string_view bytes) {
+  for (std::size_t at = 0; at < bytes.size(); at += kBlockSizeBytes) {
+    if (Result<void> written = write_block(detail::kSql, bytes.substr(at, kBlockSizeBytes));
+        !written)
+      return written;
+  }
+  return {};
 }
 
 inline Result<void> Writer::add(const Record& record) {
@@ -265,17 +293,17 @@ inline Result<void> Reader::read_beginning() {
   Result<void> done = read(detail::kBeginning.size());
   if (!block_.starts_with(detail::kMagic)) return Error{"this is not a backup made by seshat"};
   if (!done) return done;
-  if (block_ != detail::kBeginning) {
+  if (block_ != detail::kBeginning && block_ != detail::kBeginningWithSql) {
     return Error{
         "the backup has a format that this version of seshat does not know: use the version "
         "that made it, or a newer one"};
   }
   checksum_ = crc32c(block_);
-  return read_block();
+  while (done && !has_info_) done = read_block();
+  return done;
 }
 
 inline Result<void> Reader::read_block() {
-  const bool is_first = read_bytes_ == detail::kBeginning.size();
   if (Result<void> done = read(detail::kBlockHeadBytes); !done) return done;
   const std::string kind = block_.substr(0, 4);
   const auto number_at = [this](std::size_t at) {
@@ -291,13 +319,16 @@ inline Result<void> Reader::read_block() {
   if (Result<void> done = read(size); !done) return done;
   checksum_ = crc32c(block_, checksum_);
   if (checksum_ != checksum) return damaged("a checksum is wrong");
-  if (is_first != (kind == detail::kInfo)) return damaged("its blocks are in the wrong order");
+  if (has_info_ == (kind == detail::kInfo || kind == detail::kSql))
+    return damaged("its blocks are in the wrong order");
   if (kind == detail::kData) return decompress(contents_size, records_);
   std::string lines;
   if (Result<void> done = decompress(contents_size, lines); !done) return done;
+  if (kind == detail::kSql) return on_sql_ ? on_sql_(lines) : Result<void>();
   if (kind == detail::kEnd) return read_end(lines);
   if (kind != detail::kInfo) return damaged("it contains an unknown kind of block");
   info_ = detail::info_of(lines);
+  has_info_ = true;
   return {};
 }
 

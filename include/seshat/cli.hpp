@@ -30,7 +30,9 @@
 #include <vector>
 
 #include "seshat/base/result.hpp"
+#include "seshat/cli/archive.hpp"
 #include "seshat/cli/backup.hpp"
+#include "seshat/cli/backup_schedule.hpp"
 #include "seshat/cli/client.hpp"
 #include "seshat/cli/doctor.hpp"
 #include "seshat/cli/import.hpp"
@@ -148,6 +150,11 @@ class Parser {
     if (subcommand.is_sql && options_.force && options_.argument != "remove")
       refuse("--force is for `seshat sql remove`");
     if (options_.keep != 0 && options_.every_secs == 0) refuse("--keep needs --every TIME");
+    if (options_.once && options_.every_secs == 0) refuse("--once needs --every TIME");
+    if (!options_.other_addresses.empty() && options_.every_secs == 0)
+      refuse("several addresses need --every TIME");
+    if (options_.every_secs != 0 && (options_.verify || options_.argument == "-"))
+      refuse("--every makes backups in a folder");
     if (subcommand.is_restore && options_.data_dir.empty() != options_.into_cluster) {
       refuse("say either --data-dir DIR or --into HOST:PORT");
     }
@@ -182,6 +189,8 @@ class Parser {
     bool* flag = nullptr;
     if (name == "--json" && !options_.subcommand->is_live) flag = &options_.json;
     if (name == "--tls") flag = &by_tls_;
+    if (name == "--once" && options_.subcommand->is_backup) flag = &options_.once;
+    if (name == "--without-sql" && options_.subcommand->takes_until) flag = &options_.without_sql;
     if (name == "--help" || name == "-h") flag = &options_.help;
     if (name == "--force" && options_.subcommand->takes_force) flag = &options_.force;
     if (name == "--all" && options_.subcommand->takes_all) flag = &options_.all;
@@ -209,7 +218,7 @@ class Parser {
           Text{"--data-dir", options_.data_dir, "a directory"},
           Text{"--slots", options_.slots, "a range"},
           Text{"--database", options_.database, "a number"}, Text{"--to", options_.to, "a shard"},
-          Text{"--until", options_.until, "a time"}, Text{"--archive", archive_dir_, "a directory"},
+          Text{"--until", until_, "a time"}, Text{"--archive", archive_dir_, "a directory"},
           Text{certificate.key, certificate.path, "a file"},
           Text{private_key.key, private_key.path, "a file"},
           Text{authority.key, authority.path, "a file"}}) {
@@ -218,7 +227,12 @@ class Parser {
       if (value.empty()) refuse(name + " needs " + std::string(what));
       return;
     }
-    if (name == "--addr" || name == "--into") {
+    if (name == "--addr" && options_.subcommand->is_backup && !backup::is_url(value) &&
+        value.find(',') != value.npos) {
+      read_value(name, value.substr(value.rfind(',') + 1));
+      options_.other_addresses.push_back(options_.address);
+      read_value(name, value.substr(0, value.rfind(',')));
+    } else if (name == "--addr" || name == "--into") {
       addr_ = value;
       options_.into_cluster = name == "--into";
       read_address(name, options_.subcommand->is_import ? take_database(value) : value);
@@ -235,6 +249,7 @@ class Parser {
       options_.timeout_ms =
           1000 * number_of(name, value, 0, 3600, "a number of seconds from 0 to 3600");
     } else {
+      has_id_ = has_id_ || name == "--id";
       (name == "--keep" ? options_.keep : options_.id) =
           number_of(name, value, 1, 1'000'000, "a number from 1 to 1000000");
     }
@@ -329,7 +344,8 @@ class Parser {
     const bool has_file = !config_file_.empty();
     const CommandLine line = parse_command_line(
         has_file ? Arguments{"--config", config_file_} : Arguments{}, environment_);
-    if (!options_.until.empty() || !archive_dir_.empty()) choose_archive(line.config.sql);
+    if (options_.subcommand->takes_until) choose_archive(line.config.sql);
+    if (has_file && !has_id_ && line.places.contains("node.id")) options_.id = line.config.node.id;
     const Config::Client& client = line.config.client;
     const bool has_address = !has_file || !addr_.empty();
     const std::string addr = has_file ? line.config.node.client_addr : variable("SESHAT_ADDR");
@@ -356,8 +372,21 @@ class Parser {
 
   void choose_archive(const Config::Sql& sql) {
     options_.sql = sql;
-    if (!archive_dir_.empty()) options_.sql.archive_dir = archive_dir_;
-    if (options_.until.empty()) refuse("--archive needs --until TIME");
+    if (!archive_dir_.empty() || until_.empty()) options_.sql.archive_dir = archive_dir_;
+    if (until_.empty() && archive_dir_.empty()) return;
+    if (backup::is_url(archive_dir_)) refuse("--archive must be a directory");
+    if (options_.subcommand->is_backup && !options_.verify) {
+      if (!until_.empty()) refuse("--until is for a restore, and for backup verify");
+      if (options_.keep == 0)
+        refuse("--archive deletes old WAL, and needs --every TIME and --keep NUMBER");
+      return;
+    }
+    options_.until_us =
+        until_ == "latest" ? postgres::RestoredDatabase::kLatest : parse_time_us(until_);
+    if (until_.empty()) refuse("--archive needs --until TIME, or --until latest");
+    if (!options_.until_us)
+      refuse("--until " + until_ +
+             ": write the time as '2027-01-31 14:05:00+01' or 2027-01-31T13:05:00Z, or say latest");
     if (options_.into_cluster) refuse("--until is for --data-dir");
     if (options_.sql.archive_dir.empty())
       refuse("--until needs --archive DIR, the sql.archive_dir of the nodes");
@@ -369,6 +398,8 @@ class Parser {
   std::string problem_;  // empty: none
   std::string addr_;
   std::string archive_dir_;
+  std::string until_;
+  bool has_id_ = false;
   std::string user_;  // --user
   std::string config_file_;
   bool by_tls_ = false;
@@ -481,6 +512,16 @@ inline std::string text_of(const Options& options, const resp::Value& reply) {
                                                 : status_table(reply, options.all);
 }
 
+// Empty: there was none.
+inline std::string last_backup_text(Client& client) {
+  const std::uint64_t at_ms =
+      1000 * parse_number<std::uint64_t>(info_field(client, "persistence", "last_backup_time"))
+                 .value_or(0);
+  return at_ms == 0 ? ""
+                    : "last backup: " + time_text(at_ms) + ", " +
+                          age_text(at_ms, LeaderClock::wall_ms()) + "\n";
+}
+
 inline std::string traced_text(const Options& options, const TracedReply& traced) {
   if (options.json) return json_line({{"reply", &traced.reply}, {"trace", &traced.trace}});
   if (traced.trace.kind == resp::Kind::kNull) {
@@ -528,6 +569,8 @@ inline int trace(Options options, std::ostream& out, std::ostream& err) {
   if (answer.code == kDone) {
     out << detail::text_of(options, answer.reply);
     if (options.subcommand->name == "shards" && !options.json) out << moves_text(*client);
+    if (options.subcommand->name == "status" && !options.json)
+      out << detail::last_backup_text(*client);
     return kDone;
   }
   return detail::fail(options, answer, out, err);
@@ -609,6 +652,8 @@ inline int run_here(const Subcommand& subcommand, Arguments arguments,
     return kDone;
   }
   if (subcommand.name == "doctor") return doctor(arguments, environment, out);
+  if (subcommand.name == "archive")
+    return show_archive(std::move(arguments), environment, out, err);
   return recover(std::move(arguments), environment, out, err);
 }
 
@@ -642,7 +687,12 @@ inline std::optional<int> run(Arguments& arguments, const Environment& environme
   if (subcommand->is_live) return top(*options, out, err);
   if (subcommand->is_sql) return administer_sql(*options, environment, out, err);
   if (subcommand->moves_keys) return move_keys(*options, out, err);
-  if (subcommand->is_backup) return back_up(*options, out, err);
+  if (subcommand->is_backup) {
+    lower_thread_priority();  // a node on this machine comes first
+    if (options->verify) return verify_backup(*options, out, err);
+    return options->every_secs != 0 ? BackupSchedule(*options, out, err).run()
+                                    : back_up(*options, out, err);
+  }
   if (subcommand->is_import) return import_keys(*options, out, err);
   if (subcommand->is_restore) return restore(*options, out, err);
   return execute(*options, out, err);

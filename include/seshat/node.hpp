@@ -356,7 +356,9 @@ inline void Node::tick() {
   node_.exchange->tick();
   node_.forwarding->tick();
   node_.publishing.tick();
-  if (node_.sql) node_.sql->observe(node_.cluster.membership().roles(), node_.storage->disk_low());
+  const Membership& membership = node_.cluster.membership();
+  if (node_.sql)
+    node_.sql->observe(membership.roles(), membership.record(), node_.storage->disk_low());
   node_.backups->tick();
   store_.coordinator().tick();
   store_.wake(true);

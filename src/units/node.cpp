@@ -2,6 +2,7 @@
 // compile it again. The code is in seshat/node.hpp.
 #include "seshat/node/open.hpp"
 #include "seshat/node/open_node.hpp"
+#include "seshat/node/recovery.hpp"
 
 namespace seshat {
 template Result<std::unique_ptr<LocalNode>> open_node<>(const Config&, const PeerSecurity&,
@@ -9,6 +10,7 @@ template Result<std::unique_ptr<LocalNode>> open_node<>(const Config&, const Pee
                                                         std::string);
 template Result<std::unique_ptr<LocalNode>> Node::start<>(const Config&, NodeEnvironment,
                                                           const Logger&, Callbacks);
+template Result<RecoveryPlan> plan_recovery<>(const Survivor&, const std::string&, std::uint64_t);
 // Other units call these without seeing their bodies, so this one must keep a copy.
 [[gnu::used]] static constexpr std::pair kSharedFunctions(&kv::apply_command, &kv::keys_of);
 }  // namespace seshat

@@ -80,7 +80,7 @@ void check_value(std::string_view, const Frame& frame) {
 void check_value(std::string_view, const CallRequest& request) {
   if (!request.admin) return;
   check(request.admin->action >= AdminAction::kLeave &&
-            request.admin->action <= AdminAction::kCancelMoves,
+            request.admin->action <= AdminAction::kNoteBackup,
         "an action that is none");
 }
 void check_value(std::string_view, const CallReply& reply) {

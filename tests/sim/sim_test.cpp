@@ -107,6 +107,7 @@ TEST_CASE("a bank keeps its sum while its accounts move", "[sim]") {
   }
   CHECK(sum.moves > 0);
   CHECK(sum.cancelled_moves > 0);
+  CHECK(sum.recoveries > sum.refused_recoveries);
   CHECK(sum.transactions > 0);
 }
 

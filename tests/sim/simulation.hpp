@@ -38,6 +38,7 @@
 #include "sim/cluster.hpp"
 #include "sim/consumer_groups.hpp"
 #include "sim/faults.hpp"
+#include "sim/lost_majority.hpp"
 #include "sim/moves/mover.hpp"
 #include "sim/multi_shard.hpp"
 #include "sim/plots.hpp"
@@ -124,6 +125,7 @@ class Simulation final {
   void play();
   void schedule_decisions();
   void lose_values();
+  void lose_majorities();
   void begin_last(std::size_t number, const Fault& fault);
   void calm();
   void connections_broke(NodeId node) {
@@ -228,6 +230,7 @@ inline void Simulation::play() {
   transactors_.start();
   retrying_.start();
   if (scenario_.moves_keys) mover_.start();
+  if (scenario_.moves_keys) lose_majorities();
   world_.run_until(scenario_.faults_end_us, never);
   calm();
   clients_.stop();
@@ -278,6 +281,17 @@ inline void Simulation::play() {
     mover_.check(in_database_0);
   }
   check_end();
+}
+
+inline void Simulation::lose_majorities() {
+  Random random = world_.random(0x105e);
+  for (int i = 0; i < 4; ++i) {
+    world_.at(
+        random.below(scenario_.faults_end_us),
+        [this, node = NodeId{random.between(1, scenario_.nodes)}] {
+          LostMajority(scenario_, cluster_.machine(node).disk.durable()).run(world_.counters());
+        });
+  }
 }
 
 // Deletes the values of all keys, but leaves their expiry times in the index, as a damaged disk

@@ -146,11 +146,15 @@ struct Counters {
   std::uint64_t confirmed = 0;        // runs in which a majority had written the same data
   std::uint64_t moves = 0;
   std::uint64_t cancelled_moves = 0;
+  std::uint64_t recoveries = 0;          // see lost_majority.hpp
+  std::uint64_t refused_recoveries = 0;  // that needed --force
 
   void add(const Counters& other) {
     events += other.events;
     moves += other.moves;
     cancelled_moves += other.cancelled_moves;
+    recoveries += other.recoveries;
+    refused_recoveries += other.refused_recoveries;
     simulated_us += other.simulated_us;
     faults += other.faults;
     restarts += other.restarts;

@@ -367,6 +367,8 @@ class MetricsPage {
     gauge("seshat_disk_free_bytes", "Free disk space", store.free_disk_bytes);
     gauge("seshat_disk_low", "1 if less than limits.min_free_disk_mb is free",
           node_.disk_low ? 1 : 0);
+    gauge("seshat_last_backup_timestamp_seconds",
+          "The moment of the last complete backup, since 1970; 0: none", node_.last_backup_secs);
     counter("seshat_rocksdb_compactions_total", "Compactions that have ended", store.compactions);
     page_.single("seshat_rocksdb_stall_seconds_total", "counter",
                  "How long writes to RocksDB had to wait for compactions",
@@ -402,6 +404,10 @@ class MetricsPage {
           sql.commits_wait ? 1 : 0);
     gauge("seshat_sql_archive_fails", "1 if this node can't archive WAL",
           sql.archive_fails ? 1 : 0);
+    gauge("seshat_sql_archive_lag_seconds",
+          "How long committed WAL has waited for this node's archive", sql.archive_lag_secs);
+    counter("seshat_sql_archive_gaps_total", "Gaps that this node has left in its archive",
+            sql.archive_gaps);
     gauge("seshat_sql_has_copy", "1 if this node has a copy of the database", sql.has_copy ? 1 : 0);
     gauge("seshat_sql_copies", "Nodes that report a copy of the database", sql.copies);
     counter("seshat_sql_wal_bytes_total", "The end of the committed WAL", sql.wal_end_bytes);

@@ -2,7 +2,6 @@
 // seshat/backup/disk_file.hpp - files and pipes from which and to which backups are copied.
 //
 //   NewFile    NAME.partial ── fsync, rename ──> NAME, which is complete from the start
-//   InputFile  a file, or a pipe that is first copied to a file without a name
 //
 // An older file of the same name stays until the new one is complete.
 //
@@ -68,13 +67,16 @@ inline Error file_error(const std::string& name, std::string_view what) {
 
 }  // namespace detail
 
-// In $TMPDIR, or else in /var/tmp, because /tmp may be in memory. It has no name, so nothing is left
-// if this program is killed.
-[[nodiscard]] inline Result<FileHandle> temporary_file() {
+// Returns $TMPDIR, or else /var/tmp, because /tmp may be in memory.
+[[nodiscard]] inline std::string temporary_directory() {
   const char* directory = std::getenv("TMPDIR");
-  if (directory == nullptr || *directory == '\0')
-    directory = ::access("/var/tmp", W_OK) == 0 ? "/var/tmp" : "/tmp";
-  std::string path = std::string(directory) + "/seshat-XXXXXX";
+  if (directory != nullptr && *directory != '\0') return directory;
+  return ::access("/var/tmp", W_OK) == 0 ? "/var/tmp" : "/tmp";
+}
+
+// It has no name, so nothing is left if this program is killed.
+[[nodiscard]] inline Result<FileHandle> temporary_file() {
+  std::string path = temporary_directory() + "/seshat-XXXXXX";
   FileHandle file(::mkstemp(path.data()));
   if (file.fd() < 0) return detail::file_error(path, "can't be created (set TMPDIR)");
   ::unlink(path.c_str());
@@ -209,70 +211,6 @@ class NewFile {
   std::string path_;
   std::string partial_;  // empty: there is nothing to remove
   FileHandle file_;
-};
-
-// A file that can be read more than once.
-class InputFile {
- public:
-  // "-" is the standard input. If that is a pipe, it is copied to a temporary file.
-  [[nodiscard]] static Result<InputFile> open(const std::string& path) {
-    const bool is_standard = path == "-";
-    InputFile input(is_standard ? "the standard input" : path);
-    FileHandle file(is_standard ? ::dup(STDIN_FILENO) : ::open(path.c_str(), O_RDONLY | O_CLOEXEC));
-    if (file.fd() < 0) return detail::file_error(input.name_, "can't be opened");
-    struct ::stat status{};
-    if (::fstat(file.fd(), &status) != 0) return detail::file_error(input.name_, "can't be read");
-    if (S_ISDIR(status.st_mode)) return Error{path + " is a directory, not a backup"};
-    if (!S_ISREG(status.st_mode)) {
-      if (Result<void> copied = input.copy_pipe(file.fd()); !copied) return copied.error();
-    } else {
-      input.file_ = std::move(file);
-      input.size_bytes_ = static_cast<std::uint64_t>(status.st_size);
-    }
-    if (Result<void> begun = input.rewind(); !begun) return begun.error();
-    return input;
-  }
-
-  // See read_up_to().
-  [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
-    Result<std::size_t> got = read_up_to(file_.fd(), into, size, name_);
-    if (got) read_bytes_ += *got;
-    return got;
-  }
-
-  [[nodiscard]] Result<void> rewind() {
-    read_bytes_ = 0;
-    if (::lseek(file_.fd(), 0, SEEK_SET) == 0) return {};
-    return detail::file_error(name_, "can't be read again");
-  }
-
-  [[nodiscard]] const std::string& name() const { return name_; }
-  [[nodiscard]] std::uint64_t size_bytes() const { return size_bytes_; }
-  // Since the last rewind().
-  [[nodiscard]] std::uint64_t read_bytes() const { return read_bytes_; }
-
- private:
-  explicit InputFile(std::string name) : name_(std::move(name)) {}
-
-  [[nodiscard]] Result<void> copy_pipe(int from) {
-    Result<FileHandle> file = temporary_file();
-    if (!file) return file.error();
-    file_ = *std::move(file);
-    std::array<char, 65'536> bytes{};
-    for (;;) {
-      const Result<std::size_t> got = read_up_to(from, bytes.data(), bytes.size(), name_);
-      if (!got) return got.error();
-      Result<void> written = write_all(file_.fd(), {bytes.data(), *got}, "a temporary file");
-      if (!written) return Error{written.error().text + " (TMPDIR names another directory)"};
-      size_bytes_ += *got;
-      if (*got < bytes.size()) return {};
-    }
-  }
-
-  std::string name_;
-  FileHandle file_;
-  std::uint64_t size_bytes_ = 0;
-  std::uint64_t read_bytes_ = 0;
 };
 
 // Bytes that wait in a temporary file.

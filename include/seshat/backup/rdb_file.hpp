@@ -328,6 +328,7 @@ class RdbWriter final : public Sink {
   }
 
   [[nodiscard]] Result<void> add(const Record& record) override {
+    if (record.type == Type::kUser) return {};
     if (!record.continues()) {
       if (Result<void> ended = end_key(); !ended) return ended;
     }

@@ -42,15 +42,19 @@ enum class Type : std::uint8_t {
   kStream = 6,
   kLibrary = 7,       // no key: the value is the code of a library of functions
   kExpiringHash = 8,  // a hash in which some fields expire
+  kUser = 9,  // no key, but the name of an ACL user: the value has its rules, one in each line
 };
 
 [[nodiscard]] constexpr bool is_hash(Type type) {
   return type == Type::kHash || type == Type::kExpiringHash;
 }
 
+[[nodiscard]] constexpr bool is_key(Type type) {
+  return type != Type::kLibrary && type != Type::kUser;
+}
 // Streams included.
 [[nodiscard]] constexpr bool is_collection(Type type) {
-  return type != Type::kString && type != Type::kLibrary;
+  return type != Type::kString && is_key(type);
 }
 
 inline constexpr std::uint32_t kDatabases = 1024;  // the most that a cluster can have
@@ -68,7 +72,7 @@ struct Record {
   [[nodiscard]] bool continues() const {
     return is_collection(type) && !value.empty() && value.front() != '\0';
   }
-  [[nodiscard]] bool begins_key() const { return type != Type::kLibrary && !continues(); }
+  [[nodiscard]] bool begins_key() const { return is_key(type) && !continues(); }
   friend bool operator==(const Record&, const Record&) = default;
 };
 
@@ -90,8 +94,9 @@ struct Info {
   std::uint64_t key_count = 0;             // about as many keys follow
   std::string version = {};                // of the program that made it
   std::vector<ShardPosition> shards = {};  // with many shards, instead of `index` and `term`
-  bool has_sql_file = false;               // see backup/sql_file.hpp
+  bool has_sql_file = false;               // only from 1.0; see backup/sql_file.hpp
   bool keeps_database_0 = false;           // in one of its many shards
+  bool has_high_databases = false;         // one shard has keys above database 15, after a reshard
 
   friend bool operator==(const Info&, const Info&) = default;
 };
@@ -187,7 +192,7 @@ inline std::size_t varint_size(std::uint64_t number) {
 // Parses a record without its size. `body` is not empty.
 inline Taken parse_record(std::string_view body, Record& record) {
   record.type = static_cast<Type>(body.front());
-  if (record.type < Type::kString || record.type > Type::kExpiringHash) return Taken::kUnknownType;
+  if (record.type < Type::kString || record.type > Type::kUser) return Taken::kUnknownType;
   body.remove_prefix(1);
   const auto database = take_varint(body);
   const auto expires_at_ms = take_varint(body);
@@ -446,9 +451,17 @@ struct Contents {
   std::size_t longest_value_bytes = 0;  // or element
   std::uint32_t highest_database = 0;
   std::size_t longest_library_bytes = 0;
+  std::uint64_t user_count = 0;
+  std::size_t longest_record_bytes = 0;  // of streams, whose entries have many values
 };
 
 inline void note(const Record& record, Contents& contents) {
+  if (record.type == Type::kUser) {
+    ++contents.user_count;
+    return;
+  }
+  if (record.type == Type::kStream)
+    contents.longest_record_bytes = std::max(contents.longest_record_bytes, record.value.size());
   if (record.type == Type::kLibrary) {
     contents.longest_library_bytes = std::max(contents.longest_library_bytes, record.value.size());
     return;

@@ -1,9 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/backup/sql_file.hpp - the backup of the SQL database: FILE.sql.tar, next to the keys in FILE.
+// seshat/backup/sql_file.hpp - the backup of the SQL database.
 //
-// It is a series of tar archives: a base backup of PostgreSQL, its WAL up to the moment of the keys,
-// and a seal. `tar --ignore-zeros -x` makes a data directory of it. The seal has a checksum of all
-// earlier bytes, and says which backup of keys the file belongs to.
+// It is a series of tar archives: its origin, a base backup of PostgreSQL, and its WAL up to the moment
+// of the keys. `tar --ignore-zeros -x` makes a data directory of it.
+//
+// 1.0 wrote it to FILE.sql.tar, next to the keys in FILE. That file ends with a seal, which has a
+// checksum of all earlier bytes, and says which backup of keys it belongs to.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_BACKUP_SQL_FILE_HPP
@@ -16,7 +18,7 @@
 #include <string>
 #include <string_view>
 
-#include "seshat/backup/disk_file.hpp"
+#include "seshat/backup/places.hpp"
 #include "seshat/backup/record.hpp"
 #include "seshat/base/crc.hpp"
 #include "seshat/base/result.hpp"
@@ -24,10 +26,10 @@
 namespace seshat::backup {
 
 inline constexpr std::string_view kSqlSuffix = ".sql.tar";
-// In the directory `sql` of a node. The node makes its database of this file.
+// What `seshat restore` of 1.0 leaves in the directory `sql`. The node makes its database of it.
 inline constexpr std::string_view kRestoredSqlFile = "restored.tar";
 inline constexpr std::string_view kSealName = "seshat-backup";
-// The first member: the token of the database, and the position at which the backup's WAL begins.
+// The first member: the name of the history (sql::View), and the position at which the backup's WAL begins.
 inline constexpr std::string_view kOriginName = "seshat-origin";
 
 // One file in the ustar format. The name must have less than 100 bytes.

@@ -1,13 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cli/backup.hpp - `seshat backup`: copies all keys of a running cluster to a file.
+// seshat/cli/backup.hpp - `seshat backup`: copies a running cluster to a file.
 //
 //   SESHAT.BACKUP BEGIN, READ, READ, ... ──> NodeRecords ──> backup::Writer ──> FILE
 //                                                       └──> RdbWriter ──> FILE.rdb, for Redis
 //
-// With --every, it makes a backup at regular intervals and deletes the oldest ones.
-//
-// Guarantees: FILE appears only when it is complete and durable. Old backups are deleted only after
-//             a new one is.
+// Guarantees: FILE appears only when it is complete and durable.
 // Threads:    every function blocks its caller.
 #ifndef SESHAT_CLI_BACKUP_HPP
 #define SESHAT_CLI_BACKUP_HPP
@@ -32,9 +29,11 @@
 
 #include "seshat/backup.hpp"
 #include "seshat/backup/disk_file.hpp"
+#include "seshat/backup/places.hpp"
 #include "seshat/backup/rdb_file.hpp"
 #include "seshat/backup/record.hpp"
 #include "seshat/backup/sql_file.hpp"
+#include "seshat/base/calendar.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
 #include "seshat/cli/client.hpp"
@@ -52,6 +51,8 @@ struct BackupSummary {
   std::uint64_t key_count = 0;
   std::uint64_t size_bytes = 0;
   std::uint64_t sql_size_bytes = 0;  // 0: there is no SQL database
+  std::uint64_t user_count = 0;
+  std::uint64_t sql_until_us = 0;  // the last commit from an archive, since 1970; 0: none
 };
 
 // ---- The node -----------------------------------------------------------------------------------
@@ -60,7 +61,7 @@ struct BackupSummary {
 class NodeRecords final : public backup::Source {
  public:
   // `client` has just received `begun`, the reply to SESHAT.BACKUP BEGIN.
-  NodeRecords(std::unique_ptr<Client> client, const resp::Value& begun, const Options& options)
+  NodeRecords(std::shared_ptr<Client> client, const resp::Value& begun, const Options& options)
       : client_(std::move(client)), options_(options) {
     info_.cluster_id = detail::cell(begun, "cluster");
     info_.index = detail::number(begun, "index").value_or(0);
@@ -68,6 +69,7 @@ class NodeRecords final : public backup::Source {
     info_.taken_at_ms = detail::number(begun, "taken-at-ms").value_or(0);
     info_.key_count = detail::number(begun, "keys").value_or(0);
     info_.version = detail::cell(begun, "version");
+    info_.has_high_databases = detail::cell(begun, "high-databases") == "yes";
     const resp::Value* shards = detail::field(begun, "shards");
     if (shards == nullptr) return;
     info_.keeps_database_0 = detail::cell(begun, "keep-database-0") == "yes";
@@ -108,7 +110,7 @@ class NodeRecords final : public backup::Source {
     return {};
   }
 
-  std::unique_ptr<Client> client_;
+  std::shared_ptr<Client> client_;
   const Options& options_;
   backup::Info info_;
   std::string piece_;
@@ -117,19 +119,42 @@ class NodeRecords final : public backup::Source {
 
 // ---- One backup ---------------------------------------------------------------------------------
 
+// Returns a text such as "12 keys, 2 users and the SQL database".
+[[nodiscard]] inline std::string contents_text(const BackupSummary& summary) {
+  std::string text = count_text(summary.key_count) + " keys";
+  if (summary.user_count != 0)
+    text += ", " + count_text(summary.user_count) + (summary.user_count == 1 ? " user" : " users");
+  if (summary.sql_size_bytes != 0) text += " and the SQL database";
+  return summary.sql_until_us == 0 ? text
+                                   : text + " as of " + exact_time_text(summary.sql_until_us);
+}
+
+// Counts the users among the records.
+class CountingSink final : public backup::Sink {
+ public:
+  CountingSink(backup::Sink& next, BackupSummary& summary) : next_(next), summary_(summary) {}
+  [[nodiscard]] Result<void> add(const backup::Record& record) override {
+    if (record.type == backup::Type::kUser) ++summary_.user_count;
+    return next_.add(record);
+  }
+  [[nodiscard]] Result<void> finish() override { return next_.finish(); }
+
+ private:
+  backup::Sink& next_;
+  BackupSummary& summary_;
+};
+
 [[nodiscard]] inline std::string text_of(const BackupSummary& summary, bool as_json) {
   const backup::Info& info = summary.info;
   if (!as_json) {
-    std::string text = summary.file + ": " + count_text(summary.key_count) + " keys, " +
+    std::string text = summary.file + ": " + contents_text(summary) + ", " +
                        size_text(summary.size_bytes) + ", taken at " + time_text(info.taken_at_ms);
     if (info.index != 0) {  // a dump of Redis has none
       text += " after log entry " + std::to_string(info.index) + " of term " +
               std::to_string(info.term);
     }
     if (!info.shards.empty()) text += " from " + std::to_string(info.shards.size()) + " shards";
-    if (summary.sql_size_bytes == 0) return text + "\n";
-    return text + "\n" + summary.file + std::string(backup::kSqlSuffix) + ": the SQL database, " +
-           size_text(summary.sql_size_bytes) + "\n";
+    return text + "\n";
   }
   std::string line = json_line({{"ok", true},
                                 {"file", summary.file},
@@ -138,7 +163,8 @@ class NodeRecords final : public backup::Source {
                                 {"taken_at_ms", info.taken_at_ms},
                                 {"index", info.index},
                                 {"term", info.term},
-                                {"cluster", info.cluster_id}});
+                                {"cluster", info.cluster_id},
+                                {"users", summary.user_count}});
   if (summary.sql_size_bytes == 0) return line;
   return line.insert(line.rfind('}'), ",\"sql_bytes\":" + std::to_string(summary.sql_size_bytes));
 }
@@ -147,34 +173,6 @@ namespace detail {
 
 inline Answer refusal(std::string problem) { return {kRefused, std::move(problem), {}}; }
 
-// The name of the file selects its format.
-inline std::unique_ptr<backup::Sink> make_writer(const std::string& path, const backup::Info& info,
-                                                 backup::Writer::Write write) {
-  if (path.ends_with(".rdb")) return std::make_unique<backup::RdbWriter>(info, std::move(write));
-  return std::make_unique<backup::Writer>(info, std::move(write));
-}
-
-// Copies everything that `client` sends to `write`.
-inline Answer copy_cluster(const Options& options, std::unique_ptr<Client> client,
-                           const resp::Value& begun, const backup::Writer::Write& write,
-                           std::ostream& err, BackupSummary& summary) {
-  NodeRecords records(std::move(client), begun, options);
-  summary.info = records.info();
-  summary.info.has_sql_file = summary.sql_size_bytes != 0;
-  const auto writer = make_writer(summary.file, summary.info, [&](std::string_view bytes) {
-    summary.size_bytes += bytes.size();
-    return write(bytes);
-  });
-  Progress progress(err);
-  const Result<std::uint64_t> copied = backup::copy(records, *writer, [&](std::uint64_t count) {
-    if (!progress.is_due()) return;
-    progress.show(count, records.info().key_count, count, summary.size_bytes);
-  });
-  if (!copied) return refusal(copied.error().text);
-  summary.key_count = *copied;
-  return {kDone};
-}
-
 // Replaces the backup of keys that has begun by one that belongs to the moment of `sql`.
 inline Answer begin_with_sql(const Options& options, SqlBackup& sql,
                              std::unique_ptr<Client>& client, std::ostream& err) {
@@ -182,56 +180,79 @@ inline Answer begin_with_sql(const Options& options, SqlBackup& sql,
   if (Result<void> paused = sql.copy_and_pause(err); !paused) return refusal(paused.error().text);
   Answer begun = ask(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
   if (begun.code != kDone) return begun;
-  backup::Info keys;
-  keys.taken_at_ms = number(begun.reply, "taken-at-ms").value_or(0);
-  const Result<void> finished = sql.resume_and_finish(keys);
+  const Result<void> finished = sql.resume_and_finish();
   return finished ? begun : refusal(finished.error().text);
 }
 
-// One name for all regular backups, so that a killed program leaves at most one such file.
-inline Result<backup::NewFile> create_file(const Options& options, const std::string& path,
-                                           const char* partial) {
-  if (options.every_secs == 0) return backup::NewFile::create(path);
-  return backup::NewFile::create(path,
-                                 (std::filesystem::path(options.argument) / partial).string());
+// Returns whether the node has taken a step that 1.0 lacks.
+inline bool take_step(const Options& options, Client& client, const char* step) {
+  const Deadline give_up = in_ms(options.timeout_ms);
+  for (;; std::this_thread::sleep_for(kFirstWait)) {
+    const Result<resp::Value> reply =
+        client.ask({"SESHAT.BACKUP", step}, in_ms(options.answer_timeout_ms));
+    if (!reply || !is_temporary(*reply) || SteadyClock::now() > give_up)
+      return reply && reply->kind != resp::Kind::kError;
+  }
 }
 
-// The file is created first, so that a wrong name is noticed at once.
-inline Answer make_backup(const Options& options, const std::string& path, std::ostream& err,
+inline Result<void> copy_records(NodeRecords& records, backup::Sink& writer, std::ostream& err,
+                                 BackupSummary& summary) {
+  Progress progress(err);
+  CountingSink sink(writer, summary);
+  const Result<std::uint64_t> copied = backup::copy(records, sink, [&](std::uint64_t count) {
+    if (progress.is_due())
+      progress.show(count, records.info().key_count, count, summary.size_bytes);
+  });
+  if (!copied) return copied.error();
+  summary.key_count = *copied;
+  return {};
+}
+
+// The file is created first, so that a wrong name is noticed at once. Regular backups share one
+// partial file, so that a killed program leaves at most one.
+inline Answer make_backup(const Options& options, const std::string& place, std::ostream& err,
                           BackupSummary& summary) {
-  summary.file = path;
-  std::optional<backup::NewFile> file;
-  backup::Writer::Write write = [](std::string_view bytes) {
-    return backup::write_all(STDOUT_FILENO, bytes, "the standard output");
-  };
-  if (path != "-") {
-    Result<backup::NewFile> created = create_file(options, path, "next.partial");
-    if (!created) return refusal(created.error().text);
-    file.emplace(*std::move(created));
-    write = [&file](std::string_view bytes) { return file->write(bytes); };
-  } else if (::isatty(STDOUT_FILENO) == 1) {
+  summary = {place, {}};
+  if (place == "-" && ::isatty(STDOUT_FILENO) == 1)
     return {kBadUsage, "a backup is not text: redirect the output, or name a file"};
-  }
-  std::unique_ptr<Client> client;
-  Answer begun = ask(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
+  auto file = backup::OutputFile::create(
+      place, options.every_secs == 0 ? "" : backup::place_in(options.argument, "next.partial"));
+  if (!file) return refusal(file.error().text);
+  const auto write = [&](std::string_view bytes) {
+    summary.size_bytes += bytes.size();
+    return file->write(bytes);
+  };
+  std::unique_ptr<Client> connected;
+  Answer begun = ask(options, {"SESHAT.BACKUP", "BEGIN"}, connected, err);
   if (begun.code != kDone) return begun;
-  const std::string sql_path = path + std::string(backup::kSqlSuffix);
-  std::optional<SqlBackup> sql;
-  if (cell(begun.reply, "sql") == "yes" && (!file || path.ends_with(".rdb"))) {
+  const bool is_rdb = place.ends_with(".rdb");
+  const bool has_sql = cell(begun.reply, "sql") == "yes";
+  backup::Writer writer({}, write);
+  if (has_sql && is_rdb) {
     err << "seshat: this backup has only the keys; for the SQL database, name a file that does not "
            "end in .rdb\n";
-  } else if (cell(begun.reply, "sql") == "yes") {
-    Result<backup::NewFile> created = create_file(options, sql_path, "next.sql.partial");
-    if (!created) return refusal(created.error().text);
-    begun = begin_with_sql(options, sql.emplace(options, *std::move(created)), client, err);
+  } else if (has_sql && !options.without_sql) {
+    SqlBackup sql(options, writer);
+    begun = begin_with_sql(options, sql, connected, err);
     if (begun.code != kDone) return begun;
-    summary.sql_size_bytes = sql->size_bytes();
+    summary.sql_size_bytes = sql.size_bytes();
   }
-  Answer copied = copy_cluster(options, std::move(client), begun.reply, write, err, summary);
-  if (copied.code != kDone || !file) return copied;
-  Result<void> committed = sql ? sql->commit() : Result<void>();
-  if (committed) committed = file->commit();
-  return committed ? copied : refusal(committed.error().text);
+
+  const std::shared_ptr<Client> client = std::move(connected);
+  const bool has_users = !is_rdb && take_step(options, *client, "USERS");
+  NodeRecords records(client, begun.reply, options);
+  writer.set_info(summary.info = records.info());
+  std::optional<backup::RdbWriter> rdb;
+  Result<void> done = is_rdb ? copy_records(records, rdb.emplace(summary.info, write), err, summary)
+                             : copy_records(records, writer, err, summary);
+  if (done) done = file->commit();
+  if (!done) return refusal(done.error().text);
+  if (!has_users && !is_rdb)
+    err << "seshat: this backup has no ACL users, because the node runs 1.0\n";
+  const bool is_whole_cluster = has_users && has_sql == (summary.sql_size_bytes != 0);
+  if (is_whole_cluster && !take_step(options, *client, "DONE"))
+    err << "seshat: the backup is complete, but the cluster could not record its time\n";
+  return {kDone};
 }
 
 inline int report(const Options& options, const Answer& answer, const BackupSummary& summary,
@@ -244,169 +265,16 @@ inline int report(const Options& options, const Answer& answer, const BackupSumm
   return kDone;
 }
 
-// ---- Checking a file ----------------------------------------------------------------------------
-
-// Begins to read a backup or a dump of Redis, from the start of the file.
-inline Result<std::unique_ptr<backup::Source>> open_source(const Options& options,
-                                                           backup::InputFile& file) {
-  if (Result<void> begun = file.rewind(); !begun) return begun.error();
-  std::array<char, 6> beginning{};
-  const Result<std::size_t> got = file.read(beginning.data(), beginning.size());
-  if (!got) return got.error();
-  if (Result<void> begun = file.rewind(); !begun) return begun.error();
-  const auto read = [&file](char* into, std::size_t size) { return file.read(into, size); };
-  if (backup::is_rdb({beginning.data(), *got})) {
-    auto dump = backup::RdbReader::open(read);
-    if (!dump) return dump.error();
-    if (options.skips_unsupported) (*dump)->skip_unsupported();
-    return std::unique_ptr<backup::Source>(*std::move(dump));
-  }
-  auto reader = backup::Reader::open(read);
-  if (!reader) return reader.error();
-  return std::unique_ptr<backup::Source>(*std::move(reader));
-}
-
-// For each record that was read from `file`.
-inline auto show_position(const backup::InputFile& file, Progress& progress) {
-  return [&](std::uint64_t count) {
-    if (!progress.is_due()) return;
-    progress.show(file.read_bytes(), file.size_bytes(), count, file.read_bytes());
-  };
-}
-
 inline void report_skipped(const backup::Source& source, std::ostream& err) {
   if (!source.unsupported().empty()) err << "seshat: left out: " << source.unsupported() << "\n";
 }
 
-// Reads the whole file.
-inline Result<backup::Contents> examine(const Options& options, backup::InputFile& file,
-                                        std::ostream& err, BackupSummary& summary) {
-  const auto source = open_source(options, file);
-  if (!source) return Error{file.name() + ": " + source.error().text};
-  summary.file = file.name();
-  summary.info = (*source)->info();
-  summary.size_bytes = file.size_bytes();
-  Progress progress(err);
-  Result<backup::Contents> contents = backup::examine(**source, show_position(file, progress));
-  if (!contents) return Error{file.name() + ": " + contents.error().text};
-  report_skipped(**source, err);
-  summary.key_count = contents->key_count;
-  return contents;
-}
-
-inline Answer verify(const Options& options, std::ostream& err, BackupSummary& summary) {
-  Result<backup::InputFile> file = backup::InputFile::open(options.argument);
-  if (!file) return refusal(file.error().text);
-  const Result<backup::Contents> contents = examine(options, *file, err, summary);
-  if (!contents) return refusal(contents.error().text);
-  const Result<std::uint64_t> sql_bytes = read_sql_backup(options.argument, summary.info);
-  if (!sql_bytes) return refusal(sql_bytes.error().text);
-  summary.sql_size_bytes = *sql_bytes;
-  return {kDone};
-}
-
-// ---- Regular backups ----------------------------------------------------------------------------
-
-inline constexpr std::string_view kFilePrefix = "seshat-";
-inline constexpr std::string_view kFileSuffix = ".backup";
-
-// For example "seshat-2026-12-21T070000Z.backup". Names sort by time.
-inline std::string backup_name(std::chrono::system_clock::time_point at) {
-  const auto ms = std::chrono::duration_cast<std::chrono::milliseconds>(at.time_since_epoch());
-  std::string time = time_text(static_cast<std::uint64_t>(std::max<std::int64_t>(ms.count(), 1)));
-  std::erase(time, ':');
-  return std::string(kFilePrefix) + time + std::string(kFileSuffix);
-}
-
-// The names of the backups in `directory`, the oldest first.
-inline std::vector<std::string> backups_in(const std::filesystem::path& directory) {
-  std::vector<std::string> names;
-  std::error_code error;
-  for (std::filesystem::directory_iterator at(directory, error), end; !error && at != end;
-       at.increment(error)) {
-    const std::string name = at->path().filename().string();
-    const bool is_ours = name.size() == backup_name({}).size() && name.starts_with(kFilePrefix) &&
-                         name.ends_with(kFileSuffix);
-    if (is_ours) names.push_back(name);
-  }
-  std::ranges::sort(names);
-  return names;
-}
-
-// Whether a backup was made less than `every` ago. One from the future was made while the clock was
-// wrong, and must not keep the next one from being made.
-inline bool has_recent(const std::vector<std::string>& names,
-                       std::chrono::system_clock::time_point now, std::chrono::seconds every) {
-  const std::string earliest = backup_name(now - every);
-  const std::string latest = backup_name(now);
-  return std::ranges::any_of(
-      names, [&](const std::string& name) { return name > earliest && name <= latest; });
-}
-
-// In the order in which they are to be deleted. Backups from the future were made while the clock
-// was wrong, so they come first. Otherwise each new backup would be deleted before them.
-inline std::vector<std::string> oldest_first(std::vector<std::string> names,
-                                             std::chrono::system_clock::time_point now) {
-  std::sort(names.begin(), names.end());
-  const auto future = std::upper_bound(names.begin(), names.end(), backup_name(now));
-  std::rotate(names.begin(), future, names.end());
-  return names;
-}
-
-inline void delete_oldest(const std::filesystem::path& directory, std::uint64_t keep,
-                          std::chrono::system_clock::time_point now, std::ostream& err) {
-  const std::vector<std::string> names = oldest_first(backups_in(directory), now);
-  for (std::size_t i = 0; keep != 0 && i + keep < names.size(); ++i) {
-    std::error_code error;
-    std::filesystem::remove(directory / names[i], error);
-    if (!error)
-      std::filesystem::remove(directory / (names[i] + std::string(backup::kSqlSuffix)), error);
-    if (error) {
-      err << "seshat: the old backup " << (directory / names[i]).string()
-          << " can't be deleted: " << error.message() << "\n";
-    }
-  }
-}
-
-// The newest backup tells when the next one is due, so that a restart of this program changes
-// nothing. After a failure, it tries again soon.
-inline int back_up_regularly(const Options& options, std::ostream& out, std::ostream& err) {
-  using Clock = std::chrono::system_clock;
-  const std::chrono::seconds every(options.every_secs);
-  const std::chrono::seconds pause_after_failure = std::min(every, std::chrono::seconds(60));
-  const std::filesystem::path directory = options.argument;
-  std::error_code error;
-  std::filesystem::create_directories(directory, error);
-  if (!std::filesystem::is_directory(directory)) {
-    err << "seshat: " << options.argument << " is not a directory and can't be created\n";
-    return kRefused;
-  }
-  for (;;) {
-    if (has_recent(backups_in(directory), Clock::now(), every)) {
-      std::this_thread::sleep_for(std::chrono::seconds(1));
-      continue;
-    }
-    BackupSummary summary;
-    const Clock::time_point now = Clock::now();
-    const std::string path = (directory / backup_name(now)).string();
-    const Answer answer = make_backup(options, path, err, summary);
-    (void)report(options, answer, summary, out, err);
-    if (answer.code == kBadUsage) return kBadUsage;
-    if (answer.code == kDone) delete_oldest(directory, options.keep, now, err);
-    if (answer.code != kDone) std::this_thread::sleep_for(pause_after_failure);
-  }
-}
-
 }  // namespace detail
 
-// Runs `seshat backup`, and returns the exit code.
+// Runs `seshat backup FILE`, and returns the exit code.
 [[nodiscard]] inline int back_up(const Options& options, std::ostream& out, std::ostream& err) {
-  lower_thread_priority();  // a node on this machine comes first
-  if (options.every_secs != 0) return detail::back_up_regularly(options, out, err);
   BackupSummary summary;
-  const detail::Answer answer = options.verify
-                                    ? detail::verify(options, err, summary)
-                                    : detail::make_backup(options, options.argument, err, summary);
+  const detail::Answer answer = detail::make_backup(options, options.argument, err, summary);
   return detail::report(options, answer, summary, out, err);
 }
 

@@ -358,11 +358,14 @@ struct Options {
   bool into_cluster = false;     // the one at `address`
   // The database that gets the keys of source.database. nullopt: keys stay in their databases.
   std::optional<std::uint16_t> into_database = {};
-  bool assumes_one_database = false;  // only --into has named one
-  std::string until;                  // empty: the moment of the backup
-  Config::Sql sql;                    // for `until`
-  ServerUrl source;                   // of `import`
-  tls::Files source_tls = {           // for rediss://
+  bool assumes_one_database = false;      // only --into has named one
+  std::optional<std::uint64_t> until_us;  // since 1970; nullopt: the moment of the backup
+  Config::Sql sql;                        // with archive_dir only if it is to be used
+  bool without_sql = false;
+  bool once = false;                      // with `every_secs`: end after one round
+  std::vector<HostPort> other_addresses;  // for `every_secs`
+  ServerUrl source;                       // of `import`
+  tls::Files source_tls = {               // for rediss://
       {"--tls-cert-file", {}},
       {"--tls-key-file", {}},
       {"--tls-ca-file", {}}};
@@ -560,6 +563,30 @@ inline std::optional<std::uint64_t> number(const resp::Value& map, std::string_v
     return std::nullopt;
   }
   return static_cast<std::uint64_t>(value->integer);
+}
+
+// Returns one field of INFO; empty: the node does not tell it.
+inline std::string info_field(Client& client, const char* section, const std::string& name) {
+  const Result<resp::Value> info = client.ask({"INFO", section}, in_ms(10'000));
+  if (!info) return {};
+  for (const std::string_view line : split(info->text, "\r\n")) {
+    if (line.starts_with(name + ":")) return std::string(line.substr(name.size() + 1));
+  }
+  return {};
+}
+
+// Returns the nodes in a reply of CLUSTER SLOTS, which names a leader first.
+inline std::vector<HostPort> nodes_in(const resp::Value& slots) {
+  std::vector<HostPort> members;
+  for (const resp::Value& range : slots.elements) {
+    for (const resp::Value& member : range.elements) {
+      if (member.elements.size() < 2) continue;  // its first or last slot
+      const HostPort address{member.elements[0].text,
+                             static_cast<std::uint16_t>(member.elements[1].integer)};
+      if (std::ranges::count(members, address) == 0) members.push_back(address);
+    }
+  }
+  return members;
 }
 
 // Prints the problem, and returns the exit code.

@@ -43,6 +43,7 @@
 #include "seshat/backup/disk_file.hpp"
 #include "seshat/base/process.hpp"
 #include "seshat/base/result.hpp"
+#include "seshat/cli/archive.hpp"
 #include "seshat/cli/client.hpp"
 #include "seshat/cli/findings.hpp"
 #include "seshat/cli/subcommands.hpp"
@@ -162,6 +163,7 @@ class Doctor {
     check_ports();
     check_postgres();
     check_others();
+    check_wal_archive();
     check_leader();
     check_machine();
     return std::move(findings_);
@@ -249,6 +251,23 @@ class Doctor {
     const Result<std::string> wrong = postgres::check_settings(config_);
     if (!wrong) return add({{Severity::kWarning, wrong.error().text}});
     if (!wrong->empty()) add({{Severity::kProblem, *wrong}});
+  }
+
+  // An archive that hangs would stop this command, too. So the node is asked first.
+  void check_wal_archive() {
+    if (!config_.sql.enabled || config_.sql.archive_dir.empty()) return;
+    checked_.push_back("the archive in " + config_.sql.archive_dir);
+    if (const auto nodes =
+            is_running_ ? ask(config_.node.client_addr, {"SESHAT.SQL", "STATUS"}) : Error{}) {
+      for (const resp::Value& node : nodes->elements) {
+        const std::string problem = detail::cell(node, "problem");
+        if (problem.find("sql.archive_dir") != problem.npos)
+          return add({{Severity::kProblem, "node " + detail::cell(node, "node") + ": " + problem}});
+      }
+    }
+    const Result<ArchiveReport> report = check_archive(config_.sql.archive_dir);
+    for (const std::string& problem : report ? report->problems : std::vector{report.error().text})
+      add({{Severity::kProblem, problem, "seshat archive shows the times that can be restored"}});
   }
 
   void check_ports() {

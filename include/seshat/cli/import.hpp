@@ -175,9 +175,11 @@ inline Answer import_into_directory(const Options& options, RunningKeys& keys, s
   Progress progress(err);
   const Result<backup::Contents> contents = keys.look_at_all(progress, err);
   if (!contents) return refusal(contents.error().text);
-  auto cluster = NewCluster::make(
-      {options.data_dir, options.id, *contents, std::max<std::uint64_t>(options.shards, 1)});
-  if (!cluster) return refusal(cluster.error().text);
+  auto cluster = NewCluster::create(options.data_dir);
+  const Result<void> begun =
+      cluster ? (*cluster)->begin({options.id, std::max<std::uint64_t>(options.shards, 1)})
+              : cluster.error();
+  if (!begun) return refusal(begun.error().text + "; nothing was written");
   const Result<std::uint64_t> copied = backup::copy(keys, **cluster, [&](std::uint64_t count) {
     if (progress.is_due()) progress.show(count, contents->key_count, count, 0);
   });

@@ -28,19 +28,6 @@
 
 namespace seshat::cli {
 
-// For example "3 minutes ago"; empty if `then_ms` is 0.
-[[nodiscard]] inline std::string age_text(std::uint64_t then_ms, std::uint64_t now_ms) {
-  if (then_ms == 0) return {};
-  if (then_ms > now_ms + 1000) return "in the future: check the clocks";
-  const std::uint64_t seconds = now_ms > then_ms ? (now_ms - then_ms) / 1000 : 0;
-  const auto count = [](std::uint64_t number, const char* unit) {
-    return std::to_string(number) + " " + unit + (number == 1 ? "" : "s") + " ago";
-  };
-  if (seconds < 120) return count(seconds, "second");
-  if (seconds < 2 * 3600) return count(seconds / 60, "minute");
-  return seconds < 48 * 3600 ? count(seconds / 3600, "hour") : count(seconds / 86400, "day");
-}
-
 namespace detail {
 
 inline std::string other_members(const StoppedNode& node) {
@@ -56,6 +43,59 @@ inline std::string entries(std::uint64_t count) {
   return count == 1 ? "entry" : std::to_string(count) + " entries";
 }
 
+inline std::string list_of(const std::vector<GroupId>& shards) {
+  std::string text;
+  for (const GroupId id : shards) text += (text.empty() ? "" : ", ") + std::to_string(id.value);
+  return text;
+}
+
+// Returns a line for SQL, and one for each of many shards.
+inline std::string group_lines(const StoppedNode& node) {
+  const bool has_shards =
+      std::ranges::count(node.groups, GroupKind::kData, &StoppedNode::Group::kind) > 1;
+  std::string text;
+  for (const auto& [id, kind, term, last, last_write_ms] : node.groups) {
+    if (kind == GroupKind::kData && !has_shards) continue;
+    std::string name = kind == GroupKind::kSql ? "SQL" : "shard " + std::to_string(id.value);
+    name.resize(16, ' ');
+    text += name + "term " + std::to_string(term.value) + ", entry " + std::to_string(last.value) +
+            (last_write_ms == 0 ? "" : ", last write " + time_text(last_write_ms)) + "\n";
+  }
+  return text;
+}
+
+inline std::string losses_text(const RecoveryLosses& losses) {
+  constexpr std::size_t kMostCommands = 20;
+  std::string text;
+  for (const KeySet& keys : {KeySet{losses.keys.slots}, KeySet{{}, losses.keys.databases}}) {
+    if (!keys.empty()) text += "- LOST: all keys of " + keys.text(kUnitCount) + ".\n";
+  }
+  if (!losses.missing_shards.empty()) {
+    text += "  This node has replicas of only some shards; it lacks " +
+            list_of(losses.missing_shards) +
+            ". If most nodes still run, see\n  seshat recover --shards.\n";
+  } else if (!losses.keys.empty()) {
+    text += "  They have moved to another shard, and their new copy has not reached this node.\n";
+  }
+  if (losses.sql == RecoveryLosses::Sql::kAll)
+    text +=
+        "- LOST: the SQL database. This node has no copy of it, and would create an empty one.\n";
+  if (losses.sql == RecoveryLosses::Sql::kLaterCommits)
+    text +=
+        "- LOST: all SQL commits since this node last had the primary or a replica, although its "
+        "log\n  is newer. Its copy needed a rewind or a clone.\n";
+  if (losses.torn.empty()) return text;
+  text += "- Commands over several shards that are kept only in part: " +
+          std::to_string(losses.torn.size()) + ".\n";
+  for (const auto& [keys, lacking] :
+       std::span(losses.torn).first(std::min(losses.torn.size(), kMostCommands))) {
+    text += "  One has changed";
+    for (const std::string& key : keys) append_quoted(text += ' ', key.substr(0, 60));
+    text += ", but its part in shard " + list_of(lacking) + " is lost.\n";
+  }
+  return text;
+}
+
 inline std::string what_may_be_wrong(const StoppedNode& node) {
   std::string text =
       "- Writes that had not reached this node are lost, even if they were acknowledged.\n";
@@ -65,6 +105,10 @@ inline std::string what_may_be_wrong(const StoppedNode& node) {
   } else if (node.was_learner) {
     text += "- This node had no vote, so it may lack more writes than the other members.\n";
   }
+  if (std::ranges::count(node.groups, GroupKind::kSql, &StoppedNode::Group::kind) != 0)
+    text +=
+        "- Keys and SQL may end at different moments. Commands of at_commit from between these\n  "
+        "moments may be missing, or run twice.\n";
   const std::uint64_t open = node.last - node.committed;
   if (open != 0) {
     text += "- The end of the log is kept, although the last " + entries(open) +
@@ -73,7 +117,7 @@ inline std::string what_may_be_wrong(const StoppedNode& node) {
   return text +
          "- The other members can't return with their data. If one of these directories still\n"
          "  exists, run this command there, too, and recover the one with the highest term or, if\n"
-         "  the terms are equal, the highest entry.\n"
+         "  the terms are equal, the highest entry. Compare the lines of shards and SQL, too.\n"
          "- Make sure that no other member of the old cluster runs. Clients could write to both.\n";
 }
 
@@ -94,7 +138,7 @@ inline std::string what_may_be_wrong(const StoppedNode& node) {
          (node.applied == node.last
               ? ""
               : ", without the last " + detail::entries(node.last - node.applied)) +
-         "\n";
+         "\n" + detail::group_lines(node);
 }
 
 namespace detail {
@@ -112,8 +156,9 @@ inline std::optional<std::string> data_dir_of(const Arguments& arguments,
 
 // Prints the contents of the directory. Returns an exit code if it can't be recovered, or need not
 // be.
-inline std::optional<int> show(const std::string& data_dir, std::ostream& out, std::ostream& err) {
-  const Result<StoppedNode> node = examine_stopped_node(data_dir);
+inline std::optional<int> show(const std::string& data_dir, bool force, std::ostream& out,
+                               std::ostream& err) {
+  const Result<StoppedNode> node = recover_stopped_node(data_dir, RecoveryMode::kPlan);
   if (!node) {
     err << "seshat recover: " << node.error().text
         << "\nNothing was changed. If this directory can't be used, recover that of another "
@@ -124,14 +169,13 @@ inline std::optional<int> show(const std::string& data_dir, std::ostream& out, s
     err << "seshat recover: " << node->data_dir << kNothingToRecover << "\n";
     return kRefused;
   }
-  if (!node->is_only_voter && !node->missing_shards.empty()) {
-    err << "seshat recover: " << node->data_dir << kLacksShards << "\n";
-    return kRefused;
-  }
   out << text_of(*node, LeaderClock::wall_ms()) << "\n";
   if (!node->is_only_voter) {
-    out << what_may_be_wrong(*node) << "\n";
-    return std::nullopt;
+    out << losses_text(node->losses) << what_may_be_wrong(*node) << "\n";
+    if (force || !node->losses.are_grave()) return std::nullopt;
+    err << "seshat recover: nothing was changed, because more than the last writes would be lost. "
+           "Recover another node, or restore a backup. --yes --force accepts this loss.\n";
+    return kRefused;
   }
   out << "There is nothing to recover: node " << node->identity.id.value
       << " needs no other node. Start it.\n";
@@ -145,20 +189,24 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
     err << "seshat recover: " << why << "\n";
     return kRefused;
   };
-  const Result<StoppedNode> node = examine_stopped_node(data_dir);
+  const Result<StoppedNode> node = recover_stopped_node(data_dir, RecoveryMode::kPlan);
   if (!node) return refuse(node.error().text);
   if (!node->has_lost_nodes) {
     return refuse(
         "no shard depends on this node alone. Start the node, run seshat leave for all other "
         "members of the shard, also for learners, and stop it again. Nothing was changed");
   }
-  std::string shards;
-  for (const GroupId id : node->stuck_shards) {
-    shards += (shards.empty() ? "" : ", ") + std::to_string(id.value);
+  if (!node->behind_map.empty()) {
+    return refuse("keys have moved, and this node's replicas of these shards have missed that: " +
+                  list_of(node->behind_map) +
+                  ". They would lack old keys. Restore a backup; seshat recover without --shards "
+                  "shows what this node alone can keep. Nothing was changed");
   }
+  const std::string shards = list_of(node->stuck_shards);
   out << "Node " << node->identity.id.value << " has the last replica of these shards: "
       << (shards.empty() ? "none that it knows of" : shards)
       << "\n\n- Writes that had not reached this node are lost, even if they were acknowledged.\n"
+         "- That may be one part of a command over several shards.\n"
          "- It continues any shard whose other replicas are all on nodes that were asked to "
          "leave.\n"
          "- Make sure that these nodes have stopped. If they start again, they are refused.\n\n";
@@ -167,7 +215,7 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
            "repeat this command with --yes.\n";
     return kRefused;
   }
-  if (const auto done = recover_stopped_node(data_dir, true); !done)
+  if (const auto done = recover_stopped_node(data_dir, RecoveryMode::kShards); !done)
     return refuse(done.error().text);
   if (const auto given = backup::give_to_owner(data_dir); !given) return refuse(given.error().text);
   out << "Done. Start the node as before. `seshat shards` shows what it has recovered.\n";
@@ -176,22 +224,23 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
 
 }  // namespace detail
 
-// `arguments`: --yes, --shards, and flags of a node that name its data directory.
+// `arguments`: --yes, --force, --shards, and flags of a node that name its data directory.
 [[nodiscard]] inline int recover(Arguments arguments, const Environment& environment,
                                  std::ostream& out, std::ostream& err) {
   const bool yes = std::erase(arguments, "--yes") != 0;
+  const bool force = std::erase(arguments, "--force") != 0;
   const bool only_shards = std::erase(arguments, "--shards") != 0;
   const std::optional<std::string> data_dir = detail::data_dir_of(arguments, environment, err);
   if (!data_dir) return kBadUsage;
   if (only_shards) return detail::recover_shards(*data_dir, yes, out, err);
-  if (const std::optional<int> code = detail::show(*data_dir, out, err)) return *code;
+  if (const std::optional<int> code = detail::show(*data_dir, force, out, err)) return *code;
   if (!yes) {
     out << "Nothing was changed. To make a new cluster from this directory, with this node as its\n"
            "only member, copy the directory first, then repeat this command with --yes.\n";
     return kRefused;
   }
   out.flush();
-  const Result<StoppedNode> node = recover_stopped_node(*data_dir);
+  const Result<StoppedNode> node = recover_stopped_node(*data_dir, RecoveryMode::kCluster);
   if (!node) {
     err << "seshat recover: " << node.error().text << "\n";
     return kRefused;
@@ -211,6 +260,7 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
 }  // namespace seshat::cli
 
 #ifndef SESHAT_SEPARATE_UNITS
+#include "seshat/node/recovery.hpp"
 #include "seshat/store/recovery.hpp"
 #endif
 

@@ -86,6 +86,11 @@ inline bool commands_for_elements(const backup::Record& record, backup::ElementR
 // deletes it again at the end of each transaction.
 inline void commands_for(const backup::Record& record,
                          const std::function<void(const Words&)>& add) {
+  if (record.type == backup::Type::kUser) {
+    Words words = split(record.value, "\n");
+    words.insert(words.begin(), {"ACL", "SETUSER", record.key, "reset"});
+    return add(words);
+  }
   if (record.type == backup::Type::kLibrary)
     return add({"FUNCTION", "LOAD", "REPLACE", record.value});
   const std::string at_ms =
@@ -113,7 +118,7 @@ inline void commands_for(const backup::Record& record,
 class WriteRequests {
  public:
   void add(const backup::Record& record) {
-    if (record.type != backup::Type::kLibrary) select(record.database);
+    if (is_key(record.type)) select(record.database);
     commands_for(record, [this](const Words& words) { append(words); });
   }
 
@@ -191,7 +196,8 @@ class RunningCluster final : public backup::Sink {
       const std::pair<const char*, std::size_t> limits[] = {
           {"limits.max_key_size_bytes", contents.longest_key_bytes},
           {"limits.max_value_size_bytes", contents.longest_value_bytes},
-          {"limits.max_request_size_bytes", contents.longest_library_bytes}};
+          {"limits.max_request_size_bytes",
+           std::max(contents.longest_library_bytes, contents.longest_record_bytes)}};
       for (const auto& [setting, needed_bytes] : limits) {
         if (answer.code == kDone) answer = check_limit(setting, needed_bytes);
       }
@@ -200,6 +206,7 @@ class RunningCluster final : public backup::Sink {
   }
 
   [[nodiscard]] Result<void> add(const backup::Record& record) override {
+    if (record.type == backup::Type::kUser) return {};  // the cluster keeps its own
     backup::Record placed = record;
     if (options_.into_database) placed.database = *options_.into_database;
     requests_.add(placed);
@@ -286,15 +293,7 @@ class RunningCluster final : public backup::Sink {
         answer = slots;
         continue;
       }
-      std::vector<HostPort> members;
-      for (const resp::Value& range : slots.reply.elements) {
-        for (const resp::Value& member : range.elements) {
-          if (member.elements.size() < 2) continue;  // its first or last slot
-          const HostPort address{member.elements[0].text,
-                                 static_cast<std::uint16_t>(member.elements[1].integer)};
-          if (std::ranges::count(members, address) == 0) members.push_back(address);
-        }
-      }
+      const std::vector<HostPort> members = detail::nodes_in(slots.reply);
       if (members.empty()) continue;
       nodes_ = members;
       answer = connect(members.front());

@@ -178,6 +178,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .done = "the node has compacted its data"},
     {.name = "recover",
      .command = "",
+     .takes_force = true,
      .takes_yes = true,
      .summary = "make a new cluster from one surviving data directory",
      .details =
@@ -190,6 +191,10 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "The node is then the only member of a new cluster. Start it as before, and let new\n"
          "nodes join. Nodes of the old cluster are refused until their data directory is empty.\n"
          "\n"
+         "--config FILE can name the directory, too. If whole slots, databases or the SQL "
+         "database\n"
+         "would be lost, it lists them, and needs --force.\n"
+         "\n"
          "With --shards, the node stays in its cluster. It becomes the only voter of the shards\n"
          "whose other nodes are lost. Run seshat leave for these nodes first.\n"
          "\n"
@@ -198,17 +203,28 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "backup",
      .command = "SESHAT.BACKUP",
      .argument = "FILE",
+     .takes_until = true,
      .is_backup = true,
-     .summary = "copy all keys of a running cluster to a file",
+     .summary = "copy the keys, users and SQL database of a running cluster to a file",
      .details =
          "Any node can be asked, and clients are still served. The backup contains every write\n"
          "that was acknowledged before it began. FILE appears when it is complete; - writes to\n"
-         "the standard output. With SQL, FILE.sql.tar gets that database at the same moment.\n"
+         "the standard output. With rclone, FILE and DIR can be URLs, such as s3://bucket/kv.\n"
          "\n"
          "  seshat backup FILE\n"
          "  seshat backup FILE.rdb                  for Redis, which loads it when it starts\n"
-         "  seshat backup verify FILE               is it complete and undamaged?\n"
-         "  seshat backup --every 1h --keep 24 DIR  runs until it is stopped"},
+         "  seshat backup verify FILE               restores it in $TMPDIR, as a trial\n"
+         "  seshat backup --every 1h --keep 24 DIR  runs until it is stopped\n"
+         "\n"
+         "--every asks other nodes if one fails, and --addr takes a list with commas. With --keep\n"
+         "and --archive, it deletes the WAL that is older than the oldest backup."},
+    {.name = "archive",
+     .command = "",
+     .argument = "DIR",
+     .summary = "check the archive of WAL, and show which times it can restore",
+     .details =
+         "DIR is sql.archive_dir; --config FILE can name it, too. This reads every record in the\n"
+         "folders of all nodes. The exit code is 1 if there is a gap or a damaged file."},
     {.name = "restore",
      .command = "SET",
      .argument = "FILE",
@@ -218,14 +234,14 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .summary = "make a new cluster from a backup, or load it into a running one",
      .details =
          "FILE comes from `seshat backup`, or is a dump of Redis or Valkey; - reads the standard\n"
-         "input. A file that is damaged or incomplete, or that has values of modules, is refused\n"
-         "before anything is written.\n"
+         "input. A file that is damaged or incomplete, or that has values of modules, is refused,\n"
+         "and nothing is kept. FILE can be a URL, or a folder of `seshat backup --every`.\n"
          "\n"
          "  seshat restore FILE --data-dir DIR    then start a node: seshat --data-dir DIR\n"
          "  seshat restore FILE --into HOST:PORT\n"
          "\n"
          "The running cluster must be empty. With --force, its keys are kept, except those that\n"
-         "are also in the backup. --data-dir also restores the SQL database in FILE.sql.tar."},
+         "are also in the backup. Only --data-dir restores users and the SQL database."},
     {.name = "sql",
      .command = "SESHAT.SQL",
      .argument = "ACTION",
@@ -335,16 +351,20 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
      &Subcommand::is_backup},
     {"--keep", "NUMBER", "with --every: delete older backups; default: keep all",
      &Subcommand::is_backup},
+    {"--once", "", "with --every: make a backup if one is due, and end; for timers",
+     &Subcommand::is_backup},
+    {"--without-sql", "", "leave out the SQL database", &Subcommand::takes_until},
     {"--data-dir", "DIR", "the data directory of the new cluster's node; it must be empty",
      &Subcommand::is_restore},
-    {"--id", "ID", "with --data-dir: the id of that node; default: 1", &Subcommand::is_restore},
+    {"--id", "ID", "with --data-dir: the id of that node; default: as in --config, or 1",
+     &Subcommand::is_restore},
     {"--shards", "NUMBER", "with --data-dir: how many shards; default: as in the backup, or 1",
      &Subcommand::is_restore},
     {"--until", "TIME",
-     "with --data-dir: continue the SQL database up to this time, such as\n"
+     "restore the SQL database up to this time: latest, or for example\n"
      "'2027-01-31 14:05:00+01'; the keys stay those of the backup",
      &Subcommand::takes_until},
-    {"--archive", "DIR", "for --until; default: sql.archive_dir of --config",
+    {"--archive", "DIR", "the archive of WAL; for --until, the default is that of --config",
      &Subcommand::takes_until},
     {"--into", "HOST:PORT", "any node of the running cluster", &Subcommand::is_restore},
     {"--skip-unsupported", "", "leave out keys of types that Seshat lacks, and list them",

@@ -126,6 +126,19 @@ class Table {
   return text.data();
 }
 
+// For example "3 minutes ago"; empty if `then_ms` is 0.
+[[nodiscard]] inline std::string age_text(std::uint64_t then_ms, std::uint64_t now_ms) {
+  if (then_ms == 0) return {};
+  if (then_ms > now_ms + 1000) return "in the future: check the clocks";
+  const std::uint64_t seconds = now_ms > then_ms ? (now_ms - then_ms) / 1000 : 0;
+  const auto count = [](std::uint64_t number, const char* unit) {
+    return std::to_string(number) + " " + unit + (number == 1 ? "" : "s") + " ago";
+  };
+  if (seconds < 120) return count(seconds, "second");
+  if (seconds < 2 * 3600) return count(seconds / 60, "minute");
+  return seconds < 48 * 3600 ? count(seconds / 3600, "hour") : count(seconds / 86400, "day");
+}
+
 // ---- JSON ---------------------------------------------------------------------------------------
 
 namespace detail {

@@ -206,6 +206,7 @@ class ClusterChanges {
            std::to_string(needed) + " are needed): start other nodes first, or use FORCE";
   }
   void plan_moves(const AdminRequest& request, Answer answer);
+  void note_backup(std::uint64_t at_ms, Answer answer);
   void prefer_leader(const AdminRequest& request, Answer answer);
   void transfer(const AdminRequest& request, bool everywhere, Answer answer);
   [[nodiscard]] Progress transfer_group(Replica& replica, NodeId to, bool everywhere,
@@ -372,6 +373,7 @@ class ClusterChanges {
   std::map<GroupId, std::pair<NodeId, std::uint64_t>>
       preferences_;  // with the epoch of the request
   std::optional<AdminRequest> moves_;
+  std::optional<std::uint64_t> backup_ms_;
   std::deque<Waiting> waiting_;
   bool removed_ = false;
   std::uint64_t next_transfer_ms_ = 0;
@@ -440,6 +442,8 @@ inline void ClusterChanges::change(const AdminRequest& request, Answer answer) {
     return prefer_leader(request, std::move(answer));
   if (request.action >= AdminAction::kReshard && request.action <= AdminAction::kCancelMoves)
     return plan_moves(request, std::move(answer));
+  if (request.action == AdminAction::kNoteBackup)
+    return note_backup(request.backup_ms, std::move(answer));
   const bool leave = request.action == AdminAction::kLeave;
   if (!leave && request.action != AdminAction::kPromote) {
     return answer({CallStatus::kRefused, "this action can't be sent to another node"});
@@ -488,6 +492,13 @@ inline std::optional<std::string> ClusterChanges::why_not_promote(NodeId node, b
   std::erase(voters, node);
   voters.push_back(node);
   return lacks_live_majority(voters);
+}
+
+inline void ClusterChanges::note_backup(std::uint64_t at_ms, Answer answer) {
+  backup_ms_ = at_ms;
+  wait_for(
+      {}, [this] { return backup_ms_ || !leads_system() ? Progress::kRequested : Progress::kDone; },
+      std::move(answer));
 }
 
 // The answer comes when the plan is recorded.
@@ -627,6 +638,13 @@ inline void ClusterChanges::tick() {
 
 inline std::optional<ClusterMembership> ClusterChanges::next_record(std::uint64_t time_ms) {
   if (!membership_.record()) return std::nullopt;
+  if (backup_ms_ == membership_.record()->last_backup_ms) backup_ms_.reset();
+  if (backup_ms_) {
+    ClusterMembership next = *membership_.record();
+    next.last_backup_ms = *backup_ms_;
+    ++next.membership_version;
+    return next;
+  }
   while (!joining_.empty()) {
     const Hello hello = joining_.begin()->second;
     const bool still_accepted = membership_.answer_join(hello).status == CallStatus::kAccepted;
@@ -711,6 +729,7 @@ inline void ClusterChanges::answer_waiting() {
     joining_.clear();
     states_.clear();
     preferences_.clear();
+    backup_ms_.reset();
   }
   std::erase_if(preferences_, [this](const auto& wanted) {
     const GroupInfo& shard = *placement_->planned(wanted.first);

@@ -36,23 +36,24 @@ inline constexpr std::string_view kSeparatesDatabases = "this puts databases int
   return id;
 }
 
-namespace detail {
-
-[[nodiscard]] inline KeySet keys_of(const ShardMap& map, GroupId id) {
-  const auto found = std::ranges::find(map.shards, id, &GroupInfo::id);
-  return found == map.shards.end() ? KeySet{} : found->keys();
-}
-
-// Group 1 is in the list of shards while it has keys.
-inline void set_keys(ShardMap& map, GroupId id, const KeySet& keys) {
+// Gives a group exactly these keys. Group 1 is in the list of shards while it has keys.
+inline void set_keys(ShardMap& map, GroupId id, const KeySet& keys, std::uint64_t epoch) {
   if (std::erase_if(map.other_groups, [&](const auto& group) { return group.id == id; }) != 0)
     map.shards.insert(map.shards.begin(), {id});
   const auto shard = std::ranges::find(map.shards, id, &GroupInfo::id);
+  shard->changed_in = epoch;
   shard->slots = keys.slots;
   shard->databases = keys.databases;
   if (shard->is_placed || !keys.empty()) return;
   map.shards.erase(shard);
   map.other_groups.push_back({id});
+}
+
+namespace detail {
+
+[[nodiscard]] inline KeySet keys_of(const ShardMap& map, GroupId id) {
+  const auto found = std::ranges::find(map.shards, id, &GroupInfo::id);
+  return found == map.shards.end() ? KeySet{} : found->keys();
 }
 
 // A spare shard, or else a new one.
@@ -166,8 +167,8 @@ inline void decide(ShardMap& map, bool has_moved, std::uint64_t epoch) {
   move.decision = has_moved ? Move::Decision::kMoved : Move::Decision::kCancelled;
   plan.failures = has_moved ? plan.failures / 2 : std::min(plan.failures + 1, kMostHalvings);
   if (!has_moved) return;
-  set_keys(map, move.to, keys_of(map, move.to) + move.keys);
-  set_keys(map, move.from, keys_of(map, move.from) - move.keys);
+  set_keys(map, move.to, keys_of(map, move.to) + move.keys, epoch);
+  set_keys(map, move.from, keys_of(map, move.from) - move.keys, epoch);
   map.layout = epoch;
   plan.moved_units += static_cast<std::uint32_t>(move.keys.units().count());
   KeySet& left = plan.targets.front().keys;

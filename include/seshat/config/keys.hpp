@@ -177,6 +177,7 @@ struct Config {
     std::string postgres_dir;  // empty: it is searched for
     std::string user;          // empty: postgres, or else nobody
     std::string settings;      // see config/sql_settings.hpp
+    bool is_restored = false;  // no setting: `seshat restore` founds a cluster that has a database
     friend bool operator==(const Sql&, const Sql&) = default;
   } sql;
 

@@ -89,8 +89,7 @@ struct KeySet {
                                [](std::uint32_t i) { return i != 0 && i < kMaxDatabases; });
   }
   // "slots 0-99,200", or "databases 1,13,25,...". For a set that has only one of both.
-  [[nodiscard]] std::string text() const {
-    constexpr std::size_t kMostNamed = 3;
+  [[nodiscard]] std::string text(std::size_t most_named = 3) const {
     std::vector<std::string> names;
     names.reserve(slots.size() + databases.size());
     for (const auto [first, last] : slots)
@@ -98,9 +97,9 @@ struct KeySet {
     for (const std::uint32_t database : databases) names.push_back(std::to_string(database));
     std::string text = slots.empty() ? "database" : "slot";
     if (units().count() != 1) text += 's';
-    for (std::size_t i = 0; i < std::min(names.size(), kMostNamed); ++i)
+    for (std::size_t i = 0; i < std::min(names.size(), most_named); ++i)
       text.append(i == 0 ? " " : ",") += names[i];
-    return names.size() > kMostNamed ? text + ",..." : text;
+    return names.size() > most_named ? text + ",..." : text;
   }
 
   friend KeySet operator+(const KeySet& left, const KeySet& right) {

@@ -314,6 +314,10 @@ struct ClusterMembership {
   std::string recovered_from = {};
   // The incarnation of the node that begins the SQL group. 0: none.
   std::uint64_t sql_founder = 0;
+  // Since 1.1
+  bool has_restored_sql = false;  // a node has brought an SQL database, so no node may create one
+  std::uint64_t sql_history = 0;  // random after `seshat recover`, which may lose commits; else 0
+  std::uint64_t last_backup_ms = 0;  // the moment of the last complete backup, since 1970; 0: none
 
   std::uint32_t version = 1;
   [[nodiscard]] ClusterVersion cluster_version() const {
@@ -337,6 +341,7 @@ struct GroupInfo {
   NodeId survivor = {};  // its majority is lost, and this node may continue alone; 0: none
   // Of a shard that was added later: its first voters, with their incarnations.
   std::map<NodeId, std::uint64_t> founders = {};
+  std::uint64_t changed_in = 0;  // since 1.1: the epoch in which it last gained or lost keys
 
   [[nodiscard]] KeySet keys() const { return {slots, databases}; }
   [[nodiscard]] bool has_keys() const { return !slots.empty() || !databases.empty(); }
@@ -525,7 +530,8 @@ struct GroupStatus {
   bool lacks_replica = false;
   bool wants_gained_keys = false;
   bool wants_changed_keys = false;
-  bool wants_recovery = false;  // see GroupInfo::survivor
+  bool wants_recovery = false;      // see GroupInfo::survivor
+  std::uint64_t received_move = 0;  // the replica has all rows of this move, and of earlier ones
 
   friend bool operator==(const GroupStatus&, const GroupStatus&) = default;
 };
@@ -687,6 +693,7 @@ enum class AdminAction : std::uint8_t {
   kMove = 7,            // move `keys` to `shard`; 0: to a new one
   kCancelMoves = 8,
   kCompact = 9,  // free the space of deleted data on the node that is asked; never sent to a peer
+  kNoteBackup = 10,  // since 1.1: the backup of `backup_ms` is complete
 };
 
 struct AdminRequest {
@@ -697,6 +704,7 @@ struct AdminRequest {
   std::uint32_t shards = 0;
   bool keeps_database_0 = false;  // in one shard
   std::optional<KeySet> keys = {};
+  std::uint64_t backup_ms = 0;
 
   friend bool operator==(const AdminRequest&, const AdminRequest&) = default;
 };

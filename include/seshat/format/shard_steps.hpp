@@ -42,6 +42,7 @@ struct MoveStep {
     kFinish = 7,
     kPurge = 8,
     kPurged = 9,
+    kRelease = 10,  // since 1.1, for the source
   };
 
   Kind kind = Kind::kSend;
@@ -50,7 +51,7 @@ struct MoveStep {
   std::uint64_t sequence = 0;         // counts the sender's steps for this shard
   KeySet keys = {};                   // kSend, kClose, kReceive
   std::uint64_t layout = 0;           // kSend: ShardMap::rules_since; kFinish: ShardMap::layout
-  GroupId target = {};                // kReceive
+  GroupId target = {};                // kReceive; since 1.1 also kFinish
   bool is_new_shard = false;          // kReceive: it gets the functions of the source
   std::string rows = {};              // kRows, kPurge; see kv/shards/moved_rows.hpp
   std::uint64_t time_ms = 0;          // kComplete: that of the source
@@ -60,7 +61,13 @@ struct MoveStep {
 
 // Which keys a shard serves, and its last move.
 struct Ownership {
-  enum class Role : std::uint8_t { kIdle = 0, kSending = 1, kReceiving = 2, kPurging = 3 };
+  enum class Role : std::uint8_t {
+    kIdle = 0,
+    kSending = 1,
+    kReceiving = 2,
+    kPurging = 3,
+    kKeeping = 4,  // since 1.1: the keys have moved, but some node may not have their new copy yet
+  };
 
   // Keys that it has given away, or does not have yet. Their rows are invisible. Keys that it has
   // never had to do with are not listed, because no map has ever routed them here.
@@ -77,6 +84,14 @@ struct Ownership {
   std::uint64_t sequence = 0;
   std::uint64_t numbers = 0;     // changes when one of the databases is emptied
   std::vector<KeyCount> counts;  // of each database for which rows have arrived
+
+  // Since 1.1
+  std::optional<KeySet> received;  // all keys that moves have ever given to it
+  GroupId kept_for;                // kKeeping: the target
+
+  [[nodiscard]] bool awaits_decision() const {
+    return role == Role::kSending || role == Role::kReceiving;
+  }
 };
 
 // ---- Transactions (kv/shards/commit_steps.hpp) ---------------------------------------------------
@@ -144,7 +159,7 @@ struct TransactionRow {
   const bool ok =
       operation.type == OperationType::kMoveStep && operation.arguments.size() == 1 &&
       protobuf::decode<proto::MoveStep>(operation.arguments[0], step) && step.keys.is_valid() &&
-      step.kind >= MoveStep::Kind::kSend && step.kind <= MoveStep::Kind::kPurged &&
+      step.kind >= MoveStep::Kind::kSend && step.kind <= MoveStep::Kind::kRelease &&
       std::ranges::all_of(step.counts,
                           [](const KeyCount& count) { return count.database < kMaxDatabases; });
   return ok ? std::optional(std::move(step)) : std::nullopt;

@@ -562,6 +562,7 @@ inline void restore_value(WriteCall& call, std::string_view value,
       return restore_stream(call, elements, expires_at_ms);
     case backup::Type::kString:
     case backup::Type::kLibrary:
+    case backup::Type::kUser:
       return;
   }
 }

@@ -96,6 +96,8 @@ class BackupSource {
   virtual void read(std::uint64_t /*id*/, const std::function<void(Result<std::string>)>& done) {
     done(Error{"ERR backups are not available here"});
   }
+  // Lets read() return the ACL users, too. Call it before the first read().
+  virtual void include_users(std::uint64_t /*id*/) {}
   virtual void end(std::uint64_t /*id*/) {}
 };
 

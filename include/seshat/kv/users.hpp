@@ -19,8 +19,7 @@
 //   event loop  ──> UserChanges::take() ──> server/users.hpp: clients have the new permissions
 //
 // So users are the same on every node, and survive elections and restarts. Only hashes of passwords
-// are stored. Backups and RDB files contain keys alone, so that a restored copy does not bring
-// along accounts and passwords of another cluster.
+// are stored. Backups contain the users, but RDB files do not.
 //
 // Threads: UserChanges::take(): the event loop. Everything else: where entries are applied, or any,
 //          because functions about a User use nothing but their arguments.

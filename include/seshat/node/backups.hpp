@@ -3,7 +3,7 @@
 //
 //   begin()   this node has applied all acknowledged writes ──> Storage::freeze() ──> Info
 //   read()    the next rows ──> records (backup/record.hpp), about 256 kB at a time
-//             The libraries of functions come first.
+//             Users and libraries of functions come first.
 //   end()     releases the frozen data
 //
 // With many shards, all of them hold back their writes until they are frozen (node/coordinator.hpp).
@@ -56,6 +56,7 @@
 #include "seshat/kv/dumps.hpp"
 #include "seshat/kv/function_store.hpp"
 #include "seshat/kv/replicated_store.hpp"
+#include "seshat/kv/users.hpp"
 #include "seshat/node/coordinator.hpp"
 #include "seshat/node/environment.hpp"
 #include "seshat/store/storage.hpp"
@@ -82,6 +83,9 @@ class FrozenRecords {
     info.term = state->applied_term.value;
     info.taken_at_ms = state->time_ms;
     info.key_count = state->key_count;
+    databases_.for_each([&](std::uint32_t database, const DatabaseState& counts) {
+      if (database >= kDatabases && counts.key_count != 0) info.has_high_databases = true;
+    });
     return info;
   }
   // After read_info(): whether the rows belong to the moment of this hold. Without a hold, whether
@@ -91,11 +95,14 @@ class FrozenRecords {
     if (hold == TransactionId{}) return ownership_.absent.empty() && !ownership_.is_closed;
     return map_->get(transaction_key(hold), row) == Lookup::kFound;
   }
+  void include_users() { with_users_ = true; }
+
   // About `size_bytes` of records, but at least one if there is any. Keys that had expired by the
   // time of the last write are left out.
   [[nodiscard]] Result<std::string> read(std::size_t size_bytes) {
     std::string records;
-    bool is_damaged = with_functions_ && !read_functions(size_bytes, records);
+    bool is_damaged = !read_users(size_bytes, records) ||
+                      (with_functions_ && !read_functions(size_bytes, records));
     bool has_more = false;
     std::string_view lacking;
     const std::string end(1, kNumberedValuePrefix + 1);
@@ -147,6 +154,23 @@ class FrozenRecords {
   }
 
  private:
+  // Appends records with the next users. Returns false if one can't be read.
+  [[nodiscard]] bool read_users(std::size_t size_bytes, std::string& records) {
+    if (std::exchange(with_users_, false)) {
+      UserChanges all;
+      if (!restore_users(*map_, all)) return false;
+      all.publish();
+      users_ = all.take();
+    }
+    while (!users_.users.empty() && records.size() < size_bytes) {
+      const auto user = users_.users.extract(users_.users.begin());
+      backup::append_record(
+          {0, backup::Type::kUser, user.key(), joined(acl::rules_of(*user.mapped()), "\n")},
+          records);
+    }
+    return true;
+  }
+
   // Appends records with the next libraries of functions. Returns false if one can't be read.
   [[nodiscard]] bool read_functions(std::size_t size_bytes, std::string& records) {
     std::vector<FunctionLibrary> libraries;
@@ -204,6 +228,8 @@ class FrozenRecords {
 
   std::shared_ptr<const OrderedMap> map_;
   const bool with_functions_;
+  bool with_users_ = false;
+  ChangedUsers users_;  // that are not returned yet
   std::uint64_t time_ms_ = 0;
   DatabaseStates databases_;
   Ownership ownership_;
@@ -302,6 +328,11 @@ class Backups final : public BackupSource {
         done(std::move(piece));
       });
     });
+  }
+  void include_users(std::uint64_t id) override {
+    const auto found = readings_.find(id);
+    if (found != readings_.end() && !found->second.is_busy)
+      found->second.groups.front().records->include_users();
   }
   void begin_stop() { is_stopping_ = true; }
   void end(std::uint64_t id) override {

@@ -200,7 +200,11 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     if (request.action == AdminAction::kCompact) return compact(done);
     node_.cluster.administer(request, std::move(done));
   }
-  [[nodiscard]] bool has_sql() const override { return node_.sql != nullptr; }
+  [[nodiscard]] bool has_sql() const override {
+    const auto& record = node_.cluster.membership().record();
+    return node_.sql != nullptr ||
+           (record && (record->sql_founder != 0 || record->has_restored_sql));
+  }
   void read_from_disk(GroupId group, DiskRead how,
                       std::function<void(const OrderedMap&)> work) override {
     node_.storage->read_from_disk(group, how, std::move(work));

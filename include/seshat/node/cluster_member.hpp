@@ -309,6 +309,7 @@ class ClusterMember final : public Group,
     const bool is_settled = raft.last_applied() == raft.log().last_index() && !is_reading_;
     if (is_proposing_ || is_stopping_ || !is_settled) return;
     std::optional<ClusterMembership> next = membership_.proposal(fresh_cluster_id_, stamp_ms());
+    if (next && environment_.config.sql.is_restored) next->has_restored_sql = true;
     if (!next && !placement_.map()) return propose_map();  // before a node can join
     if (!next) next = membership_.upgraded([this](NodeId node) { return reaches(node); });
     if (!next) next = changes_->next_record(stamp_ms());

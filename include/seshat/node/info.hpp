@@ -189,11 +189,18 @@ inline void append_raft(std::string& out, const NodeParts& node) {
   line(out, "applied_steps", node.groups.sum(&Shard::applied_steps));
 }
 
+// Since 1970; 0: there was none.
+inline std::uint64_t last_backup_secs(const NodeParts& node) {
+  const auto& record = node.cluster.membership().record();
+  return record ? record->last_backup_ms / 1000 : 0;
+}
+
 inline void append_persistence(std::string& out, const NodeParts& node) {
   const bool restoring = std::ranges::any_of(node.groups.replicas(), [&](const auto& group) {
     return node.has_keys_or_members(group.first) && node.exchange->is_restoring(group.first);
   });
   line(out, "loading", restoring ? 1 : 0);
+  line(out, "last_backup_time", last_backup_secs(node));
   append_store(out, node.storage->stats(), node.storage->disk_low());
   const SaveStatus& save = node.save->status();
   const auto seconds = [](bool is_known, std::uint64_t took_ms) {
@@ -484,6 +491,7 @@ class View final : public NodeView {
     }
     metrics.members = topology.nodes.size();
     metrics.moves = topology.moves;
+    metrics.last_backup_secs = last_backup_secs(node_);
     for (const Shard* shard : node_.groups.shards())
       metrics.prepared_transactions += shard->guard().current()->prepared.size();
     metrics.reachable_members = static_cast<std::size_t>(std::ranges::count_if(

@@ -64,6 +64,7 @@ struct NodeMetrics {
   std::map<NodeId, Histogram> round_trips;
   StoreStats store;
   bool disk_low = false;
+  std::uint64_t last_backup_secs = 0;  // since 1970; 0: there was none
 
   // For the probes in admin/pages.hpp.
   std::string no_majority;  // the reason; empty: this node reaches a majority of every group

@@ -62,6 +62,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   virtual bool on_outcome(GroupId shard, const Outcome* outcome) = 0;
 
   [[nodiscard]] std::uint64_t now_ms() const { return node_.clock.now_ms(); }
+  void rest_ms(std::uint64_t ms) { not_before_ms_ = now_ms() + ms; }
   void send(GroupId shard, MoveStep step) {
     step.move = move_;
     shard_ = shard;
@@ -122,9 +123,11 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
     Waiter& waiter = waiters_.add([self = shared_from_this()](const Outcome* outcome) {
       self->is_busy_ = false;
       if (self->has_ended_) return;
-      self->on_outcome(self->shard_, outcome)
-          ? self->step_.clear()
-          : void(self->not_before_ms_ = self->now_ms() + kRepeatMs);
+      if (self->on_outcome(self->shard_, outcome)) {
+        self->step_.clear();
+      } else {
+        self->rest_ms(kRepeatMs);
+      }
       self->run();
     });
     (void)store_.propose(
@@ -230,8 +233,9 @@ class MoveSender final : public MoveTask {
   bool on_outcome(GroupId shard, const Outcome* outcome) override {
     report_.problem.clear();
     if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry) {
-      const char* why =
-          sequences_[shard] == 1 ? " is busy with `seshat import --follow`" : " has locked keys";
+      const char* why = sequences_[shard] == 1
+                            ? " is busy with `seshat import --follow`, or deletes old keys"
+                            : " has locked keys";
       report_.problem =
           "shard " + std::to_string(shard.value) + (outcome == nullptr ? " does not answer" : why);
       return false;

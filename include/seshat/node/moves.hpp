@@ -5,6 +5,9 @@
 //   the leader of the system group    MoveFinisher: tells both shards the decision
 //   the leader of the losing shard    MovePurger: deletes its rows
 //
+// The source keeps its rows until each node with both shards has the new copy. Otherwise such a node
+// would have neither, and `seshat recover` could not keep these keys.
+//
 // Threads: the loop.
 #ifndef SESHAT_NODE_MOVES_HPP
 #define SESHAT_NODE_MOVES_HPP
@@ -16,7 +19,7 @@
 
 namespace seshat {
 
-// Repeats kFinish until the shard has no rows left to purge.
+// Repeats kFinish until the shard has no rows left to purge. A node that lags delays this only briefly.
 class MoveFinisher final : public MoveTask {
  public:
   MoveFinisher(const Environment& environment, const ShardMap& map)
@@ -26,6 +29,7 @@ class MoveFinisher final : public MoveTask {
               .has_moved = map.move->decision == Move::Decision::kMoved},
         shards_{map.move->from, map.move->to} {
     if (step_.has_moved) std::swap(shards_[0], shards_[1]);
+    if (store_.cluster_version() >= ClusterVersion::k1_1) step_.target = map.move->to;
   }
 
   [[nodiscard]] bool is_done() const { return shards_.empty(); }
@@ -33,9 +37,12 @@ class MoveFinisher final : public MoveTask {
  private:
   void advance() override { is_done() ? stop() : send(shards_.front(), step_); }
   bool on_outcome(GroupId /*shard*/, const Outcome* outcome) override {
+    constexpr std::uint64_t kMaxWaitMs = 3'000;
     MoveStep reply;
-    if (outcome == nullptr || outcome->integer != 0 ||
-        !protobuf::decode<proto::MoveStep>(outcome->reply, reply))
+    if (outcome == nullptr || !protobuf::decode<proto::MoveStep>(outcome->reply, reply))
+      return false;
+    if (outcome->integer == MoveSteps::kHasRows) return false;
+    if (outcome->integer == MoveSteps::kKeepsRows && now_ms() < began_ms_ + kMaxWaitMs)
       return false;
     step_.counts = reply.counts;
     shards_.pop_front();
@@ -43,10 +50,58 @@ class MoveFinisher final : public MoveTask {
   }
 
   MoveStep step_;
+  const std::uint64_t began_ms_ = now_ms();
   std::deque<GroupId> shards_;  // first the one that serves the keys
 };
 
-// A key is deleted after its pages, so that the next leader finds what is left.
+// Ends what a shard has left of a move: the rows that it keeps, or a cancellation that it has missed.
+class MoveReleaser final : public MoveTask {
+ public:
+  MoveReleaser(const Environment& environment, const Shard& shard, const Ownership& ownership)
+      : MoveTask(environment, ownership.move), shard_(shard) {}
+
+ private:
+  static constexpr std::uint64_t kMaxKeptMs = 600'000;
+
+  void advance() override {
+    const Ownership& own = *shard_.guard().current()->ownership;
+    const ShardMap& map = store_.routing().map();
+    if (own.role == Ownership::Role::kKeeping) {
+      const bool is_in_next_move = map.move && map.move->number > move() &&
+                                   (map.move->from == shard_.id() || map.move->to == shard_.id());
+      if (is_in_next_move || now_ms() > began_ms_ + kMaxKeptMs || !is_needed(own.kept_for))
+        send(shard_.id(), {.kind = Kind::kRelease});
+      return;
+    }
+    began_ms_ = now_ms();
+    // Only `seshat recover --shards` can lose a kFinish. It refuses if the keys have moved.
+    const bool has_ended = map.epoch > move() && (!map.move || map.move->number != move());
+    if (has_ended) send(shard_.id(), {.kind = Kind::kFinish});
+  }
+
+  bool on_outcome(GroupId /*shard*/, const Outcome* outcome) override {
+    if (outcome != nullptr) rest_ms(kTickIntervalMs);
+    return outcome != nullptr;
+  }
+
+  // Returns whether a node that follows this shard has a replica of the target without the new copy.
+  [[nodiscard]] bool is_needed(GroupId target) const {
+    if (node_.groups.find(target) == nullptr) return true;
+    if (node_.has_replica(target) && node_.groups[target].received_move() < move()) return true;
+    return std::ranges::any_of(shard_.raft().peers(), [&](const raft::PeerStatus& peer) {
+      const PeerStatuses::Heard* heard = node_.cluster.peer_statuses().last_heard(peer.id);
+      if (heard == nullptr || !node_.cluster.reaches(peer.id)) return false;
+      const auto found = std::ranges::find(heard->status.groups, target, &GroupStatus::group);
+      return found == heard->status.groups.end() ||
+             (!found->lacks_replica && found->received_move < move());
+    });
+  }
+
+  const Shard& shard_;
+  std::uint64_t began_ms_ = now_ms();
+};
+
+// Deletes the rows of keys that the shard does not own.
 class MovePurger final : public MoveTask {
  public:
   MovePurger(const Environment& environment, const Shard& shard, const Ownership& ownership)
@@ -58,36 +113,20 @@ class MovePurger final : public MoveTask {
   void advance() override {
     if (!rows_.empty()) return send(shard_, {.kind = Kind::kPurge, .rows = piece_of(rows_)});
     if (is_unreadable_) return stop();
-    if (scanner_.was_flushed() || (scanner_.has_all_values() && scanner_.has_all_pages()))
-      return send(shard_, {.kind = Kind::kPurged});
+    if (scanner_.has_all()) return send(shard_, {.kind = Kind::kPurged});
     if (must_rest()) return;
-    read(shard_, scanner_.read_at() == Index{} ? DiskRead::kScan : DiskRead::kLive,
-         [this](const OrderedMap& map) { return read_window(map); });
+    read(shard_, scanner_.has_begun() ? DiskRead::kLive : DiskRead::kScan,
+         [this](const OrderedMap& map) {
+           return scanner_.read(map, kWindowPieces * node_.move_piece_bytes, rows_);
+         });
   }
   bool on_outcome(GroupId /*shard*/, const Outcome* outcome) override {
     if (outcome != nullptr && outcome->kind != Outcome::Kind::kOk) stop();
     return outcome != nullptr;
   }
-  [[nodiscard]] bool read_window(const OrderedMap& map) {
-    MovedRows found;
-    if (!scanner_.read(map, kWindowPieces * node_.move_piece_bytes, found)) return false;
-    for (MovedRow& row : found) {
-      StoredValue value;
-      const bool is_key =
-          place_of_row(row.key) && decoded_value(*row.value, value) == Lookup::kFound;
-      if (is_key && due_ms(value) != 0)
-        expiry_key(due_ms(value), row.key, rows_.emplace_back().key);
-      (is_key ? keys_ : rows_).push_back({std::move(row.key)});
-    }
-    if (!scanner_.has_all_pages()) return true;
-    for (MovedRow& row : std::exchange(keys_, {})) rows_.push_back(std::move(row));
-    return true;
-  }
-
   const GroupId shard_;
-  RowScanner scanner_;
+  PurgeScanner scanner_;
   MovedRows rows_;  // to be deleted
-  MovedRows keys_;  // after their pages
 };
 
 class Moves {
@@ -97,7 +136,7 @@ class Moves {
       : node_(node), environment_{store, node, waiters_}, token_(token) {}
 
   [[nodiscard]] bool is_idle() const {
-    return !sender_ && !finisher_ && purgers_.empty() && !is_moving(map());
+    return !sender_ && !finisher_ && purgers_.empty() && releasers_.empty() && !is_moving(map());
   }
   [[nodiscard]] std::optional<MoveReport> report() const {
     return sender_ ? std::optional(sender_->report()) : std::nullopt;
@@ -106,14 +145,16 @@ class Moves {
   void tick() {
     if (sender_) sender_->check_progress();
     for (const Shard* shard : node_.groups.shards()) {
-      const Ownership& own = *shard->guard().current()->ownership;
-      const bool purges = own.role == Ownership::Role::kPurging && shard->raft().is_leader();
-      if (!purges && purgers_.empty()) continue;
-      keep(purgers_[shard->id()], purges ? own.move : 0, *shard, own);
-      if (!purges) purgers_.erase(shard->id());
+      const std::shared_ptr<const Guard> guard = shard->guard().current();
+      const Ownership& own = *guard->ownership;
+      const bool leads = shard->raft().is_leader();
+      keep(purgers_, *shard, leads && own.role == Ownership::Role::kPurging);
+      keep(releasers_, *shard,
+           leads && (own.role == Ownership::Role::kKeeping || own.awaits_decision()));
     }
   }
-  // Call it in each iteration of the loop, unless is_idle(). True: other nodes need report() now.
+
+  // Call it in each iteration of the loop, unless is_idle(). True: other nodes need this node's status now.
   [[nodiscard]] bool update() {
     const Move& move = map().move ? *map().move : shared_default<Move>();
     const bool is_open = move.decision == Move::Decision::kNone;
@@ -125,6 +166,9 @@ class Moves {
     if (leads && std::exchange(epoch_, map().epoch) != map().epoch) announce(move);
     if (finisher_ && finisher_->is_done()) node_.cluster.placement().note_finished(move.number);
     for (const auto& [shard, purger] : purgers_) purger->run();
+    const bool has_received = move.decision == Move::Decision::kMoved &&
+                              node_.groups[move.to].received_move() == move.number;
+    if (has_received && std::exchange(received_, move.number) != move.number) return true;
     if (!sender_) return false;
     const MoveReport& report = sender_->report();
     node_.cluster.placement().note_report(report);
@@ -144,6 +188,15 @@ class Moves {
     if (!task && move != 0) task = std::make_shared<Task>(environment_, arguments...);
     if (task) task->run();
   }
+  // The same for the task of a shard's last move.
+  template <class Task>
+  void keep(std::map<GroupId, std::shared_ptr<Task>>& tasks, const Shard& shard, bool is_wanted) {
+    if (!is_wanted && tasks.empty()) return;
+    const Ownership& own = *shard.guard().current()->ownership;
+    keep(tasks[shard.id()], is_wanted ? own.move : 0, shard, own);
+    if (!is_wanted) tasks.erase(shard.id());
+  }
+
   // Clients of other nodes wait until these have the new map.
   void announce(const Move& move) {
     for (const raft::PeerStatus& peer : node_.cluster.raft().peers())
@@ -161,6 +214,8 @@ class Moves {
   std::shared_ptr<MoveSender> sender_;
   std::shared_ptr<MoveFinisher> finisher_;
   std::map<GroupId, std::shared_ptr<MovePurger>> purgers_;
+  std::map<GroupId, std::shared_ptr<MoveReleaser>> releasers_;
+  std::uint64_t received_ = 0;  // the last move whose complete copy was reported
   std::uint64_t epoch_ = 0;
   std::uint64_t reported_ = 0;  // the last move whose end was reported
 };

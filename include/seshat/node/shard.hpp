@@ -100,7 +100,15 @@ class Shard final : public Group {
     led_until_ms_ = environment_.clock.now_ms();
     has_led_keys_ = state_time_ms() != 0;
   }
-  void add_to(GroupStatus& status) const override { status.digests = machine_.digests().read(); }
+  void add_to(GroupStatus& status) const override {
+    status.digests = machine_.digests().read();
+    status.received_move = received_move();
+  }
+  // See GroupStatus.
+  [[nodiscard]] std::uint64_t received_move() const {
+    const Ownership& own = *guard().current()->ownership;
+    return own.role == Ownership::Role::kReceiving && !own.is_closed ? own.move - 1 : own.move;
+  }
 
   // Whether this node was the leader that appended the entry.
   [[nodiscard]] bool has_appended(Index index) const {

@@ -70,7 +70,8 @@ class SqlGroup final : public Group, public sql::Group {
   // ---- the event loop
   void tick() override;
   // Call it every tick, even before start(). `roles`: those of the members of the cluster.
-  void observe(const raft::Configuration& roles, bool disk_low);
+  void observe(const raft::Configuration& roles, const std::optional<ClusterMembership>& record,
+               bool disk_low);
   // What is published here must be visible before any message leaves: with a vote or a transfer,
   // this node gives up its lease.
   void end_iteration(bool /*holds_proposals*/) override {
@@ -240,11 +241,14 @@ inline void SqlGroup::tick() {
   }
 }
 
-inline void SqlGroup::observe(const raft::Configuration& roles, bool disk_low) {
+inline void SqlGroup::observe(const raft::Configuration& roles,
+                              const std::optional<ClusterMembership>& record, bool disk_low) {
   const std::lock_guard lock(mutex_);
   view_.voters = view_.members = roles.voters;
   view_.members.insert(view_.members.end(), roles.learners.begin(), roles.learners.end());
   view_.disk_low = disk_low;
+  view_.may_create = record && !record->has_restored_sql;
+  if (record) view_.history = record->sql_history;
   if (environment_.clock.now_ms() >= transfer_until_ms_) view_.transfer_to.reset();
 }
 

@@ -87,6 +87,12 @@ class SqlMachine final : public StateMachine {
     return pieces;
   }
 
+  // Deletes all pieces, so that a copy can begin the log again as a new database.
+  static void forget_database(Batch& batch, const sql::WalLog& log) {
+    for (std::uint64_t piece = log.first; piece < log.next; ++piece) batch.erase(key_of(piece));
+    batch.put(kLogKey, sql::encode(sql::WalLog{}));
+  }
+
  private:
   static constexpr std::string_view kLogKey = "\x80";
 

@@ -281,7 +281,8 @@ inline Result<CallRequest> decode_call_request(std::string_view bytes) {
     return detail::undecodable("CallRequest", "it is incomplete or damaged");
   }
   const AdminAction action = request.admin ? request.admin->action : AdminAction::kLeave;
-  if (action < AdminAction::kLeave || action > AdminAction::kCancelMoves) {
+  if (action < AdminAction::kLeave || action > AdminAction::kNoteBackup ||
+      action == AdminAction::kCompact) {
     return detail::undecodable("CallRequest", "its action is unknown");
   }
   return request;

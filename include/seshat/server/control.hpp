@@ -107,9 +107,9 @@ class ServerControl {
   RequestTraces traces;
   Monitor monitor;
   Subscriptions subscriptions;
-  TrackedKeys tracked_keys;            // that clients cache
-  MasterChanges master_changes;        // for clients of Redis Sentinel
-  const Logger* limits_log = nullptr;  // for note_limit()
+  TrackedKeys tracked_keys;             // that clients cache
+  MasterChanges master_changes;         // for clients of Redis Sentinel
+  const Logger* clients_log = nullptr;  // for note_limit() and audit()
   // The names of the one master, for SENTINEL MASTERS; separated by commas.
   std::string master_names = "mymaster";
   // See client.mode.
@@ -151,7 +151,7 @@ class ServerControl {
   }
   // Takes the settings that never change. `logger` must outlive all requests.
   void set_up(const Config::Client& settings, const Logger& logger) {
-    limits_log = &logger;
+    clients_log = &logger;
     master_names = settings.master_names;
     hides_cluster =
         settings.on_follower == Config::OnFollower::kAuto && settings.mode == Config::Mode::kAuto;
@@ -165,24 +165,24 @@ class ServerControl {
           command == "config|set")
         continue;
       ++count;
-      if (limits_log == nullptr) continue;
-      limits_log->warn("a limit has refused a request", {{"client", session.address},
-                                                         {"name", session.name},
-                                                         {"user", session.user},
-                                                         {"command", command},
-                                                         {"setting", setting}});
+      if (clients_log == nullptr) continue;
+      clients_log->warn("a limit has refused a request", {{"client", session.address},
+                                                          {"name", session.name},
+                                                          {"user", session.user},
+                                                          {"command", command},
+                                                          {"setting", setting}});
     }
   }
   // The same for a client that is disconnected. `limit`: its name for CONFIG SET.
   void note_eviction(const Session& session, std::uint64_t size_bytes, std::string_view limit) {
     if (const auto count = stats.limit_refusals.find(limit); count != stats.limit_refusals.end())
       ++count->second;
-    if (limits_log == nullptr) return;
-    limits_log->warn("disconnected a client that used too much memory",
-                     {{"client", session.address},
-                      {"bytes", size_bytes},
-                      {"limit", limit},
-                      {"last_command", session.last_command}});
+    if (clients_log == nullptr) return;
+    clients_log->warn("disconnected a client that used too much memory",
+                      {{"client", session.address},
+                       {"bytes", size_bytes},
+                       {"limit", limit},
+                       {"last_command", session.last_command}});
   }
   void reset_statistics() {
     stats.reset();

@@ -37,6 +37,15 @@ struct View {
   bool is_stopping = false;
   std::optional<NodeId> transfer_to;  // a planned handover is requested; 0: to any node
   WalLog log;
+  bool may_create = false;  // a leader without a copy may create the first database
+  std::optional<std::uint64_t>
+      history;  // see ClusterMembership::sql_history; nullopt: not known yet
+
+  // Returns the name under which positions in the WAL and ids of transactions are unique.
+  [[nodiscard]] std::string history_name() const {
+    return std::to_string(log.database.token) +
+           (history.value_or(0) == 0 ? "" : "-" + std::to_string(*history));
+  }
 
   friend bool operator==(const View&, const View&) = default;
 };

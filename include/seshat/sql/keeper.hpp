@@ -114,6 +114,7 @@ class Keeper {
   [[nodiscard]] bool may_start() const {
     return activity_ == Activity::kStopped && now_ms_ >= retry_at_ms_;
   }
+  [[nodiscard]] bool may_create() const { return view_.may_create && !view_.log.is_established; }
   [[nodiscard]] Token new_token() const { return options_.random() | 1; }
 
   void notice(const Postgres::Status& status);
@@ -296,8 +297,8 @@ inline Report Keeper::report() const {
   if (activity_ == Activity::kCopying) report.needs_from = coming_.next_piece;
   const bool may_have_copy = role_ == CopyRole::kUnknown && copy_.kind != Copy::Kind::kNone;
   if (has_copy() || may_have_copy) report.needs_from = copy_.next_piece;
-  report.can_lead = own_ && (has_copy() || !view_.log.is_established) && !view_.is_stopping &&
-                    now_ms_ >= declines_until_ms_;
+  report.can_lead =
+      own_ && (has_copy() || may_create()) && !view_.is_stopping && now_ms_ >= declines_until_ms_;
   report.disk_low = view_.disk_low;
   report.position = is_serving_ ? view_.log.end : replayed_;
   report.lag_bytes = activity_ == Activity::kReplica ? lag_bytes_ : 0;
@@ -329,7 +330,7 @@ inline void Keeper::lead() {
     return;
   if (!has_copy()) {
     stop();
-    if (view_.log.is_established) {
+    if (!may_create()) {
       if (transfer_leadership()) return;
       problem_ =
           "this node leads, but has no current copy of the database: start a node that has one";

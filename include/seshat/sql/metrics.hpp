@@ -17,6 +17,8 @@ struct Metrics {
   std::string not_current;    // why a rolling restart must wait for this node; empty: it need not
   bool commits_wait = false;  // on the primary: no majority has a copy
   bool archive_fails = false;
+  std::uint64_t archive_lag_secs = 0;
+  std::uint64_t archive_gaps = 0;
   bool has_copy = false;
   std::uint64_t copies = 0;  // nodes that have one, as far as this node knows
   std::uint64_t wal_end_bytes = 0;

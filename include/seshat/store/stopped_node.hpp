@@ -10,7 +10,8 @@
 // acknowledged. Other nodes of the old cluster are refused, because they have the old cluster id.
 //
 // Threads: any; both functions block on the disk, and lock the directory while they run.
-// Needs:   not RocksDB. The bodies are in store/recovery.hpp, which needs RocksDB.
+// Needs:   not RocksDB. The bodies are in store/recovery.hpp, which needs RocksDB, and in
+//          node/recovery.hpp.
 #ifndef SESHAT_STORE_STOPPED_NODE_HPP
 #define SESHAT_STORE_STOPPED_NODE_HPP
 
@@ -20,6 +21,7 @@
 #include <vector>
 
 #include "seshat/base/result.hpp"
+#include "seshat/cluster/survivor.hpp"
 #include "seshat/format/records.hpp"
 
 namespace seshat {
@@ -34,8 +36,6 @@ struct StoppedNode {
   // It had no vote, so it may lack more than a voter.
   bool was_learner = false;
 
-  // It has no replica of these, so it can't be the only member of a cluster.
-  std::vector<GroupId> missing_shards = {};
   // All other members of these were asked to leave.
   std::vector<GroupId> stuck_shards = {};
   bool has_lost_nodes = false;  // some members were asked to leave, and still have replicas
@@ -48,6 +48,20 @@ struct StoppedNode {
   std::uint64_t key_count = 0;      // in the data on disk
   std::uint64_t last_write_ms = 0;  // milliseconds since 1970, by a leader's clock; 0: unknown
 
+  // The end of each log, for comparison with other survivors.
+  struct Group {
+    GroupId id;
+    GroupKind kind = GroupKind::kData;
+    Term term;
+    Index last;
+    std::uint64_t last_write_ms = 0;  // of keys; 0: unknown
+  };
+  std::vector<Group> groups = {};
+
+  // Not from examine_stopped_node(); see RecoveryPlan.
+  RecoveryLosses losses = {};
+  std::vector<GroupId> behind_map = {};  // only those of `stuck_shards`
+
   // False: it never received anything from a leader.
   [[nodiscard]] bool has_data() const { return last != Index{}; }
 };
@@ -56,26 +70,27 @@ struct StoppedNode {
 template <class = void>
 [[nodiscard]] Result<StoppedNode> examine_stopped_node(const std::string& data_dir);
 
-// Can be repeated after a crash at any moment. Returns the new state. Changes nothing if
-// `is_only_voter`. `only_shards`: the node stays in its cluster, and only records
-// NodeIdentity::recovers. The running cluster does the rest (cluster/placement.hpp).
+enum class RecoveryMode : std::uint8_t {
+  kPlan,     // changes nothing, and finds out what would be lost
+  kCluster,  // whatever is lost
+  // The node stays in its cluster, and only records NodeIdentity::recovers. The running cluster does
+  // the rest (cluster/placement.hpp).
+  kShards,
+};
+
+// Can be repeated after a crash at any moment. Returns the new state. Changes nothing if `is_only_voter`.
 template <class = void>
 [[nodiscard]] Result<StoppedNode> recover_stopped_node(const std::string& data_dir,
-                                                       bool only_shards = false);
+                                                       RecoveryMode mode);
 
 // Follows the path of a directory without data.
 inline constexpr std::string_view kNothingToRecover =
     " contains nothing to recover, because this node never received any data. Use the directory of "
     "another node, or restore a backup";
 
-inline constexpr std::string_view kLacksShards =
-    " has replicas of only some shards, so it can't become a cluster of its own. If most nodes "
-    "still "
-    "run, see seshat recover --shards. Otherwise restore a backup";
-
 #ifdef SESHAT_SEPARATE_UNITS  // src/units/storage.cpp compiles them
 extern template Result<StoppedNode> examine_stopped_node<>(const std::string&);
-extern template Result<StoppedNode> recover_stopped_node<>(const std::string&, bool);
+extern template Result<StoppedNode> recover_stopped_node<>(const std::string&, RecoveryMode);
 #endif
 
 }  // namespace seshat

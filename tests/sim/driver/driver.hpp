@@ -164,6 +164,8 @@ inline void print(const Counters& counters, std::uint64_t seeds, double wall_sec
       n(counters.received), n(counters.refused_starts));
   std::printf("%llu moves of keys, %llu cancelled\n", n(counters.moves),
               n(counters.cancelled_moves));
+  std::printf("%llu recoveries of one node, %llu with a warning of lost keys\n",
+              n(counters.recoveries), n(counters.refused_recoveries));
 }
 
 inline int report(std::uint64_t seed, const Result& result, const std::string& without) {

@@ -86,7 +86,7 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
       tick_at_ms_ = world_.now_ms + 25;
       replica.tick();
       group.tick();
-      group.observe({members_, {}, {}}, false);
+      group.observe({members_, {}, {}}, ClusterMembership{}, false);
       const bool is_recorded = replica.raft().configuration_index() != Index{};
       if (replica.raft().is_leader())
         (void)replica.change_members(is_recorded ? members_ : std::vector{id_}, {});

@@ -51,6 +51,8 @@ class TrialBatch final : public Batch {
   void erase(std::string_view key) override { changes_[std::string(key)].reset(); }
   void undo() override { changes_.clear(); }
 
+  [[nodiscard]] auto take_changes() { return std::exchange(changes_, {}); }
+
  private:
   const OrderedMap& below_;
   std::map<std::string, std::optional<std::string>, std::less<>> changes_;

@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/shards/move_steps.hpp - applies the log entries of a move (node/move_sender.hpp).
 //
-//   source   kSend      [kClose  kReopen]...  kClose                 kFinish  [kPurge... kPurged]
+//   source   kSend      [kClose  kReopen]...  kClose                 kFinish  kRelease  [kPurge... kPurged]
 //   target   kReceive   kRows...                    kRows kComplete  kFinish
 //                                                                  ^ the map decides
 //
 // After a cancelled move, the target purges instead. Every step may be repeated, or come late.
 //
 // Outcomes: kOk: done, now or earlier. kNone: this move can't succeed. kRetry: not now. kFinish
-//           replies the counts, and 1 while rows are left to purge.
+//           replies the counts, and kHasRows or kKeepsRows while old rows are left.
 // Threads:  the thread that applies entries.
 #ifndef SESHAT_KV_SHARDS_MOVE_STEPS_HPP
 #define SESHAT_KV_SHARDS_MOVE_STEPS_HPP
@@ -25,6 +25,9 @@ namespace seshat {
 // For one entry.
 class MoveSteps {
  public:
+  static constexpr std::int64_t kHasRows = 1;
+  static constexpr std::int64_t kKeepsRows = 2;
+
   MoveSteps(Keyspace& keys, MachineState& state, GuardWriter& guard)
       : keys_(keys),
         rows_(keys.unlimited_rows()),
@@ -52,7 +55,8 @@ class MoveSteps {
     if (begins && step.move > own_.move) return begin(step);
     if (step.move != own_.move) return kFailed;
     if (step.kind == Kind::kPurge || step.kind == Kind::kPurged) return purge(step);
-    const bool is_open = own_.role == Role::kSending || own_.role == Role::kReceiving;
+    if (step.kind == Kind::kRelease) return release();
+    const bool is_open = own_.awaits_decision();
     if (!is_open || step.token != own_.token || numbers() != own_.numbers) return kFailed;
     if (step.sequence <= own_.sequence) return kDone;
     if (step.sequence != own_.sequence + 1) return kFailed;  // a recovery has lost entries
@@ -169,20 +173,28 @@ class MoveSteps {
       own_.move = step.move;
       own_.counts.clear();
     }
+    if (step.move > own_.move && !own_.awaits_decision()) return {Outcome::Kind::kReply, kHasRows};
     if (step.move != own_.move) return {kFailed};
-    if (own_.role == Role::kSending || own_.role == Role::kReceiving) {
+    if (own_.awaits_decision()) {
       const bool is_source = std::exchange(own_.role, Role::kIdle) == Role::kSending;
       own_.is_closed = false;
       if (step.has_moved) change_owner(step, is_source);
-      if (step.has_moved == is_source) discard();
+      if (step.has_moved == is_source && own_.role != Role::kKeeping) discard();
     }
-    return {Outcome::Kind::kReply, own_.role == Role::kPurging ? 1 : 0,
+    const std::int64_t left = own_.role == Role::kKeeping ? kKeepsRows : kHasRows;
+    return {Outcome::Kind::kReply, own_.role == Role::kIdle ? 0 : left,
             protobuf::encode<proto::MoveStep>(MoveStep{.counts = own_.counts})};
   }
   void change_owner(const MoveStep& step, bool is_source) {
     own_.absent = is_source ? own_.absent + own_.keys : own_.absent - own_.keys;
     own_.changed_in = step.layout;
     if (is_source) own_.counts = step.counts;
+    if (step.target != GroupId{} && is_source) {
+      own_.role = Role::kKeeping;
+      own_.kept_for = step.target;
+    } else if (step.target != GroupId{}) {
+      own_.received = own_.received.value_or(KeySet{}) + own_.keys;
+    }
     for (const KeyCount& count : own_.counts) {
       const DatabaseState had = counts_of(state_, count.database);
       keys_.select(count.database);
@@ -198,6 +210,13 @@ class MoveSteps {
     // A key that was watched while it was absent may have existed in the other shard.
     if (state_.removals_since != Index{}) state_.removals_since = keys_.index();
   }
+  [[nodiscard]] Outcome::Kind release() {
+    if (own_.role != Role::kKeeping) return kDone;
+    own_.role = Role::kIdle;
+    discard();
+    return kDone;
+  }
+
   // If no key of a database stays, its rows are left to compactions.
   void discard() {
     for (const KeyCount& count : own_.counts) {

@@ -219,6 +219,37 @@ class RowScanner {
   bool was_flushed_ = false;
 };
 
+// Finds the rows to delete. A key comes after its pages, so that a new scan finds what is left.
+class PurgeScanner {
+ public:
+  explicit PurgeScanner(const KeySet& keys) : scanner_(keys) {}
+
+  [[nodiscard]] bool has_begun() const { return scanner_.read_at() != Index{}; }
+  [[nodiscard]] bool has_all() const {
+    return scanner_.was_flushed() || (scanner_.has_all_values() && scanner_.has_all_pages());
+  }
+
+  // Reads about `size_bytes`, and appends rows without their values. False: the map can't be read.
+  [[nodiscard]] bool read(const OrderedMap& map, std::size_t size_bytes, MovedRows& rows) {
+    MovedRows found;
+    if (!scanner_.read(map, size_bytes, found)) return false;
+    for (MovedRow& row : found) {
+      StoredValue value;
+      const bool is_key =
+          place_of_row(row.key) && decoded_value(*row.value, value) == Lookup::kFound;
+      if (is_key && due_ms(value) != 0) expiry_key(due_ms(value), row.key, rows.emplace_back().key);
+      (is_key ? keys_ : rows).push_back({std::move(row.key)});
+    }
+    if (!scanner_.has_all_pages()) return true;
+    for (MovedRow& row : std::exchange(keys_, {})) rows.push_back(std::move(row));
+    return true;
+  }
+
+ private:
+  RowScanner scanner_;
+  MovedRows keys_;  // that wait for their pages
+};
+
 // A pass returns the code that is there when it begins, unless an earlier pass has returned it.
 class CodeScanner {
  public:

@@ -383,12 +383,15 @@ inline std::optional<std::string> snapshot(Args, AdminRequest& request) {
 
 // BACKUP BEGIN replies with a map of what the backup contains. BACKUP READ replies with the next
 // records as one string (docs/backup.md), which is empty after the last one. BACKUP END, or the end
-// of the connection, ends it earlier.
-enum class BackupStep : std::uint8_t { kBegin, kRead, kEnd };
+// of the connection, ends it earlier. After BACKUP USERS, the records include the ACL users. BACKUP DONE
+// tells the cluster that the client has stored a complete backup.
+enum class BackupStep : std::uint8_t { kBegin, kUsers, kRead, kDone, kEnd };
 
 inline std::optional<BackupStep> backup_step(Args args) {
   if (equals_ignoring_case(args[1], "begin")) return BackupStep::kBegin;
   if (equals_ignoring_case(args[1], "read")) return BackupStep::kRead;
+  if (equals_ignoring_case(args[1], "users")) return BackupStep::kUsers;
+  if (equals_ignoring_case(args[1], "done")) return BackupStep::kDone;
   if (equals_ignoring_case(args[1], "end")) return BackupStep::kEnd;
   return std::nullopt;
 }
@@ -396,11 +399,13 @@ inline std::optional<BackupStep> backup_step(Args args) {
 // Replies to a wrong step; Executor runs the others.
 inline void backup(const LocalCall& call) {
   call.reply().error("ERR syntax error at " + shown(call.args[1]) +
-                     ": SESHAT.BACKUP BEGIN | READ | END");
+                     ": SESHAT.BACKUP BEGIN | USERS | READ | DONE | END");
 }
 
 inline void reply_backup(const backup::Info& info, resp::Writer& reply, bool has_sql = false) {
-  reply.map(6 + (info.shards.empty() ? 0 : 2) + (has_sql ? 1 : 0));
+  reply.map(6 + (info.shards.empty() ? 0 : 2) + (has_sql ? 1 : 0) +
+            (info.has_high_databases ? 1 : 0));
+  if (info.has_high_databases) detail::truth(reply, "high-databases", true);
   if (has_sql) detail::truth(reply, "sql", true);
   reply.field("cluster", info.cluster_id);
   reply.field("index", info.index);
@@ -524,7 +529,7 @@ inline constexpr auto kTable = std::to_array<Command>({
      .group = "server", .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys, for all calls together",
      .summary = "Reads all keys as they were at one moment, in several steps",
-     .arguments = "(step: BEGIN | READ | END)", .kind = CommandKind::kBackup},
+     .arguments = "(step: BEGIN | USERS | READ | DONE | END)", .kind = CommandKind::kBackup},
     {.name = "seshat.compact", .admin = &compact, .arity = 1, .flags = kAdminOfCluster,
      .group = "server", .since = "1.1.0",
      .complexity = "O(N) where N is the size of the data, in the background",

@@ -88,6 +88,12 @@ class BackupReplies {
           records ? reply.writer().bulk(*records) : reply.writer().error(records.error().text);
           done();
         });
+      case admin_commands::BackupStep::kUsers:
+        store_.backups().include_users(id_);
+        reply.writer().simple_string("OK");
+        return done();
+      case admin_commands::BackupStep::kDone:
+        return note_done(reply, done);
       case admin_commands::BackupStep::kEnd:
         end();
         reply.writer().simple_string("OK");
@@ -131,6 +137,7 @@ class BackupReplies {
       if (start) {
         end();  // of another request that was answered in the meantime
         id_ = start->id;
+        taken_at_ms_ = start->info.taken_at_ms;
         begun(start->info);
       } else {
         reply.writer().error(start.error().text);
@@ -139,6 +146,20 @@ class BackupReplies {
       done();
     });
   }
+  void note_done(QueuedReply& reply, const Done& done) {
+    const auto answer = [&reply, done](const CallReply& noted) {
+      resp::Writer writer = reply.writer();
+      admin_commands::reply_call(noted, writer);
+      done();
+    };
+    if (taken_at_ms_ == 0)
+      return answer({CallStatus::kRefused, "this connection has begun no backup"});
+    end();
+    if (store_.cluster_version() < ClusterVersion::k1_1) return answer({CallStatus::kAccepted});
+    store_.administer({.action = AdminAction::kNoteBackup, .node = {}, .backup_ms = taken_at_ms_},
+                      answer);
+  }
+
   void end() {
     if (id_ != 0) store_.backups().end(std::exchange(id_, 0));
   }
@@ -146,6 +167,7 @@ class BackupReplies {
   ReplicatedStore& store_;
   std::uint64_t id_ = 0;            // of the backup; 0: there is none
   std::unique_ptr<SyncFile> file_;  // null: SYNC sends none
+  std::uint64_t taken_at_ms_ = 0;
   bool is_closed_ = false;
 };
 

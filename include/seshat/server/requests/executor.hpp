@@ -26,6 +26,7 @@
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "seshat/resp.hpp"
+#include "seshat/server/audit.hpp"
 #include "seshat/server/commands.hpp"
 #include "seshat/server/commands/acl.hpp"
 #include "seshat/server/commands/admin.hpp"
@@ -94,6 +95,8 @@ class Executor {
       return refuse(args, "-" + too_new_text(command) + "\r\n");
     if (session.queues(command)) return transactions_.queue(command, args);
     if (requests_.host.control().monitor.is_on()) show(command, args);
+    if (may_be_audited(command))
+      audit(requests_.host.control(), session, session.database, command, args);
     switch (command.kind) {
       case CommandKind::kRead:
       case CommandKind::kScan:
@@ -108,8 +111,9 @@ class Executor {
       case CommandKind::kChangeUsers:
         return change_users(command, args);
       case CommandKind::kExec:
-        if (session.transaction.has_work()) return transactions_.run(command);
-        break;
+        if (!session.transaction.has_work()) break;
+        audit_transaction();
+        return transactions_.run(command);
       case CommandKind::kBackup:
         if (const auto step = admin_commands::backup_step(args)) return run_backup(command, *step);
         break;
@@ -189,6 +193,18 @@ class Executor {
       }
     }
     show_one(command, args);
+  }
+
+  void audit_transaction() const {
+    const Session& session = requests_.session;
+    std::uint32_t database = session.database;
+    for (const auto& [queued, words] : session.transaction.commands()) {
+      if (queued->has(kSelects))
+        database = connection_commands::selectable(session, words[1]).value_or(database);
+      if (!may_be_audited(*queued) || queued->keys.count_at != 0) continue;
+      audit(requests_.host.control(), session, database, *queued,
+            std::vector<std::string_view>(words.begin(), words.end()));
+    }
   }
 
   void run_local(const Command& command, Args args) {

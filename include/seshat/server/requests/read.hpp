@@ -37,6 +37,7 @@
 #include "seshat/kv/shards/versioned_read.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "seshat/resp.hpp"
+#include "seshat/server/audit.hpp"
 #include "seshat/server/requests.hpp"
 #include "seshat/server/requests/waiting.hpp"
 
@@ -63,14 +64,18 @@ struct RemoteReply {
   std::string called = {};  // with RemoteRead::tracks_keys
 };
 
-// Counts and shows what CalledCommands has reported.
-inline void note_called(ServerControl& server, std::string_view report) {
+// Counts and shows what CalledCommands has reported. `writer`: the client, if its script may write.
+inline void note_called(ServerControl& server, std::string_view report,
+                        const Session* writer = nullptr) {
   const auto count = [&](const CalledCommands::Count& called) {
     if (called.command == CalledCommands::kCrossesSlots) ++server.stats.cross_slot_commands;
     if (called.command == CalledCommands::kCrossesDatabases) ++server.stats.cross_database_commands;
     const Command* command =
         script_commands::known_commands(ClusterVersion::kNewest).find(split(called.command, "|"));
-    if (command != nullptr) server.stats.count_nested(command->name, called.calls, called.failed);
+    if (command == nullptr) return;
+    server.stats.count_nested(command->name, called.calls, called.failed);
+    if (writer != nullptr && command->has(kWrite) && may_be_audited(*command))
+      audit(server, *writer, writer->database, *command, {});
   };
   CalledCommands::read(report, count, [&](std::uint32_t database, std::string_view arguments) {
     if (server.monitor.is_on()) server.monitor.show_call(server.wall_us(), database, arguments);

@@ -60,7 +60,8 @@ class LoggedRequest : public Request {
     if (outcome.kind == Outcome::Kind::kRetry) return refused_by_guard(outcome);
     if (route.groups != 0) note_commit();
     requests.slow_writes.learn(may_be_slow_, outcome.was_slow);
-    if (!outcome.called.empty()) note_called(requests.host.control(), outcome.called);
+    if (!outcome.called.empty())
+      note_called(requests.host.control(), outcome.called, &requests.session);
     const bool is_reply = outcome.kind == Outcome::Kind::kReply;
     const bool was_undone =
         outcome.kind == Outcome::Kind::kNone || outcome.kind == Outcome::Kind::kTooLarge;

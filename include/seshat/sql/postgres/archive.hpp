@@ -1,12 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/archive.hpp - keeps all committed WAL in sql.archive_dir, for `seshat restore --until`.
 //
-//   DIR/<database>/node-2/000000020000000100000003   WAL files and histories, as in pg_wal
-//   DIR/<database>/node-2/next-piece                 all earlier pieces are synced
+//   DIR/<history>/node-2/000000020000000100000003   WAL files and histories, as in pg_wal
+//   DIR/<history>/node-2/next-piece                 all earlier pieces are synced
+//   DIR/<history>/node-2/end                        the timeline and the position at which they end
+//
+// Each restore and each recovery begins a history (sql::View::history_name).
 //
 // Each node writes the pieces of the log, whatever its server does. So a change of the primary leaves
 // no gap, and the archive never has WAL that was undone. What a node has missed stays zero, and
-// sql/postgres/point_in_time.hpp takes it from the folders of other nodes.
+// sql/postgres/archived_wal.hpp takes it from the folders of other nodes.
 //
 // Threads: one calls run(), which blocks on the disks. Any thread calls the rest.
 #ifndef SESHAT_SQL_POSTGRES_ARCHIVE_HPP
@@ -43,16 +46,26 @@ class Archive {
 
   void run() {
     const sql::View view = group_.view();
-    if (!view.log.is_established || view.log.next <= next_piece_) return;
+    if (!view.log.is_established || !view.history || view.log.next <= next_piece_) return;
+    if (waits_since_ms_ == 0) waits_since_ms_ = clock_.now_ms();
     const Result<void> done = write(view);
+    if (done) waits_since_ms_ = 0;
     const std::lock_guard lock(mutex_);
     problem_ = done ? "" : "the WAL can't be archived in sql.archive_dir: " + done.error().text;
   }
   [[nodiscard]] std::uint64_t next_piece() const { return next_piece_; }
+  // Returns how long the oldest WAL has waited that is not archived.
+  [[nodiscard]] std::uint64_t lag_secs() const {
+    const std::uint64_t since_ms = waits_since_ms_;
+    return since_ms == 0 ? 0 : (clock_.now_ms() - since_ms) / 1000;
+  }
+  [[nodiscard]] std::uint64_t gaps() const { return gaps_; }
   // Empty: there is none.
   [[nodiscard]] std::string problem() const {
     const std::lock_guard lock(mutex_);
-    return problem_;
+    if (!problem_.empty() || lag_secs() < 20) return problem_;
+    return "WAL has waited for the archive for more than 20 s: sql.archive_dir hangs, or is too "
+           "slow";
   }
 
  private:
@@ -60,16 +73,14 @@ class Archive {
   [[nodiscard]] Result<void> write(const sql::View& view) {
     Result<Directory> folder = Directory::open(directory_);
     for (const std::string& name :
-         {std::to_string(view.log.database.token), "node-" + std::to_string(view.self.value)}) {
+         {view.history_name(), "node-" + std::to_string(view.self.value)}) {
       if (folder) folder = Directory::open(folder->name_of(name));
     }
     if (!folder) return folder.error();
-    std::uint64_t next = std::max(next_piece_.load(), number_of(folder->read("next-piece")));
-    if (next != 0 && next < view.log.first) {
-      logger_.warn(
-          "this node's archive lacks some WAL; the archives of other nodes may have it, or else "
-          "make a new backup");
-    }
+    std::uint64_t next =
+        number_of(folder->read("next-piece"));  // 0 if somebody has emptied the folder
+    const bool has_gap = (next != 0 || next_piece_ != 0) && next < view.log.first;
+    std::string end;
     WalFiles files(*folder, "");
     for (next = std::max(next, view.log.first); next < view.log.next;) {
       const auto pieces = group_.read(next);
@@ -79,10 +90,18 @@ class Archive {
         if (Result<void> written = files.write(piece); !written) return written;
       }
       next += pieces->size();
+      end = std::to_string(pieces->back().timeline) + " " + text_of(pieces->back().end());
     }
     Result<void> done = files.sync();
     if (done) done = folder->write("next-piece", std::to_string(next), Directory::Sync::kYes);
+    if (done && !end.empty()) done = folder->write("end", end, Directory::Sync::kNo);
     if (done) next_piece_ = next;
+    if (done && has_gap) {
+      ++gaps_;
+      logger_.warn(
+          "this node's archive lacks some WAL; `seshat archive` shows whether other nodes have it, "
+          "or else make a new backup");
+    }
     return done;
   }
 
@@ -90,6 +109,9 @@ class Archive {
   sql::Group& group_;
   const Logger logger_;
   std::atomic<std::uint64_t> next_piece_;
+  const BootClock clock_{};
+  std::atomic<std::uint64_t> waits_since_ms_{0};  // 0: no WAL waits
+  std::atomic<std::uint64_t> gaps_{0};
   mutable std::mutex mutex_;
   std::string problem_;
 };

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/base_backup.hpp - produces the bytes of FILE.sql.tar (backup/sql_file.hpp), on any node.
+// seshat/sql/postgres/base_backup.hpp - produces the backup of the database (backup/sql_file.hpp), on any node.
 //
 //   read() ...   pg_basebackup's archive, then the WAL files that are complete
 //   pause()      stops the outbox, and chooses the moment of the backup
@@ -41,7 +41,7 @@ class BaseBackup {
   [[nodiscard]] static Result<std::unique_ptr<BaseBackup>> begin(const Home& home,
                                                                  const std::string& bin,
                                                                  const std::string& name,
-                                                                 sql::Token database) {
+                                                                 const std::string& history) {
     auto primary = Connection::open(home, {Port::kPrimary});
     if (!primary) return primary.error();
     const auto slot = (*primary)->row(
@@ -57,8 +57,8 @@ class BaseBackup {
     const FileHandle theirs(ends[1]);
     backup->timeline_ = static_cast<std::uint32_t>(from_hex((*slot)[1].substr(0, 8)));
     backup->next_ = lsn_of((*slot)[0]) / kSegmentBytes * kSegmentBytes;
-    backup->hold(backup::tar_member(
-        backup::kOriginName, std::to_string(database) + " " + text_of(backup->next_) + "\n"));
+    backup->hold(
+        backup::tar_member(backup::kOriginName, history + " " + text_of(backup->next_) + "\n"));
     backup->program_.emplace(
         home,
         Program::Options{{bin + "/pg_basebackup", "--pgdata=-", "--format=tar", "--wal-method=none",

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/copy_maker.hpp - makes this node's copy of the database.
 //
-//   create   initdb, or the files of `seshat restore`
+//   create   initdb, or the file that `seshat restore` of 1.0 has left
 //   clone    pg_basebackup from the leader's server
 //   rewind   pg_rewind on a duplicate: takes from the primary only what has changed since the fork
 //
@@ -49,19 +49,11 @@
 
 namespace seshat::postgres {
 
-[[nodiscard]] inline std::string tar_program() {
-  return ::access("/usr/bin/tar", X_OK) == 0 ? "/usr/bin/tar" : "/bin/tar";
-}
-
-// Makes the data directory `folder` from the file of `seshat restore`.
-[[nodiscard]] inline Result<void> unpack_backup(const Home& home, const std::string& folder,
-                                                const std::atomic<bool>& is_cancelled) {
-  home.make_directory(folder);
-  return run(
-      home,
-      {{tar_program(), "-x", "-m", "--ignore-zeros", "-f", "-", "-C", home.their_path(folder)},
-       std::string(backup::kRestoredSqlFile)},
-      is_cancelled);
+// Returns the command that makes the data directory `folder` from a backup on its standard input.
+[[nodiscard]] inline std::vector<std::string> unpack_command(const Home& home,
+                                                             const std::string& folder) {
+  const char* tar = ::access("/usr/bin/tar", X_OK) == 0 ? "/usr/bin/tar" : "/bin/tar";
+  return {tar, "-x", "-m", "-B", "--ignore-zeros", "-f", "-", "-C", home.their_path(folder)};
 }
 
 class CopyMaker {
@@ -108,9 +100,7 @@ class CopyMaker {
   [[nodiscard]] Result<Lsn> make() {
     const Method method = plan_.method;
     if (method == Method::kCreate) {
-      const Result<void> made = home_.has(backup::kRestoredSqlFile)
-                                    ? unpack_backup(home_, "next", is_cancelled_)
-                                    : create();
+      const Result<void> made = home_.has(backup::kRestoredSqlFile) ? unpack() : create();
       for (const std::string_view name : {backup::kSealName, backup::kOriginName})
         home_.remove("next/" + std::string(name));
       const Result<void> synced = made ? run("initdb", {"--sync-only", data()}) : made;
@@ -145,6 +135,13 @@ class CopyMaker {
       environment_.logger.debug(program, {{"text", line}});
     };
     return postgres::run(home_, {std::move(arguments), std::move(input), -1, log}, is_cancelled_);
+  }
+
+  [[nodiscard]] Result<void> unpack() {
+    home_.make_directory("next");
+    return postgres::run(home_,
+                         {unpack_command(home_, "next"), std::string(backup::kRestoredSqlFile)},
+                         is_cancelled_);
   }
 
   // Another collation could sort differently on another node, and damage indexes.

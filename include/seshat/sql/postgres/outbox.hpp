@@ -57,6 +57,7 @@ class Outbox {
     Counts& counts;
     Logger logger;
     sql::Database database;
+    std::string history;  // see sql::View::history_name
     std::size_t max_workers;
   };
   // One call of at_commit.
@@ -355,7 +356,7 @@ inline void Outbox::work(Oid oid, Worker& worker) {
 inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connection& connection) {
   worker.socket = connection.shared_socket();
   OutboxDelivery delivery({connection, environment_.keys,
-                           std::to_string(environment_.database.token) + "/" + std::to_string(oid),
+                           environment_.history + "/" + std::to_string(oid),
                            [alarm = worker.alarm] { alarm->wake(); }});
   worker.is_connected = true;
   const bool had_batch = std::exchange(worker.may_have_batch, true);

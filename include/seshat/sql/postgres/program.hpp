@@ -53,6 +53,7 @@ class Program {
     std::string input = {};              // a file in the home; empty: none
     int output = -1;                     // gets the standard output, instead of `on_line`
     std::function<void(std::string_view)> on_line = {};  // one call at a time, on any thread
+    int input_fd = -1;                                   // instead of `input`
   };
 
   Program(const Home& home, Options options)
@@ -194,7 +195,7 @@ class Program {
     }
     Plan plan{pointers_to(options_.arguments),
               pointers_to(variables),
-              {{{input.fd(), 0},
+              {{{options_.input_fd >= 0 ? options_.input_fd : input.fd(), 0},
                 {options_.output >= 0 ? options_.output : output.fd(), 1},
                 {output.fd(), 2},
                 {home_.lock_fd(), Home::kLockFd},

@@ -181,6 +181,8 @@ class Server final : public sql::Postgres {
   const Logger logger_;
   BootClock clock_;
   Result<Installation> installation_ = Error{};
+  // Of the files that this node has started with. The log does not know a restored database yet.
+  const std::uint32_t first_major_ = detail::leading_number(home_.read("data/PG_VERSION"));
   std::uint32_t searched_major_ = 0;
   std::uint64_t search_at_ms_ = 0;
   WalFiles files_{home_};
@@ -208,10 +210,11 @@ class Server final : public sql::Postgres {
 // =================================================================================================
 
 inline Result<sql::Database> Server::check(const sql::Database& database) {
-  const bool is_new_version = database.major != 0 && database.major != searched_major_;
+  const std::uint32_t major = database.major != 0 ? database.major : first_major_;
+  const bool is_new_version = major != 0 && major != searched_major_;
   if (is_new_version || (!installation_ && clock_.now_ms() >= search_at_ms_)) {
-    installation_ = find_installation(config_.postgres_dir, database.major);
-    searched_major_ = database.major;
+    installation_ = find_installation(config_.postgres_dir, major);
+    searched_major_ = major;
     search_at_ms_ = clock_.now_ms() + kSearchIntervalMs;
   }
   if (!installation_) return installation_.error();

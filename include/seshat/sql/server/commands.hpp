@@ -276,7 +276,7 @@ inline Result<std::string> Commands::begin_backup(const Status& now) {
   }
   const std::string id = random_hex(16);
   auto backup =
-      postgres::BaseBackup::begin(environment_.home, now.bin, id, now.view.log.database.token);
+      postgres::BaseBackup::begin(environment_.home, now.bin, id, now.view.history_name());
   if (!backup) return backup.error();
   const std::lock_guard lock(mutex_);
   backups_[id] = {*std::move(backup), environment_.clock.now_ms()};

@@ -272,8 +272,9 @@ inline void Service::step(sql::Keeper& keeper, const postgres::Server& server) {
   if (keeper.report().primary_in != Term{} && !primary_) {
     const std::size_t workers =
         environment_.config.sql.max_connections + postgres::kSpareConnections;
-    auto started = Primary::start(
-        {home_, environment_.keys, counts_, logger_, view.log.database, workers}, clock_);
+    auto started = Primary::start({home_, environment_.keys, counts_, logger_, view.log.database,
+                                   view.history_name(), workers},
+                                  clock_);
     if (!started) keeper.restart({"the outbox can't start: " + started.error().text});
     if (started) primary_ = *std::move(started);
   }
@@ -412,6 +413,8 @@ inline sql::Metrics Service::metrics() const {
   }
   metrics.commits_wait = now->commits_wait;
   metrics.archive_fails = !archive_.problem().empty();
+  metrics.archive_lag_secs = archive_.lag_secs();
+  metrics.archive_gaps = archive_.gaps();
   metrics.outbox_waiting = now->primary ? now->primary->outbox.waiting() : 0;
   metrics.has_copy = has_copy(now->own());
   for (const auto& [node, report] : now->reports) metrics.copies += has_copy(report) ? 1 : 0;

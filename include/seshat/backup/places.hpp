@@ -1,0 +1,178 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/backup/places.hpp - reads, writes and lists backups: as files, in pipes ("-"), or at URLs.
+//
+// Threads: one owner for each object; every function blocks its caller.
+#ifndef SESHAT_BACKUP_PLACES_HPP
+#define SESHAT_BACKUP_PLACES_HPP
+
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "seshat/backup/disk_file.hpp"
+#include "seshat/backup/rclone.hpp"
+
+namespace seshat::backup {
+
+inline constexpr std::string_view kPartialSuffix = ".partial";
+
+class InputFile {
+ public:
+  [[nodiscard]] static Result<InputFile> open(const std::string& place) {
+    InputFile input(place == "-" ? "the standard input" : place);
+    if (is_url(place)) {
+      auto rclone = Rclone::start({"cat", place});
+      if (!rclone) return Error{place + ": " + rclone.error().text};
+      input.rclone_ = *std::move(rclone);
+    } else {
+      input.file_ = FileHandle(place == "-" ? ::dup(STDIN_FILENO)
+                                            : ::open(place.c_str(), O_RDONLY | O_CLOEXEC));
+      struct ::stat status{};
+      if (input.file_.fd() < 0 || ::fstat(input.file_.fd(), &status) != 0)
+        return detail::file_error(input.name_, "can't be opened");
+      if (S_ISDIR(status.st_mode)) return Error{place + " is a directory, not a backup"};
+      if (S_ISREG(status.st_mode)) input.size_bytes_ = static_cast<std::uint64_t>(status.st_size);
+    }
+    std::string beginning(16, '\0');
+    const Result<std::size_t> got = input.read(beginning.data(), beginning.size());
+    if (!got) return Error{place + ": " + got.error().text};
+    if (*got == 0 && input.rclone_) return Error{place + ": " += Rclone::kNotFound};
+    input.beginning_ = beginning.substr(0, *got);
+    input.read_bytes_ = 0;
+    return input;
+  }
+
+  // See read_up_to().
+  [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
+    const std::size_t known =
+        read_bytes_ < beginning_.size() ? beginning_.copy(into, size, read_bytes_) : 0;
+    Result<std::size_t> got = rclone_ ? rclone_->read(into + known, size - known)
+                                      : read_up_to(file_.fd(), into + known, size - known, name_);
+    if (!got) return got;
+    read_bytes_ += known + *got;
+    return known + *got;
+  }
+
+  // Begins again. To read a pipe or a URL twice, call it before the first read(), too: it is then
+  // copied to a temporary file.
+  [[nodiscard]] Result<void> rewind() {
+    if (Result<void> copied = size_bytes_ == 0 ? spool() : Result<void>(); !copied) return copied;
+    read_bytes_ = 0;
+    if (::lseek(file_.fd(), static_cast<off_t>(beginning_.size()), SEEK_SET) >= 0) return {};
+    return detail::file_error(name_, "can't be read again");
+  }
+
+  [[nodiscard]] const std::string& name() const { return name_; }
+  // Returns its first 16 bytes, which show its format.
+  [[nodiscard]] std::string_view beginning() const { return beginning_; }
+  // 0: unknown.
+  [[nodiscard]] std::uint64_t size_bytes() const { return size_bytes_; }
+  // Since the last rewind().
+  [[nodiscard]] std::uint64_t read_bytes() const { return read_bytes_; }
+
+ private:
+  explicit InputFile(std::string name) : name_(std::move(name)) {}
+
+  [[nodiscard]] Result<void> spool() {
+    Result<FileHandle> copy = temporary_file();
+    if (!copy) return copy.error();
+    for (std::array<char, 65'536> bytes{};;) {
+      const Result<std::size_t> got = read(bytes.data(), bytes.size());
+      if (!got) return got.error();
+      const Result<void> written = write_all(copy->fd(), {bytes.data(), *got}, "a temporary file");
+      if (!written) return Error{written.error().text + " (TMPDIR names another directory)"};
+      if (*got < bytes.size()) break;
+    }
+    file_ = *std::move(copy);
+    rclone_.reset();
+    size_bytes_ = read_bytes_;
+    return {};
+  }
+
+  std::string name_;
+  FileHandle file_;
+  std::unique_ptr<Rclone> rclone_;
+  std::string beginning_;
+  std::uint64_t size_bytes_ = 0;
+  std::uint64_t read_bytes_ = 0;
+};
+
+// It gets its name only in commit(), because rclone can't tell a killed writer from one that is done.
+class OutputFile {
+ public:
+  // `partial`: see NewFile::create().
+  [[nodiscard]] static Result<OutputFile> create(const std::string& place,
+                                                 const std::string& partial) {
+    OutputFile output;
+    output.place_ = place;
+    if (is_url(place)) {
+      auto rclone = Rclone::start({"rcat", place + std::string(kPartialSuffix)});
+      if (!rclone) return Error{place + ": " + rclone.error().text};
+      output.rclone_ = *std::move(rclone);
+    } else if (place != "-") {
+      Result<NewFile> file = NewFile::create(place, partial);
+      if (!file) return file.error();
+      output.file_.emplace(*std::move(file));
+    }
+    return output;
+  }
+
+  [[nodiscard]] Result<void> write(std::string_view bytes) {
+    if (rclone_) return named(rclone_->write(bytes));
+    return file_ ? file_->write(bytes) : write_all(STDOUT_FILENO, bytes, "the standard output");
+  }
+
+  [[nodiscard]] Result<void> commit() {
+    if (!rclone_) return file_ ? file_->commit() : Result<void>();
+    if (Result<void> sent = rclone_->finish(); !sent) return named(sent);
+    const auto moved =
+        Rclone::run({"moveto", "--ignore-times", place_ + std::string(kPartialSuffix), place_});
+    return moved ? Result<void>() : named(moved.error());
+  }
+
+ private:
+  [[nodiscard]] Result<void> named(const Result<void>& done) const {
+    return done ? done : Error{place_ + ": " + done.error().text};
+  }
+
+  std::string place_;
+  std::optional<NewFile> file_;
+  std::unique_ptr<Rclone> rclone_;
+};
+
+[[nodiscard]] inline std::string place_in(const std::string& folder, std::string_view name) {
+  return folder + (folder.ends_with('/') ? "" : "/") += name;
+}
+
+// Returns the names in a folder, sorted; none if it does not exist.
+[[nodiscard]] inline Result<std::vector<std::string>> names_in(const std::string& folder) {
+  std::vector<std::string> names;
+  if (is_url(folder)) {
+    Result<std::string> lines = Rclone::run({"lsf", "--files-only", folder});
+    if (!lines && lines.error().text == Rclone::kNotFound) return names;
+    if (!lines) return Error{folder + ": " + lines.error().text};
+    for (const std::string_view name : split(*lines, "\n")) names.emplace_back(name);
+  } else {
+    std::error_code error;
+    for (std::filesystem::directory_iterator at(folder, error), end; !error && at != end;
+         at.increment(error))
+      names.push_back(at->path().filename().string());
+    if (error && error != std::errc::no_such_file_or_directory)
+      return Error{folder + " can't be read: " + error.message()};
+  }
+  std::ranges::sort(names);
+  return names;
+}
+
+[[nodiscard]] inline Result<void> remove_file(const std::string& place) {
+  if (!is_url(place))
+    return ::unlink(place.c_str()) == 0 || errno == ENOENT
+               ? Result<void>()
+               : detail::file_error(place, "can't be deleted");
+  const auto removed = Rclone::run({"deletefile", place});
+  return removed ? Result<void>() : Error{place + " can't be deleted: " + removed.error().text};
+}
+
+}  // namespace seshat::backup
+
+#endif  // SESHAT_BACKUP_PLACES_HPP

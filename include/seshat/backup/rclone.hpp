@@ -1,0 +1,157 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/backup/rclone.hpp - runs rclone, which reaches object storage for us (https://rclone.org).
+//
+//   s3://bucket/path  gs://bucket/path  azure://container/path   credentials from the environment
+//   rclone://remote/path                                         a remote of `rclone config`
+//
+// Threads: one owner; every function blocks its caller.
+#ifndef SESHAT_BACKUP_RCLONE_HPP
+#define SESHAT_BACKUP_RCLONE_HPP
+
+#include <spawn.h>
+#include <sys/socket.h>
+#include <sys/wait.h>
+
+#include <array>
+#include <csignal>
+#include <memory>
+#include <string>
+#include <vector>
+
+#include "seshat/backup/disk_file.hpp"
+#include "seshat/base/text.hpp"
+
+extern "C" char** environ;  // NOLINT(readability-redundant-declaration): not on macOS
+
+namespace seshat::backup {
+
+[[nodiscard]] inline bool is_url(std::string_view place) { return place.find("://") != place.npos; }
+
+// Returns rclone's name for a URL.
+[[nodiscard]] inline Result<std::string> rclone_path(const std::string& url) {
+  const std::string scheme = url.substr(0, url.find("://"));
+  std::string path = url.substr(scheme.size() + 3);
+  if (path.empty() || path[0] == '/' || path[0] == '-')
+    return Error{"the URL names no bucket or remote"};
+  if (scheme == "s3") return ":s3,env_auth=true:" + path;
+  if (scheme == "gs") return ":gcs,env_auth=true:" + path;
+  if (scheme == "azure") return ":azureblob,env_auth=true:" + path;
+  if (scheme == "rclone") return path.replace(std::min(path.find('/'), path.size()), 1, ":");
+  return Error{"a URL must begin with s3://, gs://, azure:// or rclone://"};
+}
+
+// One run. Its input and output are one socket, so that a write after its end raises no signal.
+class Rclone {
+ public:
+  static constexpr std::string_view kNotFound = "there is no such file or folder";
+
+  // `words`: a command of rclone with its flags and URLs.
+  [[nodiscard]] static Result<std::unique_ptr<Rclone>> start(std::vector<std::string> words) {
+    // S3 takes 10,000 parts, which would be only 48 GB with rclone's default.
+    constexpr const char* kScript =
+        R"(umask 077; RCLONE_S3_CHUNK_SIZE=${RCLONE_S3_CHUNK_SIZE:-32M} exec rclone -q "$@")";
+    for (std::string& word : words) {
+      Result<std::string> path = is_url(word) ? rclone_path(word) : word;
+      if (!path) return path.error();
+      word = *path;
+    }
+    words.insert(words.begin(), {"sh", "-c", kScript, "sh"});
+    std::vector<char*> arguments(words.size() + 1);
+    std::ranges::transform(words, arguments.begin(), [](std::string& word) { return word.data(); });
+    Result<FileHandle> errors = temporary_file();
+    if (!errors) return errors.error();
+    std::array<int, 2> ends{};
+    if (::socketpair(AF_UNIX, SOCK_STREAM, 0, ends.data()) != 0)
+      return detail::file_error("rclone", "can't be started");
+    auto rclone = std::make_unique<Rclone>(FileHandle(ends[0]), *std::move(errors));
+    const FileHandle theirs(ends[1]);
+    ::fcntl(ends[0], F_SETFD, FD_CLOEXEC);
+    posix_spawn_file_actions_t files{};
+    ::posix_spawn_file_actions_init(&files);
+    for (const int fd : {0, 1, 2})
+      ::posix_spawn_file_actions_adddup2(&files, fd == 2 ? rclone->errors_.fd() : ends[1], fd);
+    const int error =
+        ::posix_spawn(&rclone->pid_, "/bin/sh", &files, nullptr, arguments.data(), environ);
+    ::posix_spawn_file_actions_destroy(&files);
+    if (error != 0)
+      return Error{"rclone can't be started: " + std::generic_category().message(error)};
+    return rclone;
+  }
+
+  // Runs it to its end, and returns its output.
+  [[nodiscard]] static Result<std::string> run(std::vector<std::string> words) {
+    const auto rclone = start(std::move(words));
+    if (!rclone) return rclone.error();
+    ::shutdown((*rclone)->socket_.fd(), SHUT_WR);
+    std::string output;
+    for (std::array<char, 4096> bytes{};;) {
+      const Result<std::size_t> size = (*rclone)->read(bytes.data(), bytes.size());
+      if (!size) return size.error();
+      output.append(bytes.data(), *size);
+      if (*size < bytes.size()) return output;
+    }
+  }
+
+  Rclone(FileHandle socket, FileHandle errors)
+      : socket_(std::move(socket)), errors_(std::move(errors)) {}
+  Rclone(const Rclone&) = delete;
+  Rclone& operator=(const Rclone&) = delete;
+  ~Rclone() {
+    if (pid_ == 0) return;
+    ::kill(pid_, SIGKILL);
+    ::waitpid(pid_, nullptr, 0);
+  }
+
+  // See read_up_to(). The end of the output is an error if rclone has failed.
+  [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
+    Result<std::size_t> got = read_up_to(socket_.fd(), into, size, "the output of rclone");
+    const Result<void> ended = got && *got == size ? Result<void>() : finish();
+    return ended ? got : ended.error();
+  }
+
+  [[nodiscard]] Result<void> write(std::string_view bytes) {
+    while (!bytes.empty()) {
+      const ssize_t size = ::send(socket_.fd(), bytes.data(), bytes.size(), MSG_NOSIGNAL);
+      if (size < 0 && errno != EINTR) return finish() ? Error{"rclone has ended early"} : result_;
+      if (size > 0) bytes.remove_prefix(static_cast<std::size_t>(size));
+    }
+    return {};
+  }
+
+  // Ends its input, and waits for its result.
+  [[nodiscard]] Result<void> finish() {
+    if (pid_ == 0) return result_;
+    ::shutdown(socket_.fd(), SHUT_WR);
+    int status = -1;
+    while (::waitpid(pid_, &status, 0) < 0 && errno == EINTR) {
+    }
+    pid_ = 0;
+    const int code = WIFEXITED(status) ? WEXITSTATUS(status) : -1;
+    if (code != 0) result_ = Error{"rclone has failed: " + last_complaint()};
+    if (code == 3 || code == 4) result_ = Error{std::string(kNotFound)};
+    if (code == 127)
+      result_ = Error{"a URL needs the program rclone: install it, or name a local file"};
+    return result_;
+  }
+
+ private:
+  [[nodiscard]] std::string last_complaint() const {
+    const off_t end = ::lseek(errors_.fd(), 0, SEEK_END);
+    const off_t size = std::clamp<off_t>(end, 0, 1000);
+    std::string text(static_cast<std::size_t>(size), '\0');
+    if (::pread(errors_.fd(), text.data(), text.size(), end - size) <= 0)
+      return "it gave no reason";
+    if (const std::size_t last = text.rfind("Failed to"); last != text.npos) text.erase(0, last);
+    std::ranges::replace(text, '\n', ' ');
+    return text.substr(0, text.find_last_not_of(' ') + 1);
+  }
+
+  FileHandle socket_;
+  FileHandle errors_;
+  pid_t pid_ = 0;  // 0: it has ended
+  Result<void> result_;
+};
+
+}  // namespace seshat::backup
+
+#endif  // SESHAT_BACKUP_RCLONE_HPP

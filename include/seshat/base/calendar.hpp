@@ -1,0 +1,75 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/base/calendar.hpp - reads and writes times of day, in microseconds since 1970.
+//
+// Threads: any.
+#ifndef SESHAT_BASE_CALENDAR_HPP
+#define SESHAT_BASE_CALENDAR_HPP
+
+#include <array>
+#include <chrono>
+#include <cstdint>
+#include <cstdio>
+#include <ctime>
+#include <optional>
+#include <string>
+
+#include "seshat/base/text.hpp"
+
+namespace seshat {
+
+// Returns a text such as "2027-01-31T13:05:00.250000Z".
+[[nodiscard]] inline std::string exact_time_text(std::uint64_t time_us) {
+  const auto secs = static_cast<std::time_t>(time_us / 1'000'000);
+  std::tm parts{};
+  std::string text(32, '\0');
+  text.resize(std::strftime(text.data(), text.size(), "%FT%T.", ::gmtime_r(&secs, &parts)));
+  return text + std::to_string(1'000'000 + time_us % 1'000'000).substr(1) + "Z";
+}
+
+// Reads ISO 8601 with or without colons, PostgreSQL's "2027-01-31 14:05:00.25+01", and seconds,
+// milliseconds or microseconds since 1970. A time without a zone is in UTC. nullopt: it is none of these.
+[[nodiscard]] inline std::optional<std::uint64_t> parse_time_us(std::string_view text) {
+  if (const auto number = parse_number<std::uint64_t>(text)) {
+    if (text.size() != 10 && text.size() != 13 && text.size() != 16) return std::nullopt;
+    return parse_number<std::uint64_t>(std::string(text).append(16 - text.size(), '0'));
+  }
+  bool ok = true;
+  const auto skip = [&](std::string_view part) {
+    const bool has = text.starts_with(part);
+    if (has) text.remove_prefix(part.size());
+    return has;
+  };
+  const auto has_digit = [&] { return !text.empty() && text[0] >= '0' && text[0] <= '9'; };
+  const auto take = [&](std::size_t digits, unsigned most) {
+    const unsigned number = parse_number<unsigned>(text.substr(0, digits)).value_or(most + 1);
+    ok = ok && text.size() >= digits && number <= most;
+    text.remove_prefix(std::min(digits, text.size()));
+    return number;
+  };
+  const auto take_sixtieths = [&] { return skip(":") || has_digit() ? take(2, 59) : 0; };
+  const std::chrono::year year(static_cast<int>(take(4, 9999)));
+  const std::chrono::month month(skip("-") ? take(2, 12) : 0);
+  const std::chrono::year_month_day date(year, month,
+                                         std::chrono::day(skip("-") ? take(2, 31) : 0));
+  if (!date.ok()) return std::nullopt;
+  std::int64_t secs = skip("T") || skip(" ") ? take(2, 23) : 0;
+  for (int i = 0; i < 2; ++i) secs = 60 * secs + take_sixtieths();
+  std::uint64_t us = 0;
+  if (skip(".")) {
+    for (std::uint64_t unit = 100'000; has_digit(); unit /= 10) us += unit * take(1, 9);
+  }
+  skip(" ");
+  if (const bool is_east = skip("+"); is_east || skip("-")) {
+    const std::int64_t hours = take(2, 15);
+    secs += (is_east ? -60 : 60) * (60 * hours + take_sixtieths());
+  } else if (!skip("Z")) {
+    skip("UTC");
+  }
+  secs += std::int64_t{86'400} * std::chrono::sys_days(date).time_since_epoch().count();
+  if (!ok || !text.empty() || secs < 0) return std::nullopt;
+  return static_cast<std::uint64_t>(secs) * 1'000'000 + us;
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_BASE_CALENDAR_HPP

@@ -1,0 +1,101 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/cli/archive.hpp - `seshat archive`: checks the archive of WAL, and shows what it can restore.
+//
+//   $ seshat archive /mnt/archive
+//   history 7419283746: 3 folders
+//     from 2027-01-30T02:00:07.012345Z to 2027-01-31T13:05:00.250000Z
+//
+// Threads: every function blocks its caller.
+#ifndef SESHAT_CLI_ARCHIVE_HPP
+#define SESHAT_CLI_ARCHIVE_HPP
+
+#include <ostream>
+#include <string>
+#include <vector>
+
+#include "seshat/base/calendar.hpp"
+#include "seshat/cli/subcommands.hpp"
+#include "seshat/config.hpp"
+#include "seshat/sql/postgres/archived_wal.hpp"
+
+namespace seshat::cli {
+
+struct ArchiveReport {
+  std::string text;  // the times that each history covers
+  std::vector<std::string> problems;
+};
+
+namespace detail {
+
+inline void check_history(const std::string& history, postgres::ArchivedWal& wal,
+                          ArchiveReport& report) {
+  for (auto first = wal.find_after(0); first;) {
+    std::uint64_t from_us = 0;
+    std::uint64_t to_us = 0;
+    sql::Lsn end = 0;
+    for (auto record = first; record; record = wal.read(end)) {
+      if (from_us == 0) from_us = record->commit_us;
+      to_us = std::max(to_us, record->commit_us);
+      end = record->next;
+    }
+    if (to_us != 0)
+      report.text += "  from " + exact_time_text(from_us) + " to " + exact_time_text(to_us) + "\n";
+    for (const std::string& file : wal.damaged_files(first->begin, end))
+      report.problems.push_back(file + " is damaged; a restore uses the copy of another node");
+    if (wal.continues_after(end))
+      report.problems.push_back(history + " has a gap: " + wal.file_at(end) +
+                                " is missing or damaged in the folder of every node. Later times "
+                                "need a backup from after the gap");
+    first = wal.find_after(end);
+  }
+}
+
+}  // namespace detail
+
+// Reads every record in `directory`, which is an sql.archive_dir.
+[[nodiscard]] inline Result<ArchiveReport> check_archive(const std::string& directory) {
+  const auto names = backup::names_in(directory);
+  if (!names) return names.error();
+  ArchiveReport report;
+  for (const std::string& name : *names) {
+    if (name.find_first_not_of("0123456789-") != name.npos) continue;
+    const std::string history = backup::place_in(directory, name);
+    const auto folders = postgres::node_folders(history);
+    auto wal = folders ? postgres::ArchivedWal::open(*folders) : folders.error();
+    if (!wal) return wal.error();
+    report.text += "history " + name + ": " + std::to_string(folders->size()) +
+                   (folders->size() == 1 ? " folder\n" : " folders\n");
+    if (!wal->find_after(0)) report.problems.push_back(history + " has no readable WAL");
+    detail::check_history(history, *wal, report);
+  }
+  return report;
+}
+
+// `arguments`: the directory, or flags of a node that name it. Returns the exit code.
+[[nodiscard]] inline int show_archive(Arguments arguments, const Environment& environment,
+                                      std::ostream& out, std::ostream& err) {
+  const auto refuse = [&](const std::string& why, int code) {
+    err << "seshat archive: " << why << "\n";
+    return code;
+  };
+  if (!arguments.empty() && !arguments[0].starts_with('-'))
+    arguments.insert(arguments.begin(), "--sql.archive_dir");
+  const CommandLine line = parse_command_line(arguments, environment);
+  const std::string& directory = line.config.sql.archive_dir;
+  if (!line.problems.empty()) return refuse(line.problems.front().text(), kBadUsage);
+  if (directory.empty() || backup::is_url(directory))
+    return refuse("name a directory, or a --config FILE with sql.archive_dir", kBadUsage);
+  const Result<ArchiveReport> report = check_archive(directory);
+  if (!report) return refuse(report.error().text, kRefused);
+  if (report->text.empty())
+    return refuse(directory + " has no WAL: name the directory of sql.archive_dir itself",
+                  kRefused);
+  out << report->text
+      << "A backup from within such a range can be restored to any later time in it.\n";
+  for (const std::string& problem : report->problems) out << "PROBLEM: " << problem << "\n";
+  return report->problems.empty() ? kDone : kRefused;
+}
+
+}  // namespace seshat::cli
+
+#endif  // SESHAT_CLI_ARCHIVE_HPP

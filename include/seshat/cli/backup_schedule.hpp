@@ -1,0 +1,256 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/cli/backup_schedule.hpp - `seshat backup --every`: regular backups in a folder, and their rotation.
+//
+//   seshat-2027-01-31T020000Z-6b1f03aa.backup    the time, and the series: how the cluster's id begins
+//
+// The newest backup of a series tells when the next one is due. So a restart changes nothing, and
+// several machines can share a folder.
+//
+// Guarantees: A backup is deleted only when enough newer ones of the same series are complete. So a new,
+//             empty cluster never deletes those of the lost one.
+// Threads:    every function blocks its caller.
+#ifndef SESHAT_CLI_BACKUP_SCHEDULE_HPP
+#define SESHAT_CLI_BACKUP_SCHEDULE_HPP
+
+#include <chrono>
+#include <map>
+#include <set>
+#include <thread>
+
+#include "seshat/cli/backup.hpp"
+#include "seshat/sql/postgres/restored_database.hpp"
+
+namespace seshat::cli {
+
+namespace detail {
+
+using WallClock = std::chrono::system_clock;
+
+// Names sort by time. Those of 1.0 have no series.
+inline std::string backup_name(WallClock::time_point at, const std::string& series = {}) {
+  const auto ms = std::chrono::duration_cast<std::chrono::milliseconds>(at.time_since_epoch());
+  std::string time = time_text(static_cast<std::uint64_t>(std::max<std::int64_t>(ms.count(), 1)));
+  std::erase(time, ':');
+  return "seshat-" + time + series + ".backup";
+}
+
+// nullopt: this is no name of a regular backup.
+inline std::optional<std::string> series_of(const std::string& name) {
+  const std::size_t plain_bytes = backup_name({}).size();
+  if (name.size() < plain_bytes || !name.starts_with("seshat-") || !name.ends_with(".backup") ||
+      !parse_time_us(name.substr(7, 18)))
+    return std::nullopt;
+  return name.substr(25, name.size() - plain_bytes);
+}
+
+// Whether a backup was made less than `every` ago. One from the future was made while the clock was
+// wrong, and must not keep the next one from being made.
+inline bool has_recent(const std::vector<std::string>& names, WallClock::time_point now,
+                       std::chrono::seconds every) {
+  const std::string earliest = backup_name(now - every);
+  const std::string latest = backup_name(now);
+  return std::ranges::any_of(
+      names, [&](const std::string& name) { return name > earliest && name <= latest; });
+}
+
+// In the order in which they are to be deleted. Backups from the future were made while the clock
+// was wrong, so they come first. Otherwise each new backup would be deleted before them.
+inline std::vector<std::string> oldest_first(std::vector<std::string> names,
+                                             WallClock::time_point now) {
+  std::sort(names.begin(), names.end());
+  const auto future = std::upper_bound(names.begin(), names.end(), backup_name(now));
+  std::rotate(names.begin(), future, names.end());
+  return names;
+}
+
+// Returns `place` itself if it is a file. Of a folder, it returns the newest regular backup, or the
+// newest one that began before `until_us`.
+inline Result<std::string> choose_backup(const std::string& place,
+                                         std::optional<std::uint64_t> until_us) {
+  std::error_code ignored;
+  if (!backup::is_url(place) && (place == "-" || !std::filesystem::is_directory(place, ignored)))
+    return place;
+  const auto names = backup::names_in(place);
+  if (!names) return names.error();
+  if (backup::is_url(place) && names->size() == 1 && place.ends_with("/" + names->front()))
+    return place;
+  std::map<std::string, std::string> newest;  // by series
+  for (const std::string& name : *names) {
+    const auto series = series_of(name);
+    if (series && (!until_us || parse_time_us(name.substr(7, 18)) <= until_us))
+      newest[*series] = name;
+  }
+  if (newest.size() == 1) return backup::place_in(place, newest.begin()->second);
+  if (backup::is_url(place) && names->empty())
+    return Error{place + ": " += backup::Rclone::kNotFound};
+  if (newest.empty())
+    return Error{place + " is a directory without backups of `seshat backup --every`" +
+                 (until_us ? " from before that time" : "") + ": name a file"};
+  std::string text = place + " has backups of several clusters or kinds. Name one of their newest:";
+  for (const auto& [series, name] : newest) text += "\n  " + backup::place_in(place, name);
+  return Error{text};
+}
+
+// Deletes the WAL that is older than this backup, in its own history.
+inline Result<void> prune_archive(const std::string& archive, const std::string& oldest) {
+  Result<backup::InputFile> file = backup::InputFile::open(oldest);
+  if (!file) return file.error();
+  std::optional<postgres::BackupOrigin> origin;
+  (void)backup::Reader::open(std::bind_front(&backup::InputFile::read, &*file),
+                             [&](std::string_view first) {
+                               if (first.starts_with(backup::kOriginName) && first.size() > 512)
+                                 origin = postgres::BackupOrigin::parse(first.substr(512));
+                               return Result<void>(Error{"the rest is not needed"});
+                             });
+  if (!origin) return {};
+  const auto folders = postgres::node_folders(backup::place_in(archive, origin->history));
+  if (!folders) return folders.error();
+  if (folders->empty()) return Error{archive + " has no WAL of this cluster: check --archive"};
+  for (const std::string& folder : *folders) {
+    const auto names = backup::names_in(folder);
+    if (!names) return names.error();
+    for (const std::string& name : *names) {
+      if (postgres::segment_start(name).value_or(origin->start) >= origin->start) continue;
+      if (Result<void> removed = backup::remove_file(backup::place_in(folder, name)); !removed)
+        return removed;
+    }
+  }
+  return {};
+}
+
+}  // namespace detail
+
+class BackupSchedule {
+ public:
+  BackupSchedule(Options options, std::ostream& out, std::ostream& err)
+      : options_(std::move(options)), out_(out), err_(err), nodes_(options_.other_addresses) {
+    nodes_.insert(nodes_.begin(), options_.address);
+  }
+
+  // Returns the exit code, but only with --once, or if the folder can't be used at the start.
+  [[nodiscard]] int run() {
+    std::error_code ignored;
+    if (!backup::is_url(folder_)) std::filesystem::create_directories(folder_, ignored);
+    if (!backup::is_url(folder_) && !std::filesystem::is_directory(folder_, ignored))
+      return fail(folder_ + " is not a directory and can't be created");
+    if (const auto names = backup::names_in(folder_); !names) return fail(names.error().text);
+    for (;;) {
+      const int code = try_all_nodes();
+      if (options_.once || code == kBadUsage) return code;
+      const auto next_look = Clock::now() + std::min(every_, std::chrono::seconds(60));
+      do {
+        std::this_thread::sleep_for(std::chrono::seconds(1));
+      } while (Clock::now() < next_look &&
+               (code != kDone || detail::has_recent(own_, Clock::now(), every_)));
+    }
+  }
+
+ private:
+  using Clock = detail::WallClock;
+
+  [[nodiscard]] int fail(const std::string& why) const {
+    return detail::fail(options_, detail::refusal(why), out_, err_);
+  }
+
+  // The node that has worked last is asked first.
+  [[nodiscard]] int try_all_nodes() {
+    int code = kNotReachable;
+    for (std::size_t i = 0; i < nodes_.size() && code != kDone && code != kBadUsage; ++i) {
+      options_.address = nodes_[i];
+      code = back_up_if_due();
+      if (code == kDone) std::swap(nodes_[0], nodes_[i]);
+    }
+    if (code != kDone || options_.keep == 0) return code;
+    const Result<void> rotated = rotate();
+    return rotated ? kDone : fail(rotated.error().text);
+  }
+
+  // A user that may run nothing but backups learns the cluster's id from one that it begins.
+  [[nodiscard]] detail::Answer meet_cluster() {
+    std::unique_ptr<Client> client;
+    detail::Answer answer = detail::connect(options_, client);
+    if (answer.code != kDone) return answer;
+    if (const auto slots = client->ask({"CLUSTER", "SLOTS"}, detail::in_ms(10'000))) {
+      for (const HostPort& node : detail::nodes_in(*slots)) {
+        if (std::ranges::count(nodes_, node) == 0) nodes_.push_back(node);
+      }
+    }
+    std::string id = detail::info_field(*client, "raft", "raft_cluster_id");
+    if (id.empty()) {
+      answer = detail::ask(options_, {"SESHAT.BACKUP", "BEGIN"}, client, err_);
+      id = detail::cell(answer.reply, "cluster");
+    }
+    series_ = "-" + id.substr(0, 8) + (options_.without_sql ? "-keys" : "");
+    return answer.code == kDone && id.empty()
+               ? detail::refusal("the cluster is still being founded")
+               : answer;
+  }
+
+  [[nodiscard]] int back_up_if_due() {
+    if (const detail::Answer met = meet_cluster(); met.code != kDone)
+      return detail::fail(options_, met, out_, err_);
+    auto names = backup::names_in(folder_);
+    if (!names) return fail(names.error().text);
+    own_ = names_ = *std::move(names);
+    std::erase_if(own_, [this](const std::string& name) { return !is_own(name); });
+    if (detail::has_recent(own_, Clock::now(), every_)) {
+      if (options_.once && !options_.json)
+        out_ << "no backup is due; the newest is " << backup::place_in(folder_, own_.back())
+             << "\n";
+      return kDone;
+    }
+    BackupSummary summary;
+    const std::string name = detail::backup_name(Clock::now(), series_);
+    const detail::Answer answer =
+        detail::make_backup(options_, backup::place_in(folder_, name), err_, summary);
+    if (answer.code == kDone) own_.push_back(name);
+    return detail::report(options_, answer, summary, out_, err_);
+  }
+
+  [[nodiscard]] bool is_own(const std::string& name) const {
+    const std::optional<std::string> series = detail::series_of(name);
+    return series == series_ || (series == "" && !options_.without_sql);
+  }
+
+  // Also deletes the SQL files of 1.0, and uploads that were given up long ago.
+  [[nodiscard]] Result<void> rotate() {
+    std::vector<std::string> old = detail::oldest_first(own_, Clock::now());
+    const auto first_kept =
+        old.end() - static_cast<std::ptrdiff_t>(std::min<std::size_t>(options_.keep, old.size()));
+    const std::string oldest = *std::min_element(first_kept, old.end());
+    old.erase(first_kept, old.end());
+    const std::string yesterday = detail::backup_name(Clock::now() - std::chrono::hours(24));
+    for (const std::string& name : names_) {
+      const std::string stem = name.substr(0, name.find('.')) + ".backup";
+      const bool is_old = std::ranges::count(old, stem) != 0 &&
+                          (name == stem || name == stem + std::string(backup::kSqlSuffix));
+      const bool is_given_up =
+          name == stem + std::string(backup::kPartialSuffix) && is_own(stem) && stem < yesterday;
+      if (!is_old && !is_given_up) continue;
+      if (Result<void> removed = backup::remove_file(backup::place_in(folder_, name)); !removed)
+        return removed;
+      if (!options_.json)
+        out_ << "deleted " << backup::place_in(folder_, name) << "\n" << std::flush;
+    }
+    if (options_.sql.archive_dir.empty() || oldest == pruned_for_) return {};
+    Result<void> pruned =
+        detail::prune_archive(options_.sql.archive_dir, backup::place_in(folder_, oldest));
+    if (pruned) pruned_for_ = oldest;
+    return pruned;
+  }
+
+  Options options_;  // with the address of the node that is asked
+  std::ostream& out_;
+  std::ostream& err_;
+  const std::string folder_ = options_.argument;
+  const std::chrono::seconds every_{options_.every_secs};
+  std::vector<HostPort> nodes_;
+  std::string series_;
+  std::vector<std::string> names_;  // in the folder, before the last backup
+  std::vector<std::string> own_;    // the backups of the series
+  std::string pruned_for_;
+};
+
+}  // namespace seshat::cli
+
+#endif  // SESHAT_CLI_BACKUP_SCHEDULE_HPP

@@ -1,0 +1,310 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/cli/new_cluster.hpp - writes records into a new data directory: a cluster of one node.
+//
+//   Record ──> SET, RPUSH, ... ──> a node inside this program ──> DIR/restoring/ ── finish() ──> DIR/
+//
+// The node founds a new cluster, as a node in an empty directory does. So the result is the same as
+// if clients had written the keys, and needs no format of its own. No limit for clients applies.
+//
+// Guarantees: DIR is a valid data directory only after finish() has succeeded. Otherwise, the
+//             destructor empties it; after a crash, `seshat` refuses it, and create() empties it.
+// Memory:     512 MB, or half of the machine's memory if that is less; more for values above 60 MB.
+// Threads:    every function blocks its caller. The node has threads of its own.
+#ifndef SESHAT_CLI_NEW_CLUSTER_HPP
+#define SESHAT_CLI_NEW_CLUSTER_HPP
+
+#include <condition_variable>
+#include <filesystem>
+#include <future>
+#include <mutex>
+#include <thread>
+
+#include "seshat/backup/disk_file.hpp"
+#include "seshat/base/process.hpp"
+#include "seshat/base/thread.hpp"
+#include "seshat/cli/running_cluster.hpp"
+#include "seshat/cluster/move_plans.hpp"
+#include "seshat/config/credentials.hpp"
+#include "seshat/server.hpp"
+
+namespace seshat::cli {
+
+struct NewClusterOptions {
+  std::uint64_t id = 1;  // of its only node
+  std::uint64_t shards = 1;
+  bool keeps_database_0 = false;
+  bool has_high_databases = false;  // see backup::Info
+  bool has_sql = false;             // in place()
+};
+
+namespace detail {
+
+// The settings of the node that writes the data. It has no ports.
+inline Settings new_cluster_settings(const NewClusterOptions& options,
+                                     const std::filesystem::path& data_dir) {
+  constexpr std::uint64_t kMemoryMb = 512;
+  Arguments arguments = {"--node.data_dir=" + data_dir.string(),
+                         "--node.client_addr=localhost:1",  // must be valid; removed below
+                         "--admin.http_addr=", "--node.threads=1",
+                         "--limits.max_concurrent_client_connections=1"};
+  const auto set = [&](const char* key, std::uint64_t value) {
+    arguments.push_back("--" + std::string(key) + "=" + std::to_string(value));
+  };
+  set("node.id", options.id);
+  set("cluster.shards",
+      std::max<std::uint64_t>(options.shards, options.has_high_databases ? 2 : 1));
+  set("limits.max_steps_per_write", 100'000'000'000);
+  set("limits.min_free_disk_mb", 64);
+  set("limits.request_timeout_secs", 3600);  // a slow disk is no reason to fail
+  set("storage.memory_mb", std::min(default_memory_mb(), kMemoryMb));
+  Settings settings = load_settings(arguments, {});
+  // The highest values that any cluster can have. The rules for settings would demand memory for them.
+  Config::Limits& limits = settings.line.config.limits;
+  limits.max_key_size_bytes = 65'535;
+  limits.max_value_size_bytes = 512 << 20;
+  limits.max_request_size_bytes = backup::kMaxRecordSizeBytes;
+  limits.max_memory_per_write_mb = 1024;
+  settings.line.config.sql.is_restored = options.has_sql;
+  settings.line.config.node.client_addr.clear();
+  settings.line.config.node.advertise_client_addr.clear();
+  return settings;
+}
+
+// What an error reply of the node means to somebody who restores a backup.
+inline std::string explained(const std::string& error, const Config::Limits& limits) {
+  if (!error.starts_with("ERR disk full")) return error;
+  return "its disk has less than " + std::to_string(limits.min_free_disk_mb) +
+         " MB left, which a node needs to accept writes. Free some space, or name a directory on "
+         "another disk";
+}
+
+// The first error among `replies`; empty: there is none.
+inline std::string first_error(std::string_view replies) {
+  resp::ReplyParser parser;
+  while (!replies.empty() && parser.parse(replies) == resp::Status::kComplete) {
+    replies.remove_prefix(parser.consumed());
+    const resp::Value reply = parser.take();
+    if (const resp::Value* error = find_error(reply)) return error->text;
+  }
+  return {};
+}
+
+}  // namespace detail
+
+class NewCluster final : public backup::Sink {
+ public:
+  // `data_dir` must be absent or empty, or contain an interrupted restore.
+  [[nodiscard]] static Result<std::unique_ptr<NewCluster>> create(const std::string& data_dir);
+  // Call it before add().
+  [[nodiscard]] Result<void> begin(const NewClusterOptions& options);
+  ~NewCluster() override {
+    stop();
+    std::error_code ignored;
+    if (has_place_) std::filesystem::remove_all(place(), ignored);
+  }
+  NewCluster(const NewCluster&) = delete;
+  NewCluster& operator=(const NewCluster&) = delete;
+
+  // Until finish(), the directory `sql` is here.
+  [[nodiscard]] std::filesystem::path place() const { return data_dir_ / "restoring"; }
+  [[nodiscard]] Result<void> add(const backup::Record& record) override;
+  [[nodiscard]] Result<void> finish() override;
+
+ private:
+  static constexpr std::size_t kBatchSizeBytes = 1 << 20;
+  static constexpr std::size_t kMaxBatches = 4;  // that wait for their replies
+  static constexpr std::chrono::seconds kStartTimeout{30};
+
+  explicit NewCluster(std::filesystem::path data_dir) : data_dir_(std::move(data_dir)) {}
+  [[nodiscard]] Result<void> create_place();
+  [[nodiscard]] Result<void> start(const NewClusterOptions& options) {
+    settings_ = detail::new_cluster_settings(options, place() / "node");
+    const CommandLine& line = settings_.line;
+    if (!line.problems.empty()) return Error{line.problems.front().text()};
+    const Logger logger(LogLevel::kError, line.config.log.format);
+    auto server = open_server(line.config, settings_.credentials, logger, nullptr);
+    if (!server) return server.error();
+    server_ = *std::move(server);
+    thread_ = std::thread([this] { run(); });
+    return {};
+  }
+  void run() {
+    name_this_thread("seshat");
+    const Result<void> ended = server_->run();
+    const std::lock_guard lock(mutex_);
+    if (problem_.empty() && !ended) problem_ = ended.error().text;
+    if (problem_.empty() && !is_stopping_) problem_ = "the node has stopped";
+    changed_.notify_all();
+  }
+  // Repeats a request until its reply contains `expected`.
+  [[nodiscard]] Result<void> repeat(const Words& words, std::string_view expected);
+  void send(std::string requests) {
+    {
+      const std::lock_guard lock(mutex_);
+      ++waiting_batches_;
+    }
+    server_->execute(std::move(requests), [this](const std::string& replies) {
+      std::string error = detail::first_error(replies);
+      const std::lock_guard lock(mutex_);
+      --waiting_batches_;
+      if (problem_.empty()) problem_ = std::move(error);
+      changed_.notify_all();
+    });
+  }
+  // Waits until at most `count` batches wait for their replies.
+  [[nodiscard]] Result<void> await_batches(std::size_t count) {
+    std::unique_lock lock(mutex_);
+    changed_.wait(lock, [&] { return waiting_batches_ <= count || !problem_.empty(); });
+    if (problem_.empty()) return {};
+    return Error{"the data could not be written to " + data_dir_.string() + ": " +
+                 detail::explained(problem_, settings_.line.config.limits)};
+  }
+  // Returns when everything is on disk.
+  void stop() {
+    if (!thread_.joinable()) return;
+    {
+      const std::lock_guard lock(mutex_);
+      is_stopping_ = true;
+    }
+    server_->stop();
+    thread_.join();
+    server_.reset();
+  }
+  // The database comes last, because a data directory without it is refused.
+  [[nodiscard]] Result<void> move_into_place() {
+    if (Result<void> given = backup::give_to_owner(data_dir_); !given) return given;
+    std::error_code error;
+    for (const std::filesystem::path name :
+         {"sql", "node/durable-mark", "node/snapshots", "node/rocksdb"}) {
+      if (!std::filesystem::exists(place() / name)) continue;
+      std::filesystem::rename(place() / name, data_dir_ / name.filename(), error);
+      if (error) return Error{place().string() + " can't be moved: " + error.message()};
+    }
+    std::filesystem::remove_all(place(), error);
+    has_place_ = false;
+    if (Result<void> synced = backup::sync_directory(data_dir_); !synced) return synced;
+    return backup::sync_directory(data_dir_ / "..");
+  }
+
+  const std::filesystem::path data_dir_;
+  bool has_place_ = false;
+  backup::FileHandle lock_;  // on data_dir_
+  Settings settings_;
+  std::unique_ptr<Server> server_;
+  std::thread thread_;
+  WriteRequests requests_;
+
+  std::mutex mutex_;  // guards the members below
+  std::condition_variable changed_;
+  std::size_t waiting_batches_ = 0;
+  std::string problem_;  // the first error reply, or why the node has ended
+  bool is_stopping_ = false;
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+// ---- Starting -----------------------------------------------------------------------------------
+
+inline Result<std::unique_ptr<NewCluster>> NewCluster::create(const std::string& data_dir) {
+  std::unique_ptr<NewCluster> cluster(new NewCluster(data_dir));
+  if (Result<void> created = cluster->create_place(); !created) return created.error();
+  return cluster;
+}
+
+// Only a reshard gives one shard all databases. The shards are still empty, so it is quick.
+inline Result<void> NewCluster::begin(const NewClusterOptions& options) {
+  Result<void> done = start(options);
+  if (done)
+    done = repeat({"INFO", "raft"}, "cluster_version:" + version_text(ClusterVersion::kNewest));
+  if (done) done = repeat({"DBSIZE"}, ":0\r\n");
+  const bool reshards = options.shards == 1 ? options.has_high_databases : options.keeps_database_0;
+  if (!done || !reshards) return done;
+  return repeat({"SESHAT.RESHARD", std::to_string(options.shards), "KEEPDB0"},
+                move_plans::kNothingToMove);
+}
+
+// The directory may be the root of a file system, which has a lost+found.
+inline Result<void> NewCluster::create_place() {
+  std::error_code error;
+  std::filesystem::create_directories(data_dir_, error);
+  const std::string name = data_dir_.string();
+  if (error) return Error{name + " can't be created: " + error.message()};
+  lock_ = backup::FileHandle(::open(name.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
+  if (::flock(lock_.fd(), LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK)
+    return Error{name + " is in use: another restore into it still runs"};
+  if (std::filesystem::exists(place(), error) &&
+      !std::filesystem::exists(data_dir_ / "rocksdb", error)) {
+    for (const char* leftover : {"sql", "durable-mark", "snapshots", "LOCK", "restoring"})
+      std::filesystem::remove_all(data_dir_ / leftover, error);
+  }
+  for (std::filesystem::directory_iterator at(data_dir_, error), end; !error && at != end;
+       at.increment(error)) {
+    const std::string found = at->path().filename().string();
+    if (found == "lost+found") continue;
+    std::string text = name + " is not empty: it contains ";
+    text.append(found).append(". Name an empty or new directory");
+    return Error{std::move(text)};
+  }
+  if (error) return Error{name + " can't be read: " + error.message()};
+  keep_private(data_dir_.string());
+  std::filesystem::create_directory(place(), error);
+  if (error) return Error{place().string() + " can't be created: " + error.message()};
+  has_place_ = true;
+  return {};
+}
+
+inline Result<void> NewCluster::repeat(const Words& words, std::string_view expected) {
+  const auto give_up = std::chrono::steady_clock::now() + 10 * kStartTimeout;
+  std::string request;
+  resp::append_command(request, {"SESHAT.FORWARD"});
+  resp::append_command(request, words);
+  while (std::chrono::steady_clock::now() < give_up) {
+    if (Result<void> runs = await_batches(0); !runs) return runs;
+    const auto promise = std::make_shared<std::promise<std::string>>();
+    std::future<std::string> reply = promise->get_future();
+    server_->execute(request, [promise](const std::string& text) { promise->set_value(text); });
+    if (reply.wait_for(kStartTimeout) == std::future_status::ready &&
+        reply.get().find(expected) != std::string::npos)
+      return {};
+    std::this_thread::sleep_for(std::chrono::milliseconds(10));
+  }
+  return Error{"the new cluster in " + data_dir_.string() + " does not start; check its disk"};
+}
+
+// ---- Writing ------------------------------------------------------------------------------------
+
+// Batches may run at the same time, so a key that continues in the next one must wait for its
+// beginning.
+inline Result<void> NewCluster::add(const backup::Record& record) {
+  const std::uint64_t shards = settings_.line.config.cluster.shards;
+  if (const std::uint32_t count = shards > 1 ? kMaxDatabases : kDatabases;
+      record.database >= count) {
+    return Error{"the data has keys in database " + std::to_string(record.database) +
+                 ", but a cluster with " + shards_text(shards) + " has only " +
+                 std::to_string(count) + ", from 0 on" +
+                 (shards > 1 ? "" : ". Give it more with --shards")};
+  }
+  if (record.continues() && requests_.count() == 0) {
+    if (Result<void> written = await_batches(0); !written) return written;
+  }
+  requests_.add(record);
+  if (requests_.size_bytes() < kBatchSizeBytes) return {};
+  send(requests_.take());
+  return await_batches(kMaxBatches - 1);
+}
+
+// ---- Finishing ----------------------------------------------------------------------------------
+
+inline Result<void> NewCluster::finish() {
+  if (requests_.count() != 0) send(requests_.take());
+  if (Result<void> written = await_batches(0); !written) return written;
+  stop();
+  if (Result<void> stopped = await_batches(0); !stopped) return stopped;
+  return move_into_place();
+}
+
+}  // namespace seshat::cli
+
+#endif  // SESHAT_CLI_NEW_CLUSTER_HPP

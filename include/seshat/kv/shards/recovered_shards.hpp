@@ -1,0 +1,351 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/kv/shards/recovered_shards.hpp - makes the shards of one surviving node agree with each other.
+//
+// Each shard has stopped at its own point, which may be before or after that of the map. So keys can be
+// in two shards or in none, and a transaction can be decided in one shard and open in another.
+//
+//   1. add()                   applies the whole log of a shard, in memory
+//   2. settle_transactions()   commits what any shard knows as committed, and aborts the rest
+//   3. settle_keys()           gives each slot and database to the shard with its newest complete copy
+//
+// Threads: one owner; it blocks on the disk.
+#ifndef SESHAT_KV_SHARDS_RECOVERED_SHARDS_HPP
+#define SESHAT_KV_SHARDS_RECOVERED_SHARDS_HPP
+
+#include <map>
+#include <set>
+#include <vector>
+
+#include "seshat/cluster/move_plans.hpp"
+#include "seshat/cluster/survivor.hpp"
+#include "seshat/kv/state_machine.hpp"
+
+namespace seshat {
+
+// Applies the entries after `applied` to `rows`.
+[[nodiscard]] inline Result<void> replay(StateMachine& machine,
+                                         std::span<const raft::Entry> entries, Index applied,
+                                         Batch& rows) {
+  for (const raft::Entry& entry : entries) {
+    if (entry.index <= applied) continue;
+    TrialBatch batch(rows);
+    if (const auto outcomes = machine.apply(batch, {entry}); !outcomes) return outcomes.error();
+    for (const auto& [key, value] : batch.take_changes()) {
+      if (value) {
+        rows.put(key, *value);
+      } else {
+        rows.erase(key);
+      }
+    }
+    machine.committed();
+  }
+  return {};
+}
+
+class RecoveredShards {
+ public:
+  // It changes both.
+  RecoveredShards(ShardMap& map, RecoveryPlan& plan) : map_(map), plan_(plan) {}
+
+  [[nodiscard]] Result<void> add(GroupId id, const Survivor::Group& group);
+  [[nodiscard]] Result<void> settle_transactions();
+  // Also raises the epoch of the map above all that a shard knows, and sets RecoveryPlan::restarts.
+  [[nodiscard]] Result<void> settle_keys();
+
+ private:
+  using Role = Ownership::Role;
+
+  struct Shard {
+    explicit Shard(const OrderedMap& disk) : rows(disk) {}
+
+    [[nodiscard]] Result<void> apply(std::span<const raft::Entry> entries) {
+      if (Result<void> done = replay(machine, entries, state.applied_index, rows); !done)
+        return done;
+      const Result<MachineState> after = detail::read_state(rows, kDataStateKey);
+      if (!after) return after.error();
+      state = *after;
+      own = *machine.guard().current()->ownership;
+      return {};
+    }
+
+    TrialBatch rows;
+    KeyValueMachine machine;
+    MachineState state;
+    Ownership own;
+    std::uint64_t log_begins_ms = 0;  // earlier entries are not known; 0: all are
+    KeyUnits stored;                  // of which it has rows
+    KeyUnits served;                  // when its log ends
+    KeyUnits won;                     // in the new cluster
+  };
+
+  struct Transaction {
+    bool is_committed = false;
+    std::uint64_t time_ms = 0;
+    std::set<GroupId> shards;  // that take part
+    std::map<GroupId, std::vector<std::string>>
+        parts;  // that are there, with the keys that they write
+    std::set<GroupId> finished;
+  };
+
+  [[nodiscard]] static Error unreadable() { return Error{"the keys of a shard can't be read"}; }
+
+  void note_step(GroupId id, const Operation& operation);
+  void note_torn(const Transaction& transaction);
+  [[nodiscard]] Result<void> find_keys(GroupId id, Shard& shard);
+  [[nodiscard]] Shard* newest_copy(KeyUnit unit);
+  [[nodiscard]] bool is_empty_in(GroupId owner, KeyUnit unit) const;
+  [[nodiscard]] Result<void> rewrite(GroupId id, Shard& shard, const KeyUnits& lost);
+  [[nodiscard]] static Result<void> count_keys(Shard& shard);
+
+  ShardMap& map_;
+  RecoveryPlan& plan_;
+  const RoutingTable routing_{map_};  // as it was
+  std::map<GroupId, Shard> shards_;
+  std::map<TransactionId, Transaction> transactions_;
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+inline Result<void> RecoveredShards::add(GroupId id, const Survivor::Group& group) {
+  Shard& shard = shards_.try_emplace(id, *group.rows).first->second;
+  if (const auto state = shard.machine.restore(*group.rows); !state) return state.error();
+  shard.machine.committed();
+  shard.state = group.state;
+  if (group.log.base_index != Index{}) shard.log_begins_ms = group.state.time_ms;
+  for (const raft::Entry& entry : group.log.entries) {
+    if (entry.type != raft::EntryType::kNormal) continue;
+    const Result<Operation> operation = codec::decode_operation(detail::payload(entry));
+    if (!operation) return operation.error();
+    shard.log_begins_ms = std::min(shard.log_begins_ms, operation->time_ms);
+    note_step(id, *operation);
+  }
+  return shard.apply(group.log.entries);
+}
+
+// ---- Transactions -------------------------------------------------------------------------------
+
+// The home shard forgets its decision, so only the logs may still have it.
+inline void RecoveredShards::note_step(GroupId id, const Operation& operation) {
+  const std::optional<CommitStep> step = commit_step_of(operation);
+  if (!step) return;
+  for (const TransactionId forgotten : step->forgotten)
+    transactions_[forgotten].is_committed = true;
+  Transaction& transaction = transactions_[step->id];
+  if (step->kind == CommitStep::Kind::kFinish && transaction.finished.insert(id).second) {
+    transaction.is_committed = transaction.is_committed || step->is_committed;
+    if (!transaction.parts[id].empty() && !step->is_committed) transaction.parts.erase(id);
+  }
+  if (!step->has_commands()) return;
+  transaction.time_ms = operation.time_ms;
+  transaction.shards.insert({id, step->home == GroupId{} ? id : step->home});
+  transaction.shards.insert(step->others.begin(), step->others.end());
+  std::vector<std::string>& keys = transaction.parts[id];
+  const auto part = read_transaction(Args(operation.arguments).subspan(1));
+  if (!part || !footprint_of(operation).writes) return;
+  for (const auto& command : part->commands) {
+    const std::vector<std::string_view> named = kv::keys_of(command.args);
+    if (keys.empty() && !named.empty()) keys.emplace_back(named.front());
+  }
+}
+
+inline Result<void> RecoveredShards::settle_transactions() {
+  for (auto& [id, shard] : shards_) {
+    for (const auto& decided : shard.machine.guard().current()->committed)
+      transactions_[decided->step.id].is_committed = true;
+  }
+  for (auto& [id, shard] : shards_) {
+    std::vector<raft::Entry> entries;
+    const auto add = [&, &state = shard.state](const CommitStep& step) {
+      const std::string head = protobuf::encode<proto::CommitStep>(step);
+      entries.push_back({state.applied_term, state.applied_index + entries.size() + 1,
+                         raft::EntryType::kNormal,
+                         std::make_shared<const std::string>(
+                             codec::encode(Operation{OperationType::kCommitStep, 0, {head}}))});
+    };
+    const std::shared_ptr<const Guard> guard = shard.machine.guard().current();
+    for (const auto& open : guard->prepared) {
+      Transaction& transaction = transactions_[open->step.id];
+      transaction.parts.try_emplace(id);
+      add({.kind = CommitStep::Kind::kFinish,
+           .id = open->step.id,
+           .is_committed = transaction.is_committed});
+    }
+    for (const auto& decided : guard->committed)
+      add({.kind = CommitStep::Kind::kForget, .forgotten = {decided->step.id}});
+    if (Result<void> done = shard.apply(entries); !done) return done;
+  }
+  for (const auto& [id, transaction] : transactions_) note_torn(transaction);
+  return {};
+}
+
+inline void RecoveredShards::note_torn(const Transaction& transaction) {
+  if (!transaction.is_committed) return;
+  RecoveryLosses::TornCommand torn;
+  for (const GroupId id : transaction.shards) {
+    if (const auto part = transaction.parts.find(id); part != transaction.parts.end()) {
+      torn.keys.insert(torn.keys.end(), part->second.begin(), part->second.end());
+    } else if (!shards_.contains(id) || transaction.time_ms >= shards_.at(id).log_begins_ms) {
+      torn.lacking.push_back(id);
+    }
+  }
+  if (!torn.lacking.empty() && !torn.keys.empty()) plan_.losses.torn.push_back(std::move(torn));
+}
+
+// ---- Keys ---------------------------------------------------------------------------------------
+
+// Only its rows show which keys a shard has received before 1.1.
+inline Result<void> RecoveredShards::find_keys(GroupId id, Shard& shard) {
+  const auto visit = [&](std::string_view row, std::string_view, std::string& skip_to) {
+    const std::optional<ValuePlace> place = place_of_row(row);
+    if (!place) return true;
+    const std::uint64_t slot = place->position >> 48;
+    if (const auto database = shard.state.databases.database_of(place->number))
+      shard.stored.set(unit_of(*database, static_cast<Slot>(slot)));
+    skip_to =
+        place->number == 0 ? row_at(0, (slot + 1) << 48) : row_at(place->number + 1, slot << 48);
+    return true;
+  };
+  if (shard.rows.scan_parts(std::string(1, kValuePrefix), std::string(1, kNumberedValuePrefix + 1),
+                            visit) != Lookup::kFound)
+    return unreadable();
+  const Ownership& own = shard.own;
+  KeyUnits had = shard.stored | own.keys.units() | own.received.value_or(KeySet{}).units();
+  const RoutingTable founded(founding_map(founding_shards(routing_.map())));
+  for (KeyUnit unit = 0; unit < kUnitCount; ++unit) {
+    if (founded.shard_of(unit) == id && unit != kSlotCount) had.set(unit);
+  }
+  shard.served = had & ~own.absent.units();
+  const bool is_being_told = map_.move && map_.move->number == own.move && own.is_closed;
+  const GroupInfo& info = *routing_.find(id);
+  const bool differs = own.changed_in < info.changed_in ||
+                       (own.absent.units() & info.keys().units()).any() ||
+                       (shard.served & shard.stored & ~info.keys().units()).any();
+  if (differs && !is_being_told) plan_.behind_map.push_back(id);
+  return {};
+}
+
+// One move runs at a time. So of two shards with the same keys, the one with the later move has them
+// later. Within a move, the target's copy counts from kComplete, unless the source knows of a cancellation.
+inline RecoveredShards::Shard* RecoveredShards::newest_copy(KeyUnit unit) {
+  enum Stage : std::uint8_t { kOld, kComplete, kDecided };
+  Shard* newest = nullptr;
+  std::pair<std::uint64_t, Stage> newest_at;
+  for (auto& [id, shard] : shards_) {
+    const Role role = shard.own.keys.has(unit) ? shard.own.role : Role::kIdle;
+    std::optional<Stage> stage;
+    if (shard.served[unit]) stage = kDecided;
+    if (role == Role::kSending || role == Role::kKeeping) stage = kOld;
+    if (role == Role::kReceiving && shard.own.is_closed) stage = kComplete;
+    if (!stage || (newest != nullptr && std::pair(shard.own.move, *stage) <= newest_at)) continue;
+    newest = &shard;
+    newest_at = {shard.own.move, *stage};
+  }
+  return newest;
+}
+
+// Returns whether the owner has received a unit without keys before 1.1, which has left no trace.
+inline bool RecoveredShards::is_empty_in(GroupId owner, KeyUnit unit) const {
+  if (!shards_.contains(owner)) return false;
+  const Ownership& own = shards_.at(owner).own;
+  if (own.absent.has(unit) || own.move == 0 || own.changed_in < routing_.find(owner)->changed_in)
+    return false;
+  return std::ranges::none_of(shards_, [&](const auto& other) {
+    return other.second.own.move > own.move && other.second.own.keys.has(unit);
+  });
+}
+
+inline Result<void> RecoveredShards::settle_keys() {
+  for (auto& [id, shard] : shards_) {
+    if (Result<void> found = find_keys(id, shard); !found) return found;
+    map_.epoch = std::max(
+        {map_.epoch, shard.own.move + 1, shard.own.changed_in + 1, shard.own.rules_since + 1});
+  }
+  KeyUnits lost;
+  for (const GroupInfo& owner : routing_.map().shards) {
+    owner.keys().for_each([&](KeyUnit unit) {
+      Shard* shard = newest_copy(unit);
+      if (shard == nullptr && is_empty_in(owner.id, unit)) shard = &shards_.at(owner.id);
+      (shard != nullptr ? shard->won : lost).set(unit);
+    });
+    if (!shards_.contains(owner.id) && (lost & owner.keys().units()).any())
+      plan_.losses.missing_shards.push_back(owner.id);
+  }
+  plan_.losses.keys = KeySet::of(lost);
+  std::ranges::max_element(shards_, {}, [](const auto& each) {
+    return each.second.won.count();
+  })->second.won |= lost;
+  const bool has_moves =
+      map_.plan || lost.any() ||
+      std::ranges::any_of(shards_, [](const auto& each) { return each.second.own.move != 0; });
+  if (has_moves) {
+    map_.founding_shards = founding_shards(map_);
+    map_.layout = map_.rules_since = map_.epoch;
+  }
+  for (auto& [id, shard] : shards_) {
+    if (Result<void> done = has_moves ? rewrite(id, shard, lost) : Result<void>(); !done)
+      return done;
+    plan_.restarts[id] = {shard.state, shard.rows.take_changes()};
+  }
+  return {};
+}
+
+// The running node purges slots that another shard has won. Only the remains of lost slots must go now.
+inline Result<void> RecoveredShards::rewrite(GroupId id, Shard& shard, const KeyUnits& lost) {
+  const KeySet remains{KeySet::of(shard.stored & shard.won & lost).slots};
+  for (PurgeScanner scanner(remains); !remains.empty() && !scanner.has_all();) {
+    MovedRows rows;
+    if (!scanner.read(shard.rows, 1 << 20, rows)) return unreadable();
+    for (const MovedRow& row : rows) shard.rows.erase(row.key);
+  }
+  MachineState& state = shard.state;
+  for (const std::uint32_t database : KeySet::of(shard.stored & (~shard.won | lost)).databases)
+    state.databases[database].number = state.next_database_number++;
+  if ((shard.stored & (shard.served ^ shard.won)).any()) {
+    if (Result<void> counted = count_keys(shard); !counted) return counted;
+  }
+  Ownership own;
+  own.absent = KeySet::of((shard.own.absent.units() | shard.served) & ~shard.won);
+  own.move = own.changed_in = own.rules_since = map_.epoch;
+  own.id_tag = id.value;
+  own.keys.slots = KeySet::of(shard.stored & ~shard.won).slots;
+  if (!own.keys.empty()) own.role = Role::kPurging;
+  if (state.cluster_version >= ClusterVersion::k1_1) own.received = KeySet::of(shard.won);
+  shard.rows.put(kOwnershipKey, protobuf::encode<proto::Ownership>(own));
+  move_plans::set_keys(map_, id, KeySet::of(shard.won), map_.epoch);
+  return {};
+}
+
+inline Result<void> RecoveredShards::count_keys(Shard& shard) {
+  std::map<std::uint32_t, KeyCount> counts;
+  MachineState& state = shard.state;
+  state.databases.for_each([&](std::uint32_t database, const DatabaseState&) { counts[database]; });
+  bool ok = true;
+  const auto visit = [&](std::string_view row, std::string_view record) {
+    const std::optional<ValuePlace> place = place_of_row(row);
+    StoredValue value;
+    ok = place && decoded_value(record, value) == Lookup::kFound;
+    const auto database = ok ? state.databases.database_of(place->number) : std::nullopt;
+    if (!database || !shard.won[unit_of(*database, slot_of(place->key))]) return ok;
+    ++counts[*database].keys;
+    if (value.expires_at_ms) ++counts[*database].expiring;
+    return true;
+  };
+  if (shard.rows.scan(std::string(1, kValuePrefix), std::string(1, kNumberedValuePrefix + 1),
+                      visit) != Lookup::kFound ||
+      !ok)
+    return unreadable();
+  state.key_count = state.expiring_count = 0;
+  for (const auto& [database, count] : counts) {
+    state.key_count += count.keys;
+    state.expiring_count += count.expiring;
+    if (database != 0)
+      state.databases[database] = {state.databases.number(database), count.keys, count.expiring};
+  }
+  return {};
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_KV_SHARDS_RECOVERED_SHARDS_HPP

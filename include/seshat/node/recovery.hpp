@@ -1,0 +1,203 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/node/recovery.hpp - plans a new cluster whose only member is the survivor of an old one.
+//
+//                  before                                   after
+//   identity       cluster A                                cluster B, with this node as founder
+//   system group   members 1 2 3, and a log                 member 1, as after a snapshot: no log
+//   data group     ... 57 58 59                             ... 57 58 59 60: node 1 is the only voter
+//
+// The system group keeps no log, because its old entries could only bring back the old members. Neither
+// do many shards, whose rows must be made to agree (kv/shards/recovered_shards.hpp).
+//
+// Threads: any; it blocks on the disk.
+#ifndef SESHAT_NODE_RECOVERY_HPP
+#define SESHAT_NODE_RECOVERY_HPP
+
+#include "seshat/base/hash.hpp"
+#include "seshat/cluster/survivor.hpp"
+#include "seshat/kv.hpp"
+#include "seshat/kv/shards/recovered_shards.hpp"
+#include "seshat/node/sql_machine.hpp"
+#include "seshat/sql/copy.hpp"
+
+namespace seshat {
+
+namespace recovery_detail {
+
+[[nodiscard]] inline ClusterMembership sole_member(ClusterMembership record,
+                                                   const NodeIdentity& identity,
+                                                   const std::string& cluster_id,
+                                                   std::uint64_t now_ms) {
+  NodeInfo self = record.members[identity.id];
+  const auto founder = identity.origin.founders.find(identity.id);
+  if (self.addr.empty() && founder != identity.origin.founders.end()) self.addr = founder->second;
+  self.id = identity.id;
+  self.incarnation = identity.incarnation;
+  self.state = MemberState::kActive;
+  if (self.joined_at_ms == 0) self.joined_at_ms = now_ms;
+  if (self.promoted_at_ms == 0) self.promoted_at_ms = now_ms;
+  self.max_record_version = kRecordVersion;
+  self.capabilities = kOwnCapabilities;
+
+  record.members = {{identity.id, std::move(self)}};
+  record.recovered_from = identity.cluster_id.empty() ? record.cluster_id : identity.cluster_id;
+  record.cluster_id = cluster_id;
+  ++record.membership_version;
+  record.sql_history = fnv1a(cluster_id) >> 32 | 1;
+  record.last_backup_ms = 0;
+  return record;
+}
+
+[[nodiscard]] inline Result<void> plan_shards(const Survivor& survivor, ShardMap& map,
+                                              RecoveryPlan& plan) {
+  const RoutingTable routing(map);
+  const auto has_replica = [&](GroupId id) {
+    return id == kFirstDataGroup ||
+           (survivor.groups.contains(id) && survivor.groups.at(id).has_replica());
+  };
+  bool has_one_shard = map.shards.size() == 1 && routing.has_one_owner() && !map.plan;
+  for (const auto& [id, group] : survivor.groups) {
+    if (routing.find(id) != nullptr || !group.has_replica() ||
+        std::ranges::count(map.retired, id) != 0)
+      continue;
+    map.retired.push_back(id);  // a node that joins opens groups before its log has their map
+  }
+  // The map may have missed a whole reshard.
+  Ownership own;
+  const Survivor::Group& first = survivor.groups.at(kFirstDataGroup);
+  has_one_shard = has_one_shard && read_ownership(*first.rows, own) && own.move == 0 &&
+                  std::ranges::none_of(first.log.entries, [](const raft::Entry& entry) {
+                    const Result<Operation> operation =
+                        codec::decode_operation(detail::payload(entry));
+                    return operation && operation->type == OperationType::kMoveStep;
+                  });
+  if (has_one_shard) return {};
+
+  RecoveredShards shards(map, plan);
+  Result<void> done;
+  for (const GroupInfo& info : groups_of(map)) {
+    if (done && info.kind == GroupKind::kData && has_replica(info.id))
+      done = shards.add(info.id, survivor.groups.at(info.id));
+  }
+  if (done) done = shards.settle_transactions();
+  if (done) done = shards.settle_keys();
+  for (const GroupInfo& shard : map.shards) {
+    if (!has_replica(shard.id)) map.retired.push_back(shard.id);
+  }
+  std::erase_if(map.shards, [&](const GroupInfo& shard) { return !has_replica(shard.id); });
+  if (is_moving(map)) {
+    map.plan->targets.clear();
+    map.plan->is_cancelled = true;
+    map.move.reset();
+  }
+  return done;
+}
+
+// A copy that would need another node's help begins the log again, as a restored database does.
+[[nodiscard]] inline Result<void> plan_sql(const Survivor& survivor, GroupId id,
+                                           ClusterMembership& record, RecoveryPlan& plan) {
+  const bool was_founded = std::exchange(record.sql_founder, 0) != 0;
+  const Result<sql::Copy> copy = sql::decode<sql::Copy>(survivor.sql_copy);
+  const bool has_copy = copy && copy->kind != sql::Copy::Kind::kNone;
+  const auto found = survivor.groups.find(id);
+  const bool has_log = found != survivor.groups.end() && found->second.has_replica();
+  sql::WalLog log;
+  std::optional<TrialBatch> rows;
+  if (has_log) {
+    const Survivor::Group& group = found->second;
+    SqlMachine machine([&](const sql::WalLog& now, Term) { log = now; });
+    if (const auto state = machine.restore(*group.rows); !state) return state.error();
+    machine.committed();
+    if (Result<void> done = replay(machine, group.log.entries, group.state.applied_index,
+                                   rows.emplace(*group.rows));
+        !done)
+      return done;
+  }
+  const sql::CopyRole role = has_copy ? role_of(*copy, log) : sql::CopyRole::kNone;
+  if (role == sql::CopyRole::kReplica || role == sql::CopyRole::kPrimary) return {};
+  if (has_copy) {
+    if (role != sql::CopyRole::kUnknown) plan.losses.sql = RecoveryLosses::Sql::kLaterCommits;
+    const sql::Token token = fnv1a(record.cluster_id) | 1;
+    plan.sql_copy = sql::encode(sql::Copy{sql::Copy::Kind::kPrimary, token, token});
+  } else if (was_founded || record.has_restored_sql || log.is_established) {
+    plan.losses.sql = RecoveryLosses::Sql::kAll;
+  }
+  record.has_restored_sql = has_copy;
+  if (!has_log) return {};
+  SqlMachine::forget_database(*rows, log);
+  plan.restarts[id] = {found->second.state, rows->take_changes()};
+  return {};
+}
+
+// All entries in the log of an only voter are committed.
+inline void make_only_voter(GroupId id, const Survivor::Group& group, RecoveryPlan& plan) {
+  const raft::Configuration alone{{plan.identity.id}, {}, {}};
+  const Term term{group.log.hard_state.term.value + 1};
+  const auto restart = plan.restarts.find(id);
+  if (restart == plan.restarts.end()) {
+    raft::Entry& entry = plan.last_entries[id] = {term, group.last_index() + 1,
+                                                  raft::EntryType::kConfigChange, nullptr};
+    entry.configuration = std::make_shared<const raft::Configuration>(alone);
+    return;
+  }
+  auto& [state, rows] = restart->second;
+  state.applied_index = state.configuration_index =
+      std::max(state.applied_index, group.last_index()) + 1;
+  state.applied_term = term;
+  state.configuration = alone;
+  rows[std::string(id == kSystemGroup ? kSystemStateKey : kDataStateKey)] = codec::encode(state);
+}
+
+}  // namespace recovery_detail
+
+template <class>
+Result<RecoveryPlan> plan_recovery(const Survivor& survivor, const std::string& cluster_id,
+                                   std::uint64_t now_ms) {
+  const Survivor::Group& system = survivor.groups.at(kSystemGroup);
+  TrialBatch records(*system.rows);
+  SystemMachine machine;
+  if (const auto state = machine.restore(records); !state) return state.error();
+  if (Result<void> done = replay(machine, system.log.entries, system.state.applied_index, records);
+      !done)
+    return done.error();
+  const auto old = read_membership(records);
+  Result<ShardMap> map = newest_map(survivor);
+  if (!old || !map) return old ? map.error() : old.error();
+  ClusterMembership record = recovery_detail::sole_member(old->value_or(ClusterMembership{}),
+                                                          survivor.identity, cluster_id, now_ms);
+  const NodeId self = survivor.identity.id;
+  RecoveryPlan plan;
+  plan.identity = survivor.identity;
+  plan.identity.cluster_id = cluster_id;
+  plan.identity.origin = {{{self, record.members.at(self).addr}}, {}};
+  plan.identity.removed = false;
+
+  map->epoch = system.last_index().value + 1;
+  const auto sql = std::ranges::find(map->other_groups, GroupKind::kSql, &GroupInfo::kind);
+  Result<void> done = recovery_detail::plan_sql(
+      survivor, sql == map->other_groups.end() ? GroupId{kMaxGroups} : sql->id, record, plan);
+  if (done) done = recovery_detail::plan_shards(survivor, *map, plan);
+  if (!done) return done.error();
+  // A node that has only just joined does not know where the keys are.
+  if (const auto known = read_shard_map(records);
+      survivor.identity.origin.joins() && known && !*known)
+    plan.losses.keys = founding_map(1).shards[0].keys();
+  map->leaving.clear();
+  for (GroupInfo& shard : map->shards) {
+    shard.replicas = {self};
+    if (shard.preferred_leader != NodeId{}) shard.preferred_leader = self;
+  }
+  plan.restarts[kSystemGroup] = {system.state,
+                                 {{std::string(kMembershipKey), codec::encode(record)},
+                                  {std::string(kShardMapKey), codec::encode(*map)}}};
+  plan.restarts[kSystemGroup].state.applied_index = Index{map->epoch - 1};
+  for (const GroupInfo& info : groups_of(*map)) {
+    if (survivor.groups.contains(info.id))
+      recovery_detail::make_only_voter(info.id, survivor.groups.at(info.id), plan);
+  }
+  return plan;
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_NODE_RECOVERY_HPP

@@ -1,0 +1,77 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/server/audit.hpp - logs who deletes all keys, copies them, or changes users, settings or members.
+//
+//   INFO  a client requests flushall user=ops client=10.0.0.7:51234 database=0 arguments=ASYNC
+//
+// The node of the client writes the line when it executes the request, which may still fail. Each
+// command has its own message, so a flood of one can't hide another (Logger::limit_repeats).
+//
+// Threads: the event loop.
+#ifndef SESHAT_SERVER_AUDIT_HPP
+#define SESHAT_SERVER_AUDIT_HPP
+
+#include <algorithm>
+#include <array>
+#include <string>
+
+#include "seshat/base/text.hpp"
+#include "seshat/kv/command.hpp"
+#include "seshat/server/control.hpp"
+
+namespace seshat {
+
+namespace audit_detail {
+
+// Returns the arguments without passwords and their hashes.
+inline std::string public_arguments(std::string_view name, Args args) {
+  constexpr std::size_t kMaxBytes = 500;
+  std::string text;
+  for (std::size_t i = name.find('|') == name.npos ? 1 : 2;
+       i < args.size() && text.size() < kMaxBytes; ++i) {
+    bool is_secret = name == "acl|setuser" && args[i].find_first_of("><#!") != args[i].npos;
+    if (name == "config|set" && i % 2 == 1) {
+      const std::string setting = to_lower(args[i - 1]);
+      is_secret =
+          std::ranges::any_of(std::array{"pass", "secret", "auth", "token"},
+                              [&](const char* part) { return setting.find(part) != setting.npos; });
+    }
+    if (name == "seshat.sql" && i > 2) {
+      constexpr std::array kWithoutPassword = {"keys", "member", "remove", "extension"};
+      is_secret = std::ranges::count(kWithoutPassword, to_lower(args[1])) == 0;
+    }
+    text.append(text.empty() ? "" : " ") += is_secret ? "(hidden)" : args[i].substr(0, kMaxBytes);
+  }
+  return text;
+}
+
+}  // namespace audit_detail
+
+// Logs the request if it is one of these commands. `args` is empty if a script has called it.
+inline void audit(const ServerControl& server, const Session& session, std::uint32_t database,
+                  const Command& command, Args args) {
+  constexpr auto kNames = std::to_array<std::string_view>(
+      {"flushall", "flushdb", "swapdb", "function|flush", "acl|setuser", "acl|deluser", "acl|load",
+       "config|set", "seshat.sql", "seshat.backup", "sync"});
+  constexpr std::array kRoutine = {"status", "users", "log", "backup", "read", "done", "end"};
+  const std::string_view name = command.name;
+  if (server.clients_log == nullptr ||
+      (command.kind != CommandKind::kAdmin && std::ranges::count(kNames, name) == 0))
+    return;
+  const bool has_steps = command.kind == CommandKind::kSql || command.kind == CommandKind::kBackup;
+  if (has_steps && std::ranges::count(kRoutine, to_lower(args[1])) != 0) return;
+  server.clients_log->info(
+      "a client requests " + std::string(name),
+      {{"user", session.user},
+       {"client", session.address},
+       {"database", database},
+       {"arguments", args.empty() ? "(in a script)" : audit_detail::public_arguments(name, args)}});
+}
+
+// Returns false quickly for nearly all commands that audit() would ignore.
+[[nodiscard]] inline bool may_be_audited(const Command& command) {
+  return (command.flags & (kAdmin | kDangerous | kScripting)) != 0;
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_SERVER_AUDIT_HPP

@@ -1,0 +1,324 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/sql/postgres/archived_wal.hpp - reads one history of the archive, from the folders of all nodes.
+//
+//   node-1   ██████████X█████░░░░░░░░      X: damaged   ░: the node was away
+//   node-2   ░░░░░███████████████████
+//   read     111111111122222222222222
+//
+// Each record comes from a folder in which its checksum is right. The formats are those of PostgreSQL's
+// xlog_internal.h, xlogrecord.h and xact.h:
+//
+//   page     magic 2, flags 2, timeline 4, position 8, rest of a continued record 4
+//   record   length 4, transaction 4, previous record 8, info 1, resource manager 1, unused 2, CRC-32C 4
+//
+// Threads: one owner; it blocks on the disk.
+#ifndef SESHAT_SQL_POSTGRES_ARCHIVED_WAL_HPP
+#define SESHAT_SQL_POSTGRES_ARCHIVED_WAL_HPP
+
+#include <map>
+#include <optional>
+#include <set>
+#include <string>
+#include <vector>
+
+#include "seshat/backup/places.hpp"
+#include "seshat/base/crc.hpp"
+#include "seshat/sql/postgres/wal_files.hpp"
+
+namespace seshat::postgres {
+
+// Returns where a WAL file begins. nullopt: this is the name of something else.
+[[nodiscard]] inline std::optional<Lsn> segment_start(std::string_view name) {
+  if (name.size() != 24 || name.find_first_not_of("0123456789ABCDEF") != name.npos)
+    return std::nullopt;
+  return (from_hex(name.substr(8, 8)) << 32) + from_hex(name.substr(16)) * kSegmentBytes;
+}
+
+// Returns the folders of the nodes in the folder of a history.
+[[nodiscard]] inline Result<std::vector<std::string>> node_folders(const std::string& history) {
+  Result<std::vector<std::string>> names = backup::names_in(history);
+  if (!names) return names;
+  for (std::string& name : *names) name = backup::place_in(history, name);
+  std::erase_if(*names, [](const std::string& path) {
+    std::error_code ignored;
+    return !std::filesystem::is_directory(path, ignored);
+  });
+  return names;
+}
+
+class ArchivedWal {
+ public:
+  struct Record {
+    Lsn begin = 0;
+    Lsn next = 0;                 // where the next record begins, or the page header before it
+    std::uint64_t commit_us = 0;  // since 1970; 0: it is no commit
+    bool prepares = false;        // PREPARE TRANSACTION
+  };
+
+  [[nodiscard]] static Result<ArchivedWal> open(const std::vector<std::string>& folders);
+
+  // nullopt: no folder has this record complete and undamaged.
+  [[nodiscard]] std::optional<Record> read(Lsn position);
+  // Returns the first record that can be found after `position`.
+  [[nodiscard]] std::optional<Record> find_after(Lsn position);
+  // Returns whether a node has archived more than the beginning of the unreadable record at `position`.
+  [[nodiscard]] bool continues_after(Lsn position);
+  // Returns a WAL file that has the records which were read.
+  [[nodiscard]] std::string segment(Lsn start);
+  // Returns the files that differ from the records which were read between these positions.
+  [[nodiscard]] std::set<std::string> damaged_files(Lsn begin, Lsn end);
+
+  [[nodiscard]] std::uint32_t timeline_at(Lsn position) const {
+    const auto found =
+        std::ranges::find_if(forks_, [&](const auto& fork) { return position < fork.second; });
+    return found == forks_.end() ? timeline_ : found->first;
+  }
+  [[nodiscard]] std::string file_at(Lsn position) const {
+    return segment_name(timeline_at(position), position);
+  }
+  // Returns the history file of one of its timelines.
+  [[nodiscard]] std::string history_of(std::uint32_t timeline) const {
+    std::string text;
+    for (const auto& [parent, end] : forks_) {
+      if (parent < timeline) text += std::to_string(parent) + "\t" + text_of(end) + "\tarchived\n";
+    }
+    return text;
+  }
+
+ private:
+  static constexpr std::size_t kHeaderBytes = 24;
+
+  // The last one has no folder. It has the bytes of all others, for a record of which each has a part.
+  struct Source {
+    std::string folder;
+    std::string name = {};  // of `file`
+    FileHandle file{};
+    std::pair<std::uint32_t, Lsn> page_at = {};
+    std::string page = {};
+  };
+
+  // Returns the page that has `position`. What is missing is zero.
+  [[nodiscard]] std::string_view page(Source& source, Lsn position);
+  [[nodiscard]] std::optional<Record> read_from(Source& source, Lsn position);
+  [[nodiscard]] bool has_header(std::string_view page, Lsn at) const;
+  static void describe(std::string_view head, Record& record);
+  [[nodiscard]] static std::uint64_t number(std::string_view bytes, std::size_t at,
+                                            std::size_t size) {
+    return read_little_endian(bytes.substr(std::min(at, bytes.size()), size));
+  }
+  [[nodiscard]] static Lsn aligned(Lsn position, Lsn unit = 8) {
+    return (position + unit - 1) / unit * unit;
+  }
+
+  std::vector<Source> sources_;
+  std::size_t current_ = 0;
+  std::map<Lsn, std::size_t> chosen_ = {{0, 0}};  // the source from each position on
+  std::set<Lsn> segments_;
+  std::uint32_t timeline_ = 0;  // the last one
+  Forks forks_;
+  std::pair<std::uint64_t, Lsn> end_;  // by the files `end`, which 1.0 does not write
+  std::uint64_t magic_ = 0;            // it depends on the version of PostgreSQL
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+// Histories have no checksum, so the most frequent one counts.
+inline Result<ArchivedWal> ArchivedWal::open(const std::vector<std::string>& folders) {
+  ArchivedWal wal;
+  std::map<std::uint32_t, std::map<Forks, int>> histories;
+  std::set<std::uint32_t> timelines;
+  for (const std::string& folder : folders) {
+    const std::string end = contents_of(folder + "/end");
+    if (const auto words = split(end, " "); words.size() == 2)
+      wal.end_ = std::max(wal.end_, {number_of(words[0]), lsn_of(words[1])});
+    const auto names = backup::names_in(folder);
+    if (!names) return names.error();
+    for (const std::string& name : *names) {
+      const auto timeline = static_cast<std::uint32_t>(from_hex(name.substr(0, 8)));
+      if (const auto start = segment_start(name)) {
+        wal.segments_.insert(*start);
+        timelines.insert(timeline);
+      }
+      const Forks forks = name == history_name(timeline)
+                              ? forks_of(contents_of(backup::place_in(folder, name)))
+                              : Forks();
+      if (!forks.empty()) ++histories[timeline][forks];
+    }
+    wal.sources_.push_back({folder});
+  }
+  wal.sources_.push_back({});
+  if (!timelines.empty()) wal.timeline_ = *timelines.begin();
+  if (histories.empty()) return wal;
+  wal.timeline_ = histories.rbegin()->first;
+  wal.forks_ = std::ranges::max_element(histories.rbegin()->second, {}, [](const auto& each) {
+                 return each.second;
+               })->first;
+  return wal;
+}
+
+inline std::string_view ArchivedWal::page(Source& source, Lsn position) {
+  const std::pair at(timeline_at(position), position - position % kPageBytes);
+  if (std::exchange(source.page_at, at) == at && !source.page.empty()) return source.page;
+  source.page.assign(kPageBytes, '\0');
+  if (source.folder.empty()) {
+    for (Source& other : std::span(sources_).first(sources_.size() - 1))
+      std::ranges::transform(source.page, page(other, position), source.page.begin(),
+                             [](char a, char b) { return a != 0 ? a : b; });
+    return source.page;
+  }
+  if (const std::string name = file_at(position); name != source.name) {
+    source.name = name;
+    source.file = FileHandle(::open((source.folder + "/" + name).c_str(),
+                                    O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
+  }
+  if (::pread(source.file.fd(), source.page.data(), kPageBytes,
+              static_cast<off_t>(at.second % kSegmentBytes)) < 0)
+    source.page.assign(kPageBytes, '\0');
+  return source.page;
+}
+
+inline bool ArchivedWal::has_header(std::string_view page, Lsn at) const {
+  constexpr std::uint64_t kIsLong = 2;
+  const bool is_first = at % kSegmentBytes == 0;
+  if (is_first && (number(page, 32, 4) != kSegmentBytes || number(page, 36, 4) != kPageBytes))
+    return false;
+  return number(page, 8, 8) == at && number(page, 4, 4) == timeline_at(at) &&
+         number(page, 2, 2) < 16 && ((number(page, 2, 2) & kIsLong) != 0) == is_first &&
+         (magic_ == 0 || number(page, 0, 2) == magic_);
+}
+
+inline std::optional<ArchivedWal::Record> ArchivedWal::read_from(Source& source, Lsn position) {
+  constexpr std::uint64_t kContinues = 1;
+  constexpr std::uint64_t kOverwrites = 8;  // a crashed primary has given up the record
+  constexpr std::size_t kHeadBytes = 64;
+  const std::uint64_t length =
+      number(page(source, position), after_header(position) % kPageBytes, 4);
+  if (length < kHeaderBytes) return std::nullopt;
+  std::string head;
+  std::uint32_t checksum = 0;
+  Lsn at = position;
+  for (std::uint64_t done = 0; done < length;) {
+    std::string_view bytes = page(source, at);
+    if (at % kPageBytes == 0) {
+      const std::uint64_t flags = number(bytes, 2, 2);
+      if (!has_header(bytes, at)) return std::nullopt;
+      if (done != 0 && (flags & (kOverwrites | kContinues)) == kOverwrites)
+        return Record{after_header(position), at};
+      if (((flags & kContinues) != 0) != (done != 0) ||
+          (done != 0 && number(bytes, 16, 4) != length - done))
+        return std::nullopt;
+      at = after_header(at);
+    }
+    bytes = bytes.substr(at % kPageBytes, length - done);
+    head += bytes.substr(0, kHeadBytes - head.size());
+    checksum = crc32c(
+        bytes.substr(done < kHeaderBytes ? std::min<std::size_t>(kHeaderBytes - done, bytes.size())
+                                         : 0),
+        checksum);
+    done += bytes.size();
+    at += bytes.size();
+  }
+  if (crc32c(std::string_view(head).substr(0, 20), checksum) != number(head, 20, 4))
+    return std::nullopt;
+  if (magic_ == 0) magic_ = number(source.page, 0, 2);
+  Record record{after_header(position), aligned(at)};
+  describe(head, record);
+  return record;
+}
+
+// A commit has no blocks. Its data follow a few short headers, and begin with its time.
+inline void ArchivedWal::describe(std::string_view head, Record& record) {
+  constexpr std::uint64_t kYear2000Us = 946'684'800'000'000;
+  enum : std::uint8_t { kXlog = 0, kTransaction = 1 };
+  enum : std::uint8_t { kCommit = 0x00, kPrepare = 0x10, kCommitPrepared = 0x30, kSwitch = 0x40 };
+  enum : std::uint8_t { kTopLevel = 252, kOrigin = 253, kShortData = 255 };
+  const std::uint64_t info = number(head, 16, 1);
+  if (number(head, 17, 1) == kXlog && (info & 0xf0) == kSwitch)
+    record.next = aligned(record.next, kSegmentBytes);
+  if (number(head, 17, 1) != kTransaction) return;
+  record.prepares = (info & 0x70) == kPrepare;
+  if ((info & 0x70) != kCommit && (info & 0x70) != kCommitPrepared) return;
+  std::size_t at = kHeaderBytes;
+  if (number(head, at, 1) == kOrigin) at += 3;
+  if (number(head, at, 1) == kTopLevel) at += 5;
+  record.commit_us =
+      kYear2000Us + number(head, at + (number(head, at, 1) == kShortData ? 2 : 5), 8);
+}
+
+inline std::optional<ArchivedWal::Record> ArchivedWal::read(Lsn position) {
+  const std::size_t first = current_ + 1 == sources_.size() ? 0 : current_;
+  for (std::size_t i = 0; i < sources_.size(); ++i) {
+    const std::size_t source = (first + i) % sources_.size();
+    const std::optional<Record> record = read_from(sources_[source], position);
+    if (!record) continue;
+    if (std::exchange(current_, source) != source) chosen_[position] = source;
+    return record;
+  }
+  return std::nullopt;
+}
+
+// WAL beyond the known end may have arrived while this was reading. Only the first page of a folder
+// has no header.
+inline std::optional<ArchivedWal::Record> ArchivedWal::find_after(Lsn position) {
+  for (const Lsn start : segments_) {
+    for (Lsn at = std::max(start, position - position % kPageBytes); at < start + kSegmentBytes;
+         at += kPageBytes) {
+      if (end_.second != 0 && at >= end_.second) return std::nullopt;
+      const std::string_view bytes = page(sources_.back(), at);
+      const std::size_t used = bytes.find_first_not_of('\0');
+      if (used == bytes.npos) continue;
+      const Lsn first =
+          has_header(bytes, at) ? aligned(record_end(at, number(bytes, 16, 4))) : at + used / 8 * 8;
+      if (first <= position || first >= at + kPageBytes) continue;
+      if (const std::optional<Record> record = read(first)) return record;
+    }
+  }
+  return std::nullopt;
+}
+
+inline bool ArchivedWal::continues_after(Lsn position) {
+  const std::uint64_t length =
+      number(page(sources_.back(), position), after_header(position) % kPageBytes, 4);
+  return record_end(position, std::max<std::uint64_t>(length, kHeaderBytes)) <= end_.second ||
+         find_after(position);
+}
+
+inline std::string ArchivedWal::segment(Lsn start) {
+  std::string bytes;
+  bytes.reserve(kSegmentBytes);
+  for (Lsn at = start; at < start + kSegmentBytes; at = start + bytes.size()) {
+    const auto next = chosen_.upper_bound(at);
+    Lsn end = next == chosen_.end() ? at + kPageBytes : next->first;
+    if (const auto fork = forks_.find(timeline_at(at)); fork != forks_.end())
+      end = std::min(end, fork->second);
+    bytes += page(sources_[std::prev(next)->second], at).substr(at % kPageBytes, end - at);
+  }
+  return bytes;
+}
+
+inline std::set<std::string> ArchivedWal::damaged_files(Lsn begin, Lsn end) {
+  std::set<std::string> files;
+  std::string right;
+  for (Lsn at = begin; at < end && sources_.size() > 2;) {
+    if (right.empty() || at % kSegmentBytes == 0) right = segment(at - at % kSegmentBytes);
+    const auto fork = forks_.find(timeline_at(at));
+    const Lsn size =
+        std::min({end, aligned(at + 1, kPageBytes), fork == forks_.end() ? end : fork->second}) -
+        at;
+    const std::string_view expected = std::string_view(right).substr(at % kSegmentBytes, size);
+    for (Source& source : std::span(sources_).first(sources_.size() - 1)) {
+      const std::string_view found = page(source, at).substr(at % kPageBytes, size);
+      if (found != expected &&
+          !std::ranges::equal(found, expected, [](char a, char b) { return a == 0 || a == b; }))
+        files.insert(source.folder + "/" + file_at(at));
+    }
+    at += size;
+  }
+  return files;
+}
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_ARCHIVED_WAL_HPP

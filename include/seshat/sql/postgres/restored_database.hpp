@@ -1,0 +1,265 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/sql/postgres/restored_database.hpp - makes a node's copy of the database from a backup.
+//
+//   write() ... ── tar ──> sql/data ── finish(): PostgreSQL replays the WAL, and opens each database ──> sql/copy
+//
+// With an archive, PostgreSQL's restore_command prints the name of each WAL file that it needs, and waits
+// at a named pipe until the file is there. So the disk has only a few of these files at a time.
+//
+// Threads: every function blocks its caller.
+#ifndef SESHAT_SQL_POSTGRES_RESTORED_DATABASE_HPP
+#define SESHAT_SQL_POSTGRES_RESTORED_DATABASE_HPP
+
+#include <sys/stat.h>
+
+#include <optional>
+#include <string>
+
+#include "seshat/base/calendar.hpp"
+#include "seshat/base/random.hpp"
+#include "seshat/sql/postgres/archived_wal.hpp"
+#include "seshat/sql/postgres/copy_maker.hpp"
+
+namespace seshat::postgres {
+
+// The member backup::kOriginName of a backup.
+struct BackupOrigin {
+  std::string history;
+  Lsn start = 0;
+
+  [[nodiscard]] static std::optional<BackupOrigin> parse(std::string_view text) {
+    const std::vector<std::string_view> words = split(text.substr(0, text.find('\n')), " ");
+    if (words.size() != 2 || words[0].find_first_not_of("0123456789-") != words[0].npos)
+      return std::nullopt;
+    return BackupOrigin{std::string(words[0]), lsn_of(words[1])};
+  }
+};
+
+class RestoredDatabase {
+ public:
+  static constexpr std::uint64_t kLatest = ~std::uint64_t{0};
+
+  // Of `config`, it uses archive_dir and postgres_dir.
+  RestoredDatabase(Home home, const Config::Sql& config)
+      : home_(std::move(home)), config_(config) {}
+
+  // Takes the next bytes of the backup (backup/sql_file.hpp).
+  [[nodiscard]] Result<void> write(std::string_view bytes);
+  // Returns the time of the last commit that the archive has added; 0: none. Times are since 1970.
+  // `until_us`: nullopt for the moment of the backup. `accepts_dropped`: a database may be half dropped then.
+  [[nodiscard]] Result<std::uint64_t> finish(std::uint64_t taken_at_ms,
+                                             std::optional<std::uint64_t> until_us,
+                                             bool accepts_dropped);
+
+ private:
+  [[nodiscard]] Result<void> end_unpacking();
+  [[nodiscard]] Result<void> open_archive();
+  [[nodiscard]] Result<void> find_target(std::uint64_t until_us);
+  [[nodiscard]] Result<void> replay();
+  [[nodiscard]] Result<bool> fetch(const std::string& name);
+  [[nodiscard]] Result<void> open_databases(bool accepts_dropped);
+  [[nodiscard]] Result<void> run_alone(
+      const std::string& database, const std::string& query,
+      const std::function<void(std::string_view)>& on_line = {}) const {
+    if (Result<void> written = home_.write("script", query + "\n", Home::Sync::kNo); !written)
+      return written;
+    return run(home_,
+               {{bin_ + "/postgres", "--single", "-D", home_.their_path("data"), "--", database},
+                "script",
+                -1,
+                on_line},
+               false);
+  }
+
+  Home home_;
+  const Config::Sql& config_;
+  std::string bin_;
+  std::optional<Program> tar_;
+  std::optional<Socket> to_tar_;
+  std::optional<ArchivedWal> wal_;
+  Lsn backup_end_ = 0;
+  ArchivedWal::Record target_;  // the last commit to replay from the archive, if any
+  bool keeps_wal_ = false;      // PostgreSQL reads prepared transactions again
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+inline Result<void> RestoredDatabase::write(std::string_view bytes) {
+  if (!tar_) {
+    std::array<int, 2> ends{};
+    if (::socketpair(AF_UNIX, SOCK_STREAM, 0, ends.data()) != 0)
+      return system_error("tar can't be started");
+    to_tar_.emplace(FileHandle(ends[0]));
+    const FileHandle theirs(ends[1]);
+    home_.make_directory("data");
+    tar_.emplace(home_,
+                 Program::Options{.arguments = unpack_command(home_, "data"), .input_fd = ends[1]});
+    tar_->send(0);  // waits until it has its end of the pair
+  }
+  if (to_tar_->write(bytes)) return {};
+  const Result<void> ended = end_unpacking();
+  return ended ? Error{"tar has ended early"} : ended;
+}
+
+inline Result<void> RestoredDatabase::end_unpacking() {
+  to_tar_->finish();
+  const Result<void> ended = tar_->wait(std::chrono::hours(1)).value_or(Error{"tar does not end"});
+  return ended ? ended
+               : Error{"the SQL database can't be written to " + home_.name_of("data") +
+                       "; is its disk full? " + ended.error().text};
+}
+
+inline Result<std::uint64_t> RestoredDatabase::finish(std::uint64_t taken_at_ms,
+                                                      std::optional<std::uint64_t> until_us,
+                                                      bool accepts_dropped) {
+  Result<void> done = end_unpacking();
+  if (!done) return done.error();
+  const auto installation = find_installation(
+      config_.postgres_dir, detail::leading_number(home_.read("data/PG_VERSION")));
+  if (!installation)
+    return Error{installation.error().text +
+                 " (in --config FILE, or as SESHAT_SQL_POSTGRES_DIR); --without-sql leaves the SQL "
+                 "database out"};
+  bin_ = installation->bin;
+  if (until_us && *until_us / 1'000'000 < taken_at_ms / 1000)
+    return Error{"this backup was made after " + exact_time_text(*until_us) + ": use an older one"};
+  if (until_us && *until_us / 1000 > taken_at_ms) {
+    done = open_archive();
+    if (done) done = find_target(*until_us);
+  }
+  if (done) done = replay();
+  if (done) done = open_databases(accepts_dropped || target_.commit_us == 0);
+  for (const char* name : {"script", "databases", "answers"}) home_.remove(name);
+  for (const std::string_view name : {backup::kSealName, backup::kOriginName})
+    home_.remove("data/" + std::string(name));
+  if (done)
+    done = run(home_, {{bin_ + "/initdb", "--sync-only", "--pgdata=" + home_.their_path("data")}},
+               false);
+  const sql::Copy copy{sql::Copy::Kind::kPrimary, system_random() | 1, system_random() | 1};
+  if (done) done = home_.write("copy", sql::encode(copy), Home::Sync::kYes);
+  if (!done) return done.error();
+  return target_.commit_us;
+}
+
+inline Result<void> RestoredDatabase::open_archive() {
+  const auto origin = BackupOrigin::parse(home_.read("data/" + std::string(backup::kOriginName)));
+  if (!origin) return Error{"this backup is older than the archive: use a newer one"};
+  const std::string history = backup::place_in(config_.archive_dir, origin->history);
+  auto folders = node_folders(history);
+  if (!folders) return folders.error();
+  if (folders->empty())
+    return Error{history + ", the archive of this backup's database, is missing"};
+  folders->insert(folders->begin(), home_.name_of("data/pg_wal"));
+  Result<ArchivedWal> own = ArchivedWal::open({folders->front()});
+  Result<ArchivedWal> all = ArchivedWal::open(*folders);
+  if (!own || !all) return own ? all.error() : own.error();
+  const std::string label = home_.read("data/backup_label");  // START WAL LOCATION: 0/2000028 ...
+  backup_end_ =
+      lsn_of(std::string_view(label).substr(std::min(label.find(": ") + 2, label.size())));
+  while (const auto record = own->read(backup_end_)) {
+    keeps_wal_ = keeps_wal_ || record->prepares;
+    backup_end_ = record->next;
+  }
+  wal_.emplace(*std::move(all));
+  return {};
+}
+
+// PostgreSQL itself would continue up to the next commit. But DROP DATABASE deletes files before that.
+inline Result<void> RestoredDatabase::find_target(std::uint64_t until_us) {
+  Lsn position = backup_end_;
+  std::uint64_t newest_us = 0;
+  while (const auto record = wal_->read(position)) {
+    position = record->next;
+    if (record->commit_us > until_us) return {};
+    if (record->commit_us != 0) target_ = *record;
+    newest_us = std::max(newest_us, record->commit_us);
+    keeps_wal_ = keeps_wal_ || record->prepares;
+  }
+  const bool has_gap = wal_->continues_after(position);
+  if (newest_us == until_us || (until_us == kLatest && !has_gap)) return {};
+  const std::string reach = newest_us == 0
+                                ? "it adds no commit to this backup"
+                                : "its last commit is from " + exact_time_text(newest_us);
+  if (!has_gap)
+    return Error{"the archive ends before " + exact_time_text(until_us) + "; " + reach +
+                 ". Use --until latest"};
+  return Error{"the archive has a gap: " + wal_->file_at(position) +
+               " is missing or damaged in the folder of every node. Before the gap, " + reach +
+               ". Name that time, use a newer backup, or add the folders of other nodes"};
+}
+
+inline Result<void> RestoredDatabase::replay() {
+  constexpr std::string_view kRequest = "seshat needs ";
+  std::string settings =
+      "hot_standby = off\nfsync = off\nlog_line_prefix = ''\nexit_on_error = "
+      "on\nmax_prepared_transactions = 1000\nmin_wal_size = 32MB\nwal_recycle = off\n";
+  Result<void> done;
+  if (target_.commit_us != 0) {
+    const std::uint32_t timeline = wal_->timeline_at(target_.begin);
+    settings +=
+        "recovery_target_action = promote\nrecovery_target_timeline = " + std::to_string(timeline) +
+        "\nrecovery_target_lsn = " + in_quotes(text_of(target_.begin)) +
+        "\nrestore_command = 'echo " + std::string(kRequest) +
+        "%f >&2; read has < ../answers && [ $has = yes ] && mv ../fetched %p'\n";
+    done = home_.write("data/recovery.signal", {}, Home::Sync::kNo);
+    if (done && timeline > 1)
+      done = home_.write(std::string(kWalDirectory) + history_name(timeline),
+                         wal_->history_of(timeline), Home::Sync::kNo);
+    const ActingAs owner = home_.as_owner();
+    if (::mkfifo(home_.path("answers").c_str(), 0600) != 0)
+      return system_error(home_.name_of("answers") + " can't be created");
+  }
+  if (done) done = home_.write("data/postgresql.conf", settings, Home::Sync::kNo);
+  if (!done) return done;
+  const FileHandle answers = home_.open_file("answers", O_RDWR);
+  const auto answer = [&](std::string_view line) {
+    if (!wal_ || !line.starts_with(kRequest)) return;
+    const Result<bool> has = fetch(std::string(line.substr(kRequest.size())));
+    if (!has) done = has.error();
+    (void)backup::write_all(answers.fd(), has && *has ? "yes\n" : "no\n", {});
+  };
+  const Result<void> replayed =
+      run_alone("postgres",
+                "COPY (SELECT (datconnlimit = -2)::int || encode(textsend(datname), 'hex') FROM "
+                "pg_database WHERE datdba <> 10 AND datallowconn) TO " +
+                    in_quotes(home_.their_path("databases")),
+                answer);
+  return replayed || !done ? done
+                           : Error{"the SQL database does not start: " + replayed.error().text};
+}
+
+// False: PostgreSQL shall look into pg_wal.
+inline Result<bool> RestoredDatabase::fetch(const std::string& name) {
+  const std::optional<Lsn> start = segment_start(name);
+  if (!start || *start + kSegmentBytes <= backup_end_ || *start >= target_.next) return false;
+  for (const std::string& old : home_.list(kWalDirectory)) {
+    const Lsn at = segment_start(old).value_or(0);
+    if (!keeps_wal_ && at > backup_end_ && at + kSegmentBytes < *start)
+      home_.remove(std::string(kWalDirectory) + old);
+  }
+  if (Result<void> written = home_.write("fetched", wal_->segment(*start), Home::Sync::kNo);
+      !written)
+    return written.error();
+  return true;
+}
+
+inline Result<void> RestoredDatabase::open_databases(bool accepts_dropped) {
+  const std::string lines = home_.read("databases");
+  for (const std::string_view line : split(lines, "\n")) {
+    const std::string name = decoded({&line, 1}).front();
+    if (line[0] == '1' && accepts_dropped) continue;
+    if (line[0] == '1')
+      return Error{
+          "at " + exact_time_text(target_.commit_us) + ", DROP DATABASE " + name +
+          " had already begun. Name an earlier time; --force restores only the other databases"};
+    if (Result<void> opened = run_alone(name, "SELECT"); !opened)
+      return Error{"the database " + name + " can't be opened: " + opened.error().text};
+  }
+  return {};
+}
+
+}  // namespace seshat::postgres
+
+#endif  // SESHAT_SQL_POSTGRES_RESTORED_DATABASE_HPP
