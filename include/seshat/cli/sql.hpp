@@ -45,11 +45,16 @@ namespace seshat::cli {
 // `users`: the reply of SESHAT.SQL USERS.
 [[nodiscard]] inline std::string sql_users_table(const resp::Value& users) {
   using detail::cell;
-  Table table(
-      {{"NAME"}, {"KIND"}, {"KEYS"}, {"LOCKED"}, {"CONNECTIONS", Align::kRight}, {"DATABASES"}});
+  Table table({{"NAME"},
+               {"KIND"},
+               {"KEYS"},
+               {"LOCKED"},
+               {"CONNECTIONS", Align::kRight},
+               {"GROUPS"},
+               {"DATABASES"}});
   for (const resp::Value& user : users.elements) {
     table.add({cell(user, "name"), cell(user, "kind"), cell(user, "keys"), cell(user, "locked"),
-               cell(user, "connections"), cell(user, "databases")});
+               cell(user, "connections"), cell(user, "groups"), cell(user, "databases")});
   }
   return table.text();
 }
@@ -58,8 +63,8 @@ namespace seshat::cli {
 [[nodiscard]] inline std::string why_not_sql_action(const std::vector<std::string>& words) {
   constexpr auto kActions = std::to_array<std::string_view>(
       {"status", "users", "user NAME", "reader NAME DATABASE", "operator NAME", "keys NAME on|off",
-       "lock NAME", "unlock NAME", "remove NAME", "extension NAME DATABASE", "log [COUNT]",
-       "clone"});
+       "lock NAME", "unlock NAME", "remove NAME", "group NAME", "member NAME GROUP on|off",
+       "extension NAME DATABASE [update|drop]", "log [COUNT]", "clone"});
   if (words[0] == "backup") return "`seshat backup FILE` copies the SQL database, too";
   for (const std::string_view usage : kActions) {
     const std::vector<std::string_view> parts = split(usage, " ");

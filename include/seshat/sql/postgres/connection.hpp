@@ -91,6 +91,8 @@ class Messages {
   }
   [[nodiscard]] char type() const { return scanner_.type(); }
   [[nodiscard]] std::string_view body() const { return scanner_.body(); }
+  // Returns the whole message.
+  [[nodiscard]] std::string bytes() const { return pgwire::Body().bytes(body()).message(type()); }
   [[nodiscard]] std::string_view unread() const { return unread_; }
 
  private:

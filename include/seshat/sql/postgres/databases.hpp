@@ -58,11 +58,10 @@ namespace seshat::postgres {
   const std::uint64_t version = number_of((*row)[0]);
   if (version > kSchemaVersion)
     return failure({"a newer version of seshat has upgraded it: use that version"});
-  if (version < kSchemaVersion) {
-    const Result<void> done =
-        (*opened)->run("SET LOCAL synchronous_commit = local; " + schema_upgrade(version));
-    if (!done) return failure(done.error());
-  }
+  const Result<void> done = (*opened)->run(
+      "SET LOCAL synchronous_commit = local; " +
+      (version < kSchemaVersion ? schema_upgrade(version) : std::string(kForbidWalMessages)));
+  if (!done) return failure(done.error());
   (*opened)->socket().set_timeout({});
   return opened;
 }
@@ -73,7 +72,7 @@ namespace seshat::postgres {
   const auto row = control.row(
       std::string(kClusterVersionQuery) + ", oid FROM pg_database WHERE datname = 'template0'", 2);
   if (!row) return row.error();
-  if (number_of((*row)[0]) >= kSchemaVersion) return {};
+  if (number_of((*row)[0]) >= kClusterVersion) return {};
   if (Result<void> done = control.run(kRoles); !done) return done;
   const auto opened = open_database(home, control, number_of((*row)[1]), major);
   return opened ? control.run(cluster_upgrade_end()) : opened.error();

@@ -1,9 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/extensions.hpp - installs an extension that needs the superuser.
+// seshat/sql/postgres/extensions.hpp - installs, updates and drops extensions that need the superuser.
 //
 // Its script runs as the superuser, and finds names in its own schema and in those of the extensions
 // that it requires. So no user may be able to write to any of these. The script runs in the schema
 // `extensions`. Afterwards, the extensions that allow it move to `public`, where dumps expect them.
+//
+// The database's owner owns the extension, but not its objects, so it can restore the comment that a
+// dump has. It could add objects of its own to the extension, which is checked before a script runs.
 //
 // Threads: it blocks its caller.
 #ifndef SESHAT_SQL_POSTGRES_EXTENSIONS_HPP
@@ -20,22 +23,31 @@ namespace seshat::postgres {
 // Without CASCADE and IF NOT EXISTS, it fails if a user takes one of the names in the meantime.
 inline constexpr std::string_view kInstallExtension = R"sql(DO $$
 DECLARE each record; place name; moves text := '';
+  wanted name := current_setting('seshat.extension');
+  updates boolean := current_setting('seshat.updates');
+  owners oid[] := ARRAY['pg_database_owner'::regrole, 10];
 BEGIN
-  IF EXISTS (SELECT FROM pg_extension WHERE extname = current_setting('seshat.extension')) THEN RETURN; END IF;
+  IF updates <> EXISTS (SELECT FROM pg_extension WHERE extname = wanted) THEN
+    IF updates THEN RAISE 'the database does not have it'; END IF;
+    RETURN;
+  END IF;
   FOR each IN
     WITH RECURSIVE known AS (
       SELECT v.* FROM pg_available_extension_versions v JOIN pg_available_extensions USING (name)
       WHERE version = default_version
     ), needed(name, depth) AS (
-      SELECT current_setting('seshat.extension')::name COLLATE "C", 0
+      SELECT wanted COLLATE "C", 0
       UNION SELECT unnest(requires), depth + 1 FROM needed JOIN known USING (name) WHERE depth < 20)
     SELECT name, schema, coalesce(extrelocatable, relocatable) AS can_move, extowner, nspname
     FROM (SELECT name, max(depth) AS depth FROM needed GROUP BY name) AS ordered LEFT JOIN known USING (name)
       LEFT JOIN pg_extension ON extname = name LEFT JOIN pg_namespace n ON n.oid = extnamespace
     ORDER BY depth DESC
   LOOP
+    CONTINUE WHEN each.name = 'plpgsql';
     IF each.name = 'dblink' THEN RAISE 'dblink would let every user reach the sockets of the node'; END IF;
-    IF each.extowner <> 10 THEN
+    IF each.extowner <> ALL (owners) AND each.name = wanted THEN
+      RAISE 'it belongs to %, who can run ALTER EXTENSION % UPDATE', each.extowner::regrole, wanted;
+    ELSIF each.extowner <> ALL (owners) THEN
       RAISE 'it needs the extension %, which belongs to a user: drop that first', each.name;
     END IF;
     place := CASE WHEN each.can_move THEN 'extensions' ELSE coalesce(each.nspname, each.schema, 'extensions') END;
@@ -46,24 +58,56 @@ BEGIN
     END IF;
     EXECUTE format(CASE WHEN each.extowner IS NULL THEN 'CREATE EXTENSION %I SCHEMA %I'
                         WHEN each.can_move THEN 'ALTER EXTENSION %I SET SCHEMA %I' ELSE '' END, each.name, place);
-    IF NOT EXISTS (SELECT FROM pg_extension WHERE extname = each.name AND extowner = 10) THEN
-      RAISE 'a user has replaced the extension %', each.name;
+    UPDATE pg_extension SET extowner = owners[1] WHERE extname = each.name  -- this also locks it
+      AND extowner = ANY (owners) AND extnamespace = quote_ident(place)::regnamespace;
+    IF NOT FOUND THEN RAISE 'a user has replaced the extension %', each.name; END IF;
+    IF EXISTS (SELECT FROM (SELECT pronamespace, proowner FROM pg_proc
+        UNION SELECT typnamespace, typowner FROM pg_type UNION SELECT relnamespace, relowner FROM pg_class
+        UNION SELECT oprnamespace, oprowner FROM pg_operator) AS objects
+        WHERE pronamespace = quote_ident(place)::regnamespace AND proowner <> 10) THEN
+      RAISE 'a user has added objects to the extension %: undo that with ALTER EXTENSION', each.name;
     END IF;
+    IF updates AND each.name = wanted THEN EXECUTE format('ALTER EXTENSION %I UPDATE', wanted); END IF;
     IF each.can_move AND coalesce(each.nspname, to_regnamespace('public')::text) IS NOT NULL THEN
       moves := moves || format('ALTER EXTENSION %I SET SCHEMA %I;', each.name, coalesce(each.nspname, 'public'));
     END IF;
   END LOOP;
   EXECUTE moves;
+END $$;)sql";
+
+// Seshat's own schema is a part of plpgsql.
+inline constexpr std::string_view kDropExtension = R"sql(DO $$ DECLARE detail text; BEGIN
+  IF current_setting('seshat.extension') = 'plpgsql' THEN RAISE 'Seshat needs it'; END IF;
+  EXECUTE format('DROP EXTENSION %I', current_setting('seshat.extension'));
+EXCEPTION WHEN dependent_objects_still_exist THEN
+  GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
+  RAISE '%; drop that first', replace(detail, chr(10), '; ');
+END $$;)sql";
+
+inline constexpr std::string_view kDropUnusedSchema = R"sql(DO $$ BEGIN
   IF EXISTS (SELECT FROM pg_namespace n WHERE nspname = 'extensions' AND nspowner = 10
-             AND NOT EXISTS (SELECT FROM pg_extension WHERE extnamespace = n.oid)) THEN
+      AND NOT EXISTS (SELECT FROM pg_extension WHERE extnamespace = n.oid)) THEN
     DROP SCHEMA extensions;
   END IF;
-END $$)sql";
+END $$;)sql";
 
-[[nodiscard]] inline Result<void> install_extension(Connection& database, const std::string& name) {
-  const Result<void> done =
-      database.run("SET seshat.extension = " + in_quotes(name) + "; " += kInstallExtension);
-  return done ? done : Error{name + " was not installed: " + done.error().text};
+// Installs the extension if it is missing, or updates it. Returns its version.
+[[nodiscard]] inline Result<std::string> install_extension(Connection& database,
+                                                           const std::string& name, bool updates) {
+  std::string script = "SET seshat.extension = " + in_quotes(name) +
+                       "; SET seshat.updates = " + (updates ? "on;" : "off;");
+  const auto row =
+      database.row(script.append(kInstallExtension).append(kDropUnusedSchema) +
+                   "SELECT extversion FROM pg_extension WHERE extname = " + in_quotes(name));
+  if (row) return row->front();
+  return Error{name + (updates ? " was not updated: " : " was not installed: ") + row.error().text};
+}
+
+// Fails if other objects depend on the extension.
+[[nodiscard]] inline Result<void> drop_extension(Connection& database, const std::string& name) {
+  std::string script = "SET seshat.extension = " + in_quotes(name) + ";";
+  const Result<void> done = database.run(script.append(kDropExtension).append(kDropUnusedSchema));
+  return done ? done : Error{name + " was not dropped: " + done.error().text};
 }
 
 }  // namespace seshat::postgres

@@ -4,7 +4,7 @@
 // PostgreSQL has no limits for these things, or only for each process. The guard keeps its connection,
 // because a server whose lock table is full takes no new one.
 //
-// Threads: one owner; run() blocks on the server.
+// Threads: any thread may call protect_replay(), and one the rest. All block on the server.
 #ifndef SESHAT_SQL_POSTGRES_GUARD_HPP
 #define SESHAT_SQL_POSTGRES_GUARD_HPP
 
@@ -13,8 +13,10 @@
 #include <cstdint>
 #include <map>
 #include <memory>
+#include <mutex>
 #include <string>
 #include <string_view>
+#include <thread>
 #include <utility>
 #include <vector>
 
@@ -37,6 +39,7 @@ class Guard {
   // Call it every kInterval while the server runs. `lacks_locks`: a new connection has found the lock
   // table full. Returns whether a session has held up new connections.
   bool run(bool lacks_locks) {
+    const std::lock_guard lock(mutex_);
     protect_disk();
     if (lacks_locks) end_sessions(kMostLocks, "the lock table is full, and it has most locks");
     if (clock_.now_ms() < check_at_ms_) return false;
@@ -51,6 +54,31 @@ class Guard {
             is_admitted(),
         "its user is locked or removed");
     return false;
+  }
+
+  // Call it before run() on a replica. After SET ROLE, a session would keep keys that its user has lost.
+  void follow_key_users() {
+    const std::lock_guard lock(mutex_);
+    if (clock_.now_ms() < check_at_ms_) return;
+    const auto rows =
+        ask("SELECT array_agg(oid ORDER BY oid) FROM pg_authid WHERE pg_has_role(oid, "
+            "'seshat_keys', 'MEMBER')");
+    if (!rows || rows->at(0).at(0) == key_users_) return;
+    end_sessions("SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid = ANY ('" + key_users_ +
+                     "') AND NOT pg_has_role(usesysid, 'seshat_keys', 'MEMBER')",
+                 "its user may no longer use keys");
+    if (connection_) key_users_ = rows->at(0).at(0);
+  }
+
+  // Call it before a replica gets more WAL. It would crash if its replay found the lock table full.
+  void protect_replay() {
+    const std::lock_guard lock(mutex_);
+    for (int round = 0;
+         round < 20 &&
+         end_sessions(kReplicaHoarders,
+                      "the replica needs room in the lock table (max_locks_per_transaction)");
+         ++round)
+      std::this_thread::sleep_for(std::chrono::milliseconds(20));
   }
 
  private:
@@ -80,6 +108,11 @@ class Guard {
       FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid) GROUP BY pid, usesysid) AS held,
       int8(current_setting('max_locks_per_transaction')) AS share
     WHERE own > share AND weight > share * current_setting('max_connections')::int)sql";
+  static constexpr std::string_view kReplicaHoarders = R"sql(
+    SELECT pid FROM (
+      SELECT pid, count(*) AS own, sum(count(*)) OVER () AS total FROM pg_lock_status() GROUP BY pid) AS held,
+      int8(current_setting('max_locks_per_transaction')) AS share
+    WHERE own > share AND total > 0.75 * share * current_setting('max_connections')::int)sql";
   // 10 is the oid of the first superuser.
   static constexpr std::string_view kBlockers = R"sql(
     SELECT unnest(pg_blocking_pids(pid)) FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
@@ -112,19 +145,26 @@ class Guard {
         std::ranges::max_element(sizes, {}, [](const auto& each) { return each.second; })->first);
   }
 
-  // Returns whether there were any.
-  bool end_sessions(std::string_view pids, const char* reason) {
+  [[nodiscard]] Result<Connection::Rows> ask(const std::string& query) {
     if (!connection_) {
       auto opened = Connection::open(home_, {.timeout = std::chrono::seconds(5)});
-      if (!opened || !(*opened)->run(kKeepLocks)) return false;
+      const Result<void> ready = opened ? (*opened)->run(kKeepLocks) : opened.error();
+      if (!ready) return ready.error();
       connection_ = *std::move(opened);
     }
-    const auto ended = connection_->query(
+    auto rows = connection_->query(query);
+    if (!rows) connection_.reset();
+    return rows;
+  }
+
+  // Returns whether there were any.
+  bool end_sessions(std::string_view pids, const char* reason) {
+    const auto ended = ask(
         "SELECT WHERE pg_stat_clear_snapshot() IS NULL; "
         "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) WHERE usesysid <> "
         "10 AND backend_type = 'client backend' AND pid IN (" +
         std::string(pids) + ")");
-    if (!ended) connection_.reset();
+
     if (!ended) return false;
     for (const Connection::Row& row : *ended)
       logger_.warn("ends an SQL session", {{"pid", row.at(0)}, {"reason", reason}});
@@ -135,7 +175,9 @@ class Guard {
   const std::uint64_t reserve_bytes_;
   const Logger logger_;
   const BootClock clock_{};
+  std::mutex mutex_;  // guards the rest
   std::unique_ptr<Connection> connection_;
+  std::string key_users_ = "{}";  // their oids
   std::uint64_t check_at_ms_ = 0;
   std::uint64_t mark_bytes_ = 0;  // of free space; writers may use a little more than that
 };

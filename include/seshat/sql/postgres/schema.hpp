@@ -1,17 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/schema.hpp - Seshat's roles, and the schema `seshat` that every database has.
 //
-//   seshat_owner     owns the outbox and the functions, and nothing else
-//   seshat_keys      may use the keys
-//   seshat_users     marks the users of `seshat sql user`; seshat_readers those of `seshat sql reader`
-//   seshat_operator  is a member of all these users, and sees and ends any query
+//   seshat_owner      owns the outbox and the functions, and nothing else
+//   seshat_keys       may use the keys
+//   seshat_users      marks the users of `seshat sql user`; seshat_readers and seshat_groups are alike
+//   seshat_operator   is a member and administrator of all users and groups, and sees and ends any query
+//   seshat_stand_ins  marks the roles that operators get in the databases of users (sql/server/logins.hpp)
+//   seshat_nobody     has no rights, and gets the objects that users have given to seshat_keys
 //
 // The functions reach the keys through dblink's library, which comes with PostgreSQL
 // (sql/server/key_queries.hpp). They are members of the extension plpgsql, which every database has.
 // So pg_dump leaves them out, and a dump can be restored anywhere.
 //
-// The comment of the schema is its version. To change the schema, add a step to kSchemaSteps. A
-// primary upgrades each database before it lets a client in.
+// The comment of the schema is its version. To change the schema, add a step to kSchemaSteps, and
+// raise kClusterVersion. A primary upgrades each database before it lets a client in.
 //
 // These scripts are also for `postgres --single -j`, where an empty line ends a transaction.
 #ifndef SESHAT_SQL_POSTGRES_SCHEMA_HPP
@@ -34,16 +36,20 @@ inline constexpr std::string_view kRoles = R"sql(DO $$
 DECLARE each record;
 BEGIN
   FOR each IN SELECT name, to_regrole(name)::oid AS id
-      FROM unnest('{seshat_owner,seshat_users,seshat_readers,seshat_operator}'::text[]) AS name LOOP
+      FROM unnest('{seshat_owner,seshat_users,seshat_readers,seshat_operator,
+        seshat_groups,seshat_stand_ins,seshat_nobody}'::text[]) AS name LOOP
     IF EXISTS (SELECT FROM pg_auth_members WHERE roleid = each.id AND admin_option) THEN
       EXECUTE format('ALTER ROLE %I RENAME TO %I', each.name, 'renamed_' || gen_random_uuid());
     END IF;
     IF to_regrole(each.name) IS NULL THEN EXECUTE format('CREATE ROLE %I', each.name); END IF;
   END LOOP;
-  GRANT pg_monitor, pg_read_all_data, pg_signal_backend TO seshat_operator;
+  GRANT pg_monitor, pg_read_all_data, pg_signal_backend, seshat_nobody TO seshat_operator;
   FOR each IN SELECT rolname FROM pg_roles r WHERE rolcreatedb AND NOT rolsuper
       AND NOT EXISTS (SELECT FROM pg_auth_members WHERE roleid = r.oid) LOOP
     EXECUTE format('GRANT seshat_users TO %I; GRANT %1$I TO seshat_operator', each.rolname);
+  END LOOP;
+  FOR each IN SELECT member FROM pg_auth_members WHERE roleid = to_regrole('seshat_users') LOOP
+    EXECUTE format('GRANT %s TO seshat_operator WITH ADMIN OPTION', each.member::regrole);
   END LOOP;
 END $$;
 )sql";
@@ -187,6 +193,29 @@ BEGIN
 END $$;
 )sql";
 
+// Can be repeated. With this function, any user could write a record of over 1 GB, which PostgreSQL 15
+// can't replay. pg_dump leaves out the privileges that pg_init_privs has.
+inline constexpr std::string_view kForbidWalMessages = R"sql(DO $$ DECLARE id regprocedure; BEGIN
+  FOR id IN SELECT oid FROM pg_proc
+      WHERE proname = 'pg_logical_emit_message' AND oid < 16384 AND proacl IS NULL LOOP
+    EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', id);
+    INSERT INTO pg_init_privs SELECT oid, tableoid, 0, 'i', proacl FROM pg_proc WHERE oid = id;
+  END LOOP;
+END $$;
+)sql";
+
+// The stand-ins: the oid of each, of its operator, and of the owner whose rights it has.
+inline constexpr std::string_view kStandIns = R"sql((
+  SELECT member AS id, oids[1]::int8 AS operator, oids[2]::int8 AS owner
+  FROM pg_auth_members, regexp_match(pg_get_userbyid(member), '^seshat_(\d{1,10})_(\d{1,10})$') AS oids
+  WHERE roleid = to_regrole('seshat_stand_ins')) AS stand_ins)sql";
+
+// Returns an expression for a row of pg_stat_get_activity(): the oid of the user who has logged in.
+[[nodiscard]] inline std::string login_role() {
+  return "coalesce((SELECT operator FROM " + std::string(kStandIns) +
+         " WHERE id = usesysid), usesysid::int8)";
+}
+
 // The oids of the roles that `seshat sql` has made, with seshat_local.
 inline constexpr std::string_view kManagedRoles =
     "(SELECT member FROM pg_auth_members WHERE roleid IN (SELECT oid FROM pg_authid WHERE rolname "
@@ -195,18 +224,20 @@ inline constexpr std::string_view kManagedRoles =
 // A condition for a row of pg_stat_get_activity(). From version 16 on, users can make roles. Such a role
 // is admitted only while its maker is. The superuser (oid 10) has made the maker its administrator.
 [[nodiscard]] inline std::string is_admitted() {
-  return "usesysid IN (WITH RECURSIVE admitted AS (SELECT oid FROM pg_authid WHERE rolcanlogin AND "
+  return login_role() +
+         " IN (WITH RECURSIVE admitted AS (SELECT oid FROM pg_authid WHERE rolcanlogin AND "
          "(current_setting('server_version_num')::int < 160000 OR oid IN " +
          std::string(kManagedRoles) +
          ") UNION SELECT roleid FROM pg_auth_members, admitted WHERE member = admitted.oid AND "
          "admin_option AND grantor = 10) "
-         "SELECT oid FROM admitted JOIN pg_authid USING (oid) WHERE rolcanlogin)";
+         "SELECT oid::int8 FROM admitted JOIN pg_authid USING (oid) WHERE rolcanlogin)";
 }
 
 // Version 1 has no comments.
 inline constexpr std::string_view kSchemaVersionQuery =
     "SELECT coalesce(obj_description('seshat'::regnamespace, 'pg_namespace'), '1')";
-// Of the roles and of template0.
+// The version of the roles and of template0. Older programs accept a higher one.
+inline constexpr std::uint64_t kClusterVersion = 3;
 inline constexpr std::string_view kClusterVersionQuery =
     "SELECT coalesce(shobj_description('seshat_keys'::regrole, 'pg_authid'), '1')";
 
@@ -214,15 +245,17 @@ inline constexpr std::string_view kClusterVersionQuery =
 [[nodiscard]] inline std::string schema_upgrade(std::uint64_t version) {
   std::string script;
   for (; version < kSchemaVersion; ++version) script += kSchemaSteps.at(version);
-  return script.append(kFunctions) + "COMMENT ON SCHEMA seshat IS '" +
+  return script.append(kFunctions).append(kForbidWalMessages) + "COMMENT ON SCHEMA seshat IS '" +
          std::to_string(kSchemaVersion) + "';\n";
 }
 
 // The database `keys` only reserves its name. Tools that visit all databases skip it.
+// Operators have their full rights in `postgres`, so users may create nothing there.
 [[nodiscard]] inline std::string cluster_upgrade_end() {
   return "ALTER DATABASE keys ALLOW_CONNECTIONS false; ALTER DATABASE template0 ALLOW_CONNECTIONS "
-         "false; COMMENT ON ROLE seshat_keys IS '" +
-         std::to_string(kSchemaVersion) + "';\n";
+         "false; REVOKE TEMPORARY ON DATABASE postgres FROM PUBLIC; COMMENT ON ROLE seshat_keys IS "
+         "'" +
+         std::to_string(kClusterVersion) + "';\n";
 }
 
 // For a new template1 that has the schema.

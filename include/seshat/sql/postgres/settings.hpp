@@ -91,7 +91,8 @@ using Minimums = std::map<std::string, std::uint64_t>;  // by the names of setti
                                                  bool is_read_only = false) {
   const std::string admin(kAdmin);
   const std::string access = "local replication " + admin + " trust\nlocal all " + admin + "," +
-                             std::string(kLocalUser) + " trust\nlocal all all scram-sha-256\n";
+                             std::string(kLocalUser) +
+                             ",+seshat_stand_ins trust\nlocal all all scram-sha-256\n";
   if (Result<void> done = home.write(folder + "/pg_hba.conf", access, Home::Sync::kNo); !done)
     return done;
   return home.write(folder + "/postgresql.conf", server_settings(sql, home, minimums, is_read_only),

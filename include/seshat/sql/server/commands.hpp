@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/commands.hpp - the actions of SESHAT.SQL.
 //
-//   STATUS   LOG [count]   CLONE   EXTENSION name database
+//   STATUS   LOG [count]   CLONE   EXTENSION name database [UPDATE|DROP]
 //   USERS    USER name password    READER name database password    OPERATOR name password
 //   KEYS name ON|OFF   LOCK name   UNLOCK name   REMOVE name [FORCE]
+//   GROUP name   MEMBER name group ON|OFF
 //   BACKUP BEGIN | READ id | PAUSE id | RESUME id
 //
 // They work on any node, because they reach the primary as clients do.
@@ -93,7 +94,8 @@ class Commands {
 
   [[nodiscard]] Result<std::string> act(const std::string& action, Words words, const Status& now) {
     if (!now.admits_clients()) return Error{now.why_not_serving()};
-    if (action == "extension" && words.size() == 2) return install(words[0], words[1], now);
+    if (action == "extension" && (words.size() == 2 || words.size() == 3))
+      return change_extension(words, now);
     if (action == "log" && words.size() <= 1)
       return explain_wal(words.empty() ? "20" : words[0], now);
     if (action == "clone" && words.empty()) return clone(now);
@@ -115,8 +117,7 @@ class Commands {
   static void write_status(const Status& now, resp::Writer& reply);
   void write_users(resp::Writer& reply) const;
   [[nodiscard]] Result<std::string> change_user(const std::string& action, Words words) const;
-  [[nodiscard]] Result<std::string> install(const std::string& name, const std::string& database,
-                                            const Status& now) const;
+  [[nodiscard]] Result<std::string> change_extension(Words words, const Status& now) const;
   [[nodiscard]] Result<std::string> explain_wal(const std::string& count, const Status& now) const;
   [[nodiscard]] Result<std::string> clone(const Status& now) const;
   [[nodiscard]] Result<std::string> begin_backup(const Status& now);
@@ -160,13 +161,14 @@ inline void Commands::write_users(resp::Writer& reply) const {
   if (!rows) return reply.error("ERR " + rows.error().text);
   reply.array(rows->size());
   for (const Connection::Row& row : *rows) {
-    reply.map(6);
+    reply.map(7);
     reply.field("name", row.at(0));
     reply.field("kind", row.at(1));
     reply.field("keys", row.at(2) == "t" ? "yes" : "no");
-    reply.field("locked", row.at(3) == "t" ? "yes" : "no");
+    reply.field("locked", row.at(3) == "t" && row.at(1) != "group" ? "yes" : "no");
     reply.field("connections", postgres::number_of(row.at(4)));
-    reply.field("databases", row.at(5));
+    reply.field("databases", row.at(6));
+    reply.field("groups", row.at(5));
   }
 }
 
@@ -181,21 +183,31 @@ inline Result<std::string> Commands::change_user(const std::string& action, Word
   if (action == "operator" && words.size() == 2) return users.set_operator(words[0], words[1]);
   if (action == "keys" && (how == "on" || how == "off"))
     return users.allow_keys(words[0], how == "on");
+  if (action == "group" && words.size() == 1) return users.add_group(words[0]);
+  if (const std::string is = words.size() == 3 ? to_lower(words[2]) : "";
+      action == "member" && (is == "on" || is == "off"))
+    return users.set_member(words[0], words[1], is == "on");
   if ((action == "lock" || action == "unlock") && words.size() == 1)
     return users.lock(words[0], action == "lock");
   if (action == "remove" && (words.size() == 1 || how == "force"))
     return users.remove(words[0], how == "force");
   return Error{
       "syntax error: SESHAT.SQL STATUS | USERS | USER name password | READER name database "
-      "password | OPERATOR name password | KEYS name ON|OFF | "
-      "LOCK name | UNLOCK name | REMOVE name [FORCE] | EXTENSION name database | LOG [count] | "
+      "password | OPERATOR name password | KEYS name ON|OFF | GROUP name | MEMBER name group "
+      "ON|OFF | "
+      "LOCK name | UNLOCK name | REMOVE name [FORCE] | EXTENSION name database [UPDATE|DROP] | LOG "
+      "[count] | "
       "CLONE | BACKUP step [id]"};
 }
 
 // A node without the files would lose the extension when its server becomes the primary.
-inline Result<std::string> Commands::install(const std::string& name, const std::string& database,
-                                             const Status& now) const {
-  for (const NodeId node : now.view.members) {
+inline Result<std::string> Commands::change_extension(Words words, const Status& now) const {
+  const std::string& name = words[0];
+  const std::string& database = words[1];
+  const std::string how = words.size() == 3 ? to_lower(words[2]) : "";
+  if (!how.empty() && how != "update" && how != "drop")
+    return Error{"say: seshat sql extension NAME DATABASE [update|drop]"};
+  for (const NodeId node : how == "drop" ? std::vector<NodeId>() : now.view.members) {
     const auto refusal = [&](const char* problem, const char* advice) {
       return Error{"node " + std::to_string(node.value) + problem + name + advice +
                    "; nothing was done"};
@@ -207,9 +219,14 @@ inline Result<std::string> Commands::install(const std::string& name, const std:
   }
   const auto primary = open(database);
   if (!primary) return primary.error();
-  const Result<void> done = postgres::install_extension(**primary, name);
-  if (!done) return done.error();
-  return "the database " + database + " has the extension " + name;
+  if (how == "drop") {
+    const Result<void> dropped = postgres::drop_extension(**primary, name);
+    if (!dropped) return dropped.error();
+    return "dropped the extension " + name + " from the database " + database;
+  }
+  Result<std::string> version = postgres::install_extension(**primary, name, how == "update");
+  if (!version) return version;
+  return "the database " + database + " has the extension " + name + ", version " + *version;
 }
 
 // pg_waldump reads this node's files. It reports an error if the last record is incomplete.

@@ -4,6 +4,10 @@
 // PostgreSQL lets every user into every new database. Here, a user must own it, be an operator, or have
 // the privilege CONNECT by name.
 //
+// Any query can run code that the database's owner has written, for example in an index. That code has
+// the rights of the session. So in the database of a user, an operator's session belongs to a stand-in:
+// a role with only the owner's rights. It needs no password, and the node refuses it to clients.
+//
 // Threads: any. Queries block, and share one connection to this node's server.
 #ifndef SESHAT_SQL_SERVER_LOGINS_HPP
 #define SESHAT_SQL_SERVER_LOGINS_HPP
@@ -15,6 +19,7 @@
 #include <mutex>
 #include <set>
 #include <string>
+#include <thread>
 
 #include "seshat/base/result.hpp"
 #include "seshat/sql/group.hpp"
@@ -31,8 +36,10 @@ class Logins {
     std::uint64_t database = 0;  // its oid
     bool may_connect = false;
     bool may_use_keys = false;
-    bool is_admitted = false;  // see postgres::is_admitted
-    bool is_managed = false;   // `seshat sql` has made it
+    bool is_admitted = false;   // see postgres::is_admitted
+    bool is_managed = false;    // `seshat sql` has made it
+    std::string stand_in = {};  // the role to continue with; empty: it needs none
+    std::string owner = {};     // of the database
   };
 
   Logins(const postgres::Home& home, std::uint64_t max_connections)
@@ -60,10 +67,36 @@ class Logins {
                    WHERE privilege_type = 'CONNECT' AND pg_has_role(usesysid, nullif(grantee, 0), 'USAGE')),
         pg_has_role(usesysid, 'seshat_keys', 'USAGE'), )sql" +
         postgres::is_admitted() + ", usesysid IN " + std::string(postgres::kManagedRoles) +
-        " FROM pg_database, pg_stat_get_activity(" + std::to_string(pid) + ") WHERE oid = datid");
+        R"sql(,
+        CASE WHEN datdba <> 10 AND pg_has_role(usesysid, to_regrole('seshat_operator'), 'MEMBER')
+          THEN concat_ws('_', 'seshat', usesysid, datdba) END, pg_get_userbyid(datdba)
+        FROM pg_database, pg_stat_get_activity()sql" +
+        std::to_string(pid) + ") WHERE oid = datid");
     if (!row) return row.error();
-    return Rights{postgres::number_of(row->at(0)), row->at(1) == "t", row->at(2) == "t",
-                  row->at(3) == "t", row->at(4) == "t"};
+    return Rights{postgres::number_of(row->at(0)),
+                  row->at(1) == "t",
+                  row->at(2) == "t",
+                  row->at(3) == "t",
+                  row->at(4) == "t",
+                  row->at(5),
+                  row->at(6)};
+  }
+
+  // Creates the stand-in if it is missing, and waits until this node's server has it.
+  [[nodiscard]] Result<void> prepare_stand_in(const Rights& rights) {
+    if (rights.owner.starts_with("seshat_") && rights.owner != postgres::kLocalUser)
+      return Error{"the database belongs to " + rights.owner + ": give it to a user first"};
+    const std::string rows =
+        std::string(postgres::kStandIns) + " WHERE id = to_regrole('" + rights.stand_in + "')";
+    Result<void> created;
+    for (int attempt = 0; attempt < 150; ++attempt) {
+      const Result<bool> found = exists(rows);
+      if (!found || *found) return found ? Result<void>() : found.error();
+      if (attempt == 0) created = create_stand_in(rights);  // fails if another session is faster
+      std::this_thread::sleep_for(std::chrono::milliseconds(20));
+    }
+    return created ? Error{"this replica is too far behind for the first login of an operator"}
+                   : created;
   }
 
   // Counts a connection until leave(). False: there are too many. One user can't take the spare ones.
@@ -81,6 +114,19 @@ class Logins {
   }
 
  private:
+  // From version 16 on, a user may have taken its name.
+  [[nodiscard]] Result<void> create_stand_in(const Rights& rights) const {
+    const auto primary = postgres::Connection::open(
+        home_, {.port = postgres::Port::kPrimary, .timeout = std::chrono::seconds(15)});
+    if (!primary) return primary.error();
+    const std::string& name = rights.stand_in;
+    return (*primary)->run(
+        "DO $$ BEGIN IF EXISTS (SELECT FROM pg_authid WHERE NOT rolbypassrls AND rolname = '" +
+        name + "') THEN EXECUTE format('ALTER ROLE " + name +
+        " RENAME TO %I', 'renamed_' || gen_random_uuid()); END IF; END $$; CREATE ROLE " + name +
+        " LOGIN BYPASSRLS IN ROLE seshat_stand_ins, " + postgres::in_quotes(rights.owner, '"'));
+  }
+
   [[nodiscard]] Result<bool> exists(const std::string& rows) {
     const auto row = ask("SELECT EXISTS (SELECT FROM " + rows + ")");
     if (!row) return row.error();

@@ -122,6 +122,10 @@ class Service final : public SqlServer, private sql::Group::Listener {
     changed_.notify_one();
   }
 
+  [[nodiscard]] bool has_replica_port() const {
+    return !environment_.config.sql.replica_addr.empty();
+  }
+
   // ---- The keeper's thread
   void run();
   void step(sql::Keeper& keeper, const postgres::Server& server);
@@ -230,7 +234,10 @@ inline void Service::start_watchers() {
   });
   watchers_.emplace_back().start("seshat-guard", postgres::Guard::kInterval, [this] {
     const SharedStatus::Now now = status_.now();
-    if (now->own().state == sql::State::kReplica) guard_.run(false);
+    if (now->own().state == sql::State::kReplica) {
+      if (has_replica_port()) guard_.follow_key_users();
+      guard_.run(false);
+    }
     if (now->primary && guard_.run(now->primary->probe.take_lacks_locks()))
       now->primary->probe.excuse();
   });
@@ -267,6 +274,8 @@ inline void Service::step(sql::Keeper& keeper, const postgres::Server& server) {
   if (wants_restart_.exchange(false) && primary_)
     keeper.restart({"the primary has stopped serving"});
   keeper.set_archives_from(archive_.next_piece());
+  if (keeper.report().state == sql::State::kReplica && sessions_.has_replica_clients())
+    guard_.protect_replay();
   keeper.step(clock_.now_ms());
   const sql::View& view = keeper.view();
   if (keeper.report().primary_in != Term{} && !primary_) {

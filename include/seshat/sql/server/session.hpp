@@ -128,6 +128,9 @@ class Session {
   }
 
   [[nodiscard]] bool has_logged_in() const { return has_logged_in_; }
+  [[nodiscard]] bool is_replica_client() const {
+    return arrival_.entrance == Entrance::kReplicaPort && has_logged_in_;
+  }
 
  private:
   enum class Route : std::uint8_t { kNone, kPrimary, kTunnel, kReplica, kSource };
@@ -148,6 +151,7 @@ class Session {
   static constexpr std::uint64_t kFirstPacketMs = 10'000;
   static constexpr std::uint64_t kLastWordsMs = 1'000;
   static constexpr std::uint64_t kLoginMs = 60'000;
+  static constexpr std::size_t kMaxLoginBytes = 64 << 10;  // of a message
 
   static constexpr std::chrono::milliseconds kElectionTime{3'000};  // a new client waits this long
 
@@ -190,6 +194,7 @@ class Session {
   [[nodiscard]] Ending pause_outbox();
   [[nodiscard]] Ending log_in();
   [[nodiscard]] Ending authorize();
+  [[nodiscard]] Ending change_to_stand_in(std::string& greeting);
   [[nodiscard]] Ending relay();
   // See Relay::Check.
   [[nodiscard]] bool may_pass_request_now(std::string_view bytes);
@@ -210,6 +215,7 @@ class Session {
   postgres::Pid pid_ = 0;
   postgres::Oid database_ = 0;  // 0: this node has not checked the client
   std::string login_error_;     // of PostgreSQL
+  Logins::Rights rights_;
   std::optional<std::string> counted_user_;
   std::string last_request_bytes_;
   std::optional<Refusal> last_words_;
@@ -427,20 +433,21 @@ inline Session::Ending Session::cancel() {
 
 // Only the answers to PostgreSQL's questions pass, so no query runs before authorize().
 inline Session::Ending Session::log_in() {
-  constexpr std::size_t kMaxBytes = 64 << 10;
-  postgres::Messages replies(*server_, kMaxBytes);
-  postgres::Messages answers(*client_, kMaxBytes, std::exchange(received_, {}));
-  const auto bytes_of = [](const postgres::Messages& from) {
-    return pgwire::Body().bytes(from.body()).message(from.type());
-  };
+  const std::shared_ptr<Pipe> first_server = server_;
+  postgres::Messages replies(*first_server, kMaxLoginBytes);
+  postgres::Messages answers(*client_, kMaxLoginBytes, std::exchange(received_, {}));
+  const bool needs_password =
+      route_ != Route::kTunnel && packet_.parameters["user"] != postgres::kLocalUser;
   (void)server_->write(pgwire::startup(packet_.parameters, packet_.version));
   std::string unsent;
+  std::size_t greeting_at = 0;  // in `unsent`, after AuthenticationOk
+
   bool has_password = false;
   while (replies.type() != 'Z') {
     if (!replies.next()) return not_now("the primary is changing");
     const std::uint64_t number = pgwire::Reader(replies.body()).number(4);
     if (replies.type() == 'K') pid_ = number;
-    unsent += bytes_of(replies);
+    unsent += replies.bytes();
     if (replies.type() == 'E') {
       login_error_ = pgwire::field_of(replies.body(), 'M');
       if (pgwire::field_of(replies.body(), 'C') == "57P01")
@@ -448,20 +455,56 @@ inline Session::Ending Session::log_in() {
       (void)client_->write(unsent);
       return std::nullopt;
     }
+    if (replies.type() == 'R' && number == 0) {
+      if (needs_password && !has_password)
+        return Refusal{"28000", "this role is for Seshat itself"};
+      greeting_at = unsent.size();
+    }
     if (replies.type() != 'R' || (number != 10 && number != 11))
       continue;  // the two steps of SCRAM
     has_password = true;
     if (!client_->write(std::exchange(unsent, {})) || !answers.next()) return std::nullopt;
-    (void)server_->write(bytes_of(answers));
+    (void)server_->write(answers.bytes());
   }
   if (Ending ending = authorize()) return ending;
+  std::string_view rest = replies.unread();
+  if (!rights_.stand_in.empty()) {
+    unsent.resize(greeting_at);
+    rest = {};
+    if (Ending ending = change_to_stand_in(unsent)) return ending;
+  }
   received_ = answers.unread();
   is_trusted_ = is_at_port() && !has_password;
   has_logged_in_ = true;
-  std::string_view rest = replies.unread();
+
   if (!client_->write(unsent) || !may_pass_replies(rest) || !client_->write(rest))
     has_logged_in_ = false;
   return std::nullopt;
+}
+
+// Logs in again, and appends what the server then says. See sql/server/logins.hpp for the reason.
+inline Session::Ending Session::change_to_stand_in(std::string& greeting) {
+  const Result<void> prepared = environment_.logins.prepare_stand_in(rights_);
+  const auto socket =
+      prepared ? environment_.home.connect(postgres::Port::kServer) : prepared.error();
+  if (!socket) return Refusal{"57P03", socket.error().text};
+  {
+    const std::lock_guard lock(mutex_);
+    if (is_ended_) return not_now("the primary is changing");
+    server_ = *socket;
+  }
+  pgwire::Parameters parameters = packet_.parameters;
+  parameters["user"] = rights_.stand_in;
+  parameters.emplace("role", rights_.owner);
+  (void)server_->write(pgwire::startup(parameters, packet_.version));
+  for (postgres::Messages replies(*server_, kMaxLoginBytes); replies.next();) {
+    const char type = replies.type();
+    if (type == 'E') return Refusal{"28000", std::string(pgwire::field_of(replies.body(), 'M'))};
+    if (type == 'K') pid_ = pgwire::Reader(replies.body()).number(4);
+    if (type != 'R' && type != 'v') greeting += replies.bytes();  // the client has these two
+    if (type == 'Z') return std::nullopt;
+  }
+  return not_now("the primary is changing");
 }
 
 inline Session::Ending Session::authorize() {
@@ -473,6 +516,7 @@ inline Session::Ending Session::authorize() {
   if (!environment_.logins.enter(user, rights->is_managed))
     return Refusal{"53300", "this node has too many SQL connections (sql.max_connections)"};
   counted_user_ = user;
+  rights_ = *rights;
   if (route_ == Route::kTunnel) return std::nullopt;  // the leader has checked the rest
   if (!rights->is_admitted)
     return Refusal{"28000", "the maker of the role " + user + " is locked or gone"};

@@ -81,6 +81,12 @@ class Sessions {
   // Of the clients at the ports and in tunnels.
   [[nodiscard]] std::size_t count() const { return outside_; }
 
+  [[nodiscard]] bool has_replica_clients() {
+    const std::lock_guard lock(mutex_);
+    return std::ranges::any_of(
+        running_, [](const auto& each) { return each.second.session->is_replica_client(); });
+  }
+
  private:
   struct Running {
     std::unique_ptr<Session> session;

@@ -40,25 +40,41 @@ class Users {
   [[nodiscard]] Result<std::string> set_operator(const std::string& name,
                                                  const std::string& password);
   [[nodiscard]] Result<std::string> allow_keys(const std::string& name, bool is_allowed);
+  [[nodiscard]] Result<std::string> add_group(const std::string& name);
+  // `group` may also be a user.
+  [[nodiscard]] Result<std::string> set_member(const std::string& name, const std::string& group,
+                                               bool is_member);
   // These two include the roles that the user has made.
   [[nodiscard]] Result<std::string> lock(const std::string& name, bool is_locked);
   [[nodiscard]] Result<std::string> remove(const std::string& name, bool drops_data);
-  // Name, kind, keys, locked, connections, databases.
+  // Name, kind, keys, locked, connections, groups, databases.
   [[nodiscard]] Result<Connection::Rows> list() {
     return primary_.query("SELECT rolname, " + std::string(kKind) + R"sql(,
       pg_has_role(oid, 'seshat_keys', 'USAGE'), NOT rolcanlogin,
-      (SELECT count(*) FROM pg_stat_activity WHERE usesysid = r.oid),
+      (SELECT count(*) FROM pg_stat_activity WHERE r.oid::int8 = )sql" +
+                          postgres::login_role() + R"sql(),
+      (SELECT string_agg(DISTINCT g.rolname, ',') FROM pg_auth_members JOIN pg_authid g ON g.oid = roleid
+       WHERE member = r.oid AND g.rolname !~ '^seshat_'),
       (SELECT string_agg(datname, ',' ORDER BY datname) FROM pg_database WHERE datdba = r.oid
          OR r.oid IN (SELECT grantee FROM aclexplode(datacl) WHERE privilege_type = 'CONNECT'))
-      FROM pg_authid r WHERE NOT rolsuper AND (rolcanlogin OR rolpassword IS NOT NULL) ORDER BY 1)sql");
+      FROM pg_authid r WHERE NOT rolsuper AND (rolcanlogin OR rolpassword IS NOT NULL
+        OR rolname !~ '^(pg|seshat)_') AND oid NOT IN (SELECT id FROM )sql" +
+                          std::string(postgres::kStandIns) + ") ORDER BY 1");
   }
 
  private:
   // Of the role r. "other": a user has made it.
   static constexpr std::string_view kKind = R"sql(coalesce((SELECT max(CASE roleid::regrole::text
-      WHEN 'seshat_users' THEN 'user' WHEN 'seshat_readers' THEN 'reader' WHEN 'seshat_operator' THEN 'operator' END)
+      WHEN 'seshat_users' THEN 'user' WHEN 'seshat_readers' THEN 'reader' WHEN 'seshat_operator' THEN 'operator'
+      WHEN 'seshat_groups' THEN 'group' END)
     FROM pg_auth_members WHERE member = r.oid AND r.rolname <> 'seshat_operator'), 'other'))sql";
 
+  static constexpr std::string_view kOwnedByKeysRole =
+      "FROM pg_shdepend WHERE deptype = 'o' AND refobjid = 'seshat_keys'::regrole";
+
+  [[nodiscard]] static std::string oid_of(const std::string& role) {
+    return postgres::in_quotes(quoted(role)) + "::regrole";
+  }
   [[nodiscard]] static std::string quoted(const std::string& name) {
     return postgres::in_quotes(name, '"');
   }
@@ -93,8 +109,16 @@ class Users {
                                 postgres::in_quotes(password))
                  : quiet;
   }
-  // The oids of a user and of the roles that it has made, as "(1, 2)".
+  // Returns the oids of a user, of the roles that it has made, and of their stand-ins, as "(1, 2)".
   [[nodiscard]] Result<std::string> family_of(const std::string& name);
+  // Ends the sessions of `name`, and takes `role` from it.
+  [[nodiscard]] Result<void> revoke(const std::string& role, const std::string& name);
+  [[nodiscard]] Result<void> disown_keys_role();
+  [[nodiscard]] Result<void> lock_out(const std::string& name);
+  // Runs a statement in `postgres`, and then in each database that `oids` selects.
+  [[nodiscard]] Result<void> run_in_databases(const std::string& oids,
+                                              const std::string& statement);
+
   // Runs each statement that `query` returns.
   [[nodiscard]] static Result<void> run_each(Connection& connection, const std::string& query) {
     const auto rows = connection.query(query);
@@ -123,8 +147,11 @@ inline Result<bool> Users::check(const std::string& name, const std::string& pas
   if (is_taken) return Error{"the name " + name + " is reserved: choose another one"};
   if (name.empty() || name.size() > kMaxNameBytes || password.empty() ||
       (name + password).find('\0') != std::string::npos) {
-    return Error{"a user needs a name of 1 to 63 bytes, and a password"};
+    return Error{"a name must have 1 to 63 bytes, and a user needs a password"};
   }
+  if (password.starts_with("md5") && password.size() == 35)
+    return Error{
+        "nobody could log in with an MD5 hash: give the password, or its SCRAM-SHA-256 hash"};
   const Result<std::string> found = kind_of(name);
   if (!found) return found.error();
   if (found->empty() || *found == kind) return found->empty();
@@ -149,7 +176,7 @@ inline Result<std::string> Users::set_owner(const std::string& name, const std::
   const std::string role = quoted(name);
   const std::string creation =
       (renames ? "ALTER ROLE " + local + " RENAME TO " + role
-               : "CREATE ROLE " + role + " IN ROLE seshat_users ROLE seshat_operator") +
+               : "CREATE ROLE " + role + " IN ROLE seshat_users ADMIN seshat_operator") +
       "; ALTER ROLE " + role + " LOGIN CREATEDB" + (major_ >= 16 ? " CREATEROLE" : "");
   Result<void> done = set_password(*is_new ? creation : "", name, password);
   if (done && owner->empty()) done = primary_.run("CREATE DATABASE " + role + " OWNER " + role);
@@ -190,7 +217,7 @@ inline Result<std::string> Users::set_reader(const std::string& name, const std:
   return said(done, name + " may read the database " + database);
 }
 
-// The owner of a database must not choose which functions an operator calls.
+// Nodes of 1.0 have no stand-ins, and rely on this search_path.
 inline Result<std::string> Users::set_operator(const std::string& name,
                                                const std::string& password) {
   const Result<bool> is_new = check(name, password, "operator");
@@ -209,9 +236,110 @@ inline Result<std::string> Users::allow_keys(const std::string& name, bool is_al
   if (*kind == "operator" || (is_allowed && *kind != "user")) {
     return Error{name + " was not made by `seshat sql user`; see seshat sql users"};
   }
-  return said(primary_.run((is_allowed ? "GRANT seshat_keys TO " : "REVOKE seshat_keys FROM ") +
-                           quoted(name)),
-              name + (is_allowed ? " may read and change all keys" : " may not use keys"));
+  if (is_allowed)
+    return said(primary_.run("GRANT seshat_keys TO " + quoted(name)),
+                name + " may read and change all keys");
+  if (Result<void> revoked = revoke("seshat_keys", name); !revoked) return revoked.error();
+  Result<std::string> groups = value_of(
+      "string_agg(roleid::regrole::text, ', ') FROM pg_auth_members WHERE pg_has_role(roleid, "
+      "'seshat_keys', 'MEMBER') AND member = " +
+      oid_of(name));
+  if (!groups) return groups;
+  if (groups->empty()) return name + " may not use keys";
+  return Error{name + " may still use keys, as a member of " + *groups + ": see seshat sql member"};
+}
+
+inline Result<std::string> Users::add_group(const std::string& name) {
+  const Result<bool> is_new = check(name, "it needs no password", "group");
+  if (!is_new) return is_new.error();
+  if (!*is_new) return "the group " + name + " exists already";
+  return said(
+      primary_.run("CREATE ROLE " + quoted(name) + " IN ROLE seshat_groups ADMIN seshat_operator"),
+      "created the group " + name);
+}
+
+inline Result<std::string> Users::set_member(const std::string& name, const std::string& group,
+                                             bool is_member) {
+  const Result<std::string> own = kind_of(name);
+  const Result<std::string> theirs = kind_of(group);
+  if (!own || !theirs) return own ? theirs : own;
+  if (*own != "user" && *own != "reader" && *own != "group")
+    return Error{"there is no user, reader or group " + name + "; see seshat sql users"};
+  if (*theirs != "user" && *theirs != "group")
+    return Error{"there is no group or user " + group + "; see seshat sql users"};
+  if (!is_member) return said(revoke(group, name), name + " is no member of " + group);
+  if (*own == "group" && *theirs == "user")
+    return Error{name + " is a group, and " + group + " is a user: name the member first"};
+  return said(primary_.run("GRANT " + quoted(group) + " TO " + quoted(name)),
+              name + " has the rights of " + group);
+}
+
+// A session keeps a role that it has set, and a function keeps the rights of its owner. The user is
+// locked while both are removed, because each of them could make the other again.
+inline Result<void> Users::revoke(const std::string& role, const std::string& name) {
+  if (const Result<std::string> family = family_of(name); !family) return family.error();
+  const std::string grants =
+      " FROM pg_auth_members WHERE roleid = " + oid_of(role) + " AND member = " + oid_of(name);
+  const auto state = primary_.row(
+      "SELECT EXISTS (SELECT" + grants + ") OR EXISTS (SELECT " + std::string(kOwnedByKeysRole) +
+          "), rolcanlogin, EXISTS (SELECT FROM pg_prepared_xacts WHERE pg_has_role(r.oid, owner, "
+          "'MEMBER')) FROM pg_authid r WHERE oid = " +
+          oid_of(name),
+      3);
+  if (!state) return state.error();
+  if ((*state)[0] == "f") return {};
+  if ((*state)[2] == "t")
+    return Error{
+        name +
+        " has prepared transactions: finish them first (pg_prepared_xacts); nothing was done"};
+  const bool locks = (*state)[1] == "t";
+  Result<void> done = locks ? lock_out(name) : Result<void>();
+  if (done)
+    done = run_each(primary_, std::string("SELECT format('REVOKE %s FROM %s") +
+                                  (major_ >= 16 ? " GRANTED BY %s" : "") +
+                                  " CASCADE', roleid::regrole, member::regrole, grantor::regrole)" +
+                                  grants);
+  if (done)
+    done = primary_.run(
+        "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE "
+        "pg_has_role(usesysid, " +
+        oid_of(name) + ", 'MEMBER') AND NOT pg_has_role(usesysid, " + oid_of(role) + ", 'MEMBER')");
+  if (done) done = disown_keys_role();
+  if (!locks) return done;
+  if (done) done = primary_.run("ALTER ROLE " + quoted(name) + " LOGIN");
+  return done ? done
+              : Error{done.error().text + "; repeat the command, and then run: seshat sql unlock " +
+                      name};
+}
+
+inline Result<void> Users::disown_keys_role() {
+  const std::string oids = "SELECT dbid " + std::string(kOwnedByKeysRole);
+  const Result<void> done =
+      run_in_databases(oids, "REASSIGN OWNED BY seshat_keys TO seshat_nobody");
+  const auto left = done ? primary_.query(oids) : done.error();
+  if (!left) return left.error();
+  return left->empty() ? Result<void>()
+                       : Error{"a session keeps giving objects to the role seshat_keys"};
+}
+
+inline Result<void> Users::run_in_databases(const std::string& oids, const std::string& statement) {
+  const auto databases = primary_.query(
+      "SELECT datname, datallowconn FROM pg_database WHERE datname = 'postgres' OR oid IN (" +
+      oids + ") ORDER BY datname <> 'postgres'");
+  if (!databases) return databases.error();
+  for (const Connection::Row& row : *databases) {
+    const auto allow = [&](const char* how) {
+      return row.at(1) == "t"
+                 ? Result<void>()
+                 : primary_.run("ALTER DATABASE " + quoted(row[0]) + " ALLOW_CONNECTIONS " + how);
+    };
+    Result<void> done = allow("true");
+    const auto inside = done ? open_(row[0]) : done.error();
+    if (done) done = allow("false");
+    if (done) done = inside ? (*inside)->run(statement) : inside.error();
+    if (!done) return done;
+  }
+  return {};
 }
 
 // Only its maker can administer a role at first. The superuser (oid 10) has granted that right.
@@ -220,29 +348,38 @@ inline Result<std::string> Users::family_of(const std::string& name) {
       "'(' || string_agg(oid::text, ', ') || ')' FROM (WITH RECURSIVE family AS (SELECT oid FROM "
       "pg_authid WHERE rolname = " +
       postgres::in_quotes(name) +
-      " AND oid >= 16384 AND rolname !~ '^seshat_(keys|owner|users|readers|operator)$' "
+      " AND NOT rolsuper AND rolname !~ "
+      "'^pg_|^seshat_(local|keys|owner|users|readers|groups|operator|stand_ins|nobody)$' "
       "UNION SELECT roleid FROM pg_auth_members, family WHERE member = family.oid AND admin_option "
-      "AND grantor = 10) TABLE family) AS roles");
+      "AND grantor = 10) TABLE family UNION SELECT id FROM " +
+      std::string(postgres::kStandIns) +
+      ", family WHERE family.oid::int8 IN (operator, owner)) AS roles");
   if (oids && oids->empty()) return Error{"there is no user " + name + "; see seshat sql users"};
   return oids;
 }
 
+inline Result<std::string> Users::lock(const std::string& name, bool is_locked) {
+  if (Result<std::string> family = family_of(name); !family) return family;
+  Result<std::string> kind = kind_of(name);
+  if (!kind) return kind;
+  if (*kind == "group") return Error{name + " is a group, which can't log in: name its members"};
+  if (is_locked)
+    return said(lock_out(name), name + " can't log in any more, and its sessions have ended");
+  return said(primary_.run("ALTER ROLE " + quoted(name) + " LOGIN"), name + " may log in again");
+}
+
 // A session can make ALTER ROLE fail by changing its own password, so the sessions end first. On
 // replicas, postgres::Guard ends them.
-inline Result<std::string> Users::lock(const std::string& name, bool is_locked) {
+inline Result<void> Users::lock_out(const std::string& name) {
   constexpr int kRounds = 30;
-  if (Result<std::string> family = family_of(name); !family) return family;
-  const std::string alter = "ALTER ROLE " + quoted(name);
-  if (!is_locked) return said(primary_.run(alter + " LOGIN"), name + " may log in again");
   Result<void> locked = Error{};
   for (int round = 0; round < kRounds; ++round) {
     Result<std::string> ended = value_of(
         "count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = " +
         postgres::in_quotes(name) + " OR usesysid <> 10 AND NOT " + postgres::is_admitted());
-    if (!ended) return ended;
-    if (locked && *ended == "0")
-      return name + " can't log in any more, and its sessions have ended";
-    if (!locked) locked = primary_.run(alter + " NOLOGIN");
+    if (!ended) return ended.error();
+    if (locked && *ended == "0") return {};
+    if (!locked) locked = primary_.run("ALTER ROLE " + quoted(name) + " NOLOGIN");
     std::this_thread::sleep_for(std::chrono::milliseconds(10 * round));
   }
   return locked
@@ -264,7 +401,15 @@ inline Result<std::string> Users::remove(const std::string& name, bool drops_dat
     return Error{name + " owns data in " + *owned +
                  ": `seshat sql lock` keeps it, and --force deletes it; nothing was done"};
   }
-  if (Result<std::string> locked = lock(name, true); !locked) return locked;
+  Result<std::string> members = value_of(
+      "string_agg(member::regrole::text, ', ') FROM pg_auth_members WHERE NOT admin_option AND "
+      "member <> 'seshat_operator'::regrole AND roleid = " +
+      oid_of(name) + " AND member NOT IN " + *family);
+  if (!members) return members;
+  if (!members->empty() && !drops_data)
+    return Error{name + " has the members " + *members +
+                 ": --force takes its rights from them; nothing was done"};
+  if (Result<void> locked = lock_out(name); !locked) return locked.error();
   if (family = family_of(name); !family) return family;
   Result<void> done = run_each(primary_,
                                "SELECT format(step, datname) FROM pg_database, unnest(ARRAY['ALTER "
@@ -273,15 +418,11 @@ inline Result<std::string> Users::remove(const std::string& name, bool drops_dat
                                    *family + " ORDER BY step");
   const auto roles =
       value_of("string_agg(quote_ident(rolname), ', ') FROM pg_authid WHERE oid IN " + *family);
-  const auto databases = primary_.query(
-      "SELECT datname FROM pg_database WHERE datname = 'postgres' OR oid IN (SELECT dbid FROM "
-      "pg_shdepend WHERE refobjid IN " +
-      *family + ")");
-  if (!roles || !databases) return roles ? databases.error() : roles.error();
-  for (std::size_t i = 0; done && i < databases->size(); ++i) {
-    const auto inside = open_((*databases)[i].at(0));
-    done = inside ? (*inside)->run("DROP OWNED BY " + *roles) : inside.error();
-  }
+  if (!roles) return roles.error();
+  if (done)
+    done = run_in_databases("SELECT dbid FROM pg_shdepend WHERE refobjid IN " + *family,
+                            "DROP OWNED BY " + *roles);
+  if (done) done = disown_keys_role();
   if (done) done = primary_.run("DROP ROLE " + *roles);
   if (!done) return Error{name + " is locked, but not removed: " + done.error().text};
   return "removed " + *roles + (owned->empty() ? "" : ", and its data in " + *owned);
