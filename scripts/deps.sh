@@ -29,7 +29,7 @@ run_packages=(redis-tools=redis-cli python3=python3)
 test_packages=(catch2 python3-pytest python3-pytest-xdist)
 check_packages=(redis-tools=redis-benchmark python3 python3-redis python3-yaml python3-psycopg2 clang=clang++
   clang-format-19=clang-format-19 clang-tidy=clang-tidy openssl=openssl iproute2=ip mount=mount e2fsprogs=mkfs.ext4 xz-utils=xz
-  curl=curl dpkg-dev=dpkg-shlibdeps procps=pgrep groff-base=groff
+  curl=curl dpkg-dev=dpkg-shlibdeps procps=pgrep groff-base=groff rclone=rclone
   valgrind=valgrind strace=strace libhiredis-dev cmake=cmake prometheus=prometheus
   prometheus-redis-exporter=prometheus-redis-exporter)
 sql_packages=(postgresql)

@@ -81,6 +81,13 @@ def test_unit_is_valid_and_hardened(prefix, folder):
         assert done.returncode == 0 and (command[0] != "verify" or not done.stdout), done.stdout
 
 
+def test_backup_units_are_valid(prefix, folder):
+    need("systemd-analyze")
+    for name in ("seshat-backup.service", "seshat-backup.timer"):
+        (folder / name).write_text((prefix / "lib/systemd/system" / name).read_text().replace("/opt/seshat", str(prefix)))
+    assert subprocess.check_output(["systemd-analyze", "verify", "--man=no", *folder.iterdir()], stderr=subprocess.STDOUT) == b""
+
+
 # A shell function in place of the program prints what bash made of the line.
 BASH_SETUP = """
 PS1= ; bind 'set show-all-if-ambiguous on' 'set bell-style none' 'set enable-bracketed-paste off' 2> /dev/null

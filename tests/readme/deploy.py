@@ -23,6 +23,7 @@ def follow(text, folder, report):
         reload_settings(reader, founders[0])
         upgrade(reader, founders[0])
         join_and_leave(reader, install_program(reader, network), secret)
+        schedule_backups(reader, founders[0])
         remove_package(reader, founders[0])
         reader.skip("docker build", "it needs Docker, and downloads images")
         reader.skip("SESHAT_PASSWORD=secret docker", "it needs Docker, and downloads images")
@@ -49,7 +50,7 @@ def settings_for(reader, machine, secret):
 def start_node(reader, machine, settings):
     edit_settings(machine.path(SETTINGS), settings)
     reader.type("sudo -u seshat seshat --config", on=machine, prints=r"\Athe configuration is valid\n\Z")
-    reader.type("sudo systemctl enable", on=machine)
+    reader.type("sudo systemctl enable --now seshat", on=machine)
 
 
 def wait_for_members(reader, machine, count):
@@ -101,7 +102,7 @@ def install_program(reader, network):
     else:
         reader.skip("sudo systemd-sysusers", "systemd-sysusers is not installed")
         reader.run("useradd --system --user-group seshat", on=machine)
-    for start in ("sudo install", "sudo sed", "sudo systemctl daemon-reload"):
+    for start in ("sudo install -D",  "sudo sed", "sudo systemctl daemon-reload"):
         reader.type(start, on=machine)
     reader.run(f"grep ^data_dir {SETTINGS}", on=machine, prints='"/var/lib/seshat"')
     return machine
@@ -116,6 +117,14 @@ def join_and_leave(reader, machine, secret):
     reader.type("sudo systemctl restart", on=machine)
     reader.run(f"{REDIS_CLI} STRLEN large", on=machine, prints="100000", repeat=True)
     reader.type("sudo seshat leave", {"ID": machine.number}, on=machine, repeat=True)
+
+
+def schedule_backups(reader, machine):
+    reader.type("sudo install -d", on=machine)
+    reader.type("echo BACKUP_TO", on=machine)
+    reader.type("sudo systemctl start seshat-backup", on=machine, prints="taken at")
+    reader.type("sudo systemctl enable --now seshat-backup.timer", on=machine, prints="no backup is due")
+    reader.type("sudo seshat status", on=machine, prints="^last backup: ", repeat=True)
 
 
 def remove_package(reader, machine):

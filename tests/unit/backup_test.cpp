@@ -1,5 +1,6 @@
 // Backup files: what is written is read back, and no damage goes unnoticed.
 #include "seshat/backup.hpp"
+#include "seshat/backup/places.hpp"
 
 #include <sys/stat.h>
 #include <unistd.h>
