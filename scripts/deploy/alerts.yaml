@@ -82,6 +82,16 @@ groups:
             Delete keys, or enlarge the disk. When a majority of the nodes has less than limits.min_free_disk_mb,
             the cluster refuses writes that add data.
 
+      - alert: SeshatBackupIsOld
+        expr: time() - max by (job) (seshat_last_backup_timestamp_seconds) > 26 * 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster has no complete backup from the last 26 hours
+          description: >-
+            `seshat status` shows the last one, and `journalctl -u seshat-backup` why the timer fails. If there never
+            was one, set up regular backups (docs/backup.md). Adjust the 26 hours to your schedule.
+
       - alert: SeshatCertificateExpires
         expr: seshat_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
@@ -163,4 +173,13 @@ groups:
           summary: "{{ $labels.instance }} can't archive WAL"
           description: >-
             `seshat restore --until` needs this WAL. `seshat sql status` shows the reason. Check that sql.archive_dir
-            is mounted, writable and not full.
+            is mounted, writable and not full, and that it does not hang.
+
+      - alert: SeshatSqlArchiveGap
+        expr: increase(seshat_sql_archive_gaps_total[1h]) > 0 or (seshat_sql_archive_gaps_total > 0 and time() - process_start_time_seconds < 3600)
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.instance }} lacks some WAL"
+          description: >-
+            `seshat archive DIR` shows whether the folders of other nodes have it. If not, make a new backup: older
+            ones can't be restored beyond the gap.

@@ -47,6 +47,7 @@ SQL_ALERTS = {
                       {"outbox_waiting": "3", "outbox_executed_total": "0+5"}),
     "OutboxFailed": ({"outbox_failed_total": "0+1"}, {"outbox_failed_total": "7"}),
     "ArchiveFails": ({"archive_fails": "1"}, {"archive_fails": "0"}),
+    "ArchiveGap": ({"archive_gaps_total": "0 0 1"}, {"archive_gaps_total": "1"}),
 }
 pytestmark = pytest.mark.waits
 
@@ -156,6 +157,13 @@ def check_queries(prometheus, use=lambda: None, sql=False):
         for rule in group["rules"]:
             unknown = [metric for metric in METRIC.findall(rule["expr"]) if not prometheus.query(metric)]
             claim(not unknown, f"alert {rule['alert']}: all metrics have series", f"none: {', '.join(unknown)}")
+
+
+def check_backup(cluster, prometheus, file):
+    claim(eventually(lambda: prometheus.state("SeshatBackupIsOld") == "pending", 20), "without a backup, its alert is pending")
+    cluster.await_newest_version()
+    cluster.nodes[1].seshat("backup", file).check_returncode()
+    claim(eventually(lambda: prometheus.state("SeshatBackupIsOld") == "inactive", 20), "a backup ends that alert")
 
 
 def check_lost_leader(cluster, prometheus):
@@ -273,4 +281,5 @@ def test_metrics_dashboard_and_alerts(start_cluster, folder, cleanup):
     assert eventually(lambda: all(fetch(port, "/ready") for port in ports), 20)
     check_metrics(cluster)
     check_queries(prometheus, lambda: use(cluster))
+    check_backup(cluster, prometheus, folder / "backup")
     check_lost_leader(cluster, prometheus)
