@@ -77,12 +77,12 @@ budget: $(BUDGET_BIN) all
 	@$(PYTEST) -sq -m 'not long' tests/budget $(ARGS)
 
 # `make x-test` runs the tests of the folder x that are in `make check`, and with LONG=1 the others.
-SHORT_SUITES := aging clients fuzz install learn monitoring page readme redis shards sql
-LONG_SUITES  := apps backup slow
+SHORT_SUITES := aging backup clients fuzz install learn monitoring page readme redis shards sql
+LONG_SUITES  := apps slow
 IS_LONG       = $(filter-out 0 no,$(LONG))
 SUITE_TESTS  := $(SHORT_SUITES:%=%-test) $(LONG_SUITES:%=%-test)
 .PHONY: $(SUITE_TESTS) app-packages
-backup-test slow-test: LONG := 1
+slow-test: LONG := 1
 apps-test: MARKS = -m long --ignore=tests/apps/$(if $(IS_LONG),apps,large)_test.py
 $(SUITE_TESTS): %-test: $(if $(SESHAT_BIN),,all)
 	$(if $(TEST),$(error TEST selects tests in C++; here, use ARGS='-k NAME'))
@@ -172,7 +172,7 @@ coverage:
 	@$(MAKE) VARIANT=coverage CXX=$(CLANGXX) coverage-report
 
 coverage-report: $(DAEMON) $(CORE_BIN) $(UNIT_BIN) $(SIM_BIN) $(CLUSTER_BIN) | $(SHIMS)
-	@status=0; $(call short_tests,$(call of_programs,$^) $(addprefix tests/,aging clients monitoring redis shards sql) \
+	@status=0; $(call short_tests,$(call of_programs,$^) $(addprefix tests/,aging backup clients monitoring redis shards sql) \
 	  -m 'not long and not alone') || status=$$?; $(PYTHON) scripts/coverage $^; exit $$status
 
 # ---- Everything CI checks ------------------------------------------------------------------------

@@ -142,7 +142,7 @@ TEST_CASE("when its node is killed, a backup fails and leaves the older file as 
   CHECK_FALSE(fs::exists(file + ".partial"));
 }
 
-TEST_CASE("a damaged or truncated backup is refused before anything is written", "[backup]") {
+TEST_CASE("a damaged or truncated backup is refused, and nothing is kept", "[backup]") {
   Cluster cluster({.nodes = 1});
   fill(cluster, 50, 60'000);
   const TemporaryDir dir;
@@ -160,7 +160,7 @@ TEST_CASE("a damaged or truncated backup is refused before anything is written",
     CHECK(seshat({"restore", bad, "--data-dir", target}).status == ExitStatus{1, 0});
     CHECK(shell("cat " + bad + " | $SESHAT restore - --data-dir " + target).status ==
           ExitStatus{1, 0});
-    CHECK_FALSE(fs::exists(target));
+    CHECK(fs::is_empty(target));
     const Finished into = seshat({"restore", bad, "--into", cluster.client_addr(1)});
     CHECK(into.status == ExitStatus{1, 0});
     CHECK_THAT(into.output, ContainsSubstring("nothing was written"));
@@ -180,16 +180,15 @@ TEST_CASE("only their owner can read a backup and the data restored from it", "[
   CHECK(fs::status(dir / "data").permissions() == fs::perms::owner_all);
 }
 
-TEST_CASE("a restore after one that was killed says what to delete", "[backup]") {
+TEST_CASE("a restore that was killed can be repeated, but one that is done is kept", "[backup]") {
   const TemporaryDir dir;
   const Cluster cluster({.nodes = 1});
   REQUIRE(cluster.cluster_client().ask("SET", "k", "v") == "+OK");
   REQUIRE(cluster.admin(1, {"backup", dir / "file"}).done());
   fs::create_directories(dir / "new/restoring/rocksdb");
-  const Finished refused = seshat({"restore", dir / "file", "--data-dir", dir / "new"});
-  INFO(refused);
-  CHECK(refused.status == ExitStatus{1, 0});
-  CHECK_THAT(refused.output, ContainsSubstring("delete " + (dir / "new/restoring")));
+  const Arguments restore = {"restore", dir / "file", "--data-dir", dir / "new"};
+  CHECK(seshat(restore).done());
+  CHECK_THAT(seshat(restore).output, ContainsSubstring("is not empty"));
 }
 
 TEST_CASE("a restore to a disk with little free space says what to do", "[backup]") {
@@ -201,11 +200,11 @@ TEST_CASE("a restore to a disk with little free space says what to do", "[backup
     REQUIRE(cluster.cluster_client().ask("SET", "k", "v") == "+OK");
     REQUIRE(cluster.admin(1, {"backup", file}).done());
   }
-  const Tmpfs disk(300);
+  const Tmpfs disk(60);
   const Finished refused = seshat({"restore", file, "--data-dir", disk.data().string()});
   INFO(refused);
   CHECK(refused.status == ExitStatus{1, 0});
-  CHECK_THAT(refused.output, ContainsSubstring("its disk has less than 512 MB left") &&
+  CHECK_THAT(refused.output, ContainsSubstring("its disk has less than 64 MB left") &&
                                  ContainsSubstring("Free some space"));
   CHECK_THAT(refused.output, !ContainsSubstring("majority"));
   CHECK(fs::is_empty(disk.data()));

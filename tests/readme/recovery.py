@@ -118,7 +118,7 @@ def found_cluster(reader, network, size):
 
 def wait_for(nodes):
     first, count = nodes[0], len(nodes)
-    first.type("seshat status --config", prints=rf"\A.*\n( +\d .* active\n){{{count}}}\Z", repeat=True)
+    first.type("seshat status --config", prints=rf"\A.*\n( +\d .* active\n){{{count}}}(last backup.*\n)?\Z", repeat=True)
     replicas = ",".join([r"\d"] * min(count, 3))
     first.type("seshat shards", prints=rf"(^ +\d+ +\S+ +\S+ +\d +\d +{replicas} .*\n){{{SHARDS}}}", repeat=True)
     first.type("seshat sql status", prints=rf"(^ +\d +(primary|replica) .*\n){{{count}}}", repeat=True)
@@ -193,13 +193,13 @@ def lose_the_majority(nodes):
 def delete_data(nodes):
     node = nodes[1]
     node.type("seshat backup BACKUP", repeat=True)
-    node.type("redis-cli -h HOST --raw")
     node.redis("FLUSHALL", repeat=True)
     node.type("seshat restore BACKUP --into")
     verify(nodes)
     node.sql("UPDATE orders SET item = 'plums'")
     before = node.sql("SELECT now()").strip()
     node.sql("DROP TABLE orders")
+    node.type("seshat archive", ARCHIVE=node.archive, prints="^  from .* to ")
     spare = Node(node.reader, network=3, node_id=1)
     spare.configure("bootstrap = true")
     spare.type("seshat restore BACKUP --data-dir DIR --id ID --archive", ARCHIVE=node.archive, TIME=before, repeat=True)
@@ -218,7 +218,6 @@ def lose_all_nodes(nodes):
     node.type("seshat restore BACKUP --data-dir DIR --id ID", prints="and the SQL database")
     node.start()
     node.terminal.wait_until_ready()
-    node.type("grep -v", prints=r"\AOK\n\Z")
     lock_everyone_out(node)
     verify([node])
 

@@ -61,8 +61,7 @@ def operate(reader):
     reader.type("seshat sql status", prints="primary")
     reader.type("seshat sql log", {"[COUNT]": 5}, prints="^rmgr: ")
     reader.type("seshat sql extension", {"NAME": "pageinspect", "DATABASE": "app"})
-    reader.type("seshat backup", {"FILE": "all.backup"})
-    reader.run("test -s all.backup && test -s all.backup.sql.tar")
+    reader.type("seshat backup", {"FILE": "all.backup"}, prints="and the SQL database")
     other = 3 if wait_for_replicas(reader) == 2 else 2
     reader.type("seshat transfer-leader", {"ID": other}, repeat=True)
     reader.run("./seshat sql status", prints=rf"{other} +primary", repeat=True)
@@ -91,7 +90,9 @@ def create_users(reader):
     operator = password_in(reader.type("./seshat sql operator", prints="password: "))
     reader.type("pg_dumpall", env=operator, prints="^COPY public.users")
     reader.type("vacuumdb", env=operator, prints='database "shop"')
-    reader.type("./seshat sql users", prints="^report +reader")
+    reader.type("./seshat sql group")
+    reader.type("./seshat sql member")
+    reader.type("./seshat sql users", prints="^report +reader .* staff ")
     for action in ("lock", "unlock", "remove"):
         reader.type(f"./seshat sql {action} ")
     reader.close_terminals()

@@ -259,16 +259,11 @@ def test_backup_and_growth():
         made = old.seshat("backup", file)
         stops.set()
         writer.join()
-        contains(made.stdout + made.stderr, "backup.sql.tar: the SQL database")
-        restore = [SESHAT, "restore", file, "--data-dir", new.data]
-        tar = Path(f"{file}.sql.tar")
-        whole = tar.read_bytes()
-        tar.write_bytes(whole[:5000] + bytes([whole[5000] ^ 1]) + whole[5001:])
-        contains(subprocess.run(restore, capture_output=True, text=True, check=False).stderr, "is damaged")
-        tar.unlink()
-        contains(subprocess.run(restore, capture_output=True, text=True, check=False).stderr, "backup.sql.tar is missing")
-        tar.write_bytes(whole)
-        contains(subprocess.run(restore, capture_output=True, text=True, check=False).stdout, "and the SQL database")
+        contains(made.stdout + made.stderr, "and the SQL database")
+        restore, whole = [SESHAT, "restore", "-", "--data-dir", new.data], file.read_bytes()
+        damaged = whole[:5000] + bytes([whole[5000] ^ 1]) + whole[5001:]
+        contains(subprocess.run(restore, input=damaged, capture_output=True, check=False).stderr, b"is damaged")
+        contains(subprocess.run(restore, input=whole, capture_output=True, check=False).stdout, b"and the SQL database")
         new.start()
         [(rows,)] = restored.primary().sql("SELECT count(*) FROM t")
         require(lambda: not new.sql("SELECT FROM seshat.outbox"), "the outbox is empty")
@@ -287,6 +282,7 @@ def test_backup_and_growth():
         subprocess.run([SESHAT, "recover", "--data-dir", survivor.data, "--yes"], check=True, capture_output=True)
         survivor.start()
         same(restored.primary([survivor]).sql("SELECT count(*) FROM t"), [(rows + 1,)])
+        same(survivor.sql("SELECT seshat.at_commit('INCR', 'rows')", "SELECT seshat.get('rows')::int"), [(rows + 1,)])
 
 
 @pytest.mark.waits

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from resp import Connection, plain
 
-from .basics_test import same
+from .basics_test import contains, refusal, same
 from .cluster import SESHAT, Cluster, postgres_dir, require
 from .copies_test import CALM, Writer, restart
 
@@ -71,6 +71,9 @@ def check(cluster):
     node = cluster.await_healthy()
     check_keys(node)
     same(node.sql("SELECT sum(id) FROM kept"), [(5050,)])
+    node.sql("CREATE DATABASE fresh TEMPLATE template0")
+    for database in ("app", "fresh", "postgres"):
+        contains(refusal(node, "SELECT pg_logical_emit_message(false, '', '')", dbname=database), "permission denied")
     same(node.sql("SELECT seshat.at_commit('INCR', 'commits')", "SELECT seshat.get('commits')"), [("2",)])
     return node
 
@@ -99,11 +102,9 @@ def unpack(release, node):
 
 
 def restore(node, has_sql):
-    """From the standard input, only the keys are restored."""
     node.lose_disk()
-    with open(node.disk / "backup", "rb") as backup:
-        done(subprocess.run([SESHAT, "restore", backup.name if has_sql else "-", "--data-dir", node.data], stdin=backup,
-                            capture_output=True, text=True, check=False))  # fmt: skip
+    done(subprocess.run([SESHAT, "restore", node.disk / "backup", "--data-dir", node.data, *["--without-sql"] * (not has_sql)],
+                        capture_output=True, text=True, check=False))  # fmt: skip
     node.start()
 
 

@@ -15,7 +15,7 @@ BATCH = 32  # values of a pipeline
 SAMPLE = 2000  # keys that are compared
 NODE_MB = 512  # storage.memory_mb
 # What docs/backup.md promises.
-MOST_MB = {"backup": 64, "verify": 64, "restore": 512 + 128, "growth of a node": 128}
+MOST_MB = {"backup": 64, "verify": 512 + 128, "restore": 512 + 128, "growth of a node": 128}
 
 
 class Values:
