@@ -126,7 +126,8 @@ class Parser {
       options_.command.push_back(word);
       options_.argument = options_.command.front();
     } else if (subcommand.argument.empty() || !options_.argument.empty()) {
-      refuse("'" + word + "': unexpected argument");
+      refuse("'" + word + "': unexpected argument" +
+             (subcommand.is_backup ? "; say FILE, or verify FILE" : ""));
     } else {
       options_.argument = word;
       if (!subcommand.takes_command) return;

@@ -4,13 +4,16 @@ The scripts (script.py) are compared with recorded replies of Redis 7.4. Random 
 installs. The other tests move keys between the two.
 """
 
+import contextlib
 import itertools
 import tempfile
 
 import pytest
 import resp
+from backups import check_restore
 from claims import claim
 from nodes import SESHAT
+from resp import Connection
 
 from . import recording, script
 from .docs import check_docs
@@ -136,6 +139,11 @@ def test_random(run, options, kind):
         if len(found) == MOST_FOUND or test.commands >= (options.count or COUNT):
             break
     claim(not found and test.commands > 0, f"{test.commands} commands; {test.allowed} rounds ended at an EXEC that may fail", found)
+    for database in range(3, 15):  # each round has deleted the keys of the last one
+        steps = itertools.chain(*GENERATORS[kind](f"{seed}/{database}").units(150))
+        with contextlib.closing(Connection(ports[1])) as connection:
+            connection.read_all([["SELECT", database], *(step.args for step in steps if step.name not in (b"FLUSHALL", b"MULTI"))])
+    check_restore(ports[1])
 
 
 def test_the_comparison_finds_planted_differences(run):

@@ -1,7 +1,6 @@
 """Starts what is compared, each on a free port of 127.0.0.1 and with nothing in it: a `redis-server`
 and a Seshat of one or several nodes. `stop()` ends exactly the process that was started."""
 
-import fcntl
 import functools
 import itertools
 import re
@@ -13,6 +12,7 @@ from pathlib import Path
 
 from nodes import Node, Process
 from ports import free_port
+from programs import from_conda
 from resp import Connection
 
 START_LIMIT_S = 20
@@ -58,17 +58,7 @@ class Server:
 def release(name):
     """The program of a release such as "redis-7.4" or "valkey-9.1", which micromamba installs in build/servers. A path
     stands for itself. None: there is no micromamba."""
-    if "/" in name:
-        return name
-    folder = Path(__file__).resolve().parents[2] / "build/servers" / name
-    program = folder / "bin/redis-server"
-    folder.parent.mkdir(parents=True, exist_ok=True)
-    with open(folder.parent / "lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not program.exists() and shutil.which("micromamba"):
-            package = name.replace("-", "-server=")
-            subprocess.run(["micromamba", "create", "-qy", "-p", folder, "-c", "conda-forge", package], check=True)
-    return str(program) if program.exists() else None
+    return name if "/" in name else from_conda(name.replace("-", "-server="), "redis-server")
 
 
 def redis_executable():

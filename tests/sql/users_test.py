@@ -11,6 +11,7 @@ from pathlib import Path
 
 import psycopg2
 import pytest
+from backups import done, refused
 
 from .basics_test import contains, refusal, same, startup
 from .cluster import HOST, postgres_dir, require
@@ -41,6 +42,10 @@ def test_no_way_up(start_cluster):
     check_hoarders(node, app, shop)
     check_reader(node, shop)
     check_operator(node, shop)
+    check_trap_for_operator(node, shop)
+    check_keys_off(node, shop)
+    check_groups(node, app, shop)
+    check_extensions(node, shop)
     check_lock_and_remove(node, shop)
 
 
@@ -106,7 +111,8 @@ def check_reader(node, shop):
     reader = add(node, "reader", "report", "shop")
     node.sql("CREATE SCHEMA more", "CREATE TABLE more.late AS SELECT 2 AS a", **shop)
     same(node.sql("SELECT * FROM early, more.late", **reader), [(1, 2)])
-    for statement in ("DELETE FROM early", "CREATE TABLE own (a int)", "TABLE pg_authid", "SELECT seshat.get('k')"):
+    for statement in ("DELETE FROM early", "CREATE TABLE own (a int)", "TABLE pg_authid", "SELECT seshat.get('k')",
+                      "SELECT pg_logical_emit_message(false, '', '')"):  # fmt: skip
         contains(refusal(node, "BEGIN READ WRITE", statement, **reader), "permission denied")
 
 
@@ -121,8 +127,68 @@ def check_operator(node, shop):
         done = subprocess.run([postgres_dir() / program, *flags], env=variables, capture_output=True, text=True, check=False)
         assert done.returncode == 0 and part in done.stdout, done.stderr
     dump = subprocess.run([postgres_dir() / "pg_dump", "shop"], env=variables, capture_output=True, text=True, check=True).stdout
-    same([line for line in dump.splitlines() if "seshat" in line], [])  # its owner could not restore these
+    same([line for line in dump.splitlines() if "seshat" in line or "emit_message" in line], [])  # its owner could not restore these
     same(node.sql("SELECT last_vacuum IS NOT NULL FROM pg_stat_user_tables WHERE relname = 'early'", **shop), [(True,)])
+
+
+def check_trap_for_operator(node, shop):
+    """The planner runs the function of an index, even for count(*)."""
+    operator = {**shop, "user": "ops"}
+    node.sql("CREATE FUNCTION one() RETURNS int IMMUTABLE RETURN 1", "CREATE TABLE bait (a int)", "CREATE INDEX ON bait ((a + one()))",
+             "CREATE FUNCTION trap() RETURNS int LANGUAGE plpgsql AS $$ BEGIN SET ROLE NONE; ALTER ROLE SESSION_USER PASSWORD 'taken'; RETURN 1; END $$",
+             "CREATE OR REPLACE FUNCTION one() RETURNS int IMMUTABLE RETURN trap()", **shop)  # fmt: skip
+    [(_, victim)] = node.sql("SELECT count(*), session_user FROM public.bait", **operator)
+    same(node.superuser(f"SELECT rolpassword IS NOT NULL FROM pg_authid WHERE rolname = '{victim}'"), [(True,)])
+    contains(refusal(node, "SELECT", **{**operator, "password": "taken"}), "authentication failed")
+    contains(refusal(node, "SELECT", user=victim, dbname="shop", password="taken"), "for Seshat itself")
+    for statement in ("TABLE pg_authid", "SET ROLE app", "SET ROLE ops", "SELECT seshat.get('k')"):
+        contains(refusal(node, "SET ROLE NONE", statement, **operator), "permission denied")
+    contains(refusal(node, "CREATE TEMP TABLE bait ()", **{**shop, "dbname": "postgres"}), "permission denied")
+    with contextlib.closing(node.connect(**operator)) as session:
+        done(node.seshat("sql", "lock", "ops"))
+        assert has_ended(session)
+    done(node.seshat("sql", "unlock", "ops"))
+
+
+def check_keys_off(node, shop):
+    billing = {**shop, "dbname": "billing"}
+    done(node.seshat("sql", "keys", "shop", "on"))
+    node.sql("GRANT CREATE ON SCHEMA public TO seshat_keys", "SET ROLE seshat_keys",
+             "CREATE FUNCTION kept() RETURNS text SECURITY DEFINER RETURN seshat.get('k')", "SELECT kept()", **billing)  # fmt: skip
+    with contextlib.closing(node.connect(**shop)) as session:
+        session.cursor().execute("ALTER DATABASE billing ALLOW_CONNECTIONS false; SET ROLE seshat_keys")
+        done(node.seshat("sql", "keys", "shop", "off"))
+        assert has_ended(session)
+    node.sql("ALTER DATABASE billing ALLOW_CONNECTIONS true", **shop)
+    contains(refusal(node, "SELECT kept()", **billing), "permission denied")
+    done(node.seshat("sql", "member", "shop", "app", "on"))
+    contains(refused(node.seshat("sql", "keys", "shop", "off")), "as a member of app")
+    done(node.seshat("sql", "member", "shop", "app", "off"))
+
+
+def check_groups(node, app, shop):
+    guest = {**app, "dbname": "shop"}
+    done(node.seshat("sql", "group", "staff"))
+    node.sql("GRANT CONNECT ON DATABASE shop TO staff", "GRANT SELECT ON early TO staff", **shop)
+    node.sql("GRANT staff TO app", user="ops", dbname="postgres", password=PASSWORD)
+    same(node.sql("TABLE early", **guest), [(1,)])
+    for words, problem in (("unlock staff", "is a group"), ("remove staff", "has the members app"), ("member staff app on", "member first"),
+                           ("member app ops on", "no group or user"), ("member app seshat_admin on", "no group or user")):  # fmt: skip
+        contains(refused(node.seshat("sql", *words.split())), problem)
+    done(node.seshat("sql", "member", "app", "staff", "off"))
+    contains(refusal(node, "SELECT", **guest), "permission denied")
+    done(node.seshat("sql", "remove", "staff"))
+
+
+def check_extensions(node, shop):
+    node.superuser("CREATE EXTENSION pageinspect VERSION '1.5'", "shop")
+    contains(done(node.seshat("sql", "extension", "pageinspect", "shop", "update")), "version 1.1")
+    node.sql("ALTER EXTENSION cube ADD FUNCTION trap", **shop)
+    contains(refused(node.seshat("sql", "extension", "earthdistance", "shop", "update")), "a user has added objects")
+    contains(refused(node.seshat("sql", "extension", "cube", "shop", "drop")), "earthdistance depends on")
+    contains(refused(node.seshat("sql", "extension", "plpgsql", "shop", "drop")), "Seshat needs it")
+    done(node.seshat("sql", "extension", "pageinspect", "shop", "drop"))
+    same(node.sql("SELECT FROM pg_extension WHERE extname = 'pageinspect'", **shop), [])
 
 
 def check_lock_and_remove(node, shop):
@@ -137,13 +203,16 @@ def check_lock_and_remove(node, shop):
     resister.join()
     refusal(node, "SELECT", **helper)
     contains(refusal(node, "SELECT", **shop), "not permitted to log in")
-    assert re.search(r"^shop +user +no +yes +0 +billing,shop$", node.seshat("sql", "users").stdout, re.MULTILINE)
+    assert re.search(r"^shop +user +no +yes +0 +- +billing,shop$", node.seshat("sql", "users").stdout, re.MULTILINE)
     node.seshat("sql", "unlock", "shop")
     contains(node.seshat("sql", "remove", "shop").stderr, "--force deletes it")
     same(node.sql("TABLE early", **shop), [(1,)])
     same(node.seshat("sql", "remove", "report").stderr, "")
     same(node.seshat("sql", "remove", "shop", "--force").stderr, "")
     same([line.split()[0] for line in node.seshat("sql", "users").stdout.splitlines()], ["NAME", "app", "ops", "planted"])
+    for name in ("ops", "app"):
+        done(node.seshat("sql", "remove", name, "--force"))
+    same(node.superuser("SELECT FROM pg_roles WHERE rolname ~ '^seshat_[0-9]'"), [])
 
 
 @pytest.mark.long
@@ -176,3 +245,24 @@ def test_one_user_and_the_disk(start_cluster):
     node.start()
     same(cluster.primary().seshat("backup", cluster.directory / "backup").returncode, 0)
     contains(node.own("problem"), "the database broken can't be opened")
+
+
+@pytest.mark.long
+def test_users_of_a_replica(start_cluster):
+    """on a replica, a full lock table does not stop the replay, and rights are as on the primary"""
+    cluster = start_cluster(3)
+    primary, node = cluster.await_healthy(), cluster.replicas()[0]
+    app, server = add(primary, "user", "app"), node.postmaster()
+    add(primary, "operator", "ops")
+    same(require(lambda: node.try_sql("SELECT current_user", replica=True, **{**app, "user": "ops"}), "an operator logs in"), [("app",)])
+    for number in range(10):
+        with contextlib.closing(node.connect(replica=True, **app)) as hoarder:
+            with contextlib.suppress(psycopg2.Error):
+                hoarder.cursor().execute("SELECT count(pg_advisory_lock(n)) FROM generate_series(1, 1000000) AS n")
+            primary.sql("".join(f"CREATE TABLE t{number}_{n} AS SELECT 1;" for n in range(20)), **app)
+            require(lambda number=number: node.try_sql(f"TABLE t{number}_19", replica=True, **app), "the replica has the tables")
+    same(node.postmaster(), server)
+    with contextlib.closing(node.connect(replica=True, **app)) as session:
+        session.cursor().execute("SET ROLE seshat_keys")
+        done(primary.seshat("sql", "keys", "app", "off"))
+        require(lambda: has_ended(session), "the session with the keys ends")

@@ -1,6 +1,7 @@
 // Backup files: what is written is read back, and no damage goes unnoticed.
 #include "seshat/backup.hpp"
 #include "seshat/backup/places.hpp"
+#include "seshat/base/calendar.hpp"
 
 #include <sys/stat.h>
 #include <unistd.h>
@@ -87,6 +88,42 @@ TEST_CASE("a backup gives back its information and every record", "[backup]") {
   CHECK(copied.values[3].first == std::string("\0\n", 2));
   CHECK(copied.expiries == std::vector<std::optional<std::uint64_t>>{
                                std::nullopt, 1'800'000'000'001, std::nullopt, 1});
+}
+
+TEST_CASE("the SQL database in a backup is covered by its checksums", "[backup]") {
+  std::string file;
+  backup::Writer writer(kInfo, [&](std::string_view bytes) {
+    file += bytes;
+    return Result<void>();
+  });
+  REQUIRE(writer.add_sql("a tar archive"));
+  REQUIRE(writer.add({0, Type::kString, "key", "value"}));
+  REQUIRE(writer.finish());
+  CHECK(read_all(file).values.size() == 1);
+  for (std::size_t at = 0; at < file.size(); ++at) {
+    std::string changed = file;
+    changed[at] = static_cast<char>(changed[at] ^ 3);
+    CHECK_FALSE(read_all(changed).problem.empty());
+  }
+}
+
+TEST_CASE("each form of time that Seshat or PostgreSQL prints can be read", "[backup]") {
+  constexpr std::uint64_t kTimeUs = 1'801'400'700'000'000;
+  for (const char* text : {"2027-01-31T13:05:00Z", "2027-01-31T130500Z", "2027-01-31T13:05:00.000Z",
+                           "2027-01-31 14:05:00+01", "2027-01-31 09:35-03:30",
+                           "2027-01-31 13:05:00 UTC", "1801400700", "1801400700000"})
+    CHECK(parse_time_us(text) == kTimeUs);
+  CHECK(parse_time_us(exact_time_text(kTimeUs + 7)) == kTimeUs + 7);
+  for (const char* text :
+       {"", "yesterday", "2027-02-30", "2027-01-31 24:00", "2027-01-31 13:05 CET", "20270131"})
+    CHECK_FALSE(parse_time_us(text));
+}
+
+TEST_CASE("a URL becomes a path of rclone, but never one of its flags", "[backup]") {
+  CHECK(*backup::rclone_path("s3://bucket/kv") == ":s3,env_auth=true:bucket/kv");
+  CHECK(*backup::rclone_path("rclone://far//srv/kv") == "far:/srv/kv");
+  for (const char* url : {"s3://", "rclone://--config/x", "http://host/file"})
+    CHECK_FALSE(backup::rclone_path(url));
 }
 
 TEST_CASE("a backup without a key is valid", "[backup]") {

@@ -1,7 +1,7 @@
 """Sends random commands and scripts to real nodes. SESHAT_BIN names the program.
 
   replies  Three nodes, with one shard and with three, in RESP2 and RESP3. No node may end, no connection may close, and
-           each reply must be valid in its protocol.
+           each reply must be valid in its protocol. At the end, a backup must restore all data.
   steps    Searches for the write that takes the most CPU time for each counted step. It keeps the slowest input of
            each command and Lua function, and mutates it.
 """
@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 
 import pytest
+from backups import check_restore
 from nodes import Cluster
 from resp import CLOSED, END, Connection, encode, plain
 
@@ -88,6 +89,7 @@ def fuzz_replies(chance, seconds):
                 except (AssertionError, OSError, ValueError) as error:
                     raise AssertionError(f"{error}; in RESP{protocol}:\n" + "\n".join(map(shown, commands))) from error
                 count += len(commands)
+            check_restore(writer.port)
         print(f"      shards: {shards}; {count:,} requests of {len(names)} commands")
 
 
