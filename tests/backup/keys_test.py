@@ -30,6 +30,21 @@ def test_a_restricted_default_user_stays_restricted(start_cluster, folder):
         assert ask(restored.port, "GET", "key")[1].startswith(b"NOAUTH")
 
 
+def test_a_backup_without_its_users_fails(start_cluster, folder):
+    node = start_cluster(1).await_writer()
+    ask(node.port, "ACL", "SETUSER", "default", "-seshat.backup", "+seshat.backup|begin", "+seshat.backup|read")
+    assert "users can't be copied" in refused(node.seshat("backup", folder / "file"))
+
+
+def test_rotation_deletes_backups_of_1_0_only_if_they_are_its_own(start_cluster, folder):
+    lost, new = (cluster.await_newest_version() or cluster.await_writer() for cluster in [start_cluster(1), start_cluster(1)])
+    files = [folder / f"seshat-2020-01-0{day}T000000Z.backup" for day in (1, 2)]
+    for node, file in zip((lost, new), files):
+        done(node.seshat("backup", file))
+    done(new.seshat("backup", "--every", "1h", "--keep", 1, "--once", folder))
+    assert [file.exists() for file in files] == [True, False]
+
+
 def test_a_url_needs_rclone(start_cluster, folder):
     address = f"{HOST}:{start_cluster(1).await_writer().port}"
     for words in (["s3://bucket/file"], ["--every", "1h", "s3://bucket/kv"]):
@@ -68,7 +83,7 @@ def test_the_log_says_who_has_changed_what(start_cluster):
         ask(node.port, "SESHAT.LEAVE", 7)
         call("CONFIG", "SET", "requirepass", "hunter2")
     node.stop(signal.SIGTERM)
-    found = re.findall(rf"a client requests (\S+) +user=(\w+) client={HOST}:\d+", node.log.read_text())
+    found = re.findall(rf"a client requests (\S+) node=1 user=(\w+) client={HOST}:\d+", node.log.read_text())
     assert found == [("acl|setuser", "default"), ("flushdb", "ann"), ("flushall", "ann"), ("acl|deluser", "ann"),
                      ("seshat.leave", "default"), ("config|set", "ann")]  # fmt: skip
     assert "hunter2" not in node.log.read_text()
@@ -95,11 +110,11 @@ def test_a_survivor_keeps_its_keys_after_a_move(start_cluster):
 def test_a_survivor_without_some_shards_needs_force(start_cluster):
     cluster = start_cluster(4, "--shards=4")
     cluster.await_newest_version()
-    survivor = cluster.await_writer("key")
-    ask(survivor.port, "SET", "key", "value")
+    survivor = cluster.nodes[4]
+    assert eventually(lambda: len(re.findall(r" \d,\d,\d ", survivor.seshat("shards").stdout)) == 4, 60, pause_s=0.1)
+    assert eventually(lambda: "deleted its replica" in survivor.log.read_text(), 60)
     for node in cluster.nodes.values():
         node.kill()
-    survivor = next(node for node in [survivor, *cluster.nodes.values()] if "LOST" in seshat("recover", "--data-dir", node.data).stdout)
     recover = ["recover", "--data-dir", survivor.data, "--yes"]
     assert re.search(r"LOST: all keys of slots \d.*nothing was changed", refused(seshat(*recover)), re.DOTALL)
     done(seshat(*recover, "--force"))

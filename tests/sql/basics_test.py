@@ -76,10 +76,12 @@ def test_one_node(start_cluster):
     contains(node.seshat("sql", "log").stdout, "COMMIT")
     contains(node.page("/metrics"), "seshat_sql_is_primary 1")
     for how, rows in ((signal.SIGKILL, 2), (signal.SIGTERM, 3)):
-        node.sql("INSERT INTO t VALUES (1)")
-        same(node.stop(how), 0 if how == signal.SIGTERM else -how)
+        with paused_outbox(node):
+            node.sql("SET seshat.wait = off", "INSERT INTO t VALUES (1); SELECT seshat.at_commit('INCR', 'stops')")
+            same(node.stop(how), 0 if how == signal.SIGTERM else -how)
         node.start()
         same(cluster.primary().sql("SELECT count(*) FROM t"), [(rows,)])
+    require(lambda: node.redis("GET", "stops") == b"2", "the commands that were left have run")
     os.kill(node.postmaster(), signal.SIGKILL)
     require(lambda: node.try_sql("INSERT INTO t VALUES (1) RETURNING a"), "PostgreSQL is started again")
 

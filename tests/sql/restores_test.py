@@ -38,9 +38,12 @@ def restored(backup, archive, until, **parameters):
         return cluster.primary().sql(ROWS, **parameters)[0][0]
 
 
-def damage(folder, text):
-    [file] = [file for file in folder.glob("0*") if text in file.read_bytes()]
-    file.write_bytes(file.read_bytes().replace(text, text.upper()))
+def damage(folder, position):
+    """Makes the record at a position such as "0/3000028" look unfinished."""
+    segment, offset = divmod(int(position[2:], 16), 16 << 20)
+    with open(next(folder.glob(f"*{segment:016X}")), "r+b") as file:
+        file.seek(offset + 2)
+        file.write(b"\x7f")
 
 
 @pytest.mark.waits
@@ -49,19 +52,21 @@ def test_damaged_archive(start_cluster):
     cluster = start_cluster(1, starts=False)
     archive, node, backups = with_archive(cluster), cluster.nodes[0], cluster.directory / "backups"
     oldest = require(lambda: min(archive.glob("*/*/0*"), default=None), "WAL is archived")
+    node.superuser("SELECT pg_switch_wal(); CREATE TABLE later ()")
     rotate = ["backup", "--every", "1h", "--keep", 1, "--once", backups, "--archive", archive]
     done(node.seshat(*rotate))
-    node.sql("CREATE TABLE notes (a text)", "INSERT INTO notes VALUES ('a marked row')", "INSERT INTO t VALUES (2)")
+    [(position,)] = node.sql("SELECT pg_current_wal_insert_lsn()")
+    node.sql("INSERT INTO t VALUES (2)")
     await_archive(node, archive)
     done(node.seshat(*rotate))
     assert not oldest.exists()
     node.stop()
     contains(done(seshat("archive", archive)), "  from 2")
     other = shutil.copytree(oldest.parent, oldest.parent.with_name("node-2"))
-    damage(oldest.parent, b"a marked row")
+    damage(oldest.parent, position)
     contains(refused(seshat("archive", archive)), "a restore uses the copy of another node")
     same(restored(backups, archive, "latest"), [1, 2])
-    damage(other, b"a marked row")
+    damage(other, position)
     contains(refused(seshat("doctor", "--config", node.config)), "has a gap")
     contains(refused(seshat("backup", "verify", backups, "--archive", archive, "--until", "latest")), "has a gap")
 
@@ -95,7 +100,7 @@ def test_no_second_database(start_cluster):
     others = [new.join(), new.join()]
     require(lambda: first.seshat("members").stdout.count("active") == 3, "three nodes vote")
     first.stop(signal.SIGTERM)
-    require(lambda: any("restored" in node.own("problem") for node in others), "the new leader waits for the database")
+    require(lambda: any("has no current copy" in node.own("problem") for node in others), "the new leader waits for the database")
     for node in others:
         refusal(node, "SELECT")
         same(node.page("/ready"), "")
@@ -117,11 +122,16 @@ def test_recovery_of_a_node_that_is_behind(start_cluster):
     await_archive(primary, archive)
     for node in (primary, other):
         node.stop()
-    entry = lambda node: int(re.search(r"^SQL .*entry (\d+)", refused(seshat("recover", "--data-dir", node.data)), re.M)[1])  # noqa: E731
+    entry = lambda node: int(re.search(r"^last write .*entry (\d+)", refused(seshat("recover", "--data-dir", node.data)), re.M)[1])  # noqa: E731
     assert entry(other) >= entry(survivor) + 50
     (other.data / "sql").rename(other.disk / "lost")
     contains(refused(seshat("recover", "--data-dir", other.data, "--yes")), "LOST: the SQL database")
     done(seshat("recover", "--data-dir", survivor.data, "--yes"))
+    survivor.command.append("--sql.enabled=false")
+    require(lambda started=survivor.start(): started.page("/ready"), "the node serves its keys")
+    contains(refused(survivor.seshat("backup", backup)), "--without-sql")
+    survivor.stop()
+    survivor.command.pop()
     survivor.start()
     done(cluster.primary().seshat("backup", backup))
     survivor.sql("INSERT INTO t VALUES (2)")

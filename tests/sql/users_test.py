@@ -11,7 +11,7 @@ from pathlib import Path
 
 import psycopg2
 import pytest
-from backups import done, refused
+from backups import done, refused, seshat
 
 from .basics_test import contains, refusal, same, startup
 from .cluster import HOST, postgres_dir, require
@@ -245,6 +245,9 @@ def test_one_user_and_the_disk(start_cluster):
     node.start()
     same(cluster.primary().seshat("backup", cluster.directory / "backup").returncode, 0)
     contains(node.own("problem"), "the database broken can't be opened")
+    restore = ["restore", cluster.directory / "backup", "--data-dir", cluster.directory / "restored"]
+    contains(refused(seshat(*restore)), "xx_XX")
+    done(seshat(*restore, "--force"))
 
 
 @pytest.mark.long

@@ -174,9 +174,9 @@ TEST_CASE("files of another kind, or of a newer version, are named as such", "[b
   CHECK(read_all("REDIS0011").problem == "this is not a backup made by seshat");
   CHECK(read_all("").problem == "this is not a backup made by seshat");
   std::string newer = file_of({});
-  newer[14] = '2';
+  newer[14] = '3';
   CHECK_THAT(read_all(newer).problem, ContainsSubstring("does not know"));
-  CHECK_THAT(read_all(file_of({{0, static_cast<Type>(9), "h", "fields"}})).problem,
+  CHECK_THAT(read_all(file_of({{0, static_cast<Type>(99), "h", "fields"}})).problem,
              ContainsSubstring("a type of value that this version of seshat does not know"));
 }
 

@@ -184,14 +184,14 @@ inline Answer begin_with_sql(const Options& options, SqlBackup& sql,
   return finished ? begun : refusal(finished.error().text);
 }
 
-// Returns whether the node has taken a step that 1.0 lacks.
-inline bool take_step(const Options& options, Client& client, const char* step) {
+inline Result<void> take_step(const Options& options, Client& client, const char* step) {
   const Deadline give_up = in_ms(options.timeout_ms);
   for (;; std::this_thread::sleep_for(kFirstWait)) {
     const Result<resp::Value> reply =
         client.ask({"SESHAT.BACKUP", step}, in_ms(options.answer_timeout_ms));
-    if (!reply || !is_temporary(*reply) || SteadyClock::now() > give_up)
-      return reply && reply->kind != resp::Kind::kError;
+    if (!reply) return reply.error();
+    if (reply->kind != resp::Kind::kError) return {};
+    if (!is_temporary(*reply) || SteadyClock::now() > give_up) return Error{reply->text};
   }
 }
 
@@ -239,7 +239,10 @@ inline Answer make_backup(const Options& options, const std::string& place, std:
   }
 
   const std::shared_ptr<Client> client = std::move(connected);
-  const bool has_users = !is_rdb && take_step(options, *client, "USERS");
+  const bool has_users = !is_rdb && !cell(begun.reply, "version").starts_with("1.0.");
+  if (const Result<void> asked = has_users ? take_step(options, *client, "USERS") : Result<void>();
+      !asked)
+    return refusal("the ACL users can't be copied: " + asked.error().text);
   NodeRecords records(client, begun.reply, options);
   writer.set_info(summary.info = records.info());
   std::optional<backup::RdbWriter> rdb;

@@ -34,13 +34,17 @@ inline std::string backup_name(WallClock::time_point at, const std::string& seri
   return "seshat-" + time + series + ".backup";
 }
 
-// nullopt: this is no name of a regular backup.
-inline std::optional<std::string> series_of(const std::string& name) {
+// Returns the series of a backup. One of 1.0 names its cluster only inside. nullopt: this is no regular backup.
+inline std::optional<std::string> series_of(const std::string& folder, const std::string& name) {
   const std::size_t plain_bytes = backup_name({}).size();
   if (name.size() < plain_bytes || !name.starts_with("seshat-") || !name.ends_with(".backup") ||
       !parse_time_us(name.substr(7, 18)))
     return std::nullopt;
-  return name.substr(25, name.size() - plain_bytes);
+  if (name.size() > plain_bytes) return name.substr(25, name.size() - plain_bytes);
+  Result<backup::InputFile> file = backup::InputFile::open(backup::place_in(folder, name));
+  const auto reader =
+      file ? backup::Reader::open(std::bind_front(&backup::InputFile::read, &*file)) : file.error();
+  return reader ? "-" + (*reader)->info().cluster_id.substr(0, 8) : "";
 }
 
 // Whether a backup was made less than `every` ago. One from the future was made while the clock was
@@ -76,7 +80,7 @@ inline Result<std::string> choose_backup(const std::string& place,
     return place;
   std::map<std::string, std::string> newest;  // by series
   for (const std::string& name : *names) {
-    const auto series = series_of(name);
+    const auto series = series_of(place, name);
     if (series && (!until_us || parse_time_us(name.substr(7, 18)) <= until_us))
       newest[*series] = name;
   }
@@ -208,8 +212,7 @@ class BackupSchedule {
   }
 
   [[nodiscard]] bool is_own(const std::string& name) const {
-    const std::optional<std::string> series = detail::series_of(name);
-    return series == series_ || (series == "" && !options_.without_sql);
+    return detail::series_of(folder_, name) == series_;
   }
 
   // Also deletes the SQL files of 1.0, and uploads that were given up long ago.

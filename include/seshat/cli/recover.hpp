@@ -66,9 +66,12 @@ inline std::string group_lines(const StoppedNode& node) {
 
 inline std::string losses_text(const RecoveryLosses& losses) {
   constexpr std::size_t kMostCommands = 20;
+  constexpr std::size_t kMostDatabases = 32;
   std::string text;
   for (const KeySet& keys : {KeySet{losses.keys.slots}, KeySet{{}, losses.keys.databases}}) {
-    if (!keys.empty()) text += "- LOST: all keys of " + keys.text(kUnitCount) + ".\n";
+    if (!keys.empty())
+      text += "- LOST: all keys of " + keys.text(keys.slots.empty() ? kMostDatabases : kUnitCount) +
+              ".\n";
   }
   if (!losses.missing_shards.empty()) {
     text += "  This node has replicas of only some shards; it lacks " +

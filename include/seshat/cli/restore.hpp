@@ -141,6 +141,8 @@ inline Result<void> fill(NewCluster& cluster, const Options& options, backup::In
     const Result<std::uint64_t> until_us =
         database->finish(info.taken_at_ms, options.until_us, options.force);
     if (!until_us) return until_us.error();
+    for (const std::string& name : database->unusable())
+      err << "seshat: the database " << name << " is restored, but can't be opened\n";
     if (options.until_us)
       summary.sql_until_us = *until_us != 0 ? *until_us : info.taken_at_ms * 1000;
   }

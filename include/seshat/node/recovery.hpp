@@ -96,9 +96,10 @@ namespace recovery_detail {
 // A copy that would need another node's help begins the log again, as a restored database does.
 [[nodiscard]] inline Result<void> plan_sql(const Survivor& survivor, GroupId id,
                                            ClusterMembership& record, RecoveryPlan& plan) {
-  const bool was_founded = std::exchange(record.sql_founder, 0) != 0;
+  const bool had_database = std::exchange(record.sql_founder, 0) != 0 || record.has_restored_sql;
   const Result<sql::Copy> copy = sql::decode<sql::Copy>(survivor.sql_copy);
   const bool has_copy = copy && copy->kind != sql::Copy::Kind::kNone;
+  record.has_restored_sql = has_copy;
   const auto found = survivor.groups.find(id);
   const bool has_log = found != survivor.groups.end() && found->second.has_replica();
   sql::WalLog log;
@@ -119,10 +120,10 @@ namespace recovery_detail {
     if (role != sql::CopyRole::kUnknown) plan.losses.sql = RecoveryLosses::Sql::kLaterCommits;
     const sql::Token token = fnv1a(record.cluster_id) | 1;
     plan.sql_copy = sql::encode(sql::Copy{sql::Copy::Kind::kPrimary, token, token});
-  } else if (was_founded || record.has_restored_sql || log.is_established) {
+  } else if (had_database || log.is_established) {
     plan.losses.sql = RecoveryLosses::Sql::kAll;
   }
-  record.has_restored_sql = has_copy;
+
   if (!has_log) return {};
   SqlMachine::forget_database(*rows, log);
   plan.restarts[id] = {found->second.state, rows->take_changes()};

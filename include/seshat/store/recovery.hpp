@@ -204,7 +204,12 @@ inline StoppedNode Recovery::contents() const {
     const std::uint64_t written_ms = info.kind == GroupKind::kData ? last_write_ms(data) : 0;
     if (data.has_replica() && (info.has_keys() || info.kind == GroupKind::kSql))
       node.groups.push_back({info.id, info.kind, data.last_term(), data.last_index(), written_ms});
-    if (info.kind != GroupKind::kData) continue;
+    node.last_term = std::max(node.last_term, data.last_term());
+    if (info.kind != GroupKind::kData) {  // SQL counts for the rank, but has no keys
+      for (Index* sum : {&node.last, &node.applied, &node.committed})
+        sum->value += data.last_index().value;
+      continue;
+    }
     const raft::Restored& log = data.log;
     const raft::Configuration members = recovery_detail::newest_configuration(log);
     node.was_learner =
@@ -213,7 +218,6 @@ inline StoppedNode Recovery::contents() const {
     if (info.is_placed && data.has_replica() && is_stuck(members))
       node.stuck_shards.push_back(info.id);
     node.last.value += last.value;
-    node.last_term = std::max(node.last_term, data.last_term());
     node.applied.value += log.applied_index.value;
     node.committed.value +=
         std::max(log.applied_index, std::min(log.hard_state.commit, last)).value;

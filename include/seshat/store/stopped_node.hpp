@@ -15,6 +15,7 @@
 #ifndef SESHAT_STORE_STOPPED_NODE_HPP
 #define SESHAT_STORE_STOPPED_NODE_HPP
 
+#include <algorithm>
 #include <cstdint>
 #include <string>
 #include <string_view>
@@ -63,7 +64,10 @@ struct StoppedNode {
   std::vector<GroupId> behind_map = {};  // only those of `stuck_shards`
 
   // False: it never received anything from a leader.
-  [[nodiscard]] bool has_data() const { return last != Index{}; }
+  [[nodiscard]] bool has_data() const {
+    const auto sql = std::ranges::find(groups, GroupKind::kSql, &Group::kind);
+    return last != (sql == groups.end() ? Index{} : sql->last);
+  }
 };
 
 // An error says what is wrong with the directory and what to do.

@@ -173,7 +173,9 @@ class MoveSteps {
       own_.move = step.move;
       own_.counts.clear();
     }
-    if (step.move > own_.move && !own_.awaits_decision()) return {Outcome::Kind::kReply, kHasRows};
+    if (step.move > own_.move && !own_.awaits_decision() &&
+        state_.cluster_version >= ClusterVersion::k1_1)
+      return {Outcome::Kind::kReply, kHasRows};
     if (step.move != own_.move) return {kFailed};
     if (own_.awaits_decision()) {
       const bool is_source = std::exchange(own_.role, Role::kIdle) == Role::kSending;

@@ -278,7 +278,11 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::find_after(Lsn position) 
   return std::nullopt;
 }
 
+// A damaged length can look like that of an unfinished record, so this searches for the next one, too.
 inline bool ArchivedWal::continues_after(Lsn position) {
+  for (Lsn at = after_header(position) + 8; at % kPageBytes != 0 && at < end_.second; at += 8) {
+    if (read(at)) return true;
+  }
   const std::uint64_t length =
       number(page(sources_.back(), position), after_header(position) % kPageBytes, 4);
   return record_end(position, std::max<std::uint64_t>(length, kHeaderBytes)) <= end_.second ||

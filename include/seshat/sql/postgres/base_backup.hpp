@@ -45,7 +45,7 @@ class BaseBackup {
     auto primary = Connection::open(home, {Port::kPrimary});
     if (!primary) return primary.error();
     const auto slot = (*primary)->row(
-        "SELECT lsn, pg_walfile_name(pg_current_wal_insert_lsn()) FROM "
+        "SELECT pg_current_wal_flush_lsn(), pg_walfile_name(pg_current_wal_insert_lsn()) FROM "
         "pg_create_physical_replication_slot('backup_" +
             name + "', true, true)",
         2);
@@ -129,7 +129,7 @@ class BaseBackup {
     return {};
   }
 
-  // The slot may begin before this timeline. The backup does not.
+  // The base backup begins with a checkpoint, so it needs no WAL from before begin().
   [[nodiscard]] Result<void> read_segment() {
     const auto flushed = primary_->row("SELECT pg_current_wal_flush_lsn()");
     if (!flushed) return flushed.error();

@@ -60,7 +60,7 @@ namespace seshat::postgres {
     return failure({"a newer version of seshat has upgraded it: use that version"});
   const Result<void> done = (*opened)->run(
       "SET LOCAL synchronous_commit = local; " +
-      (version < kSchemaVersion ? schema_upgrade(version) : std::string(kForbidWalMessages)));
+      (version < kSchemaVersion ? schema_upgrade(version) : std::string(kPrivileges)));
   if (!done) return failure(done.error());
   (*opened)->socket().set_timeout({});
   return opened;

@@ -46,10 +46,12 @@ class RestoredDatabase {
   // Takes the next bytes of the backup (backup/sql_file.hpp).
   [[nodiscard]] Result<void> write(std::string_view bytes);
   // Returns the time of the last commit that the archive has added; 0: none. Times are since 1970.
-  // `until_us`: nullopt for the moment of the backup. `accepts_dropped`: a database may be half dropped then.
+  // `until_us`: nullopt for the moment of the backup. `force`: accept databases that can't be opened.
   [[nodiscard]] Result<std::uint64_t> finish(std::uint64_t taken_at_ms,
-                                             std::optional<std::uint64_t> until_us,
-                                             bool accepts_dropped);
+                                             std::optional<std::uint64_t> until_us, bool force);
+
+  // Returns the names of the databases that `force` has accepted.
+  [[nodiscard]] const std::vector<std::string>& unusable() const { return unusable_; }
 
  private:
   [[nodiscard]] Result<void> end_unpacking();
@@ -57,7 +59,7 @@ class RestoredDatabase {
   [[nodiscard]] Result<void> find_target(std::uint64_t until_us);
   [[nodiscard]] Result<void> replay();
   [[nodiscard]] Result<bool> fetch(const std::string& name);
-  [[nodiscard]] Result<void> open_databases(bool accepts_dropped);
+  [[nodiscard]] Result<void> open_databases(bool force);
   [[nodiscard]] Result<void> run_alone(
       const std::string& database, const std::string& query,
       const std::function<void(std::string_view)>& on_line = {}) const {
@@ -74,6 +76,7 @@ class RestoredDatabase {
   Home home_;
   const Config::Sql& config_;
   std::string bin_;
+  std::vector<std::string> unusable_;
   std::optional<Program> tar_;
   std::optional<Socket> to_tar_;
   std::optional<ArchivedWal> wal_;
@@ -113,7 +116,7 @@ inline Result<void> RestoredDatabase::end_unpacking() {
 
 inline Result<std::uint64_t> RestoredDatabase::finish(std::uint64_t taken_at_ms,
                                                       std::optional<std::uint64_t> until_us,
-                                                      bool accepts_dropped) {
+                                                      bool force) {
   Result<void> done = end_unpacking();
   if (!done) return done.error();
   const auto installation = find_installation(
@@ -123,14 +126,15 @@ inline Result<std::uint64_t> RestoredDatabase::finish(std::uint64_t taken_at_ms,
                  " (in --config FILE, or as SESHAT_SQL_POSTGRES_DIR); --without-sql leaves the SQL "
                  "database out"};
   bin_ = installation->bin;
-  if (until_us && *until_us / 1'000'000 < taken_at_ms / 1000)
+  // The time of a backup is printed in whole seconds.
+  if (until_us && *until_us / 1000 < taken_at_ms && *until_us != taken_at_ms / 1000 * 1'000'000)
     return Error{"this backup was made after " + exact_time_text(*until_us) + ": use an older one"};
   if (until_us && *until_us / 1000 > taken_at_ms) {
     done = open_archive();
     if (done) done = find_target(*until_us);
   }
   if (done) done = replay();
-  if (done) done = open_databases(accepts_dropped || target_.commit_us == 0);
+  if (done) done = open_databases(force);
   for (const char* name : {"script", "databases", "answers"}) home_.remove(name);
   for (const std::string_view name : {backup::kSealName, backup::kOriginName})
     home_.remove("data/" + std::string(name));
@@ -245,17 +249,24 @@ inline Result<bool> RestoredDatabase::fetch(const std::string& name) {
   return true;
 }
 
-inline Result<void> RestoredDatabase::open_databases(bool accepts_dropped) {
+inline Result<void> RestoredDatabase::open_databases(bool force) {
   const std::string lines = home_.read("databases");
   for (const std::string_view line : split(lines, "\n")) {
     const std::string name = decoded({&line, 1}).front();
-    if (line[0] == '1' && accepts_dropped) continue;
+    if (line[0] == '1' && (force || target_.commit_us == 0)) continue;
     if (line[0] == '1')
       return Error{
           "at " + exact_time_text(target_.commit_us) + ", DROP DATABASE " + name +
           " had already begun. Name an earlier time; --force restores only the other databases"};
-    if (Result<void> opened = run_alone(name, "SELECT"); !opened)
-      return Error{"the database " + name + " can't be opened: " + opened.error().text};
+    std::string detail;  // it names a missing locale
+    const Result<void> opened = run_alone(name, "SELECT", [&](std::string_view said) {
+      if (said.starts_with("DETAIL:")) detail = said;
+    });
+    if (opened) continue;
+    if (!force)
+      return Error{"the database " + name + " can't be opened: " + opened.error().text + " " +
+                   detail + " (seshat restore --force accepts that)"};
+    unusable_.push_back(name);
   }
   return {};
 }

@@ -193,14 +193,20 @@ BEGIN
 END $$;
 )sql";
 
-// Can be repeated. With this function, any user could write a record of over 1 GB, which PostgreSQL 15
-// can't replay. pg_dump leaves out the privileges that pg_init_privs has.
-inline constexpr std::string_view kForbidWalMessages = R"sql(DO $$ DECLARE id regprocedure; BEGIN
+// Can be repeated. With pg_logical_emit_message, any user could write a record of over 1 GB, which
+// PostgreSQL 15 can't replay. vacuumdb fails unless it can name all tables. pg_dump leaves out the
+// privileges that pg_init_privs has.
+inline constexpr std::string_view kPrivileges = R"sql(DO $$ DECLARE id regprocedure; BEGIN
   FOR id IN SELECT oid FROM pg_proc
       WHERE proname = 'pg_logical_emit_message' AND oid < 16384 AND proacl IS NULL LOOP
-    EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', id);
+    EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC; GRANT EXECUTE ON FUNCTION %1$s TO seshat_owner', id);
     INSERT INTO pg_init_privs SELECT oid, tableoid, 0, 'i', proacl FROM pg_proc WHERE oid = id;
   END LOOP;
+  IF NOT has_schema_privilege('pg_database_owner', 'seshat', 'USAGE') THEN
+    GRANT USAGE ON SCHEMA seshat TO pg_database_owner;
+    UPDATE pg_init_privs SET initprivs = nspacl FROM pg_namespace n
+      WHERE nspname = 'seshat' AND (objoid, classoid) = (n.oid, n.tableoid);
+  END IF;
 END $$;
 )sql";
 
@@ -245,7 +251,7 @@ inline constexpr std::string_view kClusterVersionQuery =
 [[nodiscard]] inline std::string schema_upgrade(std::uint64_t version) {
   std::string script;
   for (; version < kSchemaVersion; ++version) script += kSchemaSteps.at(version);
-  return script.append(kFunctions).append(kForbidWalMessages) + "COMMENT ON SCHEMA seshat IS '" +
+  return script.append(kFunctions).append(kPrivileges) + "COMMENT ON SCHEMA seshat IS '" +
          std::to_string(kSchemaVersion) + "';\n";
 }
 

@@ -113,6 +113,12 @@ class Users {
   [[nodiscard]] Result<std::string> family_of(const std::string& name);
   // Ends the sessions of `name`, and takes `role` from it.
   [[nodiscard]] Result<void> revoke(const std::string& role, const std::string& name);
+  // A revoke() that was interrupted has left its user locked.
+  [[nodiscard]] std::string lock_note(const std::string& name) {
+    const auto is_locked = value_of(
+        "NOT rolcanlogin AND rolpassword IS NOT NULL FROM pg_authid WHERE oid = " + oid_of(name));
+    return is_locked && *is_locked == "t" ? "; it is locked (seshat sql unlock)" : "";
+  }
   [[nodiscard]] Result<void> disown_keys_role();
   [[nodiscard]] Result<void> lock_out(const std::string& name);
   // Runs a statement in `postgres`, and then in each database that `oids` selects.
@@ -226,7 +232,7 @@ inline Result<std::string> Users::set_operator(const std::string& name,
                                " LOGIN BYPASSRLS IN ROLE seshat_operator; ALTER ROLE " +
                                quoted(name) + " SET search_path = pg_catalog";
   return said(set_password(*is_new ? creation : "", name, password),
-              name + " may do what any user may, and see and end any query");
+              name + " may act as the owner of any database, and see and end any query");
 }
 
 // The role is not limited by the users and passwords of Redis clients.
@@ -245,7 +251,7 @@ inline Result<std::string> Users::allow_keys(const std::string& name, bool is_al
       "'seshat_keys', 'MEMBER') AND member = " +
       oid_of(name));
   if (!groups) return groups;
-  if (groups->empty()) return name + " may not use keys";
+  if (groups->empty()) return name + " may not use keys" + lock_note(name);
   return Error{name + " may still use keys, as a member of " + *groups + ": see seshat sql member"};
 }
 
@@ -267,7 +273,13 @@ inline Result<std::string> Users::set_member(const std::string& name, const std:
     return Error{"there is no user, reader or group " + name + "; see seshat sql users"};
   if (*theirs != "user" && *theirs != "group")
     return Error{"there is no group or user " + group + "; see seshat sql users"};
-  if (!is_member) return said(revoke(group, name), name + " is no member of " + group);
+  if (!is_member) {
+    const Result<void> revoked = revoke(group, name);
+    return said(revoked, name + " is no member of " + group + lock_note(name) +
+                             (*theirs == "user" ? "; functions that it has made as " + group +
+                                                      " keep those rights"
+                                                : ""));
+  }
   if (*own == "group" && *theirs == "user")
     return Error{name + " is a group, and " + group + " is a user: name the member first"};
   return said(primary_.run("GRANT " + quoted(group) + " TO " + quoted(name)),
