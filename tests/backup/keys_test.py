@@ -30,6 +30,14 @@ def test_a_restricted_default_user_stays_restricted(start_cluster, folder):
         assert ask(restored.port, "GET", "key")[1].startswith(b"NOAUTH")
 
 
+def test_users_may_be_created_again_as_after_a_restore_of_1_0(start_cluster):
+    cluster = start_cluster(1)
+    cluster.await_newest_version()
+    with client(cluster.await_writer().port) as call:
+        first, second = (call("ACL", "SETUSER", "ann", "(~a +get)", "(~b +set)") and plain(call("ACL", "LIST")) for _ in range(2))
+    assert first == second and first[0].count("(") == 2
+
+
 def test_a_backup_without_its_users_fails(start_cluster, folder):
     node = start_cluster(1).await_writer()
     ask(node.port, "ACL", "SETUSER", "default", "-seshat.backup", "+seshat.backup|begin", "+seshat.backup|read")

@@ -703,7 +703,8 @@ inline Result<Outcome> KeyValueMachine::change_users(const Operation& operation,
   if (!are_about_users(operation.arguments)) return Error{"a change of users is damaged"};
   Outcome outcome{Outcome::Kind::kReply, 0, {}};
   resp::Writer reply(outcome.reply, resp::Protocol::kResp3);
-  if (apply_users(keys.rows(), operation.arguments, users_, reply)) return outcome;
+  if (apply_users(keys.rows(), operation.arguments, users_, reply, keys.cluster_version()))
+    return outcome;
   return Error{"the users can't be read"};
 }
 

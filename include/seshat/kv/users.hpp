@@ -45,6 +45,7 @@
 #include "seshat/base/glob.hpp"
 #include "seshat/base/ordered_map.hpp"
 #include "seshat/base/result.hpp"
+#include "seshat/format/records.hpp"
 #include "seshat/resp.hpp"
 
 namespace seshat::acl {
@@ -491,8 +492,19 @@ inline std::optional<acl::User> parse_user(std::string_view row) {
   return user;
 }
 
+// So ACL SETUSER can be repeated, for example after an unknown outcome, or after a restore.
+inline void drop_repeated_selectors(acl::User& user) {
+  std::set<std::vector<std::string>> seen;
+  const auto is_repeated = [&](const acl::Selector& each) {
+    return !seen.insert(acl::rules_of(each)).second;
+  };
+  user.selectors.erase(
+      std::remove_if(user.selectors.begin() + 1, user.selectors.end(), is_repeated),
+      user.selectors.end());
+}
+
 inline bool set_user(Batch& batch, std::span<const std::string_view> arguments,
-                     UserChanges& changes, resp::Writer& reply) {
+                     UserChanges& changes, resp::Writer& reply, ClusterVersion version) {
   const std::string_view name = arguments[1];
   Rows rows(batch);
   const std::optional<std::string> row = rows.get(row_of(name));
@@ -510,6 +522,7 @@ inline bool set_user(Batch& batch, std::span<const std::string_view> arguments,
     reply.error("ERR the name of a user may have " + std::to_string(kMaxUserNameBytes) + " bytes");
     return true;
   }
+  if (version >= ClusterVersion::k1_1) drop_repeated_selectors(*user);
   const std::string rules = joined(acl::rules_of(*user), "\n");
   if (rules.size() > kMaxRulesBytes) {
     reply.error("ERR the rules of a user may have " + std::to_string(kMaxRulesBytes) +
@@ -562,9 +575,10 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
 // read, so that the batch must not be used. Its arguments are "set", a name and rules, or "delete"
 // and names.
 [[nodiscard]] inline bool apply_users(Batch& batch, std::span<const std::string_view> arguments,
-                                      UserChanges& changes, resp::Writer& reply) {
+                                      UserChanges& changes, resp::Writer& reply,
+                                      ClusterVersion version) {
   namespace detail = user_store_detail;
-  return arguments[0] == "set" ? detail::set_user(batch, arguments, changes, reply)
+  return arguments[0] == "set" ? detail::set_user(batch, arguments, changes, reply, version)
                                : detail::delete_users(batch, arguments.subspan(1), changes, reply);
 }
 

@@ -149,7 +149,7 @@ With many shards, [more differences](shards.md#what-changes-for-programs) apply.
 | `WAIT`, `WAITAOF` | returns at once, because a majority has every acknowledged write on disk; it counts the other voters that have all of them; in a script, it counts 0 |
 | `INFO` | with `--applications`, shows a standalone server to clients that have not asked for the slots, and `CLUSTER INFO` refuses them, unless `client.mode` is `cluster` |
 | `CONFIG SET` | changes the settings that can change while a node runs, until it is restarted; [some settings of Redis](operations.md#settings-of-redis-that-have-no-effect) are accepted, and have no effect |
-| `ACL SETUSER`, `ACL DELUSER` | not allowed inside `MULTI`; users belong to the whole cluster, so `ACL SAVE` does nothing |
+| `ACL SETUSER`, `ACL DELUSER` | not allowed inside `MULTI`; users belong to the whole cluster, so `ACL SAVE` does nothing; a selector that the user has already is not added again |
 | `CLIENT PAUSE` | with `WRITE`, it delays every `EVAL` and `FCALL`, also with the flag `no-writes`, but not `PFCOUNT` or a `PUBLISH` outside of `MULTI` |
 | `COMMAND LIST` | shows subcommands only with a filter, and never `HELP` |
 | `COMMAND GETKEYS`, `COMMAND GETKEYSANDFLAGS` | give all keys of a command the same flags, name the destination of `ZUNIONSTORE` and the like last, and refuse a script without keys |
