@@ -1,7 +1,7 @@
 // Plots: scenarios that lead to a situation that independent random faults reach too rarely. A plot
 // sets the order of a few events; their times, the weather and the victims are still drawn.
 //
-// Ten seeds of 64 have a plot; with many shards, 16 more.
+// Ten seeds of 64 have a plot; with many shards, 24 more.
 // `scripts/sim --seeds N --only PLOT` runs only those.
 #ifndef SESHAT_TESTS_SIM_PLOTS_HPP
 #define SESHAT_TESTS_SIM_PLOTS_HPP
@@ -254,6 +254,31 @@ inline Scenario moves(Random random, std::uint64_t seed) {
   return scenario;
 }
 
+// The same with a fault that stays (liveness.hpp). The other links lose nothing, but may be long.
+inline Scenario liveness(Random random, std::uint64_t seed) {
+  static constexpr FaultKind kKinds[] = {
+      FaultKind::kCutPair,    FaultKind::kCutPair,    FaultKind::kCutPair, FaultKind::kOneWay,
+      FaultKind::kFrozenDisk, FaultKind::kFrozenDisk, FaultKind::kKill,    FaultKind::kPause,
+      FaultKind::kDeaf,       FaultKind::kMute};
+  Scenario scenario = moves(random.fork(1), seed);
+  scenario.plot = "liveness";
+  scenario.faults_end_us = ms(random, 3000, 6000);
+  scenario.changes.clear();
+  scenario.network.loss_permille = scenario.network.straggler_permille = 0;
+  scenario.permanent = {kKinds[random.below(std::size(kKinds))],
+                        Aim::kAnyone,
+                        0,
+                        3600 * kSecond,
+                        random.next(),
+                        random.chance(500)};
+  if (random.chance(700)) return scenario;
+  scenario.network.max_delay_us = ms(random, 10, 50);
+  scenario.network.min_delay_us = scenario.network.max_delay_us * 9 / 10;
+  scenario.raft = {};
+  scenario.move_piece_bytes = 20'000;
+  return scenario;
+}
+
 struct Plot {
   std::string_view name;
   std::uint64_t remainder;  // of its seeds, modulo kPlotPeriod
@@ -292,9 +317,10 @@ inline Scenario draw_many_shards(std::uint64_t seed) {
   const bool is_multi_shard = seed % 8 == 0;
   Scenario scenario = is_multi_shard  ? plot_detail::multi_shard(random.fork(1), seed)
                       : seed % 8 == 4 ? plot_detail::moves(random.fork(1), seed)
+                      : seed % 8 == 2 ? plot_detail::liveness(random.fork(1), seed)
                                       : draw_one_shard(seed);
   scenario.routing = RoutingTable(founding_map(scenario.moves_keys && random.chance(400) ? 1 : 3));
-  if (random.chance(200) && !is_multi_shard) scenario.replication_factor = 1;
+  if (random.chance(200) && !is_multi_shard && !scenario.permanent) scenario.replication_factor = 1;
   if (!is_multi_shard) scenario.queue_database = static_cast<std::uint32_t>(random.between(1, 3));
   for (std::uint64_t left = random.below(3); left > 0; --left) {
     const FaultKind kind = random.chance(500) ? FaultKind::kCutShard : FaultKind::kStuckShard;
@@ -312,7 +338,7 @@ inline Scenario draw_scenario(std::uint64_t seed) {
 inline std::optional<bool> is_of_kind(const Scenario& scenario, std::string_view kind) {
   if (kind == "shards") return scenario.routing.is_sharded(0);
   if (kind == "multi-shard") return scenario.is_multi_shard;
-  if (kind == "moves") return scenario.moves_keys;
+  if (kind == "moves" || kind == "liveness") return scenario.plot == kind;
   if (kind == "members") return scenario.members_change();
   if (kind == "snapshots") return scenario.compaction.interval_entries > 0;
   if (kind == "leases") return scenario.hunts_leases;

@@ -200,6 +200,7 @@ struct Scenario {
   std::uint32_t queue_database = 0;      // of `queue_clients`
   bool is_multi_shard = false;           // they send the requests of multi_shard.hpp instead
   bool moves_keys = false;               // see moves/mover.hpp
+  std::optional<Fault> permanent;        // see liveness.hpp
   std::size_t move_piece_bytes = 1000;
   static constexpr std::uint64_t kMostShards = 4;
   // All that the run may have.
@@ -657,6 +658,9 @@ inline std::string describe(const Scenario& scenario) {
   }
   if (scenario.forwards) text += "followers forward requests to the leader\n";
   if (scenario.lasting) text += "lasting: " + describe(*scenario.lasting) + "\n";
+  if (scenario.permanent)
+    text += "permanent, node " + n(1 + scenario.permanent->raw % scenario.nodes) + ": " +
+            describe(*scenario.permanent) + "\n";
   std::size_t first = scenario.faults.size();
   for (const auto& client : scenario.clients) {
     text += "#" + n(first) + " .. #" + n(first + client.size()) + ": a client\n";

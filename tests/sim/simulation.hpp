@@ -38,6 +38,7 @@
 #include "sim/cluster.hpp"
 #include "sim/consumer_groups.hpp"
 #include "sim/faults.hpp"
+#include "sim/liveness.hpp"
 #include "sim/lost_majority.hpp"
 #include "sim/moves/mover.hpp"
 #include "sim/multi_shard.hpp"
@@ -126,6 +127,7 @@ class Simulation final {
   void schedule_decisions();
   void lose_values();
   void lose_majorities();
+  void begin_permanent_fault();
   void begin_last(std::size_t number, const Fault& fault);
   void calm();
   void connections_broke(NodeId node) {
@@ -230,13 +232,19 @@ inline void Simulation::play() {
   transactors_.start();
   retrying_.start();
   if (scenario_.moves_keys) mover_.start();
-  if (scenario_.moves_keys) lose_majorities();
+  if (scenario_.moves_keys && !scenario_.permanent) lose_majorities();
   world_.run_until(scenario_.faults_end_us, never);
   calm();
+  if (scenario_.permanent) begin_permanent_fault();
   clients_.stop();
   transactors_.stop();
   retrying_.stop();
   mover_.stop();
+  if (scenario_.permanent) {
+    Liveness(world_, scenario_, cluster_, checks_, patience_us())
+        .check(NodeId{1 + scenario_.permanent->raw % scenario_.nodes});
+    calm();
+  }
   if (scenario_.moves_keys) expect_end_of_moves();
   expect_write("after all was mended");
   world_.run_until(world_.now_us() + scenario_.client_timeout_us + kSecond,
@@ -281,6 +289,20 @@ inline void Simulation::play() {
     mover_.check(in_database_0);
   }
   check_end();
+}
+
+// It begins while the clients and the mover work, as soon as each group can spare a node.
+inline void Simulation::begin_permanent_fault() {
+  const auto can_spare = [this] {
+    return std::ranges::all_of(
+               cluster_.groups(),
+               [this](GroupId id) { return checks_.members(id).voters.size() >= 3; }) &&
+           all_may_vote();
+  };
+  world_.run_until(world_.now_us() + patience_us(), can_spare);
+  must(can_spare(), "no progress", [this] { return "a group lacks voters" + cluster_.states(); });
+  begin_last(scenario_.decisions(), *scenario_.permanent);
+  world_.run_until(world_.now_us() + kSecond, [] { return false; });
 }
 
 inline void Simulation::lose_majorities() {

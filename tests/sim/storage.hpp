@@ -80,6 +80,17 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] const OrderedMap& cached(GroupId group) const override { return cached_.at(group); }
   void read_from_disk(GroupId group, DiskRead how,
                       std::function<void(const OrderedMap&)> work) override;
+  void freeze(GroupId group, const Frozen& done) override {
+    struct Copy {
+      explicit Copy(Records from) : records(std::move(from)) {}
+      Records records;
+      RecordMap map{records};
+    };
+    read_from_disk(group, DiskRead::kFrozen, [this, group, done](const OrderedMap&) {
+      const auto copy = std::make_shared<Copy>(written(group).records);
+      done({copy, &copy->map});
+    });
+  }
   [[nodiscard]] StoreStats stats() const override { return {}; }
 
   // LogStore and Applier

@@ -257,8 +257,8 @@ inline int run_many(const Arguments& args) {
   };
   Counters sum;
   std::uint64_t next = args.from.value_or(1);
-  const bool needs_shards =
-      args.only == "shards" || args.only == "multi-shard" || args.only == "moves";
+  const bool needs_shards = args.only == "shards" || args.only == "multi-shard" ||
+                            args.only == "moves" || args.only == "liveness";
   if (needs_shards && next < kFirstSeedWithShards) next += kFirstSeedWithShards;
   std::uint64_t seeds = 0;
   int code = 0;

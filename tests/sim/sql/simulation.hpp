@@ -4,6 +4,9 @@
 // its state machine, partitions, lost messages, planned and sudden transfers of the leadership, and the
 // permanent loss of one disk. One seed decides everything.
 //
+// Liveness: If no disk is lost, one node then gets a fault that stays: it is dead or paused, its disk
+// stalls, or one of its links is cut. Commits must continue.
+//
 // Checks: After every step, a majority has a copy, counting a lost disk. A commit is acknowledged
 // only when a majority could each rebuild it. Each reply shows a prefix of one history, with all that earlier replies have shown. No
 // server has tables that contradict its WAL. At the end, commits succeed, all replicas are equal,
@@ -18,6 +21,7 @@
 #include <map>
 #include <memory>
 #include <optional>
+#include <set>
 #include <string>
 #include <utility>
 #include <vector>
@@ -74,7 +78,7 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
   void run_loop() {
     Replica& replica = group.replica();
     for (const auto& work : std::exchange(posted_, {})) work();
-    if (world_.one_in(2)) sync();
+    if (world_.one_in(2) && !is_disk_stalled) sync();
     if (!to_apply_.empty() && world_.now_ms >= applies_from_ms && world_.one_in(2)) {
       const std::vector<raft::Entry> entries = std::exchange(to_apply_, {});
       const auto outcomes = group.machine().apply(rows_, entries);
@@ -111,6 +115,7 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
   sql::Keeper keeper;
   sql::Report report;  // after the last step
   std::uint64_t applies_from_ms = 0;
+  bool is_disk_stalled = false;
 
  private:
   std::uint64_t now_ms() const override { return world_.now_ms; }
@@ -179,6 +184,8 @@ class Simulation {
       step(true);
     }
     loses_messages_ = false;
+    if (counts_.commits != 0 && std::ranges::none_of(nodes_, &Node::has_lost_files))
+      check_liveness();
     const std::uint64_t commits = counts_.commits;
     await("no commit succeeds after the faults", [&] { return counts_.commits > commits; }, true);
     await("the replicas do not catch up", [&] { return are_equal(); }, false);
@@ -221,7 +228,8 @@ class Simulation {
     return nodes_.at(world_.below(nodes_.size()));
   }
   bool are_connected(const Node& a, const Node& b) const {
-    return world_.now_ms >= std::max(a.cut_off_until_ms, b.cut_off_until_ms);
+    return !(cut_link_.contains(a.id) && cut_link_.contains(b.id) && a.id != b.id) &&
+           world_.now_ms >= std::max(a.cut_off_until_ms, b.cut_off_until_ms);
   }
   static bool is_primary(const Node& each) {
     return each.process && each.process->report.primary_in != Term{} &&
@@ -326,6 +334,33 @@ class Simulation {
       if (world_.now_ms > until_ms) throw Violation(violation);
       step(has_clients);
     }
+  }
+
+  void check_liveness() {
+    constexpr std::uint64_t kNever = ~std::uint64_t{0};
+    step(true);  // starts all nodes
+    Node& victim = any_node();
+    switch (world_.below(4)) {
+      case 0:
+        kill(victim, kNever, true);
+        break;
+      case 1:
+        victim.paused_until_ms = kNever;
+        break;
+      case 2:
+        victim.process->is_disk_stalled = true;
+        victim.keeper_paused_until_ms = kNever;
+        break;
+      default:
+        cut_link_ = {victim.id, members_.at(victim.id.value % members_.size())};
+    }
+    const std::uint64_t commits = counts_.commits;
+    await(
+        "commits stop while one node has a fault", [&] { return counts_.commits > commits + 100; },
+        true);
+    victim.down_until_ms = victim.paused_until_ms = victim.keeper_paused_until_ms = 0;
+    if (victim.process) victim.process->is_disk_stalled = false;
+    cut_link_.clear();
   }
 
   // ---- A majority has a copy
@@ -450,8 +485,9 @@ class Simulation {
   std::vector<NodeId> members_;
   std::deque<Node> nodes_;
   bool loses_messages_ = true;
-  std::string history_;  // the most that any client has seen
-  sql::WalLog log_;      // the latest that any node has applied
+  std::set<NodeId> cut_link_;  // its two ends
+  std::string history_;        // the most that any client has seen
+  sql::WalLog log_;            // the latest that any node has applied
   outbox::Mark mark_;
   std::multimap<std::uint64_t, std::function<void()>> to_shard_;  // by the time of arrival
   std::map<std::string, int> effects_;
