@@ -53,12 +53,17 @@ def test_rotation_deletes_backups_of_1_0_only_if_they_are_its_own(start_cluster,
     assert [file.exists() for file in files] == [True, False]
 
 
-def test_a_url_needs_rclone(start_cluster, folder):
+def test_a_wrong_destination_is_refused(start_cluster, folder):
     address = f"{HOST}:{start_cluster(1).await_writer().port}"
     for words in (["s3://bucket/file"], ["--every", "1h", "s3://bucket/kv"]):
         assert "needs the program rclone" in refused(seshat("backup", *words, "--addr", address, cwd=folder, env={"PATH": str(folder)}))
     assert "a URL must begin with" in refused(seshat("backup", "ftp://host/file", "--addr", address, cwd=folder))
+    assert "would be a local file" in refused(seshat("backup", "remote:file", "--addr", address, cwd=folder))
     assert os.listdir(folder) == []
+    (folder / "seshat.toml").write_text("[node]")
+    assert "is no backup" in refused(seshat("backup", "seshat.toml", "--addr", address, cwd=folder))
+    for _ in range(2):
+        done(seshat("backup", "at-12:30", "--addr", address, cwd=folder))
 
 
 @pytest.mark.waits

@@ -110,6 +110,7 @@ class OutputFile {
       if (!rclone) return Error{place + ": " + rclone.error().text};
       output.rclone_ = *std::move(rclone);
     } else if (place != "-") {
+      if (Result<void> checked = check_path(place); !checked) return checked.error();
       Result<NewFile> file = NewFile::create(place, partial);
       if (!file) return file.error();
       output.file_.emplace(*std::move(file));
@@ -131,6 +132,21 @@ class OutputFile {
   }
 
  private:
+  // Refuses likely mistakes. A colon before a digit is a part of a time.
+  [[nodiscard]] static Result<void> check_path(const std::string& path) {
+    const std::size_t colon = path.find(':');
+    if (colon < path.find('/') && (path[colon + 1] < '0' || path[colon + 1] > '9'))
+      return Error{path + " would be a local file: write rclone://REMOTE/PATH, or begin with ./"};
+    std::error_code ignored;
+    if (!std::filesystem::is_regular_file(std::filesystem::symlink_status(path, ignored)))
+      return {};
+    const Result<InputFile> old = InputFile::open(path);
+    if (!old || old->beginning().empty() || old->beginning().starts_with("seshat backup ") ||
+        old->beginning().starts_with("REDIS"))
+      return {};
+    return Error{path + " exists, and is no backup: choose another name, or delete it"};
+  }
+
   [[nodiscard]] Result<void> named(const Result<void>& done) const {
     return done ? done : Error{place_ + ": " + done.error().text};
   }

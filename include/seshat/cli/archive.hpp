@@ -38,8 +38,9 @@ inline void check_history(const std::string& history, postgres::ArchivedWal& wal
       to_us = std::max(to_us, record->commit_us);
       end = record->next;
     }
-    if (to_us != 0)
-      report.text += "  from " + exact_time_text(from_us) + " to " + exact_time_text(to_us) + "\n";
+    report.text +=
+        to_us == 0 ? "  WAL without a commit\n"
+                   : "  from " + exact_time_text(from_us) + " to " + exact_time_text(to_us) + "\n";
     for (const std::string& file : wal.damaged_files(first->begin, end))
       report.problems.push_back(file + " is damaged; a restore uses the copy of another node");
     if (wal.continues_after(end))
@@ -88,7 +89,9 @@ inline void check_history(const std::string& history, postgres::ArchivedWal& wal
   const Result<ArchiveReport> report = check_archive(directory);
   if (!report) return refuse(report.error().text, kRefused);
   if (report->text.empty())
-    return refuse(directory + " has no WAL: name the directory of sql.archive_dir itself",
+    return refuse(directory +
+                      " has no WAL: it is not the directory of sql.archive_dir, or no node has "
+                      "written to it yet",
                   kRefused);
   out << report->text
       << "A backup from within such a range can be restored to any later time in it.\n";

@@ -6,7 +6,7 @@
 //   data directory  /var/lib/seshat
 //   node            1 of cluster 6b1f...; the others were 2 (10.0.0.2:7379), 3 (10.0.0.3:7379)
 //   last write      2026-12-21T06:48:08Z, 12 minutes ago (term 3, entry 5120)
-//   keys            81234, without the last 12 entries
+//   keys            81234, not counting the last 12 entries
 //   ...
 //
 // Threads: any; it blocks on the disk.
@@ -49,13 +49,17 @@ inline std::string list_of(const std::vector<GroupId>& shards) {
   return text;
 }
 
-// Returns a line for SQL, and one for each of many shards.
+inline bool has_sql(const StoppedNode& node) {
+  return std::ranges::count(node.groups, GroupKind::kSql, &StoppedNode::Group::kind) != 0;
+}
+
+// Returns a line for SQL and for each shard, unless one shard is all there is.
 inline std::string group_lines(const StoppedNode& node) {
   const bool has_shards =
       std::ranges::count(node.groups, GroupKind::kData, &StoppedNode::Group::kind) > 1;
   std::string text;
   for (const auto& [id, kind, term, last, last_write_ms] : node.groups) {
-    if (kind == GroupKind::kData && !has_shards) continue;
+    if (kind == GroupKind::kData && !has_shards && !has_sql(node)) continue;
     std::string name = kind == GroupKind::kSql ? "SQL" : "shard " + std::to_string(id.value);
     name.resize(16, ' ');
     text += name + "term " + std::to_string(term.value) + ", entry " + std::to_string(last.value) +
@@ -108,7 +112,7 @@ inline std::string what_may_be_wrong(const StoppedNode& node) {
   } else if (node.was_learner) {
     text += "- This node had no vote, so it may lack more writes than the other members.\n";
   }
-  if (std::ranges::count(node.groups, GroupKind::kSql, &StoppedNode::Group::kind) != 0)
+  if (has_sql(node))
     text +=
         "- Keys and SQL may end at different moments. Commands of at_commit from between these\n  "
         "moments may be missing, or run twice.\n";
@@ -136,11 +140,12 @@ inline std::string what_may_be_wrong(const StoppedNode& node) {
   return "data directory  " + node.data_dir + "\nnode            " + id + cluster +
          detail::other_members(node) + "\nlast write      " +
          (age.empty() ? "at an unknown time" : time_text(node.last_write_ms) + ", " + age) +
-         " (term " + std::to_string(node.last_term.value) + ", entry " +
-         std::to_string(node.last.value) + ")\nkeys            " + std::to_string(node.key_count) +
+         (detail::has_sql(node) ? ", of a key; SQL may be newer" : "") + " (term " +
+         std::to_string(node.last_term.value) + ", entry " + std::to_string(node.last.value) +
+         ")\nkeys            " + std::to_string(node.key_count) +
          (node.applied == node.last
               ? ""
-              : ", without the last " + detail::entries(node.last - node.applied)) +
+              : ", not counting the last " + detail::entries(node.last - node.applied)) +
          "\n" + detail::group_lines(node);
 }
 

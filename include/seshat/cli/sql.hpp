@@ -88,6 +88,8 @@ namespace seshat::cli {
     const auto given = environment.find("PGPASSWORD");
     if (given == environment.end() || given->second.empty()) new_password = random_hex(32);
     words.push_back(new_password.empty() ? given->second : new_password);
+    if (new_password.empty() && !options.json)
+      err << "seshat: " << options.command[1] << " gets the password that is in PGPASSWORD\n";
   }
   std::unique_ptr<Client> client;
   const detail::Answer answer = detail::ask(options, words, client, err);

@@ -364,7 +364,7 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
     {"--shards", "NUMBER", "with --data-dir: how many shards; default: as in the backup, or 1",
      &Subcommand::is_restore},
     {"--until", "TIME",
-     "restore the SQL database up to this time: latest, or for example\n"
+     "restore or verify SQL up to this time: latest, or for example\n"
      "'2027-01-31 14:05:00+01'; the keys stay those of the backup",
      &Subcommand::takes_until},
     {"--archive", "DIR", "the archive of WAL; for --until, the default is that of --config",

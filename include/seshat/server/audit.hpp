@@ -37,7 +37,8 @@ inline std::string public_arguments(std::string_view name, Args args) {
     }
     if (name == "seshat.sql" && i > 2) {
       constexpr std::array kWithoutPassword = {"keys", "member", "remove", "extension"};
-      is_secret = std::ranges::count(kWithoutPassword, to_lower(args[1])) == 0;
+      const bool is_database = to_lower(args[1]) == "reader" && i == 3 && args.size() == 5;
+      is_secret = !is_database && std::ranges::count(kWithoutPassword, to_lower(args[1])) == 0;
     }
     text.append(text.empty() ? "" : " ") += is_secret ? "(hidden)" : args[i].substr(0, kMaxBytes);
   }

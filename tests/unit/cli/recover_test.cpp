@@ -55,7 +55,7 @@ TEST_CASE("seshat recover says what a directory contains and how old it is", "[c
         "data directory  /data\n"
         "node            1 of cluster c1; the others were 2 (node-2:7379), 3 (node-3:7379)\n"
         "last write      2026-11-21T23:50:01Z, 3 minutes ago (term 3, entry 42)\n"
-        "keys            7, without the last 2 entries\n");
+        "keys            7, not counting the last 2 entries\n");
   CHECK(cli::age_text(kNowMs - 1'000, kNowMs) == "1 second ago");
   CHECK(cli::age_text(kNowMs - 7'200'000, kNowMs) == "2 hours ago");
   CHECK(cli::age_text(kNowMs - 172'800'000, kNowMs) == "2 days ago");

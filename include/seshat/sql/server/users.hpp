@@ -54,7 +54,7 @@ class Users {
       (SELECT count(*) FROM pg_stat_activity WHERE r.oid::int8 = )sql" +
                           postgres::login_role() + R"sql(),
       (SELECT string_agg(DISTINCT g.rolname, ',') FROM pg_auth_members JOIN pg_authid g ON g.oid = roleid
-       WHERE member = r.oid AND g.rolname !~ '^seshat_'),
+       WHERE member = r.oid AND NOT admin_option AND g.rolname !~ '^seshat_'),
       (SELECT string_agg(datname, ',' ORDER BY datname) FROM pg_database WHERE datdba = r.oid
          OR r.oid IN (SELECT grantee FROM aclexplode(datacl) WHERE privilege_type = 'CONNECT'))
       FROM pg_authid r WHERE NOT rolsuper AND (rolcanlogin OR rolpassword IS NOT NULL
@@ -163,7 +163,10 @@ inline Result<bool> Users::check(const std::string& name, const std::string& pas
   if (found->empty() || *found == kind) return found->empty();
   const std::string maker = *found == "other" ? "another user" : "`seshat sql " + *found + "`";
   return Error{maker + " has made the role " + name +
-               ": choose another name, or remove it first; nothing was done"};
+               (*found == "other" || *found == "group"
+                    ? ": "
+                    : ": repeat that command to change its password, or ") +
+               "choose another name; nothing was done"};
 }
 
 // Before version 16, a user that may create roles could make itself a superuser.
@@ -272,7 +275,9 @@ inline Result<std::string> Users::set_member(const std::string& name, const std:
   if (*own != "user" && *own != "reader" && *own != "group")
     return Error{"there is no user, reader or group " + name + "; see seshat sql users"};
   if (*theirs != "user" && *theirs != "group")
-    return Error{"there is no group or user " + group + "; see seshat sql users"};
+    return Error{group +
+                 " is no group or user, so it can't have members: see seshat sql users, and name "
+                 "the member first"};
   if (!is_member) {
     const Result<void> revoked = revoke(group, name);
     return said(revoked, name + " is no member of " + group + lock_note(name) +
