@@ -122,7 +122,7 @@ TEST_CASE("when its node is killed, a backup fails and leaves the older file as 
   Cluster cluster({.nodes = 1});
   fill(cluster, 1000, 60'000);
   const TemporaryDir dir;
-  const std::string file = dir.write("file", "old");
+  const std::string file = dir.write("file", "seshat backup 1");
   Process backup(
       {required_variable("SESHAT_BIN"), "backup", file, "--addr", cluster.client_addr(1)},
       dir / "output");
@@ -138,7 +138,7 @@ TEST_CASE("when its node is killed, a backup fails and leaves the older file as 
   REQUIRE(status);
   CHECK(*status == ExitStatus{1, 0});
   CHECK_THAT(read_text(dir / "output"), ContainsSubstring("did not finish the backup"));
-  CHECK(read_text(file) == "old");
+  CHECK(read_text(file) == "seshat backup 1");
   CHECK_FALSE(fs::exists(file + ".partial"));
 }
 

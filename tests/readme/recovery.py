@@ -205,7 +205,8 @@ def delete_data(nodes):
     spare.type("seshat restore BACKUP --data-dir DIR --id ID --archive", ARCHIVE=node.archive, TIME=before, repeat=True)
     spare.start()
     spare.sql("SELECT item FROM orders", prints=r"\Aplums$", repeat=True)
-    spare.run(f"pg_dump -h {spare.host} -U shop -t orders | psql -h {node.host} -U shop")
+    copy = spare.reader.page.take("pg_dump").replace("127.0.0.1", spare.host)
+    spare.run(fill(copy, {"USER": "shop", "TABLE": "orders", "DB": "shop", "HOST": node.host}))
     spare.kill()
     verify(nodes, "plums")
 

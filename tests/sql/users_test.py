@@ -20,7 +20,7 @@ PASSWORD = "for-tests"
 
 
 def add(node, kind, name, *more):
-    same(node.seshat("sql", kind, name, *more, PGPASSWORD=PASSWORD).stderr, "")
+    same(node.seshat("sql", kind, name, *more, PGPASSWORD=PASSWORD).stderr, f"seshat: {name} gets the password that is in PGPASSWORD\n")
     return {"user": name, "dbname": more[0] if more else name, "password": PASSWORD}
 
 

@@ -101,6 +101,7 @@ class NewCluster final : public backup::Sink {
     stop();
     std::error_code ignored;
     if (has_place_) std::filesystem::remove_all(place(), ignored);
+    if (has_place_ && is_new_dir_) std::filesystem::remove(data_dir_, ignored);
   }
   NewCluster(const NewCluster&) = delete;
   NewCluster& operator=(const NewCluster&) = delete;
@@ -187,6 +188,7 @@ class NewCluster final : public backup::Sink {
   }
 
   const std::filesystem::path data_dir_;
+  const bool is_new_dir_ = ::access(data_dir_.c_str(), F_OK) != 0;
   bool has_place_ = false;
   backup::FileHandle lock_;  // on data_dir_
   Settings settings_;

@@ -263,9 +263,8 @@ inline Result<void> RestoredDatabase::open_databases(bool force) {
       if (said.starts_with("DETAIL:")) detail = said;
     });
     if (opened) continue;
-    if (!force)
-      return Error{"the database " + name + " can't be opened: " + opened.error().text + " " +
-                   detail + " (seshat restore --force accepts that)"};
+    detail.insert(0, "the database " + name + " can't be opened: " + opened.error().text + " ");
+    if (!force) return Error{detail + " (seshat restore --force accepts that)"};
     unusable_.push_back(name);
   }
   return {};
