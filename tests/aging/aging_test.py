@@ -97,7 +97,8 @@ def test_a_cancelled_move_leaves_no_copy():
         client(("SELECT", 1))
         for i in range(1500):
             client(("SET", i, noise(100_000)))
-        client(("SESHAT.COMPACT",), ("SESHAT.MOVE", "DATABASE", 1, "NEW", "FORCE"))
+        client(("SESHAT.COMPACT",))  # in one pipeline, the move could end before this reply
+        client(("SESHAT.MOVE", "DATABASE", 1, "NEW", "FORCE"))
         assert eventually(lambda: int(client.fields("SESHAT.MOVES").get("sent-bytes", 0)) > 60 * MB, 60, 0.01)
         client(("SESHAT.RESHARD", "CANCEL"))
         assert eventually(lambda: client.fields("SESHAT.MOVES")["state"] == "cancelled")
