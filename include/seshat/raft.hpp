@@ -244,6 +244,8 @@ struct Config {
   // After a second without writes, send heartbeats less often, so that an idle machine can sleep.
   // It also aligns the heartbeats of all groups of a node; see heartbeat_due_ms().
   bool slow_idle_heartbeats = false;
+  bool takes_turns =
+      true;  // see take_turns(); false: only random timers avoid split votes, as in the paper
   std::uint64_t election_timeout_min_ms = 500;
   std::uint64_t election_timeout_max_ms = 1000;  // at least two ticks above the minimum
   std::uint64_t vote_withhold_ms = 300;
@@ -708,6 +710,7 @@ class Raft {
   [[nodiscard]] bool could_lead() const;
   [[nodiscard]] bool may_be_voter() const;
   void request_votes(bool pre_vote, bool transfer);
+  void take_turns(std::uint64_t now_ms, NodeId rival, const RequestVote& request, bool is_granted);
   void vote_for(NodeId node) {
     if (voted_for_ == node) return;
     voted_for_ = node;
@@ -858,6 +861,7 @@ class Raft {
   std::uint64_t next_tick_ms_ = config_.tick_interval_ms;  // set by the last tick
   std::uint64_t last_active_ms_ = 0;  // in ticked_ms_: the last append or read round
   std::uint64_t early_vote_at_ms_ = 0;
+  Term yielded_term_;  // see take_turns()
   std::uint64_t round_received_ = 0;
 
   // Writes that are not on disk yet
@@ -1336,11 +1340,29 @@ inline void Raft::request_votes(bool pre_vote, bool transfer) {
   }
 }
 
+// Two pre-candidates that support each other would split the vote. So the one with the longer log goes
+// first or, if the logs are equal, the one with the lower id.
+inline void Raft::take_turns(std::uint64_t now_ms, NodeId rival, const RequestVote& request,
+                             bool is_granted) {
+  if (is_granted) early_vote_at_ms_ = now_ms + config_.heartbeat_interval_ms;
+  if (role_ != Role::kPreCandidate) return;
+  const RequestVote own{log_.last_index(), log_.last_term(), true, false};
+  const bool is_equal =
+      request.last_log_index == own.last_log_index && request.last_log_term == own.last_log_term;
+  const bool is_second = is_granted && (!is_equal || rival < config_.id);
+  // Only once for each term, because the rival may be unable to win.
+  if (is_second && std::exchange(yielded_term_, current_term_ + 1) <= current_term_)
+    role_ = Role::kFollower;
+  // It may have withheld its vote when we asked.
+  if (!log_is_up_to_date(request)) send(rival, current_term_ + 1, own);
+}
+
 inline void Raft::handle(std::uint64_t now_ms, const Message& message, const RequestVote& request) {
   RequestVoteReply reply{false, request.pre_vote};
   if (request.pre_vote) {
     reply.granted = message.term > current_term_ && may_vote() && !withholds_votes(now_ms) &&
                     log_is_up_to_date(request);
+    if (config_.takes_turns) take_turns(now_ms, message.from, request, reply.granted);
     return send(message.from, reply.granted ? message.term : current_term_, reply);
   }
   reply.granted = may_vote() && (voted_for_ == NodeId{} || voted_for_ == message.from) &&

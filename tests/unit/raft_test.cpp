@@ -584,6 +584,23 @@ TEST_CASE("a broken stream to the leader gives an early pre-vote, after the with
   CHECK(requests[0].second.pre_vote);
 }
 
+TEST_CASE("of two pre-candidates, the longer log goes first, and then the lower id", "[raft]") {
+  const std::uint64_t rival = GENERATE(1U, 3U);
+  const std::uint64_t its_last = GENERATE(1U, 2U, 3U);
+  Solo node(3, left_with({1, 1}, 1), [](Config& config) { config.id = NodeId{2}; });
+  while (!asks_for_votes(node)) node.tick_for(kTickMs);
+  node.raft.step(node.now, {NodeId{rival}, NodeId{2}, Term{2},
+                            RequestVote{Index{its_last}, Term{1}, true, false}});
+  CHECK((node.raft.role() == Role::kFollower) == (its_last == 3 || (its_last == 2 && rival == 1)));
+  CHECK(asks_for_votes(node) == (its_last == 1));
+
+  // The rival has not won.
+  while (!asks_for_votes(node)) node.tick_for(kTickMs);
+  node.raft.step(node.now, {NodeId{rival}, NodeId{2}, Term{2},
+                            RequestVote{Index{its_last}, Term{1}, true, false}});
+  CHECK(node.raft.role() == Role::kPreCandidate);
+}
+
 TEST_CASE("a leader that is heard again takes the early pre-vote back", "[raft]") {
   Solo node = follower_of_2();
   node.raft.unreachable(node.now, NodeId{2});
