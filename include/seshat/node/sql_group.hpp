@@ -170,6 +170,12 @@ class SqlGroup final : public Group, public sql::Group {
     });
   }
   void set_has_copy(bool has_copy) override { has_copy_ = has_copy; }
+  void test_disk() override {
+    environment_.post([this] {
+      if (replica_ && raft().is_leader())
+        (void)replica_->propose(sql::encode(sql::Entry{}), waiters_.add([](const Outcome*) {}));
+    });
+  }
   void send(NodeId to, EncodedMessage message) override {
     environment_.send(to, std::move(message));
   }

@@ -410,6 +410,8 @@ inline bool Keeper::continue_transfer() {
 }
 
 inline void Keeper::promote() {
+  raft::require(view_.leads && role_ == CopyRole::kReplica && next_piece_ == view_.log.next,
+                "only the current replica of the leader may be promoted (guarantee 1)");
   const Result<Postgres::Replay> replay = postgres_.replay(view_.log);
   if (!replay) return fail(replay.error());
   if (!replay->is_complete) return postgres_.end_queries();
@@ -467,6 +469,10 @@ inline void Keeper::begin_feed() {
 }
 
 inline void Keeper::tend_log() {
+  raft::require(view_.leads && primary_in_ == view_.term && view_.log.has(copy_.timeline),
+                "a primary serves outside of its term (guarantee 2)");
+  raft::require(copy_.kind == Copy::Kind::kPrimary,
+                "a primary serves without its record (guarantee 3)");
   const WalLog& log = view_.log;
   is_read_only_ = view_.disk_low || !reports_.majority_has_room(view_);
   postgres_.set_read_only(is_read_only_);

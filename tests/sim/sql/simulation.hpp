@@ -90,6 +90,8 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
       tick_at_ms_ = world_.now_ms + 25;
       replica.tick();
       group.tick();
+      // As the watchdog of sql/server/service.hpp.
+      if (world_.now_ms > stepped_at_ms_ + 5'000) group.test_disk();
       group.observe({members_, {}, {}}, ClusterMembership{}, false);
       const bool is_recorded = replica.raft().configuration_index() != Index{};
       if (replica.raft().is_leader())
@@ -99,6 +101,7 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
   }
   void run_keeper() {
     keeper.step(world_.now_ms);
+    stepped_at_ms_ = world_.now_ms;
     const sql::Report before = std::exchange(report, keeper.report());
     if (report.state == before.state && report.replica_in == before.replica_in &&
         !world_.one_in(20))
@@ -152,6 +155,7 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
   std::vector<raft::Write> writes_;
   std::vector<raft::Entry> to_apply_;
   std::uint64_t tick_at_ms_ = 0;
+  std::uint64_t stepped_at_ms_ = world_.now_ms;
 };
 
 struct Counts {
@@ -327,11 +331,30 @@ class Simulation {
       to_shard_.extract(to_shard_.begin()).mapped()();
     }
   }
+  std::string states() const {
+    std::string text;
+    for (const Node& each : nodes_) {
+      text += "\n  node " + std::to_string(each.id.value) +
+              (cut_link_.contains(each.id) ? ", cut" : "");
+      if (!each.process || world_.now_ms < each.paused_until_ms) {
+        text += ": down or paused";
+        continue;
+      }
+      const Process& process = *each.process;
+      text += (process.is_disk_stalled ? ", stalled: state " : ": state ") +
+              std::to_string(static_cast<int>(process.report.state)) + ", term " +
+              std::to_string(process.group.view().term.value) + ", leader " +
+              std::to_string(process.group.view().leader.value) +
+              (process.report.can_lead ? ", can lead " : " ") + process.report.problem;
+    }
+    return text;
+  }
+
   template <class Condition>
   void await(const char* violation, Condition is_true, bool has_clients) {
     const std::uint64_t until_ms = world_.now_ms + 60'000;
     while (!is_true()) {
-      if (world_.now_ms > until_ms) throw Violation(violation);
+      if (world_.now_ms > until_ms) throw Violation(violation + states());
       step(has_clients);
     }
   }
