@@ -119,6 +119,7 @@ class SnapshotExchange final : public SnapshotSender {
   static constexpr std::uint64_t kMaxIntervals = 8;
   static constexpr std::uint64_t kRetryMs = 1'000;
   static constexpr std::uint64_t kQuickRetries = 30;
+  static constexpr std::uint64_t kDropPauseMs = 250;
   static constexpr std::uint64_t kAbandonedMs = 60'000;  // for snapshots without a transfer
 
   using Route = std::pair<GroupId, NodeId>;
@@ -327,6 +328,7 @@ class SnapshotExchange final : public SnapshotSender {
     std::optional<std::uint64_t> retry_at_ms = {};  // set after a failure
   };
   std::map<GroupId, Dropping> dropping_;
+  std::uint64_t next_drop_ms_ = 0;
 };
 
 // =================================================================================================
@@ -680,6 +682,9 @@ inline void SnapshotExchange::drop_replica(GroupId group) {
     drop_incoming(group);
   }
   if (incoming_.contains(group) || building_.contains(group)) return;
+  // Each deletion stops the writes of all groups for a moment. Many in a row would look like a stalled disk.
+  if (!dropping_.empty()) next_drop_ms_ = environment_.clock.now_ms() + kDropPauseMs;
+  if (environment_.clock.now_ms() < next_drop_ms_) return;
   const std::optional<raft::Snapshot> position = find(group)->begin_drop();
   if (!position) return;
   to_keep_.erase(group);
