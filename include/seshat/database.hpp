@@ -230,7 +230,6 @@ inline DatabaseError error_of(std::string text) {
       {"ERR disk full", Reason::kDiskFull},
       {"ERR timeout", Reason::kTimeout},
       {"ERR outcome unknown", Reason::kUnknown},
-      {"ERR partly done", Reason::kUnknown},
       {"ERR storage failure", Reason::kStopped},
       {"ERR the leader's reply is too large to be forwarded", Reason::kUnknown},  // it was executed
       {"INPROGRESS", Reason::kUnknown},

@@ -263,7 +263,7 @@ inline void reply_outcome(const Outcome& outcome, const Command* command, resp::
     case Outcome::Kind::kNone:
       return reply.null_array();
     case Outcome::Kind::kTooLarge:
-      return reply.error(undone_text(outcome.integer, command, limits));
+      return reply.error(undone_text(outcome.get<Outcome::Limit>(), command, limits));
     case Outcome::Kind::kRetry:
       return reply.error(kTryAgain);
     case Outcome::Kind::kOk:

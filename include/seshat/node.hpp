@@ -360,8 +360,7 @@ inline void Node::tick() {
   if (node_.sql)
     node_.sql->observe(membership.roles(), membership.record(), node_.storage->disk_low());
   node_.backups->tick();
-  store_.coordinator().tick();
-  store_.wake(true);
+  store_.tick();
   moves_.tick();
   if (node_.stopping) transfer_leadership();
   tick_placement();
@@ -395,6 +394,7 @@ inline void Node::tick_placement() {
     if (placement.is_removed(shard->id()) && shard->raft().leader() == NodeId{})
       node_.exchange->drop_replica(shard->id());
   }
+  if (!node_.stopping) placement.follow_preference(node_.cluster.replica(), false);
   is_dirty_ = placement.take_dirty() || is_dirty_;
 }
 
@@ -408,6 +408,7 @@ inline void Node::send_status() {
   status.max_memory_bytes = node_.write_memory_bytes();
   status.is_stopping = node_.stopping;
   status.move = moves_.report();
+  status.move_room_bytes = moves_.own_room_bytes();
   status.disk_has_stalled = now_ms < declines_until_ms_;
   node_.reports.add_to(status);
   node_.cluster.placement().heard(node_.cluster.id(), status);

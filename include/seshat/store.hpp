@@ -159,6 +159,7 @@ class Store final : public Storage {
   void compact(const Compacted& done) override;
   [[nodiscard]] StoreStats stats() const override {
     StoreStats stats = counters_.read();
+    stats.free_disk_bytes = database_.space().free_bytes();
     const std::uint64_t since_ms = unsynced_since_ms_;
     if (since_ms != 0) stats.unsynced_age_ms = BootClock().now_ms() - since_ms;
     return stats;

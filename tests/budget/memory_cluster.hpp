@@ -32,6 +32,7 @@
 #include "seshat/kv/state_machine.hpp"
 #include "seshat/peer/codec.hpp"
 #include "seshat/server/connection.hpp"
+#include "support/fake_store.hpp"
 #include "support/fixed_server.hpp"
 #include "support/memory_store.hpp"
 
@@ -59,7 +60,7 @@ using Wire = std::vector<Packet>;
 
 // ---- One node -----------------------------------------------------------------------------------
 
-class Member final : public ReplicatedStore,
+class Member final : public tests::FakeStore,
                      private LogStore,
                      private Transport,
                      private Applier,

@@ -33,8 +33,8 @@ class GoldenReplica final : private Batch {
     return "rows " + std::to_string(commit()) + ", digest " +
            std::to_string(machine_.digests().read().back().hash) + ", steps " +
            std::to_string(machine_.applied_steps()) + ", outcome " +
-           std::to_string(static_cast<int>(outcome.kind)) + " " + std::to_string(outcome.integer) +
-           ", reply " + outcome.reply;
+           std::to_string(static_cast<int>(outcome.kind)) + " " +
+           std::to_string(wire_number_of(outcome)) + ", reply " + outcome.reply;
   }
 
  private:

@@ -23,6 +23,7 @@
 #include "fuzz/direct_batch.hpp"
 #include "fuzz/target.hpp"
 #include "seshat/server/connection.hpp"
+#include "support/fake_store.hpp"
 #include "support/fixed_server.hpp"
 #include "support/memory_store.hpp"
 
@@ -86,14 +87,14 @@ class SlowMap final : public OrderedMap {
   Chance& chance_;
 };
 
-class Node final : public ReplicatedStore {
+class Node final : public tests::FakeStore {
  public:
   Node(Options options, Chance& chance, std::uint64_t& clock_ms)
       : options_(options), chance_(chance), clock_ms_(clock_ms) {}
 
   [[nodiscard]] const RoutingTable& routing() const override {
     static const RoutingTable kThree(founding_map(3));
-    return options_.many_shards ? kThree : ReplicatedStore::routing();
+    return options_.many_shards ? kThree : FakeStore::routing();
   }
   [[nodiscard]] bool forwards(bool follows_moved) const override {
     return options_.many_shards && !follows_moved;

@@ -43,6 +43,10 @@ class Administrator {
 
   void start() { step(); }
   void begin(const MemberChange& change);
+  void leave_out(NodeId node) {
+    std::erase(voters_, node);
+    std::erase(learners_, node);
+  }
   // No further wishes: it only completes the current ones.
   void calm() { is_calm_ = true; }
   // Whether every group has exactly the wanted members, and that configuration has committed.
@@ -56,10 +60,6 @@ class Administrator {
   void draw_roles(std::uint64_t raw);
   [[nodiscard]] Nodes outsiders() const;
   void take_in(std::uint64_t raw, Nodes& as);
-  void leave_out(NodeId node) {
-    std::erase(voters_, node);
-    std::erase(learners_, node);
-  }
   [[nodiscard]] static bool has(const Nodes& nodes, NodeId node) {
     return std::find(nodes.begin(), nodes.end(), node) != nodes.end();
   }

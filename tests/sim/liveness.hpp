@@ -4,7 +4,8 @@
 //   - no key is locked, and each can be read and written through some node
 //   - the keys have moved
 //   - a backup begins
-//   - the node with the fault leaves
+//   - the node with the fault leaves. With one shard, it may lead although its link is cut, and then
+//     refuses, because it sees no majority without itself.
 #pragma once
 
 #include <functional>
@@ -28,7 +29,7 @@ class Liveness {
         checks_(checks),
         bound_us_(bound_us) {}
 
-  void check(NodeId victim) {
+  void check_data() {
     expect_keys();
     world_.run_until(world_.now_us() + 20 * bound_us_,
                      [this] { return !is_moving(checks_.map()); });
@@ -37,21 +38,30 @@ class Liveness {
     expect_keys();
     expect(
         "no backup begins",
-        [](Process& node, const Done& done) {
-          node.with_store([done](ReplicatedStore& store) {
-            store.backups().begin([done, &store](const seshat::Result<BackupStart>& start) {
-              if (!start) return;
+        [errors = errors_](Process& node, const Done& done) {
+          node.with_store([=](ReplicatedStore& store) {
+            store.backups().begin([=, &store](const seshat::Result<BackupStart>& start) {
+              if (!start) return (void)errors->insert(start.error().text);
               store.backups().end(start->id);
               done();
             });
           });
         },
         bound_us_, kSecond);
+  }
+
+  void check_leave(NodeId victim) {
     expect(
         "the node with the fault can't leave",
         [=, this](Process& node, const Done& done) {
           if (!checks_.members(kSystemGroup).has(victim)) return done();
-          node.administer({AdminAction::kLeave, victim, false}, [](const CallReply&) {});
+          node.administer({AdminAction::kLeave, victim, false},
+                          [done, has_one_owner = RoutingTable(checks_.map()).has_one_owner()](
+                              const CallReply& reply) {
+                            if (has_one_owner && reply.status == CallStatus::kRefused &&
+                                reply.reason.ends_with("FORCE"))
+                              done();
+                          });
         },
         6 * bound_us_, kSecond);
   }
@@ -75,8 +85,10 @@ class Liveness {
     expect(
         words[0] + " " + words[1] + " is not served",
         [&](Process& node, const Done& done) {
-          const auto answer = [done](const SessionReply& reply) {
-            if (!reply.broken && reply.replies.at(0).kind != resp::Kind::kError) done();
+          const auto answer = [done, errors = errors_](const SessionReply& reply) {
+            if (reply.broken) return;
+            const resp::Value& first = reply.replies.at(0);
+            first.kind == resp::Kind::kError ? (void)errors->insert(first.text) : done();
           };
           node.serve(SessionRequest{2'000'000 + turn_, turn_, true, database, 1 << 20,
                                     test::bytes_of(words), 1, answer});
@@ -89,9 +101,13 @@ class Liveness {
               const std::function<void(Process&, const Done&)>& attempt, std::uint64_t within_us,
               std::uint64_t pause_us) {
     const auto is_done = std::make_shared<bool>(false);
+    errors_->clear();
     for (const std::uint64_t deadline_us = world_.now_us() + within_us; !*is_done;) {
-      must(world_.now_us() < deadline_us, "no progress",
-           [&] { return otherwise + cluster_.states(); });
+      must(world_.now_us() < deadline_us, "no progress", [&] {
+        std::string text = otherwise;
+        for (const std::string& error : *errors_) text += "\n  " + error;
+        return text + cluster_.states();
+      });
       if (Process* node = cluster_.process(NodeId{1 + ++turn_ % scenario_.nodes}))
         attempt(*node, [is_done] { *is_done = true; });
       world_.run_until(world_.now_us() + pause_us, [is_done] { return *is_done; });
@@ -104,6 +120,7 @@ class Liveness {
   const Checks& checks_;
   const std::uint64_t bound_us_;
   std::uint64_t turn_ = 0;
+  const std::shared_ptr<std::set<std::string>> errors_ = std::make_shared<std::set<std::string>>();
 };
 
 }  // namespace seshat::sim

@@ -175,7 +175,7 @@ class LostMajority final : private StorageObserver {
       node_->tick();
       sessions_->turn();
       node_->end_iteration();
-      sessions_->note_election(node_->await_leader(), true);
+      sessions_->note_election(node_->await_leader());
       if (node_->end_write_pause()) sessions_->resume_writes();
     }
   }

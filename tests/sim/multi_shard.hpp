@@ -5,8 +5,7 @@
 //   SET, SET, GET           in a pipeline, to two shards: the read must see the first write
 //   EVAL                    a script must not reach a key of another slot
 //
-// If only some parts of a request fail, the error names them. The others must have succeeded. If the
-// error gives a refusal as the reason, no named part may take effect.
+// If an error says that nothing was done, no shard may have done anything.
 #ifndef SESHAT_TESTS_SIM_SPREAD_HPP
 #define SESHAT_TESTS_SIM_SPREAD_HPP
 
@@ -91,22 +90,11 @@ inline test::History MultiShardLoad::in_each_shard(Kind kind, const std::string&
 
 inline Question MultiShardLoad::change(std::vector<std::string> words, test::History parts) {
   const auto heard = [this, parts = std::move(parts)](const resp::Value* reply) {
-    const std::string error =
-        reply != nullptr && reply->kind == resp::Kind::kError ? reply->text : "";
-    must(error.empty() || names_parts(error), "reply", error);
-    has_library_ = has_library_ || (reply != nullptr && reply->text == "multi-shard");
-    constexpr std::string_view kAnswered = "has answered: ";
-    const std::string names = error.substr(0, error.find(kAnswered));
-    const bool was_refused =
-        !error.empty() && !is_unknown(error.substr(names.size() + kAnswered.size()));
+    must(reply == nullptr || reply->kind != resp::Kind::kError, "reply",
+         [&] { return reply->text; });
+    has_library_ = has_library_ || (reply != nullptr && reply->text == "spread");
     for (test::HistoryOperation part : parts) {
-      static const RoutingTable kRouting(founding_map(kShards));
-      const GroupId shard = kRouting.shard_of(0, slot_of(part.key));
-      const bool has_failed =
-
-          names.find("shard " + std::to_string(shard.value)) != std::string::npos;
-      if (has_failed && was_refused) continue;
-      if (reply != nullptr && !has_failed) part.returned = world_.now_us();
+      if (reply != nullptr) part.returned = world_.now_us();
       history_.push_back(part);
     }
   };

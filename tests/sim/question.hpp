@@ -27,11 +27,6 @@ struct Question {
   return error.starts_with("ERR timeout") || error.starts_with("ERR outcome unknown");
 }
 
-// Whether the error is only about some parts of a request to several shards.
-[[nodiscard]] inline bool names_parts(const std::string& error) {
-  return error.starts_with("ERR partly done");
-}
-
 }  // namespace seshat::sim
 
 #endif  // SESHAT_TESTS_SIM_QUESTION_HPP

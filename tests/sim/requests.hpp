@@ -17,12 +17,13 @@
 #include "sim/scenario.hpp"
 #include "sim/watch.hpp"
 #include "sim/world.hpp"
+#include "support/fake_store.hpp"
 
 namespace seshat::sim {
 
 // ---- A node as its clients see it
 
-class WatchedStore final : public ReplicatedStore {
+class WatchedStore final : public tests::FakeStore {
  public:
   WatchedStore(ReplicatedStore& node, NodeWatch& watch) : node_(node), watch_(watch) {}
 
@@ -43,8 +44,9 @@ class WatchedStore final : public ReplicatedStore {
   }
 
   // ---- unchanged
-  void propose_in_parts(const Operation& operation, Waiter& waiter) override {
-    node_.propose_in_parts(operation, waiter);
+  void propose_in_parts(const Operation& operation, std::uint64_t waited_ms,
+                        Waiter& waiter) override {
+    node_.propose_in_parts(operation, waited_ms, waiter);
   }
   [[nodiscard]] WriteMark last_commit_step(GroupId group) const override {
     return node_.last_commit_step(group);

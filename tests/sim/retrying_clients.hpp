@@ -157,7 +157,7 @@ inline void RetryingClients::hear(const CallPtr& call, const SessionReply& reply
       std::ranges::count(reply.replies, resp::Kind::kError, &resp::Value::kind) != 0;
   if (has_error && reply.replies.size() > 1) return hear_nothing(call);
   if (has_error) trace(*call, "-> " + text);
-  if (has_error && !names_parts(text)) {
+  if (has_error) {
     if (is_unknown(text)) return hear_nothing(call);
     const bool is_moved = text.starts_with("MOVED ");
     const bool is_refused = is_moved || text.starts_with("TRYAGAIN") ||

@@ -217,7 +217,7 @@ struct Scenario {
   std::uint64_t other_settings_permille = 0;  // of starts but the first; see machine.hpp
   std::uint64_t starts_within_us = 50 * kMillisecond;
 
-  [[nodiscard]] bool members_change() const { return !changes.empty(); }
+  [[nodiscard]] bool members_change() const { return !changes.empty() || permanent; }
   [[nodiscard]] std::size_t first_change() const {
     std::size_t count = faults.size();
     for (const auto& client : clients) count += client.size();

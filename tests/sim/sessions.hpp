@@ -94,7 +94,7 @@ class Sessions final {
   // The log has room again.
   void resume_writes();
   // As in server.hpp: requests that need a leader wait until there is one, or none is expected any more.
-  void note_election(bool awaits_leader, bool ticks);
+  void note_election(bool awaits_leader);
 
  private:
   // For connections with the same limit.
@@ -143,12 +143,10 @@ inline void Sessions::resume_writes() {
   attention_ = true;
 }
 
-inline void Sessions::note_election(bool awaits_leader, bool ticks) {
+inline void Sessions::note_election(bool awaits_leader) {
   AccessControl& access = server_.access;
   const bool was_awaited = std::exchange(access.awaits_leader, awaits_leader);
-  if (awaits_leader) return;
-  const bool had_refused = ticks && std::exchange(access.has_refused_requests, false);
-  if (was_awaited || had_refused) resume_writes();
+  if (was_awaited && !awaits_leader) resume_writes();
 }
 
 // A connection that is left stays until nobody holds a Waiter of it.

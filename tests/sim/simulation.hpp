@@ -241,8 +241,11 @@ inline void Simulation::play() {
   retrying_.stop();
   mover_.stop();
   if (scenario_.permanent) {
-    Liveness(world_, scenario_, cluster_, checks_, patience_us())
-        .check(NodeId{1 + scenario_.permanent->raw % scenario_.nodes});
+    const NodeId victim{1 + scenario_.permanent->raw % scenario_.nodes};
+    Liveness liveness(world_, scenario_, cluster_, checks_, patience_us());
+    liveness.check_data();
+    administrator_.leave_out(victim);
+    liveness.check_leave(victim);
     calm();
   }
   if (scenario_.moves_keys) expect_end_of_moves();

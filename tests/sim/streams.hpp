@@ -106,6 +106,8 @@ class SimulatedNetwork final : public Network {
     std::uint64_t out = 0;
     std::uint64_t dial_at_ms = 0;
     std::uint64_t dial_delay_ms = kDialMinMs;
+    std::uint64_t answer_due_ms =
+        0;  // over a long link, the next attempt must not replace this one
     // The stream from the peer to this node
     std::uint64_t asking = 0;  // the newest handshake
     std::uint64_t in = 0;
@@ -227,6 +229,10 @@ inline void SimulatedNetwork::tick() {
 }
 
 inline void SimulatedNetwork::dial(NodeId id, Peer& peer) {
+  if (peer.dialing != 0 && now_ms() < peer.answer_due_ms) return;
+  const NetworkWeather& weather = environment_.scenario.network;
+  if (weather.min_delay_us > 5 * kMillisecond)
+    peer.answer_due_ms = now_ms() + 3 * weather.max_delay_us / kMillisecond;
   peer.dial_at_ms = now_ms() + random_.between(peer.dial_delay_ms / 2, peer.dial_delay_ms);
   peer.dial_delay_ms = std::min(kDialMaxMs, peer.dial_delay_ms * 2);
   peer.dialing = ++last_number_;

@@ -96,7 +96,7 @@ inline Question Tallies::draw_library() {
       "-- " +
       std::to_string(++libraries_);
   return {{"FUNCTION", "LOAD", "REPLACE", code}, [this](const resp::Value* reply) {
-            if (reply == nullptr || names_parts(reply->text)) return;
+            if (reply == nullptr) return;
             must(reply->text == "tallies", "reply", "to FUNCTION LOAD: " + reply->text);
             has_library_ = true;
           }};

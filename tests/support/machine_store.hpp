@@ -17,11 +17,12 @@
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/kv/state_machine.hpp"
 #include "support/catch.hpp"
+#include "support/fake_store.hpp"
 #include "support/memory_store.hpp"
 
 namespace seshat::tests {
 
-class MachineStore final : public ReplicatedStore, public KeyReports {
+class MachineStore final : public FakeStore, public KeyReports {
  public:
   // Commits and applies everything that was proposed, in as few batches as possible. Returns the number of entries.
   std::size_t commit() {
@@ -45,6 +46,7 @@ class MachineStore final : public ReplicatedStore, public KeyReports {
     return entries.size();
   }
   [[nodiscard]] std::size_t proposed() const { return entries_.size(); }
+  [[nodiscard]] Index applied() const { return applied_; }
 
   WriteMark propose(GroupId /*group*/, Operation operation, Waiter& waiter) override {
     if (refusal) {

@@ -17,6 +17,7 @@
 
 #include "seshat/format/codec.hpp"
 #include "seshat/kv/replicated_store.hpp"
+#include "support/fake_store.hpp"
 
 namespace seshat::tests {
 
@@ -77,7 +78,7 @@ inline CallReply call_reply(CallStatus status, std::string reason = {}) {
 }
 
 // Proposals and reads wait in the order they came until the test lets them go.
-class MemoryStore final : public ReplicatedStore, public BackupSource {
+class MemoryStore final : public FakeStore, public FakeBackups {
  public:
   struct Proposed {
     GroupId group;
@@ -130,6 +131,9 @@ class MemoryStore final : public ReplicatedStore, public BackupSource {
   [[nodiscard]] ClusterVersion cluster_version() const override { return version; }
   [[nodiscard]] bool all_have_lua() const override { return has_lua; }
   void post(std::function<void()> work) override { posted.push_back(std::move(work)); }
+  void await_change(GroupId, std::function<void()> work) override {
+    awaiting.push_back(std::move(work));
+  }
   [[nodiscard]] std::string refusal_text(GroupId /*group*/, std::optional<Slot> slot,
                                          Refusal refused, bool /*by_tls*/) const override {
     return "REFUSED " + std::to_string(slot.value_or(0)) + " " +
@@ -181,6 +185,11 @@ class MemoryStore final : public ReplicatedStore, public BackupSource {
     while (!posted.empty()) take(posted)();
   }
 
+  void tick() {
+    for (const auto& work : std::exchange(awaiting, {})) work();
+    finish_disk_reads();
+  }
+
   MemoryMap memory;
   MemoryMap disk;
   MemoryMap frozen;
@@ -198,6 +207,7 @@ class MemoryStore final : public ReplicatedStore, public BackupSource {
   std::deque<Read> reads;
   std::deque<std::function<void(const OrderedMap&)>> disk_reads;
   std::deque<std::function<void()>> posted;
+  std::deque<std::function<void()>> awaiting;
   std::deque<Administered> administered;
   std::optional<CallReply> admin_reply;  // set: the answer comes at once
   std::deque<std::function<void(Result<BackupStart>)>> backups_to_begin;

@@ -16,46 +16,48 @@ namespace seshat {
 
 class CallbackWaiters {
  public:
-  // Gets the outcome of a proposal, an empty Outcome for a read, or null after a refusal.
+  // Gets the outcome of a proposal, or an empty Outcome for a read.
+  using Done = std::function<void(const Outcome&)>;
+  using Failed = std::function<void(Refusal)>;
+  // For a caller that treats all refusals alike. It gets null for them.
   using Callback = std::function<void(const Outcome*)>;
 
   // The result exists until it is called. A follower forwards its request.
-  [[nodiscard]] Waiter& add(Callback&& callback) {
+  [[nodiscard]] Waiter& add(Done done, Failed failed) {
     const std::uint64_t id = next_id_++;
-    return waiting_.try_emplace(id, *this, id, std::move(callback)).first->second;
+    return waiting_.try_emplace(id, *this, id, std::move(done), std::move(failed)).first->second;
   }
-  // At the beginning of a callback that gets null: the reason.
-  [[nodiscard]] Refusal refusal() const { return refusal_; }
+  [[nodiscard]] Waiter& add(const Callback& callback) {
+    return add([callback](const Outcome& outcome) { callback(&outcome); },
+               [callback](Refusal) { callback(nullptr); });
+  }
 
  private:
   class Waiting final : public Waiter {
    public:
-    Waiting(CallbackWaiters& all, std::uint64_t id, Callback callback)
-        : all_(all), id_(id), callback_(std::move(callback)) {}
+    Waiting(CallbackWaiters& all, std::uint64_t id, Done done, Failed failed)
+        : all_(all), id_(id), done_(std::move(done)), failed_(std::move(failed)) {}
 
-    void done(const Outcome& outcome) override { end(&outcome); }
+    void done(const Outcome& outcome) override {
+      const auto self = all_.waiting_.extract(id_);
+      done_(outcome);
+    }
     void readable() override { done({}); }
     void failed(Refusal refusal) override {
-      all_.refusal_ = refusal;
-      end(nullptr);
+      const auto self = all_.waiting_.extract(id_);
+      failed_(refusal);
     }
     [[nodiscard]] bool is_forwarded() const override { return true; }
 
    private:
-    void end(const Outcome* outcome) {
-      const Callback callback = std::move(callback_);
-      all_.waiting_.erase(std::uint64_t{id_});
-      callback(outcome);
-    }
-
     CallbackWaiters& all_;
     const std::uint64_t id_;
-    Callback callback_;
+    const Done done_;
+    const Failed failed_;
   };
 
   std::map<std::uint64_t, Waiting> waiting_;
   std::uint64_t next_id_ = 0;
-  Refusal refusal_ = Refusal::kUnknown;
 };
 
 }  // namespace seshat

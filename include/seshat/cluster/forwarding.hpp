@@ -105,7 +105,8 @@ class Forwarding {
   // ---- on the follower
   // Returns an id, for reads that must see this write. 0: it was refused, and waiter.failed() was
   // called.
-  std::uint64_t propose(GroupId group, std::string operation, Waiter& waiter);
+  std::uint64_t propose(GroupId group, std::string operation, Waiter& waiter,
+                        OperationType type = OperationType::kCommand);
   // Calls waiter.readable() when this node's own state is new enough for a linearizable read.
   void read(GroupId group, std::uint64_t after_id, Waiter& waiter) {
     const bool waits = is_under_way(after_id);
@@ -200,6 +201,7 @@ class Forwarding {
     std::size_t size_bytes = 0;
     bool leader_is_gone = false;  // there is a new leader, so the deadline is shorter
     bool is_rpc = false;
+    OperationType type = OperationType::kCommand;                // of a write
     Waiter* writer = nullptr;                                    // of a write or an RPC
     std::vector<Waiter*> readers{};                              // of a read
     std::vector<std::pair<std::string, Waiter*>> later_reads{};  // see read_remotely()
@@ -345,7 +347,7 @@ class Forwarding {
     ForwardedReply reply;
     reply.index = asked.index;
     reply.outcome = static_cast<std::uint32_t>(outcome.kind);
-    reply.integer = outcome.integer;
+    reply.integer = wire_number_of(outcome);
     reply.reply = outcome.reply;
     reply.was_slow = outcome.was_slow;
     reply.called = outcome.called;
@@ -406,7 +408,8 @@ class Forwarding {
 
 // ---- The follower -------------------------------------------------------------------------------
 
-inline std::uint64_t Forwarding::propose(GroupId group, std::string operation, Waiter& waiter) {
+inline std::uint64_t Forwarding::propose(GroupId group, std::string operation, Waiter& waiter,
+                                         OperationType type) {
   const auto [to, term, lacks_quorum] = leadership(group);
   const std::size_t size_bytes = operation.size();
   const auto refuse = [&](Refusal refusal) {
@@ -430,7 +433,9 @@ inline std::uint64_t Forwarding::propose(GroupId group, std::string operation, W
   }
   if (has_listener()) report(RequestEvent::Kind::kForward, group, waiter);
   writes_.insert(id);
-  note_sent(id, group, to, term, size_bytes).writer = &waiter;
+  SentRequest& sent = note_sent(id, group, to, term, size_bytes);
+  sent.writer = &waiter;
+  sent.type = type;
   return id;
 }
 
@@ -502,8 +507,9 @@ inline void Forwarding::finish(SentRequest& request, ForwardedReply& reply) {
     Index& answered = answered_index_[request.group];
     answered = std::max(answered, reply.index);
     const auto kind = static_cast<Outcome::Kind>(reply.outcome);
-    return request.writer->done(
-        {kind, reply.integer, std::move(reply.reply), reply.was_slow, std::move(reply.called)});
+    Outcome outcome{kind, 0, std::move(reply.reply), reply.was_slow, std::move(reply.called)};
+    set_wire_number(outcome, reply.integer, request.type);
+    return request.writer->done(outcome);
   }
   if (host_.remote_leader(request.group))
     return fail(request, Refusal::kUnknown, Refusal::kNotLeader);

@@ -42,6 +42,8 @@ inline void set_keys(ShardMap& map, GroupId id, const KeySet& keys, std::uint64_
     map.shards.insert(map.shards.begin(), {id});
   const auto shard = std::ranges::find(map.shards, id, &GroupInfo::id);
   shard->changed_in = epoch;
+  shard->is_abandoned = false;  // a recovery may find the last copy of some keys there
+
   shard->slots = keys.slots;
   shard->databases = keys.databases;
   if (shard->is_placed || !keys.empty()) return;
@@ -59,7 +61,7 @@ namespace detail {
 // A spare shard, or else a new one.
 [[nodiscard]] inline GroupId further_shard(const ShardMap& map, const std::set<GroupId>& taken) {
   for (const GroupInfo& shard : map.shards) {
-    if (!shard.has_keys() && !taken.contains(shard.id)) return shard.id;
+    if (!shard.has_keys() && !shard.is_abandoned && !taken.contains(shard.id)) return shard.id;
   }
   return unused_id(map, taken);
 }
@@ -160,6 +162,23 @@ inline void divide(const RoutingTable& routing, KeyUnit first, KeyUnit count,
   return map;
 }
 
+[[nodiscard]] inline bool is_abandoned(const ShardMap& map, GroupId id) {
+  const auto found = std::ranges::find(map.shards, id, &GroupInfo::id);
+  return found != map.shards.end() && found->is_abandoned;
+}
+
+inline void cancel(MovePlan& plan) {
+  plan.targets.clear();
+  plan.is_cancelled = true;
+}
+
+inline void replace_target(ShardMap& map, std::set<GroupId> unusable) {
+  unusable.merge(owners_of(map));
+  const GroupId other = further_shard(map, unusable);
+  if (other.value >= kMaxGroups) return cancel(*map.plan);
+  map.plan->targets.front().to = other;
+}
+
 inline void decide(ShardMap& map, bool has_moved, std::uint64_t epoch) {
   constexpr std::uint32_t kMostHalvings = 10;
   Move& move = *map.move;
@@ -237,6 +256,7 @@ struct Facts {
   std::uint64_t finished = 0;  // both shards have followed the decision of this move
   std::function<bool(NodeId)> reaches;
   std::function<NodeId(GroupId)> leader_of;
+  std::set<GroupId> unusable = {};  // spare shards that are abandoned, or lack a majority
 };
 
 // Takes the next step, if there is one. A new shard gets its replicas from the caller.
@@ -245,19 +265,25 @@ inline void advance(ShardMap& map, const Facts& facts) {
   const KeyScope::Kind rules = rules_of(map);
   const bool is_requested = facts.request && !answer_to(map, *facts.request);
   if (is_requested && facts.request->action == AdminAction::kCancelMoves) {
-    map.plan->targets.clear();
-    map.plan->is_cancelled = true;
+    detail::cancel(*map.plan);
   } else if (is_requested) {
     map = *detail::with_plan(map, *facts.request);
     map.plan->number = facts.epoch;
   } else if (map.move && map.move->decision == Move::Decision::kNone) {
     using State = MoveReport::State;
-    const State state =
-        facts.report.move == map.move->number ? facts.report.state : State::kCopying;
-    if (state != State::kCopying || map.plan->is_cancelled || !facts.reaches(map.move->sender))
-      detail::decide(map, state == State::kComplete && !map.plan->is_cancelled, facts.epoch);
+    const Move& move = *map.move;
+    const bool is_reported = facts.report.move == move.number;
+    const State state = is_reported ? facts.report.state : State::kCopying;
+    const bool is_wanted = !map.plan->is_cancelled && !detail::is_abandoned(map, move.to);
+    // A node whose disk stalls stops leading, and may never learn that it is the sender.
+    const bool has_sender =
+        facts.reaches(move.sender) && (is_reported || facts.leader_of(move.from) == move.sender);
+    if (state != State::kCopying || !is_wanted || !has_sender)
+      detail::decide(map, state == State::kComplete && is_wanted, facts.epoch);
   } else if (map.move) {
     if (facts.finished == map.move->number) map.move.reset();
+  } else if (is_moving(map) && facts.unusable.contains(map.plan->targets.front().to)) {
+    detail::replace_target(map, facts.unusable);
   } else if (is_moving(map)) {
     Move move = next_move(map);
     move.number = facts.epoch;

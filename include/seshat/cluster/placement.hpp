@@ -76,6 +76,7 @@ class Placement {
     if (!replica.is_placed()) return;
     by_id_.at(replica.group().value) = &shards_.emplace_back();
     shards_.back().replica = &replica;
+    shards_.back().led_at_ms = environment_.clock.now_ms();
   }
 
   // ---- the map
@@ -92,6 +93,7 @@ class Placement {
   [[nodiscard]] std::vector<GroupId> shards_on(NodeId node) const {
     std::vector<GroupId> found;
     for (const Shard& shard : shards_) {
+      if (map_ && planned(shard.id())->is_abandoned) continue;
       const bool is_gone = map_ && is_reported(shard) && !shard.members.has(node) &&
                            !has(planned(shard.id())->replicas, node);
       if (!is_gone) found.push_back(shard.id());
@@ -102,11 +104,17 @@ class Placement {
   // ---- on the leader of a shard, every tick
   // Call it only while this node's copy of the map is current.
   void follow_map(Replica& replica);
-  // See PreferredLeaders.
+  // See PreferredLeaders. With several shards, their leaders and that of the system group must reach each
+  // other. So a node with a cut link hands over.
   void follow_preference(Replica& replica, bool is_unused) {
-    if (!is_placed(replica.group()) || !map_) return;
-    preferred_leaders_.tick(replica, planned(replica.group())->preferred_leader, is_unused,
-                            environment_.clock.now_ms(), planned(replica.group())->preferred_in);
+    if (!map_ || shards_.empty()) return;
+    const GroupInfo* info = is_placed(replica.group()) ? planned(replica.group()) : nullptr;
+    NodeId preferred = info != nullptr ? info->preferred_leader : self();
+    const bool gives_way = has_cut_link() && replica.raft().is_leader() &&
+                           (info != nullptr || !environment_.routing.has_one_owner());
+    if (gives_way) preferred = well_connected_voter(replica.raft());
+    preferred_leaders_.tick(replica, preferred, is_unused, environment_.clock.now_ms(),
+                            info != nullptr ? info->preferred_in : 0, gives_way);
   }
 
   // Call it every tick while the shard has no leader. True: this node now continues alone.
@@ -114,7 +122,9 @@ class Placement {
 
   // ---- moves of keys (node/moves.hpp)
   void note_report(const MoveReport& report) {
-    if (report.move >= move_report_.move) move_report_ = report;
+    if (report.move < move_report_.move) return;
+    move_report_ = report;
+    if (report.state != MoveReport::State::kCopying) last_ended_ = report;
   }
   void note_finished(std::uint64_t move) { finished_move_ = move; }
 
@@ -159,6 +169,9 @@ class Placement {
   static constexpr std::uint64_t kCheckIntervalMs = 100;
   // A handover that fails delays writes, so it is not repeated at once.
   static constexpr std::uint64_t kRepeatHandoverMs = 3'000;
+  // Every node notices a dead one within this time, so that is not taken for a cut link.
+  static constexpr std::uint64_t kCutLinkMs = 3'000;
+  static constexpr std::uint64_t kAbandonAfterMs = 10'000;
 
   struct Holder {
     Index commit_index;
@@ -184,6 +197,7 @@ class Placement {
     std::uint64_t replicas_so_far = 0;
     Leadership remote;
     std::uint64_t had_quorum_at_ms = 0;
+    std::uint64_t led_at_ms = 0;  // or the system group had no leader either
     // While this node leads
     std::uint64_t next_check_ms = 0;
     Index committed_at_check;
@@ -211,6 +225,17 @@ class Placement {
            shard.members == raft::Configuration{planned(shard.id())->replicas, {}, {}};
   }
   [[nodiscard]] std::vector<NodeId> voters() const;
+  [[nodiscard]] bool has_cut_link() const {
+    return cut_since_ms_ && environment_.clock.now_ms() >= *cut_since_ms_ + kCutLinkMs;
+  }
+  [[nodiscard]] NodeId well_connected_voter(const raft::Raft& raft) const;
+  void check_links();
+  // Returns whether it has neither keys nor a leader. Nothing waits for such a shard.
+  [[nodiscard]] bool is_dead_spare(const Shard& shard) const {
+    return map_ && leader(shard.id()) == NodeId{} && !planned(shard.id())->has_keys();
+  }
+  void abandon_dead_spares(ShardMap& map) const;
+  [[nodiscard]] std::set<GroupId> unusable_spares() const;
   void place(ShardMap& map, const Overrides& overrides) const;
   void place_replicas(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] ReplicaHosts without_dead(const ReplicaHosts& hosts, std::size_t needed) const;
@@ -227,8 +252,11 @@ class Placement {
   std::deque<Shard> shards_;  // the placed ones
   std::array<Shard*, kMaxGroups> by_id_{};
   std::set<NodeId> low_disks_;
+  std::map<NodeId, std::vector<NodeId>> reached_by_;
+  std::optional<std::uint64_t> cut_since_ms_;
   std::optional<ShardMap> map_;
   MoveReport move_report_;
+  MoveReport last_ended_;
   std::uint64_t finished_move_ = 0;
   std::map<NodeId, std::uint64_t> reached_at_ms_;
   std::vector<std::uint64_t> last_state_;  // at the last call of take_dirty()
@@ -253,8 +281,10 @@ inline ShardMap Placement::wanted_map(const Overrides& overrides) const {
   ShardMap map = map_ ? *map_ : environment_.routing.map();
   if (map.replication_factor == 0) map.replication_factor = environment_.replication_factor;
   if (map_) {
-    move_plans::advance(map, {next_epoch(), overrides.moves, move_report_, finished_move_,
-                              environment_.reaches, [this](GroupId id) { return leader(id); }});
+    if (environment_.membership.cluster_version() >= ClusterVersion::k1_1) abandon_dead_spares(map);
+    move_plans::advance(
+        map, {next_epoch(), overrides.moves, move_report_, finished_move_, environment_.reaches,
+              [this](GroupId id) { return leader(id); }, unusable_spares()});
   }
   if (std::ranges::any_of(map.shards, &GroupInfo::is_placed) && environment_.membership.record())
     place(map, overrides);
@@ -267,6 +297,29 @@ inline ShardMap Placement::wanted_map(const Overrides& overrides) const {
   }
   if (map != map_) map.epoch = next_epoch();
   return map;
+}
+
+// Ids are limited, so only those that block a move or a node that leaves. The source of a move must still learn
+// that it has lost its keys.
+inline void Placement::abandon_dead_spares(ShardMap& map) const {
+  for (GroupInfo& info : map.shards) {
+    if (!is_placed(info.id) || !is_dead_spare(of(info.id)) ||
+        (map.move && map.move->from == info.id))
+      continue;
+    const bool blocks = !map.leaving.empty() || owners_of(map).contains(info.id);
+    if (blocks && environment_.clock.now_ms() >= of(info.id).led_at_ms + kAbandonAfterMs)
+      info.is_abandoned = true;
+  }
+}
+
+inline std::set<GroupId> Placement::unusable_spares() const {
+  std::set<GroupId> found;
+  for (const Shard& shard : shards_) {
+    if (planned(shard.id())->is_abandoned ||
+        (is_dead_spare(shard) && reported_leadership(shard).lacks_quorum))
+      found.insert(shard.id());
+  }
+  return found;
 }
 
 inline void Placement::place(ShardMap& map, const Overrides& overrides) const {
@@ -309,7 +362,8 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
   }
   const bool is_stable =
       map == map_ && !is_moving(map) &&
-      std::ranges::all_of(shards_, [&](auto& each) { return is_as_planned(each); }) &&
+      std::ranges::all_of(shards_,
+                          [&](auto& each) { return is_as_planned(each) || is_dead_spare(each); }) &&
       std::ranges::all_of(hosts, [](const auto& host) { return host.second.is_reachable; });
   const bool has_changed = is_stable
                                ? move_one_replica(used, hosts)
@@ -325,7 +379,9 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
 
 // A dead node stays a member. When it returns, it gets replicas as a new node does.
 inline ReplicaHosts Placement::without_dead(const ReplicaHosts& hosts, std::size_t needed) const {
-  const auto is_led = [this](const Shard& shard) { return leader(shard.id()) != NodeId{}; };
+  const auto is_led = [this](const Shard& shard) {
+    return leader(shard.id()) != NodeId{} || is_dead_spare(shard);
+  };
   const auto can_replace = [](const auto& host) {
     return host.second.is_reachable && host.second.has_room;
   };
@@ -367,6 +423,8 @@ inline MoveStatus Placement::move_status(const ShardMap& map) const {
         move.decision == Move::Decision::kNone ? move.keys.units().count() : 0;
     status.percent += static_cast<std::uint32_t>(units * move_report_.percent / plan.total_units);
   }
+  if (status.problem.empty() && last_ended_.move > plan.number)
+    status.problem = last_ended_.problem;
   status.percent = std::min(status.percent, 99U);
   for (const GroupId id : {move.to, move.from, kSystemGroup}) {
     if (replicas_.contains(id) && leader(id) == NodeId{})
@@ -453,6 +511,19 @@ inline void Placement::follow_map(Replica& replica) {
   (void)replica.change_members(voters, {});
 }
 
+// Returns this node if there is none.
+inline NodeId Placement::well_connected_voter(const raft::Raft& raft) const {
+  NodeId best = self();
+  for (const NodeId voter : raft.configuration().voters) {
+    if (voter == self() || !environment_.reaches(voter)) continue;
+    const std::optional<NodeStatus> status = environment_.status_of(voter);
+    if (!status || status->reached.empty() || status->has_cut_link || status->disk_low) continue;
+    if (!status->disk_has_stalled) return voter;
+    best = voter;
+  }
+  return best;
+}
+
 // The members that have caught up, and have applied the records that let them vote. Sorted.
 inline std::vector<NodeId> Placement::ready_members(const raft::Raft& raft, GroupId id,
                                                     Index required) const {
@@ -477,6 +548,9 @@ inline std::vector<NodeId> Placement::ready_members(const raft::Raft& raft, Grou
 // ---- Reports ------------------------------------------------------------------------------------
 
 inline void Placement::add_to(NodeStatus& own) const {
+  if (!shards_.empty())
+    std::ranges::copy_if(voters(), std::back_inserter(own.reached), environment_.reaches);
+  own.has_cut_link = has_cut_link();
   for (GroupStatus& status : own.groups) {
     if (!is_placed(status.group)) continue;
     const raft::Raft& raft = of(status.group).replica->raft();
@@ -489,6 +563,7 @@ inline void Placement::add_to(NodeStatus& own) const {
 inline void Placement::heard(NodeId from, const NodeStatus& status) {
   status.disk_low ? void(low_disks_.insert(from)) : void(low_disks_.erase(from));
   if (status.move) note_report(*status.move);
+  reached_by_[from] = status.reached;
   const auto system = std::ranges::find(status.groups, kSystemGroup, &GroupStatus::group);
   if (system == status.groups.end()) return;
   for (Shard& shard : shards_) {
@@ -527,6 +602,15 @@ inline bool Placement::take_dirty() {
   return std::exchange(last_state_, state) != state;
 }
 
+inline void Placement::check_links() {
+  const bool is_cut = std::ranges::any_of(reached_by_, [this](const auto& other) {
+    return other.first != self() && environment_.reaches(other.first) &&
+           !std::ranges::all_of(other.second, std::cref(environment_.reaches));
+  });
+  cut_since_ms_ =
+      is_cut ? std::optional(cut_since_ms_.value_or(environment_.clock.now_ms())) : std::nullopt;
+}
+
 inline std::vector<GroupId> Placement::refresh() {
   if (environment_.replace_after_ms != 0) {
     for (const auto& [node, addr] : environment_.membership.members()) {
@@ -535,10 +619,13 @@ inline std::vector<GroupId> Placement::refresh() {
     }
   }
   if (shards_.empty()) return {};
+  check_links();
   const std::uint64_t now_ms = environment_.clock.now_ms();
   std::vector<GroupId> changed;
   for (Shard& shard : shards_) {
     const raft::Raft& raft = shard.replica->raft();
+    if (leader(shard.id()) != NodeId{} || leader(kSystemGroup) == NodeId{})
+      shard.led_at_ms = now_ms;
     const raft::Position log_end{raft.log().last_term(), raft.log().last_index()};
     shard.is_removed = !shard.members.voters.empty() && !shard.members.has(self()) &&
                        log_end <= shard.members_at && !raft.is_leader();

@@ -94,9 +94,9 @@ class PreferredLeaders {
   explicit PreferredLeaders(StatusOf status_of) : status_of_(std::move(status_of)) {}
 
   // Call it every tick, for each shard. `is_unused`: no client has written to the shard, so a
-  // handover disturbs nobody. `preferred_in`: see GroupInfo.
+  // handover disturbs nobody. `preferred_in`: see GroupInfo. `is_urgent`: as if an operator had asked.
   void tick(Replica& replica, NodeId preferred, bool is_unused, std::uint64_t now_ms,
-            std::uint64_t preferred_in = 0) {
+            std::uint64_t preferred_in = 0, bool is_urgent = false) {
     const raft::Raft& raft = replica.raft();
     if (!raft.is_leader()) {
       leading_.erase(replica.group());
@@ -106,7 +106,7 @@ class PreferredLeaders {
         leading_.try_emplace(replica.group(), Leading{preferred, preferred_in, now_ms})
             .first->second;
     if (std::exchange(leading.preferred, preferred) != preferred) leading.is_new_choice = true;
-    if (std::exchange(leading.preferred_in, preferred_in) != preferred_in)
+    if (std::exchange(leading.preferred_in, preferred_in) != preferred_in || is_urgent)
       leading.is_requested = true;
     if (preferred == raft.id()) leading.is_requested = false;
     if (preferred == raft.id() || raft.transferring() || now_ms < leading.next_check_ms) return;
@@ -152,7 +152,7 @@ class PreferredLeaders {
     const auto peer = std::ranges::find(peers, leading.preferred, &raft::PeerStatus::id);
     if (peer == peers.end() || !peer->reachable || peer->needs_snapshot) return false;
     const std::optional<NodeStatus> status = status_of_(leading.preferred);
-    if (!status || status->is_stopping || status->disk_low) return false;
+    if (!status || status->is_stopping || status->disk_low || status->has_cut_link) return false;
     if (status->disk_has_stalled && !leading.is_requested) return false;
     const auto group = std::ranges::find(status->groups, replica.group(), &GroupStatus::group);
     return group != status->groups.end() && !group->has_forgotten && !group->restoring &&

@@ -10,6 +10,7 @@
 #include <cstdint>
 #include <optional>
 #include <string>
+#include <variant>
 #include <vector>
 
 #include "seshat/cluster/raft_events.hpp"
@@ -53,11 +54,11 @@ struct Outcome {
     kReply = 2,     // `reply`, in RESP3. For a transaction: the replies to all its commands
     kNone = 3,      // a transaction was not executed, because a watched key has changed
     kTooLarge = 4,  // a transaction was not executed, because it would have exceeded its limit
-    // Nothing was done, because a key is locked or has moved (kv/shards/guard.hpp). `reply` is the
-    // operation, and `integer` the index of its entry, if it had one.
+    // Nothing was done, because a key is locked or has moved (kv/shards/guard.hpp). `reply` returns
+    // the operation, so that its proposer need not keep a copy.
     kRetry = 5,
   };
-  // The `integer` of kTooLarge. These numbers must never change.
+  // With kTooLarge. These numbers must never change.
   enum Limit : std::int64_t {
     kOutOfMemory = 0,
     kOutOfSteps = 1,
@@ -70,14 +71,60 @@ struct Outcome {
     kReplyTooLarge = 7,
   };
 
+  // With kNone of a step of a transaction: an import owns the database.
+  struct Importing {
+    friend bool operator==(Importing, Importing) = default;
+  };
+  // With kRetry of kCommit: the coordinator needs a higher stamp than this.
+  enum class AbortedUntil : std::uint64_t {};
+  // With kReply of a move's kFinish: the rows of keys that the shard does not own.
+  enum class OldRows : std::uint8_t { kGone = 0, kPurging = 1, kKept = 2 };
+  // The Index is that of the entry: with kRetry, or with kReply if a script has published.
+  using Detail = std::variant<std::monostate, Index, Limit, Importing, AbortedUntil, OldRows>;
+
   Kind kind = Kind::kOk;
-  std::int64_t integer = 0;  // with kReply: the index of the entry, if a script has published
+  std::int64_t integer = 0;  // of kInteger
   std::string reply = {};
   bool was_slow = false;    // other entries had to wait for this one
   std::string called = {};  // see kv/called_commands.hpp
 
+  Detail detail = {};
+
+  // Returns the detail of this type, or else zero.
+  template <class Type>
+  [[nodiscard]] Type get() const {
+    return std::holds_alternative<Type>(detail) ? std::get<Type>(detail) : Type{};
+  }
+
   friend bool operator==(const Outcome&, const Outcome&) = default;
 };
+
+// The peer protocol has one number for Outcome::integer and all details.
+[[nodiscard]] inline std::int64_t wire_number_of(const Outcome& outcome) {
+  if (std::holds_alternative<Outcome::Importing>(outcome.detail)) return 1;
+  return outcome.integer + outcome.get<Outcome::Limit>() +
+         static_cast<std::int64_t>(outcome.get<Index>().value) +
+         static_cast<std::int64_t>(outcome.get<Outcome::AbortedUntil>()) +
+         static_cast<std::int64_t>(outcome.get<Outcome::OldRows>());
+}
+
+// The reverse, for an outcome that has its kind and its reply. `type`: of its operation.
+inline void set_wire_number(Outcome& outcome, std::int64_t number, OperationType type) {
+  using Kind = Outcome::Kind;
+  if (number == 0 || outcome.kind <= Kind::kInteger) {
+    outcome.integer = number;
+  } else if (outcome.kind == Kind::kTooLarge) {
+    outcome.detail = static_cast<Outcome::Limit>(number);
+  } else if (outcome.kind == Kind::kNone) {
+    outcome.detail = Outcome::Importing{};
+  } else if (type == OperationType::kMoveStep) {
+    outcome.detail = static_cast<Outcome::OldRows>(number);
+  } else if (outcome.kind == Kind::kRetry && outcome.reply.empty()) {
+    outcome.detail = static_cast<Outcome::AbortedUntil>(number);
+  } else {
+    outcome.detail = Index{static_cast<std::uint64_t>(number)};
+  }
+}
 
 // The entries whose Outcome a client waits for. Replies to other entries need not be produced.
 struct AwaitedEntries {

@@ -49,7 +49,7 @@ struct MoveStep {
   std::uint64_t move = 0;
   std::uint64_t token = 0;            // random, of the sender's process
   std::uint64_t sequence = 0;         // counts the sender's steps for this shard
-  KeySet keys = {};                   // kSend, kClose, kReceive
+  KeySet keys = {};                   // kSend, kClose, kReceive, kComplete
   std::uint64_t layout = 0;           // kSend: ShardMap::rules_since; kFinish: ShardMap::layout
   GroupId target = {};                // kReceive; since 1.1 also kFinish
   bool is_new_shard = false;          // kReceive: it gets the functions of the source
@@ -114,8 +114,6 @@ struct CommitStep {
     kForget = 5,
   };
 
-  static constexpr std::int64_t kImporting = 1;  // `integer` of the outcome kNone
-
   Kind kind = Kind::kPrepare;
   TransactionId id = {};
   GroupId home = {};                 // kPrepare; 0: it only locks the whole shard, for a backup
@@ -123,6 +121,9 @@ struct CommitStep {
   bool needs_absent_keys = false;    // kPrepare and kCommit of MSETNX
   bool is_committed = false;         // kFinish
   std::vector<TransactionId> forgotten = {};
+  std::uint64_t rank = 0;  // since 1.1, kPrepare and kCommit; see node/lock_queue.hpp
+  bool is_broadcast =
+      false;  // since 1.1: one command for all shards; an error in any of them aborts it
 
   [[nodiscard]] bool has_commands() const {
     return kind == Kind::kPrepare || kind == Kind::kCommit;

@@ -76,11 +76,11 @@ class KeyReports {
   virtual ~KeyReports() = default;
   // See AppliedReports::listen(), take() and ignore(). While this node is cut off or far behind,
   // take_changed_keys() reports repeatedly that any key may have changed.
-  [[nodiscard]] virtual bool report_gained_keys(GroupId /*group*/) { return true; }
-  [[nodiscard]] virtual GainedKeys take_gained_keys(GroupId /*group*/) { return {}; }
-  [[nodiscard]] virtual bool report_changed_keys(GroupId /*group*/) { return true; }
-  [[nodiscard]] virtual ChangedKeys take_changed_keys(GroupId /*group*/) { return {}; }
-  virtual void ignore_changed_keys(GroupId /*group*/) {}
+  [[nodiscard]] virtual bool report_gained_keys(GroupId group) = 0;
+  [[nodiscard]] virtual GainedKeys take_gained_keys(GroupId group) = 0;
+  [[nodiscard]] virtual bool report_changed_keys(GroupId group) = 0;
+  [[nodiscard]] virtual ChangedKeys take_changed_keys(GroupId group) = 0;
+  virtual void ignore_changed_keys(GroupId group) = 0;
 };
 
 // See node/backups.hpp. `done` is called once, on the event loop, perhaps before the call returns.
@@ -89,63 +89,46 @@ class BackupSource {
  public:
   virtual ~BackupSource() = default;
   // The backup contains every write that was acknowledged before this call.
-  virtual void begin(const std::function<void(Result<BackupStart>)>& done) {
-    done(Error{"ERR backups are not available here"});
-  }
+  virtual void begin(const std::function<void(Result<BackupStart>)>& done) = 0;
   // Returns the next records (backup/record.hpp); empty: there are no more.
-  virtual void read(std::uint64_t /*id*/, const std::function<void(Result<std::string>)>& done) {
-    done(Error{"ERR backups are not available here"});
-  }
+  virtual void read(std::uint64_t id, const std::function<void(Result<std::string>)>& done) = 0;
   // Lets read() return the ACL users, too. Call it before the first read().
-  virtual void include_users(std::uint64_t /*id*/) {}
-  virtual void end(std::uint64_t /*id*/) {}
+  virtual void include_users(std::uint64_t id) = 0;
+  virtual void end(std::uint64_t id) = 0;
 };
 
 class ReplicatedStore {
  public:
   virtual ~ReplicatedStore() = default;
   // The table stays at this address, and follows the map.
-  [[nodiscard]] virtual const RoutingTable& routing() const {
-    return shared_default<RoutingTable>();
-  }
-  [[nodiscard]] virtual KeyReports& reports() { return shared_default<KeyReports>(); }
-  [[nodiscard]] virtual BackupSource& backups() { return shared_default<BackupSource>(); }
+  [[nodiscard]] virtual const RoutingTable& routing() const = 0;
+  [[nodiscard]] virtual KeyReports& reports() = 0;
+  [[nodiscard]] virtual BackupSource& backups() = 0;
   // nullopt: no leader is known.
-  [[nodiscard]] virtual std::optional<bool> leads(GroupId /*group*/) const { return true; }
+  [[nodiscard]] virtual std::optional<bool> leads(GroupId group) const = 0;
   // Whether a client of Redis Cluster may take this node for the master of the shard, although
   // another one leads it. The client has not been told the masters for `ms`.
-  [[nodiscard]] virtual bool was_master(GroupId /*group*/, std::uint64_t /*ms*/) const {
-    return false;
-  }
+  [[nodiscard]] virtual bool was_master(GroupId group, std::uint64_t ms) const = 0;
   // See Placement::replica_number. Without a replica, cached() and the reads from disk have no keys,
   // and reads must use read_remotely().
-  [[nodiscard]] virtual std::uint64_t replica_number(GroupId /*group*/) const { return 1; }
+  [[nodiscard]] virtual std::uint64_t replica_number(GroupId group) const = 0;
   // The leader gives `body` to its RemoteReader. waiter.done() gets the answer.
-  // NOLINTNEXTLINE(performance-unnecessary-value-param): the node moves the body.
-  virtual void read_remotely(GroupId /*group*/, WriteMark /*after*/, std::string /*body*/,
-                             Waiter& waiter) {
-    waiter.failed(Refusal::kNotLeader);
-  }
+  virtual void read_remotely(GroupId group, WriteMark after, std::string body, Waiter& waiter) = 0;
   // While some group elects a leader (LocalNode::await_leader): whether this one does.
-  [[nodiscard]] virtual bool awaits_leader(GroupId /*group*/) const { return true; }
+  [[nodiscard]] virtual bool awaits_leader(GroupId group) const = 0;
   // Proposes the operation with the leader's time, or forwards it to the leader; see
   // Replica::propose.
   virtual WriteMark propose(GroupId group, Operation operation, Waiter& waiter) = 0;
   // The same for an operation with keys of several shards (node/coordinator.hpp). last_commit_step()
   // then says what later reads must wait for.
-  virtual void propose_in_parts(const Operation& /*operation*/, Waiter& waiter) {
-    waiter.failed(Refusal::kNotLeader);
-  }
-  [[nodiscard]] virtual WriteMark last_commit_step(GroupId /*group*/) const { return {}; }
-  [[nodiscard]] virtual const SharedGuard& guard(GroupId /*group*/) const {
-    return shared_default<SharedGuard>();
-  }
-  // Runs `work` when the map or the guard of the group has changed, or with the next tick.
-  virtual void await_change(GroupId /*group*/, std::function<void()> work) {
-    post(std::move(work));
-  }
+  virtual void propose_in_parts(const Operation& operation, std::uint64_t waited_ms,
+                                Waiter& waiter) = 0;
+  [[nodiscard]] virtual WriteMark last_commit_step(GroupId group) const = 0;
+  [[nodiscard]] virtual const SharedGuard& guard(GroupId group) const = 0;
+  // Runs `work` when the map, or the guard or the leader of the group has changed, or with the next tick.
+  virtual void await_change(GroupId group, std::function<void()> work) = 0;
   // Slots that have lately left shards for which was_master() was true.
-  [[nodiscard]] virtual KeyUnits former_slots() const { return {}; }
+  [[nodiscard]] virtual KeyUnits former_slots() const = 0;
 
   // See Replica::readable and Replica::read. `read_only`: the client sent READONLY, so that a
   // follower may serve it.
@@ -153,34 +136,30 @@ class ReplicatedStore {
   virtual void read(GroupId group, WriteMark after, bool read_only, Waiter& waiter) = 0;
   // Whether this node forwards what only the leader can do, instead of redirecting the client.
   // `follows_moved`: the client can be redirected.
-  [[nodiscard]] virtual bool forwards(bool /*follows_moved*/) const { return false; }
+  [[nodiscard]] virtual bool forwards(bool follows_moved) const = 0;
   // A write of this client would be redirected to another node.
-  [[nodiscard]] virtual bool redirects(GroupId /*group*/, bool /*follows_moved*/) const {
-    return false;
-  }
+  [[nodiscard]] virtual bool redirects(GroupId group, bool follows_moved) const = 0;
   // The users that have changed since the last call, as far as this node has applied the log.
-  [[nodiscard]] virtual ChangedUsers take_changed_users() { return {}; }
+  [[nodiscard]] virtual ChangedUsers take_changed_users() = 0;
   // Whether this node has the users of its cluster. A new node has them when it has caught up for
   // the first time.
-  [[nodiscard]] virtual bool check_users() { return true; }
+  [[nodiscard]] virtual bool check_users() = 0;
   // What is in memory: lookups return kNotInMemory instead of waiting for the disk.
   [[nodiscard]] virtual const OrderedMap& cached(GroupId group) const = 0;
   // The numbers of the databases in the row keys of this group. Any thread may use the result.
-  [[nodiscard]] virtual const DatabaseNumbers& databases(GroupId /*group*/) const {
-    return shared_default<DatabaseNumbers>();
-  }
+  [[nodiscard]] virtual const DatabaseNumbers& databases(GroupId group) const = 0;
   // For OBJECT IDLETIME; null: uses of keys are not recorded. Any thread may use the result.
-  [[nodiscard]] virtual KeyUses* key_uses(GroupId /*group*/) { return nullptr; }
+  [[nodiscard]] virtual KeyUses* key_uses(GroupId group) = 0;
   // Runs `work` on the pool, where lookups wait for the disk.
   virtual void read_from_disk(GroupId group, DiskRead how,
                               std::function<void(const OrderedMap&)> work) = 0;
   // The times by which a read of this group decides whether a key has expired. `read_only` as in
   // read().
-  [[nodiscard]] virtual ReadTimes times(GroupId /*group*/, bool /*read_only*/) const { return {}; }
+  [[nodiscard]] virtual ReadTimes times(GroupId group, bool read_only) const = 0;
   // Returns the version as this node knows it. It never falls.
-  [[nodiscard]] virtual ClusterVersion cluster_version() const { return ClusterVersion::k1_0; }
+  [[nodiscard]] virtual ClusterVersion cluster_version() const = 0;
   // Returns whether every node of the cluster can run scripts.
-  [[nodiscard]] virtual bool all_have_lua() const { return true; }
+  [[nodiscard]] virtual bool all_have_lua() const = 0;
   // Runs `work` on the event loop. Any thread.
   virtual void post(std::function<void()> work) = 0;
   // The error text for a refused request to `group`. The client is redirected only if there is a `slot`; with `by_tls`, to a port for TLS.
@@ -191,15 +170,15 @@ class ReplicatedStore {
   // True: uncommitted writes fill the memory of the group's log, or too many forwarded writes wait for
   // the leader. Further writes stay in the input buffers of their connections until
   // Connection::pause_changed().
-  [[nodiscard]] virtual bool pause_if_full(GroupId /*group*/) { return false; }
+  [[nodiscard]] virtual bool pause_if_full(GroupId group) = 0;
   // The same for a request that depends on the version of a new cluster, which is about to rise.
-  [[nodiscard]] virtual bool pause_for_version() { return false; }
+  [[nodiscard]] virtual bool pause_for_version() = 0;
   // Sends the request to the node that can execute it. `done` is called exactly once, on the event
   // loop, perhaps before this returns.
   virtual void administer(AdminRequest request, std::function<void(CallReply)> done) = 0;
 
   // Whether there is an SQL database, too, which needs a backup of its own.
-  [[nodiscard]] virtual bool has_sql() const { return false; }
+  [[nodiscard]] virtual bool has_sql() const = 0;
 };
 
 }  // namespace seshat

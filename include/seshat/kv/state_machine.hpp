@@ -416,8 +416,9 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
   Result<Outcome> outcome =
       !is_guarded || guard_.admit(operation_, entry.index, keys.unlimited_rows())
           ? apply_operation({operation_, keys, options, is_awaited, cost.is_first})
-          : Outcome{Outcome::Kind::kRetry, static_cast<std::int64_t>(entry.index.value),
-                    std::string(is_awaited ? bytes : "")};
+          : Outcome{.kind = Outcome::Kind::kRetry,
+                    .reply = std::string(is_awaited ? bytes : ""),
+                    .detail = entry.index};
   if (keys.is_too_large()) {
     if (options.is_urgent) return detail::not_now();
     outcome = Outcome{Outcome::Kind::kTooLarge, 0, {}};
@@ -426,7 +427,7 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
   }
   if (!outcome) return outcome;
   if (outcome->kind == Outcome::Kind::kTooLarge) {
-    if (keys.rows().work_left_bytes() == 0) outcome->integer = Outcome::kOutOfSteps;
+    if (keys.rows().work_left_bytes() == 0) outcome->detail = Outcome::kOutOfSteps;
     // apply_all() applies the entries before this one again.
     events_.drop_from(entry.index);
     gains_.undo();
@@ -613,9 +614,9 @@ inline Result<Outcome> KeyValueMachine::run_all(const Work& work,
     const bool is_exceeded = work.keys.has_exceeded_budget() || work.keys.is_too_large();
     if (!is_exceeded && reply_bytes + work.keys.cost_bytes() <= max_total_bytes) continue;
     if (work.options.is_urgent) return detail::not_now();
-    return Outcome{Outcome::Kind::kTooLarge, work.keys.exceeded_limit()};
+    return Outcome{.kind = Outcome::Kind::kTooLarge, .detail = work.keys.exceeded_limit()};
   }
-  if (events_.has_published()) replies.integer = static_cast<std::int64_t>(work.keys.index().value);
+  if (events_.has_published()) replies.detail = work.keys.index();
   return replies;
 }
 

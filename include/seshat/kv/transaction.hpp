@@ -246,12 +246,13 @@ class ArgumentReader {
   return watched;
 }
 
-// Removes the first of several replies, in RESP3, and returns it.
+// Removes the first of several replies, and returns it.
 // A string is cut out without the parser, which would copy it: it may have many MB.
 [[nodiscard]] inline std::string_view take_first_reply(std::string_view& replies) {
   std::size_t size_bytes = 0;
   const std::size_t end_of_line = replies.find("\r\n");
-  if (replies.starts_with('$') && end_of_line != std::string_view::npos) {
+  if (replies.starts_with('$') && !replies.starts_with("$-") &&
+      end_of_line != std::string_view::npos) {
     const auto value_size = resp::parse_integer(replies.substr(1, end_of_line - 1));
     const std::size_t left = replies.size() - end_of_line;
     raft::require(

@@ -18,12 +18,25 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
  public:
   // `random`: differs in each process.
   ClientStore(NodeParts& node, std::uint64_t random)
-      : node_(node), coordinator_(*this, node.groups, node.clock, random) {}
+      : node_(node), coordinator_(*this, node.clock, random) {}
 
   [[nodiscard]] Coordinator& coordinator() { return coordinator_; }
   // Counts the reads of this node's clients.
   [[nodiscard]] std::uint64_t reads() const { return reads_; }
   [[nodiscard]] bool is_idle() const { return awaiting_.empty() && coordinator_.is_idle(); }
+  void tick() {
+    std::vector<Coordinator::LocalShard> shards;
+    for (const Shard* shard : node_.groups.shards()) {
+      const std::shared_ptr<const Guard>& guard = shard->guard().current();
+      if (guard->prepared.empty() && guard->committed.empty()) continue;
+      const bool is_current =
+          shard->raft().leader() != NodeId{} && shard->behind_ms() < Coordinator::kTimeoutMs;
+      shards.push_back({shard->id(), guard, shard->raft().is_leader(), is_current});
+    }
+    wake(true);
+    coordinator_.tick(shards);
+  }
+
   // Runs the work of await_change() that is due.
   void wake(bool is_tick) {
     if (awaiting_.empty()) return;
@@ -107,7 +120,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
         operation.type == OperationType::kTime || operation.type == OperationType::kKeepRemovals;
     if ((!node_.stopping || ends_transaction(operation)) && may_forward(group) &&
         (is_for_read || forwards(waiter))) {
-      return {{}, node_.forwarding->propose(group, codec::encode(operation), waiter)};
+      return {{},
+              node_.forwarding->propose(group, codec::encode(operation), waiter, operation.type)};
     }
     if (!node_.placement().has_replica(group)) {
       waiter.failed(remote_refusal(group));
@@ -115,10 +129,15 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     }
     return {append(group, std::move(operation), waiter)};
   }
-  void propose_in_parts(const Operation& operation, Waiter& waiter) override {
+  void propose_in_parts(const Operation& operation, std::uint64_t waited_ms,
+                        Waiter& waiter) override {
     Operation limited = operation;
     if (!fit_to_all_nodes(limited)) return waiter.failed(Refusal::kRequestTooLarge);
-    coordinator_.commit(limited, waiter);
+    // With an old map, it would lock the keys of one shard again and again, while another one refuses.
+    const raft::Raft& system = node_.cluster.raft();
+    if (waited_ms != 0 && (system.last_applied() < system.commit_index() || system.disk_stalled()))
+      return waiter.done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
+    coordinator_.commit(limited, waited_ms, waiter);
   }
   [[nodiscard]] WriteMark last_commit_step(GroupId group) const override {
     return coordinator_.last_step(group);
@@ -250,13 +269,15 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     });
   }
 
+  using Version = std::tuple<std::uint64_t, std::uint64_t, NodeId, bool>;
   struct Awaiting {
     GroupId group;
-    std::uint64_t version;
+    Version version;
     std::function<void()> work;
   };
-  [[nodiscard]] std::uint64_t version_of(GroupId group) const {
-    return routing().layout() + guard(group).current()->version;
+  [[nodiscard]] Version version_of(GroupId group) const {
+    return {routing().layout(), guard(group).current()->version, node_.placement().leader(group),
+            awaits_leader(group)};
   }
 
   // ---- Forwarding::Host
@@ -371,6 +392,9 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   // asked.
   [[nodiscard]] bool serves_stale(GroupId group, WriteMark after) const {
     if (!reads_stale()) return false;
+    // The writes may have gone to another shard, from which this replica has not got the keys yet.
+    if (guard(group).current()->ownership->changed_in < routing().find(group)->changed_in)
+      return false;
     const raft::Raft& raft = node_.replica(group).raft();
     const bool has_state = !node_.failure && !node_.cluster.is_joining() &&
                            !node_.exchange->is_restoring(group) &&

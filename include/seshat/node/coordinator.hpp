@@ -1,23 +1,41 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/coordinator.hpp - makes an operation over several shards atomic, by a two-phase commit.
 //
-//   1. participants   kPrepare: check, and lock the keys
-//   2. home           kCommit: runs its own part. This entry is the decision ──> the client's reply
-//   3. participants   kFinish: run their parts, and unlock
-//   4. home           kForget
+// MSET a 1 b 2, with a in shard 2 and b in shard 5. The highest shard is "home"; the others take part.
 //
-// Home is the shard with the highest number. kv/shards/commit_steps.hpp applies the entries. The reply
-// need not wait for step 3, because the keys stay locked until then.
+//   state        log entry                               if it fails, or its answer is lost
+//   kPreparing   shard 2  kPrepare: check, and lock a    unlock. Nothing is done, so the request may wait
+//                                                        and begin again (server/requests.hpp)
+//   kDeciding    shard 5  kCommit: set b. This is the    if refused: the same. If lost: ask home with kAbort,
+//                         decision ──> the reply         follow its answer, and reply "outcome unknown"
+//   kEnded       shard 2  kFinish: set a, and unlock     repeat it; a stays locked, so nobody sees it unset
+//                shard 5  kForget the decision           repeat it
 //
-// Failures: the coordinator stores nothing. The leader of a shard that has had a transaction for
-//           kPatienceMs completes it: it proposes kAbort to home, and follows whatever home has logged
-//           first. No timer decides.
-// Deadlock: the first attempt asks all participants at once, and gives up at a lock. Later attempts
-//           wait for locks, but take them in the order of the shards.
+// kv/shards/commit_steps.hpp applies the entries. The coordinator stores nothing. If it dies or is cut
+// off, the replicas of each shard take its remaining steps after kTimeoutMs: first the leader, and then the
+// followers, which may have better links. They follow what home has logged first. No timer decides.
+//
+// The same frees a late kPrepare. Only while home has no majority, a stays locked, also for GET.
+//
+// If a key is locked or moving, the attempt ends with kRetry. Later attempts wait for locks in the
+// LockQueue, as home always does. A move does not close locked keys. A request that can't wait any
+// longer gets TRYAGAIN for a lock, or CLUSTERDOWN for a missing leader. NOQUORUM is replied at once.
+//
+// FLUSHALL and changes of functions lock whole shards. Their home is group 1, and their reply waits for
+// kFinish, because requests without keys ignore locks.
+//
+// Invariants:
+// 1. kCommit is proposed once, and only after every participant has prepared.
+// 2. A participant is told to abort only if home can't commit any more.
+// 3. Home forgets a decision only after every participant has finished.
+// 4. The waiter is called once.
+//
+// Deadlock: all participants are asked at once; see node/lock_queue.hpp.
 // Threads:  the loop.
 #ifndef SESHAT_NODE_COORDINATOR_HPP
 #define SESHAT_NODE_COORDINATOR_HPP
 
+#include <array>
 #include <functional>
 #include <map>
 #include <memory>
@@ -25,69 +43,76 @@
 
 #include "seshat/cluster/callback_waiters.hpp"
 #include "seshat/kv.hpp"
+#include "seshat/kv/replicated_store.hpp"
 #include "seshat/kv/shards/transaction_parts.hpp"
-#include "seshat/node/groups.hpp"
+#include "seshat/node/environment.hpp"
 
 namespace seshat {
 
 class Coordinator {
  public:
-  static constexpr std::uint64_t kPatienceMs = 2'000;
+  static constexpr std::uint64_t kTimeoutMs = 2'000;
+
+  // A replica of this node that has open transactions.
+  struct LocalShard {
+    GroupId id;
+    std::shared_ptr<const Guard> guard;
+    bool leads = false;
+    bool is_current = false;  // it has a leader, and is not far behind
+  };
 
   // `origin`: a random number.
-  Coordinator(ReplicatedStore& store, const Groups& groups, const NodeClock& clock,
-              std::uint64_t origin)
-      : store_(store), groups_(groups), clock_(clock), origin_(origin) {}
+  Coordinator(ReplicatedStore& store, const NodeClock& clock, std::uint64_t origin)
+      : store_(store), clock_(clock), origin_(origin) {}
 
-  // Makes one attempt. The waiter is called as by Replica::propose.
-  void commit(const Operation& operation, Waiter& waiter) {
+  // Makes one attempt, for a request that has waited so long. The waiter is called as by Replica::propose.
+  void commit(const Operation& operation, std::uint64_t waited_ms, Waiter& waiter) {
+    constexpr std::uint64_t kUnrankedMs = 100;
     if (operation.layout != store_.routing().layout())
       return waiter.done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
     const auto attempt = std::make_shared<Attempt>(next_id(), operation, store_.routing(), waiter);
-    attempt->home = attempt->divided.parts().rbegin()->first;
-    prepare_next(attempt);
+    const auto& parts = attempt->divided.parts();
+    if (attempt->divided.is_broadcast()) {
+      attempt->home = kFirstDataGroup;
+      return lock_whole_shards(attempt, waited_ms);
+    }
+    attempt->home = parts.rbegin()->first;
+    // With one participant, it locks shards in their order, and needs no rank unless it starves.
+    if (operation.awaits_locks && (parts.size() > 2 || waited_ms > kUnrankedMs))
+      attempt->rank = waited_ms + 1;
+    prepare(attempt);
   }
+
+  // Returns the last entry that this node has proposed for a transaction.
   [[nodiscard]] WriteMark last_step(GroupId shard) const { return last_steps_.at(shard.value); }
 
-  // Stops the writes of all shards until release(), or for about kPatienceMs. They have no
-  // transaction under way when the waiter gets kOk.
+  // Stops the writes of all shards until release(), or for about kTimeoutMs. They have no
+  // transaction in flight when the waiter gets kOk.
   void hold_writes(TransactionId id, Waiter& waiter) {
     const Operation nothing{.type = OperationType::kTransaction,
                             .arguments = {"0"},
-                            .layout = store_.routing().layout(),
-                            .awaits_locks = true};
+                            .layout = store_.routing().layout()};
     const auto attempt = std::make_shared<Attempt>(id, nothing, store_.routing(), waiter);
-    // All must answer first, so that one that hangs does not stop the others.
-    const std::vector<GroupId> shards = store_.routing().shards();
-    for (const GroupId shard : shards) {
-      const auto answered = [=, this](const Outcome* outcome) {
-        if (outcome == nullptr) return give_up(*attempt, nullptr, waiters_.refusal());
-        attempt->divided.parts()[shard];
-        if (attempt->divided.parts().size() == shards.size()) prepare_next(attempt);
-      };
-      (void)store_.propose(shard, {OperationType::kTime, 0, {}}, waiters_.add(answered));
-    }
+    for (const GroupId shard : store_.routing().shards()) attempt->divided.parts()[shard];
+    lock_whole_shards(attempt, UINT32_MAX);  // it outranks all requests
   }
   void release(TransactionId id, const std::vector<GroupId>& shards) {
-    for (const GroupId shard : shards) finish(shard, id, false);
+    for (const GroupId shard : shards) send_until_done(shard, {.kind = Kind::kFinish, .id = id});
   }
   [[nodiscard]] TransactionId next_id() {
     return {stamp_ = std::max(stamp_ + 1, clock_.wall_ms() << 10), origin_};
   }
 
-  void tick() {
-    for (const auto& repeat : std::exchange(repeats_, {})) repeat();
+  void tick(const std::vector<LocalShard>& shards) {
     for (auto& [home, ids] : std::exchange(finished_, {}))
-      insist(home, {.kind = Kind::kForget, .forgotten = std::move(ids)}, [](const Outcome&) {});
-    complete_abandoned();
+      send_until_done(home, {.kind = Kind::kForget, .forgotten = std::move(ids)});
+    complete_abandoned(shards);
   }
-  [[nodiscard]] bool is_idle() const {
-    return repeats_.empty() && finished_.empty() && due_ms_.empty();
-  }
+  [[nodiscard]] bool is_idle() const { return finished_.empty() && seen_at_ms_.empty(); }
 
  private:
   using Kind = CommitStep::Kind;
-  using Done = std::function<void(const Outcome&)>;
+  enum class State : std::uint8_t { kPreparing, kDeciding, kEnded };
 
   struct Attempt {
     Attempt(TransactionId its_id, const Operation& whole, const RoutingTable& routing,
@@ -100,77 +125,118 @@ class Coordinator {
       operation.arguments.clear();
     }
 
+    [[nodiscard]] bool is_prepared() {
+      return locked.size() == divided.parts().size() - divided.parts().count(home);
+    }
+    // Returns the waiter, which the caller must call.
+    [[nodiscard]] Waiter& end() {
+      raft::require(std::exchange(state, State::kEnded) != State::kEnded,
+                    "a transaction has ended twice");
+      return waiter;
+    }
+
     const TransactionId id;
     const std::string bytes;
     Operation operation;  // without its arguments
     TransactionParts divided;
     Waiter& waiter;
-    GroupId home;
-    std::vector<GroupId> asked;  // participants
-    std::vector<GroupId> prepared;
+    State state = State::kPreparing;
+    GroupId home;  // 0: it only takes locks
+    std::uint64_t rank = 0;
+    std::vector<GroupId> locked;  // participants that have prepared, or may have
     std::size_t reply_bytes = 0;
-    bool has_failed = false;
   };
   using AttemptPtr = std::shared_ptr<Attempt>;
 
-  // ---- Steps 1 and 2
-  void prepare_next(const AttemptPtr& attempt) {
-    if (attempt->prepared.size() < attempt->asked.size()) return;
-    std::vector<GroupId> next;
+  // ---- kPreparing
+
+  // All must answer first, so that one that hangs does not stop the others.
+  void lock_whole_shards(const AttemptPtr& attempt, std::uint64_t waited_ms) {
+    attempt->operation.awaits_locks = true;
+    attempt->rank = waited_ms + kTimeoutMs;
+    const auto silent = std::make_shared<std::size_t>(attempt->divided.parts().size());
     for (const auto& [shard, part] : attempt->divided.parts()) {
-      if (shard != attempt->home && (attempt->asked.empty() || shard > attempt->asked.back()))
-        next.push_back(shard);
-    }
-    if (next.empty())
-      return attempt->home == GroupId{} ? attempt->waiter.done({}) : decide(attempt);
-    if (attempt->operation.awaits_locks) next.resize(1);
-    attempt->asked.insert(attempt->asked.end(), next.begin(), next.end());
-    for (const GroupId shard : next) {
-      if (attempt->has_failed) return;
-      send_part(
-          *attempt, shard, {.kind = Kind::kPrepare, .home = attempt->home},
-          [this, attempt, shard](const Outcome* outcome) { on_prepared(attempt, shard, outcome); });
+      Waiter& waiter = waiters_.add(
+          [=, this](const Outcome&) {
+            if (--*silent == 0) prepare(attempt);
+          },
+          [=, this](Refusal refusal) { abort(*attempt, refusal); });
+      (void)store_.propose(shard, {OperationType::kTime, 0, {}}, waiter);
     }
   }
-  void on_prepared(const AttemptPtr& attempt, GroupId shard, const Outcome* outcome) {
-    // Without kCommit, nothing is done, whatever has become of this step.
-    const Refusal refusal =
-        leaves_outcome_open(waiters_.refusal()) || waiters_.refusal() == Refusal::kReplyTooLarge
-            ? Refusal::kNotLeader
-            : waiters_.refusal();
-    if (outcome == nullptr || outcome->kind == Outcome::Kind::kReply)
-      attempt->prepared.push_back(shard);
-    if (attempt->has_failed || !take_replies(*attempt, shard, outcome))
-      return give_up(*attempt, outcome, refusal);
-    attempt->reply_bytes += outcome->reply.size();
-    const Outcome too_large{Outcome::Kind::kTooLarge};
-    attempt->reply_bytes > attempt->operation.max_transaction_size_bytes
-        ? give_up(*attempt, &too_large, refusal)
-        : prepare_next(attempt);
+
+  void prepare(const AttemptPtr& attempt) {
+    if (attempt->is_prepared()) return decide(attempt);
+    for (const auto& part : attempt->divided.parts()) {
+      const GroupId shard = part.first;
+      if (shard == attempt->home || attempt->state != State::kPreparing) continue;
+      const auto done = [=, this](const Outcome& outcome) { on_prepared(attempt, shard, outcome); };
+      const auto failed = [=, this](Refusal refusal) {
+        attempt->locked.push_back(shard);
+        abort(*attempt, refusal);
+      };
+      send_part(*attempt, shard, {.kind = Kind::kPrepare, .home = attempt->home},
+                waiters_.add(done, failed));
+    }
   }
+
+  void on_prepared(const AttemptPtr& attempt, GroupId shard, const Outcome& outcome) {
+    raft::require(attempt->state != State::kDeciding,
+                  "a participant has prepared after kCommit was sent");
+    if (outcome.kind == Outcome::Kind::kReply) attempt->locked.push_back(shard);
+    if (attempt->state == State::kEnded || !take_replies(*attempt, shard, outcome))
+      return abort(*attempt, not_done(*attempt, outcome));
+    if (attempt->divided.is_failure(outcome.reply)) return abort(*attempt, outcome);
+    attempt->reply_bytes += outcome.reply.size();
+    if (attempt->reply_bytes > attempt->operation.max_transaction_size_bytes)
+      return abort(*attempt, Outcome{Outcome::Kind::kTooLarge});
+    if (attempt->is_prepared()) decide(attempt);
+  }
+
+  // ---- kDeciding
+
   void decide(const AttemptPtr& attempt) {
-    const auto decided = [this, attempt](const Outcome* outcome) {
-      const Refusal refusal = outcome != nullptr ? Refusal::kUnknown : waiters_.refusal();
-      if (take_replies(*attempt, attempt->home, outcome)) {
-        spread(attempt->id, attempt->home, attempt->prepared,
-               [&](GroupId shard) { return attempt->divided.parts().at(shard).writes; });
-        return attempt->waiter.done(attempt->divided.merged());
-      }
-      const bool may_be_committed =
-          outcome != nullptr ? outcome->kind == Outcome::Kind::kReply
-                             : leaves_outcome_open(refusal) || refusal == Refusal::kReplyTooLarge;
-      if (!may_be_committed) return give_up(*attempt, outcome, refusal);
-      ask_home(attempt->id, attempt->home, attempt->prepared);
-      attempt->waiter.failed(refusal);
+    raft::require(attempt->state == State::kPreparing && attempt->is_prepared(),
+                  "kCommit needs all participants");
+    if (attempt->home == GroupId{}) return attempt->end().done({});
+    attempt->state = State::kDeciding;
+    const auto failed = [=, this](Refusal refusal) {
+      if (!may_have_run(refusal)) return abort(*attempt, refusal);
+      follow_home(attempt->id, attempt->home, attempt->locked);
+      attempt->end().failed(refusal);
+    };
+    const auto done = [=, this](const Outcome& outcome) {
+      if (outcome.kind != Outcome::Kind::kReply)
+        return abort(*attempt, not_done(*attempt, outcome));
+      if (!take_replies(*attempt, attempt->home, outcome)) return failed(Refusal::kUnknown);
+      if (attempt->divided.is_failure(outcome.reply)) return abort(*attempt, outcome);
+      on_committed(attempt);
     };
     note_step(attempt->home,
-              send_part(*attempt, attempt->home,
-                        {.kind = Kind::kCommit, .others = attempt->prepared}, decided));
+              send_part(*attempt, attempt->home, {.kind = Kind::kCommit, .others = attempt->locked},
+                        waiters_.add(done, failed)));
   }
-  WriteMark send_part(Attempt& attempt, GroupId shard, CommitStep step,
-                      CallbackWaiters::Callback done) {
+
+  // A part that only reads need not run again.
+  void on_committed(const AttemptPtr& attempt) {
+    const auto writes = [&](GroupId shard) { return attempt->divided.parts().at(shard).writes; };
+    const auto reply = [attempt](bool is_visible) {
+      if (!is_visible) return attempt->end().failed(Refusal::kUnknown);
+      attempt->end().done(attempt->divided.merged());
+    };
+    if (attempt->divided.is_broadcast())
+      return finish_all(attempt->id, attempt->home, attempt->locked, writes, reply);
+    finish_all(attempt->id, attempt->home, attempt->locked, writes);
+    reply(true);
+  }
+
+  // ---- Both states
+
+  WriteMark send_part(Attempt& attempt, GroupId shard, CommitStep step, Waiter& waiter) {
     const TransactionParts::Part& part = attempt.divided.parts().at(shard);
     step.id = attempt.id;
+    step.rank = attempt.rank;
+    step.is_broadcast = attempt.divided.is_broadcast();
     step.needs_absent_keys = attempt.divided.needs_absent_keys();
     std::vector<PlacedCommand> commands;
     commands.reserve(part.commands.size());
@@ -183,101 +249,130 @@ class Coordinator {
     operation.arguments = write_transaction(part.watched, commands, numbers);
     operation.arguments.insert(operation.arguments.begin(), head);
     operation.awaits_locks = operation.awaits_locks || shard == attempt.home;
-    return store_.propose(shard, std::move(operation), waiters_.add(std::move(done)));
-  }
-  [[nodiscard]] static bool take_replies(Attempt& attempt, GroupId shard, const Outcome* outcome) {
-    TransactionParts::Part& part = attempt.divided.parts().at(shard);
-    if (outcome == nullptr || outcome->kind != Outcome::Kind::kReply ||
-        !kv::is_outcome(*outcome, true, part.commands.size()))
-      return false;
-    part.replies = outcome->reply;
-    return true;
-  }
-  // Only while it is certain that home does not commit.
-  void give_up(Attempt& attempt, const Outcome* outcome, Refusal refusal) {
-    release(attempt.id, std::exchange(attempt.prepared, {}));
-    if (std::exchange(attempt.has_failed, true)) return;
-    if (outcome == nullptr) return attempt.waiter.failed(refusal);
-    if (outcome->kind == Outcome::Kind::kNone)
-      return attempt.waiter.done(attempt.divided.not_executed(*outcome));
-    if (outcome->kind == Outcome::Kind::kTooLarge) return attempt.waiter.done(*outcome);
-    stamp_ = std::max(stamp_, static_cast<std::uint64_t>(outcome->integer));
-    attempt.waiter.done({Outcome::Kind::kRetry, 0, attempt.bytes});
+    return store_.propose(shard, std::move(operation), waiter);
   }
 
-  // ---- Steps 3 and 4
-  // A part that only reads need not run again.
-  void spread(TransactionId id, GroupId home, const std::vector<GroupId>& participants,
-              const std::function<bool(GroupId)>& writes) {
-    const auto left = std::make_shared<std::size_t>(participants.size() + 1);
-    const auto finished = [this, id, home, left] {
-      if (--*left == 0) finished_[home].push_back(id);
+  [[nodiscard]] static bool may_have_run(Refusal refusal) {
+    return leaves_outcome_open(refusal) || refusal == Refusal::kReplyTooLarge;
+  }
+
+  [[nodiscard]] static bool take_replies(Attempt& attempt, GroupId shard, const Outcome& outcome) {
+    TransactionParts::Part& part = attempt.divided.parts().at(shard);
+    if (outcome.kind != Outcome::Kind::kReply ||
+        !kv::is_outcome(outcome, true, part.commands.size()))
+      return false;
+    part.replies = outcome.reply;
+    return true;
+  }
+
+  // Returns the outcome of the whole operation, after a part has not run.
+  [[nodiscard]] Outcome not_done(const Attempt& attempt, const Outcome& of_part) {
+    if (of_part.kind == Outcome::Kind::kNone) return attempt.divided.not_executed(of_part);
+    if (of_part.kind == Outcome::Kind::kTooLarge) return of_part;
+    stamp_ = std::max(stamp_, static_cast<std::uint64_t>(of_part.get<Outcome::AbortedUntil>()));
+    return {Outcome::Kind::kRetry, 0, attempt.bytes};
+  }
+
+  // Late answers of other participants come here, too.
+  void abort(Attempt& attempt, const Outcome& outcome) {
+    release(attempt.id, std::exchange(attempt.locked, {}));
+    if (attempt.state != State::kEnded) attempt.end().done(outcome);
+  }
+  // Without kCommit, nothing is done, whatever has become of the step.
+  void abort(Attempt& attempt, Refusal refusal) {
+    raft::require(attempt.state != State::kDeciding || !may_have_run(refusal),
+                  "a transaction is aborted that may be committed");
+    release(attempt.id, std::exchange(attempt.locked, {}));
+    if (attempt.state != State::kEnded)
+      attempt.end().failed(may_have_run(refusal) ? Refusal::kNotLeader : refusal);
+  }
+
+  // ---- After the decision. Any node may take these steps, and repeat them.
+
+  // `then` learns whether all have finished.
+  void finish_all(
+      TransactionId id, GroupId home, const std::vector<GroupId>& participants,
+      const std::function<bool(GroupId)>& writes,
+      const std::function<void(bool)>& then = [](bool) {}) {
+    struct Count {
+      std::size_t left;
+      bool ok = true;
     };
-    for (const GroupId shard : participants) finish(shard, id, writes(shard), finished);
-    finished();
+    const auto count = std::make_shared<Count>(Count{participants.size() + 1});
+    const auto ended = [=, this](bool ok) {
+      count->ok = count->ok && ok;
+      if (--count->left != 0) return;
+      if (count->ok) finished_[home].push_back(id);
+      then(count->ok);
+    };
+    for (const GroupId shard : participants) {
+      send_until_done(shard, {.kind = Kind::kFinish, .id = id, .is_committed = writes(shard)},
+                      [ended](const Outcome* outcome) { ended(outcome != nullptr); });
+    }
+    ended(true);
   }
-  void finish(
-      GroupId shard, TransactionId id, bool is_committed,
-      const std::function<void()>& then = [] {}) {
-    insist(shard, {.kind = Kind::kFinish, .id = id, .is_committed = is_committed},
-           [then](const Outcome&) { then(); });
-  }
-  void ask_home(TransactionId id, GroupId home, const std::vector<GroupId>& participants) {
+
+  void follow_home(TransactionId id, GroupId home, const std::vector<GroupId>& participants) {
     if (home == GroupId{}) return release(id, participants);
-    insist(home, {.kind = Kind::kAbort, .id = id}, [=, this](const Outcome& decision) {
-      for (const GroupId shard : participants) finish(shard, id, decision.integer == 1);
+    send_until_done(home, {.kind = Kind::kAbort, .id = id}, [=, this](const Outcome* commits) {
+      if (commits == nullptr) return;
+      for (const GroupId shard : participants)
+        send_until_done(shard,
+                        {.kind = Kind::kFinish, .id = id, .is_committed = commits->integer == 1});
     });
   }
-  // Repeats the step with each tick, for kPatienceMs.
-  void insist(GroupId shard, const CommitStep& step, const Done& done, std::uint64_t until_ms = 0) {
-    if (until_ms == 0) until_ms = clock_.now_ms() + kPatienceMs;
-    if (groups_.find(shard) == nullptr) return;  // this node has an old map
-    Waiter& waiter = waiters_.add([=, this](const Outcome* outcome) {
-      if (outcome != nullptr) return done(*outcome);
-      if (clock_.now_ms() < until_ms)
-        repeats_.emplace_back([=, this] { insist(shard, step, done, until_ms); });
-    });
+
+  // Repeats the step for kTimeoutMs, as a request that waits for a leader is repeated.
+  void send_until_done(
+      GroupId shard, const CommitStep& step,
+      const CallbackWaiters::Callback& done = [](const Outcome*) {}, std::uint64_t until_ms = 0) {
+    if (until_ms == 0) until_ms = clock_.now_ms() + kTimeoutMs;
+    if (store_.routing().find(shard) == nullptr) return done(nullptr);  // this node has an old map
+    Waiter& waiter = waiters_.add(
+        [done](const Outcome& outcome) { done(&outcome); },
+        [=, this](Refusal) {
+          if (clock_.now_ms() >= until_ms) return done(nullptr);
+          store_.await_change(shard, [=, this] { send_until_done(shard, step, done, until_ms); });
+        });
     const std::string head = protobuf::encode<proto::CommitStep>(step);
     note_step(shard, store_.propose(shard, {OperationType::kCommitStep, 0, {head}}, waiter));
   }
+
   void note_step(GroupId shard, WriteMark mark) {
     if (!mark.was_refused()) last_steps_.at(shard.value) = mark;
   }
 
-  // Followers count the time, too, so that a new leader need not begin again.
-  void complete_abandoned() {
+  void complete_abandoned(const std::vector<LocalShard>& shards) {
     const std::uint64_t now_ms = clock_.now_ms();
-    const auto before = std::exchange(due_ms_, {});
-    for (const Shard* shard : groups_.shards()) {
-      const std::shared_ptr<const Guard> guard = shard->guard().current();
+    const auto before = std::exchange(seen_at_ms_, {});
+    for (const LocalShard& shard : shards) {
       const auto is_due = [&](TransactionId id) {
-        const auto known = before.find({shard->id(), id});
-        const bool due =
-            known != before.end() && known->second <= now_ms && shard->raft().is_leader();
-        due_ms_[{shard->id(), id}] =
-            due || known == before.end() ? now_ms + kPatienceMs : known->second;
+        const auto known = before.find({shard.id, id});
+        const std::uint64_t since_ms = known == before.end() ? now_ms : known->second;
+        const bool due = shard.leads ? now_ms >= since_ms + kTimeoutMs
+                                     : shard.is_current && now_ms >= since_ms + kTimeoutMs * 3 / 2;
+        seen_at_ms_[{shard.id, id}] = due ? now_ms : since_ms;
         return due;
       };
-      for (const auto& each : guard->prepared) {
-        if (is_due(each->step.id)) ask_home(each->step.id, each->step.home, {shard->id()});
+      for (const auto& each : shard.guard->prepared) {
+        if (is_due(each->step.id)) follow_home(each->step.id, each->step.home, {shard.id});
       }
-      for (const auto& each : guard->committed) {
+      for (const auto& each : shard.guard->committed) {
         if (is_due(each->step.id))
-          spread(each->step.id, shard->id(), each->step.others, [](GroupId) { return true; });
+          finish_all(each->step.id, shard.id, each->step.others, [](GroupId) { return true; });
       }
     }
   }
 
   ReplicatedStore& store_;
-  const Groups& groups_;
   const NodeClock& clock_;
   const std::uint64_t origin_;
   std::uint64_t stamp_ = 0;
   CallbackWaiters waiters_;
   std::array<WriteMark, kMaxGroups> last_steps_{};
-  std::vector<std::function<void()>> repeats_;
   std::map<GroupId, std::vector<TransactionId>> finished_;  // by their homes
-  std::map<std::pair<GroupId, TransactionId>, std::uint64_t> due_ms_;
+  std::map<std::pair<GroupId, TransactionId>, std::uint64_t>
+      seen_at_ms_;  // first, or when this node last tried
 };
 
 }  // namespace seshat

@@ -377,8 +377,8 @@ inline std::string refusal_text(const NodeParts& node, GroupId group, std::optio
     case Refusal::kRetry:
       return std::string(kv::kTryAgain);
     case Refusal::kNoQuorum:
-      if (!node.has_replica(group) ||
-          !node.cluster.reaches_majority(*node.groups.replicas().at(group))) {
+      if (node.has_replica(group) ? !node.cluster.reaches_majority(node.replica(group))
+                                  : node.placement().remote_leader(group)->lacks_quorum) {
         const std::string nodes = !node.placement().is_placed(group)
                                       ? "nodes"
                                       : "nodes of shard " + std::to_string(group.value);

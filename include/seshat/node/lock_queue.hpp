@@ -4,6 +4,13 @@
 // They wait in the order of their arrival. An operation is appended directly after the entry that
 // unlocks its keys, so a stream of transactions can't starve it.
 //
+// Deadlock: a step of a transaction does not wait for a transaction of a higher rank, but gives up
+// ("wait-die"; Rosenkrantz, Stearns and Lewis, 1978). The rank grows with the time that a request has
+// waited. Transactions of rank 0 wait for each other, because they have only two shards, and lock
+// the lower one first.
+//
+// Invariants: 1. Each waiter is called once, here or by the log. 2. Only a leader keeps waiters.
+//
 // This only saves retries. Whether an entry runs is decided when it is applied (kv/shards/guard.hpp).
 //
 // Bounds:  kMaxWaiting operations, each for kMaxWaitMs. Beyond that, the outcome is kRetry.
@@ -48,7 +55,11 @@ class LockQueue {
     next.operation = codec::encode(operation);
     const bool waits =
         verdict == Guard::Verdict::kWait && operation.awaits_locks && waiting_.size() < kMaxWaiting;
-    waits ? waiting_.push_back(std::move(next)) : refuse(next);
+    if (waits) {
+      waiting_.push_back(std::move(next));
+    } else {
+      refuse(next);
+    }
     return {};
   }
 
@@ -56,8 +67,8 @@ class LockQueue {
   void update(bool leads, Index applied) {
     if (!leads) {
       unapplied_.clear();
-      for (const Waiting& each : std::exchange(waiting_, {}))
-        each.waiter->failed(Refusal::kNotLeader);
+      for (Waiting& each : std::exchange(waiting_, {}))
+        each.take_waiter().failed(Refusal::kNotLeader);
       return;
     }
     for (; !unapplied_.empty() && unapplied_.front().index <= applied; unapplied_.pop_front())
@@ -81,42 +92,59 @@ class LockQueue {
     std::uint64_t until_ms;
     std::string operation = {};
     bool is_locked = false;  // false: it waits for a move
+
+    [[nodiscard]] Waiter& take_waiter() {
+      raft::require(waiter != nullptr, "an operation has left the queue twice");
+      return *std::exchange(waiter, nullptr);
+    }
   };
   using Queue = std::list<Waiting>;
 
-  // A kPrepare does not overtake the operations before `place` that wait for locks.
+  // A kPrepare does not overtake the operations before `place` that wait for locks. kMoved: its request
+  // must begin again.
   [[nodiscard]] Guard::Verdict check(Waiting& next, Queue::iterator place) const {
     const Guard& guard = *guard_.current();
     const Guard::Verdict verdict =
         next.is_closing ? Guard::Verdict::kFree : guard.check_ownership(next.used, next.layout);
-    const auto locks = [&](const OpenTransaction& other) {
-      return other.locks.conflicts_with(next.used) && !is_finishing(other.step.id);
+    next.is_locked = false;
+    // It would keep the target of the move locked, too.
+    if (verdict == Guard::Verdict::kWait && next.step && next.step->is_broadcast)
+      return Guard::Verdict::kMoved;
+    if (verdict != Guard::Verdict::kFree) return verdict;
+    bool gives_up = false;
+    const auto meet = [&](const Footprint& used, const CommitStep* other) {
+      if (!used.conflicts_with(next.used) || (other != nullptr && is_finishing(other->id))) return;
+      next.is_locked = true;
+      gives_up = gives_up || (other != nullptr && next.step && outranks(*other, *next.step));
     };
-    const auto is_ahead = [&](const Waiting& other) {
-      return other.is_locked && other.used.conflicts_with(next.used);
-    };
+    for (const OpenTransaction& other : unapplied_) meet(other.locks, &other.step);
+    for (const auto& other : guard.prepared) meet(other->locks, &other->step);
     const bool takes_locks = next.step && next.step->kind == CommitStep::Kind::kPrepare;
-    next.is_locked =
-        verdict == Guard::Verdict::kFree &&
-        (std::ranges::any_of(unapplied_, locks) ||
-         std::ranges::any_of(guard.prepared, [&](const auto& other) { return locks(*other); }) ||
-         (takes_locks && std::any_of(waiting_.begin(), Queue::const_iterator(place), is_ahead)));
-    return next.is_locked ? Guard::Verdict::kWait : verdict;
+    for (auto other = waiting_.begin(); takes_locks && other != place; ++other) {
+      if (other->is_locked) meet(other->used, other->step ? &*other->step : nullptr);
+    }
+    if (gives_up) return Guard::Verdict::kMoved;
+    return next.is_locked ? Guard::Verdict::kWait : Guard::Verdict::kFree;
   }
+
+  [[nodiscard]] static bool outranks(const CommitStep& one, const CommitStep& other) {
+    return one.rank != 0 && std::tie(one.rank, other.id) > std::tie(other.rank, one.id);
+  }
+
   [[nodiscard]] bool is_finishing(TransactionId id) const {
     return std::ranges::any_of(unapplied_, [&](const auto& each) {
       return each.step.id == id && each.step.kind == CommitStep::Kind::kFinish;
     });
   }
   Index append(Operation operation, Waiting& next) {
-    const Index index = append_(std::move(operation), *next.waiter);
+    const Index index = append_(std::move(operation), next.take_waiter());
     if (index == Index{} || !next.step || next.step->kind > CommitStep::Kind::kFinish) return index;
     has_changed_ = has_changed_ || next.step->kind == CommitStep::Kind::kFinish;
     unapplied_.push_back({*next.step, index, std::move(next.used)});
     return index;
   }
   static void refuse(Waiting& next) {
-    next.waiter->done({Outcome::Kind::kRetry, 0, std::move(next.operation)});
+    next.take_waiter().done({Outcome::Kind::kRetry, 0, std::move(next.operation)});
   }
   // Waiters may add to the queue.
   void release() {
@@ -128,9 +156,11 @@ class LockQueue {
       }
       Waiting next = std::move(*at);
       at = waiting_.erase(at);
-      verdict == Guard::Verdict::kFree
-          ? void(append(*codec::decode_operation(next.operation), next))
-          : refuse(next);
+      if (verdict == Guard::Verdict::kFree) {
+        append(*codec::decode_operation(next.operation), next);
+      } else {
+        refuse(next);
+      }
     }
   }
 

@@ -10,7 +10,13 @@
 // copy, the keys are closed until it has caught up.
 //
 // The sender is a node with a replica of the source. Only its memory has the changes, so the move
-// fails if it restarts or gets a snapshot. Elections do not matter.
+// fails if it restarts or gets a snapshot. It also gives up if closed keys wait for it, or if it is
+// stuck while another node leads the source. The map then repeats the move, with that leader.
+//
+// Invariants:
+// 1. One step is under way at a time, and it is repeated until its outcome is known.
+// 2. kComplete follows kClose and all changes before it. The keys are not reopened afterwards.
+// 3. The report changes its state once.
 //
 // Memory:  a window, and the changes: see ChangeRecorder.
 // Threads: the loop. The store's threads use the scanners while a task is busy.
@@ -23,23 +29,46 @@
 #include <string>
 
 #include "seshat/cluster/callback_waiters.hpp"
+#include "seshat/format/codec.hpp"
+#include "seshat/kv/replicated_store.hpp"
 #include "seshat/kv/shards/moved_rows.hpp"
-#include "seshat/node/client_store.hpp"
 
 namespace seshat {
+
+// What moves need from their node, apart from its ReplicatedStore.
+class MoveHost {
+ public:
+  [[nodiscard]] virtual std::uint64_t now_ms() const = 0;
+  // Counts the reads and the applied entries of this node.
+  [[nodiscard]] virtual std::uint64_t count_requests() const = 0;
+  [[nodiscard]] virtual bool has_cluster_leader() const = 0;
+  // Returns how much a move may write to a majority of the shard's disks.
+  [[nodiscard]] virtual std::uint64_t room_bytes(GroupId shard) const = 0;
+
+  // These concern this node's replica of the shard.
+  [[nodiscard]] virtual std::uint64_t estimate_bytes(GroupId shard, const KeySet& keys) const = 0;
+  [[nodiscard]] virtual ChangeRecorder& recorder(GroupId shard) = 0;
+  [[nodiscard]] virtual Index applied(GroupId shard) const = 0;
+  virtual void catch_up(GroupId shard) = 0;
+
+ protected:
+  ~MoveHost() = default;
+};
 
 // Work that proposes one step at a time. It ends when its owner drops it.
 class MoveTask : public std::enable_shared_from_this<MoveTask> {
  public:
   struct Environment {
-    ClientStore& store;
-    const NodeParts& node;
+    ReplicatedStore& store;
+    MoveHost& host;
     CallbackWaiters& waiters;
+    std::size_t piece_bytes;  // of the rows in one entry
   };
 
   MoveTask(const Environment& environment, std::uint64_t move)
       : store_(environment.store),
-        node_(environment.node),
+        host_(environment.host),
+        piece_bytes_(environment.piece_bytes),
         waiters_(environment.waiters),
         move_(move) {}
   MoveTask(const MoveTask&) = delete;
@@ -61,12 +90,16 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   // False: repeat the step a little later. Null: it was refused, or its outcome is unknown.
   virtual bool on_outcome(GroupId shard, const Outcome* outcome) = 0;
 
-  [[nodiscard]] std::uint64_t now_ms() const { return node_.clock.now_ms(); }
+  [[nodiscard]] std::uint64_t now_ms() const { return host_.now_ms(); }
   void rest_ms(std::uint64_t ms) { not_before_ms_ = now_ms() + ms; }
+  [[nodiscard]] const Ownership& ownership(GroupId shard) const {
+    return *store_.guard(shard).current()->ownership;
+  }
   void send(GroupId shard, MoveStep step) {
+    raft::require(!is_busy_ && step_.empty(), "a move has two steps under way");
     step.move = move_;
     shard_ = shard;
-    closes_ = step.kind == Kind::kClose;
+    closes_ = step.kind == Kind::kClose || step.kind == Kind::kComplete;
     step_ = protobuf::encode<proto::MoveStep>(step);
     propose();
   }
@@ -74,7 +107,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   [[nodiscard]] std::string piece_of(MovedRows& rows) const {
     std::string piece;
     for (; !rows.empty() &&
-           (piece.empty() || piece.size() + rows.front().size_bytes() <= node_.move_piece_bytes);
+           (piece.empty() || piece.size() + rows.front().size_bytes() <= piece_bytes_);
          rows.pop_front())
       rows.front().append_to(piece);
     return piece;
@@ -97,8 +130,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
     constexpr std::uint64_t kMaxRestFactor = 7;
     constexpr std::uint64_t kMaxRestMs = 700;
     if (working_since_ms_) {
-      std::uint64_t count = store_.reads();
-      for (const Shard* shard : node_.groups.shards()) count += shard->raft().last_applied().value;
+      const std::uint64_t count = host_.count_requests();
       const std::uint64_t requests = count - std::min(count, std::exchange(counted_, count));
       const std::uint64_t passed_ms = now_ms() + 1 - counted_at_ms_;
       counted_at_ms_ = now_ms();
@@ -110,8 +142,9 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
     return !working_since_ms_;
   }
 
-  ClientStore& store_;
-  const NodeParts& node_;
+  ReplicatedStore& store_;
+  MoveHost& host_;
+  const std::size_t piece_bytes_;
   CallbackWaiters& waiters_;
   bool is_unreadable_ = false;
 
@@ -155,20 +188,24 @@ class MoveSender final : public MoveTask {
       : MoveTask(environment, move.number),
         plan_(move),
         token_(token),
-        source_(node_.groups[move.from]),
+        recorder_(host_.recorder(move.from)),
         is_new_shard_(move.to != kFirstDataGroup && !store_.routing().find(move.to)->has_keys()) {
-    source_.recorder().record(move.number);
+    recorder_.record(move.number);
   }
 
   [[nodiscard]] const MoveReport& report() const { return report_; }
-  [[nodiscard]] Shard& source() const { return source_; }
-  // Call it every tick. Clients must not wait long for a target that is in trouble.
+  void stop_recording() { recorder_.record(0); }
+  // Call it every tick.
   void check_progress() {
     constexpr std::uint64_t kMaxClosedMs = 2'000;
-    const Ownership& own = *source_.guard().current()->ownership;
+    constexpr std::uint64_t kMaxStuckMs = 10'000;
+    const Ownership& own = ownership(plan_.from);
     if (own.move == move() && own.token != token_) return fail("its sender has restarted");
-    if (is_closed_ && now_ms() - progress_at_ms_ > kMaxClosedMs && own.is_closed)
-      fail("the target did not answer in time");
+    const std::uint64_t stuck_ms = now_ms() - progress_at_ms_;
+    const bool may_be_closed = keys_ != Keys::kOpen || (own.move == move() && own.is_closed);
+    if (may_be_closed && stuck_ms > kMaxClosedMs)
+      return fail("a shard or its sender's disk did not answer in time");
+    if (stuck_ms > kMaxStuckMs && store_.leads(plan_.from) == false) fail("its sender was stuck");
   }
 
  private:
@@ -176,8 +213,15 @@ class MoveSender final : public MoveTask {
   static constexpr std::size_t kMaxBacklogPieces = 8;
   static constexpr int kMaxLastRounds = 8;
 
+  // As the last step has left them, or will.
+  enum class Keys : std::uint8_t { kOpen, kClosed, kComplete };
+
   void advance() override {
     if (const std::string_view why = why_failed(); !why.empty()) return fail(why);
+    // The estimate is rough, so it only stops a move that clearly does not fit.
+    if (sequences_[plan_.to] == 0 &&
+        pause_for_room(host_.estimate_bytes(plan_.from, plan_.keys) / 2))
+      return;
     if (sequences_[plan_.to] == 0)
       return send_next(plan_.to, {.kind = Kind::kReceive,
                                   .keys = plan_.keys,
@@ -187,40 +231,55 @@ class MoveSender final : public MoveTask {
       return send_next(
           plan_.from,
           {.kind = Kind::kSend, .keys = plan_.keys, .layout = store_.routing().map().rules_since});
-    if (is_completing_) return end(MoveReport::State::kComplete, {});
+    if (keys_ == Keys::kComplete) return end(MoveReport::State::kComplete, {});
     if (!has_caught_up()) return;
-    if (!is_closed_ && store_.disk_is_full(plan_.to))
-      return void(report_.problem = "the disks of the target are full");
-    const std::size_t backlog = source_.recorder().size_bytes() / node_.move_piece_bytes;
-    if (!is_closed_ && backlog >= kMaxBacklogPieces) return set_closed(true);
+    const bool is_closed = keys_ == Keys::kClosed;
+    if (!is_closed && !rows_.empty() && pause_for_room(0)) return;
+    const std::size_t backlog = recorder_.size_bytes() / piece_bytes_;
+    if (!is_closed && backlog >= kMaxBacklogPieces) return set_closed(true);
     if (rows_.empty() && !has_changes_) take_changes();
     if (!rows_.empty()) return send_next(plan_.to, {.kind = Kind::kRows, .rows = piece_of(rows_)});
     if (!code_.has_all()) return read_code();
     if (!scanner_.has_all_values() || !scanner_.has_all_pages()) {
-      if (is_closed_) return set_closed(false);
+      if (is_closed) return set_closed(false);
       if (!must_rest()) return read_window();
       has_changes_ = backlog == 0;
-    } else if (is_closed_) {
-      is_completing_ = true;
-      send_next(plan_.to, {.kind = Kind::kComplete, .time_ms = source_.state_time_ms()});
+    } else if (is_closed) {
+      raft::require(ownership(plan_.from).is_closed || !ownership(plan_.from).awaits_decision(),
+                    "a move is completed while its keys are open");
+      keys_ = Keys::kComplete;
+      send_next(plan_.to, {.kind = Kind::kComplete,
+                           .keys = plan_.keys,
+                           .time_ms = store_.times(plan_.from, false).state_ms});
     } else if (backlog != 0 && ++last_rounds_ < kMaxLastRounds) {
       has_changes_ = false;
       advance();
-    } else if (node_.placement().leader(kSystemGroup) != NodeId{}) {
+    } else if (host_.has_cluster_leader()) {
       set_closed(true);
     }
   }
+  [[nodiscard]] bool pause_for_room(std::uint64_t needed_bytes) {
+    constexpr std::uint64_t kPauseMs = 200;
+    if (!store_.disk_is_full(plan_.to) && host_.room_bytes(plan_.to) > needed_bytes + piece_bytes_)
+      return false;
+    report_.problem =
+        "the disks of the target are too full for a copy: enlarge them, delete keys, or cancel the "
+        "move";
+    rest_ms(kPauseMs);
+    return true;
+  }
+
   [[nodiscard]] std::string_view why_failed() const {
-    if (!node_.has_replica(plan_.from)) return "its sender has lost its replica";
-    if (!source_.recorder().is_recording(move())) return "its sender has missed changes";
+    if (store_.replica_number(plan_.from) == 0) return "its sender has lost its replica";
+    if (!recorder_.is_recording(move())) return "its sender has missed changes";
     if (scanner_.was_flushed()) return "a database was emptied";
     return is_unreadable_ ? "its sender can't read the keys" : "";
   }
   // Whether the recorder has all changes up to the last step of the source, and the last window.
   [[nodiscard]] bool has_caught_up() const {
-    const Ownership& own = *source_.guard().current()->ownership;
+    const Ownership& own = ownership(plan_.from);
     return own.move == move() && own.sequence == sequences_.at(plan_.from) &&
-           source_.raft().last_applied() >= scanner_.read_at();
+           host_.applied(plan_.from) >= scanner_.read_at();
   }
 
   void send_next(GroupId shard, MoveStep step) {
@@ -232,6 +291,8 @@ class MoveSender final : public MoveTask {
   }
   bool on_outcome(GroupId shard, const Outcome* outcome) override {
     report_.problem.clear();
+    // While the source refuses kClose, its keys are open.
+    if (outcome != nullptr && keys_ != Keys::kComplete) progress_at_ms_ = now_ms();
     if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry) {
       const char* why = sequences_[shard] == 1
                             ? " is busy with `seshat import --follow`, or deletes old keys"
@@ -240,16 +301,15 @@ class MoveSender final : public MoveTask {
           "shard " + std::to_string(shard.value) + (outcome == nullptr ? " does not answer" : why);
       return false;
     }
-    progress_at_ms_ = now_ms();
     if (outcome->kind != Outcome::Kind::kOk)
       fail("a database was emptied, or its sender has restarted");
     // A follower would learn of the commit only with the next heartbeat.
-    if (shard == plan_.from && !source_.raft().is_leader())
-      store_.catch_up(shard, waiters_.add([](const Outcome*) {}));
+    if (shard == plan_.from && store_.leads(shard) != true) host_.catch_up(shard);
     return true;
   }
   void set_closed(bool is_closed) {
-    is_closed_ = is_closed;
+    raft::require(keys_ != Keys::kComplete, "the keys of a complete move are reopened");
+    keys_ = is_closed ? Keys::kClosed : Keys::kOpen;
     if (is_closed) has_changes_ = false;
     if (is_closed) code_.begin_pass();
     send_next(plan_.from, {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = plan_.keys});
@@ -260,14 +320,14 @@ class MoveSender final : public MoveTask {
     report_.percent = scanner_.percent();
     has_changes_ = false;
     read(plan_.from, DiskRead::kFrozen, [this](const OrderedMap& map) {
-      return scanner_.read(map, kWindowPieces * node_.move_piece_bytes, rows_) &&
+      return scanner_.read(map, kWindowPieces * piece_bytes_, rows_) &&
              scanner_.read_garbage(map, rows_, garbage_);
     });
   }
   // A sweep follows the pages that the target has. So garbage comes after their last changes.
   void take_changes() {
     has_changes_ = true;
-    ChangeRecorder::Changes changes = source_.recorder().take();
+    ChangeRecorder::Changes changes = recorder_.take();
     for (auto& [key, row] : changes.rows) rows_.push_back(std::move(row));
     for (MovedRow& row : std::exchange(garbage_, {})) rows_.push_back(std::move(row));
     if (std::exchange(knows_all_collections_, scanner_.has_all_values())) return;
@@ -275,12 +335,12 @@ class MoveSender final : public MoveTask {
   }
   void read_code() {
     read(plan_.from, DiskRead::kBrief, [this](const OrderedMap& map) {
-      return code_.read(map, kWindowPieces * node_.move_piece_bytes, rows_);
+      return code_.read(map, kWindowPieces * piece_bytes_, rows_);
     });
   }
 
   void fail(std::string_view why) {
-    end(MoveReport::State::kFailed, "this attempt has failed, because " + std::string(why));
+    end(MoveReport::State::kFailed, "an attempt has failed, because " + std::string(why));
   }
   void end(MoveReport::State state, std::string problem) {
     if (report_.state != MoveReport::State::kCopying) return;
@@ -291,7 +351,7 @@ class MoveSender final : public MoveTask {
 
   const Move plan_;
   const std::uint64_t token_;
-  Shard& source_;
+  ChangeRecorder& recorder_;
   const bool is_new_shard_;
   RowScanner scanner_{plan_.keys};
   CodeScanner code_{is_new_shard_};
@@ -299,12 +359,11 @@ class MoveSender final : public MoveTask {
   MovedRows garbage_;
   std::map<GroupId, std::uint64_t> sequences_;
   MoveReport report_{plan_.number};
-  std::uint64_t progress_at_ms_ = 0;
+  std::uint64_t progress_at_ms_ = now_ms();
   int last_rounds_ = 0;
   bool has_changes_ = false;  // up to the last window, or to kClose
   bool knows_all_collections_ = false;
-  bool is_closed_ = false;
-  bool is_completing_ = false;
+  Keys keys_ = Keys::kOpen;
 };
 
 }  // namespace seshat

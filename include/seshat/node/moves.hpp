@@ -3,6 +3,7 @@
 //
 //   the sender that the map names     MoveSender (node/move_sender.hpp): copies the keys
 //   the leader of the system group    MoveFinisher: tells both shards the decision
+//   each replica of these shards      MoveFinisher: the same, if that leader has not done so in a second
 //   the leader of the losing shard    MovePurger: deletes its rows
 //
 // The source keeps its rows until each node with both shards has the new copy. Otherwise such a node
@@ -15,6 +16,7 @@
 #include <map>
 #include <memory>
 
+#include "seshat/node/client_store.hpp"
 #include "seshat/node/move_sender.hpp"
 
 namespace seshat {
@@ -22,12 +24,15 @@ namespace seshat {
 // Repeats kFinish until the shard has no rows left to purge. A node that lags delays this only briefly.
 class MoveFinisher final : public MoveTask {
  public:
-  MoveFinisher(const Environment& environment, const ShardMap& map)
+  // A substitute begins later, and does not wait for the purge.
+  MoveFinisher(const Environment& environment, const ShardMap& map, bool is_substitute)
       : MoveTask(environment, map.move->number),
         step_{.kind = Kind::kFinish,
               .layout = map.layout,
               .has_moved = map.move->decision == Move::Decision::kMoved},
-        shards_{map.move->from, map.move->to} {
+        shards_{map.move->from, map.move->to},
+        is_substitute_(is_substitute) {
+    if (is_substitute) rest_ms(1'000);
     if (step_.has_moved) std::swap(shards_[0], shards_[1]);
     if (store_.cluster_version() >= ClusterVersion::k1_1) step_.target = map.move->to;
   }
@@ -36,14 +41,17 @@ class MoveFinisher final : public MoveTask {
 
  private:
   void advance() override { is_done() ? stop() : send(shards_.front(), step_); }
-  bool on_outcome(GroupId /*shard*/, const Outcome* outcome) override {
+  bool on_outcome(GroupId shard, const Outcome* outcome) override {
     constexpr std::uint64_t kMaxWaitMs = 3'000;
     MoveStep reply;
-    if (outcome == nullptr || !protobuf::decode<proto::MoveStep>(outcome->reply, reply))
-      return false;
-    if (outcome->integer == MoveSteps::kHasRows) return false;
-    if (outcome->integer == MoveSteps::kKeepsRows && now_ms() < began_ms_ + kMaxWaitMs)
-      return false;
+    if (!store_.routing().find(shard)->is_abandoned) {
+      if (outcome == nullptr || !protobuf::decode<proto::MoveStep>(outcome->reply, reply))
+        return false;
+      const auto left = is_substitute_ ? Outcome::OldRows::kGone : outcome->get<Outcome::OldRows>();
+      if (left == Outcome::OldRows::kPurging ||
+          (left == Outcome::OldRows::kKept && now_ms() < began_ms_ + kMaxWaitMs))
+        return false;
+    }
     step_.counts = reply.counts;
     shards_.pop_front();
     return true;
@@ -52,31 +60,34 @@ class MoveFinisher final : public MoveTask {
   MoveStep step_;
   const std::uint64_t began_ms_ = now_ms();
   std::deque<GroupId> shards_;  // first the one that serves the keys
+  const bool is_substitute_;
 };
 
 // Ends what a shard has left of a move: the rows that it keeps, or a cancellation that it has missed.
 class MoveReleaser final : public MoveTask {
  public:
-  MoveReleaser(const Environment& environment, const Shard& shard, const Ownership& ownership)
-      : MoveTask(environment, ownership.move), shard_(shard) {}
+  // `is_needed`: whether some node still lacks the copy in that target.
+  MoveReleaser(const Environment& environment, GroupId shard, const Ownership& own,
+               std::function<bool(GroupId)> is_needed)
+      : MoveTask(environment, own.move), shard_(shard), is_needed_(std::move(is_needed)) {}
 
  private:
   static constexpr std::uint64_t kMaxKeptMs = 600'000;
 
   void advance() override {
-    const Ownership& own = *shard_.guard().current()->ownership;
+    const Ownership& own = ownership(shard_);
     const ShardMap& map = store_.routing().map();
     if (own.role == Ownership::Role::kKeeping) {
       const bool is_in_next_move = map.move && map.move->number > move() &&
-                                   (map.move->from == shard_.id() || map.move->to == shard_.id());
-      if (is_in_next_move || now_ms() > began_ms_ + kMaxKeptMs || !is_needed(own.kept_for))
-        send(shard_.id(), {.kind = Kind::kRelease});
+                                   (map.move->from == shard_ || map.move->to == shard_);
+      if (is_in_next_move || now_ms() > began_ms_ + kMaxKeptMs || !is_needed_(own.kept_for))
+        send(shard_, {.kind = Kind::kRelease});
       return;
     }
     began_ms_ = now_ms();
     // Only `seshat recover --shards` can lose a kFinish. It refuses if the keys have moved.
     const bool has_ended = map.epoch > move() && (!map.move || map.move->number != move());
-    if (has_ended) send(shard_.id(), {.kind = Kind::kFinish});
+    if (has_ended) send(shard_, {.kind = Kind::kFinish});
   }
 
   bool on_outcome(GroupId /*shard*/, const Outcome* outcome) override {
@@ -84,28 +95,16 @@ class MoveReleaser final : public MoveTask {
     return outcome != nullptr;
   }
 
-  // Returns whether a node that follows this shard has a replica of the target without the new copy.
-  [[nodiscard]] bool is_needed(GroupId target) const {
-    if (node_.groups.find(target) == nullptr) return true;
-    if (node_.has_replica(target) && node_.groups[target].received_move() < move()) return true;
-    return std::ranges::any_of(shard_.raft().peers(), [&](const raft::PeerStatus& peer) {
-      const PeerStatuses::Heard* heard = node_.cluster.peer_statuses().last_heard(peer.id);
-      if (heard == nullptr || !node_.cluster.reaches(peer.id)) return false;
-      const auto found = std::ranges::find(heard->status.groups, target, &GroupStatus::group);
-      return found == heard->status.groups.end() ||
-             (!found->lacks_replica && found->received_move < move());
-    });
-  }
-
-  const Shard& shard_;
+  const GroupId shard_;
+  const std::function<bool(GroupId)> is_needed_;
   std::uint64_t began_ms_ = now_ms();
 };
 
 // Deletes the rows of keys that the shard does not own.
 class MovePurger final : public MoveTask {
  public:
-  MovePurger(const Environment& environment, const Shard& shard, const Ownership& ownership)
-      : MoveTask(environment, ownership.move), shard_(shard.id()), scanner_(ownership.keys) {}
+  MovePurger(const Environment& environment, GroupId shard, const Ownership& own)
+      : MoveTask(environment, own.move), shard_(shard), scanner_(own.keys) {}
 
  private:
   static constexpr std::size_t kWindowPieces = 8;
@@ -117,7 +116,7 @@ class MovePurger final : public MoveTask {
     if (must_rest()) return;
     read(shard_, scanner_.has_begun() ? DiskRead::kLive : DiskRead::kScan,
          [this](const OrderedMap& map) {
-           return scanner_.read(map, kWindowPieces * node_.move_piece_bytes, rows_);
+           return scanner_.read(map, kWindowPieces * piece_bytes_, rows_);
          });
   }
   bool on_outcome(GroupId /*shard*/, const Outcome* outcome) override {
@@ -129,17 +128,28 @@ class MovePurger final : public MoveTask {
   MovedRows rows_;  // to be deleted
 };
 
-class Moves {
+class Moves final : private MoveHost {
  public:
   // `token`: a random number.
   Moves(NodeParts& node, ClientStore& store, std::uint64_t token)
-      : node_(node), environment_{store, node, waiters_}, token_(token) {}
+      : node_(node),
+        store_(store),
+        environment_{store, *this, waiters_, node.move_piece_bytes},
+        token_(token) {}
 
   [[nodiscard]] bool is_idle() const {
-    return !sender_ && !finisher_ && purgers_.empty() && releasers_.empty() && !is_moving(map());
+    return !sender_ && !finisher_ && !substitute_ && purgers_.empty() && releasers_.empty() &&
+           !is_moving(map());
   }
   [[nodiscard]] std::optional<MoveReport> report() const {
     return sender_ ? std::optional(sender_->report()) : std::nullopt;
+  }
+
+  // A move leaves 1.5 times the reserve free, so that clients can still write.
+  [[nodiscard]] std::uint64_t own_room_bytes() const {
+    const std::uint64_t free_bytes = node_.storage->stats().free_disk_bytes;
+    const std::uint64_t kept_bytes = (node_.config.limits.min_free_disk_mb << 20) / 2 * 3;
+    return free_bytes == 0 ? 0 : std::max(free_bytes, kept_bytes + 1) - kept_bytes;
   }
 
   void tick() {
@@ -150,7 +160,10 @@ class Moves {
       const bool leads = shard->raft().is_leader();
       keep(purgers_, *shard, leads && own.role == Ownership::Role::kPurging);
       keep(releasers_, *shard,
-           leads && (own.role == Ownership::Role::kKeeping || own.awaits_decision()));
+           leads && (own.role == Ownership::Role::kKeeping || own.awaits_decision()),
+           [this, shard, move = own.move](GroupId target) {
+             return lacks_copy(*shard, target, move);
+           });
     }
   }
 
@@ -159,10 +172,13 @@ class Moves {
     const Move& move = map().move ? *map().move : shared_default<Move>();
     const bool is_open = move.decision == Move::Decision::kNone;
     const std::uint64_t sent = is_open && move.sender == node_.cluster.id() ? move.number : 0;
-    if (sender_ && sender_->move() != sent) sender_->source().recorder().record(0);
+    if (sender_ && sender_->move() != sent) sender_->stop_recording();
     keep(sender_, sent, move, token_);
     const bool leads = node_.cluster.raft().is_leader();
-    keep(finisher_, !is_open && leads ? move.number : 0, map());
+    keep(finisher_, !is_open && leads ? move.number : 0, map(), false);
+    const bool substitutes =
+        !is_open && !leads && (awaits_decision(move.from, move) || awaits_decision(move.to, move));
+    keep(substitute_, substitutes ? move.number : 0, map(), true);
     if (leads && std::exchange(epoch_, map().epoch) != map().epoch) announce(move);
     if (finisher_ && finisher_->is_done()) node_.cluster.placement().note_finished(move.number);
     for (const auto& [shard, purger] : purgers_) purger->run();
@@ -181,6 +197,71 @@ class Moves {
 
  private:
   [[nodiscard]] const ShardMap& map() const { return node_.cluster.routing().map(); }
+  // ---- MoveHost
+
+  [[nodiscard]] std::uint64_t now_ms() const override { return node_.clock.now_ms(); }
+  [[nodiscard]] std::uint64_t count_requests() const override {
+    std::uint64_t count = store_.reads();
+    for (const Shard* shard : node_.groups.shards()) count += shard->raft().last_applied().value;
+    return count;
+  }
+  [[nodiscard]] bool has_cluster_leader() const override {
+    return node_.placement().leader(kSystemGroup) != NodeId{};
+  }
+  [[nodiscard]] std::uint64_t room_bytes(GroupId shard) const override {
+    std::vector<NodeId> nodes = store_.routing().find(shard)->replicas;
+    if (nodes.empty()) nodes = node_.cluster.raft().configuration().voters;
+    std::vector<std::uint64_t> rooms;
+    for (const NodeId node : nodes) {
+      const PeerStatuses::Heard* heard = node_.cluster.peer_statuses().last_heard(node);
+      std::uint64_t bytes = heard != nullptr ? heard->status.move_room_bytes : 0;
+      if (node == node_.cluster.id()) bytes = own_room_bytes();
+      rooms.push_back(bytes != 0 ? bytes : UINT64_MAX);
+    }
+    std::ranges::sort(rooms, std::greater<>());
+    return rooms.empty() ? 0 : rooms[rooms.size() / 2];
+  }
+  // Assumes that all keys have the same size, and all slots the same number of keys.
+  [[nodiscard]] std::uint64_t estimate_bytes(GroupId shard, const KeySet& keys) const override {
+    const auto state = detail::read_state(store_.cached(shard), kDataStateKey);
+    if (!state || state->key_count == 0) return 0;
+    const std::size_t slots = KeySet{store_.routing().find(shard)->slots}.units().count();
+    std::uint64_t count = counts_of(*state, 0).key_count * KeySet{keys.slots}.units().count() /
+                          std::max<std::size_t>(slots, 1);
+    for (const std::uint32_t database : keys.databases)
+      count += counts_of(*state, database).key_count;
+    return node_.storage->size_bytes(shard) / state->key_count * count;
+  }
+  [[nodiscard]] ChangeRecorder& recorder(GroupId shard) override {
+    return node_.groups[shard].recorder();
+  }
+  [[nodiscard]] Index applied(GroupId shard) const override {
+    return node_.groups[shard].raft().last_applied();
+  }
+  void catch_up(GroupId shard) override {
+    store_.catch_up(shard, waiters_.add([](const Outcome*) {}));
+  }
+
+  // ---- Tasks
+
+  [[nodiscard]] bool awaits_decision(GroupId shard, const Move& move) const {
+    const Ownership& own = *store_.guard(shard).current()->ownership;
+    return own.move == move.number && own.awaits_decision();
+  }
+
+  // Returns whether a node that follows this shard has a replica of the target without the new copy.
+  [[nodiscard]] bool lacks_copy(const Shard& shard, GroupId target, std::uint64_t move) const {
+    if (node_.groups.find(target) == nullptr) return true;
+    if (node_.has_replica(target) && node_.groups[target].received_move() < move) return true;
+    return std::ranges::any_of(shard.raft().peers(), [&](const raft::PeerStatus& peer) {
+      const PeerStatuses::Heard* heard = node_.cluster.peer_statuses().last_heard(peer.id);
+      if (heard == nullptr || !node_.cluster.reaches(peer.id)) return false;
+      const auto found = std::ranges::find(heard->status.groups, target, &GroupStatus::group);
+      return found == heard->status.groups.end() ||
+             (!found->lacks_replica && found->received_move < move);
+    });
+  }
+
   // Makes `task` that of this move, and runs it. 0: none.
   template <class Task, class... Arguments>
   void keep(std::shared_ptr<Task>& task, std::uint64_t move, const Arguments&... arguments) {
@@ -189,11 +270,12 @@ class Moves {
     if (task) task->run();
   }
   // The same for the task of a shard's last move.
-  template <class Task>
-  void keep(std::map<GroupId, std::shared_ptr<Task>>& tasks, const Shard& shard, bool is_wanted) {
+  template <class Task, class... Arguments>
+  void keep(std::map<GroupId, std::shared_ptr<Task>>& tasks, const Shard& shard, bool is_wanted,
+            const Arguments&... arguments) {
     if (!is_wanted && tasks.empty()) return;
     const Ownership& own = *shard.guard().current()->ownership;
-    keep(tasks[shard.id()], is_wanted ? own.move : 0, shard, own);
+    keep(tasks[shard.id()], is_wanted ? own.move : 0, shard.id(), own, arguments...);
     if (!is_wanted) tasks.erase(shard.id());
   }
 
@@ -208,11 +290,13 @@ class Moves {
   }
 
   NodeParts& node_;
+  ClientStore& store_;
   CallbackWaiters waiters_;
   const MoveTask::Environment environment_;
   const std::uint64_t token_;
   std::shared_ptr<MoveSender> sender_;
   std::shared_ptr<MoveFinisher> finisher_;
+  std::shared_ptr<MoveFinisher> substitute_;
   std::map<GroupId, std::shared_ptr<MovePurger>> purgers_;
   std::map<GroupId, std::shared_ptr<MoveReleaser>> releasers_;
   std::uint64_t received_ = 0;  // the last move whose complete copy was reported

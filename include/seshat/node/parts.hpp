@@ -42,9 +42,11 @@ struct NodeParts {
   [[nodiscard]] Replica& replica(GroupId group) const { return *groups.replicas().at(group); }
   [[nodiscard]] const Placement& placement() const { return cluster.placement(); }
   [[nodiscard]] bool has_replica(GroupId group) const { return placement().has_replica(group); }
-  // Redis clients do not depend on the SQL group.
+  // Redis clients do not depend on the SQL group, or on spare shards.
   [[nodiscard]] bool has_keys_or_members(GroupId group) const {
-    return replica(group).kind() != GroupKind::kSql && has_replica(group);
+    const GroupInfo* info = cluster.routing().find(group);
+    const bool is_spare = info != nullptr && info->is_placed && !info->has_keys();
+    return replica(group).kind() != GroupKind::kSql && has_replica(group) && !is_spare;
   }
   // The largest log entry that every node accepts: a request, the overhead of its arguments, and watched keys.
   [[nodiscard]] std::size_t max_operation_size_bytes() const {

@@ -189,8 +189,6 @@ class AccessControl {
   // This node can't reach a leader, but an election should end soon. Requests that it would forward
   // wait. The server sets this.
   bool awaits_leader = false;
-  // Requests wait for the next tick, because they were forwarded to a node that no longer leads.
-  bool has_refused_requests = false;
 
  private:
   Pause pause_ = Pause::kNone;

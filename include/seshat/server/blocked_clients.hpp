@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/blocked_clients.hpp - requests that wait for the elements of keys: BLPOP, XREAD.
 //
-//   add() ──> the first attempt ──> found_nothing() ──> a key gained something ──> try_again() ──┐
+//   add() ──> the first attempt ──> found_nothing() ──> a key gained something ──> wake() ───────┐
 //                                         ^                                                      │
 //                                         └───────────────── nothing was left ───────────────────┘
 //
@@ -47,7 +47,7 @@ enum class WaitEnd : std::uint8_t {
 class BlockedRequest {
  public:
   // Runs the request again. found_nothing() or remove() follows, perhaps before this returns.
-  virtual void try_again() = 0;
+  virtual void wake() = 0;
   // Answers the request. remove() follows before this returns.
   virtual void give_up(WaitEnd why) = 0;
   [[nodiscard]] virtual std::uint64_t client_id() const = 0;
@@ -281,7 +281,7 @@ inline void BlockedClients::start(Id id, const std::optional<Key>& wanted) {
   before = wanted;
   found->second.is_dirty = false;
   has_tried_ = true;
-  found->second.request->try_again();
+  found->second.request->wake();
   const auto still = waiting_.find(id);
   if (still == waiting_.end() || !still->second.is_trying) return;
   const AwaitedKeys& awaited = still->second.awaited;

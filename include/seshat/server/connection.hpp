@@ -139,9 +139,7 @@ class Connection {
   // connection is idle() and all output is sent, close the socket.
   [[nodiscard]] bool closing() const { return closing_ || session_.close_after_reply; }
   // Whether requests wait for the end of a pause, for room in the Raft log, or for a leader.
-  [[nodiscard]] bool is_paused() const {
-    return admission_.is_paused() || requests_.awaits_leader();
-  }
+  [[nodiscard]] bool is_paused() const { return admission_.is_paused(); }
   // Whether the client waits for a reply of this node.
   [[nodiscard]] bool is_awaited() const {
     return is_paused() || (!replies_.empty() && !replies_.front().is_complete);
@@ -150,10 +148,7 @@ class Connection {
   // ---- Calls of the server
   // Call it when the pause has changed, the Raft log has room, or there is a leader: what has
   // waited is tried again.
-  void pause_changed() {
-    admission_.end_pause();
-    requests_.repeat_all();
-  }
+  void pause_changed() { admission_.end_pause(); }
   // Call it when users have changed, or whether they need a password.
   // A connection is closed, after the replies that are under way, if its user was deleted or may no
   // longer receive something that it has asked for earlier.

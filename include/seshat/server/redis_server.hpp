@@ -165,8 +165,7 @@ class RedisServer final : public Server,
   }
   void tick() override;
   [[nodiscard]] std::uint64_t tick_interval_ms() const override {
-    const std::uint64_t interval_ms = node_->tick_interval_ms();
-    return access.has_refused_requests ? std::min(interval_ms, kTickIntervalMs) : interval_ms;
+    return node_->tick_interval_ms();
   }
   [[nodiscard]] bool is_done() const override {
     if (node_->failure()) return true;
@@ -532,7 +531,6 @@ inline void RedisServer::tick() {
   node_->tick();
   note_election();
   announce_leaders();
-  if (std::exchange(access.has_refused_requests, false)) clients_->resume_paused();
   if (sql_) tick_sql();
   stats.sample(now_ms());
   logger_.report_repeats();

@@ -11,8 +11,18 @@
 //                        └── TransactionRequest  server/requests/transaction.hpp
 //                    WaitingRequest: server/requests/waiting.hpp
 //
-// Requests also knows what they have in common: which group has their keys, which writes a later
-// read must see, and which requests wait for a leader.
+// The states of a request:
+//
+//   add() ──> kRunning ───────────────────────────────────────> finish(): its reply is complete
+//              │   ^ restart(): route it again, and run it         ^
+//              ├──>┼── kQueued: it has done nothing, and waits ────┤ its deadline has passed
+//              │   │     for a leader, for keys that are locked    │
+//              │   │     or moving, or for an earlier request      │
+//              ├──>┴── kBlocked: BLPOP has found no element ───────┤ its timeout
+//              └─────> kReplaced: a move has split its keys ───────┘ the MultiShardRequest has ended
+//
+// A connection has one queue, in the order of its requests. No new request begins until the queued ones
+// are answered. When nothing else is in flight, the first one restarts alone. The others follow together.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_HPP
@@ -138,19 +148,26 @@ using ScriptTracking = std::optional<std::uint64_t>;
 class RequestPart {
  public:
   [[nodiscard]] virtual Request& whole() const = 0;
-  // See Requests::is_alone.
-  [[nodiscard]] virtual bool is_alone() const = 0;
-  // False: a locked or moved key ends the part with Refusal::kRetry.
-  [[nodiscard]] virtual bool may_retry() const { return false; }
+  // False: where it would be queued, the part is refused, and the whole request waits.
+  [[nodiscard]] virtual bool may_be_queued() const { return false; }
   virtual void done(std::string reply, std::optional<Refusal> refusal) = 0;
 
  protected:
   ~RequestPart() = default;
 };
 
+// Why a request is in the queue of its connection.
+enum class WaitReason : std::uint8_t {
+  kLeader,  // no leader has accepted it
+  kGuard,   // a key is locked, or has moved (kv/shards/guard.hpp)
+  kTurn,    // it would overtake an earlier request
+};
+
 // A request whose reply can't be sent yet, because it or an earlier reply is not complete.
 class Request : public Waiter, public QueuedReply {
  public:
+  enum class State : std::uint8_t { kRunning, kQueued, kBlocked, kReplaced };
+
   // `its_command` is null if the reply is complete from the start.
   Request(Requests& of_connection, const Command* its_command);
   Request(const Request&) = delete;
@@ -168,15 +185,13 @@ class Request : public Waiter, public QueuedReply {
   [[nodiscard]] bool is_forwarded() const override { return route.is_forwarded; }
   [[nodiscard]] Traced traced() const override;
 
-  // Begins again: a leader was found, or one of the keys that it waits for has changed.
-  virtual void run_again() {}
-  // Begins again with the present map, after Requests::hold(). Returns false, and does nothing, if it
-  // needs goes_alone.
-  virtual bool retry() { return true; }
-  virtual void rerouted() {}
+  // Returns whether it was restarted while nothing else of its connection was in flight.
+  [[nodiscard]] bool runs_alone() const { return runs_alone_; }
+  // Returns the time since it was first queued.
+  [[nodiscard]] std::uint64_t waited_ms() const;
   // The number of the request that the client has sent.
   [[nodiscard]] std::uint64_t turn() const {
-    return part != nullptr ? part->whole().turn() : number;
+    return part != nullptr ? part->whole().turn() : number_;
   }
   // The reply is about to be complete. What the request has kept is not needed any more.
   virtual void ending() {}
@@ -194,19 +209,9 @@ class Request : public Waiter, public QueuedReply {
   Requests& requests;
   const Command* command;
   Route route;
-  RequestPart* part = nullptr;  // null: the client gets the reply
-  std::uint64_t number = 0;     // counts the requests of its connection
-  bool is_repeated_write = false;
-  bool delays_later = false;  // see Requests::delay_later()
-  bool is_held = false;       // also while another request runs in its place
-  bool goes_alone = false;    // no other request of its connection is under way
-  int retries = 0;            // because a key was locked, or has moved
-  std::uint64_t retry_until_ms = 0;
+  RequestPart* part = nullptr;        // null: the client gets the reply
   std::optional<Refusal> refused;     // if that is what the reply says
   WriteMark mark;                     // of a log entry
-  int repeats = 0;                    // after the leader has changed
-  int waits_for_time = 0;             // how often a read has waited for a key to expire
-  std::size_t reserved_values = 0;    // stored values that the reply may contain
   std::optional<CommandTimer> timer;  // runs until the reply is complete
   std::vector<std::string> args;      // of a read, or if it may wait for keys
   ScriptTracking script_tracking;
@@ -215,8 +220,36 @@ class Request : public Waiter, public QueuedReply {
   void refuse(Refusal refusal);
 
  protected:
-  // For retry(). False: the request has ended with an error.
+  // Begins again, with the present map.
+  virtual void restart() {}
+  // For restart(). Returns false if the request has ended with an error.
   [[nodiscard]] bool reroute(const Router& router);
+  virtual void rerouted() {}
+  // Queues the request, or refuses it if it can't wait any longer.
+  void wait_for(WaitReason reason);
+  // Each state is entered from kRunning, and left to it.
+  void set_state(State next) {
+    raft::require((state_ == State::kRunning) != (next == State::kRunning),
+                  "a request is in two states");
+    if (std::exchange(state_, next) == State::kBlocked) wait_.reset();
+    runs_alone_ = false;
+  }
+
+ private:
+  friend class Requests;
+
+  struct Wait {
+    WaitReason reason;
+    std::uint64_t since_ms;     // its first time in the queue
+    std::uint64_t deadline_ms;  // a later attempt is its last one
+  };
+
+  State state_ = State::kRunning;
+  bool runs_alone_ = false;
+  bool delays_later_ = false;        // see Requests::delay_later()
+  std::optional<Wait> wait_;         // the present or last one
+  std::uint64_t number_ = 0;         // counts the requests of its connection
+  std::size_t reserved_values_ = 0;  // stored values that the reply may contain
 };
 
 // How much room each stored value in a reply gets before its size is known. If values may be large,
@@ -313,11 +346,6 @@ class Requests {
   }
   // The next request that is added gives its reply to `part`.
   void begin_part(RequestPart& part) { next_part_ = &part; }
-  // Whether the client waits for no other request, so that this one can be repeated without
-  // changing their order.
-  [[nodiscard]] bool is_alone(const Request& request) const {
-    return request.part != nullptr ? request.part->is_alone() : replies.size() == 1;
-  }
   [[nodiscard]] std::size_t value_room_bytes() const { return value_room_.bytes(); }
 
   // ---- Routing
@@ -355,50 +383,29 @@ class Requests {
     if (last_write(group) == mark) last_writes_.erase(group);
   }
 
-  // ---- Waiting for a leader
-  // The request had no effect, because no leader has accepted it. If it `may_repeat`, it is
-  // repeated instead of refused. Returns whether it is.
-  [[nodiscard]] bool repeat_later(Request& request, bool may_repeat);
-  void repeat_all();
-  // Whether a later request for the same group may have been executed. Repeating this one would
-  // then change their order.
-  [[nodiscard]] bool is_overtaken(const Request& request) const {
-    const auto last = last_executed_.find(request.route.group);
-    return last != last_executed_.end() && last->second > request.number;
-  }
-  [[nodiscard]] bool awaits_leader() const { return !leaderless_.empty(); }
-  // Whether a write is being repeated. Later requests must come after it.
-  [[nodiscard]] bool repeats_write() const { return repeated_writes_ != 0; }
-  // Whether an earlier write for the same group was refused, and has not been sent again yet.
-  [[nodiscard]] bool follows_refused_write(const Request& request) const {
-    return repeats_write() && std::ranges::any_of(leaderless_, [&](const Request* other) {
-             return other->is_repeated_write && other->number < request.number &&
-                    other->route.group == request.route.group;
-           });
-  }
+  // ---- The queue
 
-  // ---- Keys that are locked, or have moved (kv/shards/guard.hpp)
-  // The request has done nothing. When no other request is under way, the first one that is held is
-  // tried alone. The others follow in their order.
-  void hold(Request& request);
-  void retry_soon() {
-    if (!held_.empty() && !std::exchange(is_retry_posted_, true)) host.store().post(retry_call());
+  // Queues a request that has done nothing. Returns false if it can't wait any longer.
+  [[nodiscard]] bool enqueue(Request& request, WaitReason reason);
+  // Call it when a request is no longer in flight.
+  void serve_queue_soon() {
+    if (!queue_.empty()) schedule_queue(std::nullopt);
   }
-  [[nodiscard]] bool holds_earlier(const Request& request) const {
-    return !held_.empty() && held_.begin()->first < request.turn();
+  [[nodiscard]] bool has_queued_before(const Request& request) const {
+    return !queue_.empty() && queue_.begin()->first < request.turn();
   }
   // No later request begins until this one is answered.
   void delay_later(Request& request) {
-    if (!std::exchange(request.delays_later, true)) ++delaying_;
+    if (!std::exchange(request.delays_later_, true)) ++delaying_;
   }
   // Whether the next request must wait for all earlier ones. With a new map, it could overtake them.
   [[nodiscard]] bool must_drain() {
     if (replies.empty()) layout_ = routing.layout();
     return delaying_ != 0 || layout_ != routing.layout();
   }
-  // For a write of several shards. False: it is held until the earlier requests are answered.
-  [[nodiscard]] bool may_go_alone(const Request& request) const {
-    return request.goes_alone || request.turn() == replies.front().number;
+  // Returns whether no earlier request is in flight.
+  [[nodiscard]] bool is_first(const Request& request) const {
+    return request.runs_alone() || request.turn() == replies.front().number_;
   }
   // The last entry of this connection that a group has refused.
   std::map<GroupId, Index> refused_at;
@@ -442,7 +449,7 @@ class Requests {
   // Requests under way are finished without replies.
   void disconnected() {
     is_disconnected = true;
-    for (Request* request : std::exchange(leaderless_, {})) finish(*request);
+    while (!queue_.empty()) finish(dequeue(queue_.begin()));
     input_ended();
   }
 
@@ -471,34 +478,41 @@ class Requests {
   bool is_disconnected = false;
 
  private:
-  // A request is repeated at once, and then with each tick, because an election takes a while.
-  static constexpr int kMaxRepeats = 64;
+  using Queue = std::map<std::uint64_t, Request*>;  // by turn()
+
+  // How long a request waits for a leader, in addition to elections. Each attempt counts as kAttemptMs,
+  // however long it takes.
+  static constexpr std::uint64_t kLeaderWaitMs = 2'400;
+  static constexpr std::uint64_t kAttemptMs = 12;
 
   [[nodiscard]] std::optional<Route> route(const Router& router);
-  void retry_held();
-  [[nodiscard]] std::function<void()> retry_call() {
-    if (!self_) self_ = std::make_shared<Requests*>(this);
-    return [self = std::weak_ptr(self_)] {
-      if (const auto requests = self.lock()) (*requests)->retry_held();
-    };
+  [[nodiscard]] Request& dequeue(Queue::iterator place) {
+    Request& request = *queue_.extract(place).mapped();
+    request.set_state(Request::State::kRunning);
+    return request;
   }
+  // Calls serve_queue() when this group has changed, or else soon.
+  void schedule_queue(std::optional<GroupId> group);
+  void serve_queue();
+  [[nodiscard]] bool has_in_flight();
+  [[nodiscard]] bool wait_for_election();
+  void refuse_overtaken();
   void note_executed(const Request& request) {
     if (&request == &replies.front()) return;  // the usual case: it has overtaken nothing
     std::uint64_t& last = last_executed_[request.route.group];
-    last = std::max(last, request.number);
+    last = std::max(last, request.turn());
   }
 
-  std::vector<Request*> leaderless_;  // wait for a leader
-  std::size_t repeated_writes_ = 0;
   RequestPart* next_part_ = nullptr;
   std::map<GroupId, WriteMark> last_writes_;
-  std::map<GroupId, std::uint64_t> last_executed_;  // Request::number; see is_overtaken()
+  std::map<GroupId, std::uint64_t> last_executed_;  // by turn(); see refuse_overtaken()
   ValueRoom value_room_;
-  std::map<std::uint64_t, Request*> held_;  // by turn()
+  Queue queue_;
   std::size_t delaying_ = 0;
   std::uint64_t layout_ = 0;  // of the requests under way
-  bool next_goes_alone_ = false;
-  bool is_retry_posted_ = false;
+  std::uint64_t restarted_ms_ = 0;
+  bool has_new_in_queue_ = false;  // so the next one restarts alone
+  bool is_queue_scheduled_ = false;
   std::shared_ptr<Requests*> self_;  // for calls that may come after the connection has ended
 };
 
@@ -539,18 +553,18 @@ Type& Requests::add(const Command* command, std::size_t reserved_bytes, std::siz
   Type& request =
       replies.add(std::make_unique<Type>(*this, command, std::forward<Arguments>(arguments)...),
                   reserved_bytes + values * value_room_.bytes());
-  request.number = replies.added();
-  request.reserved_values = values;
+  request.number_ = replies.added();
+  request.reserved_values_ = values;
   request.is_muted = session.is_muted();
   request.part = std::exchange(next_part_, nullptr);
   return request;
 }
 
 inline void Requests::finish(Request& request) {
+  raft::require(request.state_ != Request::State::kQueued, "a request has ended in the queue");
   request.ending();
-  if (request.is_repeated_write) --repeated_writes_;
-  if (request.delays_later) --delaying_;
-  retry_soon();
+  if (request.delays_later_) --delaying_;
+  serve_queue_soon();
   const bool was_for_group = request.command != nullptr && request.route.group != kSystemGroup;
   if (was_for_group && request.refused != Refusal::kNotLeader && request.refused != Refusal::kRetry)
     note_executed(request);
@@ -563,8 +577,8 @@ inline void Requests::finish(Request& request) {
                                             .index = request.mark.index});
     }
   }
-  if (request.reserved_values != 0) {
-    value_room_.learn(request.reply.size(), request.reserved_values);
+  if (request.reserved_values_ != 0) {
+    value_room_.learn(request.reply.size(), request.reserved_values_);
   }
   if (RequestPart* const part = request.part) {
     // The whole request is before it in the queue, so it is not deleted here.
@@ -615,49 +629,15 @@ inline bool Requests::check_lua(OperationType type) {
 
 // ---- Waiting ------------------------------------------------------------------------------------
 
-// A node that is stopping forwards nothing.
-inline bool Requests::repeat_later(Request& request, bool may_repeat) {
-  if (!may_repeat || host.control().is_shutting_down || is_disconnected) return false;
-  if (++request.repeats > kMaxRepeats) return false;
-  if (!request.is_read() && !std::exchange(request.is_repeated_write, true)) ++repeated_writes_;
-  AccessControl& access = host.control().access;
-  const bool awaits_leader =
-      access.awaits_leader && host.store().awaits_leader(request.route.group);
-  const bool is_in_pipeline = repeats_write() && !is_alone(request);
-  if (request.repeats == 1 && !awaits_leader && !is_in_pipeline) {
-    host.store().post([&request] { request.run_again(); });
-    return true;
-  }
-  leaderless_.push_back(&request);
-  if (!awaits_leader) access.has_refused_requests = true;
-  return true;
+inline std::uint64_t Request::waited_ms() const {
+  return wait_ ? requests.host.control().now_ms() - wait_->since_ms : 0;
 }
 
-// An old leader refuses the requests of a pipeline one by one. They are repeated in their order, when
-// no other request for their group is under way. Until then, no new request begins (Admission).
-inline void Requests::repeat_all() {
-  std::vector<Request*> refused = std::exchange(leaderless_, {});
-  std::ranges::sort(refused, {}, &Request::number);
-  std::set<GroupId> busy;
-  const bool keeps_order = repeats_write() && !refused.empty();
-  if (keeps_order) {
-    replies.for_each([&](const Request& other) {
-      if (other.is_complete || other.is_held || other.command == nullptr) return;
-      if (std::ranges::binary_search(refused, other.number, {}, &Request::number)) return;
-      other.has_waited() ? note_executed(other) : void(busy.insert(other.route.group));
-    });
-  }
-  for (Request* request : refused) {
-    const GroupId group = request->route.group;
-    const std::size_t waiting = leaderless_.size();
-    if (busy.contains(group)) {
-      leaderless_.push_back(request);
-      host.control().access.has_refused_requests = true;
-    } else {
-      request->run_again();
-    }
-    if (keeps_order && leaderless_.size() > waiting) busy.insert(group);
-  }
+inline void Request::wait_for(WaitReason reason) {
+  if (requests.enqueue(*this, reason)) return;
+  if (reason == WaitReason::kLeader || requests.host.control().is_shutting_down)
+    return refuse(Refusal::kNotLeader);
+  if (!keep_waiting(Refusal::kRetry)) refuse(Refusal::kRetry);
 }
 
 inline bool Request::reroute(const Router& router) {
@@ -671,45 +651,94 @@ inline bool Request::reroute(const Router& router) {
   return true;
 }
 
-inline void Requests::hold(Request& request) {
+// A node that is stopping forwards nothing.
+inline bool Requests::enqueue(Request& request, WaitReason reason) {
+  if (host.control().is_shutting_down || is_disconnected ||
+      (request.part != nullptr && !request.part->may_be_queued()))
+    return false;
   const std::uint64_t now_ms = host.control().now_ms();
-  if (request.retries++ == 0) request.retry_until_ms = now_ms + host.limits().max_retry_ms;
-  if (request.part != nullptr && !request.part->may_retry()) return request.refuse(Refusal::kRetry);
-  if (host.control().is_shutting_down) return request.refuse(Refusal::kNotLeader);
-  if (is_disconnected || now_ms >= request.retry_until_ms) {
-    if (!request.keep_waiting(Refusal::kRetry)) request.refuse(Refusal::kRetry);
-    return;
+  const std::optional<Request::Wait> last = request.wait_;
+  const std::uint64_t since_ms = last ? last->since_ms : now_ms;
+  std::uint64_t deadline_ms = since_ms + host.limits().max_retry_ms;
+  if (reason == WaitReason::kLeader) {
+    const bool is_repeated = last && last->reason == reason;
+    deadline_ms = std::min(deadline_ms,
+                           is_repeated ? last->deadline_ms + (now_ms - restarted_ms_) - kAttemptMs
+                                       : now_ms + kLeaderWaitMs);
   }
+  if (now_ms >= deadline_ms) return false;
+  const bool would_fail_again = request.runs_alone() && request.route.layout == routing.layout();
+  request.wait_ = {reason, since_ms, deadline_ms};
+  request.set_state(Request::State::kQueued);
+  queue_[request.turn()] = &request;
+  has_new_in_queue_ = true;
   delay_later(request);
-  request.is_held = next_goes_alone_ = true;
-  held_[request.turn()] = &request;
-  if (!request.goes_alone || request.route.layout != routing.layout()) return retry_soon();
-  host.store().await_change(std::max(request.route.group, kFirstDataGroup), retry_call());
+  schedule_queue(would_fail_again ? std::optional(request.route.group) : std::nullopt);
+  return true;
 }
 
-inline void Requests::retry_held() {
-  is_retry_posted_ = false;
-  bool is_busy = false;
+inline void Requests::schedule_queue(std::optional<GroupId> group) {
+  if (std::exchange(is_queue_scheduled_, true)) return;
+  if (!self_) self_ = std::make_shared<Requests*>(this);
+  auto serve = [self = std::weak_ptr(self_)] {
+    if (const auto requests = self.lock()) (*requests)->serve_queue();
+  };
+  if (!group) return host.store().post(std::move(serve));
+  host.store().await_change(std::max(*group, kFirstDataGroup), std::move(serve));
+}
+
+inline void Requests::serve_queue() {
+  is_queue_scheduled_ = false;
+  if (queue_.empty() || has_in_flight()) return;
+  refuse_overtaken();
+  if (queue_.empty() || wait_for_election()) return;
+  restarted_ms_ = host.control().now_ms();
+  const bool is_alone = std::exchange(has_new_in_queue_, false);
+  do {
+    Request& request = dequeue(queue_.begin());
+    request.runs_alone_ = is_alone;
+    request.restart();
+  } while (!is_alone && !has_new_in_queue_ && !queue_.empty());
+}
+
+// A request that has blocked may never end, so it does not count.
+inline bool Requests::has_in_flight() {
+  bool has = false;
   replies.for_each([&](const Request& other) {
-    if (other.is_complete || other.is_held || other.command == nullptr || other.has_waited())
+    if (other.is_complete || other.state_ != Request::State::kRunning || other.command == nullptr ||
+        other.has_waited())
       return;
-    is_busy =
-        is_busy || other.command->is_about_keys() || other.command->kind == CommandKind::kExec;
+    has = has || other.route.group != kSystemGroup || other.command->is_about_keys();
   });
-  if (is_busy) return;
-  last_executed_.clear();
-  for (bool is_first = true; !held_.empty() && (is_first || !next_goes_alone_); is_first = false) {
-    Request& request = *held_.extract(held_.begin()).mapped();
-    const bool goes_alone = request.goes_alone = std::exchange(next_goes_alone_, false);
-    request.is_held = false;
-    request.repeats = request.waits_for_time = 0;
-    if (!request.retry()) {
-      request.is_held = next_goes_alone_ = true;
-      held_[request.turn()] = &request;
-      retry_soon();
-    }
-    if (goes_alone) return;
+  return has;
+}
+
+// An old leader refuses the writes of a pipeline one by one, and a new one may have executed a later
+// request. A guard can't cause this, because it refuses the later ones, too.
+inline void Requests::refuse_overtaken() {
+  if (blocked != nullptr && blocked->has_waited()) note_executed(*blocked);
+  auto executed = std::exchange(last_executed_, {});
+  for (auto next = queue_.begin(); next != queue_.end();) {
+    const auto place = next++;
+    const Request& request = *place->second;
+    if (request.wait_->reason == WaitReason::kLeader && !request.is_read() &&
+        executed[request.route.group] > request.number_)
+      dequeue(place).refuse(Refusal::kNotLeader);
   }
+}
+
+inline bool Requests::wait_for_election() {
+  const Request& first = *queue_.begin()->second;
+  const auto elects = [this](GroupId group) { return host.store().awaits_leader(group); };
+  if (first.wait_->reason != WaitReason::kLeader || !host.control().access.awaits_leader ||
+      !first.route.any_group(elects))
+    return false;
+  const std::uint64_t deadline_ms = host.control().now_ms() + kLeaderWaitMs;
+  for (const auto& [turn, request] : queue_) {
+    if (request->wait_->reason == WaitReason::kLeader) request->wait_->deadline_ms = deadline_ms;
+  }
+  schedule_queue(first.route.group);
+  return true;
 }
 
 inline void Requests::remember_keys(const Command& command, Args args) {

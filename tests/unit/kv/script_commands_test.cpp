@@ -309,15 +309,16 @@ TEST_CASE("a limit that Redis does not have undoes the script, except in 1.0", "
     r.cluster_version = ClusterVersion::k1_0;
     CHECK(r.run(eval) == ":7\r\n");
     r.cluster_version = ClusterVersion::k1_1;
-    CHECK(r.apply(eval).integer == limit);
+    CHECK(r.apply(eval).get<Outcome::Limit>() == limit);
     CHECK(r.run({"get", "n"}) == "$1\r\n1\r\n");
   }
 }
 
 TEST_CASE("a value that grows too large undoes its transaction", "[scripts]") {
   Replica r;
-  CHECK(r.try_to_apply({"append", "k", std::string(600, 'v')}, {}, 0, 2)->at(0).integer ==
-        Outcome::kValueTooLarge);
+  CHECK(r.try_to_apply({"append", "k", std::string(600, 'v')}, {}, 0, 2)
+            ->at(0)
+            .get<Outcome::Limit>() == Outcome::kValueTooLarge);
   CHECK(r.run({"exists", "k"}) == ":0\r\n");
 }
 
@@ -335,7 +336,7 @@ TEST_CASE("KEYS, SCAN and RANDOMKEY in a script see its own changes, since 1.1",
   CHECK(r.run(eval, database).starts_with("-ERR This Redis command is not allowed from script"));
   r.cluster_version = ClusterVersion::k1_1;
   CHECK(r.run(eval, database) == "$3\r\nb1b\r\n");
-  CHECK(r.apply({"eval", "while true do redis.call('keys', '*') end", "0"}).integer ==
+  CHECK(r.apply({"eval", "while true do redis.call('keys', '*') end", "0"}).get<Outcome::Limit>() ==
         Outcome::kOutOfSteps);
 }
 

@@ -383,8 +383,10 @@ TEST_CASE("a shard whose log is full delays only its own writes", "[connection]"
   CHECK(client.connection.is_paused());
 }
 
+// Since 1.1, it is a transaction (node/coordinator_test.cpp).
 TEST_CASE("FLUSHALL is answered after the last shard", "[connection]") {
   Client client(RoutingTable(founding_map(2)));
+  client.db.version = ClusterVersion::k1_0;
   client.send("FLUSHALL\r\nPING\r\n");
   REQUIRE(client.db.proposed.size() == 2);
   client.db.apply_next();
@@ -393,8 +395,9 @@ TEST_CASE("FLUSHALL is answered after the last shard", "[connection]") {
   CHECK(client.got() == "+OK\r\n+PONG\r\n");
 }
 
-TEST_CASE("if a part of FLUSHALL fails, the error names its shard", "[connection]") {
+TEST_CASE("if a part of FLUSHALL fails, its outcome is unknown", "[connection]") {
   Client client(RoutingTable(founding_map(2)));
+  client.db.version = ClusterVersion::k1_0;
   client.db.forwards_what_is_not_redirected = true;
   client.send("FLUSHALL\r\n");
   REQUIRE(client.db.proposed.size() == 2);
@@ -402,13 +405,13 @@ TEST_CASE("if a part of FLUSHALL fails, the error names its shard", "[connection
   client.db.fail_next(Refusal::kTimeout);
   client.db.apply_next();
   CHECK(client.got() ==
-        "-ERR partly done: the command has succeeded, except for shard 2. "
-        "One part has answered: REFUSED 0 5\r\n");
+        "-REFUSED 0 " + std::to_string(static_cast<int>(Refusal::kUnknown)) + "\r\n");
 }
 
 TEST_CASE("if all parts of FLUSHALL fail, the error is one that leaves the outcome open",
           "[connection]") {
   Client client(RoutingTable(founding_map(2)));
+  client.db.version = ClusterVersion::k1_0;
   client.db.forwards_what_is_not_redirected = true;
   client.send("FLUSHALL\r\n");
   const bool is_first = GENERATE(true, false);
@@ -419,6 +422,7 @@ TEST_CASE("if all parts of FLUSHALL fail, the error is one that leaves the outco
 
 TEST_CASE("a part that no leader has accepted is repeated before later requests", "[connection]") {
   Client client(RoutingTable(founding_map(2)));
+  client.db.version = ClusterVersion::k1_0;
   client.db.forwards_what_is_not_redirected = true;
   client.send("FLUSHALL\r\n");
   client.db.fail_next(Refusal::kNotLeader);
@@ -433,6 +437,7 @@ TEST_CASE("a part that no leader has accepted is repeated before later requests"
 
 TEST_CASE("a client may leave while parts of its request are under way", "[connection]") {
   Client client(RoutingTable(founding_map(2)));
+  client.db.version = ClusterVersion::k1_0;
   client.send("FLUSHDB\r\n");
   client.db.apply_next();
   client.connection.disconnected();
@@ -706,9 +711,10 @@ TEST_CASE("a forwarded read is repeated if it reached a node that no longer lead
   SECTION("an election is under way") {
     access.awaits_leader = true;
     client.db.fail_next_read(Refusal::kNotLeader);
-    CHECK(client.connection.is_paused());
+    client.db.tick();
+    CHECK(client.db.reads.empty());
     access.awaits_leader = false;
-    client.connection.pause_changed();
+    client.db.tick();
   }
   client.db.finish_disk_reads();  // what was posted
   CHECK(client.got().empty());
@@ -744,8 +750,8 @@ TEST_CASE("a write that is repeated counts as memory once", "[connection]") {
   const std::size_t memory_bytes = client.connection.memory_bytes();
   for (int i = 0; i < 10; ++i) {
     client.db.fail_next(Refusal::kNotLeader);
-    client.db.finish_disk_reads();      // what was posted
-    client.connection.pause_changed();  // the server does this with each tick
+    client.db.finish_disk_reads();  // what was posted
+    client.db.tick();
     REQUIRE(client.db.proposed.size() == 1);
     CHECK(client.connection.memory_bytes() == memory_bytes);
   }
@@ -769,16 +775,17 @@ TEST_CASE("the writes of a pipeline are repeated in their order when all were re
   const auto proposed = client.db.proposed;
   client.db.fail_next(Refusal::kNotLeader);
   client.send("SET a 3\r\n");
-  client.connection.pause_changed();        // the server does this with each tick
+  client.db.tick();
   REQUIRE(client.db.proposed.size() == 1);  // the second one is still under way
   client.db.fail_next(Refusal::kNotLeader);
-  client.connection.pause_changed();
-  REQUIRE(client.db.proposed.size() == 2);
+  client.db.tick();
   CHECK(proposed[0].arguments != proposed[1].arguments);
-  CHECK(client.db.proposed[0].arguments == proposed[0].arguments);
-  CHECK(client.db.proposed[1].arguments == proposed[1].arguments);
-  client.db.apply_next({});
-  client.db.apply_next({});
+  for (const auto& each : proposed) {
+    REQUIRE(client.db.proposed.size() == 1);
+    CHECK(client.db.proposed[0].arguments == each.arguments);
+    client.db.apply_next({});
+    client.db.tick();
+  }
   CHECK(client.got() == "+OK\r\n+OK\r\n");
 }
 
@@ -788,9 +795,10 @@ TEST_CASE("a read does not overtake a write that was refused during a handover",
   client.send("SET a 1\r\nGET a\r\n");
   client.db.fail_next(Refusal::kNotLeader);
   client.db.read_next();
-  client.connection.pause_changed();  // the server does this with each tick
+  client.db.tick();
   REQUIRE(client.db.proposed.size() == 1);
   client.db.apply_next();
+  client.db.tick();
   REQUIRE(client.db.reads.size() == 1);
   client.db.read_next();
   CHECK(client.got() == "+OK\r\n$1\r\n1\r\n");
@@ -802,7 +810,7 @@ TEST_CASE("a write is not repeated if a later one may have been executed", "[con
   client.send("SET a 1\r\nSET a 2\r\n");
   client.db.fail_next(Refusal::kNotLeader);
   GENERATE(false, true) ? client.db.fail_next(Refusal::kUnknown) : client.db.apply_next({});
-  client.connection.pause_changed();
+  client.db.tick();
   CHECK(client.db.proposed.empty());
   CHECK_THAT(client.got(), StartsWith("-REFUSED "));
 }
@@ -820,8 +828,9 @@ TEST_CASE("a read is not repeated for ever, nor for a client that can be redirec
   for (; !client.db.reads.empty(); ++failed) {
     REQUIRE(failed < 100);
     client.db.fail_next_read(Refusal::kNotLeader);
+    client.host.fixed_server.clock_ms += 50;
     client.db.finish_disk_reads();
-    client.connection.pause_changed();  // the server does this with each tick
+    client.db.tick();
   }
   CHECK((failed == 1) == asks);
   CHECK_THAT(client.got(), StartsWith("-REFUSED "));

@@ -12,6 +12,11 @@
 // kFinish runs with the time, the cluster version and the random numbers of kPrepare, on keys that
 // could not change. So it has the replies that kPrepare has returned, and stays within the limits.
 //
+// Invariants:
+// 1. No two prepared transactions have conflicting locks.
+// 2. After kAbort has replied 0, no kCommit of that transaction succeeds (Guard::aborted_until).
+// 3. A part runs at most once, because kFinish removes it.
+//
 // Threads: the thread that applies entries.
 #ifndef SESHAT_KV_SHARDS_COMMIT_STEPS_HPP
 #define SESHAT_KV_SHARDS_COMMIT_STEPS_HPP
@@ -26,6 +31,7 @@
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/script_store.hpp"
 #include "seshat/kv/shards/guard_writer.hpp"
+#include "seshat/kv/shards/split_command.hpp"
 
 namespace seshat {
 
@@ -80,8 +86,8 @@ struct CommitSteps {
     }
     const auto part = read_transaction(Args(operation.arguments).subspan(1));
     if (!part) return damaged();
-    if (keys.is_read_only() && footprint_of(operation).writes)
-      return Outcome{Outcome::Kind::kNone, CommitStep::kImporting};
+    if (keys.is_read_only() && !step->is_broadcast && footprint_of(operation).writes)
+      return Outcome{.kind = Outcome::Kind::kNone, .detail = Outcome::Importing{}};
     if (!check_conditions(*step, *part)) return Outcome{Outcome::Kind::kNone};
     // For reads of several shards (server/requests/multi_shard.hpp).
     if (state.removals_since == Index{} && !part->commands.empty() &&
@@ -143,6 +149,8 @@ struct CommitSteps {
   [[nodiscard]] Result<Outcome> prepare(const CommitStep& step, const Operation& operation,
                                         const TransactionRecord& part) {
     if (guard->prepared.size() >= kMaxPrepared) return Outcome{Outcome::Kind::kRetry};
+    raft::require(guard->prepared.empty() || !guard->is_locked(footprint_of(operation)),
+                  "a transaction is prepared on locked keys");
     TrialBatch rows(keys.unlimited_rows());
     MachineState trial_state = state;
     Keyspace::Scratch scratch;
@@ -157,12 +165,14 @@ struct CommitSteps {
     return outcome;
   }
 
-  // The coordinator needs a higher stamp than the one in kRetry.
   [[nodiscard]] Result<Outcome> commit(const CommitStep& step, const Operation& operation,
                                        const TransactionRecord& part) {
     if (step.id.stamp <= guard->aborted_until)
-      return Outcome{Outcome::Kind::kRetry, static_cast<std::int64_t>(guard->aborted_until)};
+      return Outcome{.kind = Outcome::Kind::kRetry,
+                     .detail = Outcome::AbortedUntil{guard->aborted_until}};
     Result<Outcome> outcome = run(operation, part, keys);
+    if (step.is_broadcast && has_run(outcome) && SplitCommand::is_failure(outcome->reply))
+      return outcome;
     const Operation decision{OperationType::kCommitStep, 0, {operation.arguments[0]}};
     if (has_run(outcome))
       guard.open(step, decision, keys.index(), state.time_ms, keys.unlimited_rows());
@@ -182,6 +192,8 @@ struct CommitSteps {
       if (Result<Outcome> outcome = run_prepared(step.id); !has_run(outcome)) return outcome;
     }
     guard.close({&step.id, 1}, keys.unlimited_rows());
+    raft::require(Guard::find(guard->prepared, step.id) == nullptr,
+                  "a finished transaction keeps its locks");
     return Outcome{};
   }
 

@@ -7,8 +7,13 @@
 //
 // After a cancelled move, the target purges instead. Every step may be repeated, or come late.
 //
+// Invariants:
+// 1. A shard is in one move at a time, and the numbers of its moves rise.
+// 2. Keys are closed only while the shard awaits the decision, and never while they are locked.
+// 3. Only kFinish changes who serves a key.
+//
 // Outcomes: kOk: done, now or earlier. kNone: this move can't succeed. kRetry: not now. kFinish
-//           replies the counts, and kHasRows or kKeepsRows while old rows are left.
+//           replies the counts, and says what is left of the old rows.
 // Threads:  the thread that applies entries.
 #ifndef SESHAT_KV_SHARDS_MOVE_STEPS_HPP
 #define SESHAT_KV_SHARDS_MOVE_STEPS_HPP
@@ -25,9 +30,6 @@ namespace seshat {
 // For one entry.
 class MoveSteps {
  public:
-  static constexpr std::int64_t kHasRows = 1;
-  static constexpr std::int64_t kKeepsRows = 2;
-
   MoveSteps(Keyspace& keys, MachineState& state, GuardWriter& guard)
       : keys_(keys),
         rows_(keys.unlimited_rows()),
@@ -40,6 +42,13 @@ class MoveSteps {
     if (!step) return Error{"a step of a move is damaged"};
     keys_.count_written(step->rows.size());
     Outcome outcome = step->kind == Kind::kFinish ? finish(*step) : Outcome{take(*step)};
+    const Ownership& before = *guard_->ownership;
+    raft::require(
+        own_.move == before.move || (own_.move > before.move && before.role == Role::kIdle),
+        "a shard has left a move that has not ended");
+    raft::require(!own_.is_closed || own_.awaits_decision(), "keys stay closed after their move");
+    raft::require(own_.changed_in == before.changed_in || step->kind == Kind::kFinish,
+                  "keys have moved without a decision");
     if (!keys_.failed()) guard_.set_ownership(std::move(own_), rows_);
     return outcome;
   }
@@ -47,6 +56,7 @@ class MoveSteps {
  private:
   using Kind = MoveStep::Kind;
   using Role = Ownership::Role;
+  using OldRows = Outcome::OldRows;
   static constexpr Outcome::Kind kDone = Outcome::Kind::kOk;
   static constexpr Outcome::Kind kFailed = Outcome::Kind::kNone;
 
@@ -61,6 +71,10 @@ class MoveSteps {
     if (step.sequence <= own_.sequence) return kDone;
     if (step.sequence != own_.sequence + 1) return kFailed;  // a recovery has lost entries
     if (step.kind == Kind::kClose && guard_->is_locked(footprint_of(own_.keys)))
+      return Outcome::Kind::kRetry;
+    // A FLUSHALL that is finished in the source must not meet the later keys here.
+    if (step.kind == Kind::kComplete && state_.cluster_version >= ClusterVersion::k1_1 &&
+        guard_->is_locked({footprint_of(own_.keys).keys}))
       return Outcome::Kind::kRetry;
     own_.sequence = step.sequence;
     own_.is_closed = step.kind == Kind::kClose || step.kind == Kind::kComplete;
@@ -175,7 +189,7 @@ class MoveSteps {
     }
     if (step.move > own_.move && !own_.awaits_decision() &&
         state_.cluster_version >= ClusterVersion::k1_1)
-      return {Outcome::Kind::kReply, kHasRows};
+      return {.kind = Outcome::Kind::kReply, .detail = OldRows::kPurging};
     if (step.move != own_.move) return {kFailed};
     if (own_.awaits_decision()) {
       const bool is_source = std::exchange(own_.role, Role::kIdle) == Role::kSending;
@@ -183,10 +197,12 @@ class MoveSteps {
       if (step.has_moved) change_owner(step, is_source);
       if (step.has_moved == is_source && own_.role != Role::kKeeping) discard();
     }
-    const std::int64_t left = own_.role == Role::kKeeping ? kKeepsRows : kHasRows;
-    return {Outcome::Kind::kReply, own_.role == Role::kIdle ? 0 : left,
-            protobuf::encode<proto::MoveStep>(MoveStep{.counts = own_.counts})};
+    const OldRows left = own_.role == Role::kKeeping ? OldRows::kKept : OldRows::kPurging;
+    return {.kind = Outcome::Kind::kReply,
+            .reply = protobuf::encode<proto::MoveStep>(MoveStep{.counts = own_.counts}),
+            .detail = own_.role == Role::kIdle ? OldRows::kGone : left};
   }
+
   void change_owner(const MoveStep& step, bool is_source) {
     own_.absent = is_source ? own_.absent + own_.keys : own_.absent - own_.keys;
     own_.changed_in = step.layout;

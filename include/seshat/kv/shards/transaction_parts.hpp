@@ -12,8 +12,7 @@
 #include <string>
 #include <vector>
 
-#include "seshat/format/shard_map.hpp"
-#include "seshat/kv/shards/footprints.hpp"
+#include "seshat/kv/shards/split_command.hpp"
 
 namespace seshat {
 
@@ -26,7 +25,7 @@ class TransactionParts {
     std::string replies;
   };
 
-  // `operation`: a transaction in database 0, or one command that is_divisible(), or MSETNX.
+  // `operation`: a transaction in database 0, or one command that is divisible or copied, or MSETNX.
   TransactionParts(const Operation& operation, const RoutingTable& routing) {
     if (operation.type == OperationType::kDelete || operation.type == OperationType::kCommand) {
       std::vector<std::string_view> args = operation.arguments;
@@ -45,10 +44,16 @@ class TransactionParts {
 
   [[nodiscard]] std::map<GroupId, Part>& parts() { return parts_; }
   [[nodiscard]] bool needs_absent_keys() const { return needs_absent_keys_; }
+  // Returns whether it is one command for all shards, such as FLUSHALL.
+  [[nodiscard]] bool is_broadcast() const { return is_broadcast_; }
+  // Returns whether no shard may execute it after these replies of one. Errors do not stop an EXEC.
+  [[nodiscard]] bool is_failure(std::string_view replies) const {
+    return is_broadcast_ && SplitCommand::is_failure(replies);
+  }
 
   // The outcome if a condition has failed.
   [[nodiscard]] Outcome not_executed(const Outcome& of_part) const {
-    if (of_part.integer == CommitStep::kImporting) {
+    if (std::holds_alternative<Outcome::Importing>(of_part.detail)) {
       Outcome refusal{Outcome::Kind::kReply};
       for (std::size_t i = 0; i < commands_.size(); ++i) refusal.reply += kImportingReply;
       return refusal;
@@ -60,69 +65,32 @@ class TransactionParts {
     std::map<GroupId, std::string_view> left;
     for (const auto& [shard, part] : parts_) left[shard] = part.replies;
     Outcome outcome{Outcome::Kind::kReply};
-    for (const Divided& command : commands_) {
-      std::map<GroupId, std::string_view> replies;
-      for (const GroupId shard : command.shards) {
-        if (!replies.contains(shard)) replies[shard] = take_first_reply(left[shard]);
-      }
-      merge(command, replies, outcome.reply);
+    resp::Writer out(outcome.reply, resp::Protocol::kResp3);
+    for (const SplitCommand& command : commands_) {
+      SplitCommand::Replies replies;
+      for (const auto& [shard, words] : command.parts())
+        replies[shard] = take_first_reply(left[shard]);
+      command.merge(std::move(replies), out);
     }
     if (needs_absent_keys_ && outcome.reply.starts_with('+')) return {Outcome::Kind::kInteger, 1};
     return outcome;
   }
 
  private:
-  struct Divided {
-    Merge merge;
-    std::vector<GroupId> shards = {};  // of each key; only one if it was not divided
-  };
-
   void add(Args args, const RoutingTable& routing) {
     const Command& command = *kv::find(args);
-    Divided& divided = commands_.emplace_back(Divided{command.merge});
-    std::map<GroupId, TransactionQueue::Words> of_shard;
-    const auto add_words = [&](std::string_view key, Args words) {
-      const GroupId shard = divided.shards.emplace_back(routing.shard_of(0, slot_of(key)));
-      TransactionQueue::Words& own =
-          of_shard.try_emplace(shard, 1, std::string(args[0])).first->second;
-      own.insert(own.end(), words.begin(), words.end());
-    };
-    const auto step = static_cast<std::size_t>(command.keys.step);
-    if (command.reach != Reach::kEachKey) {
-      const std::vector<std::string_view> keys = kv::keys_of(args);
-      add_words(keys.empty() ? "" : keys.front(), args.subspan(1));
-    } else if ((args.size() - 1) % step != 0) {  // one shard replies the error of MSET
-      add_words(args[1], std::array{args[1], args[2], args[1]});
-    } else {
-      for (std::size_t at = 1; at < args.size(); at += step)
-        add_words(args[at], args.subspan(at, step));
-    }
-    for (auto& [shard, words] : of_shard) {
+    is_broadcast_ = SplitCommand::is_copied(command);
+    commands_.push_back(is_broadcast_ ? SplitCommand(command, args, routing.data_groups())
+                                      : SplitCommand(command, args, routing));
+    for (auto& [shard, words] : commands_.back().parts()) {
       parts_[shard].commands.push_back(std::move(words));
       parts_[shard].writes |= command.is_write();
     }
   }
 
-  static void merge(const Divided& command, std::map<GroupId, std::string_view>& replies,
-                    std::string& out) {
-    resp::Writer writer(out, resp::Protocol::kResp3);
-    for (const auto& [shard, reply] : replies) {
-      if (reply.starts_with('-')) return writer.raw(reply);
-    }
-    if (replies.size() == 1 || command.merge == Merge::kAllSucceeded)
-      return writer.raw(replies.begin()->second);
-    std::int64_t sum = 0;  // of integers, or of the sizes of arrays
-    for (auto& [shard, reply] : replies) {
-      sum += resp::parse_integer(reply.substr(1, reply.find('\r') - 1)).value_or(0);
-      reply.remove_prefix(reply.find('\n') + 1);
-    }
-    if (command.merge == Merge::kSum) return writer.integer(sum);
-    writer.array(command.shards.size());
-    for (const GroupId shard : command.shards) writer.raw(take_first_reply(replies[shard]));
-  }
-
   std::map<GroupId, Part> parts_;
-  std::vector<Divided> commands_;
+  std::vector<SplitCommand> commands_;
+  bool is_broadcast_ = false;
   bool needs_absent_keys_ = false;
 };
 

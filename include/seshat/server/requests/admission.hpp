@@ -102,8 +102,8 @@ class Admission {
     return Answer::kRefuse;
   }
   [[nodiscard]] WaitsFor why_delayed(const Command& command, Args args) const {
-    const bool depends_on_reply = requests_.must_drain() || requests_.selects_under_way > 0 ||
-                                  requests_.repeats_write() || requests_.is_blocked();
+    const bool depends_on_reply =
+        requests_.must_drain() || requests_.selects_under_way > 0 || requests_.is_blocked();
     if (depends_on_reply) return WaitsFor::kReplies;
     const bool may_write = command.is_write() || command.kind == CommandKind::kExec;
     if (requests_.reads_under_way > 0) {

@@ -233,7 +233,9 @@ class Executor {
     }
     const bool has_parts =
         Router::is_for_all_shards(requests_.routing, command, requests_.session.database);
-    const std::optional<Route> to = has_parts ? std::nullopt : requests_.route(command, args);
+    const std::optional<Route> to = has_parts
+                                        ? Router::atomic_route(requests_.host.store(), command)
+                                        : requests_.route(command, args);
     if (!to && !has_parts) return;
     const auto is_full = [this](GroupId group) {
       return requests_.host.store().disk_is_full(group);
@@ -248,7 +250,8 @@ class Executor {
     if (!problem.empty()) {
       return requests_.reply_at_once([&](std::string& out) { out += problem; });
     }
-    has_parts ? run_parts(command, args) : propose(command, args, *to);
+    if (!to) return run_parts(command, args);
+    propose(command, args, *to);
   }
   void propose(const Command& command, Args args, const Route& to) {
     command.has(kScripting) ? transactions_.run_script(command, args, to)
@@ -315,7 +318,8 @@ class Executor {
     auto& request = requests_.add<UsersRequest>(&command, TransactionQueue::size_of(args));
     request.route = {
         .group = kFirstDataGroup,
-        .is_forwarded = !requests_.routing.has_one_owner() || requests_.session.is_forwarded};
+        .is_forwarded = !requests_.routing.has_one_owner() || requests_.session.is_forwarded,
+        .layout = requests_.routing.layout()};
     request.propose(std::move(operation));
   }
   void run_backup(const Command& command, admin_commands::BackupStep step) {

@@ -1,17 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/multi_shard.hpp - a request that several shards execute, each its own part.
 //
-//   MGET a b c ──> MGET a c ──> shard 2 ──┐
-//              └─> MGET b ────> shard 5 ──┴──> one reply, after the last part
-//
-// The table of commands says how each is split and merged (Reach and Merge in kv/command.hpp).
+// kv/shards/split_command.hpp splits it, and merges the replies. If one part would have to wait, the
+// whole request waits, and begins again.
 //
 // MGET, EXISTS and TOUCH read each shard twice (kv/shards/versioned_read.hpp). If no key was locked
 // or has changed, the values are those of a moment between both rounds. Otherwise they lock the keys.
-// Writes of keys do not come here; see node/coordinator.hpp.
 //
-// Commands for all keys or scripts, such as FLUSHALL, are not atomic: a part may fail while the others
-// succeed. The error is then "ERR partly done", and names the shards.
+// Writes are transactions (node/coordinator.hpp), except those without a Router::atomic_route(). If such
+// a write fails in some shards, its outcome is unknown.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_MULTI_SHARD_HPP
@@ -30,7 +27,6 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/base/random.hpp"
 #include "seshat/base/text.hpp"
 #include "seshat/format/shard_map.hpp"
 #include "seshat/kv/command.hpp"
@@ -57,10 +53,9 @@ class MultiShardRequest final : public Request, private RequestPart {
   void begin(Args words, Request* replaced);
 
   // ---- Request
-  bool retry() override {
-    if (!goes_alone) return false;
+  void restart() override {
+    if (!runs_alone()) return wait_for(WaitReason::kTurn);
     run();
-    return true;
   }
   void done(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kTooLarge) fits_log_ = false;
@@ -69,7 +64,8 @@ class MultiShardRequest final : public Request, private RequestPart {
   void failed(Refusal refusal) override {
     const bool may_pass = refusal == Refusal::kRetry || refusal == Refusal::kNotLeader ||
                           refusal == Refusal::kUnknown;
-    may_pass ? requests.hold(*this) : refuse(refusal);
+    if (!may_pass) return refuse(refusal);
+    wait_for(WaitReason::kGuard);
   }
   void ending() override {
     if (is_read()) --requests.reads_under_way;
@@ -81,7 +77,7 @@ class MultiShardRequest final : public Request, private RequestPart {
   struct Part final : RequestPart {
     Part(MultiShardRequest& of, GroupId its_group) : request(of), group(its_group) {}
     [[nodiscard]] Request& whole() const override { return request; }
-    [[nodiscard]] bool is_alone() const override { return request.is_alone(); }
+
     void done(std::string its_reply, std::optional<Refusal> its_refusal) override {
       refusal = its_refusal;
       request.part_done(*this, std::move(its_reply));
@@ -89,22 +85,16 @@ class MultiShardRequest final : public Request, private RequestPart {
 
     MultiShardRequest& request;
     GroupId group;
-    std::vector<std::size_t> positions;  // of its keys among the arguments; empty: it is a copy
     std::string reply;
     std::optional<Refusal> refusal;
     KeySet keys;  // of its shard, for a write
   };
-  using Replies = std::vector<resp::Value>;  // of the parts, in their order
 
   [[nodiscard]] const RoutingTable& routing() const { return requests.routing; }
-  // Whether the connection waits for nothing but this request and its parts.
-  [[nodiscard]] bool is_alone() const override {
-    return &requests.replies.front() == this && requests.replies.size() <= 1 + parts_.size();
-  }
 
   // ---- RequestPart, for the request that this one replaces
   [[nodiscard]] Request& whole() const override { return *replaced_; }
-  [[nodiscard]] bool may_retry() const override { return true; }
+  [[nodiscard]] bool may_be_queued() const override { return true; }
   void done(std::string its_reply, std::optional<Refusal> refusal) override {
     replaced_->reply = std::move(its_reply);
     replaced_->refused = refusal;
@@ -116,7 +106,7 @@ class MultiShardRequest final : public Request, private RequestPart {
   void run();
   void run_parts();
   // ---- Dividing
-  void divide_keys(Args words);
+
   // A client of Redis Cluster reads from every master, so each answers only for its own shards.
   // Writes go to all shards, because one could be missed while its leader changes.
   [[nodiscard]] bool is_for_own_shards() const {
@@ -129,26 +119,24 @@ class MultiShardRequest final : public Request, private RequestPart {
     return std::nullopt;
   }
   [[nodiscard]] std::vector<GroupId> groups_for_copies() const;
-  void choose_shard_to_scan(std::string_view cursor);
+  [[nodiscard]] std::vector<GroupId> groups_left() const;
+  [[nodiscard]] std::vector<GroupId> choose_shard_to_scan();
   [[nodiscard]] std::optional<Slot> next_slot_to_scan(KeyUnit from) const;
-  void end_scan_of_range(resp::Value& page) const;
-  [[nodiscard]] std::vector<std::string_view> arguments_of(const Part& part, Args words) const;
+  void end_scan_of_range();
 
   // ---- Merging
   void part_done(Part& part, std::string its_reply);
   void end_one();
-  [[nodiscard]] Replies take_replies();
-  void compare_versions(Replies replies);
-  void merge(Replies replies);
-  [[nodiscard]] std::string error_of(const Replies& replies) const;
-  [[nodiscard]] resp::Value merged(Replies replies) const;
-  [[nodiscard]] resp::Value merged_values(Replies replies) const;
-  void ignore_repetition(Replies& replies) const;
+  void end_after_refusal(const Part& worst);
+  void compare_versions();
+  void merge(SplitCommand::Replies replies);
 
   const RunPart run_part_;
   Request* replaced_ = nullptr;
   std::deque<Part> parts_;
-  Replies first_round_;
+  std::optional<SplitCommand> split_;
+  std::map<GroupId, std::string> first_round_;  // its replies
+
   bool fits_log_ = true;
   std::map<GroupId, KeySet> written_;  // the shards that have executed a write, with their keys
   std::size_t unfinished_ = 0;
@@ -164,46 +152,52 @@ inline void MultiShardRequest::begin(Args words, Request* replaced) {
   args.assign(words.begin(), words.end());
   if (replaced != nullptr) {
     replaced_ = replaced;
-    replaced->is_held = goes_alone = true;
+
     protocol = replaced->protocol;
     part = this;
   }
   if (command->is_write()) requests.delay_later(*this);
-  command->is_write() && !requests.may_go_alone(*this) ? requests.hold(*this) : run();
+  if (command->is_write() && replaced == nullptr && !requests.is_first(*this))
+    return wait_for(WaitReason::kTurn);
+  run();
 }
 
 inline void MultiShardRequest::run() {
   route = {.group = kSystemGroup, .is_forwarded = true, .layout = routing().layout()};
   parts_.clear();
   first_round_.clear();
-  if (key_scope::is_divisible(*command)) {
-    divide_keys(std::vector<std::string_view>(args.begin(), args.end()));
-  } else if (const auto shard = shard_without_master()) {
+  if (const auto shard = shard_without_master()) {
     route.group = *shard;
-    return refuse(Refusal::kNoQuorum);
-  } else if (command->merge == Merge::kCursor) {
-    choose_shard_to_scan(args[1]);
+    if (!requests.enqueue(*this, WaitReason::kLeader)) refuse(Refusal::kNoQuorum);
+    return;
+  }
+  const auto words = [this] { return std::vector<std::string_view>(args.begin(), args.end()); };
+  if (key_scope::is_divisible(*command)) {
+    split_.emplace(*command, words(), routing());
   } else {
-    for (const GroupId group : groups_for_copies()) {
-      const KeySet keys = command->is_write() ? routing().find(group)->keys() : KeySet{};
-      const auto written = written_.find(group);
-      const bool has_all = written != written_.end() &&
-                           (command->has(kScripting) || (keys - written->second).empty());
-      if (!has_all) parts_.emplace_back(*this, group).keys = keys;
-    }
-    if (parts_.empty() && command->is_write()) parts_.emplace_back(*this, kFirstDataGroup);
+    const std::vector<GroupId> groups =
+        command->merge == Merge::kCursor ? choose_shard_to_scan() : groups_left();
+    split_.emplace(*command, words(), groups);
+  }
+  for (const auto& [group, own] : split_->parts()) {
+    Part& added = parts_.emplace_back(*this, group);
+    if (command->is_write()) added.keys = routing().find(group)->keys();
+    route.groups |= std::uint64_t{1} << group.value;
   }
   run_parts();
 }
 
 inline void MultiShardRequest::run_parts() {
-  const std::vector<std::string_view> words(args.begin(), args.end());
   reply_bytes_ = 0;
   unfinished_ = parts_.size() + 1;  // a part may be done before the next one has begun
   for (Part& each : parts_) {
-    const Slot slot = each.positions.empty() ? 0 : slot_of(words[each.positions.front()]);
+    const SplitCommand::Words& own = split_->parts().at(each.group);
+    std::vector<std::string_view> words(own.begin(), own.end());
+    const Slot slot = key_scope::is_divisible(*command) ? slot_of(words[1]) : 0;
+    if (!first_round_.empty()) words[0] = "";  // only the version
+    if (is_versioned()) words.insert(words.begin(), versioned_read::kCommand.name);
     requests.begin_part(each);
-    run_part_(is_versioned() ? versioned_read::kCommand : *command, arguments_of(each, words),
+    run_part_(is_versioned() ? versioned_read::kCommand : *command, words,
               {each.group, slot, 0, {KeyScope::Kind::kNone}, true, route.layout});
   }
   end_one();
@@ -211,15 +205,16 @@ inline void MultiShardRequest::run_parts() {
 
 // ---- Dividing -----------------------------------------------------------------------------------
 
-inline void MultiShardRequest::divide_keys(Args words) {
-  std::map<GroupId, Part*> of_shard;
-  for_each_key_position(*command, words, [&](std::size_t at) {
-    const GroupId shard = routing().shard_of(0, slot_of(words[at]));
-    Part*& part = of_shard[shard];
-    if (part == nullptr) part = &parts_.emplace_back(*this, shard);
-    part->positions.push_back(at);
-    route.groups |= std::uint64_t{1} << shard.value;
+// No shard executes a write twice, unless it has gained keys.
+inline std::vector<GroupId> MultiShardRequest::groups_left() const {
+  std::vector<GroupId> groups = groups_for_copies();
+  std::erase_if(groups, [this](GroupId group) {
+    return written_.contains(group) &&
+           (command->has(kScripting) ||
+            (routing().find(group)->keys() - written_.at(group)).empty());
   });
+  if (groups.empty() && command->is_write()) groups.push_back(kFirstDataGroup);
+  return groups;
 }
 
 // A scan over all masters takes a while, and may return a key twice. So it includes the shards that
@@ -241,17 +236,18 @@ inline std::vector<GroupId> MultiShardRequest::groups_for_copies() const {
 
 // A range of slots that was begun is scanned to its end, even if another node leads it by now. The
 // shard itself refuses a wrong cursor.
-inline void MultiShardRequest::choose_shard_to_scan(std::string_view cursor) {
-  const std::optional<std::uint64_t> number = parse_number<std::uint64_t>(cursor);
+inline std::vector<GroupId> MultiShardRequest::choose_shard_to_scan() {
+  const std::optional<std::uint64_t> number = parse_number<std::uint64_t>(args[1]);
   const std::uint64_t at =
       key_commands::place_of(number.value_or(0)).position >> key_commands::kHashBits;
   const std::optional<Slot> slot =
       number == 0U ? next_slot_to_scan(0)
                    : static_cast<Slot>(std::min<std::uint64_t>(at, kSlotCount - 1));
-  if (!slot) return;
+  if (!slot) return {};
   if (number == 0U) args[1] = std::to_string(key_commands::cursor_at(*slot));
-  const GroupId shard = parts_.emplace_back(*this, routing().shard_of(0, *slot)).group;
+  const GroupId shard = routing().shard_of(0, *slot);
   scan_end_ = KeySet{routing().find(shard)->slots}.range_from(*slot)->last + 1U;
+  return {shard};
 }
 
 inline std::optional<Slot> MultiShardRequest::next_slot_to_scan(KeyUnit from) const {
@@ -266,7 +262,11 @@ inline std::optional<Slot> MultiShardRequest::next_slot_to_scan(KeyUnit from) co
 }
 
 // The shard may have continued in its next range, but other shards have the slots in between.
-inline void MultiShardRequest::end_scan_of_range(resp::Value& page) const {
+inline void MultiShardRequest::end_scan_of_range() {
+  resp::ReplyParser parser(resp::Limits::none());
+  raft::require(parser.parse(reply) == resp::Status::kComplete,
+                "the reply of a part is incomplete");
+  resp::Value page = parser.take();
   const std::uint64_t cursor = parse_number<std::uint64_t>(page.elements[0].text).value_or(0);
   if (cursor != 0 && key_commands::place_of(cursor).position >> key_commands::kHashBits < scan_end_)
     return;
@@ -274,15 +274,9 @@ inline void MultiShardRequest::end_scan_of_range(resp::Value& page) const {
                 [this](const resp::Value& key) { return slot_of(key.text) >= scan_end_; });
   const std::optional<Slot> next = next_slot_to_scan(scan_end_);
   page.elements[0].text = std::to_string(next ? key_commands::cursor_at(*next) : 0);
-}
-
-inline std::vector<std::string_view> MultiShardRequest::arguments_of(const Part& part,
-                                                                     Args words) const {
-  if (part.positions.empty()) return {words.begin(), words.end()};
-  std::vector<std::string_view> own = {words[0]};
-  if (is_versioned()) own = {versioned_read::kCommand.name, first_round_.empty() ? words[0] : ""};
-  for (const std::size_t at : part.positions) own.push_back(words[at]);
-  return own;
+  reply.clear();
+  resp::Writer to = writer();
+  resp::write(to, page);
 }
 
 // ---- Merging ------------------------------------------------------------------------------------
@@ -302,136 +296,68 @@ inline void MultiShardRequest::end_one() {
   if (reply_bytes_ > requests.host.max_reply_bytes())
     writer().error("ERR reply too large: ask for fewer keys");
   if (!reply.empty() || requests.is_disconnected) return requests.finish(*this);
-  Replies replies = take_replies();
-  const auto must_retry = [](const Part& each) { return each.refusal == Refusal::kRetry; };
-  const auto has_failed = [&](const Part& each) { return each.refusal && !must_retry(each); };
-  const bool has_time = retries == 0 || requests.host.control().now_ms() < retry_until_ms;
-  if (std::ranges::any_of(parts_, must_retry) && std::ranges::none_of(parts_, has_failed) &&
-      has_time && !requests.host.control().is_shutting_down)
-    return requests.hold(*this);
-  is_versioned() && error_of(replies).empty() ? compare_versions(std::move(replies))
-                                              : merge(std::move(replies));
-}
-
-inline MultiShardRequest::Replies MultiShardRequest::take_replies() {
-  Replies replies;
-  for (Part& each : parts_) {
-    resp::ReplyParser parser(resp::Limits::none());
-    const resp::Status status = parser.parse(std::exchange(each.reply, {}));
-    raft::require(status == resp::Status::kComplete, "the reply of a part is incomplete");
-    replies.push_back(parser.take());
-  }
-  return replies;
-}
-
-inline void MultiShardRequest::compare_versions(Replies replies) {
-  const auto version_of = [](const resp::Value& each) { return each.elements.at(0).integer; };
-  if (first_round_.empty() && std::ranges::all_of(replies, version_of)) {
-    first_round_ = std::move(replies);
-    return run_parts();
-  }
-  if (!std::ranges::equal(first_round_, replies, {}, version_of, version_of)) {
-    if (fits_log_) return read_through_log(*this);
-    const auto without = std::ranges::find(replies, 0, version_of);
-    if (without == replies.end()) return requests.hold(*this);
-    return void(requests.host.store().propose((parts_.begin() + (without - replies.begin()))->group,
-                                              {OperationType::kKeepRemovals, 0, {}}, *this));
-  }
-  std::ranges::transform(std::exchange(first_round_, {}), replies.begin(),
-                         [](resp::Value& each) { return std::move(each.elements.at(1)); });
+  // Most refusals promise that nothing was done, so one that leaves the outcome open counts most.
+  const auto weight = [](const Part& each) {
+    if (!each.refusal) return 0;
+    if (each.refusal == Refusal::kRetry) return 1;
+    if (each.refusal == Refusal::kNotLeader) return 2;
+    return leaves_outcome_open(*each.refusal) ? 4 : 3;
+  };
+  const auto worst = std::ranges::max_element(parts_, {}, weight);
+  if (worst != parts_.end() && worst->refusal) return end_after_refusal(*worst);
+  SplitCommand::Replies replies;
+  for (const Part& each : parts_) replies[each.group] = each.reply;
+  const auto is_error = [](const Part& each) { return each.reply.starts_with('-'); };
+  if (is_versioned() && std::ranges::none_of(parts_, is_error)) return compare_versions();
   merge(std::move(replies));
 }
 
-inline void MultiShardRequest::merge(Replies replies) {
-  if (command->merge == Merge::kOneSucceeded) ignore_repetition(replies);
-  resp::Writer to = writer();
-  const std::string error = replies.empty() ? "" : error_of(replies);
-  error.empty() ? resp::write(to, merged(std::move(replies))) : to.error(error);
-  requests.finish(*this);
+inline void MultiShardRequest::end_after_refusal(const Part& worst) {
+  route.group = worst.group;
+  if (worst.refusal == Refusal::kRetry && requests.enqueue(*this, WaitReason::kGuard)) return;
+  if (worst.refusal == Refusal::kNotLeader && requests.enqueue(*this, WaitReason::kLeader)) return;
+  refuse(written_.empty() ? *worst.refusal : Refusal::kUnknown);
 }
 
-// Some shards may have done it already, in an earlier attempt. All of them may, if a client of Redis
-// Cluster has sent the command to another master before.
-inline void MultiShardRequest::ignore_repetition(Replies& replies) const {
-  const auto is_missing = [](const auto& reply) { return reply.text.ends_with(" not found"); };
-  if (requests.forwards() && written_.empty() && std::ranges::all_of(replies, is_missing)) return;
-  std::ranges::replace_if(replies, is_missing,
-                          resp::Value{.kind = resp::Kind::kSimpleString, .text = "OK"});
-}
-
-// Empty: all parts have succeeded. Most errors promise that nothing was done, so one that leaves the
-// outcome open comes first. Other refusals come next, because a client may repeat the request.
-inline std::string MultiShardRequest::error_of(const Replies& replies) const {
-  constexpr std::size_t kMostNamed = 12;
-  const auto is_error = [](const resp::Value& reply) { return reply.kind == resp::Kind::kError; };
-  const auto urgency = [](const Part& part) {
-    return part.refusal ? 1 + static_cast<int>(leaves_outcome_open(*part.refusal)) : 0;
+// Each reply is an array: the version, and in the first round the reply of the command.
+inline void MultiShardRequest::compare_versions() {
+  const auto take_version = [](std::string_view& array) {
+    SplitCommand::take_number(array);
+    return SplitCommand::take_number(array);
   };
-  const auto worst = std::ranges::max_element(parts_, {}, urgency);
-  const auto first = worst->refusal ? replies.begin() + (worst - parts_.begin())
-                                    : std::ranges::find_if(replies, is_error);
-  if (first == replies.end()) return {};
-  if (written_.empty()) return first->text;
-  std::vector<std::string> failed;
-  for (std::size_t i = 0; i < parts_.size(); ++i) {
-    if (replies[i].kind != resp::Kind::kError) continue;
-    failed.push_back("shard " + std::to_string(parts_[i].group.value));
+  const auto version_of = [&](const Part& each) {
+    std::string_view array = each.reply;
+    return take_version(array);
+  };
+  const auto without = std::ranges::find(parts_, 0, version_of);
+  if (first_round_.empty() && without == parts_.end()) {
+    for (Part& each : parts_) first_round_[each.group] = std::exchange(each.reply, {});
+    return run_parts();
   }
-  std::string text = "ERR partly done: the command has succeeded, except for ";
-  for (std::size_t i = 0; i < std::min(failed.size(), kMostNamed); ++i) {
-    text.append(i == 0 ? "" : ", ").append(failed[i]);
-  }
-  if (failed.size() > kMostNamed)
-    text += " and " + std::to_string(failed.size() - kMostNamed) + " more";
-  return text + ". One part has answered: " + first->text;
+  SplitCommand::Replies values(first_round_.begin(), first_round_.end());
+  bool is_unchanged = !values.empty();
+  for (const Part& each : parts_)
+    is_unchanged = is_unchanged && take_version(values.at(each.group)) == version_of(each);
+  if (is_unchanged) return merge(std::move(values));
+  if (fits_log_) return read_through_log(*this);
+  if (without == parts_.end()) return wait_for(WaitReason::kGuard);
+  (void)requests.host.store().propose(without->group, {OperationType::kKeepRemovals, 0, {}}, *this);
 }
 
-// A master without shards has no replies.
-inline resp::Value MultiShardRequest::merged(Replies replies) const {
-  resp::Value all{.kind = resp::Kind::kArray};
-  switch (command->merge) {
-    case Merge::kAllSucceeded:
-    case Merge::kOneSucceeded:
-      return std::move(replies.front());
-    case Merge::kByKey:
-      return merged_values(std::move(replies));
-    case Merge::kRandom:
-      std::erase_if(replies,
-                    [](const auto& reply) { return reply.kind != resp::Kind::kBulkString; });
-      return replies.empty() ? resp::Value{} : std::move(replies[system_random() % replies.size()]);
-    case Merge::kSum:
-      all.kind = resp::Kind::kInteger;
-      for (const resp::Value& reply : replies) all.integer += reply.integer;
-      break;
-    case Merge::kConcatenate:
-      for (resp::Value& reply : replies)
-        std::ranges::move(reply.elements, std::back_inserter(all.elements));
-      break;
-    case Merge::kLogicalAnd:
-      all = replies.front();
-      for (const resp::Value& reply : replies) {
-        for (std::size_t i = 0; i < all.elements.size(); ++i)
-          all.elements[i].integer &= reply.elements[i].integer;
-      }
-      break;
-    case Merge::kCursor:
-      all.elements = {{.kind = resp::Kind::kBulkString, .text = "0"}, {.kind = resp::Kind::kArray}};
-      if (!replies.empty()) all = std::move(replies.front());
-      end_scan_of_range(all);
-  }
-  return all;
-}
-
-// In the order of the keys.
-inline resp::Value MultiShardRequest::merged_values(Replies replies) const {
-  resp::Value all{.kind = resp::Kind::kArray};
-  for (std::size_t i = 0; i < parts_.size(); ++i) {
-    const std::vector<std::size_t>& positions = parts_[i].positions;
-    all.elements.resize(std::max(all.elements.size(), positions.back()));
-    auto value = replies[i].elements.begin();
-    for (const std::size_t at : positions) all.elements[at - 1] = std::move(*value++);
-  }
-  return all;
+// FUNCTION DELETE may have been done by an earlier attempt, or by another master of Redis Cluster.
+inline void MultiShardRequest::merge(SplitCommand::Replies replies) {
+  resp::Writer to = writer();
+  split_->merge(std::move(replies), to);
+  if (command->merge == Merge::kCursor && !reply.starts_with('-')) end_scan_of_range();
+  if (command->merge == Merge::kOneSucceeded && SplitCommand::says_not_found(reply) &&
+      (!requests.forwards() || !written_.empty()))
+    reply = "+OK\r\n";
+  if (reply.starts_with('-') && !written_.empty())
+    reply.replace(0, 1,
+                  "-ERR outcome unknown: some shards have executed it, but one has answered: ");
+  first_round_.clear();
+  for (Part& each : parts_) std::string().swap(each.reply);
+  requests.finish(*this);
 }
 
 }  // namespace seshat

@@ -95,7 +95,8 @@ inline void read_through_log(Request& request) {
       .layout = request.route.layout,
       .awaits_locks = true};
   request.route.is_forwarded = true;
-  if (request.route.groups != 0) return host.store().propose_in_parts(operation, request);
+  if (request.route.groups != 0)
+    return host.store().propose_in_parts(operation, request.waited_ms(), request);
   (void)host.store().propose(request.route.group, std::move(operation), request);
 }
 
@@ -176,19 +177,17 @@ class ReadRequest : public Request {
   // advances the time of that state; then the read is repeated.
   void wait_for_time(OperationType type = OperationType::kTime);
 
-  // ---- Request
-  // Of wait_for_time() or read_remotely().
-  void done(const Outcome& outcome) override {
-    if (requests.is_disconnected) return requests.finish(*this);
-    if (std::exchange(is_logged_, false)) return take_logged_read(*this, outcome);
-    is_fresh_ = !is_remote_;
-    if (!std::exchange(is_remote_, false)) return wait_until_readable();
-    if (!repeat_after_refused_write()) take_reply(outcome.reply);
+  // For a read that may wait. Changes of keys are reported completely only after another log entry.
+  void ask_for_reports() {
+    lacks_reports_ =
+        !requests.host.store().reports().report_gained_keys(route.group) || lacks_reports_;
   }
+
+  // ---- Request
+  void done(const Outcome& outcome) override;
   void readable() override;
   void failed(Refusal refusal) override;
-  void run_again() override { wait_until_readable(); }
-  bool retry() override;
+  void restart() override;
   void ending() override;
 
  protected:
@@ -198,11 +197,9 @@ class ReadRequest : public Request {
   // While a read waits for one key to expire, others may expire. This limits how often it waits.
   static constexpr int kMaxWaitsForTime = 16;
 
-  // A leader that hands over refuses writes, but still serves reads. If this read overtook such a
-  // write, that could not be repeated. Returns whether the read is repeated after it.
-  [[nodiscard]] bool repeat_after_refused_write() {
-    return requests.follows_refused_write(*this) && requests.repeat_later(*this, !may_wait());
-  }
+  // What done() will get.
+  enum class Answer : std::uint8_t { kOfTime, kOfRemoteRead, kOfLoggedRead, kOfTarget };
+
   [[nodiscard]] bool is_watch() const { return command->kind == CommandKind::kWatch; }
   [[nodiscard]] Budget budget_for(DiskRead view) const;
   [[nodiscard]] std::uint64_t replica_number() const {
@@ -211,9 +208,12 @@ class ReadRequest : public Request {
   // False: the request waits, or has ended.
   [[nodiscard]] bool pass_guard();
   void wait_for_guard();
+  [[nodiscard]] bool read_closed_keys(const Footprint& used);
   [[nodiscard]] bool confirm_disk_read();
   void read_remotely();
   void take_reply(std::string_view answer);
+  // The first read does not wait for that entry, because it decides what $ stands for.
+  void found_nothing() { lacks_reports_ ? wait_for_time() : begin_waiting(); }
   // The reply is complete, but it may be empty.
   void reply_found() {
     if (is_watch() && begin_keeping_removals()) return;
@@ -221,7 +221,7 @@ class ReadRequest : public Request {
       reply.clear();
       if (!next_args_.empty()) args = std::exchange(next_args_, {});
       waits_for_guard_ = 0;
-      return begin_waiting();
+      return found_nothing();
     }
     requests.note(*this, RequestEvent::Kind::kReply);
     requests.finish(*this);
@@ -243,13 +243,16 @@ class ReadRequest : public Request {
   Reads& reads_;
   std::vector<std::string> next_args_;  // see ReadCall
   std::uint64_t replica_ = 0;           // that is being read from disk
-  bool is_remote_ = false;
-  bool is_logged_ = false;
+  Answer awaited_ = Answer::kOfTime;
+  int waits_for_time_ = 0;
+  std::uint64_t undecided_move_ = 0;  // its target did not serve its keys when this read began
+
   std::shared_ptr<const Guard> guard_;  // that has let it pass
   Index last_lock_ = Guard::kAllLocks;  // that it has to wait for
   int waits_for_guard_ = 0;
   std::uint64_t guarded_until_ms_ = 0;
   bool is_fresh_ = false;  // see ReadTimes
+  bool lacks_reports_ = false;
 };
 
 // =================================================================================================
@@ -336,8 +339,7 @@ inline void Reads::run(const Command& command, Args args, const Route& to) {
   if (is_watch) ++requests_.watches_under_way;
   if (waiting != nullptr) {
     waiting->begin(*wait_ms);
-    // Changes of keys are reported completely only after another log entry.
-    if (!host.store().reports().report_gained_keys(to.group)) return request.wait_for_time();
+    request.ask_for_reports();
   } else {
     requests_.keep_before_messages(request);
   }
@@ -447,9 +449,28 @@ inline const DatabaseNumbers& Reads::databases(GroupId group) {
 
 // ---- ReadRequest --------------------------------------------------------------------------------
 
+inline void ReadRequest::done(const Outcome& outcome) {
+  if (requests.is_disconnected) return requests.finish(*this);
+  switch (awaited_) {
+    case Answer::kOfTime:
+      is_fresh_ = true;
+      lacks_reports_ = false;
+      return wait_until_readable();
+    case Answer::kOfRemoteRead:
+      is_fresh_ = false;
+      return take_reply(outcome.reply);
+    case Answer::kOfLoggedRead:
+      return take_logged_read(*this, outcome);
+    case Answer::kOfTarget:
+      if (outcome.kind != Outcome::Kind::kOk) return failed(Refusal::kRetry);
+      undecided_move_ = guard_->ownership->move;
+      return readable();
+  }
+}
+
 inline void ReadRequest::readable() {
   if (requests.is_disconnected) return requests.finish(*this);
-  if (repeat_after_refused_write()) return;
+
   if (replica_number() == 0) return read_remotely();
   if (!requests.host.has_memory()) {
     return requests.host.store().post([this] { wait_until_readable(); });
@@ -478,21 +499,50 @@ inline void ReadRequest::readable() {
   reply_found();
 }
 
+// A leader that hands over refuses writes, but still serves reads. They must not overtake such a write.
 inline bool ReadRequest::pass_guard() {
   guard_ = requests.host.store().guard(route.group).current();
-  Guard::Verdict verdict =
-      requests.holds_earlier(*this) ? Guard::Verdict::kMoved : Guard::Verdict::kFree;
-  if (verdict == Guard::Verdict::kFree && !guard_->is_clear(route.layout)) {
-    const Footprint used =
-        footprint_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
-                     route.database, route.scope);
-    if (waits_for_guard_ == 0 && !read_detail::needs_one_moment(*command, used))
-      last_lock_ = guard_->newest_lock();
-    verdict = guard_->check(used, route.layout, last_lock_);
+  if (requests.has_queued_before(*this)) {
+    wait_for(WaitReason::kTurn);
+    return false;
   }
+  if (guard_->is_clear(route.layout)) return true;
+  const Footprint used =
+      footprint_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
+                   route.database, route.scope);
+  if (waits_for_guard_ == 0 && !read_detail::needs_one_moment(*command, used))
+    last_lock_ = guard_->newest_lock();
+  const Guard::Verdict verdict = guard_->check(used, route.layout, last_lock_);
   if (verdict == Guard::Verdict::kFree) return true;
-  verdict == Guard::Verdict::kMoved ? failed(Refusal::kRetry) : wait_for_guard();
+  if (verdict == Guard::Verdict::kMoved || route.layout < requests.routing.layout()) {
+    failed(Refusal::kRetry);
+  } else if (!read_closed_keys(used)) {
+    wait_for_guard();
+  }
   return false;
+}
+
+// XREAD must find out at once what $ stands for, or it would miss entries. Keys that are closed for a
+// move are the same in both shards, until the target serves them. The target accepts a repeated step of
+// the move only before that. Returns false if the read has to wait.
+inline bool ReadRequest::read_closed_keys(const Footprint& used) {
+  const Ownership& own = *guard_->ownership;
+  const auto is_moving = [&](Footprint::Key key) { return own.keys.has(key.unit); };
+  if (!may_wait() || has_waited() || !own.is_closed || !std::ranges::all_of(used.keys, is_moving))
+    return false;
+  const bool is_target = own.role == Ownership::Role::kReceiving;
+  if (is_target ? route.layout > own.move : undecided_move_ == own.move) {
+    read_from_disk();
+    return true;
+  }
+  const std::optional<Move>& move = requests.routing.map().move;
+  if (is_target || !move || move->number != own.move) return false;
+  const std::string step = protobuf::encode<proto::MoveStep>(
+      MoveStep{.kind = MoveStep::Kind::kRows, .move = own.move, .token = own.token});
+  awaited_ = Answer::kOfTarget;
+  route.is_forwarded = true;
+  (void)requests.host.store().propose(move->to, {OperationType::kMoveStep, 0, {step}}, *this);
+  return true;
 }
 
 // Not for long, because reads of other nodes wait for each other (cluster/forwarding.hpp).
@@ -503,31 +553,32 @@ inline void ReadRequest::wait_for_guard() {
   const Footprint used =
       footprint_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
                    route.database, route.scope);
-  is_logged_ = waits_for_guard_ > 1 && read_detail::needs_one_moment(*command, used) &&
-               (command->flags & (kNoMulti | kScripting)) == 0 &&
-               command->kind != CommandKind::kScan;
-  if (is_logged_) return read_through_log(*this);
+  const bool is_logged = waits_for_guard_ > 1 && read_detail::needs_one_moment(*command, used) &&
+                         (command->flags & (kNoMulti | kScripting)) == 0 &&
+                         command->kind != CommandKind::kScan;
+  if (is_logged) {
+    awaited_ = Answer::kOfLoggedRead;
+    return read_through_log(*this);
+  }
   if (now_ms > guarded_until_ms_) return failed(Refusal::kRetry);
   requests.host.store().await_change(route.group, [this] { wait_until_readable(); });
 }
 
-inline bool ReadRequest::retry() {
+inline void ReadRequest::restart() {
   const std::vector<std::string_view> words(args.begin(), args.end());
   Router router(requests.routing, requests.session, route.database);
-  if (!reroute(router.add(*command, words))) return true;
-  waits_for_guard_ = 0;
+  if (!reroute(router.add(*command, words))) return;
+  waits_for_guard_ = waits_for_time_ = 0;
   last_lock_ = Guard::kAllLocks;
   replica_ = 0;
   is_fresh_ = false;
   if (route.groups != 0 || Router::is_for_all_shards(requests.routing, *command, route.database)) {
-    if (!goes_alone) return false;
-    requests.run_in_parts(*this, words);
-  } else {
-    may_wait() && !requests.host.store().reports().report_gained_keys(route.group)
-        ? wait_for_time()
-        : wait_until_readable();
+    if (!runs_alone()) return wait_for(WaitReason::kTurn);
+    set_state(State::kReplaced);
+    return requests.run_in_parts(*this, words);
   }
-  return true;
+  if (may_wait()) ask_for_reports();
+  wait_until_readable();
 }
 
 inline Budget ReadRequest::budget_for(DiskRead view) const {
@@ -627,10 +678,11 @@ inline bool ReadRequest::confirm_disk_read() {
 }
 
 inline void ReadRequest::wait_for_time(OperationType type) {
-  if (++waits_for_time > kMaxWaitsForTime) return failed(Refusal::kNotLeader);
+  if (++waits_for_time_ > kMaxWaitsForTime) return failed(Refusal::kNotLeader);
   requests.note(*this, RequestEvent::Kind::kExpire);
   Operation operation;
   operation.type = type;
+  awaited_ = Answer::kOfTime;
   (void)requests.host.store().propose(route.group, std::move(operation), *this);
 }
 
@@ -639,13 +691,13 @@ inline void ReadRequest::read_remotely() {
       std::string(command->name), args, protocol == resp::Protocol::kResp3, route.database,
       route.slot, route.scope, std::string(command->has(kScripting) ? requests.permissions() : ""),
       may_wait(), has_waited(), route.layout, script_tracking.has_value()});
-  is_remote_ = true;
+  awaited_ = Answer::kOfRemoteRead;
   requests.host.store().read_remotely(route.group, requests.last_write(route.group),
                                       std::move(body), *this);
 }
 
 inline void ReadRequest::take_reply(std::string_view answer) {
-  if (requests.holds_earlier(*this)) return failed(Refusal::kRetry);
+  if (requests.has_queued_before(*this)) return wait_for(WaitReason::kTurn);
   RemoteReply taken;
   if (!protobuf::decode<proto::RemoteReply>(answer, taken)) return failed(Refusal::kNotLeader);
   if (!taken.reply.empty()) {
@@ -655,19 +707,19 @@ inline void ReadRequest::take_reply(std::string_view answer) {
   }
   if (!may_wait() || !arity_fits(*command, taken.args.size())) return failed(Refusal::kNotLeader);
   args = std::move(taken.args);
-  begin_waiting();
+  found_nothing();
 }
 
 inline void ReadRequest::failed(Refusal refusal) {
-  is_remote_ = is_logged_ = false;
-  if (refusal == Refusal::kRetry) return requests.hold(*this);
+  if (refusal == Refusal::kRetry) return wait_for(WaitReason::kGuard);
   // The entry that a read waited for changes no key, so its outcome does not matter.
   if (refusal == Refusal::kUnknown) refusal = Refusal::kNotLeader;
   if (keep_waiting(refusal)) return;
   const bool is_asked_here = requests.session.read_only && !route.is_forwarded;
   const bool may_repeat =
       refusal == Refusal::kNotLeader && !is_asked_here && requests.forwards(route);
-  if (!requests.repeat_later(*this, may_repeat)) refuse(refusal);
+  if (!may_repeat) return refuse(refusal);
+  wait_for(WaitReason::kLeader);
 }
 
 inline void ReadRequest::ending() {
@@ -686,7 +738,7 @@ inline void ReadRequest::ending() {
 // time. This proposes that they start, and WATCH is then repeated. Returns false if they already
 // do.
 inline bool ReadRequest::begin_keeping_removals() {
-  if (!reply.starts_with('*') || waits_for_time >= kMaxWaitsForTime) return false;
+  if (!reply.starts_with('*') || waits_for_time_ >= kMaxWaitsForTime) return false;
   const auto is_unsure = [](const WatchedKey& watched) {
     return !watched.token.there && watched.token.seen_at == Index{};
   };

@@ -25,7 +25,7 @@
 #include "seshat/format/shard_map.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/key_scope.hpp"
-#include "seshat/kv/shards/footprints.hpp"
+#include "seshat/kv/shards/split_command.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server/commands/connection.hpp"
@@ -64,15 +64,29 @@ class Router {
   // Whether every shard gets a copy of the request. It needs no Router then.
   [[nodiscard]] static bool is_for_all_shards(const RoutingTable& routing, const Command& command,
                                               std::uint32_t database) {
-    if (!has_copies(command) || routing.has_one_owner()) return false;
+    if (!SplitCommand::is_copied(command) || routing.has_one_owner()) return false;
     return command.reach == Reach::kEverything || routing.is_sharded(database) ||
            (command.reach == Reach::kCode && command.is_write());
+  }
+
+  // For such a request: its route if it is one transaction. SCRIPT LOAD is frequent and can be repeated,
+  // so it locks nothing.
+  [[nodiscard]] static std::optional<Route> atomic_route(const ReplicatedStore& store,
+                                                         const Command& command) {
+    if (!command.is_write() || command.reach == Reach::kCode || command.has(kAdmin) ||
+        store.cluster_version() < ClusterVersion::k1_1)
+      return std::nullopt;
+    Route to{kFirstDataGroup, 0, 0, {KeyScope::Kind::kNone}, true, store.routing().layout()};
+    for (const GroupId group : store.routing().data_groups())
+      to.groups |= std::uint64_t{1} << group.value;
+    return to;
   }
 
   // A request of one command.
   Router& add(const Command& command, Args args) {
     add_keys(command, args, true);
-    if (command.reach != Reach::kKeys && !has_copies(command)) add_reach(command, args);
+    if (command.reach != Reach::kKeys && !SplitCommand::is_copied(command))
+      add_reach(command, args);
     return *this;
   }
   // EXEC: the watched keys and all queued commands.
@@ -130,9 +144,6 @@ class Router {
   }
 
  private:
-  [[nodiscard]] static bool has_copies(const Command& command) {
-    return command.reach == Reach::kDatabase || command.reach >= Reach::kCode;
-  }
   void add_watched(std::string_view key, const WatchToken& token) {
     add_database(token.database);
     add_slot(slot_of(key));

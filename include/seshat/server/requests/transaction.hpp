@@ -61,11 +61,11 @@ class TransactionRequest final : public LoggedRequest {
       return requests.routing.shard_of(each.first) != each.second;
     });
   }
-  bool retry() override {
-    if (!has_watched_moved()) return LoggedRequest::retry();
-    answer({Outcome::Kind::kNone});
-    return true;
+  void restart() override {
+    if (has_watched_moved()) return answer({Outcome::Kind::kNone});
+    LoggedRequest::restart();
   }
+
   void ending() override {
     if (changes_session_) --requests.selects_under_way;
     Commands().swap(commands_);

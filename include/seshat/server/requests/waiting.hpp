@@ -25,7 +25,7 @@ namespace seshat {
 //
 //   begin() ──> the read or write runs ──> it finds something ───────────> reply
 //                     ^                └─> begin_waiting()
-//                     └── try_again() <── server/blocked_clients.hpp: one of its keys has changed
+//                     └── wake() <── server/blocked_clients.hpp: one of its keys has changed
 //
 // `Type`: ReadRequest or WriteRequest.
 template <class Type>
@@ -63,7 +63,8 @@ class WaitingRequest final : public Type, private BlockedRequest {
   [[nodiscard]] bool has_waited() const override { return has_waited_; }
   void begin_waiting() override {
     has_waited_ = requests.session.is_blocked = true;
-    requests.retry_soon();
+    this->set_state(Request::State::kBlocked);
+    requests.serve_queue_soon();
     clients().found_nothing(id_, may_have_missed());
   }
   bool keep_waiting(Refusal refusal) override {
@@ -72,6 +73,8 @@ class WaitingRequest final : public Type, private BlockedRequest {
                           refusal == Refusal::kRetry || refusal == Refusal::kLogFull ||
                           refusal == Refusal::kBusy;
     if (!may_pass || !has_waited_ || must_leave() || requests.is_disconnected) return false;
+    this->set_state(Request::State::kBlocked);
+    requests.serve_queue_soon();
     clients().retry_at(id_, requests.host.control().now_ms() + kPauseMs);
     return true;
   }
@@ -80,16 +83,16 @@ class WaitingRequest final : public Type, private BlockedRequest {
 
  private:
   // ---- BlockedRequest
-  void try_again() override {
+  void wake() override {
     if (this->timer) this->timer->restart(requests.host.control().now_us());
     this->mark = {};
-    this->repeats = this->waits_for_time = this->retries = 0;
+    this->set_state(Request::State::kRunning);
     // The user may have lost permissions since the last attempt.
     const std::vector<std::string_view> words(args.begin(), args.end());
     const Session& session = requests.session;
     const Verdict verdict =
         session.permissions ? session.permissions->check(*command, words) : Verdict{};
-    if (verdict.is_allowed()) return this->run_again();
+    if (verdict.is_allowed()) return this->restart();
     acl_commands::log_denial(requests.host.control(), session, verdict, *command, words,
                              "toplevel");
     this->writer().error(acl_commands::no_permission_text(session, verdict, command->name));

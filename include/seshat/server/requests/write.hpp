@@ -2,8 +2,8 @@
 // seshat/server/requests/write.hpp - SET and other commands that need a log entry.
 //
 //   run() ──> check the arguments ──> propose() ──> Raft, state machine ──> done() ──> reply
-//                                         ^             └─> failed(): no leader has accepted it
-//                                         └── run_again() <──────┘
+//                                         ^             └─> no leader, or a locked key
+//                                         └── restart() <────────┘ the queue of server/requests.hpp
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_WRITE_HPP
@@ -44,11 +44,11 @@ class LoggedRequest : public Request {
   void propose(Operation operation) {
     Requests& all = requests;
     const GroupId group = route.group;
-    if (repeats != 0 && all.is_overtaken(*this)) return refuse(Refusal::kNotLeader);
+
     if ((route.layout != 0 || !all.routing.has_one_owner()) && !take_turn(operation))
-      return hold(codec::encode(operation));
+      return wait_with(codec::encode(operation), WaitReason::kTurn);
     keep_to_repeat(operation);
-    if (route.groups != 0) return all.host.store().propose_in_parts(operation, *this);
+    if (route.groups != 0) return all.host.store().propose_in_parts(operation, waited_ms(), *this);
     const WriteMark mark_of_entry = all.host.store().propose(group, std::move(operation), *this);
     if (mark_of_entry.was_refused()) return;
     mark = mark_of_entry;
@@ -65,10 +65,8 @@ class LoggedRequest : public Request {
     const bool is_reply = outcome.kind == Outcome::Kind::kReply;
     const bool was_undone =
         outcome.kind == Outcome::Kind::kNone || outcome.kind == Outcome::Kind::kTooLarge;
-    if (is_reply && outcome.integer > 0) {
-      requests.host.control().published_in(route.group,
-                                           Index{static_cast<std::uint64_t>(outcome.integer)});
-    }
+    if (outcome.get<Index>() != Index{})
+      requests.host.control().published_in(route.group, outcome.get<Index>());
     if (!was_undone && (requests.is_disconnected || !is_reply)) lost_replies();
     if (requests.is_disconnected) return requests.finish(*this);
     if (!was_undone) requests.remember_script_keys(script_tracking, outcome.called);
@@ -84,40 +82,50 @@ class LoggedRequest : public Request {
       requests.forget_write(route.group, mark);
     }
     if (keep_waiting(refusal)) return;
-    const bool may_repeat =
-        refusal == Refusal::kNotLeader && !to_repeat_.empty() && !requests.is_overtaken(*this);
-    if (!requests.repeat_later(*this, may_repeat)) refuse(refusal);
+    if (refusal != Refusal::kNotLeader || to_repeat_.empty()) return refuse(refusal);
+    mark = {};
+    wait_for(WaitReason::kLeader);
   }
-  void run_again() override {
-    if (requests.is_disconnected) return requests.finish(*this);
-    const std::string bytes = std::exchange(to_repeat_, {});
-    requests.replies.set_memory(*this, memory_bytes - bytes.size());
-    Result<Operation> operation = codec::decode_operation(bytes);
-    raft::require(static_cast<bool>(operation), "a write that is repeated can't be decoded");
-    propose(*std::move(operation));
-  }
-  bool retry() override {
-    const std::string bytes = to_repeat_;
-    Operation operation = *codec::decode_operation(bytes);
-    Router router(requests.routing, requests.session, route.database);
-    const bool is_exec = command->kind == CommandKind::kExec;
-    const std::vector<std::string_view> words = is_exec ? operation.arguments : words_of(operation);
-    if (!reroute(is_exec ? router.add(*read_transaction(words)) : router.add(*command, words)))
-      return true;
-    const bool has_copies = Router::is_for_all_shards(requests.routing, *command, route.database);
-    if ((has_copies || route.groups != 0) && !goes_alone) return false;
-    if (has_scripts(operation.type)) operation.scope = route.scope;
-    if (may_wait()) (void)requests.host.store().reports().report_gained_keys(route.group);
-    set_to_repeat({});
-    has_copies ? requests.run_in_parts(*this, words) : propose(std::move(operation));
-    return true;
-  }
+
   void ending() override {
     requests.slow_writes.end(may_be_slow_);
     std::string().swap(to_repeat_);
   }
 
  protected:
+  void restart() override {
+    const std::string bytes = to_repeat_;
+    restart_with(*codec::decode_operation(bytes));
+  }
+
+  void restart_with(Operation operation) {
+    if (requests.is_disconnected) return requests.finish(*this);
+    set_to_repeat({});
+    if (operation.type == OperationType::kUsers) {
+      route.layout = requests.routing.layout();
+      return propose(std::move(operation));
+    }
+    Router router(requests.routing, requests.session, route.database);
+    const bool is_exec = command->kind == CommandKind::kExec;
+    const std::vector<std::string_view> words = is_exec ? operation.arguments : words_of(operation);
+    if (!reroute(is_exec ? router.add(*read_transaction(words)) : router.add(*command, words)))
+      return;
+    if (Router::is_for_all_shards(requests.routing, *command, route.database)) {
+      if (!runs_alone()) return wait_with(codec::encode(operation), WaitReason::kTurn);
+      const std::optional<Route> to = Router::atomic_route(requests.host.store(), *command);
+      if (!to) {
+        set_state(State::kReplaced);
+        return requests.run_in_parts(*this, words);
+      }
+      route = *to;
+    }
+    if (route.groups != 0 && !runs_alone())
+      return wait_with(codec::encode(operation), WaitReason::kTurn);
+    if (has_scripts(operation.type)) operation.scope = route.scope;
+    if (may_wait()) (void)requests.host.store().reports().report_gained_keys(route.group);
+    propose(std::move(operation));
+  }
+
   // Writes the reply and finishes the request.
   virtual void answer(const Outcome& outcome) = 0;
   // Whether the operation can have this outcome. Another node may have sent a wrong one.
@@ -128,8 +136,7 @@ class LoggedRequest : public Request {
   virtual void lost_replies() {}
 
  private:
-  // The node may forward this write to a node that no longer leads. It is then repeated; see
-  // Requests::repeat_all().
+  // The node may forward this write to a node that no longer leads. It is then repeated.
   void keep_to_repeat(const Operation& operation) {
     constexpr std::size_t kMaxBytes = 1 << 20;
     if (!requests.forwards(route)) return;
@@ -142,13 +149,13 @@ class LoggedRequest : public Request {
   }
 
   // ---- Many shards
-  // Makes sure that the write does not overtake one that is refused. False: it has to be held.
+  // Makes sure that the write does not overtake one that is refused. False: it must wait.
   [[nodiscard]] bool take_turn(Operation& operation) {
     if (operation.type == OperationType::kUsers) return true;
-    const bool is_first = part != nullptr || requests.may_go_alone(*this);
-    if (requests.holds_earlier(*this) || (route.groups != 0 && !is_first)) return false;
+    const bool is_first = part != nullptr || requests.is_first(*this);
+    if (requests.has_queued_before(*this) || (route.groups != 0 && !is_first)) return false;
     operation.layout = route.layout;
-    operation.awaits_locks = goes_alone || part != nullptr;
+    operation.awaits_locks = runs_alone() || part != nullptr;
     operation.ordered_since = is_first ? Index{} : requests.refused_at[route.group] + 1;
     operation.pipeline =
         operation.awaits_locks || route.groups != 0
@@ -163,13 +170,13 @@ class LoggedRequest : public Request {
   void refused_by_guard(const Outcome& outcome) {
     if (!codec::decode_operation(outcome.reply)) return refuse(Refusal::kRetry);
     Index& last = requests.refused_at[route.group];
-    last.value = std::max(last.value, static_cast<std::uint64_t>(outcome.integer));
-    hold(outcome.reply);
+    last = std::max(last, outcome.get<Index>());
+    wait_with(outcome.reply, WaitReason::kGuard);
   }
-  void hold(std::string operation) {
+  void wait_with(std::string operation, WaitReason reason) {
     set_to_repeat(std::move(operation));
     mark = {};
-    requests.hold(*this);
+    wait_for(reason);
   }
   void note_commit() {
     (void)route.any_group([this](GroupId group) {
@@ -196,12 +203,12 @@ class WriteRequest : public LoggedRequest {
  public:
   using LoggedRequest::LoggedRequest;
   // A request that waits for keys has found none so far, so its operation is made again.
-  void run_again() override {
-    if (!may_wait() || requests.is_disconnected) return LoggedRequest::run_again();
+  void restart() override {
+    if (!may_wait()) return LoggedRequest::restart();
     const std::vector<std::string_view> words(args.begin(), args.end());
     Operation operation = kv::operation_of(*command, words, requests.host.limits(), route.database);
     operation.has_waited = has_waited();
-    propose(std::move(operation));
+    restart_with(std::move(operation));
   }
   void ending() override {
     std::vector<std::string>().swap(args);
@@ -212,6 +219,10 @@ class WriteRequest : public LoggedRequest {
   void answer(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kReply && outcome.reply == kv::kValueTooLargeReply) {
       writer().error(kv::too_large_text(kv::TooLarge::kValue, requests.host.limits()));
+    } else if (route.groups != 0 && command->merge == Merge::kOneSucceeded &&
+               !requests.forwards() && SplitCommand::says_not_found(outcome.reply)) {
+      writer().simple_string(
+          "OK");  // a client of Redis Cluster has sent it to another master before
     } else {
       resp::Writer to = writer();
       kv::reply_outcome(outcome, command, to, requests.host.limits());

@@ -1,0 +1,142 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/kv/shards/split_command.hpp - splits a command among shards, and merges their replies.
+//
+//   MGET a b c ──> shard 2: MGET a c ──> 1 3 ──┐
+//              └─> shard 5: MGET b ────> 2 ────┴──> 1 2 3
+//
+// The table of commands says how (Reach and Merge in kv/command.hpp).
+//
+// Threads: none inside.
+#ifndef SESHAT_KV_SHARDS_SPLIT_COMMAND_HPP
+#define SESHAT_KV_SHARDS_SPLIT_COMMAND_HPP
+
+#include <map>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/base/random.hpp"
+#include "seshat/format/shard_map.hpp"
+#include "seshat/kv/shards/footprints.hpp"
+
+namespace seshat {
+
+class SplitCommand {
+ public:
+  using Words = TransactionQueue::Words;
+  using Replies = std::map<GroupId, std::string_view>;
+
+  // Gives each shard its keys of database 0. A command that can't be split goes to its first key.
+  SplitCommand(const Command& command, Args args, const RoutingTable& routing)
+      : merge_(command.merge) {
+    const auto add = [&](std::string_view key, Args words) {
+      const GroupId shard = shard_of_key_.emplace_back(routing.shard_of(0, slot_of(key)));
+      Words& own = parts_.try_emplace(shard, 1, std::string(args[0])).first->second;
+      own.insert(own.end(), words.begin(), words.end());
+    };
+    const auto step = static_cast<std::size_t>(command.keys.step);
+    if (!key_scope::is_divisible(command)) {
+      const std::vector<std::string_view> keys = kv::keys_of(args);
+      add(keys.empty() ? "" : keys.front(), args.subspan(1));
+    } else if ((args.size() - 1) % step != 0) {  // one shard replies the error of MSET
+      add(args[1], std::array{args[1], args[2], args[1]});
+    } else {
+      for (std::size_t at = 1; at < args.size(); at += step) add(args[at], args.subspan(at, step));
+    }
+  }
+
+  // Gives each of these shards a copy.
+  SplitCommand(const Command& command, Args args, const std::vector<GroupId>& shards)
+      : merge_(command.merge) {
+    for (const GroupId shard : shards) parts_[shard].assign(args.begin(), args.end());
+  }
+
+  // Returns whether the command is about all keys or all scripts, so that shards get copies of it.
+  [[nodiscard]] static bool is_copied(const Command& command) {
+    return command.reach == Reach::kDatabase || command.reach >= Reach::kCode;
+  }
+  // Of FUNCTION DELETE, which succeeds if any shard has the library.
+  [[nodiscard]] static bool says_not_found(std::string_view reply) {
+    return reply == "-ERR Library not found\r\n";
+  }
+
+  [[nodiscard]] std::map<GroupId, Words>& parts() { return parts_; }
+  [[nodiscard]] const std::map<GroupId, Words>& parts() const { return parts_; }
+
+  // Returns whether this reply of one part makes the whole command fail.
+  [[nodiscard]] static bool is_failure(std::string_view reply) {
+    return reply.starts_with('-') && !says_not_found(reply);
+  }
+
+  // Writes the reply of the whole command. Only a read may have no parts.
+  void merge(Replies replies, resp::Writer& out) const {
+    for (const auto& [shard, reply] : replies) {
+      if (is_failure(reply)) return out.raw(reply);
+    }
+    if (replies.size() == 1) return out.raw(replies.begin()->second);
+    switch (merge_) {
+      case Merge::kAllSucceeded:
+      case Merge::kOneSucceeded: {
+        const auto found = std::ranges::find_if(
+            replies, [](const auto& each) { return !each.second.starts_with('-'); });
+        return out.raw((found != replies.end() ? found : replies.begin())->second);
+      }
+      case Merge::kSum:
+        return out.integer(take_numbers(replies));
+      case Merge::kConcatenate:
+        out.array(static_cast<std::size_t>(take_numbers(replies)));
+        for (const auto& [shard, elements] : replies) out.raw(elements);
+        return;
+      case Merge::kByKey:
+        out.array(static_cast<std::size_t>(take_numbers(replies)));
+        for (const GroupId shard : shard_of_key_) out.raw(take_first_reply(replies[shard]));
+        return;
+      case Merge::kLogicalAnd:
+        return merge_flags(replies, out);
+      case Merge::kRandom:
+        return merge_random(replies, out);
+      case Merge::kCursor:  // no shard is left
+        return out.raw("*2\r\n$1\r\n0\r\n*0\r\n");
+    }
+  }
+
+  // Removes the first line of a reply, and returns its number: an integer, or the size of an array.
+  static std::int64_t take_number(std::string_view& reply) {
+    const std::int64_t number =
+        resp::parse_integer(reply.substr(1, reply.find('\r') - 1)).value_or(0);
+    reply.remove_prefix(reply.find('\n') + 1);
+    return number;
+  }
+
+ private:
+  // The same for each reply. Returns the sum.
+  static std::int64_t take_numbers(Replies& replies) {
+    std::int64_t sum = 0;
+    for (auto& [shard, reply] : replies) sum += take_number(reply);
+    return sum;
+  }
+
+  static void merge_flags(Replies& replies, resp::Writer& out) {
+    const std::int64_t count = take_numbers(replies) / std::ssize(replies);
+    out.array(static_cast<std::size_t>(count));
+    for (std::int64_t i = 0; i < count; ++i)
+      out.integer(take_numbers(replies) == std::ssize(replies) ? 1 : 0);
+  }
+
+  static void merge_random(const Replies& replies, resp::Writer& out) {
+    std::vector<std::string_view> keys;
+    for (const auto& [shard, reply] : replies) {
+      if (reply.starts_with('$') && !reply.starts_with("$-")) keys.push_back(reply);
+    }
+    if (keys.empty()) return out.null();
+    out.raw(keys[system_random() % keys.size()]);
+  }
+
+  Merge merge_;
+  std::map<GroupId, Words> parts_;
+  std::vector<GroupId> shard_of_key_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_KV_SHARDS_SPLIT_COMMAND_HPP
