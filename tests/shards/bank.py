@@ -128,6 +128,12 @@ class Faults(Background):
         victims = nodes if kind == "kill all" else [random.choice(nodes)]
         self.count += 1
         try:
+            if kind in ("cut", "isolate"):
+                others = [node for node in nodes if node not in victims]
+                self._cluster.cut(victims, random.sample(others, 1) if kind == "cut" else others)
+                self.stops.wait(random.uniform(1, 6))
+                self._cluster.cut()
+                victims = []
             for node in victims:
                 if kind == "pause":
                     node.process.send_signal(signal.SIGSTOP)

@@ -186,7 +186,7 @@ def test_reshard_and_back():
 def test_bank_under_faults(start_cluster):
     cluster = start_cluster(4, 5)
     cluster.await_even_leaders()
-    with Bank(cluster) as bank, Faults(cluster, ["kill", "pause", "stop", "kill all"], bank.await_unlocked) as faults:
+    with Bank(cluster) as bank, Faults(cluster, ["kill", "cut", "pause", "stop", "isolate", "kill all"], bank.await_unlocked) as faults:
         while faults.count < 20 and not faults.stops.is_set():
             for shards in (7, 2, 1, 4):
                 cluster.reshard(shards)

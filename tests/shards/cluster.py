@@ -2,8 +2,11 @@
 
 import binascii
 import random
+import signal
+from pathlib import Path
 
 import nodes
+from ports import free_port
 from waiting import eventually
 
 
@@ -23,7 +26,22 @@ def plain(reply):
 class Cluster(nodes.Cluster):
     def __init__(self, shards, founders=3, flags=()):
         self.shards = shards
-        super().__init__(founders, f"--shards={shards}", *flags)
+        self._files = []  # of the founders
+        super().__init__(founders, f"--shards={shards}", *flags, own_flags=self._add_file)
+
+    def _add_file(self):
+        self._files.append(Path(self._folder.name, f"node-{len(self._files) + 1}.toml"))
+        self._files[-1].touch()
+        return [f"--config={self._files[-1]}"]
+
+    def cut(self, some=(), others=()):
+        """Cuts the links between `some` founders and `others`, and repairs all other links."""
+        for number, file in enumerate(self._files, 1):
+            node = self.nodes[number]
+            apart = others if node in some else some if node in others else ()
+            dial = ", ".join(f'{other.id} = "{nodes.HOST}:{free_port()}"' for other in apart)
+            file.write_text(f"[cluster]\ndial = {{{dial}}}\n" if dial else "")
+            node.process.send_signal(signal.SIGHUP)
 
     def ports(self):
         return [node.port for node in self.running()]

@@ -1,0 +1,80 @@
+// SPDX-License-Identifier: Apache-2.0
+// LockQueue: who waits for a lock, for how long, and in which order.
+#include "seshat/node/lock_queue.hpp"
+
+#include "support/shard_store.hpp"
+
+namespace seshat::lock_queue_test {
+namespace {
+
+using namespace tests;
+
+// A transaction of rank 5 has locked b.
+struct Leader {
+  Leader() {
+    prepare(1, 5, holder);
+    update();
+  }
+
+  void prepare(std::uint64_t id, std::uint64_t rank, Answer& answer) {
+    queue.propose(StepOperation({.id = {id}, .home = {4}, .rank = rank}, {"incr", "b"}).get(),
+                  answer);
+  }
+  void increment(std::string_view key, Answer& answer) {
+    Operation operation = command_of({"incr", key});
+    operation.awaits_locks = true;
+    queue.propose(operation, answer);
+  }
+  void update() {
+    queue.update(true, store[2].applied());
+    store[2].commit();
+  }
+
+  ShardStore store;
+  Answer holder, first, second, third;
+  LockQueue queue{store.guard({2}), store, [this](Operation operation, Waiter& waiter) {
+                    return store.propose({2}, std::move(operation), waiter).index;
+                  }};
+};
+
+TEST_CASE_METHOD(Leader, "LockQueue appends in the order of arrival, directly after the unlock",
+                 "[shards]") {
+  increment("b", first);
+  prepare(2, 6, second);
+  increment("{b}free", third);
+  update();
+  CHECK((first.is_open() && second.is_open() && !third.is_open()));
+  Answer finished;
+  queue.propose(
+      StepOperation({.kind = CommitStep::Kind::kFinish, .id = {1}, .is_committed = true}).get(),
+      finished);
+  update();
+  CHECK(first.outcome.value().reply == ":2\r\n");
+  CHECK(second.outcome.value().reply == ":3\r\n");
+}
+
+TEST_CASE_METHOD(Leader, "LockQueue lets no transaction wait for one of a higher rank",
+                 "[shards]") {
+  prepare(2, GENERATE(0U, 4U, 5U), first);
+  CHECK(first.is(Outcome::Kind::kRetry));
+  prepare(3, 9, second);
+  CHECK(second.is_open());
+  prepare(4, 7, third);
+  CHECK(third.is(Outcome::Kind::kRetry));
+}
+
+TEST_CASE_METHOD(Leader, "LockQueue ends a wait after its time, or with the leadership",
+                 "[shards]") {
+  increment("b", first);
+  store.pass_ms(499);
+  increment("b", second);
+  store.pass_ms(1);
+  update();
+  CHECK(first.is(Outcome::Kind::kRetry));
+  queue.update(false, {});
+  CHECK(second.refusal == Refusal::kNotLeader);
+  CHECK(queue.is_idle());
+}
+
+}  // namespace
+}  // namespace seshat::lock_queue_test
