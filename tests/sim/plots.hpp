@@ -263,6 +263,8 @@ inline Scenario liveness(Random random, std::uint64_t seed) {
   Scenario scenario = moves(random.fork(1), seed);
   scenario.plot = "liveness";
   scenario.faults_end_us = ms(random, 3000, 6000);
+  std::erase_if(scenario.faults,
+                [&](const Fault& fault) { return fault.at_us >= scenario.faults_end_us; });
   scenario.changes.clear();
   scenario.network.loss_permille = scenario.network.straggler_permille = 0;
   scenario.permanent = {kKinds[random.below(std::size(kKinds))],

@@ -208,7 +208,8 @@ struct Scenario {
   [[nodiscard]] std::vector<GroupId> groups() const {
     std::vector<GroupId> all = routing.data_groups();
     all.insert(all.begin(), kSystemGroup);
-    while (moves_keys && all.size() < kMostShards + 2) all.push_back(GroupId{all.size()});
+    // Further shards take the place of spare ones that lack a majority.
+    while (moves_keys && all.size() < 2 * kMostShards + 2) all.push_back(GroupId{all.size()});
     return all;
   }
   // Of turns in which CPU time is short: writes wait for more of them, and members that no majority
