@@ -160,7 +160,7 @@ TEST_CASE("a damaged or truncated backup is refused, and nothing is kept", "[bac
     CHECK(seshat({"restore", bad, "--data-dir", target}).status == ExitStatus{1, 0});
     CHECK(shell("cat " + bad + " | $SESHAT restore - --data-dir " + target).status ==
           ExitStatus{1, 0});
-    CHECK(fs::is_empty(target));
+    CHECK_FALSE(fs::exists(target));
     const Finished into = seshat({"restore", bad, "--into", cluster.client_addr(1)});
     CHECK(into.status == ExitStatus{1, 0});
     CHECK_THAT(into.output, ContainsSubstring("nothing was written"));
