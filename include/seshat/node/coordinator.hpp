@@ -26,7 +26,7 @@
 //
 // Invariants:
 // 1. kCommit is proposed once, and only after every participant has prepared.
-// 2. A participant is told to abort only if home can't commit any more.
+// 2. A participant aborts only if home can no longer commit.
 // 3. Home forgets a decision only after every participant has finished.
 // 4. The waiter is called once.
 //
