@@ -88,8 +88,7 @@ TEST_CASE("test disks: writes to a hanging disk wait, and writes to a full disk 
 
 // ---- 1. Full disks ------------------------------------------------------------------------------
 
-// Less than the 128 MB that the nodes require below, but enough for RocksDB, which reserves 70 MB
-// for each new write-ahead log.
+// Less than the 128 MB that the nodes require below.
 constexpr std::uint64_t kLittleKb = 90 << 10;
 
 bool notices_low_space(Chaos& chaos, int node) {

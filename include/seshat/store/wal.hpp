@@ -159,6 +159,7 @@ namespace wal_detail {
 // Hundreds of combined log writes form one record, which must also fit.
 inline constexpr std::size_t kRoomSizeBytes = 256 * 1024;
 inline constexpr std::size_t kLargestSizeBytes = 128 * 1024;
+inline constexpr std::size_t kReservedSizeBytes = 4 << 20;
 
 class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
  public:
@@ -180,6 +181,10 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     Status room = make_room(bytes.size(), options, debug);
     if (!room.ok()) return room;
     return noted(FSWritableFileOwnerWrapper::Append(bytes, options, verification, debug));
+  }
+  // RocksDB would reserve 70 MB for each log. Whenever it changed logs, a full disk would seem to have room.
+  void SetPreallocationBlockSize(std::size_t size_bytes) override {
+    FSWritableFileOwnerWrapper::SetPreallocationBlockSize(std::min(size_bytes, kReservedSizeBytes));
   }
   // Cuts off the unused room.
   Status Close(const Options& options, Debug* debug) override {

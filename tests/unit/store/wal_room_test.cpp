@@ -55,6 +55,15 @@ TEST_CASE("small records of a log overwrite zeros that were written ahead of the
   CHECK(log.content() == all);
 }
 
+TEST_CASE("a log reserves little, so that the free space does not jump when it is closed") {
+  Opened log("000007.log");
+  log.file->SetPreallocationBlockSize(70 << 20);
+  std::size_t block_bytes = 0;
+  std::size_t last_block = 0;
+  log.file->GetPreallocationStatus(&block_bytes, &last_block);
+  CHECK(block_bytes == 4 << 20);
+}
+
 TEST_CASE("large records get no room, and what follows them goes behind them") {
   Opened log("000007.log");
   const std::string large(kLargest + 1, 'l');
