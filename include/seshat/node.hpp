@@ -342,6 +342,7 @@ inline Node::~Node() {
 inline void Node::tick() {
   if (node_.failure) return;
   node_.groups.allow_for_large_changes();
+  node_.groups.watch_disk(node_.cluster.is_reading_records());
   for (const auto& [id, replica] : node_.groups.replicas()) {
     const raft::Raft& raft = replica->raft();
     const bool was_leading = raft.is_leader() && !raft.transferring();

@@ -475,6 +475,10 @@ class Raft {
   // The disk has a write of this size to process, so other writes may take longer for a while. Call
   // it for the writes of other groups that use the same disk.
   void expect_busy_disk(std::size_t size_bytes);
+  // Makes an idle leader write its term and vote again, so that it notices a stalled disk.
+  void probe_disk() {
+    if (role_ == Role::kLeader && pending_writes_.empty()) save_hard_state();
+  }
   // The state machine has applied all entries up to `index`.
   void applied(std::uint64_t now_ms, Index index);
   // The owner dropped committed entries without applying them: return them in Ready::committed

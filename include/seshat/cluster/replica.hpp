@@ -121,6 +121,7 @@ class Replica {
   void send_commit_index(NodeId peer) { raft_.send_commit_index(peer); }
   void set_may_vote(bool may_vote) { raft_.set_may_vote(may_vote); }
   void expect_busy_disk(std::size_t size_bytes) { raft_.expect_busy_disk(size_bytes); }
+  void probe_disk() { raft_.probe_disk(); }
   void on_synced(std::uint64_t write_id) {
     if (has_listener()) report(RaftEvent::Kind::kSynced, {}, {}, write_id);
     raft_.synced(environment_.clock.now_ms(), write_id);

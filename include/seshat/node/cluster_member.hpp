@@ -146,6 +146,7 @@ class ClusterMember final : public Group,
   // forgotten entries do not count.
   [[nodiscard]] bool reaches_majority(const Replica& replica) const;
   [[nodiscard]] bool is_joining() const { return joining_ != nullptr; }
+  [[nodiscard]] bool is_reading_records() const { return is_reading_; }
   // This node was removed from its cluster and can stop.
   [[nodiscard]] bool was_removed() const { return was_removed_; }
   [[nodiscard]] bool may_vote() const { return may_vote_; }

@@ -62,6 +62,23 @@ class Groups final : public LogStore {
   void allow_for_large_changes() {
     for (const auto& shard : shards_) expect_busy_disk(shard->take_largest_change_bytes(), {});
   }
+  // Call it every tick. A leader notices a stalled disk only when it writes. So idle leaders probe the disk
+  // if other work waits for it, and no group makes progress. `is_reading`: the caller waits for it, too.
+  void watch_disk(bool is_reading) {
+    constexpr std::uint64_t kProbeAfterMs = 2'000;
+    bool is_waiting = is_reading;
+    std::uint64_t progress = 0;
+    for (const Group* group : all_) {
+      const raft::Raft& raft = group->raft();
+      is_waiting = is_waiting || raft.disk_stalled() || raft.last_applied() < raft.commit_index();
+      progress += raft.last_applied().value + raft.durable_index().value;
+    }
+    if (std::exchange(progress_, progress) != progress || !is_waiting)
+      progress_at_ms_ = clock_.now_ms();
+    if (clock_.now_ms() < progress_at_ms_ + kProbeAfterMs) return;
+    progress_at_ms_ = clock_.now_ms();
+    for (Group* group : all_) group->replica().probe_disk();
+  }
   void end_iteration() {
     const bool holds_proposals = delays_proposals();
     for (Group* group : all_) group->end_iteration(holds_proposals);
@@ -105,8 +122,8 @@ class Groups final : public LogStore {
   void expect_busy_disk(std::size_t size_bytes, std::optional<GroupId> except) {
     constexpr std::size_t kLargeBytes = 1 << 20;
     if (size_bytes < kLargeBytes) return;
-    for (const auto& shard : shards_) {
-      if (shard->id() != except) shard->replica().expect_busy_disk(size_bytes);
+    for (const auto& [id, replica] : replicas_) {
+      if (id != except) replica->expect_busy_disk(size_bytes);
     }
   }
 
@@ -119,6 +136,8 @@ class Groups final : public LogStore {
   std::map<GroupId, Replica*> replicas_;
   Batching batching_;
   std::uint64_t led_ = 0;
+  std::uint64_t progress_ = 0;  // a sum of log indexes
+  std::uint64_t progress_at_ms_ = clock_.now_ms();
   bool is_stopping_ = false;
 };
 

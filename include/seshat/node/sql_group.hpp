@@ -170,10 +170,9 @@ class SqlGroup final : public Group, public sql::Group {
     });
   }
   void set_has_copy(bool has_copy) override { has_copy_ = has_copy; }
-  void test_disk() override {
+  void probe_disk() override {
     environment_.post([this] {
-      if (replica_ && raft().is_leader())
-        (void)replica_->propose(sql::encode(sql::Entry{}), waiters_.add([](const Outcome*) {}));
+      if (replica_) replica_->probe_disk();
     });
   }
   void send(NodeId to, EncodedMessage message) override {

@@ -91,7 +91,7 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
       replica.tick();
       group.tick();
       // As the watchdog of sql/server/service.hpp.
-      if (world_.now_ms > stepped_at_ms_ + 5'000) group.test_disk();
+      if (world_.now_ms > stepped_at_ms_ + 5'000) group.probe_disk();
       group.observe({members_, {}, {}}, ClusterMembership{}, false);
       const bool is_recorded = replica.raft().configuration_index() != Index{};
       if (replica.raft().is_leader())
