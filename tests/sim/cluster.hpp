@@ -73,9 +73,10 @@ class Cluster final : private ProcessHost, private PacketReceiver {
   [[nodiscard]] NodeId leader() const;            // of clients' data; 0: nobody
   [[nodiscard]] std::string states() const;
   [[nodiscard]] std::vector<GroupId> groups() const {
-    std::vector<GroupId> existing = groups_;
+    std::vector<GroupId> existing;
     const ShardMap& map = checks_.map().shards.empty() ? scenario_.routing.map() : checks_.map();
-    existing.resize(map.shards.size() + map.other_groups.size());
+    for (const GroupInfo& group : groups_of(map)) existing.push_back(group.id);
+    std::ranges::sort(existing);
     return existing;
   }
   // The state of each node, for the recording of the run.
@@ -207,8 +208,10 @@ inline std::string Cluster::states() const {
   for (const auto& place : places_) {
     states += "\n  n" + std::to_string(place->machine.id.value) + " ";
     if (!place->process) states += place->is_out ? "not wanted" : "down";
-    for (const GroupId group : groups_) {
-      if (place->process) states += "\n      " + describe_state(place->process->raft(group));
+    for (const GroupId group : groups()) {
+      if (place->process)
+        states += "\n    g" + std::to_string(group.value) + " " +
+                  describe_state(place->process->raft(group));
     }
   }
   return states;

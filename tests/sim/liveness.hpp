@@ -4,8 +4,7 @@
 //   - no key is locked, and each can be read and written through some node
 //   - the keys have moved
 //   - a backup begins
-//   - the node with the fault leaves. With one shard, it may lead although its link is cut, and then
-//     refuses, because it sees no majority without itself.
+//   - the node with the fault leaves
 #pragma once
 
 #include <functional>
@@ -54,14 +53,11 @@ class Liveness {
     expect(
         "the node with the fault can't leave",
         [=, this](Process& node, const Done& done) {
-          if (!checks_.members(kSystemGroup).has(victim)) return done();
-          node.administer({AdminAction::kLeave, victim, false},
-                          [done, has_one_owner = RoutingTable(checks_.map()).has_one_owner()](
-                              const CallReply& reply) {
-                            if (has_one_owner && reply.status == CallStatus::kRefused &&
-                                reply.reason.ends_with("FORCE"))
-                              done();
-                          });
+          const auto has_it = [&](GroupId group) { return checks_.members(group).has(victim); };
+          if (std::ranges::none_of(cluster_.groups(), has_it)) return done();
+          node.administer(
+              {AdminAction::kLeave, victim, false},
+              [errors = errors_](const CallReply& reply) { errors->insert(reply.reason); });
         },
         6 * bound_us_, kSecond);
   }

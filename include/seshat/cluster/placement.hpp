@@ -104,14 +104,16 @@ class Placement {
   // ---- on the leader of a shard, every tick
   // Call it only while this node's copy of the map is current.
   void follow_map(Replica& replica);
-  // See PreferredLeaders. With several shards, their leaders and that of the system group must reach each
-  // other. So a node with a cut link hands over.
+  // Hands the group to its preferred leader; see PreferredLeaders. The leaders of all groups must reach each
+  // other, so a node with a cut link hands over in any case.
   void follow_preference(Replica& replica, bool is_unused) {
-    if (!map_ || shards_.empty()) return;
+    if (!map_) return;
     const GroupInfo* info = is_placed(replica.group()) ? planned(replica.group()) : nullptr;
-    NodeId preferred = info != nullptr ? info->preferred_leader : self();
-    const bool gives_way = has_cut_link() && replica.raft().is_leader() &&
-                           (info != nullptr || !environment_.routing.has_one_owner());
+    // A spare shard may still prefer a node that has to give its replica away.
+    NodeId preferred = info != nullptr && has(info->replicas, info->preferred_leader)
+                           ? info->preferred_leader
+                           : self();
+    const bool gives_way = has_cut_link() && replica.raft().is_leader();
     if (gives_way) preferred = well_connected_voter(replica.raft());
     preferred_leaders_.tick(replica, preferred, is_unused, environment_.clock.now_ms(),
                             info != nullptr ? info->preferred_in : 0, gives_way);
@@ -171,6 +173,8 @@ class Placement {
   static constexpr std::uint64_t kRepeatHandoverMs = 3'000;
   // Every node notices a dead one within this time, so that is not taken for a cut link.
   static constexpr std::uint64_t kCutLinkMs = 3'000;
+  // With one shard, no key waits for a cut link, so a short one should not cost a leader.
+  static constexpr std::uint64_t kCutLinkOfOneShardMs = 15'000;
   static constexpr std::uint64_t kAbandonAfterMs = 10'000;
 
   struct Holder {
@@ -226,7 +230,9 @@ class Placement {
   }
   [[nodiscard]] std::vector<NodeId> voters() const;
   [[nodiscard]] bool has_cut_link() const {
-    return cut_since_ms_ && environment_.clock.now_ms() >= *cut_since_ms_ + kCutLinkMs;
+    return cut_since_ms_ &&
+           environment_.clock.now_ms() >=
+               *cut_since_ms_ + (shards_.empty() ? kCutLinkOfOneShardMs : kCutLinkMs);
   }
   [[nodiscard]] NodeId well_connected_voter(const raft::Raft& raft) const;
   void check_links();
@@ -548,8 +554,7 @@ inline std::vector<NodeId> Placement::ready_members(const raft::Raft& raft, Grou
 // ---- Reports ------------------------------------------------------------------------------------
 
 inline void Placement::add_to(NodeStatus& own) const {
-  if (!shards_.empty())
-    std::ranges::copy_if(voters(), std::back_inserter(own.reached), environment_.reaches);
+  std::ranges::copy_if(voters(), std::back_inserter(own.reached), environment_.reaches);
   own.has_cut_link = has_cut_link();
   for (GroupStatus& status : own.groups) {
     if (!is_placed(status.group)) continue;
@@ -618,7 +623,6 @@ inline std::vector<GroupId> Placement::refresh() {
         reached_at_ms_[node] = environment_.clock.now_ms();
     }
   }
-  if (shards_.empty()) return {};
   check_links();
   const std::uint64_t now_ms = environment_.clock.now_ms();
   std::vector<GroupId> changed;
