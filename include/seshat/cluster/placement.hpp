@@ -305,14 +305,12 @@ inline ShardMap Placement::wanted_map(const Overrides& overrides) const {
   return map;
 }
 
-// Ids are limited, so only those that block a move or a node that leaves. The source of a move must still learn
-// that it has lost its keys.
+// Ids are limited, so this abandons only shards that block a move, or a node that leaves.
 inline void Placement::abandon_dead_spares(ShardMap& map) const {
   for (GroupInfo& info : map.shards) {
-    if (!is_placed(info.id) || !is_dead_spare(of(info.id)) ||
-        (map.move && map.move->from == info.id))
-      continue;
-    const bool blocks = !map.leaving.empty() || owners_of(map).contains(info.id);
+    if (!is_placed(info.id) || !is_dead_spare(of(info.id))) continue;
+    const bool blocks = !map.leaving.empty() || owners_of(map).contains(info.id) ||
+                        (map.move && map.move->from == info.id);
     if (blocks && environment_.clock.now_ms() >= of(info.id).led_at_ms + kAbandonAfterMs)
       info.is_abandoned = true;
   }

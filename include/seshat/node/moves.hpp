@@ -85,6 +85,9 @@ class MoveReleaser final : public MoveTask {
       return;
     }
     began_ms_ = now_ms();
+    // A source is abandoned only after all its keys have moved, so they must stay closed.
+    if (own.role == Ownership::Role::kSending && store_.routing().find(shard_)->is_abandoned)
+      return;
     // Only `seshat recover --shards` can lose a kFinish. It refuses if the keys have moved.
     const bool has_ended = map.epoch > move() && (!map.move || map.move->number != move());
     if (has_ended) send(shard_, {.kind = Kind::kFinish});
