@@ -21,7 +21,6 @@
 #include "seshat/node/inbox.hpp"
 #include "seshat/node/info.hpp"
 #include "seshat/node/moves.hpp"
-#include "seshat/node/parts.hpp"
 
 namespace seshat {
 
@@ -43,80 +42,81 @@ class Node final : public LocalNode, private LeadershipObserver {
 
   [[nodiscard]] ReplicatedStore& store() override { return store_; }
   [[nodiscard]] const NodeView& view() const override { return view_; }
-  [[nodiscard]] const NodeParts& parts() const { return node_; }
+  // For the checks of the simulator.
+  [[nodiscard]] const node_info::Sources& parts() const { return view_.sources(); }
 
   // ---- the event loop
   void tick() override;
   void end_iteration() override;
   [[nodiscard]] std::uint64_t tick_interval_ms() const override {
-    if (node_.cluster.is_joining() || node_.stopping || node_.exchange->has_long_log() ||
-        node_.forwarding->has_queued_reads() || node_.forwarding->has_delayed() ||
-        !store_.is_idle() || !moves_.is_idle())
+    if (cluster_.is_joining() || life_.is_stopping || exchange_->has_long_log() ||
+        forwarding_.has_queued_reads() || forwarding_.has_delayed() || !store_.is_idle() ||
+        !moves_.is_idle())
       return kTickIntervalMs;
     std::uint64_t interval_ms = kMaxTickIntervalMs;
-    for (const auto& [id, replica] : node_.groups.replicas()) {
-      const bool rests = !node_.placement().has_replica(id) && view_.leader(id) != NodeId{};
+    for (const auto& [id, replica] : groups_.replicas()) {
+      const bool rests = !cluster_.placement().has_replica(id) && view_.leader(id) != NodeId{};
       if (!rests) interval_ms = std::min(interval_ms, replica->raft().max_tick_ms());
     }
     return interval_ms;
   }
   void drain() override {
-    node_.mailbox.take(events_);
+    mailbox_.take(events_);
     for (const std::function<void()>& handle : events_) handle();
   }
-  void set_short_of_cpu(bool is_short) override { node_.groups.set_short_of_cpu(is_short); }
+  void set_short_of_cpu(bool is_short) override { groups_.set_short_of_cpu(is_short); }
   [[nodiscard]] std::optional<Batching::Clock::time_point> batch_deadline() const override {
-    return node_.groups.batch_deadline();
+    return groups_.batch_deadline();
   }
-  [[nodiscard]] bool await_leader() override {
-    return node_.elections.update(node_.groups, !node_.stopping && !node_.failure);
-  }
+  [[nodiscard]] bool await_leader() override { return store_.await_leader(); }
   [[nodiscard]] bool end_write_pause() override { return store_.end_write_pause(); }
 
   // ---- the server and operators
   void set_remote_reader(RemoteReader* reader) override { store_.set_remote_reader(reader); }
-  void begin_save() override { node_.save->begin(); }
-  [[nodiscard]] const SaveStatus& save_status() const override { return node_.save->status(); }
-  [[nodiscard]] sql::Group* sql_group() override { return node_.sql.get(); }
-  [[nodiscard]] Publishing& publishing() override { return node_.publishing; }
+  void begin_save() override { save_->begin(); }
+  [[nodiscard]] const SaveStatus& save_status() const override { return save_->status(); }
+  [[nodiscard]] sql::Group* sql_group() override { return sql_.get(); }
+  [[nodiscard]] Publishing& publishing() override { return publishing_; }
   void set_key_event_classes(KeyEventClasses classes) override {
     key_event_classes_ = classes;
-    for (const auto& shard : node_.groups.shards()) shard->set_key_event_classes(classes);
+    for (const auto& shard : groups_.shards()) shard->set_key_event_classes(classes);
   }
   void set_security(PeerSecurity security) override {
-    if (node_.network) node_.network->set_security(std::move(security));
+    if (network_) network_->set_security(std::move(security));
   }
   void set_write_limits(const Config::Limits& limits) override {
-    node_.limits = limits;
-    node_.forwarding->set_timeout_ms(node_.forwarding_timeout_ms());
+    limits_.set(limits);
+    forwarding_.set_timeout_ms(limits_.forwarding_timeout_ms());
     is_dirty_ = true;
   }
-  void set_dial(const config::Dial& dial) override { node_.cluster.set_dial(dial); }
-  [[nodiscard]] RaftRecorder& recorder() override { return node_.recorder; }
+  void set_dial(const config::Dial& dial) override { cluster_.set_dial(dial); }
+  [[nodiscard]] RaftRecorder& recorder() override { return recorder_; }
 
   // ---- stopping
   void begin_shutdown() override {
-    node_.stopping = is_dirty_ = true;  // so that no shard is handed back
-    node_.groups.begin_stop();
-    node_.backups->begin_stop();
+    life_.is_stopping = is_dirty_ = true;  // so that no shard is handed back
+    groups_.begin_stop();
+    store_.backups().begin_stop();
   }
   [[nodiscard]] bool may_stop() const override {
-    if (node_.forwarding->waiting() != 0) return false;
+    if (forwarding_.waiting() != 0) return false;
     return std::all_of(
-        node_.groups.replicas().begin(), node_.groups.replicas().end(), [&](const auto& entry) {
+        groups_.replicas().begin(), groups_.replicas().end(), [&](const auto& entry) {
           const Replica& replica = *entry.second;
           const bool hands_over = replica.raft().is_leader() && has_other_voters(replica);
           return replica.waiting() == 0 && !hands_over;
         });
   }
   void refuse_waiting() override {
-    for (const auto& [id, replica] : node_.groups.replicas()) replica->refuse_waiting();
-    node_.forwarding->abandon(Refusal::kNotLeader);
+    for (const auto& [id, replica] : groups_.replicas()) replica->refuse_waiting();
+    forwarding_.abandon(Refusal::kNotLeader);
   }
-  [[nodiscard]] const std::optional<std::string>& failure() const override { return node_.failure; }
-  [[nodiscard]] bool was_removed() const override { return node_.cluster.was_removed(); }
+  [[nodiscard]] const std::optional<std::string>& failure() const override { return life_.failure; }
+  [[nodiscard]] bool was_removed() const override { return cluster_.was_removed(); }
 
  private:
+  // How many frames from peers may wait for the event loop. Later ones are dropped.
+  static constexpr std::size_t kMaxWaitingFrames = 4096;
   // After its disk has stalled, shards do not return to this node for this long.
   static constexpr std::uint64_t kDeclinesToLeadMs = 300'000;
   // Used if the node has no peer port.
@@ -126,36 +126,93 @@ class Node final : public LocalNode, private LeadershipObserver {
   };
   // Waiting requests are completed first, so that their clients get replies.
   void transfer_leadership() {
-    for (const auto& [id, replica] : node_.groups.replicas()) {
+    for (const auto& [id, replica] : groups_.replicas()) {
       if (replica->raft().is_leader() && replica->waiting() == 0) replica->transfer_leadership();
     }
   }
   [[nodiscard]] bool has_other_voters(const Replica& replica) const {
     const std::vector<NodeId>& voters = replica.raft().configuration().voters;
-    return voters.size() > 1 || (voters.size() == 1 && voters.front() != node_.cluster.id());
+    return voters.size() > 1 || (voters.size() == 1 && voters.front() != cluster_.id());
   }
 
   Node(const Config& config, NodeEnvironment environment, const Logger& logger, Callbacks callbacks)
-      : environment_(std::move(environment)),
-        node_(config, environment_, logger, std::move(callbacks),
-              std::bind_front(&Node::start_groups, this)) {}
+      : config_(config),
+        environment_(std::move(environment)),
+        logger_(logger.of(LogPart::kNode).with({{"node", config.node.id}})),
+        callbacks_(std::move(callbacks)) {}
+
   [[nodiscard]] Result<void> begin();
-  void make_services();
+  [[nodiscard]] std::unique_ptr<SqlGroup> make_sql_group();
   [[nodiscard]] Group& make_group(const GroupInfo& info);
   [[nodiscard]] Result<void> start_groups(const std::vector<GroupInfo>& groups);
   void start_group(const GroupInfo& info, Group& group, raft::Restored restored);
   void tick_placement();
+  void refresh_placement();
+  void fail(std::string what, std::string_view headline);
   void log_changes();
   void send_status();
   void leadership_changed(GroupId group) override;
 
+  // Each part gets the earlier ones that it needs.
+  const Config& config_;
   NodeEnvironment environment_;
-  NodeParts node_;
+  const NodeClock& clock_ = environment_.clock;
+  const Logger logger_;
+  const Callbacks callbacks_;
+  NodeLife life_;
+  RaftRecorder recorder_{[this] { return clock_.steady_now(); }, NodeId{config_.node.id}};
+  Mailbox<std::function<void()>> mailbox_{callbacks_.wake, kMaxWaitingFrames};
+  const std::function<void(std::function<void()>)> post_{
+      [this](std::function<void()> work) { mailbox_.push(std::move(work)); }};
+  std::unique_ptr<Storage> storage_ = std::move(environment_.storage);
+  std::unique_ptr<Network> network_;  // null: no peer port
+
+  // The Raft groups
+  ClusterMember cluster_{
+      {config_, environment_.http_addr, *storage_, clock_, environment_.random, post_,
+       std::bind_front(&Node::fail, this), std::bind_front(&Node::start_groups, this)},
+      logger_};
   const std::uint64_t seed_ = environment_.random();
-  ClientStore store_{node_, seed_};
-  Moves moves_{node_, store_, seed_};
-  Inbox inbox_{node_};
-  node_info::View view_{node_};
+  Groups groups_{*storage_, clock_};
+  const std::unique_ptr<SqlGroup> sql_ = make_sql_group();  // null without sql.enabled
+  std::unique_ptr<SnapshotExchange> exchange_ = std::make_unique<SnapshotExchange>(
+      SnapshotExchange::Options{
+          config_.raft.snapshot_interval_entries, config_.raft.snapshot_interval_bytes,
+          config_.raft.max_log_size_bytes, config_.raft.snapshot_max_mb_per_sec << 20},
+      SnapshotExchange::Environment{*storage_, nullptr, cluster_.membership(), clock_, post_,
+                                    [this](NodeId member) { return cluster_.dial_addr(member); }},
+      logger_);
+
+  // What clients and operators use
+  WriteLimits limits_{config_, cluster_};
+  Publishing publishing_{cluster_.id(), clock_, cluster_};
+  ShardReports reports_{groups_, cluster_, publishing_, clock_,
+                        config_.client.on_follower == Config::OnFollower::kRedirect};
+  ClientStore store_{{config_, clock_, life_, limits_, groups_, publishing_, *storage_, cluster_,
+                      *exchange_, reports_, post_},
+                     recorder_,
+                     seed_,
+                     environment_.random() >> 1};
+  Forwarding& forwarding_ = store_.forwarding();
+  std::unique_ptr<BackgroundSave> save_ = std::make_unique<BackgroundSave>(
+      store_.backups(),
+      BackgroundSave::Environment{config_.node.data_dir + "/dump.rdb",
+                                  config_.limits.min_free_disk_mb, post_, clock_, logger_});
+  Moves moves_{
+      {clock_, *storage_, groups_, cluster_, logger_, config_.limits.min_free_disk_mb << 20,
+       std::min(environment_.move_piece_bytes, limits_.max_operation_size_bytes() / 2)},
+      store_,
+      seed_};
+
+  // Events and reports
+  RoundTrips round_trips_;
+  StateCheck state_check_{logger_};
+  Inbox inbox_{{mailbox_, callbacks_, clock_, life_, groups_, cluster_, *exchange_, forwarding_,
+                publishing_, reports_, round_trips_, sql_.get(), logger_,
+                [this] { refresh_placement(); }, std::bind_front(&Node::fail, this)}};
+  node_info::View view_{{config_, clock_, *storage_, cluster_, groups_, *exchange_, forwarding_,
+                         *save_, round_trips_, state_check_}};
+
   NoTransport no_transport_;
   KeyEventClasses key_event_classes_ = 0;
   std::vector<std::function<void()>> events_;  // reused by drain()
@@ -186,85 +243,53 @@ extern template Result<std::unique_ptr<LocalNode>> Node::start<>(const Config&, 
 
 // The system group comes first, because it has the map.
 inline Result<void> Node::begin() {
-  ClusterMember& cluster = node_.cluster;
-  Result<raft::Restored> system = cluster.restore();
+  Result<raft::Restored> system = cluster_.restore();
   if (!system) return system.error();
-  if (cluster.membership().record()) logged_version_ = cluster.membership().cluster_version();
-  if (logged_version_ < ClusterVersion::kNewest && !node_.config.cluster.auto_upgrade) {
-    node_.logger.info("holds the cluster's version back, because cluster.auto_upgrade is false",
-                      {{"version", version_text(logged_version_)}});
+  if (cluster_.membership().record()) logged_version_ = cluster_.membership().cluster_version();
+  if (logged_version_ < ClusterVersion::kNewest && !config_.cluster.auto_upgrade) {
+    logger_.info("holds the cluster's version back, because cluster.auto_upgrade is false",
+                 {{"version", version_text(logged_version_)}});
   }
-  if (Result<void> done = cluster.resolve_origin(); !done) return done;
+  if (Result<void> done = cluster_.resolve_origin(); !done) return done;
   if (const NodeEnvironment::Connect connect = std::exchange(environment_.connect, {})) {
     auto network =
-        connect({cluster.id(), cluster.dialed(), node_.max_operation_size_bytes()}, inbox_);
+        connect({cluster_.id(), cluster_.dialed(), limits_.max_operation_size_bytes()}, inbox_);
     if (!network) return network.error();
-    node_.network = *std::move(network);
-    cluster.connect(node_.network.get());
+    network_ = *std::move(network);
+    cluster_.connect(network_.get());
+    exchange_->connect(*network_);
   }
-  make_services();
-  start_group({.id = kSystemGroup, .kind = GroupKind::kSystem}, cluster, *std::move(system));
-  if (Result<void> done = cluster.open_groups(); !done) return done;
-  if (Result<void> done = cluster.check_peer_port(); !done) return done;
-  cluster.join();
+  start_group({.id = kSystemGroup, .kind = GroupKind::kSystem}, cluster_, *std::move(system));
+  if (Result<void> done = cluster_.open_groups(); !done) return done;
+  if (Result<void> done = cluster_.check_peer_port(); !done) return done;
+  cluster_.join();
   store_.start();
-  node_.storage->start(inbox_);
+  storage_->start(inbox_);
   return {};
 }
 
-inline void Node::make_services() {
-  const Config& config = node_.config;
-  ClusterMember& cluster = node_.cluster;
-  node_.exchange = std::make_unique<SnapshotExchange>(
-      SnapshotExchange::Options{config.raft.snapshot_interval_entries,
-                                config.raft.snapshot_interval_bytes, config.raft.max_log_size_bytes,
-                                config.raft.snapshot_max_mb_per_sec << 20},
-      SnapshotExchange::Environment{*node_.storage, node_.network.get(), cluster.membership(),
-                                    node_.clock, node_.post,
-                                    [&](NodeId member) { return cluster.dial_addr(member); }},
-      node_.logger);
-  node_.forwarding = std::make_unique<Forwarding>(
-      node_.groups.replicas(), node_.clock, node_.forwarding_timeout_ms(),
-      environment_.random() >> 1, store_, &node_.recorder);
-  node_.backups = std::make_unique<Backups>(Backups::Environment{
-      *node_.storage, node_.clock, node_.post,
-      [this](GroupId group, Waiter& waiter) { store_.catch_up(group, waiter); },
-      [this](GroupId group, Refusal refusal) {
-        const auto slot = !store_.routing().has_one_owner() ? std::nullopt : std::optional<Slot>(0);
-        return store_.refusal_text(group, slot, refusal, false);
-      },
-      [&] { return cluster.membership().cluster_id(); },
-      [&](GroupId group) { return cluster.placement().remote_leader(group); },
-      [this](NodeId node, const std::string& step, Waiter& waiter) {
-        node_.forwarding->call_backup(node, step, Backups::kMaxIdleMs, waiter);
-      },
-      cluster.routing(), &store_.coordinator()});
-  node_.save = std::make_unique<BackgroundSave>(
-      *node_.backups, BackgroundSave::Environment{config.node.data_dir + "/dump.rdb",
-                                                  config.limits.min_free_disk_mb, node_.post,
-                                                  node_.clock, node_.logger});
-  if (!config.sql.enabled) return;
-  node_.sql = std::make_unique<SqlGroup>(SqlGroup::Environment{
-      cluster.id(), node_.clock, node_.post,
-      [this](GroupId group, auto work) {
-        node_.storage->read_from_disk(group, DiskRead::kLive, std::move(work));
-      },
-      [this](NodeId to, EncodedMessage message) {
-        if (node_.network) node_.network->send_now(to, std::move(message));
-      },
-      [this](std::function<void()> work) {
-        node_.mailbox.leave(std::move(work));
-        inbox_.on_batch_end();
-      }});
-  inbox_.set_sql(*node_.sql);
+inline std::unique_ptr<SqlGroup> Node::make_sql_group() {
+  if (!config_.sql.enabled) return nullptr;
+  return std::make_unique<SqlGroup>(
+      SqlGroup::Environment{cluster_.id(), clock_, post_,
+                            [this](GroupId group, auto work) {
+                              storage_->read_from_disk(group, DiskRead::kLive, std::move(work));
+                            },
+                            [this](NodeId to, EncodedMessage message) {
+                              if (network_) network_->send_now(to, std::move(message));
+                            },
+                            [this](std::function<void()> work) {
+                              mailbox_.leave(std::move(work));
+                              inbox_.on_batch_end();
+                            }});
 }
 
 inline Group& Node::make_group(const GroupInfo& info) {
-  if (info.kind == GroupKind::kSql) return *node_.sql;
+  if (info.kind == GroupKind::kSql) return *sql_;
   raft::require(info.kind == GroupKind::kData, "the map has a group of an unknown kind");
-  Shard& shard = node_.groups.make_shard(
-      info.id, {*node_.storage, node_.clock, node_.cluster.membership(), node_.post,
-                [this](GroupId group, auto events) { node_.reports.applied(group, events); }});
+  Shard& shard = groups_.make_shard(
+      info.id, {*storage_, clock_, cluster_.membership(), post_,
+                [this](GroupId group, auto events) { reports_.applied(group, events); }});
   shard.set_key_event_classes(key_event_classes_);
   return shard;
 }
@@ -274,20 +299,20 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
   if (Result<void> done = environment_.reserve_appliers(static_cast<std::size_t>(placed)); !done)
     return done;
   for (const GroupInfo& info : groups) {
-    if (node_.groups.find(info.id) != nullptr) continue;
+    if (groups_.find(info.id) != nullptr) continue;
     Group& group = make_group(info);
-    Result<raft::Restored> restored = node_.storage->restore(info.id, group.machine());
+    Result<raft::Restored> restored = storage_->restore(info.id, group.machine());
     if (!restored) return restored.error();
     start_group(info, group, *std::move(restored));
   }
   // A group without keys has hardly any entries.
   const std::set<GroupId> owners = owners_of(store_.routing().map());
-  for (Shard* shard : node_.groups.shards()) {
+  for (Shard* shard : groups_.shards()) {
     shard->replica().share_memory(environment_.raft, owners.contains(shard->id())
                                                          ? owners.size()
                                                          : store_.routing().map().shards.size());
   }
-  node_.refresh_placement();
+  refresh_placement();
   store_.note_map();
   return {};
 }
@@ -296,169 +321,186 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
 // heartbeats then share messages.
 inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restored restored) {
   raft::Config config = environment_.raft;
-  config.id = node_.cluster.id();
+  config.id = cluster_.id();
   const auto founder = info.founders.find(config.id);
-  const NodeIdentity& identity = node_.storage->identity();
+  const NodeIdentity& identity = storage_->identity();
   const bool joins = info.founders.empty() ? identity.origin.joins()
                                            : founder == info.founders.end() ||
                                                  founder->second != identity.incarnation;
   const auto add_voters = [&](const auto& founders) {
     for (const auto& each : founders) config.voters.push_back(each.first);
   };
-  if (info.founders.empty()) add_voters(node_.cluster.membership().initial_members());
+  if (info.founders.empty()) add_voters(cluster_.membership().initial_members());
   if (!joins) add_voters(info.founders);
   config.seed = info.is_placed ? environment_.random() : seed_;
-  Transport& transport = node_.network ? static_cast<Transport&>(*node_.network) : no_transport_;
+  Transport& transport = network_ ? static_cast<Transport&>(*network_) : no_transport_;
   group.start({info.id,
                config,
                std::move(restored),
-               node_.config.limits.request_timeout_secs * 1000,
-               {node_.clock, node_.groups, transport, *node_.storage, *node_.exchange, *this,
-                &node_.recorder, info.kind, info.is_placed},
+               config_.limits.request_timeout_secs * 1000,
+               {clock_, groups_, transport, *storage_, *exchange_, *this, &recorder_, info.kind,
+                info.is_placed},
                joins});
-  node_.groups.add(group);
-  node_.cluster.add(group.replica());
-  node_.exchange->set_replicas(node_.groups.replicas());
-  if (info.kind == GroupKind::kData) node_.forwarding->add(group.replica());
+  groups_.add(group);
+  cluster_.add(group.replica());
+  exchange_->set_replicas(groups_.replicas());
+  if (info.kind == GroupKind::kData) forwarding_.add(group.replica());
   is_dirty_ = true;
 }
 
 // The network stops first, so that no new work arrives. Then the storage completes its pending
 // work.
 inline Node::~Node() {
-  node_.network.reset();
-  node_.storage->stop();  // events may arrive until it returns
-  node_.exchange.reset();
-  node_.save.reset();
-  node_.backups.reset();
+  network_.reset();
+  storage_->stop();  // events may arrive until it returns
+  exchange_.reset();
+  save_.reset();
+  store_.close();
   events_.clear();
-  node_.mailbox.take(events_);
+  mailbox_.take(events_);
   events_.clear();  // they may refer to objects of the storage
-  node_.storage.reset();
+  storage_.reset();
 }
 
 // ---- The event loop -----------------------------------------------------------------------------
 
 inline void Node::tick() {
-  if (node_.failure) return;
-  node_.groups.allow_for_large_changes();
-  node_.groups.watch_disk(node_.cluster.is_reading_records());
-  for (const auto& [id, replica] : node_.groups.replicas()) {
+  if (life_.failure) return;
+  groups_.allow_for_large_changes();
+  groups_.watch_disk(cluster_.is_reading_records());
+  for (const auto& [id, replica] : groups_.replicas()) {
     const raft::Raft& raft = replica->raft();
     const bool was_leading = raft.is_leader() && !raft.transferring();
     replica->tick();
     if (was_leading && raft.transferring() && raft.disk_stalled()) {
-      node_.logger.warn("hands over its leadership, because its disk does not complete a write",
-                        {{"group", id}, {"waited_ms", node_.storage->stats().unsynced_age_ms}});
-      declines_until_ms_ = node_.clock.now_ms() + kDeclinesToLeadMs;
+      logger_.warn("hands over its leadership, because its disk does not complete a write",
+                   {{"group", id}, {"waited_ms", storage_->stats().unsynced_age_ms}});
+      declines_until_ms_ = clock_.now_ms() + kDeclinesToLeadMs;
     }
   }
-  for (const auto& [id, replica] : node_.groups.replicas()) node_.groups.find(id)->tick();
-  node_.exchange->tick();
-  node_.forwarding->tick();
-  node_.publishing.tick();
-  const Membership& membership = node_.cluster.membership();
-  if (node_.sql)
-    node_.sql->observe(membership.roles(), membership.record(), node_.storage->disk_low());
-  node_.backups->tick();
+  for (const auto& [id, replica] : groups_.replicas()) groups_.find(id)->tick();
+  exchange_->tick();
+  forwarding_.tick();
+  publishing_.tick();
+  const Membership& membership = cluster_.membership();
+  if (sql_) sql_->observe(membership.roles(), membership.record(), storage_->disk_low());
+  store_.backups().tick();
   store_.tick();
   moves_.tick();
-  if (node_.stopping) transfer_leadership();
+  if (life_.is_stopping) transfer_leadership();
   tick_placement();
   log_changes();
-  if (node_.storage->disk_low() != reported_disk_low_) is_dirty_ = true;
-  if (node_.clock.now_ms() >= next_status_ms_) send_status();
+  if (storage_->disk_low() != reported_disk_low_) is_dirty_ = true;
+  if (clock_.now_ms() >= next_status_ms_) send_status();
+}
+
+inline void Node::refresh_placement() {
+  for (const GroupId id : cluster_.placement().refresh()) {
+    forwarding_.leadership_changed(id);
+    reports_.placement_changed(id);
+    if (!cluster_.placement().has_replica(id)) groups_.replica(id).refuse_waiting();
+  }
+}
+
+inline void Node::fail(std::string what, std::string_view headline) {
+  if (life_.failure) return;
+  logger_.error(headline, {{"reason", what}});
+  life_.failure = std::move(what);
+  for (const auto& [id, replica] : groups_.replicas()) replica->abandon();
+  forwarding_.abandon();
+  store_.backups().begin_stop();
 }
 
 inline void Node::log_changes() {
-  const ClusterVersion version = node_.cluster.membership().cluster_version();
+  const ClusterVersion version = cluster_.membership().cluster_version();
   if (version > logged_version_) {
     logged_version_ = version;
-    node_.logger.info("the cluster's version has risen; older releases can't run here any more",
-                      {{"version", version_text(version)}});
+    logger_.info("the cluster's version has risen; older releases can't run here any more",
+                 {{"version", version_text(version)}});
   }
-  const bool is_low = node_.storage->disk_low();
+  const bool is_low = storage_->disk_low();
   if (std::exchange(logged_disk_low_, is_low) == is_low) return;
-  if (!is_low) return node_.logger.info("the disk has room again");
-  node_.logger.warn("the disk is low, so writes may be refused: delete keys, or enlarge it",
-                    {{"min_free_disk_mb", node_.config.limits.min_free_disk_mb}});
+  if (!is_low) return logger_.info("the disk has room again");
+  logger_.warn("the disk is low, so writes may be refused: delete keys, or enlarge it",
+               {{"min_free_disk_mb", config_.limits.min_free_disk_mb}});
 }
 
 // A replica that the map has moved away is closed. A node that was just added again may still be
 // listed as removed, but it has a leader.
 inline void Node::tick_placement() {
-  Placement& placement = node_.cluster.placement();
-  node_.refresh_placement();
-  node_.reports.tick();
-  for (const auto& shard : node_.groups.shards()) {
-    if (!node_.stopping) placement.follow_preference(shard->replica(), shard->state_time_ms() == 0);
+  Placement& placement = cluster_.placement();
+  refresh_placement();
+  reports_.tick();
+  for (const auto& shard : groups_.shards()) {
+    if (!life_.is_stopping)
+      placement.follow_preference(shard->replica(), shard->state_time_ms() == 0);
     if (placement.is_removed(shard->id()) && shard->raft().leader() == NodeId{})
-      node_.exchange->drop_replica(shard->id());
+      exchange_->drop_replica(shard->id());
   }
-  if (!node_.stopping) placement.follow_preference(node_.cluster.replica(), false);
+  if (!life_.is_stopping) placement.follow_preference(cluster_.replica(), false);
   is_dirty_ = placement.take_dirty() || is_dirty_;
 }
 
 inline void Node::send_status() {
-  const std::uint64_t now_ms = node_.clock.now_ms();
+  const std::uint64_t now_ms = clock_.now_ms();
   next_status_ms_ = now_ms + ClusterMember::kStatusIntervalMs;
   is_dirty_ = false;
-  reported_disk_low_ = node_.storage->disk_low();
-  if (!node_.network) return;
-  NodeStatus status = node_info::status_of(node_);
-  status.max_memory_bytes = node_.write_memory_bytes();
-  status.is_stopping = node_.stopping;
+  reported_disk_low_ = storage_->disk_low();
+  if (!network_) return;
+  NodeStatus status = node_info::status_of(view_.sources());
+  status.max_memory_bytes = limits_.write_memory_bytes();
+  status.is_stopping = life_.is_stopping;
   status.move = moves_.report();
   status.move_room_bytes = moves_.own_room_bytes();
   status.disk_has_stalled = now_ms < declines_until_ms_;
-  node_.reports.add_to(status);
-  node_.cluster.placement().heard(node_.cluster.id(), status);
+  reports_.add_to(status);
+  cluster_.placement().heard(cluster_.id(), status);
   // A node whose data is wrong must neither answer reads nor lead.
-  const auto why = node_.state_check.check(status, node_.cluster, node_.groups.replicas(), now_ms);
-  if (why) node_.fail(node_.storage->reject_data(*why), ClusterMember::kBrokenPromise);
-  node_.network->send_status(std::move(status));
+  const auto why = state_check_.check(status, cluster_, groups_.replicas(), now_ms);
+  if (why) fail(storage_->reject_data(*why), ClusterMember::kBrokenPromise);
+  network_->send_status(std::move(status));
 }
 
 inline void Node::end_iteration() {
-  if (node_.failure) return;
+  if (life_.failure) return;
   if (!moves_.is_idle() && moves_.update()) is_dirty_ = true;
-  if (node_.forwarding->has_delayed()) node_.forwarding->serve_delayed();
-  node_.storage->hold_appends(true);
-  node_.groups.end_iteration();
-  node_.storage->hold_appends(false);
+  if (forwarding_.has_delayed()) forwarding_.serve_delayed();
+  storage_->hold_appends(true);
+  groups_.end_iteration();
+  storage_->hold_appends(false);
   store_.wake(false);
-  node_.forwarding->end_iteration();
-  node_.cluster.refresh_self();
-  node_.cluster.log_forgetting();
-  node_.reports.end_iteration();
-  if (node_.reports.take_dirty() || is_dirty_) send_status();
-  if (node_.network) node_.network->flush();
-  for (const auto& [id, replica] : node_.groups.replicas()) {
+  forwarding_.end_iteration();
+  cluster_.refresh_self();
+  cluster_.log_forgetting();
+  reports_.end_iteration();
+  if (reports_.take_dirty() || is_dirty_) send_status();
+  if (network_) network_->flush();
+  for (const auto& [id, replica] : groups_.replicas()) {
     const raft::Raft& raft = replica->raft();
     if (!raft.is_leader()) continue;
-    node_.round_trips.sent(id, raft.current_term(), raft.round_sent(),
-                           [this] { return node_.clock.steady_now(); });
+    round_trips_.sent(id, raft.current_term(), raft.round_sent(),
+                      [this] { return clock_.steady_now(); });
   }
 }
 
 inline void Node::leadership_changed(GroupId group) {
-  const raft::Raft& raft = node_.replica(group).raft();
-  node_.forwarding->leadership_changed(group);
+  const raft::Raft& raft = groups_.replica(group).raft();
+  forwarding_.leadership_changed(group);
   const NodeId previous = std::exchange(leaders_[group], raft.leader());
-  if (!raft.is_leader() && node_.network) node_.network->forget_heartbeats(group);
-  if (node_.placement().is_placed(group) && (raft.is_leader() || previous == node_.cluster.id()))
+  if (!raft.is_leader() && network_) network_->forget_heartbeats(group);
+  if (cluster_.placement().is_placed(group) && (raft.is_leader() || previous == cluster_.id()))
     is_dirty_ = true;
-  if ((raft.leader() == previous && !raft.is_leader()) || node_.placement().is_removed(group))
+  if ((raft.leader() == previous && !raft.is_leader()) || cluster_.placement().is_removed(group))
     return;
-  const bool is_only = node_.cluster.membership().members().size() == 1;
+  const bool is_only = cluster_.membership().members().size() == 1;
   std::string_view what = "follows";
   if (raft.is_leader()) {
     what = "leads";
   } else if (raft.leader() == NodeId{}) {
     what = raft.lost_quorum() ? "stepped down: no majority answers" : "lost its leader";
   }
-  node_.logger.log(is_only ? LogLevel::kDebug : LogLevel::kInfo, what,
-                   {{"group", group}, {"term", raft.current_term()}, {"leader", raft.leader()}});
+  logger_.log(is_only ? LogLevel::kDebug : LogLevel::kInfo, what,
+              {{"group", group}, {"term", raft.current_term()}, {"leader", raft.leader()}});
 }
 
 }  // namespace seshat

@@ -317,7 +317,8 @@ inline bool Administrator::is_settled(GroupId group) {
   raft::Configuration wanted{voters_, {}, learners_};
   if (group > kFirstDataGroup) {
     const Process* system = cluster_.leading(kSystemGroup);
-    const Placement* placement = system == nullptr ? nullptr : &system->node().parts().placement();
+    const Placement* placement =
+        system == nullptr ? nullptr : &system->node().parts().cluster.placement();
     if (placement == nullptr || !placement->map() || !placement->is_placed(group) ||
         !placement->map()->leaving.empty())
       return false;

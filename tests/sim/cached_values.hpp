@@ -33,7 +33,7 @@ class CachedValues {
     has_read_ = has_read_ && !changed.has_all();
     for (const auto& [key, index] : changed.keys()) forgotten_.insert(key);
     // The disk may be ahead of the node, which then reports the latest changes later.
-    const bool is_known = node.parts().replica(shard).raft().last_applied() == group.applied;
+    const bool is_known = node.parts().groups.replica(shard).raft().last_applied() == group.applied;
     if (!is_known || ++looks_ % kLooksForEachRead != 0) return;
     Rows now = rows_of(shard, group.records);
     if (has_read_) check(node.parts().cluster.id(), now);

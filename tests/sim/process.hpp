@@ -368,7 +368,7 @@ inline void Process::change_members(GroupId group, std::vector<NodeId> voters,
   node_->store().post([this, group, voters, learners, may_change] {
     if (!may_change()) return;
     look();
-    (void)node().parts().replica(group).change_members(voters, learners);
+    (void)node().parts().groups.replica(group).change_members(voters, learners);
     look();
   });
 }

@@ -75,6 +75,8 @@ class SnapshotExchange final : public SnapshotSender {
         environment_(std::move(environment)),
         logger_(logger.of(LogPart::kCluster)) {}
 
+  // For a node that opens its peer port after it has made this object.
+  void connect(SnapshotTransport& peers) { environment_.peers = &peers; }
   // Call it before any other function.
   void set_replicas(std::map<GroupId, Replica*> replicas) { replicas_ = std::move(replicas); }
 

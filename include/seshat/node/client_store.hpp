@@ -8,19 +8,49 @@
 #ifndef SESHAT_NODE_CLIENT_STORE_HPP
 #define SESHAT_NODE_CLIENT_STORE_HPP
 
+#include "seshat/cluster/forwarding.hpp"
+#include "seshat/cluster/snapshot_exchange.hpp"
+#include "seshat/node/backups.hpp"
 #include "seshat/node/coordinator.hpp"
-#include "seshat/node/info.hpp"
-#include "seshat/node/parts.hpp"
+#include "seshat/node/elections.hpp"
+#include "seshat/node/local_node.hpp"
+#include "seshat/node/refusals.hpp"
+#include "seshat/node/write_limits.hpp"
 
 namespace seshat {
 
 class ClientStore final : public ReplicatedStore, public Forwarding::Host {
  public:
-  // `random`: differs in each process.
-  ClientStore(NodeParts& node, std::uint64_t random)
-      : node_(node), coordinator_(*this, node.clock, random) {}
+  struct Environment {
+    const Config& config;
+    const NodeClock& clock;
+    const NodeLife& life;
+    const WriteLimits& limits;
+    const Groups& groups;
+    const Publishing& publishing;
+    Storage& storage;
+    ClusterMember& cluster;
+    SnapshotExchange& exchange;
+    KeyReports& reports;
+    // Runs work on the loop. Any thread.
+    std::function<void(std::function<void()>)> post;
+  };
 
-  [[nodiscard]] Coordinator& coordinator() { return coordinator_; }
+  // `origin` and `first_id` are random, so that they differ in each process.
+  ClientStore(Environment node, RaftListener& listener, std::uint64_t origin,
+              std::uint64_t first_id)
+      : node_(std::move(node)),
+        coordinator_(*this, node_.clock, origin),
+        forwarding_(node_.groups.replicas(), node_.clock, node_.limits.forwarding_timeout_ms(),
+                    first_id, *this, &listener) {}
+
+  [[nodiscard]] Forwarding& forwarding() { return forwarding_; }
+  // See LocalNode::await_leader.
+  [[nodiscard]] bool await_leader() {
+    return elections_.update(node_.groups, node_.life.is_serving());
+  }
+  // Releases what backups hold of the storage. No other call may follow.
+  void close() { backups_.reset(); }
   // Counts the reads of this node's clients.
   [[nodiscard]] std::uint64_t reads() const { return reads_; }
   [[nodiscard]] bool is_idle() const { return awaiting_.empty() && coordinator_.is_idle(); }
@@ -62,34 +92,34 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   void start() {
     const ClusterMember& cluster = node_.cluster;
     awaits_version_ = !cluster.membership().record() && node_.config.cluster.auto_upgrade;
-    knows_users_ = node_.replica(kFirstDataGroup).raft().last_applied() != Index{} &&
+    knows_users_ = node_.groups.replica(kFirstDataGroup).raft().last_applied() != Index{} &&
                    !cluster.is_joining() &&
                    cluster.membership().state(cluster.id()) != MemberState::kJoining;
   }
   void set_remote_reader(RemoteReader* reader) { remote_reader_ = reader; }
   // See LocalNode::end_write_pause.
   [[nodiscard]] bool end_write_pause() {
-    const auto has_room = [this](GroupId group) { return !node_.forwarding->is_full(group); };
+    const auto has_room = [this](GroupId group) { return !forwarding_.is_full(group); };
     bool may_continue = std::erase_if(paused_, has_room) != 0;
     for (const auto& shard : node_.groups.shards())
       may_continue = shard->end_write_pause() || may_continue;
     if (version_due_ms_ != 0 && !pause_for_version())
       may_continue = std::exchange(awaits_version_, false) || may_continue;
-    return node_.elections.take_end() || may_continue;
+    return elections_.take_end() || may_continue;
   }
   // Calls the waiter when this node has applied every write that is acknowledged now. Unlike
   // read(), this does not depend on client.follower_reads.
   void catch_up(GroupId group, Waiter& waiter) {
-    if (may_forward(group)) return node_.forwarding->read(group, 0, waiter);
-    node_.replica(group).read({}, waiter);
+    if (may_forward(group)) return forwarding_.read(group, 0, waiter);
+    node_.groups.replica(group).read({}, waiter);
   }
 
   // ---- ReplicatedStore
   [[nodiscard]] const RoutingTable& routing() const override { return node_.cluster.routing(); }
   [[nodiscard]] KeyReports& reports() override { return node_.reports; }
-  [[nodiscard]] BackupSource& backups() override { return *node_.backups; }
+  [[nodiscard]] Backups& backups() override { return *backups_; }
   [[nodiscard]] std::optional<bool> leads(GroupId group) const override {
-    if (node_.placement().leader(group) == NodeId{}) return std::nullopt;
+    if (placement().leader(group) == NodeId{}) return std::nullopt;
     return node_.groups[group].raft().is_leader();
   }
   // A preferred leader may have led before it was restarted.
@@ -98,32 +128,30 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
            node_.groups[group].has_led_within(ms);
   }
   [[nodiscard]] std::uint64_t replica_number(GroupId group) const override {
-    return node_.placement().replica_number(group);
+    return placement().replica_number(group);
   }
   void read_remotely(GroupId group, WriteMark after, std::string body, Waiter& waiter) override {
-    if (node_.stopping || node_.failure || !forwards(waiter))
-      return waiter.failed(Refusal::kNotLeader);
-    node_.forwarding->read_remotely(group, after.forwarded_id, std::move(body), waiter);
+    if (!node_.life.is_serving() || !forwards(waiter)) return waiter.failed(Refusal::kNotLeader);
+    forwarding_.read_remotely(group, after.forwarded_id, std::move(body), waiter);
   }
   [[nodiscard]] bool awaits_leader(GroupId group) const override {
-    return node_.elections.is_awaited(group);
+    return elections_.is_awaited(group);
   }
   // Operations that a read needs are always forwarded (Executor::wait_for_time).
   WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (operation.type == OperationType::kScripts)
       operation.after_message = node_.publishing.last_sent();
-    if (!fit_to_all_nodes(operation)) {
+    if (!node_.limits.fit_to_all_nodes(operation)) {
       waiter.failed(Refusal::kRequestTooLarge);
       return {};
     }
     const bool is_for_read =
         operation.type == OperationType::kTime || operation.type == OperationType::kKeepRemovals;
-    if ((!node_.stopping || ends_transaction(operation)) && may_forward(group) &&
+    if ((!node_.life.is_stopping || ends_transaction(operation)) && may_forward(group) &&
         (is_for_read || forwards(waiter))) {
-      return {{},
-              node_.forwarding->propose(group, codec::encode(operation), waiter, operation.type)};
+      return {{}, forwarding_.propose(group, codec::encode(operation), waiter, operation.type)};
     }
-    if (!node_.placement().has_replica(group)) {
+    if (!placement().has_replica(group)) {
       waiter.failed(remote_refusal(group));
       return {};
     }
@@ -132,7 +160,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   void propose_in_parts(const Operation& operation, std::uint64_t waited_ms,
                         Waiter& waiter) override {
     Operation limited = operation;
-    if (!fit_to_all_nodes(limited)) return waiter.failed(Refusal::kRequestTooLarge);
+    if (!node_.limits.fit_to_all_nodes(limited)) return waiter.failed(Refusal::kRequestTooLarge);
     // With an old map, it would lock the keys of one shard again and again, while another one refuses.
     const raft::Raft& system = node_.cluster.raft();
     if (waited_ms != 0 && (system.last_applied() < system.commit_index() || system.disk_stalled()))
@@ -157,13 +185,13 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
            (read_only && serves_stale(group, after));
   }
   void read(GroupId group, WriteMark after, bool read_only, Waiter& waiter) override {
-    if (!node_.placement().has_replica(group)) return waiter.failed(remote_refusal(group));
+    if (!placement().has_replica(group)) return waiter.failed(remote_refusal(group));
     const bool reads_here =
         read_only && node_.config.client.follower_reads != Config::FollowerReads::kOff;
-    if (!node_.stopping && may_forward(group) && (reads_here || forwards(waiter))) {
-      return node_.forwarding->read(group, after.forwarded_id, waiter);
+    if (!node_.life.is_stopping && may_forward(group) && (reads_here || forwards(waiter))) {
+      return forwarding_.read(group, after.forwarded_id, waiter);
     }
-    node_.replica(group).read(after.index, waiter);
+    node_.groups.replica(group).read(after.index, waiter);
   }
   // A gateway stands for all shards (cluster/topology.hpp), so MOVED would contradict it.
   [[nodiscard]] bool forwards(bool follows_moved) const override {
@@ -182,13 +210,13 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   // knew the current commit index.
   [[nodiscard]] bool check_users() override {
     if (knows_users_) return true;
-    const raft::Raft& raft = node_.replica(kFirstDataGroup).raft();
+    const raft::Raft& raft = node_.groups.replica(kFirstDataGroup).raft();
     if (!users_complete_at_ && raft.is_current()) users_complete_at_ = raft.commit_index();
     knows_users_ = users_complete_at_ && raft.last_applied() >= *users_complete_at_;
     return knows_users_;
   }
   [[nodiscard]] const OrderedMap& cached(GroupId group) const override {
-    return node_.storage->cached(group);
+    return node_.storage.cached(group);
   }
   [[nodiscard]] const DatabaseNumbers& databases(GroupId group) const override {
     return node_.groups[group].databases();
@@ -202,7 +230,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     const std::uint64_t state_ms = data.state_time_ms();
     if (data.raft().is_leader()) return {state_ms, data.leader_time_ms()};
     const bool stale = read_only && reads_stale();
-    return {state_ms, stale ? state_ms : node_.forwarding->heard_time_ms(group)};
+    return {state_ms, stale ? state_ms : forwarding_.heard_time_ms(group)};
   }
   [[nodiscard]] ClusterVersion cluster_version() const override {
     return node_.cluster.membership().cluster_version();
@@ -212,31 +240,33 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
   [[nodiscard]] std::string refusal_text(GroupId group, std::optional<Slot> slot, Refusal refusal,
                                          bool by_tls) const override {
-    return node_info::refusal_text(node_, group, slot, refusal, by_tls);
+    return refusals::error_text(
+        {node_.cluster, node_.groups.replica(group), node_.config.client.moved,
+         node_.exchange.is_restoring(group), node_.life.failure.has_value()},
+        slot, refusal, by_tls);
   }
   void administer(AdminRequest request, std::function<void(CallReply)> done) override {
-    if (request.action == AdminAction::kSnapshot) return node_.exchange->take_all(done);
+    if (request.action == AdminAction::kSnapshot) return node_.exchange.take_all(done);
     if (request.action == AdminAction::kCompact) return compact(done);
     node_.cluster.administer(request, std::move(done));
   }
   [[nodiscard]] bool has_sql() const override {
     const auto& record = node_.cluster.membership().record();
-    return node_.sql != nullptr ||
+    return node_.config.sql.enabled ||
            (record && (record->sql_founder != 0 || record->has_restored_sql));
   }
   void read_from_disk(GroupId group, DiskRead how,
                       std::function<void(const OrderedMap&)> work) override {
-    node_.storage->read_from_disk(group, how, std::move(work));
+    node_.storage.read_from_disk(group, how, std::move(work));
   }
-  void post(std::function<void()> work) override { node_.mailbox.push(std::move(work)); }
+  void post(std::function<void()> work) override { node_.post(std::move(work)); }
   // A node that is still joining knows no voters.
   [[nodiscard]] bool disk_is_full(GroupId group) const override {
-    const std::vector<NodeId>& voters = node_.placement().has_replica(group)
+    const std::vector<NodeId>& voters = placement().has_replica(group)
                                             ? node_.groups[group].raft().configuration().voters
                                             : routing().find(group)->replicas;
     const auto with_room = std::ranges::count_if(voters, [this](NodeId voter) {
-      return voter == node_.cluster.id() ? !node_.storage->disk_low()
-                                         : node_.placement().has_room(voter);
+      return voter == node_.cluster.id() ? !node_.storage.disk_low() : placement().has_room(voter);
     });
     return !voters.empty() &&
            static_cast<std::size_t>(with_room) < raft::majority_of(voters.size());
@@ -244,7 +274,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   // A leader is limited by its log in memory, a follower by the requests that it has forwarded.
   [[nodiscard]] bool pause_if_full(GroupId group) override {
     Shard& data = node_.groups[group];
-    if (data.raft().is_leader() || !node_.forwarding->is_full(group)) return data.pause_if_full();
+    if (data.raft().is_leader() || !forwarding_.is_full(group)) return data.pause_if_full();
     paused_.insert(group);
     return true;
   }
@@ -257,11 +287,27 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
 
  private:
-  static constexpr std::size_t kAnySize = std::size_t{1} << 31;
+  static constexpr std::size_t kAnySize = WriteLimits::kAnySize;
 
+  [[nodiscard]] const Placement& placement() const { return node_.cluster.placement(); }
+  [[nodiscard]] std::unique_ptr<Backups> make_backups() {
+    return std::make_unique<Backups>(Backups::Environment{
+        node_.storage, node_.clock, node_.post,
+        [this](GroupId group, Waiter& waiter) { catch_up(group, waiter); },
+        [this](GroupId group, Refusal refusal) {
+          const auto slot = !routing().has_one_owner() ? std::nullopt : std::optional<Slot>(0);
+          return refusal_text(group, slot, refusal, false);
+        },
+        [this] { return node_.cluster.membership().cluster_id(); },
+        [this](GroupId group) { return node_.cluster.placement().remote_leader(group); },
+        [this](NodeId node, const std::string& step, Waiter& waiter) {
+          forwarding_.call_backup(node, step, Backups::kMaxIdleMs, waiter);
+        },
+        node_.cluster.routing(), &coordinator_});
+  }
   void compact(const std::function<void(CallReply)>& done) {
-    node_.exchange->release_unused();
-    node_.storage->compact([this, done](const Result<void>& result) {
+    node_.exchange.release_unused();
+    node_.storage.compact([this, done](const Result<void>& result) {
       CallReply reply{CallStatus::kAccepted};
       if (!result)
         reply = {CallStatus::kRefused, "the compaction is incomplete: " + result.error().text};
@@ -276,14 +322,15 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     std::function<void()> work;
   };
   [[nodiscard]] Version version_of(GroupId group) const {
-    return {routing().layout(), guard(group).current()->version, node_.placement().leader(group),
+    return {routing().layout(), guard(group).current()->version, placement().leader(group),
             awaits_leader(group)};
   }
 
   // ---- Forwarding::Host
   Forwarding::Sent send_forwarded(NodeId to, Forwarded forwarded) override {
-    if (!node_.network || !node_.cluster.membership().peer(to)) return Forwarding::Sent::kNo;
-    return sent(node_.network->forward(to, std::move(forwarded)));
+    if (node_.cluster.network() == nullptr || !node_.cluster.membership().peer(to))
+      return Forwarding::Sent::kNo;
+    return sent(node_.cluster.network()->forward(to, std::move(forwarded)));
   }
   Index propose_forwarded(GroupId group, const std::string& bytes, Waiter& waiter) override {
     Result<Operation> operation = codec::decode_operation(bytes);
@@ -300,21 +347,21 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] std::uint64_t leader_time_ms(GroupId group) const override {
     return times(group, false).latest_ms();
   }
-  [[nodiscard]] bool serves_forwarded() const override { return !node_.stopping && !node_.failure; }
+  [[nodiscard]] bool serves_forwarded() const override { return node_.life.is_serving(); }
   [[nodiscard]] std::optional<Leadership> remote_leader(GroupId group) const override {
-    return node_.placement().remote_leader(group);
+    return placement().remote_leader(group);
   }
   Forwarding::Sent send_rpc(NodeId to, EncodedMessage&& message) override {
     return sent(node_.cluster.send(to, std::move(message)));
   }
   void serve_rpc(MessageKind kind, GroupId group, const std::string& body,
                  Waiter& waiter) override {
-    if (kind == MessageKind::kBackupRequest) return node_.backups->answer(body, waiter);
+    if (kind == MessageKind::kBackupRequest) return backups_->answer(body, waiter);
     remote_reader_ != nullptr ? remote_reader_->answer(group, body, waiter)
                               : waiter.failed(Refusal::kNotLeader);
   }
   [[nodiscard]] bool has_room_for_reply(NodeId to) const override {
-    return node_.network->queued_bytes(to, MessageKind::kRemoteReply) < 8 << 20;
+    return node_.cluster.network()->queued_bytes(to, MessageKind::kRemoteReply) < 8 << 20;
   }
 
   [[nodiscard]] static Forwarding::Sent sent(PeerLink::Pushed pushed) {
@@ -323,63 +370,17 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
                                                  : Forwarding::Sent::kNo;
   }
   Index append(GroupId group, Operation&& operation, Waiter& waiter) {
-    set_limits(group, operation);
+    node_.limits.stamp(operation);
+    if (has_scripts(operation.type))
+      operation.disk_state =
+          operation.type == OperationType::kOutboxScripts ? DiskState::kHasRoom : disk_state(group);
     return node_.groups[group].propose(std::move(operation), waiter);
-  }
-  // This node may allow its clients more than another node can receive or hold. Lowers the limit for
-  // replies if necessary, and returns false if the request is too large.
-  [[nodiscard]] bool fit_to_all_nodes(Operation& operation) const {
-    const std::uint64_t usual_reply_bytes =
-        kv::max_transaction_size(node_.limits.max_value_size_bytes);
-    std::uint64_t& reply_bytes = operation.max_transaction_size_bytes;
-    if (reply_bytes > usual_reply_bytes)
-      reply_bytes = std::clamp(spare_bytes(), usual_reply_bytes, reply_bytes);
-
-    using enum OperationType;
-    const OperationType type = operation.type;
-    const bool is_transaction = type == kTransaction || type == kScripts;
-    const bool is_request = is_transaction || type == kSet || type == kDelete || type == kCommand;
-    const std::uint64_t usual_bytes = node_.config.common_request_bytes();
-    const std::size_t queued_bytes = TransactionQueue::size_of(operation.arguments);
-    if (!is_request || queued_bytes <= usual_bytes) return true;
-    const std::size_t size_bytes = queued_bytes - operation.arguments.size() * sizeof(std::string);
-    if (size_bytes <= spare_bytes()) return true;
-    if (!is_transaction) return size_bytes <= usual_bytes;
-    return size_bytes + 4 * operation.arguments.size() <= node_.max_operation_size_bytes() &&
-           kv::is_proposable(operation,
-                             {kAnySize, kAnySize, usual_bytes, kAnySize, routing().databases()});
-  }
-  // Returns how large a request or its replies may be, if they exceed the usual limits.
-  [[nodiscard]] std::uint64_t spare_bytes() const {
-    return cluster_version() == ClusterVersion::k1_0 ? 0 : least_write_memory_bytes();
-  }
-  [[nodiscard]] std::uint64_t least_write_memory_bytes() const {
-    std::uint64_t limit_bytes = node_.write_memory_bytes();
-    for (const auto& [node, addr] : node_.cluster.other_nodes()) {
-      const auto* heard = node_.cluster.peer_statuses().last_heard(node);
-      const std::uint64_t other_bytes = heard != nullptr ? heard->status.max_memory_bytes : 0;
-      if (other_bytes != 0) limit_bytes = std::min(limit_bytes, other_bytes);
-    }
-    return limit_bytes;
-  }
-  // Every node applies the entry, so the one with the least memory sets that limit.
-  void set_limits(GroupId group, Operation& operation) const {
-    if (is_plain(operation.type)) return;
-    const std::uint64_t steps = node_.limits.max_steps_per_write;
-    // 1.0 has no higher setting, and only the steps bound the memory of its entries.
-    const bool is_too_high = cluster_version() == ClusterVersion::k1_0 && steps > 5'000'000'000;
-    operation.max_steps = steps == Operation::kDefaultMaxSteps || is_too_high ? 0 : steps;
-    if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;
-    operation.max_memory_bytes = least_write_memory_bytes();
-    if (!has_scripts(operation.type)) return;
-    operation.disk_state =
-        operation.type == OperationType::kOutboxScripts ? DiskState::kHasRoom : disk_state(group);
   }
   // Scripts that drain a queue may use half of the reserve. This node can only measure its own.
   [[nodiscard]] DiskState disk_state(GroupId group) const {
     if (cluster_version() < ClusterVersion::k1_1 || !disk_is_full(group))
       return DiskState::kHasRoom;
-    const std::uint64_t free_mb = node_.storage->stats().free_disk_bytes >> 20;
+    const std::uint64_t free_mb = node_.storage.stats().free_disk_bytes >> 20;
     const std::uint64_t reserve_mb = node_.config.limits.min_free_disk_mb;
     return free_mb >= reserve_mb / 2 && free_mb < 2 * reserve_mb ? DiskState::kLow
                                                                  : DiskState::kFull;
@@ -395,31 +396,33 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     // The writes may have gone to another shard, from which this replica has not got the keys yet.
     if (guard(group).current()->ownership->changed_in < routing().find(group)->changed_in)
       return false;
-    const raft::Raft& raft = node_.replica(group).raft();
-    const bool has_state = !node_.failure && !node_.cluster.is_joining() &&
-                           !node_.exchange->is_restoring(group) &&
-                           node_.placement().has_replica(group);
+    const raft::Raft& raft = node_.groups.replica(group).raft();
+    const bool has_state = !node_.life.failure && !node_.cluster.is_joining() &&
+                           !node_.exchange.is_restoring(group) && placement().has_replica(group);
     const bool forwarded = after.forwarded_id != 0;
     const Index written =
-        std::max(after.index, forwarded ? node_.forwarding->answered_index(group) : Index{});
+        std::max(after.index, forwarded ? forwarding_.answered_index(group) : Index{});
     return has_state && !raft.is_leader() && raft.last_applied() >= written &&
-           !(forwarded && node_.forwarding->is_under_way(after.forwarded_id));
+           !(forwarded && forwarding_.is_under_way(after.forwarded_id));
   }
   [[nodiscard]] bool forwards(const Waiter& waiter) const {
     return waiter.is_forwarded() || forwards(waiter.follows_moved());
   }
   // This node is a follower and knows the leader.
   [[nodiscard]] bool may_forward(GroupId group) const {
-    return !node_.groups[group].raft().is_leader() && node_.placement().leader(group) != NodeId{} &&
-           !node_.failure;
+    return !node_.groups[group].raft().is_leader() && placement().leader(group) != NodeId{} &&
+           !node_.life.failure;
   }
   [[nodiscard]] Refusal remote_refusal(GroupId group) const {
-    return node_.placement().remote_leader(group)->lacks_quorum ? Refusal::kNoQuorum
-                                                                : Refusal::kNotLeader;
+    return placement().remote_leader(group)->lacks_quorum ? Refusal::kNoQuorum
+                                                          : Refusal::kNotLeader;
   }
 
-  NodeParts& node_;
+  const Environment node_;
   Coordinator coordinator_;
+  Forwarding forwarding_;
+  Elections elections_{node_.config, node_.clock, node_.cluster};
+  std::unique_ptr<Backups> backups_ = make_backups();
   std::vector<Awaiting> awaiting_;
   std::uint64_t reads_ = 0;
   std::vector<GroupInfo> shards_;  // of the last map

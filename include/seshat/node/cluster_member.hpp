@@ -80,6 +80,7 @@ class ClusterMember final : public Group,
   [[nodiscard]] Result<void> resolve_origin();
   // `network`: null without a peer port.
   void connect(Network* network) { network_ = network; }
+  [[nodiscard]] Network* network() const { return network_; }
   void start(Start with) override;
   // For each group that has started.
   void add(Replica& replica);

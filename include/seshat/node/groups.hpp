@@ -45,6 +45,7 @@ class Groups final : public LogStore {
     return id.value < kMaxGroups ? by_id_[id.value] : nullptr;
   }
   [[nodiscard]] const std::map<GroupId, Replica*>& replicas() const { return replicas_; }
+  [[nodiscard]] Replica& replica(GroupId id) const { return *replicas_.at(id); }
   // The data groups.
   [[nodiscard]] const std::vector<Shard*>& shards() const { return shards_; }
   [[nodiscard]] Shard& operator[](GroupId id) const {

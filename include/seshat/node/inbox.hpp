@@ -9,24 +9,46 @@
 #ifndef SESHAT_NODE_INBOX_HPP
 #define SESHAT_NODE_INBOX_HPP
 
-#include <atomic>
-
-#include "seshat/node/parts.hpp"
+#include "seshat/base/mailbox.hpp"
+#include "seshat/cluster/forwarding.hpp"
+#include "seshat/cluster/snapshot_exchange.hpp"
+#include "seshat/node/local_node.hpp"
+#include "seshat/node/shard_reports.hpp"
+#include "seshat/node/sql_group.hpp"
 
 namespace seshat {
 
 class Inbox final : public StoreEvents, public PeerEvents {
  public:
-  explicit Inbox(NodeParts& node) : node_(node) {}
-  void set_sql(SqlGroup& sql) { sql_ = &sql; }
+  // The receivers of the events.
+  struct Environment {
+    Mailbox<std::function<void()>>& mailbox;
+    const LocalNode::Callbacks& callbacks;
+    const NodeClock& clock;
+    const NodeLife& life;
+    const Groups& groups;
+    ClusterMember& cluster;
+    SnapshotExchange& exchange;
+    Forwarding& forwarding;
+    Publishing& publishing;
+    ShardReports& reports;
+    RoundTrips& round_trips;
+    SqlGroup* sql;  // null without sql.enabled
+    Logger logger;
+    std::function<void()> refresh_placement;
+    decltype(ClusterMember::Environment::fail) fail;
+  };
+
+  explicit Inbox(Environment node) : node_(std::move(node)) {}
 
   // ---- StoreEvents
   void on_synced(GroupId group, std::uint64_t write_id) override {
-    node_.mailbox.leave([this, group, write_id] { node_.replica(group).on_synced(write_id); });
+    node_.mailbox.leave(
+        [this, group, write_id] { node_.groups.replica(group).on_synced(write_id); });
   }
   void on_applied(GroupId group, Index last, std::vector<Outcome> outcomes) override {
     node_.mailbox.leave([this, group, last, outcomes = std::move(outcomes)] {
-      node_.replica(group).on_applied(last, outcomes);
+      node_.groups.replica(group).on_applied(last, outcomes);
       node_.groups.find(group)->state_changed();
     });
   }
@@ -35,22 +57,23 @@ class Inbox final : public StoreEvents, public PeerEvents {
   }
   void on_fetched(GroupId group, NodeId peer, Term prev_log_term,
                   std::vector<raft::Entry> entries) override {
-    node_.post([this, group, peer, prev_log_term, entries = std::move(entries)] {
-      node_.replica(group).on_fetched(peer, prev_log_term, entries);
+    node_.mailbox.push([this, group, peer, prev_log_term, entries = std::move(entries)] {
+      node_.groups.replica(group).on_fetched(peer, prev_log_term, entries);
     });
   }
   void on_log_cut(GroupId group, Index first_index) override {
-    node_.post([this, group, first_index] { node_.exchange->handle_log_cut(group, first_index); });
+    node_.mailbox.push(
+        [this, group, first_index] { node_.exchange.handle_log_cut(group, first_index); });
   }
   void on_installed(GroupId group, const MachineState& /*state*/) override {
-    node_.post([this, group] {
-      node_.exchange->installed(group);
+    node_.mailbox.push([this, group] {
+      node_.exchange.installed(group);
       node_.groups.find(group)->state_changed();
       node_.refresh_placement();
     });
   }
   void on_storage_failed(std::string what) override {
-    node_.post([this, what = std::move(what)] {
+    node_.mailbox.push([this, what = std::move(what)] {
       node_.fail("storage failure: " + what, ClusterMember::kBrokenPromise);
     });
   }
@@ -61,8 +84,8 @@ class Inbox final : public StoreEvents, public PeerEvents {
   // both nodes fail the requests that are under way. SQL has its own bounds, and is never dropped.
   void on_frame(NodeId from, std::uint64_t incarnation, Frame frame) override {
     for (EncodedMessage& message : frame.encoded) {
-      SqlGroup* sql = sql_;
-      if (!is_sql(message) || (sql != nullptr && sql->receive_now(from, message))) continue;
+      if (!is_sql(message) || (node_.sql != nullptr && node_.sql->receive_now(from, message)))
+        continue;
       node_.mailbox.leave([this, from, incarnation, message = std::move(message)] {
         if (node_.cluster.membership().is_peer(from, incarnation)) receive(from, message);
       });
@@ -76,57 +99,59 @@ class Inbox final : public StoreEvents, public PeerEvents {
           receive(from, incarnation, frame);
         });
     if (accepted || !forwards) return;
-    node_.post([this, from] {
+    node_.mailbox.push([this, from] {
       node_.logger.warn(
           "disconnecting a peer that forwards more requests than this node can process",
           {{"peer", from}});
-      node_.network->disconnect(from, "it forwarded more requests than this node can process");
+      node_.cluster.network()->disconnect(from,
+                                          "it forwarded more requests than this node can process");
     });
   }
   void on_batch_end() override {
     if (node_.mailbox.claim()) node_.callbacks.run_loop();
   }
   void on_hello(Hello hello, std::function<void(HelloReply)> answer) override {
-    node_.post([this, hello = std::move(hello), answer = std::move(answer)] {
+    node_.mailbox.push([this, hello = std::move(hello), answer = std::move(answer)] {
       node_.cluster.greet(hello, answer);
     });
   }
   void on_peer_up(NodeId peer, Hello hello) override {
-    node_.post([this, peer, hello = std::move(hello)] { node_.cluster.peer_up(peer, hello); });
+    node_.mailbox.push(
+        [this, peer, hello = std::move(hello)] { node_.cluster.peer_up(peer, hello); });
   }
   void on_peer_refused(NodeId peer, HelloReply refusal) override {
-    node_.post(
+    node_.mailbox.push(
         [this, peer, refusal = std::move(refusal)] { node_.cluster.peer_refused(peer, refusal); });
   }
   void on_peer_down(NodeId peer, std::string reason) override {
-    node_.post([this, peer, reason = std::move(reason)] { peer_down(peer, reason); });
+    node_.mailbox.push([this, peer, reason = std::move(reason)] { peer_down(peer, reason); });
   }
   void on_call(CallRequest request, std::function<void(CallReply)> answer) override {
-    node_.post([this, request = std::move(request), answer = std::move(answer)] {
+    node_.mailbox.push([this, request = std::move(request), answer = std::move(answer)] {
       node_.cluster.handle(request, answer);
     });
   }
   void on_snapshot_offer(SnapshotOffer offer, std::function<void(SnapshotAnswer)> answer) override {
-    node_.post([this, offer = std::move(offer), answer = std::move(answer)] {
-      if (!node_.failure) node_.exchange->offered(offer, answer);
+    node_.mailbox.push([this, offer = std::move(offer), answer = std::move(answer)] {
+      if (!node_.life.failure) node_.exchange.offered(offer, answer);
     });
   }
   void on_snapshot_received(GroupId group, std::shared_ptr<SnapshotWriter> writer,
                             std::function<void(SnapshotReply)> done) override {
-    node_.post([this, group, writer = std::move(writer), done = std::move(done)] {
-      if (!node_.failure) node_.exchange->received(group, writer, done);
+    node_.mailbox.push([this, group, writer = std::move(writer), done = std::move(done)] {
+      if (!node_.life.failure) node_.exchange.received(group, writer, done);
     });
   }
   void on_snapshot_broken(GroupId group, std::shared_ptr<SnapshotWriter> writer,
                           std::string reason) override {
-    node_.post([this, group, writer = std::move(writer), reason = std::move(reason)] {
-      node_.exchange->broken(group, writer, reason);
+    node_.mailbox.push([this, group, writer = std::move(writer), reason = std::move(reason)] {
+      node_.exchange.broken(group, writer, reason);
     });
   }
   void on_snapshot_failed(GroupId group, std::shared_ptr<SnapshotWriter> writer,
                           std::string reason) override {
-    node_.post([this, group, writer = std::move(writer), reason = std::move(reason)] {
-      node_.exchange->failed(group, writer, reason);
+    node_.mailbox.push([this, group, writer = std::move(writer), reason = std::move(reason)] {
+      node_.exchange.failed(group, writer, reason);
     });
   }
 
@@ -141,10 +166,10 @@ class Inbox final : public StoreEvents, public PeerEvents {
         group->replica().receive(message.message);
     }
     for (const ForwardedRequest& request : frame.forwarded) {
-      node_.forwarding->receive(from, request);
+      node_.forwarding.receive(from, request);
     }
     for (ForwardedReply& reply : frame.forwarded_replies) {
-      node_.forwarding->receive(from, std::move(reply));
+      node_.forwarding.receive(from, std::move(reply));
     }
     for (Published& each : frame.published) node_.publishing.receive(from, std::move(each));
     for (const EncodedMessage& message : frame.encoded) receive(from, message);
@@ -156,22 +181,21 @@ class Inbox final : public StoreEvents, public PeerEvents {
   void peer_down(NodeId peer, const std::string& reason) {
     node_.logger.debug("peer is down", {{"peer", peer}, {"reason", reason}});
     for (const auto& [id, replica] : node_.groups.replicas()) replica->unreachable(peer);
-    node_.forwarding->peer_down(peer);
+    node_.forwarding.peer_down(peer);
     node_.publishing.peer_down(peer);
-    if (node_.sql) node_.sql->peer_down(peer);
+    if (node_.sql != nullptr) node_.sql->peer_down(peer);
     node_.refresh_placement();
   }
   void receive(NodeId from, const EncodedMessage& message) {
     if (message.kind == MessageKind::kShardReport) return node_.reports.receive(message.bytes);
-    if (!is_sql(message)) return node_.forwarding->receive(from, message);
-    if (node_.sql) node_.sql->receive(from, message);
+    if (!is_sql(message)) return node_.forwarding.receive(from, message);
+    if (node_.sql != nullptr) node_.sql->receive(from, message);
   }
   [[nodiscard]] static bool is_sql(const EncodedMessage& message) {
     return message.kind == MessageKind::kSqlReport || message.kind == MessageKind::kSqlTunnel;
   }
 
-  NodeParts& node_;
-  std::atomic<SqlGroup*> sql_{nullptr};
+  const Environment node_;
 };
 
 }  // namespace seshat

@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/info.hpp - what a node tells about itself: INFO, metrics, the status for its peers,
-// and why it refuses a request.
+// seshat/node/info.hpp - what a node tells about itself: INFO, metrics, and the status for its peers.
 //
 // Threads: the loop.
 #ifndef SESHAT_NODE_INFO_HPP
@@ -16,14 +15,44 @@
 #include <vector>
 
 #include "seshat/base/result.hpp"
+#include "seshat/cluster/forwarding.hpp"
+#include "seshat/cluster/snapshot_exchange.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/replicated_store.hpp"
-#include "seshat/node/parts.hpp"
+#include "seshat/node/backups.hpp"
+#include "seshat/node/cluster_member.hpp"
+#include "seshat/node/groups.hpp"
+#include "seshat/node/local_node.hpp"
+#include "seshat/node/state_check.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/version.hpp"
 
 namespace seshat::node_info {
+
+// The parts of a node that are described here.
+struct Sources {
+  const Config& config;
+  const NodeClock& clock;
+  const Storage& storage;
+  const ClusterMember& cluster;
+  const Groups& groups;
+  const SnapshotExchange& exchange;
+  const Forwarding& forwarding;
+  const BackgroundSave& save;
+  const RoundTrips& round_trips;
+  const StateCheck& state_check;
+
+  [[nodiscard]] bool has_replica(GroupId group) const {
+    return cluster.placement().has_replica(group);
+  }
+  // Redis clients do not depend on the SQL group, or on spare shards.
+  [[nodiscard]] bool has_keys_or_members(GroupId group) const {
+    const GroupInfo* info = cluster.routing().find(group);
+    const bool is_spare = info != nullptr && info->is_placed && !info->has_keys();
+    return groups.replica(group).kind() != GroupKind::kSql && has_replica(group) && !is_spare;
+  }
+};
 
 inline std::string numbers(const std::vector<NodeId>& nodes) {
   std::string text;
@@ -74,7 +103,7 @@ inline void append_group(std::string& out, const Replica& replica, const LogStat
 
 // The section "replication", in the fields of Redis. It describes the first shard that this node
 // leads, or else the first one that it has.
-inline void append_replication(std::string& out, const NodeParts& node) {
+inline void append_replication(std::string& out, const Sources& node) {
   std::vector<GroupId> shards = node.cluster.routing().shards();
   std::erase_if(shards, [&](GroupId id) { return !node.has_replica(id); });
   if (shards.empty()) shards = {kFirstDataGroup};
@@ -91,7 +120,7 @@ inline void append_replication(std::string& out, const NodeParts& node) {
     line(out, "master_host", leader ? leader->host : "");
     line(out, "master_port", leader ? leader->port : 0);
     line(out, "master_link_status", leader ? "up" : "down");
-    line(out, "master_sync_in_progress", node.exchange->is_restoring(shard) ? 1 : 0);
+    line(out, "master_sync_in_progress", node.exchange.is_restoring(shard) ? 1 : 0);
     line(out, "slave_repl_offset", raft.last_applied().value);
     return line(out, "slave_read_only", 1);
   }
@@ -109,12 +138,12 @@ inline void append_replication(std::string& out, const NodeParts& node) {
 }
 
 // The section "keyspace", for the shards that this node has.
-inline void append_keyspace(std::string& out, const NodeParts& node) {
+inline void append_keyspace(std::string& out, const Sources& node) {
   std::map<std::uint32_t, DatabaseState> databases;
   for (const GroupId shard : node.cluster.routing().shards()) {
     if (!node.has_replica(shard)) continue;
     const Result<MachineState> state =
-        detail::read_state(node.storage->cached(shard), kDataStateKey);
+        detail::read_state(node.storage.cached(shard), kDataStateKey);
     if (!state) return;
     state->databases.for_each([&](std::uint32_t i, const DatabaseState&) {
       const DatabaseState counts = counts_of(*state, i);
@@ -130,7 +159,7 @@ inline void append_keyspace(std::string& out, const NodeParts& node) {
   }
 }
 
-inline std::uint64_t log_memory_bytes(const NodeParts& node) {
+inline std::uint64_t log_memory_bytes(const Sources& node) {
   std::uint64_t size_bytes = 0;
   for (const auto& [group, replica] : node.groups.replicas()) {
     size_bytes += replica->raft().log().size_bytes();
@@ -139,8 +168,8 @@ inline std::uint64_t log_memory_bytes(const NodeParts& node) {
 }
 
 // How storage.memory_mb is used.
-inline void append_memory(std::string& out, const NodeParts& node) {
-  const StoreStats stats = node.storage->stats();
+inline void append_memory(std::string& out, const Sources& node) {
+  const StoreStats stats = node.storage.stats();
   line(out, "mem_row_cache", stats.row_cache_bytes);
   line(out, "mem_block_cache", stats.block_cache_bytes);
   line(out, "mem_write_buffers", stats.write_buffers_bytes);
@@ -168,7 +197,7 @@ inline void append_store(std::string& out, const StoreStats& stats, bool disk_lo
   line(out, "store_last_snapshot_ms", stats.last_build_ms);
 }
 
-inline void append_raft(std::string& out, const NodeParts& node) {
+inline void append_raft(std::string& out, const Sources& node) {
   const Membership& membership = node.cluster.membership();
   line(out, "raft_node_id", node.cluster.id().value);
   line(out, "raft_cluster_id", membership.cluster_id());
@@ -176,13 +205,13 @@ inline void append_raft(std::string& out, const NodeParts& node) {
   line(out, "raft_shards", node.cluster.routing().shards().size());
   line(out, "raft_may_vote", node.cluster.may_vote() ? 1 : 0);
   line(out, "raft_wiped", membership.was_wiped() ? 1 : 0);
-  line(out, "raft_forwarded_waiting", node.forwarding->waiting());
+  line(out, "raft_forwarded_waiting", node.forwarding.waiting());
   const Batching& batching = node.groups.batching();
   line(out, "raft_short_of_cpu", batching.allowed() ? 1 : 0);
   line(out, "raft_delayed_batches", batching.rounds());
   for (const auto& [group, replica] : node.groups.replicas()) {
     if (!node.has_replica(group)) continue;
-    append_group(out, *replica, node.storage->log_stats(group), node.clock.now_ms());
+    append_group(out, *replica, node.storage.log_stats(group), node.clock.now_ms());
     line(out, "raft_group_" + std::to_string(group.value) + "_confirmed_index",
          node.state_check.confirmed(group).value);
   }
@@ -190,19 +219,19 @@ inline void append_raft(std::string& out, const NodeParts& node) {
 }
 
 // Since 1970; 0: there was none.
-inline std::uint64_t last_backup_secs(const NodeParts& node) {
+inline std::uint64_t last_backup_secs(const Sources& node) {
   const auto& record = node.cluster.membership().record();
   return record ? record->last_backup_ms / 1000 : 0;
 }
 
-inline void append_persistence(std::string& out, const NodeParts& node) {
+inline void append_persistence(std::string& out, const Sources& node) {
   const bool restoring = std::ranges::any_of(node.groups.replicas(), [&](const auto& group) {
-    return node.has_keys_or_members(group.first) && node.exchange->is_restoring(group.first);
+    return node.has_keys_or_members(group.first) && node.exchange.is_restoring(group.first);
   });
   line(out, "loading", restoring ? 1 : 0);
   line(out, "last_backup_time", last_backup_secs(node));
-  append_store(out, node.storage->stats(), node.storage->disk_low());
-  const SaveStatus& save = node.save->status();
+  append_store(out, node.storage.stats(), node.storage.disk_low());
+  const SaveStatus& save = node.save.status();
   const auto seconds = [](bool is_known, std::uint64_t took_ms) {
     return is_known ? std::to_string(took_ms / 1000) : "-1";
   };
@@ -216,22 +245,22 @@ inline void append_persistence(std::string& out, const NodeParts& node) {
   line(out, "aof_enabled", 1);  // the Raft log, as in CONFIG GET appendonly
 }
 
-inline ShardUsage usage_of(const NodeParts& node, GroupId shard) {
+inline ShardUsage usage_of(const Sources& node, GroupId shard) {
   if (!node.has_replica(shard)) return node.cluster.placement().reported_usage(shard);
-  const auto state = detail::read_state(node.storage->cached(shard), kDataStateKey);
-  return {state ? state->key_count : 0, node.storage->size_bytes(shard),
+  const auto state = detail::read_state(node.storage.cached(shard), kDataStateKey);
+  return {state ? state->key_count : 0, node.storage.size_bytes(shard),
           node.groups[shard].entries_per_sec()};
 }
 
 // The status that the node sends to its peers.
-inline NodeStatus status_of(const NodeParts& node) {
+inline NodeStatus status_of(const Sources& node) {
   NodeStatus status;
-  status.disk_low = node.storage->disk_low();
+  status.disk_low = node.storage.disk_low();
   status.version = kVersion;
   for (const auto& [id, replica] : node.groups.replicas()) {
     const raft::Raft& raft = replica->raft();
-    const LogStats log = node.storage->log_stats(id);
-    const auto snapshot = node.storage->newest_snapshot(id);
+    const LogStats log = node.storage.log_stats(id);
+    const auto snapshot = node.storage.newest_snapshot(id);
     GroupStatus& group = status.groups.emplace_back();
     group.group = id;
     group.role = raft.role();
@@ -244,7 +273,7 @@ inline NodeStatus status_of(const NodeParts& node) {
     group.log_size_bytes = log.size_bytes;
     if (snapshot) group.snapshot_index = snapshot->snapshot.last_included_index;
     group.has_forgotten = raft.has_forgotten();
-    group.restoring = node.exchange->is_restoring(id);
+    group.restoring = node.exchange.is_restoring(id);
     node.groups.find(id)->add_to(group);
     if (replica->is_placed() && raft.is_leader()) group.usage = usage_of(node, id);
   }
@@ -254,7 +283,7 @@ inline NodeStatus status_of(const NodeParts& node) {
 
 // ---- Metrics ------------------------------------------------------------------------------------
 
-inline GroupMetrics group_metrics(const NodeParts& node, const Replica& replica) {
+inline GroupMetrics group_metrics(const Sources& node, const Replica& replica) {
   const raft::Raft& raft = replica.raft();
   GroupMetrics group;
   group.id = replica.group();
@@ -263,7 +292,7 @@ inline GroupMetrics group_metrics(const NodeParts& node, const Replica& replica)
   group.has_leader = raft.leader() != NodeId{} ? 1 : 0;
   group.commit_index = raft.commit_index().value;
   group.applied_index = raft.last_applied().value;
-  group.log_size_bytes = node.storage->log_stats(group.id).size_bytes;
+  group.log_size_bytes = node.storage.log_stats(group.id).size_bytes;
   group.log_memory_bytes = raft.log().size_bytes();
   group.pending_proposals = replica.pending_proposals();
   group.failed_proposals = replica.failed_proposals();
@@ -295,11 +324,11 @@ inline std::string why_no_majority(const ClusterMember& cluster, const Replica& 
   return text;
 }
 
-inline std::string why_not_serving(const NodeParts& node, const Replica& replica) {
+inline std::string why_not_serving(const Sources& node, const Replica& replica) {
   const std::string name = "group " + std::to_string(replica.group().value);
   if (node.cluster.is_joining() || !node.cluster.routing().is_known())
     return "this node is joining the cluster";
-  if (node.exchange->is_restoring(replica.group())) {
+  if (node.exchange.is_restoring(replica.group())) {
     return "this node is restoring a snapshot of " + name;
   }
   if (replica.raft().has_forgotten()) {
@@ -327,80 +356,11 @@ inline std::string missing_members(const ClusterMember& cluster) {
   return text;
 }
 
-// ---- Refusals -----------------------------------------------------------------------------------
-
-// Redirects a client to the leader. Empty if its address is not known.
-inline std::string moved_text(const NodeParts& node, Slot slot, NodeId leader, bool by_tls) {
-  const Membership& membership = node.cluster.membership();
-  const std::string addr = membership.client_addr(leader);
-  // Clients connect to this address without checking it, so it is never this node or a guess.
-  if (leader == NodeId{} || leader == node.cluster.id() || addr.empty()) return {};
-  if (node.config.client.moved == Config::Moved::kRedis) {
-    const HostPort address = split_address(addr).value_or(HostPort{});
-    const std::uint16_t tls_port = by_tls ? membership.client_tls_port(leader) : 0;
-    // No brackets around IPv6, as in Redis: clients split the address at the last colon.
-    return "MOVED " + std::to_string(slot) + " " + address.host + ":" +
-           std::to_string(tls_port != 0 ? tls_port : address.port);
-  }
-  return "MOVED " + std::to_string(leader.value);
-}
-
-inline std::string not_voting_text(const Membership& membership) {
-  std::string text = "CLUSTERDOWN no leader, and this node may not vote yet";
-  const std::optional<NodeId> vote_blocked_by = membership.vote_blocked_by();
-  if (!vote_blocked_by) return text + ": the cluster has not accepted it";
-  return text + ": it is new, and node " + std::to_string(vote_blocked_by->value) +
-         " has data; if you do not need that data, start that node with an empty data directory";
-}
-
-inline std::string refusal_text(const NodeParts& node, GroupId group, std::optional<Slot> slot,
-                                Refusal refusal, bool by_tls) {
-  switch (refusal) {
-    case Refusal::kTimeout:
-      return "ERR timeout";
-    case Refusal::kUnknown:
-      return std::string("ERR outcome unknown: ") +
-             (node.failure ? "storage failed" : "leadership was lost") +
-             " while this write was in flight; it may or may not have happened";
-    case Refusal::kLogFull:
-      return "ERR busy: the Raft log is full, because the disk or other nodes are too slow "
-             "(limits.max_memory_per_raft_log_mb); nothing was done";
-    case Refusal::kStorage:
-      return "ERR storage failure";
-    case Refusal::kBusy:
-      return "ERR busy: too many requests wait for the leader; nothing was done";
-    case Refusal::kReplyTooLarge:
-      return "ERR the leader's reply is too large to be forwarded; the command was executed";
-    case Refusal::kRequestTooLarge:
-      return "ERR request too large for another node: it needs the cluster version 1.1, and more "
-             "limits.max_memory_per_write_mb on all nodes; nothing was done";
-    case Refusal::kRetry:
-      return std::string(kv::kTryAgain);
-    case Refusal::kNoQuorum:
-      if (node.has_replica(group) ? !node.cluster.reaches_majority(node.replica(group))
-                                  : node.placement().remote_leader(group)->lacks_quorum) {
-        const std::string nodes = !node.placement().is_placed(group)
-                                      ? "nodes"
-                                      : "nodes of shard " + std::to_string(group.value);
-        return "NOQUORUM a majority of the " + nodes + " can't be reached; nothing was done";
-      }
-      if (!node.cluster.may_vote()) return not_voting_text(node.cluster.membership());
-      break;
-    case Refusal::kNotLeader:
-      break;
-  }
-  const NodeId leader = node.cluster.placement().leader(group);
-  std::string moved = slot ? moved_text(node, *slot, leader, by_tls) : "";
-  if (!moved.empty()) return moved;
-  if (node.has_replica(group) && node.exchange->is_restoring(group)) {
-    return "LOADING this node is restoring a snapshot and does not know the leader";
-  }
-  return "CLUSTERDOWN no leader, election in progress";
-}
-
 class View final : public NodeView {
  public:
-  explicit View(const NodeParts& node) : node_(node) {}
+  explicit View(const Sources& node) : node_(node) {}
+
+  [[nodiscard]] const Sources& sources() const { return node_; }
 
   void for_each_group(const std::function<void(GroupId, const raft::Raft&)>& visit) const override {
     for (const auto& [id, replica] : node_.groups.replicas()) {
@@ -436,14 +396,14 @@ class View final : public NodeView {
                        });
   }
   [[nodiscard]] NodeId leader(GroupId group) const override {
-    return node_.placement().leader(group);
+    return node_.cluster.placement().leader(group);
   }
   [[nodiscard]] std::uint64_t keys_expired() const override {
     return node_.groups.sum(&Shard::keys_expired);
   }
   [[nodiscard]] std::string waits_for() const override {
     const ClusterMember& cluster = node_.cluster;
-    if (cluster.is_joining()) return "the node at " + node_.storage->identity().origin.join_addr;
+    if (cluster.is_joining()) return "the node at " + node_.storage.identity().origin.join_addr;
     const auto lacks_leader = [&](const auto& group) {
       return group.second->kind() != GroupKind::kSql &&
              cluster.placement().leader(group.first) == NodeId{};
@@ -455,7 +415,7 @@ class View final : public NodeView {
     }
     const auto state = cluster.membership().state(cluster.id());
     const bool is_new = state ? *state == MemberState::kJoining && node_.config.cluster.auto_promote
-                              : node_.storage->identity().origin.joins();
+                              : node_.storage.identity().origin.joins();
     const bool is_behind = std::ranges::any_of(node_.groups.replicas(), [&](const auto& group) {
       return node_.has_keys_or_members(group.first) &&
              !why_not_serving(node_, *group.second).empty();
@@ -499,19 +459,19 @@ class View final : public NodeView {
         [&](const ClusterNode& member) { return node_.cluster.reaches(member.id); }));
     metrics.keys_expired = node_.groups.sum(&Shard::keys_expired);
     metrics.state_differences = node_.state_check.differences();
-    metrics.store = node_.storage->stats();
-    metrics.disk_low = node_.storage->disk_low();
+    metrics.store = node_.storage.stats();
+    metrics.disk_low = node_.storage.disk_low();
     metrics.round_trips = node_.round_trips.times();
     return metrics;
   }
   [[nodiscard]] std::uint64_t data_memory_bytes() const override {
-    const StoreStats stats = node_.storage->stats();
+    const StoreStats stats = node_.storage.stats();
     return stats.row_cache_bytes + stats.block_cache_bytes + stats.write_buffers_bytes +
            stats.write_behind_bytes + log_memory_bytes(node_);
   }
 
  private:
-  const NodeParts& node_;
+  const Sources node_;
 };
 
 }  // namespace seshat::node_info

@@ -33,6 +33,14 @@ namespace seshat {
 
 inline constexpr std::uint64_t kTickIntervalMs = 25;  // while leadership is not settled
 
+// Whether a node is about to end, and why.
+struct NodeLife {
+  bool is_stopping = false;
+  std::optional<std::string> failure;  // it can't keep its promises any more
+
+  [[nodiscard]] bool is_serving() const { return !is_stopping && !failure; }
+};
+
 // What a node tells about itself and its cluster (node/info.hpp).
 class NodeView {
  public:

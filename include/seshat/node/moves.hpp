@@ -133,11 +133,21 @@ class MovePurger final : public MoveTask {
 
 class Moves final : private MoveHost {
  public:
+  struct Environment {
+    const Clock& clock;
+    const Storage& storage;
+    const Groups& groups;
+    ClusterMember& cluster;
+    Logger logger;
+    std::uint64_t reserve_bytes;  // limits.min_free_disk_mb
+    std::size_t piece_bytes;      // of the rows in one entry
+  };
+
   // `token`: a random number.
-  Moves(NodeParts& node, ClientStore& store, std::uint64_t token)
-      : node_(node),
+  Moves(Environment node, ClientStore& store, std::uint64_t token)
+      : node_(std::move(node)),
         store_(store),
-        environment_{store, *this, waiters_, node.move_piece_bytes},
+        environment_{store, *this, waiters_, node_.piece_bytes},
         token_(token) {}
 
   [[nodiscard]] bool is_idle() const {
@@ -150,8 +160,8 @@ class Moves final : private MoveHost {
 
   // A move leaves 1.5 times the reserve free, so that clients can still write.
   [[nodiscard]] std::uint64_t own_room_bytes() const {
-    const std::uint64_t free_bytes = node_.storage->stats().free_disk_bytes;
-    const std::uint64_t kept_bytes = (node_.config.limits.min_free_disk_mb << 20) / 2 * 3;
+    const std::uint64_t free_bytes = node_.storage.stats().free_disk_bytes;
+    const std::uint64_t kept_bytes = node_.reserve_bytes / 2 * 3;
     return free_bytes == 0 ? 0 : std::max(free_bytes, kept_bytes + 1) - kept_bytes;
   }
 
@@ -209,7 +219,7 @@ class Moves final : private MoveHost {
     return count;
   }
   [[nodiscard]] bool has_cluster_leader() const override {
-    return node_.placement().leader(kSystemGroup) != NodeId{};
+    return node_.cluster.placement().leader(kSystemGroup) != NodeId{};
   }
   [[nodiscard]] std::uint64_t room_bytes(GroupId shard) const override {
     std::vector<NodeId> nodes = store_.routing().find(shard)->replicas;
@@ -233,7 +243,7 @@ class Moves final : private MoveHost {
                           std::max<std::size_t>(slots, 1);
     for (const std::uint32_t database : keys.databases)
       count += counts_of(*state, database).key_count;
-    return node_.storage->size_bytes(shard) / state->key_count * count;
+    return node_.storage.size_bytes(shard) / state->key_count * count;
   }
   [[nodiscard]] ChangeRecorder& recorder(GroupId shard) override {
     return node_.groups[shard].recorder();
@@ -255,7 +265,9 @@ class Moves final : private MoveHost {
   // Returns whether a node that follows this shard has a replica of the target without the new copy.
   [[nodiscard]] bool lacks_copy(const Shard& shard, GroupId target, std::uint64_t move) const {
     if (node_.groups.find(target) == nullptr) return true;
-    if (node_.has_replica(target) && node_.groups[target].received_move() < move) return true;
+    if (node_.cluster.placement().has_replica(target) &&
+        node_.groups[target].received_move() < move)
+      return true;
     return std::ranges::any_of(shard.raft().peers(), [&](const raft::PeerStatus& peer) {
       const PeerStatuses::Heard* heard = node_.cluster.peer_statuses().last_heard(peer.id);
       if (heard == nullptr || !node_.cluster.reaches(peer.id)) return false;
@@ -292,7 +304,7 @@ class Moves final : private MoveHost {
         {{"move", move.number}, {"keys", move.keys.text()}, {"from", move.from}, {"to", move.to}});
   }
 
-  NodeParts& node_;
+  const Environment node_;
   ClientStore& store_;
   CallbackWaiters waiters_;
   const MoveTask::Environment environment_;

@@ -1,0 +1,99 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/node/refusals.hpp - the errors with which a node refuses a request.
+//
+// Threads: the loop.
+#ifndef SESHAT_NODE_REFUSALS_HPP
+#define SESHAT_NODE_REFUSALS_HPP
+
+#include <optional>
+#include <string>
+
+#include "seshat/kv.hpp"
+#include "seshat/node/cluster_member.hpp"
+
+namespace seshat::refusals {
+
+// Redirects a client to the leader. Empty if its address is not known.
+inline std::string moved_text(const Membership& membership, Config::Moved form, Slot slot,
+                              NodeId leader, bool by_tls) {
+  const std::string addr = membership.client_addr(leader);
+  // Clients connect to this address without checking it, so it is never this node or a guess.
+  if (leader == NodeId{} || leader == membership.self().node_id || addr.empty()) return {};
+  if (form == Config::Moved::kRedis) {
+    const HostPort address = split_address(addr).value_or(HostPort{});
+    const std::uint16_t tls_port = by_tls ? membership.client_tls_port(leader) : 0;
+    // No brackets around IPv6, as in Redis: clients split the address at the last colon.
+    return "MOVED " + std::to_string(slot) + " " + address.host + ":" +
+           std::to_string(tls_port != 0 ? tls_port : address.port);
+  }
+  return "MOVED " + std::to_string(leader.value);
+}
+
+inline std::string not_voting_text(const Membership& membership) {
+  std::string text = "CLUSTERDOWN no leader, and this node may not vote yet";
+  const std::optional<NodeId> vote_blocked_by = membership.vote_blocked_by();
+  if (!vote_blocked_by) return text + ": the cluster has not accepted it";
+  return text + ": it is new, and node " + std::to_string(vote_blocked_by->value) +
+         " has data; if you do not need that data, start that node with an empty data directory";
+}
+
+// What the text depends on.
+struct RefusingNode {
+  const ClusterMember& cluster;
+  const Replica& replica;  // of the group that has refused
+  Config::Moved moved;
+  bool is_restoring = false;  // a snapshot of that group
+  bool has_failed = false;
+};
+
+// Returns the error for a client. `slot`: for a redirection; nullopt: it can't be redirected.
+inline std::string error_text(const RefusingNode& node, std::optional<Slot> slot, Refusal refusal,
+                              bool by_tls) {
+  const GroupId group = node.replica.group();
+  const Placement& placement = node.cluster.placement();
+  switch (refusal) {
+    case Refusal::kTimeout:
+      return "ERR timeout";
+    case Refusal::kUnknown:
+      return std::string("ERR outcome unknown: ") +
+             (node.has_failed ? "storage failed" : "leadership was lost") +
+             " while this write was in flight; it may or may not have happened";
+    case Refusal::kLogFull:
+      return "ERR busy: the Raft log is full, because the disk or other nodes are too slow "
+             "(limits.max_memory_per_raft_log_mb); nothing was done";
+    case Refusal::kStorage:
+      return "ERR storage failure";
+    case Refusal::kBusy:
+      return "ERR busy: too many requests wait for the leader; nothing was done";
+    case Refusal::kReplyTooLarge:
+      return "ERR the leader's reply is too large to be forwarded; the command was executed";
+    case Refusal::kRequestTooLarge:
+      return "ERR request too large for another node: it needs the cluster version 1.1, and more "
+             "limits.max_memory_per_write_mb on all nodes; nothing was done";
+    case Refusal::kRetry:
+      return std::string(kv::kTryAgain);
+    case Refusal::kNoQuorum:
+      if (placement.has_replica(group) ? !node.cluster.reaches_majority(node.replica)
+                                       : placement.remote_leader(group)->lacks_quorum) {
+        const std::string nodes =
+            !placement.is_placed(group) ? "nodes" : "nodes of shard " + std::to_string(group.value);
+        return "NOQUORUM a majority of the " + nodes + " can't be reached; nothing was done";
+      }
+      if (!node.cluster.may_vote()) return not_voting_text(node.cluster.membership());
+      break;
+    case Refusal::kNotLeader:
+      break;
+  }
+  const NodeId leader = placement.leader(group);
+  std::string moved =
+      slot ? moved_text(node.cluster.membership(), node.moved, *slot, leader, by_tls) : "";
+  if (!moved.empty()) return moved;
+  if (placement.has_replica(group) && node.is_restoring) {
+    return "LOADING this node is restoring a snapshot and does not know the leader";
+  }
+  return "CLUSTERDOWN no leader, election in progress";
+}
+
+}  // namespace seshat::refusals
+
+#endif  // SESHAT_NODE_REFUSALS_HPP

@@ -1,0 +1,100 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/node/write_limits.hpp - the limits of a write, which must suit every node that applies it.
+//
+// Threads: the loop.
+#ifndef SESHAT_NODE_WRITE_LIMITS_HPP
+#define SESHAT_NODE_WRITE_LIMITS_HPP
+
+#include <algorithm>
+#include <cstdint>
+
+#include "seshat/kv.hpp"
+#include "seshat/node/cluster_member.hpp"
+
+namespace seshat {
+
+class WriteLimits {
+ public:
+  static constexpr std::size_t kAnySize = std::size_t{1} << 31;
+
+  WriteLimits(const Config& config, const ClusterMember& cluster)
+      : config_(config), cluster_(cluster) {}
+
+  // Takes the changes of CONFIG SET.
+  void set(const Config::Limits& limits) { limits_ = limits; }
+
+  // Returns the size of the largest log entry that every node accepts: a request, the overhead of its arguments, and watched keys.
+  [[nodiscard]] std::size_t max_operation_size_bytes() const {
+    return 2 * config_.common_request_bytes() +
+           TransactionQueue::kMaxWatched * config_.limits.max_key_size_bytes;
+  }
+  [[nodiscard]] std::uint64_t write_memory_bytes() const {
+    return seshat::write_memory_bytes(config_.storage.memory_mb, limits_.max_memory_per_write_mb);
+  }
+  // A forwarded request may have to wait for the slowest write.
+  [[nodiscard]] std::uint64_t forwarding_timeout_ms() const {
+    constexpr std::uint64_t kStepsPerSecond = 250'000'000;
+    return 1000 * (limits_.raft_rpc_timeout_secs + limits_.max_steps_per_write / kStepsPerSecond);
+  }
+
+  // This node may allow its clients more than another node can receive or hold. Lowers the limit for
+  // replies if necessary, and returns false if the request is too large.
+  [[nodiscard]] bool fit_to_all_nodes(Operation& operation) const {
+    const std::uint64_t usual_reply_bytes = kv::max_transaction_size(limits_.max_value_size_bytes);
+    std::uint64_t& reply_bytes = operation.max_transaction_size_bytes;
+    if (reply_bytes > usual_reply_bytes)
+      reply_bytes = std::clamp(spare_bytes(), usual_reply_bytes, reply_bytes);
+
+    using enum OperationType;
+    const OperationType type = operation.type;
+    const bool is_transaction = type == kTransaction || type == kScripts;
+    const bool is_request = is_transaction || type == kSet || type == kDelete || type == kCommand;
+    const std::uint64_t usual_bytes = config_.common_request_bytes();
+    const std::size_t queued_bytes = TransactionQueue::size_of(operation.arguments);
+    if (!is_request || queued_bytes <= usual_bytes) return true;
+    const std::size_t size_bytes = queued_bytes - operation.arguments.size() * sizeof(std::string);
+    if (size_bytes <= spare_bytes()) return true;
+    if (!is_transaction) return size_bytes <= usual_bytes;
+    return size_bytes + 4 * operation.arguments.size() <= max_operation_size_bytes() &&
+           kv::is_proposable(operation, {kAnySize, kAnySize, usual_bytes, kAnySize,
+                                         cluster_.routing().databases()});
+  }
+
+  // On the leader: writes the limits for steps and memory into the operation.
+  // Every node applies the entry, so the one with the least memory sets that limit.
+  void stamp(Operation& operation) const {
+    if (is_plain(operation.type)) return;
+    const std::uint64_t steps = limits_.max_steps_per_write;
+    // 1.0 has no higher setting, and only the steps bound the memory of its entries.
+    const bool is_too_high = cluster_version() == ClusterVersion::k1_0 && steps > 5'000'000'000;
+    operation.max_steps = steps == Operation::kDefaultMaxSteps || is_too_high ? 0 : steps;
+    if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;
+    operation.max_memory_bytes = least_write_memory_bytes();
+  }
+
+ private:
+  [[nodiscard]] ClusterVersion cluster_version() const {
+    return cluster_.membership().cluster_version();
+  }
+  // Returns how large a request or its replies may be, if they exceed the usual limits.
+  [[nodiscard]] std::uint64_t spare_bytes() const {
+    return cluster_version() == ClusterVersion::k1_0 ? 0 : least_write_memory_bytes();
+  }
+  [[nodiscard]] std::uint64_t least_write_memory_bytes() const {
+    std::uint64_t limit_bytes = write_memory_bytes();
+    for (const auto& [node, addr] : cluster_.other_nodes()) {
+      const auto* heard = cluster_.peer_statuses().last_heard(node);
+      const std::uint64_t other_bytes = heard != nullptr ? heard->status.max_memory_bytes : 0;
+      if (other_bytes != 0) limit_bytes = std::min(limit_bytes, other_bytes);
+    }
+    return limit_bytes;
+  }
+
+  const Config& config_;
+  const ClusterMember& cluster_;
+  Config::Limits limits_ = config_.limits;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_NODE_WRITE_LIMITS_HPP
