@@ -76,6 +76,7 @@ lint-layers:
 	@$(PYTHON) scripts/check-layers --self-test
 	@$(PYTHON) scripts/check-layers
 	@$(PYTHON) scripts/check-docs
+	@$(PYTHON) scripts/sim-mutants --plant $(B)/planted-mutants
 
 lint-werror:
 	@$(MAKE) WERROR=1 objects
