@@ -259,11 +259,15 @@ def test_users_of_a_replica(start_cluster):
     add(primary, "operator", "ops")
     same(require(lambda: node.try_sql("SELECT current_user", replica=True, **{**app, "user": "ops"}), "an operator logs in"), [("app",)])
     for number in range(10):
-        with contextlib.closing(node.connect(replica=True, **app)) as hoarder:
+        login = add(primary, "reader", f"hoarder{number}", "app") | {"dbname": "app"}
+        require(lambda login=login: node.try_sql("SELECT", replica=True, **login), "the replica has the reader")
+        with contextlib.closing(node.connect(replica=True, **login)) as hoarder:
             with contextlib.suppress(psycopg2.Error):
                 hoarder.cursor().execute("SELECT count(pg_advisory_lock(n)) FROM generate_series(1, 1000000) AS n")
             primary.sql("".join(f"CREATE TABLE t{number}_{n} AS SELECT 1;" for n in range(20)), **app)
             require(lambda number=number: node.try_sql(f"TABLE t{number}_19", replica=True, **app), "the replica has the tables")
+        with pytest.raises(psycopg2.OperationalError, match="for ten minutes"):
+            node.connect(replica=True, **login)
     same(node.postmaster(), server)
     with contextlib.closing(node.connect(replica=True, **app)) as session:
         session.cursor().execute("SET ROLE seshat_keys")

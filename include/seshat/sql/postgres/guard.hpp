@@ -4,7 +4,7 @@
 // PostgreSQL has no limits for these things, or only for each process. The guard keeps its connection,
 // because a server whose lock table is full takes no new one.
 //
-// Threads: any thread may call protect_replay(), and one the rest. All block on the server.
+// Threads: any thread may call protect_replay() and is_banned(), and one the rest. They block on the server.
 #ifndef SESHAT_SQL_POSTGRES_GUARD_HPP
 #define SESHAT_SQL_POSTGRES_GUARD_HPP
 
@@ -71,14 +71,28 @@ class Guard {
   }
 
   // Call it before a replica gets more WAL. It would crash if its replay found the lock table full.
+  // PostgreSQL can't reserve room there, so a user who has taken half of it may not try again for a while.
   void protect_replay() {
     const std::lock_guard lock(mutex_);
+    const auto users =
+        ask("SELECT WHERE pg_stat_clear_snapshot() IS NULL; " + std::string(kUsersOfCrowdedTable));
+    if (!users || users->empty()) return;
+    for (const Connection::Row& user : *users) {
+      if (user.at(2) == "t") ban(user.at(0), user.at(1));
+    }
     for (int round = 0;
          round < 20 &&
          end_sessions(kReplicaHoarders,
                       "the replica needs room in the lock table (max_locks_per_transaction)");
          ++round)
       std::this_thread::sleep_for(std::chrono::milliseconds(20));
+  }
+
+  // Returns whether this node's replica refuses the role. It does not block.
+  [[nodiscard]] bool is_banned(const std::string& role) const {
+    const std::lock_guard lock(bans_mutex_);
+    const auto found = banned_until_ms_.find(role);
+    return found != banned_until_ms_.end() && clock_.now_ms() < found->second;
   }
 
  private:
@@ -108,6 +122,13 @@ class Guard {
       FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid) GROUP BY pid, usesysid) AS held,
       int8(current_setting('max_locks_per_transaction')) AS share
     WHERE own > share AND weight > share * current_setting('max_connections')::int)sql";
+  // If three quarters are taken: the oid and name of each user, and whether it has half in advisory locks.
+  static constexpr std::string_view kUsersOfCrowdedTable = R"sql(
+SELECT usesysid, pg_get_userbyid(usesysid), advisory > 0.5 * size FROM (
+  SELECT usesysid, count(*) FILTER (WHERE locktype = 'advisory') AS advisory, sum(count(*)) OVER () AS total
+  FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid) GROUP BY usesysid) AS held,
+  int8(current_setting('max_locks_per_transaction')::int * current_setting('max_connections')::int) AS size
+WHERE total > 0.75 * size)sql";
   static constexpr std::string_view kReplicaHoarders = R"sql(
     SELECT pid FROM (
       SELECT pid, count(*) AS own, sum(count(*)) OVER () AS total FROM pg_lock_status() GROUP BY pid) AS held,
@@ -120,6 +141,15 @@ class Guard {
   static constexpr std::string_view kWriters =
       "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_xid IS NOT NULL";
 
+  void ban(const std::string& oid, const std::string& role) {
+    constexpr std::uint64_t kBanMs = 600'000;
+    {
+      const std::lock_guard lock(bans_mutex_);
+      banned_until_ms_[role] = clock_.now_ms() + kBanMs;
+    }
+    end_sessions("SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid = " + oid,
+                 "its user fills the replica's lock table, and is refused for ten minutes");
+  }
   // Temporary files go before the reserve is touched. A client can override read-only transactions,
   // which it needs in order to delete data. It loses its session if the disk keeps filling.
   void protect_disk() {
@@ -175,6 +205,8 @@ class Guard {
   const std::uint64_t reserve_bytes_;
   const Logger logger_;
   const BootClock clock_{};
+  mutable std::mutex bans_mutex_;
+  std::map<std::string, std::uint64_t> banned_until_ms_;
   std::mutex mutex_;  // guards the rest
   std::unique_ptr<Connection> connection_;
   std::string key_users_ = "{}";  // their oids

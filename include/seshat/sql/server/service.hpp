@@ -155,9 +155,9 @@ class Service final : public SqlServer, private sql::Group::Listener {
   std::uint64_t stop_at_ms_ = 0;  // the event loop's
   RelayLoops relay_loops_;
   const Session::Environment for_sessions_{
-      environment_.config, home_,  status_, tunnels_, gate_,
-      environment_.keys,   clock_, logins_, logger_,  prepares_stop_,
-      relay_loops_};
+      environment_.config, home_,       status_, tunnels_, gate_,
+      environment_.keys,   clock_,      logins_, guard_,   logger_,
+      prepares_stop_,      relay_loops_};
   Sessions sessions_{for_sessions_, environment_.tls};
   Commands commands_{{home_, status_, clock_, [this] { wants_clone_ = true; }}};
   WorkPool operators_;
@@ -236,6 +236,7 @@ inline void Service::start_watchers() {
     const SharedStatus::Now now = status_.now();
     if (now->own().state == sql::State::kReplica) {
       if (has_replica_port()) guard_.follow_key_users();
+      if (sessions_.has_replica_clients()) guard_.protect_replay();
       guard_.run(false);
     }
     if (now->primary && guard_.run(now->primary->probe.take_lacks_locks()))

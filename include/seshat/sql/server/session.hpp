@@ -35,6 +35,7 @@
 #include "seshat/pgwire.hpp"
 #include "seshat/sql/keys.hpp"
 #include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/guard.hpp"
 #include "seshat/sql/postgres/home.hpp"
 #include "seshat/sql/postgres/pipe.hpp"
 #include "seshat/sql/postgres/settings.hpp"
@@ -79,6 +80,7 @@ class Session {
     sql::Keys& keys;
     const Clock& clock;
     Logins& logins;
+    const postgres::Guard& guard;
     const Logger& logger;
     const std::atomic<bool>& is_stopping;
     RelayLoops& relay_loops;
@@ -520,6 +522,10 @@ inline Session::Ending Session::authorize() {
   if (route_ == Route::kTunnel) return std::nullopt;  // the leader has checked the rest
   if (!rights->is_admitted)
     return Refusal{"28000", "the maker of the role " + user + " is locked or gone"};
+  if (route_ == Route::kReplica && environment_.guard.is_banned(user))
+    return Refusal{"53200",
+                   "this replica refuses " + user +
+                       " for ten minutes, because its advisory locks have filled the lock table"};
   if (is_for_keys_ && !rights->may_use_keys)
     return Refusal{"42501", "permission denied for the keys: see `seshat sql keys`"};
   if (!rights->may_connect) {
