@@ -17,7 +17,7 @@ from .basics_test import same
 from .cluster import Cluster, Node, can_mount, children_of, paused, postgres_dir, require, signal_all
 
 ACCOUNTS, BALANCE, WORKERS = 50, 1000, 4
-USUAL_OUTAGE_S = 10  # see docs/sql.md
+LONGEST_OUTAGE_S = 10  # see docs/sql.md
 SETTINGS = {"limits.min_free_disk_mb": 64, "sql.settings": "wal_keep_size = 128MB; max_wal_size = 256MB"}
 
 
@@ -216,7 +216,7 @@ def run(seconds, seed, size_mb):
             with fault(cluster, victim):
                 if fault in (kill_node, hang_postgres, stall_disk) and victim is primary and is_healthy:
                     outages[fault.__name__].append(time.monotonic() - began_at + bank.await_commit(time.monotonic()))
-                    if (outage_s := outages[fault.__name__][-1]) > USUAL_OUTAGE_S:
+                    if (outage_s := outages[fault.__name__][-1]) > LONGEST_OUTAGE_S:
                         print(f"  no commit for {outage_s:.1f} s after {fault.__name__} on node {victim.id}")
                         print(*(node.end_of_log() for node in cluster.nodes), sep="\n", flush=True)
                 time.sleep(chance.uniform(0, 3))  # how long the fault lasts
@@ -240,6 +240,7 @@ def run(seconds, seed, size_mb):
     for name, times in outages.items():
         print(f"  {name} on the primary's node until the next commit, {len(times)} times: "
               f"median {statistics.median(times):.2f} s, longest {max(times):.2f} s")  # fmt: skip
+    assert all(max(times) < LONGEST_OUTAGE_S for times in outages.values())
 
 
 @pytest.mark.long

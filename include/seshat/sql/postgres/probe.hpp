@@ -34,6 +34,24 @@ class Probe {
     std::string reason = {};
   };
 
+  // How long one step of the probe has waited.
+  struct Wait {
+    void begin(std::uint64_t now_ms, const char* what) {
+      if (since_ms == 0) *this = {now_ms, what};
+      is_blocked = true;
+    }
+    // The server has made progress. If the step is still blocked, its time begins again: the server may hang
+    // right now, and no later probe would notice that.
+    void note_progress(std::uint64_t now_ms) { since_ms = is_blocked ? now_ms : 0; }
+    [[nodiscard]] std::uint64_t age_ms(std::uint64_t now_ms) const {
+      return since_ms == 0 ? 0 : now_ms - since_ms;
+    }
+
+    std::uint64_t since_ms = 0;  // 0: nothing is awaited
+    std::string reason;
+    bool is_blocked = false;  // in a call to the server
+  };
+
   Probe(const Home& home, const Clock& clock) : home_(home), clock_(clock) {}
 
   void run() {
@@ -56,6 +74,7 @@ class Probe {
     lock.unlock();
     const Result<sql::Lsn> written = (*connection)->commit_locally();
     lock.lock();
+    writing_.is_blocked = false;
     if (written ? *written <= logged_ : is_full((*connection)->code())) writing_ = {};
   }
 
@@ -72,7 +91,7 @@ class Probe {
   // Call it often, with the end of the log.
   [[nodiscard]] Failure check(sql::Lsn logged) {
     const std::lock_guard lock(mutex_);
-    if (logged > logged_) writing_ = {};
+    if (logged > logged_) writing_.note_progress(clock_.now_ms());
     logged_ = std::max(logged_, logged);
     const std::uint64_t now_ms = clock_.now_ms();
     const Wait& longest =
@@ -85,17 +104,6 @@ class Probe {
   // database may need other segments than the probe, so this visits all entries.
   static constexpr std::string_view kAttachMemory =
       "SET stats_fetch_consistency = snapshot; SELECT pg_stat_get_db_xact_commit(0)";
-
-  struct Wait {
-    void begin(std::uint64_t now_ms, const char* what) {
-      if (since_ms == 0) *this = {now_ms, what};
-    }
-    [[nodiscard]] std::uint64_t age_ms(std::uint64_t now_ms) const {
-      return since_ms == 0 ? 0 : now_ms - since_ms;
-    }
-    std::uint64_t since_ms = 0;  // 0: nothing is awaited
-    std::string reason;
-  };
 
   // Insufficient resources, or a limit.
   [[nodiscard]] static bool is_full(const std::string& code) {
