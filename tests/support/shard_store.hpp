@@ -5,6 +5,7 @@
 #define SESHAT_TESTS_SUPPORT_SHARD_STORE_HPP
 
 #include "seshat/cluster/callback_waiters.hpp"
+#include "seshat/cluster/move_plans.hpp"
 #include "seshat/node/environment.hpp"
 #include "support/machine_store.hpp"
 
@@ -118,6 +119,17 @@ class ShardStore final : public FakeStore, public NodeClock {
   }
   [[nodiscard]] bool disk_is_full(GroupId) const override { return false; }
   void administer(AdminRequest, std::function<void(CallReply)>) override {}
+
+  void set_keys(GroupId id, const KeySet& keys) {
+    ShardMap map = routing_.map();
+    move_plans::set_keys(map, id, keys, 0);
+    routing_ = RoutingTable(map);
+  }
+  void abandon(GroupId id) {
+    ShardMap map = routing_.map();
+    std::ranges::find(map.shards, id, &GroupInfo::id)->is_abandoned = true;
+    routing_ = RoutingTable(map);
+  }
 
   bool is_leader = true;
 

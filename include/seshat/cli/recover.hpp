@@ -84,6 +84,9 @@ inline std::string losses_text(const RecoveryLosses& losses) {
   } else if (!losses.keys.empty()) {
     text += "  They have moved to another shard, and their new copy has not reached this node.\n";
   }
+  if (!losses.outdated.empty())
+    text += "- LOST: all changes of " + losses.outdated.text() +
+            " since they moved to another shard. This node has only their old copy.\n";
   if (losses.sql == RecoveryLosses::Sql::kAll)
     text +=
         "- LOST: the SQL database. This node has no copy of it, and would create an empty one.\n";

@@ -53,11 +53,14 @@ struct RecoveryLosses {
 
   KeySet keys;                          // of which no shard has a complete copy
   std::vector<GroupId> missing_shards;  // that own some of these keys, but have no replica here
+  KeySet outdated;  // of which only an abandoned shard has a copy, from before they moved
   std::vector<TornCommand> torn;
   Sql sql = Sql::kNothing;
 
   // Returns whether data of any age is lost.
-  [[nodiscard]] bool are_grave() const { return !keys.empty() || sql != Sql::kNothing; }
+  [[nodiscard]] bool are_grave() const {
+    return !keys.empty() || !outdated.empty() || sql != Sql::kNothing;
+  }
 };
 
 struct RecoveryPlan {

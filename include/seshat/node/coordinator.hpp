@@ -328,6 +328,8 @@ class Coordinator {
       const CallbackWaiters::Callback& done = [](const Outcome*) {}, std::uint64_t until_ms = 0) {
     if (until_ms == 0) until_ms = clock_.now_ms() + kTimeoutMs;
     if (store_.routing().find(shard) == nullptr) return done(nullptr);  // this node has an old map
+    // An abandoned shard has no locks and no decisions; see MoveSender::may_lose_keys().
+    if (const Outcome nothing; store_.routing().find(shard)->is_abandoned) return done(&nothing);
     Waiter& waiter = waiters_.add(
         [done](const Outcome& outcome) { done(&outcome); },
         [=, this](Refusal) {

@@ -247,6 +247,7 @@ class MoveSender final : public MoveTask {
     } else if (is_closed) {
       raft::require(ownership(plan_.from).is_closed || !ownership(plan_.from).awaits_decision(),
                     "a move is completed while its keys are open");
+      if (!may_lose_keys()) return;
       keys_ = Keys::kComplete;
       send_next(plan_.to, {.kind = Kind::kComplete,
                            .keys = plan_.keys,
@@ -257,6 +258,11 @@ class MoveSender final : public MoveTask {
     } else if (host_.has_cluster_leader()) {
       set_closed(true);
     }
+  }
+  // A shard without keys may be abandoned. So before it loses its last keys, no other shard may need its decisions.
+  [[nodiscard]] bool may_lose_keys() const {
+    return store_.guard(plan_.from).current()->committed.empty() ||
+           !(store_.routing().find(plan_.from)->keys() - plan_.keys).empty();
   }
   [[nodiscard]] bool pause_for_room(std::uint64_t needed_bytes) {
     constexpr std::uint64_t kPauseMs = 200;

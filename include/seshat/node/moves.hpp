@@ -85,14 +85,25 @@ class MoveReleaser final : public MoveTask {
       return;
     }
     began_ms_ = now_ms();
-    // A source is abandoned only after all its keys have moved, so they must stay closed.
     if (own.role == Ownership::Role::kSending && store_.routing().find(shard_)->is_abandoned)
-      return;
+      return give_up_all_keys();
     // Only `seshat recover --shards` can lose a kFinish. It refuses if the keys have moved.
     const bool has_ended = map.epoch > move() && (!map.move || map.move->number != move());
     if (has_ended) send(shard_, {.kind = Kind::kFinish});
   }
 
+  // A source is abandoned only after all its keys have moved.
+  void give_up_all_keys() {
+    const auto state = detail::read_state(store_.cached(shard_), kDataStateKey);
+    if (!state) return;
+    MoveStep step{
+        .kind = Kind::kFinish, .layout = store_.routing().map().layout, .has_moved = true};
+    state->databases.for_each([&](std::uint32_t database, const DatabaseState&) {
+      const DatabaseState had = counts_of(*state, database);
+      if (had.key_count != 0) step.counts.push_back({database, had.key_count, had.expiring_count});
+    });
+    send(shard_, step);
+  }
   bool on_outcome(GroupId /*shard*/, const Outcome* outcome) override {
     if (outcome != nullptr) rest_ms(kTickIntervalMs);
     return outcome != nullptr;

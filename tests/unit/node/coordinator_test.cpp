@@ -88,6 +88,28 @@ TEST_CASE_METHOD(Cluster, "any replica completes what a Coordinator has left", "
   CHECK(values() == (is_committed ? "103" : "000"));
 }
 
+TEST_CASE_METHOD(Cluster, "no lock waits for an abandoned home", "[shards]") {
+  begin();
+  prepare();
+  store.abandon({4});
+  for (int i = 0; i < 2; ++i) {
+    coordinator.tick({{{2}, store.guard({2}).current(), true, true}});
+    store.pass_ms(Coordinator::kTimeoutMs);
+  }
+  CHECK(store.number(2, "b") == 0);
+}
+
+TEST_CASE_METHOD(Cluster, "a backup locks no shard while another one hangs", "[shards]") {
+  coordinator.hold_writes(coordinator.next_id(), answer);
+  for (int round = 0; round < 3; ++round) {
+    CHECK(store.number(2, "b") == 0);
+    CHECK(store.number(3, "c") == 0);
+  }
+  store.commit_all();
+  CHECK(answer.is(Outcome::Kind::kOk));
+  CHECK(store.number(2, "b") == -1);
+}
+
 TEST_CASE_METHOD(Cluster, "Coordinator empties all shards or none", "[shards]") {
   const std::uint64_t refusing = GENERATE(0U, 1U, 4U);
   store.run(2, command_of({"incr", "b"}));

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // MoveSender: what it copies, and when it pauses or gives up.
-#include "seshat/node/move_sender.hpp"
+#include "seshat/node/moves.hpp"
 
 #include "support/shard_store.hpp"
 
@@ -14,10 +14,13 @@ using State = MoveReport::State;
 struct Moving : MoveHost {
   Moving() {
     for (int i = 0; i < 100; ++i) store.run(2, command_of({"incr", "{b}" + std::to_string(i)}));
-    Move move{.number = 7, .from = {2}, .to = {3}};
+
     move.keys.append(slot_of("b"));
-    sender =
-        std::make_shared<MoveSender>(MoveTask::Environment{store, *this, waiters, 100}, move, 1);
+    start(1);
+  }
+  void start(std::uint64_t token) {
+    sender = std::make_shared<MoveSender>(MoveTask::Environment{store, *this, waiters, 100}, move,
+                                          token);
   }
   virtual ~Moving() = default;
 
@@ -49,6 +52,7 @@ struct Moving : MoveHost {
   void catch_up(GroupId) override {}
 
   ShardStore store;
+  Move move{.number = 7, .from = {2}, .to = {3}};
   CallbackWaiters waiters;
   std::uint64_t room = 1 << 20;
   std::shared_ptr<MoveSender> sender;
@@ -94,6 +98,64 @@ TEST_CASE_METHOD(Moving, "a MoveSender that is stuck gives way to a new leader",
   store.is_leader = false;
   tick();
   CHECK(state() == State::kFailed);
+}
+
+TEST_CASE_METHOD(Moving, "a restarted MoveSender gives up, because it has lost the changes",
+                 "[shards]") {
+  run_until([&] { return sender->report().sent_bytes != 0; });
+  sender->stop();
+  start(2);
+  run_until([&] { return state() != State::kCopying; });
+  CHECK(sender->report().problem.ends_with("its sender has restarted"));
+}
+
+TEST_CASE_METHOD(Moving, "MoveSender copies no garbage of other keys", "[shards]") {
+  const std::string large(20'000, 'x');
+  store.run(2, command_of({"rpush", "b", large, large}));
+  REQUIRE(store.routing().shard_of(0, slot_of("f")) == GroupId{2});
+  for (int i = 0; i < 50; ++i) {
+    store.run(2, command_of({"rpush", "f", large, large}));
+    store.run(2, command_of({"del", "f"}));
+  }
+  const auto garbage_rows = [&](std::uint64_t shard) {
+    int count = 0;
+    (void)ScannedMap(store[shard].map)
+        .scan(std::string(1, collections::kGarbagePrefix),
+              std::string(1, collections::kGarbagePrefix + 1),
+              [&](std::string_view, std::string_view) { return ++count != 0; });
+    return count;
+  };
+  run_until([&] { return state() == State::kComplete; });
+  CHECK(garbage_rows(2) > 0);
+  CHECK(garbage_rows(3) == 0);
+}
+
+TEST_CASE_METHOD(Moving, "a source loses its last keys only when it has no decisions", "[shards]") {
+  move.keys = store.routing().find({2})->keys();
+  move.keys.databases.clear();
+  store.set_keys({2}, move.keys);
+  start(1);
+  const TransactionId id{1, 1};
+  store.run(2, StepOperation({.kind = CommitStep::Kind::kCommit, .id = id, .others = {{4}}},
+                             {"incr", "b"})
+                   .get());
+  int rounds = 0;
+  run_until([&] { return store.guard_of(2).ownership->is_closed && ++rounds == 50; });
+  CHECK(state() == State::kCopying);
+  store.run(2, StepOperation({.kind = CommitStep::Kind::kForget, .forgotten = {id}}).get());
+  run_until([&] { return state() == State::kComplete; });
+}
+
+TEST_CASE_METHOD(Moving, "an abandoned source that returns deletes its keys", "[shards]") {
+  run_until([&] { return state() == State::kComplete; });
+  store.abandon({2});
+  std::make_shared<MoveReleaser>(MoveTask::Environment{store, *this, waiters, 100}, GroupId{2},
+                                 *store.guard_of(2).ownership, nullptr)
+      ->run();
+  store.commit_all();
+  CHECK_FALSE(store.guard_of(2).ownership->awaits_decision());
+  CHECK(store.number(2, "{b}0") == -1);
+  CHECK(detail::read_state(store.cached({2}), kDataStateKey)->key_count == 0);
 }
 
 TEST_CASE_METHOD(Moving, "MoveSender checks the room first, and pauses when it runs out",

@@ -276,6 +276,10 @@ inline Result<void> RecoveredShards::settle_keys() {
   std::ranges::max_element(shards_, {}, [](const auto& each) {
     return each.second.won.count();
   })->second.won |= lost;
+  for (const auto& [id, shard] : shards_) {
+    if (routing_.find(id)->is_abandoned)
+      plan_.losses.outdated = plan_.losses.outdated + KeySet::of(shard.won & ~lost);
+  }
   const bool has_moves =
       map_.plan || lost.any() ||
       std::ranges::any_of(shards_, [](const auto& each) { return each.second.own.move != 0; });
