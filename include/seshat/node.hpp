@@ -221,6 +221,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   std::uint64_t declines_until_ms_ = 0;
   bool reported_disk_low_ = false;
   bool logged_disk_low_ = false;
+  bool logged_cut_link_ = false;
   ClusterVersion logged_version_ = ClusterVersion::kNewest;  // a new node logs no upgrade
   bool is_dirty_ = false;  // other nodes should get the status now
 };
@@ -352,6 +353,7 @@ inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restore
 // work.
 inline Node::~Node() {
   network_.reset();
+  cluster_.connect(nullptr);
   storage_->stop();  // events may arrive until it returns
   exchange_.reset();
   save_.reset();
@@ -418,6 +420,11 @@ inline void Node::log_changes() {
     logger_.info("the cluster's version has risen; older releases can't run here any more",
                  {{"version", version_text(version)}});
   }
+  const bool is_cut = cluster_.placement().has_cut_link();
+  if (!std::exchange(logged_cut_link_, is_cut) && is_cut)
+    logger_.warn(
+        "hands over its groups, because it can't reach nodes that others reach: check the network",
+        {{"missing", node_info::missing_members(cluster_)}});
   const bool is_low = storage_->disk_low();
   if (std::exchange(logged_disk_low_, is_low) == is_low) return;
   if (!is_low) return logger_.info("the disk has room again");

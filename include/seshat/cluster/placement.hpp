@@ -114,7 +114,7 @@ class Placement {
                            ? info->preferred_leader
                            : self();
     const bool gives_way = has_cut_link() && replica.raft().is_leader();
-    if (gives_way) preferred = well_connected_voter(replica.raft());
+    if (gives_way) preferred = well_connected_voter(replica);
     preferred_leaders_.tick(replica, preferred, is_unused, environment_.clock.now_ms(),
                             info != nullptr ? info->preferred_in : 0, gives_way);
   }
@@ -143,6 +143,12 @@ class Placement {
   // ---- what this node knows, for any group
   [[nodiscard]] bool is_placed(GroupId group) const {
     return group.value < kMaxGroups && by_id_[group.value] != nullptr;
+  }
+  // Returns whether this node has for some time not reached a node that another one reaches.
+  [[nodiscard]] bool has_cut_link() const {
+    return cut_since_ms_ &&
+           environment_.clock.now_ms() >=
+               *cut_since_ms_ + (shards_.empty() ? kCutLinkOfOneShardMs : kCutLinkMs);
   }
   // A node has room until it reports otherwise.
   [[nodiscard]] bool has_room(NodeId node) const { return !low_disks_.contains(node); }
@@ -229,12 +235,7 @@ class Placement {
            shard.members == raft::Configuration{planned(shard.id())->replicas, {}, {}};
   }
   [[nodiscard]] std::vector<NodeId> voters() const;
-  [[nodiscard]] bool has_cut_link() const {
-    return cut_since_ms_ &&
-           environment_.clock.now_ms() >=
-               *cut_since_ms_ + (shards_.empty() ? kCutLinkOfOneShardMs : kCutLinkMs);
-  }
-  [[nodiscard]] NodeId well_connected_voter(const raft::Raft& raft) const;
+  [[nodiscard]] NodeId well_connected_voter(const Replica& replica) const;
   void check_links();
   // Returns whether it has neither keys nor a leader. Nothing waits for such a shard.
   [[nodiscard]] bool is_dead_spare(const Shard& shard) const {
@@ -515,17 +516,20 @@ inline void Placement::follow_map(Replica& replica) {
   (void)replica.change_members(voters, {});
 }
 
-// Returns this node if there is none.
-inline NodeId Placement::well_connected_voter(const raft::Raft& raft) const {
-  NodeId best = self();
-  for (const NodeId voter : raft.configuration().voters) {
+// Returns a voter without a cut link, or else this node. The choice changes every second, because a voter may
+// lag too much to take over. A disk that has stalled lately is the last choice.
+inline NodeId Placement::well_connected_voter(const Replica& replica) const {
+  std::vector<NodeId> steady;
+  NodeId last_choice = self();
+  for (const NodeId voter : replica.raft().configuration().voters) {
     if (voter == self() || !environment_.reaches(voter)) continue;
+    if (replica.is_placed() && !has(planned(replica.group())->replicas, voter)) continue;
     const std::optional<NodeStatus> status = environment_.status_of(voter);
     if (!status || status->reached.empty() || status->has_cut_link || status->disk_low) continue;
-    if (!status->disk_has_stalled) return voter;
-    best = voter;
+    if (!status->disk_has_stalled) steady.push_back(voter);
+    last_choice = voter;
   }
-  return best;
+  return steady.empty() ? last_choice : steady[environment_.clock.now_ms() / 1000 % steady.size()];
 }
 
 // The members that have caught up, and have applied the records that let them vote. Sorted.

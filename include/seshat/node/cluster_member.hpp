@@ -714,6 +714,8 @@ inline void ClusterMember::set_records(const Result<std::optional<ClusterMembers
     for (const GroupInfo& shard : (*shard_map)->shards) {
       const GroupInfo* before = routing_.find(shard.id);
       if (!shard.is_placed || before == nullptr || !raft().is_leader()) continue;
+      if (shard.is_abandoned && !before->is_abandoned)
+        logger_.warn("abandons a shard that has neither keys nor a leader", {{"group", shard.id}});
       for (const NodeId node : before->replicas) {
         if (!reaches(node) && std::ranges::count(shard.replicas, node) == 0)
           logger_.info("replaces a dead replica", {{"group", shard.id}, {"peer", node}});
