@@ -105,7 +105,7 @@ class Placement {
   // Call it only while this node's copy of the map is current.
   void follow_map(Replica& replica);
   // Hands the group to its preferred leader; see PreferredLeaders. The leaders of all groups must reach each
-  // other, so a node with a cut link hands over in any case.
+  // other, so a node with a cut link hands over to a voter that has none, if there is one.
   void follow_preference(Replica& replica, bool is_unused) {
     if (!map_) return;
     const GroupInfo* info = is_placed(replica.group()) ? planned(replica.group()) : nullptr;
@@ -177,9 +177,9 @@ class Placement {
   static constexpr std::uint64_t kCheckIntervalMs = 100;
   // A handover that fails delays writes, so it is not repeated at once.
   static constexpr std::uint64_t kRepeatHandoverMs = 3'000;
-  // Every node notices a dead one within this time, so that is not taken for a cut link.
+  // All nodes notice a dead node within this time, so they do not mistake it for a cut link.
   static constexpr std::uint64_t kCutLinkMs = 3'000;
-  // With one shard, no key waits for a cut link, so a short one should not cost a leader.
+  // With one shard, no key waits for a cut link, so a brief cut should not change the leader.
   static constexpr std::uint64_t kCutLinkOfOneShardMs = 15'000;
   static constexpr std::uint64_t kAbandonAfterMs = 10'000;
 
@@ -207,7 +207,7 @@ class Placement {
     std::uint64_t replicas_so_far = 0;
     Leadership remote;
     std::uint64_t had_quorum_at_ms = 0;
-    std::uint64_t led_at_ms = 0;  // or the system group had no leader either
+    std::uint64_t led_at_ms = 0;  // when it last had a leader, or the system group had none
     // While this node leads
     std::uint64_t next_check_ms = 0;
     Index committed_at_check;

@@ -1,28 +1,31 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/coordinator.hpp - makes an operation over several shards atomic, by a two-phase commit.
 //
-// MSET a 1 b 2, with a in shard 2 and b in shard 5. The highest shard is "home"; the others take part.
+// The node of the client coordinates. Take MSET a 1 b 2, with a in shard 2 and b in shard 5. The
+// shard with the highest id is "home", and stores the decision. The others are participants.
 //
-//   state        log entry                               if it fails, or its answer is lost
-//   kPreparing   shard 2  kPrepare: check, and lock a    unlock. Nothing is done, so the request may wait
-//                                                        and begin again (server/requests.hpp)
-//   kDeciding    shard 5  kCommit: set b. This is the    if refused: the same. If lost: ask home with kAbort,
-//                         decision ──> the reply         follow its answer, and reply "outcome unknown"
-//   kEnded       shard 2  kFinish: set a, and unlock     repeat it; a stays locked, so nobody sees it unset
-//                shard 5  kForget the decision           repeat it
+//   state       log entry                             if it fails, or its answer is lost
+//   kPreparing  shard 2  kPrepare: check, and lock a  abort: kFinish only unlocks a
+//   kDeciding   shard 5  kCommit: set b. This is the  refused: abort. Lost: reply "outcome
+//                        decision ──> the reply       unknown", and ask home with kAbort
+//   kEnded      shard 2  kFinish: set a, and unlock   repeat it; until then, a stays locked
+//               shard 5  kForget the decision         repeat it
 //
-// kv/shards/commit_steps.hpp applies the entries. The coordinator stores nothing. If it dies or is cut
-// off, the replicas of each shard take its remaining steps after kTimeoutMs: first the leader, and then the
-// followers, which may have better links. They follow what home has logged first. No timer decides.
+// kv/shards/commit_steps.hpp applies the entries. Of kCommit and kAbort, the first in home's log
+// wins, and participants follow that result.
 //
-// The same frees a late kPrepare. Only while home has no majority, a stays locked, also for GET.
+// An abort also leads to kEnded. Nothing is done then, so the WriteRequest waits and begins again
+// (server/requests.hpp). If a key was locked or moving, later attempts wait in the LockQueue;
+// kCommit always does. The client gets TRYAGAIN after limits.request_timeout_secs, CLUSTERDOWN
+// after a few election timeouts without a leader, and NOQUORUM at once.
 //
-// If a key is locked or moving, the attempt ends with kRetry. Later attempts wait for locks in the
-// LockQueue, as home always does. A move does not close locked keys. A request that can't wait any
-// longer gets TRYAGAIN for a lock, or CLUSTERDOWN for a missing leader. NOQUORUM is replied at once.
+// The coordinator stores nothing. If it dies, its client loses the connection, and the outcome is
+// unknown. Each shard then completes the transaction itself, with kAbort and kFinish: its leader
+// after 2 s, and its followers, which may have better links, after 3 s. They do the same if the
+// coordinator is slow or cut off. While home has no majority, a stays locked, even for GET.
 //
-// FLUSHALL and changes of functions lock whole shards. Their home is group 1, and their reply waits for
-// kFinish, because requests without keys ignore locks.
+// FLUSHALL and changes of functions lock whole shards. Their home is group 1. Their reply waits for
+// kFinish, because some requests, such as FCALL without keys, ignore locks.
 //
 // Invariants:
 // 1. kCommit is proposed once, and only after every participant has prepared.
@@ -30,7 +33,7 @@
 // 3. Home forgets a decision only after every participant has finished.
 // 4. The waiter is called once.
 //
-// Deadlock: all participants are asked at once; see node/lock_queue.hpp.
+// Deadlock: participants lock in parallel, in no order. node/lock_queue.hpp prevents cycles.
 // Threads:  the loop.
 #ifndef SESHAT_NODE_COORDINATOR_HPP
 #define SESHAT_NODE_COORDINATOR_HPP
@@ -65,7 +68,7 @@ class Coordinator {
   Coordinator(ReplicatedStore& store, const NodeClock& clock, std::uint64_t origin)
       : store_(store), clock_(clock), origin_(origin) {}
 
-  // Makes one attempt, for a request that has waited so long. The waiter is called as by Replica::propose.
+  // Makes one attempt, for a request that has waited `waited_ms`. The waiter is called as by Replica::propose.
   void commit(const Operation& operation, std::uint64_t waited_ms, Waiter& waiter) {
     constexpr std::uint64_t kUnrankedMs = 100;
     if (operation.layout != store_.routing().layout())
@@ -150,7 +153,7 @@ class Coordinator {
 
   // ---- kPreparing
 
-  // All must answer first, so that one that hangs does not stop the others.
+  // First checks that every shard answers. Otherwise a hung shard would keep the others locked.
   void lock_whole_shards(const AttemptPtr& attempt, std::uint64_t waited_ms) {
     attempt->operation.awaits_locks = true;
     attempt->rank = waited_ms + kTimeoutMs;

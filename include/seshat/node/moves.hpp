@@ -4,9 +4,9 @@
 //   the sender that the map names     MoveSender (node/move_sender.hpp): copies the keys
 //   the leader of the system group    MoveFinisher: tells both shards the decision
 //   each replica of these shards      MoveFinisher: the same, if that leader has not done so in a second
-//   the leader of the losing shard    MovePurger: deletes its rows
+//   the leader of the losing shard    MoveReleaser, then MovePurger: releases and deletes its rows
 //
-// The source keeps its rows until each node with both shards has the new copy. Otherwise such a node
+// The source keeps its rows until each reachable node with both shards has the new copy, but at most for ten minutes or until its next move. Otherwise such a node
 // would have neither, and `seshat recover` could not keep these keys.
 //
 // Threads: the loop.

@@ -7,7 +7,7 @@
 //   data group     ... 57 58 59                             ... 57 58 59 60: node 1 is the only voter
 //
 // The system group keeps no log, because its old entries could only bring back the old members. Neither
-// do many shards, whose rows must be made to agree (kv/shards/recovered_shards.hpp).
+// do the shards of a sharded cluster, because their rows are rewritten (kv/shards/recovered_shards.hpp).
 //
 // Threads: any; it blocks on the disk.
 #ifndef SESHAT_NODE_RECOVERY_HPP

@@ -22,7 +22,7 @@
 //              └─────> kReplaced: a move has split its keys ───────┘ the MultiShardRequest has ended
 //
 // A connection has one queue, in the order of its requests. No new request begins until the queued ones
-// are answered. When nothing else is in flight, the first one restarts alone. The others follow together.
+// are answered. When nothing else is in flight, the first one restarts alone. When it is answered, the others restart together.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_HPP

@@ -76,7 +76,7 @@ template <class = void>
 
 enum class RecoveryMode : std::uint8_t {
   kPlan,     // changes nothing, and finds out what would be lost
-  kCluster,  // whatever is lost
+  kCluster,  // founds a new cluster, even if data is lost
   // The node stays in its cluster, and only records NodeIdentity::recovers. The running cluster does
   // the rest (cluster/placement.hpp).
   kShards,

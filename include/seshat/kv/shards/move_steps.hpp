@@ -72,7 +72,7 @@ class MoveSteps {
     if (step.sequence != own_.sequence + 1) return kFailed;  // a recovery has lost entries
     if (step.kind == Kind::kClose && guard_->is_locked(footprint_of(own_.keys)))
       return Outcome::Kind::kRetry;
-    // A FLUSHALL that is finished in the source must not meet the later keys here.
+    // Wait for a prepared FLUSHALL. It would delete keys that were written after the source ran it.
     if (step.kind == Kind::kComplete && state_.cluster_version >= ClusterVersion::k1_1 &&
         guard_->is_locked({footprint_of(own_.keys).keys}))
       return Outcome::Kind::kRetry;

@@ -88,7 +88,7 @@ class ArchivedWal {
  private:
   static constexpr std::size_t kHeaderBytes = 24;
 
-  // The last one has no folder. It has the bytes of all others, for a record of which each has a part.
+  // The last source has no folder. It merges the others, for a record that is split between them.
   struct Source {
     std::string folder;
     std::string name = {};  // of `file`

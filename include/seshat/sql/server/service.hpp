@@ -386,7 +386,7 @@ inline void Service::replace_hung_server(const Status& now, const sql::Reports& 
   const bool is_replaced =
       to != NodeId{} && (!is_primary || reports.has_majority(now.view, 0, now_ms));
   if (is_replaced && now.view.leader == now.view.self) environment_.group.transfer_leadership(to);
-  if (!is_replaced) environment_.group.probe_disk();  // no restart would cure that
+  if (!is_replaced) environment_.group.probe_disk();  // a restart can't cure a stalled disk
   if (is_primary && (is_replaced || failure.for_ms > kRestartMs)) wants_restart_ = true;
 }
 
