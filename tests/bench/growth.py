@@ -15,8 +15,6 @@ import shutil
 import sys
 from pathlib import Path
 
-from waiting import eventually
-
 from ..shards.cluster import Cluster
 from . import report
 from .running import OUTPUT, ROOT
@@ -44,22 +42,11 @@ def limited(node, share):
         group.rmdir()
 
 
-def await_deletions(cluster):
-    """Every founder begins with all shards. Deleting most of them would take the CPU time of the load."""
-
-    def deleted():
-        return sum(node.log.read_text().count("deleted its replica") for node in cluster.running())
-
-    if not eventually(lambda: deleted() >= (len(cluster.nodes) - 3) * cluster.shards, 120, 0.2):
-        sys.exit("the nodes have not deleted their surplus replicas within two minutes")
-
-
 def measure(layout, options):
     nodes, shards = map(int, layout.split("x"))
     with Cluster(shards, nodes) as cluster, contextlib.ExitStack() as limits:
         if shards > 1:
             cluster.await_even_replicas(min(nodes, 3))
-            await_deletions(cluster)
         cluster.await_even_leaders()
         for node in cluster.running():
             limits.enter_context(limited(node, options.share))

@@ -27,6 +27,35 @@ def test_a_link_stays_cut(start_cluster):
 
 
 @pytest.mark.long
+def test_the_leader_of_one_shard_leaves_although_its_link_is_cut(start_cluster):
+    cluster = start_cluster(1)
+    ready(cluster)
+    leader = cluster.leaders()[0]
+    cut, third = (node for node in cluster.running() if node is not leader)
+    cluster.cut([leader], [cut])
+    assert eventually(lambda: cluster.column("leader", third) == [third.id], 60, 0.1)
+    assert "can't reach nodes that others reach" in leader.log.read_text()
+    cluster.nodes.pop(leader.id)
+    assert eventually(lambda: third.seshat("leave", leader.id).returncode == 0, 60, 0.1)
+    leader.kill()
+    Client(cut)("SET", "key", 1)
+
+
+def test_new_shards_share_the_memory_for_logs(start_cluster):
+    cluster = start_cluster(1, 1)
+    client = Client(ready(cluster))
+
+    def memory_after_writes():
+        for key in keys_of_shards(4) * 200:
+            client("SET", key, "x" * 60_000)
+        return int(re.search(rb"mem_raft_log:(\d+)", client("INFO", "memory"))[1])
+
+    before = memory_after_writes()
+    cluster.reshard(4)
+    assert memory_after_writes() < 1.5 * before
+
+
+@pytest.mark.long
 def test_a_spare_shard_without_a_majority_blocks_nothing(start_cluster):
     cluster = start_cluster(2, 5)
     cluster.await_even_replicas(3)

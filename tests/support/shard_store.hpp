@@ -128,6 +128,7 @@ class ShardStore final : public FakeStore, public NodeClock {
   void abandon(GroupId id) {
     ShardMap map = routing_.map();
     std::ranges::find(map.shards, id, &GroupInfo::id)->is_abandoned = true;
+    ++map.layout;
     routing_ = RoutingTable(map);
   }
 

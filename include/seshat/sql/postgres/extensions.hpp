@@ -46,7 +46,7 @@ BEGIN
     CONTINUE WHEN each.name = 'plpgsql';
     IF each.name = 'dblink' THEN RAISE 'dblink would let every user reach the sockets of the node'; END IF;
     IF each.extowner <> ALL (owners) AND each.name = wanted THEN
-      RAISE 'it belongs to %, who can run ALTER EXTENSION % UPDATE', each.extowner::regrole, wanted;
+      RAISE 'it belongs to %: as that user, run ALTER EXTENSION % UPDATE', each.extowner::regrole, wanted;
     ELSIF each.extowner <> ALL (owners) THEN
       RAISE 'it needs the extension %, which belongs to a user: drop that first', each.name;
     END IF;

@@ -216,7 +216,7 @@ inline constexpr std::string_view kStandIns = R"sql((
   FROM pg_auth_members, regexp_match(pg_get_userbyid(member), '^seshat_(\d{1,10})_(\d{1,10})$') AS oids
   WHERE roleid = to_regrole('seshat_stand_ins')) AS stand_ins)sql";
 
-// Returns an expression for a row of pg_stat_get_activity(): the oid of the user who has logged in.
+// Returns an expression for a row of pg_stat_get_activity(): the oid of the session's user.
 [[nodiscard]] inline std::string login_role() {
   return "coalesce((SELECT operator FROM " + std::string(kStandIns) +
          " WHERE id = usesysid), usesysid::int8)";
