@@ -229,8 +229,6 @@ def test_a_backup_fails_if_a_node_with_its_shards_hangs(start_cluster):
     cluster.await_even_replicas(1)
     node = ready(cluster)
     client = Client(node)
-    # Until a node has closed the replicas that it has given up, BEGIN may answer CLUSTERDOWN. Groups 0 and 1 and one shard remain.
-    assert eventually(lambda: client("INFO", "raft").count(b"_commit_index:") == 3)
     client("SESHAT.BACKUP", "BEGIN")
     cluster.nodes[3].process.send_signal(signal.SIGSTOP)
     while (reply := client.call("SESHAT.BACKUP", "READ"))[0] == "$":

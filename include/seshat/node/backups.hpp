@@ -293,7 +293,7 @@ class Backups final : public BackupSource {
           Error{"ERR busy: " + std::to_string(kMaxBackups) +
                 " backups are being read from this node; wait for them, or ask another node"});
     }
-    begin_all(done, 1);
+    begin_all(done, 1, environment_.clock.now_ms());
   }
   void begin(const std::vector<GroupId>& groups, const Begun& done, TransactionId hold = {}) {
     const std::uint64_t id = ++last_id_;
@@ -402,16 +402,21 @@ class Backups final : public BackupSource {
   static constexpr std::string_view kNotOneMoment =
       "TRYAGAIN the shards could not be frozen at one moment";
 
-  void begin_all(const Begun& done, int attempt) {
+  void begin_all(const Begun& done, int attempt, std::uint64_t began_ms) {
     constexpr int kMaxAttempts = 8;
+    constexpr std::uint64_t kAwaitLeadersMs = 2'000;  // of shards whose replicas have just moved
     const auto begun = [=, this](Result<BackupStart> start) {
+      if (start || is_stopping_) return done(std::move(start));
+      const bool awaits_leader = start.error().text.starts_with("CLUSTERDOWN") &&
+                                 !environment_.routing.has_one_owner() &&
+                                 environment_.clock.now_ms() < began_ms + kAwaitLeadersMs;
       const bool repeats =
-          !start && start.error().text == kNotOneMoment && attempt < kMaxAttempts && !is_stopping_;
+          awaits_leader || (start.error().text == kNotOneMoment && attempt < kMaxAttempts);
       if (!repeats) return done(std::move(start));
       ++holding_;
       repeats_.emplace_back([=, this] {
         --holding_;
-        begin_all(done, attempt + 1);
+        begin_all(done, awaits_leader ? attempt : attempt + 1, began_ms);
       });
     };
     const std::vector<GroupId> groups = environment_.routing.data_groups();
