@@ -39,7 +39,7 @@ MAY_RETRY = re.compile(r"TRYAGAIN|TryAgain|CLUSTERDOWN|ClusterDown|Connection|So
                        r"|redis-py: IndexError")  # a fault of redis-py 4.3 when a replica becomes a master
 # A write was under way when its leader died, or a library gives up on a node that is dead. redis-py 4.3 fails to copy
 # its own settings when it asks another node.
-AFTER_KILL = re.compile(r"outcome unknown|redis-py: .*cannot pickle")
+AFTER_KILL = re.compile(r"outcome unknown|redis-py: .*(TTL exhausted|cannot pickle)")
 
 
 class Clients:

@@ -5,6 +5,7 @@ import re
 import time
 
 import pytest
+from nodes import ask
 from resp import OK
 from waiting import eventually
 
@@ -39,6 +40,18 @@ def test_the_leader_of_one_shard_leaves_although_its_link_is_cut(start_cluster):
     assert eventually(lambda: third.seshat("leave", leader.id).returncode == 0, 60, 0.1)
     leader.kill()
     Client(cut)("SET", "key", 1)
+
+
+@pytest.mark.waits
+def test_a_node_that_is_still_dialing_does_not_deny_the_majority(start_cluster):
+    cluster = start_cluster(1)
+    node = ready(cluster)
+    cluster.cut([node], cluster.running()[1:])
+    node.kill()
+    began = time.monotonic()
+    node.start()
+    assert eventually(lambda: "NOQUORUM" in str(ask(node.port, "SET", "key", 1)), 30)
+    assert time.monotonic() - began >= 2
 
 
 def test_new_shards_share_the_memory_for_logs(start_cluster):

@@ -146,6 +146,16 @@ class ClusterMember final : public Group,
   // Whether this node seems to be connected to a majority of the group's voters. Those that have
   // forgotten entries do not count.
   [[nodiscard]] bool reaches_majority(const Replica& replica) const;
+  // Returns whether its connections tell which nodes are alive. They do not while it is still dialing after
+  // its start, or once the others drop it because it leaves.
+  [[nodiscard]] bool can_judge_majority() const {
+    constexpr std::uint64_t kDialingMs = 2'000;
+    const MemberState state = membership_.state(id()).value_or(MemberState::kActive);
+    if (was_removed_ || state == MemberState::kLeaving || state == MemberState::kRemoved)
+      return false;
+    return has_met_majority_ ||
+           (first_tick_ms_ && environment_.clock.now_ms() >= *first_tick_ms_ + kDialingMs);
+  }
   [[nodiscard]] bool is_joining() const { return joining_ != nullptr; }
   [[nodiscard]] bool is_reading_records() const { return is_reading_; }
   // This node was removed from its cluster and can stop.
@@ -375,6 +385,7 @@ class ClusterMember final : public Group,
   Replica* sql_ = nullptr;
   RoutingTable routing_{founding_map(1), false};
   const std::uint64_t started_ms_ = environment_.clock.now_ms();
+  std::optional<std::uint64_t> first_tick_ms_;  // opening the groups may take seconds
   std::unique_ptr<ClusterChanges> changes_;
   Network* network_ = nullptr;
 
@@ -558,6 +569,7 @@ inline void ClusterMember::check_cluster() {
 // ---- The event loop -----------------------------------------------------------------------------
 
 inline void ClusterMember::tick() {
+  if (!first_tick_ms_) first_tick_ms_ = environment_.clock.now_ms();
   continue_joining();
   // While a newer record is being read, decisions based on the old one could undo it.
   if (!is_reading_) changes_->tick();

@@ -75,6 +75,7 @@ inline std::string error_text(const RefusingNode& node, std::optional<Slot> slot
     case Refusal::kNoQuorum:
       if (placement.has_replica(group) ? !node.cluster.reaches_majority(node.replica)
                                        : placement.remote_leader(group)->lacks_quorum) {
+        if (!node.cluster.can_judge_majority()) break;  // clients do not retry after NOQUORUM
         const std::string nodes =
             !placement.is_placed(group) ? "nodes" : "nodes of shard " + std::to_string(group.value);
         return "NOQUORUM a majority of the " + nodes + " can't be reached; nothing was done";
