@@ -51,6 +51,7 @@
 #include "seshat/store/generation.hpp"
 #include "seshat/store/leftovers.hpp"
 #include "seshat/store/options.hpp"
+#include "seshat/store/options_file.hpp"
 #include "seshat/store/storage.hpp"
 #include "seshat/store/wal.hpp"
 
@@ -320,6 +321,7 @@ class StoreDatabase {
   std::atomic<std::uint64_t> compaction_steps_{0};
   WalContinuity continuity_{WalContinuity::Mode::kReplay};  // the database has a pointer to it
   std::unique_ptr<rocksdb::Env> wal_env_;                   // used by the database
+  std::unique_ptr<rocksdb::Env> outer_env_;                 // wraps wal_env_
   std::shared_ptr<rocksdb::Cache> block_cache_;
   std::shared_ptr<Listener> listener_;
   rocksdb::DBOptions db_options_;
@@ -343,6 +345,7 @@ inline Result<void> StoreDatabase::open(OnFailure on_failure) {
   db_options_ = store_detail::database_options(options_);
   wal_env_ = env_with_wal_room(*options_.env);
   db_options_.env = wal_env_.get();
+  outer_env_ = omit_options_file(db_options_);
   space_ = std::make_unique<DiskSpace>(*options_.env, path(), options_.min_free_disk_mb << 20);
   listener_ = std::make_shared<Listener>(std::move(on_failure), *space_);
   db_options_.listeners.push_back(listener_);
