@@ -244,8 +244,8 @@ struct Config {
   // After a second without writes, send heartbeats less often, so that an idle machine can sleep.
   // It also aligns the heartbeats of all groups of a node; see heartbeat_due_ms().
   bool slow_idle_heartbeats = false;
-  bool takes_turns =
-      true;  // see take_turns(); false: only random timers avoid split votes, as in the paper
+  // See take_turns(). False: only random timers avoid split votes, as in the paper.
+  bool takes_turns = true;
   std::uint64_t election_timeout_min_ms = 500;
   std::uint64_t election_timeout_max_ms = 1000;  // at least two ticks above the minimum
   std::uint64_t vote_withhold_ms = 300;
@@ -1344,8 +1344,8 @@ inline void Raft::request_votes(bool pre_vote, bool transfer) {
   }
 }
 
-// Two pre-candidates that support each other would split the vote. So the one with the longer log goes
-// first or, if the logs are equal, the one with the lower id.
+// Two pre-candidates that support each other would split the vote. So the one with the longer log
+// goes first or, if the logs are equal, the one with the lower id.
 inline void Raft::take_turns(std::uint64_t now_ms, NodeId rival, const RequestVote& request,
                              bool is_granted) {
   if (is_granted) early_vote_at_ms_ = now_ms + config_.heartbeat_interval_ms;

@@ -97,7 +97,8 @@ class InputFile {
   std::uint64_t read_bytes_ = 0;
 };
 
-// It gets its name only in commit(), because rclone can't tell a killed writer from one that is done.
+// It gets its name only in commit(), because rclone can't tell a killed writer from one that is
+// done.
 class OutputFile {
  public:
   // `partial`: see NewFile::create().

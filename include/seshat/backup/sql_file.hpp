@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/backup/sql_file.hpp - the backup of the SQL database.
 //
-// It is a series of tar archives: its origin, a base backup of PostgreSQL, and its WAL up to the moment
-// of the keys. `tar --ignore-zeros -x` makes a data directory of it.
+// It is a series of tar archives: its origin, a base backup of PostgreSQL, and its WAL up to the
+// moment of the keys. `tar --ignore-zeros -x` makes a data directory of it.
 //
 // 1.0 wrote it to FILE.sql.tar, next to the keys in FILE. That file ends with a seal, which has a
 // checksum of all earlier bytes, and says which backup of keys it belongs to.
@@ -29,7 +29,8 @@ inline constexpr std::string_view kSqlSuffix = ".sql.tar";
 // What `seshat restore` of 1.0 leaves in the directory `sql`. The node makes its database of it.
 inline constexpr std::string_view kRestoredSqlFile = "restored.tar";
 inline constexpr std::string_view kSealName = "seshat-backup";
-// The first member: the name of the history (sql::View), and the position at which the backup's WAL begins.
+// The first member: the name of the history (sql::View), and the position at which the backup's WAL
+// begins.
 inline constexpr std::string_view kOriginName = "seshat-origin";
 
 // One file in the ustar format. The name must have less than 100 bytes.

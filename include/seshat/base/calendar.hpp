@@ -27,7 +27,8 @@ namespace seshat {
 }
 
 // Reads ISO 8601 with or without colons, PostgreSQL's "2027-01-31 14:05:00.25+01", and seconds,
-// milliseconds or microseconds since 1970. A time without a zone is in UTC. nullopt: it is none of these.
+// milliseconds or microseconds since 1970. A time without a zone is in UTC. nullopt: it is none of
+// these.
 [[nodiscard]] inline std::optional<std::uint64_t> parse_time_us(std::string_view text) {
   if (const auto number = parse_number<std::uint64_t>(text)) {
     if (text.size() != 10 && text.size() != 13 && text.size() != 16) return std::nullopt;

@@ -34,7 +34,8 @@ inline std::string backup_name(WallClock::time_point at, const std::string& seri
   return "seshat-" + time + series + ".backup";
 }
 
-// Returns the series of a backup. One of 1.0 names its cluster only inside. nullopt: this is no regular backup.
+// Returns the series of a backup. One of 1.0 names its cluster only inside. nullopt: this is no
+// regular backup.
 inline std::optional<std::string> series_of(const std::string& folder, const std::string& name) {
   const std::size_t plain_bytes = backup_name({}).size();
   if (name.size() < plain_bytes || !name.starts_with("seshat-") || !name.ends_with(".backup") ||

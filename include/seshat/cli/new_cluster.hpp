@@ -58,7 +58,8 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
   set("limits.request_timeout_secs", 3600);  // a slow disk is no reason to fail
   set("storage.memory_mb", std::min(default_memory_mb(), kMemoryMb));
   Settings settings = load_settings(arguments, {});
-  // The highest values that any cluster can have. The rules for settings would demand memory for them.
+  // The highest values that any cluster can have. The rules for settings would demand memory for
+  // them.
   Config::Limits& limits = settings.line.config.limits;
   limits.max_key_size_bytes = 65'535;
   limits.max_value_size_bytes = 512 << 20;

@@ -104,8 +104,9 @@ class Placement {
   // ---- on the leader of a shard, every tick
   // Call it only while this node's copy of the map is current.
   void follow_map(Replica& replica);
-  // Hands the group to its preferred leader; see PreferredLeaders. The leaders of all groups must reach each
-  // other, so a node with a cut link hands over to a voter that has none, if there is one.
+  // Hands the group to its preferred leader; see PreferredLeaders. The leaders of all groups must
+  // reach each other, so a node with a cut link hands over to a voter that has none, if there is
+  // one.
   void follow_preference(Replica& replica, bool is_unused) {
     if (!map_) return;
     const GroupInfo* info = is_placed(replica.group()) ? planned(replica.group()) : nullptr;
@@ -516,8 +517,8 @@ inline void Placement::follow_map(Replica& replica) {
   (void)replica.change_members(voters, {});
 }
 
-// Returns a voter without a cut link, or else this node. The choice changes every second, because a voter may
-// lag too much to take over. A disk that has stalled lately is the last choice.
+// Returns a voter without a cut link, or else this node. The choice changes every second, because a
+// voter may lag too much to take over. A disk that has stalled lately is the last choice.
 inline NodeId Placement::well_connected_voter(const Replica& replica) const {
   std::vector<NodeId> steady;
   NodeId last_choice = self();

@@ -94,7 +94,8 @@ class PreferredLeaders {
   explicit PreferredLeaders(StatusOf status_of) : status_of_(std::move(status_of)) {}
 
   // Call it every tick, for each shard. `is_unused`: no client has written to the shard, so a
-  // handover disturbs nobody. `preferred_in`: see GroupInfo. `is_urgent`: as if an operator had asked.
+  // handover disturbs nobody. `preferred_in`: see GroupInfo. `is_urgent`: as if an operator had
+  // asked.
   void tick(Replica& replica, NodeId preferred, bool is_unused, std::uint64_t now_ms,
             std::uint64_t preferred_in = 0, bool is_urgent = false) {
     const raft::Raft& raft = replica.raft();

@@ -684,7 +684,8 @@ inline void SnapshotExchange::drop_replica(GroupId group) {
     drop_incoming(group);
   }
   if (incoming_.contains(group) || building_.contains(group)) return;
-  // Each deletion stops the writes of all groups for a moment. Many in a row would look like a stalled disk.
+  // Each deletion stops the writes of all groups for a moment. Many in a row would look like a
+  // stalled disk.
   if (!dropping_.empty()) next_drop_ms_ = environment_.clock.now_ms() + kDropPauseMs;
   if (environment_.clock.now_ms() < next_drop_ms_) return;
   const std::optional<raft::Snapshot> position = find(group)->begin_drop();

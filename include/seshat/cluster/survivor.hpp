@@ -3,7 +3,8 @@
 //
 //   the disk ──> Survivor ── plan_recovery() ──> RecoveryPlan ──> the disk
 //
-// store/recovery.hpp reads and writes the disk, as does the simulator. node/recovery.hpp has the plan.
+// store/recovery.hpp reads and writes the disk, as does the simulator. node/recovery.hpp has the
+// plan.
 //
 // Threads: none inside.
 #ifndef SESHAT_CLUSTER_SURVIVOR_HPP
@@ -93,8 +94,8 @@ struct RecoveryPlan {
   return completed(map->value_or(founding_map(survivor.identity.shards)));
 }
 
-// Plans the new cluster, and changes nothing. `cluster_id`: 32 random hex digits. `now_ms`: since 1970.
-// An error: some rows or entries can't be read.
+// Plans the new cluster, and changes nothing. `cluster_id`: 32 random hex digits. `now_ms`: since
+// 1970. An error: some rows or entries can't be read.
 template <class = void>
 [[nodiscard]] Result<RecoveryPlan> plan_recovery(const Survivor& survivor,
                                                  const std::string& cluster_id,

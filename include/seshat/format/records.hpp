@@ -342,8 +342,8 @@ struct GroupInfo {
   // Of a shard that was added later: its first voters, with their incarnations.
   std::map<NodeId, std::uint64_t> founders = {};
   std::uint64_t changed_in = 0;  // since 1.1: the epoch in which it last gained or lost keys
-  bool is_abandoned =
-      false;  // since 1.1: it had neither keys nor a leader, and is never used again
+  // Since 1.1: it had neither keys nor a leader, and is never used again.
+  bool is_abandoned = false;
 
   [[nodiscard]] KeySet keys() const { return {slots, databases}; }
   [[nodiscard]] bool has_keys() const { return !slots.empty() || !databases.empty(); }
@@ -562,8 +562,7 @@ struct NodeStatus {
   std::optional<MoveReport> move = {};
   // Since 1.1:
   std::vector<NodeId> reached = {};
-  bool has_cut_link =
-      false;  // for some seconds, it has not reached a node that another one reaches
+  bool has_cut_link = false;          // see Placement::has_cut_link
   std::uint64_t move_room_bytes = 0;  // of its disk that a move may fill; 0: unknown
 
   friend bool operator==(const NodeStatus&, const NodeStatus&) = default;

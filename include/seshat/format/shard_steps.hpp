@@ -122,8 +122,8 @@ struct CommitStep {
   bool is_committed = false;         // kFinish
   std::vector<TransactionId> forgotten = {};
   std::uint64_t rank = 0;  // since 1.1, kPrepare and kCommit; see node/lock_queue.hpp
-  bool is_broadcast =
-      false;  // since 1.1: one command for all shards; an error in any of them aborts it
+  // Since 1.1: it is one command for all shards, and an error in any of them aborts it.
+  bool is_broadcast = false;
 
   [[nodiscard]] bool has_commands() const {
     return kind == Kind::kPrepare || kind == Kind::kCommit;

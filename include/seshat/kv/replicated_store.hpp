@@ -125,7 +125,8 @@ class ReplicatedStore {
                                 Waiter& waiter) = 0;
   [[nodiscard]] virtual WriteMark last_commit_step(GroupId group) const = 0;
   [[nodiscard]] virtual const SharedGuard& guard(GroupId group) const = 0;
-  // Runs `work` when the map, or the guard or the leader of the group has changed, or with the next tick.
+  // Runs `work` when the map, or the guard or the leader of the group has changed, or with the next
+  // tick.
   virtual void await_change(GroupId group, std::function<void()> work) = 0;
   // Slots that have lately left shards for which was_master() was true.
   [[nodiscard]] virtual KeyUnits former_slots() const = 0;

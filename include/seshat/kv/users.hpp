@@ -492,7 +492,7 @@ inline std::optional<acl::User> parse_user(std::string_view row) {
   return user;
 }
 
-// So ACL SETUSER can be repeated, for example after an unknown outcome, or after a restore.
+// Lets ACL SETUSER be repeated, for example after a restore. The permissions stay the same.
 inline void drop_repeated_selectors(acl::User& user) {
   std::set<std::vector<std::string>> seen;
   const auto is_repeated = [&](const acl::Selector& each) {

@@ -161,7 +161,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
                         Waiter& waiter) override {
     Operation limited = operation;
     if (!node_.limits.fit_to_all_nodes(limited)) return waiter.failed(Refusal::kRequestTooLarge);
-    // With an old map, it would lock the keys of one shard again and again, while another one refuses.
+    // With an old map, it would lock the keys of one shard again and again, while another one
+    // refuses.
     const raft::Raft& system = node_.cluster.raft();
     if (waited_ms != 0 && (system.last_applied() < system.commit_index() || system.disk_stalled()))
       return waiter.done({Outcome::Kind::kRetry, 0, codec::encode(operation)});

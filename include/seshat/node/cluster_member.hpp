@@ -146,8 +146,8 @@ class ClusterMember final : public Group,
   // Whether this node seems to be connected to a majority of the group's voters. Those that have
   // forgotten entries do not count.
   [[nodiscard]] bool reaches_majority(const Replica& replica) const;
-  // Returns whether its connections tell which nodes are alive. They do not while it is still dialing after
-  // its start, or once the others drop it because it leaves.
+  // Returns whether its connections tell which nodes are alive. They do not while it is still
+  // dialing after its start, or once the others drop it because it leaves.
   [[nodiscard]] bool can_judge_majority() const {
     constexpr std::uint64_t kDialingMs = 2'000;
     const MemberState state = membership_.state(id()).value_or(MemberState::kActive);

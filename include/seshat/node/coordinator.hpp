@@ -68,7 +68,8 @@ class Coordinator {
   Coordinator(ReplicatedStore& store, const NodeClock& clock, std::uint64_t origin)
       : store_(store), clock_(clock), origin_(origin) {}
 
-  // Makes one attempt, for a request that has waited `waited_ms`. The waiter is called as by Replica::propose.
+  // Makes one attempt, for a request that has waited `waited_ms`. The waiter is called as by
+  // Replica::propose.
   void commit(const Operation& operation, std::uint64_t waited_ms, Waiter& waiter) {
     constexpr std::uint64_t kUnrankedMs = 100;
     if (operation.layout != store_.routing().layout())
@@ -376,8 +377,8 @@ class Coordinator {
   CallbackWaiters waiters_;
   std::array<WriteMark, kMaxGroups> last_steps_{};
   std::map<GroupId, std::vector<TransactionId>> finished_;  // by their homes
-  std::map<std::pair<GroupId, TransactionId>, std::uint64_t>
-      seen_at_ms_;  // first, or when this node last tried
+  // When this node first saw each open transaction, or last tried to complete it.
+  std::map<std::pair<GroupId, TransactionId>, std::uint64_t> seen_at_ms_;
 };
 
 }  // namespace seshat

@@ -63,8 +63,9 @@ class Groups final : public LogStore {
   void allow_for_large_changes() {
     for (const auto& shard : shards_) expect_busy_disk(shard->take_largest_change_bytes(), {});
   }
-  // Call it every tick. A leader notices a stalled disk only when it writes. So idle leaders probe the disk
-  // if other work waits for it, and no group makes progress. `is_reading`: the cluster's records are being read from the disk.
+  // Call it every tick. A leader notices a stalled disk only when it writes. So idle leaders probe
+  // the disk if other work waits for it, and no group makes progress. `is_reading`: the cluster's
+  // records are being read from the disk.
   void watch_disk(bool is_reading) {
     constexpr std::uint64_t kProbeAfterMs = 2'000;
     bool is_waiting = is_reading;

@@ -5,9 +5,9 @@
 // unlocks its keys, so a stream of transactions can't starve it.
 //
 // Deadlock: a step of a transaction does not wait for a transaction of a higher rank, but gives up
-// ("wait-die"; Rosenkrantz, Stearns and Lewis, 1978). The rank grows with the time that a request has
-// waited. Transactions of rank 0 wait for each other, because they have only two shards, and lock
-// the lower one first.
+// ("wait-die"; Rosenkrantz, Stearns and Lewis, 1978). The rank grows with the time that a request
+// has waited. Transactions of rank 0 wait for each other, because they have only two shards, and
+// lock the lower one first.
 //
 // Invariants: 1. Each waiter is called once, here or by the log. 2. Only a leader keeps waiters.
 //
@@ -100,8 +100,8 @@ class LockQueue {
   };
   using Queue = std::list<Waiting>;
 
-  // A kPrepare does not overtake the operations before `place` that wait for locks. kMoved: its request
-  // must begin again.
+  // A kPrepare does not overtake the operations before `place` that wait for locks. kMoved: its
+  // request must begin again.
   [[nodiscard]] Guard::Verdict check(Waiting& next, Queue::iterator place) const {
     const Guard& guard = *guard_.current();
     const Guard::Verdict verdict =

@@ -213,7 +213,7 @@ class MoveSender final : public MoveTask {
   static constexpr std::size_t kMaxBacklogPieces = 8;
   static constexpr int kMaxLastRounds = 8;
 
-  // As the last step has left them, or will.
+  // The state of the keys after the last step that was sent.
   enum class Keys : std::uint8_t { kOpen, kClosed, kComplete };
 
   void advance() override {
@@ -259,7 +259,8 @@ class MoveSender final : public MoveTask {
       set_closed(true);
     }
   }
-  // A shard without keys may be abandoned. So before it loses its last keys, no other shard may need its decisions.
+  // A shard without keys may be abandoned. So before it loses its last keys, no other shard may
+  // need its decisions.
   [[nodiscard]] bool may_lose_keys() const {
     return store_.guard(plan_.from).current()->committed.empty() ||
            !(store_.routing().find(plan_.from)->keys() - plan_.keys).empty();

@@ -6,8 +6,9 @@
 //   each replica of these shards      MoveFinisher: the same, if that leader has not done so in a second
 //   the leader of the losing shard    MoveReleaser, then MovePurger: releases and deletes its rows
 //
-// The source keeps its rows until each reachable node with both shards has the new copy, but at most for ten minutes or until its next move. Otherwise such a node
-// would have neither, and `seshat recover` could not keep these keys.
+// The source keeps its rows until each reachable node with both shards has the new copy, but at
+// most for ten minutes or until its next move. Otherwise such a node would have neither, and
+// `seshat recover` could not keep these keys.
 //
 // Threads: the loop.
 #ifndef SESHAT_NODE_MOVES_HPP
@@ -21,7 +22,8 @@
 
 namespace seshat {
 
-// Repeats kFinish until the shard has no rows left to purge. A node that lags delays this only briefly.
+// Repeats kFinish until the shard has no rows left to purge. A node that lags delays this only
+// briefly.
 class MoveFinisher final : public MoveTask {
  public:
   // A substitute begins later, and does not wait for the purge.
@@ -63,7 +65,8 @@ class MoveFinisher final : public MoveTask {
   const bool is_substitute_;
 };
 
-// Ends what a shard has left of a move: the rows that it keeps, or a cancellation that it has missed.
+// Ends what a shard has left of a move: the rows that it keeps, or a cancellation that it has
+// missed.
 class MoveReleaser final : public MoveTask {
  public:
   // `is_needed`: whether some node still lacks the copy in that target.
@@ -191,7 +194,8 @@ class Moves final : private MoveHost {
     }
   }
 
-  // Call it in each iteration of the loop, unless is_idle(). True: other nodes need this node's status now.
+  // Call it in each iteration of the loop, unless is_idle(). True: other nodes need this node's
+  // status now.
   [[nodiscard]] bool update() {
     const Move& move = map().move ? *map().move : shared_default<Move>();
     const bool is_open = move.decision == Move::Decision::kNone;
@@ -273,7 +277,8 @@ class Moves final : private MoveHost {
     return own.move == move.number && own.awaits_decision();
   }
 
-  // Returns whether a node that follows this shard has a replica of the target without the new copy.
+  // Returns whether a node that follows this shard has a replica of the target without the new
+  // copy.
   [[nodiscard]] bool lacks_copy(const Shard& shard, GroupId target, std::uint64_t move) const {
     if (node_.groups.find(target) == nullptr) return true;
     if (node_.cluster.placement().has_replica(target) &&

@@ -6,8 +6,9 @@
 //   system group   members 1 2 3, and a log                 member 1, as after a snapshot: no log
 //   data group     ... 57 58 59                             ... 57 58 59 60: node 1 is the only voter
 //
-// The system group keeps no log, because its old entries could only bring back the old members. Neither
-// do the shards of a sharded cluster, because their rows are rewritten (kv/shards/recovered_shards.hpp).
+// The system group keeps no log, because its old entries could only bring back the old members.
+// Neither do the shards of a sharded cluster, because their rows are rewritten
+// (kv/shards/recovered_shards.hpp).
 //
 // Threads: any; it blocks on the disk.
 #ifndef SESHAT_NODE_RECOVERY_HPP

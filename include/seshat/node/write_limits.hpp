@@ -23,7 +23,8 @@ class WriteLimits {
   // Takes the changes of CONFIG SET.
   void set(const Config::Limits& limits) { limits_ = limits; }
 
-  // Returns the size of the largest log entry that every node accepts: a request, the overhead of its arguments, and watched keys.
+  // Returns the size of the largest log entry that every node accepts: a request, the overhead of
+  // its arguments, and watched keys.
   [[nodiscard]] std::size_t max_operation_size_bytes() const {
     return 2 * config_.common_request_bytes() +
            TransactionQueue::kMaxWatched * config_.limits.max_key_size_bytes;
@@ -37,8 +38,8 @@ class WriteLimits {
     return 1000 * (limits_.raft_rpc_timeout_secs + limits_.max_steps_per_write / kStepsPerSecond);
   }
 
-  // This node may allow its clients more than another node can receive or hold. Lowers the limit for
-  // replies if necessary, and returns false if the request is too large.
+  // This node may allow its clients more than another node can receive or hold. Lowers the limit
+  // for replies if necessary, and returns false if the request is too large.
   [[nodiscard]] bool fit_to_all_nodes(Operation& operation) const {
     const std::uint64_t usual_reply_bytes = kv::max_transaction_size(limits_.max_value_size_bytes);
     std::uint64_t& reply_bytes = operation.max_transaction_size_bytes;

@@ -21,8 +21,9 @@
 //              ├──>┴── kBlocked: BLPOP has found no element ───────┤ its timeout
 //              └─────> kReplaced: a move has split its keys ───────┘ the MultiShardRequest has ended
 //
-// A connection has one queue, in the order of its requests. No new request begins until the queued ones
-// are answered. When nothing else is in flight, the first one restarts alone. When it is answered, the others restart together.
+// A connection has one queue, in the order of its requests. No new request begins until the queued
+// ones are answered. When nothing else is in flight, the first one restarts alone. When it is
+// answered, the others restart together.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_HPP
@@ -480,8 +481,8 @@ class Requests {
  private:
   using Queue = std::map<std::uint64_t, Request*>;  // by turn()
 
-  // How long a request waits for a leader, in addition to elections. Each attempt counts as kAttemptMs,
-  // however long it takes.
+  // How long a request waits for a leader, in addition to elections. Each attempt counts as
+  // kAttemptMs, however long it takes.
   static constexpr std::uint64_t kLeaderWaitMs = 2'400;
   static constexpr std::uint64_t kAttemptMs = 12;
 
@@ -713,8 +714,8 @@ inline bool Requests::has_in_flight() {
   return has;
 }
 
-// An old leader refuses the writes of a pipeline one by one, and a new one may have executed a later
-// request. A guard can't cause this, because it refuses the later ones, too.
+// An old leader refuses the writes of a pipeline one by one, and a new one may have executed a
+// later request. A guard can't cause this, because it refuses the later ones, too.
 inline void Requests::refuse_overtaken() {
   if (blocked != nullptr && blocked->has_waited()) note_executed(*blocked);
   auto executed = std::exchange(last_executed_, {});

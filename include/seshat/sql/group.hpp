@@ -95,7 +95,8 @@ class Group {
   // A new node becomes a voter only when it has a copy of the database. A node leaves only when a
   // majority of the others has one.
   virtual void set_has_copy(bool has_copy) = 0;
-  // On the leader: makes Raft write to the disk. If that has stalled, Raft notices it and hands over.
+  // On the leader: makes Raft write to the disk. If that has stalled, Raft notices it and hands
+  // over.
   virtual void probe_disk() = 0;
   // Messages of one kind keep their order, but they may be lost.
   virtual void send(NodeId to, EncodedMessage message) = 0;

@@ -3,7 +3,8 @@
 //
 // RocksDB writes and parses the options of all column families whenever one is created or dropped,
 // and stops all writes for that time. With many shards, each snapshot or deleted replica could then
-// cost a leader. Seshat never reads that file. RocksDB 10 and later need it, so they still write it.
+// cost a leader. Seshat never reads that file. RocksDB 10 and later need it, so they still write
+// it.
 //
 // Threads: any.
 #ifndef SESHAT_STORE_OPTIONS_FILE_HPP

@@ -77,12 +77,13 @@ template <class = void>
 enum class RecoveryMode : std::uint8_t {
   kPlan,     // changes nothing, and finds out what would be lost
   kCluster,  // founds a new cluster, even if data is lost
-  // The node stays in its cluster, and only records NodeIdentity::recovers. The running cluster does
-  // the rest (cluster/placement.hpp).
+  // The node stays in its cluster, and only records NodeIdentity::recovers. The running cluster
+  // does the rest (cluster/placement.hpp).
   kShards,
 };
 
-// Can be repeated after a crash at any moment. Returns the new state. Changes nothing if `is_only_voter`.
+// Can be repeated after a crash at any moment. Returns the new state. Changes nothing if
+// `is_only_voter`.
 template <class = void>
 [[nodiscard]] Result<StoppedNode> recover_stopped_node(const std::string& data_dir,
                                                        RecoveryMode mode);

@@ -182,7 +182,8 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     if (!room.ok()) return room;
     return noted(FSWritableFileOwnerWrapper::Append(bytes, options, verification, debug));
   }
-  // RocksDB would reserve 70 MB for each log. Whenever it changed logs, a full disk would seem to have room.
+  // RocksDB would reserve 70 MB for each log. Whenever it changed logs, a full disk would seem to
+  // have room.
   void SetPreallocationBlockSize(std::size_t size_bytes) override {
     FSWritableFileOwnerWrapper::SetPreallocationBlockSize(std::min(size_bytes, kReservedSizeBytes));
   }

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/shards/recovered_shards.hpp - makes the shards of one surviving node agree with each other.
 //
-// Each shard has stopped at its own point, which may be before or after that of the map. So keys can be
-// in two shards or in none, and a transaction can be decided in one shard and open in another.
+// Each shard has stopped at its own point, which may be before or after that of the map. So keys
+// can be in two shards or in none, and a transaction can be decided in one shard and open in
+// another.
 //
 //   1. add()                   applies the whole log of a shard, in memory
 //   2. settle_transactions()   commits what any shard knows as committed, and aborts the rest
@@ -226,8 +227,9 @@ inline Result<void> RecoveredShards::find_keys(GroupId id, Shard& shard) {
   return {};
 }
 
-// One move runs at a time. So of two shards with the same keys, the one with the later move has them
-// later. Within a move, the target's copy counts from kComplete, unless the source knows of a cancellation.
+// One move runs at a time. So of two shards with the same keys, the one with the later move has
+// them later. Within a move, the target's copy counts from kComplete, unless the source knows of a
+// cancellation.
 inline RecoveredShards::Shard* RecoveredShards::newest_copy(KeyUnit unit) {
   enum Stage : std::uint8_t { kOld, kComplete, kDecided };
   Shard* newest = nullptr;
@@ -295,7 +297,8 @@ inline Result<void> RecoveredShards::settle_keys() {
   return {};
 }
 
-// The running node purges slots that another shard has won. Only the remains of lost slots must go now.
+// The running node purges slots that another shard has won. Only the remains of lost slots must go
+// now.
 inline Result<void> RecoveredShards::rewrite(GroupId id, Shard& shard, const KeyUnits& lost) {
   const KeySet remains{KeySet::of(shard.stored & shard.won & lost).slots};
   for (PurgeScanner scanner(remains); !remains.empty() && !scanner.has_all();) {

@@ -55,7 +55,7 @@ class SplitCommand {
   [[nodiscard]] static bool is_copied(const Command& command) {
     return command.reach == Reach::kDatabase || command.reach >= Reach::kCode;
   }
-  // Of FUNCTION DELETE, which succeeds if any shard has the library.
+  // Returns whether a shard lacks the library. FUNCTION DELETE succeeds if any shard has it.
   [[nodiscard]] static bool says_not_found(std::string_view reply) {
     return reply == "-ERR Library not found\r\n";
   }

@@ -25,7 +25,8 @@ class TransactionParts {
     std::string replies;
   };
 
-  // `operation`: a transaction in database 0, or one command that is divisible or copied, or MSETNX.
+  // `operation`: a transaction in database 0, or one command that is divisible or copied, or
+  // MSETNX.
   TransactionParts(const Operation& operation, const RoutingTable& routing) {
     if (operation.type == OperationType::kDelete || operation.type == OperationType::kCommand) {
       std::vector<std::string_view> args = operation.arguments;

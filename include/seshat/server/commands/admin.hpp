@@ -383,8 +383,8 @@ inline std::optional<std::string> snapshot(Args, AdminRequest& request) {
 
 // BACKUP BEGIN replies with a map of what the backup contains. BACKUP READ replies with the next
 // records as one string (docs/backup.md), which is empty after the last one. BACKUP END, or the end
-// of the connection, ends it earlier. After BACKUP USERS, the records include the ACL users. BACKUP DONE
-// tells the cluster that the client has stored a complete backup.
+// of the connection, ends it earlier. After BACKUP USERS, the records include the ACL users. BACKUP
+// DONE tells the cluster that the client has stored a complete backup.
 enum class BackupStep : std::uint8_t { kBegin, kUsers, kRead, kDone, kEnd };
 
 inline std::optional<BackupStep> backup_step(Args args) {

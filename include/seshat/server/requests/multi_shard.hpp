@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/multi_shard.hpp - a request that several shards execute, each its own part.
 //
-// kv/shards/split_command.hpp splits it, and merges the replies. If one part would have to wait, the
-// whole request waits, and begins again.
+// kv/shards/split_command.hpp splits it, and merges the replies. If one part would have to wait,
+// the whole request waits, and begins again.
 //
 // MGET, EXISTS and TOUCH read each shard twice (kv/shards/versioned_read.hpp). If no key was locked
 // or has changed, the values are those of a moment between both rounds. Otherwise they lock the keys.
 //
-// Writes are transactions (node/coordinator.hpp), except those without a Router::atomic_route(). If such
-// a write fails in some shards, its outcome is unknown.
+// Writes are transactions (node/coordinator.hpp), except those without a Router::atomic_route(). If
+// such a write fails in some shards, its outcome is unknown.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_MULTI_SHARD_HPP

@@ -499,7 +499,8 @@ inline void ReadRequest::readable() {
   reply_found();
 }
 
-// A leader that hands over refuses writes, but still serves reads. They must not overtake such a write.
+// A leader that hands over refuses writes, but still serves reads. They must not overtake such a
+// write.
 inline bool ReadRequest::pass_guard() {
   guard_ = requests.host.store().guard(route.group).current();
   if (requests.has_queued_before(*this)) {
@@ -522,9 +523,9 @@ inline bool ReadRequest::pass_guard() {
   return false;
 }
 
-// XREAD must find out at once what $ stands for, or it would miss entries. Keys that are closed for a
-// move are the same in both shards, until the target serves them. The target accepts a repeated step of
-// the move only before that. Returns false if the read has to wait.
+// XREAD must find out at once what $ stands for, or it would miss entries. Keys that are closed for
+// a move are the same in both shards, until the target serves them. The target accepts a repeated
+// step of the move only before that. Returns false if the read has to wait.
 inline bool ReadRequest::read_closed_keys(const Footprint& used) {
   const Ownership& own = *guard_->ownership;
   const auto is_moving = [&](Footprint::Key key) { return own.keys.has(key.unit); };

@@ -69,8 +69,8 @@ class Router {
            (command.reach == Reach::kCode && command.is_write());
   }
 
-  // For such a request: its route if it is one transaction. SCRIPT LOAD is frequent and can be repeated,
-  // so it locks nothing.
+  // For such a request: its route if it is one transaction. SCRIPT LOAD is frequent and can be
+  // repeated, so it locks nothing.
   [[nodiscard]] static std::optional<Route> atomic_route(const ReplicatedStore& store,
                                                          const Command& command) {
     if (!command.is_write() || command.reach == Reach::kCode || command.has(kAdmin) ||

@@ -221,8 +221,8 @@ class WriteRequest : public LoggedRequest {
       writer().error(kv::too_large_text(kv::TooLarge::kValue, requests.host.limits()));
     } else if (route.groups != 0 && command->merge == Merge::kOneSucceeded &&
                !requests.forwards() && SplitCommand::says_not_found(outcome.reply)) {
-      writer().simple_string(
-          "OK");  // a client of Redis Cluster has sent it to another master before
+      // A client of Redis Cluster has sent it to another master before.
+      writer().simple_string("OK");
     } else {
       resp::Writer to = writer();
       kv::reply_outcome(outcome, command, to, requests.host.limits());

@@ -5,8 +5,8 @@
 //   node-2   ░░░░░███████████████████
 //   read     111111111122222222222222
 //
-// Each record comes from a folder in which its checksum is right. The formats are those of PostgreSQL's
-// xlog_internal.h, xlogrecord.h and xact.h:
+// Each record comes from a folder in which its checksum is right. The formats are those of
+// PostgreSQL's xlog_internal.h, xlogrecord.h and xact.h:
 //
 //   page     magic 2, flags 2, timeline 4, position 8, rest of a continued record 4
 //   record   length 4, transaction 4, previous record 8, info 1, resource manager 1, unused 2, CRC-32C 4
@@ -61,7 +61,8 @@ class ArchivedWal {
   [[nodiscard]] std::optional<Record> read(Lsn position);
   // Returns the first record that can be found after `position`.
   [[nodiscard]] std::optional<Record> find_after(Lsn position);
-  // Returns whether a node has archived more than the beginning of the unreadable record at `position`.
+  // Returns whether a node has archived more than the beginning of the unreadable record at
+  // `position`.
   [[nodiscard]] bool continues_after(Lsn position);
   // Returns a WAL file that has the records which were read.
   [[nodiscard]] std::string segment(Lsn start);
@@ -278,7 +279,8 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::find_after(Lsn position) 
   return std::nullopt;
 }
 
-// A damaged length can look like that of an unfinished record, so this searches for the next one, too.
+// A damaged length can look like that of an unfinished record, so this searches for the next one,
+// too.
 inline bool ArchivedWal::continues_after(Lsn position) {
   for (Lsn at = after_header(position) + 8; at % kPageBytes != 0 && at < end_.second; at += 8) {
     if (read(at)) return true;

@@ -5,8 +5,9 @@
 // that it requires. So no user may be able to write to any of these. The script runs in the schema
 // `extensions`. Afterwards, the extensions that allow it move to `public`, where dumps expect them.
 //
-// The database's owner owns the extension, but not its objects, so it can restore the comment that a
-// dump has. It could add objects of its own to the extension, which is checked before a script runs.
+// The database's owner owns the extension, but not its objects, so it can restore the comment that
+// a dump has. It could add objects of its own to the extension, which is checked before a script
+// runs.
 //
 // Threads: it blocks its caller.
 #ifndef SESHAT_SQL_POSTGRES_EXTENSIONS_HPP

@@ -56,7 +56,8 @@ class Guard {
     return false;
   }
 
-  // Call it before run() on a replica. After SET ROLE, a session would keep keys that its user has lost.
+  // Call it before run() on a replica. After SET ROLE, a session would keep keys that its user has
+  // lost.
   void follow_key_users() {
     const std::lock_guard lock(mutex_);
     if (clock_.now_ms() < check_at_ms_) return;
@@ -71,7 +72,8 @@ class Guard {
   }
 
   // Call it before a replica gets more WAL. It would crash if its replay found the lock table full.
-  // PostgreSQL can't reserve room there, so a user who has taken half of it may not try again for a while.
+  // PostgreSQL can't reserve room there, so a user who has taken half of it may not try again for a
+  // while.
   void protect_replay() {
     const std::lock_guard lock(mutex_);
     const auto users =
@@ -122,7 +124,8 @@ class Guard {
       FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid) GROUP BY pid, usesysid) AS held,
       int8(current_setting('max_locks_per_transaction')) AS share
     WHERE own > share AND weight > share * current_setting('max_connections')::int)sql";
-  // If three quarters are taken: the oid and name of each user, and whether it has half in advisory locks.
+  // If three quarters are taken: the oid and name of each user, and whether it has half in advisory
+  // locks.
   static constexpr std::string_view kUsersOfCrowdedTable = R"sql(
 SELECT usesysid, pg_get_userbyid(usesysid), advisory > 0.5 * size FROM (
   SELECT usesysid, count(*) FILTER (WHERE locktype = 'advisory') AS advisory, sum(count(*)) OVER () AS total

@@ -40,8 +40,8 @@ class Probe {
       if (since_ms == 0) *this = {now_ms, what};
       is_blocked = true;
     }
-    // The server has made progress. If the step is still blocked, its time begins again: the server may hang
-    // right now, and no later probe would notice that.
+    // The server has made progress. If the step is still blocked, its time begins again: the server
+    // may hang right now, and no later probe would notice that.
     void note_progress(std::uint64_t now_ms) { since_ms = is_blocked ? now_ms : 0; }
     [[nodiscard]] std::uint64_t age_ms(std::uint64_t now_ms) const {
       return since_ms == 0 ? 0 : now_ms - since_ms;

@@ -3,8 +3,9 @@
 //
 //   write() ... ── tar ──> sql/data ── finish(): PostgreSQL replays the WAL, and opens each database ──> sql/copy
 //
-// With an archive, PostgreSQL's restore_command prints the name of each WAL file that it needs, and waits
-// at a named pipe until the file is there. So the disk has only a few of these files at a time.
+// With an archive, PostgreSQL's restore_command prints the name of each WAL file that it needs, and
+// waits at a named pipe until the file is there. So the disk has only a few of these files at a
+// time.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_SQL_POSTGRES_RESTORED_DATABASE_HPP
@@ -46,7 +47,8 @@ class RestoredDatabase {
   // Takes the next bytes of the backup (backup/sql_file.hpp).
   [[nodiscard]] Result<void> write(std::string_view bytes);
   // Returns the time of the last commit that the archive has added; 0: none. Times are since 1970.
-  // `until_us`: nullopt for the moment of the backup. `force`: accept databases that can't be opened.
+  // `until_us`: nullopt for the moment of the backup. `force`: accept databases that can't be
+  // opened.
   [[nodiscard]] Result<std::uint64_t> finish(std::uint64_t taken_at_ms,
                                              std::optional<std::uint64_t> until_us, bool force);
 
@@ -170,7 +172,8 @@ inline Result<void> RestoredDatabase::open_archive() {
   return {};
 }
 
-// PostgreSQL itself would continue up to the next commit. But DROP DATABASE deletes files before that.
+// PostgreSQL itself would continue up to the next commit. But DROP DATABASE deletes files before
+// that.
 inline Result<void> RestoredDatabase::find_target(std::uint64_t until_us) {
   Lsn position = backup_end_;
   std::uint64_t newest_us = 0;

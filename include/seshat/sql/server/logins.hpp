@@ -4,9 +4,10 @@
 // PostgreSQL lets every user into every new database. Here, a user must own it, be an operator, or have
 // the privilege CONNECT by name.
 //
-// Any query can run code that the database's owner has written, for example in an index. That code has
-// the rights of the session. So in the database of a user, an operator's session belongs to a stand-in:
-// a role with only the owner's rights. It needs no password, and the node refuses it to clients.
+// Any query can run code that the database's owner has written, for example in an index. That code
+// has the rights of the session. So in the database of a user, an operator's session belongs to a
+// stand-in: a role with only the owner's rights. It needs no password, and the node refuses it to
+// clients.
 //
 // Threads: any. Queries block, and share one connection to this node's server.
 #ifndef SESHAT_SQL_SERVER_LOGINS_HPP
