@@ -187,9 +187,6 @@ class ClusterMember final : public Group,
   [[nodiscard]] const RoutingTable& routing() const { return routing_; }
   [[nodiscard]] Placement& placement() { return placement_; }
   [[nodiscard]] const Placement& placement() const { return placement_; }
-  [[nodiscard]] ClusterStatus status(const NodeStatus& own) const;
-  // The members and the leaders of all shards, for clients.
-  [[nodiscard]] Topology topology() const;
 
  private:
   static constexpr std::string_view kCouldNotJoin = "stopping: this node can't join the cluster";
@@ -768,46 +765,6 @@ inline bool ClusterMember::reaches_majority(const Replica& replica) const {
       return false;
   }
   return !members.voters.empty();
-}
-
-inline ClusterStatus ClusterMember::status(const NodeStatus& own) const {
-  ClusterStatus status;
-  if (!membership_.record()) return status;
-  for (const auto& [member, info] : membership_.record()->members) {
-    MemberStatus& entry = status.members.emplace_back();
-    entry.info = info;
-    const bool is_emptied = info.state == MemberState::kActive && placement_.is_leaving(member);
-    if (is_emptied) entry.info.state = MemberState::kLeaving;
-    entry.is_self = member == id();
-    entry.connected = entry.is_self || is_connected(member);
-    if (entry.is_self) entry.status = own;
-    const PeerStatuses::Heard* heard = peer_statuses_.last_heard(member);
-    if (heard == nullptr) continue;
-    entry.status = heard->status;
-    entry.heard_ms_ago = environment_.clock.now_ms() - heard->at_ms;
-  }
-  return status;
-}
-
-inline Topology ClusterMember::topology() const {
-  Topology topology;
-  topology.self = id();
-  for (const auto& [member, addr] : membership_.members()) {
-    ClusterNode node;
-    node.id = member;
-    if (const auto client = split_address(membership_.client_addr(member))) {
-      node.host = client->host;
-      node.port = client->port;
-      node.tls_port = membership_.client_tls_port(member);
-    }
-    if (const auto peer = split_address(addr)) node.peer_port = peer->port;
-    node.http_addr = membership_.http_addr(member);
-    node.connected = is_connected(member);
-    topology.nodes.push_back(std::move(node));
-  }
-  placement_.add_to(topology,
-                    environment_.config.client.on_follower != Config::OnFollower::kRedirect);
-  return topology;
 }
 
 }  // namespace seshat

@@ -281,6 +281,48 @@ inline NodeStatus status_of(const Sources& node) {
   return status;
 }
 
+inline ClusterStatus cluster_status_of(const Sources& node) {
+  const ClusterMember& cluster = node.cluster;
+  ClusterStatus status;
+  if (!cluster.membership().record()) return status;
+  for (const auto& [member, info] : cluster.membership().record()->members) {
+    MemberStatus& entry = status.members.emplace_back();
+    entry.info = info;
+    const bool is_emptied =
+        info.state == MemberState::kActive && cluster.placement().is_leaving(member);
+    if (is_emptied) entry.info.state = MemberState::kLeaving;
+    entry.is_self = member == cluster.id();
+    entry.connected = entry.is_self || cluster.is_connected(member);
+    if (entry.is_self) entry.status = status_of(node);
+    const PeerStatuses::Heard* heard = cluster.peer_statuses().last_heard(member);
+    if (heard == nullptr) continue;
+    entry.status = heard->status;
+    entry.heard_ms_ago = node.clock.now_ms() - heard->at_ms;
+  }
+  return status;
+}
+
+// Returns the members and the leaders of all shards, for clients.
+inline Topology topology_of(const ClusterMember& cluster, const Config& config) {
+  Topology topology;
+  topology.self = cluster.id();
+  for (const auto& [member, addr] : cluster.membership().members()) {
+    ClusterNode node;
+    node.id = member;
+    if (const auto client = split_address(cluster.membership().client_addr(member))) {
+      node.host = client->host;
+      node.port = client->port;
+      node.tls_port = cluster.membership().client_tls_port(member);
+    }
+    if (const auto peer = split_address(addr)) node.peer_port = peer->port;
+    node.http_addr = cluster.membership().http_addr(member);
+    node.connected = cluster.is_connected(member);
+    topology.nodes.push_back(std::move(node));
+  }
+  cluster.placement().add_to(topology, config.client.on_follower != Config::OnFollower::kRedirect);
+  return topology;
+}
+
 // ---- Metrics ------------------------------------------------------------------------------------
 
 inline GroupMetrics group_metrics(const Sources& node, const Replica& replica) {
@@ -368,10 +410,10 @@ class View final : public NodeView {
     }
   }
   [[nodiscard]] const Clock& clock() const override { return node_.clock; }
-  [[nodiscard]] Topology topology() const override { return node_.cluster.topology(); }
-  [[nodiscard]] ClusterStatus cluster_status() const override {
-    return node_.cluster.status(node_info::status_of(node_));
+  [[nodiscard]] Topology topology() const override {
+    return topology_of(node_.cluster, node_.config);
   }
+  [[nodiscard]] ClusterStatus cluster_status() const override { return cluster_status_of(node_); }
   [[nodiscard]] ShardUsage usage_of(GroupId group) const override {
     return node_info::usage_of(node_, group);
   }
@@ -428,7 +470,7 @@ class View final : public NodeView {
   [[nodiscard]] NodeMetrics metrics() const override {
     NodeMetrics metrics;
     metrics.id = node_.cluster.id();
-    const Topology topology = node_.cluster.topology();
+    const Topology topology = topology_of(node_.cluster, node_.config);
     metrics.shards_with_leader =
         static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::is_led));
     for (const auto& [id, replica] : node_.groups.replicas()) {

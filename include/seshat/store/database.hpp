@@ -51,7 +51,6 @@
 #include "seshat/store/generation.hpp"
 #include "seshat/store/leftovers.hpp"
 #include "seshat/store/options.hpp"
-#include "seshat/store/options_file.hpp"
 #include "seshat/store/storage.hpp"
 #include "seshat/store/wal.hpp"
 
@@ -345,7 +344,7 @@ inline Result<void> StoreDatabase::open(OnFailure on_failure) {
   db_options_ = store_detail::database_options(options_);
   wal_env_ = env_with_wal_room(*options_.env);
   db_options_.env = wal_env_.get();
-  outer_env_ = omit_options_file(db_options_);
+  outer_env_ = store_detail::omit_options_file(db_options_);
   space_ = std::make_unique<DiskSpace>(*options_.env, path(), options_.min_free_disk_mb << 20);
   listener_ = std::make_shared<Listener>(std::move(on_failure), *space_);
   db_options_.listeners.push_back(listener_);

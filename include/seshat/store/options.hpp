@@ -20,6 +20,7 @@
 #include <rocksdb/convenience.h>
 #include <rocksdb/db.h>
 #include <rocksdb/env.h>
+#include <rocksdb/file_system.h>
 #include <rocksdb/filter_policy.h>
 #include <rocksdb/options.h>
 #include <rocksdb/sst_file_manager.h>
@@ -302,6 +303,34 @@ inline StoreOptions store_options(const Config& config) {
   options.min_free_disk_mb = config.limits.min_free_disk_mb;
   options.ends_on_damage = config.joins() || config.cluster.initial_members.size() > 1;
   return options;
+}
+
+class NoOptionsFile final : public rocksdb::FileSystemWrapper {
+ public:
+  using FileSystemWrapper::FileSystemWrapper;
+  const char* Name() const override { return "seshat.NoOptionsFile"; }
+  rocksdb::IOStatus NewWritableFile(const std::string& path, const rocksdb::FileOptions& options,
+                                    std::unique_ptr<rocksdb::FSWritableFile>* result,
+                                    rocksdb::IODebugContext* debug) override {
+    if (path.substr(path.rfind('/') + 1).starts_with("OPTIONS-"))
+      return rocksdb::IOStatus::NotSupported("Seshat needs no options file");
+    return FileSystemWrapper::NewWritableFile(path, options, result, debug);
+  }
+};
+
+// Keeps RocksDB from writing its options to a file, which Seshat never reads. It would write and
+// parse those of all column families whenever one is created or dropped, and stop all writes for
+// that time. RocksDB 10 and later need the file.
+// This replaces `options.env`. The result must outlive the database.
+[[nodiscard]] inline std::unique_ptr<rocksdb::Env> omit_options_file(
+    [[maybe_unused]] rocksdb::DBOptions& options) {
+  std::unique_ptr<rocksdb::Env> env;
+#if ROCKSDB_MAJOR < 10
+  env = rocksdb::NewCompositeEnv(std::make_shared<NoOptionsFile>(options.env->GetFileSystem()));
+  options.env = env.get();
+  options.fail_if_options_file_error = false;
+#endif
+  return env;
 }
 
 }  // namespace store_detail
