@@ -610,10 +610,13 @@ inline bool Placement::take_dirty() {
   return std::exchange(last_state_, state) != state;
 }
 
+// If one direction of a link fails early, a peer can stay connected without ever reporting.
 inline void Placement::check_links() {
-  const bool is_cut = std::ranges::any_of(reached_by_, [this](const auto& other) {
-    return other.first != self() && environment_.reaches(other.first) &&
-           !std::ranges::all_of(other.second, std::cref(environment_.reaches));
+  const auto hears = [this](NodeId node) {
+    return environment_.reaches(node) && reached_by_.contains(node);
+  };
+  const bool is_cut = std::ranges::any_of(reached_by_, [&](const auto& other) {
+    return other.first != self() && hears(other.first) && !std::ranges::all_of(other.second, hears);
   });
   cut_since_ms_ =
       is_cut ? std::optional(cut_since_ms_.value_or(environment_.clock.now_ms())) : std::nullopt;
