@@ -156,6 +156,7 @@ class DialedStream : public StreamReactor {
              const grpc::ByteBuffer& out, grpc::ByteBuffer& in);
   void read(grpc::ByteBuffer& in) {
     hold();
+    const std::lock_guard lock(metadata_mutex_);
     call_->Read(&in, read_done_.tag());
   }
   void write(const grpc::ByteBuffer& out) {
@@ -313,10 +314,7 @@ inline void DialedStream::begin(const std::shared_ptr<grpc::Channel>& channel,
   call_ = grpc::GenericStub(channel).PrepareCall(&context_, method, callbacks_->queue());
   call_->StartCall(nullptr);  // sent with the first write
   write(out);
-  {
-    const std::lock_guard lock(metadata_mutex_);
-    read(in);
-  }
+  read(in);
   // Requested at the start, so that the peer's status is not lost if this node cancels the call.
   call_->Finish(&status_, finish_done_.tag());
 }
