@@ -72,8 +72,8 @@ class Guard {
   }
 
   // Call it before a replica gets more WAL. It would crash if its replay found the lock table full.
-  // PostgreSQL can't reserve room there, so a user who has taken half of it may not try again for a
-  // while.
+  // PostgreSQL can't reserve room there. So if one user's advisory locks fill half of the table,
+  // the replica refuses that user for ten minutes.
   void protect_replay() {
     const std::lock_guard lock(mutex_);
     const auto users =
