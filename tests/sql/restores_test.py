@@ -72,6 +72,21 @@ def test_damaged_archive(start_cluster):
 
 
 @pytest.mark.long
+def test_time_within_a_backup(start_cluster):
+    """if the newest backup began before --until but ended later, the older one is restored"""
+    cluster = start_cluster(1, starts=False)
+    archive, node, backups = with_archive(cluster), cluster.nodes[0], cluster.directory / "backups"
+    backups.mkdir()
+    done(node.seshat("backup", backups / "seshat-2020-01-01T000000Z-a.backup"))
+    node.sql("INSERT INTO t VALUES (2)")
+    [(moment,)] = node.sql("SELECT now()::text")
+    node.sql("INSERT INTO t VALUES (3)")
+    done(node.seshat("backup", backups / "seshat-2020-01-02T000000Z-a.backup"))
+    await_archive(node, archive)
+    same(restored(backups, archive, moment), [1, 2])
+
+
+@pytest.mark.long
 def test_dropped_database(start_cluster):
     """a database returns from just before DROP DATABASE, with little of the WAL on the disk"""
     cluster = start_cluster(1, starts=False)

@@ -34,12 +34,16 @@ inline std::string backup_name(WallClock::time_point at, const std::string& seri
   return "seshat-" + time + series + ".backup";
 }
 
+inline std::optional<std::uint64_t> time_in_name_us(const std::string& name) {
+  return parse_time_us(name.substr(7, 18));
+}
+
 // Returns the series of a backup. One of 1.0 names its cluster only inside. nullopt: this is no
 // regular backup.
 inline std::optional<std::string> series_of(const std::string& folder, const std::string& name) {
   const std::size_t plain_bytes = backup_name({}).size();
   if (name.size() < plain_bytes || !name.starts_with("seshat-") || !name.ends_with(".backup") ||
-      !parse_time_us(name.substr(7, 18)))
+      !time_in_name_us(name))
     return std::nullopt;
   if (name.size() > plain_bytes) return name.substr(25, name.size() - plain_bytes);
   Result<backup::InputFile> file = backup::InputFile::open(backup::place_in(folder, name));
@@ -82,8 +86,7 @@ inline Result<std::string> choose_backup(const std::string& place,
   std::map<std::string, std::string> newest;  // by series
   for (const std::string& name : *names) {
     const auto series = series_of(place, name);
-    if (series && (!until_us || parse_time_us(name.substr(7, 18)) <= until_us))
-      newest[*series] = name;
+    if (series && (!until_us || time_in_name_us(name) <= until_us)) newest[*series] = name;
   }
   if (newest.size() == 1) return backup::place_in(place, newest.begin()->second);
   if (backup::is_url(place) && names->empty())

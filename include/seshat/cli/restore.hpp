@@ -117,6 +117,13 @@ inline Result<void> read_old_sql(const std::string& place, const backup::Info& k
   return begun ? backup::read_sql_file(*file, keys, on_sql) : begun;
 }
 
+// Returns whether the backup was made after --until. Its own time is printed in whole seconds, so
+// that second counts as its moment.
+inline bool is_too_new(const backup::Info& info, const Options& options) {
+  return options.until_us && *options.until_us / 1000 < info.taken_at_ms &&
+         *options.until_us != info.taken_at_ms / 1000 * 1'000'000;
+}
+
 inline Result<void> fill(NewCluster& cluster, const Options& options, backup::InputFile& file,
                          std::ostream& err, BackupSummary& summary) {
   std::optional<postgres::RestoredDatabase> database;
@@ -133,6 +140,10 @@ inline Result<void> fill(NewCluster& cluster, const Options& options, backup::In
   const auto source = open_source(options, file, on_sql);
   if (!source) return source.error();
   const backup::Info& info = (*source)->info();
+  summary.info = info;
+  if (is_too_new(info, options))
+    return Error{"this backup was made after " + exact_time_text(*options.until_us) +
+                 ": use an older one"};
   if (info.has_sql_file && !options.without_sql) {
     if (Result<void> read = read_old_sql(file.name(), info, on_sql); !read) return read;
   }
@@ -156,9 +167,9 @@ inline Result<void> fill(NewCluster& cluster, const Options& options, backup::In
   return begun ? copy_to(sink, **source, file, err, summary) : begun;
 }
 
-inline Answer restore(const Options& options, std::ostream& err, BackupSummary& summary) {
-  const Result<std::string> place = choose_backup(options.argument, options.until_us);
-  Result<backup::InputFile> file = place ? backup::InputFile::open(*place) : place.error();
+inline Answer restore_from(const std::string& place, const Options& options, std::ostream& err,
+                           BackupSummary& summary) {
+  Result<backup::InputFile> file = backup::InputFile::open(place);
   if (!file) return refusal(file.error().text);
   summary.file = file->name();
   if (options.into_cluster) return restore_into_cluster(options, *file, err, summary);
@@ -167,6 +178,18 @@ inline Answer restore(const Options& options, std::ostream& err, BackupSummary& 
   if (!cluster) return refusal(cluster.error().text + result);
   const Result<void> filled = fill(**cluster, options, *file, err, summary);
   return filled ? Answer{kDone} : refusal(file->name() + ": " + filled.error().text + result);
+}
+
+// A backup's name tells only when it began. If --until lies within it, the one before it is needed.
+inline Answer restore(const Options& options, std::ostream& err, BackupSummary& summary) {
+  for (std::optional<std::uint64_t> begun_by_us = options.until_us;;) {
+    const Result<std::string> place = choose_backup(options.argument, begun_by_us);
+    if (!place) return refusal(place.error().text);
+    summary = {};
+    Answer answer = restore_from(*place, options, err, summary);
+    if (*place == options.argument || !is_too_new(summary.info, options)) return answer;
+    begun_by_us = time_in_name_us(place->substr(place->rfind("seshat-"))).value_or(1) - 1;
+  }
 }
 
 // Returns a private directory for `verify`, and its lock. It reuses one that a killed run has left.

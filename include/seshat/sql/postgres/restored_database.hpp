@@ -47,8 +47,8 @@ class RestoredDatabase {
   // Takes the next bytes of the backup (backup/sql_file.hpp).
   [[nodiscard]] Result<void> write(std::string_view bytes);
   // Returns the time of the last commit that the archive has added; 0: none. Times are since 1970.
-  // `until_us`: nullopt for the moment of the backup. `force`: accept databases that can't be
-  // opened.
+  // `until_us`: nullopt, or an earlier time, for the moment of the backup. `force`: accept
+  // databases that can't be opened.
   [[nodiscard]] Result<std::uint64_t> finish(std::uint64_t taken_at_ms,
                                              std::optional<std::uint64_t> until_us, bool force);
 
@@ -128,9 +128,6 @@ inline Result<std::uint64_t> RestoredDatabase::finish(std::uint64_t taken_at_ms,
                  " (in --config FILE, or as SESHAT_SQL_POSTGRES_DIR); --without-sql leaves the SQL "
                  "database out"};
   bin_ = installation->bin;
-  // The time of a backup is printed in whole seconds.
-  if (until_us && *until_us / 1000 < taken_at_ms && *until_us != taken_at_ms / 1000 * 1'000'000)
-    return Error{"this backup was made after " + exact_time_text(*until_us) + ": use an older one"};
   if (until_us && *until_us / 1000 > taken_at_ms) {
     done = open_archive();
     if (done) done = find_target(*until_us);
