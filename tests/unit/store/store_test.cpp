@@ -98,6 +98,16 @@ TEST_CASE("a directory belongs to one node", "[store]") {
   CHECK_THAT(reason(other), ContainsSubstring("belongs to node 1, but this node is 2"));
 }
 
+#if ROCKSDB_MAJOR < 10
+// Each deleted replica would rewrite it, and stop all writes for long enough to cause elections.
+TEST_CASE("a store has no options file", "[store]") {
+  const TemporaryDir parent;
+  REQUIRE(reason(options_for(parent / "a")).empty());
+  for (const auto& file : std::filesystem::recursive_directory_iterator(parent / "a"))
+    CHECK_THAT(file.path().string(), !ContainsSubstring("OPTIONS-"));
+}
+#endif
+
 TEST_CASE("a directory that can't be created or written is refused, and nothing is half made",
           "[store]") {
   const TemporaryDir parent;
