@@ -2,6 +2,7 @@
 // CommitSteps and MoveSteps: entries that come twice, late, or out of order.
 #include "seshat/kv/shards/commit_steps.hpp"
 #include "seshat/kv/shards/move_steps.hpp"
+#include "seshat/kv/shards/recovered_shards.hpp"
 
 #include "support/shard_store.hpp"
 
@@ -81,6 +82,22 @@ TEST_CASE_METHOD(Shard, "MoveSteps close no locked key, and nothing after a canc
   run(Step::kFinish, 0, 8);
   CHECK(run(Step::kSend, 1, 8) == kNone);
   CHECK(store.number(2, "b") == 1);
+}
+
+TEST_CASE_METHOD(Shard, "a recovery warns of keys that only an abandoned shard has", "[shards]") {
+  REQUIRE(store.number(2, "b") == 0);
+  const KeySet moved = store.routing().find({2})->keys();
+  store.set_keys({2}, {});
+  store.set_keys({3}, store.routing().find({3})->keys() + moved);
+  const bool is_abandoned = GENERATE(false, true);
+  if (is_abandoned) store.abandon({2});
+  ShardMap map = store.routing().map();
+  RecoveryPlan plan;
+  RecoveredShards shards(map, plan);
+  const ScannedMap rows(store[2].map);
+  REQUIRE(shards.add({2}, {&rows, *detail::read_state(rows, kDataStateKey), {}}));
+  REQUIRE(shards.settle_keys());
+  CHECK(plan.losses.outdated == (is_abandoned ? moved : KeySet{}));
 }
 
 }  // namespace
