@@ -752,44 +752,6 @@ struct CallReply {
   friend bool operator==(const CallReply&, const CallReply&) = default;
 };
 
-// ---- Snapshots in transfer ----------------------------------------------------------------------
-
-// The first message.
-struct SnapshotOffer {
-  PeerMessage message;  // an InstallSnapshot
-  std::string cluster_id;
-  SnapshotMetadata metadata;
-};
-
-// Some of its rows, ordered by key.
-struct SnapshotChunk {
-  std::uint64_t number = 0;    // 1, 2, 3 ... within one call
-  std::string rows;            // encoded as in format/snapshot_rows.hpp
-  std::uint64_t checksum = 0;  // of `rows`
-  bool last = false;           // this is the last chunk
-
-  friend bool operator==(const SnapshotChunk&, const SnapshotChunk&) = default;
-};
-
-// The sender sends one offer, then chunks.
-using SnapshotFrame = std::variant<SnapshotOffer, SnapshotChunk>;
-
-// The receiver answers the offer and each chunk, and reports when the snapshot is installed.
-struct SnapshotReply {
-  enum class Status : std::uint8_t {
-    kGoOn = 0,       // send the rows after `after_key`
-    kInstalled = 1,  // done, or not needed: the receiver has everything up to `index`
-    kRefused = 2,    // see `reason`
-  };
-  Status status = Status::kRefused;
-  std::string reason = {};
-  std::string after_key = {};  // answers the offer: the last key that is already there; empty: none
-  Index index = {};
-  std::uint64_t received_chunk = 0;  // number of the last chunk that was received
-
-  friend bool operator==(const SnapshotReply&, const SnapshotReply&) = default;
-};
-
 }  // namespace seshat
 
 #endif  // SESHAT_FORMAT_RECORDS_HPP

@@ -12,7 +12,7 @@
 //             the channel ends.
 // Limits:     requests are small, at most kMaxCalls incoming calls run at once, and none longer
 //             than kLongestCallMs.
-// Threads:    see peer.hpp. Needs: peer/stream.hpp; libgrpc++.
+// Threads:    see peer.hpp. Needs: peer/core.hpp; libgrpc++.
 #ifndef SESHAT_PEER_CALL_HPP
 #define SESHAT_PEER_CALL_HPP
 
@@ -30,10 +30,10 @@
 #include "seshat/base/result.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/peer/codec.hpp"
+#include "seshat/peer/core.hpp"
 #include "seshat/peer/credentials.hpp"
 #include "seshat/peer/link.hpp"
 #include "seshat/peer/reactor.hpp"
-#include "seshat/peer/stream.hpp"
 
 namespace seshat::peer_detail {
 

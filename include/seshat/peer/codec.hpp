@@ -26,6 +26,7 @@
 #include "seshat/format/fields.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/format/snapshot_rows.hpp"
 
 namespace seshat::codec {
 

@@ -5,7 +5,7 @@
 // a thread claims the stream before it calls gRPC and gives the claim back afterwards. The thread
 // that gives back the last claim of an ending stream calls Finish.
 //
-// Threads: see peer.hpp. Needs: peer/stream.hpp; libgrpc++.
+// Threads: see peer.hpp. Needs: peer/core.hpp; libgrpc++.
 #ifndef SESHAT_PEER_INCOMING_HPP
 #define SESHAT_PEER_INCOMING_HPP
 
@@ -18,8 +18,8 @@
 #include <string>
 #include <utility>
 
+#include "seshat/peer/core.hpp"
 #include "seshat/peer/reactor.hpp"
-#include "seshat/peer/stream.hpp"
 
 namespace seshat::peer_detail {
 

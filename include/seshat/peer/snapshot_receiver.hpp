@@ -12,7 +12,7 @@
 //           returned.
 // Limits:   at most kMaxIncomingSnapshots at once. A chunk that comes before the offer, out of
 //           order, with a wrong checksum, or with invalid rows ends the stream.
-// Threads:  see peer.hpp. Needs: peer/stream.hpp, format/snapshot_rows.hpp; libgrpc++.
+// Threads:  see peer.hpp. Needs: peer/core.hpp, format/snapshot_rows.hpp; libgrpc++.
 #ifndef SESHAT_PEER_SNAPSHOT_RECEIVER_HPP
 #define SESHAT_PEER_SNAPSHOT_RECEIVER_HPP
 
@@ -34,10 +34,10 @@
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
 #include "seshat/peer/codec.hpp"
+#include "seshat/peer/core.hpp"
 #include "seshat/peer/incoming.hpp"
 #include "seshat/peer/link.hpp"
 #include "seshat/peer/reactor.hpp"
-#include "seshat/peer/stream.hpp"
 
 namespace seshat::peer_detail {
 

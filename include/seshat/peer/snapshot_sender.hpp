@@ -14,7 +14,7 @@
 // Memory:   at most kWindow + 1 chunks for each transfer.
 // Liveness: after it has answered the offer, the receiver sends something every third of the
 //           liveness timeout. A sender that has to wait (slow disk, rate limit) sends empty chunks.
-// Threads:  see peer.hpp. Needs: peer/stream.hpp, format/snapshot_rows.hpp; libgrpc++.
+// Threads:  see peer.hpp. Needs: peer/core.hpp, format/snapshot_rows.hpp; libgrpc++.
 #ifndef SESHAT_PEER_SNAPSHOT_SENDER_HPP
 #define SESHAT_PEER_SNAPSHOT_SENDER_HPP
 
@@ -37,9 +37,9 @@
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
 #include "seshat/peer/codec.hpp"
+#include "seshat/peer/core.hpp"
 #include "seshat/peer/credentials.hpp"
 #include "seshat/peer/link.hpp"
-#include "seshat/peer/stream.hpp"
 
 namespace seshat::peer_detail {
 

@@ -1,0 +1,421 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/peer/core.hpp - the state that all streams and calls of a node share.
+//
+// They use gRPC's generic API with the encoding of peer/codec.hpp, without generated code. gRPC uses
+// a call object (peer/reactor.hpp) until its on_done(). Core keeps the object alive until then, and
+// outlives them all.
+//
+// Threads: see peer.hpp. Needs: peer/link.hpp, peer/reactor.hpp; libgrpc++.
+#ifndef SESHAT_PEER_CORE_HPP
+#define SESHAT_PEER_CORE_HPP
+
+#include <grpcpp/server.h>
+#include <grpcpp/support/byte_buffer.h>
+#include <grpcpp/support/channel_arguments.h>
+#include <grpcpp/support/slice.h>
+#include <grpcpp/support/status.h>
+
+#include <algorithm>
+#include <array>
+#include <atomic>
+#include <condition_variable>
+#include <cstddef>
+#include <cstdint>
+#include <limits>
+#include <map>
+#include <memory>
+#include <mutex>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/clock.hpp"
+#include "seshat/base/log.hpp"
+#include "seshat/base/result.hpp"
+#include "seshat/base/work_pool.hpp"
+#include "seshat/config/peer_security.hpp"
+#include "seshat/format/raft_types.hpp"
+#include "seshat/format/records.hpp"
+#include "seshat/format/snapshot_rows.hpp"
+#include "seshat/peer/codec.hpp"
+#include "seshat/peer/credentials.hpp"
+#include "seshat/peer/link.hpp"
+#include "seshat/peer/reactor.hpp"
+
+namespace seshat::peer_detail {
+
+inline constexpr const char* kMethod = "/seshat.Peer/Stream";
+inline constexpr const char* kCallMethod = "/seshat.Peer/Call";
+inline constexpr const char* kSnapshotMethod = "/seshat.Peer/Snapshot";
+inline constexpr std::size_t kMaxHelloSizeBytes = 16 * 1024;
+inline constexpr std::size_t kMaxPendingHandshakes =
+    16;                                       // incoming streams without a finished handshake
+inline constexpr std::size_t kMaxCalls = 16;  // incoming calls in progress
+inline constexpr std::size_t kMaxCallRequestSizeBytes = 16 * 1024;
+inline constexpr std::size_t kMaxCallSizeBytes = 1 << 20;  // a reply may contain the membership
+inline constexpr std::uint64_t kLongestCallMs = 60'000;
+inline constexpr std::size_t kMaxIncomingSnapshots = 8;
+inline constexpr std::size_t kSlowThreads = 2;
+inline constexpr int kConnectTimeoutMs = 1000;
+inline constexpr int kServerHandshakeTimeoutMs = 10'000;  // gRPC's default is 2 minutes
+inline constexpr int kKeepaliveTimeMs = 10'000;
+inline constexpr int kKeepaliveTimeoutMs = 5000;
+inline constexpr std::uint64_t kShutdownMs = 500;
+inline constexpr std::uint64_t kCalmTicks = 8;  // length of one tick while everything is idle
+
+// ---- Frames in gRPC's buffers -------------------------------------------------------------------
+
+// Passes the string's own memory to gRPC, which frees it after the last use.
+inline grpc::ByteBuffer to_buffer(std::string bytes) {
+  auto* owned = new std::string(std::move(bytes));
+  const auto destroy = [](void* text) { delete static_cast<std::string*>(text); };
+  const grpc::Slice slice(owned->data(), owned->size(), destroy, owned);
+  return {&slice, 1};
+}
+
+template <class Message>
+std::string encoded(const Message& message, std::size_t size_hint = 0) {
+  std::string bytes;
+  bytes.reserve(size_hint);
+  codec::encode(message, bytes);
+  return bytes;
+}
+
+// The result of `decode`, which must not keep views into the bytes.
+template <class Decode>
+auto decoded(const grpc::ByteBuffer& buffer, Decode decode) -> decltype(decode("")) {
+  grpc::Slice slice;
+  if (!buffer.TrySingleSlice(&slice).ok() && !buffer.DumpToSingleSlice(&slice).ok()) {
+    return Error{"a message can't be read from its buffer"};
+  }
+  return decode({reinterpret_cast<const char*>(slice.begin()), slice.size()});
+}
+
+inline Result<Frame> to_frame(const grpc::ByteBuffer& buffer) {
+  return decoded(buffer, codec::decode_frame);
+}
+
+inline std::size_t max_frame_size_bytes(const PeerQueueLimits& limits) {
+  const std::size_t size_bytes = limits.max_message_size_bytes + limits.frame_size_bytes;
+  return std::min<std::size_t>(size_bytes, std::numeric_limits<int>::max());
+}
+
+// Snapshot chunks: as many rows as fit, or one row as large as a log entry may be.
+inline std::size_t max_chunk_size_bytes(const PeerQueueLimits& limits) {
+  const std::size_t size_bytes = limits.max_message_size_bytes + kSnapshotChunkSizeBytes;
+  return std::min<std::size_t>(size_bytes, std::numeric_limits<int>::max());
+}
+
+// ---- What the streams share ---------------------------------------------------------------------
+
+class Incoming;
+class IncomingCall;
+class IncomingSnapshotStream;
+class Outgoing;
+class OutgoingSnapshot;
+
+// A stream or call to another node that this node started and gRPC may still use.
+class Dialed {
+ public:
+  virtual ~Dialed() = default;
+  virtual void tick() = 0;
+  // Any thread. Only the first reason is kept.
+  virtual void break_off(std::string reason) = 0;
+  // Whether it is up, and has no timer except the one for keepalive frames.
+  [[nodiscard]] virtual bool stands() const { return false; }
+  // Whether its end has not been reported yet, so that `peer` can't be dialed again.
+  [[nodiscard]] virtual bool occupies(NodeId /*peer*/) const { return false; }
+};
+
+// A peer at one address. A new address makes a new Peer.
+struct Peer {
+  Peer(NodeId peer, std::string address, const PeerOptions& options)
+      : id(peer),
+        addr(std::move(address)),
+        link(options.limits, options.self.value << 32 ^ peer.value) {}
+
+  const NodeId id;
+  const std::string addr;
+  mutable std::mutex mutex;  // guards everything below, and the state of `stream`
+  PeerLink link;
+  std::shared_ptr<Outgoing> stream;  // being dialed, or up
+  bool dropped = false;              // no longer in the set of peers: never dialed again
+
+  [[nodiscard]] std::shared_ptr<Outgoing> current() const {
+    const std::lock_guard lock(mutex);
+    return stream;
+  }
+};
+
+// The stream that uses a SnapshotWriter; spent: the writer can't be used again.
+struct WriterUse {
+  std::weak_ptr<IncomingSnapshotStream> holder;
+  bool spent = false;
+};
+
+using PeerMap = std::map<NodeId, std::shared_ptr<Peer>>;
+
+// Outlives Peers while the owner still holds an `answer` callback or gRPC holds a call.
+struct Core : std::enable_shared_from_this<Core> {
+  Core(PeerOptions given, PeerEvents& told, const Logger& logger);
+
+  const PeerOptions options;  // `security` in it is only the initial one
+  CurrentSecurity security;
+  const std::uint64_t tick_ms;
+  // The longest silence in one direction: a third of the liveness timeout, if ticks are on time.
+  const std::uint64_t keepalive_ms;
+  // Changes with `peers`, so that a stream knows when to look up its Peer again.
+  std::atomic<std::uint64_t> peers_version = 1;
+  // Set by the listener. Outlives the channel if gRPC can't release a call.
+  std::shared_ptr<CallbackQueue> callbacks;
+  // Incoming calls use it until they end. It must be destroyed before the completion queue.
+  std::unique_ptr<grpc::Server> server;
+
+  std::mutex mutex;  // guards everything below; never held together with a peer's or a stream's
+  std::condition_variable changed;
+  bool timer_wanted = false;  // to dial, or to tick more often
+  bool accepting = false;     // gRPC waits for the next incoming call
+  bool ended = false;         // the peers' thread has ended
+  std::optional<Hello> hello;
+  std::shared_ptr<const PeerMap> peers;  // immutable; replaced as a whole
+  // Calls that gRPC has not released yet; this keeps them alive.
+  std::map<Dialed*, std::shared_ptr<Dialed>> outgoing;
+  std::map<Incoming*, std::shared_ptr<Incoming>> incoming;
+  std::map<IncomingCall*, std::shared_ptr<IncomingCall>> calls;
+  std::map<OutgoingSnapshot*, std::shared_ptr<OutgoingSnapshot>> sending;
+  std::map<IncomingSnapshotStream*, std::shared_ptr<IncomingSnapshotStream>> receiving;
+  std::map<std::weak_ptr<SnapshotWriter>, WriterUse, std::owner_less<>> writers;
+  std::shared_ptr<WorkPool> slow;        // null: stopped
+  std::map<NodeId, Incoming*> accepted;  // the newest stream of each peer
+  std::optional<std::uint64_t> fault_logged_at_ms;
+  std::uint64_t faults_withheld = 0;
+  std::map<std::string, std::uint64_t> repeated_faults_at_ms;
+
+  [[nodiscard]] std::shared_ptr<const PeerMap> current_peers() {
+    const std::lock_guard lock(mutex);
+    return peers;
+  }
+  // null: not a peer
+  [[nodiscard]] std::shared_ptr<Peer> peer(NodeId id) {
+    const std::shared_ptr<const PeerMap> all = current_peers();
+    const auto found = all->find(id);
+    return found == all->end() ? nullptr : found->second;
+  }
+  [[nodiscard]] std::optional<Hello> current_hello() {
+    const std::lock_guard lock(mutex);
+    return hello;
+  }
+  // Any thread, under any lock. Never earlier than a time that was taken under the same lock
+  // before.
+  [[nodiscard]] std::uint64_t now_ms() { return clock_.now_ms(); }
+  void wake_timer() {
+    const std::lock_guard lock(mutex);
+    want_timer();
+  }
+  // the mutex is held
+  void want_timer() {
+    timer_wanted = true;
+    changed.notify_all();
+  }
+  // False: the channel is stopping.
+  [[nodiscard]] bool keep(const std::shared_ptr<Dialed>& begun);
+  // gRPC has released `ended`, an element of `kept`. Destroys it.
+  template <class Stream>
+  void forget(std::map<Stream*, std::shared_ptr<Stream>>& kept, Stream* ended);
+  // For work that blocks on the disk. False: the channel is stopping.
+  [[nodiscard]] bool post_slow(WorkPool::Work work) {
+    const std::lock_guard lock(mutex);
+    if (!slow) return false;
+    slow->post(std::move(work));
+    return true;
+  }
+  // Destroys an object whose destructor may block on the disk.
+  void destroy_slowly(std::shared_ptr<void> object) {
+    static_cast<void>(post_slow([kept = std::move(object)] {}));
+  }
+  // The longest silence of a snapshot's sender: one value of maximum size may take that long at 4
+  // MB/s.
+  [[nodiscard]] std::uint64_t max_chunk_silence_ms() const {
+    return options.liveness_timeout_ms + options.limits.usual_message_size_bytes / 4096;
+  }
+  // Logs a fault of another node, at most one line a second.
+  void log_fault(std::string_view what, NodeId peer, std::string_view from);
+  // The same for a fault that repeats every second until an operator acts: logged again after a
+  // minute, or at once if the fault or its host is different.
+  void log_repeated_fault(std::string_view what, const std::string& from);
+  // Removes messages from `frame` that are not from the peer `from` to this node.
+  void drop_foreign(NodeId from, Frame& frame) {
+    const std::size_t dropped = std::erase_if(frame.messages, [&](const PeerMessage& message) {
+      return message.message.from != from || message.message.to != options.self;
+    });
+    if (dropped != 0) log_fault("dropped messages that are not this peer's to us", from, "");
+  }
+
+  // A copy of `outgoing`, `incoming` or a similar map, taken under the lock.
+  template <class Stream>
+  std::vector<std::shared_ptr<Stream>> streams(
+      const std::map<Stream*, std::shared_ptr<Stream>>& kept);
+  // Calls told(events, log), unless the channel is stopping.
+  template <class Told>
+  void tell(Told told);
+  // Calls work(), which reports how something ended, even while the channel is stopping.
+  template <class Work>
+  void even_at_the_end(Work work);
+  [[nodiscard]] bool stopping() const { return stopping_; }
+  // After this, tell() does nothing, and no call of it is running.
+  void stop_telling();
+  // After stop_telling() and the end of all calls: waits for the last reports.
+  void wait_told() {
+    std::unique_lock lock(mutex);
+    changed.wait(lock, [&] { return telling_ == 0; });
+  }
+
+ private:
+  void told_one() {
+    if (--telling_ > 0 || !stopping_) return;
+    const std::lock_guard lock(mutex);
+    changed.notify_all();
+  }
+
+  PeerClock clock_;
+  PeerEvents& events_;
+  const Logger log_;
+  std::atomic<bool> stopping_ = false;
+  std::atomic<int> telling_ = 0;
+};
+
+template <class Stream>
+std::vector<std::shared_ptr<Stream>> Core::streams(
+    const std::map<Stream*, std::shared_ptr<Stream>>& kept) {
+  std::vector<std::shared_ptr<Stream>> copies;
+  const std::lock_guard lock(mutex);
+  copies.reserve(kept.size());
+  for (const auto& [key, stream] : kept) copies.push_back(stream);
+  return copies;
+}
+
+template <class Told>
+void Core::tell(Told told) {
+  ++telling_;
+  if (!stopping_) told(events_, log_);
+  told_one();
+}
+
+template <class Work>
+void Core::even_at_the_end(Work work) {
+  ++telling_;
+  work();
+  told_one();
+}
+
+inline Core::Core(PeerOptions given, PeerEvents& told, const Logger& logger)
+    : options(std::move(given)),
+      security(options.security),
+      tick_ms(std::clamp<std::uint64_t>(options.liveness_timeout_ms / 30, 5, 100)),
+      keepalive_ms(options.liveness_timeout_ms / 2 - tick_ms),
+      peers(std::make_shared<const PeerMap>()),
+      slow(std::make_shared<WorkPool>()),
+      clock_(kCalmTicks * tick_ms),
+      events_(told),
+      log_(logger) {}
+
+inline bool Core::keep(const std::shared_ptr<Dialed>& begun) {
+  const std::lock_guard lock(mutex);
+  if (stopping()) return false;
+  outgoing.emplace(begun.get(), begun);
+  want_timer();
+  return true;
+}
+
+template <class Stream>
+void Core::forget(std::map<Stream*, std::shared_ptr<Stream>>& kept, Stream* ended) {
+  const std::shared_ptr<Core> self = shared_from_this();  // `ended` may hold the last reference
+  std::shared_ptr<Stream> last;
+  const std::lock_guard lock(mutex);
+  const auto place = kept.find(ended);
+  last = std::move(place->second);
+  kept.erase(place);
+  want_timer();
+}
+
+inline void Core::stop_telling() {
+  {
+    const std::lock_guard lock(mutex);
+    stopping_ = true;
+    changed.notify_all();
+  }
+  wait_told();
+}
+
+inline void Core::log_fault(std::string_view what, NodeId peer, std::string_view from) {
+  std::uint64_t withheld = 0;
+  {
+    const std::lock_guard lock(mutex);
+    const std::uint64_t told_ms = now_ms();
+    if (fault_logged_at_ms && told_ms < *fault_logged_at_ms + 1000) {
+      ++faults_withheld;
+      return;
+    }
+    fault_logged_at_ms = told_ms;
+    withheld = std::exchange(faults_withheld, 0);
+  }
+  tell([&](PeerEvents&, const Logger& log) {
+    log.warn(what, {{"peer", peer}, {"from", from}, {"withheld", withheld}});
+  });
+}
+
+inline void Core::log_repeated_fault(std::string_view what, const std::string& from) {
+  constexpr std::uint64_t kAgainMs = 60'000;
+  constexpr std::size_t kMaxKept = 64;
+  const std::string host = from.substr(0, from.rfind(':'));  // without the port
+  {
+    const std::lock_guard lock(mutex);
+    auto& told = repeated_faults_at_ms;
+    const std::uint64_t told_ms = now_ms();
+    std::erase_if(told, [&](const auto& each) { return told_ms >= each.second + kAgainMs; });
+    if (told.size() >= kMaxKept) return;
+    if (!told.emplace(host + " " + std::string(what), told_ms).second) return;
+  }
+  tell([&](PeerEvents&, const Logger& log) {
+    from.empty() ? log.warn(what) : log.warn(what, {{"from", from}});
+  });
+}
+
+// ---- Connections --------------------------------------------------------------------------------
+
+// By default, gRPC pings for each message to estimate the bandwidth, and checks for compression and
+// statistics. Our few streams have fixed limits and need none of that.
+inline constexpr std::array<std::pair<const char*, int>, 6> kStreamArguments{{
+    {GRPC_ARG_HTTP2_BDP_PROBE, 0},
+    {GRPC_ARG_HTTP2_STREAM_LOOKAHEAD_BYTES, 4 << 20},
+    {GRPC_ARG_HTTP2_MAX_FRAME_SIZE, 1 << 20},
+    {GRPC_ARG_ENABLE_PER_MESSAGE_COMPRESSION, 0},
+    {GRPC_ARG_ENABLE_PER_MESSAGE_DECOMPRESSION, 0},
+    {GRPC_ARG_ENABLE_CHANNELZ, 0},
+}};
+
+inline grpc::ChannelArguments channel_arguments(std::size_t max_receive_size_bytes,
+                                                std::size_t max_send_size_bytes) {
+  grpc::ChannelArguments arguments;
+  arguments.SetInt(GRPC_ARG_USE_LOCAL_SUBCHANNEL_POOL, 1);  // use no old connection
+  arguments.SetInt(GRPC_ARG_ENABLE_HTTP_PROXY, 0);          // peers are never behind a proxy
+  arguments.SetInt(GRPC_ARG_ENABLE_RETRIES, 0);
+  arguments.SetInt(GRPC_ARG_SERVICE_CONFIG_DISABLE_RESOLUTION, 1);
+  // This is also the connect timeout, which is 20 s by default.
+  arguments.SetInt(GRPC_ARG_MIN_RECONNECT_BACKOFF_MS, kConnectTimeoutMs);
+  arguments.SetInt(GRPC_ARG_INITIAL_RECONNECT_BACKOFF_MS, PeerLink::kMinDialDelayMs);
+  arguments.SetInt(GRPC_ARG_MAX_RECONNECT_BACKOFF_MS, PeerLink::kMaxDialDelayMs);
+  // Closes connections that no longer accept data (through TCP_USER_TIMEOUT where it exists).
+  arguments.SetInt(GRPC_ARG_KEEPALIVE_TIME_MS, kKeepaliveTimeMs);
+  arguments.SetInt(GRPC_ARG_KEEPALIVE_TIMEOUT_MS, kKeepaliveTimeoutMs);
+  for (const auto& [name, value] : kStreamArguments) arguments.SetInt(name, value);
+  arguments.SetMaxReceiveMessageSize(static_cast<int>(max_receive_size_bytes));
+  arguments.SetMaxSendMessageSize(static_cast<int>(max_send_size_bytes));
+  return arguments;
+}
+
+}  // namespace seshat::peer_detail
+
+#endif  // SESHAT_PEER_CORE_HPP
