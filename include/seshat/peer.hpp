@@ -11,14 +11,15 @@
 // carries messages of all groups, from the dialing to the listening node. Messages that are queued
 // during a write form the next frame.
 //
-// Calls (peer/call.hpp) and snapshots (peer/snapshot_sender.hpp) have connections of their own, so
-// they never delay a heartbeat.
+// Calls (peer/call.hpp), snapshots (peer/snapshot_sender.hpp) and copies of heartbeats
+// (peer/heartbeats.hpp) have connections of their own.
 //
-// Order:    messages to a peer arrive in order or are lost: when a queue is full, while the stream
-//           is down, or when it breaks. Nothing is sent twice; Raft repeats what matters.
+// Order:    messages of one kind and group arrive in order or are lost: when a queue is full, while
+//           the stream is down, or when it breaks. Only Raft messages without entries can overtake
+//           others, or arrive twice.
 // Liveness: both ends of a stream send something every third of the liveness timeout, and cancel a
-//           stream that is silent for the whole timeout, whatever TCP reports. A frame that takes
-//           longer than that breaks its stream: with the defaults, a link needs about 350 KB/s.
+//           stream that is silent for the whole timeout, whatever TCP reports. While heartbeats
+//           arrive, a frame may take five times as long.
 // Dialing:  attempts are 100 ms to 1 s apart. A peer that connects to this node is dialed at once.
 //           There is one log line when a peer is up, is down, refuses this node or stays
 //           unreachable.
@@ -253,6 +254,7 @@ inline void tick(Core& core) {
   // Outgoing streams first: their keepalive frames make those on incoming streams unnecessary.
   for (const auto& stream : core.streams(core.outgoing)) stream->tick();
   for (const auto& stream : core.streams(core.incoming)) stream->tick();
+  for (const auto& stream : core.streams(core.heartbeats)) stream->tick();
   for (const auto& call : core.streams(core.calls)) call->tick();
   for (const auto& transfer : core.streams(core.sending)) transfer->tick();
   for (const auto& stream : core.streams(core.receiving)) stream->tick();
@@ -263,10 +265,13 @@ inline void tick(Core& core) {
   if (core.options.repeats_heartbeats) return false;
   {
     const std::lock_guard lock(core.mutex);
-    const bool all_dialed = core.outgoing.size() == core.peers->size();
-    if (!all_dialed || !core.calls.empty()) return false;
+    if (!core.calls.empty()) return false;
     if (!core.sending.empty() || !core.receiving.empty()) return false;
   }
+  const std::shared_ptr<const PeerMap> peers = core.current_peers();
+  if (!std::ranges::all_of(*peers,
+                           [](const auto& peer) { return peer.second->current() != nullptr; }))
+    return false;
   const auto stands = [](const auto& stream) { return stream->stands(); };
   return std::ranges::all_of(core.streams(core.outgoing), stands) &&
          std::ranges::all_of(core.streams(core.incoming), stands);
@@ -334,6 +339,9 @@ inline Peers::~Peers() {
   if (timer_.joinable()) timer_.join();
   for (const auto& begun : core_->streams(core_->outgoing)) begun->break_off("stopped");
   for (const auto& stream : core_->streams(core_->incoming)) {
+    stream->end("the node is stopping", grpc::StatusCode::UNAVAILABLE);
+  }
+  for (const auto& stream : core_->streams(core_->heartbeats)) {
     stream->end("the node is stopping", grpc::StatusCode::UNAVAILABLE);
   }
   for (const auto& call : core_->streams(core_->calls)) {

@@ -684,6 +684,11 @@ struct Frame {
   std::string piece;
   std::vector<Published> published = {};
   std::vector<EncodedMessage> encoded = {};
+  // Since 1.1; 0: none
+  std::uint64_t stream_token = 0;  // ties the second connection to its stream (peer/heartbeats.hpp)
+  std::uint64_t status_number = 0;  // orders the statuses of both connections
+  std::uint64_t sent_bytes = 0;     // see peer/send_window.hpp
+  std::uint64_t delivered_bytes = 0;
 };
 
 // ---- Calls: a request and a reply, outside the streams ------------------------------------------

@@ -243,6 +243,10 @@ void describe(auto& field, Record& frame) {
                     return frame.encoded.size() <= kMaxForwarded;
                   });
   }
+  field(18, frame.stream_token);
+  field(19, frame.status_number);
+  field(20, frame.sent_bytes);
+  field(21, frame.delivered_bytes);
 }
 
 namespace detail {

@@ -49,6 +49,7 @@ namespace seshat::peer_detail {
 inline constexpr const char* kMethod = "/seshat.Peer/Stream";
 inline constexpr const char* kCallMethod = "/seshat.Peer/Call";
 inline constexpr const char* kSnapshotMethod = "/seshat.Peer/Snapshot";
+inline constexpr const char* kHeartbeatsMethod = "/seshat.Peer/Heartbeats";
 inline constexpr std::size_t kMaxHelloSizeBytes = 16 * 1024;
 inline constexpr std::size_t kMaxPendingHandshakes =
     16;                                       // incoming streams without a finished handshake
@@ -112,6 +113,7 @@ inline std::size_t max_chunk_size_bytes(const PeerQueueLimits& limits) {
 
 class Incoming;
 class IncomingCall;
+class IncomingHeartbeats;
 class IncomingSnapshotStream;
 class Outgoing;
 class OutgoingSnapshot;
@@ -183,6 +185,7 @@ struct Core : std::enable_shared_from_this<Core> {
   // Calls that gRPC has not released yet; this keeps them alive.
   std::map<Dialed*, std::shared_ptr<Dialed>> outgoing;
   std::map<Incoming*, std::shared_ptr<Incoming>> incoming;
+  std::map<IncomingHeartbeats*, std::shared_ptr<IncomingHeartbeats>> heartbeats;
   std::map<IncomingCall*, std::shared_ptr<IncomingCall>> calls;
   std::map<OutgoingSnapshot*, std::shared_ptr<OutgoingSnapshot>> sending;
   std::map<IncomingSnapshotStream*, std::shared_ptr<IncomingSnapshotStream>> receiving;
@@ -235,6 +238,8 @@ struct Core : std::enable_shared_from_this<Core> {
   void destroy_slowly(std::shared_ptr<void> object) {
     static_cast<void>(post_slow([kept = std::move(object)] {}));
   }
+  // Returns how long a stream may deliver nothing, while its peer is known to be alive.
+  [[nodiscard]] std::uint64_t max_stall_ms() const { return 5 * options.liveness_timeout_ms; }
   // The longest silence of a snapshot's sender: one value of maximum size may take that long at 4
   // MB/s.
   [[nodiscard]] std::uint64_t max_chunk_silence_ms() const {

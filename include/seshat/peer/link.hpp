@@ -16,6 +16,8 @@
 //           messages may go between them, so an urgent message waits for one piece at most.
 //           Published messages and each MessageKind have their own queue and share of a frame, so
 //           a flood of one kind delays no other.
+// Window:   other messages than urgent ones wait for room in peer/send_window.hpp. While the stream
+//           carries such messages, urgent ones are also copied for peer/heartbeats.hpp.
 // Time:     milliseconds, passed in by the caller.
 // Threads:  none inside; peer/stream.hpp calls a PeerLink under a lock. Needs: format/records.hpp.
 #ifndef SESHAT_PEER_LINK_HPP
@@ -41,6 +43,8 @@
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
+#include "seshat/peer/entry_queue.hpp"
+#include "seshat/peer/send_window.hpp"
 
 namespace seshat::peer_detail {
 
@@ -141,9 +145,10 @@ struct PeerQueueLimits {
   std::size_t max_message_size_bytes = 2040u << 20;
   // The largest message that the settings of all nodes provide for. 1.0 accepts no more.
   std::size_t usual_message_size_bytes = 32u << 20;
-  // Frames end before this size, so that heartbeats need not wait long. A value above a quarter of
-  // it is sent in pieces.
+  // Each kind of message gets a quarter of this size in a frame, or of the window if that is
+  // smaller. A larger value is sent in pieces.
   std::size_t frame_size_bytes = 1u << 20;
+  std::size_t min_window_bytes = 128u << 10;
   // Forwarded requests and replies have their own queue and up to a quarter of each frame.
   std::size_t max_forwarded = 65536;
   std::size_t max_forwarded_size_bytes = 64u << 20;
@@ -279,6 +284,7 @@ class PeerLink {
   // was received from the peer since the last such frame.
   void set_status(const NodeStatus& status) {
     status_ = status;
+    ++status_number_;
     speak_ = true;
   }
   void sign_of_life() { speak_ = true; }
@@ -286,7 +292,32 @@ class PeerLink {
   // again if no newer one came in time. To Raft it is a duplicate message.
   void repeat_heartbeats(std::uint64_t now_ms);
   // This node no longer leads `group`.
-  void forget_heartbeat(GroupId group) { heartbeats_.erase(group); }
+  void forget_heartbeat(GroupId group) {
+    heartbeats_.erase(group);
+    std::erase_if(copies_, [group](const PeerMessage& each) { return each.group == group; });
+  }
+
+  // ---- the window, and copies for the second connection
+  // Call it after up(), unless the peer runs 1.0, which has neither.
+  void open_window() { window_.emplace(limits_.min_window_bytes); }
+  // Takes Frame::delivered_bytes. Afterwards, take() may have another frame.
+  void delivered(std::uint64_t total_bytes, std::uint64_t now_ms) {
+    if (window_) window_->delivered(total_bytes, now_ms);
+  }
+  // See SendWindow::stalled_ms.
+  [[nodiscard]] std::uint64_t stalled_ms(std::uint64_t now_ms) const {
+    return window_ ? window_->stalled_ms(now_ms) : 0;
+  }
+  // Call it at least once a second.
+  void tick(std::uint64_t now_ms);
+  // Returns whether urgent messages may have to wait behind others that were sent.
+  [[nodiscard]] bool is_loaded() const { return is_loaded_; }
+  [[nodiscard]] bool has_copies() const {
+    return is_loaded_ && (!copies_.empty() || copied_status_number_ != status_number_);
+  }
+  // Returns the newest urgent message of each group and type, and a new status. nullopt: there are
+  // none, or the last ones have just left.
+  [[nodiscard]] std::optional<Frame> take_copies(std::uint64_t now_ms);
 
   // ---- the schedule
   [[nodiscard]] bool dial_due(std::uint64_t now_ms) const { return now_ms >= dial_at_ms_; }
@@ -317,11 +348,7 @@ class PeerLink {
   [[nodiscard]] const PeerStats& stats() const { return stats_; }
 
  private:
-  struct Queued {
-    PeerMessage message;
-    std::size_t size_bytes = 0;
-  };
-
+  using Queued = peer_detail::EntryQueue::Queued;
   using Item = std::variant<ForwardedRequest, ForwardedReply, Published, EncodedMessage>;
   // The first has forwarded requests and replies, the last published messages, the others a MessageKind.
   struct Lane {
@@ -338,10 +365,14 @@ class PeerLink {
 
   static constexpr std::size_t kFrameHeadBytes = 64;  // estimate
   static constexpr std::uint64_t kHeartbeatOverdueMs = 100;
+  static constexpr std::uint64_t kCopyIntervalMs = 40;
+  static constexpr std::uint64_t kLoadedMs = 3000;  // after the last data
   static constexpr std::uint64_t kLongestTurnMs =
       5000;  // an owner that is busy for longer loses its leadership
 
-  [[nodiscard]] std::size_t share_bytes() const { return limits_.frame_size_bytes / 4; }
+  [[nodiscard]] std::size_t share_bytes() const {
+    return std::min(limits_.frame_size_bytes, window_ ? window_->size_bytes() : SIZE_MAX) / 4;
+  }
   [[nodiscard]] bool is_too_large(std::size_t size_bytes) const {
     return size_bytes > (protocol_version_ >= kProtocolWithLargeMessages
                              ? limits_.max_message_size_bytes
@@ -370,9 +401,7 @@ class PeerLink {
     return !is_empty && !(body_ && body_lane_ == lane) && !has_large(lane);
   }
   [[nodiscard]] bool overtakes_entries(const PeerMessage& message) const {
-    return (body_ && body_lane_ == kEntries) ||
-           std::any_of(queue_.begin(), queue_.end(),
-                       [&](const Queued& queued) { return queued.message.group == message.group; });
+    return (body_ && body_lane_ == kEntries) || queue_.has(message.group);
   }
   // A heartbeat that overtakes entries can't check whether they have arrived. Index 0 matches every
   // log.
@@ -382,7 +411,11 @@ class PeerLink {
     append.prev_log_term = {};
     return heartbeat;
   }
-  void count_queued() { stats_.queued_messages = urgent_.size() + queue_.size(); }
+  void count_queued() {
+    stats_.queued_messages = urgent_.size() + queue_.size();
+    stats_.queued_size_bytes = queue_.size_bytes();
+  }
+  void copy(const PeerMessage& message);
   [[nodiscard]] Frame take_large(std::size_t& size_bytes) {
     if (!body_) return begin_body();
     Frame frame;
@@ -393,31 +426,17 @@ class PeerLink {
     return frame;
   }
   [[nodiscard]] Frame begin_body();
-  [[nodiscard]] Frame take_small(std::size_t& size_bytes) {
-    Frame frame;
-    take_urgent(frame, size_bytes);
-    for (std::size_t lane = 0; lane < kLanes; ++lane) size_bytes += take_share(lane, frame);
-    if (has_small(kEntries)) take_messages(frame, size_bytes);
-    if (std::exchange(speak_, false)) {
-      frame.status = status_;
-      frame.heard = std::exchange(heard_, false);
-    }
-    count_queued();
-    return frame;
-  }
+  [[nodiscard]] Frame take_small(std::size_t& size_bytes, bool is_only_urgent);
   void take_urgent(Frame& frame, std::size_t& size_bytes);
-  void take_messages(Frame& frame, std::size_t& size_bytes) {
-    bool has_entries = false;
-    while (!queue_.empty() && !goes_in_pieces(queue_.front())) {
-      Queued& next = queue_.front();
-      const bool fits = size_bytes + next.size_bytes <= limits_.frame_size_bytes;
-      if (!fits && has_entries) break;
-      has_entries = true;
-      size_bytes += next.size_bytes;
-      stats_.queued_size_bytes -= next.size_bytes;
-      frame.messages.push_back(std::move(next.message));
-      queue_.pop_front();
+  // Returns the size of the entries that it took.
+  [[nodiscard]] std::size_t take_entries(Frame& frame) {
+    std::size_t size_bytes = 0;
+    while (has_small(kEntries) &&
+           (size_bytes == 0 || size_bytes + queue_.front().size_bytes <= share_bytes())) {
+      size_bytes += queue_.front().size_bytes;
+      frame.messages.push_back(queue_.pop());
     }
+    return size_bytes;
   }
   // Returns the size of what it took: a share of a frame, or one message.
   [[nodiscard]] std::size_t take_share(std::size_t lane, Frame& frame) {
@@ -440,7 +459,7 @@ class PeerLink {
   PeerQueueLimits limits_;
   std::uint32_t protocol_version_ = kProtocolVersion;  // of the peer
   std::deque<PeerMessage> urgent_;                     // without entries
-  std::deque<Queued> queue_;                           // with entries
+  peer_detail::EntryQueue queue_;                      // with entries
   std::array<Lane, kLanes> lanes_;
   std::map<GroupId, Heartbeat> heartbeats_;  // the latest of each group
 
@@ -452,6 +471,16 @@ class PeerLink {
   std::optional<NodeStatus> status_;
   bool speak_ = false;
   bool heard_ = false;  // since the last frame that reported it
+  std::uint64_t status_number_ = 0;
+
+  std::optional<peer_detail::SendWindow> window_;
+  bool is_loaded_ = false;
+  bool has_sent_data_ = false;  // since the last tick
+  std::uint64_t loaded_at_ms_ = 0;
+  std::vector<PeerMessage> copies_;
+  std::uint64_t copied_status_number_ = 0;
+  std::uint64_t copy_at_ms_ = 0;
+
   PeerStats stats_;
 
   std::uint64_t dial_at_ms_ = 0;
@@ -464,25 +493,14 @@ class PeerLink {
   std::mt19937_64 random_;
 };
 
-// Approximate size of `message` in memory and on the wire.
-[[nodiscard]] std::size_t message_size_bytes(const raft::Message& message);
-
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline std::size_t message_size_bytes(const raft::Message& message) {
-  std::size_t size_bytes = 64;
-  if (const auto* append = std::get_if<raft::AppendEntries>(&message.body)) {
-    for (const raft::Entry& entry : append->entries) size_bytes += entry.size_bytes();
-  }
-  return size_bytes;
-}
-
 // ---- The queue ----------------------------------------------------------------------------------
 
 inline PeerLink::Pushed PeerLink::push(PeerMessage message) {
-  const std::size_t size_bytes = message_size_bytes(message.message);
+  const std::size_t size_bytes = peer_detail::message_size_bytes(message.message);
   const auto* append = std::get_if<raft::AppendEntries>(&message.message.body);
   const bool urgent = append == nullptr || append->entries.empty();
   const bool too_large = is_too_large(size_bytes);
@@ -495,12 +513,13 @@ inline PeerLink::Pushed PeerLink::push(PeerMessage message) {
   }
   if (append != nullptr && urgent) {
     Heartbeat& last = heartbeats_[message.group] = {without_log_check(message)};
+    copy(last.message);
     urgent_.push_back(overtakes_entries(message) ? last.message : std::move(message));
   } else if (urgent) {
+    copy(message);
     urgent_.push_back(std::move(message));
   } else {
-    queue_.push_back({std::move(message), size_bytes});
-    stats_.queued_size_bytes += size_bytes;
+    queue_.push({std::move(message), size_bytes});
   }
   count_queued();
   return Pushed::kQueued;
@@ -514,6 +533,7 @@ inline void PeerLink::repeat_heartbeats(std::uint64_t now_ms) {
     if (!overdue || now_ms - *heartbeat.since_ms > kLongestTurnMs) continue;
     heartbeat.sent_at_ms = now_ms;
     urgent_.push_back(heartbeat.message);
+    copy(heartbeat.message);
   }
   count_queued();
 }
@@ -539,16 +559,38 @@ inline bool PeerLink::goes_in_pieces(const Queued& queued) const {
 inline std::optional<Frame> PeerLink::take(std::size_t& size_bytes) {
   size_bytes = kFrameHeadBytes;
   if (!stats_.up) return std::nullopt;
-  bool large = body_ != nullptr;
-  bool small = !urgent_.empty() || speak_;
-  for (std::size_t lane = 0; lane <= kEntries; ++lane) {
+  const bool has_room = !window_ || !window_->is_full();
+  if (has_room) queue_.fit_front(share_bytes());
+  bool large = has_room && body_ != nullptr;
+  bool small = false;
+  for (std::size_t lane = 0; has_room && lane <= kEntries; ++lane) {
     large = large || has_large(lane);
     small = small || has_small(lane);
   }
+  if (window_ && (large || small)) is_loaded_ = has_sent_data_ = true;
+  small = small || !urgent_.empty() || speak_;
   if (!large && !small) return std::nullopt;
   small_goes_next_ = small && (!large || small_goes_next_);
-  return std::exchange(small_goes_next_, !small_goes_next_) ? take_small(size_bytes)
-                                                            : take_large(size_bytes);
+  std::optional<Frame> frame = std::exchange(small_goes_next_, !small_goes_next_)
+                                   ? take_small(size_bytes, !has_room)
+                                   : take_large(size_bytes);
+  if (window_) frame->sent_bytes = window_->sent(size_bytes, share_bytes() / 2);
+  count_queued();
+  return frame;
+}
+
+inline Frame PeerLink::take_small(std::size_t& size_bytes, bool is_only_urgent) {
+  Frame frame;
+  take_urgent(frame, size_bytes);
+  if (std::exchange(speak_, false)) {
+    frame.status = status_;
+    if (window_) frame.status_number = status_number_;
+    frame.heard = std::exchange(heard_, false);
+  }
+  if (is_only_urgent) return frame;
+  for (std::size_t lane = 0; lane < kLanes; ++lane) size_bytes += take_share(lane, frame);
+  size_bytes += take_entries(frame);
+  return frame;
 }
 
 // Takes a large message and leaves its value to be sent in pieces.
@@ -563,10 +605,7 @@ inline Frame PeerLink::begin_body() {
         std::make_shared<const std::string>(std::exchange(value_of(lane.items.front().first), {}));
     move_first(lane, frame);
   } else {
-    stats_.queued_size_bytes -= queue_.front().size_bytes;
-    frame.messages.push_back(std::move(queue_.front().message));
-    queue_.pop_front();
-    count_queued();
+    frame.messages.push_back(queue_.pop());
     auto& append = std::get<raft::AppendEntries>(frame.messages.front().message.body);
     body_ = std::exchange(append.entries.front().data, nullptr);
   }
@@ -578,7 +617,7 @@ inline Frame PeerLink::begin_body() {
 inline void PeerLink::take_urgent(Frame& frame, std::size_t& size_bytes) {
   frame.messages.reserve(std::min<std::size_t>(urgent_.size() + queue_.size(), 64));
   for (PeerMessage& message : urgent_) {
-    size_bytes += message_size_bytes(message.message);
+    size_bytes += peer_detail::message_size_bytes(message.message);
     frame.messages.push_back(std::move(message));
   }
   urgent_.clear();
@@ -594,6 +633,39 @@ inline void PeerLink::move_first(Lane& lane, Frame& frame) {
   if (auto* each = std::get_if<Published>(&item)) frame.published.push_back(std::move(*each));
   lane.size_bytes -= size_bytes;
   lane.items.pop_front();
+}
+
+// ---- Copies -------------------------------------------------------------------------------------
+
+inline void PeerLink::tick(std::uint64_t now_ms) {
+  if (!window_) return;
+  window_->tick(now_ms);
+  if (std::exchange(has_sent_data_, false) || window_->awaits_delivery()) loaded_at_ms_ = now_ms;
+  if (now_ms < loaded_at_ms_ + kLoadedMs) return;
+  is_loaded_ = false;
+  copies_.clear();
+}
+
+// A refusal that arrives twice would make the leader send its entries again.
+inline void PeerLink::copy(const PeerMessage& message) {
+  const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.message.body);
+  if (!is_loaded_ || (reply != nullptr && !reply->success)) return;
+  const auto older = std::ranges::find_if(copies_, [&](const PeerMessage& each) {
+    return each.group == message.group && each.message.body.index() == message.message.body.index();
+  });
+  if (older == copies_.end()) return copies_.push_back(message);
+  *older = message;
+}
+
+inline std::optional<Frame> PeerLink::take_copies(std::uint64_t now_ms) {
+  if (!has_copies() || now_ms < copy_at_ms_) return std::nullopt;
+  copy_at_ms_ = now_ms + kCopyIntervalMs;
+  Frame frame;
+  frame.messages = std::exchange(copies_, {});
+  if (std::exchange(copied_status_number_, status_number_) == status_number_) return frame;
+  frame.status = status_;
+  frame.status_number = status_number_;
+  return frame;
 }
 
 // ---- The schedule -------------------------------------------------------------------------------
@@ -613,7 +685,10 @@ inline void PeerLink::down(std::uint64_t now_ms) {
   stats_.queued_messages = stats_.queued_size_bytes = 0;
   urgent_.clear();
   heartbeats_.clear();
-  queue_.clear();
+  queue_ = {};
+  window_.reset();
+  copies_.clear();
+  is_loaded_ = false;
   body_.reset();
   lanes_.fill(Lane());
   down_at_ms_ = now_ms;

@@ -54,6 +54,17 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
 
   void tick();
   [[nodiscard]] AcceptedStripes& stripes() { return stripes_; }
+  [[nodiscard]] std::uint64_t token() const { return token_; }
+  // Takes a frame of the second connection. Returns false if this stream has ended.
+  [[nodiscard]] bool receive_copies(Frame copies) {
+    {
+      const std::lock_guard lock(mutex_);
+      if (state_ != State::kAccepted || ending_) return false;
+      heard_copies_at_ms_ = core_->now_ms();
+    }
+    deliver(std::move(copies));
+    return true;
+  }
   // See Dialed::stands().
   [[nodiscard]] bool stands() {
     const std::lock_guard lock(mutex_);
@@ -80,6 +91,9 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
   // These return an error text, or nullopt.
   [[nodiscard]] std::optional<std::string> receive(const grpc::ByteBuffer& in);
   [[nodiscard]] std::optional<std::string> receive_hello(Frame frame);
+  void deliver(Frame frame);
+  // Confirms Frame::sent_bytes, now or after the current write. 0: there is no new number.
+  void confirm(std::uint64_t sent_bytes);
   void note_received() {
     if (const std::uint64_t version = core_->peers_version; version != peers_version_) {
       dialed_ = core_->peer(peer_);
@@ -115,11 +129,15 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
   // changes. Used by read callbacks only.
   std::shared_ptr<Peer> dialed_;
   std::uint64_t peers_version_ = 0;
+  std::uint64_t status_number_ = 0;  // the highest; used by read callbacks only
+  const std::uint64_t token_ = system_random() | 1;
 
   // Guarded by mutex_
   State state_ = State::kSilent;
   NodeId peer_;
   std::uint64_t incarnation_ = 0;
+  std::uint64_t heard_copies_at_ms_ = 0;
+  std::uint64_t to_confirm_bytes_ = 0;  // 0: nothing
 };
 
 inline void Incoming::tick() {
@@ -132,7 +150,9 @@ inline void Incoming::tick() {
     const bool accepted = state_ == State::kAccepted;
     if (!accepted && now_ms - began_at_ms_ > core_->options.rpc_timeout_ms) {
       broken = "its handshake took too long";
-    } else if (accepted && now_ms - heard_at_ms_ > liveness_ms) {
+    } else if (accepted && now_ms - heard_at_ms_ > core_->max_stall_ms()) {
+      broken = "its heartbeats arrive, but its data does not";
+    } else if (accepted && now_ms - std::max(heard_at_ms_, heard_copies_at_ms_) > liveness_ms) {
       broken = "it sent nothing within the liveness timeout";
     } else if (writing_ && now_ms - wrote_at_ms_ > liveness_ms) {
       broken = "a write did not complete within the liveness timeout";
@@ -154,7 +174,22 @@ inline void Incoming::on_written(bool) {  // a failed write also fails the read
     writing_ = false;
     if (state_ == State::kRefused) ending_ = true;
   }
+  confirm(0);
   give_back();
+}
+
+inline void Incoming::confirm(std::uint64_t sent_bytes) {
+  Frame frame;
+  {
+    const std::lock_guard lock(mutex_);
+    to_confirm_bytes_ = std::max(to_confirm_bytes_, sent_bytes);
+    if (to_confirm_bytes_ == 0 || ending_ || writing_) return;
+    frame.delivered_bytes = std::exchange(to_confirm_bytes_, 0);
+    wrote_at_ms_ = core_->now_ms();
+    writing_ = true;
+    ++claims_;
+  }
+  send(frame);
 }
 
 inline std::optional<std::string> Incoming::receive(const grpc::ByteBuffer& in) {
@@ -175,16 +210,21 @@ inline std::optional<std::string> Incoming::receive(const grpc::ByteBuffer& in) 
   if (frame->heard && dialed_) {
     if (const std::shared_ptr<Outgoing> ours = dialed_->current()) ours->is_heard();
   }
+  if (frame->sent_bytes != 0) confirm(frame->sent_bytes);
   Result<std::optional<Frame>> whole = assembly_.take(std::move(*frame));
   if (!whole) return whole.error().text;
-  if (!*whole) return std::nullopt;  // more pieces follow
-  frame = **std::move(whole);
-  core_->drop_foreign(peer_, *frame);
-  if (!has_content(*frame)) return std::nullopt;
-  core_->tell([&](PeerEvents& events, const Logger&) {
-    events.on_frame(peer_, incarnation_, std::move(*frame));
-  });
+  if (*whole) deliver(**std::move(whole));  // otherwise more pieces follow
   return std::nullopt;
+}
+
+inline void Incoming::deliver(Frame frame) {
+  if (frame.status_number < status_number_) frame.status.reset();
+  status_number_ = std::max(status_number_, frame.status_number);
+  core_->drop_foreign(peer_, frame);
+  if (!has_content(frame)) return;
+  core_->tell([&](PeerEvents& events, const Logger&) {
+    events.on_frame(peer_, incarnation_, std::move(frame));
+  });
 }
 
 inline std::optional<std::string> Incoming::receive_hello(Frame frame) {
@@ -222,6 +262,7 @@ inline void Incoming::answer(HelloReply reply) {
   if (reply.accepted) enter();
   if (reply.self.node_id == NodeId{}) reply.self = core_->current_hello().value_or(Hello{});
   Frame frame;
+  if (reply.accepted) frame.stream_token = token_;
   frame.hello_reply = std::move(reply);
   send(frame);
 }
@@ -268,6 +309,43 @@ inline void Incoming::on_done() {
   }
   core_->forget(core_->incoming, this);
 }
+
+// ---- Its second connection (peer/heartbeats.hpp) ------------------------------------------------
+
+class IncomingHeartbeats final : public IncomingStream {
+ public:
+  IncomingHeartbeats(std::shared_ptr<Core> core, std::unique_ptr<ServerCall> arrival)
+      : IncomingStream(std::move(core), std::move(arrival)) {}
+
+  void tick() {
+    if (core_->now_ms() - began_at_ms_ > core_->options.rpc_timeout_ms && !stream_with(token_))
+      cancel("its stream has ended");
+  }
+
+ private:
+  [[nodiscard]] std::shared_ptr<Incoming> stream_with(std::uint64_t token) const {
+    const std::lock_guard lock(core_->mutex);
+    for (const auto& [peer, stream] : core_->accepted) {
+      if (stream->token() == token) return stream->shared_from_this();
+    }
+    return nullptr;
+  }
+  void on_read(bool ok) override {
+    if (!ok) return on_cancelled();
+    Result<Frame> frame = to_frame(in_);
+    if (frame && token_ == 0) token_ = frame->stream_token;
+    const std::shared_ptr<Incoming> stream = frame ? stream_with(token_) : nullptr;
+    if (!stream || !stream->receive_copies(*std::move(frame)))
+      return end("there is no such stream", grpc::StatusCode::NOT_FOUND);
+    if (!claim()) return;
+    start();
+    give_back();
+  }
+  void on_cancelled() override { end("the stream ended", grpc::StatusCode::CANCELLED); }
+  void on_done() override { core_->forget(core_->heartbeats, this); }
+
+  std::atomic<std::uint64_t> token_ = 0;
+};
 
 // ---- The listener -------------------------------------------------------------------------------
 
@@ -427,6 +505,9 @@ inline void Listener::take_next(bool ok) {
   if (context.method() == kMethod) {
     take(std::move(arrival), core_->incoming,
          {accepted() + kMaxPendingHandshakes, "too many streams wait for a handshake"});
+  } else if (context.method() == kHeartbeatsMethod) {
+    take(std::move(arrival), core_->heartbeats,
+         {accepted() + kMaxPendingHandshakes, "too many connections for heartbeats"});
   } else if (context.method() == kCallMethod) {
     take(std::move(arrival), core_->calls, {kMaxCalls, "too many calls are under way there"});
   } else if (context.method() == kSnapshotMethod) {

@@ -31,6 +31,7 @@
 #include <utility>
 
 #include "seshat/peer/core.hpp"
+#include "seshat/peer/heartbeats.hpp"
 #include "seshat/peer/stripes.hpp"
 
 namespace seshat {
@@ -69,7 +70,8 @@ class Outgoing final : public StripedStream, public Dialed {
   // Whether this node has recently reported on this stream that it receives the peer's.
   [[nodiscard]] bool said_heard() const {
     const std::lock_guard lock(peer_.mutex);
-    return said_heard_at_ms_ && core_->now_ms() - *said_heard_at_ms_ < core_->keepalive_ms;
+    return !peer_.link.is_loaded() && said_heard_at_ms_ &&
+           core_->now_ms() - *said_heard_at_ms_ < core_->keepalive_ms;
   }
   [[nodiscard]] bool stands() const override {
     const std::lock_guard lock(peer_.mutex);
@@ -87,7 +89,8 @@ class Outgoing final : public StripedStream, public Dialed {
   // kRefused: by the node's owner. kTurnedAway: by the listener, because of the secret.
   enum class State : std::uint8_t { kDialing, kUp, kRefused, kTurnedAway };
 
-  void on_reply(const HelloReply& reply);
+  void on_reply(const HelloReply& reply, std::uint64_t stream_token);
+  void keep_heartbeats_connected();
   void lose() {
     bool idle = false;
     {
@@ -137,6 +140,9 @@ class Outgoing final : public StripedStream, public Dialed {
   std::uint64_t heard_at_ms_ = 0;
   std::uint64_t wrote_at_ms_ = 0;
   std::optional<std::uint64_t> said_heard_at_ms_;
+  std::uint64_t stream_token_ = 0;  // 0: the peer takes no second connection
+  std::weak_ptr<OutgoingHeartbeats> heartbeats_;
+  std::uint64_t dial_heartbeats_at_ms_ = 0;
 };
 
 inline void Outgoing::start(const Hello& hello) {
@@ -154,8 +160,25 @@ inline void Outgoing::start(const Hello& hello) {
   begin(channel, kMethod, out_, in_);
 }
 
+inline void Outgoing::keep_heartbeats_connected() {
+  std::unique_lock lock(peer_.mutex);
+  if (stream_token_ == 0 || ended_at_ms_ || !heartbeats_.expired() ||
+      core_->now_ms() < dial_heartbeats_at_ms_)
+    return;
+  dial_heartbeats_at_ms_ = core_->now_ms() + PeerLink::kMaxDialDelayMs;
+  const auto heartbeats = std::make_shared<OutgoingHeartbeats>(core_, kept_peer_);
+  heartbeats_ = heartbeats;
+  lock.unlock();
+  if (core_->keep(heartbeats)) heartbeats->start(stream_token_);
+}
+
 inline void Outgoing::write_next() {
   std::unique_lock lock(peer_.mutex);
+  if (auto heartbeats = peer_.link.has_copies() ? heartbeats_.lock() : nullptr) {
+    lock.unlock();
+    std::exchange(heartbeats, nullptr)->tick();
+    lock.lock();
+  }
   for (int frames = 0; state_ == State::kUp && !ended_at_ms_ && !writing_;) {
     std::size_t size_bytes = 0;
     const std::optional<Frame> frame = peer_.link.take(size_bytes);
@@ -201,15 +224,19 @@ inline void Outgoing::tick() {
       if (late) broken = "no answer to the handshake";
     } else if (now_ms - heard_at_ms_ > liveness_ms) {
       broken = "it sent nothing within the liveness timeout";
-    } else if (writing_ && now_ms - wrote_at_ms_ > liveness_ms) {
-      broken = "a write did not complete within the liveness timeout";
+    } else if (std::max(writing_ ? now_ms - wrote_at_ms_ : 0, peer_.link.stalled_ms(now_ms)) >
+               core_->max_stall_ms()) {
+      broken = "it answers, but no data has reached it for a long time";
     } else if (now_ms - wrote_at_ms_ >= core_->keepalive_ms) {
       peer_.link.sign_of_life();
     }
+    peer_.link.tick(now_ms);
     if (core_->options.repeats_heartbeats) peer_.link.repeat_heartbeats(now_ms);
   }
   if (overdue) return settle("it broke");
-  broken != nullptr ? break_off(broken) : write_next();
+  if (broken != nullptr) return break_off(broken);
+  keep_heartbeats_connected();
+  write_next();
 }
 
 inline void Outgoing::break_off(std::string reason) {
@@ -245,12 +272,18 @@ inline void Outgoing::on_read(bool ok) {
     break_off(frame->hello_reply ? "it answered the handshake twice"
                                  : "its first message is not an answer to the handshake");
   } else if (frame->hello_reply) {
-    on_reply(*frame->hello_reply);
+    on_reply(*frame->hello_reply, frame->stream_token);
+  } else if (frame->delivered_bytes != 0) {
+    {
+      const std::lock_guard lock(peer_.mutex);
+      if (!ended_at_ms_) peer_.link.delivered(frame->delivered_bytes, core_->now_ms());
+    }
+    write_next();
   }
   read(in_);  // fails at once if the stream was canceled
 }
 
-inline void Outgoing::on_reply(const HelloReply& reply) {
+inline void Outgoing::on_reply(const HelloReply& reply, std::uint64_t stream_token) {
   use_granted_stripes();
   std::string refusal = reply.reason.empty() ? "it gave no reason" : reply.reason;
   if (reply.self.node_id != peer_.id) {
@@ -272,6 +305,8 @@ inline void Outgoing::on_reply(const HelloReply& reply) {
     wrote_at_ms_ = core_->now_ms();
     if (state_ == State::kUp) {
       peer_.link.up(core_->now_ms(), reply.self.max_protocol_version);
+      stream_token_ = stream_token;
+      if (stream_token != 0) peer_.link.open_window();
     }
   }
   if (!refusal.empty()) return context_.TryCancel();
@@ -279,6 +314,7 @@ inline void Outgoing::on_reply(const HelloReply& reply) {
     log.info("peer is up", {{"peer", peer_.id}, {"addr", peer_.addr}});
     events.on_peer_up(peer_.id, reply.self);
   });
+  keep_heartbeats_connected();
   write_next();
 }
 
@@ -306,13 +342,16 @@ inline constexpr const char* kNoLongerPeer = "it is no longer a peer";
 inline void Outgoing::settle(const std::string& reason) {
   State state{};
   bool log_it = false;
+  std::shared_ptr<OutgoingHeartbeats> heartbeats;
   {
     const std::lock_guard lock(peer_.mutex);
     if (std::exchange(settled_, true)) return;
     if (reason_.empty()) reason_ = reason;
     state = state_;
     log_it = account();
+    heartbeats = heartbeats_.lock();
   }
+  if (heartbeats) heartbeats->break_off(reason);
   core_->tell([&](PeerEvents& events, const Logger& log) {
     const char* what = state == State::kUp ? "peer is down"
                        : state == State::kDialing

@@ -1,0 +1,117 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/peer/entry_queue.hpp - the AppendEntries that wait for one peer.
+//
+// Consecutive messages of a group are merged while they wait, and split again to fit a frame. So a
+// slow link neither fills the queue with small messages, nor is blocked by a large one. The entries
+// of a group keep their order, and the groups take turns.
+//
+// Threads: none inside.
+#ifndef SESHAT_PEER_ENTRY_QUEUE_HPP
+#define SESHAT_PEER_ENTRY_QUEUE_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <deque>
+#include <iterator>
+#include <utility>
+
+#include "seshat/format/records.hpp"
+
+namespace seshat::peer_detail {
+
+inline constexpr std::size_t kMessageHeadBytes = 64;
+
+// Returns the approximate size of a message, in memory and on the wire.
+[[nodiscard]] inline std::size_t message_size_bytes(const raft::Message& message) {
+  std::size_t size_bytes = kMessageHeadBytes;
+  if (const auto* append = std::get_if<raft::AppendEntries>(&message.body)) {
+    for (const raft::Entry& entry : append->entries) size_bytes += entry.size_bytes();
+  }
+  return size_bytes;
+}
+
+class EntryQueue {
+ public:
+  struct Queued {
+    PeerMessage message;
+    std::size_t size_bytes = 0;  // by message_size_bytes()
+
+    [[nodiscard]] raft::AppendEntries& append() {
+      return std::get<raft::AppendEntries>(message.message.body);
+    }
+  };
+
+  [[nodiscard]] bool empty() const { return queue_.empty(); }
+  [[nodiscard]] std::size_t size() const { return queue_.size(); }
+  [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
+  [[nodiscard]] const Queued& front() const { return queue_.front(); }
+  [[nodiscard]] bool has(GroupId group) const {
+    return std::ranges::find(queue_, group, group_of) != queue_.end();
+  }
+
+  // `next` must have entries.
+  void push(Queued next) {
+    size_bytes_ += next.size_bytes;
+    const auto last = std::ranges::find(queue_.rbegin(), queue_.rend(), group_of(next), group_of);
+    if (last == queue_.rend() || !continues(*last, next)) return queue_.push_back(std::move(next));
+    raft::AppendEntries merged = std::exchange(last->append(), std::move(next.append()));
+    raft::AppendEntries& newest = last->append();
+    std::ranges::move(newest.entries, std::back_inserter(merged.entries));
+    newest.entries = std::move(merged.entries);
+    newest.prev_log_index = merged.prev_log_index;
+    newest.prev_log_term = merged.prev_log_term;
+    last->size_bytes += next.size_bytes - kMessageHeadBytes;
+    size_bytes_ -= kMessageHeadBytes;
+  }
+  [[nodiscard]] PeerMessage pop() {
+    size_bytes_ -= front().size_bytes;
+    PeerMessage message = std::move(queue_.front().message);
+    queue_.pop_front();
+    return message;
+  }
+  // Splits the first message, so that it has at most this size, or only one entry.
+  void fit_front(std::size_t max_size_bytes) {
+    if (empty() || front().size_bytes <= max_size_bytes ||
+        queue_.front().append().entries.size() == 1)
+      return;
+    Queued rest = std::move(queue_.front());
+    queue_.pop_front();
+    Queued first = split_off(rest, max_size_bytes);
+    const auto later = std::ranges::find(queue_, group_of(rest), group_of);
+    queue_.insert(later, std::move(rest));
+    queue_.push_front(std::move(first));
+    size_bytes_ += kMessageHeadBytes;
+  }
+
+ private:
+  [[nodiscard]] static GroupId group_of(const Queued& queued) { return queued.message.group; }
+  [[nodiscard]] static bool continues(Queued& last, Queued& next) {
+    const raft::Entry& end = last.append().entries.back();
+    return last.message.message.term == next.message.message.term &&
+           !last.append().asks_for_times && end.index == next.append().prev_log_index &&
+           end.term == next.append().prev_log_term;
+  }
+  // Removes the first entries from a message that is larger than this size, and returns them.
+  [[nodiscard]] static Queued split_off(Queued& rest, std::size_t max_size_bytes) {
+    std::vector<raft::Entry> entries = std::exchange(rest.append().entries, {});
+    Queued first{rest.message, kMessageHeadBytes};
+    auto next = entries.begin();
+    do {
+      first.size_bytes += next->size_bytes();
+      first.append().entries.push_back(std::move(*next++));
+    } while (first.size_bytes + next->size_bytes() <= max_size_bytes);
+    entries.erase(entries.begin(), next);
+    rest.append().entries = std::move(entries);
+    rest.append().prev_log_index = first.append().entries.back().index;
+    rest.append().prev_log_term = first.append().entries.back().term;
+    rest.size_bytes -= first.size_bytes - kMessageHeadBytes;
+    return first;
+  }
+
+  std::deque<Queued> queue_;
+  std::size_t size_bytes_ = 0;
+};
+
+}  // namespace seshat::peer_detail
+
+#endif  // SESHAT_PEER_ENTRY_QUEUE_HPP

@@ -1,0 +1,105 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/peer/heartbeats.hpp - a second connection to a peer, so that load never delays a heartbeat.
+//
+//   the stream               entries, entries, heartbeat, entries ──> Incoming ──> on_frame
+//   this connection                            its copy ────────────────^
+//
+// TCP delivers in order, so on a slow or lossy link a heartbeat can wait for seconds behind entries.
+// While the stream has load, this connection carries copies of heartbeats, acknowledgements, votes
+// and the status (PeerLink::take_copies). Raft accepts duplicates, in any order.
+//
+// Its first frame has the token of the stream's handshake. It ends with the stream. If it fails
+// alone, the stream continues, and dials it again.
+//
+// Threads: see peer.hpp. Needs: peer/core.hpp; libgrpc++.
+#ifndef SESHAT_PEER_HEARTBEATS_HPP
+#define SESHAT_PEER_HEARTBEATS_HPP
+
+#include <memory>
+#include <mutex>
+#include <string>
+#include <utility>
+
+#include "seshat/peer/core.hpp"
+
+namespace seshat::peer_detail {
+
+class OutgoingHeartbeats final : public DialedStream, public Dialed {
+ public:
+  OutgoingHeartbeats(std::shared_ptr<Core> core, std::shared_ptr<Peer> peer)
+      : DialedStream(core->callbacks), core_(std::move(core)), peer_(std::move(peer)) {}
+
+  void start(std::uint64_t stream_token) {
+    Frame frame;
+    frame.stream_token = stream_token;
+    out_ = to_buffer(encoded(frame));
+    const auto security = core_->security.get();
+    add_secret(context_, *security);
+    hold();  // for writes from other threads; released by on_read() or on_written()
+    begin(open_channel(
+              peer_->addr, *security,
+              channel_arguments(kMaxHelloSizeBytes, max_frame_size_bytes(core_->options.limits))),
+          kHeartbeatsMethod, out_, in_);
+  }
+  // Sends the copies that are due. An empty frame keeps firewalls from forgetting an idle
+  // connection. Any thread.
+  void tick() override {
+    std::unique_lock lock(peer_->mutex);
+    if (is_writing_ || has_ended_) return;
+    const std::uint64_t now_ms = core_->now_ms();
+    std::optional<Frame> frame = peer_->link.take_copies(now_ms);
+    if (!frame && now_ms - wrote_at_ms_ >= kKeepaliveTimeMs) frame.emplace();
+    if (!frame) return;
+    is_writing_ = true;
+    wrote_at_ms_ = now_ms;
+    lock.unlock();
+    out_ = to_buffer(encoded(*frame));
+    write(out_);
+  }
+  void break_off(std::string /*reason*/) override {
+    {
+      const std::lock_guard lock(peer_->mutex);
+      has_ended_ = true;
+    }
+    context_.TryCancel();
+  }
+  [[nodiscard]] bool stands() const override {
+    const std::lock_guard lock(peer_->mutex);
+    return !has_ended_;
+  }
+
+ private:
+  // The peer sends nothing, so a read ends only with the call.
+  void on_read(bool /*ok*/) override {
+    break_off({});
+    std::unique_lock lock(peer_->mutex);
+    is_lost_ = true;
+    if (is_writing_) return;
+    lock.unlock();
+    release();
+  }
+  void on_written(bool /*ok*/) override {
+    std::unique_lock lock(peer_->mutex);
+    is_writing_ = false;
+    if (!is_lost_) return;
+    lock.unlock();
+    release();
+  }
+  void on_done(const grpc::Status& /*status*/) override {
+    core_->forget<Dialed>(core_->outgoing, this);
+  }
+
+  const std::shared_ptr<Core> core_;
+  const std::shared_ptr<Peer> peer_;
+  grpc::ByteBuffer in_;
+  grpc::ByteBuffer out_;
+  // Guarded by the peer's mutex
+  bool is_writing_ = true;  // the token
+  bool has_ended_ = false;
+  bool is_lost_ = false;  // the read has ended
+  std::uint64_t wrote_at_ms_ = core_->now_ms();
+};
+
+}  // namespace seshat::peer_detail
+
+#endif  // SESHAT_PEER_HEARTBEATS_HPP

@@ -1,0 +1,77 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/peer/send_window.hpp - limits the bytes in flight to a peer to what its link delivers in half a second.
+//
+//   frames ── Frame::sent_bytes, several times in a window ──> the peer
+//          <── Frame::delivered_bytes: the same number ───────┘
+//
+// gRPC and the kernel would accept megabytes, and then nothing could overtake them. With this window,
+// they wait in PeerLink, where groups and kinds of messages take turns. On a link with room, the
+// window doubles with each round trip.
+//
+// Threads: none inside. The caller passes the time, in milliseconds.
+#ifndef SESHAT_PEER_SEND_WINDOW_HPP
+#define SESHAT_PEER_SEND_WINDOW_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <deque>
+#include <optional>
+#include <utility>
+
+namespace seshat::peer_detail {
+
+class SendWindow {
+ public:
+  explicit SendWindow(std::size_t min_size_bytes) : min_size_bytes_(min_size_bytes) {}
+
+  [[nodiscard]] std::size_t size_bytes() const { return std::max(min_size_bytes_, recent_bytes_); }
+  [[nodiscard]] bool is_full() const { return marked_bytes_ - delivered_bytes_ >= size_bytes(); }
+  [[nodiscard]] bool awaits_delivery() const { return delivered_bytes_ < marked_bytes_; }
+  // Returns for how long bytes have been in flight without any delivery.
+  [[nodiscard]] std::uint64_t stalled_ms(std::uint64_t now_ms) const {
+    return now_ms - waiting_since_ms_.value_or(now_ms);
+  }
+
+  // Counts a frame. After each `interval_bytes`, it returns the number that the peer must confirm,
+  // and otherwise 0.
+  [[nodiscard]] std::uint64_t sent(std::size_t size_bytes, std::size_t interval_bytes) {
+    sent_bytes_ += size_bytes;
+    if (sent_bytes_ - marked_bytes_ < interval_bytes) return 0;
+    return marked_bytes_ = sent_bytes_;
+  }
+  // Takes the peer's confirmation. It ignores numbers that are old, or were never sent.
+  void delivered(std::uint64_t total_bytes, std::uint64_t now_ms) {
+    if (total_bytes <= delivered_bytes_ || total_bytes > marked_bytes_) return;
+    recent_.push_back({now_ms, total_bytes - std::exchange(delivered_bytes_, total_bytes)});
+    recent_bytes_ += recent_.back().size_bytes;
+    waiting_since_ms_.reset();
+    tick(now_ms);
+  }
+  void tick(std::uint64_t now_ms) {
+    for (; !recent_.empty() && recent_.front().at_ms + kPeriodMs < now_ms; recent_.pop_front())
+      recent_bytes_ -= recent_.front().size_bytes;
+    if (awaits_delivery() && !waiting_since_ms_) waiting_since_ms_ = now_ms;
+  }
+
+ private:
+  // TCP needs several round trips to repair a loss, and should have data to send in that time.
+  static constexpr std::uint64_t kPeriodMs = 500;
+
+  struct Delivery {
+    std::uint64_t at_ms;
+    std::size_t size_bytes;
+  };
+
+  std::size_t min_size_bytes_;
+  std::uint64_t sent_bytes_ = 0;
+  std::uint64_t marked_bytes_ = 0;  // the last number that the peer must confirm
+  std::uint64_t delivered_bytes_ = 0;
+  std::deque<Delivery> recent_;  // within kPeriodMs
+  std::size_t recent_bytes_ = 0;
+  std::optional<std::uint64_t> waiting_since_ms_;
+};
+
+}  // namespace seshat::peer_detail
+
+#endif  // SESHAT_PEER_SEND_WINDOW_HPP
