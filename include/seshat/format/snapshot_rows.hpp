@@ -103,6 +103,7 @@ struct SnapshotChunk {
   std::string rows;            // encoded as in format/snapshot_rows.hpp
   std::uint64_t checksum = 0;  // of `rows`
   bool last = false;           // this is the last chunk
+  bool is_partial = false;     // since 1.1: its last row may continue in the next chunk
 
   friend bool operator==(const SnapshotChunk&, const SnapshotChunk&) = default;
 };
@@ -121,7 +122,8 @@ struct SnapshotReply {
   std::string reason = {};
   std::string after_key = {};  // answers the offer: the last key that is already there; empty: none
   Index index = {};
-  std::uint64_t received_chunk = 0;  // number of the last chunk that was received
+  std::uint64_t received_chunk = 0;   // number of the last chunk that was received
+  bool takes_partial_chunks = false;  // since 1.1; answers the offer
 
   friend bool operator==(const SnapshotReply&, const SnapshotReply&) = default;
 };

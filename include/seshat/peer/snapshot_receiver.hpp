@@ -183,6 +183,8 @@ class IncomingSnapshotStream final : public IncomingStream,
     write(out_);
   }
 
+  std::string rows_;  // of partial chunks; for the thread that has set working_
+
   // Guarded by mutex_
   State state_ = State::kSilent;
   GroupId group_;
@@ -194,11 +196,9 @@ class IncomingSnapshotStream final : public IncomingStream,
   bool last_reply_ = false;  // reply_, or the reply being written, is the final one
 };
 
-// The fault of a chunk, or nullopt. `last_key` is from the rows before it.
-[[nodiscard]] inline std::optional<std::string> fault_of(const SnapshotChunk& chunk,
+// Returns what is wrong with these rows, or nullopt. `last_key` is from the rows before them.
+[[nodiscard]] inline std::optional<std::string> fault_of(std::string_view rows,
                                                          std::string_view last_key) {
-  if (fnv1a(chunk.rows) != chunk.checksum) return "a chunk has a wrong checksum";
-  std::string_view rows = chunk.rows;
   std::string_view key;
   std::string_view value;
   while (take_row(rows, key, value)) {
@@ -311,6 +311,7 @@ inline void IncomingSnapshotStream::begin() {
   SnapshotReply first;
   first.status = SnapshotReply::Status::kGoOn;
   first.after_key = writer->last_key();
+  first.takes_partial_chunks = true;
   writer = nullptr;
   stop_working();
   reply(std::move(first));
@@ -361,12 +362,18 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_chunk() {
 
 inline bool IncomingSnapshotStream::write_rows(const SnapshotChunk& chunk) {
   SnapshotWriter& writer = *writer_;  // no other thread uses it while working_ is set
-  if (const auto fault = fault_of(chunk, writer.last_key())) {
+  rows_ += chunk.rows;
+  std::optional<std::string> fault;
+  if (fnv1a(chunk.rows) != chunk.checksum) fault = "a chunk has a wrong checksum";
+  if (rows_.size() > max_chunk_size_bytes(core_->options.limits)) fault = "a row is too large";
+  if (!fault && chunk.is_partial && !chunk.last) return true;
+  if (!fault) fault = fault_of(rows_, writer.last_key());
+  if (fault) {
     break_rule(*fault);
     return false;
   }
-  if (chunk.rows.empty()) return true;
-  const Result<void> done = writer.write(chunk.rows);
+  if (rows_.empty()) return true;
+  const Result<void> done = writer.write(std::exchange(rows_, {}));
   if (!done) fail(done.error().text);
   return static_cast<bool>(done);
 }

@@ -4,14 +4,14 @@
 //   OutgoingSnapshot: the transfer            SnapshotStream: one attempt
 //         tick() ── dials, if needed again ─>   ── SnapshotOffer ──────────>
 //                                               <─ kGoOn after_key ─────────
-//         read_more() ── rows, slow thread ──>  ── SnapshotChunk 1, 2, 3 ..>   at most kWindow
+//         read_more() ── rows, slow thread ──>  ── SnapshotChunk 1, 2, 3 ..>   at most kWindow MB
 //                                               <─ kGoOn received_chunk ────   unacknowledged
 //         done <─────────────────────────────   <─ kInstalled, kRefused ────
 //
 // Retries:  after a broken connection, the next attempt starts 100 ms to 1 s later and continues
 //           after the last row that the receiver has.
 // Reader:   used by one thread at a time, never by a gRPC thread.
-// Memory:   at most kWindow + 1 chunks for each transfer.
+// Memory:   the rows of at most kWindow + 1 reads for each transfer.
 // Liveness: after it has answered the offer, the receiver sends something every third of the
 //           liveness timeout. A sender that has to wait (slow disk, rate limit) sends empty chunks.
 // Threads:  see peer.hpp. Needs: peer/core.hpp, format/snapshot_rows.hpp; libgrpc++.
@@ -44,6 +44,8 @@
 namespace seshat::peer_detail {
 
 inline constexpr std::size_t kWindow = 4;
+// Rows are sent in parts of this size, so that both ends see progress on a slow link.
+inline constexpr std::size_t kPartSizeBytes = 128 << 10;
 inline constexpr std::size_t kMaxSnapshotReplySizeBytes = 256 * 1024;  // it contains a key
 
 using SnapshotDone = std::function<void(Result<Index>)>;
@@ -142,7 +144,8 @@ class SnapshotStream final : public DialedStream, public Dialed {
   // The key after which the next rows are needed; nullopt: none now.
   [[nodiscard]] std::optional<std::string> wanted_after() const {
     const std::lock_guard lock(mutex_);
-    const bool wanted = answered_ && !ended_at_ms_ && !all_queued_ && under_way() < kWindow;
+    const bool wanted = answered_ && !ended_at_ms_ && !all_queued_ &&
+                        under_way() <= (kWindow - 1) * parts_per_read();
     return wanted ? std::optional(position_) : std::nullopt;
   }
   void push(SnapshotRows rows);
@@ -193,6 +196,9 @@ class SnapshotStream final : public DialedStream, public Dialed {
     }
     transfer_->lose(*this, first, hopeless);
   }
+  [[nodiscard]] std::size_t parts_per_read() const {
+    return splits_rows_ ? kSnapshotChunkSizeBytes / kPartSizeBytes : 1;
+  }
   [[nodiscard]] std::size_t under_way() const { return queue_.size() + sent_ - received_; }
 
   const std::shared_ptr<Core> core_;
@@ -200,7 +206,8 @@ class SnapshotStream final : public DialedStream, public Dialed {
   grpc::ByteBuffer in_;   // for the read in progress
   grpc::ByteBuffer out_;  // for the write in progress
 
-  mutable std::mutex mutex_;  // guards everything below
+  std::atomic<bool> splits_rows_ = false;  // false for 1.0
+  mutable std::mutex mutex_;               // guards everything below
   bool answered_ = false;
   bool writing_ = true;  // the offer
   bool lost_ = false;
@@ -387,13 +394,19 @@ inline void SnapshotStream::break_off(std::string reason) {
 }
 
 inline void SnapshotStream::push(SnapshotRows rows) {
-  const std::uint64_t checksum = fnv1a(rows.rows);
+  std::vector<SnapshotChunk> chunks;
+  std::string_view rest = rows.rows;
+  do {
+    const std::string_view part = rest.substr(0, splits_rows_ ? kPartSizeBytes : rest.size());
+    rest.remove_prefix(part.size());
+    chunks.push_back({0, std::string(part), fnv1a(part), rows.last && rest.empty(), !rest.empty()});
+  } while (!rest.empty());
   {
     const std::lock_guard lock(mutex_);
     if (ended_at_ms_) return;
     if (!rows.last_key.empty()) position_ = std::move(rows.last_key);
     all_queued_ = rows.last;
-    queue_.push_back({0, std::move(rows.rows), checksum, rows.last});
+    std::ranges::move(chunks, std::back_inserter(queue_));
   }
   write_next();
 }
@@ -435,6 +448,7 @@ inline bool SnapshotStream::go_on(const SnapshotReply& reply) {
     if (reply.received_chunk > sent_) return false;
     first = !std::exchange(answered_, true);
     if (first) position_ = reply.after_key;
+    if (first) splits_rows_ = reply.takes_partial_chunks;
     // Installing the complete snapshot may take long; any message from the receiver counts as
     // progress then.
     moved = reply.received_chunk > received_ || (all_queued_ && under_way() == 0);
