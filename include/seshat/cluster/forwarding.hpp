@@ -127,6 +127,8 @@ class Forwarding {
          waiter);
   }
   void set_timeout_ms(std::uint64_t timeout_ms) { timeout_ms_ = timeout_ms; }
+  // Lets requests wait this long for a leader that keeps sending heartbeats, as its own clients do.
+  void set_request_timeout_ms(std::uint64_t timeout_ms) { request_timeout_ms_ = timeout_ms; }
   void call_backup(NodeId node, std::string_view body, std::uint64_t timeout_ms, Waiter& waiter) {
     call(node, MessageKind::kBackupRequest, {0, {}, body, 0, {}}, timeout_ms, waiter);
   }
@@ -265,6 +267,14 @@ class Forwarding {
     const auto remote = host_.remote_leader(group);
     return remote ? *remote : replicas_.at(group)->leadership();
   }
+  // Returns whether a request that is late should keep waiting, because its leader is only slow.
+  [[nodiscard]] bool awaits_slow_leader(const SentRequest& request, std::uint64_t now_ms) const {
+    if (request.leader_is_gone || !replicas_.contains(request.group) ||
+        now_ms + timeout_ms_ >= request.deadline_ms + request_timeout_ms_)
+      return false;
+    return host_.remote_leader(request.group) ||
+           raft(request.group).election_elapsed_ms(now_ms) < timeout_ms_;
+  }
   [[nodiscard]] bool has_listener() const {
     return listener_ != nullptr && listener_->is_listening;
   }
@@ -383,6 +393,7 @@ class Forwarding {
   std::map<GroupId, Replica*> replicas_;
   const Clock& clock_;
   std::uint64_t timeout_ms_;
+  std::uint64_t request_timeout_ms_ = 0;
   std::uint64_t last_id_;
   Host& host_;
   RaftListener* const listener_;
@@ -559,8 +570,9 @@ inline void Forwarding::leadership_changed(GroupId group) {
 inline void Forwarding::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
   const auto over = [&](bool leader_is_gone) {
-    return [now_ms, leader_is_gone](const SentRequest& request) {
-      return request.leader_is_gone == leader_is_gone && request.deadline_ms <= now_ms;
+    return [this, now_ms, leader_is_gone](const SentRequest& request) {
+      return request.leader_is_gone == leader_is_gone && request.deadline_ms <= now_ms &&
+             !awaits_slow_leader(request, now_ms);
     };
   };
   fail_where(over(true), Refusal::kUnknown);

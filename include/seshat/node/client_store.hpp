@@ -42,7 +42,9 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
       : node_(std::move(node)),
         coordinator_(*this, node_.clock, origin),
         forwarding_(node_.groups.replicas(), node_.clock, node_.limits.forwarding_timeout_ms(),
-                    first_id, *this, &listener) {}
+                    first_id, *this, &listener) {
+    forwarding_.set_request_timeout_ms(node_.config.limits.request_timeout_secs * 1000);
+  }
 
   [[nodiscard]] Forwarding& forwarding() { return forwarding_; }
   // See LocalNode::await_leader.
