@@ -217,7 +217,29 @@ namespace peer_detail {
 
 // ---- The timer's thread: ticks and dials --------------------------------------------------------
 
+// Returns the IP address of the peer's accepted stream. Empty: there is none.
+[[nodiscard]] inline std::string source_ip(Core& core, NodeId peer) {
+  const std::lock_guard lock(core.mutex);
+  const auto found = core.accepted.find(peer);
+  return found == core.accepted.end() ? "" : found->second->source_ip();
+}
+
+inline void await_lookup(Core& core, Peer& peer) {
+  {
+    const std::lock_guard lock(peer.mutex);
+    peer.link.dialed(core.now_ms());
+    if (!peer.link.failed(core.now_ms(), core.options.liveness_timeout_ms)) return;
+  }
+  core.tell([&](PeerEvents&, const Logger& log) {
+    log.warn(
+        "can't reach peer; still trying",
+        {{"peer", peer.id}, {"addr", peer.addr}, {"reason", core.addresses->problem(peer.addr)}});
+  });
+}
+
 inline void dial(Core& core, const std::shared_ptr<Peer>& peer, const Hello& hello) {
+  const IpAddresses candidates = core.addresses->candidates(peer->addr, source_ip(core, peer->id));
+  if (candidates.empty()) return await_lookup(core, *peer);
   std::shared_ptr<Outgoing> stream;
   {
     const std::lock_guard lock(peer->mutex);
@@ -225,7 +247,7 @@ inline void dial(Core& core, const std::shared_ptr<Peer>& peer, const Hello& hel
     stream = peer->stream = std::make_shared<Outgoing>(core.shared_from_this(), peer);
     peer->link.dialed(core.now_ms());
   }
-  if (core.keep(stream)) return stream->start(hello);
+  if (core.keep(stream)) return stream->start(hello, candidates);
   const std::lock_guard lock(peer->mutex);
   peer->stream = nullptr;
 }

@@ -54,10 +54,8 @@ class OutgoingCall final : public DialedCall, public Dialed {
 
   void start(const CallRequest& request) {
     request_ = to_buffer(encoded(request));
-    const auto security = core_->security.get();
-    const auto channel =
-        open_channel(addr_, *security, channel_arguments(kMaxCallSizeBytes, kMaxCallSizeBytes));
-    add_secret(context_, *security);
+    const auto channel = connect(*core_, addr_, core_->addresses->candidates(addr_), context_,
+                                 channel_arguments(kMaxCallSizeBytes, kMaxCallSizeBytes));
     context_.set_deadline(std::chrono::system_clock::now() +
                           std::chrono::milliseconds(timeout_ms_));
     ask(channel, kCallMethod, request_);
@@ -100,7 +98,9 @@ class OutgoingCall final : public DialedCall, public Dialed {
     return reply;
   }
   [[nodiscard]] Error failure(const std::string& reason) const {
-    return {"the request to the node at " + addr_ + " failed: " + reason};
+    const std::string dns = core_->addresses->problem(addr_);
+    return {"the request to the node at " + addr_ + " failed: " + reason +
+            (dns.empty() ? "" : "; " + dns)};
   }
 
   const std::shared_ptr<Core> core_;

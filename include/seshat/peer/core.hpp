@@ -39,6 +39,7 @@
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
+#include "seshat/peer/address_book.hpp"
 #include "seshat/peer/codec.hpp"
 #include "seshat/peer/credentials.hpp"
 #include "seshat/peer/link.hpp"
@@ -165,6 +166,7 @@ struct Core : std::enable_shared_from_this<Core> {
 
   const PeerOptions options;  // `security` in it is only the initial one
   CurrentSecurity security;
+  const std::shared_ptr<AddressBook> addresses = std::make_shared<AddressBook>();
   const std::uint64_t tick_ms;
   // The longest silence in one direction: a third of the liveness timeout, if ticks are on time.
   const std::uint64_t keepalive_ms;
@@ -419,6 +421,29 @@ inline grpc::ChannelArguments channel_arguments(std::size_t max_receive_size_byt
   arguments.SetMaxReceiveMessageSize(static_cast<int>(max_receive_size_bytes));
   arguments.SetMaxSendMessageSize(static_cast<int>(max_send_size_bytes));
   return arguments;
+}
+
+// Opens a channel to the node at `addr`, and adds the secret to `call`. It tries the `candidates` in
+// turn. If there are none, gRPC looks the name up.
+[[nodiscard]] inline std::shared_ptr<grpc::Channel> connect(Core& core, const std::string& addr,
+                                                            const IpAddresses& candidates,
+                                                            grpc::ClientContext& call,
+                                                            grpc::ChannelArguments arguments) {
+  const auto security = core.security.get();
+  add_secret(call, *security);
+  const std::optional<HostPort> named = split_address(addr);
+  if (!named || candidates.empty() || candidates == IpAddresses{named->host})
+    return open_channel(addr, *security, arguments);
+  const bool are_ipv4 = std::ranges::all_of(candidates, config::detail::is_ipv4);
+  std::string target = are_ipv4 ? "ipv4:" : "ipv6:";
+  for (const std::string& ip : candidates) {
+    const bool is_mapped = !are_ipv4 && config::detail::is_ipv4(ip);
+    target += join_address(is_mapped ? "::ffff:" + ip : ip, named->port) + ",";
+  }
+  target.pop_back();
+  // The certificate must have the name, and not the address.
+  if (security->server_name.empty()) arguments.SetSslTargetNameOverride(named->host);
+  return open_channel(target, *security, arguments);
 }
 
 }  // namespace seshat::peer_detail

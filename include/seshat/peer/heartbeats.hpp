@@ -33,13 +33,11 @@ class OutgoingHeartbeats final : public DialedStream, public Dialed {
     Frame frame;
     frame.stream_token = stream_token;
     out_ = to_buffer(encoded(frame));
-    const auto security = core_->security.get();
-    add_secret(context_, *security);
     hold();  // for writes from other threads; released by on_read() or on_written()
-    begin(open_channel(
-              peer_->addr, *security,
-              channel_arguments(kMaxHelloSizeBytes, max_frame_size_bytes(core_->options.limits))),
-          kHeartbeatsMethod, out_, in_);
+    begin(
+        connect(*core_, peer_->addr, core_->addresses->candidates(peer_->addr), context_,
+                channel_arguments(kMaxHelloSizeBytes, max_frame_size_bytes(core_->options.limits))),
+        kHeartbeatsMethod, out_, in_);
   }
   // Sends the copies that are due. An empty frame keeps firewalls from forgetting an idle
   // connection. Any thread.

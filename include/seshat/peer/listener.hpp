@@ -55,6 +55,7 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
   void tick();
   [[nodiscard]] AcceptedStripes& stripes() { return stripes_; }
   [[nodiscard]] std::uint64_t token() const { return token_; }
+  [[nodiscard]] std::string source_ip() const { return host_port_of(from_).host; }
   // Takes a frame of the second connection. Returns false if this stream has ended.
   [[nodiscard]] bool receive_copies(Frame copies) {
     {

@@ -352,10 +352,8 @@ inline void OutgoingSnapshot::settle(Result<Index> result) {
 // ---- An attempt ---------------------------------------------------------------------------------
 
 inline void SnapshotStream::start(const std::string& addr, std::string offer) {
-  const auto security = core_->security.get();
-  add_secret(context_, *security);
-  const auto channel = open_channel(
-      addr, *security,
+  const auto channel = connect(
+      *core_, addr, core_->addresses->candidates(addr), context_,
       channel_arguments(kMaxSnapshotReplySizeBytes, max_chunk_size_bytes(core_->options.limits)));
   out_ = to_buffer(std::move(offer));
   hold();  // for writes from other threads; released by lose() or on_written()

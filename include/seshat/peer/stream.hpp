@@ -12,9 +12,9 @@
 //
 // Writes:   one at a time on each stream; the buffer lives until on_written. No lock is held while
 //           a frame is encoded, or during calls to gRPC or PeerEvents.
-// Dialing:  each attempt has its own channel, connection and name lookup. gRPC's backoff (up to 120
-//           s) therefore never delays the next attempt, and a new stream never uses a dead
-//           connection.
+// Dialing:  each attempt has its own channel and connection, to an address of peer/address_book.hpp.
+//           gRPC's backoff (up to 120 s) therefore never delays the next attempt, and a new stream
+//           never uses a dead connection.
 // Liveness: measured by PeerClock, so that a process that was stopped does not mistake its own
 //           pause for silence of its peers. The timer ticks rarely while all streams are up and
 //           nothing else is in progress, because waking an idle machine costs power and CPU time.
@@ -32,6 +32,7 @@
 
 #include "seshat/peer/core.hpp"
 #include "seshat/peer/heartbeats.hpp"
+#include "seshat/peer/port.hpp"
 #include "seshat/peer/stripes.hpp"
 
 namespace seshat {
@@ -56,7 +57,7 @@ class Outgoing final : public StripedStream, public Dialed {
         peer_(*kept_peer_),
         began_at_ms_(core_->now_ms()) {}
 
-  void start(const Hello& hello);
+  void start(const Hello& hello, const IpAddresses& candidates);
   void write_next();  // any thread; does nothing while a write is in progress
   void tick() override;
   void break_off(std::string reason) override;
@@ -145,12 +146,10 @@ class Outgoing final : public StripedStream, public Dialed {
   std::uint64_t dial_heartbeats_at_ms_ = 0;
 };
 
-inline void Outgoing::start(const Hello& hello) {
+inline void Outgoing::start(const Hello& hello, const IpAddresses& candidates) {
   const std::size_t max_frame = max_frame_size_bytes(core_->options.limits);
-  const auto security = core_->security.get();
-  const auto channel =
-      open_channel(peer_.addr, *security, channel_arguments(kMaxHelloSizeBytes, max_frame));
-  add_secret(context_, *security);
+  const auto channel = connect(*core_, peer_.addr, candidates, context_,
+                               channel_arguments(kMaxHelloSizeBytes, max_frame));
   ask_for_stripes(channel);
   Frame frame;
   frame.hello = hello;
@@ -285,6 +284,9 @@ inline void Outgoing::on_read(bool ok) {
 
 inline void Outgoing::on_reply(const HelloReply& reply, std::uint64_t stream_token) {
   use_granted_stripes();
+  const std::string ip = host_port_of(context_.peer()).host;
+  if (reply.self.node_id != peer_.id && !core_->addresses->is_listed(peer_.addr, ip))
+    return break_off("another node answers at " + ip);
   std::string refusal = reply.reason.empty() ? "it gave no reason" : reply.reason;
   if (reply.self.node_id != peer_.id) {
     const std::string id = std::to_string(peer_.id.value);
@@ -310,6 +312,7 @@ inline void Outgoing::on_reply(const HelloReply& reply, std::uint64_t stream_tok
     }
   }
   if (!refusal.empty()) return context_.TryCancel();
+  core_->addresses->worked(peer_.addr, ip);
   core_->tell([&](PeerEvents& events, const Logger& log) {
     log.info("peer is up", {{"peer", peer_.id}, {"addr", peer_.addr}});
     events.on_peer_up(peer_.id, reply.self);
@@ -352,6 +355,8 @@ inline void Outgoing::settle(const std::string& reason) {
     heartbeats = heartbeats_.lock();
   }
   if (heartbeats) heartbeats->break_off(reason);
+  if (state != State::kUp) core_->addresses->failed(peer_.addr);
+  const std::string dns = state == State::kDialing ? core_->addresses->problem(peer_.addr) : "";
   core_->tell([&](PeerEvents& events, const Logger& log) {
     const char* what = state == State::kUp ? "peer is down"
                        : state == State::kDialing
@@ -359,7 +364,9 @@ inline void Outgoing::settle(const std::string& reason) {
                            : "a peer refuses this node; trying again each second";
     // The owner logs a refusal of the handshake, because it knows whether it is temporary.
     if (log_it && state != State::kRefused && reason_ != kNoLongerPeer) {
-      log.warn(what, {{"peer", peer_.id}, {"addr", peer_.addr}, {"reason", reason_}});
+      log.warn(what, {{"peer", peer_.id},
+                      {"addr", peer_.addr},
+                      {"reason", dns.empty() ? reason_ : reason_ + "; " + dns}});
     }
     if (state == State::kUp) events.on_peer_down(peer_.id, reason_);
     if (state != State::kRefused) return;

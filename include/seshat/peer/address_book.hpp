@@ -1,0 +1,170 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/peer/address_book.hpp - the IP addresses at which other nodes may be found.
+//
+//   DNS, in the background ─────────┐
+//   the last address that worked ───┼──> candidates(), the most promising first
+//   the source of its connection ───┘
+//
+// So nodes stay together if the name server is slow, is dead, or has yesterday's address. A wrong
+// candidate does no harm, because the handshake and TLS check which node answers.
+//
+// Threads: any, and no call blocks. getaddrinfo() can't be cancelled, so each lookup has a detached
+//          thread. A name has one lookup at a time.
+#ifndef SESHAT_PEER_ADDRESS_BOOK_HPP
+#define SESHAT_PEER_ADDRESS_BOOK_HPP
+
+#include <netdb.h>
+#include <sys/socket.h>
+
+#include <algorithm>
+#include <array>
+#include <chrono>
+#include <functional>
+#include <map>
+#include <memory>
+#include <mutex>
+#include <string>
+#include <system_error>
+#include <thread>
+#include <utility>
+#include <vector>
+
+#include "seshat/base/result.hpp"
+#include "seshat/config/address.hpp"
+
+namespace seshat::peer_detail {
+
+using IpAddresses = std::vector<std::string>;
+
+// Asks the system's resolver, and blocks until it answers.
+[[nodiscard]] inline Result<IpAddresses> look_up(const std::string& name) {
+  addrinfo hints{};
+  hints.ai_socktype = SOCK_STREAM;
+  addrinfo* first = nullptr;
+  if (const int error = ::getaddrinfo(name.c_str(), nullptr, &hints, &first); error != 0)
+    return Error{::gai_strerror(error)};
+  IpAddresses found;
+  for (const addrinfo* each = first; each != nullptr; each = each->ai_next) {
+    std::array<char, NI_MAXHOST> text{};
+    if (::getnameinfo(each->ai_addr, each->ai_addrlen, text.data(), text.size(), nullptr, 0,
+                      NI_NUMERICHOST) == 0)
+      found.emplace_back(text.data());
+  }
+  ::freeaddrinfo(first);
+  return found;
+}
+
+// Create it with std::make_shared. Each `addr` is host:port, as it is configured.
+class AddressBook : public std::enable_shared_from_this<AddressBook> {
+ public:
+  using LookUp = std::function<Result<IpAddresses>(const std::string& name)>;
+
+  explicit AddressBook(LookUp resolver = look_up) : look_up_(std::move(resolver)) {}
+
+  // Returns the addresses to try, which may be none yet, and looks the name up again. `source` is
+  // where that node's authenticated connection comes from. It may belong to a proxy, so it is
+  // tried only after every second failure.
+  [[nodiscard]] IpAddresses candidates(const std::string& addr, const std::string& source = {}) {
+    const std::lock_guard lock(mutex_);
+    Entry& entry = entries_[addr];
+    refresh(addr, entry);
+    IpAddresses all = entry.candidates;
+    if (source.empty() || (!entry.has_failed && !all.empty())) return all;
+    entry.has_tried_source = all.empty() || !entry.has_tried_source;
+    if (entry.has_tried_source) put_first(all, source);
+    return all;
+  }
+  // Records that the right node has answered at `ip`.
+  void worked(const std::string& addr, const std::string& ip) {
+    const std::lock_guard lock(mutex_);
+    Entry& entry = entries_[addr];
+    entry.last_good = ip;
+    entry.has_failed = entry.has_tried_source = false;
+    put_first(entry.candidates, ip);
+    drop_old(entry);
+  }
+  // Records a failed attempt. Another node may have the first candidate now, so that goes last.
+  void failed(const std::string& addr) {
+    const std::lock_guard lock(mutex_);
+    Entry& entry = entries_[addr];
+    entry.has_failed = true;
+    if (!entry.candidates.empty())
+      std::ranges::rotate(entry.candidates, entry.candidates.begin() + 1);
+  }
+  // Returns whether the settings or DNS give this address.
+  [[nodiscard]] bool is_listed(const std::string& addr, const std::string& ip) {
+    const std::lock_guard lock(mutex_);
+    return std::ranges::count(entries_[addr].answer, ip) != 0;
+  }
+  // Returns what is wrong with the lookup of the name, for the log. Empty: nothing.
+  [[nodiscard]] std::string problem(const std::string& addr) {
+    const std::lock_guard lock(mutex_);
+    const Entry& entry = entries_[addr];
+    if (!entry.error.empty())
+      return "the DNS lookup of " + host_of(addr) + " fails: " + entry.error;
+    const bool is_slow = entry.is_looking && (entry.answer.empty() || Clock::now() > entry.look_at);
+    return is_slow ? "the DNS lookup of " + host_of(addr) + " has no answer yet" : "";
+  }
+
+ private:
+  using Clock = std::chrono::steady_clock;
+
+  struct Entry {
+    IpAddresses answer;  // of the last successful lookup
+    std::string last_good;
+    IpAddresses candidates;  // these two
+    bool has_failed = false;
+    bool has_tried_source = false;
+    bool is_looking = false;
+    Clock::time_point look_at;  // the next lookup begins no earlier
+    std::string error;          // of the last lookup
+  };
+
+  [[nodiscard]] static std::string host_of(const std::string& addr) {
+    return split_address(addr).value_or(HostPort{addr}).host;
+  }
+  static void put_first(IpAddresses& all, const std::string& ip) {
+    std::erase(all, ip);
+    all.insert(all.begin(), ip);
+  }
+  static void drop_old(Entry& entry) {
+    std::erase_if(entry.candidates, [&](const std::string& ip) {
+      return ip != entry.last_good && std::ranges::count(entry.answer, ip) == 0;
+    });
+  }
+  static void take_answer(Entry& entry, const Result<IpAddresses>& answer) {
+    entry.is_looking = false;
+    entry.error = answer ? "" : answer.error().text;
+    if (!answer || *answer == entry.answer) return;
+    entry.answer = *answer;
+    std::for_each(answer->rbegin(), answer->rend(),
+                  [&](const std::string& ip) { put_first(entry.candidates, ip); });
+    if (!entry.has_failed && !entry.last_good.empty()) put_first(entry.candidates, entry.last_good);
+    drop_old(entry);
+  }
+  void refresh(const std::string& addr, Entry& entry) {
+    const std::string host = host_of(addr);
+    if (config::detail::is_ipv4(host) || config::detail::looks_like_ipv6(host))
+      return take_answer(entry, IpAddresses{host});
+    if (entry.is_looking || Clock::now() < entry.look_at) return;
+    entry.is_looking = true;
+    entry.look_at = Clock::now() + std::chrono::seconds(1);
+    try {
+      std::thread([self = shared_from_this(), &entry, host] {
+        const Result<IpAddresses> answer = self->look_up_(host);
+        const std::lock_guard lock(self->mutex_);
+        take_answer(entry, answer);
+      }).detach();
+    } catch (const std::system_error& error) {
+      take_answer(entry, Error{error.what()});
+    }
+  }
+
+  const LookUp look_up_;
+  std::mutex mutex_;
+  std::map<std::string, Entry> entries_;  // never erased
+};
+
+}  // namespace seshat::peer_detail
+
+#endif  // SESHAT_PEER_ADDRESS_BOOK_HPP
