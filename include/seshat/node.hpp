@@ -445,6 +445,10 @@ inline void Node::tick_placement() {
       exchange_->drop_replica(shard->id());
   }
   if (!life_.is_stopping) placement.follow_preference(cluster_.replica(), false);
+  for (const auto& [id, replica] : groups_.replicas()) {
+    if (replica->kind() == GroupKind::kSql && !life_.is_stopping)
+      placement.follow_priority(*replica);
+  }
   is_dirty_ = placement.take_dirty() || is_dirty_;
 }
 
@@ -457,6 +461,7 @@ inline void Node::send_status() {
   NodeStatus status = node_info::status_of(view_.sources());
   status.max_memory_bytes = limits_.write_memory_bytes();
   status.is_stopping = life_.is_stopping;
+  status.leader_priority = static_cast<std::uint32_t>(config_.node.leader_priority);
   status.move = moves_.report();
   status.move_room_bytes = moves_.own_room_bytes();
   status.disk_has_stalled = now_ms < declines_until_ms_;

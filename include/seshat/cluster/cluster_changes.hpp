@@ -546,6 +546,8 @@ inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer an
         {CallStatus::kRefused, "node " + std::to_string(node.value) +
                                    " has less than limits.min_free_disk_mb of disk space"});
   }
+  if (placement_->by_priority(*shards_.at(shard), node) != node)
+    return answer({CallStatus::kRefused, "another replica has a higher node.leader_priority"});
   preferences_[shard] = {node, placement_->map()->epoch};
   const auto progress = [this, node, shard] {
     if (placement_->planned(shard)->preferred_leader != node) return Progress::kRequested;

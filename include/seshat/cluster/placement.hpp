@@ -114,12 +114,23 @@ class Placement {
     NodeId preferred = info != nullptr && has(info->replicas, info->preferred_leader)
                            ? info->preferred_leader
                            : self();
+    if (priorities_.differ() && replica.raft().is_leader() && !has_cut_link()) {
+      preferred = by_priority(replica, preferred);
+      preferred_leaders_.await_steady(replica.group(), preferred, environment_.clock.now_ms());
+    }
     const bool gives_way = has_cut_link() && replica.raft().is_leader();
     if (gives_way) preferred = well_connected_voter(replica);
     preferred_leaders_.tick(replica, preferred, is_unused, environment_.clock.now_ms(),
                             info != nullptr ? info->preferred_in : 0, gives_way);
   }
 
+  // The same for the SQL group, which follows only node.leader_priority.
+  void follow_priority(Replica& replica) {
+    if (priorities_.differ() && !has_cut_link() && !replica.is_transferring())
+      follow_preference(replica, false);
+  }
+  // Returns `preferred`, unless node.leader_priority asks for another leader of the group.
+  [[nodiscard]] NodeId by_priority(const Replica& replica, NodeId preferred) const;
   // Call it every tick while the shard has no leader. True: this node now continues alone.
   [[nodiscard]] bool recover(GroupId id);
 
@@ -256,6 +267,7 @@ class Placement {
 
   const Environment environment_;
   PreferredLeaders preferred_leaders_;
+  LeaderPriorities priorities_;
   std::map<GroupId, Replica*> replicas_;
   std::deque<Shard> shards_;  // the placed ones
   std::array<Shard*, kMaxGroups> by_id_{};
@@ -517,6 +529,19 @@ inline void Placement::follow_map(Replica& replica) {
   (void)replica.change_members(voters, {});
 }
 
+// Shards are spread over the best nodes. The other groups choose the same one.
+inline NodeId Placement::by_priority(const Replica& replica, NodeId preferred) const {
+  std::vector<NodeId> nodes = replica.is_placed() ? planned(replica.group())->replicas : voters();
+  std::erase_if(nodes, [&](NodeId node) {
+    return node != self() && (!environment_.reaches(node) || !replica.can_take_over(node));
+  });
+  const std::vector<NodeId> best = priorities_.best_of(std::move(nodes));
+  if (best.empty() || has(best, preferred) ||
+      std::min(priorities_.of(preferred), priorities_.of(self())) >= priorities_.of(best.front()))
+    return preferred;
+  return best[replica.is_placed() ? replica.group().value % best.size() : 0];
+}
+
 // Returns a voter without a cut link, or else this node. The choice changes every second, because a
 // voter may lag too much to take over. A disk that has stalled lately is the last choice.
 inline NodeId Placement::well_connected_voter(const Replica& replica) const {
@@ -572,6 +597,7 @@ inline void Placement::heard(NodeId from, const NodeStatus& status) {
   status.disk_low ? void(low_disks_.insert(from)) : void(low_disks_.erase(from));
   if (status.move) note_report(*status.move);
   reached_by_[from] = status.reached;
+  priorities_.heard(from, status);
   const auto system = std::ranges::find(status.groups, kSystemGroup, &GroupStatus::group);
   if (system == status.groups.end()) return;
   for (Shard& shard : shards_) {

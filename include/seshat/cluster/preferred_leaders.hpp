@@ -23,6 +23,7 @@
 #include <vector>
 
 #include "seshat/cluster/replica.hpp"
+#include "seshat/config/keys.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/raft.hpp"
 
@@ -83,6 +84,43 @@ inline void balance_leaders(std::vector<GroupInfo>& shards) {
   } while (std::ranges::any_of(nodes, is_relieved));
 }
 
+// The node.leader_priority of all nodes, from their reports.
+class LeaderPriorities {
+ public:
+  void heard(NodeId node, const NodeStatus& status) {
+    const bool is_fit =
+        !status.is_stopping && !status.disk_low && !status.has_cut_link && !status.disk_has_stalled;
+    nodes_[node] = {status.leader_priority != 0 ? status.leader_priority : kDefaultLeaderPriority,
+                    is_fit};
+    differ_ = std::ranges::any_of(
+        nodes_, [&](const auto& other) { return other.second.priority != of(node); });
+  }
+  [[nodiscard]] bool differ() const { return differ_; }
+  [[nodiscard]] std::uint32_t of(NodeId node) const {
+    const auto found = nodes_.find(node);
+    return found == nodes_.end() ? kDefaultLeaderPriority : found->second.priority;
+  }
+  // Returns those of the `candidates` that can lead and have the highest priority.
+  [[nodiscard]] std::vector<NodeId> best_of(std::vector<NodeId> candidates) const {
+    std::erase_if(candidates, [this](NodeId node) {
+      return !nodes_.contains(node) || !nodes_.at(node).is_fit;
+    });
+    std::uint32_t highest = 0;
+    for (const NodeId node : candidates) highest = std::max(highest, of(node));
+    std::erase_if(candidates, [&](NodeId node) { return of(node) < highest; });
+    return candidates;
+  }
+
+ private:
+  struct Report {
+    std::uint32_t priority = 0;
+    bool is_fit = false;
+  };
+
+  std::map<NodeId, Report> nodes_;
+  bool differ_ = false;
+};
+
 class PreferredLeaders {
  public:
   // A node that has just returned may fail again, and its caches are empty.
@@ -121,6 +159,13 @@ class PreferredLeaders {
     if (!is_due) return;
     replica.request_transfer(preferred);
     leading = {preferred, preferred_in, now_ms, now_ms + kSteadyMs};  // in case it fails
+  }
+  // Call it before tick() if `preferred` was chosen by its priority. Unlike a new choice of the map,
+  // it may just have returned, so it must first be steady.
+  void await_steady(GroupId group, NodeId preferred, std::uint64_t now_ms) {
+    const auto found = leading_.find(group);
+    if (found != leading_.end() && found->second.preferred != preferred)
+      found->second = {preferred, found->second.preferred_in, now_ms};
   }
 
  private:

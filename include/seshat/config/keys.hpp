@@ -48,6 +48,8 @@ namespace seshat {
   return cores <= 2 ? 1 : std::min(cores, 4U);
 }
 
+inline constexpr std::uint32_t kDefaultLeaderPriority = 50;
+
 struct Config {
   enum class Profile : std::uint8_t { kDefault, kApplications };
   enum class ReadMode : std::uint8_t { kLease, kReadIndex };
@@ -80,6 +82,7 @@ struct Config {
     std::uint64_t threads = default_threads();
     Profile profile = Profile::kDefault;  // see config/profile.hpp
     std::string zone;                     // empty: it shares none with other nodes
+    std::uint64_t leader_priority = kDefaultLeaderPriority;
     friend bool operator==(const Node&, const Node&) = default;
   } node;
 
@@ -457,6 +460,8 @@ inline constexpr auto kKeys = std::to_array<Key>({
     row<&Config::Node::profile, kProfiles>("node.profile",
                                            "larger keys and values, and any client on any node"),
     text<&Config::Node::zone>("node.zone", "the replicas of a shard go to different zones"),
+    integer<&Config::Node::leader_priority>("node.leader_priority", 1, 100, "",
+                                            "nodes with a higher one lead, while they can"),
     row<&Config::Cluster::bootstrap>("cluster.bootstrap",
                                      "create a cluster of initial_members; false to join one"),
     row<&Config::Cluster::initial_members>("cluster.initial_members",

@@ -564,6 +564,7 @@ struct NodeStatus {
   std::vector<NodeId> reached = {};
   bool has_cut_link = false;          // see Placement::has_cut_link
   std::uint64_t move_room_bytes = 0;  // of its disk that a move may fill; 0: unknown
+  std::uint32_t leader_priority = 0;  // node.leader_priority; 0: the default
 
   friend bool operator==(const NodeStatus&, const NodeStatus&) = default;
 };
