@@ -77,17 +77,6 @@ namespace seshat {
   return metrics;
 }
 
-// The names by which other machines may call this node in a request to the HTTP endpoint.
-[[nodiscard]] inline std::vector<std::string> own_host_names(const Config& config) {
-  std::vector<std::string> names = {"localhost", host_name()};
-  for (const std::string* addr :
-       {&config.admin.http_addr, &config.admin.advertise_http_addr, &config.node.client_addr,
-        &config.node.advertise_addr, &config.node.advertise_client_addr}) {
-    if (const auto address = split_address(*addr)) names.push_back(address->host);
-  }
-  return names;
-}
-
 class LiveEvents final : private EventSink {
  public:
   struct Environment {

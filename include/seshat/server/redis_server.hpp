@@ -63,6 +63,7 @@
 #include "seshat/server/commands/pubsub.hpp"
 #include "seshat/server/control.hpp"
 #include "seshat/server/event_loop.hpp"
+#include "seshat/server/http_port.hpp"
 #include "seshat/server/live_events.hpp"
 #include "seshat/server/message_backlog.hpp"
 #include "seshat/server/reload.hpp"
@@ -102,13 +103,11 @@ class RedisServer final : public Server,
   static constexpr std::uint64_t kShutdownTimeoutMs = 5000;
   static constexpr std::uint64_t kLastRepliesMs = 500;  // of these, for the last replies
   static constexpr std::uint64_t kQuietWaitMs = 1000;   // a shorter wait is not worth a line
-  static constexpr int kHttpPortsToTry = 100;
 
   RedisServer(const Config& config, const Credentials& credentials, const Logger& logger,
               ReloadSettings reload);
   [[nodiscard]] Result<void> bind();
   [[nodiscard]] Result<void> open_http();
-  [[nodiscard]] Result<void> open_http_at(const HostPort& address);
   [[nodiscard]] Result<void> open();
   [[nodiscard]] Result<void> open_sql();
   void tick_sql();
@@ -373,49 +372,18 @@ inline Result<void> RedisServer::bind() {
 }
 
 // Called before the data directory is opened, which may take long: an orchestrator must see that
-// this process is alive. Another node or Prometheus may use the default port, which is no reason to
-// stop. The node then takes the next free port, unless the user has asked for this one.
+// this process is alive.
 inline Result<void> RedisServer::open_http() {
-  const std::string& addr = config_.admin.http_addr;
-  const std::optional<HostPort> address = split_address(addr);
-  if (!address || !kHasHttp) return {};
-  Result<void> opened = open_http_at(*address);
-  if (opened) http_addr_ = config_.admin.advertise_http_addr;
-  if (opened || addr != Config().admin.http_addr) return opened;
-  for (int i = 1; i < kHttpPortsToTry && config_.admin.may_move(); ++i) {
-    const HostPort next{address->host, static_cast<std::uint16_t>(address->port + i)};
-    // Its other ports are reserved, but do not listen yet, so the system would allow them.
-    const std::string port = ":" + std::to_string(next.port);
-    const bool is_own = config_.node.client_addr.ends_with(port) ||
-                        config_.node.internal_addr.ends_with(port) ||
-                        config_.client.tls_port == next.port;
-    if (is_own || !open_http_at(next)) continue;
-    http_addr_ = join_address(next.host, next.port);
-    return {};
-  }
-  logger_.warn("no metrics and health probes", {{"reason", opened.error().text}});
-  return {};
-}
-
-inline Result<void> RedisServer::open_http_at(const HostPort& address) {
-  ClientListener listener(loop_.context());
-  if (Result<void> done = listener.bind(address.host, address.port, "admin.http_addr"); !done) {
-    return done;
-  }
-  if (Result<void> done = listener.open(); !done) return done;
   HttpEndpoint::Options options;
-  options.listener = listener.acceptor.release();
-  options.access = {own_host_names(config_), config_.client.requirepass};
-  if (!config_.admin.page_addr.empty()) options.access.members = {config_.admin.page_addr};
   options.tls = credentials_.http;
-  options.max_connections = file_shares(config_).http;
   options.request_metrics = [this] { loop_.post([this] { http_->publish(metrics()); }); };
   options.listen = [this](bool listens) {
     loop_.post([this, listens] { live_events_->listen(listens, now_ms()); });
   };
-  auto opened = seshat::open_http(std::move(options));
-  if (!opened) return opened.error();
-  http_ = std::move(*opened);
+  Result<HttpPort> port = open_http_port(config_, loop_.context(), std::move(options), logger_);
+  if (!port) return port.error();
+  http_ = std::move(port->endpoint);
+  http_addr_ = port->addr;
   return {};
 }
 

@@ -1,0 +1,76 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/server/http_port.hpp - finds a port for the HTTP endpoint, and opens it.
+//
+// Threads: call it before the event loop runs.
+#ifndef SESHAT_SERVER_HTTP_PORT_HPP
+#define SESHAT_SERVER_HTTP_PORT_HPP
+
+#include <memory>
+#include <string>
+
+#include "seshat/admin.hpp"
+#include "seshat/base/log.hpp"
+#include "seshat/config.hpp"
+#include "seshat/config/file_shares.hpp"
+#include "seshat/server/client_sockets.hpp"
+
+namespace seshat {
+
+// The names by which other machines may call this node in a request to the HTTP endpoint.
+[[nodiscard]] inline std::vector<std::string> own_host_names(const Config& config) {
+  std::vector<std::string> names = {"localhost", host_name()};
+  for (const std::string* addr :
+       {&config.admin.http_addr, &config.admin.advertise_http_addr, &config.node.client_addr,
+        &config.node.advertise_addr, &config.node.advertise_client_addr}) {
+    if (const auto address = split_address(*addr)) names.push_back(address->host);
+  }
+  return names;
+}
+
+struct HttpPort {
+  std::unique_ptr<HttpEndpoint> endpoint;  // null: the node serves no HTTP
+  std::string addr;                        // where browsers find it
+};
+
+// Opens admin.http_addr. `options` has the certificate and the callbacks. Another node or Prometheus
+// may use the default port, which is no reason to stop. The node then takes the next free port,
+// unless the user has asked for this one.
+[[nodiscard]] inline Result<HttpPort> open_http_port(const Config& config,
+                                                     asio::io_context& context,
+                                                     HttpEndpoint::Options options,
+                                                     const Logger& logger) {
+  constexpr int kPortsToTry = 100;
+  const std::optional<HostPort> address = split_address(config.admin.http_addr);
+  if (!address || !kHasHttp) return HttpPort{};
+  options.access = {own_host_names(config), config.client.requirepass};
+  if (!config.admin.page_addr.empty()) options.access.members = {config.admin.page_addr};
+  options.max_connections = file_shares(config).http;
+  const auto open_at = [&](std::uint16_t port, const std::string& addr) -> Result<HttpPort> {
+    ClientListener listener(context);
+    Result<void> done = listener.bind(address->host, port, "admin.http_addr");
+    if (done) done = listener.open();
+    if (!done) return done.error();
+    options.listener = listener.acceptor.release();
+    auto endpoint = open_http(options);
+    if (!endpoint) return endpoint.error();
+    return HttpPort{*std::move(endpoint), addr};
+  };
+
+  Result<HttpPort> opened = open_at(address->port, config.admin.advertise_http_addr);
+  if (opened || config.admin.http_addr != Config().admin.http_addr) return opened;
+  for (int i = 1; i < kPortsToTry && config.admin.may_move(); ++i) {
+    const auto port = static_cast<std::uint16_t>(address->port + i);
+    // Its other ports are reserved, but do not listen yet, so the system would allow them.
+    const std::string suffix = ":" + std::to_string(port);
+    if (config.node.client_addr.ends_with(suffix) || config.node.internal_addr.ends_with(suffix) ||
+        config.client.tls_port == port)
+      continue;
+    if (Result<HttpPort> next = open_at(port, join_address(address->host, port))) return next;
+  }
+  logger.warn("no metrics and health probes", {{"reason", opened.error().text}});
+  return HttpPort{};
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_SERVER_HTTP_PORT_HPP
