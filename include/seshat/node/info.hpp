@@ -437,6 +437,12 @@ class View final : public NodeView {
                                 entry.second->raft().leader() == NodeId{};
                        });
   }
+  [[nodiscard]] bool is_cut_off() const override {
+    const raft::Raft& raft = node_.cluster.raft();
+    return raft.leader() == NodeId{} &&
+           node_.clock.now_ms() >
+               raft.leaderless_since_ms() + 5 * raft.config().election_timeout_max_ms;
+  }
   [[nodiscard]] NodeId leader(GroupId group) const override {
     return node_.cluster.placement().leader(group);
   }

@@ -49,6 +49,8 @@ class NodeView {
   [[nodiscard]] virtual bool is_starting_alone() const = 0;
   // What this node waits for before it can serve clients; empty: nothing.
   [[nodiscard]] virtual std::string waits_for() const = 0;
+  // Returns whether this node has known no leader of the cluster for longer than elections take.
+  [[nodiscard]] virtual bool is_cut_off() const = 0;
   // The node that leads the group; 0: unknown.
   [[nodiscard]] virtual NodeId leader(GroupId group) const = 0;
   [[nodiscard]] virtual const Clock& clock() const = 0;

@@ -141,6 +141,15 @@ class RedisServer final : public Server,
     if (awaited && !access.awaits_leader) clients_->resume_paused();
   }
   void announce_leaders();
+  // These clients send nothing, so they would never find out that they need another node.
+  void disconnect_listeners() {
+    Session nobody;
+    const std::uint64_t count = kill_sessions(
+        [](const Session& each) { return each.is_blocked || each.subscriber.has_any(); }, nobody);
+    if (count != 0)
+      logger_.warn("disconnects clients that wait or subscribe, because it has no leader",
+                   {{"clients", count}});
+  }
 
   // ---- EventLoop::Owner
   [[nodiscard]] std::uint64_t clock_ms() const override { return node_->view().clock().now_ms(); }
@@ -304,6 +313,7 @@ class RedisServer final : public Server,
   std::uint64_t logged_wait_ms_ = 0;
   std::uint64_t shutdown_deadline_ms_ = 0;
   bool awaits_sql_handover_ = false;
+  RateLimit disconnections_{1};
 };
 
 // =================================================================================================
@@ -503,6 +513,7 @@ inline void RedisServer::tick() {
   stats.sample(now_ms());
   logger_.report_repeats();
   clients_->tick();
+  if (node_->view().is_cut_off() && disconnections_.try_take(now_us())) disconnect_listeners();
   if (is_shutting_down) tick_shutdown();
   if (live_events_) live_events_->tick(now_ms());
   accept_clients();
