@@ -65,9 +65,12 @@ class Loader {
   explicit Loader(Settings& settings)
       : line_(settings.line), config_(line_.config), credentials_(settings.credentials) {}
 
-  void load(const CheckFile& check_acl_file) {
+  void load_certificates() {
     if (config_.has_redis_or_http_tls() || config_.has_sql_tls()) load_client_tls();
     if (config_.has_peer_tls()) load_peer_tls();
+  }
+  void load(const CheckFile& check_acl_file) {
+    load_certificates();
     load_secret();
     check_peer_port();
     check_data_dir();

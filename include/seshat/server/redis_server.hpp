@@ -275,6 +275,14 @@ class RedisServer final : public Server,
   }
   void allow_clients(std::size_t wanted);
   void reload();
+  // Returns the number of changes.
+  std::size_t use_credentials(Credentials now) {
+    if (http_ && now.http != credentials_.http) http_->set_tls(now.http);
+    const std::size_t changes = renew_credentials(logger_, credentials_, std::move(now));
+    if (sql_) sql_->set_tls(credentials_.sql_clients);
+    node_->set_security(credentials_.peers);
+    return changes;
+  }
 
   const Config& config_;  // at the start
   Config last_read_;      // as last read from its file
@@ -314,6 +322,7 @@ class RedisServer final : public Server,
   std::uint64_t shutdown_deadline_ms_ = 0;
   bool awaits_sql_handover_ = false;
   RateLimit disconnections_{1};
+  std::optional<CertificateWatch> certificates_;  // while the loop runs
 };
 
 // =================================================================================================
@@ -448,7 +457,14 @@ inline Result<void> RedisServer::run() {
     systemd::notify_ready();  // without a majority, too: it may need this node
   }
   cpu_shortage_.emplace();
+  certificates_.emplace(config_, logger_, [this](Credentials renewed) {
+    loop_.post([this, renewed]() mutable {
+      renewed.peers.secrets = credentials_.peers.secrets;
+      use_credentials(std::move(renewed));
+    });
+  });
   loop_.run();
+  certificates_.reset();
   if (node_->failure()) {
     // Clients still get the results of their writes.
     flush();
@@ -688,11 +704,8 @@ inline void RedisServer::reload() {
     if (Result<void> users = read_own_users(); !users) {
       logger_.error("the users of this node were not changed", {{"reason", users.error().text}});
     }
-    if (http_ && now.credentials.http != credentials_.http) http_->set_tls(now.credentials.http);
-    const std::size_t changes =
-        read.changed.size() + renew_credentials(logger_, credentials_, std::move(now.credentials));
-    if (sql_) sql_->set_tls(credentials_.sql_clients);
-    node_->set_security(credentials_.peers);
+    certificates_->use(live_);
+    const std::size_t changes = read.changed.size() + use_credentials(std::move(now.credentials));
     logger_.info("the configuration was reloaded", {{"changes", std::uint64_t{changes}}});
     logger_.set_levels(log_levels(live_));
   })();

@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/reload.hpp - takes over the settings and credentials that SIGHUP has read again.
+// seshat/server/reload.hpp - takes over new settings and credentials, after SIGHUP or a renewal.
 //
-// Threads: the event loop.
+// Threads: the event loop. CertificateWatch reads files on a thread of its own.
 #ifndef SESHAT_SERVER_RELOAD_HPP
 #define SESHAT_SERVER_RELOAD_HPP
 
 #include "seshat/base/log.hpp"
+#include "seshat/base/work_pool.hpp"
 #include "seshat/config/credentials.hpp"
 #include "seshat/config/live_settings.hpp"
 
@@ -33,9 +34,8 @@ inline std::size_t renew_credentials(const Logger& logger, Credentials& used, Cr
     if (has_changed) logger.info(what);
     changes += has_changed ? 1 : 0;
   };
-  if (used.clients && now.clients) {
-    note(now.clients_hash != used.clients_hash,
-         "new client connections use the new certificate, key and authorities");
+  if (used.clients && now.clients && now.clients_hash != used.clients_hash) {
+    note(true, "new client connections use the new certificate, key and authorities");
     used.clients = std::move(now.clients);
     used.clients_hash = now.clients_hash;
   }
@@ -61,6 +61,63 @@ inline std::size_t renew_credentials(const Logger& logger, Credentials& used, Cr
   used.peers = peers;
   return changes;
 }
+
+// Notices when the files of certificates, keys and authorities change.
+class CertificateWatch {
+ public:
+  // `on_renewed` gets the new credentials, without secrets, on the thread of this object.
+  CertificateWatch(const Config& config, Logger logger, std::function<void(Credentials)> on_renewed)
+      : config_(config), logger_(std::move(logger)), on_renewed_(std::move(on_renewed)) {
+    if (config.has_peer_tls() || config.has_redis_or_http_tls() || config.has_sql_tls())
+      thread_.start("certificates", std::chrono::seconds(2), [this] { check(); });
+  }
+
+  // Takes the paths that SIGHUP has read.
+  void use(const Config& config) {
+    const std::lock_guard lock(mutex_);
+    config_ = config;
+  }
+
+ private:
+  [[nodiscard]] static std::uint64_t hash_of_files(const Config& config) {
+    std::ostringstream text;
+    for (const std::string& path :
+         {config.client.tls_cert_file, config.client.tls_key_file, config.client.tls_ca_file,
+          config.peer_tls.cert_file, config.peer_tls.key_file, config.peer_tls.ca_file}) {
+      text << std::ifstream(path).rdbuf();
+      text.clear();
+    }
+    return fnv1a(text.str());
+  }
+  // The files change one after the other, so they must be the same twice. Invalid ones are tried
+  // again, because a new certificate may not be valid yet.
+  void check() {
+    Settings settings;
+    {
+      const std::lock_guard lock(mutex_);
+      settings.line.config = config_;
+    }
+    const std::uint64_t hash = hash_of_files(settings.line.config);
+    if (std::exchange(seen_hash_, hash) != hash || hash == used_hash_) return;
+    credentials_detail::Loader(settings).load_certificates();
+    if (settings.line.problems.empty()) {
+      used_hash_ = hash;
+      on_renewed_(std::move(settings.credentials));
+    } else if (std::exchange(refused_hash_, hash) != hash) {
+      logger_.error("keeps its certificates, because the changed files are invalid",
+                    {{"reason", settings.line.problems.front().text()}});
+    }
+  }
+
+  std::mutex mutex_;  // guards config_
+  Config config_;
+  const Logger logger_;
+  const std::function<void(Credentials)> on_renewed_;
+  std::uint64_t used_hash_ = 0;  // the files may have changed while the node started
+  std::uint64_t seen_hash_ = 0;
+  std::uint64_t refused_hash_ = 0;
+  PeriodicThread thread_;  // last, so that it ends first
+};
 
 }  // namespace seshat
 
