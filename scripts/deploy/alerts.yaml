@@ -23,6 +23,18 @@ groups:
             Usually a majority of the nodes is down or cut off: /health of each node says which nodes it does not
             reach. Start them again, or repair the network.
 
+      - alert: SeshatShardWithoutLeader
+        expr: >-
+          max by (job) (seshat_cluster_shards) - max by (job) (cluster_shards_healthy) > 0
+          and max by (job) (seshat_cluster_shards) > 1
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} shards have no leader, so their keys are unavailable"
+          description: >-
+            `seshat shards` shows their replicas. Start these nodes again, or repair the network. If they are lost,
+            see docs/recovery.md, "A shard has lost its majority".
+
       - alert: SeshatMemberUnreachable
         expr: max by (job) (seshat_cluster_nodes - cluster_nodes_healthy) > 0
         for: 1m
@@ -98,8 +110,8 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} for {{ $labels.use }} expires in {{ $value | humanizeDuration }}"
           description: >-
-            Replace the file of the certificate and send SIGHUP to the node (`systemctl reload seshat`). It need not
-            be restarted.
+            Replace the files of the certificate and its key. The node uses them within seconds, and its log says if
+            they are invalid.
 
   # Without sql.enabled, these metrics have no series, so these alerts never fire.
   - name: seshat-sql

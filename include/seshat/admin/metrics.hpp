@@ -298,6 +298,7 @@ class MetricsPage {
           node_.reachable_members);
     gauge("seshat_cluster_nodes", "Members of the cluster", node_.members);
     gauge("cluster_shards_healthy", "Shards that have a leader", node_.shards_with_leader);
+    gauge("seshat_cluster_shards", "Shards that have keys", node_.shards);
     gauge("seshat_move_active", "1 while a reshard or a move of keys is under way",
           node_.moves.is_active ? 1 : 0);
     gauge("seshat_move_waiting", "1 while it waits; seshat shards says why",

@@ -477,6 +477,7 @@ class View final : public NodeView {
     NodeMetrics metrics;
     metrics.id = node_.cluster.id();
     const Topology topology = topology_of(node_.cluster, node_.config);
+    metrics.shards = topology.shards.size();
     metrics.shards_with_leader =
         static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::is_led));
     for (const auto& [id, replica] : node_.groups.replicas()) {

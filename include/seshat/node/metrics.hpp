@@ -56,6 +56,7 @@ struct NodeMetrics {
   std::vector<GroupMetrics> groups;
   std::size_t members = 0;
   std::size_t reachable_members = 0;  // with this node
+  std::size_t shards = 0;             // that have keys
   std::size_t shards_with_leader = 0;
   MoveStatus moves;
   std::size_t prepared_transactions = 0;
