@@ -29,9 +29,9 @@
 
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/cluster/callback_waiters.hpp"
 #include "seshat/cluster/cluster_changes.hpp"
 #include "seshat/cluster/founding.hpp"
+#include "seshat/cluster/joining.hpp"
 #include "seshat/cluster/membership.hpp"
 #include "seshat/cluster/placement.hpp"
 #include "seshat/cluster/publishing.hpp"
@@ -44,6 +44,7 @@
 #include "seshat/node/environment.hpp"
 #include "seshat/node/forgetting_log.hpp"
 #include "seshat/node/group.hpp"
+#include "seshat/node/record_writer.hpp"
 #include "seshat/peer/network.hpp"
 
 namespace seshat {
@@ -312,66 +313,6 @@ class ClusterMember final : public Group,
     refresh_peers();
     for (const auto& [node, greet] : std::exchange(early_hellos_, {})) greet();
   }
-  // The first leader of the system group also chooses the cluster id.
-  void propose_records() {
-    const raft::Raft& raft = replica_->raft();
-    const bool is_settled = raft.last_applied() == raft.log().last_index() && !is_reading_;
-    if (is_proposing_ || is_stopping_ || !is_settled) return;
-    std::optional<ClusterMembership> next = membership_.proposal(fresh_cluster_id_, stamp_ms());
-    if (next && environment_.config.sql.is_restored) next->has_restored_sql = true;
-    if (!next && !placement_.map()) return propose_map();  // before a node can join
-    if (!next) next = membership_.upgraded([this](NodeId node) { return reaches(node); });
-    if (!next) next = changes_->next_record(stamp_ms());
-    if (!next) next = with_sql_founder();
-    next ? propose(OperationType::kSetMembership, codec::encode(*next)) : propose_map();
-  }
-  void propose_map() {
-    Placement::Overrides overrides = changes_->overrides();
-    overrides.wants_sql = environment_.config.sql.enabled && membership_.has_seen_all();
-    const ShardMap wanted = placement_.wanted_map(overrides);
-    if (placement_.map() != wanted) propose(OperationType::kSetShardMap, codec::encode(wanted));
-  }
-  // Whether all other members have just reported an SQL group without entries.
-  [[nodiscard]] bool others_await_sql() const {
-    return std::ranges::all_of(membership_.members(), [this](const auto& member) {
-      if (member.first == id()) return true;
-      const NodeStatus status = fresh_status(member.first).value_or(NodeStatus{});
-      const auto sql = std::ranges::find(status.groups, sql_->group(), &GroupStatus::group);
-      return sql != status.groups.end() && sql->last_index == Index{};
-    });
-  }
-  [[nodiscard]] bool lacks_sql_members() const {
-    return sql_ != nullptr && sql_->raft().configuration().voters.empty() && membership_.record();
-  }
-  // This leader names itself, also if the founder has left before it began.
-  [[nodiscard]] std::optional<ClusterMembership> with_sql_founder() const {
-    if (!lacks_sql_members() || !others_await_sql()) return std::nullopt;
-    ClusterMembership next = *membership_.record();
-    for (const auto& [member, info] : next.members) {
-      const bool is_founder = next.sql_founder != 0 && info.incarnation == next.sql_founder;
-      if (is_founder && info.state != MemberState::kRemoved) return std::nullopt;
-    }
-    next.sql_founder = membership_.self().incarnation;
-    ++next.membership_version;
-    return next;
-  }
-  // The others are asked again, because this node may run on an old copy of its disk.
-  void found_sql() {
-    if (lacks_sql_members() &&
-        membership_.record()->sql_founder == membership_.self().incarnation && others_await_sql()) {
-      sql_->found_alone();
-    }
-  }
-  void propose(OperationType type, const std::string& record) {
-    is_proposing_ = true;
-    (void)replica_->propose(codec::encode(Operation{type, stamp_ms(), {record}}),
-                            waiters_.add([this](const Outcome*) { is_proposing_ = false; }));
-  }
-  // The time of day, but never lower than in an earlier call.
-  [[nodiscard]] std::uint64_t stamp_ms() {
-    last_stamp_ms_ = std::max(last_stamp_ms_, environment_.clock.wall_ms());
-    return last_stamp_ms_;
-  }
 
   Environment environment_;
   config::Dial dial_ = environment_.config.cluster.dial;
@@ -379,7 +320,6 @@ class ClusterMember final : public Group,
   Membership membership_;
   SystemMachine machine_;
   std::map<GroupId, Replica*> replicas_;  // of all groups
-  Replica* sql_ = nullptr;
   RoutingTable routing_{founding_map(1), false};
   const std::uint64_t started_ms_ = environment_.clock.now_ms();
   std::optional<std::uint64_t> first_tick_ms_;  // opening the groups may take seconds
@@ -390,11 +330,9 @@ class ClusterMember final : public Group,
   std::map<NodeId, std::function<void()>> early_hellos_;  // answers to handshakes until then
 
   std::string fresh_cluster_id_;
-  CallbackWaiters waiters_;
-  bool is_proposing_ = false;  // one record at a time
-  bool is_reading_ = false;    // the records are being read from disk
-  bool reads_again_ = false;   // they have changed since, so read them again
-  std::uint64_t last_stamp_ms_ = 0;
+  std::optional<RecordWriter> record_writer_;
+  bool is_reading_ = false;   // the records are being read from disk
+  bool reads_again_ = false;  // they have changed since, so read them again
 
   PeerStatuses peer_statuses_;
   Placement placement_{{membership_, routing_, environment_.clock,
@@ -480,12 +418,15 @@ inline void ClusterMember::start(Start with) {
   changes_ = std::make_unique<ClusterChanges>(
       ClusterChanges::Options{.auto_promote = environment_.config.cluster.auto_promote},
       membership_, replicas_, environment_.clock, other_nodes, &placement_);
+  record_writer_.emplace(RecordWriter::Environment{
+      environment_.config, environment_.clock, membership_, placement_, other_nodes, *changes_,
+      *replica_, [this](NodeId node) { return reaches(node); }, fresh_cluster_id_});
   peer_statuses_.set(dialed());
 }
 
 inline void ClusterMember::add(Replica& replica) {
   replicas_[replica.group()] = &replica;
-  if (replica.kind() == GroupKind::kSql) sql_ = &replica;
+  if (replica.kind() == GroupKind::kSql) record_writer_->set_sql(replica);
   changes_->add(replica);
   placement_.add(replica);
 }
@@ -570,8 +511,8 @@ inline void ClusterMember::tick() {
   continue_joining();
   // While a newer record is being read, decisions based on the old one could undo it.
   if (!is_reading_) changes_->tick();
-  if (replica_->raft().is_leader()) propose_records();
-  found_sql();
+  if (raft().is_leader() && !is_reading_ && !is_stopping_) record_writer_->propose_next();
+  record_writer_->found_sql();
   recover_shards();
   const std::uint64_t now_ms = environment_.clock.now_ms();
   if (network_ == nullptr || now_ms < next_forget_ms_) return;

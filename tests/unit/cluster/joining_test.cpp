@@ -1,6 +1,6 @@
 // A new node asks its way into a cluster that the test plays: whom it asks, how often, and when it
 // gives up.
-#include "seshat/cluster/founding.hpp"
+#include "seshat/cluster/joining.hpp"
 
 #include <cstdint>
 #include <deque>

@@ -1,0 +1,126 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/cluster/joining.hpp - a new node joins an existing cluster.
+//
+//   cluster.join_addr ──> ask ──> kNotLeader ──> ask the leader ──> kAccepted: this node is a learner
+//                          ^  └── kNotReady, no answer ──┐
+//                          └── every 2 s, all known addresses ──> after 5 attempts: failure()
+//
+// kDuplicateId, kWrongCluster and kRefused are final: trying again would not help.
+//
+// Threads: the loop. No I/O: the owner makes the calls.
+#ifndef SESHAT_CLUSTER_JOINING_HPP
+#define SESHAT_CLUSTER_JOINING_HPP
+
+#include <algorithm>
+#include <functional>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "seshat/base/result.hpp"
+#include "seshat/format/records.hpp"
+#include "seshat/format/shard_map.hpp"
+
+namespace seshat {
+
+class Joining {
+ public:
+  // Sends the request to the node at `addr`. `answer` is called once, on the event loop.
+  using Ask = std::function<void(const std::string& addr, CallRequest request,
+                                 std::function<void(Result<CallReply>)> answer)>;
+
+  Joining(std::string addr, Ask ask) : addrs_{std::move(addr)}, ask_(std::move(ask)) {}
+
+  // Call it every tick. `hello` describes this node.
+  void tick(std::uint64_t now_ms, const Hello& hello) {
+    now_ms_ = now_ms;
+    hello_ = hello;
+    if (asking_ || membership_ || failure_ || now_ms < next_attempt_ms_) return;
+    asked_ = redirects_ = 0;
+    ++attempts_;
+    ask_next();
+  }
+
+  // Adds the address of a member to those that are asked.
+  void learn(const std::string& addr) {
+    if (addr.empty() || std::find(addrs_.begin(), addrs_.end(), addr) != addrs_.end()) return;
+    addrs_.push_back(addr);
+  }
+
+  // The members; set when this node has joined.
+  [[nodiscard]] const std::optional<ClusterMembership>& membership() const { return membership_; }
+  [[nodiscard]] const ShardMap& map() const { return map_; }
+  // Set when this node can't join: the reason, and what to do.
+  [[nodiscard]] const std::optional<std::string>& failure() const { return failure_; }
+
+  static constexpr std::uint64_t kRetryMs = 2'000;
+  static constexpr std::size_t kAttempts = 5;
+
+ private:
+  void ask(const std::string& addr) {
+    asking_ = true;
+    ask_(addr, {hello_.node_id, hello_.cluster_id, JoinRequest{hello_}, {}},
+         [this, addr](const Result<CallReply>& answer) {
+           asking_ = false;
+           heard(addr, answer);
+         });
+  }
+  void heard(const std::string& addr, const Result<CallReply>& answer) {
+    if (!answer) {
+      last_problem_ = answer.error().text;
+      return ask_next();
+    }
+    switch (answer->status) {
+      case CallStatus::kAccepted:
+        if (answer->membership) membership_ = *answer->membership;
+        map_ = answer->map.value_or(founding_map(1));
+        if (!membership_)
+          failure_ = addr + " accepted this node, but did not send the list of members";
+        return;
+      case CallStatus::kNotLeader:
+        last_problem_ = addr + " replied: " + answer->reason;
+        learn(answer->leader_addr);
+        // Limited, because two nodes may each report the other as the leader.
+        if (!answer->leader_addr.empty() && ++redirects_ <= 3) return ask(answer->leader_addr);
+        return ask_next();
+      case CallStatus::kNotReady:
+      case CallStatus::kUnderWay:
+        last_problem_ = addr + " replied: " + answer->reason;
+        return ask_next();
+      case CallStatus::kDuplicateId:
+      case CallStatus::kWrongCluster:
+      case CallStatus::kRefused:
+        failure_ = "the cluster refused this node: " + answer->reason;
+        return;
+    }
+  }
+  void ask_next() {
+    if (asked_ < addrs_.size()) return ask(addrs_[asked_++]);
+    next_attempt_ms_ = now_ms_ + kRetryMs;
+    if (attempts_ < kAttempts) return;
+    std::string asked;
+    for (const std::string& addr : addrs_) asked += (asked.empty() ? "" : ", ") + addr;
+    failure_ = "this node could not join the cluster, after " + std::to_string(kAttempts) +
+               " attempts at " + asked + ": " + last_problem_ +
+               ". Check that a member listens there (its --internal-addr), and that the cluster "
+               "has a leader (seshat status)";
+  }
+
+  std::vector<std::string> addrs_;  // of known members
+  Ask ask_;
+  Hello hello_;
+  std::uint64_t now_ms_ = 0;
+  std::uint64_t next_attempt_ms_ = 0;
+  std::size_t attempts_ = 0;
+  std::size_t asked_ = 0;      // how many of addrs_ were asked in this attempt
+  std::size_t redirects_ = 0;  // in this attempt
+  ShardMap map_;
+  bool asking_ = false;
+  std::string last_problem_;
+  std::optional<ClusterMembership> membership_;
+  std::optional<std::string> failure_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_CLUSTER_JOINING_HPP

@@ -1,0 +1,114 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/node/record_writer.hpp - the leader of the system group keeps its two records up to date.
+//
+// It proposes one change at a time: of the members first, and then of the map. It also names the node
+// that begins the SQL group.
+//
+// Threads: the loop.
+#ifndef SESHAT_NODE_RECORD_WRITER_HPP
+#define SESHAT_NODE_RECORD_WRITER_HPP
+
+#include <algorithm>
+#include <optional>
+#include <string>
+
+#include "seshat/cluster/callback_waiters.hpp"
+#include "seshat/cluster/cluster_changes.hpp"
+#include "seshat/format/codec.hpp"
+#include "seshat/node/environment.hpp"
+
+namespace seshat {
+
+class RecordWriter {
+ public:
+  struct Environment {
+    const Config& config;
+    const NodeClock& clock;
+    const Membership& membership;
+    const Placement& placement;
+    const ClusterChanges::OtherNodes& other_nodes;
+    ClusterChanges& changes;
+    Replica& system;
+    std::function<bool(NodeId)> reaches;
+    std::string fresh_cluster_id;  // the first leader gives it to the cluster
+  };
+
+  explicit RecordWriter(Environment node) : node_(std::move(node)) {}
+
+  void set_sql(Replica& sql) { sql_ = &sql; }
+  // Call it every tick while this node leads, and has read the records that it has applied.
+  void propose_next() {
+    const raft::Raft& raft = node_.system.raft();
+    if (is_proposing_ || raft.last_applied() != raft.log().last_index()) return;
+    std::optional<ClusterMembership> next =
+        membership_.proposal(node_.fresh_cluster_id, stamp_ms());
+    if (next && node_.config.sql.is_restored) next->has_restored_sql = true;
+    if (!next && !node_.placement.map()) return propose_map();  // before a node can join
+    if (!next) next = membership_.upgraded(node_.reaches);
+    if (!next) next = node_.changes.next_record(stamp_ms());
+    if (!next) next = with_sql_founder();
+    if (!next) return propose_map();
+    propose(OperationType::kSetMembership, codec::encode(*next));
+  }
+  // Begins the SQL group if the record names this node. It asks the others again, because it may
+  // run on an old copy of its disk. Call it every tick.
+  void found_sql() {
+    if (lacks_sql_members() &&
+        membership_.record()->sql_founder == membership_.self().incarnation && others_await_sql())
+      sql_->found_alone();
+  }
+
+ private:
+  void propose_map() {
+    Placement::Overrides overrides = node_.changes.overrides();
+    overrides.wants_sql = node_.config.sql.enabled && membership_.has_seen_all();
+    const ShardMap wanted = node_.placement.wanted_map(overrides);
+    if (node_.placement.map() != wanted)
+      propose(OperationType::kSetShardMap, codec::encode(wanted));
+  }
+  // Returns whether all other members have just reported an SQL group without entries.
+  [[nodiscard]] bool others_await_sql() const {
+    return std::ranges::all_of(membership_.members(), [this](const auto& member) {
+      if (member.first == membership_.self().node_id) return true;
+      const NodeStatus status = node_.other_nodes.fresh_status(member.first).value_or(NodeStatus{});
+      const auto sql = std::ranges::find(status.groups, sql_->group(), &GroupStatus::group);
+      return sql != status.groups.end() && sql->last_index == Index{};
+    });
+  }
+  [[nodiscard]] bool lacks_sql_members() const {
+    return sql_ != nullptr && sql_->raft().configuration().voters.empty() && membership_.record();
+  }
+  // This leader names itself, also if the founder has left before it began.
+  [[nodiscard]] std::optional<ClusterMembership> with_sql_founder() const {
+    if (!lacks_sql_members() || !others_await_sql()) return std::nullopt;
+    ClusterMembership next = *membership_.record();
+    for (const auto& [member, info] : next.members) {
+      const bool is_founder = next.sql_founder != 0 && info.incarnation == next.sql_founder;
+      if (is_founder && info.state != MemberState::kRemoved) return std::nullopt;
+    }
+    next.sql_founder = membership_.self().incarnation;
+    ++next.membership_version;
+    return next;
+  }
+  void propose(OperationType type, const std::string& record) {
+    is_proposing_ = true;
+    (void)node_.system.propose(codec::encode(Operation{type, stamp_ms(), {record}}),
+                               waiters_.add([this](const Outcome*) { is_proposing_ = false; }));
+  }
+  // Returns the time of day, but never less than in an earlier call.
+  [[nodiscard]] std::uint64_t stamp_ms() {
+    last_stamp_ms_ = std::max(last_stamp_ms_, node_.clock.wall_ms());
+    return last_stamp_ms_;
+  }
+
+  const Environment node_;
+  const Membership& membership_ = node_.membership;
+  Replica* sql_ = nullptr;
+  CallbackWaiters waiters_;
+  bool is_proposing_ = false;
+  std::uint64_t last_stamp_ms_ = 0;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_NODE_RECORD_WRITER_HPP
