@@ -502,6 +502,14 @@ class Raft {
     if (configuration_index() != Index{} || !configuration().voters.empty()) return;
     configurations_.back().configuration.voters = {config_.id};
   }
+  // Sets Config::voters later, for a node that learns after its start that it is a founder. All
+  // founders must use the same list. The log must be empty.
+  void bootstrap(std::vector<NodeId> voters) {
+    require(log_.last_index() == Index{}, "a group with entries was bootstrapped");
+    std::sort(voters.begin(), voters.end());
+    config_.voters = configurations_.back().configuration.voters = std::move(voters);
+    follow_configuration();
+  }
   // For a group whose majority is lost for good: makes this node its only voter. Entries that it
   // lacks are lost, even committed ones. The owner must keep the other members away forever.
   void recover_alone(std::uint64_t now_ms) {

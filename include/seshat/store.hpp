@@ -128,6 +128,11 @@ class Store final : public Storage {
     identity_.origin = origin;
     return database_.record_origin(origin);
   }
+  void set_founded(Origin origin, std::uint32_t shards) override {
+    identity_.origin = std::move(origin);
+    identity_.shards = shards;
+    queue_.add(identity_);
+  }
   void set_cluster_id(std::string cluster_id) override {
     identity_.cluster_id = std::move(cluster_id);
     queue_.add(identity_);

@@ -61,6 +61,12 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] const NodeIdentity& identity() const override { return identity_; }
   [[nodiscard]] bool is_new() const override { return is_new_; }
   [[nodiscard]] Result<void> record_origin(const Origin& origin) override;
+  void set_founded(Origin origin, std::uint32_t shards) override {
+    identity_.origin = std::move(origin);
+    identity_.shards = shards;
+    identity_waits_ = true;
+    wake_storage();
+  }
   void set_cluster_id(std::string cluster_id) override;
   void set_removed() override;
   void set_recovers(std::vector<GroupId> shards) override {

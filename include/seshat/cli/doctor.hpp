@@ -155,7 +155,7 @@ class Doctor {
 
   [[nodiscard]] Findings examine() {
     self_.id = NodeId{config_.node.id};
-    self_.joins = config_.joins();
+    self_.joins = config_.joins() || config_.cluster.auto_join;
     is_forbidden_ = is_forbidden(config_.node.data_dir);
     is_running_ = !is_forbidden_ && is_in_use(config_.node.data_dir);
     check_settings();
@@ -314,7 +314,7 @@ class Doctor {
           {id, instead == config_.cluster.dial.end() ? info.addr : instead->second, {}});
       client_addrs.push_back(info.client_addr);
     }
-    if (peers.empty() && self_.joins) {
+    if (peers.empty() && self_.joins && config_.joins()) {
       peers.push_back({{}, config_.cluster.join_addr, {}});
       client_addrs.emplace_back();
     }

@@ -23,6 +23,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/base/hash.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/format/records.hpp"
@@ -38,12 +39,14 @@ struct FoundingSettings {
   std::map<NodeId, std::string> initial_members;  // empty: not given
   std::string join_addr;                          // empty: not given
   std::uint32_t shards = 1;                       // 1: perhaps not given
+  bool auto_join = false;
 };
 [[nodiscard]] inline FoundingSettings founding_settings(const Config& config) {
   FoundingSettings settings;
   settings.id = NodeId{config.node.id};
   settings.addr = config.node.advertise_addr;
   settings.join_addr = config.cluster.join_addr;
+  settings.auto_join = config.cluster.auto_join;
   settings.shards = static_cast<std::uint32_t>(config.cluster.shards);
   for (const auto& member : config.cluster.initial_members) {
     settings.initial_members[NodeId{member.id}] = member.addr;
@@ -67,8 +70,19 @@ struct ResolvedOrigin {
   std::string warning;  // which settings are ignored, and why; empty: none
 };
 
-// For a new data directory.
+// Returns a hash that founders compare while their cluster has no id: FNV-1a over "id=addr," and the
+// number of many shards.
+[[nodiscard]] inline std::uint64_t founders_hash(const std::map<NodeId, std::string>& founders,
+                                                 std::uint32_t shards) {
+  std::uint64_t hash = kFnv1aStart;
+  for (const auto& [id, addr] : founders)
+    hash = fnv1a(std::to_string(id.value) + "=" + addr + ",", hash);
+  return shards <= 1 ? hash : fnv1a("shards=" + std::to_string(shards), hash);
+}
+
+// For a new data directory. With auto_join, a node counts as joining until it becomes a founder.
 [[nodiscard]] inline Origin first_origin(const FoundingSettings& settings) {
+  if (settings.auto_join) return {{}, settings.initial_members.begin()->second};
   if (!settings.join_addr.empty()) return {{}, settings.join_addr};
   if (!settings.initial_members.empty()) return {settings.initial_members, {}};
   return {{{settings.id, settings.addr}}, {}};
@@ -151,7 +165,8 @@ inline Result<ResolvedOrigin> resolve_origin(const FoundingPast& past,
     if (!past.has_cluster()) return Error{problem};
     resolved.warning = problem;
   }
-  if (founding_detail::contradict(past.origin, settings)) {
+  const bool accepts_any_list = settings.auto_join && (past.origin.joins() || past.has_cluster());
+  if (!accepts_any_list && founding_detail::contradict(past.origin, settings)) {
     if (!past.has_cluster()) return founding_detail::refusal(past, settings);
     resolved.warning = founding_detail::ignored(past.origin, settings);
     return resolved;

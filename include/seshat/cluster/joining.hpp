@@ -6,6 +6,7 @@
 //                          └── every 2 s, all known addresses ──> after 5 attempts: failure()
 //
 // kDuplicateId, kWrongCluster and kRefused are final: trying again would not help.
+// With cluster.auto_join, it asks all founders, and never gives up (cluster/auto_join.hpp).
 //
 // Threads: the loop. No I/O: the owner makes the calls.
 #ifndef SESHAT_CLUSTER_JOINING_HPP
@@ -18,6 +19,7 @@
 #include <vector>
 
 #include "seshat/base/result.hpp"
+#include "seshat/cluster/auto_join.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
 
@@ -30,12 +32,14 @@ class Joining {
                                  std::function<void(Result<CallReply>)> answer)>;
 
   Joining(std::string addr, Ask ask) : addrs_{std::move(addr)}, ask_(std::move(ask)) {}
+  Joining(AutoFounding founding, Ask ask) : ask_(std::move(ask)), founding_(std::move(founding)) {}
 
   // Call it every tick. `hello` describes this node.
   void tick(std::uint64_t now_ms, const Hello& hello) {
     now_ms_ = now_ms;
     hello_ = hello;
-    if (asking_ || membership_ || failure_ || now_ms < next_attempt_ms_) return;
+    const bool has_ended = membership_ || failure_ || (founding_ && founding_->origin());
+    if (asking_ || has_ended || now_ms < next_attempt_ms_) return;
     asked_ = redirects_ = 0;
     ++attempts_;
     ask_next();
@@ -53,13 +57,22 @@ class Joining {
   // Set when this node can't join: the reason, and what to do.
   [[nodiscard]] const std::optional<std::string>& failure() const { return failure_; }
 
+  // Null without cluster.auto_join.
+  [[nodiscard]] AutoFounding* founding() { return founding_ ? &*founding_ : nullptr; }
+  // Returns what this node waits for, for the log.
+  [[nodiscard]] std::string waits_for() const {
+    return founding_ ? waits_for_ : "the node at " + addrs_.front();
+  }
+
   static constexpr std::uint64_t kRetryMs = 2'000;
   static constexpr std::size_t kAttempts = 5;
+  static constexpr std::uint64_t kAutomaticRetryMs = 500;
 
  private:
   void ask(const std::string& addr) {
     asking_ = true;
-    ask_(addr, {hello_.node_id, hello_.cluster_id, JoinRequest{hello_}, {}},
+    if (founding_) founding_->asking();
+    ask_(addr, {hello_.node_id, hello_.cluster_id, JoinRequest{hello_, founding_.has_value()}, {}},
          [this, addr](const Result<CallReply>& answer) {
            asking_ = false;
            heard(addr, answer);
@@ -67,9 +80,13 @@ class Joining {
   }
   void heard(const std::string& addr, const Result<CallReply>& answer) {
     if (!answer) {
-      last_problem_ = answer.error().text;
+      if (!founding_ || last_problem_.empty()) last_problem_ = answer.error().text;
       return ask_next();
     }
+    if (founding_) founding_->heard(*answer);
+    if (founding_ && founding_->origin()) return;
+    // It knows no more than this node does.
+    if (answer->founder && answer->founder->is_undecided) return ask_next();
     switch (answer->status) {
       case CallStatus::kAccepted:
         if (answer->membership) membership_ = *answer->membership;
@@ -96,7 +113,13 @@ class Joining {
   }
   void ask_next() {
     if (asked_ < addrs_.size()) return ask(addrs_[asked_++]);
-    next_attempt_ms_ = now_ms_ + kRetryMs;
+    next_attempt_ms_ = now_ms_ + (founding_ ? kAutomaticRetryMs : kRetryMs);
+    if (founding_) {
+      waits_for_ = founding_->end_round(now_ms_);
+      if (waits_for_.empty()) waits_for_ = "the existing cluster";
+      if (!last_problem_.empty()) waits_for_ += ": " + std::exchange(last_problem_, {});
+      return;
+    }
     if (attempts_ < kAttempts) return;
     std::string asked;
     for (const std::string& addr : addrs_) asked += (asked.empty() ? "" : ", ") + addr;
@@ -108,6 +131,8 @@ class Joining {
 
   std::vector<std::string> addrs_;  // of known members
   Ask ask_;
+  std::optional<AutoFounding> founding_;
+  std::string waits_for_ = "the other nodes";
   Hello hello_;
   std::uint64_t now_ms_ = 0;
   std::uint64_t next_attempt_ms_ = 0;

@@ -32,7 +32,7 @@
 #include <string>
 #include <utility>
 
-#include "seshat/base/hash.hpp"
+#include "seshat/cluster/founding.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
@@ -52,7 +52,9 @@ class Membership {
   }
 
   // Replaces `addresses` when resolve_origin() has decided how the node began.
-  void set_founders(std::map<NodeId, std::string> addresses) {
+  void set_founders(std::map<NodeId, std::string> addresses,
+                    std::map<NodeId, std::uint64_t> incarnations = {}) {
+    agreed_founders_ = std::move(incarnations);
     joins_ = !addresses.contains(self_.node_id);
     set_addresses(std::move(addresses));
   }
@@ -214,15 +216,9 @@ class Membership {
   [[nodiscard]] bool has_other_shards(const Hello& hello) const {
     return hello.shards != 0 && self_.shards != 0 && hello.shards != self_.shards;
   }
-  // The hash is FNV-1a over "id=addr," and the number of many shards. Nodes compare it while the cluster has no id yet.
   void set_addresses(std::map<NodeId, std::string> addresses) {
     addresses_ = std::move(addresses);
-    self_.members_hash = kFnv1aStart;
-    for (const auto& [id, addr] : addresses_) {
-      self_.members_hash = fnv1a(std::to_string(id.value) + "=" + addr + ",", self_.members_hash);
-    }
-    if (self_.shards <= 1) return;
-    self_.members_hash = fnv1a("shards=" + std::to_string(self_.shards), self_.members_hash);
+    self_.members_hash = founders_hash(addresses_, self_.shards);
   }
   // Records what the node reports.
   static void describe(const Hello& hello, NodeInfo& info) {
@@ -250,6 +246,7 @@ class Membership {
         return member->second.incarnation;
       }
     }
+    if (agreed_founders_.contains(id)) return agreed_founders_.at(id);
     const auto peer = peers_.find(id);
     return peer == peers_.end() ? 0 : peer->second.incarnation;
   }
@@ -288,8 +285,9 @@ class Membership {
   bool joins_ = false;                // this node is not a founder
   std::uint64_t joined_version_ = 0;  // of the record with which this process has joined
   std::map<NodeId, std::string> addresses_;
-  std::map<NodeId, Hello> peers_;  // the last accepted Hello of each
-  std::set<NodeId> refused_by_;    // peers that refused this node and have not accepted it since
+  std::map<NodeId, std::uint64_t> agreed_founders_;  // Origin::incarnations
+  std::map<NodeId, Hello> peers_;                    // the last accepted Hello of each
+  std::set<NodeId> refused_by_;  // peers that refused this node and have not accepted it since
   std::map<NodeId, std::uint64_t> silent_secs_;  // of peers that may be forgotten
   std::vector<std::uint64_t> fenced_;
   std::optional<ClusterMembership> record_;
@@ -404,6 +402,7 @@ inline std::optional<ClusterMembership> Membership::proposal(const std::string& 
       NodeInfo& info = next.members[id];
       info.id = id;
       info.addr = addr;
+      if (agreed_founders_.contains(id)) info.incarnation = agreed_founders_.at(id);
       info.joined_at_ms = time_ms;
     }
   }
@@ -584,7 +583,7 @@ inline void Membership::set_joined(const ClusterMembership& membership) {
 //
 // Without a record:
 // - A node that joins a cluster may not vote; a leader will accept it.
-// - A founder that has data may vote.
+// - A founder may vote if it has data, or if all founders have agreed on its incarnation.
 // - A new founder may vote while all peers that have answered are new, too, and none refuses it.
 inline bool Membership::may_vote(GroupId group, bool has_voted) const {
   if (record_) {
@@ -595,7 +594,7 @@ inline bool Membership::may_vote(GroupId group, bool has_voted) const {
     return info.incarnation == self_.incarnation && (group == kSystemGroup || promoted);
   }
   if (joins_) return false;
-  if (!self_.new_at_start || has_voted) return true;
+  if (!self_.new_at_start || has_voted || !agreed_founders_.empty()) return true;
   if (!self_.cluster_id.empty()) return false;
   return !vote_blocked_by();
 }

@@ -162,6 +162,12 @@ class Placement {
            environment_.clock.now_ms() >=
                *cut_since_ms_ + (shards_.empty() ? kCutLinkOfOneShardMs : kCutLinkMs);
   }
+  // Returns whether this node or one of its peers reaches `node`.
+  [[nodiscard]] bool is_reached_by_any(NodeId node) const {
+    return std::ranges::any_of(reached_by_, [&](const auto& other) {
+      return environment_.reaches(other.first) && has(other.second, node);
+    });
+  }
   // A node has room until it reports otherwise.
   [[nodiscard]] bool has_room(NodeId node) const { return !low_disks_.contains(node); }
   // 0: this node has no replica. A replica that returns has another number than before.

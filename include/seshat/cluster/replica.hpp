@@ -141,6 +141,7 @@ class Replica {
   }
 
   void found_alone() { raft_.found_alone(); }
+  void bootstrap(std::vector<NodeId> voters) { raft_.bootstrap(std::move(voters)); }
   void recover_alone() { raft_.recover_alone(environment_.clock.now_ms()); }
   [[nodiscard]] GroupKind kind() const { return environment_.kind; }
   [[nodiscard]] bool is_placed() const { return environment_.is_placed; }

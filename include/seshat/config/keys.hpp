@@ -92,6 +92,7 @@ struct Config {
     std::uint64_t replication_factor = 3;  // a smaller cluster has one copy per node
     std::uint64_t shards = 1;              // of a new cluster
     std::string join_addr;                 // empty: this node does not join a cluster
+    bool auto_join = false;                // see cluster/auto_join.hpp
     bool auto_promote = true;
     bool auto_upgrade = true;
     std::uint64_t replace_after_secs = 0;       // 0: never
@@ -472,6 +473,8 @@ inline constexpr auto kKeys = std::to_array<Key>({
                                       "Raft groups for the keys of a new cluster", "--shards"),
     text<&Config::Cluster::join_addr>("cluster.join_addr", "a member of the cluster to join",
                                       KeyType::kDialAddress, "--join"),
+    row<&Config::Cluster::auto_join>("cluster.auto_join",
+                                     "an empty node founds, joins or replaces itself, as needed"),
     row<&Config::Cluster::auto_promote>("cluster.auto_promote",
                                         "a node that joined becomes a voter when it has caught up"),
     row<&Config::Cluster::auto_upgrade>("cluster.auto_upgrade",

@@ -235,6 +235,9 @@ class RuleCheck {
   void check_joining() {
     const Config::Cluster& cluster = config_.cluster;
     const std::string join_key = "cluster.join_addr";
+    if (cluster.auto_join && (cluster.initial_members.empty() || !config_.listens_for_peers()))
+      error("cluster.auto_join", "cluster.initial_members",
+            "needs cluster.initial_members and node.internal_addr, and no join_addr");
     if (!config_.joins()) {
       if (cluster.bootstrap) return;
       return error("cluster.bootstrap", join_key,
@@ -473,7 +476,7 @@ class RuleCheck {
 
   void check_own_place_among_members() {
     const std::vector<Config::Member>& members = config_.cluster.initial_members;
-    if (members.empty() || config_.joins()) return;
+    if (members.empty() || config_.joins() || config_.cluster.auto_join) return;
     if (std::ranges::count(members, config_.node.id, &Config::Member::id) != 0) return;
     std::string ids;
     for (const Config::Member& member : members) {

@@ -422,6 +422,8 @@ struct SnapshotMetadata {
 struct Origin {
   std::map<NodeId, std::string> founders;  // including itself, with their peer addresses
   std::string join_addr;                   // the member that it asked
+  // Since 1.1: the data directories of the founders, if they have agreed on them (cluster/auto_join.hpp)
+  std::map<NodeId, std::uint64_t> incarnations = {};
 
   [[nodiscard]] bool is_recorded() const { return !founders.empty() || !join_addr.empty(); }
   [[nodiscard]] bool joins() const { return !join_addr.empty(); }
@@ -724,8 +726,21 @@ struct AdminRequest {
 // A new node asks to become a member.
 struct JoinRequest {
   Hello hello;
+  bool is_automatic = false;  // since 1.1: cluster.auto_join
 
   friend bool operator==(const JoinRequest&, const JoinRequest&) = default;
+};
+
+// What a node adds to its reply to an automatic JoinRequest (cluster/auto_join.hpp).
+struct FounderReport {
+  NodeId id;
+  std::uint64_t incarnation = 0;
+  std::uint64_t settings_hash = 0;  // of initial_members and shards
+  bool is_undecided = false;        // it is empty, and has neither founded nor joined
+  bool knows_cluster = false;       // it is in a cluster, or has heard of one
+  std::map<NodeId, std::uint64_t> incarnations = {};  // see Origin
+
+  friend bool operator==(const FounderReport&, const FounderReport&) = default;
 };
 
 enum class CallStatus : std::uint8_t {
@@ -754,6 +769,7 @@ struct CallReply {
   std::string client_addr = {};  // ... and for clients
   std::optional<ClusterMembership> membership = {};  // for a node that joins
   std::optional<ShardMap> map = {};                  // the same
+  std::optional<FounderReport> founder = {};
 
   friend bool operator==(const CallReply&, const CallReply&) = default;
 };

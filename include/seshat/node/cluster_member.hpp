@@ -105,12 +105,7 @@ class ClusterMember final : public Group,
   void greet(const Hello& hello, const std::function<void(HelloReply)>& answer);
   void peer_up(NodeId peer, const Hello& hello);
   void peer_refused(NodeId peer, const HelloReply& refusal);
-  void handle(const CallRequest& request, std::function<void(CallReply)> answer) {
-    changes_->handle(request, [this, answer = std::move(answer)](CallReply reply) {
-      if (reply.membership) reply.map = routing_.map();
-      answer(std::move(reply));
-    });
-  }
+  void handle(const CallRequest& request, std::function<void(CallReply)> answer);
   void heard_status(NodeId peer, NodeStatus status) {
     placement_.heard(peer, status);
     peer_statuses_.heard(peer, std::move(status), environment_.clock.now_ms());
@@ -158,6 +153,7 @@ class ClusterMember final : public Group,
            (first_tick_ms_ && environment_.clock.now_ms() >= *first_tick_ms_ + kDialingMs);
   }
   [[nodiscard]] bool is_joining() const { return joining_ != nullptr; }
+  [[nodiscard]] const Joining* joining() const { return joining_.get(); }
   [[nodiscard]] bool is_reading_records() const { return is_reading_; }
   // This node was removed from its cluster and can stop.
   [[nodiscard]] bool was_removed() const { return was_removed_; }
@@ -294,10 +290,15 @@ class ClusterMember final : public Group,
     logger_.warn("refused a peer", {{"peer", peer.node_id}, {"reason", problem}});
   }
   void check_cluster();
+  void become_founder(const Origin& origin);
+  void replace_member(NodeId node, const std::function<void(CallReply)>& answer);
   void continue_joining() {
     if (!joining_) return;
     joining_->tick(environment_.clock.now_ms(), own_hello());
     if (joining_->failure()) return environment_.fail(*joining_->failure(), kCouldNotJoin);
+    if (const AutoFounding* founding = joining_->founding();
+        founding != nullptr && founding->origin())
+      return become_founder(*founding->origin());
     if (!joining_->membership()) return;
     if (Result<void> opened = follow(joining_->map()); !opened)
       return environment_.fail(opened.error().text, kCouldNotJoin);
@@ -404,7 +405,7 @@ inline Result<void> ClusterMember::resolve_origin() {
   if (!settled) return settled.error();
   if (!settled->warning.empty()) logger_.warn(settled->warning);
   if (Result<void> recorded = storage.record_origin(settled->origin); !recorded) return recorded;
-  membership_.set_founders(settled->origin.founders);
+  membership_.set_founders(settled->origin.founders, settled->origin.incarnations);
   // Depends on how the node began, not on its present settings.
   const bool was_alone = !settled->origin.joins() && settled->origin.founders.size() == 1;
   storage.set_ends_on_damage(membership_.record() ? membership_.roles().voters.size() > 1
@@ -469,18 +470,39 @@ inline void ClusterMember::join() {
   if (membership_.record()) return check_cluster();
   const Origin& origin = environment_.storage.identity().origin;
   if (!origin.joins()) return;
-  joining_ = std::make_unique<Joining>(
-      origin.join_addr, [this](const std::string& addr, const CallRequest& request,
-                               std::function<void(Result<CallReply>)> answer) {
-        network_->call(addr, request, kCallTimeoutMs,
-                       [this, answer = std::move(answer)](Result<CallReply> reply) {
-                         environment_.post([this, answer, reply = std::move(reply)] {
-                           // Joining also ends when the log lists this node (set_records).
-                           if (joining_) answer(reply);
-                         });
-                       });
-      });
-  logger_.info("joining the cluster", {{"at", origin.join_addr}});
+  const Joining::Ask ask = [this](const std::string& addr, const CallRequest& request,
+                                  std::function<void(Result<CallReply>)> answer) {
+    network_->call(addr, request, kCallTimeoutMs,
+                   [this, answer = std::move(answer)](Result<CallReply> reply) {
+                     environment_.post([this, answer, reply = std::move(reply)] {
+                       // Joining also ends when the log lists this node (set_records).
+                       if (joining_) answer(reply);
+                     });
+                   });
+  };
+  const FoundingSettings settings = founding_settings(environment_.config);
+  if (!settings.auto_join) {
+    joining_ = std::make_unique<Joining>(origin.join_addr, ask);
+    return logger_.info("joining the cluster", {{"at", origin.join_addr}});
+  }
+  joining_ =
+      std::make_unique<Joining>(AutoFounding(settings, environment_.storage.identity()), ask);
+  for (const auto& [founder, addr] : settings.initial_members) {
+    if (founder != id()) joining_->learn(dial_.contains(founder.value) ? dial_addr(founder) : addr);
+  }
+}
+
+inline void ClusterMember::become_founder(const Origin& origin) {
+  const auto shards = static_cast<std::uint32_t>(environment_.config.cluster.shards);
+  environment_.storage.set_founded(origin, shards);
+  membership_.set_founders(origin.founders, origin.incarnations);
+  std::vector<NodeId> voters;
+  for (const auto& [founder, addr] : origin.founders) voters.push_back(founder);
+  for (const auto& [group, replica] : replicas_) replica->bootstrap(voters);
+  if (Result<void> opened = follow(founding_map(shards)); !opened)
+    return environment_.fail(opened.error().text, kCouldNotJoin);
+  logger_.info("founds a new cluster, because all of cluster.initial_members were empty");
+  end_joining();
 }
 
 // A member does not need cluster.join_addr. But if a node of another cluster answers at this
@@ -578,6 +600,43 @@ inline std::map<NodeId, std::string> ClusterMember::dialed() const {
   return dialed;
 }
 
+inline void ClusterMember::handle(const CallRequest& request,
+                                  std::function<void(CallReply)> answer) {
+  const bool is_automatic = request.join && request.join->is_automatic;
+  const std::function<void(CallReply)> send = [this, is_automatic, from = request.from,
+                                               answer = std::move(answer)](CallReply reply) {
+    if (reply.membership) reply.map = routing_.map();
+    AutoFounding* founding = joining_ ? joining_->founding() : nullptr;
+    if (is_automatic)
+      reply.founder = founding != nullptr ? founding->report_to(from)
+                                          : founder_report(environment_.storage.identity());
+    answer(std::move(reply));
+  };
+  const bool has_lost_disk =
+      is_automatic && raft().is_leader() &&
+      membership_.answer_join(request.join->hello).status == CallStatus::kDuplicateId &&
+      membership_.addr(request.from) == request.join->hello.addr;
+  if (has_lost_disk) return replace_member(request.from, send);
+  changes_->handle(request, send);
+}
+
+// Removes the member. The empty node then asks again, and joins.
+inline void ClusterMember::replace_member(NodeId node,
+                                          const std::function<void(CallReply)>& answer) {
+  const bool is_current =
+      raft().is_current() && !is_reading_ && raft().last_applied() == raft().log().last_index();
+  if (!is_current) return answer({CallStatus::kNotReady, "the leader is busy with another change"});
+  if (const auto why = why_not_replace(node, node == id() || is_connected(node), placement_))
+    return answer({CallStatus::kNotReady, *why});
+  changes_->administer({AdminAction::kLeave, node}, [this, node, answer](const CallReply& reply) {
+    if (reply.status == CallStatus::kAccepted)
+      logger_.warn("removed a member that has lost its disk; it will join again", {{"peer", node}});
+    answer({CallStatus::kNotReady, "it first removes the former node " +
+                                       std::to_string(node.value) +
+                                       (reply.reason.empty() ? "" : ": " + reply.reason)});
+  });
+}
+
 inline void ClusterMember::greet(const Hello& hello,
                                  const std::function<void(HelloReply)>& answer) {
   // A new node can't check its peers before it has joined, so they wait for their replies. After a
@@ -586,6 +645,8 @@ inline void ClusterMember::greet(const Hello& hello,
   if (joining_ && membership_.cluster_id().empty()) {
     // The reply to the request may be lost, and the node that was asked may have left since.
     if (hello.to == id()) joining_->learn(hello.addr);
+    if (hello.to == id() && !hello.cluster_id.empty() && joining_->founding() != nullptr)
+      joining_->founding()->note_cluster();
     early_hellos_[hello.node_id] = [this, hello, answer] { greet(hello, answer); };
     return;
   }

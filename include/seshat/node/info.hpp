@@ -451,7 +451,7 @@ class View final : public NodeView {
   }
   [[nodiscard]] std::string waits_for() const override {
     const ClusterMember& cluster = node_.cluster;
-    if (cluster.is_joining()) return "the node at " + node_.storage.identity().origin.join_addr;
+    if (cluster.is_joining()) return cluster.joining()->waits_for();
     const auto lacks_leader = [&](const auto& group) {
       return group.second->kind() != GroupKind::kSql &&
              cluster.placement().leader(group.first) == NodeId{};

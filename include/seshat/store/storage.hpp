@@ -58,7 +58,8 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   [[nodiscard]] virtual bool is_new() const = 0;
   // Call it before start(). Durable when it returns.
   [[nodiscard]] virtual Result<void> record_origin(const Origin& origin) = 0;
-  // Call it after start(). Durable soon afterwards.
+  // Call these after start(). They are durable no later than the next write of a log.
+  virtual void set_founded(Origin origin, std::uint32_t shards) = 0;
   virtual void set_cluster_id(std::string cluster_id) = 0;
   virtual void set_removed() = 0;
   virtual void set_recovers(std::vector<GroupId> shards) = 0;

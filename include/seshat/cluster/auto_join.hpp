@@ -1,0 +1,143 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/cluster/auto_join.hpp - cluster.auto_join: with the same settings, an empty node founds, joins, or replaces itself.
+//
+// It keeps asking all of initial_members to let it join (cluster/joining.hpp). Each reply has a
+// FounderReport.
+//
+//   undecided ──┬── a leader accepts it ───────────────────────────────────> a learner
+//               ├── it is the first founder, and all others are undecided ─> a founder: it lists
+//               │                                                            their incarnations
+//               └── a founder's list has its incarnation ──────────────────> a founder
+//
+// If the cluster knows its id with another incarnation, the leader first removes that member, as
+// `seshat leave` does. So a node that has lost its disk never inherits a vote.
+//
+// Invariants: 1. A list is made only if, at one moment, all founders were undecided, and none had
+//                heard of a cluster. So no founder had data.
+//             2. After that moment, no node accepts an older list.
+// Threads:    the loop. No I/O.
+#ifndef SESHAT_CLUSTER_AUTO_JOIN_HPP
+#define SESHAT_CLUSTER_AUTO_JOIN_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "seshat/cluster/founding.hpp"
+#include "seshat/cluster/placement.hpp"
+
+namespace seshat {
+
+// Returns the report of a node that has founded or joined a cluster.
+[[nodiscard]] inline FounderReport founder_report(const NodeIdentity& node) {
+  return {node.id, node.incarnation,         founders_hash(node.origin.founders, node.shards),
+          false,   !node.cluster_id.empty(), node.origin.incarnations};
+}
+
+// Finds out whether an empty node is a founder.
+class AutoFounding {
+ public:
+  AutoFounding(FoundingSettings settings, const NodeIdentity& node)
+      : settings_(std::move(settings)),
+        own_{node.id, node.incarnation, founders_hash(settings_.initial_members, settings_.shards),
+             node.cluster_id.empty(), !node.cluster_id.empty()} {}
+
+  // Returns the report for a node that asks.
+  [[nodiscard]] FounderReport report_to(NodeId asker) {
+    if (asker == first_founder()) has_promised_ = true;
+    return own_;
+  }
+  // A node with data has connected. It need not be a founder.
+  void note_cluster() { own_.knows_cluster = true; }
+
+  // Call these before a request, and with its reply. Only one may be in flight.
+  void asking() { has_promised_ = false; }
+  void heard(const CallReply& reply) {
+    if (!reply.founder || reply.founder->knows_cluster) note_cluster();
+    if (!reply.founder) return;
+    const FounderReport& other = *reply.founder;
+    if (other.settings_hash != own_.settings_hash) {
+      differing_ = other.id;
+      return;
+    }
+    if (other.is_undecided) undecided_[other.id] = other.incarnation;
+    const auto listed = other.incarnations.find(own_.id);
+    const bool is_listed = listed != other.incarnations.end() && listed->second == own_.incarnation;
+    if (is_listed && own_.is_undecided && !has_promised_) found(other.incarnations);
+  }
+  // Call it when all founders were asked. Returns what founding waits for; empty: there is a cluster.
+  [[nodiscard]] std::string end_round(std::uint64_t now_ms);
+
+  // Set once this node is a founder.
+  [[nodiscard]] const std::optional<Origin>& origin() const { return origin_; }
+
+ private:
+  using Incarnations = std::map<NodeId, std::uint64_t>;
+
+  // Members dial a missing node every second. So those that are no founders can object, too.
+  static constexpr std::uint64_t kSteadyMs = 2'000;
+
+  [[nodiscard]] NodeId first_founder() const { return settings_.initial_members.begin()->first; }
+  void found(const Incarnations& founders) {
+    origin_ = {settings_.initial_members, {}, founders};
+    own_.is_undecided = false;
+  }
+
+  FoundingSettings settings_;
+  FounderReport own_;
+  bool has_promised_ =
+      false;  // during this request, the first founder was told that this node is undecided
+  Incarnations undecided_;  // in this round
+  NodeId differing_;        // in this round: a node with other settings
+  Incarnations steady_;     // the undecided founders of all rounds since steady_since_ms_
+  std::uint64_t steady_since_ms_ = 0;
+  std::optional<Origin> origin_;
+};
+
+// The answers of one round are from different moments. Two equal rounds prove invariant 1.
+inline std::string AutoFounding::end_round(std::uint64_t now_ms) {
+  undecided_[own_.id] = own_.incarnation;
+  Incarnations founders;
+  std::string missing;
+  for (const auto& [id, addr] : settings_.initial_members) {
+    if (undecided_.contains(id)) {
+      founders[id] = undecided_[id];
+    } else {
+      missing += "; node " + std::to_string(id.value) + " at " + addr +
+                 (id == differing_ ? " has other cluster.initial_members or cluster.shards"
+                                   : " is missing");
+    }
+  }
+  undecided_.clear();
+  differing_ = {};
+  if (std::exchange(steady_, founders) != founders) steady_since_ms_ = now_ms;
+  if (own_.knows_cluster) return {};
+  if (missing.empty() && own_.id == first_founder() && now_ms >= steady_since_ms_ + kSteadyMs)
+    found(founders);
+  return "a cluster, or all founders" + missing;
+}
+
+// On the leader: returns why the member `node` can't be replaced by an empty node now. `seshat leave`
+// has further checks. `is_connected`: to this node.
+[[nodiscard]] inline std::optional<std::string> why_not_replace(NodeId node, bool is_connected,
+                                                                const Placement& placement) {
+  const std::string who = "node " + std::to_string(node.value);
+  if (is_connected || placement.is_reached_by_any(node))
+    return who +
+           " is still running with its data; if this is another node, give it its own node.id";
+  if (!placement.map()) return "the cluster is still being founded";
+  for (const GroupId shard : placement.shards_on(node)) {
+    const NodeId leader = placement.leader(shard);
+    if (placement.planned(shard)->has_keys() && (leader == NodeId{} || leader == node))
+      return who + " has lost its disk, but shard " + std::to_string(shard.value) +
+             " has no majority without it: start the other nodes, or see docs/recovery.md";
+  }
+  return std::nullopt;
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_CLUSTER_AUTO_JOIN_HPP
