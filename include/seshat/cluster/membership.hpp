@@ -59,6 +59,16 @@ class Membership {
     set_addresses(std::move(addresses));
   }
 
+  // Call it if the own address was guessed from the host name. If the record has the same name with
+  // a domain, this keeps that address, because other nodes may not resolve the short one.
+  void keep_qualified_addr() {
+    const std::string recorded = addr(self_.node_id);
+    const std::optional<HostPort> before = split_address(recorded);
+    const std::optional<HostPort> now = split_address(self_.addr);
+    if (before && now && before->port == now->port && before->host.starts_with(now->host + "."))
+      self_.addr = recorded;
+  }
+
   // ---- handshakes
   // The Hello that describes this node to its peers.
   [[nodiscard]] Hello hello(bool log_is_empty, bool voted_for_another) const;

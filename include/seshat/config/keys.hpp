@@ -83,6 +83,7 @@ struct Config {
     Profile profile = Profile::kDefault;  // see config/profile.hpp
     std::string zone;                     // empty: it shares none with other nodes
     std::uint64_t leader_priority = kDefaultLeaderPriority;
+    bool has_guessed_addr = false;  // no setting: advertise_addr is from the host name
     friend bool operator==(const Node&, const Node&) = default;
   } node;
 

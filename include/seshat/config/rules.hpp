@@ -606,6 +606,7 @@ inline void fill_derived(Config& config, std::string_view host_name) {
     node.advertise_addr = self != members.end() && !node.internal_addr.empty()
                               ? self->addr
                               : detail::diallable(node.internal_addr, host_name);
+    node.has_guessed_addr = self == members.end() && node.advertise_addr != node.internal_addr;
   }
   if (config.client.tls_port == 0) {
     config.client.tls_advertise_port = 0;

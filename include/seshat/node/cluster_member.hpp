@@ -381,6 +381,7 @@ inline Result<raft::Restored> ClusterMember::restore() {
   Result<raft::Restored> restored = environment_.storage.restore(kSystemGroup, machine_);
   if (!restored) return restored;
   if (machine_.restored_membership()) membership_.set_record(*machine_.restored_membership());
+  if (environment_.config.node.has_guessed_addr) membership_.keep_qualified_addr();
   const NodeIdentity& identity = environment_.storage.identity();
   if (machine_.restored_shard_map()) placement_.set_map(completed(*machine_.restored_shard_map()));
   if (placement_.map() || !identity.origin.joins())
