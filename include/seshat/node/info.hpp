@@ -388,6 +388,32 @@ inline std::string why_not_serving(const Sources& node, const Replica& replica) 
   return {};
 }
 
+// Returns why the cluster can't spare another node yet, after this one has started. A rolling update
+// stops the next node as soon as this one is ready. `awaits_links`: false once a link counts as cut.
+inline std::string why_not_settled(const Sources& node, const Topology& topology,
+                                   bool awaits_links) {
+  const ClusterMember& cluster = node.cluster;
+  const auto is_learner = [&](const auto& group) {
+    return !group.second->is_placed() && node.has_keys_or_members(group.first) &&
+           !group.second->raft().configuration().is_voter(cluster.id());
+  };
+  if (node.config.cluster.auto_promote &&
+      (!cluster.may_vote() || std::ranges::any_of(node.groups.replicas(), is_learner)))
+    return "this node has no vote yet";
+  const std::vector<NodeId> voters = cluster.membership().roles().voters;
+  for (const NodeId voter : voters) {
+    if (awaits_links && !cluster.reaches(voter) && cluster.placement().is_reached_by_any(voter))
+      return "this node does not reach node " + std::to_string(voter.value) + " yet";
+  }
+  const std::size_t wanted =
+      std::min<std::size_t>(voters.size(), cluster.routing().map().replication_factor);
+  for (const ClusterShard& shard : topology.shards) {
+    if (shard.is_placed && shard.is_led && shard.replicas.size() < wanted)
+      return "shard " + std::to_string(shard.id.value) + " is still being copied";
+  }
+  return {};
+}
+
 // "node 2 at 127.0.0.1:7380, node 3 at 127.0.0.1:7381"
 inline std::string missing_members(const ClusterMember& cluster) {
   std::string text;
@@ -498,6 +524,11 @@ class View final : public NodeView {
         metrics.not_serving = why_not_serving(node_, *replica);
       }
     }
+    if (metrics.not_serving.empty() && !has_settled_) {
+      metrics.not_serving =
+          why_not_settled(node_, topology, node_.clock.now_ms() < awaits_links_until_ms_);
+      has_settled_ = metrics.not_serving.empty();
+    }
     metrics.members = topology.nodes.size();
     metrics.moves = topology.moves;
     metrics.last_backup_secs = last_backup_secs(node_);
@@ -521,6 +552,9 @@ class View final : public NodeView {
 
  private:
   const Sources node_;
+  const std::uint64_t awaits_links_until_ms_ =
+      node_.clock.now_ms() + 120'000;  // longer than DNS caches
+  mutable bool has_settled_ = false;
 };
 
 }  // namespace seshat::node_info
