@@ -139,6 +139,7 @@ class Store final : public Storage {
   }
   void set_removed() override {
     identity_.removed = true;
+    database_.dir().mark_removed();
     queue_.add(identity_);
   }
   void set_recovers(std::vector<GroupId> shards) override {

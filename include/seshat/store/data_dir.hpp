@@ -103,6 +103,12 @@ class DataDir {
     if (status.ok()) return {};
     return Error{file + " can't be written: " + status.ToString()};
   }
+  // Creates the file `removed`. It only tells scripts that they may delete the directory.
+  void mark_removed() const {
+    rocksdb::WriteStringToFile(env_, "this node was removed from its cluster\n", path_ + "/removed")
+        .PermitUncheckedError();
+  }
+  void unmark_removed() const { env_->DeleteFile(path_ + "/removed").PermitUncheckedError(); }
   // Whether a database was created here, even if that was not completed.
   [[nodiscard]] bool has_database() const { return env_->FileExists(database() + "/CURRENT").ok(); }
 

@@ -167,6 +167,7 @@ inline Result<StoppedNode> Recovery::recover(const StoreOptions& options) {
   {
     Recovery recovery(std::move(writable));
     if (Result<void> loaded = recovery.load(true); !loaded) return loaded.error();
+    recovery.database_.dir().unmark_removed();
     if (Result<void> founded = recovery.found_cluster(); !founded) return founded.error();
   }
   return examine(options);
