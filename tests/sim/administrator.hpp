@@ -41,7 +41,12 @@ class Administrator {
     }
   }
 
-  void start() { step(); }
+  void start() {
+    step();
+    if (!scenario_.founder_wiped_at_us) return;
+    world_.at(*scenario_.founder_wiped_at_us,
+              [this] { lose_disk(NodeId{random_.between(1, scenario_.founders)}); });
+  }
   void begin(const MemberChange& change);
   void leave_out(NodeId node) {
     std::erase(voters_, node);
@@ -209,7 +214,12 @@ inline void Administrator::step() {
 inline void Administrator::bring(NodeId node, const Membership& membership) {
   const std::optional<MemberState> state = membership.state(node);
   const bool is_out = !state || state == MemberState::kRemoved;
-  if (wiped_ == node) {
+  if (wiped_ == node && scenario_.auto_joins) {  // it needs no help
+    const bool has_returned = !is_out && membership.record()->members.at(node).incarnation ==
+                                             cluster_.machine(node).incarnation(scenario_.seed);
+    if (!has_returned) return;
+    wiped_.reset();
+  } else if (wiped_ == node) {
     if (!is_out) return ask(AdminAction::kLeave, node);
     wiped_.reset();
   }

@@ -361,7 +361,8 @@ inline void Checks::check_change(const Group& group, const View& view, NodeId no
 inline void Checks::look_at_members(const Group& group, NodeId node, const raft::Raft& raft) const {
   const auto [index, members] = newest(group, group.views.at(node).changes);
   const bool founder = founders(group).is_voter(node) && !lost_.contains(node) &&
-                       !(group.founders && raft.is_empty());
+                       !(group.founders && raft.is_empty()) &&
+                       !disks_.at(node)->written().identity.origin.joins();
   must(raft.configuration_index() == index, "wrong members", [&, at = index] {
     return name(node) + " goes by entry " + std::to_string(raft.configuration_index().value) +
            ", its log says " + std::to_string(at.value);

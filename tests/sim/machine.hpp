@@ -95,7 +95,8 @@ struct Machine {
 inline FoundingSettings right_settings(const Scenario& scenario, const Machine& machine,
                                        NodeId member) {
   FoundingSettings settings{machine.id, node_addr(machine.id), {}, {}};
-  const bool founds = machine.id.value <= scenario.founders && machine.wipes == 0;
+  const bool founds =
+      scenario.auto_joins || (machine.id.value <= scenario.founders && machine.wipes == 0);
   if (!founds) settings.join_addr = node_addr(member);
   for (std::size_t node = 1; founds && node <= scenario.founders; ++node) {
     settings.initial_members[NodeId{node}] = node_addr(NodeId{node});
@@ -128,6 +129,8 @@ inline Config node_config(const Scenario& scenario, const FoundingSettings& foun
     config.cluster.initial_members.push_back({id.value, addr});
   }
   config.cluster.auto_promote = scenario.auto_promote;
+  config.cluster.auto_join = scenario.auto_joins;
+  if (scenario.auto_joins) config.cluster.shards = scenario.routing.shards().size();
   config.cluster.replication_factor = scenario.replication_factor;
   config.client.moved = Config::Moved::kLeaderId;
   if (scenario.forwards) config.client.on_follower = Config::OnFollower::kForward;

@@ -33,7 +33,8 @@ struct Packet {
   std::uint64_t number = 0;  // of the stream, the call or the transfer that it belongs to
   std::variant<Frame, StreamEnd, CallRequest, CallReply, SnapshotFrame, SnapshotReply> body;
   bool reliable = false;
-  std::uint64_t serial = 0;  // among all packets of the run
+  std::uint64_t serial = 0;    // among all packets of the run
+  std::size_t size_bytes = 0;  // not 0: it waits for its turn on a link with a limited rate
 };
 
 // The machines, as the network sees them.
@@ -109,6 +110,7 @@ class PacketNetwork {
     int slow = 0;
     std::uint64_t last_arrival_us = 0;
     std::uint64_t last_reliable_us = 0;
+    std::uint64_t busy_until_us = 0;
   };
 
   [[nodiscard]] Link& link(NodeId from, NodeId to) {
@@ -122,6 +124,11 @@ class PacketNetwork {
       delay_us += on.random.scattered(kMillisecond, 500 * kMillisecond);
     }
     if (on.slow > 0) delay_us += on.random.between(50, 250) * kMillisecond;
+    if (packet->size_bytes != 0 && weather.bytes_per_ms != 0) {
+      on.busy_until_us = std::max(on.busy_until_us, world_.now_us()) +
+                         packet->size_bytes * kMillisecond / weather.bytes_per_ms;
+      delay_us += on.busy_until_us - world_.now_us();
+    }
     std::uint64_t arrival_us = world_.now_us() + delay_us;
     if (weather.in_order) arrival_us = std::max(arrival_us, on.last_arrival_us + 1);
     if (packet->reliable) {

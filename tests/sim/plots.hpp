@@ -1,7 +1,7 @@
 // Plots: scenarios that lead to a situation that independent random faults reach too rarely. A plot
 // sets the order of a few events; their times, the weather and the victims are still drawn.
 //
-// Ten seeds of 64 have a plot; with many shards, 24 more.
+// 13 seeds of 64 have a plot; with many shards, 24 more.
 // `scripts/sim --seeds N --only PLOT` runs only those.
 #ifndef SESHAT_TESTS_SIM_PLOTS_HPP
 #define SESHAT_TESTS_SIM_PLOTS_HPP
@@ -203,6 +203,41 @@ inline Scenario expiring_keys(Random random, std::uint64_t seed) {
   return scenario;
 }
 
+// Random faults on links with a limited rate, and then the burst of network_trials.hpp.
+inline Scenario slow_links(Random random, std::uint64_t seed) {
+  Scenario scenario = stage(random, seed, 3, 6 * kSecond);
+  scenario.raft = {};
+  scenario.request_timeout_secs = 30;
+  const std::uint64_t delay_us = ms(random, 1, 40);
+  scenario.network = {.min_delay_us = delay_us,
+                      .max_delay_us = delay_us + kMillisecond,
+                      .in_order = false,
+                      .bytes_per_ms = random.scattered(20, 200)};
+  scenario_detail::draw_faults(random.fork(4), scenario);
+  return scenario;
+}
+
+// All nodes have the same settings. They start late, lose disks, and meet random faults from the
+// first moment. Nobody removes a member. At the end, see network_trials.hpp.
+inline Scenario auto_join(Random random, std::uint64_t seed) {
+  Scenario scenario = stage(random, seed, random.between(3, 5), 25 * kSecond);
+  scenario.founders = 3;
+  scenario.auto_joins = true;
+  scenario.starts_within_us = random.scattered(50 * kMillisecond, 2 * kSecond);
+  scenario_detail::draw_faults(random.fork(4), scenario);
+  if (random.chance(400)) scenario_detail::draw_compaction(random.fork(5), scenario);
+  scenario.faults_end_us = 25 * kSecond;
+  if (random.chance(500)) scenario.founder_wiped_at_us = ms(random, 2000, 6000);
+  for (std::uint64_t at_us = 7 * kSecond; at_us < 22 * kSecond; at_us += ms(random, 3000, 6000)) {
+    scenario.changes.push_back(
+        {random.chance(700) ? ChangeKind::kWipe : ChangeKind::kAdd, at_us, random.next()});
+    const FaultKind kind = random.chance(500) ? FaultKind::kSplit : FaultKind::kIsolate;
+    scenario.faults.push_back({kind, Aim::kAnyone, at_us + ms(random, 0, 1500),
+                               ms(random, 200, 3000), random.next(), random.chance(500)});
+  }
+  return scenario;
+}
+
 // For many shards: the requests of multi_shard.hpp under random faults, then shard_trials.hpp. All nodes
 // may lose power during their first elections.
 inline Scenario multi_shard(Random random, std::uint64_t seed) {
@@ -297,7 +332,10 @@ inline constexpr Plot kPlots[] = {{"old-disk", 13, old_disk},
                                   {"old-snapshot", 27, old_snapshot},
                                   {"old-lease", 55, old_lease},
                                   {"slow-followers", 57, slow_followers},
-                                  {"expiring-keys", 59, expiring_keys}};
+                                  {"expiring-keys", 59, expiring_keys},
+                                  {"slow-links", 41, slow_links},
+                                  {"auto-join", 43, auto_join},
+                                  {"auto-join", 47, auto_join}};
 
 }  // namespace plot_detail
 
@@ -322,7 +360,8 @@ inline Scenario draw_many_shards(std::uint64_t seed) {
                       : seed % 8 == 2 ? plot_detail::liveness(random.fork(1), seed)
                                       : draw_one_shard(seed);
   scenario.routing = RoutingTable(founding_map(scenario.moves_keys && random.chance(400) ? 1 : 3));
-  if (random.chance(200) && !is_multi_shard && !scenario.permanent) scenario.replication_factor = 1;
+  if (random.chance(200) && !is_multi_shard && !scenario.permanent && !scenario.auto_joins)
+    scenario.replication_factor = 1;
   if (!is_multi_shard) scenario.queue_database = static_cast<std::uint32_t>(random.between(1, 3));
   for (std::uint64_t left = random.below(3); left > 0; --left) {
     const FaultKind kind = random.chance(500) ? FaultKind::kCutShard : FaultKind::kStuckShard;

@@ -150,6 +150,7 @@ struct NetworkWeather {
   std::uint64_t duplicate_permille = 0;
   std::uint64_t straggler_permille = 0;  // come up to half a second late
   bool in_order = true;                  // as one stream delivers them
+  std::uint64_t bytes_per_ms = 0;        // of each link; 0: no limit
 };
 
 struct DiskWeather {
@@ -187,7 +188,9 @@ struct Scenario {
   std::optional<Fault> lasting;        // of a minority, after the others: writes must go on
   std::size_t founders = 3;            // nodes 1, 2, ...; the others wait to be let in
   bool auto_promote = true;            // learners that have caught up become voters
-  bool forces_changes = false;         // the administrator says FORCE, and awaits no answer
+  bool auto_joins = false;             // all nodes have the same settings, with cluster.auto_join
+  std::optional<std::uint64_t> founder_wiped_at_us;  // while the cluster is being founded
+  bool forces_changes = false;  // the administrator says FORCE, and awaits no answer
   std::vector<MemberChange> changes;
   Compaction compaction;
   std::uint64_t families = 0;  // of keys, for the next; the last one is a collection
@@ -623,6 +626,7 @@ inline std::string describe(const Scenario& scenario) {
   text += "network: up to " + n(network.max_delay_us) + " us, lost " + n(network.loss_permille) +
           ", doubled " + n(network.duplicate_permille) + ", late " + n(network.straggler_permille) +
           " of 1000" + (network.in_order ? ", in order\n" : ", in any order\n");
+  if (network.bytes_per_ms != 0) text += "links deliver " + n(network.bytes_per_ms) + " kB/s\n";
   text += "disk: a sync takes up to " + n(scenario.disk.max_sync_us) + " us; clocks:";
   for (const ClockWeather& clock : scenario.clocks) text += " " + std::to_string(clock.drift_ppm);
   text += " ppm\n";

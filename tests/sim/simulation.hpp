@@ -42,6 +42,7 @@
 #include "sim/lost_majority.hpp"
 #include "sim/moves/mover.hpp"
 #include "sim/multi_shard.hpp"
+#include "sim/network_trials.hpp"
 #include "sim/plots.hpp"
 #include "sim/queues.hpp"
 #include "sim/retrying_clients.hpp"
@@ -292,6 +293,8 @@ inline void Simulation::play() {
     mover_.check(in_database_0);
   }
   check_end();
+  if (scenario_.network.bytes_per_ms != 0) try_burst(world_, scenario_, cluster_);
+  if (scenario_.auto_joins) try_lost_founders(world_, scenario_, cluster_);
 }
 
 // It begins while the clients and the mover work, as soon as each group can spare a node.

@@ -6,6 +6,9 @@
 //
 // As in peer.hpp, each node dials every other node. A stream ends when the other node closes it, when
 // the connection breaks, or after three seconds of silence.
+//
+// On links with a limited rate, Raft's messages pass a real PeerLink. Its frames wait for each other,
+// as in TCP, and its copies of heartbeats do not.
 #ifndef SESHAT_TESTS_SIM_STREAMS_HPP
 #define SESHAT_TESTS_SIM_STREAMS_HPP
 
@@ -118,6 +121,9 @@ class SimulatedNetwork final : public Network {
     Frame forwarded = {};
     bool has_forwarded = false;
     bool status_due = false;
+    // With a limited rate
+    std::unique_ptr<PeerLink> link = nullptr;                   // of `out`
+    std::unique_ptr<peer_detail::Assembly> assembly = nullptr;  // of `in`
   };
 
   void after(std::uint64_t delay_us, std::function<void()> work) {
@@ -136,6 +142,7 @@ class SimulatedNetwork final : public Network {
     peer.messages.clear();
   }
   void tick();
+  void send_from_link(NodeId id, Peer& peer);
   void dial(NodeId id, Peer& peer);
   void send_frame(NodeId to, std::uint64_t number, Frame frame, bool reliable = false) {
     environment_.packets.send({self_, to, number, std::move(frame), reliable});
@@ -221,6 +228,8 @@ inline void SimulatedNetwork::tick() {
     const bool is_up = peer.out != 0 || peer.in != 0;
     if (is_up && now > peer.heard_at_ms + kLivenessMs) break_off(id, "nothing was heard from it");
     if (hello_ && peer.is_dialed && peer.out == 0 && now >= peer.dial_at_ms) dial(id, peer);
+    if (peer.link) peer.link->tick(now);
+    send_from_link(id, peer);
     if (peer.in == 0 || now < peer.spoke_at_ms + kSignOfLifeMs) continue;
     peer.spoke_at_ms = now;  // on the stream that it dialed
     send_frame(id, peer.in, {});
@@ -255,7 +264,22 @@ inline void SimulatedNetwork::receive(const Packet& packet, Frame& frame) {
   if (packet.number != peer.in) environment_.packets.lose(packet, "no connection");
   if (!is_known) return end_stream(packet.from, packet.number);
   peer.heard_at_ms = now_ms();
+  if (frame.delivered_bytes != 0 && packet.number == peer.out) {
+    peer.link->delivered(frame.delivered_bytes, now_ms());
+    send_from_link(packet.from, peer);
+  }
   if (packet.number != peer.in) return;  // a sign of life
+  if (frame.sent_bytes != 0) {
+    Frame confirmation;
+    confirmation.delivered_bytes = frame.sent_bytes;
+    send_frame(packet.from, peer.in, std::move(confirmation), true);
+  }
+  if (packet.size_bytes != 0) {
+    auto whole = peer.assembly->take(std::move(frame));
+    if (!whole) return disconnect(packet.from, "a cut link has lost a piece");
+    if (!*whole) return;
+    frame = **std::move(whole);
+  }
   environment_.observer.arrived(packet.from, peer.incarnation, frame);
   events_.on_frame(packet.from, peer.incarnation, std::move(frame));
 }
@@ -280,6 +304,7 @@ inline void SimulatedNetwork::answer(NodeId to, std::uint64_t number, std::uint6
   const bool accepted = reply.accepted;
   if (accepted) {
     peer.in = number;
+    peer.assembly = std::make_unique<peer_detail::Assembly>(SIZE_MAX);
     peer.incarnation = incarnation;
     peer.heard_at_ms = peer.spoke_at_ms = now_ms();
   }
@@ -302,6 +327,11 @@ inline void SimulatedNetwork::hear_answer(const Packet& packet, const HelloReply
     return events_.on_peer_refused(packet.from, reply);
   }
   peer.out = packet.number;
+  if (environment_.scenario.network.bytes_per_ms != 0) {
+    peer.link = std::make_unique<PeerLink>(PeerQueueLimits{}, 1);
+    peer.link->up(now_ms());
+    peer.link->open_window();
+  }
   peer.dial_delay_ms = kDialMinMs;
   events_.on_peer_up(packet.from, reply.self);
   if (!status_) return;
@@ -387,8 +417,12 @@ inline void SimulatedNetwork::flush() {
     if (std::exchange(peer.has_forwarded, false)) {
       send_frame(id, peer.out, std::exchange(peer.forwarded, {}), true);
     }
-    if (peer.messages.empty()) continue;
-    environment_.observer.sending(peer.messages);
+    if (!peer.messages.empty()) environment_.observer.sending(peer.messages);
+    if (peer.link) {
+      for (PeerMessage& message : std::exchange(peer.messages, {}))
+        peer.link->push(std::move(message));
+    }
+    send_from_link(id, peer);
     // In separate packets, so that each may be lost, duplicated or reordered.
     for (PeerMessage& message : std::exchange(peer.messages, {})) {
       Frame frame;
@@ -396,6 +430,14 @@ inline void SimulatedNetwork::flush() {
       send_frame(id, peer.out, std::move(frame));
     }
   }
+}
+
+inline void SimulatedNetwork::send_from_link(NodeId id, Peer& peer) {
+  if (!peer.link || peer.out == 0) return;
+  for (std::size_t size_bytes = 0; std::optional<Frame> frame = peer.link->take(size_bytes);)
+    environment_.packets.send({self_, id, peer.out, *std::move(frame), true, 0, size_bytes});
+  if (std::optional<Frame> copies = peer.link->take_copies(now_ms()))
+    send_frame(id, peer.out, *std::move(copies));
 }
 
 // ---- Calls
