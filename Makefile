@@ -91,7 +91,7 @@ CLUSTER_UNITY := $(call unity,cluster crash)
 SHIM_SRCS     := $(sort $(wildcard tests/cluster/*_shim.c))
 CATCH_MAIN    := $(wildcard tests/support/main.cpp)
 CXX_SRCS      := $(DAEMON_SRCS) $(LIBRARY_SRCS) $(CATCH_MAIN) $(UNITY_SRCS) $(SIM_UNITY) $(SIM_DRIVER) \
-                   $(SQL_DRIVER) $(FUZZ_DRIVER) $(CLUSTER_UNITY) $(BENCH_SRCS) $(BUDGET_SRCS)
+                   $(SQL_DRIVER) $(FUZZ_DRIVER) $(CLUSTER_UNITY) $(BENCH_SRCS) $(BUDGET_SRCS) $(wildcard tests/hosts/*.cpp)
 FORMAT_SRCS   := $(HEADERS) $(sort $(wildcard src/*.cpp src/*/*.?pp docs/examples/*.cpp docs/learn/lab/*.?pp tests/*/*.cpp tests/*/*.hpp tests/*/*.c \
                    tests/*/*/*.cpp tests/*/*/*.hpp))
 
@@ -383,6 +383,8 @@ $(B)/cluster_tests: $(MAIN_O) $(call objects,$(CLUSTER_UNITY)) $(UNITS_O) $(B)/l
 	$(link) $(CATCH_LIBS) $(LINK_LIBS)
 $(B)/bench_load: $(call objects,$(BENCH_SRCS)) $(B)/link-flags
 	$(link) $(PKG_LIBS) -pthread $(LDLIBS)
+$(B)/relay: $(B)/tests/hosts/relay.o $(B)/link-flags
+	$(link)
 # Without debug information: callgrind needs only names, and valgrind 3.19 can't read clang's DWARF 5.
 $(B)/budget: $(call objects,$(BUDGET_SRCS)) $(UNITS_O) $(B)/link-flags
 	$(link) -Wl,-S $(LINK_LIBS)

@@ -132,6 +132,7 @@ inline std::map<int, Port> peer_ports(const Cluster& cluster) {
 inline Chaos::Chaos(ClusterOptions options)
     : cluster(chaos_detail::not_started(options)), network(chaos_detail::peer_ports(cluster)) {
   for (const int node : cluster.nodes_and_spares()) {
+    if (hosts::are_used()) break;
     std::string dial;
     for (const int other : cluster.nodes_and_spares()) {
       if (other == node) continue;

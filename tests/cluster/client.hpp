@@ -30,6 +30,7 @@
 #include <utility>
 #include <vector>
 
+#include "hosts.hpp"
 #include "process.hpp"
 #include "seshat/resp.hpp"
 #include "support/sockets.hpp"
@@ -193,8 +194,10 @@ inline std::string text_of(const resp::Value& reply) {
 // ---- Client -----------------------------------------------------------------------------------------
 
 inline Client::Client(Port port, Milliseconds timeout) : socket_(tcp_socket()), timeout_(timeout) {
-  const std::string address_text = "127.0.0.1:" + std::to_string(port);
-  const sockaddr_in address = loopback(port);
+  const std::string ip = hosts::ip(hosts::node_of_port[port]);
+  const std::string address_text = ip + ":" + std::to_string(port);
+  sockaddr_in address = loopback(port);
+  (void)::inet_pton(AF_INET, ip.c_str(), &address.sin_addr);
   (void)::fcntl(socket_.fd(), F_SETFL, O_NONBLOCK);
   if (::connect(socket_.fd(), reinterpret_cast<const sockaddr*>(&address), sizeof address) != 0) {
     if (errno != EINPROGRESS) throw ConnectionError("can't connect to " + address_text);

@@ -126,10 +126,10 @@ class Cluster {
   [[nodiscard]] std::vector<Port> ports() const;  // of nodes_and_spares()
   [[nodiscard]] Port peer_port(int node) const { return peer_ports_.at(node).number(); }
   [[nodiscard]] std::string client_addr(int node) const {
-    return "127.0.0.1:" + std::to_string(port(node));
+    return hosts::ip(node) + ":" + std::to_string(port(node));
   }
   [[nodiscard]] std::string peer_addr(int node) const {
-    return "127.0.0.1:" + std::to_string(peer_port(node));
+    return hosts::name(node) + ":" + std::to_string(peer_port(node));
   }
   [[nodiscard]] std::filesystem::path data_dir(int node) const { return file(node, "data"); }
   [[nodiscard]] std::filesystem::path config_file(int node) const { return file(node, "toml"); }
@@ -211,7 +211,7 @@ inline std::uint64_t number(const Info& info, const std::string& name) {
 
 inline Cluster::Cluster(ClusterOptions options) : options_(std::move(options)) {
   for (const int node : nodes_and_spares()) {
-    client_ports_[node];
+    hosts::node_of_port[client_ports_[node].number()] = static_cast<std::uint8_t>(node);
     peer_ports_[node];
   }
   for (int node = 1; node <= options_.nodes; ++node) nodes_.insert(node);
@@ -255,6 +255,8 @@ inline std::string Cluster::config_text(int node) const {
       {"limits.min_free_disk_mb", "16"},
   };
   if (peer_ports_.size() > 1) settings["node.internal_addr"] = quoted(peer_addr(node));
+  if (hosts::are_used())
+    settings.insert({{"cluster.private_network", "true"}, {"client.protected_mode", "false"}});
   // The nodes of all tests would share the default port. Older programs do not know the setting.
   if (!own_programs_.contains(node)) settings["admin.http_addr"] = quoted("");
   std::string members;
@@ -284,6 +286,7 @@ inline void Cluster::start_as(int node, std::vector<std::string> arguments) {
   const auto own = own_programs_.find(node);
   arguments.insert(arguments.begin(),
                    own != own_programs_.end() ? own->second : required_variable("SESHAT_BIN"));
+  if (hosts::are_used()) arguments.insert(arguments.begin(), hosts::enter(node));
   paused_.erase(node);
   processes_[node] = std::make_unique<Process>(arguments, file(node, "log"), variables);
 }

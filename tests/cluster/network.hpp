@@ -8,6 +8,8 @@
 // lost. A lost packet delays the data behind it by kRetransmission. `tc netem` could do the same, but not
 // every kernel has it, and it needs root.
 //
+// On separate hosts (hosts.hpp), nodes do not use the proxy, and the faults apply to their packets.
+//
 // Threads: an internal thread moves the data. The public functions can be called from any thread. The
 // change is in effect when they return.
 #ifndef SESHAT_TESTS_CLUSTER_NETWORK_HPP
@@ -29,6 +31,7 @@
 #include <vector>
 
 #include "client.hpp"
+#include "hosts/links.hpp"
 #include "process.hpp"
 
 namespace seshat::tests {
@@ -243,6 +246,7 @@ inline PeerNetwork::PeerNetwork(std::map<int, Port> ports) : ports_(std::move(po
 }
 
 inline PeerNetwork::~PeerNetwork() {
+  if (hosts::are_used()) heal();
   loop_.stop();
   thread_.join();
 }
@@ -271,6 +275,14 @@ inline void PeerNetwork::apply(const std::function<void()>& change) {
 }
 
 inline void PeerNetwork::wake_all() {
+  if (hosts::are_used()) {
+    const HostLinks table(hosts::folder() + "/links");
+    for (const auto& [name, link] : links_) {
+      HostLink& real = table.between(name.first, name.second);
+      real.delay_us = static_cast<std::uint32_t>(link.delay.count() * 1000);
+      real.loss_permille = static_cast<std::uint32_t>(link.cut ? 1000 : link.loss_permille);
+    }
+  }
   const auto tunnels = tunnels_;  // a copy, because a tunnel that ends removes itself from the set
   for (const auto& tunnel : tunnels) tunnel->wake();
 }
@@ -318,6 +330,8 @@ inline void PeerNetwork::split_off(const std::set<int>& side) {
 }
 
 inline void PeerNetwork::reset(int one, int other) {
+  if (hosts::are_used())
+    (void)run({hosts::enter(one), "ss", "--kill", "--tcp", "dst", hosts::ip(other)}, 10s);
   apply([&] {
     const auto tunnels = tunnels_;
     for (const auto& tunnel : tunnels) {

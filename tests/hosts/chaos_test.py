@@ -1,0 +1,17 @@
+"""The chaos tests of tests/cluster, with each node on a host of its own. A cut link then loses real packets."""
+
+import os
+import subprocess
+
+import pytest
+from nodes import SESHAT
+
+from .hosts import RELAY, Host
+
+
+@pytest.mark.long
+def test_chaos(network, options):
+    for number in range(1, 10):
+        Host(network, f"kv-{number}")
+    variables = {"CHAOS_HOSTS": str(network.folder), "CHAOS_SECONDS": str(options.seconds or 60), "SESHAT_BIN": SESHAT}
+    subprocess.run([RELAY.with_name("cluster_tests"), options.catch or "[chaos]"], env=os.environ | variables, check=True)

@@ -1,0 +1,110 @@
+"""Slow links, name servers that fail, new addresses, and nodes that are far away or cut off."""
+
+import signal
+
+import pytest
+import redis
+from waiting import eventually
+
+from .cluster import FOUNDERS, Node, Writer, await_ready, hosts_of, leader_first, start_three, write_bulk
+from .hosts import Host
+
+pytestmark = pytest.mark.waits
+
+
+def test_a_burst_on_a_slow_link_costs_no_leader(network):
+    leader, follower, _ = nodes = leader_first(await_ready(start_three(network)))
+    terms = leader.of_groups("term")
+    network.set_links(hosts_of(nodes), round_trip_ms=80, loss_percent=1, mbit=2)
+    with Writer(lambda: [follower.host.ip]) as writer:
+        write_bulk(leader, 1300)
+    assert (writer.errors, leader.of_groups("term")) == ([], terms)
+
+
+@pytest.mark.long
+def test_a_slow_transfer_of_a_large_value_is_not_started_again(network):
+    nodes = await_ready(start_three(network, "--raft.snapshot_interval_entries=10"))
+    write_bulk(nodes[0], 1, 6_000_000)
+    for node in nodes:
+        node.client().set("after", 1)
+    assert eventually(lambda: nodes[0].client().incr("count") and min(node.of_groups("first_index")[1] for node in nodes) > 9, 30, 0.1)
+    for node in nodes:  # they forget the entries in their memory
+        node.server.stop(signal.SIGTERM)
+        await_ready([node.start()])
+    late = Node(network, 4, "--join=kv-1.test:7379")
+    network.set_links([late.host], hosts_of(nodes), round_trip_ms=30, mbit=2)
+    await_ready([late.start()])
+    assert late.logs("snapshot")
+    assert int(late.host.run("awk", "/eth0/ {print $2}", "/proc/net/dev").stdout) < 8_000_000
+
+
+@pytest.mark.long
+def test_a_slow_name_server_keeps_no_nodes_apart(network):
+    network.dns.delay_s = 7
+    nodes = await_ready(start_three(network, resolver="options timeout:20"))
+    assert nodes[0].logs("the DNS lookup of kv-2.test has no answer yet")
+
+
+def test_nodes_reconnect_without_a_name_server_and_send_their_listeners_away(network):
+    nodes = await_ready(start_three(network))
+    listeners = [nodes[0].client().connection_pool.get_connection("") for _ in range(2)]
+    listeners[0].send_command("BRPOP", "jobs", 0)
+    listeners[1].send_command("SUBSCRIBE", "news")
+    listeners[1].read_response()
+    assert eventually(lambda: nodes[0].client().info("clients")["blocked_clients"] == 1)
+    nodes[0].client().set("after", "the first attempt of BRPOP")
+    network.dns.is_dead = True
+    network.set_links(hosts_of(nodes), loss_percent=100)
+    for listener in listeners:
+        with pytest.raises(redis.ConnectionError):
+            listener.read_response()
+    assert nodes[0].logs("the DNS lookup of kv-2.test")
+    network.set_links(hosts_of(nodes))
+    assert await_ready(nodes)[0].client().set("key", 1)
+
+
+def test_nodes_learn_a_new_address_although_dns_has_the_old_one(network):
+    first, second, third = await_ready(start_three(network))
+    old = third.host
+    third.server.stop(signal.SIGTERM)
+    old.unplug()
+    third.host = Host(network, old.name)
+    network.dns.names[old.name] = old.ip
+    await_ready([third.start()])
+    second.server.stop(signal.SIGTERM)
+    assert first.client().set("key", 1)
+
+
+@pytest.mark.long
+def test_a_member_keeps_its_name_and_a_new_one_needs_none(network):
+    """Without initial_members, a node announces its short host name, which nobody resolves here."""
+    first, second, _ = await_ready(start_three(network))
+    second.server.stop(signal.SIGTERM)
+    second.flags = ["--join=kv-1.test:7379"]
+    await_ready([second.start(), Node(network, 4, *second.flags).start()])
+    assert "kv-2.test:7379" in first.seshat("members").stdout
+
+
+@pytest.mark.long
+def test_a_node_is_not_ready_before_it_reaches_all_that_run(network):
+    leader, other, restarted = leader_first(await_ready(start_three(network)))
+    restarted.server.kill()
+    network.set_links([restarted.host], [other.host], loss_percent=100)
+    restarted.start()
+    assert eventually(lambda: f"does not reach node {other.id}" in restarted.host.run("curl", "localhost:9090/ready").stdout, 30, 0.1)
+    network.set_links([restarted.host], [other.host])
+    await_ready([leader, other, restarted])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("flag", ["--shards=1", "--shards=6", "--sql.enabled=true"])
+def test_a_distant_node_does_not_keep_the_lead(network, flag):
+    near = [Node(network, number, FOUNDERS, flag).start() for number in (1, 2)]
+    far = Node(network, 3, FOUNDERS, flag, "--node.leader_priority=10").start()
+    await_ready([*near, far])
+    network.set_links([far.host], hosts_of(near), round_trip_ms=80)
+    far.client().set("key", 1)
+    far.seshat("transfer-leader", 3).check_returncode()
+    assert eventually(lambda: set(far.of_groups("role")) == {"follower"}, 40, 0.1)
+    near[0].server.kill()
+    assert eventually(lambda: set(near[1].of_groups("role")) == {"leader"}, 40, 0.1)
