@@ -21,16 +21,19 @@ RUN case "$SQL" in 0) exit 0 ;; 1) ;; *) echo "SQL must be 0 or 1" >&2; exit 1 ;
     echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.d/seshat.conf && \
     apt-get install -y --no-install-recommends postgresql && \
     rm -rf /var/lib/apt/lists/*
+# docs/recovery.md uses redis-cli and curl, and backups to a URL need rclone. Without a password, the node refuses
+# clients from outside the container, and tells them why.
 RUN --mount=type=bind,from=build,source=/source/build/deb,target=/packages \
-    apt-get update && apt-get install -y --no-install-recommends /packages/*.deb && \
-    rm -rf /var/lib/apt/lists/*
+    apt-get update && \
+    apt-get install -y --no-install-recommends /packages/*.deb redis-tools curl rclone ca-certificates && \
+    rm -rf /var/lib/apt/lists/* && \
+    sed -i 's|^#client_addr = .*|client_addr = "0.0.0.0:6379"|' /etc/seshat/seshat.toml
 USER 10001:10001
 WORKDIR /var/lib/seshat
 VOLUME /var/lib/seshat
 EXPOSE 6379 7379 9090
 # Also succeeds while the node starts, and when a majority is lost: a restart would not help then.
-HEALTHCHECK --interval=10s --timeout=5s \
-  CMD ["bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/9090; printf 'GET /live HTTP/1.0\\r\\n\\r\\n' >&3; grep -q ' 200 ' <&3"]
+HEALTHCHECK --interval=10s --timeout=5s CMD ["curl", "--fail", "--silent", "http://127.0.0.1:9090/live"]
 # Process 1 loses a signal that arrives while its libraries are loaded, unless the signal is blocked.
 ENTRYPOINT ["env", "--block-signal=TERM,INT", "seshat"]
 CMD ["--config", "/etc/seshat/seshat.toml"]

@@ -17,6 +17,8 @@ x-node: &node
     # For a Prometheus in the same network: the password also protects the metrics.
     SESHAT_ADMIN_HTTP_ADDR: 0.0.0.0:9090
     SESHAT_CLUSTER_INITIAL_MEMBERS: 1=seshat-1:7379,2=seshat-2:7379,3=seshat-3:7379
+    # A node that has lost its volume replaces its former self.
+    SESHAT_CLUSTER_AUTO_JOIN: "true"
     # Followers forward commands, because MOVED would name addresses inside the containers' network.
     SESHAT_CLIENT_ON_FOLLOWER: forward
     SESHAT_CLIENT_REQUIREPASS: ${SESHAT_PASSWORD:?set it to the password for clients}

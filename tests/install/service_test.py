@@ -153,33 +153,3 @@ def test_compose_file_is_valid(prefix, folder):
         assert environment["SESHAT_CLUSTER_INITIAL_MEMBERS"] == members and service["hostname"] == name
         assert service["command"] == ["--id", str(number)]
         accepts(prefix, ["seshat", *service["command"]], environment, folder)
-
-
-def test_kubernetes_file_is_valid(prefix, folder):
-    """Checks the command of every pod with its settings, and that the objects refer to each other."""
-    objects = {each["kind"]: each for each in yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())}
-    assert set(objects) == {"ConfigMap", "Service", "PodDisruptionBudget", "StatefulSet"}
-    pods = objects["StatefulSet"]["spec"]
-    labels = pods["template"]["metadata"]["labels"]
-    assert labels == pods["selector"]["matchLabels"] == objects["Service"]["spec"]["selector"]
-    assert labels == objects["PodDisruptionBudget"]["spec"]["selector"]["matchLabels"]
-    assert pods["serviceName"] == objects["Service"]["metadata"]["name"]
-    container, = pods["template"]["spec"]["containers"]
-    volumes = {each["name"] for each in pods["template"]["spec"]["volumes"] + [
-        claim["metadata"] for claim in pods["volumeClaimTemplates"]]}
-    assert {mount["name"] for mount in container["volumeMounts"]} == volumes
-
-    probes = {kind: container[kind]["httpGet"] for kind in ("livenessProbe", "readinessProbe")}
-    assert probes == {"livenessProbe": {"path": "/live", "port": "http"},
-                      "readinessProbe": {"path": "/ready", "port": "http"}}, probes
-    assert {"name": "http", "containerPort": 9090} in container["ports"]
-
-    settings = objects["ConfigMap"]["data"]["seshat.toml"]
-    assert 'http_addr = "0.0.0.0:9090"' in settings
-    (folder / "seshat.toml").write_text(settings)
-    arguments = [each.replace("/etc/seshat", str(folder)) for each in container["args"]]
-    secrets = {each["name"]: "0123456789abcdef" for each in container["env"]}
-    for number in range(pods["replicas"]):
-        assert f'{{id = {number + 1}, addr = "seshat-{number}.seshat:7379"}}' in settings
-        environment = secrets | {"HOSTNAME": f"seshat-{number}"}
-        accepts(prefix, container["command"] + arguments, environment, folder)

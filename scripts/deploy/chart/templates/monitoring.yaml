@@ -1,0 +1,46 @@
+{{- if .Values.monitoring.enabled }}
+{{- $name := include "seshat.name" . }}
+{{- $job := print .Release.Namespace "/" $name }}
+{{- $labels := merge (include "seshat.labels" . | fromYaml) .Values.monitoring.labels | toJson }}
+# A PodMonitor takes the user's name only from a Secret.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $name }}-metrics
+  labels: {{ $labels }}
+data: {user: {{ b64enc "default" }}}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+spec:
+  selector:
+    matchLabels: {{- include "seshat.selector" . | nindent 6 }}
+  podMetricsEndpoints:
+    - port: http
+      basicAuth:
+        username: {name: {{ $name }}-metrics, key: user}
+        password: {name: {{ include "seshat.secret" . }}, key: password}
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: {{ $job }}}
+        - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+spec:
+  {{- .Files.Get "files/alerts.yaml" | replace `job="seshat"` (printf "job=%q" $job) | nindent 2 }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-dashboard
+  labels: {{- include "seshat.labels" . | nindent 4 }}
+    grafana_dashboard: "1"
+data:
+  seshat.json: {{ .Files.Get "files/grafana.json" | toJson }}
+{{- end }}

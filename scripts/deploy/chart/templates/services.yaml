@@ -1,0 +1,30 @@
+# For clients. It has only the nodes that are ready, and each of them serves every key.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "seshat.name" . }}
+  labels: {{- include "seshat.labels" . | nindent 4 }}
+  annotations: {{ toJson .Values.service.annotations }}
+spec:
+  type: {{ .Values.service.type }}
+  selector: {{- include "seshat.selector" . | nindent 4 }}
+  ports:
+    - {name: redis, port: 6379}
+    {{- if .Values.sql.enabled }}
+    - {name: sql, port: 5432}
+    {{- end }}
+---
+# Gives each node a name. Nodes need the names before they are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "seshat.name" . }}-nodes
+  labels: {{- include "seshat.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "seshat.selector" . | nindent 4 }}
+  ports:
+    - {name: redis, port: 6379}
+    - {name: peers, port: 7379}
+    - {name: http, port: 9090}

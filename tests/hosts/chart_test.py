@@ -1,0 +1,160 @@
+"""The image, and the Helm chart under a real control plane (kubernetes.py)."""
+
+import contextlib
+import os
+import shutil
+import subprocess
+
+import pytest
+import redis
+import yaml
+from nodes import SESHAT
+from programs import from_conda
+from waiting import eventually
+
+from .cluster import Writer
+from .hosts import Host
+from .image import ROOT, Image
+from .kubernetes import CORE, Kubernetes, decoded, resolver_of
+
+CHART = ROOT / "scripts/deploy/chart"
+CONFIG = "--config /etc/seshat/seshat.toml"
+
+
+def find(package, program):
+    return from_conda(package, program) or pytest.skip(f"for {program}, install micromamba")
+
+
+@pytest.fixture(scope="module")
+def image():
+    return Image()
+
+
+@pytest.fixture(scope="module")
+def programs():
+    packages = {"etcd": "etcd", "kubernetes-server": "kube-apiserver", "kubernetes-client": "kubectl", "kubernetes-helm": "helm"}
+    return [os.path.dirname(find(*each)) for each in packages.items()]
+
+
+@pytest.fixture
+def cluster(image, programs, network):
+    return Kubernetes(network, image, programs)
+
+
+def helm(cluster, values):
+    cluster.run(f"helm upgrade --install seshat {CHART} --reuse-values --set '{values}'; kubectl rollout status statefulset seshat")
+
+
+def await_nodes(cluster, count):
+    cluster.run(f"kubectl wait statefulset seshat --for jsonpath={{.status.readyReplicas}}={count} --timeout 2m")
+    assert eventually(lambda: len(cluster.ready_addresses) == count)
+    assert cluster.pod("seshat-0").exec(f"seshat members {CONFIG}").count(" active ") == count
+
+
+def replace_pods(cluster, command, names):
+    old = {name: cluster.pod(name) for name in names}
+    cluster.run(command)
+    assert eventually(lambda: all(cluster.pod(name) is not pod for name, pod in old.items()), 60, 0.1)
+    cluster.run(f"kubectl wait pod {' '.join(names)} --for condition=Ready --timeout 2m")
+
+
+def restart_all(cluster):
+    replace_pods(cluster, "kubectl delete pod --selector app.kubernetes.io/instance=seshat", ["seshat-0", "seshat-1", "seshat-2"])
+
+
+def password_of(cluster):
+    return decoded(cluster.api(f"{CORE}/secrets/seshat"))["password"]
+
+
+def test_the_chart_renders_valid_settings_and_alerts(folder):
+    values = r"replicas=5,shards=4,monitoring.enabled=true,backup.to=s3://bucket/kv,settings.raft\.max_log_size_bytes=900000000"
+    text = subprocess.check_output([find("kubernetes-helm", "helm"), "template", "seshat", CHART, "--namespace=db", "--set", values])
+    objects = {each["kind"]: each for each in yaml.safe_load_all(text) if each and each["metadata"]["name"] == "seshat"}
+    (folder / "seshat.toml").write_text(objects["ConfigMap"]["data"]["seshat.toml"])
+    (folder / "alerts.yaml").write_text(yaml.safe_dump(objects["PrometheusRule"]["spec"]))
+    subprocess.run([SESHAT, "--config=seshat.toml", "--id=5", "--cluster.secret=only-for-this-test", "--check-config"], cwd=folder, check=True)
+    subprocess.run(["promtool", "check", "rules", "alerts.yaml"], cwd=folder, check=True)
+    assert 'up{job="db/seshat"}' in (folder / "alerts.yaml").read_text()
+    assert f"seshat {yaml.safe_load((CHART / 'Chart.yaml').read_text())['appVersion']}\n" in subprocess.check_output([SESHAT, "--version"], text=True)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("password", ["", "secret"])
+def test_the_image_serves_other_hosts_only_with_a_password(image, network, password):
+    host = Host(network, "container")
+    (host.folder / "data").mkdir()
+    shutil.chown(host.folder / "data", 10001)
+    variables, mounts = {"SESHAT_CLIENT_REQUIREPASS": password}, {"/var/lib/seshat": host.folder / "data"}
+    node = host.start(*image.command(image.config["Entrypoint"] + image.config["Cmd"], variables, mounts))
+    assert eventually(lambda: "ready for clients" in node.log.read_text())
+    host.run(*image.command(image.config["Healthcheck"]["Test"][1:], variables, mounts)).check_returncode()
+    assert ("without a password" in node.log.read_text()) == (not password)
+    with contextlib.nullcontext() if password else pytest.raises(redis.ResponseError, match="requirepass"):
+        assert redis.Redis(host.ip, password=password).set("key", 1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("shards", [1, 4])
+def test_the_life_of_a_cluster(cluster, shards):
+    writers = []
+
+    @contextlib.contextmanager
+    def under_load(step, count, max_pause_s=2):
+        with contextlib.ExitStack() as stack:
+            writers.extend(stack.enter_context(Writer(lambda: cluster.ready_addresses, password=password_of(cluster))) for _ in range(4))
+            yield
+            await_nodes(cluster, count)
+        pause_s = max(writer.longest_pause_s() for writer in writers[-4:])
+        print(f"\n  {step}: {sum(len(writer.keys) for writer in writers[-4:])} writes, longest pause {pause_s:.2f} s", end="")
+        assert pause_s <= max_pause_s, [writer.errors for writer in writers[-4:]]
+
+    helm(cluster, f"shards={shards}")
+    await_nodes(cluster, 3)
+    for step, count in {"3 to 5 nodes": 5, "5 to 3 nodes": 3, "3 to 4 nodes, with an old volume": 4, "4 to 3 nodes": 3}.items():
+        with under_load(step, count):
+            helm(cluster, f"replicas={count}")
+    with under_load("a lost volume", 3):
+        cluster.pod("seshat-0").server.kill()
+        replace_pods(cluster, "kubectl delete pvc/data-seshat-0 pod/seshat-0", ["seshat-0"])
+    assert "joined the cluster" in cluster.pod("seshat-0").server.log.read_text()
+    cluster.stale_s = 30
+    with under_load("an update with new addresses and stale DNS", 3):
+        helm(cluster, r"settings.client\.slowlog_max_entries=64")
+    assert writers[0].connect().config_get("slowlog-max-len") == {"slowlog-max-len": "64"}
+    cluster.stale_s = 5
+    with under_load("a restart of all", 3, max_pause_s=60):
+        restart_all(cluster)
+    for writer in writers:
+        writer.check_keys()
+
+    client = Host(cluster.network, "shop", resolver_of("shop"))
+    redis_cli = ["redis-cli", "--no-auth-warning", "-a", password_of(cluster), "-h"]
+    master = client.run(*redis_cli, "seshat.db.svc", "SENTINEL", "get-master-addr-by-name", "mymaster").stdout.split()[0]
+    assert client.run(*redis_cli, master, "SET", "key", 1).stdout == "OK\n"
+
+
+@pytest.mark.long
+def test_tls_sql_backups_and_a_restore(cluster):
+    for secret, names in {"clients": "DNS:seshat.db.svc,DNS:*.seshat-nodes.db.svc", "peers": "DNS:seshat-node"}.items():
+        cluster.run(f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={secret} -addext 'subjectAltName={names}' -keyout tls.key -out tls.crt\n"
+                    f"kubectl create secret generic {secret} --from-file tls.key --from-file tls.crt --from-file ca.crt=tls.crt")  # fmt: skip
+    claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+    cluster.api(f"{CORE}/persistentvolumeclaims", "POST", {"metadata": {"name": "backups"}, "spec": claim})
+    cluster.run("kubectl create secret generic rclone --from-literal RCLONE_CONFIG_DISK_TYPE=local")
+    url, redis_cli = "rclone://disk//backups/kv", "redis-cli --tls --cacert /etc/seshat-clients/ca.crt"
+    helm(cluster, f"replicas=4,sql.enabled=true,tls.clients.secret=clients,tls.peers.secret=peers,backup.to={url},backup.claim=backups,backup.secret=rclone")
+    helm(cluster, "replicas=3")
+    await_nodes(cluster, 3)
+    cluster.pod("seshat-1").exec(f"export PGPASSWORD=for-the-shop; seshat sql user shop {CONFIG}; {redis_cli} SET key value\n"
+                                 "psql -h seshat.db.svc -U shop -c 'CREATE TABLE t AS SELECT 42'")  # fmt: skip
+    cluster.run("kubectl create job now --from cronjob/seshat-backup; kubectl wait job now --for condition=Complete --timeout 2m")
+
+    cluster.run(f"helm upgrade seshat {CHART} --reuse-values --set maintenance=true")
+    restart_all(cluster)
+    for number in range(3):
+        cluster.pod(f"seshat-{number}").exec("mv data data.lost")
+    cluster.pod("seshat-0").exec(f"seshat restore {url} --data-dir data --id 1")
+    cluster.run(f"helm upgrade seshat {CHART} --reuse-values --set maintenance=false")
+    restart_all(cluster)
+    await_nodes(cluster, 3)
+    assert cluster.pod("seshat-2").exec(f"{redis_cli} GET key; PGPASSWORD=for-the-shop psql -h seshat.db.svc -U shop -Atc 'TABLE t'") == "value\n42\n"
