@@ -148,10 +148,7 @@ class Store final : public Storage {
   }
   void set_ends_on_damage(bool ends) override { ends_on_damage_ = ends; }
   [[nodiscard]] std::string reject_data(const std::string& why) override {
-    const DataDir& dir = database_.dir();
-    const std::string text = why + ". " + StoreDatabase::rebuild_advice(dir.path());
-    const Result<void> rejected = dir.reject(text);
-    return rejected ? text : text + ". Do not start it before: " + rejected.error().text;
+    return database_.reject(why);
   }
   [[nodiscard]] Result<void> open_groups(const std::vector<GroupInfo>& groups) override;
   [[nodiscard]] Result<raft::Restored> restore(GroupId id, StateMachine& machine) override {
@@ -479,8 +476,8 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
   store.is_new_ = database.holds_nothing();
   for (const GroupId id : database.options().groups) {
     const GroupKind kind = id == kSystemGroup ? GroupKind::kSystem : GroupKind::kData;
-    if (Result<void> found = store.open_groups({{.id = id, .kind = kind}}); !found)
-      return found.error();
+    opened = store.open_groups({{.id = id, .kind = kind}});
+    if (!opened) return opened.error();
   }
   store.shelf_ =
       std::make_unique<SnapshotDirectory>(*database.options().env, database.dir().snapshots());
@@ -527,13 +524,19 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
   return {};
 }
 
+template <class>
+Result<std::unique_ptr<Storage>> open_storage(const Config& config) {
+  Result<std::unique_ptr<Store>> store = Store::open(store_detail::store_options(config));
+  if (!store) return store.error();
+  return std::unique_ptr<Storage>(*std::move(store));
+}
+
 // ---- Starting and stopping ----------------------------------------------------------------------
 
 inline void Store::start(StoreEvents& events) {
   reports_.start(events);
-  const StoreOptions& options = database_.options();
   writer_.start(
-      {options.write_behind_ms},
+      {database_.options().write_behind_ms},
       {[this] { queue_.wake_storage(); },
        // What was written becomes durable with the next sync, which housekeeping starts if no log
        // write does.
@@ -545,7 +548,7 @@ inline void Store::start(StoreEvents& events) {
        [this](const rocksdb::Status& status) {
          fail_write("applied changes could not be written: " + status.ToString());
        }});
-  readers_.start(options.reader_threads, "seshat-reader");
+  readers_.start(database_.options().reader_threads, "seshat-reader");
   storage_thread_ = std::thread([this] { run_storage(); });
   for (Group& group : groups_) group.applier.start(1, "seshat-apply");
   housekeeping_thread_.start("seshat-periodic", kHousekeepingInterval, [this] { keep_house(); });
@@ -790,15 +793,6 @@ inline void Store::install_snapshot(GroupId id, std::shared_ptr<SnapshotWriter> 
     // The switch comes after the entries that are being applied.
     group.applier.post([this, work = Install{&group, std::move(*next)}] { queue_.add(work); });
   });
-}
-
-// ---- The store of a daemon ----------------------------------------------------------------------
-
-template <class>
-Result<std::unique_ptr<Storage>> open_storage(const Config& config) {
-  Result<std::unique_ptr<Store>> store = Store::open(store_detail::store_options(config));
-  if (!store) return store.error();
-  return std::unique_ptr<Storage>(*std::move(store));
 }
 
 }  // namespace seshat

@@ -193,6 +193,12 @@ class StoreDatabase {
   [[nodiscard]] Error refused(const std::string& why) const {
     return Error{path() + " can't be used: " + why};
   }
+  // See Storage::reject_data.
+  [[nodiscard]] std::string reject(const std::string& why) {
+    const std::string text = why + ". " + rebuild_advice(path());
+    const Result<void> rejected = dir().reject(text);
+    return rejected ? text : text + ". Do not start it before: " + rejected.error().text;
+  }
   [[nodiscard]] static std::string rebuild_advice(const std::string& path) {
     return "Move " + path +
            " away, remove the node from its cluster (seshat leave and its id), start it with an "
