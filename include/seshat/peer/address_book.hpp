@@ -69,6 +69,8 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     Entry& entry = entries_[addr];
     refresh(addr, entry);
     IpAddresses all = entry.candidates;
+
+    if (!all.empty()) entry.tried = all.front();
     if (source.empty() || (!entry.has_failed && !all.empty())) return all;
     entry.has_tried_source = all.empty() || !entry.has_tried_source;
     if (entry.has_tried_source) put_first(all, source);
@@ -88,7 +90,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
     entry.has_failed = true;
-    if (!entry.candidates.empty())
+    if (!entry.candidates.empty() && entry.candidates.front() == entry.tried)
       std::ranges::rotate(entry.candidates, entry.candidates.begin() + 1);
   }
   // Returns whether the settings or DNS give this address.
@@ -113,6 +115,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     IpAddresses answer;  // of the last successful lookup
     std::string last_good;
     IpAddresses candidates;  // these two
+    std::string tried;       // the first candidate of the last attempt
     bool has_failed = false;
     bool has_tried_source = false;
     bool is_looking = false;
