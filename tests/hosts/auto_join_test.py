@@ -1,5 +1,7 @@
 """cluster.auto_join: all nodes have the same settings, for their whole life."""
 
+import re
+
 import pytest
 
 from .cluster import FOUNDERS, Node, await_ready, hosts_of, start_three, write_bulk
@@ -48,3 +50,17 @@ def test_founders_with_other_settings_say_so(network):
     nodes[2].server.kill()
     nodes[2].flags = nodes[0].flags
     await_ready([*nodes[:2], nodes[2].start()])
+
+
+@pytest.mark.long
+def test_no_member_is_replaced_while_its_shard_has_no_majority(network):
+    """With these timeouts, the shard's leader notices its loss later than the empty node asks."""
+    flags = [FOUNDERS + ",4=kv-4.test:7379,5=kv-5.test:7379", AUTO_JOIN, "--shards=10", "--raft.election_timeout_min_ms=4000", "--raft.election_timeout_max_ms=5000"]
+    nodes = await_ready([Node(network, number, *flags).start() for number in range(1, 6)])
+    shards = [re.search(r"\d,\d,\d", line) for line in nodes[0].seshat("shards").stdout.splitlines()]
+    replicas = [nodes[int(number) - 1] for number in next(filter(None, shards))[0].split(",")]
+    emptied, killed, *_ = (node for node in replicas if node.of_groups("role")[0] != "leader")
+    killed.server.kill()
+    emptied.lose_disk()
+    assert emptied.start().logs("has no majority without it")
+    await_ready([killed.start(), *nodes])

@@ -122,16 +122,24 @@ inline std::string AutoFounding::end_round(std::uint64_t now_ms) {
 
 // On the leader: returns why the member `node` can't be replaced by an empty node now. `seshat leave`
 // has further checks. `is_connected`: to this node.
-[[nodiscard]] inline std::optional<std::string> why_not_replace(NodeId node, bool is_connected,
-                                                                const Placement& placement) {
+[[nodiscard]] inline std::optional<std::string> why_not_replace(
+    NodeId node, const std::function<bool(NodeId)>& is_connected, const Placement& placement) {
   const std::string who = "node " + std::to_string(node.value);
-  if (is_connected || placement.is_reached_by_any(node))
+  const auto runs = [&](NodeId each) {
+    return is_connected(each) || placement.is_reached_by_any(each);
+  };
+  if (runs(node))
     return who +
            " is still running with its data; if this is another node, give it its own node.id";
   if (!placement.map()) return "the cluster is still being founded";
   for (const GroupId shard : placement.shards_on(node)) {
     const NodeId leader = placement.leader(shard);
-    if (placement.planned(shard)->has_keys() && (leader == NodeId{} || leader == node))
+    const GroupInfo& plan = *placement.planned(shard);
+    // A leader needs an election timeout to notice that it has lost its majority.
+    const bool has_majority =
+        leader != NodeId{} && leader != node &&
+        2 * std::ranges::count_if(plan.replicas, runs) > std::ssize(plan.replicas);
+    if (plan.has_keys() && !has_majority)
       return who + " has lost its disk, but shard " + std::to_string(shard.value) +
              " has no majority without it: start the other nodes, or see docs/recovery.md";
   }

@@ -627,7 +627,8 @@ inline void ClusterMember::replace_member(NodeId node,
   const bool is_current =
       raft().is_current() && !is_reading_ && raft().last_applied() == raft().log().last_index();
   if (!is_current) return answer({CallStatus::kNotReady, "the leader is busy with another change"});
-  if (const auto why = why_not_replace(node, node == id() || is_connected(node), placement_))
+  const auto connected = [this](NodeId each) { return each == id() || is_connected(each); };
+  if (const auto why = why_not_replace(node, connected, placement_))
     return answer({CallStatus::kNotReady, *why});
   changes_->administer({AdminAction::kLeave, node}, [this, node, answer](const CallReply& reply) {
     if (reply.status == CallStatus::kAccepted)
