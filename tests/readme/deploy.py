@@ -109,9 +109,8 @@ def install_program(reader, network):
 
 
 def join_and_leave(reader, machine, secret):
-    reader.page.quote("replace `initial_members` with `join_addr`")
-    before, members = settings_for(reader, machine, secret).split("initial_members = [")
-    start_node(reader, machine, before + 'join_addr = "kv-1:7379"' + members.split("\n]", 1)[1])
+    reader.page.quote("give it the same settings, and an unused `id`")
+    start_node(reader, machine, settings_for(reader, machine, secret))
     wait_for_members(reader, machine, 4)
     reader.type("make install-program", on=machine)
     reader.type("sudo systemctl restart", on=machine)
