@@ -626,6 +626,22 @@ TEST_CASE(
   CHECK(cluster.leader() == leader);
 }
 
+TEST_CASE("nodes notice renewed certificates without a signal") {
+  if (cannot_run()) return;
+  const TemporaryDir dir;
+  const Certificates made(dir.path());
+  made.authority("ca");
+  made.certificate("shared", {.names = "DNS:another-host"});
+  Cluster cluster({.nodes = 2, .started = false});
+  for (const int node : cluster.nodes()) cluster.set_settings(node, peer_tls(made, "shared", "ca"));
+  cluster.start_all();
+  REQUIRE(cluster.log_contains(1, "does not contain the host that was dialed"));
+  made.certificate("renewed", {});
+  write_text(made.certificate("shared"), read_text(made.certificate("renewed")));
+  write_text(made.key("shared"), read_text(made.key("renewed")));
+  CHECK(eventually(20s, [&] { return static_cast<bool>(cluster.leader_now()); }));
+}
+
 TEST_CASE("nodes check the host name in a certificate, or peer_tls.server_name") {
   if (cannot_run()) return;
   const TemporaryDir dir;

@@ -15,7 +15,6 @@ import contextlib
 import itertools
 import json
 import re
-import signal
 import socket
 import ssl
 import subprocess
@@ -178,20 +177,29 @@ def check_lost_leader(cluster, prometheus):
     claim(states == {"inactive"}, "a cluster without SQL has no alerts about SQL", states)
 
 
-def test_sql_alerts(folder):
+def check_alert(folder, alert, bad, good, prefix=""):
     def case(series, alerts):
         return {"interval": "1m",
-                "input_series": [{"series": f"seshat_sql_{name}", "values": values + ("x20" if "+" in values else "+0x20")}
+                "input_series": [{"series": prefix + name, "values": values + ("x20" if "+" in values else "+0x20")}
                                  for name, values in series.items()],
                 "promql_expr_test": [{
                     "expr": 'count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[20m]))', "eval_time": "20m",
-                    "exp_samples": [{"labels": f'{{alertname="SeshatSql{name}"}}', "value": 1} for name in alerts]}]}
+                    "exp_samples": [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in alerts]}]}
 
     file = folder / "alert-test.yml"
+    file.write_text(yaml.safe_dump({"rule_files": [str(ALERTS)], "tests": [case(bad, [alert]), case(good, [])]}))
+    passed, output = promtool("test", "rules", file)
+    claim(passed, f"alert {alert} fires with its fault, and not without", output)
+
+
+def test_sql_alerts(folder):
     for name, (bad, good) in SQL_ALERTS.items():
-        file.write_text(yaml.safe_dump({"rule_files": [str(ALERTS)], "tests": [case(bad, [name]), case(good, [])]}))
-        passed, output = promtool("test", "rules", file)
-        claim(passed, f"alert SeshatSql{name} fires with its fault, and not without", output)
+        check_alert(folder, f"SeshatSql{name}", bad, good, "seshat_sql_")
+
+
+def test_alert_for_a_shard_without_a_leader(folder):
+    bad = {"seshat_cluster_shards": "6", "cluster_shards_healthy": "5"}
+    check_alert(folder, "SeshatShardWithoutLeader", bad, bad | {'cluster_shards_healthy{instance="other"}': "6"})
 
 
 def seshat(*arguments):
@@ -267,10 +275,8 @@ def test_https(folder, cleanup):
     claim(https.status("/metrics", certificate=True, password="wrong") == 401, "HTTPS: metrics need the password")
     claim(https.status("/metrics", certificate=True) == 200, "HTTPS: metrics for a client that has both")
     https.make_certificates()
-    claim(https.status("/live") == 0, "HTTPS: a client refuses the certificate of another authority")
-    https.node.send_signal(signal.SIGHUP)
     claim(eventually(lambda: https.status("/metrics", certificate=True) == 200, 20),
-          "HTTPS: after SIGHUP, the node uses its new certificate")
+          "HTTPS: without a signal, the node uses its new certificate")
 
 
 def test_metrics_dashboard_and_alerts(start_cluster, folder, cleanup):

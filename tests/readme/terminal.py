@@ -5,6 +5,8 @@ import re
 import signal
 import subprocess
 
+import time
+
 from waiting import eventually
 
 from .pages import Wrong, differ, matches
@@ -46,6 +48,11 @@ class Terminal:
     def interrupt(self):
         if self.process.poll() is None:
             os.killpg(self.process.pid, signal.SIGINT)
+
+            # As on a busy machine, the command runs again only after its timeouts have passed.
+            os.killpg(self.process.pid, signal.SIGSTOP)
+            time.sleep(0.2)
+            os.killpg(self.process.pid, signal.SIGCONT)
         try:
             self.process.wait(PATIENCE_S)
         except subprocess.TimeoutExpired:

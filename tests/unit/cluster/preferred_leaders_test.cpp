@@ -94,4 +94,21 @@ TEST_CASE("an unused shard moves at once, and so does one whose preference has c
   CHECK(handover.begins_within(200));
 }
 
+TEST_CASE("the best leaders are the healthy nodes with the highest priority", "[shards]") {
+  LeaderPriorities priorities;
+  const auto hear = [&](NodeId node, std::uint32_t priority, bool is_stopping = false) {
+    NodeStatus status;
+    status.leader_priority = priority;
+    status.is_stopping = is_stopping;
+    priorities.heard(node, status);
+    return priorities.best_of({{1}, {2}, {3}});
+  };
+  hear({1}, 0);  // a node of 1.0
+  CHECK(hear({2}, kDefaultLeaderPriority).size() == 2);
+  CHECK_FALSE(priorities.differ());
+  CHECK(hear({3}, 90) == std::vector{NodeId{3}});
+  CHECK(priorities.differ());
+  CHECK(hear({3}, 90, true) == std::vector{NodeId{1}, NodeId{2}});
+}
+
 }  // namespace seshat::preferred_leaders_test
