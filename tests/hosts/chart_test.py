@@ -134,6 +134,27 @@ def test_the_life_of_a_cluster(cluster, shards):
 
 
 @pytest.mark.long
+def test_a_node_that_left_while_it_was_down_and_a_lost_majority(cluster):
+    helm(cluster, "replicas=4")
+    cluster.run(f"helm upgrade seshat {CHART} --reuse-values --set replicas=3 --no-hooks; kubectl wait pod seshat-3 --for delete")
+    cluster.pod("seshat-1").exec(f"seshat leave 4 {CONFIG}; redis-cli SET key value; redis-cli GET key")
+    helm(cluster, "replicas=4")
+    await_nodes(cluster, 4)
+    cluster.pod("seshat-3").exec("test -e data.removed/rocksdb")
+    helm(cluster, "replicas=3")
+
+    cluster.run(f"helm upgrade seshat {CHART} --reuse-values --set maintenance=true")
+    restart_all(cluster)
+    for name in "seshat-0", "seshat-2":
+        cluster.pod(name).exec("mv data data.lost")
+    cluster.pod("seshat-1").exec("seshat recover --data-dir data --yes")
+    cluster.run(f"helm upgrade seshat {CHART} --reuse-values --set maintenance=false")
+    restart_all(cluster)
+    await_nodes(cluster, 3)
+    assert cluster.pod("seshat-0").exec("redis-cli GET key") == "value\n"
+
+
+@pytest.mark.long
 def test_tls_sql_backups_and_a_restore(cluster):
     for secret, names in {"clients": "DNS:seshat.db.svc,DNS:*.seshat-nodes.db.svc", "peers": "DNS:seshat-node"}.items():
         cluster.run(f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={secret} -addext 'subjectAltName={names}' -keyout tls.key -out tls.crt\n"
@@ -154,7 +175,7 @@ def test_tls_sql_backups_and_a_restore(cluster):
     for number in range(3):
         cluster.pod(f"seshat-{number}").exec("mv data data.lost")
     cluster.pod("seshat-0").exec(f"seshat restore {url} --data-dir data --id 1")
-    cluster.run(f"helm upgrade seshat {CHART} --reuse-values --set maintenance=false")
+    cluster.run("helm rollback seshat")
     restart_all(cluster)
     await_nodes(cluster, 3)
     assert cluster.pod("seshat-2").exec(f"{redis_cli} GET key; PGPASSWORD=for-the-shop psql -h seshat.db.svc -U shop -Atc 'TABLE t'") == "value\n42\n"

@@ -162,8 +162,8 @@ class Pod(threading.Thread):
     def _secret(self, name):
         return decoded(self._cluster.api(f"{CORE}/secrets/{name}"))
 
-    def _command(self, container, words=None):
-        variables = {"HOSTNAME": self.name}
+    def _command(self, words=None):
+        container, variables = self._container, {"HOSTNAME": self.name}
         for source in container.get("envFrom", []):
             variables |= self._secret(source["secretRef"]["name"])
         for variable in container["env"]:  # the only field is a label that these pods lack
@@ -174,7 +174,7 @@ class Pod(threading.Thread):
 
     def exec(self, script):
         """Does what `kubectl exec` does, and returns the output."""
-        done = self.host.run(*self._command(self._container, ["sh", "-ec", script]))
+        done = self.host.run(*self._command(["sh", "-ec", script]))
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
@@ -188,6 +188,9 @@ class Pod(threading.Thread):
         return not eventually(lambda: self.is_deleted or self._cluster.ends.is_set() or or_until(), seconds, 0.05)
 
     def _passes(self, settings):
+
+        if "exec" in settings:
+            return self.host.run(*self._command(settings["exec"]["command"])).returncode == 0
         port = next(each["containerPort"] for each in self._container["ports"] if each["name"] == settings["httpGet"]["port"])
         return probe(f"http://{self.host.ip}:{port}{settings['httpGet']['path']}", settings["timeoutSeconds"])
 
@@ -207,16 +210,14 @@ class Pod(threading.Thread):
 
     def _terminate(self):
         if "lifecycle" in self._container and self.server.runs():
-            self.host.run(*self._command(self._container, self._container["lifecycle"]["preStop"]["exec"]["command"]))
+            self.host.run(*self._command(self._container["lifecycle"]["preStop"]["exec"]["command"]))
         pid = self.server.process.pid
         with contextlib.suppress(OSError, ValueError):  # it has ended
             os.kill(int(Path(f"/proc/{pid}/task/{pid}/children").read_text()), signal.SIGTERM)
         self.server.process.wait(self._spec["terminationGracePeriodSeconds"])
 
     def run(self):
-        for container in self._spec.get("initContainers", []):
-            self.host.run(*self._command(container)).check_returncode()
-        self.server = Process([self.host.enter, *self._command(self._container)], self.host.folder / f"{self.name}.log")
+        self.server = Process([self.host.enter, *self._command()], self.host.folder / f"{self.name}.log")
         restarts = True
         while restarts:
             self.server.start()

@@ -32,8 +32,11 @@ kind: PrometheusRule
 metadata:
   name: {{ $name }}
   labels: {{ $labels }}
-spec:
-  {{- .Files.Get "files/alerts.yaml" | replace `job="seshat"` (printf "job=%q" $job) | nindent 2 }}
+{{- $alerts := .Files.Get "files/alerts.yaml" | replace `{job="seshat"}` "" | fromYaml }}
+{{- range $alerts.groups }}{{ range .rules }}
+  {{- $_ := set . "expr" (printf "(%s) and on (job) up{job=%q}" .expr $job) }}
+{{- end }}{{ end }}
+spec: {{- toYaml $alerts | nindent 2 }}
 ---
 apiVersion: v1
 kind: ConfigMap

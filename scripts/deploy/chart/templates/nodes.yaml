@@ -13,20 +13,22 @@ spec:
   template:
     metadata:
       labels: {{- include "seshat.selector" . | nindent 8 }}
+        serves-clients: {{ not .Values.maintenance | quote }}
       annotations: {{ merge (dict "checksum/settings" (include "seshat.settings" . | sha256sum)) .Values.podAnnotations | toJson }}
     spec:
       # With SQL, a node may need 45 s to stop.
       terminationGracePeriodSeconds: 60
       priorityClassName: {{ .Values.priorityClassName | quote }}
-      affinity: {{ toJson .Values.affinity }}
+      {{- $nodes := dict "matchLabels" (include "seshat.selector" . | fromYaml) }}
+      {{- $affinity := deepCopy .Values.affinity }}
+      {{- if eq .Values.spread.hosts "DoNotSchedule" }}
+        {{- $apart := list (dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $nodes) }}
+        {{- $affinity = merge $affinity (dict "podAntiAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" $apart)) }}
+      {{- end }}
+      affinity: {{ toJson $affinity }}
       topologySpreadConstraints:
-        {{- range $key, $rule := dict "kubernetes.io/hostname" .Values.spread.hosts "topology.kubernetes.io/zone" .Values.spread.zones }}
-        - topologyKey: {{ $key }}
-          maxSkew: 1
-          whenUnsatisfiable: {{ $rule }}
-          nodeTaintsPolicy: Honor
-          labelSelector:
-            matchLabels: {{- include "seshat.selector" $ | nindent 14 }}
+        {{- range $key, $rule := dict "kubernetes.io/hostname" "ScheduleAnyway" "topology.kubernetes.io/zone" .Values.spread.zones }}
+        - {topologyKey: {{ $key }}, maxSkew: 1, whenUnsatisfiable: {{ $rule }}, labelSelector: {{ toJson $nodes }}}
         {{- end }}
       {{- include "seshat.pod" . | nindent 6 }}
         {{- if .Values.sql.enabled }}
@@ -35,16 +37,6 @@ spec:
         {{- if and .Values.maintenance .Values.backup.claim }}
         - {name: backups, persistentVolumeClaim: {claimName: {{ .Values.backup.claim | quote }}}}
         {{- end }}
-      {{- if not .Values.maintenance }}
-      initContainers:
-        # After scaling down and up, the volume has the data of a node that has left. This runs once for each
-        # pod, so a node that has just left does not return when its container restarts.
-        - name: empty-if-removed
-          command: [sh, -ec, "cd /var/lib/seshat; rm -rf old; if [ -e data/removed ]; then mv data old; rm -rf old; fi"]
-          resources: {{ toJson .Values.resources }}
-          {{- include "seshat.container" . | nindent 10 }}
-            - {name: data, mountPath: /var/lib/seshat}
-      {{- end }}
       containers:
         - name: seshat
           resources: {{ toJson .Values.resources }}
@@ -57,14 +49,17 @@ spec:
           {{- include "seshat.backupAccess" . | indent 10 }}
           command: [sh, -c, "trap exit TERM; sleep infinity & wait"]
           {{- else }}
-          # Pod 0 is node 1. The Dockerfile explains `env`.
+          # After scaling down and up, the volume has the data of a node that has left. But a node that has left during
+          # the life of this pod must not return. Pod 0 is node 1. The Dockerfile explains `env`.
           command:
             - sh
-            - -c
-            - >-
-              name=$HOSTNAME.{{ include "seshat.domain" . }};
-              exec env --block-signal=TERM seshat --config /etc/seshat/seshat.toml --id $((${HOSTNAME##*-} + 1))
-              --advertise-addr $name:7379 --advertise-client-addr $name:6379
+            - -ec
+            - |
+              if [ -e data/removed ] && [ ! -e /tmp/was-member ]; then rm -rf data.removed; mv data data.removed; fi
+              [ -e data ] || touch /tmp/was-member
+              name=$HOSTNAME.{{ include "seshat.domain" . }}
+              exec env --block-signal=TERM seshat --config /etc/seshat/seshat.toml --id $((${HOSTNAME##*-} + 1)) \
+                --advertise-addr $name:7379 --advertise-client-addr $name:6379
           ports:
             - {name: redis, containerPort: 6379}
             - {name: peers, containerPort: 7379}
@@ -80,7 +75,7 @@ spec:
             failureThreshold: 6
           # An election is shorter than three periods, so it does not empty the Service.
           readinessProbe:
-            httpGet: {path: /ready, port: http}
+            exec: {command: [sh, -c, "curl -sS --fail-with-body --max-time 2 127.0.0.1:9090/ready && touch /tmp/was-member"]}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 3

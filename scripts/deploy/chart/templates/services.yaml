@@ -8,6 +8,7 @@ metadata:
 spec:
   type: {{ .Values.service.type }}
   selector: {{- include "seshat.selector" . | nindent 4 }}
+    serves-clients: "true"
   ports:
     - {name: redis, port: 6379}
     {{- if .Values.sql.enabled }}

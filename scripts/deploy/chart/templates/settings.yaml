@@ -4,6 +4,7 @@ metadata:
   name: {{ include "seshat.name" . }}
   labels: {{- include "seshat.labels" . | nindent 4 }}
 data:
+  replicas: {{ .Values.replicas | quote }}
   seshat.toml: |
     {{- include "seshat.settings" . | nindent 4 }}
 {{- if not .Values.existingSecret }}
