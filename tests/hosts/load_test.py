@@ -62,7 +62,7 @@ def test_load(etcd, network, cleanup, options, link):
     with Writer(lambda: [follower.host.ip], username="default") as forwarded:
         results = {name: json.load(load.stdout) for name, load in loads.items()}
     for name, result in results.items():
-        print(f"\n  {link}, {name}: {result}", end="")
+        print(f"\n  {link}, {name}: {result['operations']} writes, {result['errors']} failed, median {result['p50_us'] / 1000:.0f} ms", end="")
     rates = [(results[name]["operations"] - results[name]["errors"]) / seconds for name in ("Seshat bulk", "etcd bulk")]
     print(f"\n  {link}: {rates[0]:.0f} writes a second, {rates[0] / rates[1]:.2f} times as many as etcd")
     assert (results["Seshat bulk"]["errors"], results["Seshat small"]["errors"], forwarded.errors) == (0, 0, [])

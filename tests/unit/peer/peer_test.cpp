@@ -164,8 +164,8 @@ TEST_CASE("what is forwarded has a queue and bounds of its own, and up to a quar
   CHECK(full.push(request(1)) == PeerLink::Pushed::kLost);  // too much
 }
 
-TEST_CASE("a frame ends at its size") {
-  PeerLink link({.frame_size_bytes = 30'000}, 1);
+TEST_CASE("entries fill a quarter of a frame") {
+  PeerLink link({.frame_size_bytes = 120'000}, 1);
   link.up(0);
   for (int i = 0; i < 6; ++i) link.push({GroupId{0}, append(1, 2, 1, std::string(6'500, 'x'))});
   std::vector<std::size_t> counts;
@@ -464,7 +464,9 @@ TEST_CASE("large values of all kinds arrive whole, with what was sent between th
     pair.a->peers->flush();
   }
   REQUIRE(pair.b->events.wait([](const Heard& heard) {
-    return heard.messages.size() == 20 && heard.forwarded.size() == 2;
+    std::set<std::uint64_t> rounds;  // a heartbeat may arrive on both connections
+    for (const PeerMessage& each : heard.messages) rounds.insert(round_of(each));
+    return rounds.size() == 20 && heard.forwarded.size() == 2;
   }));
   const Heard heard = pair.b->events.heard();
   const auto entry = std::find_if(heard.messages.begin(), heard.messages.end(),
