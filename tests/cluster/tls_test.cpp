@@ -632,7 +632,7 @@ TEST_CASE("nodes notice renewed certificates without a signal") {
   const Certificates made(dir.path());
   made.authority("ca");
   made.certificate("shared", {.names = "DNS:another-host"});
-  Cluster cluster({.nodes = 2, .started = false});
+  Cluster cluster({.nodes = 3, .started = false});
   for (const int node : cluster.nodes()) cluster.set_settings(node, peer_tls(made, "shared", "ca"));
   cluster.start_all();
   REQUIRE(cluster.log_contains(1, "does not contain the host that was dialed"));

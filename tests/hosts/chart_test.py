@@ -58,8 +58,8 @@ def replace_pods(cluster, command, names):
     cluster.run(f"kubectl wait pod {' '.join(names)} --for condition=Ready --timeout 2m")
 
 
-def restart_all(cluster):
-    replace_pods(cluster, "kubectl delete pod --selector app.kubernetes.io/instance=seshat", ["seshat-0", "seshat-1", "seshat-2"])
+def restart_all(cluster, count=3):
+    replace_pods(cluster, "kubectl delete pod --selector app.kubernetes.io/instance=seshat", [f"seshat-{number}" for number in range(count)])
 
 
 def password_of(cluster):
@@ -136,21 +136,21 @@ def test_the_life_of_a_cluster(cluster, shards):
 @pytest.mark.long
 def test_a_node_that_left_while_it_was_down_and_a_lost_majority(cluster):
     helm(cluster, "replicas=4")
+    await_nodes(cluster, 4)
     cluster.run(f"helm upgrade seshat {CHART} --reuse-values --set replicas=3 --no-hooks; kubectl wait pod seshat-3 --for delete")
     cluster.pod("seshat-1").exec(f"seshat leave 4 {CONFIG}; redis-cli SET key value; redis-cli GET key")
     helm(cluster, "replicas=4")
     await_nodes(cluster, 4)
     cluster.pod("seshat-3").exec("test -e data.removed/rocksdb")
-    helm(cluster, "replicas=3")
 
     cluster.run(f"helm upgrade seshat {CHART} --reuse-values --set maintenance=true")
-    restart_all(cluster)
-    for name in "seshat-0", "seshat-2":
-        cluster.pod(name).exec("mv data data.lost")
-    cluster.pod("seshat-1").exec("seshat recover --data-dir data --yes")
+    restart_all(cluster, 4)
+    for number in range(3):
+        cluster.pod(f"seshat-{number}").exec("mv data data.lost")
+    cluster.pod("seshat-3").exec("seshat recover --data-dir data --yes")
     cluster.run(f"helm upgrade seshat {CHART} --reuse-values --set maintenance=false")
-    restart_all(cluster)
-    await_nodes(cluster, 3)
+    restart_all(cluster, 4)
+    await_nodes(cluster, 4)
     assert cluster.pod("seshat-0").exec("redis-cli GET key") == "value\n"
 
 

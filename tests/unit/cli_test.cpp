@@ -545,7 +545,7 @@ TEST_CASE("a cluster that does not get ready is given up, and what to do is said
   const Run result = run_at(node, {"members", "--timeout", "0"});
   CHECK(result.code == cli::kRefused);
   CHECK(result.err ==
-        "seshat: no leader, election in progress; gave up after 0 s; see `seshat status`, or wait "
+        "seshat: no leader, election in progress; gave up after 0 s; see the node's log, or wait "
         "longer with --timeout SECONDS\n");
   CHECK(node.requests().size() == 1);
 }

@@ -527,7 +527,7 @@ inline Answer ask(const Options& options, const std::vector<std::string>& words,
       if (may_still_happen && !says_so) answer.problem += "; it may still happen";
       if (is_temporary(answer.reply)) {
         answer.problem += "; gave up after " + patience +
-                          "; see `seshat status`, or wait longer with --timeout SECONDS";
+                          "; see the node's log, or wait longer with --timeout SECONDS";
       }
       return answer;
     }

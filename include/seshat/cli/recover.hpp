@@ -264,7 +264,9 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
       << "The cluster's id is " << node->identity.cluster_id << ". Start the node as before.\n"
       << "Then start new nodes, each with an empty data directory:\n\n"
          "  seshat join HOST:PORT --id ID --internal-addr HOST:PORT --data-dir DIR\n\n"
-         "Give them the same cluster.secret or [peer_tls] as this node.\n";
+         "Give them the same cluster.secret or [peer_tls] as this node.\n"
+         "With cluster.auto_join, start them as before. Their cluster.initial_members must list\n"
+         "this node, or they found a second cluster.\n";
   return kDone;
 }
 

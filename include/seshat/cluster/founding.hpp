@@ -165,6 +165,14 @@ inline Result<ResolvedOrigin> resolve_origin(const FoundingPast& past,
     if (!past.has_cluster()) return Error{problem};
     resolved.warning = problem;
   }
+  if (settings.auto_join && past.origin.founders.size() == 1 &&
+      !settings.initial_members.contains(settings.id)) {
+    return Error{
+        "this node began its cluster alone, as after a recovery, but it is not in "
+        "cluster.initial_members. Empty nodes would not find it, and would found a second cluster. "
+        "Add node " +
+        std::to_string(settings.id.value) + " to that list on ALL nodes, before you start them"};
+  }
   const bool accepts_any_list = settings.auto_join && (past.origin.joins() || past.has_cluster());
   if (!accepts_any_list && founding_detail::contradict(past.origin, settings)) {
     if (!past.has_cluster()) return founding_detail::refusal(past, settings);

@@ -96,6 +96,8 @@ class Joining {
         return;
       case CallStatus::kNotLeader:
         last_problem_ = addr + " replied: " + answer->reason;
+        if (founding_ && answer->leader_addr.empty())
+          last_problem_ += " (if it has lost its majority for good, see docs/recovery.md)";
         learn(answer->leader_addr);
         // Limited, because two nodes may each report the other as the leader.
         if (!answer->leader_addr.empty() && ++redirects_ <= 3) return ask(answer->leader_addr);
@@ -117,7 +119,7 @@ class Joining {
     if (founding_) {
       waits_for_ = founding_->end_round(now_ms_);
       if (waits_for_.empty()) waits_for_ = "the existing cluster";
-      if (!last_problem_.empty()) waits_for_ += ": " + std::exchange(last_problem_, {});
+      if (!last_problem_.empty()) waits_for_ += "; one reason: " + std::exchange(last_problem_, {});
       return;
     }
     if (attempts_ < kAttempts) return;

@@ -10,7 +10,7 @@ image:
 
 # The number of nodes: 3 or more, or 1 for development. Lower it only with `helm upgrade`.
 replicas: 3
-# These two count only for a new cluster. `seshat reshard` changes the shards later.
+# Only a new cluster uses `shards` and `replicationFactor`. `seshat reshard` changes the shards later.
 shards: 1
 replicationFactor: 3
 
@@ -23,6 +23,7 @@ tls:
   clients:
     # Makes TLS mandatory on the ports 6379 and 5432. The certificate needs the names NAME.NAMESPACE.svc and
     # *.NAME-nodes.NAMESPACE.svc.
+    # NAME is the name of the Service for clients.
     secret: ""
     # Whether Redis clients need a certificate: "no", "optional" or "yes".
     authenticate: "no"
@@ -39,6 +40,7 @@ sql:
   sharedMemory: 256Mi
 
 # Further settings of seshat.toml.example, such as `log.format: json`. They override those of the chart.
+# On the command line, write --set 'settings.log\.format=json'.
 settings: {}
 
 # A node uses half of the memory limit, unless `settings` has storage.memory_mb.

@@ -31,6 +31,15 @@ TEST_CASE("a new node founds a cluster, alone or with others, or joins one", "[f
   CHECK(first_origin(settings({}, "b:7379")) == kJoiner);
 }
 
+TEST_CASE("with auto_join, a recovered node must be among those that empty nodes ask",
+          "[founding]") {
+  const FoundingPast recovered{{{{{4}, "d:7379"}}, {}}, "cluster", {}, false};
+  FoundingSettings now{{4}, "d:7379", kThree, {}, 1, true};
+  CHECK_FALSE(resolve_origin(recovered, now));
+  now.initial_members[now.id] = now.addr;
+  CHECK(resolve_origin(recovered, now));
+}
+
 TEST_CASE("without settings a node goes on as it began", "[founding]") {
   CHECK(resolve_origin(past(kFounder), settings())->origin == kFounder);
   CHECK(resolve_origin(past(kJoiner), settings())->origin == kJoiner);

@@ -22,10 +22,14 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: node
 {{- end }}
 
-{{/* The founders are the first three nodes, so that scaling restarts no pod. */}}
+{{/* A change of these restarts the pods. */}}
 {{- define "seshat.settings" -}}
 {{- $values := .Values }}
 {{- if eq (int $values.replicas) 2 }}{{ fail "2 replicas tolerate no failure: use 3 or more, or 1 for development" }}{{ end }}
+{{- if and (ne $values.tls.clients.authenticate "no") (not $values.tls.clients.secret) }}{{ fail "tls.clients.authenticate needs tls.clients.secret" }}{{ end }}
+{{- if gt (int $values.disruptionBudget.maxUnavailable) (max 1 (div (sub $values.replicas 1) 2) | int) }}
+  {{- fail "with this disruptionBudget.maxUnavailable, a drain could take the majority" }}
+{{- end }}
 {{- $all := dict "node.profile" "applications" "node.data_dir" "/var/lib/seshat/data" "node.client_addr" "0.0.0.0:6379"
       "node.internal_addr" "0.0.0.0:7379" "admin.http_addr" "0.0.0.0:9090" "cluster.auto_join" true
       "cluster.shards" $values.shards "cluster.replication_factor" $values.replicationFactor }}
@@ -42,11 +46,6 @@ app.kubernetes.io/component: node
         "peer_tls.key_file" "/etc/seshat-peers/tls.key" "peer_tls.ca_file" "/etc/seshat-peers/ca.crt") }}
 {{- end }}
 {{- range $key, $value := $values.settings }}{{ $all = set $all $key $value }}{{ end -}}
-cluster.initial_members = [
-{{- range until (int (min 3 $values.replicas)) }}
-  {id = {{ add1 . }}, addr = "{{ include "seshat.name" $ }}-{{ . }}.{{ include "seshat.domain" $ }}:7379"},
-{{- end }}
-]
 {{- range $key, $value := $all }}
 {{ $key }} = {{ toRawJson $value }}
 {{- end }}

@@ -6,7 +6,13 @@ metadata:
 data:
   replicas: {{ .Values.replicas | quote }}
   seshat.toml: |
-    {{- include "seshat.settings" . | nindent 4 }}
+    # An empty node asks all others, because any of them may be the last one with data.
+    cluster.initial_members = [
+    {{- range until (int .Values.replicas) }}
+      {id = {{ add1 . }}, addr = "{{ include "seshat.name" $ }}-{{ . }}.{{ include "seshat.domain" $ }}:7379"},
+    {{- end }}
+    ]
+    {{- include "seshat.settings" . | trim | nindent 4 }}
 {{- if not .Values.existingSecret }}
 {{- $old := (lookup "v1" "Secret" .Release.Namespace (include "seshat.name" .)).data | default dict }}
 ---
