@@ -26,9 +26,12 @@ def with_archive(cluster, archive=None):
 
 
 def await_archive(node, archive):
-    pieces = int(re.search(r"committed (\d+) pieces", done(node.seshat("sql", "log")))[1])
-    newest = lambda: max(archive.glob(f"*/node-{node.id}/next-piece"), key=lambda file: file.stat().st_mtime)  # noqa: E731
-    require(lambda: int(newest().read_text()) >= pieces, "all WAL is archived")
+    def archived():
+        newest = max(archive.glob(f"*/node-{node.id}/end"), key=lambda file: file.stat().st_mtime, default=None)
+        return newest and node.sql(f"SELECT '{newest.read_text().split()[1]}'::pg_lsn >= '{written}'", dbname="postgres")[0][0]
+
+    [(written,)] = node.sql("SELECT pg_current_wal_flush_lsn()", dbname="postgres")
+    require(archived, "all WAL is archived")
 
 
 def restored(backup, archive, until, **parameters):
