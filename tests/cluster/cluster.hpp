@@ -382,10 +382,12 @@ inline Finished Cluster::admin(int at, std::vector<std::string> arguments, Outpu
   for (std::string& argument : arguments) command.push_back(std::move(argument));
   command.emplace_back("--addr");
   command.push_back(client_addr(at));
+  const hosts::Login login(at);
   return run(command, 90s);
 }
 
 inline Client Cluster::client(int node) const {
+  const hosts::Login login(node);
   const SteadyClock::time_point deadline = SteadyClock::now() + 10s;
   for (;;) {
     try {

@@ -152,6 +152,8 @@ inline void have_own_mounts() {
   static const bool done = [] {
     if (::unshare(CLONE_NEWNS) != 0) fail("no mounts of our own (they need root)");
     if (::mount("none", "/", nullptr, MS_REC | MS_PRIVATE, nullptr) != 0) fail("private mounts");
+    // Nodes on separate hosts have copies of these mounts, which must end with ours.
+    if (::mount("none", "/", nullptr, MS_REC | MS_SHARED, nullptr) != 0) fail("shared mounts");
     return true;
   }();
   (void)done;

@@ -4,6 +4,10 @@
 #ifndef SESHAT_TESTS_CLUSTER_HOSTS_HPP
 #define SESHAT_TESTS_CLUSTER_HOSTS_HPP
 
+#include <fcntl.h>
+#include <sched.h>
+#include <unistd.h>
+
 #include <array>
 #include <atomic>
 #include <cstdint>
@@ -26,6 +30,24 @@ inline std::string ip(int node) {
 inline std::string name(int node) { return are_used() ? "kv-" + std::to_string(node) : ip(node); }
 // Returns the program that runs a command there.
 inline std::string enter(int node) { return folder() + "/host-" + std::to_string(node) + "/enter"; }
+
+// While it exists, new sockets and processes of this thread are on the host of `node`. Without a
+// password, a node takes the commands of an operator only from there.
+class Login {
+ public:
+  explicit Login(int node) { use_network("host-" + std::to_string(node)); }
+  Login(const Login&) = delete;
+  Login& operator=(const Login&) = delete;
+  ~Login() { use_network("."); }
+
+ private:
+  static void use_network(const std::string& host) {
+    if (!are_used()) return;
+    const int network = ::open((folder() + "/" + host + "/net").c_str(), O_RDONLY | O_CLOEXEC);
+    if (::setns(network, CLONE_NEWNET) != 0) std::abort();
+    ::close(network);
+  }
+};
 
 }  // namespace seshat::tests::hosts
 

@@ -11,6 +11,7 @@ from .hosts import RELAY, Host
 
 @pytest.mark.long
 def test_chaos(network, options):
+    (network.folder / "net").symlink_to(os.path.realpath("/proc/thread-self") + "/ns/net")
     for number in range(1, 10):
         Host(network, f"kv-{number}")
     variables = {"CHAOS_HOSTS": str(network.folder), "CHAOS_SECONDS": str(options.seconds or 60), "SESHAT_BIN": SESHAT}

@@ -99,6 +99,7 @@ class Host:
         self._holder.stdout.readline()
         self.folder.mkdir()
         self._write_files(resolver)
+        (self.folder / "net").symlink_to(f"/proc/{self._holder.pid}/ns/net")
         cable = f"host{self.number}"
         ip(f"link add {cable} up type veth peer eth0 netns {self._holder.pid}", f"route add {self.ip} dev {cable}",
            f"rule add iif {cable} lookup 7")  # fmt: skip
@@ -112,7 +113,7 @@ class Host:
         (self.folder / "hosts").write_text(f"127.0.0.1 localhost\n{self.ip} {self.name} {short_name}\n")
         (self.folder / "resolv.conf").write_text(f"nameserver {ROUTER}\n{resolver}\n")
         mounts = "; ".join(f"mount --bind {self.folder}/{file} /etc/{file}" for file in ("hosts", "resolv.conf"))
-        self.enter.write_text(f"#!/bin/sh\nexec nsenter --net --target {self._holder.pid} unshare --mount --uts "
+        self.enter.write_text(f"#!/bin/sh\nexec nsenter --net --target {self._holder.pid} unshare --mount --propagation slave --uts "
                               f"""sh -ec 'hostname {short_name}; {mounts}; exec "$@"' sh "$@"\n""")  # fmt: skip
         self.enter.chmod(0o755)
 
