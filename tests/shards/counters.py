@@ -7,6 +7,7 @@ import sys
 import threading
 import time
 
+from redis import ConnectionPool
 from redis.cluster import ClusterNode, RedisCluster
 
 KEYS, THREADS = 48, 4
@@ -14,6 +15,8 @@ acknowledged, errors, violations, rounds = collections.Counter(), collections.Co
 stop = threading.Event()
 logging.disable()  # redis-py logs every attempt
 sys.unraisablehook = lambda _: None  # and version 4.3 fails in destructors
+# After MOVED to a node that is down, it puts the old connection into the pool of that node, and is then redirected for ever.
+ConnectionPool.owns_connection = lambda pool, connection: connection.port == pool.connection_kwargs["port"]
 
 
 def connect():
