@@ -91,7 +91,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     Entry& entry = entries_[addr];
     entry.has_failed = true;
     if (!entry.candidates.empty() && entry.candidates.front() == entry.tried)
-      std::ranges::rotate(entry.candidates, entry.candidates.begin() + 1);
+      std::rotate(entry.candidates.begin(), entry.candidates.begin() + 1, entry.candidates.end());
   }
   // Returns whether the settings or DNS give this address.
   [[nodiscard]] bool is_listed(const std::string& addr, const std::string& ip) {
