@@ -309,11 +309,17 @@ class Lines {
   const Logger log;
 };
 
-inline PeerOptions options_of(std::uint64_t self, int port, std::map<NodeId, std::string> dial) {
+// Short timeouts keep tests of silence quick. Tests with megabytes need those of a real node:
+// ThreadSanitizer stalls gRPC's threads while it matches their reports with its suppressions.
+enum class Timeouts : std::uint8_t { kShort, kDefault };
+
+inline PeerOptions options_of(std::uint64_t self, int port, std::map<NodeId, std::string> dial,
+                              Timeouts timeouts = Timeouts::kShort) {
   PeerOptions options;
   options.self = {self};
   options.listen_addr = at(port);
   options.dial = std::move(dial);
+  if (timeouts == Timeouts::kDefault) return options;
   options.liveness_timeout_ms = 600;
   options.rpc_timeout_ms = 1000;
   return options;
@@ -335,13 +341,13 @@ struct Node {
 
 // Nodes 1 and 2 that dial each other and are up.
 struct Pair {
-  explicit Pair(PeerQueueLimits limits = {}) {
+  explicit Pair(PeerQueueLimits limits = {}, Timeouts timeouts = Timeouts::kShort) {
     const int port_a = free_port();
     const int port_b = free_port();
-    PeerOptions options_a = options_of(1, port_a, {{{2}, at(port_b)}});
+    PeerOptions options_a = options_of(1, port_a, {{{2}, at(port_b)}}, timeouts);
     options_a.limits = limits;
     a = std::make_unique<Node>(1, options_a);
-    b = std::make_unique<Node>(2, options_of(2, port_b, {{{1}, at(port_a)}}));
+    b = std::make_unique<Node>(2, options_of(2, port_b, {{{1}, at(port_a)}}, timeouts));
     REQUIRE(a->events.wait_up(2));
     REQUIRE(b->events.wait_up(1));
   }

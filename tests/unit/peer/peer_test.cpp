@@ -407,7 +407,7 @@ TEST_CASE("an answer that comes after the end of the channel is harmless") {
 // ---- Messages -----------------------------------------------------------------------------------
 
 TEST_CASE("20 MB of large entries of two groups arrive complete and in order", "[waits]") {
-  Pair pair;
+  Pair pair({}, Timeouts::kDefault);
   constexpr std::uint64_t kCount = 320;
   for (std::uint64_t i = 1; i <= kCount; ++i) {
     pair.a->peers->send({i % 2}, append(1, 2, i, std::string(65'536, static_cast<char>(i % 251))));

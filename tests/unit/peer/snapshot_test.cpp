@@ -238,7 +238,9 @@ struct ReceivingNode {
 
 // Node 1 sends to node 2.
 struct Transfers {
-  Transfers() : to(options_of(2, free_port(), {})), from(1, options_of(1, free_port(), {})) {}
+  explicit Transfers(Timeouts timeouts = Timeouts::kShort)
+      : to(options_of(2, free_port(), {}, timeouts)),
+        from(1, options_of(1, free_port(), {}, timeouts)) {}
 
   std::shared_ptr<seshat::SnapshotTransfer> send(std::shared_ptr<MemoryReader> reader,
                                                  std::uint64_t group = 1,
@@ -295,7 +297,7 @@ SnapshotReply last_reply(RawStream& stream) {
 
 TEST_CASE("a snapshot of 12 MB arrives whole, is installed, and the sender hears the index",
           "[waits]") {
-  Transfers nodes;
+  Transfers nodes(Timeouts::kDefault);
   const Rows rows = rows_of(3000, 4000);
   const auto reader = std::make_shared<MemoryReader>(rows);
   const auto transfer = nodes.send(reader);
