@@ -28,9 +28,9 @@ def with_archive(cluster, archive=None):
 def await_archive(node, archive):
     def archived():
         newest = max(archive.glob(f"*/node-{node.id}/end"), key=lambda file: file.stat().st_mtime, default=None)
-        return newest and node.sql(f"SELECT '{newest.read_text().split()[1]}'::pg_lsn >= '{written}'", dbname="postgres")[0][0]
+        return newest and node.superuser(f"SELECT '{newest.read_text().split()[1]}'::pg_lsn >= '{written}'")[0][0]
 
-    [(written,)] = node.sql("SELECT pg_current_wal_flush_lsn()", dbname="postgres")
+    [(written,)] = node.superuser("SELECT pg_current_wal_flush_lsn()")
     require(archived, "all WAL is archived")
 
 
