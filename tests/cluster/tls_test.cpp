@@ -626,40 +626,30 @@ TEST_CASE(
   CHECK(cluster.leader() == leader);
 }
 
-TEST_CASE("nodes notice renewed certificates without a signal") {
-  if (cannot_run()) return;
-  const TemporaryDir dir;
-  const Certificates made(dir.path());
-  made.authority("ca");
-  made.certificate("shared", {.names = "DNS:another-host"});
-  Cluster cluster({.nodes = 3, .started = false});
-  for (const int node : cluster.nodes()) cluster.set_settings(node, peer_tls(made, "shared", "ca"));
-  cluster.start_all();
-  REQUIRE(cluster.log_contains(1, "does not contain the host that was dialed"));
-  made.certificate("renewed", {});
-  write_text(made.certificate("shared"), read_text(made.certificate("renewed")));
-  write_text(made.key("shared"), read_text(made.key("renewed")));
-  CHECK(eventually(20s, [&] { return static_cast<bool>(cluster.leader_now()); }));
-}
-
-TEST_CASE("nodes check the host name in a certificate, or peer_tls.server_name") {
+TEST_CASE("nodes refuse a certificate with another host name, until that is corrected", "[waits]") {
   if (cannot_run()) return;
   const TemporaryDir dir;
   const Certificates made(dir.path());
   made.authority("ca");
   made.certificate("shared", {.names = "DNS:seshat-node"});
+  Settings settings = peer_tls(made, "shared", "ca");
   Cluster cluster({.nodes = 3, .started = false});
-  for (const int node : cluster.nodes()) cluster.set_settings(node, peer_tls(made, "shared", "ca"));
+  for (const int node : cluster.nodes()) cluster.set_settings(node, settings);
   cluster.start_all();
-  CHECK(cluster.log_contains(1, "does not contain the host that was dialed"));
+  REQUIRE(cluster.log_contains(1, "does not contain the host that was dialed"));
   CHECK(!cluster.leader_now());
-  cluster.kill(cluster.nodes());
-  for (const int node : cluster.nodes()) {
-    Settings settings = peer_tls(made, "shared", "ca");
-    settings["peer_tls.server_name"] = "\"seshat-node\"";
-    cluster.set_settings(node, settings);
+  SECTION("by a renewed certificate, without a signal") {
+    made.certificate("renewed", {});
+    write_text(made.certificate("shared"), read_text(made.certificate("renewed")));
+    write_text(made.key("shared"), read_text(made.key("renewed")));
+    REQUIRE(eventually(20s, [&] { return static_cast<bool>(cluster.leader_now()); }));
   }
-  cluster.start_all();
+  SECTION("by peer_tls.server_name") {
+    cluster.kill(cluster.nodes());
+    settings["peer_tls.server_name"] = "\"seshat-node\"";
+    for (const int node : cluster.nodes()) cluster.set_settings(node, settings);
+    cluster.start_all();
+  }
   CHECK(cluster.client(cluster.leader()).ask("SET", "k", "v") == "+OK");
 }
 

@@ -251,9 +251,9 @@ class Https:
     def make_certificates(self):
         subprocess.run([CERTIFICATES, self.folder], check=True, capture_output=True)
 
-    def status(self, path, certificate=False, password="secret"):
+    def status(self, path, certificate=False, password="secret", authority="ca.crt"):
         """0: no connection, or a certificate of another authority."""
-        tls = ssl.create_default_context(cafile=self.folder / "ca.crt")
+        tls = ssl.create_default_context(cafile=self.folder / authority)
         if certificate:
             tls.load_cert_chain(self.folder / "client.crt", self.folder / "client.key")
         credentials = base64.b64encode(f"default:{password}".encode()).decode()
@@ -274,9 +274,11 @@ def test_https(folder, cleanup):
     claim(https.status("/metrics") == 403, "HTTPS: metrics need a certificate")
     claim(https.status("/metrics", certificate=True, password="wrong") == 401, "HTTPS: metrics need the password")
     claim(https.status("/metrics", certificate=True) == 200, "HTTPS: metrics for a client that has both")
+    (https.folder / "old-ca.crt").write_text((https.folder / "ca.crt").read_text())
     https.make_certificates()
     claim(eventually(lambda: https.status("/metrics", certificate=True) == 200, 20),
           "HTTPS: without a signal, the node uses its new certificate")
+    claim(https.status("/live", authority="old-ca.crt") == 0, "HTTPS: a client that trusts only the old authority refuses it")
 
 
 def test_metrics_dashboard_and_alerts(start_cluster, folder, cleanup):
