@@ -33,7 +33,7 @@ WORKDIR /var/lib/seshat
 VOLUME /var/lib/seshat
 EXPOSE 6379 7379 9090
 # Also succeeds while the node starts, and when a majority is lost: a restart would not help then.
-HEALTHCHECK --interval=10s --timeout=5s CMD ["curl", "--fail", "--silent", "http://127.0.0.1:9090/live"]
+HEALTHCHECK --interval=10s --timeout=5s CMD ["curl", "--fail", "--silent", "--noproxy", "*", "http://127.0.0.1:9090/live"]
 # Process 1 loses a signal that arrives while its libraries are loaded, unless the signal is blocked.
 ENTRYPOINT ["env", "--block-signal=TERM,INT", "seshat"]
 CMD ["--config", "/etc/seshat/seshat.toml"]
