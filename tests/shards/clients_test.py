@@ -36,6 +36,7 @@ LIBRARIES = {"redis-py": [sys.executable, "-B", HERE / "counters.py"], "ioredis"
              "node-redis": ["node", HERE / "counters.js", "node-redis"]}  # fmt: skip
 # A node that has left closes its connections.
 MAY_RETRY = re.compile(r"TRYAGAIN|TryAgain|CLUSTERDOWN|ClusterDown|Connection|Socket|ECONN|Disconnects|client is (closed|offline)"
+                       r"|node-redis: TimeoutError"  # it had no connection for 5 s; a command that it has sent never times out
                        r"|redis-py: IndexError")  # a fault of redis-py 4.3 when a replica becomes a master
 # A write was under way when its leader died, or a library gives up on a node that is dead. redis-py 4.3 fails to copy
 # its own settings when it asks another node.
