@@ -91,7 +91,7 @@ $(SUITE_TESTS): %-test: $(if $(SESHAT_BIN),,all)
 clients-test: $(SHIMS)
 hosts-test: $(B)/relay $(if $(IS_LONG),$(B)/bench_load $(CLUSTER_BIN) $(SHIMS))
 page-test: $(RAFT_PAGE).html
-apps-test $(if $(IS_LONG),shards-test): app-packages
+apps-test $(if $(IS_LONG),shards-test hosts-test): app-packages
 app-packages:
 	@scripts/deps.sh --with-apps
 
