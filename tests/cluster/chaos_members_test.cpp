@@ -418,7 +418,10 @@ void RandomChanges::run(Milliseconds length) {
   constexpr int kChangesBetweenRecoveries = 4;
   const auto end = SteadyClock::now() + length;
   int recover_at = kChangesBetweenRecoveries;
-  while (SteadyClock::now() < end) {
+  // Faults follow each other with hardly a pause, and an unlucky series blocks a change for most of
+  // a short run. The run then continues, with faults, until it has tested enough.
+  const auto is_enough = [&] { return std::min(changes_, faults_) >= length / 5s; };
+  while (SteadyClock::now() < (is_enough() ? end : end + 30s)) {
     if (fault_end_ && SteadyClock::now() >= fault_until_) end_fault();
     if (!fault_end_ && below(10) == 0) begin_fault();
     if (!joining_ && !leaving_) {
