@@ -1,6 +1,6 @@
 """Uses an installation as another project would.
 
-Builds every program of docs/examples with pkg-config, and two with CMake, and runs them. Exports parts and the single header, and
+Builds every program of docs/examples, with pkg-config or CMake, and runs it. Exports parts and the single header, and
 compiles them alone.
 """
 
@@ -34,6 +34,7 @@ PRINTS = {
 }
 # Programs that use only the headers without dependencies.
 CORE = {"replicated_map", "redis_server"}
+WITH_CMAKE = {"hello", "replicated_map"}  # one for each target of the package
 
 USES_CORE = """
 #include "seshat_core.hpp"
@@ -113,17 +114,17 @@ def test_builds_with_pkg_config(prefix, build):
         flags = of_core if name in CORE else of_all
         run(*CXX, *FLAGS, EXAMPLES / f"{name}.cpp", "-o", build / name, *flags, "-pthread")
 
-    side_by_side(compile_example, PRINTS)
-    for name in PRINTS:
+    names = [name for name in PRINTS if name not in WITH_CMAKE]
+    side_by_side(compile_example, names)
+    for name in names:
         check_program(build / name)
 
 
 def test_builds_with_cmake(prefix, build):
     run("cmake", "-S", EXAMPLES, "-B", build, f"-DCMAKE_PREFIX_PATH={prefix}", f"-DCMAKE_CXX_COMPILER={CXX[-1]}",
         f"-DCMAKE_CXX_FLAGS={shlex.join(FLAGS[1:])}")
-    names = "hello", "replicated_map"  # one for each target of the package
-    run("cmake", "--build", build, "--target", *names)
-    for name in names:
+    run("cmake", "--build", build, "--target", *WITH_CMAKE)
+    for name in WITH_CMAKE:
         check_program(build / name)
 
 
