@@ -48,7 +48,7 @@ class BitGenerator(Generator):
     # ---- bits
 
     def _offset(self):
-        offset = self._random.randrange(100 if not self._one_in(20) else 30000)
+        offset = self._random.randrange(100 if not self._one_in(20) else self._pick(30_000, 120_000))  # the larger ones have pages
         return self._some(offset, [*NO_INTEGERS, b"-1", b"4294967296", b"#1"])
 
     def _range(self):

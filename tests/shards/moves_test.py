@@ -64,6 +64,7 @@ def fill(client):
     """Keys of all types. RENAME leaves the pages of a collection in another slot than its key."""
     client("MSET", *(word for number in range(500) for word in (f"string:{number}", number)))
     client("SET", "expiring", "v", "EX", 1000)
+    client("SETRANGE", "pages", 20_000, "v" * 5000)
     client("RPUSH", "list", *LARGE)
     client("LTRIM", "list", 1000, -1)
     client("SADD", "alice", *LARGE)

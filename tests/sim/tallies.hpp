@@ -38,6 +38,7 @@ class Tallies {
 
  private:
   static constexpr std::uint64_t kBits = 200;
+  static constexpr std::uint64_t kBitDistance = 100'000 / kBits;  // so that the string gets pages
 
   struct Position {
     double longitude;
@@ -114,7 +115,7 @@ inline Question Tallies::draw_number(Random& random) {
 }
 
 inline Question Tallies::draw_bit(Random& random) {
-  const std::uint64_t bit = random.below(kBits);
+  const std::uint64_t bit = random.below(kBits) * kBitDistance;
   return {{"SETBIT", "bits", std::to_string(bit), "1"}, [this, bit](const resp::Value* reply) {
             if (reply == nullptr) return void(perhaps_bits_.insert(bit));
             must(reply->kind == resp::Kind::kInteger, "reply", "to SETBIT: " + reply->text);
@@ -243,7 +244,7 @@ inline void Tallies::check_numbers(const Ask& ask) const {
 inline void Tallies::check_bits(const Ask& ask) const {
   const std::string bytes = ask({"GET", "bits"}).text;
   std::int64_t count = 0;
-  for (std::uint64_t bit = 0; bit < kBits; ++bit) {
+  for (std::uint64_t bit = 0; bit < kBits * kBitDistance; bit += kBitDistance) {
     const std::size_t byte = bit / 8;
     const bool is_set = byte < bytes.size() &&
                         ((static_cast<unsigned char>(bytes[byte]) >> (7 - bit % 8)) & 1) != 0;

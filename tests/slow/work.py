@@ -143,7 +143,7 @@ WORK = {
     "GEOSEARCHSTORE": transaction(*[("GEOSEARCHSTORE", "result", "places", "FROMLONLAT", 5, 5, "BYRADIUS", 2000,
                                      "km", "ASC")] * 20),
     "BITOP": [("BITOP", "XOR", "result", *["large"] * 100)],
-    "APPEND": transaction(*[("SETRANGE", "large", 0, "a")] * 100),
+    "APPEND": transaction(*[("COPY", "large", "result", "REPLACE"), ("APPEND", "result", "a"), ("BITCOUNT", "result")] * 100),
     "many commands": transaction(*[("INCR", "n%d" % i) for i in range(100_000)]),
 }
 

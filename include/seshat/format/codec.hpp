@@ -255,7 +255,7 @@ inline Result<StoredValue> decode_stored_value(std::string_view bytes) {
   StoredValue value;
   const bool ok = read(bytes, value, version);
   if (auto fault = detail::fault_of("StoredValue", version, ok)) return *fault;
-  if (value.type <= ValueType::kStream) return value;
+  if (value.type <= ValueType::kPagedString) return value;
   return detail::undecodable("StoredValue", "its type is unknown");
 }
 

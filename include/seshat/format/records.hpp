@@ -74,7 +74,12 @@ enum class ValueType : std::uint8_t {
   kSet = 3,
   kSortedSet = 4,
   kStream = 5,
+  kPagedString = 6,  // since 1.1: see collections/string.hpp
 };
+
+[[nodiscard]] constexpr bool is_string(ValueType type) {
+  return type == ValueType::kString || type == ValueType::kPagedString;
+}
 
 // `data` is a view of the bytes that were decoded or will be encoded: a string, or what
 // collections/collection.hpp describes.

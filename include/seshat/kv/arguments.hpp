@@ -49,6 +49,7 @@ inline bool fits(const WriteCall& call, std::uint64_t size_bytes) {
 }
 
 // Whether a command for strings must refuse this value; null: there is none. Writes the error.
+// The value must come from Keyspace::get_string() or get_strings().
 inline bool refuses(const StoredValue* value, resp::Writer& reply) {
   if (value == nullptr || value->type == ValueType::kString) return false;
   reply.error(kWrongType);

@@ -208,6 +208,7 @@ inline constexpr std::size_t kFooterBytes = 10;
 [[nodiscard]] inline std::optional<backup::Type> backup_type_of(ValueType type) {
   switch (type) {
     case ValueType::kString:
+    case ValueType::kPagedString:
       return backup::Type::kString;
     case ValueType::kHash:
       return backup::Type::kHash;
@@ -374,6 +375,7 @@ inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
     std::string payload;
     switch (*type) {
       case ValueType::kString:
+      case ValueType::kPagedString:
         if (const auto text = in.text(call.args[1])) {
           payload.assign(1, '\0');
           backup::append_rdb_string(*text, payload);

@@ -31,6 +31,7 @@
 #include "seshat/collections/collection.hpp"
 #include "seshat/collections/hash.hpp"
 #include "seshat/collections/page_rows.hpp"
+#include "seshat/collections/string.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
@@ -176,11 +177,18 @@ class Keyspace {
   // Returns null if the key is absent or has expired. The result is valid until the next call of
   // get(), put() or erase().
   [[nodiscard]] const StoredValue* get(std::string_view key);
+  // Works like get(), but returns a paged string as a kString with all its bytes.
+  [[nodiscard]] const StoredValue* get_string(std::string_view key);
   // Replaces the value and the expiry time. `data` must not point into a result of get(). If the
   // time has passed, the key is removed. The pages of a large collection are left to the sweep,
   // unless `data` is a header of the same collection.
   void put(std::string_view key, std::string_view data, std::optional<std::uint64_t> expires_at_ms,
            ValueType type = ValueType::kString);
+  // Changes the expiry time of a key that exists, as put() does.
+  void set_expiry(std::string_view key, std::optional<std::uint64_t> expires_at_ms) {
+    load(key);
+    put(key, std::string(value_.data), expires_at_ms, value_.type);
+  }
   // Returns whether the key existed. The rows of an expired key are removed as well.
   bool erase(std::string_view key) { return erase(key, Pages::kDrop); }
   // Gives a key, with its value and expiry time, another name. Returns false if it is absent.
@@ -352,6 +360,7 @@ class Keyspace {
   std::string& encoded_;
   bool found_ = false;
   StoredValue value_;
+  std::optional<StoredValue> joined_;  // see get_string()
   std::uint64_t new_collections_ = 0;
   std::uint64_t randoms_ = 0;
   std::uint64_t random_seed_ = index_.value;
@@ -441,6 +450,17 @@ inline void Keyspace::load(std::string_view key) {
 inline const StoredValue* Keyspace::get(std::string_view key) {
   load(key);
   return found_ && !is_expired() ? &value_ : nullptr;
+}
+
+inline const StoredValue* Keyspace::get_string(std::string_view key) {
+  const StoredValue* value = get(key);
+  if (value == nullptr || value->type != ValueType::kPagedString) return value;
+  collections::String text(rows_, value->data, true);
+  joined_ = *value;
+  joined_->type = ValueType::kString;
+  joined_->data = encoded_ = text.read_all();
+  failed_ = failed_ || text.problem() != Lookup::kFound;
+  return &*joined_;
 }
 
 inline void Keyspace::index_expiry(const StoredValue* next) {
@@ -588,7 +608,7 @@ inline void Keyspace::report(ValueType type, std::string_view data) {
     gains_->changed(database_, key_, {KeyGain::kEverybody});
   } else if (type == ValueType::kList || type == ValueType::kSortedSet) {
     gains_->changed(database_, key_, {collections::count_in(data)});
-  } else if (found_ && value_.type != ValueType::kString) {
+  } else if (found_ && !is_string(value_.type)) {
     gains_->changed(database_, key_, {0});
   }
 }

@@ -129,8 +129,8 @@ class FrozenRecords {
           const backup::Record record{*database, *type, place->key, value->data,
                                       value->expires_at_ms};
           if (!backup::is_collection(*type)) {
-            backup::append_record(record, records);
-            return true;
+            is_damaged = !read_string(record, value->type, records);
+            return !is_damaged;
           }
           while (records.size() < size_bytes) {
             const Result<bool> more = read_elements(record, value->type, records);
@@ -184,7 +184,16 @@ class FrozenRecords {
     }
     return lookup == Lookup::kFound;
   }
-  // The same for a stream. `next_element_` is the position of its next part.
+  // Appends the record of a string. `record` has its value as it is stored. Returns false if a page
+  // can't be read.
+  [[nodiscard]] bool read_string(backup::Record record, ValueType type,
+                                 std::string& records) const {
+    collections::String text(*map_, record.value, type == ValueType::kPagedString);
+    record.value = text.read(0, text.size());
+    backup::append_record(record, records);
+    return text.problem() == Lookup::kFound;
+  }
+  // Works like read_elements() for a stream. `next_element_` is the position of its next part.
   [[nodiscard]] Result<bool> read_parts(backup::Record record, std::string& records) {
     collections::Stream stream(*map_, record.value);
     std::string value;

@@ -66,7 +66,7 @@ their limits.
   }
   if (group == "bitmap") {
     return R"(
-A string that is changed is written again as a whole, so `SETBIT` on a value of 1 MB takes about as long as `SET`.
+A change of a bit writes one [page](storage.md#large-strings), whatever the size of the bitmap.
 Without `SET` and `INCRBY`, `BITFIELD` needs no log entry.
 )";
   }
@@ -113,6 +113,16 @@ A transaction runs at most 256 slow commands about the server, such as `INFO` or
 
 // tests/redis/docs.py checks that no command of Redis 7.4 is forgotten here.
 constexpr std::string_view kOtherCommands = R"(
+## Large keys
+
+The time of a command grows with its keys as Redis documents it, except in these cases. `make bench NAME=cliffs` checks this.
+
+| case | cost |
+|---|---|
+| a string that was written as a whole, by `SET` or a restore | any command reads all of it, even `EXISTS`, `STRLEN` or `GETRANGE`. `EXPIRE` and `RENAME` write it again. This ends when [a part of it changes](storage.md#large-strings) |
+| `MOVE` | copies all elements |
+| `SORT`, `SORT_RO` | keep all elements in memory, also with `LIMIT`. A million can exceed the limit for replies |
+
 ## Patterns
 
 A long pattern with stars can take hours to compare with a long name. So patterns have limits, which Redis does not

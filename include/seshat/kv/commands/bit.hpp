@@ -26,6 +26,7 @@
 #include "seshat/base/budget.hpp"
 #include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/string_calls.hpp"
 
 namespace seshat::bit_commands {
 
@@ -86,6 +87,21 @@ inline std::optional<std::uint64_t> find_bit(std::string_view data, Bits range, 
   return std::nullopt;
 }
 
+// Calls visit(data, bits, base) for consecutive parts of the range, until it returns false. `bits` are
+// positions in `data`, which begins at the bit `base` of the string.
+template <class Visit>
+void visit_bits(String& text, Bits range, Visit visit) {
+  constexpr std::uint64_t kPartBits = 4 * String::kPageBytes * 8;
+  for (std::uint64_t first = range.first; first < range.end;) {
+    const std::uint64_t base = first / 8 * 8;
+    const std::uint64_t end = std::min(range.end, (first / kPartBits + 1) * kPartBits);
+    const std::string_view data = text.read(base / 8, (end - base + 7) / 8);
+    if (text.problem() != Lookup::kFound || !visit(data, Bits{first - base, end - base}, base))
+      return;
+    first = end;
+  }
+}
+
 // ---- Arguments
 
 // The number of a bit. With the `width` of a field, #2 means the third field. nullopt: the error
@@ -111,8 +127,8 @@ struct RangeArguments {
   std::optional<std::int64_t> end = {};
   bool in_bits = false;
 
-  [[nodiscard]] Bits of(std::string_view data) const {
-    const auto size = static_cast<std::int64_t>(in_bits ? 8 * data.size() : data.size());
+  [[nodiscard]] Bits of(const String& text) const {
+    const auto size = static_cast<std::int64_t>(in_bits ? 8 * text.size() : text.size());
     const auto position = [&](std::int64_t given) {
       return given < 0 ? std::max<std::int64_t>(0, given + size) : given;
     };
@@ -155,6 +171,10 @@ struct FieldOperation {
   std::int64_t value = 0;
 
   [[nodiscard]] std::uint64_t end() const { return offset + width; }
+  // Returns the bytes that contain the field, as far as the string has them.
+  [[nodiscard]] std::string_view bytes_in(String& text) const {
+    return text.read(offset / 8, (offset % 8 + width + 7) / 8);
+  }
 };
 
 // i8 or u63. Returns false after an error.
@@ -226,19 +246,24 @@ inline std::optional<std::vector<FieldOperation>> parse_operations(Args args, re
 // Numbers of 64 bits, with or without a sign, and their sums.
 __extension__ using Wide = __int128;
 
-inline Wide read_field(std::string_view data, const FieldOperation& field) {
+inline Wide read_field(String& text, const FieldOperation& field) {
+  const std::string_view data = field.bytes_in(text);
   std::uint64_t bits = 0;
-  for (std::uint64_t bit = field.offset; bit < field.end(); ++bit) {
-    bits = bits << 1 | (bit_at(data, bit) ? 1U : 0U);
+  for (unsigned bit = 0; bit < field.width; ++bit) {
+    bits = bits << 1 | (bit_at(data, field.offset % 8 + bit) ? 1U : 0U);
   }
   const bool is_negative = field.is_signed && (bits >> (field.width - 1) & 1U) != 0;
   return Wide{bits} - (is_negative ? Wide{1} << field.width : 0);
 }
 
-inline void write_field(std::string& data, const FieldOperation& field, Wide value) {
-  for (std::uint64_t bit = field.end(); bit-- > field.offset; value >>= 1) {
-    set_bit(data, bit, (value & 1) != 0);
+// The string must be long enough.
+inline void write_field(String& text, const FieldOperation& field, Wide value) {
+  std::string data(field.bytes_in(text));
+  if (text.problem() != Lookup::kFound) return;
+  for (unsigned bit = field.width; bit-- > 0; value >>= 1) {
+    set_bit(data, field.offset % 8 + bit, (value & 1) != 0);
   }
+  text.write(field.offset / 8, data);
 }
 
 // The number to store: `value` if it fits, otherwise what OVERFLOW asks for. nullopt: nothing.
@@ -254,15 +279,15 @@ inline std::optional<Wide> fitted(const FieldOperation& field, Wide value) {
 }
 
 // Returns the reply: the new value of INCRBY, otherwise the old one; nullopt: it did not fit.
-inline std::optional<Wide> run(const FieldOperation& field, std::string& data) {
-  const Wide before = read_field(data, field);
+inline std::optional<Wide> run(const FieldOperation& field, String& text) {
+  const Wide before = read_field(text, field);
   if (field.kind == FieldOperation::Kind::kGet) return before;
   // As in Redis, SET takes a negative number for a field without a sign as a very large one.
   Wide next = field.is_signed ? Wide{field.value} : Wide{static_cast<std::uint64_t>(field.value)};
   const bool increments = field.kind == FieldOperation::Kind::kIncrement;
   if (increments) next = before + field.value;
   const std::optional<Wide> stored = fitted(field, next);
-  if (stored) write_field(data, field, *stored);
+  if (stored && *stored != before) write_field(text, field, *stored);
   return increments || !stored ? stored : before;
 }
 
@@ -324,13 +349,9 @@ inline bool only_reads(Args args) {
 inline Lookup getbit(const ReadCall& call, resp::Writer& reply) {
   const auto offset = parse_offset(call.args[2], reply);
   if (!offset) return Lookup::kFound;
-  StoredValue value;
-  const Lookup lookup = call.get(call.args[1], value);
-  if (lookup == Lookup::kFound && !refuses(&value, reply)) {
-    reply.integer(bit_at(value.data, *offset) ? 1 : 0);
-  }
-  if (lookup == Lookup::kAbsent) reply.integer(0);
-  return call.answered(lookup);
+  return answer_from_string(call, reply, [&](String* text) {
+    reply.integer(text != nullptr && bit_at(text->read(*offset / 8, 1), *offset % 8) ? 1 : 0);
+  });
 }
 
 // As in Redis, a range needs an end.
@@ -339,14 +360,17 @@ inline Lookup bitcount(const ReadCall& call, resp::Writer& reply) {
   const auto range =
       call.args.size() == 3 ? std::nullopt : parse_range(call.args.subspan(2), reply);
   if (!range) return Lookup::kFound;
-  StoredValue value;
-  const Lookup lookup = call.get(call.args[1], value);
-  if (lookup == Lookup::kAbsent) reply.integer(0);
-  if (lookup != Lookup::kFound || refuses(&value, reply)) return call.answered(lookup);
   const bool is_backwards =
       range->start && *range->start < 0 && *range->end < 0 && *range->start > *range->end;
-  reply.integer(is_backwards ? 0 : count_ones(value.data, range->of(value.data)));
-  return lookup;
+  return answer_from_string(call, reply, [&](String* text) {
+    if (text == nullptr || is_backwards) return reply.integer(0);
+    std::int64_t count = 0;
+    visit_bits(*text, range->of(*text), [&](std::string_view data, Bits bits, std::uint64_t) {
+      count += count_ones(data, bits);
+      return true;
+    });
+    reply.integer(count);
+  });
 }
 
 // Without an end, the first 0 may be the bit after the string.
@@ -356,17 +380,18 @@ inline Lookup bitpos(const ReadCall& call, resp::Writer& reply) {
   if (!wanted || *wanted < 0 || *wanted > 1) return Lookup::kFound;
   const auto range = parse_range(call.args.subspan(3), reply);
   if (!range) return Lookup::kFound;
-  StoredValue value;
-  const Lookup lookup = call.get(call.args[1], value);
-  if (lookup == Lookup::kAbsent) reply.integer(*wanted == 1 ? -1 : 0);
-  if (lookup != Lookup::kFound || refuses(&value, reply)) return call.answered(lookup);
-  const Bits bits = range->of(value.data);
-  const auto found = find_bit(value.data, bits, *wanted == 1);
-  const bool is_behind = !found && *wanted == 0 && !range->end && bits.first < bits.end;
-  reply.integer(found       ? static_cast<std::int64_t>(*found)
-                : is_behind ? static_cast<std::int64_t>(bits.end)
-                            : -1);
-  return lookup;
+  return answer_from_string(call, reply, [&](String* text) {
+    if (text == nullptr) return reply.integer(*wanted == 1 ? -1 : 0);
+    const Bits all = range->of(*text);
+    const bool may_be_after = *wanted == 0 && !range->end && all.first < all.end;
+    std::int64_t position = may_be_after ? static_cast<std::int64_t>(all.end) : -1;
+    visit_bits(*text, all, [&](std::string_view data, Bits bits, std::uint64_t base) {
+      const auto found = find_bit(data, bits, *wanted == 1);
+      if (found) position = static_cast<std::int64_t>(base + *found);
+      return !found;
+    });
+    reply.integer(position);
+  });
 }
 
 inline Lookup bitfield_ro(const ReadCall& call, resp::Writer& reply) {
@@ -377,17 +402,11 @@ inline Lookup bitfield_ro(const ReadCall& call, resp::Writer& reply) {
     reply.error("ERR BITFIELD_RO only supports the GET subcommand");
     return Lookup::kFound;
   }
-  StoredValue value;
-  const Lookup lookup = call.get(call.args[1], value);
-  if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
-  const bool is_there = lookup == Lookup::kFound;
-  if (is_there && refuses(&value, reply)) return lookup;
-  reply.array(operations->size());
-  for (const FieldOperation& operation : *operations) {
-    const std::string_view data = is_there ? value.data : std::string_view();
-    reply.integer(static_cast<std::int64_t>(read_field(data, operation)));
-  }
-  return Lookup::kFound;
+  return answer_from_string(call, reply, [&](String* text) {
+    reply.array(operations->size());
+    for (const FieldOperation& operation : *operations)
+      reply.integer(text != nullptr ? static_cast<std::int64_t>(read_field(*text, operation)) : 0);
+  });
 }
 
 // ---- Writing ------------------------------------------------------------------------------------
@@ -400,17 +419,16 @@ inline void setbit(WriteCall& call) {
     return call.reply.error("ERR bit is not an integer or out of range");
   }
   if (call.checking()) return;
-  const StoredValue* value = call.keys->get(call.args[1]);
-  if (refuses(value, call.reply)) return;
-  std::string data(value != nullptr ? value->data : std::string_view());
-  const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
+  ChangedString text(call);
+  if (text.is_refused()) return;
+  const FieldOperation field{.width = 1, .offset = *bit};
   const std::uint64_t size_bytes = *bit / 8 + 1;
-  const bool before = bit_at(data, *bit);
-  if (data.size() < size_bytes || before != is_set) {
+  const bool before = read_field(*text, field) != 0;
+  if (text->size() < size_bytes || before != is_set) {
     if (!fits(call, size_bytes)) return;
-    data.resize(std::max<std::uint64_t>(data.size(), size_bytes), '\0');
-    set_bit(data, *bit, is_set);
-    call.keys->put(call.args[1], data, expires_at_ms);
+    text->grow(size_bytes);
+    write_field(*text, field, is_set ? 1 : 0);
+    text.save();
   }
   call.reply.integer(before ? 1 : 0);
 }
@@ -419,24 +437,21 @@ inline void setbit(WriteCall& call) {
 inline void bitfield(WriteCall& call) {
   const auto operations = parse_operations(call.args.subspan(2), call.reply);
   if (!operations || call.checking()) return;
-  const StoredValue* value = call.keys->get(call.args[1]);
-  if (refuses(value, call.reply)) return;
-  const std::string before(value != nullptr ? value->data : std::string_view());
-  const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
-  std::uint64_t size_bytes = before.size();
+  ChangedString text(call);
+  if (text.is_refused()) return;
+  std::uint64_t size_bytes = 0;
   for (const FieldOperation& operation : *operations) {
     if (operation.kind == FieldOperation::Kind::kGet) continue;
     size_bytes = std::max(size_bytes, (operation.end() + 7) / 8);
   }
-  if (size_bytes > before.size() && !fits(call, size_bytes)) return;
-  std::string data = before;
-  data.resize(size_bytes, '\0');
+  if (size_bytes > text->size() && !fits(call, size_bytes)) return;
+  text->grow(size_bytes);
   call.reply.array(operations->size());
   for (const FieldOperation& operation : *operations) {
-    const auto result = run(operation, data);
+    const auto result = run(operation, *text);
     result ? call.reply.integer(static_cast<std::int64_t>(*result)) : call.reply.null();
   }
-  if (data != before) call.keys->put(call.args[1], data, expires_at_ms);
+  if (text->is_changed()) text.save();
 }
 
 inline void bitop(WriteCall& call) {
@@ -455,7 +470,7 @@ inline void bitop(WriteCall& call) {
   std::string others;
   std::string result;
   for (std::size_t i = 0; i < sources.size(); ++i) {
-    const StoredValue* value = call.keys->get(sources[i]);
+    const StoredValue* value = call.keys->get_string(sources[i]);
     if (refuses(value, call.reply)) return;
     const std::string_view data = value != nullptr ? value->data : std::string_view();
     if (!call.keys->rows().count_work(kLookupBytes +
@@ -484,7 +499,7 @@ inline constexpr auto kTable = in_group("bitmap", std::to_array<Command>({
      .arguments = "key [index: start end [index_unit@7.0.0: BYTE | BIT]]"},
     {.name = "bitfield", .write = &bitfield, .arity = -2, .flags = kWrite | kDenyOom,
      .keys = {1, 1, 1, "RW access update variable_flags"}, .since = "3.2.0",
-     .complexity = "O(N) where N is the length of the value",
+     .complexity = "O(1) for each integer",
      .summary = "Gets and changes integers of any width within a string",
      .arguments = "key [(operation: (GET encoding_offset: encoding offset) | (write: [OVERFLOW "
          "wrap_sat_fail: WRAP | SAT | FAIL] (write_operation: (SET encoding_offset_value: encoding "
@@ -510,7 +525,7 @@ inline constexpr auto kTable = in_group("bitmap", std::to_array<Command>({
      .summary = "Gets one bit of a string", .arguments = "key offset"},
     {.name = "setbit", .write = &setbit, .arity = 4, .flags = kWrite | kDenyOom,
      .keys = {1, 1, 1, "RW access update"}, .since = "2.2.0",
-     .complexity = "O(N) where N is the length of the value",
+     .complexity = "O(1)",
      .summary = "Sets one bit of a string and returns the old one",
      .arguments = "key offset value=integer"},
 }));

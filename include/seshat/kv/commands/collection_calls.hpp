@@ -40,6 +40,7 @@
 #include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/commands/encodings.hpp"
+#include "seshat/kv/commands/string_calls.hpp"
 
 namespace seshat {
 
@@ -102,8 +103,10 @@ class CollectionReader {
     if (problem_ != Lookup::kFound) return std::nullopt;
     const bool is_found = lookup == Lookup::kFound;
     opened_.push_back({std::string(key), is_found ? value.mod_index : Index{}, nullptr, nullptr});
-    if (!is_found || value.type != ValueType::kString) return std::nullopt;
-    return std::string(value.data);
+    if (!is_found || !is_string(value.type)) return std::nullopt;
+    if (value.type == ValueType::kPagedString)
+      problem_ = string_calls_detail::read_with_pages(call_, key, value.mod_index, value);
+    return problem_ == Lookup::kFound ? std::optional(std::string(value.data)) : std::nullopt;
   }
   // Whether the reply may become longer. If not, it will not be used, and the command should end.
   [[nodiscard]] bool has_room() const {

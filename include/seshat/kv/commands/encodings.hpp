@@ -44,6 +44,7 @@ namespace collections {
     case ValueType::kStream:
       return "stream";
     case ValueType::kString:
+    case ValueType::kPagedString:
       break;
   }
   return "string";

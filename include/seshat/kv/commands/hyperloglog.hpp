@@ -54,6 +54,7 @@
 #include "seshat/base/bytes.hpp"
 #include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/string_calls.hpp"
 
 namespace seshat {
 
@@ -437,7 +438,7 @@ inline Lookup pfcount(const ReadCall& call, resp::Writer& reply) {
   const std::size_t begin = reply.size();
   const auto registers = std::make_unique<HyperLogLog::Registers>();
   std::optional<std::uint64_t> count;
-  const Lookup lookup = call.get_all(keys, [&](const StoredValue* value) {
+  const Lookup lookup = get_strings(call, keys, [&](const StoredValue* value) {
     if (value == nullptr) return true;
     if (refuses(*value, reply)) return false;
     const HyperLogLogView counter(value->data);
@@ -456,7 +457,7 @@ inline Lookup pfcount(const ReadCall& call, resp::Writer& reply) {
 
 inline void pfadd(WriteCall& call) {
   if (call.checking()) return;
-  const StoredValue* value = call.keys->get(call.args[1]);
+  const StoredValue* value = call.keys->get_string(call.args[1]);
   if (value != nullptr && refuses(*value, call.reply)) return;
   HyperLogLog counter = value != nullptr ? HyperLogLog(value->data) : HyperLogLog();
   const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
@@ -478,7 +479,7 @@ inline void pfmerge(WriteCall& call) {
   HyperLogLog merged;
   std::optional<std::uint64_t> expires_at_ms;
   for (const std::string_view key : arguments::different(call.args.subspan(1))) {
-    const StoredValue* value = call.keys->get(key);
+    const StoredValue* value = call.keys->get_string(key);
     if (value == nullptr) continue;
     if (refuses(*value, call.reply)) return;
     if (!call.keys->rows().count_work(kLookupBytes + value->data.size())) return;
@@ -499,7 +500,7 @@ inline void pfmerge(WriteCall& call) {
 inline void pfdebug(WriteCall& call) {
   if (call.checking()) return;
   const std::string_view name = call.args[1];
-  const StoredValue* value = call.keys->get(call.args[2]);
+  const StoredValue* value = call.keys->get_string(call.args[2]);
   if (value == nullptr) return call.reply.error("ERR The specified key does not exist");
   if (refuses(*value, call.reply)) return;
   const bool is_sparse = HyperLogLogView(value->data).is_sparse();

@@ -103,8 +103,7 @@ inline void set_time_to_live(WriteCall& call, ExpireTime::Kind kind) {
     (void)call.keys->erase(call.args[1]);
     return;
   }
-  const std::string data(value->data);
-  call.keys->put(call.args[1], data, static_cast<std::uint64_t>(*at_ms), value->type);
+  call.keys->set_expiry(call.args[1], static_cast<std::uint64_t>(*at_ms));
 }
 
 // Copies the value and expiry time of a key to another name, in the selected database or in
@@ -118,7 +117,11 @@ inline bool copy_value(Keyspace& keys, std::string_view from, std::string_view t
   const std::optional<std::uint64_t> expires_at_ms = value->expires_at_ms;
   if (target) keys.select(*target);
   auto header = type != ValueType::kString ? collections::read_header(data) : std::nullopt;
-  if (header) {
+  if (type == ValueType::kPagedString) {
+    collections::String text(keys.rows(), data, true);
+    data = text.copy_to(keys.rows(), keys.new_collection(to));
+    if (text.problem() != Lookup::kFound) keys.fail();
+  } else if (header) {
     if (copy_pages(keys.rows(), *header, keys.new_collection(to)) != Lookup::kFound) {
       keys.fail();
       return true;
@@ -193,8 +196,8 @@ inline Lookup object_encoding(const ReadCall& call, resp::Writer& reply) {
   const Lookup lookup = call.get(call.args[2], value);
   if (lookup == Lookup::kAbsent) reply.null();
   if (lookup != Lookup::kFound) return call.answered(lookup);
-  if (value.type == ValueType::kString) {
-    reply.bulk(encoding_of_string(value.data));
+  if (is_string(value.type)) {
+    reply.bulk(value.type == ValueType::kPagedString ? "raw" : encoding_of_string(value.data));
     return lookup;
   }
   Collection collection(call.map, value.data, collections::order_of(value.type));
@@ -281,7 +284,9 @@ inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
     const std::size_t index_bytes =
         may_expire(value) ? map_key_bytes + kExpiryKeyHeadBytes - kValueKeyHeadBytes : 0;
     std::uint64_t bytes = map_key_bytes + call.scratch.record.size() + index_bytes;
-    if (value.type != ValueType::kString && collections::read_header(value.data)) {
+    if (value.type == ValueType::kPagedString) {
+      bytes += collections::count_in(value.data);
+    } else if (value.type != ValueType::kString && collections::read_header(value.data)) {
       Collection collection(call.map, value.data, collections::order_of(value.type));
       bytes += estimated_pages_bytes(collection, static_cast<std::uint64_t>(*samples));
       if (collection.failed()) {
@@ -326,8 +331,7 @@ inline void persist(WriteCall& call) {
   if (call.checking()) return;
   const StoredValue* value = call.keys->get(call.args[1]);
   if (value == nullptr || !value->expires_at_ms) return call.reply.integer(0);
-  const std::string data(value->data);
-  call.keys->put(call.args[1], data, std::nullopt, value->type);
+  call.keys->set_expiry(call.args[1], std::nullopt);
   call.reply.integer(1);
 }
 

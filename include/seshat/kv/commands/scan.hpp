@@ -214,8 +214,8 @@ Lookup for_each_key_from(const ReadCall& call, std::uint64_t from, std::uint64_t
         const auto value = codec::decode_stored_value(record);
         damaged = !value;
         if (damaged) return false;
-        const bool there =
-            (!type || value->type == *type) && at_times(*value, times) == Lookup::kFound;
+        const bool there = (!type || name_of(value->type) == name_of(*type)) &&
+                           at_times(*value, times) == Lookup::kFound;
         continues = work.count(place.position, place.key, record) &&
                     visit(place.position, place.key, there);
         return continues;

@@ -87,7 +87,7 @@ inline std::optional<std::string> look_up(CollectionReader& in, std::string_view
   key += element;
   key += end;
   const auto type = in.type_of(key);
-  if (!has_field) return type == ValueType::kString ? in.text(key) : std::nullopt;
+  if (!has_field) return type && is_string(*type) ? in.text(key) : std::nullopt;
   Hash* hash = type == ValueType::kHash ? in.open<ValueType::kHash>(key) : nullptr;
   if (hash == nullptr || !hash->find(field).found) return std::nullopt;
   return std::string(hash->value());

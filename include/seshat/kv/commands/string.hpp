@@ -24,6 +24,7 @@
 #include "seshat/base/decimal.hpp"
 #include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"
+#include "seshat/kv/commands/string_calls.hpp"
 
 namespace seshat {
 
@@ -219,7 +220,7 @@ inline void add(WriteCall& call, std::int64_t increment) {
   if (call.checking()) return;
   std::int64_t number = 0;
   std::optional<std::uint64_t> expires_at_ms;
-  if (const StoredValue* value = call.keys->get(call.args[1])) {
+  if (const StoredValue* value = call.keys->get_string(call.args[1])) {
     if (refuses(value, call.reply)) return;
     const auto parsed = resp::parse_integer(value->data);
     if (!parsed) return call.reply.error(kNotAnInteger);
@@ -239,7 +240,10 @@ inline void add(WriteCall& call, std::int64_t increment) {
 inline Lookup get(const ReadCall& call, resp::Writer& reply) {
   StoredValue value;
   const Lookup lookup = call.get(call.args[1], value);
-  if (lookup == Lookup::kFound && !refuses(&value, reply)) reply.bulk(value.data);
+  if (lookup == Lookup::kFound && value.type != ValueType::kString)
+    return answer_from_string(call, reply, value,
+                              [&](String* text) { reply.bulk(text->read_all()); });
+  if (lookup == Lookup::kFound) reply.bulk(value.data);
   if (lookup == Lookup::kAbsent) reply.null();
   return call.answered(lookup);
 }
@@ -249,7 +253,7 @@ inline Lookup mget(const ReadCall& call, resp::Writer& reply) {
   const std::size_t begin = reply.size();
   bool fits = true;
   reply.array(call.args.size() - 1);
-  const Lookup lookup = call.get_all(call.args.subspan(1), [&](const StoredValue* value) {
+  const Lookup lookup = get_strings(call, call.args.subspan(1), [&](const StoredValue* value) {
     fits = reply.size() - begin <= call.budget.memory_bytes;
     const bool is_string = value != nullptr && value->type == ValueType::kString;
     if (fits) is_string ? reply.bulk(value->data) : reply.null();
@@ -263,13 +267,9 @@ inline Lookup mget(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup strlen(const ReadCall& call, resp::Writer& reply) {
-  StoredValue value;
-  const Lookup lookup = call.get(call.args[1], value);
-  if (lookup == Lookup::kFound && !refuses(&value, reply)) {
-    reply.integer(static_cast<std::int64_t>(value.data.size()));
-  }
-  if (lookup == Lookup::kAbsent) reply.integer(0);
-  return call.answered(lookup);
+  return answer_from_string(call, reply, [&](const String* text) {
+    reply.integer(text != nullptr ? static_cast<std::int64_t>(text->size()) : 0);
+  });
 }
 
 inline Lookup getrange(const ReadCall& call, resp::Writer& reply) {
@@ -279,25 +279,18 @@ inline Lookup getrange(const ReadCall& call, resp::Writer& reply) {
     reply.error(kNotAnInteger);
     return Lookup::kFound;
   }
-  StoredValue value;
-  const Lookup lookup = call.get(call.args[1], value);
-  if (lookup == Lookup::kAbsent) reply.bulk("");
-  if (lookup != Lookup::kFound) return call.answered(lookup);
-  if (refuses(&value, reply)) return lookup;
-  const auto size = static_cast<std::int64_t>(value.data.size());
-  std::int64_t begin = *first;
-  std::int64_t end = *last;
-  const bool backwards = begin < 0 && end < 0 && begin > end;
-  if (begin < 0) begin = std::max<std::int64_t>(0, begin + size);
-  if (end < 0) end = std::max<std::int64_t>(0, end + size);
-  end = std::min(end, size - 1);
-  if (backwards || begin > end || size == 0) {
-    reply.bulk("");
-  } else {
-    reply.bulk(value.data.substr(static_cast<std::size_t>(begin),
-                                 static_cast<std::size_t>(end - begin + 1)));
-  }
-  return Lookup::kFound;
+  return answer_from_string(call, reply, [&](String* text) {
+    const auto size = text != nullptr ? static_cast<std::int64_t>(text->size()) : 0;
+    std::int64_t begin = *first;
+    std::int64_t end = *last;
+    const bool backwards = begin < 0 && end < 0 && begin > end;
+    if (begin < 0) begin = std::max<std::int64_t>(0, begin + size);
+    if (end < 0) end = std::max<std::int64_t>(0, end + size);
+    end = std::min(end, size - 1);
+    if (backwards || begin > end || size == 0) return reply.bulk("");
+    reply.bulk(
+        text->read(static_cast<std::uint64_t>(begin), static_cast<std::uint64_t>(end - begin + 1)));
+  });
 }
 
 // ---- Setting ------------------------------------------------------------------------------------
@@ -313,8 +306,9 @@ inline void set(WriteCall& call) {
     if (!expires_at_ms) return;
   }
   if (call.checking()) return;
-  const StoredValue* before = call.keys->get(call.args[1]);
   const bool reads_value = options.get || options.if_equal || options.if_not_equal;
+  const StoredValue* before =
+      reads_value ? call.keys->get_string(call.args[1]) : call.keys->get(call.args[1]);
   if (reads_value && refuses(before, call.reply)) return;
   if (options.get) reply_value(call.reply, before);
   if (!conditions_hold(options, before)) {
@@ -335,7 +329,7 @@ inline void setnx(WriteCall& call) {
 
 inline void getset(WriteCall& call) {
   if (call.checking()) return;
-  const StoredValue* before = call.keys->get(call.args[1]);
+  const StoredValue* before = call.keys->get_string(call.args[1]);
   if (refuses(before, call.reply)) return;
   reply_value(call.reply, before);
   call.keys->put(call.args[1], call.args[2], std::nullopt);
@@ -343,7 +337,7 @@ inline void getset(WriteCall& call) {
 
 inline void getdel(WriteCall& call) {
   if (call.checking()) return;
-  const StoredValue* value = call.keys->get(call.args[1]);
+  const StoredValue* value = call.keys->get_string(call.args[1]);
   if (refuses(value, call.reply)) return;
   reply_value(call.reply, value);
   if (value != nullptr) (void)call.keys->erase(call.args[1]);
@@ -356,7 +350,7 @@ inline void getex(WriteCall& call) {
     return call.reply.error(kSyntaxError);
   }
   if (call.checking()) return;
-  const StoredValue* value = call.keys->get(call.args[1]);
+  const StoredValue* value = call.keys->get_string(call.args[1]);
   if (value == nullptr) return call.reply.null();
   if (refuses(value, call.reply)) return;
   std::optional<std::uint64_t> expires_at_ms = value->expires_at_ms;
@@ -367,8 +361,7 @@ inline void getex(WriteCall& call) {
   if (options.persist) expires_at_ms.reset();
   call.reply.bulk(value->data);
   if (!options.expire && expires_at_ms == value->expires_at_ms) return;
-  const std::string data(value->data);
-  call.keys->put(call.args[1], data, expires_at_ms);
+  call.keys->set_expiry(call.args[1], expires_at_ms);
 }
 
 inline void delex(WriteCall& call) {
@@ -381,8 +374,10 @@ inline void delex(WriteCall& call) {
     return call.reply.error(kSyntaxError);
   }
   if (call.checking()) return;
-  const StoredValue* value = call.keys->get(call.args[1]);
-  if (call.args.size() > 2 && refuses(value, call.reply)) return;
+  const bool reads_value = call.args.size() > 2;
+  const StoredValue* value =
+      reads_value ? call.keys->get_string(call.args[1]) : call.keys->get(call.args[1]);
+  if (reads_value && refuses(value, call.reply)) return;
   const bool goes = value != nullptr && conditions_hold(options, value);
   if (goes) (void)call.keys->erase(call.args[1]);
   call.reply.integer(goes ? 1 : 0);
@@ -390,7 +385,7 @@ inline void delex(WriteCall& call) {
 
 inline void delifeq(WriteCall& call) {
   if (call.checking()) return;
-  const StoredValue* value = call.keys->get(call.args[1]);
+  const StoredValue* value = call.keys->get_string(call.args[1]);
   if (refuses(value, call.reply)) return;
   call.reply.integer(
       value != nullptr && value->data == call.args[2] && call.keys->erase(call.args[1]) ? 1 : 0);
@@ -444,14 +439,11 @@ inline void msetnx(WriteCall& call) {
 
 inline void append(WriteCall& call) {
   if (call.checking()) return;
-  const StoredValue* value = call.keys->get(call.args[1]);
-  if (refuses(value, call.reply)) return;
-  std::string data(value != nullptr ? value->data : std::string_view());
-  const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
-  if (!fits(call, data.size() + call.args[2].size())) return;
-  data += call.args[2];
-  call.keys->put(call.args[1], data, expires_at_ms);
-  call.reply.integer(static_cast<std::int64_t>(data.size()));
+  ChangedString text(call);
+  if (text.is_refused() || !fits(call, text->size() + call.args[2].size())) return;
+  text->write(text->size(), call.args[2]);
+  call.reply.integer(static_cast<std::int64_t>(text->size()));
+  text.save();
 }
 
 inline void setrange(WriteCall& call) {
@@ -460,17 +452,14 @@ inline void setrange(WriteCall& call) {
   if (*offset < 0) return call.reply.error("ERR offset is out of range");
   if (call.checking()) return;
   const std::string_view part = call.args[3];
-  const StoredValue* value = call.keys->get(call.args[1]);
-  if (refuses(value, call.reply)) return;
-  std::string data(value != nullptr ? value->data : std::string_view());
-  if (part.empty()) return call.reply.integer(static_cast<std::int64_t>(data.size()));
-  const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
+  ChangedString text(call);
+  if (text.is_refused()) return;
+  if (part.empty()) return call.reply.integer(static_cast<std::int64_t>(text->size()));
   const auto begin = static_cast<std::uint64_t>(*offset);
   if (!fits(call, begin + part.size())) return;
-  if (data.size() < begin + part.size()) data.resize(begin + part.size(), '\0');
-  data.replace(begin, part.size(), part);
-  call.keys->put(call.args[1], data, expires_at_ms);
-  call.reply.integer(static_cast<std::int64_t>(data.size()));
+  text->write(begin, part);
+  call.reply.integer(static_cast<std::int64_t>(text->size()));
+  text.save();
 }
 
 // ---- Counting -----------------------------------------------------------------------------------
@@ -492,7 +481,7 @@ inline void incrbyfloat(WriteCall& call) {
   const std::optional<Decimal> increment = Decimal::parse(call.args[2]);
   if (!increment) return call.reply.error(kNotAFloat);
   if (call.checking()) return;
-  const StoredValue* value = call.keys->get(call.args[1]);
+  const StoredValue* value = call.keys->get_string(call.args[1]);
   if (refuses(value, call.reply)) return;
   const std::string_view stored = value != nullptr ? value->data : "0";
   if (!call.count_work_since(ClusterVersion::k1_1, Decimal::kWorkPerDigit * stored.size())) return;
@@ -566,7 +555,7 @@ inline void reply_matches(const CommonSubsequence& common, const LcsOptions& opt
 inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
   std::vector<std::string> texts;
   bool are_strings = true;
-  const Lookup lookup = call.get_all(call.args.subspan(1, 2), [&](const StoredValue* value) {
+  const Lookup lookup = get_strings(call, call.args.subspan(1, 2), [&](const StoredValue* value) {
     are_strings = are_strings && (value == nullptr || value->type == ValueType::kString);
     texts.emplace_back(value != nullptr ? value->data : std::string_view());
     return true;

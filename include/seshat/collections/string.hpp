@@ -1,0 +1,208 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/collections/string.hpp - String: reads and changes parts of a string, whatever its size.
+//
+// A string is stored with its key. If it has more than 8 KB when a part of it changes, it is split into
+// pages, and its key gets a Header (collections/collection.hpp) whose root.count is the size in bytes:
+//
+//   offset   0           4096        8192        12288
+//            [ page 0    ][ no row   ][ page 2 ]  [ page 3 ]      missing bytes are zeros
+//
+// So a change costs one page, and a bitmap with few bits set has few rows.
+//
+// Errors:  if a page can't be read, results are wrong. After the last call, check problem().
+// Threads: reads may run wherever their map allows it; changes, where entries are applied.
+#ifndef SESHAT_COLLECTIONS_STRING_HPP
+#define SESHAT_COLLECTIONS_STRING_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+
+#include "seshat/collections/collection.hpp"
+
+namespace seshat::collections {
+
+class String {
+ public:
+  // These decide which rows a replica has. They change only with a new record version.
+  static constexpr std::uint64_t kPageBytes = 4096;
+  static constexpr std::uint64_t kMaxUnpagedBytes = 2 * kPageBytes;
+
+  // `data` is what the key stores. Unless it is a header, it must outlive this object. `new_id` is
+  // called if the string is split into pages; without it, that never happens.
+  String(const OrderedMap& map, std::string_view data, bool is_paged,
+         Collection::NewId new_id = {});
+
+  // Returns kFound, or why a page could not be read.
+  [[nodiscard]] Lookup problem() const { return problem_; }
+  [[nodiscard]] bool is_paged() const { return header_.has_value(); }
+  [[nodiscard]] std::uint64_t size() const {
+    return header_ ? header_->root.count : unpaged().size();
+  }
+  // Returns the size of the pages that were read.
+  [[nodiscard]] std::uint64_t read_bytes() const { return read_bytes_; }
+
+  // Returns `count` bytes from `offset` on, or fewer at the end of the string or after an error. They
+  // are valid until the next call.
+  [[nodiscard]] std::string_view read(std::uint64_t offset, std::uint64_t count);
+  // Returns all bytes of a paged string, without another copy.
+  [[nodiscard]] std::string read_all() {
+    (void)read(0, size());
+    return std::move(result_);
+  }
+
+  // Appends zeros until the string has at least this size.
+  void grow(std::uint64_t size_bytes) {
+    if (size_bytes > size()) prepare_change(size_bytes);
+  }
+  // Replaces the bytes from `offset` on. The string grows if they do not fit.
+  void write(std::uint64_t offset, std::string_view bytes);
+  [[nodiscard]] bool is_changed() const { return header_ ? is_changed_ : unpaged() != stored_; }
+  // Writes the changed pages, and returns what to store with the key. It must be the last change.
+  [[nodiscard]] std::string save(Batch& batch);
+  // Copies the pages of an unchanged, paged string. Returns the header of the copy.
+  [[nodiscard]] std::string copy_to(Batch& batch, const CollectionId& id);
+
+ private:
+  struct LoadedPage {
+    std::string bytes;
+    bool is_changed = false;
+  };
+
+  [[nodiscard]] std::string_view unpaged() const { return changed_ ? *changed_ : stored_; }
+  [[nodiscard]] static std::string row_key(const CollectionId& id, std::uint64_t page) {
+    std::string key = collection_key(kPagePrefix, id);
+    append_page(key, page);
+    return key;
+  }
+  void read_page(std::uint64_t page, std::string& bytes);
+  // Keeps the page, because one BITFIELD may use it thousands of times.
+  LoadedPage& load(std::uint64_t page) {
+    const auto [at, is_new] = pages_.try_emplace(page);
+    if (is_new) read_page(page, at->second.bytes);
+    return at->second;
+  }
+  // Sets the size, which must not shrink, and chooses the form for it.
+  void prepare_change(std::uint64_t size_bytes);
+
+  const OrderedMap& map_;
+  const Collection::NewId new_id_;
+  Lookup problem_ = Lookup::kFound;
+  // Without pages
+  std::string_view stored_;
+  std::optional<std::string> changed_;
+  // With pages
+  std::optional<Header> header_;
+  std::uint64_t stored_size_bytes_ = 0;  // later pages have no rows yet
+  std::map<std::uint64_t, LoadedPage> pages_;
+  bool is_changed_ = false;
+  std::uint64_t read_bytes_ = 0;
+  std::string result_;
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+inline String::String(const OrderedMap& map, std::string_view data, bool is_paged,
+                      Collection::NewId new_id)
+    : map_(map), new_id_(std::move(new_id)), stored_(is_paged ? std::string_view() : data) {
+  if (!is_paged) return;
+  header_ = read_header(data);
+  if (!header_) problem_ = Lookup::kFailed;
+  stored_size_bytes_ = size();
+}
+
+// Zeros count as work, too, because a small request can ask for megabytes of them.
+inline void String::read_page(std::uint64_t page, std::string& bytes) {
+  Lookup lookup = problem_;
+  if (lookup == Lookup::kFound) {
+    lookup = page * kPageBytes < stored_size_bytes_ ? map_.get(row_key(header_->id, page), bytes)
+                                                    : Lookup::kAbsent;
+  }
+  if (lookup == Lookup::kFound && bytes.size() > kPageBytes) lookup = Lookup::kFailed;
+  if (lookup != Lookup::kFound) bytes.clear();
+  if (lookup != Lookup::kAbsent) problem_ = lookup;
+  read_bytes_ += kPageBytes;
+  if (!map_.count_work(kPageBytes - bytes.size())) problem_ = Lookup::kNotInMemory;
+}
+
+inline std::string_view String::read(std::uint64_t offset, std::uint64_t count) {
+  offset = std::min(offset, size());
+  count = std::min(count, size() - offset);
+  if (!header_) return unpaged().substr(offset, count);
+  result_.clear();
+  result_.reserve(count);
+  std::string unkept;
+  while (result_.size() < count && problem_ == Lookup::kFound) {
+    const std::uint64_t page = (offset + result_.size()) / kPageBytes;
+    const std::uint64_t first = (offset + result_.size()) % kPageBytes;
+    const bool keeps = count <= kPageBytes || pages_.contains(page);
+    if (!keeps) read_page(page, unkept);
+    const std::string& bytes = keeps ? load(page).bytes : unkept;
+    const std::uint64_t end = std::min(count, result_.size() + kPageBytes - first);
+    if (first < bytes.size()) result_.append(bytes, first, end - result_.size());
+    result_.resize(end, '\0');
+  }
+  return result_;
+}
+
+inline void String::prepare_change(std::uint64_t size_bytes) {
+  is_changed_ = true;
+  if (!header_ && new_id_ && size_bytes > kMaxUnpagedBytes) {
+    for (std::uint64_t offset = 0; offset < size(); offset += kPageBytes) {
+      const std::string_view bytes = unpaged().substr(offset, kPageBytes);
+      if (bytes.find_first_not_of('\0') != bytes.npos)
+        pages_[offset / kPageBytes] = {std::string(bytes), true};
+    }
+    header_.emplace().id = new_id_();
+  }
+  if (header_) {
+    header_->root.count = size_bytes;
+    return;
+  }
+  if (!changed_) changed_.emplace(stored_);
+  changed_->resize(size_bytes, '\0');
+}
+
+inline void String::write(std::uint64_t offset, std::string_view bytes) {
+  prepare_change(std::max(size(), offset + bytes.size()));
+  if (!header_) return (void)changed_->replace(offset, bytes.size(), bytes);
+  while (!bytes.empty() && problem_ == Lookup::kFound) {
+    const std::uint64_t first = offset % kPageBytes;
+    const std::string_view part = bytes.substr(0, kPageBytes - first);
+    LoadedPage& page =
+        part.size() == kPageBytes ? pages_[offset / kPageBytes] : load(offset / kPageBytes);
+    if (page.bytes.size() < first) page.bytes.resize(first, '\0');
+    page.bytes.replace(first, part.size(), part);
+    page.is_changed = true;
+    offset += part.size();
+    bytes.remove_prefix(part.size());
+  }
+}
+
+inline std::string String::save(Batch& batch) {
+  prepare_change(size());
+  if (!header_) return *std::move(changed_);
+  for (const auto& [number, page] : pages_) {
+    if (page.is_changed) batch.put(row_key(header_->id, number), page.bytes);
+  }
+  return write_header(*header_, Order::kPosition);
+}
+
+inline std::string String::copy_to(Batch& batch, const CollectionId& id) {
+  std::string bytes;
+  for (std::uint64_t page = 0; page * kPageBytes < size() && problem_ == Lookup::kFound; ++page) {
+    read_page(page, bytes);
+    if (!bytes.empty()) batch.put(row_key(id, page), bytes);
+  }
+  return write_header({id, {}, {0, size()}, {}}, Order::kPosition);
+}
+
+}  // namespace seshat::collections
+
+#endif  // SESHAT_COLLECTIONS_STRING_HPP

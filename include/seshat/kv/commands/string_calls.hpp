@@ -1,0 +1,167 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/kv/commands/string_calls.hpp - how commands read and change strings, which may have pages.
+//
+//   read a part     answer_from_string(call, reply, [&](String* text) { ... });       null: there is none
+//   read all        get_strings(call, keys, visit), or Keyspace::get_string()
+//   change a part   ChangedString text(call);
+//                   if (text.is_refused()) return;                                    it has another type
+//                   text->write(offset, bytes);
+//                   text.save();
+//
+// Guarantees: A reply comes from one state of all keys that a command reads. If one of them changes while
+//             its pages are read, the result is kNotInMemory, and the command runs again (DiskRead).
+// Threads:    reads may run wherever their map allows it, writes where entries are applied.
+#ifndef SESHAT_KV_COMMANDS_STRING_CALLS_HPP
+#define SESHAT_KV_COMMANDS_STRING_CALLS_HPP
+
+#include <algorithm>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "seshat/collections/string.hpp"
+#include "seshat/kv/arguments.hpp"
+#include "seshat/kv/command.hpp"
+
+namespace seshat {
+
+using collections::String;
+
+namespace string_calls_detail {
+
+// Reads the row of a key again. Returns kNotInMemory if the entry `mod_index` is no longer the last that wrote it.
+[[nodiscard]] inline Lookup read_again(const ReadCall& call, std::string_view key, Index mod_index,
+                                       StoredValue& value) {
+  const Lookup lookup = read_value(call.map, call.number, slot_of(key), key, call.scratch, value);
+  const bool has_changed =
+      lookup == Lookup::kAbsent || (lookup == Lookup::kFound && value.mod_index != mod_index);
+  return has_changed ? Lookup::kNotInMemory : lookup;
+}
+
+// Returns kFound if all pages that `text` has read belong to this version of the key.
+[[nodiscard]] inline Lookup confirm(const ReadCall& call, std::string_view key, Index mod_index,
+                                    const String& text) {
+  call.scratch.read_bytes += text.read_bytes();
+  if (text.problem() != Lookup::kFound || text.read_bytes() == 0) return text.problem();
+  StoredValue value;
+  return read_again(call, key, mod_index, value);
+}
+
+// Reads a key again, with all its pages. `value.data` points into the scratch.
+[[nodiscard]] inline Lookup read_with_pages(const ReadCall& call, std::string_view key,
+                                            Index mod_index, StoredValue& value) {
+  Lookup lookup = read_again(call, key, mod_index, value);
+  if (lookup != Lookup::kFound || value.type != ValueType::kPagedString) return lookup;
+  String text(call.map, value.data, true);
+  std::string bytes = text.read_all();
+  lookup = confirm(call, key, mod_index, text);
+  value.type = ValueType::kString;
+  value.data = call.scratch.record = std::move(bytes);
+  return lookup;
+}
+
+}  // namespace string_calls_detail
+
+// Calls answer(&text) for `value`, which was found for the command's first argument.
+template <class Answer>
+[[nodiscard]] Lookup answer_from_string(const ReadCall& call, resp::Writer& reply,
+                                        const StoredValue& value, Answer answer) {
+  if (!is_string(value.type)) {
+    reply.error(arguments::kWrongType);
+    return Lookup::kFound;
+  }
+  const std::size_t begin = reply.size();
+  String text(call.map, value.data, value.type == ValueType::kPagedString);
+  answer(&text);
+  const Lookup lookup = string_calls_detail::confirm(call, call.args[1], value.mod_index, text);
+  if (lookup != Lookup::kFound) reply.cut_back(begin);
+  return lookup;
+}
+
+// Looks the key up first, and calls answer(nullptr) if it is absent.
+template <class Answer>
+[[nodiscard]] Lookup answer_from_string(const ReadCall& call, resp::Writer& reply, Answer answer) {
+  StoredValue value;
+  const Lookup lookup = call.get(call.args[1], value);
+  if (lookup == Lookup::kFound) return answer_from_string(call, reply, value, answer);
+  if (lookup == Lookup::kAbsent) answer(nullptr);
+  return call.answered(lookup);
+}
+
+// Works like ReadCall::get_all(), but visit() gets a paged string as a kString with all its bytes.
+template <class Visit>
+[[nodiscard]] Lookup get_strings(const ReadCall& call, Args keys, Visit visit) {
+  // No pages can be read during get_all(). So from the first paged string on, it only notes versions.
+  std::size_t next = 0;
+  std::vector<std::optional<Index>> versions;  // nullopt: the key is absent
+  Lookup lookup = call.get_all(keys, [&](const StoredValue* value) -> bool {
+    if (versions.empty() && (value == nullptr || value->type != ValueType::kPagedString)) {
+      ++next;
+      return visit(value);
+    }
+    versions.push_back(value != nullptr ? std::optional(value->mod_index) : std::nullopt);
+    return true;
+  });
+  for (const std::optional<Index>& version : versions) {
+    StoredValue value;
+    if (lookup == Lookup::kFound && version)
+      lookup = string_calls_detail::read_with_pages(call, keys[next], *version, value);
+    if (lookup != Lookup::kFound || !visit(version ? &value : nullptr)) break;
+    ++next;
+  }
+  return lookup;
+}
+
+// The string at a command's first argument. Use no other key while this object exists.
+class ChangedString {
+ public:
+  // Opens the string, or begins an empty one. If the key has another type, the error is written.
+  explicit ChangedString(WriteCall& call) : keys_(*call.keys), key_(call.args[1]) {
+    const StoredValue* found = keys_.get(key_);
+    const StoredValue value = found != nullptr ? *found : StoredValue{};
+    if (!is_string(value.type)) {
+      call.reply.error(arguments::kWrongType);
+      return;
+    }
+    expires_at_ms_ = value.expires_at_ms;
+    collections::Collection::NewId new_id;
+    if (keys_.cluster_version() >= ClusterVersion::k1_1)
+      new_id = [this] { return keys_.new_collection(key_); };
+    text_.emplace(keys_.rows(), value.data, value.type == ValueType::kPagedString,
+                  std::move(new_id));
+    size_before_bytes_ = text_->size();
+  }
+  // If a page could not be read, the entry must fail, even if the command has changed nothing.
+  ~ChangedString() {
+    if (text_ && text_->problem() != Lookup::kFound) keys_.fail();
+  }
+  ChangedString(const ChangedString&) = delete;
+  ChangedString& operator=(const ChangedString&) = delete;
+
+  [[nodiscard]] bool is_refused() const { return !text_; }
+  [[nodiscard]] String& operator*() { return *text_; }
+  [[nodiscard]] String* operator->() { return &*text_; }
+
+  // Stores the string, which must not be used afterwards. The key keeps its expiry time.
+  void save() {
+    const std::uint64_t least_bytes = keys_.written_bytes() + text_->size() - size_before_bytes_;
+    const std::string data = text_->save(keys_.rows());
+    // Zeros have no rows, but backups contain them. So one script must not create terabytes.
+    if (text_->is_paged())
+      keys_.count_written(least_bytes - std::min(least_bytes, keys_.written_bytes()));
+    keys_.put(key_, data, expires_at_ms_,
+              text_->is_paged() ? ValueType::kPagedString : ValueType::kString);
+  }
+
+ private:
+  Keyspace& keys_;
+  const std::string_view key_;
+  std::optional<std::uint64_t> expires_at_ms_;
+  std::uint64_t size_before_bytes_ = 0;
+  std::optional<String> text_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_KV_COMMANDS_STRING_CALLS_HPP
