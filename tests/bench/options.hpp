@@ -22,6 +22,7 @@ enum class Operation : std::uint8_t { kSet, kGet, kSetWait };
 struct Options {
   Peer peer = Peer::kResp;
   Operation operation = Operation::kSet;
+  std::vector<std::string> command;  // not empty: it replaces the operation
   std::string host = "127.0.0.1";
   std::string port = "6379";
   std::size_t clients = 50;
@@ -42,6 +43,7 @@ struct Options {
 
 inline constexpr std::string_view kUsage =
     R"(usage: bench_load [--peer resp|etcd] [--op set|get|set-wait] [--addr HOST:PORT] [--pids 1,2,3]
+  --command HSET,h,KEY,VALUE     resp only: any command instead; a word may end in NUMBER, random below --keys
   --clients 50 --pipeline 1      clients, and requests that each sends at once
   --connections 8                etcd: HTTP/2 connections that the clients share, at most
   --keys 10000 --key-size 32 --value-size 256 --seed 1
@@ -56,7 +58,7 @@ Prints one object of JSON. Exit codes: 0 done, 1 failed, 2 bad usage.
 [[nodiscard]] Options parse_options(const std::vector<std::string>& words);
 
 // Draws keys and values from a seed. A value is a piece of one random text, so that no server gains
-// by compressing what repeats within a value.
+// by compressing what repeats within a value, or among neighbours.
 class Workload {
  public:
   explicit Workload(const Options& options);
@@ -64,11 +66,12 @@ class Workload {
   // Both stay valid until the next call.
   [[nodiscard]] std::string_view next_key();
   [[nodiscard]] std::string_view next_value();
+  [[nodiscard]] std::uint64_t next_number() { return random_() % keys_; }
   // Requests that may still be sent; with a duration instead of a count there is no end to them.
   [[nodiscard]] bool exhausted() const { return count_ != 0 && sent_ == count_; }
 
  private:
-  static constexpr std::size_t kDifferentValues = 1u << 16;
+  static constexpr std::size_t kDifferentValues = 1u << 24;
 
   std::mt19937_64 random_;
   const std::uint64_t keys_;
@@ -150,6 +153,8 @@ inline Options parse_options(const std::vector<std::string>& words) {
       {"--addr", [&](const auto&, const auto& text) { detail::set_address(options, text); }},
       {"--pids",
        [&](const auto&, const auto& text) { options.pids = detail::split_at_commas(text); }},
+      {"--command",
+       [&](const auto&, const auto& text) { options.command = detail::split_at_commas(text); }},
       {"--clients", number(options.clients)},
       {"--pipeline", number(options.pipeline)},
       {"--connections", number(options.connections)},

@@ -15,6 +15,7 @@ import urllib.request
 from measured import cpu_seconds
 from nodes import Process, founders
 from ports import free_port
+from programs import from_conda
 from waiting import eventually
 
 from .running import GENERATOR
@@ -255,6 +256,24 @@ class RedisReplicated(Redis):
     def replicas_are_online(self):
         replication = info(self.port, "replication")
         return all("state=online" in replication.get(f"slave{i}", "") for i in range(2))
+
+
+class Kvrocks(Peer):
+    """A worker waits for the sync of its write, so only many workers let writes share one."""
+
+    title = "Kvrocks, one node, sync"
+    flags = ("--workers", "16", "--rocksdb.write_options.sync", "yes")
+
+    @classmethod
+    def check(cls):
+        cls.program = shutil.which("kvrocks") or from_conda("kvrocks=2.14", "kvrocks")
+        if cls.program is None:
+            raise Missing("kvrocks is not installed: install it, or micromamba, which gets it from conda-forge")
+
+    def start(self):
+        self.port = free_port()
+        self.run("kvrocks", [self.program, "--bind", "127.0.0.1", "--port", str(self.port), "--dir", str(self.data_dir), *self.flags])
+        wait_for("answer of Kvrocks", lambda: info(self.port, "server"))
 
 
 class Etcd(Peer):

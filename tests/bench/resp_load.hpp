@@ -194,6 +194,18 @@ inline void RespLoad::send_batch(Connection& connection) {
 
 inline void RespLoad::append_operation(std::string& out) {
   const std::string_view key = workload_.next_key();
+  if (!options_.command.empty()) {
+    resp::Writer request(out, resp::Protocol::kResp2);
+    request.array(options_.command.size());
+    for (const std::string& word : options_.command) {
+      if (word.ends_with("NUMBER")) {
+        request.bulk(word.substr(0, word.rfind('N')) + std::to_string(workload_.next_number()));
+      } else {
+        request.bulk(word == "KEY" ? key : word == "VALUE" ? workload_.next_value() : word);
+      }
+    }
+    return;
+  }
   if (options_.operation == Operation::kGet) return resp::append_command(out, {"GET", key});
   resp::append_command(out, {"SET", key, workload_.next_value()});
   if (options_.operation == Operation::kSetWait) resp::append_command(out, {"WAIT", "1", "0"});
@@ -251,6 +263,7 @@ inline void RespLoad::take_replies(Connection& connection, Recorder& recorder, N
 }
 
 inline bool RespLoad::is_right(const resp::Value& reply, bool is_wait) const {
+  if (!options_.command.empty()) return reply.kind != resp::Kind::kError;
   if (is_wait) return reply.kind == resp::Kind::kInteger && reply.integer >= 1;
   if (options_.operation != Operation::kGet) {
     return reply.kind == resp::Kind::kSimpleString && reply.text == "OK";
