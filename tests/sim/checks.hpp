@@ -756,7 +756,7 @@ inline void Checks::check_index_of(GroupId id, const Records& records) {
     ++counts[*database].key_count;
     const auto value = codec::decode_stored_value(bytes);
     must(bool(value), "records", "a value can't be read");
-    if (value->type != ValueType::kString) check_collection(records, *value);
+    if (!is_string(value->type)) check_collection(records, *value);
     if (!may_expire(*value)) continue;
     ++ending;
     if (value->expires_at_ms) ++counts[*database].expiring_count;

@@ -22,6 +22,8 @@ inline std::string contents_of(const StoredValue& value, const Records& records)
   std::string text = std::to_string(due_ms(value)) + " ";
   if (value.type == ValueType::kString) return text.append(value.data);
   const RecordMap rows(records);
+  if (value.type == ValueType::kPagedString)
+    return text + collections::String(rows, value.data, true).read_all();
   const auto add = [&](std::string_view data, collections::Order order) {
     collections::Collection collection(rows, data, order);
     (void)collection.visit(0, collection.size(), collections::Direction::kForward,
