@@ -44,12 +44,14 @@ inline sockaddr_in loopback(Port port) {
   return address;
 }
 
-inline Socket tcp_socket() {
-  Socket socket(::socket(AF_INET, SOCK_STREAM, 0));
+inline Socket open_socket(int type) {
+  Socket socket(::socket(AF_INET, type, 0));
   if (socket.fd() < 0) throw std::runtime_error("can't create a socket");
   (void)::fcntl(socket.fd(), F_SETFD, FD_CLOEXEC);
   return socket;
 }
+
+inline Socket tcp_socket() { return open_socket(SOCK_STREAM); }
 
 inline bool bind_to(const Socket& socket, Port port) {
   const sockaddr_in address = loopback(port);
@@ -68,6 +70,9 @@ class ReservedPort {
     for (int attempt = 0; attempt < 1000; ++attempt) {
       number_ = static_cast<Port>(kFirst + random() % kCount);
       socket_ = tcp_socket();
+      // ports.py claims a port only by this UDP port, until its server listens.
+      claim_ = open_socket(SOCK_DGRAM);
+      if (!bind_to(claim_, number_)) continue;
       // Bind without SO_REUSEADDR first, to find out whether the port is really free.
       if (!bind_to(tcp_socket(), number_)) continue;
       const int on = 1;
@@ -80,6 +85,7 @@ class ReservedPort {
 
  private:
   Socket socket_;
+  Socket claim_;
   Port number_ = 0;
 };
 
