@@ -6,23 +6,28 @@
 //
 //   state       log entry                             if it fails, or its answer is lost
 //   kPreparing  shard 2  kPrepare: check, and lock a  abort: kFinish only unlocks a
-//   kDeciding   shard 5  kCommit: set b. This is the  refused: abort. Lost: reply "outcome
-//                        decision ──> the reply       unknown", and ask home with kAbort
-//   kEnded      shard 2  kFinish: set a, and unlock   repeat it; until then, a stays locked
-//               shard 5  kForget the decision         repeat it
+//   kDeciding   shard 5  kCommit: set b. This is the  refused: abort. Lost: reply "timeout" or
+//                        decision ──> the reply       "outcome unknown", and send kAbort
+//   kEnded      shard 2  kFinish: set a, and unlock   repeat it for 2 s; then the shards take
+//               shard 5  kForget the decision         over. Until kFinish, a stays locked
 //
 // kv/shards/commit_steps.hpp applies the entries. Of kCommit and kAbort, the first in home's log
-// wins, and participants follow that result.
+// wins. The reply to kAbort tells which one that was, and participants follow it.
 //
-// An abort also leads to kEnded. Nothing is done then, so the WriteRequest waits and begins again
-// (server/requests.hpp). If a key was locked or moving, later attempts wait in the LockQueue;
-// kCommit always does. The client gets TRYAGAIN after limits.request_timeout_secs, CLUSTERDOWN
-// after a few election timeouts without a leader, and NOQUORUM at once.
+// An abort changes no key, and also leads to kEnded. If a key was locked or moving
+// (kv/shards/guard.hpp), the WriteRequest waits and begins again (server/requests.hpp). Its later
+// attempts wait in the LockQueue; kCommit may wait there on the first attempt, too. The client gets
+// TRYAGAIN after limits.request_timeout_secs. Without a leader, a request of up to 1 MB is repeated
+// for a few seconds, and then gets CLUSTERDOWN. Other errors, such as NOQUORUM, come at once.
 //
 // The coordinator stores nothing. If it dies, its client loses the connection, and the outcome is
-// unknown. Each shard then completes the transaction itself, with kAbort and kFinish: its leader
-// after 2 s, and its followers, which may have better links, after 3 s. They do the same if the
-// coordinator is slow or cut off. While home has no majority, a stays locked, even for GET.
+// unknown. The shards then complete the transaction: a participant asks home with kAbort, and a
+// home that has committed sends kFinish. Leaders begin after 2 s, and followers, which may have
+// better links, after 3 s. They do the same if the coordinator is slow or cut off. While home has
+// no majority, a stays locked, even for GET.
+//
+// If a link stays cut, new requests that need it fail for about 5 s. The nodes at its ends then
+// hand their shards to nodes that reach everyone (Placement::has_cut_link).
 //
 // FLUSHALL and changes of functions lock whole shards. Their home is group 1. Their reply waits for
 // kFinish, because some requests, such as FCALL without keys, ignore locks.

@@ -6,8 +6,8 @@
 //
 // Deadlock: a step of a transaction does not wait for a transaction of a higher rank, but gives up
 // ("wait-die"; Rosenkrantz, Stearns and Lewis, 1978). The rank grows with the time that a request
-// has waited. Transactions of rank 0 wait for each other, because they have only two shards, and
-// lock the lower one first.
+// has waited. Transactions of rank 0 may wait for each other. They can't deadlock, because one that
+// holds locks waits only in its highest shard.
 //
 // Invariants: 1. Each waiter is called once, here or by the log. 2. Only a leader keeps waiters.
 //

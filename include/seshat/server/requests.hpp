@@ -4,10 +4,10 @@
 //   executor.hpp ──> add() ──> a Request in the ReplyQueue ──> finish() ──> its reply is sent
 //                    │
 //                    Request: answered by the server, the cluster, or a backup
-//                    ├── MultiShardRequest           server/requests/multi_shard.hpp
+//                    ├── MultiShardRequest       server/requests/multi_shard.hpp
 //                    ├── ReadRequest             server/requests/read.hpp
 //                    └── LoggedRequest           server/requests/write.hpp
-//                        ├── WriteRequest
+//                        ├── WriteRequest        also MSET over shards: node/coordinator.hpp
 //                        └── TransactionRequest  server/requests/transaction.hpp
 //                    WaitingRequest: server/requests/waiting.hpp
 //
@@ -21,9 +21,11 @@
 //              ├──>┴── kBlocked: BLPOP has found no element ───────┤ its timeout
 //              └─────> kReplaced: a move has split its keys ───────┘ the MultiShardRequest has ended
 //
-// A connection has one queue, in the order of its requests. No new request begins until the queued
-// ones are answered. When nothing else is in flight, the first one restarts alone. When it is
-// answered, the others restart together.
+// Requests in kQueued wait in one queue for each connection, in their order. No new request begins
+// until they are answered. When nothing else is in flight, the first one restarts alone. When it is
+// answered, the others restart together. MSET is never kReplaced; it restarts with a new route.
+//
+// If the client disconnects, queued requests are dropped. A running write may still commit.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_HPP

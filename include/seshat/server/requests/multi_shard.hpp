@@ -7,8 +7,9 @@
 // MGET, EXISTS and TOUCH read each shard twice (kv/shards/versioned_read.hpp). If no key was locked
 // or has changed, the values are those of a moment between both rounds. Otherwise they lock the keys.
 //
-// Writes are transactions (node/coordinator.hpp), except those without a Router::atomic_route(). If
-// such a write fails in some shards, its outcome is unknown.
+// Writes such as MSET do not come here; they are transactions (node/coordinator.hpp). The exceptions
+// are writes for all shards without a Router::atomic_route(). If one of them fails in some shards,
+// its outcome is unknown.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_MULTI_SHARD_HPP
