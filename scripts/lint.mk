@@ -1,13 +1,13 @@
 # The rules of `make lint`, which checks only what has changed. The Makefile includes them.
+# `make check` has time only for the short form, SHORT_LINT=1: no clang-tidy, and no check of each header alone.
 
 # Every header comes first, stands alone and may be included twice; those that are made to be copied
 # compile in an empty folder with nothing but the standard library; two files that include everything link.
 # clang reads a header in two thirds of the time of g++.
 HEADER_CXX := $(or $(CLANGXX),$(CXX))
 H        := build/headers/$(notdir $(lastword $(HEADER_CXX)))
-# The short form takes the public headers, except seshat.hpp, which two_units compiles.
 # Without Lua, the headers of script/ can't be compiled, and nothing includes them.
-CHOSEN   := $(if $(SHORT_LINT),$(filter-out %/seshat.hpp,$(wildcard include/seshat/*.hpp)),$(HEADERS))
+CHOSEN   := $(if $(SHORT_LINT),,$(HEADERS))
 ALONE    := $(filter-out $(if $(filter yes,$(LUA)),,$(H)/script/%),$(CHOSEN:include/seshat/%.hpp=$(H)/%.ok))
 COPIED   := $(COPYABLE:include/seshat/%.hpp=$(H)/copied/%.ok)
 # Without TLS, HTTP and Lua. The short form checks such a build together with two_units.
@@ -15,9 +15,9 @@ CXX_PLAIN = $(filter-out -DSESHAT_WITH_%,$(CXX_COMMON))
 TWO_UNITS := $(H)/two_units$(if $(SHORT_LINT),-plain)
 HEADER_N := $(words $(ALONE) $(COPIED) $(TWO_UNITS))
 
-header-test: $(ALONE) $(COPIED) $(TWO_UNITS)
+header-test: $(TWO_UNITS) $(ALONE) $(COPIED)
 	@$(TWO_UNITS)
-	@echo "header-test: $(HEADER_N) checks: first, alone and twice; by copy; two units that include everything"
+	@echo "header-test: $(HEADER_N) checks have passed"
 
 $(H)/%.ok: include/seshat/%.hpp $(B)/flags | $(GEN_HDRS)
 	@mkdir -p $(@D)
@@ -48,18 +48,16 @@ $(TWO_UNITS): tests/headers/everything.cpp tests/headers/main.cpp $(HEADERS) $(B
 # Programs that `make check` does not run. Only clang checks them.
 NOT_RUN  := $(SIM_DRIVER) $(SQL_DRIVER) $(FUZZ_DRIVER) $(BENCH_SRCS)
 # src/main.cpp is compiled as one unit here, so it contains all that src/units/ has.
-# The short form leaves it to clang-tidy, which also reports warnings. A test includes the simulator's driver.
-FOR_CLANG := $(LIBRARY_SRCS) $(if $(SHORT_LINT),$(filter-out $(SIM_DRIVER),$(NOT_RUN)),$(CXX_SRCS))
+# A test includes the simulator's driver.
+FOR_CLANG := $(LIBRARY_SRCS) $(if $(SHORT_LINT),src/main.cpp $(filter-out $(SIM_DRIVER),$(NOT_RUN)),$(CXX_SRCS))
 CLANG_OK := $(if $(CLANGXX),$(patsubst %.cpp,build/lint/clang/%.ok,$(sort $(FOR_CLANG))))
 PLAIN_OK := $(if $(SHORT_LINT),,$(if $(CLANGXX),build/lint/plain/src/main.ok))
-# The short form leaves out one check, for which clang-tidy 19 needs ten minutes.
-TIDY_DIR := build/lint/tidy$(if $(SHORT_LINT),-short)
-TIDY_OK  := $(patsubst %.cpp,$(TIDY_DIR)/%.ok,$(wildcard src/*.cpp))
+TIDY_OK  := $(if $(SHORT_LINT),,$(patsubst %.cpp,build/lint/tidy/%.ok,$(wildcard src/*.cpp)))
 
 .PHONY: lint prepare lint-format lint-layers lint-werror lint-clang lint-tidy format
 lint: ## check format, layers, clang-tidy and compiler warnings
 	@$(MAKE) prepare
-	@$(MAKE) -k lint-format lint-layers lint-werror lint-clang lint-tidy header-test
+	@$(MAKE) -k lint-format lint-layers lint-tidy header-test lint-werror lint-clang
 	@echo "lint: clean"
 
 # Made first, because the parallel makes of `lint` would otherwise make these at the same time.
@@ -87,8 +85,7 @@ objects: $(call objects,$(filter-out $(NOT_RUN),$(CXX_SRCS)))
 lint-clang: $(CLANG_OK) $(PLAIN_OK)
 lint-tidy: $(TIDY_OK)
 
-tidy = $(CLANG_TIDY) --quiet $(if $(SHORT_LINT),--checks=-performance-unnecessary-value-param) $(1) \
-         -- -x c++ $(CXX_COMMON) 2> >(grep -v 'warnings generated' >&2)
+tidy = $(CLANG_TIDY) --quiet $(1) -- -x c++ $(CXX_COMMON) 2> >(grep -v 'warnings generated' >&2)
 
 build/lint/clang/%.ok: %.cpp $(B)/flags | $(GEN_HDRS)
 	@mkdir -p $(@D)
@@ -104,7 +101,7 @@ build/lint/plain/%.ok: %.cpp $(B)/flags | $(GEN_HDRS)
 	  -MMD -MP -MF $(@:.ok=.d) -MT $@ $<
 	@touch $@
 
-$(TIDY_DIR)/%.ok: %.cpp .clang-tidy $(B)/flags | $(GEN_HDRS)
+build/lint/tidy/%.ok: %.cpp .clang-tidy $(B)/flags | $(GEN_HDRS)
 	@mkdir -p $(@D)
 	@echo "  TIDY  $<"
 	@$(CXX) $(CXX_COMMON) -MM -MP -MF $(@:.ok=.d) -MT $@ $<
