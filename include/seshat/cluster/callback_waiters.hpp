@@ -23,7 +23,7 @@ class CallbackWaiters {
   using Callback = std::function<void(const Outcome*)>;
 
   // The result exists until it is called. A follower forwards its request.
-  [[nodiscard]] Waiter& add(Done done, Failed failed) {
+  [[nodiscard]] Waiter& add(Done&& done, Failed&& failed) {
     const std::uint64_t id = next_id_++;
     return waiting_.try_emplace(id, *this, id, std::move(done), std::move(failed)).first->second;
   }
