@@ -1,8 +1,7 @@
 """cluster.auto_join: all nodes have the same settings, for their whole life."""
 
-import re
-
 import pytest
+from waiting import eventually
 
 from .cluster import FOUNDERS, Node, await_ready, hosts_of, start_three, write_bulk
 
@@ -56,11 +55,13 @@ def test_founders_with_other_settings_say_so(network):
 def test_no_member_is_replaced_while_its_shard_has_no_majority(network):
     """With these timeouts, the shard's leader notices its loss later than the empty node asks."""
     flags = [FOUNDERS + ",4=kv-4.test:7379,5=kv-5.test:7379", AUTO_JOIN, "--shards=10", "--raft.election_timeout_min_ms=4000", "--raft.election_timeout_max_ms=5000"]
-    nodes = await_ready([Node(network, number, *flags).start() for number in range(1, 6)])
-    shards = [re.search(r"\d,\d,\d", line) for line in nodes[0].seshat("shards").stdout.splitlines()]
-    replicas = [nodes[int(number) - 1] for number in next(filter(None, shards))[0].split(",")]
-    emptied, killed, *_ = (node for node in replicas if node.of_groups("role")[0] != "leader")
+    priorities = {1: 50, 2: 50, 3: 50, 4: 1, 5: 1}  # so every shard keeps its leader
+    first, *_, emptied, killed = nodes = await_ready([Node(network, number, *flags, f"--node.leader_priority={priority}").start()
+                                                      for number, priority in priorities.items()])  # fmt: skip
+    assert ",4,5" in first.seshat("shards").stdout
+    assert eventually(lambda: "leader" not in emptied.of_groups("role") + killed.of_groups("role"), 60, 0.1)
     killed.server.kill()
     emptied.lose_disk()
     assert emptied.start().logs("has no majority without it")
+    assert "leaving" not in first.seshat("members").stdout
     await_ready([killed.start(), *nodes])
