@@ -642,15 +642,17 @@ TEST_CASE("nodes refuse a certificate with another host name, until that is corr
     made.certificate("renewed", {});
     write_text(made.certificate("shared"), read_text(made.certificate("renewed")));
     write_text(made.key("shared"), read_text(made.key("renewed")));
-    REQUIRE(eventually(20s, [&] { return static_cast<bool>(cluster.leader_now()); }));
+    // After so long without a leader, nodes refuse writes until they are ready.
+    CHECK(eventually(
+        20s, [&] { return cluster.client(cluster.leader()).ask("SET", "k", "v") == "+OK"; }));
   }
   SECTION("by peer_tls.server_name") {
     cluster.kill(cluster.nodes());
     settings["peer_tls.server_name"] = "\"seshat-node\"";
     for (const int node : cluster.nodes()) cluster.set_settings(node, settings);
     cluster.start_all();
+    CHECK(cluster.client(cluster.leader()).ask("SET", "k", "v") == "+OK");
   }
-  CHECK(cluster.client(cluster.leader()).ask("SET", "k", "v") == "+OK");
 }
 
 TEST_CASE("a node without the cluster's secret is refused, and both sides log why", "[waits]") {
