@@ -150,6 +150,7 @@ def lab(tmp_path_factory):
     return folder / "lab"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("answer", ALL_ANSWERS, ids=lambda answer: f"{answer.parent.name}-{answer.stem}")
 def test_answer(lab, answer):
     number, exercise, is_right = ALL_ANSWERS.index(answer) + 1, answer.parent.name, answer.stem == "right"
@@ -168,6 +169,7 @@ def test_task(exercise, folder):
         raise Wrong(output + errors)
 
 
+@pytest.mark.long
 def test_unsolved_exercise(folder):
     """A function that is not written yet fails, and the learner gets a scene that shows why."""
     command = ["scripts/learn/exercise", "vote", "--folder", folder / "unsolved"]
