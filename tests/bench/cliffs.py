@@ -36,7 +36,7 @@ def lines():
 
 
 class Client:
-    """It does not parse replies, which would take longer than most commands."""
+    """Sends commands without parsing their replies, which would take longer than most commands."""
 
     def __init__(self, port, database):
         self._socket = socket.create_connection(("127.0.0.1", port))

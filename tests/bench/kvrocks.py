@@ -1,7 +1,7 @@
 """Compares one node with Kvrocks: large values, large collections, and more data than memory.
 
 Both sync each write, except that Kvrocks does not for `fill` and `get`. The servers take turns in each round, and start
-with no data. Each key gets another random value. A round takes about six minutes.
+with no data. Each key gets another random value.
 """
 
 import re

@@ -85,4 +85,6 @@ def test_a_job_queue_survives_a_leader_that_closes_no_connection(network, folder
     program = Host(network, "application", "search test").start(*command, folder / file)
     await_new_job()
     nodes[0].host.unplug()
-    print(f"  {client} works again after {await_new_job():.0f} s")
+    pause_s = await_new_job()
+    print(f"  {client} works again after {pause_s:.0f} s")
+    assert pause_s < 30, "docs/guide.md promises half a minute"

@@ -9,7 +9,7 @@
 //
 // So a change costs one page, and a bitmap with few bits set has few rows.
 //
-// Errors:  if a page can't be read, results are wrong. After the last call, check problem().
+// Errors:  check problem() after the last call, and discard all results unless it is kFound.
 // Threads: reads may run wherever their map allows it; changes, where entries are applied.
 #ifndef SESHAT_COLLECTIONS_STRING_HPP
 #define SESHAT_COLLECTIONS_STRING_HPP
@@ -62,7 +62,7 @@ class String {
   // Replaces the bytes from `offset` on. The string grows if they do not fit.
   void write(std::uint64_t offset, std::string_view bytes);
   [[nodiscard]] bool is_changed() const { return header_ ? is_changed_ : unpaged() != stored_; }
-  // Writes the changed pages, and returns what to store with the key. It must be the last change.
+  // Writes the changed pages, and returns what to store with the key. Call it once, at the end.
   [[nodiscard]] std::string save(Batch& batch);
   // Copies the pages of an unchanged, paged string. Returns the header of the copy.
   [[nodiscard]] std::string copy_to(Batch& batch, const CollectionId& id);
@@ -80,7 +80,7 @@ class String {
     return key;
   }
   void read_page(std::uint64_t page, std::string& bytes);
-  // Keeps the page, because one BITFIELD may use it thousands of times.
+  // Reads a page and keeps it, because one BITFIELD may use it thousands of times.
   LoadedPage& load(std::uint64_t page) {
     const auto [at, is_new] = pages_.try_emplace(page);
     if (is_new) read_page(page, at->second.bytes);
