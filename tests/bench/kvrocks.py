@@ -4,8 +4,11 @@ Both sync each write, except that Kvrocks does not for `fill` and `get`. The ser
 with no data. Each key gets another random value.
 """
 
+import contextlib
 import re
+import signal
 import statistics
+import subprocess
 import types
 from pathlib import Path
 
@@ -43,6 +46,17 @@ def written_bytes(peer):
     return int(re.search(r"^write_bytes: (\d+)", Path(f"/proc/{peer.pids()[0]}/io").read_text(), re.MULTILINE)[1])
 
 
+@contextlib.contextmanager
+def profiled(peer, name):
+    """Records where the server spends its CPU time, for `perf report -i FILE`."""
+    file = OUTPUT / f"{name}.{type(peer).__name__.lower()}.perf"
+    with subprocess.Popen(["perf", "record", "-q", "-F", "499", "-o", file, "-p", str(peer.pids()[0])]) as perf:
+        try:
+            yield
+        finally:
+            perf.send_signal(signal.SIGINT)
+
+
 def measure(peer, load, seconds):
     """Returns the requests a second, and the CPU time in microseconds and the written bytes for each."""
     settings = types.SimpleNamespace(keys=100_000, value_size=256, warm_up=0, seconds=seconds + 600)
@@ -59,6 +73,7 @@ def main(parser):
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=5)
     parser.add_argument("--alone", action="store_true", help="measure only Seshat")
+    parser.add_argument("--profile", action="store_true", help="write build/bench/LOAD.SERVER.perf; this needs linux-perf")
     options = parser.parse_args()
     kinds = [peers.Seshat] if options.alone else [peers.Seshat, peers.Kvrocks]
     for kind in kinds:
@@ -69,7 +84,8 @@ def main(parser):
         for kind in kinds * options.rounds:
             with server(kind, "fill" in group) as peer:
                 for name, load in group.items():
-                    results[name][kind].append(measure(peer, load, options.seconds))
+                    with profiled(peer, name) if name and options.profile else contextlib.nullcontext():
+                        results[name][kind].append(measure(peer, load, options.seconds))
         for name in filter(None, group):
             medians = [list(map(statistics.median, zip(*runs))) for runs in results[name].values()]
             print(f"{name:12}", *("{:12.0f} {:7.0f} {:9.0f}".format(*each) for each in medians), f"{medians[0][0] / medians[-1][0]:7.2f}", flush=True)
