@@ -27,6 +27,7 @@
 #include <utility>
 
 #include "seshat/base/log.hpp"
+#include "seshat/base/random.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
@@ -38,7 +39,6 @@
 #include "seshat/peer/reactor.hpp"
 #include "seshat/peer/snapshot_receiver.hpp"
 #include "seshat/peer/stream.hpp"
-#include "seshat/peer/stripes.hpp"
 
 namespace seshat::peer_detail {
 
@@ -53,7 +53,6 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
         assembly_(core_->options.limits.max_message_size_bytes) {}
 
   void tick();
-  [[nodiscard]] AcceptedStripes& stripes() { return stripes_; }
   [[nodiscard]] std::uint64_t token() const { return token_; }
   [[nodiscard]] std::string source_ip() const { return host_port_of(from_).host; }
   // Takes a frame of the second connection. Returns false if this stream has ended.
@@ -75,16 +74,15 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
  private:
   enum class State : std::uint8_t { kSilent, kAsking, kAccepted, kRefused };
 
-  void on_read(bool ok) override { take(ok, in_); }
   void on_cancelled() override { end("the stream ended", grpc::StatusCode::CANCELLED); }
-  void take(bool ok, const grpc::ByteBuffer& in) {
+  void on_read(bool ok) override {
     if (!ok) return on_cancelled();
-    if (const std::optional<std::string> fault = receive(in)) {
+    if (const std::optional<std::string> fault = receive(in_)) {
       core_->log_fault("ended a stream from a peer: " + *fault, peer_, from_);
       return end(*fault, grpc::StatusCode::INVALID_ARGUMENT);
     }
     if (!claim()) return;
-    stripes_.are_granted() ? stripes_.read_next() : start();
+    start();
     give_back();
   }
   void on_written(bool ok) override;
@@ -124,7 +122,6 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
     write(out_);
   }
 
-  AcceptedStripes stripes_{context(), std::bind_front(&Incoming::take, this)};
   Assembly assembly_;  // used by read callbacks only
   // The same peer as this node dials it; null: it does not. Looked up again when the set of peers
   // changes. Used by read callbacks only.
@@ -294,7 +291,6 @@ inline void Incoming::enter() {
 }
 
 inline void Incoming::on_done() {
-  stripes_.close();
   bool was_up = false;
   {
     const std::lock_guard lock(core_->mutex);
@@ -492,12 +488,6 @@ inline void Listener::take_next(bool ok) {
   core_->callbacks->enter();
   accept();
   const grpc::GenericServerContext& context = arrival->context;
-  if (context.method() == kStripeMethod) {
-    for (const auto& stream : core_->streams(core_->incoming)) {
-      if (stream->stripes().take(core_->callbacks, arrival)) return;
-    }
-    return reject(std::move(arrival), {grpc::StatusCode::NOT_FOUND, "there is no such stream"});
-  }
   if (const auto why = why_rejected(context.client_metadata(), *core_->security.get())) {
     core_->log_repeated_fault("refused a node: " + *why, context.peer());
     return reject(std::move(arrival), {grpc::StatusCode::UNAUTHENTICATED, *why});

@@ -164,10 +164,22 @@ class DialedStream : public StreamReactor {
     call_->Write(out, write_done_.tag());
   }
 
-  // Returns what the other end has sent before its first message. Call it after the first read.
-  [[nodiscard]] const auto& server_metadata() {
-    const std::lock_guard lock(metadata_mutex_);
-    return context_.GetServerInitialMetadata();
+  // Works like write(), but returns true if the write has already ended; on_written() then does not follow.
+  // The caller must hold the object. After a large write, the peers' thread always continues, because many may follow.
+  [[nodiscard]] bool write_at_once(const grpc::ByteBuffer& out) {
+    constexpr std::size_t kLargeBytes = 128 << 10;
+    if (out.Length() > kLargeBytes) {
+      write(out);
+      return false;
+    }
+    if (!callbacks_->ends_at_once(write_done_, [this, &out] { write(out); })) return false;
+    release();
+    return true;
+  }
+  // Makes on_written() follow such a write after all.
+  void report_written() {
+    hold();
+    callbacks_->post(write_done_, true);
   }
 
   grpc::ClientContext context_;

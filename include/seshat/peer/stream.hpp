@@ -8,8 +8,6 @@
 //         <──────────── Frame{} ──────────                keepalive, unless the
 //                                                         peer's own stream reports it
 //
-// After the handshake, the frames travel on stripes (peer/stripes.hpp).
-//
 // Writes:   one at a time on each stream; the buffer lives until on_written. No lock is held while
 //           a frame is encoded, or during calls to gRPC or PeerEvents.
 // Dialing:  each attempt has its own channel and connection, to an address of peer/address_book.hpp.
@@ -33,7 +31,7 @@
 #include "seshat/peer/core.hpp"
 #include "seshat/peer/heartbeats.hpp"
 #include "seshat/peer/port.hpp"
-#include "seshat/peer/stripes.hpp"
+#include "seshat/peer/reactor.hpp"
 
 namespace seshat {
 
@@ -48,10 +46,10 @@ namespace peer_detail {
 // break_off() only cancels the call. gRPC may keep a canceled call for a long time if the
 // connection accepts no data. After two ticks the stream is therefore reported as ended (settled)
 // without waiting for gRPC.
-class Outgoing final : public StripedStream, public Dialed {
+class Outgoing final : public DialedStream, public Dialed {
  public:
   Outgoing(std::shared_ptr<Core> core, std::shared_ptr<Peer> peer)
-      : StripedStream(core->callbacks),
+      : DialedStream(core->callbacks),
         core_(std::move(core)),
         kept_peer_(std::move(peer)),
         peer_(*kept_peer_),
@@ -102,8 +100,7 @@ class Outgoing final : public StripedStream, public Dialed {
       idle = !writing_;
     }
     core_->wake_timer();
-    context_.TryCancel();  // these two end a write that is still in progress
-    cancel_stripes();
+    context_.TryCancel();  // ends a write that is still in progress
     if (idle) release();
   }
   void settle(const std::string& reason);
@@ -150,7 +147,6 @@ inline void Outgoing::start(const Hello& hello, const IpAddresses& candidates) {
   const std::size_t max_frame = max_frame_size_bytes(core_->options.limits);
   const auto channel = connect(*core_, peer_.addr, candidates, context_,
                                channel_arguments(kMaxHelloSizeBytes, max_frame));
-  ask_for_stripes(channel);
   Frame frame;
   frame.hello = hello;
   frame.hello->to = peer_.id;
@@ -187,7 +183,7 @@ inline void Outgoing::write_next() {
     if (frame->heard) said_heard_at_ms_ = wrote_at_ms_;
     lock.unlock();
     out_ = to_buffer(encoded(*frame, size_bytes));
-    if (!write_frame(out_)) return;
+    if (!write_at_once(out_)) return;
     lock.lock();
     // Other threads may keep the queue filled, and this one has other work.
     constexpr int kMostFrames = 4;
@@ -198,7 +194,7 @@ inline void Outgoing::write_next() {
   }
 }
 
-// After a failed write, the read fails, too: at the latest when the listener misses that frame.
+// After a failed write, the read fails, too.
 inline void Outgoing::on_written(bool) {
   bool last = false;
   {
@@ -283,7 +279,6 @@ inline void Outgoing::on_read(bool ok) {
 }
 
 inline void Outgoing::on_reply(const HelloReply& reply, std::uint64_t stream_token) {
-  use_granted_stripes();
   const std::string ip = host_port_of(context_.peer()).host;
   if (reply.self.node_id != peer_.id && !core_->addresses->is_listed(peer_.addr, ip))
     return break_off("another node answers at " + ip);

@@ -395,9 +395,7 @@ class Results {
 // A stream to the peer port whose bytes the test chooses.
 class RawStream final : public grpc::ClientBidiReactor<grpc::ByteBuffer, grpc::ByteBuffer> {
  public:
-  explicit RawStream(int port, const std::string& method = "/seshat.Peer/Stream",
-                     const std::map<std::string, std::string>& metadata = {}) {
-    for (const auto& [name, value] : metadata) context_.AddMetadata(name, value);
+  explicit RawStream(int port, const std::string& method = "/seshat.Peer/Stream") {
     grpc::ChannelArguments arguments;
     arguments.SetInt(GRPC_ARG_USE_LOCAL_SUBCHANNEL_POOL, 1);
     arguments.SetMaxSendMessageSize(-1);
@@ -437,11 +435,6 @@ class RawStream final : public grpc::ClientBidiReactor<grpc::ByteBuffer, grpc::B
   std::vector<std::string> received() {
     const std::lock_guard lock(mutex_);
     return received_;
-  }
-  // After wait_received().
-  std::uint64_t stripe_token() const {
-    return peer_detail::number_in(context_.GetServerInitialMetadata(), peer_detail::kTokenName)
-        .value();
   }
   bool wait_ended() {
     std::unique_lock lock(mutex_);

@@ -406,6 +406,23 @@ TEST_CASE("an answer that comes after the end of the channel is harmless") {
 
 // ---- Messages -----------------------------------------------------------------------------------
 
+TEST_CASE("several threads send at once, and the messages of each keep their order") {
+  constexpr std::size_t kCount = 2000;
+  const Pair pair;
+  const auto send = [&](char name) {
+    for (std::size_t i = 0; i < kCount; ++i)
+      pair.a->peers->send_now({2}, {MessageKind::kSqlTunnel, name + std::to_string(i)});
+  };
+  std::thread other(send, 'a');
+  send('b');
+  other.join();
+  REQUIRE(
+      pair.b->events.wait([](const Heard& heard) { return heard.encoded.size() == 2 * kCount; }));
+  std::map<char, std::size_t> next;
+  for (const std::string& text : pair.b->events.heard().encoded)
+    REQUIRE(text.substr(1) == std::to_string(next[text[0]]++));
+}
+
 TEST_CASE("20 MB of large entries of two groups arrive complete and in order", "[waits]") {
   Pair pair({}, Timeouts::kDefault);
   constexpr std::uint64_t kCount = 320;
