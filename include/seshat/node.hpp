@@ -84,6 +84,9 @@ class Node final : public LocalNode, private LeadershipObserver {
   void set_security(PeerSecurity security) override {
     if (network_) network_->set_security(std::move(security));
   }
+  void pace_moves(std::uint64_t mb_per_sec, std::function<Histogram()> latencies) override {
+    moves_.pace(mb_per_sec, std::move(latencies));
+  }
   void set_write_limits(const Config::Limits& limits) override {
     limits_.set(limits);
     forwarding_.set_timeout_ms(limits_.forwarding_timeout_ms());
@@ -200,7 +203,8 @@ class Node final : public LocalNode, private LeadershipObserver {
                                   config_.limits.min_free_disk_mb, post_, clock_, logger_});
   Moves moves_{
       {clock_, *storage_, groups_, cluster_, logger_, config_.limits.min_free_disk_mb << 20,
-       std::min(environment_.move_piece_bytes, limits_.max_operation_size_bytes() / 2)},
+       std::min(environment_.move_piece_bytes, limits_.max_operation_size_bytes() / 2),
+       config_.cluster.move_mb_per_sec},
       store_,
       seed_};
 

@@ -97,6 +97,7 @@ struct Config {
     bool auto_promote = true;
     bool auto_upgrade = true;
     std::uint64_t replace_after_secs = 0;       // 0: never
+    std::uint64_t move_mb_per_sec = 0;          // 0: see cluster/move_pace.hpp
     std::map<std::uint64_t, std::string> dial;  // wins over a member's replicated address
     std::string secret;                         // empty: see secret_file
     std::string secret_file;                    // see config/peer_security.hpp
@@ -483,6 +484,8 @@ inline constexpr auto kKeys = std::to_array<Key>({
     integer<&Config::Cluster::replace_after_secs>("cluster.replace_after_secs", 0, 31'536'000,
                                                   "seconds",
                                                   "replace the replicas of a dead node after this"),
+    integer<&Config::Cluster::move_mb_per_sec>("cluster.move_mb_per_sec", 0, kMebi, "MB/s",
+                                               "speed of moving keys; 0: adapt it to the clients"),
     row<&Config::Cluster::dial>("cluster.dial",
                                 "other addresses for members, used only by this node"),
     secret<&Config::Cluster::secret>("cluster.secret", "a secret that all nodes share"),

@@ -53,6 +53,7 @@ inline constexpr auto kLiveSettings = std::to_array<LiveSetting>({
     {"max-value-size", "limits.max_value_size_bytes"},
     {"maxclients", "limits.max_concurrent_client_connections"},
     {"maxmemory-clients", "limits.maxmemory_clients"},
+    {"move-mb-per-sec", "cluster.move_mb_per_sec"},
     {"notify-keyspace-events", "client.notify_keyspace_events"},
     {"protected-mode", "client.protected_mode"},
     {"proto-max-bulk-len", "limits.max_request_size_bytes"},

@@ -117,6 +117,9 @@ class LocalNode {
   virtual void set_security(PeerSecurity security) = 0;
   // Takes max_steps_per_write and max_memory_per_write_mb.
   virtual void set_write_limits(const Config::Limits& limits) = 0;
+  // Sets cluster.move_mb_per_sec. While that is 0, moves adapt to `latencies`, which returns those of all
+  // requests so far (cluster/move_pace.hpp).
+  virtual void pace_moves(std::uint64_t mb_per_sec, std::function<Histogram()> latencies) = 0;
   // See cluster.dial.
   virtual void set_dial(const config::Dial& dial) = 0;
 

@@ -29,6 +29,7 @@
 #include <string>
 
 #include "seshat/cluster/callback_waiters.hpp"
+#include "seshat/cluster/move_pace.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/kv/shards/moved_rows.hpp"
@@ -39,8 +40,9 @@ namespace seshat {
 class MoveHost {
  public:
   [[nodiscard]] virtual std::uint64_t now_ms() const = 0;
-  // Counts the reads and the applied entries of this node.
-  [[nodiscard]] virtual std::uint64_t count_requests() const = 0;
+  [[nodiscard]] virtual ClientActivity client_activity() const = 0;
+  // Returns cluster.move_mb_per_sec.
+  [[nodiscard]] virtual std::uint64_t mb_per_sec() const = 0;
   [[nodiscard]] virtual bool has_cluster_leader() const = 0;
   // Returns how much a move may write to a majority of the shard's disks.
   [[nodiscard]] virtual std::uint64_t room_bytes(GroupId shard) const = 0;
@@ -124,22 +126,10 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
           });
         });
   }
-  // Call it before each window. For every 100 requests a second that this node sees, a task rests as
-  // long as it has worked.
-  [[nodiscard]] bool must_rest() {
-    constexpr std::uint64_t kMaxRestFactor = 7;
-    constexpr std::uint64_t kMaxRestMs = 700;
-    if (working_since_ms_) {
-      const std::uint64_t count = host_.count_requests();
-      const std::uint64_t requests = count - std::min(count, std::exchange(counted_, count));
-      const std::uint64_t passed_ms = now_ms() + 1 - counted_at_ms_;
-      counted_at_ms_ = now_ms();
-      const std::uint64_t factor = std::min(10 * requests / passed_ms, kMaxRestFactor);
-      rests_until_ms_ = now_ms() + std::min(factor * (now_ms() - *working_since_ms_), kMaxRestMs);
-      working_since_ms_.reset();
-    }
-    if (now_ms() >= rests_until_ms_) working_since_ms_ = now_ms();
-    return !working_since_ms_;
+  // Returns whether the next window must wait.
+  [[nodiscard]] bool must_pause() {
+    return pace_.must_pause(now_ms(), host_.mb_per_sec(),
+                            [this] { return host_.client_activity(); });
   }
 
   ReplicatedStore& store_;
@@ -151,7 +141,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
  private:
   void propose() {
     constexpr std::uint64_t kRepeatMs = 50;
-    ++counted_;
+    pace_.count_step(step_.size());
     is_busy_ = true;
     Waiter& waiter = waiters_.add([self = shared_from_this()](const Outcome* outcome) {
       self->is_busy_ = false;
@@ -175,10 +165,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   bool is_busy_ = false;
   bool has_ended_ = false;
   std::uint64_t not_before_ms_ = 0;
-  std::optional<std::uint64_t> working_since_ms_;
-  std::uint64_t rests_until_ms_ = 0;
-  std::uint64_t counted_ = 0;  // reads and entries, with its own steps
-  std::uint64_t counted_at_ms_ = 0;
+  MovePace pace_;
 };
 
 class MoveSender final : public MoveTask {
@@ -242,7 +229,7 @@ class MoveSender final : public MoveTask {
     if (!code_.has_all()) return read_code();
     if (!scanner_.has_all_values() || !scanner_.has_all_pages()) {
       if (is_closed) return set_closed(false);
-      if (!must_rest()) return read_window();
+      if (!must_pause()) return read_window();
       has_changes_ = backlog == 0;
     } else if (is_closed) {
       raft::require(ownership(plan_.from).is_closed || !ownership(plan_.from).awaits_decision(),

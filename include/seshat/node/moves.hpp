@@ -130,7 +130,7 @@ class MovePurger final : public MoveTask {
     if (!rows_.empty()) return send(shard_, {.kind = Kind::kPurge, .rows = piece_of(rows_)});
     if (is_unreadable_) return stop();
     if (scanner_.has_all()) return send(shard_, {.kind = Kind::kPurged});
-    if (must_rest()) return;
+    if (must_pause()) return;
     read(shard_, scanner_.has_begun() ? DiskRead::kLive : DiskRead::kScan,
          [this](const OrderedMap& map) {
            return scanner_.read(map, kWindowPieces * piece_bytes_, rows_);
@@ -155,6 +155,7 @@ class Moves final : private MoveHost {
     Logger logger;
     std::uint64_t reserve_bytes;  // limits.min_free_disk_mb
     std::size_t piece_bytes;      // of the rows in one entry
+    std::uint64_t mb_per_sec;     // cluster.move_mb_per_sec
   };
 
   // `token`: a random number.
@@ -163,6 +164,12 @@ class Moves final : private MoveHost {
         store_(store),
         environment_{store, *this, waiters_, node_.piece_bytes},
         token_(token) {}
+
+  // See LocalNode::pace_moves.
+  void pace(std::uint64_t mb_per_sec, std::function<Histogram()> latencies) {
+    mb_per_sec_ = mb_per_sec;
+    latencies_ = std::move(latencies);
+  }
 
   [[nodiscard]] bool is_idle() const {
     return !sender_ && !finisher_ && !substitute_ && purgers_.empty() && releasers_.empty() &&
@@ -228,11 +235,14 @@ class Moves final : private MoveHost {
   // ---- MoveHost
 
   [[nodiscard]] std::uint64_t now_ms() const override { return node_.clock.now_ms(); }
-  [[nodiscard]] std::uint64_t count_requests() const override {
-    std::uint64_t count = store_.reads();
-    for (const Shard* shard : node_.groups.shards()) count += shard->raft().last_applied().value;
-    return count;
+  [[nodiscard]] ClientActivity client_activity() const override {
+    const Histogram latencies = latencies_ ? latencies_() : Histogram();
+    ClientActivity activity{store_.reads(), latencies.count(), latencies.sum_us()};
+    for (const Shard* shard : node_.groups.shards())
+      activity.requests += shard->raft().last_applied().value;
+    return activity;
   }
+  [[nodiscard]] std::uint64_t mb_per_sec() const override { return mb_per_sec_; }
   [[nodiscard]] bool has_cluster_leader() const override {
     return node_.cluster.placement().leader(kSystemGroup) != NodeId{};
   }
@@ -325,6 +335,8 @@ class Moves final : private MoveHost {
   CallbackWaiters waiters_;
   const MoveTask::Environment environment_;
   const std::uint64_t token_;
+  std::uint64_t mb_per_sec_ = node_.mb_per_sec;
+  std::function<Histogram()> latencies_;  // null: this node has no Redis server
   std::shared_ptr<MoveSender> sender_;
   std::shared_ptr<MoveFinisher> finisher_;
   std::shared_ptr<MoveFinisher> substitute_;

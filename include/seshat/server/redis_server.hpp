@@ -669,6 +669,7 @@ inline void RedisServer::use_settings() {
   node_->set_key_event_classes(
       parse_key_event_classes(live_.client.notify_keyspace_events).value_or(0));
   node_->set_write_limits(live_.limits);
+  node_->pace_moves(live_.cluster.move_mb_per_sec, [this] { return stats.latencies(); });
   if (http_) http_->set_password(live_.client.requirepass);
 }
 

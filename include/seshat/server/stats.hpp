@@ -254,6 +254,12 @@ class ServerStats {
   [[nodiscard]] const std::map<std::string_view, CommandStats>& commands() const {
     return commands_;
   }
+  // Returns the latencies of all commands together.
+  [[nodiscard]] Histogram latencies() const {
+    Histogram all;
+    for (const auto& [name, command] : commands_) all.add(command.took);
+    return all;
+  }
   // Their time belongs to EXEC or to the script.
   void count_nested(std::string_view command, std::uint64_t calls, std::uint64_t failed) {
     CommandStats& stats = commands_[command];

@@ -39,7 +39,8 @@ struct Moving : MoveHost {
   [[nodiscard]] State state() const { return sender->report().state; }
 
   [[nodiscard]] std::uint64_t now_ms() const override { return store.now_ms(); }
-  [[nodiscard]] std::uint64_t count_requests() const override { return 0; }
+  [[nodiscard]] ClientActivity client_activity() const override { return {}; }
+  [[nodiscard]] std::uint64_t mb_per_sec() const override { return 0; }
   [[nodiscard]] bool has_cluster_leader() const override { return true; }
   [[nodiscard]] std::uint64_t room_bytes(GroupId) const override { return room; }
   [[nodiscard]] std::uint64_t estimate_bytes(GroupId, const KeySet&) const override {

@@ -1,0 +1,127 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/cluster/move_pace.hpp - decides when a move of keys pauses.
+//
+//   │ work: 200 ms │ pause: 50 to 800 ms │ work │ pause │ ...
+//
+// It compares the clients' latency during the work with that during the pauses. The more the work
+// delays them, the longer the next pause is, so that they keep four fifths of their speed. Without
+// clients, there is no pause. An operator can set a fixed rate instead.
+//
+// Threads: one owner. It does no I/O, and reads no clock.
+#ifndef SESHAT_CLUSTER_MOVE_PACE_HPP
+#define SESHAT_CLUSTER_MOVE_PACE_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <optional>
+#include <utility>
+
+namespace seshat {
+
+// What the clients of a node have done so far.
+struct ClientActivity {
+  std::uint64_t requests = 0;    // reads and applied entries, also those of other nodes' clients
+  std::uint64_t replies = 0;     // to this node's clients
+  std::uint64_t latency_us = 0;  // the sum for these replies
+};
+
+class MovePace {
+ public:
+  // Counts a log entry of the move itself.
+  void count_step(std::uint64_t size_bytes) {
+    ++steps_;
+    unpaced_bytes_ += size_bytes;
+  }
+
+  // Returns whether the move must wait before it reads more rows. `mb_per_sec`: a fixed rate, or 0.
+  // activity() returns the ClientActivity.
+  template <class Activity>
+  [[nodiscard]] bool must_pause(std::uint64_t now_ms, std::uint64_t mb_per_sec, Activity activity) {
+    if (mb_per_sec != 0) return exceeds_rate(now_ms * 1000, mb_per_sec);
+    unpaced_bytes_ = 0;
+    if (now_ms < period_end_ms_) return is_paused_;
+
+    const Period ended = end_period(now_ms, activity());
+    (is_paused_ ? pauses_ : work_).add(ended);
+    is_paused_ = !is_paused_ && (work_.is_busy() || pauses_.is_busy());
+    period_end_ms_ = now_ms + (is_paused_ ? pause_ms(ended.ms) : kWorkMs);
+    return is_paused_;
+  }
+
+ private:
+  static constexpr std::uint64_t kWorkMs = 200;
+  static constexpr double kClientShare = 0.8;
+
+  // What clients have done in one period, or in recent ones.
+  struct Period {
+    double ms = 0;
+    double requests = 0;
+    double replies = 0;
+    double latency_us = 0;
+
+    // Earlier periods lose half of their weight.
+    void add(const Period& next) {
+      *this = {ms / 2 + next.ms, requests / 2 + next.requests, replies / 2 + next.replies,
+               latency_us / 2 + next.latency_us};
+    }
+    [[nodiscard]] double per_second() const { return 1000 * requests / std::max(ms, 1.0); }
+    [[nodiscard]] bool is_busy() const { return per_second() >= 100; }
+    // Returns the mean latency, with a millisecond for the network and the client itself.
+    [[nodiscard]] double round_trip_us() const {
+      return 1000 + latency_us / std::max(replies, 1.0);
+    }
+  };
+
+  [[nodiscard]] Period end_period(std::uint64_t now_ms, const ClientActivity& now) {
+    // Counters fall after CONFIG RESETSTAT.
+    const auto since = [](std::uint64_t from, std::uint64_t to) {
+      return static_cast<double>(to - std::min(from, to));
+    };
+    const ClientActivity began = std::exchange(at_begin_, now).value_or(now);
+    const std::uint64_t began_ms = std::exchange(period_begin_ms_, now_ms).value_or(now_ms);
+    return {since(began_ms, now_ms), since(began.requests + std::exchange(steps_, 0), now.requests),
+            since(began.replies, now.replies), since(began.latency_us, now.latency_us)};
+  }
+
+  // Returns the share of their speed that clients keep during the work. A node can't time the clients of
+  // other nodes, or requests that wait in a socket. Such delays lower the rate of requests.
+  [[nodiscard]] double client_speed() const {
+    return std::min(pauses_.round_trip_us() / work_.round_trip_us(),
+                    work_.per_second() / std::max(pauses_.per_second(), 1.0));
+  }
+
+  // The shortest pause is needed for the comparison.
+  [[nodiscard]] std::uint64_t pause_ms(double worked_ms) const {
+    const double needed_ms = worked_ms * (kClientShare - client_speed()) / (1 - kClientShare);
+    return static_cast<std::uint64_t>(std::clamp(needed_ms, 50.0, 800.0));
+  }
+
+  [[nodiscard]] bool exceeds_rate(std::uint64_t now_us, std::uint64_t mb_per_sec) {
+    constexpr std::uint64_t kCatchUpUs = 100'000;     // a pause may end a tick too late
+    constexpr std::uint64_t kMaxPauseUs = 5'000'000;  // MoveSender would count as stuck
+    // Changes of clients are copied during a pause. They must not extend it.
+    if (now_us < due_us_) return true;
+    const std::uint64_t bytes = std::exchange(unpaced_bytes_, 0);
+    if (std::exchange(is_paused_, false)) return false;
+    due_us_ += std::min(bytes * 1'000'000 / (mb_per_sec << 20), kMaxPauseUs);
+    if (due_us_ + kCatchUpUs < now_us) due_us_ = now_us - kCatchUpUs;
+    is_paused_ = now_us < due_us_;
+    return is_paused_;
+  }
+
+  bool is_paused_ = false;
+  // Without a fixed rate
+  Period work_;
+  Period pauses_;
+  std::optional<ClientActivity> at_begin_;  // of the present period
+  std::optional<std::uint64_t> period_begin_ms_;
+  std::uint64_t period_end_ms_ = 0;
+  std::uint64_t steps_ = 0;
+  // With a fixed rate
+  std::uint64_t unpaced_bytes_ = 0;
+  std::uint64_t due_us_ = 0;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_CLUSTER_MOVE_PACE_HPP

@@ -1,0 +1,44 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "seshat/cluster/move_pace.hpp"
+
+#include "support/catch.hpp"
+
+namespace seshat::move_pace_test {
+namespace {
+
+// Returns the percentage of a minute in which a move works, at 100 MB/s. The activities are those of one
+// millisecond.
+std::uint64_t percent_of_work(ClientActivity in_work, ClientActivity in_pause,
+                              std::uint64_t mb_per_sec = 0) {
+  MovePace pace;
+  ClientActivity total;
+  std::uint64_t worked_ms = 0;
+  for (std::uint64_t now_ms = 1'000'000; now_ms < 1'060'000; ++now_ms) {
+    const bool pauses = pace.must_pause(now_ms, mb_per_sec, [&] { return total; });
+    const ClientActivity& more = pauses ? in_pause : in_work;
+    total = {total.requests + more.requests + 1, total.replies + more.replies,
+             total.latency_us + more.latency_us};
+    pace.count_step((100 << 20) / 1000);  // in a pause, it copies the changes of clients
+    if (!pauses) ++worked_ms;
+  }
+  return (worked_ms + 300) / 600;
+}
+
+TEST_CASE("a move pauses for longer the more it delays clients", "[shards]") {
+  CHECK(percent_of_work({}, {}) == 100);
+  CHECK(percent_of_work({1, 1, 1000}, {1, 1, 1000}) == 80);
+  CHECK(percent_of_work({1, 1, 3000}, {1, 1, 1000}) == 40);
+  CHECK(percent_of_work({1, 1, 900'000}, {1, 1, 1000}) == 20);
+}
+
+TEST_CASE("a move also pauses for clients that its node can't time", "[shards]") {
+  CHECK(percent_of_work({5}, {10}) == 40);
+}
+
+TEST_CASE("a move with a fixed rate ignores the clients", "[shards]") {
+  CHECK(percent_of_work({}, {}, 10) == 10);
+  CHECK(percent_of_work({1, 1, 900'000}, {1, 1, 1000}, 1000) == 100);
+}
+
+}  // namespace
+}  // namespace seshat::move_pace_test
