@@ -7,6 +7,7 @@
 //   follower  offered ──> (rows arrive) ──> received ──> Raft, then the disk ──> installed
 // A log is compacted every snapshot_interval_entries, or when all logs together reach
 // snapshot_interval_bytes (a tenth of that while the disk is low).
+// A log that large entries fill within seconds is compacted sooner.
 // An entry can be deleted when it is applied here and no reachable member needs it
 // (Raft::compactable_index). If the log exceeds max_log_size_bytes, entries are deleted that a
 // member still needs, and this member is sent a snapshot. Until it has caught up, the log may grow
@@ -178,7 +179,20 @@ class SnapshotExchange final : public SnapshotSender {
 
   // `share_bytes`: the size above which this log is compacted.
   void consider_cut(GroupId group, Replica& replica, std::uint64_t share_bytes);
-  // Returns that size. While all logs together are too large, the long ones get equal shares.
+  // Returns whether large entries have added a twelfth of snapshot_interval_bytes since a cut in the last
+  // second. The next cut would come within seconds anyway. If it comes now, RocksDB drops these
+  // entries from its memory, instead of writing them to the disk once more.
+  [[nodiscard]] bool fills_quickly(GroupId group, const LogStats& log) const {
+    const auto cut_at_ms = cut_at_ms_.find(group);
+    return cut_at_ms != cut_at_ms_.end() &&
+           environment_.clock.now_ms() < cut_at_ms->second + 1000 &&
+           log.last_index < log.first_index + options_.snapshot_interval_entries &&
+           log.size_bytes > quick_cut_bytes();
+  }
+  [[nodiscard]] std::uint64_t quick_cut_bytes() const {
+    return options_.snapshot_interval_bytes / 12;
+  }
+  // Returns the `share_bytes` for consider_cut(). While all logs together are too large, the long ones get equal shares.
   [[nodiscard]] std::uint64_t log_share_bytes() const {
     const SnapshotStore& store = environment_.store;
     const std::uint64_t limit_bytes =
@@ -313,7 +327,8 @@ class SnapshotExchange final : public SnapshotSender {
   Environment environment_;
   Logger logger_;
   std::map<GroupId, Replica*> replicas_;
-  std::map<GroupId, Index> cut_asked_;  // the last index that was requested
+  std::map<GroupId, Index> cut_asked_;          // the last index that was requested
+  std::map<GroupId, std::uint64_t> cut_at_ms_;  // the time of that request
 
   std::uint64_t next_number_ = 1;
   std::map<Route, Outgoing> outgoing_;
@@ -366,6 +381,7 @@ inline void SnapshotExchange::consider_cut(GroupId group, Replica& replica,
                                            std::uint64_t share_bytes) {
   if (replica.raft().is_installing()) return;
   const LogStats log = environment_.store.log_stats(group);
+  if (fills_quickly(group, log)) share_bytes = std::min(share_bytes, quick_cut_bytes());
   const Index cut = std::max(cut_asked_[group], log.first_index - 1);
   Index to = replica.raft().compactable_index();
   const std::uint64_t most_bytes = max_log_size_bytes(group);
@@ -385,6 +401,7 @@ inline void SnapshotExchange::consider_cut(GroupId group, Replica& replica,
       return;
   }
   cut_asked_[group] = to;
+  cut_at_ms_[group] = environment_.clock.now_ms();
   environment_.store.cut_log(group, to);
 }
 

@@ -119,21 +119,43 @@ class BelowFloor final : public rocksdb::CompactionFilter {
       [floor = std::move(floor)] { return std::make_unique<BelowFloor>(floor->key()); });
 }
 
+// Estimates how many bytes of the tables of `log` are below `floor`. Returns 0 after an error.
+[[nodiscard]] inline std::uint64_t table_bytes_below(rocksdb::DB& db,
+                                                     rocksdb::ColumnFamilyHandle& log,
+                                                     const std::string& floor) {
+  const rocksdb::Range below({}, floor);
+  std::uint64_t size_bytes = 0;
+  rocksdb::SizeApproximationOptions tables;
+  tables.include_files = true;
+  return db.GetApproximateSizes(tables, &log, &below, 1, &size_bytes).ok() ? size_bytes : 0;
+}
+
+// Deletes the tables of level 0 that end below `floor`. Their compaction skips all rows.
+inline void drop_level_0_below(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log,
+                               const std::string& floor) {
+  rocksdb::ColumnFamilyMetaData family;
+  db.GetColumnFamilyMetaData(&log, &family);
+  std::vector<std::string> dead;
+  for (const rocksdb::SstFileMetaData& table : family.levels.front().files) {
+    if (table.largestkey < floor) dead.push_back(table.name);
+  }
+  rocksdb::CompactionOptions options;
+  options.compression = rocksdb::kNoCompression;
+  if (!dead.empty()) db.CompactFiles(options, &log, dead, 0).PermitUncheckedError();
+}
+
 // Frees the space below `floor` in `log`, except for amounts that are not worth a compaction. If
 // something can't be deleted now, the next cut tries again. Disk errors are reported to the
 // database's listener.
 inline void reclaim(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, const std::string& floor,
                     std::uint64_t worth_compacting_bytes) {
-  const rocksdb::Slice begin;
   const rocksdb::Slice end(floor);
   rocksdb::DeleteFilesInRange(&db, &log, nullptr, &end, /*include_end=*/false)
       .PermitUncheckedError();
-  const rocksdb::Range below(begin, end);
-  std::uint64_t left_bytes = 0;
-  rocksdb::SizeApproximationOptions tables;
-  tables.include_files = true;
-  if (!db.GetApproximateSizes(tables, &log, &below, 1, &left_bytes).ok()) return;
-  if (left_bytes < worth_compacting_bytes) return;
+  if (table_bytes_below(db, log, floor) < worth_compacting_bytes) return;
+  drop_level_0_below(db, log, floor);
+  if (table_bytes_below(db, log, floor) < worth_compacting_bytes) return;
+  // This also writes entries that are still needed, even those in memory.
   rocksdb::CompactRangeOptions options;
   options.exclusive_manual_compaction = false;
   db.CompactRange(options, &log, nullptr, &end).PermitUncheckedError();

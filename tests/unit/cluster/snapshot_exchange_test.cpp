@@ -199,7 +199,7 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
     while (std::chrono::steady_clock::now() < until) {
       const bool worked = turn(std::chrono::milliseconds(2));
       if (condition()) return true;
-      if (!worked) tick();
+      if (!worked) tick(is_clock_stopped ? 0 : kTickMs);
     }
     return false;
   }
@@ -266,7 +266,8 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
 
   Offered offered;
   bool follower_is_up = true;
-  bool follower_lags = false;  // it hears of entries, and takes none
+  bool is_clock_stopped = false;  // except in pass()
+  bool follower_lags = false;     // it hears of entries, and takes none
   Index follower_match;
 
   // ---- StoreEvents, on the store's threads
@@ -426,6 +427,24 @@ TEST_CASE("large values: the log is cut by its bytes, however few entries they a
     site.write(12, kMegabyte);
     CHECK(site.pass_until([&] { return site.first_index() > Index{3}; }));
   }
+}
+
+TEST_CASE("a log is cut early only while it fills within seconds", "[snapshot][exchange][waits]") {
+  MemoryDisk disk;
+  SnapshotExchange::Options options;
+  options.snapshot_interval_bytes = kMegabyte;
+  Site site(disk, options);
+  site.lead();
+  site.is_clock_stopped = true;
+  site.write(1, kMegabyte);
+  site.outgrow(Index{2});
+  const bool is_quick = GENERATE(true, false);
+  if (!is_quick) site.pass(1'000);
+  const Index written = site.last_index() + 1;
+  site.write(1, 100 * kKilobyte);
+  site.exchange().tick();
+  site.write(1, 1);  // a cut would be durable by now
+  CHECK((site.first_index() > written) == is_quick);
 }
 
 // ---- The log behind a snapshot that is on its way ---------------------------------------------------
