@@ -41,6 +41,12 @@ inline constexpr std::size_t kCollectionKeyBytes = 15;  // prefix, slot, databas
 // The beginning of all row keys with this prefix that belong to a collection.
 [[nodiscard]] std::string collection_key(char prefix, const CollectionId& id);
 void append_page(std::string& key, std::uint64_t page);
+// Returns the key of a page, or of its garbage row.
+[[nodiscard]] inline std::string page_key(char prefix, const CollectionId& id, std::uint64_t page) {
+  std::string key = collection_key(prefix, id);
+  append_page(key, page);
+  return key;
+}
 // Leaves all pages of a collection to sweep().
 inline void drop_all_pages(Batch& batch, const CollectionId& id) {
   // Not empty, because the store reads empty rows twice.
@@ -105,9 +111,8 @@ class PageRows {
   [[nodiscard]] std::uint64_t allocate();
   // Leaves a page, and everything that can be reached from it, to the sweep.
   void drop(std::uint64_t page) {
-    std::string key = collection_key(kGarbagePrefix, id_);
-    append_page(key, page);
-    batch_->put(key, "1");  // not empty, because the store reads empty rows twice
+    // Not empty, because the store reads empty rows twice.
+    batch_->put(page_key(kGarbagePrefix, id_, page), "1");
   }
   // The same for all pages of the collection.
   void drop_all() { drop_all_pages(*batch_, id_); }

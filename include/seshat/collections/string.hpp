@@ -49,9 +49,9 @@ class String {
   // Returns `count` bytes from `offset` on, or fewer at the end of the string or after an error. They
   // are valid until the next call.
   [[nodiscard]] std::string_view read(std::uint64_t offset, std::uint64_t count);
-  // Returns all bytes of a paged string, without another copy.
-  [[nodiscard]] std::string read_all() {
-    (void)read(0, size());
+  // Returns up to `count` bytes of a paged string, without another copy.
+  [[nodiscard]] std::string read_first(std::uint64_t count) {
+    (void)read(0, count);
     return std::move(result_);
   }
 
@@ -74,11 +74,6 @@ class String {
   };
 
   [[nodiscard]] std::string_view unpaged() const { return changed_ ? *changed_ : stored_; }
-  [[nodiscard]] static std::string row_key(const CollectionId& id, std::uint64_t page) {
-    std::string key = collection_key(kPagePrefix, id);
-    append_page(key, page);
-    return key;
-  }
   void read_page(std::uint64_t page, std::string& bytes);
   // Reads a page and keeps it, because one BITFIELD may use it thousands of times.
   LoadedPage& load(std::uint64_t page) {
@@ -121,8 +116,9 @@ inline String::String(const OrderedMap& map, std::string_view data, bool is_page
 inline void String::read_page(std::uint64_t page, std::string& bytes) {
   Lookup lookup = problem_;
   if (lookup == Lookup::kFound) {
-    lookup = page * kPageBytes < stored_size_bytes_ ? map_.get(row_key(header_->id, page), bytes)
-                                                    : Lookup::kAbsent;
+    lookup = page * kPageBytes < stored_size_bytes_
+                 ? map_.get(page_key(kPagePrefix, header_->id, page), bytes)
+                 : Lookup::kAbsent;
   }
   if (lookup == Lookup::kFound && bytes.size() > kPageBytes) lookup = Lookup::kFailed;
   if (lookup != Lookup::kFound) bytes.clear();
@@ -189,7 +185,7 @@ inline std::string String::save(Batch& batch) {
   prepare_change(size());
   if (!header_) return *std::move(changed_);
   for (const auto& [number, page] : pages_) {
-    if (page.is_changed) batch.put(row_key(header_->id, number), page.bytes);
+    if (page.is_changed) batch.put(page_key(kPagePrefix, header_->id, number), page.bytes);
   }
   return write_header(*header_, Order::kPosition);
 }
@@ -198,7 +194,7 @@ inline std::string String::copy_to(Batch& batch, const CollectionId& id) {
   std::string bytes;
   for (std::uint64_t page = 0; page * kPageBytes < size() && problem_ == Lookup::kFound; ++page) {
     read_page(page, bytes);
-    if (!bytes.empty()) batch.put(row_key(id, page), bytes);
+    if (!bytes.empty()) batch.put(page_key(kPagePrefix, id, page), bytes);
   }
   return write_header({id, {}, {0, size()}, {}}, Order::kPosition);
 }

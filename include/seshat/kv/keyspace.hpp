@@ -177,8 +177,9 @@ class Keyspace {
   // Returns null if the key is absent or has expired. The result is valid until the next call of
   // get(), put() or erase().
   [[nodiscard]] const StoredValue* get(std::string_view key);
-  // Works like get(), but returns a paged string as a kString with all its bytes.
-  [[nodiscard]] const StoredValue* get_string(std::string_view key);
+  // Works like get(), but returns a paged string as a kString with its first `needed_bytes` bytes.
+  [[nodiscard]] const StoredValue* get_string(std::string_view key,
+                                              std::uint64_t needed_bytes = Budget::kUnlimited);
   // Replaces the value and the expiry time. `data` must not point into a result of get(). If the
   // time has passed, the key is removed. The pages of a large collection are left to the sweep,
   // unless `data` is a header of the same collection.
@@ -452,13 +453,13 @@ inline const StoredValue* Keyspace::get(std::string_view key) {
   return found_ && !is_expired() ? &value_ : nullptr;
 }
 
-inline const StoredValue* Keyspace::get_string(std::string_view key) {
+inline const StoredValue* Keyspace::get_string(std::string_view key, std::uint64_t needed_bytes) {
   const StoredValue* value = get(key);
   if (value == nullptr || value->type != ValueType::kPagedString) return value;
   collections::String text(rows_, value->data, true);
   joined_ = *value;
   joined_->type = ValueType::kString;
-  joined_->data = encoded_ = text.read_all();
+  joined_->data = encoded_ = text.read_first(needed_bytes);
   failed_ = failed_ || text.problem() != Lookup::kFound;
   return &*joined_;
 }

@@ -82,6 +82,21 @@ TEST_CASE("commands reply the same with pages as in 1.0, which has none", "[stri
   CHECK(old.rows(kPagePrefix) == 0);
 }
 
+TEST_CASE("a comparison reads only the pages that it needs", "[strings]") {
+  Replica r;
+  const std::string text(10'000, '1');
+  r.run("APPEND a " + text);
+  r.run("APPEND b " + text);
+  CHECK(r.run("DELEX a IFEQ " + text.substr(1)) == ":0");
+  CHECK(r.run("DELIFEQ a " + text) == ":1");
+  for (auto& [key, page] : r.map.bytes) {
+    if (key.front() == kPagePrefix && key.back() == 2) page.resize(5000);
+  }  // damages the last page
+  CHECK(r.run("DELEX b IFEQ 1") == ":0");
+  CHECK(r.run("DELIFEQ b 1") == ":0");
+  CHECK(r.run("INCR b").starts_with("-ERR value is not an integer"));
+}
+
 TEST_CASE("a sparse bitmap has rows only where bits are set", "[strings]") {
   Replica r;
   r.run("SETBIT a 500000 1");

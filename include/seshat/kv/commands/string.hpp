@@ -220,7 +220,8 @@ inline void add(WriteCall& call, std::int64_t increment) {
   if (call.checking()) return;
   std::int64_t number = 0;
   std::optional<std::uint64_t> expires_at_ms;
-  if (const StoredValue* value = call.keys->get_string(call.args[1])) {
+  constexpr std::uint64_t kTooLongBytes = 32;  // for an integer
+  if (const StoredValue* value = call.keys->get_string(call.args[1], kTooLongBytes)) {
     if (refuses(value, call.reply)) return;
     const auto parsed = resp::parse_integer(value->data);
     if (!parsed) return call.reply.error(kNotAnInteger);
@@ -242,7 +243,7 @@ inline Lookup get(const ReadCall& call, resp::Writer& reply) {
   const Lookup lookup = call.get(call.args[1], value);
   if (lookup == Lookup::kFound && value.type != ValueType::kString)
     return answer_from_string(call, reply, value,
-                              [&](String* text) { reply.bulk(text->read_all()); });
+                              [&](String* text) { reply.bulk(text->read_first(text->size())); });
   if (lookup == Lookup::kFound) reply.bulk(value.data);
   if (lookup == Lookup::kAbsent) reply.null();
   return call.answered(lookup);
@@ -295,6 +296,12 @@ inline Lookup getrange(const ReadCall& call, resp::Writer& reply) {
 
 // ---- Setting ------------------------------------------------------------------------------------
 
+// Returns how much of the old value these options need. One more byte shows that it is longer.
+[[nodiscard]] inline std::uint64_t needed_bytes(const SetOptions& options) {
+  if (options.get) return Budget::kUnlimited;
+  return options.if_equal.value_or(options.if_not_equal.value_or("")).size() + 1;
+}
+
 inline void set(WriteCall& call) {
   SetOptions options;
   if (!parse_options(call.args, 3, OptionsOf::kSet, options)) {
@@ -307,8 +314,9 @@ inline void set(WriteCall& call) {
   }
   if (call.checking()) return;
   const bool reads_value = options.get || options.if_equal || options.if_not_equal;
-  const StoredValue* before =
-      reads_value ? call.keys->get_string(call.args[1]) : call.keys->get(call.args[1]);
+  const StoredValue* before = reads_value
+                                  ? call.keys->get_string(call.args[1], needed_bytes(options))
+                                  : call.keys->get(call.args[1]);
   if (reads_value && refuses(before, call.reply)) return;
   if (options.get) reply_value(call.reply, before);
   if (!conditions_hold(options, before)) {
@@ -375,8 +383,9 @@ inline void delex(WriteCall& call) {
   }
   if (call.checking()) return;
   const bool reads_value = call.args.size() > 2;
-  const StoredValue* value =
-      reads_value ? call.keys->get_string(call.args[1]) : call.keys->get(call.args[1]);
+  const StoredValue* value = reads_value
+                                 ? call.keys->get_string(call.args[1], needed_bytes(options))
+                                 : call.keys->get(call.args[1]);
   if (reads_value && refuses(value, call.reply)) return;
   const bool goes = value != nullptr && conditions_hold(options, value);
   if (goes) (void)call.keys->erase(call.args[1]);
@@ -385,7 +394,7 @@ inline void delex(WriteCall& call) {
 
 inline void delifeq(WriteCall& call) {
   if (call.checking()) return;
-  const StoredValue* value = call.keys->get_string(call.args[1]);
+  const StoredValue* value = call.keys->get_string(call.args[1], call.args[2].size() + 1);
   if (refuses(value, call.reply)) return;
   call.reply.integer(
       value != nullptr && value->data == call.args[2] && call.keys->erase(call.args[1]) ? 1 : 0);

@@ -54,7 +54,7 @@ namespace string_calls_detail {
   Lookup lookup = read_again(call, key, mod_index, value);
   if (lookup != Lookup::kFound || value.type != ValueType::kPagedString) return lookup;
   String text(call.map, value.data, true);
-  std::string bytes = text.read_all();
+  std::string bytes = text.read_first(text.size());
   lookup = confirm(call, key, mod_index, text);
   value.type = ValueType::kString;
   value.data = call.scratch.record = std::move(bytes);
