@@ -22,6 +22,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <limits>
+#include <span>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -185,15 +186,15 @@ inline char* write_entry(char* at, const Entry& entry, bool is_leaf) {
 inline void read_element(ByteReader& in, Entry& entry) {
   const char* const begin = in.position();
   const std::uint64_t key = in.number();
-  entry.key_bytes = static_cast<std::size_t>(key / 2);
-  entry.value_bytes = static_cast<std::size_t>(in.number());
-  if (key % 2 == 0) {
-    entry.key = in.bytes(entry.key_bytes);
-    entry.value = in.bytes(entry.value_bytes);
-  } else {
-    entry.row = in.number();
-    entry.key = in.bytes(entry.key_bytes < kKeyPartBytes ? entry.key_bytes : kKeyPartBytes);
-  }
+  const bool is_large = key % 2 != 0;
+  const auto key_bytes = static_cast<std::size_t>(key / 2);
+  const auto value_bytes = static_cast<std::size_t>(in.number());
+  entry.row = is_large ? in.number() : 0;
+  entry.key = in.bytes(is_large && key_bytes > kKeyPartBytes ? kKeyPartBytes : key_bytes);
+  entry.value = in.bytes(is_large ? 0 : value_bytes);
+  entry.count = 1;
+  entry.key_bytes = key_bytes;
+  entry.value_bytes = value_bytes;
   entry.encoded = {begin, in.position()};
 }
 
@@ -201,6 +202,20 @@ inline void read_child(ByteReader& in, Entry& entry) {
   entry.row = in.number();
   entry.count = in.number();
   entry.key = in.bytes(in.number());
+  entry.value = {};
+  entry.encoded = {};
+  entry.key_bytes = entry.value_bytes = 0;
+}
+
+// Overwrites `entries` until they or the bytes end. Returns how many it has read.
+inline std::size_t read_entries(ByteReader& in, bool is_leaf, std::span<Entry> entries) {
+  std::size_t count = 0;
+  if (is_leaf) {
+    while (count < entries.size() && !in.at_end()) read_element(in, entries[count++]);
+  } else {
+    while (count < entries.size() && !in.at_end()) read_child(in, entries[count++]);
+  }
+  return count;
 }
 
 }  // namespace page_detail
@@ -225,24 +240,18 @@ inline void encode(const Page& page, std::string& out) {
 
 // `flatten` keeps the reader in registers, also with -O1.
 [[gnu::flatten]] inline bool decode(std::string_view bytes, Page& page) {
-  page.entries.clear();
-  if (bytes.empty()) return false;
-  page.level = static_cast<std::uint8_t>(bytes.front());
   constexpr std::size_t kFewEntries = 12;  // small blocks are much cheaper to allocate
-  page.entries.reserve(kFewEntries);
-  ByteReader in(bytes.substr(1));
+  ByteReader in(bytes);
+  const std::string_view level = in.bytes(1);
+  page.level = level.empty() ? 0 : static_cast<std::uint8_t>(level.front());
+  std::size_t count = 0;
   while (!in.at_end()) {
-    if (page.entries.size() == kFewEntries) {
-      const auto read_bytes = static_cast<std::size_t>(in.position() - bytes.data());
-      page.entries.reserve(kFewEntries + kFewEntries * bytes.size() / read_bytes);
-    }
-    Entry& entry = page.entries.emplace_back();
-    if (page.is_leaf()) {
-      page_detail::read_element(in, entry);
-    } else {
-      page_detail::read_child(in, entry);
-    }
+    const auto read_bytes = static_cast<std::size_t>(in.position() - bytes.data());
+    if (count == page.entries.size())
+      page.entries.resize(kFewEntries + count * bytes.size() / read_bytes);
+    count += page_detail::read_entries(in, page.is_leaf(), std::span(page.entries).subspan(count));
   }
+  page.entries.resize(count);
   return !in.failed();
 }
 

@@ -50,7 +50,8 @@ enum class Direction : std::uint8_t { kForward, kBackward };
 class Tree {
  public:
   // Both must outlive the tree. Changes update `root`.
-  Tree(PageRows& rows, TreeRoot& root) : rows_(rows), root_(root) {}
+  Tree(PageRows& rows, TreeRoot& root);
+  ~Tree();
   Tree(const Tree&) = delete;
   Tree& operator=(const Tree&) = delete;
 
@@ -98,6 +99,17 @@ class Tree {
     // `bytes` encodes `page`, so that it needs no decoding or encoding. Only enter() sets it.
     bool is_encoded = false;
   };
+
+  // Each command makes its own trees. They take over the buffers of earlier trees on the same thread.
+  // That saves allocations, and enter() need not decode a page again that is still the same.
+  struct Buffers {
+    std::vector<Node> path;
+    std::string encoded;
+  };
+  [[nodiscard]] static std::vector<Buffers>& spare_buffers() {
+    thread_local std::vector<Buffers> buffers;
+    return buffers;
+  }
 
   Node& extend_path() {
     path_.reserve(kMaxLevels);
@@ -175,6 +187,23 @@ class Tree {
 // =================================================================================================
 // Bodies
 // =================================================================================================
+
+inline Tree::Tree(PageRows& rows, TreeRoot& root) : rows_(rows), root_(root) {
+  std::vector<Buffers>& spare = spare_buffers();
+  if (spare.empty()) return;
+  path_.swap(spare.back().path);
+  encoded_.swap(spare.back().encoded);
+  spare.pop_back();
+}
+
+inline Tree::~Tree() {
+  constexpr std::size_t kMaxSpare = 2;                     // a sorted set has two trees
+  constexpr std::size_t kMaxKeptBytes = 16 * kSplitBytes;  // long keys make larger pages
+  std::size_t size_bytes = encoded_.capacity();
+  for (const Node& node : path_) size_bytes += node.bytes.capacity();
+  if (rows_.failed() || size_bytes > kMaxKeptBytes || spare_buffers().size() == kMaxSpare) return;
+  spare_buffers().push_back({std::move(path_), std::move(encoded_)});
+}
 
 // ---- Finding ------------------------------------------------------------------------------------
 
