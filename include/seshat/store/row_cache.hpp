@@ -42,6 +42,10 @@ class CachedRows {
   // Approximate.
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
 
+  [[nodiscard]] bool contains(std::uint64_t hash, std::string_view key) const {
+    return !rows_.empty() && rows_[slot_of(hash, key)] != nullptr;
+  }
+
   [[nodiscard]] bool get(std::uint64_t hash, std::string_view key, std::string& value) const {
     const char* row = rows_.empty() ? nullptr : rows_[slot_of(hash, key)].get();
     if (row == nullptr) return false;
@@ -52,11 +56,12 @@ class CachedRows {
     if (4 * (count_ + 1) > 3 * rows_.size()) grow();
     const std::size_t slot = slot_of(hash, key);
     Row& row = rows_[slot];
-    if (row == nullptr || value_of(row.get()).size() != value.size()) {
+    const std::size_t row_bytes = allocated_bytes(key, value);
+    if (row == nullptr || allocated_bytes(key, value_of(row.get())) != row_bytes) {
       if (row != nullptr) release(row);
-      row.reset(new char[sizeof(Sizes) + key.size() + value.size()]);
+      row.reset(new char[sizeof(Sizes) + row_bytes]);
       ++count_;
-      size_bytes_ += kOverheadBytes + key.size() + value.size();
+      size_bytes_ += kOverheadBytes + row_bytes;
     }
     const Sizes sizes{static_cast<std::uint32_t>(key.size()),
                       static_cast<std::uint32_t>(value.size())};
@@ -82,6 +87,9 @@ class CachedRows {
   };
   static constexpr std::size_t kOverheadBytes = 44;  // the sizes, two slots, and malloc's own
 
+  [[nodiscard]] static std::size_t allocated_bytes(std::string_view key, std::string_view value) {
+    return RowTable::rounded_size(key.size() + value.size());
+  }
   [[nodiscard]] static Sizes sizes_of(const char* row) {
     Sizes sizes{};
     std::memcpy(&sizes, row, sizeof sizes);
@@ -113,7 +121,7 @@ class CachedRows {
   }
   void release(Row& row) {
     --count_;
-    size_bytes_ -= kOverheadBytes + key_of(row.get()).size() + value_of(row.get()).size();
+    size_bytes_ -= kOverheadBytes + allocated_bytes(key_of(row.get()), value_of(row.get()));
     row.reset();
   }
   void grow() {
@@ -183,7 +191,10 @@ class RowCache {
       Shard& shard = shard_of(hash);
       CachedRows forgotten;
       const std::lock_guard lock(shard.mutex);
-      if (row.erased() || !fits(row.size_bytes())) {
+      const bool is_wanted = row.size_bytes() <= kMaxUnreadBytes ||
+                             shard.young.contains(hash, row.key()) ||
+                             shard.old.contains(hash, row.key());
+      if (row.erased() || !is_wanted || !fits(row.size_bytes())) {
         shard.young.erase(hash, row.key());
         shard.old.erase(hash, row.key());
       } else {
@@ -211,6 +222,8 @@ class RowCache {
  private:
   // Many shards, so that growing or dropping one table never blocks for long.
   static constexpr std::size_t kShards = 256;
+  // A larger row is cached only once it has been read. It would displace many others.
+  static constexpr std::size_t kMaxUnreadBytes = 16 << 10;
 
   struct Shard {
     mutable std::mutex mutex;  // guards the members below

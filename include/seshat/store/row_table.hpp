@@ -88,6 +88,12 @@ class RowTable {
     if (!row->erased()) value.assign(row->value());
     return !row->erased();
   }
+  // Returns how much memory to allocate for a row. Pages have a thousand different sizes, and glibc's
+  // malloc searches its free blocks above 1 KB size by size. Rounding leaves only a few sizes.
+  [[nodiscard]] static constexpr std::size_t rounded_size(std::size_t size_bytes) {
+    return size_bytes < 1000 ? size_bytes : size_bytes | 255;
+  }
+
   // Approximate memory of a row in addition to its bytes.
   static constexpr std::size_t kRowOverheadBytes = 96;
   // The row for this key. A missing one is created, marked as deleted.
@@ -104,7 +110,7 @@ class RowTable {
     bool is_new = false;
     Row& row = row_of(hash_of(key), key, is_new);
     if (is_new) {
-      row.bytes_.reserve(key.size() + value.size());
+      row.bytes_.reserve(rounded_size(key.size() + value.size()));
       row.set_key(key);
     }
     row.set(value);

@@ -50,6 +50,19 @@ TEST_CASE("what was read or written is found", "[row_cache]") {
   CHECK(read(cache, "read") == "3");
 }
 
+TEST_CASE("a large row is cached only once it has been read", "[row_cache]") {
+  RowCache cache(256 << 20);
+  const std::string first(20'000, 'a');
+  const std::string second(20'001, 'b');
+  write(cache, "k", first);
+  CHECK(cache.size_bytes() == 0);
+  cache.keep("k", first, cache.version());
+  write(cache, "k", second);
+  CHECK(read(cache, "k") == second);
+  erase(cache, "k");
+  CHECK(cache.size_bytes() == 0);
+}
+
 TEST_CASE("rows with a skipped prefix take no room", "[row_cache]") {
   RowCache cache(kRoom, {}, "xy");
   cache.keep("x1", "1", cache.version());
