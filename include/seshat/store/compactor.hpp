@@ -124,7 +124,7 @@ class StoreCompactor {
   static constexpr std::uint64_t kTooManyTables = 2 * CompactionPicker::kLevel0Tables;
   // Estimates: compacting this many bytes takes as long as asking a table for a key that it does not
   // have, and as skipping a tombstone.
-  static constexpr std::uint64_t kBytesPerFilterMiss = 400;
+  static constexpr std::uint64_t kBytesPerFilterMiss = 128;
   static constexpr std::uint64_t kBytesPerSkippedRow = 20;
 
   struct Progress {

@@ -152,13 +152,15 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
 // Format:  RocksDB's records are unchanged and in the same places. Recovery skips zeros up to the
 //          next block of 32 KB, and so to the end; WalContinuity detects missing records in
 //          between.
-// Cost:    everything is written twice. Appends larger than kLargestSizeBytes are not prepared.
+// Cost:    everything is written twice. So it makes no room for an append above kLargestSizeBytes,
+//          or while the mean of recent appends is above kBulkSizeBytes.
 // Threads: as for RocksDB's files: one thread appends, one syncs.
 namespace wal_detail {
 
 // Hundreds of combined log writes form one record, which must also fit.
 inline constexpr std::size_t kRoomSizeBytes = 256 * 1024;
 inline constexpr std::size_t kLargestSizeBytes = 128 * 1024;
+inline constexpr std::size_t kBulkSizeBytes = 48 * 1024;
 inline constexpr std::size_t kReservedSizeBytes = 4 << 20;
 
 class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
@@ -200,7 +202,9 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
   Status make_room(std::size_t size_bytes, const Options& options, Debug* debug) {
     std::uint64_t from = std::max(size_, room_end_);
     size_ += size_bytes;
-    if (size_ <= room_end_ || size_bytes > kLargestSizeBytes || full_) return Status::OK();
+    mean_bytes_ = (7 * mean_bytes_ + std::min(size_bytes, kLargestSizeBytes)) / 8;
+    const bool is_bulk = size_bytes > kLargestSizeBytes || mean_bytes_ > kBulkSizeBytes;
+    if (size_ <= room_end_ || is_bulk || full_) return Status::OK();
     const std::uint64_t end = (size_ / kRoomSizeBytes + 1) * kRoomSizeBytes;
     while (from < end) {
       // Ends at a block boundary, because RocksDB reports a truncated record header as damage.
@@ -224,7 +228,8 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
   const std::unique_ptr<rocksdb::FSRandomRWFile> ahead_;  // the same file
   std::uint64_t size_ = 0;                                // written by RocksDB
   std::uint64_t room_end_ = 0;
-  bool full_ = false;  // the disk was full; writes no more zeros
+  std::size_t mean_bytes_ = 0;  // of recent appends
+  bool full_ = false;           // the disk was full; writes no more zeros
 };
 
 class WalRoom final : public rocksdb::FileSystemWrapper {
