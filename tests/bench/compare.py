@@ -14,6 +14,7 @@ Exits with 1 if any answer
 was wrong. docs/performance.md contains results.
 """
 
+import contextlib
 import json
 import os
 import shlex
@@ -22,6 +23,7 @@ import sys
 import time
 
 from . import peers, report
+from .growth import limited
 from .running import OUTPUT, ROOT, generate, machine
 
 # (operation, clients, pipeline), in the order of a round.
@@ -49,6 +51,7 @@ def arguments(parser):
     parser.add_argument("--keys", type=int, default=10000)
     parser.add_argument("--value-size", type=int, default=256)
     parser.add_argument("--round-trip-ms", type=float, default=0, help="added between the nodes")
+    parser.add_argument("--share", type=float, help="of a core, for each node; this needs root")
     settings = parser.parse_args()
     defaults = {"rounds": 3, "seconds": 5.0, "warm_up": 1.0, "idle": 10.0, "failovers": 3}
     if settings.quick:
@@ -105,8 +108,10 @@ def measure_failover(peer, times):
 
 def measure(kind, settings):
     """One peer in one round."""
-    with kind(OUTPUT / "data") as peer:
+    with kind(OUTPUT / "data") as peer, contextlib.ExitStack() as limits:
         print(f"  {peer.title}", flush=True)
+        for process in peer.processes if settings.share else []:
+            limits.enter_context(limited(process, settings.share))
         figures = {"idle": measure_idle(peer, settings.idle)}
         generate(peer, settings, "set", "--count", settings.keys)
         elections = peer.elections()

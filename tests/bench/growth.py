@@ -28,17 +28,18 @@ METRICS = {"per_second": "SETs a second", "busiest_us": "CPU of the busiest node
 
 
 @contextlib.contextmanager
-def limited(node, share):
-    """Kills the node at the end, because only an empty group can be removed."""
-    group, quota_us = GROUPS / f"seshat-bench-{node.process.pid}", int(share * PERIOD_US)
+def limited(process, share):
+    """Limits a process to this share of a core."""
+    group, quota_us = GROUPS / f"seshat-bench-{process.pid}", int(share * PERIOD_US)
     limits = {"cpu.cfs_period_us": PERIOD_US, "cpu.cfs_quota_us": quota_us} if IS_V1 else {"cpu.max": f"{quota_us} {PERIOD_US}"}
     group.mkdir()
     try:
-        for name, value in {**limits, "cgroup.procs": node.process.pid}.items():
+        for name, value in {**limits, "cgroup.procs": process.pid}.items():
             (group / name).write_text(str(value))
         yield
     finally:
-        node.kill()
+        with contextlib.suppress(ProcessLookupError):  # only an empty group can be removed
+            (GROUPS / "cgroup.procs").write_text(str(process.pid))
         group.rmdir()
 
 
@@ -49,7 +50,7 @@ def measure(layout, options):
             cluster.await_even_replicas(min(nodes, 3))
         cluster.await_even_leaders()
         for node in cluster.running():
-            limits.enter_context(limited(node, options.share))
+            limits.enter_context(limited(node.process, options.share))
         rate, used_us = load(cluster, "SET", options.clients, options.requests, shards if shards > 1 else 12)
     print(f"  {layout:6}{rate:9,.0f} SETs a second; us for each, by node: {' '.join(f'{us:.1f}' for us in used_us)}", flush=True)
     return {"per_second": rate, "busiest_us": max(used_us), "all_us": sum(used_us)}

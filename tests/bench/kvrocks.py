@@ -1,7 +1,7 @@
 """Compares one node with Kvrocks: large values, large collections, and more data than memory.
 
 Both sync each write, except that Kvrocks does not for `fill` and `get`. The servers take turns in each round, and start
-with no data. Each key gets another random value.
+with no data. Each key gets another random value. `get-at-once` follows `fill`, and `get` comes half a minute later.
 """
 
 import contextlib
@@ -19,17 +19,19 @@ HSET, ZADD = "--command HSET,h,fNUMBER,VALUE --value-size 50", "--command ZADD,z
 BITFIELD = "--command BITFIELD,b,INCRBY,u8,NUMBER,1"
 MANY_ELEMENTS = "--keys 1000000 --count 1020 --clients 2"  # 510,000 random ones, of which 400,000 differ
 MANY_KEYS = 3_000_000
+GET = f"--op get --keys {MANY_KEYS}"
 # The options of the generator. The loads of one group run on the same data. Those without a name only prepare it.
 GROUPS = [
     {"set-256B": ""},
     {"": f"{BITFIELD} --keys 8000000", "bitmap-1MB": f"{BITFIELD} --keys 8000000"},
     {"": f"{BITFIELD} --keys 96000000", "bitmap-12MB": f"{BITFIELD} --keys 96000000"},
     {"": "--command SET,a,VALUE --value-size 1000000 --count 1", "append-1MB": "--command APPEND,a,VALUE --value-size 20"},
-    {"set-64KB": "--value-size 65000"},
-    {"set-1MB": "--value-size 1000000 --clients 8"},
+    {"set-64KB": "--value-size 65000 --duration-ms 15000"},
+    {"set-1MB": "--value-size 1000000 --clients 8 --duration-ms 15000"},
     {"": f"--command ZADD,z{',NUMBER,mNUMBER' * 500} {MANY_ELEMENTS}", "zadd": f"{ZADD} --keys 1000000"},
     {"": f"--command HSET,h{',fNUMBER,VALUE' * 500} --value-size 50 {MANY_ELEMENTS}", "hset": f"{HSET} --keys 1000000"},
-    {"fill": f"--clients 8 --pipeline 64 --keys {MANY_KEYS} --count {MANY_KEYS}", "get": f"--op get --keys {MANY_KEYS}"},
+    {"fill": f"--clients 8 --pipeline 64 --keys {MANY_KEYS} --count {MANY_KEYS}", "get-at-once": GET,
+     "": f"{GET} --duration-ms 25000", "get": GET},
 ]
 
 
@@ -71,7 +73,7 @@ def main(parser):
     names = [name for group in GROUPS for name in group if name]
     parser.add_argument("--only", nargs="+", choices=names, default=names)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=int, default=5)
+    parser.add_argument("--seconds", type=int, default=5, help="of a load; large SETs get 15, to include compactions")
     parser.add_argument("--alone", action="store_true", help="measure only Seshat")
     parser.add_argument("--profile", action="store_true", help="write build/bench/LOAD.SERVER.perf; this needs linux-perf")
     options = parser.parse_args()
