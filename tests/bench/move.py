@@ -91,6 +91,8 @@ def measure_seshat(options):
     with Cluster(1, 3, [f"--storage.memory_mb={options.memory_mb}"]) as cluster:
         leader = cluster.await_writer()
         fill(leader.port, options.size_mb)
+        for node in cluster.running():  # otherwise the compactions of the fill would slow down the baseline and the move
+            node.seshat("compact").check_returncode()
         figures = measure(leader.port, [node.process.pid for node in cluster.running()],
                           lambda: leader.seshat("move", "--slots", f"0-{options.slots - 1}", "--to", "new", "--force").check_returncode())  # fmt: skip
         client = Connection(leader.port)
