@@ -43,29 +43,31 @@ class HttpEndpoint {
     HttpsFiles tls;
     // Makes the event loop call publish() soon. Called on the endpoint's thread.
     std::function<void()> request_metrics;
-    // Makes the event loop write to events(), or stop that. Called on the endpoint's thread.
+    // Tells the event loop to start (true) or stop (false) writing to events(). Called on the
+    // endpoint's thread.
     std::function<void(bool)> listen = [](bool) {};
-    // From accept to close, except for event streams. A client that is slower is disconnected.
+    // Time limit of a connection, from accept to close. Event streams are exempt.
     std::chrono::milliseconds max_time{10'000};
     std::size_t max_connections = 256;  // at least 4
   };
 
   virtual ~HttpEndpoint() = default;
 
-  // ---- Any thread. None of these waits for a client.
+  // ---- Any thread may call these functions. None of them waits for a client.
   virtual void publish(std::shared_ptr<const ServerMetrics> metrics) = 0;
-  // The event loop has done something at this time (BootClock).
+  // Records that the event loop ran at `now_ms` (BootClock), so that /live can detect a hang.
   virtual void worked(std::uint64_t now_ms) = 0;
-  // Another password ends the event streams, so that their readers have to know it.
+  // Sets the password. A new, non-empty one closes all event streams, so that their readers must
+  // authenticate again.
   virtual void set_password(std::string password) = 0;
-  // The HTTP addresses of all nodes. Their pages may read events from this one.
+  // Sets the HTTP addresses of all nodes. Web pages served by them may read this node's events.
   virtual void set_members(std::vector<std::string> addresses) = 0;
-  // Requests under way are cut off.
+  // Switches to new TLS files. Requests in flight are aborted.
   virtual void set_tls(HttpsFiles tls) = 0;
-  // The event loop writes to it.
+  // Returns the feed to which the event loop writes the events for /events.
   [[nodiscard]] virtual EventFeed& events() = 0;
 
-  // Metrics may be this old.
+  // Maximum age of cached metrics that may still be served.
   static constexpr std::uint64_t kFreshMs = 100;
   // How long a client waits for the event loop. Kubernetes gives probes one second.
   static constexpr std::uint64_t kPatienceMs = 800;

@@ -37,11 +37,12 @@ namespace seshat {
 
 class AccessTokens {
  public:
-  // The clocks of nodes may differ by this much.
+  // Maximum clock skew between the node that issues a token and the node that checks it.
   static constexpr std::uint64_t kToleranceSecs = 10;
 
-  // `password`: not empty. It may change; the key is derived again when a token is needed, which
-  // takes some tens of milliseconds. Returns an empty string if GnuTLS can't sign.
+  // Returns a token that is valid for kTokenSecs, or an empty string if GnuTLS can't sign.
+  // `password` must not be empty. If it has changed, the signing key is derived again, which takes
+  // some tens of milliseconds.
   [[nodiscard]] std::string issue(const std::string& password, std::uint64_t now_secs);
   [[nodiscard]] bool accepts(std::string_view token, const std::string& password,
                              std::uint64_t now_secs);
@@ -50,11 +51,12 @@ class AccessTokens {
   static constexpr unsigned kIterations = 100'000;
   static constexpr std::size_t kHashBytes = 32;
 
-  // False: there is no key.
+  // Derives `key_` from `password`, unless that was done already. Returns false if the password is
+  // empty or GnuTLS fails.
   [[nodiscard]] bool derive_key(const std::string& password);
   [[nodiscard]] std::string signature(std::string_view end) const;
 
-  std::string password_;  // of key_; empty: there is none
+  std::string password_;  // the password that `key_` was derived from; empty: no key
   std::array<unsigned char, kHashBytes> key_{};
 };
 
@@ -65,7 +67,8 @@ inline std::string AccessTokens::issue(const std::string& password, std::uint64_
   return signed_end.empty() ? std::string() : end + "." + signed_end;
 }
 
-// The signature is checked first, so that the answer to a forged token says nothing about clocks.
+// Returns whether `token` is correctly signed and has not expired. The signature is checked first,
+// so that the response to a forged token reveals nothing about this node's clock.
 inline bool AccessTokens::accepts(std::string_view token, const std::string& password,
                                   std::uint64_t now_secs) {
   const std::size_t dot = token.find('.');
@@ -106,9 +109,9 @@ inline std::string AccessTokens::signature(std::string_view end) const {
 
 // ---- Content-Security-Policy --------------------------------------------------------------------
 
-// The page may run its own scripts, which the browser recognizes by their hashes, and read the
-// streams of all nodes. It may load nothing else. So a text that gets into the page can't run as a
-// script, and can't send anything out of the cluster. Exception: if a node has an IPv6 address, the
+// The policy lets the web page at / run its own scripts, which the browser recognizes by their
+// hashes, and read the event streams of all nodes. It may load nothing else. So injected text can't
+// run as a script or send data out of the cluster. Exception: if a node has an IPv6 address, the
 // page may connect to every host, because a policy can't name IPv6 addresses.
 
 namespace admin_detail {
@@ -126,7 +129,7 @@ inline std::string sha256_base64(std::string_view text) {
 
 }  // namespace admin_detail
 
-// The sources for script-src: " 'sha256-...'" for each <script> without attributes in `page`.
+// Returns the script-src sources: " 'sha256-...'" for each <script> without attributes in `page`.
 [[nodiscard]] inline std::string script_hashes(std::string_view page) {
   constexpr std::string_view kBegin = "<script>";
   std::string hashes;
@@ -138,8 +141,8 @@ inline std::string sha256_base64(std::string_view text) {
   return hashes;
 }
 
-// `members`: the HTTP addresses of all nodes.
-// For an IPv6 address, only the scheme is named: that allows every host.
+// Returns the value of the Content-Security-Policy header. `members` has the HTTP addresses of all
+// nodes. For an IPv6 address the policy names only the scheme, which allows every host.
 [[nodiscard]] inline std::string content_policy(std::string_view script_hashes,
                                                 const std::vector<std::string>& members,
                                                 bool has_tls) {

@@ -37,13 +37,14 @@ class EventFeed {
   static constexpr std::size_t kMaxBatchBytes = 128 * 1024;
 
   // ---- The writer
-  // `line`: a JSON object without a line break.
+  // Appends an event. `line` is a JSON object without a line break.
   void write(std::string_view line) {
     constexpr std::string_view kBegin = "data: ";
     constexpr std::string_view kEnd = "\n\n";
     const std::lock_guard lock(mutex_);
     const std::uint64_t number = next_event_++;
-    // After one event was left out, all are, so that the numbers in a batch have no gaps.
+    // Once an event is dropped, so are all others until the next take(). This keeps the event
+    // numbers in a batch contiguous.
     arriving_bytes_ += kBegin.size() + line.size() + kEnd.size();
     if (arriving_bytes_ > kMaxBatchBytes) return;
     if (arriving_.empty()) arriving_.push_back({{}, number, number});
@@ -51,7 +52,7 @@ class EventFeed {
     arriving_.back().end_event = number + 1;
   }
 
-  // The next events are an overview. New streams begin there.
+  // Marks the start of an overview: events that describe the whole state. New streams begin there.
   void begin_overview() {
     const std::lock_guard lock(mutex_);
     if (arriving_bytes_ > kMaxBatchBytes) return;
@@ -59,7 +60,7 @@ class EventFeed {
   }
 
   // ---- The reader
-  // Makes everything that was written available to streams. False: there was nothing.
+  // Makes all written events available to streams. Returns false if there were none.
   bool take() {
     std::vector<Batch> arrived;
     {
@@ -71,7 +72,7 @@ class EventFeed {
     return !arrived.empty();
   }
 
-  // Adds a comment, which keeps streams busy while there are no events.
+  // Adds an empty SSE comment, which keeps idle connections alive.
   void take_comment() { add({":\n\n", end_event_, end_event_}); }
 
   void clear() {
@@ -83,8 +84,8 @@ class EventFeed {
  private:
   struct Batch {
     std::string text;               // server-sent events: "data: {...}\n\n"
-    std::uint64_t first_event = 0;  // its number
-    std::uint64_t end_event = 0;    // the number after the last one
+    std::uint64_t first_event = 0;  // sequence number of the first event
+    std::uint64_t end_event = 0;    // sequence number of the last event, plus 1
     bool is_overview = false;
   };
 
@@ -92,20 +93,20 @@ class EventFeed {
   // How far a stream has read.
   class Place {
     friend class EventFeed;
-    std::shared_ptr<const Batch> batch_;  // null: nothing yet
-    std::size_t offset_ = 0;              // in its text
+    std::shared_ptr<const Batch> batch_;  // the batch being read; null before the first
+    std::size_t offset_ = 0;              // read position in the text of `batch_`
     std::uint64_t next_batch_ = 0;
     std::uint64_t next_event_ = 0;
   };
 
-  // Where a new stream begins.
+  // Returns the start of a new stream: the latest overview, or the end if that was discarded.
   [[nodiscard]] Place begin() const {
     Place place;
     place.next_batch_ = overview_ >= first_batch_ ? overview_ : end();
     return place;
   }
 
-  // Copies the next bytes of the stream to `out`, and returns their number. 0: there are none yet.
+  // Copies the next bytes of a stream to `out`. Returns their number, or 0 if none are available.
   std::size_t read(Place& place, std::span<char> out) const {
     while (place.batch_ == nullptr || place.offset_ == place.batch_->text.size()) {
       if (!advance(place)) return 0;
@@ -131,7 +132,7 @@ class EventFeed {
 
   [[nodiscard]] bool advance(Place& place) const {
     std::uint64_t next = place.next_batch_;
-    if (next < first_batch_) next = std::max(overview_, first_batch_);  // it was too slow
+    if (next < first_batch_) next = std::max(overview_, first_batch_);  // the stream fell behind
     if (next == end()) return false;
     const std::shared_ptr<const Batch>& batch = batches_[next - first_batch_];
     const bool is_new = place.batch_ == nullptr;
@@ -154,16 +155,16 @@ class EventFeed {
            ",\"kind\":\"left_out\",\"count\":" + std::to_string(count) + "}\n\n";
   }
 
-  std::mutex mutex_;  // guards the next three
+  std::mutex mutex_;  // guards the next three members
   std::vector<Batch> arriving_;
   std::size_t arriving_bytes_ = 0;
   std::uint64_t next_event_ = 0;
 
-  // The reader's
+  // Used only by the reader's thread
   std::deque<std::shared_ptr<const Batch>> batches_;
-  std::uint64_t first_batch_ = 0;  // the number of the oldest
-  std::uint64_t overview_ = 0;     // the number of the latest one; it may be gone
-  std::uint64_t end_event_ = 0;    // the number after the last event in a batch
+  std::uint64_t first_batch_ = 0;  // sequence number of the oldest batch in `batches_`
+  std::uint64_t overview_ = 0;     // number of the latest overview batch; may be discarded
+  std::uint64_t end_event_ = 0;    // `end_event` of the newest batch
 };
 
 }  // namespace seshat

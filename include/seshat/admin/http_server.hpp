@@ -61,22 +61,22 @@ namespace seshat {
 
 #ifdef SESHAT_WITH_HTTP
 
-// The browsers that read GET /events.
+// The open event streams: one for each browser that reads GET /events.
 //
 //   open() ──> MHD_Response ── read() ──> browser
 //                                │ ^
 //     suspended: has read all    v │ serve(): there are new events, or a comment after kSilenceMs
 //
 // The events are server-sent events
-// (https://html.spec.whatwg.org/multipage/server-sent-events.html). A browser that takes nothing
-// for kMaxStallMs is disconnected; until then it costs its buffers, and misses events
+// (https://html.spec.whatwg.org/multipage/server-sent-events.html). A browser that reads nothing
+// for kMaxStallMs is disconnected. Until then it keeps its buffers, and misses events
 // (admin/event_feed.hpp).
 class EventStreams {
  public:
   using Clock = std::chrono::steady_clock;
   static constexpr std::size_t kMaxStreams = 100;
 
-  // `listen(true)`: write events to feed() from now on. `listen(false)`: no longer.
+  // `listen` is called to start (true) or stop (false) the writing of events to feed().
   explicit EventStreams(std::function<void(bool)> listen) : listen_(std::move(listen)) {}
   EventStreams(const EventStreams&) = delete;
   EventStreams& operator=(const EventStreams&) = delete;
@@ -85,8 +85,9 @@ class EventStreams {
 
   [[nodiscard]] std::size_t count() const { return streams_.size(); }
 
-  // A response that never ends. `due`: when to disconnect the browser. It changes while the browser
-  // reads, and must live as long as the connection. Null: libmicrohttpd has no memory.
+  // Opens a stream and returns its endless response, or null if libmicrohttpd is out of memory.
+  // `due` is when the browser will be disconnected. Each read postpones it, so the variable must
+  // live as long as the connection.
   [[nodiscard]] MHD_Response* open(MHD_Connection* connection, MHD_socket socket,
                                    Clock::time_point& due) {
     if (!std::exchange(is_listening_, true)) {
@@ -103,7 +104,7 @@ class EventStreams {
     return response;
   }
 
-  // Brings new events to the streams. Call it at next_serve(), or earlier.
+  // Delivers new events to the streams. Call it no later than next_serve().
   void serve() {
     const Clock::time_point now = Clock::now();
     if (!is_listening_ || now < served_at_ + kInterval) return;
@@ -128,13 +129,13 @@ class EventStreams {
     return served_at_ + kInterval;
   }
 
-  // Makes all streams due now.
+  // Sets the deadline of every stream to now, so that the server disconnects them.
   void end_all() {
     resume_all();
     for (Stream& stream : streams_) stream.due = Clock::now();
   }
 
-  // Call it before the daemon of libmicrohttpd stops.
+  // Resumes all suspended connections. libmicrohttpd requires this before its daemon stops.
   void resume_all() {
     for (Stream& stream : streams_) {
       if (std::exchange(stream.is_suspended, false)) MHD_resume_connection(stream.connection);
@@ -142,15 +143,15 @@ class EventStreams {
   }
 
  private:
-  // How long events wait for others, so that many streams cost little.
+  // Events are delivered in batches at this interval, so that many streams cost little.
   static constexpr std::chrono::milliseconds kInterval{100};
-  // After the last stream has ended, events continue for this long. So browsers that connect again
-  // and again do not cost the event loop anything.
+  // How long events are still collected after the last stream has closed. This keeps browsers that
+  // reconnect repeatedly from causing extra work on the event loop.
   static constexpr std::chrono::milliseconds kLinger{2000};
   static constexpr std::chrono::milliseconds kSilenceMs{10'000};
   static constexpr std::chrono::milliseconds kMaxStallMs{60'000};
   static constexpr std::size_t kBlockBytes = 8 * 1024;
-  // The kernel's buffer for one stream. By default it can grow to several MB.
+  // Size of the kernel's send buffer for one stream. By default it can grow to several MB.
   static constexpr int kSocketBufferBytes = 64 * 1024;
 
   struct Stream {
@@ -162,8 +163,8 @@ class EventStreams {
     bool is_suspended = false;
   };
 
-  // Callbacks of libmicrohttpd
-  // Called when the browser has room for more.
+  // Copies the next bytes of a stream to `out`, or suspends the connection if there are none.
+  // libmicrohttpd calls this when it can send more.
   static ssize_t read(void* stream, std::uint64_t /*position*/, char* out, std::size_t size) {
     constexpr std::string_view kGreeting = "retry: 1000\n\n";  // ms until a browser connects again
     auto& self = *static_cast<Stream*>(stream);
@@ -278,7 +279,7 @@ class HttpServer final : public HttpEndpoint {
     UnauthenticatedConnections::Id id;
     MHD_Connection* connection;
     MHD_socket socket;
-    Clock::time_point due;                           // it is disconnected then
+    Clock::time_point due;                           // when the client is disconnected
     std::optional<Clock::time_point> asked_at = {};  // when it began to wait for metrics
   };
   struct ResponseDeleter {
@@ -293,7 +294,7 @@ class HttpServer final : public HttpEndpoint {
     Clock::time_point at;
   };
 
-  // ---- The thread
+  // ---- The server's thread
 
   [[nodiscard]] Result<void> start_daemon() {
     const bool has_epoll = MHD_is_feature_supported(MHD_FEATURE_EPOLL) == MHD_YES;
@@ -321,7 +322,8 @@ class HttpServer final : public HttpEndpoint {
                            "(ulimit -n)?"};
   }
 
-  // The files were checked before. If they can't be used all the same, the endpoint ends.
+  // Restarts the daemon with the files from set_tls(), if there are any. They were validated
+  // before; if the restart fails anyway, the endpoint stops.
   void use_new_tls() {
     {
       const std::lock_guard lock(mutex_);
@@ -349,7 +351,7 @@ class HttpServer final : public HttpEndpoint {
       resume_waiting();
       if (has_new_password_.exchange(false)) end_streams();
       streams_.serve();
-      // After resuming, so that resumed connections are served at once.
+      // Run libmicrohttpd after resuming connections, so that it serves them at once.
       const unsigned wait_ms = has_waited ? 0 : std::min(max_wait_ms(), 20U);
       (void)MHD_run_wait(daemon_, static_cast<std::int32_t>(wait_ms));
       end_overdue();
@@ -376,7 +378,7 @@ class HttpServer final : public HttpEndpoint {
   [[nodiscard]] unsigned max_wait_ms() {
     constexpr unsigned kLongestMs = 60'000;
     MHD_UNSIGNED_LONG_LONG wait_ms = kLongestMs;
-    (void)MHD_get_timeout(daemon_, &wait_ms);  // leaves it unchanged if there is none
+    (void)MHD_get_timeout(daemon_, &wait_ms);  // leaves `wait_ms` unchanged if there is no timeout
     const auto until = [&](Clock::time_point due) {
       const auto left = std::chrono::ceil<std::chrono::milliseconds>(due - Clock::now()).count();
       wait_ms =
@@ -426,7 +428,8 @@ class HttpServer final : public HttpEndpoint {
     end_overdue();
   }
 
-  // Keeps a quarter of the connections free, because libmicrohttpd accepts none while it is full.
+  // Disconnects clients until a quarter of the connection limit is free, because libmicrohttpd
+  // stops accepting at the limit.
   void make_room() {
     while (unauthenticated_.size() + streams_.count() > max_connections_ - max_connections_ / 4) {
       const std::optional<UnauthenticatedConnections::Id> id = unauthenticated_.next_to_close();
@@ -435,7 +438,7 @@ class HttpServer final : public HttpEndpoint {
     }
   }
 
-  // libmicrohttpd then reads the end of the stream, and closes the connection.
+  // Shuts the client's socket down. libmicrohttpd then reads EOF and closes the connection.
   void disconnect(Client& client) {
     (void)::shutdown(client.socket, SHUT_RDWR);
     client.due = Clock::now() + max_time_;
@@ -445,7 +448,7 @@ class HttpServer final : public HttpEndpoint {
 
   // ---- Requests
 
-  // Callbacks of libmicrohttpd
+  // Adds or removes a client. libmicrohttpd calls this when a connection opens or closes.
   static void notify_connection(void* self, MHD_Connection* connection, void** context,
                                 MHD_ConnectionNotificationCode code) {
     auto& server = *static_cast<HttpServer*>(self);
@@ -466,7 +469,7 @@ class HttpServer final : public HttpEndpoint {
   }
 
   void remove_client(UnauthenticatedConnections::Id id) {
-    // A full libmicrohttpd waits for new connections only after it has run again.
+    // At its connection limit, libmicrohttpd has stopped accepting. It must run again to resume.
     if (clients_.size() >= max_connections_) wake();
     unauthenticated_.remove(id);
     clients_.remove_if([&](const Client& client) { return client.id == id; });
@@ -481,8 +484,8 @@ class HttpServer final : public HttpEndpoint {
                : bytes(reinterpret_cast<const sockaddr_in*>(address)->sin_addr);
   }
 
-  // Called first with the headers, then with each part of a body, and then to get the answer. A
-  // body has no meaning here.
+  // Handles a request. libmicrohttpd calls this first with the headers, then with each chunk of the
+  // body, and finally to get the response. The body is ignored.
   static MHD_Result notify_request(void* self, MHD_Connection* connection, const char* url,
                                    const char* method, const char* /*version*/,
                                    const char* /*upload*/, std::size_t* upload_bytes,
@@ -569,7 +572,7 @@ class HttpServer final : public HttpEndpoint {
            latest_.at + std::chrono::milliseconds(kFreshMs) >= client.asked_at.value_or(now);
   }
 
-  // All clients that ask for the same metrics share one response.
+  // Returns the response for a page that needs metrics. It is cached until new metrics arrive.
   [[nodiscard]] const Response& show(const Page& page, bool has_metrics) {
     AdminView view;
     view.metrics = has_metrics ? latest_.metrics.get() : nullptr;
@@ -620,7 +623,8 @@ class HttpServer final : public HttpEndpoint {
     (void)MHD_add_response_header(response.response.get(), name, std::string(value).c_str());
   }
 
-  // Each connection is for one request, so that its time can be limited.
+  // Adds the headers that all responses have. Keep-alive is off, so that the lifetime of a
+  // connection can be limited.
   static void add_headers(const Response& response, std::string_view type) {
     add_header(response, "Content-Type", type);
     add_header(response, "Cache-Control", "no-store");
@@ -628,7 +632,8 @@ class HttpServer final : public HttpEndpoint {
     add_header(response, "Connection", "close");
   }
 
-  // refuse() has checked the origin. "Credentials" include client certificates.
+  // Adds the CORS headers that let `origin` read the response. refuse() has checked the origin.
+  // Allow-Credentials is needed for client certificates, too.
   static void allow_origin(const Response& response, std::string_view origin) {
     if (origin.empty()) return;
     add_header(response, "Access-Control-Allow-Origin", origin);
@@ -644,24 +649,24 @@ class HttpServer final : public HttpEndpoint {
   std::thread thread_;
   std::atomic<bool> is_stopping_{false};
   std::atomic<bool> has_new_password_{false};
-  std::atomic<std::uint64_t> worked_ms_{0};  // 0: the event loop does not run yet
+  std::atomic<std::uint64_t> worked_ms_{0};  // 0: the event loop has not started yet
 
-  std::mutex mutex_;  // guards the next three
+  std::mutex mutex_;  // guards the next three members
   HttpAccess access_;
   Published published_;
   std::optional<HttpsFiles> new_tls_;
 
-  // Used by the thread
+  // Used only by the server's thread
   HttpsFiles tls_;
   BootClock clock_;
   std::list<Client> clients_;
   UnauthenticatedConnections
       unauthenticated_;  // all clients except event streams and disconnected ones
   UnauthenticatedConnections::Id last_id_ = 0;
-  std::vector<Client*> waiting_;  // for metrics; oldest first
+  std::vector<Client*> waiting_;  // clients that wait for metrics, oldest first
   Published latest_;
-  bool has_asked_ = false;                     // the event loop has not answered yet
-  std::map<const Page*, Response> responses_;  // for the latest metrics
+  bool has_asked_ = false;                     // metrics were requested and have not arrived
+  std::map<const Page*, Response> responses_;  // responses rendered from `latest_`
   Response without_metrics_;
   EventStreams streams_;
   AccessTokens tokens_;

@@ -41,7 +41,7 @@
 namespace seshat {
 
 struct CommandMetrics {
-  std::string_view name;  // from the table of commands, which is never freed
+  std::string_view name;  // points into the command table, which is never freed
   Histogram took;
   std::uint64_t failed = 0;
 
@@ -51,31 +51,31 @@ struct CommandMetrics {
   }
 };
 
-// A node and its clients at one moment.
+// The metrics of a node and its clients at one moment.
 struct ServerMetrics {
   NodeMetrics node;
   std::optional<sql::Metrics> sql;  // nullopt without sql.enabled
   bool is_stopping = false;
-  std::uint64_t started_at_secs = 0;  // since 1970
+  std::uint64_t started_at_secs = 0;  // Unix time
   std::uint64_t memory_limit_bytes = 0;
-  // When the certificates of this node expire, in seconds since 1970; 0: there is none.
+  // When the certificates of this node expire, as Unix time; 0: no certificate.
   std::int64_t client_certificate_expires_at_secs = 0;
   std::int64_t peer_certificate_expires_at_secs = 0;
 
   std::vector<CommandMetrics> commands;
-  std::uint64_t refused_requests = 0;  // before a command ran, for example unknown commands
+  std::uint64_t refused_requests = 0;  // requests refused before execution, e.g. unknown commands
   std::uint64_t requests_in_flight = 0;
   std::uint64_t keyspace_hits = 0;
   std::uint64_t keyspace_misses = 0;
   std::uint64_t subscribed_names = 0;    // channels, patterns and shard channels with subscribers
-  std::uint64_t messages_delivered = 0;  // to clients of this node
+  std::uint64_t messages_delivered = 0;  // Pub/Sub messages sent to clients of this node
 
   std::uint64_t clients = 0;
   std::uint64_t blocked_clients = 0;
   std::uint64_t client_memory_bytes = 0;
   std::uint64_t connections_received = 0;
   std::uint64_t connections_rejected = 0;
-  std::map<std::string_view, std::uint64_t> limit_refusals;  // by setting
+  std::map<std::string_view, std::uint64_t> limit_refusals;  // counts, by the limit's setting name
   std::uint64_t bytes_read = 0;
   std::uint64_t bytes_written = 0;
 };
@@ -90,7 +90,7 @@ inline constexpr std::size_t kMaxSeries = 5000;
 
 namespace admin_detail {
 
-// Backslashes, quotes and newlines would end a label.
+// Appends a label value, escaping backslashes, quotes and newlines.
 inline void append_escaped(std::string& out, std::string_view text) {
   for (const char c : text) {
     if (c == '\\' || c == '"') out += '\\';
@@ -124,8 +124,8 @@ class Exposition {
 
   explicit Exposition(std::string& out) : out_(out) {}
 
-  // All samples that follow belong to this metric. `type`: counter, gauge or histogram. `name` must
-  // live until the next call.
+  // Begins a metric, to which the following samples belong. `type` is counter, gauge or histogram.
+  // `name` must live until the next call.
   void begin(std::string_view name, std::string_view type, std::string_view help) {
     name_ = name;
     out_.append("# HELP ").append(name).append(" ").append(help).append("\n");
@@ -134,7 +134,7 @@ class Exposition {
   void sample(Labels labels, std::uint64_t value) { line("", labels, "", std::to_string(value)); }
   void sample(Labels labels, double value) { line("", labels, "", number_text(value)); }
 
-  // One series for each bound, and the count and the sum of all durations, in seconds.
+  // Writes a histogram in seconds: one series for each bucket, plus the sum and the count.
   void histogram(Labels labels, const Histogram& durations) {
     for (const std::size_t exponent : kBounds) {
       const double bound = static_cast<double>(std::uint64_t{1} << exponent) / 1e6;
@@ -146,7 +146,7 @@ class Exposition {
     line("_count", labels, "", count);
   }
 
-  // A metric with one sample.
+  // Writes a metric that has one sample and no labels.
   template <class Value>
   void single(std::string_view name, std::string_view type, std::string_view help, Value value) {
     begin(name, type, help);
@@ -204,7 +204,7 @@ struct Labeled {
   Metrics metrics;
 };
 
-// Keeps the `most` with the largest `size`, and adds up the others as "other".
+// Returns the `most` items with the largest `size`, plus the sum of the rest, labeled "other".
 template <class Metrics, class Size>
 std::vector<Labeled<Metrics>> busiest(std::vector<Labeled<Metrics>> all, std::size_t most,
                                       Size size) {

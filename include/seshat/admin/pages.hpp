@@ -53,30 +53,30 @@ struct HttpAnswer {
 struct HttpRequest {
   std::string_view method;
   std::string_view path;
-  // Headers; empty: there was none.
+  // Values of request headers; empty if the header is absent.
   std::string_view host = {};
   std::string_view origin = {};
   std::string_view authorization = {};
-  bool has_certificate = false;  // that the authority has signed
-  bool has_token = false;        // a valid one
-  // Sec-Fetch-Site: whether a page of another site causes the request. Old browsers do not say it.
+  bool has_certificate = false;  // the client presented a certificate signed by the CA
+  bool has_token = false;        // the URL has a valid access token
+  // The Sec-Fetch-Site header: whether another site caused the request. Old browsers omit it.
   std::string_view fetch_site = {};
 };
 
-// Who may use the endpoint. It changes while the node runs.
+// The access rules of the HTTP endpoint. They can change while the node runs.
 struct HttpAccess {
-  std::vector<std::string> host_names;  // that requests may name, in addition to addresses
+  std::vector<std::string> host_names;  // names allowed in the Host header, besides IP addresses
   std::string password;                 // empty: not required
   bool needs_certificate = false;
   std::vector<std::string> members = {};  // the HTTP addresses of all nodes, if known
 };
 
-// What the pages show.
+// The data from which pages are rendered.
 struct AdminView {
   const ServerMetrics* metrics = nullptr;  // null: the event loop has not answered in time
   bool has_started = true;                 // the event loop runs
-  std::uint64_t silent_ms = 0;             // since the event loop last did something
-  // For single pages
+  std::uint64_t silent_ms = 0;             // time since the event loop last ran
+  // Each of these fields is set only for the page that needs it (Page::Needs).
   std::string token = {};
   std::string_view cluster_page = {};
   std::string content_policy = {};
@@ -85,26 +85,26 @@ struct AdminView {
 struct Page {
   enum class For : std::uint8_t {
     kEveryone,
-    kUsers,    // who have the password and the certificate, if there are any
-    kMembers,  // the same, also from the pages of other nodes
+    kUsers,    // clients with the password and a certificate, where these are required
+    kMembers,  // like kUsers, but web pages of other nodes may make cross-origin requests
   };
   // A page that needs metrics waits for the event loop. All others answer at once.
   enum class Needs : std::uint8_t { kNothing, kMetrics, kToken, kClusterPage };
 
   std::string_view path;
   For whom;
-  Needs needs;  // which part of AdminView must be filled in for it
+  Needs needs;  // the part of AdminView that must be filled in for this page
   std::string_view content_type;
   HttpAnswer (*show)(const AdminView& view);  // null: a stream of events
 
   [[nodiscard]] bool is_stream() const { return show == nullptr; }
 };
 
-// After this time without any work, the event loop counts as hanging. It works at least once a second.
+// /live fails if the event loop has not run for this long. Normally it runs at least once a second.
 inline constexpr std::uint64_t kHangingMs = 10'000;
-// A node that is further behind is not ready.
+// /ready fails if the node's replication lag reaches this limit.
 inline constexpr std::uint64_t kMaxBehindMs = 1000;
-// How long a token opens streams.
+// How long an access token for event streams is valid.
 inline constexpr std::uint64_t kTokenSecs = 60;
 
 // =================================================================================================
@@ -126,7 +126,8 @@ inline HttpAnswer no_metrics(const AdminView& view) {
                                       : "this node is starting");
 }
 
-// A node that starts reads its data, which may take long. Restarting it would not help.
+// Answers /live: 503 if the event loop hangs. A starting node counts as alive, because loading its
+// data may take long and a restart would not help.
 inline HttpAnswer live(const AdminView& view) {
   if (!view.has_started || view.silent_ms < kHangingMs) return {200, "alive\n"};
   return unavailable("the event loop of this node has not run for " +
@@ -151,7 +152,8 @@ inline HttpAnswer ready(const AdminView& view) {
   return unavailable("this node is catching up: " + behind);
 }
 
-// Probes need no password, so the reason is left to `seshat sql status`.
+// Answers /sql: 200 if this node can serve SQL clients. The page needs no password, so it leaves
+// the details of a failure to `seshat sql status`.
 inline HttpAnswer sql(const AdminView& view) {
   if (view.metrics == nullptr) return no_metrics(view);
   if (view.metrics->is_stopping) return unavailable("this node is stopping");
@@ -177,7 +179,7 @@ inline HttpAnswer token(const AdminView& view) {
 
 }  // namespace pages
 
-// Probes need no password, and so must not show secrets.
+// All pages of the endpoint. Those for kEveryone need no password, and so must not show secrets.
 inline constexpr std::array kPages = {
     Page{"/live", Page::For::kEveryone, Page::Needs::kNothing, pages::kText, &pages::live},
     Page{"/health", Page::For::kEveryone, Page::Needs::kMetrics, pages::kText, &pages::health},
@@ -189,7 +191,7 @@ inline constexpr std::array kPages = {
     Page{"/token", Page::For::kMembers, Page::Needs::kToken, pages::kJson, &pages::token},
 };
 
-// nullptr: there is no such page.
+// Returns the page at `path`, or null if there is none.
 [[nodiscard]] inline const Page* find_page(std::string_view path) {
   const auto found = std::ranges::find(kPages, path, &Page::path);
   return found == kPages.end() ? nullptr : &*found;
@@ -197,7 +199,7 @@ inline constexpr std::array kPages = {
 
 namespace admin_detail {
 
-// "host:port" or "host", with brackets around IPv6.
+// Returns a Host header without its port. An IPv6 address keeps its brackets.
 inline std::string_view host_of(std::string_view header) {
   if (header.starts_with('[')) return header.substr(0, header.find(']') + 1);
   return header.substr(0, std::min(header.rfind(':'), header.size()));
@@ -216,7 +218,7 @@ inline bool is_own_origin(std::string_view origin, std::string_view host) {
   return scheme != std::string_view::npos && equals_ignoring_case(origin.substr(scheme + 3), host);
 }
 
-// The address in "http://host:port". Browsers leave out the usual ports.
+// Parses an origin such as "http://host:port". The port defaults to 80, or 443 for HTTPS.
 inline std::optional<HostPort> address_of(std::string_view origin) {
   const std::size_t scheme = origin.find("://");
   if (scheme == std::string_view::npos) return std::nullopt;
@@ -225,7 +227,7 @@ inline std::optional<HostPort> address_of(std::string_view origin) {
   return split_address(address + (origin.starts_with("https:") ? ":443" : ":80"));
 }
 
-// Whether the origin is one of `members`. All names of the browser's own machine are the same.
+// Returns whether `origin` is one of `members`. All loopback hosts count as equal.
 inline bool is_member(std::string_view origin, const std::vector<std::string>& members) {
   const std::optional<HostPort> from = address_of(origin);
   return from && std::ranges::any_of(members, [&](const std::string& member) {
@@ -236,14 +238,15 @@ inline bool is_member(std::string_view origin, const std::vector<std::string>& m
          });
 }
 
-// Whether a page of another site makes the browser ask, and can't read the answer: for example, as
-// the address of an image. With a right to read, the browser names an Origin.
+// Returns whether another site caused the request without CORS, for example with an <img> tag. Such
+// a request has no Origin header, and the site can't read the response.
 inline bool is_blind(const HttpRequest& request) {
   return request.origin.empty() &&
          (request.fetch_site == "cross-site" || request.fetch_site == "same-site");
 }
 
-// "user:password" from a header "Basic dXNlcjpwYXNzd29yZA==" (RFC 7617); empty: there is none.
+// Decodes "user:password" from a header such as "Basic dXNlcjpwYXNzd29yZA==" (RFC 7617). Returns an
+// empty string for other headers.
 inline std::string credentials_of(std::string_view header) {
   constexpr std::string_view kScheme = "basic ";
   constexpr std::string_view kDigits =
@@ -254,7 +257,7 @@ inline std::string credentials_of(std::string_view header) {
   int count = 0;
   for (const char c : header.substr(kScheme.size())) {
     const std::size_t digit = kDigits.find(c);
-    if (digit == std::string_view::npos) break;  // the padding
+    if (digit == std::string_view::npos) break;  // base64 padding
     bits = bits << 6 | static_cast<std::uint32_t>(digit);
     count += 6;
     if (count < 8) continue;
@@ -266,9 +269,10 @@ inline std::string credentials_of(std::string_view header) {
 
 }  // namespace admin_detail
 
-// The answer to a request that is refused; nullopt: it may see the page.
-// HTTP/1.0, which needs no Host, is not used by browsers. A browser sends the password only to the
-// site that it was entered for, so a request with the password may name any host.
+// Checks a request against the access rules. Returns the error response, or nullopt if the request
+// is allowed. The Host check against DNS rebinding is skipped in two cases: there is no Host header
+// (HTTP/1.0, which browsers do not use), or the request has the password (which a browser sends
+// only to the site that it was entered for).
 [[nodiscard]] inline std::optional<HttpAnswer> refuse(const HttpRequest& request, const Page* page,
                                                       const HttpAccess& access) {
   if (request.method != "GET") return HttpAnswer{405, "only GET is allowed\n"};
