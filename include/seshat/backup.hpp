@@ -52,11 +52,13 @@ class Writer final : public Sink {
   using Write = std::function<Result<void>(std::string_view bytes)>;
 
   Writer(const Info& info, Write write);
-  // For a backup with SQL, whose Info is known only later. Call both before add().
+  // Appends a chunk of the SQL database. Call it before add().
   [[nodiscard]] Result<void> add_sql(std::string_view bytes);
+  // Replaces the constructor's `info`, which a backup with SQL knows only later. Call it before
+  // add().
   void set_info(const Info& info);
   [[nodiscard]] Result<void> add(const Record& record) override;
-  // Writes the rest. The backup is complete only after this.
+  // Writes the buffered records and the END block. The backup is complete only after this.
   [[nodiscard]] Result<void> finish() override;
 
  private:
@@ -68,9 +70,9 @@ class Writer final : public Sink {
 
   Write write_;
   std::unique_ptr<ZSTD_CCtx, Free> zstd_{ZSTD_createCCtx()};
-  std::string info_;     // until it is written, before the first record
-  std::string records_;  // that are not written yet
-  std::string block_;    // reused
+  std::string info_;     // contents of the INFO block; empty once it is written
+  std::string records_;  // encoded records that are not written yet
+  std::string block_;    // reusable buffer for one compressed block
   std::uint32_t checksum_ = 0;
   std::uint64_t record_count_ = 0;
   bool has_begun_ = false;
@@ -78,11 +80,11 @@ class Writer final : public Sink {
 
 class Reader final : public Source {
  public:
-  // Reads up to `size` bytes to `into`, and returns how many. Fewer means: there are no more.
+  // Reads up to `size` bytes into `into`, and returns how many. A short read means end of file.
   using Read = std::function<Result<std::size_t>(char* into, std::size_t size)>;
 
-  // Reads the beginning. Errors are about "the file"; the caller knows its name.
-  // `on_sql` gets the SQL database piece by piece, if there is one.
+  // Opens a backup and reads it up to the first record. `on_sql` receives the SQL database in
+  // chunks, if there is one. Error messages say "the file"; the caller adds its name.
   [[nodiscard]] static Result<std::unique_ptr<Reader>> open(Read read, Writer::Write on_sql = {}) {
     std::unique_ptr<Reader> reader(new Reader(std::move(read)));
     reader->on_sql_ = std::move(on_sql);
@@ -91,7 +93,7 @@ class Reader final : public Source {
   }
 
   [[nodiscard]] const Info& info() const override { return info_; }
-  // Returns false only at the end of a file that is complete and undamaged.
+  // Reads the next record. Returns false only at the end of a complete, undamaged file.
   [[nodiscard]] Result<bool> next(Record& record) override;
 
  private:
@@ -133,7 +135,7 @@ class Reader final : public Source {
   std::unique_ptr<ZSTD_DCtx, Free> zstd_{ZSTD_createDCtx()};
   Info info_;
   std::string records_;
-  std::size_t taken_bytes_ = 0;  // of records_
+  std::size_t taken_bytes_ = 0;  // bytes of `records_` that were already parsed
   std::string block_;
   std::uint32_t checksum_ = 0;
   std::uint64_t record_count_ = 0;
@@ -156,9 +158,10 @@ inline constexpr std::string_view kInfo = "INFO";
 inline constexpr std::string_view kData = "DATA";
 inline constexpr std::string_view kEnd = "END ";
 inline constexpr std::size_t kBlockHeadBytes = 16;
-inline constexpr int kCompressionLevel = 1;  // the fastest, because writers wait for the same cores
+// The fastest level, because client writes compete for the same CPU cores.
+inline constexpr int kCompressionLevel = 1;
 
-// The contents of INFO and END are lines: a name, a space, and a value.
+// Appends a line "name value", the format of INFO and END blocks.
 inline void append_line(std::string_view name, std::string_view value, std::string& out) {
   out.append(name).append(" ").append(value) += '\n';
 }
@@ -174,7 +177,7 @@ inline std::string_view value_of(std::string_view name, std::string_view lines) 
   return {};
 }
 
-// 0: there is none.
+// Returns the number in the line called `name`, or 0 if it is missing or invalid.
 inline std::uint64_t number_of(std::string_view name, std::string_view lines) {
   return parse_number<std::uint64_t>(value_of(name, lines)).value_or(0);
 }

@@ -31,8 +31,8 @@
 
 namespace seshat::backup {
 
-// Makes a file or directory durable. False: it failed, and errno says why. On macOS, fsync() leaves
-// the data in the cache of the drive. It is used there only if the file system has nothing better.
+// Makes a file or directory durable. Returns false and sets errno on failure. On macOS, fsync()
+// leaves data in the drive's cache, so it is only the fallback for F_FULLFSYNC.
 [[nodiscard]] inline bool sync_file(int fd) {
 #ifdef F_FULLFSYNC
   if (::fcntl(fd, F_FULLFSYNC) == 0) return true;
@@ -74,7 +74,7 @@ inline Error file_error(const std::string& name, std::string_view what) {
   return ::access("/var/tmp", W_OK) == 0 ? "/var/tmp" : "/tmp";
 }
 
-// It has no name, so nothing is left if this program is killed.
+// Creates a temporary file. It is unlinked at once, so nothing is left if this program is killed.
 [[nodiscard]] inline Result<FileHandle> temporary_file() {
   std::string path = temporary_directory() + "/seshat-XXXXXX";
   FileHandle file(::mkstemp(path.data()));
@@ -83,7 +83,7 @@ inline Error file_error(const std::string& name, std::string_view what) {
   return file;
 }
 
-// `name` is for errors.
+// Writes all of `bytes` to `fd`. `name` identifies the file in error messages.
 [[nodiscard]] inline Result<void> write_all(int fd, std::string_view bytes,
                                             const std::string& name) {
   while (!bytes.empty()) {
@@ -95,7 +95,7 @@ inline Error file_error(const std::string& name, std::string_view what) {
   return {};
 }
 
-// Reads until `size` bytes are there or the file ends. Returns how many.
+// Reads `size` bytes, or fewer at the end of the file. Returns how many were read.
 [[nodiscard]] inline Result<std::size_t> read_up_to(int fd, char* into, std::size_t size,
                                                     const std::string& name) {
   std::size_t got = 0;
@@ -119,8 +119,8 @@ inline Error file_error(const std::string& name, std::string_view what) {
   return {};
 }
 
-// When root has written to the directory of another user: gives it all files, so that a node that
-// runs as this user can open them.
+// Changes the owner of everything in `directory` to the owner of the directory, so that a node that
+// runs as that user can open the files. Does nothing unless this process runs as root.
 [[nodiscard]] inline Result<void> give_to_owner(const std::filesystem::path& directory) {
   struct ::stat owner{};
   if (::stat(directory.c_str(), &owner) != 0) {
@@ -143,18 +143,19 @@ inline Error file_error(const std::string& name, std::string_view what) {
   return {};
 }
 
-// The destructor removes the file unless commit() succeeded.
+// A file that is written under a temporary name, and renamed by commit(). The destructor removes it
+// unless it was renamed.
 class NewFile {
  public:
-  // `partial` is the name until then, in the same directory; by default, path + ".partial". The
-  // lock keeps two programs from writing the same file. What an earlier program left behind when it
-  // was killed is overwritten.
+  // Creates the file under the temporary name `partial` (default: path + ".partial"), which must be
+  // in the same directory. A file lock keeps two programs from writing it at once. A leftover from
+  // a killed program is overwritten.
   [[nodiscard]] static Result<NewFile> create(const std::string& path, std::string partial = {}) {
     std::error_code ignored;
     if (std::filesystem::is_directory(path, ignored)) {
       return Error{path + " is a directory: name a file in it"};
     }
-    // commit() would replace /dev/null or the link /dev/stdout, for every program on the machine.
+    // Refuse special files: commit() would replace /dev/null or /dev/stdout for the whole machine.
     const std::filesystem::file_status status = std::filesystem::symlink_status(path, ignored);
     if (std::filesystem::exists(status) && !std::filesystem::is_regular_file(status)) {
       return Error{path +
@@ -167,8 +168,7 @@ class NewFile {
         FileHandle(::open(partial.c_str(), O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600));
     const int fd = created.file_.fd();
     if (fd < 0) return detail::file_error(partial, "can't be created");
-    // Between open() and flock(), another program may have completed the file and given it its
-    // name.
+    // Compare inodes: between open() and flock(), another program may have renamed the file.
     struct ::stat opened{};
     struct ::stat named{};
     const bool is_locked = ::flock(fd, LOCK_EX | LOCK_NB) == 0 && ::fstat(fd, &opened) == 0 &&
@@ -195,7 +195,7 @@ class NewFile {
     return write_all(file_.fd(), bytes, partial_);
   }
 
-  // Makes the file durable, and gives it its name.
+  // Makes the file durable, and renames it to its final path.
   [[nodiscard]] Result<void> commit() {
     if (!sync_file(file_.fd())) return detail::file_error(partial_, "can't be made durable");
     if (::rename(partial_.c_str(), path_.c_str()) != 0) {
@@ -209,11 +209,11 @@ class NewFile {
   explicit NewFile(std::string path) : path_(std::move(path)) {}
 
   std::string path_;
-  std::string partial_;  // empty: there is nothing to remove
+  std::string partial_;  // the temporary path; empty: there is no file to remove
   FileHandle file_;
 };
 
-// Bytes that wait in a temporary file.
+// A byte buffer that is stored in a temporary file.
 class Spool {
  public:
   [[nodiscard]] Result<void> append(std::string_view bytes) {
@@ -227,7 +227,7 @@ class Spool {
     if (written) size_bytes_ += bytes.size();
     return written;
   }
-  // See read_up_to().
+  // Reads the next `size` bytes, or fewer at the end. Returns how many were read.
   [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
     ::lseek(file_.fd(), static_cast<off_t>(read_bytes_), SEEK_SET);
     Result<std::size_t> got =

@@ -42,7 +42,7 @@ class InputFile {
     return input;
   }
 
-  // See read_up_to().
+  // Reads the next `size` bytes, or fewer at the end. Returns how many were read.
   [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
     const std::size_t known =
         read_bytes_ < beginning_.size() ? beginning_.copy(into, size, read_bytes_) : 0;
@@ -53,8 +53,8 @@ class InputFile {
     return known + *got;
   }
 
-  // Begins again. To read a pipe or a URL twice, call it before the first read(), too: it is then
-  // copied to a temporary file.
+  // Restarts reading at the first byte. To read a pipe or a URL twice, also call this before the
+  // first read(), which copies the input to a temporary file.
   [[nodiscard]] Result<void> rewind() {
     if (Result<void> copied = size_bytes_ == 0 ? spool() : Result<void>(); !copied) return copied;
     read_bytes_ = 0;
@@ -63,11 +63,11 @@ class InputFile {
   }
 
   [[nodiscard]] const std::string& name() const { return name_; }
-  // Returns its first 16 bytes, which show its format.
+  // Returns the first 16 bytes of the file, which identify its format.
   [[nodiscard]] std::string_view beginning() const { return beginning_; }
-  // 0: unknown.
+  // Returns the size of the file, or 0 if it is unknown.
   [[nodiscard]] std::uint64_t size_bytes() const { return size_bytes_; }
-  // Since the last rewind().
+  // Returns how many bytes were read since open() or the last rewind().
   [[nodiscard]] std::uint64_t read_bytes() const { return read_bytes_; }
 
  private:
@@ -97,11 +97,11 @@ class InputFile {
   std::uint64_t read_bytes_ = 0;
 };
 
-// It gets its name only in commit(), because rclone can't tell a killed writer from one that is
-// done.
+// The destination of a backup: a file, a URL or stdout. Files and URLs get their final name only in
+// commit(), because rclone can't tell a killed writer from one that has finished.
 class OutputFile {
  public:
-  // `partial`: see NewFile::create().
+  // Opens `place` for writing. `partial` is the temporary name of a local file (NewFile::create()).
   [[nodiscard]] static Result<OutputFile> create(const std::string& place,
                                                  const std::string& partial) {
     OutputFile output;
@@ -133,7 +133,8 @@ class OutputFile {
   }
 
  private:
-  // Refuses likely mistakes. A colon before a digit is a part of a time.
+  // Rejects paths that are probably mistakes: an existing file that is not a backup, and rclone's
+  // "remote:path" syntax. A colon before a digit is allowed, as in a time of day.
   [[nodiscard]] static Result<void> check_path(const std::string& path) {
     const std::size_t colon = path.find(':');
     if (colon < path.find('/') && (path[colon + 1] < '0' || path[colon + 1] > '9'))

@@ -27,7 +27,7 @@ namespace seshat::backup {
 
 [[nodiscard]] inline bool is_url(std::string_view place) { return place.find("://") != place.npos; }
 
-// Returns rclone's name for a URL.
+// Converts a URL to rclone's "remote:path" syntax.
 [[nodiscard]] inline Result<std::string> rclone_path(const std::string& url) {
   const std::string scheme = url.substr(0, url.find("://"));
   std::string path = url.substr(scheme.size() + 3);
@@ -40,14 +40,15 @@ namespace seshat::backup {
   return Error{"a URL must begin with s3://, gs://, azure:// or rclone://"};
 }
 
-// One run. Its input and output are one socket, so that a write after its end raises no signal.
+// An rclone child process. Its stdin and stdout are one socket rather than pipes, so that a write
+// after it has exited raises no SIGPIPE.
 class Rclone {
  public:
   static constexpr std::string_view kNotFound = "there is no such file or folder";
 
-  // `words`: a command of rclone with its flags and URLs.
+  // Starts rclone. `words` has its subcommand, flags and URLs.
   [[nodiscard]] static Result<std::unique_ptr<Rclone>> start(std::vector<std::string> words) {
-    // S3 takes 10,000 parts, which would be only 48 GB with rclone's default.
+    // Raise the chunk size: S3 allows 10,000 parts per upload, only 48 GB with rclone's default.
     constexpr const char* kScript =
         R"(umask 077; RCLONE_S3_CHUNK_SIZE=${RCLONE_S3_CHUNK_SIZE:-32M} exec rclone -q "$@")";
     for (std::string& word : words) {
@@ -78,7 +79,7 @@ class Rclone {
     return rclone;
   }
 
-  // Runs it to its end, and returns its output.
+  // Runs rclone until it exits, and returns its output.
   [[nodiscard]] static Result<std::string> run(std::vector<std::string> words) {
     const auto rclone = start(std::move(words));
     if (!rclone) return rclone.error();
@@ -102,7 +103,8 @@ class Rclone {
     ::waitpid(pid_, nullptr, 0);
   }
 
-  // See read_up_to(). The end of the output is an error if rclone has failed.
+  // Reads `size` bytes of rclone's output, or fewer at its end. Returns how many were read, or an
+  // error if rclone has failed.
   [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
     Result<std::size_t> got = read_up_to(socket_.fd(), into, size, "the output of rclone");
     const Result<void> ended = got && *got == size ? Result<void>() : finish();
@@ -118,7 +120,7 @@ class Rclone {
     return {};
   }
 
-  // Ends its input, and waits for its result.
+  // Closes rclone's input, and waits for it to exit. Returns an error if it has failed.
   [[nodiscard]] Result<void> finish() {
     if (pid_ == 0) return result_;
     ::shutdown(socket_.fd(), SHUT_WR);
@@ -148,7 +150,7 @@ class Rclone {
 
   FileHandle socket_;
   FileHandle errors_;
-  pid_t pid_ = 0;  // 0: it has ended
+  pid_t pid_ = 0;  // 0: the process has exited
   Result<void> result_;
 };
 

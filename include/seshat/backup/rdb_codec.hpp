@@ -18,8 +18,8 @@
 //              5 sorted set                the number of members, each as a string and a score of 8 bytes
 //              245 library                 the code of a library of functions, as a string
 //
-// Written are only these plain encodings, which every release since Redis 5 reads, and for hashes
-// whose fields expire that of Redis 7.4 (backup/rdb_value.hpp). Redis itself
+// Seshat writes only these plain encodings, which every release since Redis 5 reads. For hashes
+// whose fields expire, it writes the encoding of Redis 7.4 (backup/rdb_value.hpp). Redis itself
 // packs the elements of small collections into one string:
 //
 //   intset      4 bytes: 2, 4 or 8; 4 bytes: how many; so many integers of that size
@@ -56,7 +56,7 @@
 
 namespace seshat::backup {
 
-// A library is no value, but a part of the file, or of the payload of FUNCTION DUMP.
+// The opcode of a function library, in an RDB file or in the payload of FUNCTION DUMP.
 inline constexpr std::uint8_t kRdbLibrary = 245;
 
 // ---- Packed strings -----------------------------------------------------------------------------
@@ -70,8 +70,8 @@ inline void unpack_intset(Unpacker& in, std::vector<std::string>& out) {
   for (; count > 0 && !in.is_damaged(); --count) out.push_back(in.integer(size_bytes));
 }
 
-// An element of a listpack is followed by its size, for reading backwards. That size has 7 bits in
-// each byte. Returns how many bytes it has: 1 to 5.
+// Returns the size (1 to 5 bytes) of the "backlen" field after a listpack element. That field
+// stores the element's size, 7 bits per byte, so that a listpack can be read backwards.
 inline int back_size_bytes(std::size_t element_size_bytes) {
   int bytes = 1;
   for (const std::size_t limit : {127U, 16'382U, 2'097'150U, 268'435'454U}) {
@@ -80,8 +80,8 @@ inline int back_size_bytes(std::size_t element_size_bytes) {
   return bytes;
 }
 
-// An element is one byte that says what follows, and its bytes. `size_bytes` is set to
-// the size of both.
+// Reads the listpack element whose encoding byte is `first`. Sets `size_bytes` to the encoded size
+// of the element, including that byte.
 inline std::string listpack_element(Unpacker& in, std::uint8_t first, std::size_t& size_bytes) {
   const auto string = [&](std::size_t head_bytes, std::uint64_t length) {
     size_bytes = head_bytes + length;
@@ -123,7 +123,8 @@ inline void unpack_listpack(Unpacker& in, std::vector<std::string>& out) {
   }
 }
 
-// An element is the size of the one before it, one byte that says what follows, and its bytes.
+// Reads a ziplist element: its encoding byte and its data. The caller has already skipped the size
+// of the previous element.
 inline std::string ziplist_element(Unpacker& in) {
   const std::uint8_t first = in.byte();
   const std::uint64_t low_bits = first & 0x3fU;
@@ -156,7 +157,7 @@ inline void unpack_ziplist(Unpacker& in, std::vector<std::string>& out) {
   }
 }
 
-// Some bytes after a value may be unused.
+// Appends the fields and values of a zipmap to `out`, skipping the padding after each value.
 inline void unpack_zipmap(Unpacker& in, std::vector<std::string>& out) {
   (void)in.take(1);
   for (bool is_value = false; !in.is_damaged(); is_value = !is_value) {
@@ -198,7 +199,7 @@ class Listpack {
     end_element(elements_.size() - before);
   }
 
-  // All elements of another one.
+  // Appends all elements of `other`.
   void append(const Listpack& other) {
     elements_ += other.elements_;
     count_ += other.count_;
@@ -206,7 +207,7 @@ class Listpack {
 
   [[nodiscard]] std::string bytes() const {
     constexpr std::size_t kHeadBytes = 6;
-    constexpr std::uint64_t kMostCounted = 65'535;  // stands for any higher number, too
+    constexpr std::uint64_t kMostCounted = 65'535;  // also stored for any higher count
     std::string bytes;
     append_little_endian(bytes, kHeadBytes + elements_.size() + 1, 4);
     append_little_endian(bytes, count_ < kMostCounted ? count_ : kMostCounted, 2);
@@ -215,8 +216,8 @@ class Listpack {
   }
 
  private:
-  // The size of the element, so that it can be read backwards: 7 bits in each byte, the lowest
-  // last. All bytes but the first one have the highest bit set.
+  // Appends the "backlen" field: the element's size, for reading backwards. It has 7 bits in each
+  // byte, the lowest last. All bytes but the first have the highest bit set.
   void end_element(std::size_t size_bytes) {
     const int bytes = back_size_bytes(size_bytes);
     for (int i = bytes - 1; i >= 0; --i) {
@@ -235,9 +236,10 @@ class Listpack {
 // Decompresses `compressed`, and appends the result to `out`. Returns false if `compressed` is
 // damaged, or if the result does not have exactly `size` bytes.
 //
-// A sequence of: 000nnnnn, and n + 1 bytes as they are
-//                nnndddddd..., a copy of n + 2 bytes that begin d + 1 bytes before the end of `out`.
-//                If n is 7, the next byte is added to it. d has 13 bits, of which 8 are in the last byte.
+// The input is a sequence of literals and back references:
+//   000nnnnn      a literal of n + 1 bytes follows
+//   nnnddddd ...  copy n + 2 bytes that begin d + 1 bytes before the end of `out`. If n is 7, the
+//                 next byte is added to n. The last byte has the low 8 of the 13 bits of d.
 [[nodiscard]] inline bool decompress_lzf(std::string_view compressed, std::size_t size,
                                          std::string& out) {
   const std::size_t begin = out.size();
@@ -262,7 +264,7 @@ class Listpack {
     count += 2;
     const std::size_t distance = ((control & 0x1f) << 8 | take_byte()) + 1;
     if (distance > out.size() - begin || count > room) return false;
-    // Byte by byte, because the copy may contain bytes that it has just appended.
+    // Copy byte by byte, because the source may overlap the bytes being appended.
     for (; count > 0; --count) out += out[out.size() - distance];
   }
   return out.size() - begin == size;
@@ -270,10 +272,10 @@ class Listpack {
 
 class RdbInput {
  public:
-  // Reads up to `size` bytes to `into`, and returns how many. Fewer means: there are no more.
+  // Reads up to `size` bytes into `into`, and returns how many. A short read means end of file.
   using Read = std::function<Result<std::size_t>(char* into, std::size_t size)>;
 
-  // Reads these bytes, which must stay valid.
+  // Returns a Read function over `bytes`, which must outlive it.
   [[nodiscard]] static Read from_memory(std::string_view bytes) {
     return [bytes](char* into, std::size_t size) mutable {
       const std::size_t got = bytes.copy(into, size);
@@ -282,15 +284,15 @@ class RdbInput {
     };
   }
 
-  // Redis allows strings of 512 MB, unless it is configured otherwise.
+  // Default limit for the size of a string: twice Redis' default of 512 MB.
   static constexpr std::uint64_t kMaxStringSizeBytes = std::uint64_t{1} << 30;
 
-  // A longer string is damage, also after it was decompressed.
+  // A string longer than `max_string_size_bytes`, compressed or not, is treated as corruption.
   explicit RdbInput(Read read, std::uint64_t max_string_size_bytes = kMaxStringSizeBytes)
       : read_(std::move(read)), max_string_size_bytes_(max_string_size_bytes) {}
 
   [[nodiscard]] bool is_fine() const { return !problem_; }
-  // The first one. Only if !is_fine().
+  // Returns the first error. Call it only if !is_fine().
   [[nodiscard]] const Error& problem() const { return *problem_; }
 
   void fail(Error problem) {
@@ -302,8 +304,8 @@ class RdbInput {
                ": " + std::string(why) + "; use another copy of it, or make a new dump"});
   }
 
-  // A few bytes may unpack to many elements. So readers count their work, in the unit of base/budget.hpp,
-  // and the input fails beyond a limit.
+  // Cost of unpacking one element, in the work unit of base/budget.hpp. A few bytes may unpack to
+  // many elements, so readers count their work, and reading fails beyond limit_work().
   static constexpr std::uint64_t kWorkPerElement = 60;
   void limit_work(std::uint64_t max_bytes) { max_work_bytes_ = max_bytes; }
   void count_work(std::uint64_t bytes) {
@@ -311,7 +313,8 @@ class RdbInput {
     if (work_bytes_ > max_work_bytes_) fail(Error{"it takes too long to read"});
   }
   [[nodiscard]] std::uint64_t work_bytes() const { return work_bytes_; }
-  // Appends the elements of a packed string to `out`. Returns false if it is damaged, or too much work.
+  // Appends the elements of a packed string to `out`. Returns false if the string is damaged or the
+  // work limit is exceeded.
   [[nodiscard]] bool unpack(void (*format)(Unpacker&, std::vector<std::string>&),
                             std::string_view packed, std::vector<std::string>& out) {
     if (!is_fine()) return false;
@@ -347,10 +350,11 @@ class RdbInput {
     const std::size_t size_bytes = std::size_t{1} << start.number;
     const std::size_t unused_bits = 64 - 8 * size_bytes;
     const std::uint64_t bits = read_little_endian(size_bytes) << unused_bits;
-    out = std::to_string(static_cast<std::int64_t>(bits) >> unused_bits);  // with its sign
+    // The shift extends the sign.
+    out = std::to_string(static_cast<std::int64_t>(bits) >> unused_bits);
   }
 
-  // Appends the next `size_bytes` bytes to `out`. read_string() replaces it instead.
+  // Appends the next `size_bytes` bytes to `out`. Unlike read_string(), it does not clear `out`.
   void read_bytes(std::uint64_t size_bytes, std::string& out) {
     if (size_bytes > max_string_size_bytes_) {
       return fail_damaged("a string has an impossible length");
@@ -376,13 +380,13 @@ class RdbInput {
     skip_bytes(compressed_size_bytes);
   }
 
-  // Returns whether everything was read. It may have to read more to find out.
+  // Returns whether the input is at its end. It may have to refill the buffer to find out.
   [[nodiscard]] bool find_end() {
     if (is_fine() && taken_bytes_ == buffer_.size()) refill();
     return taken_bytes_ == buffer_.size();
   }
 
-  // The CRC-64 of everything that was read so far.
+  // Returns the CRC-64 of everything that was read so far.
   [[nodiscard]] std::uint64_t checksum() {
     const std::string_view taken = std::string_view(buffer_).substr(0, taken_bytes_);
     checksum_ = crc64(taken.substr(checked_bytes_), checksum_);
@@ -392,7 +396,7 @@ class RdbInput {
 
  private:
   static constexpr std::size_t kBufferSizeBytes = 65'536;
-  // What a string begins with: its length, or the number of its encoding.
+  // The prefix of an RDB string: either its length, or the number of a special encoding.
   struct Start {
     std::uint64_t number = 0;
     bool is_encoding = false;
@@ -429,7 +433,8 @@ class RdbInput {
     }
   }
 
-  // Returns at least one byte, unless there is a problem. Valid until the next call.
+  // Consumes and returns 1 to `at_most` bytes, or none after an error. The view is valid until the
+  // next call.
   [[nodiscard]] std::string_view take_some(std::uint64_t at_most) {
     constexpr std::uint64_t kWorkPerRead = 20;
     count_work(kWorkPerRead);
@@ -459,10 +464,10 @@ class RdbInput {
   const std::uint64_t max_string_size_bytes_;
   std::optional<Error> problem_;
   std::string buffer_;
-  std::size_t taken_bytes_ = 0;    // of buffer_
-  std::size_t checked_bytes_ = 0;  // of buffer_: they are in checksum_
+  std::size_t taken_bytes_ = 0;    // bytes of `buffer_` that were consumed
+  std::size_t checked_bytes_ = 0;  // bytes of `buffer_` that `checksum_` covers
   std::uint64_t checksum_ = 0;
-  std::uint64_t earlier_bytes_ = 0;  // before buffer_
+  std::uint64_t earlier_bytes_ = 0;  // offset of `buffer_` in the input
   std::uint64_t work_bytes_ = 0;
   std::uint64_t max_work_bytes_ = ~std::uint64_t{0};
 };
@@ -492,13 +497,14 @@ inline void append_rdb_library(std::string_view code, std::string& out) {
   append_rdb_string(code, out);
 }
 
-// The number that stands before a key or a value of this type.
+// Returns the RDB type byte for values of `type`.
 [[nodiscard]] inline char rdb_type_number(Type type) {
-  constexpr std::array<char, 9> kNumbers = {0, 0, 4, 1, 2, 5, 19, 0, 24};  // by Type
+  constexpr std::array<char, 9> kNumbers = {0, 0, 4, 1, 2, 5, 19, 0, 24};  // indexed by Type
   return kNumbers.at(static_cast<std::size_t>(type));
 }
 
-// What comes before the elements. With a base of 1 ms, the times of fields are written as they are.
+// Appends the header of a collection with `count` elements. A hash with expiring fields gets a base
+// time of 1 ms, so that the expiry times of its fields can be written unchanged.
 inline void begin_rdb_elements(Type type, std::uint64_t count, std::string& out) {
   if (type == Type::kExpiringHash) append_little_endian(out, 1, 8);
   append_rdb_length(count, out);

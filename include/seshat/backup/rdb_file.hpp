@@ -45,7 +45,7 @@
 
 namespace seshat::backup {
 
-// Whether a file with these first bytes, at least six, is an RDB file.
+// Returns whether a file is an RDB file, given at least its first six bytes.
 [[nodiscard]] inline bool is_rdb(std::string_view beginning) {
   return beginning.starts_with("REDIS") || beginning.starts_with("VALKEY");
 }
@@ -55,7 +55,7 @@ namespace seshat::backup {
 namespace detail {
 
 enum RdbCode : std::uint8_t {
-  kFirstPart = 240,  // smaller ones are types of values
+  kFirstPart = 240,  // smaller codes are value types
   kSlotSize = 244,
   kLibrary = kRdbLibrary,
   kModuleFacts = 247,
@@ -69,7 +69,7 @@ enum RdbCode : std::uint8_t {
   kEndOfFile = 255,
 };
 
-// The types that Seshat lacks, by their numbers in the file.
+// RDB type numbers of the value types that Seshat does not support.
 inline constexpr std::uint8_t kModule = 7;
 inline constexpr std::uint8_t kArray = 28;
 
@@ -77,7 +77,7 @@ inline void skip_lengths(RdbInput& input, int count) {
   for (; count > 0; --count) (void)input.read_length();
 }
 
-// Parts, each after the number of its kind, until one of kind 0.
+// Skips the data of a Redis module: a series of items, each after its opcode, ended by opcode 0.
 inline void skip_module(RdbInput& input) {
   while (input.is_fine()) {
     switch (input.read_length()) {
@@ -102,7 +102,7 @@ inline void skip_module(RdbInput& input) {
   }
 }
 
-// The id of a module's type has nine characters of 6 bits, and a version of 10 bits.
+// Returns the name of a module's type. `id` has nine characters of 6 bits, then a 10-bit version.
 inline std::string module_type(std::uint64_t id) {
   constexpr std::string_view kCharacters =
       "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -111,7 +111,8 @@ inline std::string module_type(std::uint64_t id) {
   return name;
 }
 
-// How many; perhaps a cursor; each: its index, its kind, and a number of 8 bytes or a string.
+// Skips an array value. It has a count, an optional cursor, and for each element an index, a kind,
+// and either an 8-byte number or a string.
 inline void skip_array(RdbInput& input) {
   std::uint64_t left = input.read_length();
   if (input.read_length() != 0) skip_lengths(input, 1);
@@ -122,7 +123,7 @@ inline void skip_array(RdbInput& input) {
   }
 }
 
-// Signed in the file. A time before 1970 becomes 1970.
+// Converts a signed expiry time from the file to Unix milliseconds. Negative times become 0.
 inline std::uint64_t expiry_ms(std::int64_t time, std::int64_t unit_ms) {
   return static_cast<std::uint64_t>(std::max<std::int64_t>(time, 0) * unit_ms);
 }
@@ -131,7 +132,8 @@ inline std::uint64_t expiry_ms(std::int64_t time, std::int64_t unit_ms) {
 
 class RdbReader final : public Source {
  public:
-  // Reads the beginning. Errors are about "the file"; the caller knows its name.
+  // Opens an RDB file and reads its header. Error messages say "the file"; the caller adds its
+  // name.
   [[nodiscard]] static Result<std::unique_ptr<RdbReader>> open(RdbInput::Read read) {
     std::unique_ptr<RdbReader> reader(new RdbReader(std::move(read)));
     reader->read_beginning();
@@ -139,10 +141,12 @@ class RdbReader final : public Source {
     return reader;
   }
 
-  // Has no position in a log and no number of keys, because a dump does not begin with them.
+  // Returns the dump's creation time and server version. An RDB header has no log position or key
+  // count.
   [[nodiscard]] const Info& info() const override { return info_; }
 
-  // Returns false only at the end of a file that is complete and undamaged, and has no other types.
+  // Reads the next record. Returns false only at the end of a complete, undamaged file. Unsupported
+  // types are an error at the end, unless skip_unsupported() was called.
   [[nodiscard]] Result<bool> next(Record& record) override {
     while (input_.is_fine() && !has_ended_) {
       if (elements_) {
@@ -219,7 +223,7 @@ class RdbReader final : public Source {
     if (made_at_secs < kLatestSecs) info_.taken_at_ms = made_at_secs * 1000;
   }
 
-  // Reads a part that is not a key.
+  // Reads the data that follows the opcode `code`, such as an expiry time or a database number.
   void read_part(std::uint8_t code) {
     switch (code) {
       case detail::kFact:
@@ -251,7 +255,7 @@ class RdbReader final : public Source {
       case detail::kUseFrequency:
         return input_.skip_bytes(1);
       case detail::kModuleFacts:
-        detail::skip_lengths(input_, 3);  // which module, and when it reads them
+        detail::skip_lengths(input_, 3);  // the module's id, and when it loads this data
         return detail::skip_module(input_);
       case detail::kEndOfFile:
         return read_end();
@@ -277,8 +281,8 @@ class RdbReader final : public Source {
     }
   }
 
-  // Sets `record` to the next elements of the current key. False: there are no more.
-  // Keys without elements do not exist, so they are left out, as Redis does.
+  // Sets `record` to the next elements of the current key. Returns false if there are no more.
+  // Empty collections are skipped, as in Redis.
   [[nodiscard]] bool next_elements(Record& record) {
     const std::uint64_t before = elements_->count();
     const bool has_more = elements_->next_record(value_);
@@ -306,12 +310,12 @@ class RdbReader final : public Source {
   RdbInput input_;
   Info info_;
   unsigned version_ = 0;
-  std::optional<std::uint8_t> next_code_;  // if it was read already
+  std::optional<std::uint8_t> next_code_;  // an opcode or type byte that was read ahead
   std::uint32_t database_ = 0;
-  std::optional<std::uint64_t> expires_at_ms_;  // of the next key
+  std::optional<std::uint64_t> expires_at_ms_;  // expiry time of the next key
   std::string key_;
   std::string value_;
-  std::optional<RdbElements> elements_;  // set: the current key has more elements
+  std::optional<RdbElements> elements_;  // set while the current key has unread elements
   std::optional<std::uint64_t> elements_expire_at_ms_;
   RefusedTypes refused_;
   bool has_ended_ = false;
@@ -370,7 +374,8 @@ class RdbWriter final : public Sink {
     append_rdb_string(record.key, buffer_);
   }
 
-  // The number of elements comes first in the file.
+  // Writes the elements in a collection's record. The first record of a key must have the total
+  // number of elements, because RDB stores it before them.
   [[nodiscard]] Result<void> add_elements(const Record& record) {
     ElementReader elements(record);
     if (!record.continues()) {
@@ -401,7 +406,7 @@ class RdbWriter final : public Sink {
     return {};
   }
 
-  // Ends the key whose record came last.
+  // Finishes the current key. Returns an error if some of its elements are missing.
   [[nodiscard]] Result<void> end_key() {
     if (missing_elements_ != 0) return Error{"a key has too few elements"};
     if (stream_ && !stream_->finish(buffer_)) return Error{"a stream has too few entries"};
@@ -424,10 +429,10 @@ class RdbWriter final : public Sink {
 
   Write write_;
   std::string buffer_;
-  std::uint64_t checksum_ = 0;  // of everything before buffer_
+  std::uint64_t checksum_ = 0;  // CRC-64 of all flushed bytes
   std::optional<std::uint32_t> database_;
-  std::uint64_t missing_elements_ = 0;     // of the key whose record came last
-  std::optional<RdbStreamWriter> stream_;  // if that is a stream
+  std::uint64_t missing_elements_ = 0;     // elements still expected for the current key
+  std::optional<RdbStreamWriter> stream_;  // set if the current key is a stream
   const std::uint64_t taken_at_ms_;
 };
 

@@ -63,7 +63,7 @@ namespace seshat::backup {
 
 // ---- Streams ------------------------------------------------------------------------------------
 
-// The number that stands before a stream.
+// The RDB type numbers of streams, named after the Redis release that introduced each.
 enum RdbStreamType : std::uint8_t {
   kStreamOfRedis5 = 15,
   kStreamOfRedis7 = 19,
@@ -78,7 +78,8 @@ enum RdbStreamType : std::uint8_t {
 
 namespace rdb_stream_detail {
 
-// The elements of a node, one after the other. Beyond the end, they are empty.
+// A cursor over the listpack elements of a stream node. Reading past the end returns empty strings
+// and sets failed().
 class NodeElements {
  public:
   explicit NodeElements(std::vector<std::string> elements) : elements_(std::move(elements)) {}
@@ -89,7 +90,7 @@ class NodeElements {
     failed_ = true;
     return {};
   }
-  // Differences of ids may be negative. They are added modulo 2^64, as Redis does.
+  // Reads an integer. Negative ones (id deltas) wrap modulo 2^64, as in Redis.
   [[nodiscard]] std::uint64_t number() {
     const std::string_view text = next();
     const bool is_negative = text.starts_with('-');
@@ -97,7 +98,7 @@ class NodeElements {
     failed_ = failed_ || !number;
     return is_negative ? 0 - number.value_or(0) : number.value_or(0);
   }
-  // A number of elements that must still be there.
+  // Reads a count, and fails if it exceeds the number of elements in the node.
   [[nodiscard]] std::uint64_t count() {
     const std::uint64_t count = number();
     if (count <= elements_.size()) return count;
@@ -139,7 +140,8 @@ class RdbStreamReader {
   RdbStreamReader(RdbInput& input, std::uint8_t type)
       : input_(input), type_(type), nodes_left_(input.read_length()) {}
 
-  // Sets `part` (backup/record.hpp). False: there are no more, or the input has failed.
+  // Reads the next StreamPart (backup/record.hpp), serialized, into `part`. Returns false at the
+  // end of the stream or after an error.
   [[nodiscard]] bool next(std::string& part) {
     while (parts_.empty() && input_.is_fine()) {
       if (node_ && !node_->is_at_end()) {
@@ -156,7 +158,7 @@ class RdbStreamReader {
         --consumers_left_;
         read_consumer();
       } else if (std::exchange(has_released_, false)) {
-        consumer_.clear();  // as XPENDING shows them
+        consumer_.clear();  // entries released by XNACK have no consumer name, as in XPENDING
         pending_left_ = input_.read_length();
       } else if (groups_left_ > 0) {
         --groups_left_;
@@ -182,8 +184,8 @@ class RdbStreamReader {
     std::vector<std::string> elements;
     if (!input_.unpack(unpack_listpack, bytes, elements)) return fail();
     rdb_stream_detail::NodeElements& in = node_.emplace(std::move(elements));
-    (void)in.number();  // entries
-    (void)in.number();  // deleted entries
+    (void)in.number();  // skip the number of entries
+    (void)in.number();  // skip the number of deleted entries
     fields_.resize(in.count());
     for (std::string_view& field : fields_) field = in.next();
     (void)in.number();
@@ -202,7 +204,7 @@ class RdbStreamReader {
       part.push_back(has_same ? fields_[i] : in.next());
       part.push_back(in.next());
     }
-    (void)in.number();  // elements of this entry
+    (void)in.number();  // skip the number of listpack elements in this entry
     if (in.failed()) return fail();
     if ((flags & rdb_stream_detail::kDeleted) != 0) return;
     if (id <= last_id_ || part.size() < 4) return fail();
@@ -218,7 +220,7 @@ class RdbStreamReader {
     std::string deleted_id = "0-0";
     std::uint64_t added = length;
     if (type_ != kStreamOfRedis5) {
-      (void)read_id();  // the first one
+      (void)read_id();  // skip the id of the first entry
       deleted_id = text_of(read_id());
       added = input_.read_length();
     }
@@ -264,7 +266,8 @@ class RdbStreamReader {
                      std::to_string(entry->second.deliveries)));
   }
 
-  // Two limits; how many producers; each: its name, and its entries with their ids; two counters.
+  // Skips the state of XADD IDMP: two limits, the producers (each with its name and its entries
+  // with their ids), and two counters.
   void skip_producers() {
     (void)read_id();
     for (std::uint64_t left = input_.read_length(); left > 0 && input_.is_fine(); --left) {
@@ -303,7 +306,7 @@ class RdbStreamReader {
   RdbInput& input_;
   const std::uint8_t type_;
   std::uint64_t nodes_left_;
-  // The current node
+  // The stream node (a listpack of entries) that is being read
   std::optional<rdb_stream_detail::NodeElements> node_;
   EntryId node_id_;
   std::vector<std::string_view> fields_;
@@ -311,8 +314,8 @@ class RdbStreamReader {
   EntryId last_id_;
   std::set<std::string> groups_;
   bool has_head_ = false;
-  bool has_producers_ = type_ >= kStreamOfRedis86;  // they are still to be read
-  bool has_released_ = false;                       // the same for the entries of XNACK
+  bool has_producers_ = type_ >= kStreamOfRedis86;  // the XADD IDMP state is still unread
+  bool has_released_ = false;                       // the group's XNACK entries are still unread
   std::uint64_t groups_left_ = 0;
   // The current group and consumer
   std::string group_;
@@ -320,22 +323,22 @@ class RdbStreamReader {
   std::uint64_t consumers_left_ = 0;
   std::string consumer_;
   std::uint64_t pending_left_ = 0;
-  std::deque<std::string> parts_;  // were read, but not returned yet
+  std::deque<std::string> parts_;  // parts that were read, but not returned yet
 };
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Writes a stream from its parts. The type number and the key come before it.
+// Writes the RDB value of a stream from its StreamParts. The caller writes the type byte and key.
 class RdbStreamWriter {
  public:
-  // `length`: how many entries the stream has. `seen_ms`: when consumers were last seen, because
-  // parts do not say that.
+  // Begins a stream of `length` entries. `seen_ms` is written as every consumer's last-seen time.
   RdbStreamWriter(RdbStreamType type, std::uint64_t length, std::uint64_t seen_ms, std::string& out)
       : type_(type), length_(length), seen_ms_(seen_ms) {
     append_rdb_length((length + kNodeEntries - 1) / kNodeEntries, out);
   }
 
-  // Appends what can be written already. Returns false if the part is damaged.
+  // Adds a serialized StreamPart, and appends any completed node to `out`. Returns false if the
+  // part is damaged.
   [[nodiscard]] bool add(std::string_view bytes, std::string& out) {
     const std::optional<StreamPart> part = read_part(bytes);
     if (!part) return false;
@@ -344,7 +347,8 @@ class RdbStreamWriter {
     return add_to_group(*part);
   }
 
-  // After the last part. Returns false if there were too few.
+  // Appends the stream's metadata and consumer groups. Call it after the last part. Returns false
+  // if parts are missing.
   [[nodiscard]] bool finish(std::string& out) {
     if (!last_id_) return false;
     append_rdb_length(length_, out);
@@ -390,7 +394,8 @@ class RdbStreamWriter {
     return true;
   }
 
-  // The node begins with its number of entries, which is known only now. It names no fields.
+  // Appends the buffered entries to `out` as one stream node. Its header (Redis' master entry) has
+  // the number of entries, which is known only now, and no shared field names.
   void write_node(std::string& out) {
     Listpack node;
     node.add_integer(static_cast<std::int64_t>(node_entries_));
@@ -460,12 +465,12 @@ class RdbStreamWriter {
   const RdbStreamType type_;
   const std::uint64_t length_;
   const std::uint64_t seen_ms_;
-  std::uint64_t written_ = 0;  // entries
+  std::uint64_t written_ = 0;  // number of entries added so far
   Listpack node_;
-  EntryId node_id_;  // of its first entry
+  EntryId node_id_;  // id of the first entry in `node_`
   std::uint64_t node_entries_ = 0;
   EntryId first_id_;
-  std::optional<EntryId> last_id_;  // set: the head was read
+  std::optional<EntryId> last_id_;  // set once the XSETID part was added
   EntryId deleted_id_;
   std::uint64_t added_ = 0;
   std::map<std::string, Group, std::less<>> groups_;
@@ -473,11 +478,11 @@ class RdbStreamWriter {
 
 // ---- All types ----------------------------------------------------------------------------------
 
-// How Redis stores the values of a type.
+// One of the ways in which Redis encodes a value type in RDB.
 struct RdbEncoding {
   std::uint8_t number;
   Type type;
-  // If one string contains several elements; null: each has its own string.
+  // Splits a packed string into its elements. Null if each element is a separate string.
   void (*unpack)(Unpacker& in, std::vector<std::string>& out) = nullptr;
 };
 
@@ -517,10 +522,11 @@ inline constexpr auto kRdbEncodings = std::to_array<RdbEncoding>({
     {kStreamOfRedis88, Type::kStream},
 });
 
-// The elements of a value, one after the other.
+// Reads the elements of an RDB collection or stream, one at a time.
 class RdbElements {
  public:
-  // `type`: its number in the file. The value follows in `input`. `version`: of the format.
+  // Begins to read the next value in `input`. `type` is its RDB type byte, and `version` is the RDB
+  // format version.
   RdbElements(RdbInput& input, std::uint8_t type, std::uint64_t version)
       : input_(input),
         encoding_(find(type).value_or(RdbEncoding{type, Type::kString})),
@@ -534,7 +540,7 @@ class RdbElements {
     left_ = has_many ? input_.read_length() : 1;
   }
 
-  // nullopt: strings, and what this release does not know.
+  // Returns the collection type for an RDB type byte, or nullopt for strings and unknown types.
   [[nodiscard]] static std::optional<Type> type_of(std::uint8_t number, std::uint64_t version) {
     if (version >= kFirstValkeyVersion && number > kLastCommonType && number != kExpiringFields)
       return std::nullopt;
@@ -544,8 +550,8 @@ class RdbElements {
 
   [[nodiscard]] Type type() const { return encoding_.type; }
 
-  // Sets `element`, which is valid until the next call. False: there are no more, or the input has
-  // failed.
+  // Reads the next element, which is valid until the next call. Returns false at the end of the
+  // value or after an error.
   [[nodiscard]] bool next(Element& element) {
     if (stream_) {
       if (!stream_->next(name_)) return false;
@@ -569,8 +575,8 @@ class RdbElements {
     return input_.is_fine();
   }
 
-  // Sets `value` to that of a record with the next elements (backup/record.hpp). False: there are
-  // no more after these, and perhaps none in `value`; or the input has failed.
+  // Encodes the next batch of elements into `value`, as for Record::value (backup/record.hpp).
+  // Returns false if this batch, which may be empty, is the last one, or after an error.
   [[nodiscard]] bool next_record(std::string& value) {
     value.clear();
     begin_elements(count_, 0, value);
@@ -581,7 +587,7 @@ class RdbElements {
     return true;
   }
 
-  // How many elements next_record() has returned.
+  // Returns how many elements next_record() has read so far.
   [[nodiscard]] std::uint64_t count() const { return count_; }
 
  private:
@@ -643,7 +649,7 @@ class RdbElements {
     return score;
   }
 
-  // Reads a string that contains others.
+  // Reads the next packed string, such as a listpack, and puts its elements into `unpacked_`.
   void unpack_next() {
     taken_ = 0;
     unpacked_.clear();
@@ -660,9 +666,9 @@ class RdbElements {
   const RdbEncoding encoding_;
   const bool is_valkey_;
   std::uint64_t base_ms_ = 1;
-  std::uint64_t left_ = 0;  // strings in the input
+  std::uint64_t left_ = 0;  // elements or packed strings still to be read from `input_`
   std::uint64_t count_ = 0;
-  // The strings of a packed one
+  // The elements of the current packed string
   std::vector<std::string> unpacked_;
   std::size_t taken_ = 0;
   std::string name_;
@@ -670,12 +676,12 @@ class RdbElements {
   std::optional<RdbStreamReader> stream_;
 };
 
-// The version of the format in a payload of DUMP (kv/dumps.hpp).
+// Returns the RDB format version of a DUMP payload (kv/dumps.hpp), or 0 if it is too short.
 [[nodiscard]] inline std::uint64_t version_of_payload(std::string_view payload) {
   return payload.size() < 10 ? 0 : read_little_endian(payload.substr(payload.size() - 10, 2));
 }
 
-// The beginning of a key, readable in a message.
+// Returns `key` quoted, escaped and shortened, for error messages.
 [[nodiscard]] inline std::string quoted_key(std::string_view key) {
   constexpr std::size_t kShownBytes = 60;
   std::string text;
@@ -683,7 +689,7 @@ class RdbElements {
   return key.size() > kShownBytes ? text.insert(text.size() - 1, "...") : text;
 }
 
-// Keys of another server with types that Seshat lacks.
+// Counts the keys of an import whose types Seshat does not support.
 class RefusedTypes {
  public:
   void add(std::string_view type, std::string_view key) {
@@ -697,7 +703,7 @@ class RefusedTypes {
 
   [[nodiscard]] bool empty() const { return types_.empty(); }
 
-  // For users: all types, how many keys there are of each, and an example.
+  // Returns a summary for users: each type with its number of keys and an example key.
   [[nodiscard]] std::string text() const {
     std::string text;
     for (const auto& [type, keys] : types_) {

@@ -32,7 +32,7 @@
 
 namespace seshat::backup {
 
-// What a value is. These numbers are stored in backups and must never change.
+// The type of a record. These numbers are stored in backups and must never change.
 enum class Type : std::uint8_t {
   kString = 1,
   kHash = 2,
@@ -40,9 +40,9 @@ enum class Type : std::uint8_t {
   kSet = 4,
   kSortedSet = 5,
   kStream = 6,
-  kLibrary = 7,       // no key: the value is the code of a library of functions
+  kLibrary = 7,       // a function library: the key is empty, and the value is the code
   kExpiringHash = 8,  // a hash in which some fields expire
-  kUser = 9,  // no key, but the name of an ACL user: the value has its rules, one in each line
+  kUser = 9,  // an ACL user: the key is the name, and the value has one rule per line
 };
 
 [[nodiscard]] constexpr bool is_hash(Type type) {
@@ -52,23 +52,24 @@ enum class Type : std::uint8_t {
 [[nodiscard]] constexpr bool is_key(Type type) {
   return type != Type::kLibrary && type != Type::kUser;
 }
-// Streams included.
+// Returns whether values of `type` consist of elements. Streams count as collections.
 [[nodiscard]] constexpr bool is_collection(Type type) {
   return type != Type::kString && is_key(type);
 }
 
-inline constexpr std::uint32_t kDatabases = 1024;  // the most that a cluster can have
+inline constexpr std::uint32_t kDatabases = 1024;  // maximum number of databases in a cluster
 
-// Where a record comes from decides how long its views are valid: see Source::next() and
-// take_record().
+// One item of a backup: a key, a chunk of a large collection, a function library or an ACL user. It
+// does not own its bytes; see Source::next() and take_record() for their lifetime.
 struct Record {
   std::uint32_t database = 0;
   Type type = Type::kString;
   std::string_view key;
-  std::string_view value;                           // of a string: its bytes; of others: see below
-  std::optional<std::uint64_t> expires_at_ms = {};  // since 1970
+  // A string's bytes, or a collection's encoded elements (see ElementReader).
+  std::string_view value;
+  std::optional<std::uint64_t> expires_at_ms = {};  // Unix time
 
-  // The record has more elements of the same key as the record before it.
+  // Returns whether this record has further elements of the previous record's key.
   [[nodiscard]] bool continues() const {
     return is_collection(type) && !value.empty() && value.front() != '\0';
   }
@@ -85,18 +86,21 @@ struct ShardPosition {
   friend bool operator==(const ShardPosition&, const ShardPosition&) = default;
 };
 
-// What a set of records is a copy of. Unknown values are 0 or empty.
+// The metadata of a backup: where and when it was taken. Unknown values are 0 or empty.
 struct Info {
   std::string cluster_id = {};
-  std::uint64_t index = 0;  // the last log entry that is included, and its term
+  std::uint64_t index = 0;  // index of the last log entry that the backup includes
   std::uint64_t term = 0;
-  std::uint64_t taken_at_ms = 0;           // since 1970
-  std::uint64_t key_count = 0;             // about as many keys follow
-  std::string version = {};                // of the program that made it
-  std::vector<ShardPosition> shards = {};  // with many shards, instead of `index` and `term`
-  bool has_sql_file = false;               // only from 1.0; see backup/sql_file.hpp
-  bool keeps_database_0 = false;           // in one of its many shards
-  bool has_high_databases = false;         // one shard has keys above database 15, after a reshard
+  std::uint64_t taken_at_ms = 0;           // Unix time
+  std::uint64_t key_count = 0;             // approximate number of keys
+  std::string version = {};                // version of the program that made the backup
+  std::vector<ShardPosition> shards = {};  // replaces `index` and `term` in a sharded cluster
+  // SQL is in a separate file (release 1.0 only); see backup/sql_file.hpp.
+  bool has_sql_file = false;
+  // The cluster has several shards, but database 0 is not sharded.
+  bool keeps_database_0 = false;
+  // A shard has keys in a database above 15, after a reshard.
+  bool has_high_databases = false;
 
   friend bool operator==(const Info&, const Info&) = default;
 };
@@ -105,16 +109,16 @@ class Source {
  public:
   virtual ~Source() = default;
   [[nodiscard]] virtual const Info& info() const = 0;
-  // Sets `record`, which is valid until the next call. Returns false after the last one. An error
-  // means that the records so far are not all there are.
+  // Reads the next record, which is valid until the next call. Returns false after the last one.
+  // After an error, the records read so far are incomplete.
   [[nodiscard]] virtual Result<bool> next(Record& record) = 0;
   // Lets next() leave out keys whose types Seshat lacks. Otherwise they are an error at the end.
   void skip_unsupported() { skips_unsupported_ = true; }
-  // Those keys so far, for users; empty: there are none.
+  // Describes the keys of unsupported types seen so far, for users. Returns "" if there are none.
   [[nodiscard]] virtual std::string unsupported() const { return {}; }
 
  protected:
-  // What next() returns after the last record.
+  // Returns the result of next() after the last record: false, or an error about unsupported types.
   [[nodiscard]] Result<bool> end() const {
     if (skips_unsupported_ || unsupported().empty()) return false;
     return Error{"there are types of values that seshat lacks: " + unsupported() +
@@ -129,12 +133,13 @@ class Sink {
  public:
   virtual ~Sink() = default;
   [[nodiscard]] virtual Result<void> add(const Record& record) = 0;
-  // Call it after the last record. A file or a data directory becomes valid here, and durable.
+  // Completes the output, which makes a file or data directory valid and durable. Call it after the
+  // last record.
   [[nodiscard]] virtual Result<void> finish() = 0;
 };
 
-// Returns the number of keys. `on_record` is called after each record, with the number of keys so
-// far.
+// Copies all records from `source` to `sink`, finishes the sink, and returns the number of keys.
+// `on_record` is called after each record, with the number of keys so far.
 [[nodiscard]] inline Result<std::uint64_t> copy(
     Source& source, Sink& sink, const std::function<void(std::uint64_t)>& on_record = nullptr) {
   std::uint64_t count = 0;
@@ -152,18 +157,19 @@ class Sink {
 
 // ---- Records as bytes ---------------------------------------------------------------------------
 
-// The largest record that is read: a value may have 512 MB in Redis.
+// Size limit for a record that is read. It leaves room for Redis' largest value, 512 MB.
 inline constexpr std::size_t kMaxRecordSizeBytes = std::size_t{1} << 30;
 
 enum class Taken : std::uint8_t { kRecord, kIncomplete, kDamaged, kUnknownType };
 
-// Unsigned numbers as in Protocol Buffers: seven bits in each byte, the lowest first.
+// Appends a varint as in Protocol Buffers: seven bits in each byte, the lowest first.
 inline void append_varint(std::uint64_t number, std::string& out) {
   for (; number >= 0x80; number >>= 7) out += static_cast<char>(number | 0x80);
   out += static_cast<char>(number);
 }
 
-// Returns nullopt if `bytes` ends too early, or if it has more than 64 bits.
+// Removes a varint from the front of `bytes` and returns it. Returns nullopt if it is truncated or
+// has more than 64 bits.
 [[nodiscard]] inline std::optional<std::uint64_t> take_varint(std::string_view& bytes) {
   std::uint64_t number = 0;
   for (std::size_t i = 0; i < bytes.size() && i < 10; ++i) {
@@ -177,7 +183,7 @@ inline void append_varint(std::uint64_t number, std::string& out) {
   return std::nullopt;
 }
 
-// A string after its size, which is a varint.
+// Appends `bytes`, prefixed with their size as a varint.
 inline void append_sized(std::string_view bytes, std::string& out) {
   append_varint(bytes.size(), out);
   out += bytes;
@@ -189,7 +195,7 @@ inline std::size_t varint_size(std::uint64_t number) {
   return static_cast<std::size_t>(std::bit_width(number | 1) + 6) / 7;
 }
 
-// Parses a record without its size. `body` is not empty.
+// Parses the bytes of a record that follow its size prefix. `body` must not be empty.
 inline Taken parse_record(std::string_view body, Record& record) {
   record.type = static_cast<Type>(body.front());
   if (record.type < Type::kString || record.type > Type::kUser) return Taken::kUnknownType;
@@ -208,8 +214,7 @@ inline Taken parse_record(std::string_view body, Record& record) {
 
 }  // namespace detail
 
-// A key that expires in 1970 would be written as one that never expires, so it gets a millisecond
-// more.
+// Appends the encoding of `record`. An expiry time of 0 is written as 1, because 0 means "never".
 inline void append_record(const Record& record, std::string& out) {
   const std::uint64_t expires_at_ms =
       record.expires_at_ms ? *record.expires_at_ms + (*record.expires_at_ms == 0 ? 1 : 0) : 0;
@@ -224,7 +229,8 @@ inline void append_record(const Record& record, std::string& out) {
   out += record.value;
 }
 
-// Removes the first record from `bytes`, unless it is incomplete. `record` has views into them.
+// Parses the first record in `bytes` and removes it, unless it is incomplete. The views in `record`
+// point into the same memory as `bytes`.
 [[nodiscard]] inline Taken take_record(std::string_view& bytes, Record& record) {
   std::string_view rest = bytes;
   const auto size = take_varint(rest);
@@ -243,9 +249,8 @@ inline void append_record(const Record& record, std::string& out) {
 //   elements   hash: field, value    list: element    set: member    sorted set: member, score
 //              stream: a part        expiring hash: field, value, a varint with its time or 0
 //
-// A string comes after its size, which is a varint. A score is a double of 8 bytes, the lowest
-// first. A large collection has several records, one directly after the other. So it never has to
-// fit into memory.
+// Each string is prefixed with its size as a varint. A score is a little-endian double of 8 bytes.
+// A large collection is split into consecutive records, so it never has to fit into memory.
 //
 // A part of a stream looks like a command that creates it, without the key:
 //
@@ -255,16 +260,18 @@ inline void append_record(const Record& record, std::string& out) {
 //   XGROUP CREATECONSUMER group consumer [seen-ms active-ms]   0: never active
 //   XCLAIM group consumer 0 id TIME ms RETRYCOUNT number FORCE JUSTID      a pending entry
 //
-// They come in this order. A stream without entries begins with XADD MAXLEN 0 0-1 and a field,
-// because XSETID can't create a stream. SESHAT.XRESTORE creates a stream from its parts.
-// As bytes, a part is the number of its words, and each word after its
-// size. Numbers are varints.
+// The parts come in this order. A stream without entries begins with XADD MAXLEN 0 0-1 and a field,
+// because XSETID can't create a stream. SESHAT.XRESTORE creates a stream from its parts. A
+// serialized part is the number of its words, then each word prefixed with its size. These numbers
+// are varints.
 // ---- Parts of streams ---------------------------------------------------------------------------
 
-// Numbers and ids are texts, which must live as long as the part.
+// The words of a command that recreates part of a stream, such as an entry or a consumer group. The
+// strings, including those of numbers and ids, must outlive it.
 using StreamPart = std::vector<std::string_view>;
 
-[[nodiscard]] inline StreamPart entry_part(std::string_view id) {  // fields and values follow
+// Returns the XADD part of a stream entry. The caller appends its fields and values.
+[[nodiscard]] inline StreamPart entry_part(std::string_view id) {
   return {"XADD", id};
 }
 [[nodiscard]] inline StreamPart empty_stream_part() {
@@ -297,7 +304,7 @@ using StreamPart = std::vector<std::string_view>;
   return bytes;
 }
 
-// The views point into `bytes`. nullopt: they are damaged.
+// Parses a serialized StreamPart, whose views point into `bytes`. Returns nullopt if it is damaged.
 [[nodiscard]] inline std::optional<StreamPart> read_part(std::string_view bytes) {
   constexpr std::size_t kFewestWords = 4;
   const auto count = take_varint(bytes);
@@ -313,7 +320,7 @@ using StreamPart = std::vector<std::string_view>;
   return bytes.empty() ? std::optional(part) : std::nullopt;
 }
 
-// The id of an entry: 1700000000000-0.
+// The id of a stream entry, such as 1700000000000-0.
 struct EntryId {
   std::uint64_t time_ms = 0;
   std::uint64_t sequence = 0;
@@ -325,7 +332,7 @@ struct EntryId {
   return std::to_string(id.time_ms) + "-" + std::to_string(id.sequence);
 }
 
-// nullopt: `text` is not an id with both numbers.
+// Parses a stream entry id of the form "time-sequence". Returns nullopt for anything else.
 [[nodiscard]] inline std::optional<EntryId> parse_entry_id(std::string_view text) {
   const std::size_t dash = std::min(text.find('-'), text.size());
   const auto time_ms = parse_number<std::uint64_t>(text.substr(0, dash));
@@ -336,17 +343,17 @@ struct EntryId {
 
 // ---- Elements -----------------------------------------------------------------------------------
 
-// A record ends after the element with which it reaches this size.
+// Target size of a collection's record. Once it is reached, further elements go to a new record.
 inline constexpr std::size_t kElementsSizeBytes = 64 << 10;
 
 struct Element {
   std::string_view name;        // a field, a member, an element of a list, or a part of a stream
-  std::string_view value = {};  // of a field
+  std::string_view value = {};  // value of a hash field
   double score = 0;
-  bool is_part = false;             // of a stream
-  std::uint64_t expires_at_ms = 0;  // of a field; 0: never
+  bool is_part = false;             // `name` is a serialized StreamPart
+  std::uint64_t expires_at_ms = 0;  // expiry time of a hash field; 0: never
 
-  // The size of the longest string that a client would send for it.
+  // Returns the size of the longest argument that a client would send to create this element.
   [[nodiscard]] std::size_t longest_bytes() const {
     if (!is_part) return std::max(name.size(), value.size());
     std::size_t longest_bytes = 0;
@@ -358,7 +365,8 @@ struct Element {
   friend bool operator==(const Element&, const Element&) = default;
 };
 
-// Begins the value of a record.
+// Appends the header of a collection record's value: the number of the key's elements in earlier
+// records (`before`), and in all records (`total`; 0: unknown).
 inline void begin_elements(std::uint64_t before, std::uint64_t total, std::string& out) {
   append_varint(before, out);
   append_varint(total, out);
@@ -372,10 +380,11 @@ inline void append_element(Type type, const Element& element, std::string& out) 
   append_little_endian(out, std::bit_cast<std::uint64_t>(element.score), sizeof(double));
 }
 
-// Takes pieces of a packed string. After its end, it returns nothing.
+// A bounds-checked cursor over encoded bytes. Reading past the end returns nothing and sets
+// is_damaged().
 class Unpacker {
  public:
-  // It fails after `max_takes` calls of take().
+  // Reads from `packed`. Calls of take() beyond `max_takes` fail, which bounds the work.
   explicit Unpacker(std::string_view packed, std::uint64_t max_takes = ~std::uint64_t{0})
       : rest_(packed), max_takes_(max_takes) {}
   [[nodiscard]] std::uint64_t takes() const { return takes_; }
@@ -399,7 +408,7 @@ class Unpacker {
     is_damaged_ = is_damaged_ || !number;
     return number.value_or(0);
   }
-  // The decimal digits of a signed number.
+  // Reads a signed little-endian integer, and returns it as decimal text.
   [[nodiscard]] std::string integer(std::size_t size_bytes) {
     const std::size_t unused_bits = 64 - 8 * size_bytes;
     const std::uint64_t bits = read_little_endian(take(size_bytes)) << unused_bits;
@@ -422,7 +431,8 @@ class ElementReader {
   [[nodiscard]] std::uint64_t total() const { return total_; }
   [[nodiscard]] bool is_damaged() const { return in_.is_damaged(); }
 
-  // Sets `element`, whose views point into the record. False: there are no more, or is_damaged().
+  // Reads the next element, whose views point into the record. Returns false at the end, or if the
+  // record is damaged.
   [[nodiscard]] bool next(Element& element) {
     if (in_.is_at_end() || is_damaged()) return false;
     element = {in_.take(in_.varint())};
@@ -444,15 +454,15 @@ class ElementReader {
 
 // ---- What records contain -----------------------------------------------------------------------
 
-// What is known about a set of records after all of them were read once.
+// Counts and maximum sizes, gathered in one pass over all records.
 struct Contents {
   std::uint64_t key_count = 0;
   std::size_t longest_key_bytes = 0;
-  std::size_t longest_value_bytes = 0;  // or element
+  std::size_t longest_value_bytes = 0;  // longest string value or collection element
   std::uint32_t highest_database = 0;
   std::size_t longest_library_bytes = 0;
   std::uint64_t user_count = 0;
-  std::size_t longest_record_bytes = 0;  // of streams, whose entries have many values
+  std::size_t longest_record_bytes = 0;  // counts only streams, whose entries have many values
 };
 
 inline void note(const Record& record, Contents& contents) {
@@ -480,8 +490,9 @@ inline void note(const Record& record, Contents& contents) {
   if (record.begins_key()) ++contents.key_count;
 }
 
-// Reads all records. A copy should begin only after this succeeded: see Source::next(). `on_record`
-// is called after each, with the number of keys so far.
+// Reads all records and returns their statistics. Call it before a copy, because a source may
+// report damage only at its end. `on_record` is called after each record, with the number of keys
+// so far.
 [[nodiscard]] inline Result<Contents> examine(
     Source& source, const std::function<void(std::uint64_t)>& on_record = nullptr) {
   Contents contents;

@@ -26,14 +26,15 @@
 namespace seshat::backup {
 
 inline constexpr std::string_view kSqlSuffix = ".sql.tar";
-// What `seshat restore` of 1.0 leaves in the directory `sql`. The node makes its database of it.
+// The archive that `seshat restore` of release 1.0 leaves in the directory `sql`. The node creates
+// its SQL database from it.
 inline constexpr std::string_view kRestoredSqlFile = "restored.tar";
 inline constexpr std::string_view kSealName = "seshat-backup";
-// The first member: the name of the history (sql::View), and the position at which the backup's WAL
-// begins.
+// Name of the first file in the tar archive. That file has the name of the WAL history (sql::View),
+// and the position at which the backup's WAL begins.
 inline constexpr std::string_view kOriginName = "seshat-origin";
 
-// One file in the ustar format. The name must have less than 100 bytes.
+// Returns one file of a tar archive, in the ustar format. `name` must be shorter than 100 bytes.
 [[nodiscard]] inline std::string tar_member(std::string_view name, std::string_view contents) {
   constexpr std::size_t kBlockBytes = 512;
   std::string member(kBlockBytes, '\0');
@@ -42,12 +43,12 @@ inline constexpr std::string_view kOriginName = "seshat-origin";
       member[at + i] = static_cast<char>('0' + number % 8);
   };
   member.replace(0, name.size(), name);
-  put_octal(100, 7, 0600);  // the mode
-  put_octal(108, 7, 0);     // the user
-  put_octal(116, 7, 0);     // the group
+  put_octal(100, 7, 0600);  // file mode
+  put_octal(108, 7, 0);     // user id
+  put_octal(116, 7, 0);     // group id
   put_octal(124, 11, contents.size());
-  put_octal(136, 11, 1);                // the time
-  member.replace(148, 9, "        0");  // the checksum counts as spaces; 0: a regular file
+  put_octal(136, 11, 1);                // modification time
+  member.replace(148, 9, "        0");  // blank checksum field, then type '0': a regular file
   member.replace(257, 8, std::string_view("ustar\00000", 8));
   std::uint64_t sum = 0;
   for (const char c : member) sum += static_cast<unsigned char>(c);
@@ -57,15 +58,16 @@ inline constexpr std::string_view kOriginName = "seshat-origin";
   return member;
 }
 
-// The end of the file. Its size does not depend on the arguments.
+// Returns the fixed-size trailer of an SQL backup file. It has the file's checksum, and the time of
+// the key-value backup (`keys`) that the file belongs to.
 [[nodiscard]] inline std::string sql_seal(const Info& keys, std::uint32_t checksum) {
   const std::string text = "keys taken at " + std::to_string(keys.taken_at_ms) + " ms, crc32c " +
                            std::to_string(checksum) + "\n";
   return tar_member(kSealName, text) + std::string(1024, '\0');
 }
 
-// Reads the whole file, and passes it to `write`. Returns an error if it is damaged, or belongs to
-// other keys.
+// Reads the whole file, and passes it to `write`. Returns an error if it is damaged, or does not
+// belong to the key-value backup that `keys` describes.
 [[nodiscard]] inline Result<void> read_sql_file(
     InputFile& file, const Info& keys, const std::function<Result<void>(std::string_view)>& write) {
   const std::size_t seal_bytes = sql_seal(keys, 0).size();
