@@ -43,7 +43,8 @@ class Acceptors {
  public:
   using Protocol = asio::generic::stream_protocol;
   using Socket = Protocol::socket;
-  // Gets a socket that blocks, and keeps it by release(). `listener`: the listening descriptor.
+  // A callback for each accepted connection. `socket` is in blocking mode, and is closed afterwards
+  // unless the callback calls release(). `listener` is the listening file descriptor.
   using Take = std::function<void(int listener, Socket& socket)>;
 
   Acceptors() = default;
@@ -52,10 +53,10 @@ class Acceptors {
   Acceptors& operator=(const Acceptors&) = delete;
 
   // Listens on all addresses of `host` that this machine has; "::" includes IPv4. Returns the port,
-  // which the system chooses if `port` is 0. An error has only the system's reason.
+  // which the system chooses if `port` is 0. An error has only the system's message, no context.
   [[nodiscard]] Result<std::uint16_t> listen_tcp(const std::string& host, const std::string& port,
                                                  const Take& take);
-  // Replaces a file at `path`.
+  // Listens on a Unix socket at `path`, replacing any existing file.
   [[nodiscard]] Result<void> listen_unix(const std::string& path, const Take& take) {
     if (path.size() >= sizeof(sockaddr_un::sun_path)) return Error{"its name is too long"};
     ::unlink(path.c_str());
@@ -63,7 +64,8 @@ class Acceptors {
     return error ? Error{error.message()} : Result<void>();
   }
 
-  // `make_room` is called before each connection, and returns whether it may be accepted now.
+  // Starts the thread that accepts connections. `make_room` is called before each connection, and
+  // returns whether it may be accepted now.
   void start(const char* thread_name, std::function<bool()> make_room = [] { return true; }) {
     make_room_ = std::move(make_room);
     for (Listener& listener : listeners_) await_connection(listener);
@@ -80,7 +82,7 @@ class Acceptors {
   }
   [[nodiscard]] asio::io_context& context() { return io_; }
 
-  // The address of a TCP socket, from its local_endpoint() or remote_endpoint().
+  // Converts the local_endpoint() or remote_endpoint() of a TCP socket to a TCP endpoint.
   [[nodiscard]] static asio::ip::tcp::endpoint as_tcp(const Protocol::endpoint& any) {
     asio::ip::tcp::endpoint tcp;
     if (any.size() <= tcp.capacity()) std::memcpy(tcp.data(), any.data(), any.size());
@@ -112,7 +114,7 @@ class Acceptors {
 // Bodies
 // =================================================================================================
 
-// If another program has one of the addresses, some clients would reach that program.
+// Fails if any address of `host` is in use, because some clients would then reach another program.
 inline Result<std::uint16_t> Acceptors::listen_tcp(const std::string& host, const std::string& port,
                                                    const Take& take) {
   asio::error_code error = asio::error::host_not_found;
@@ -146,14 +148,15 @@ inline asio::error_code Acceptors::listen(const Protocol::endpoint& address, con
   }
 }
 
-// A connection that stays in the queue would end the next wait at once, so there is a pause.
+// Accepts one connection, and waits for the next. After a failure it pauses first, because the
+// connection that is still queued would cause a busy loop.
 inline void Acceptors::accept(Listener& listener) {
   Socket socket(io_);
   asio::error_code error = asio::error::no_descriptors;
   if (make_room_()) listener.acceptor.accept(socket, error);
   if (!error) {
     (void)::fcntl(socket.native_handle(), F_SETFD, FD_CLOEXEC);
-    socket.native_non_blocking(false, error);  // some systems inherit it from the listener
+    socket.native_non_blocking(false, error);  // some systems inherit O_NONBLOCK from the listener
     listener.take(listener.acceptor.native_handle(), socket);
     return await_connection(listener);
   }

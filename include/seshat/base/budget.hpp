@@ -27,41 +27,43 @@
 
 namespace seshat {
 
-// What a lookup costs besides the size of its result, and what it costs to store, sort or find an
-// element. To read a byte takes about a nanosecond.
+// Cost of a lookup, excluding the size of its result; also the cost to store, sort or find an
+// element. The unit of cost is the time to read one byte, about a nanosecond.
 inline constexpr std::uint64_t kLookupBytes = 256;
-// What it costs a log entry to read a row that it has not changed. Only RocksDB may have that row,
-// and it asks all its tables for one that does not exist.
+// Returns the cost for a log entry to read a row that it has not changed, which may have to come
+// from RocksDB. A missing row costs more, because RocksDB checks all its tables for it.
 [[nodiscard]] constexpr std::uint64_t cost_of_first_read(Lookup lookup) {
   return lookup == Lookup::kFound ? 2500 : 6000;
 }
-// What it costs a log entry to write or remove a row, in addition to its size.
+// Cost for a log entry to write or remove a row, in addition to the row's size.
 inline constexpr std::uint64_t kFirstChangeBytes = 1000;
-// Scripts and settings count in steps: the time of a simple instruction of Lua.
+// Cost of one step: a simple Lua instruction. Scripts and settings express work in steps.
 inline constexpr std::uint64_t kWorkPerStep = 4;
 
 struct Budget {
   static constexpr std::uint64_t kUnlimited = ~std::uint64_t{0};
 
-  // For the reply of a command, the elements that it keeps, and the rows that an entry changes.
+  // Memory limit for a command's reply, the elements that it holds, and the rows that a log entry
+  // changes.
   std::uint64_t memory_bytes = 256U << 20;
-  // What may be read. Other work counts as the bytes that could be read in that time.
+  // Work limit, in bytes read. Other work counts as the bytes that could be read in the same time.
   std::uint64_t work_bytes = kUnlimited;
-  // The calling thread must not take more than about a millisecond. What would take longer fails,
-  // and runs again on another thread.
+  // Whether the calling thread may spend only about a millisecond. A command that would take longer
+  // fails, and is retried on another thread.
   bool is_urgent = false;
-  // The memory that a change takes in addition to its bytes. 0: the keys of changes do not count either.
+  // Memory charged for each changed row, in addition to its key and value. If 0, only values are
+  // charged.
   std::uint64_t change_overhead_bytes = 0;
 };
 
-// Counts the work of all lookups, and refuses them beyond the budget. `Rows`: OrderedMap or Batch.
+// Wraps `Rows` (OrderedMap or Batch), counts the work of lookups, and fails them beyond the budget.
 template <class Rows>
 class LimitedRows : public Rows {
  public:
   LimitedRows(Rows& rows, const Budget& budget) : rows_(rows), budget_(budget) {}
 
   [[nodiscard]] const Budget& budget() const { return budget_; }
-  // Whether anything was refused.
+  // Returns whether the budget was exceeded.
   [[nodiscard]] bool is_exceeded() const { return is_exceeded_; }
   [[nodiscard]] std::uint64_t work_bytes() const { return work_bytes_; }
 
@@ -69,7 +71,8 @@ class LimitedRows : public Rows {
     return budget_.work_bytes - std::min(work_bytes_, budget_.work_bytes);
   }
 
-  // The value that exceeds the budget is still returned.
+  // Looks up `key` and charges the budget. A value whose size exceeds the budget is still returned;
+  // the next lookup fails.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const final {
     if (!spend(kLookupBytes)) return Lookup::kNotInMemory;
     const Lookup lookup = rows_.get(key, value);
@@ -77,7 +80,7 @@ class LimitedRows : public Rows {
     return lookup;
   }
   [[nodiscard]] bool count_work(std::uint64_t bytes) const final { return spend(bytes); }
-  // Scans have bounds of their own.
+  // Scans without charging the budget, because scans have their own limits.
   [[nodiscard]] Lookup scan_parts(std::string_view from, std::string_view to,
                                   const OrderedMap::VisitOrSkip& visit) const final {
     return rows_.scan_parts(from, to, visit);
@@ -120,14 +123,15 @@ class LimitedMap final : public LimitedRows<const OrderedMap> {
   }
 };
 
-// Every replica must exceed the budget at the same change, so only what the entry reads and changes
-// counts.
+// A Batch that enforces the budget of a log entry. Only what the entry reads and changes is
+// counted, so that every replica exceeds the budget at the same point.
 class LimitedBatch final : public LimitedRows<Batch> {
  public:
   explicit LimitedBatch(Batch& batch, const Budget& budget = {Budget::kUnlimited})
       : LimitedRows(batch, budget) {}
 
-  // Counts memory that is needed in addition to the changed rows. Returns false if it is too much.
+  // Charges memory that is needed besides the changed rows. Returns false if the budget is
+  // exceeded.
   bool count_memory(std::uint64_t bytes) {
     needed_bytes_ += bytes;
     return check();
@@ -139,7 +143,7 @@ class LimitedBatch final : public LimitedRows<Batch> {
   }
   void exceed() { is_exceeded_ = true; }
   void set_budget(const Budget& budget) { budget_ = budget; }
-  // The size of the changed rows, each as it is now.
+  // Returns the total size of the current values of all changed rows.
   [[nodiscard]] std::uint64_t changed_bytes() const { return changed_bytes_; }
 
   void put(std::string_view key, std::string_view value) override {
@@ -172,15 +176,16 @@ class LimitedBatch final : public LimitedRows<Batch> {
   [[nodiscard]] std::uint64_t extra_cost(std::string_view key, Lookup lookup) const override {
     return sizes_.contains(id_of(key)) ? 0 : cost_of_first_read(lookup);
   }
-  // Rows with the same id count as one, so it is the same on every replica. With FNV-1a, a client
-  // could give thousands of rows the same id.
+  // Returns the hash that identifies a row in `sizes_`. Colliding rows count as one, so all
+  // replicas must use the same SipHash key. With FNV-1a, a client could make thousands of rows
+  // collide.
   [[nodiscard]] static std::uint64_t id_of(std::string_view key) { return sip_hash(key, {}); }
   bool check() {
     is_exceeded_ = is_exceeded_ || changed_bytes_ + needed_bytes_ > budget_.memory_bytes;
     return !is_exceeded_;
   }
 
-  // Of changed rows, by their ids.
+  // The value size of each changed row, by id_of() its key.
   HashMap<std::uint64_t, std::size_t> sizes_;
   std::uint64_t changed_bytes_ = 0;
   std::uint64_t needed_bytes_ = 0;

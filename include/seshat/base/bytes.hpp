@@ -24,7 +24,7 @@
 
 namespace seshat {
 
-// All 8 bytes of a number. Compilers turn this into one or two instructions.
+// Returns the 8 bytes of `number`, the lowest first. It compiles to one or two instructions.
 [[nodiscard]] constexpr std::array<char, 8> little_endian(std::uint64_t number) {
   if constexpr (std::endian::native == std::endian::big) number = __builtin_bswap64(number);
   return std::bit_cast<std::array<char, 8>>(number);
@@ -33,7 +33,7 @@ namespace seshat {
   return little_endian(__builtin_bswap64(number));
 }
 
-// Append the lowest `size_bytes` of a number, at most 8.
+// Appends the lowest `size_bytes` bytes of `number`, at most 8.
 inline void append_little_endian(std::string& out, std::uint64_t number, std::size_t size_bytes) {
   out.append(little_endian(number).data(), size_bytes);
 }
@@ -41,7 +41,7 @@ inline void append_big_endian(std::string& out, std::uint64_t number, std::size_
   out.append(big_endian(number).data() + 8 - size_bytes, size_bytes);
 }
 
-// The number in the first sizeof(Number) of `bytes`, which is faster than the functions below.
+// Decodes a Number from the first sizeof(Number) bytes. It is faster than read_little_endian().
 template <class Number>
 [[nodiscard]] Number load_little_endian(const char* bytes) {
   std::array<char, sizeof(Number)> copy;
@@ -50,7 +50,7 @@ template <class Number>
   return std::bit_cast<Number>(copy);
 }
 
-// The number in `bytes`. If they are more than 8, only the lowest 8 count.
+// Decodes `bytes` as an unsigned number. Only the 8 least significant bytes count.
 [[nodiscard]] constexpr std::uint64_t read_little_endian(std::string_view bytes) {
   std::uint64_t number = 0;
   for (std::size_t i = bytes.size(); i-- > 0;) {
@@ -64,7 +64,7 @@ template <class Number>
   return number;
 }
 
-// Appends the lowest `digits` of a number, at most 16, in lower case.
+// Appends the lowest `digits` hexadecimal digits of `number`, at most 16, in lower case.
 inline void append_hex(std::string& out, std::uint64_t number, int digits) {
   while (digits > 0) out += "0123456789abcdef"[number >> (4 * --digits) & 15];
 }
@@ -74,7 +74,7 @@ inline void append_hex(std::string& out, std::uint64_t number, int digits) {
   return digits;
 }
 
-// Appends the text in quotes. Special characters are written as in C, others as \xHH.
+// Appends `text` in double quotes, with C escapes such as \n, and \xHH for other unprintable bytes.
 inline void append_c_string(std::string& out, std::string_view text) {
   constexpr std::string_view kSpecial = "\\\"\n\r\t\a\b";
   constexpr std::string_view kWritten = "\\\"nrtab";
@@ -105,7 +105,7 @@ class InputBuffer {
   [[nodiscard]] std::size_t size() const { return size_; }
   [[nodiscard]] bool empty() const { return size_ == 0; }
 
-  // New bytes are uninitialized. A size of 0 frees the memory.
+  // Resizes the buffer, leaving new bytes uninitialized. A size of 0 frees the memory.
   void resize(std::size_t size) {
     if (size == 0) {
       bytes_.reset();

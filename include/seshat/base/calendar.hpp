@@ -17,7 +17,7 @@
 
 namespace seshat {
 
-// Returns a text such as "2027-01-31T13:05:00.250000Z".
+// Formats a Unix time in ISO 8601, such as "2027-01-31T13:05:00.250000Z".
 [[nodiscard]] inline std::string exact_time_text(std::uint64_t time_us) {
   const auto secs = static_cast<std::time_t>(time_us / 1'000'000);
   std::tm parts{};
@@ -26,9 +26,9 @@ namespace seshat {
   return text + std::to_string(1'000'000 + time_us % 1'000'000).substr(1) + "Z";
 }
 
-// Reads ISO 8601 with or without colons, PostgreSQL's "2027-01-31 14:05:00.25+01", and seconds,
-// milliseconds or microseconds since 1970. A time without a zone is in UTC. nullopt: it is none of
-// these.
+// Parses a time into microseconds since 1970. Accepts ISO 8601 with or without colons, PostgreSQL's
+// "2027-01-31 14:05:00.25+01", and Unix time in seconds, milliseconds or microseconds. A time
+// without a zone is in UTC. Returns nullopt for anything else.
 [[nodiscard]] inline std::optional<std::uint64_t> parse_time_us(std::string_view text) {
   if (const auto number = parse_number<std::uint64_t>(text)) {
     if (text.size() != 10 && text.size() != 13 && text.size() != 16) return std::nullopt;

@@ -19,15 +19,16 @@ namespace seshat {
   return static_cast<std::uint64_t>(time.count() / 1000);
 }
 
-// Milliseconds of a clock that never goes back and keeps running while the machine sleeps.
+// A monotonic millisecond clock that keeps running while the machine sleeps.
 class Clock {
  public:
   virtual ~Clock() = default;
   [[nodiscard]] virtual std::uint64_t now_ms() const = 0;
 };
 
-// On Linux this clock keeps running while the machine sleeps; leases depend on it. On other systems
-// it stops: machines that may sleep need raft.read_mode = "read-index".
+// The system's monotonic clock. On Linux it keeps running while the machine sleeps, as leases
+// require. On other systems it stops, so machines that may sleep need raft.read_mode =
+// "read-index".
 class BootClock final : public Clock {
  public:
   [[nodiscard]] std::uint64_t now_ms() const override {
@@ -42,12 +43,12 @@ class BootClock final : public Clock {
   }
 };
 
-// The time of day in microseconds since 1970. It may jump in both directions.
+// Returns the wall-clock time in microseconds since 1970. It may jump in both directions.
 [[nodiscard]] inline std::uint64_t wall_clock_us() {
   return to_us(std::chrono::system_clock::now().time_since_epoch());
 }
 
-// Allows a number of things in each second, and refuses the others. Threads: none inside.
+// Allows a fixed number of events per second, and refuses the rest. It is not thread-safe.
 //
 //   RateLimit reports{100};
 //   if (reports.try_take(now_us)) report();
@@ -55,8 +56,8 @@ class RateLimit {
  public:
   explicit RateLimit(std::uint64_t max_per_second) : max_per_second_(max_per_second) {}
 
-  // Returns false if the limit of this second is reached. `now_us`: always of the same clock.
-  // Seconds begin when it shows a multiple of a second.
+  // Counts an event, and returns false if it exceeds the limit of the current second. The count
+  // restarts at each whole second of `now_us`, which must always come from the same clock.
   [[nodiscard]] bool try_take(std::uint64_t now_us) {
     const std::uint64_t second = now_us / 1'000'000;
     if (std::exchange(second_, second) != second) count_ = 0;
@@ -66,7 +67,7 @@ class RateLimit {
  private:
   std::uint64_t max_per_second_;
   std::uint64_t second_ = 0;
-  std::uint64_t count_ = 0;  // in this second
+  std::uint64_t count_ = 0;  // calls of try_take() during `second_`
 };
 
 // A millisecond clock that ignores pauses of the process.
@@ -83,11 +84,12 @@ class PeerClock {
  public:
   using Steady = std::chrono::steady_clock;
 
-  // `step_ms`: the most that the time between two reads can count.
+  // Starts the clock at 0. It advances by at most `step_ms` between two reads.
   explicit PeerClock(std::uint64_t step_ms, Steady::time_point now = Steady::now())
       : step_(step_ms), asked_(now) {}
 
-  // Since the start. `now` must not decrease, except for races between threads.
+  // Returns the time since construction, without pauses. `now` must not decrease, except for races
+  // between threads.
   std::uint64_t now_ms(Steady::time_point now = Steady::now()) {
     const std::lock_guard lock(mutex_);
     if (now > asked_) {

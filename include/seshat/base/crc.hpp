@@ -19,7 +19,8 @@
 
 namespace seshat {
 
-// For data in several pieces, pass the checksum of the previous pieces as `before`.
+// Returns the checksum of `bytes`. For data in several pieces, pass the checksum of the previous
+// pieces as `before`.
 [[nodiscard]] std::uint32_t crc32c(std::string_view bytes, std::uint32_t before = 0);
 [[nodiscard]] std::uint64_t crc64(std::string_view bytes, std::uint64_t before = 0);
 
@@ -34,7 +35,7 @@ namespace crc_detail {
 template <class Sum>
 using Tables = std::array<std::array<Sum, 256>, 8>;
 
-// `polynomial`: with its bits reversed.
+// Builds the lookup tables for `polynomial`, which is given with its bits reversed.
 template <class Sum>
 constexpr Tables<Sum> make_tables(Sum polynomial) {
   Tables<Sum> tables{};

@@ -27,7 +27,7 @@ using Sha256 = std::array<std::uint32_t, 8>;
 [[nodiscard]] Sha1 sha1(std::string_view bytes);
 [[nodiscard]] Sha256 sha256(std::string_view bytes);
 
-// The digits are in lower case.
+// Returns `hash` as lower-case hexadecimal digits.
 template <std::size_t kWords>
 [[nodiscard]] std::string hex_of(const std::array<std::uint32_t, kWords>& hash) {
   std::string text;
@@ -60,7 +60,8 @@ namespace crypto_detail {
 
 inline constexpr std::size_t kBlockBytes = 64;
 
-// The words that the rounds use. They begin with the 16 words of the block.
+// Returns the message schedule with its first 16 words read from `block`. The caller fills the
+// rest.
 template <std::size_t kRounds>
 std::array<std::uint32_t, kRounds> words_of(std::string_view block) {
   std::array<std::uint32_t, kRounds> words{};
@@ -134,7 +135,8 @@ inline void add_block(std::string_view block, Sha256& state) {
   for (std::size_t i = 0; i < state.size(); ++i) state[i] += added[i];
 }
 
-// After the bytes, there are a single bit, zeros, and the number of bits (§5.1.1).
+// Hashes `bytes`, starting from `state`. The input is padded with a 1 bit, zeros, and its length in
+// bits (FIPS 180-4 §5.1.1).
 template <class State>
 State hash(std::string_view bytes, State state) {
   constexpr std::size_t kLengthBytes = 8;

@@ -25,21 +25,21 @@ namespace seshat {
 
 class Decimal {
  public:
-  static constexpr std::size_t kWorkPerDigit = 4;  // of parse(); see base/budget.hpp
+  static constexpr std::size_t kWorkPerDigit = 4;  // cost of parse(); see base/budget.hpp
 
-  // Accepts "3.25", "-1e3", ".5", "0x1p3" and "inf". Returns nullopt for anything else, including
-  // NaN.
+  // Parses a number such as "3.25", "-1e3", ".5", "0x1p3" or "inf". Returns nullopt for anything
+  // else, including NaN.
   [[nodiscard]] static std::optional<Decimal> parse(std::string_view text);
-  // Returns nullopt if the sum is not finite.
+  // Returns `left` + `right`, or nullopt if the sum is not finite.
   friend std::optional<Decimal> sum(const Decimal& left, const Decimal& right);
-  // Without an exponent and without trailing zeros.
+  // Formats the number without an exponent and without trailing zeros.
   [[nodiscard]] std::string text() const;
 
  private:
   __extension__ using Units = __int128;
 
   static constexpr int kPlaces = 17;
-  static constexpr double kExactBelow = 1e20;  // below this, Units can hold the sum of two
+  static constexpr double kExactBelow = 1e20;  // the sum of two smaller numbers fits in Units
 
   [[nodiscard]] static std::optional<Units> exact(std::string_view digits, int exponent);
 
@@ -52,12 +52,13 @@ class Decimal {
 // Bodies
 // =================================================================================================
 
-// `digits`, with or without a decimal point, times 10^exponent. Places beyond the 17th are rounded.
+// Returns `digits` times 10^exponent in units of 10^-17, rounded, or nullopt on overflow. `digits`
+// may contain a decimal point.
 inline std::optional<Decimal::Units> Decimal::exact(std::string_view digits, int exponent) {
   Units units = 0;
   const std::size_t point = std::min(digits.find('.'), digits.size());
   int place =
-      kPlaces + exponent + static_cast<int>(point);  // the current digit counts 10^(place - 1)
+      kPlaces + exponent + static_cast<int>(point);  // the next digit is worth 10^(place - 1)
   for (const char c : digits) {
     if (c == '.') continue;
     --place;

@@ -23,8 +23,8 @@
 
 namespace seshat {
 
-// The same as read_double(), by the C library. strtod() accepts more than std::from_chars: spaces,
-// a plus sign and "0x". So it gets only those characters that a number can have.
+// Implements read_double() with strtod(). strtod() accepts more than std::from_chars (spaces, a
+// plus sign and "0x"), so it is given only the characters that a number can have.
 [[nodiscard]] inline std::from_chars_result read_double_by_strtod(std::string_view text,
                                                                   double& number, bool is_hex) {
   static const locale_t kLocale = ::newlocale(LC_ALL_MASK, "C", nullptr);
@@ -52,8 +52,8 @@ namespace seshat {
   return {stop, std::errc()};
 }
 
-// Reads the number at the beginning of `text`, as std::from_chars does. `is_hex`: it has hexadecimal
-// digits, without "0x".
+// Parses the number at the beginning of `text`, as std::from_chars does. With `is_hex`, the digits
+// are hexadecimal, without "0x".
 [[nodiscard]] inline std::from_chars_result read_double(std::string_view text, double& number,
                                                         bool is_hex = false) {
 #ifdef __cpp_lib_to_chars

@@ -27,15 +27,15 @@ enum class Case : std::uint8_t { kSensitive, kInsensitive };
 class GlobMatcher {
  public:
   static constexpr std::uint64_t kUnlimited = ~std::uint64_t{0};
-  // For the event loop.
+  // A step limit that is low enough for the event loop: about 2 ms.
   static constexpr std::uint64_t kFewSteps = 1'000'000;
 
   constexpr explicit GlobMatcher(std::uint64_t max_steps = kUnlimited) : max_steps_(max_steps) {}
 
-  // Always false once is_exhausted().
+  // Returns whether `text` matches `pattern`. Always returns false once is_exhausted().
   [[nodiscard]] constexpr bool matches(std::string_view pattern, std::string_view text,
                                        Case letter_case = Case::kSensitive);
-  // Raises the limit, unless it was reached.
+  // Raises the step limit by `steps`, unless it is already exceeded.
   constexpr void allow(std::uint64_t steps) { max_steps_ += is_exhausted() ? 0 : steps; }
   [[nodiscard]] constexpr bool is_exhausted() const { return steps_ > max_steps_; }
   [[nodiscard]] constexpr std::uint64_t steps() const { return steps_; }
@@ -55,8 +55,8 @@ inline constexpr std::string_view kPatternTooSlow =
   return GlobMatcher().matches(pattern, text, letter_case);
 }
 
-// Only what follows the first star is tried repeatedly. So a quick pattern takes at most this many
-// steps for each byte of a text, in addition to its own size.
+// Limit for the bytes after a pattern's first star in is_quick_pattern(). Only these bytes are
+// retried, so matching takes at most this many steps per byte of text, plus the pattern's size.
 inline constexpr std::size_t kMaxBytesAfterStar = 256;
 [[nodiscard]] constexpr bool is_quick_pattern(std::string_view pattern) {
   const std::size_t star = pattern.find('*');
@@ -73,8 +73,8 @@ constexpr char fold(char c, Case letter_case) {
   return letter_case == Case::kInsensitive ? to_lower(c) : c;
 }
 
-// Matches the set that begins after '[' at `at`, and moves `at` behind its ']'. Without ']', the
-// set ends with the pattern.
+// Returns whether `c` is in the character set that begins at `at`, just after '['. Moves `at` past
+// the closing ']', or to the end of the pattern if there is none.
 constexpr bool set_matches(std::string_view pattern, std::size_t& at, char c, Case letter_case) {
   const bool negated = at < pattern.size() && pattern[at] == '^';
   if (negated) ++at;
@@ -119,8 +119,8 @@ constexpr bool GlobMatcher::matches(std::string_view pattern, std::string_view t
   constexpr std::size_t kNone = std::string_view::npos;
   std::size_t at = 0;
   std::size_t i = 0;
-  std::size_t star = kNone;  // position behind the last star seen
-  std::size_t star_i = 0;    // where the text that this star matches ends
+  std::size_t star = kNone;  // pattern position after the last star seen
+  std::size_t star_i = 0;    // end of the text that the last star matches
   steps_ += kStepsToBegin;
   while (!is_exhausted()) {
     if (at < pattern.size() && pattern[at] == '*') {

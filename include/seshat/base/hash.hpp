@@ -23,13 +23,14 @@ namespace seshat {
 
 inline constexpr std::uint64_t kFnv1aStart = 0xcbf29ce484222325;
 
-// To hash data in several pieces, pass the hash of the previous piece as `hash`.
+// Returns the FNV-1a hash of `bytes`. To hash data in several pieces, pass the previous result as
+// `hash`.
 [[nodiscard]] constexpr std::uint64_t fnv1a(std::string_view bytes,
                                             std::uint64_t hash = kFnv1aStart) {
   const auto add = [&hash](char c) {
     hash = (hash ^ static_cast<unsigned char>(c)) * 0x100000001b3;
   };
-  // Every read and write hashes its key, and this takes half as many instructions as a simple loop.
+  // Unrolled, which halves the instruction count: every read and write hashes its key.
   for (; bytes.size() >= 4; bytes.remove_prefix(4)) {
     add(bytes[0]);
     add(bytes[1]);
@@ -47,10 +48,10 @@ inline constexpr std::uint64_t kFnv1aStart = 0xcbf29ce484222325;
   return static_cast<std::uint64_t>(product) ^ static_cast<std::uint64_t>(product >> 64);
 }
 
-// To hash data in several pieces, pass the hash of the previous piece as `hash`. The last step
-// reads 16 bytes that may overlap the ones before, so the size is mixed in, too.
+// Returns a fast hash of `bytes`, which must not be stored. To hash data in several pieces, pass
+// the previous result as `hash`. The last two loads may overlap, so the size is mixed in, too.
 [[nodiscard]] inline std::uint64_t fold_hash(std::string_view bytes, std::uint64_t hash = 0) {
-  // Odd numbers with as many ones as zeros.
+  // Mixing constants: odd, and with as many 1 bits as 0 bits.
   constexpr std::uint64_t kFirst = 0x2d358dccaa6c78a5;
   constexpr std::uint64_t kSecond = 0x8bb84b93962eacc9;
   const auto word_at = [](const char* at) { return load_little_endian<std::uint64_t>(at); };
@@ -58,7 +59,7 @@ inline constexpr std::uint64_t kFnv1aStart = 0xcbf29ce484222325;
   std::size_t left = bytes.size();
   hash = (hash ^ kSecond) + bytes.size() * kFirst;
   if (left > 16) {
-    using Words = std::uint64_t __attribute__((vector_size(16)));  // two are added at once
+    using Words = std::uint64_t __attribute__((vector_size(16)));  // a SIMD pair of words
     Words sum{};
     Words sums{};
     const auto add = [&](const char* words) {

@@ -23,10 +23,10 @@ namespace seshat {
 
 class Histogram {
  public:
-  // The last one also has all longer durations, from 2^30 µs (18 minutes) on.
+  // Number of buckets. The last one counts all durations of 2^30 µs (18 minutes) or more.
   static constexpr std::size_t kBuckets = 32;
 
-  // The bucket of a duration.
+  // Returns the index of the bucket for a duration.
   [[nodiscard]] static std::size_t bucket_of(std::uint64_t took_us) {
     return std::min<std::size_t>(static_cast<std::size_t>(std::bit_width(took_us)), kBuckets - 1);
   }
@@ -35,13 +35,13 @@ class Histogram {
     ++buckets_[bucket_of(took_us)];
     sum_us_ += took_us;
   }
-  // Adds what another histogram has counted.
+  // Merges the counts of `other` into this histogram.
   void add(const Histogram& other) {
     for (std::size_t i = 0; i < kBuckets; ++i) buckets_[i] += other.buckets_[i];
     sum_us_ += other.sum_us_;
   }
-  // What was counted after `earlier`, an older copy of this histogram. If this one was cleared in
-  // between, everything was.
+  // Returns the durations added since `earlier`, an older copy of this histogram. If the count has
+  // dropped, the histogram was cleared in between, and all of it is returned.
   [[nodiscard]] Histogram since(const Histogram& earlier) const {
     Histogram newer = *this;
     if (count() < earlier.count()) return newer;
@@ -50,7 +50,7 @@ class Histogram {
     return newer;
   }
 
-  // How many durations were shorter than 2^exponent µs.
+  // Returns how many durations were shorter than 2^exponent µs.
   [[nodiscard]] std::uint64_t count_below(std::size_t exponent) const {
     std::uint64_t count = 0;
     const std::size_t end = std::min(exponent + 1, kBuckets);
@@ -59,8 +59,8 @@ class Histogram {
   }
   [[nodiscard]] std::uint64_t count() const { return count_below(kBuckets); }
   [[nodiscard]] std::uint64_t sum_us() const { return sum_us_; }
-  // The smallest power of two, in µs, that at least `per_mille` of 1,000 durations were shorter
-  // than. 0: nothing was counted.
+  // Returns an upper bound for a percentile (`per_mille` 990 is p99): the next higher power of two,
+  // in µs. Returns 0 if the histogram is empty.
   [[nodiscard]] std::uint64_t percentile_us(std::uint64_t per_mille) const {
     const std::uint64_t total = count();
     if (total == 0) return 0;
@@ -77,7 +77,7 @@ class Histogram {
   std::uint64_t sum_us_ = 0;
 };
 
-// Measures the time since it was made.
+// Measures the time since its construction.
 class Stopwatch {
  public:
   [[nodiscard]] std::uint64_t elapsed_us() const {

@@ -28,7 +28,7 @@ namespace seshat {
 
 using SipKey = std::array<std::uint64_t, 2>;
 
-// SipHash-1-3, by Aumasson and Bernstein. Rust and Python use it for the same purpose.
+// Computes SipHash-1-3 (Aumasson and Bernstein), which Rust and Python use for their hash tables.
 [[nodiscard]] inline std::uint64_t sip_hash(std::string_view bytes, const SipKey& key) {
   std::uint64_t v0 = key[0] ^ 0x736f6d6570736575;
   std::uint64_t v1 = key[1] ^ 0x646f72616e646f6d;
@@ -55,7 +55,7 @@ struct KeyedHash {
   [[nodiscard]] std::size_t operator()(std::string_view text) const {
     return sip_hash(text, secret().of_texts);
   }
-  // Multiply, add and shift (Dietzfelbinger): the hashes of any two numbers are independent.
+  // Hashes a number by multiply-add-shift (Dietzfelbinger), which is pairwise independent.
   [[nodiscard]] std::size_t operator()(std::uint64_t number) const noexcept {
     const Secret& known = secret();
     return static_cast<std::size_t>((known.factor * number + known.summand) >> 64);

@@ -53,7 +53,7 @@ enum class LogFormat : std::uint8_t { kText, kJson };
 enum class LogPart : std::uint8_t { kServer, kNode, kCluster, kPeer };
 inline constexpr std::array<std::string_view, 4> kLogPartNames = {"server", "node", "cluster",
                                                                   "peer"};
-using LogLevels = std::array<LogLevel, kLogPartNames.size()>;  // by LogPart
+using LogLevels = std::array<LogLevel, kLogPartNames.size()>;  // indexed by LogPart
 
 // One `key=value` of a line. Key and value must live until the call that logs them returns. Keys
 // are written in snake_case and appear only once per line.
@@ -66,11 +66,11 @@ struct LogField {
   template <std::unsigned_integral T>
     requires(!std::same_as<T, bool>)
   constexpr LogField(std::string_view k, T v) : key(k), value(std::uint64_t{v}) {}
-  // A template, because a `const char*` would otherwise convert to bool.
+  // Takes a bool. This is a template, because a `const char*` would otherwise convert to bool.
   template <std::same_as<bool> T>
   constexpr LogField(std::string_view k, T v) : key(k), value(v) {}
   constexpr LogField(std::string_view k, std::string_view v) : key(k), value(v) {}
-  // For types such as raft::Term that have an unsigned member `value`.
+  // Takes a strong type such as raft::Term, which has an unsigned member `value`.
   template <class T>
     requires requires(const T& v) {
       { v.value } -> std::same_as<const std::uint64_t&>;
@@ -83,10 +83,10 @@ using LogFields = std::initializer_list<LogField>;
 // Receives one complete line with its '\n'. Called from any thread that logs; must not throw.
 using LogSink = std::function<void(std::string_view line)>;
 
-// A line that cannot be written is lost.
+// Writes `line` to stderr, ignoring errors. This is the default LogSink.
 void write_to_stderr(std::string_view line);
 
-// Copies are cheap, and share the levels.
+// Formats log lines and passes them to a sink. Copies are cheap, and share their log levels.
 class Logger {
  public:
   static constexpr std::uint64_t kMaxRepeatsPerSecond = 10;
@@ -100,15 +100,15 @@ class Logger {
   // Returns a logger that adds `fields` to every line, before the fields of the call.
   [[nodiscard]] Logger with(LogFields fields) const;
 
-  // Returns a logger for another part.
+  // Returns a copy of this logger for another part of the program.
   [[nodiscard]] Logger of(LogPart part) const {
     Logger logger = *this;
     logger.part_ = part;
     return logger;
   }
 
-  // Both change the levels of this logger, its copies, and all loggers related through with() and
-  // of(). The first one changes those of all parts.
+  // Sets the log level of all parts. Like set_levels(), it affects every copy of this logger,
+  // including those made by with() and of().
   void set_level(LogLevel level) const {
     LogLevels levels;
     levels.fill(level);
@@ -120,13 +120,14 @@ class Logger {
     }
   }
 
-  // From now on, lines with the same message are limited, for the same loggers. Fields may differ.
+  // Limits lines with the same message to kMaxRepeatsPerSecond, whatever their fields. It affects
+  // every copy of this logger.
   void limit_repeats() const { shared_->limits_repeats = true; }
-  // Logs how many lines were left out before the current second. Each new line does this, too. Call
-  // it regularly, because there may be no new line.
+  // Logs how many repeated lines were suppressed before the current second. Each new line does
+  // this, too. Call it regularly, because there may be no new line.
   void report_repeats() const;
 
-  // Call this before you compute values that only the log needs.
+  // Returns whether lines of `level` are logged. Check it before computing values only for the log.
   [[nodiscard]] bool enabled(LogLevel level) const {
     return level >=
            shared_->levels[static_cast<std::size_t>(part_)].load(std::memory_order_relaxed);
@@ -149,7 +150,8 @@ class Logger {
   }
 
  private:
-  static constexpr std::size_t kMaxCountedEvents = 256;  // further ones are counted as one
+  // Further distinct messages share a counter.
+  static constexpr std::size_t kMaxCountedEvents = 256;
 
   struct Repeats {
     std::uint64_t lines = 0;
@@ -160,9 +162,9 @@ class Logger {
   struct Shared {
     std::array<std::atomic<LogLevel>, kLogPartNames.size()> levels{};
     std::atomic<bool> limits_repeats = false;
-    std::mutex mutex;  // for the following
+    std::mutex mutex;  // guards the members below
     std::int64_t second = 0;
-    std::map<std::string, Repeats, std::less<>> repeats;  // in this second, by message
+    std::map<std::string, Repeats, std::less<>> repeats;  // counts during `second`, by message
   };
 
   void write(LogLevel level, std::string_view message, LogFields fields) const {
@@ -199,8 +201,8 @@ void append_timestamp(std::string& out, std::chrono::system_clock::time_point ti
 
 namespace log_detail {
 
-// The length of the valid UTF-8 sequence at the start of `text`, or 0. Rejects overlong forms,
-// surrogates, and code points above U+10FFFF (RFC 3629, section 4).
+// Returns the length of the valid UTF-8 sequence at the start of `text`, or 0. Rejects overlong
+// forms, surrogates, and code points above U+10FFFF (RFC 3629, section 4).
 [[nodiscard]] inline std::size_t utf8_length(std::string_view text) {
   const auto byte = [text](std::size_t i) {
     return i < text.size() ? static_cast<unsigned char>(text[i]) : 0U;
@@ -220,7 +222,7 @@ namespace log_detail {
   return within(first, 0xF0, 0xF4) && second && within(byte(3), 0x80, 0xBF) ? 4 : 0;
 }
 
-// The code point if `sequence` (valid UTF-8) is a control character, otherwise -1.
+// Returns the code point if `sequence` (valid UTF-8) is a control character, otherwise -1.
 [[nodiscard]] inline int control_code(std::string_view sequence) {
   const unsigned last = static_cast<unsigned char>(sequence.back());
   if (sequence.size() == 1 && (last < 0x20 || last == 0x7F)) return static_cast<int>(last);
@@ -259,8 +261,7 @@ inline void append_escaped(std::string& out, std::string_view text, Quotes quote
   }
 }
 
-// Whether `text` can appear without quotes in a text line and still be separated from its
-// surroundings.
+// Returns whether `text` is unambiguous without quotes, as a value in the text format.
 [[nodiscard]] inline bool is_plain(std::string_view text) {
   for (const char c : text) {
     if (c <= ' ' || c > '~' || c == '"' || c == '=' || c == '\\') return false;

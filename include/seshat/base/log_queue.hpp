@@ -54,12 +54,13 @@ class LogQueue {
   static constexpr std::size_t kMaxWaitingBytes = 1024 * 1024;
   static constexpr int kFlushTimeoutMs = 1000;
 
-  // `format` is used for the line that reports lost lines.
-  explicit LogQueue(LogFormat format);  // duplicates the current stderr
+  // Starts a queue that writes to a duplicate of the current stderr. `format` is used for the line
+  // that reports lost lines.
+  explicit LogQueue(LogFormat format);
   LogQueue(LogFormat format, Write write) : state_(std::make_shared<State>()) {
     state_->format = format;
     state_->write = std::move(write);
-    // Detached, because it may wait for a reader forever.
+    // The thread is detached, because a write to a pipe that nobody reads may block forever.
     std::thread([state = state_] { write_lines(*state); }).detach();
   }
   LogQueue(const LogQueue&) = delete;
@@ -71,7 +72,7 @@ class LogQueue {
     state_->changed.notify_all();
   }
 
-  // The sink may outlive the queue. Its lines are then dropped.
+  // Returns a sink that adds lines to this queue. It may outlive the queue, and then drops them.
   [[nodiscard]] LogSink sink() const {
     return [state = state_](std::string_view line) { push(*state, line); };
   }
@@ -79,8 +80,8 @@ class LogQueue {
   // Waits until all lines are written, at most kFlushTimeoutMs. Returns false after a timeout.
   bool flush() const { return wait_until_idle(*state_); }
 
-  // From now on, a crash of the process flushes this queue. Only one queue per process can use
-  // this.
+  // Installs signal handlers that flush this queue if the process crashes. Only one queue per
+  // process can use this.
   void flush_in_crashes() const;
 
  private:
@@ -89,7 +90,7 @@ class LogQueue {
     Write write;
     std::mutex mutex;
     std::condition_variable changed;
-    std::string waiting;             // whole lines
+    std::string waiting;             // complete lines that are not written yet
     std::uint64_t without_room = 0;  // lines that were dropped because `waiting` was full
     bool is_closing = false;
     std::atomic<bool> is_idle = true;  // read by the crash handler, which must not lock
@@ -97,7 +98,8 @@ class LogQueue {
 
   static void push(State& state, std::string_view line);
   static void write_lines(State& state);
-  // Polls, because the crash handler may not use a condition variable.
+  // Waits until all lines are written, and returns false after kFlushTimeoutMs. It polls, because
+  // the crash handler may not use a condition variable.
   static bool wait_until_idle(const State& state) {
     for (int waited_ms = 0; !state.is_idle; ++waited_ms) {
       if (waited_ms == kFlushTimeoutMs) return false;
@@ -125,7 +127,8 @@ void occupy_standard_files();
 
 namespace log_detail {
 
-// A LogQueue::Write. It also works if another process has made the shared file non-blocking.
+// Writes `text` to the descriptor `file`, and returns the number of bytes written. It waits for
+// room even if another process has made the shared file non-blocking.
 inline std::size_t write_to_file(int file, std::string_view text) {
   std::size_t written = 0;
   while (written < text.size()) {
@@ -149,10 +152,11 @@ inline std::uint64_t count_lines(std::string_view text) {
 inline constexpr std::array kCrashSignals = {SIGABRT, SIGBUS, SIGFPE, SIGILL, SIGSEGV};
 
 struct CrashHandling {
-  std::shared_ptr<const void> queue;  // LogQueue::State
+  std::shared_ptr<const void> queue;  // points to the LogQueue::State to flush
   std::array<struct sigaction, kCrashSignals.size()> previous{};
 };
-// Never destroyed, because a process may crash while it ends.
+// Returns the crash handler's global state. It is never destroyed, because a process may crash
+// while it exits.
 inline CrashHandling& crash_handling() {
   static auto& handling = *new CrashHandling;  // NOLINT(cppcoreguidelines-owning-memory)
   return handling;
@@ -161,7 +165,7 @@ inline CrashHandling& crash_handling() {
 }  // namespace log_detail
 
 inline LogQueue::LogQueue(LogFormat format)
-    // Duplicated, because never_wait_for_stderr() may replace the original.
+    // Duplicate stderr, because never_wait_for_stderr() may replace the original.
     : LogQueue(format, [file = ::fcntl(STDERR_FILENO, F_DUPFD_CLOEXEC, 3)](std::string_view text) {
         return log_detail::write_to_file(file, text);
       }) {}
@@ -182,7 +186,8 @@ inline void LogQueue::push(State& state, std::string_view line) {
   state.changed.notify_all();
 }
 
-// The log thread. Reports lost lines before the next line that can be written.
+// Runs the log thread: writes queued lines until the queue closes. Lost lines are reported before
+// the next line that can be written.
 inline void LogQueue::write_lines(State& state) {
   name_this_thread("seshat-log");
   std::uint64_t lost = 0;
@@ -220,8 +225,9 @@ inline void LogQueue::flush_in_crashes() const {
   }
 }
 
-// Other threads, including the log thread, still run. Afterwards the previous handlers are
-// restored: a fault occurs again when this returns, and a signal from outside is sent again.
+// Handles a crash signal: waits for the log thread, which still runs, to flush the queue. Then it
+// restores the previous handlers, and lets them see the signal: a fault recurs when this function
+// returns, and a signal that was sent by a process is raised again.
 inline void LogQueue::handle_crash(int signal, siginfo_t* info, void*) {
   log_detail::CrashHandling& handling = log_detail::crash_handling();
   (void)wait_until_idle(*static_cast<const State*>(handling.queue.get()));
@@ -245,7 +251,8 @@ inline void never_wait_for_stderr() {
 
 inline void occupy_standard_files() {
   for (const int file : {STDIN_FILENO, STDOUT_FILENO, STDERR_FILENO}) {
-    if (::fcntl(file, F_GETFD) < 0) (void)::open("/dev/null", O_RDONLY);  // gets the free number
+    // Reuses descriptor `file`.
+    if (::fcntl(file, F_GETFD) < 0) (void)::open("/dev/null", O_RDONLY);
   }
 }
 

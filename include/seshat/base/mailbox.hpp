@@ -47,7 +47,7 @@ class Mailbox {
     {
       const std::lock_guard lock(mutex_);
       if (items_.empty()) {
-        std::swap(items_, items);  // and each keeps its allocated memory
+        std::swap(items_, items);  // both allocations are reused
       } else {
         std::move(items.begin(), items.end(), std::back_inserter(items_));
       }
@@ -62,7 +62,8 @@ class Mailbox {
     const std::lock_guard lock(mutex_);
     items_.push_back(std::move(item));
   }
-  // Returns false if too many such items wait; the item is then dropped.
+  // Adds an item that may be lost, without waking the owner. Drops it and returns false if
+  // `max_droppable` such items are already queued.
   [[nodiscard]] bool leave_droppable(Item item) {
     const std::lock_guard lock(mutex_);
     if (droppable_ >= max_droppable_) return false;
@@ -70,8 +71,8 @@ class Mailbox {
     items_.push_back(std::move(item));
     return true;
   }
-  // Returns true at most once between two takes: there are items, and the caller has to make sure
-  // that the owner takes them.
+  // Returns true if the caller must wake the owner: there are items, and no other call has taken on
+  // the wake-up since the last take().
   [[nodiscard]] bool claim() {
     const std::lock_guard lock(mutex_);
     return claim_locked();
@@ -109,13 +110,13 @@ class Mailbox {
 template <class Mutex = std::mutex>
 class CombiningLock {
  public:
-  // Waits until no other thread holds the lock. For one thread only.
+  // Acquires the lock, waiting if necessary. Only the owner's thread may call it.
   void lock() {
     waits_ = true;
     mutex_.lock();
     waits_ = false;
   }
-  // Returns true if another thread has left work, which the caller must now run.
+  // Releases the lock. Returns true if another thread has left work, which the caller must now run.
   [[nodiscard]] bool unlock() {
     mutex_.unlock();
     return left_.exchange(false);
@@ -125,8 +126,8 @@ class CombiningLock {
   // work, as unlock() does.
   template <class Work>
   [[nodiscard]] bool try_run(const Work& work) {
-    // This comes first: the holder of the lock checks left_ after it has unlocked. So either it
-    // sees this, or it has unlocked before try_lock().
+    // Set the flag before try_lock(). The holder checks the flag after unlocking, so either it sees
+    // the flag, or it has unlocked before our try_lock().
     left_.exchange(true);
     if (waits_ || !mutex_.try_lock()) return false;
     left_.exchange(false);
@@ -137,7 +138,8 @@ class CombiningLock {
  private:
   Mutex mutex_;
   std::atomic<bool> waits_{false};
-  std::atomic<bool> left_{false};  // always read and written in one step, which orders the threads
+  // Another thread has left work. Accessed only by exchange(), which orders the threads.
+  std::atomic<bool> left_{false};
 };
 
 }  // namespace seshat

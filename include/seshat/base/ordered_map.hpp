@@ -25,7 +25,7 @@ enum class Lookup : std::uint8_t {
   kAbsent,
   kNotInMemory,  // only the disk has the answer: use a map that may wait for it
   kFailed,       // the disk has failed, or its data is damaged
-  kDue,          // expired by the leader's clock, but not yet by the state's time: see ReadTimes
+  kDue,          // expired by the leader's clock, but not yet by replicated time: see ReadTimes
   kGuarded,      // the key is locked, or has moved: see kv/shards/guard.hpp
 };
 
@@ -33,32 +33,31 @@ class OrderedMap {
  public:
   virtual ~OrderedMap() = default;
   [[nodiscard]] virtual Lookup get(std::string_view key, std::string& value) const = 0;
-  // Looks several keys up at one moment. Calls visit(kFound or kAbsent, value) for each, in their
-  // order, until it returns false. Returns kFound if that succeeded; otherwise visit() may have
-  // been called for some keys.
+  // get_all() looks up several keys in one consistent view. It calls visit(kFound or kAbsent,
+  // value) for each key in order, until that returns false. It returns kFound on success; after a
+  // failure, visit() may have been called for some keys.
   using VisitRow = std::function<bool(Lookup lookup, std::string_view value)>;
   [[nodiscard]] virtual Lookup get_all(std::span<const std::string> keys,
                                        const VisitRow& visit) const;
-  // Calls visit(key, value, skip_to) for the rows from `from` up to, but not including, `to`, until
-  // it returns false. If it sets `skip_to`, the scan continues with the first row from there on,
-  // which must come after the current one. Maps of a store read all rows at one moment. Returns
-  // kFound if that succeeded, and kNotInMemory if this map can't scan.
+  // scan_parts() calls visit(key, value, skip_to) for the rows in [from, to), until that returns
+  // false. If visit() sets `skip_to` to a later key, the scan seeks to it. The maps of a store scan
+  // a consistent snapshot. Returns kFound on success, and kNotInMemory if this map can't scan.
   using VisitOrSkip =
       std::function<bool(std::string_view key, std::string_view value, std::string& skip_to)>;
   [[nodiscard]] virtual Lookup scan_parts(std::string_view /*from*/, std::string_view /*to*/,
                                           const VisitOrSkip& /*visit*/) const {
     return Lookup::kNotInMemory;
   }
-  // Like scan_parts(). A store has to step over deleted rows until they are compacted. After about a
-  // thousand in a row, it calls passed(key) with its position, and ends if that returns false. All rows
-  // before that key have been visited.
+  // scan_bounded() is like scan_parts(), but can stop within a long run of tombstones (deleted rows
+  // that are not compacted yet). After about a thousand of them, it calls passed(key) with its
+  // position, and stops if that returns false. All rows before that key have been visited.
   using Passed = std::function<bool(std::string_view key)>;
   [[nodiscard]] virtual Lookup scan_bounded(std::string_view from, std::string_view to,
                                             const VisitOrSkip& visit,
-                                            const Passed& /*passed*/) const {
+                                            const Passed& /*on_tombstone_run*/) const {
     return scan_parts(from, to, visit);
   }
-  // Like scan_parts(), for visit(key, value).
+  // Calls visit(key, value) for the rows in [from, to), until it returns false. See scan_parts().
   template <class Visit>
   [[nodiscard]] Lookup scan(std::string_view from, std::string_view to, Visit visit) const {
     return scan_parts(from, to, [&](std::string_view key, std::string_view value, std::string&) {
@@ -71,7 +70,7 @@ class OrderedMap {
   [[nodiscard]] virtual bool count_work(std::uint64_t /*bytes*/) const { return true; }
 };
 
-// This default is for maps that do not change during the call.
+// Calls get() for each key. This default suits only maps that do not change during the call.
 inline Lookup OrderedMap::get_all(std::span<const std::string> keys, const VisitRow& visit) const {
   std::string value;
   for (const std::string& key : keys) {
@@ -82,7 +81,7 @@ inline Lookup OrderedMap::get_all(std::span<const std::string> keys, const Visit
   return Lookup::kFound;
 }
 
-// The map of a store that has failed.
+// A map whose reads all return kFailed. It stands in for a store that has failed.
 class FailedMap final : public OrderedMap {
  public:
   [[nodiscard]] Lookup get(std::string_view /*key*/, std::string& /*value*/) const override {
@@ -99,7 +98,7 @@ class Batch : public OrderedMap {
  public:
   virtual void put(std::string_view key, std::string_view value) = 0;
   virtual void erase(std::string_view key) = 0;
-  // Takes back all changes.
+  // Discards all changes of this batch.
   virtual void undo() = 0;
 };
 
@@ -109,14 +108,14 @@ struct ChangedRow {
   std::optional<std::string_view> value;  // nullopt: the row is erased
 };
 
-// Implements scan_parts() of a batch. first_change(key) returns its first ChangedRow from this key
-// on, or nullopt.
+// A function that returns a batch's first changed row at or after `key`, or nullopt.
 using FirstChange = std::function<std::optional<ChangedRow>(std::string_view key)>;
+// Scans `below` with a batch's changes laid over it. Batches implement scan_parts() with this.
 [[nodiscard]] inline Lookup scan_with_changes(const OrderedMap& below,
                                               const FirstChange& first_change,
                                               std::string_view from, std::string_view to,
                                               const OrderedMap::VisitOrSkip& visit) {
-  std::string next(from);  // earlier rows were visited or skipped
+  std::string next(from);  // all rows before this key were visited or skipped
   bool continues = true;
   std::optional<ChangedRow> change = first_change(next);
   const auto take = [&](ChangedRow row) {
@@ -138,7 +137,7 @@ using FirstChange = std::function<std::optional<ChangedRow>(std::string_view key
   return lookup;
 }
 
-// Returns first_change() for a std::map from keys to optional values.
+// Returns a FirstChange function over `changes`, a std::map from keys to optional values.
 template <class Changes>
 [[nodiscard]] FirstChange changes_in(const Changes& changes) {
   return [&changes](std::string_view key) -> std::optional<ChangedRow> {
@@ -153,7 +152,7 @@ class HashedBatch final : public Batch {
  public:
   explicit HashedBatch(Batch& batch) : batch_(batch) {}
 
-  // The hash of all changes so far, in any order. 0: there were none.
+  // Returns an order-independent hash of all changes so far, or 0 if there were none.
   [[nodiscard]] std::uint64_t changes_hash() const { return hash_; }
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
@@ -177,18 +176,18 @@ class HashedBatch final : public Batch {
   }
 
  private:
-  static constexpr std::uint64_t kErased = 0x9e3779b97f4a7c15;  // any number but 0
+  static constexpr std::uint64_t kErased = 0x9e3779b97f4a7c15;  // hash seed; any number but 0
 
   Batch& batch_;
   std::uint64_t hash_ = 0;
 };
 
-// What a read from disk needs.
+// The kinds of disk reads, by their cost and the consistency that they need.
 enum class DiskRead : std::uint8_t {
   kBrief,   // few lookups and little memory, so that many can run in parallel
-  kLive,    // any lookups; the rows may change in between
-  kScan,    // OrderedMap::scan() sees all entries that are applied now
-  kFrozen,  // the same, and the rows do not change
+  kLive,    // any number of lookups; rows may change between them
+  kScan,    // OrderedMap::scan() sees the effects of all log entries applied so far
+  kFrozen,  // like kScan, and the rows do not change during the read
 };
 
 }  // namespace seshat

@@ -49,7 +49,7 @@ namespace seshat {
 
 // ---- Files --------------------------------------------------------------------------------------
 
-// How many files this process may have open (the soft limit).
+// Returns how many files this process may have open (the soft limit).
 [[nodiscard]] inline std::size_t open_file_limit() {
   constexpr std::size_t kPlenty = std::numeric_limits<int>::max();
 #if __has_include(<sys/resource.h>)
@@ -83,19 +83,19 @@ inline void keep_private(const std::string& path) {
 
 inline constexpr std::uint64_t kUnlimitedMemory = std::numeric_limits<std::uint64_t>::max();
 
-// The memory of the machine, or the limit of the control groups if that is smaller.
+// Returns the machine's physical memory, or the cgroup limit if that is smaller.
 [[nodiscard]] std::uint64_t machine_memory_bytes();
 
-// The smallest limit of this process' control group and all groups around it, or kUnlimitedMemory.
+// Returns the smallest memory limit of this process' cgroup and its ancestors, or kUnlimitedMemory.
 // Tests pass a `root` that contains their own /proc and /sys.
 [[nodiscard]] std::uint64_t control_group_memory_bytes(const std::string& root = "");
 
 struct ProcessMemory {
   std::uint64_t resident_bytes = 0;
-  std::uint64_t used_bytes = 0;  // without pages of files
+  std::uint64_t used_bytes = 0;  // resident memory without file-backed pages
 };
 
-// The current values on Linux; elsewhere the largest so far, if it is known.
+// Returns this process' memory use: the current values on Linux, elsewhere the peak, if known.
 [[nodiscard]] inline ProcessMemory process_memory() {
   std::ifstream statm("/proc/self/statm");
   std::uint64_t total_pages = 0;
@@ -116,9 +116,9 @@ struct ProcessMemory {
   return {};
 }
 
-// glibc's malloc creates up to eight heaps per core, and each keeps its freed memory. With two
-// heaps, threads sometimes wait for each other, but reuse each other's memory. Large blocks are
-// always returned to the system. Call this before you start threads.
+// Limits glibc's malloc to two heaps (arenas), and makes it return large blocks to the system. By
+// default it creates up to eight heaps per core, and each keeps its freed memory. With two, threads
+// sometimes wait for each other, but reuse each other's memory. Call this before starting threads.
 inline void share_malloc_heaps() {
 #if defined(__GLIBC__)
   constexpr int kHeaps = 2;
@@ -145,7 +145,7 @@ namespace machine_memory_detail {
 
 struct GroupMount {
   std::string path;  // where the hierarchy is mounted
-  std::string top;   // the group that appears at `path`
+  std::string top;   // the cgroup that appears at `path`
   bool is_v2 = false;
 };
 
@@ -154,8 +154,8 @@ struct GroupMount {
   return std::ranges::find(all, name) != all.end();
 }
 
-// The mounted hierarchies that can limit memory. A line has the form "36 35 0:30 TOP PATH OPTIONS
-// ... - TYPE SOURCE OPTIONS"; see proc_pid_mountinfo(5).
+// Returns the mounted cgroup hierarchies that can limit memory. A line of mountinfo has the form
+// "36 35 0:30 TOP PATH OPTIONS ... - TYPE SOURCE OPTIONS"; see proc_pid_mountinfo(5).
 [[nodiscard]] inline std::vector<GroupMount> group_mounts(const std::string& root) {
   std::vector<GroupMount> mounts;
   std::ifstream file(root + "/proc/self/mountinfo");
@@ -174,7 +174,8 @@ struct GroupMount {
   return mounts;
 }
 
-// The path of this process' group in that hierarchy: "0::PATH" or "4:memory:PATH"; see cgroups(7).
+// Returns the path of this process' cgroup, from a line "0::PATH" (v2) or "4:memory:PATH" (v1); see
+// cgroups(7).
 [[nodiscard]] inline std::string group_path(const std::string& root, bool is_v2) {
   std::ifstream file(root + "/proc/self/cgroup");
   for (std::string line; std::getline(file, line);) {
@@ -195,7 +196,8 @@ struct GroupMount {
   return file >> limit_bytes ? limit_bytes : kUnlimitedMemory;
 }
 
-// Version 1 also reports the smallest limit of the groups around a group, visible or not.
+// Reads the effective limit from a memory.stat file of cgroup v1. It includes the limits of all
+// ancestors, even those that a container can't see.
 [[nodiscard]] inline std::uint64_t read_hierarchical_limit(const std::string& path) {
   std::ifstream file(path);
   std::string name;
@@ -215,7 +217,7 @@ struct GroupMount {
   const std::string top = root + mount.path;
   std::uint64_t limit_bytes = read_hierarchical_limit(top + group + "/memory.stat");
   while (true) {
-    // "high" counts as well: above it, the kernel slows the group down.
+    // memory.high counts as a limit, too: above it, the kernel throttles the cgroup.
     for (const char* name : {"/memory.max", "/memory.high", "/memory.limit_in_bytes"}) {
       limit_bytes = std::min(limit_bytes, read_limit(top + group + name));
     }
@@ -256,11 +258,12 @@ class CpuShortage {
  public:
   using Clock = std::chrono::steady_clock;
 
-  // Shares of the time in which the thread could have run. Even on a free core, a thread that is
-  // woken waits some microseconds and then runs for some tens of them.
+  // A shortage begins when the thread waits for more than kShortAbove of its runnable time, and
+  // ends below kEnoughBelow. Some waiting is normal: even on a free core, a woken thread waits a
+  // few microseconds and then runs for a few tens.
   static constexpr double kShortAbove = 0.33;
   static constexpr double kEnoughBelow = 0.25;
-  // A thread that wants to run less than this share of the time tells nothing about the machine.
+  // A thread that is runnable for less than this share of the time is too idle to show a shortage.
   static constexpr double kMinShare = 0.01;
   static constexpr std::chrono::milliseconds kInterval{100};
 

@@ -15,13 +15,13 @@
 
 namespace seshat {
 
-// Not reproducible, and different on every node.
+// Returns a number from the system's random source. It is not reproducible, and differs by node.
 [[nodiscard]] inline std::uint64_t system_random() {
   std::random_device device;
   return std::uint64_t{device()} << 32 ^ device();
 }
 
-// Hexadecimal digits that nobody can guess.
+// Returns `digits` unpredictable hexadecimal digits.
 [[nodiscard]] inline std::string random_hex(std::size_t digits) {
   std::random_device device;
   std::string text;
@@ -29,13 +29,14 @@ namespace seshat {
   return text;
 }
 
-// The form in which Redis writes ids.
+// Returns a random id in Redis' format: 40 hexadecimal digits.
 [[nodiscard]] inline std::string random_id() { return random_hex(40); }
 
 inline constexpr std::uint64_t kSplitmix64Step = 0x9e3779b97f4a7c15;
 
-// The generator splitmix64, by Sebastiano Vigna. It is fast to seed, the same on every machine, and
-// not for secrets. Returns the next number, and advances `state`, which begins with the seed.
+// Returns the next number of Sebastiano Vigna's generator splitmix64, and advances `state`, which
+// starts as the seed. The generator is fast to seed, the same on every machine, and not for
+// secrets.
 [[nodiscard]] constexpr std::uint64_t splitmix64(std::uint64_t& state) {
   state += kSplitmix64Step;
   std::uint64_t mixed = state;

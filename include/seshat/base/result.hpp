@@ -24,7 +24,7 @@ struct Error {
   std::string text;
 };
 
-// `E`: for callers that have to tell errors apart, a type of their own.
+// Either a value or an error. Use a custom error type `E` if callers must tell errors apart.
 template <class T, class E = Error>
 class [[nodiscard]] Result {
  public:

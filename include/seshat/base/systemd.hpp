@@ -34,7 +34,7 @@
 
 namespace seshat::systemd {
 
-// For room in the queue of the socket. Less than an election timeout, because the event loop waits.
+// Send timeout for a notification. It is below an election timeout, because the event loop waits.
 inline constexpr int kMaxWaitMs = 200;
 
 // Sends `state` to the socket that NOTIFY_SOCKET names: a path, or an abstract name with '@' in
@@ -50,7 +50,7 @@ inline bool notify(std::string_view state) {
   if (name.front() == '@') address.sun_path[0] = '\0';
   const int socket = ::socket(AF_UNIX, SOCK_DGRAM, 0);
   if (socket < 0) return false;
-  // The length counts: an abstract name does not end at a null byte.
+  // Pass the exact address length, because an abstract socket name is not null-terminated.
   const auto length = static_cast<socklen_t>(offsetof(sockaddr_un, sun_path) + name.size());
   const timeval patience{0, kMaxWaitMs * 1000};
   (void)::setsockopt(socket, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof(patience));
@@ -64,10 +64,10 @@ inline bool notify(std::string_view state) {
 #endif
 }
 
-// After the start, and at the end of each reload.
+// Tells systemd that the service is ready. Call it after startup and after each reload.
 inline void notify_ready() { (void)notify("READY=1"); }
 
-// systemd compares the time with its own clock, to tell this reload from an earlier one.
+// Tells systemd that a reload has begun. The timestamp lets it tell this reload from earlier ones.
 inline void notify_reloading() {
 #if __has_include(<sys/un.h>)
   timespec now{};

@@ -17,7 +17,7 @@
 
 namespace seshat {
 
-// ASCII only, as in Redis. std::tolower would depend on the locale.
+// Converts an ASCII letter to lower case, as Redis does. std::tolower would depend on the locale.
 [[nodiscard]] constexpr char to_lower(char c) {
   return c >= 'A' && c <= 'Z' ? static_cast<char>(c - 'A' + 'a') : c;
 }
@@ -42,7 +42,7 @@ namespace seshat {
   return true;
 }
 
-// The parts between any of the separators, without empty ones.
+// Splits `text` at each of the characters in `separators`, and omits empty parts.
 [[nodiscard]] inline std::vector<std::string_view> split(std::string_view text,
                                                          std::string_view separators) {
   std::vector<std::string_view> parts;
@@ -64,7 +64,7 @@ namespace seshat {
   return all;
 }
 
-// The whole text as a number. nullopt: it is none, or out of range.
+// Parses all of `text` as a number. Returns nullopt if it is not a number or is out of range.
 template <class Number>
 [[nodiscard]] std::optional<Number> parse_number(std::string_view text) {
   Number number{};

@@ -20,8 +20,8 @@
 
 namespace seshat {
 
-// For `top -H`, debuggers and the log. At most 15 characters, because Linux refuses longer names.
-// Does nothing on systems other than Linux and macOS.
+// Names the calling thread for `top -H`, debuggers and the log. Linux refuses names longer than 15
+// characters. Does nothing on systems other than Linux and macOS.
 inline void name_this_thread([[maybe_unused]] const char* name) {
 #if defined(__linux__)
   pthread_setname_np(pthread_self(), name);
@@ -30,7 +30,7 @@ inline void name_this_thread([[maybe_unused]] const char* name) {
 #endif
 }
 
-// Empty on systems other than Linux and macOS.
+// Returns the name of the calling thread, or "" on systems other than Linux and macOS.
 [[nodiscard]] inline std::string this_thread_name() {
 #if defined(__linux__) || defined(__APPLE__)
   std::array<char, 64> name{};
@@ -39,8 +39,8 @@ inline void name_this_thread([[maybe_unused]] const char* name) {
   return {};
 }
 
-// With this nice value, a thread gets about a third of the time of others on busy cores, and all it
-// wants on free ones.
+// The nice value of low-priority threads. On a busy core, they get about a third as much CPU time
+// as a normal thread; on a free core, they run at full speed.
 inline constexpr int kLowPriorityNice = 5;
 
 // Lowers the priority of the calling thread for good: raising it again needs privileges. Does

@@ -1,10 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/base/unauthenticated.hpp - chooses the connection to close when a port is full.
 //
-// A full port that refuses new
-// connections lets an attacker lock everybody out. So it closes an unauthenticated one instead: the oldest one
-// of the host that has most. A flood then closes its own connections, and others have time for
-// their handshake.
+// A full port that refuses new connections lets an attacker lock everybody out. So it closes an
+// unauthenticated connection instead: the oldest one of the host that has the most. A flood then
+// closes its own connections, and other clients have time for their handshake.
 //
 // Threads: one at a time.
 // Copy:    this file alone; it needs only the standard library.
@@ -22,10 +21,10 @@
 
 namespace seshat {
 
-// All operations take logarithmic time.
+// The unauthenticated connections of a port, by host. All operations take logarithmic time.
 class UnauthenticatedConnections {
  public:
-  // A later connection has a higher id.
+  // A connection id. Later connections must have higher ids.
   using Id = std::uint64_t;
 
   void add(Id id, std::string_view host) {
@@ -36,7 +35,7 @@ class UnauthenticatedConnections {
     ranks_.insert(rank_of(ids));
     host_of_.emplace(id, place);
   }
-  // The connection has authenticated or ended. An unknown id is ignored.
+  // Removes a connection that has authenticated or closed. An unknown id is ignored.
   void remove(Id id) {
     const auto found = host_of_.find(id);
     if (found == host_of_.end()) return;
@@ -51,7 +50,7 @@ class UnauthenticatedConnections {
     host_of_.erase(found);
   }
 
-  // nullopt: there is none.
+  // Returns the oldest connection of the host that has the most, or nullopt if there are none.
   [[nodiscard]] std::optional<Id> next_to_close() const {
     return ranks_.empty() ? std::nullopt : std::optional(ranks_.begin()->second);
   }
@@ -60,7 +59,8 @@ class UnauthenticatedConnections {
 
  private:
   using Hosts = std::map<std::string, std::set<Id>>;
-  using Rank = std::pair<std::ptrdiff_t, Id>;  // of a host: minus its count, and its oldest
+  // A host's sort key: its negated connection count, then its oldest connection.
+  using Rank = std::pair<std::ptrdiff_t, Id>;
 
   [[nodiscard]] static Rank rank_of(const std::set<Id>& ids) {
     return {-static_cast<std::ptrdiff_t>(ids.size()), *ids.begin()};

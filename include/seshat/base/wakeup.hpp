@@ -29,11 +29,12 @@ class Wakeup {
   Wakeup(const Wakeup&) = delete;
   Wakeup& operator=(const Wakeup&) = delete;
 
-  // Ends the current wait, or the next one.
+  // Wakes the waiting thread. If no thread is waiting, the next wait returns at once.
   void wake() {
     if (!is_woken_.exchange(true)) ::sem_post(&semaphore_);
   }
-  // It may return earlier, so look for work in a loop.
+  // Sleeps until wake() is called or `due` is reached. It may return earlier, so the caller must
+  // check for work in a loop.
   void wait_until(std::chrono::steady_clock::time_point due) {
     const auto ns = std::chrono::nanoseconds(due.time_since_epoch()).count();
     const timespec until{static_cast<std::time_t>(ns / 1'000'000'000),

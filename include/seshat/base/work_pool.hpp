@@ -32,7 +32,8 @@ class WorkPool {
   WorkPool& operator=(const WorkPool&) = delete;
   ~WorkPool() { stop(); }
 
-  // Also begins with work that was posted before. `name` has at most 15 characters.
+  // Starts the threads, which also run any work that was posted earlier. `name` is the thread name,
+  // of at most 15 characters.
   void start(std::size_t threads, const char* name) {
     size_ = threads;
     for (std::size_t i = 0; i < threads; ++i) {
@@ -50,7 +51,7 @@ class WorkPool {
     threads_.clear();
   }
 
-  // The number of threads that start() was given.
+  // Returns the number of threads that was passed to start().
   [[nodiscard]] std::size_t size() const { return size_; }
 
   void post(Work work) {
@@ -60,7 +61,7 @@ class WorkPool {
     }
     wake_.notify_one();
   }
-  // Runs before everything that waits. For short work that others depend on.
+  // Puts `work` at the front of the queue. Use it for short work that other work depends on.
   void post_first(Work work) {
     {
       const std::lock_guard lock(mutex_);
@@ -88,10 +89,11 @@ class WorkPool {
   bool stopping_ = false;
   std::condition_variable wake_;
   std::size_t size_ = 0;
-  std::vector<std::thread> threads_;  // only the owner uses them
+  std::vector<std::thread> threads_;  // accessed only by the owner of the pool
 };
 
-// Lets only some threads do a kind of work at the same time. Use it with std::lock_guard.
+// A counting semaphore that limits how many threads do a kind of work at the same time. Use it with
+// std::lock_guard.
 class WorkLimit {
  public:
   explicit WorkLimit(std::size_t threads) : free_(threads) {}
@@ -113,7 +115,8 @@ class WorkLimit {
   std::size_t free_;
 };
 
-// Repeats its work, with a pause before each time. The owner calls start() and stop().
+// A thread that calls a function repeatedly and sleeps before each call. The owner calls start()
+// and stop().
 //
 //   PeriodicThread thread;
 //   thread.start("cleaner", std::chrono::seconds(1), [] { remove_old_files(); });
@@ -124,7 +127,7 @@ class PeriodicThread {
   PeriodicThread(const PeriodicThread&) = delete;
   PeriodicThread& operator=(const PeriodicThread&) = delete;
 
-  // Call it once. `name` has at most 15 characters.
+  // Starts the thread, whose `name` has at most 15 characters. Call this only once.
   void start(const char* name, std::chrono::milliseconds pause, std::function<void()> work) {
     thread_ = std::thread([this, name, pause, work = std::move(work)] {
       name_this_thread(name);
@@ -132,7 +135,7 @@ class PeriodicThread {
       while (!stopped_.wait_for(lock, pause, [this] { return is_stopping_; })) work();
     });
   }
-  // Ends a pause at once, but waits for work that is running.
+  // Stops the thread. This interrupts its sleep, but waits for work that is running.
   void stop() {
     {
       const std::lock_guard lock(mutex_);
