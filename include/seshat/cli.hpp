@@ -67,7 +67,7 @@ namespace seshat::cli {
 
 namespace detail {
 
-// MOVED writes IPv6 addresses without brackets: ::1:6379.
+// Parses HOST:PORT. Also accepts an IPv6 address without brackets, as in a MOVED reply: ::1:6379.
 inline std::optional<HostPort> address_of(const std::string& text) {
   std::optional<HostPort> address = split_address(text);
   const std::size_t colon = text.rfind(':');
@@ -75,13 +75,13 @@ inline std::optional<HostPort> address_of(const std::string& text) {
   return split_address("[" + text.substr(0, colon) + "]" + text.substr(colon));
 }
 
-// People know these flags from redis-cli, or from the node.
+// Returns whether `flag` is an address flag of redis-cli or of the node, which users may try
+// instead of --addr.
 inline bool is_about_address(std::string_view flag) {
   return flag == "--port" || flag == "-p" || flag == "--host" || flag == "--client-addr";
 }
 
-// Reads the arguments that follow the name of the subcommand. If there are several problems, the
-// first one counts.
+// Parses the arguments that follow the name of the subcommand. Only the first error is reported.
 class Parser {
  public:
   Parser(const Subcommand& subcommand, std::span<const std::string> words,
@@ -112,7 +112,7 @@ class Parser {
     words_ = words_.subspan(1);
     return word;
   }
-  // Empty: it is not set.
+  // Returns the value of an environment variable, or an empty string if it is not set.
   [[nodiscard]] std::string variable(const std::string& name) const {
     const auto found = environment_.find(name);
     return found == environment_.end() ? std::string() : found->second;
@@ -264,7 +264,7 @@ class Parser {
     return 0;
   }
 
-  // For example 5400 for "90m"; 0: not a time from 1s to 365d.
+  // Converts a duration such as "90m" to seconds. Returns 0 unless it is between 1s and 365d.
   [[nodiscard]] static std::uint64_t seconds_of(std::string_view time) {
     constexpr std::string_view kUnits = "smhd";
     constexpr std::array<std::int64_t, 4> kUnitSecs = {1, 60, 3600, 86'400};
@@ -278,7 +278,7 @@ class Parser {
 
   // ---- Servers
 
-  // Returns the address in HOST:PORT/DATABASE.
+  // Splits HOST:PORT/DATABASE: stores the database, if any, in the options and returns HOST:PORT.
   [[nodiscard]] std::string take_database(const std::string& text) {
     const std::size_t slash = text.rfind('/');
     if (slash != text.npos)
@@ -324,7 +324,8 @@ class Parser {
     options_.address = address_to_dial(*address);
   }
 
-  // Errors do not contain the URL, because it may contain a password.
+  // Sets the address, login and TLS from a redis:// or rediss:// URL. Errors do not quote the URL,
+  // because it may contain a password.
   void read_url(const std::string& source, const std::string& text) {
     const Result<ServerUrl> url = parse_server_url(text);
     if (!url || url->database) {
@@ -336,7 +337,8 @@ class Parser {
     by_tls_ = by_tls_ || url->has_tls;
   }
 
-  // What the flags do not say comes from the file of --config, otherwise from the environment.
+  // Fills in the connection options that no flag has set, from the --config file or else from the
+  // environment.
   //
   // There is no flag for passwords, because other users can see flags. The password in a
   // configuration is that of the default user. TLS is also used if the configuration closes the
@@ -396,12 +398,12 @@ class Parser {
   std::span<const std::string> words_;
   const Environment& environment_;
   Options options_;
-  std::string problem_;  // empty: none
+  std::string problem_;  // the first error; empty: none
   std::string addr_;
   std::string archive_dir_;
   std::string until_;
   bool has_id_ = false;
-  std::string user_;  // --user
+  std::string user_;  // value of --user
   std::string config_file_;
   bool by_tls_ = false;
 };
@@ -455,7 +457,8 @@ inline std::string group_cell(const resp::Value& row) {
   return table.text();
 }
 
-// If not `all`, shows only data groups.
+// Formats the reply of SESHAT.STATUS as a table. Omits the system group and spare shards unless
+// `all` is set.
 [[nodiscard]] inline std::string status_table(const resp::Value& rows, bool all) {
   using detail::cell;
   std::set<std::string> groups;
@@ -484,7 +487,7 @@ inline std::string group_cell(const resp::Value& row) {
     const auto size_bytes = detail::number(row, "log-bytes");
     cells.push_back(size_bytes ? size_text(*size_bytes) : "");
     const std::string snapshot = cell(row, "snapshot");
-    cells.push_back(snapshot == "0" ? "" : snapshot);  // there is none
+    cells.push_back(snapshot == "0" ? "" : snapshot);  // 0 means no snapshot
     cells.push_back(cell(row, "state"));
     table.add(std::move(cells));
   }
@@ -493,7 +496,8 @@ inline std::string group_cell(const resp::Value& row) {
 
 namespace detail {
 
-// The message after a change: the reply of the cluster, unless it is only OK.
+// Returns the message to print after a successful change: the cluster's reply, or the subcommand's
+// own success message if the reply is just OK.
 inline std::string done_text(const Options& options, const resp::Value& reply) {
   if (reply.text != "OK") return reply.text;
   std::string text(options.subcommand->done);
@@ -513,7 +517,7 @@ inline std::string text_of(const Options& options, const resp::Value& reply) {
                                                 : status_table(reply, options.all);
 }
 
-// Empty: there was none.
+// Returns a line with the time and age of the last backup, or an empty string if there was none.
 inline std::string last_backup_text(Client& client) {
   const std::uint64_t at_ms =
       1000 * parse_number<std::uint64_t>(info_field(client, "persistence", "last_backup_time"))
@@ -531,7 +535,7 @@ inline std::string traced_text(const Options& options, const TracedReply& traced
   return reply_text(traced.reply) + "\n\n" + waterfall(traced.trace);
 }
 
-// Follows the redirections to the leader.
+// Runs `seshat trace`, and returns the exit code. Follows MOVED redirections to the leader.
 inline int trace(Options options, std::ostream& out, std::ostream& err) {
   constexpr int kMaxRedirections = 5;
   for (int redirections = 0;; ++redirections) {
@@ -587,7 +591,8 @@ inline int refuse(std::ostream& err, std::string_view what, const Subcommand& su
   return kBadUsage;
 }
 
-// What to do if `address` is a port for clients; nullopt: it is not, or nothing answers there.
+// Returns advice for a user who gave `seshat join` a client port instead of a peer port. Returns
+// nullopt if no Redis-protocol server answers at `address`.
 inline std::optional<std::string> advice_for_client_port(const HostPort& address) {
   const Deadline deadline = in_ms(500);
   Client client;
@@ -607,7 +612,8 @@ inline std::optional<std::string> advice_for_client_port(const HostPort& address
   return "Use the port for other nodes (node.internal_addr of that node), usually 7379";
 }
 
-// Turns `arguments` into the flags of a node.
+// Rewrites the arguments of `seshat join` as the flags of a node. Returns nullopt if the node
+// should start, or an exit code after --help or a usage error.
 inline std::optional<int> prepare_join(Arguments& arguments, std::ostream& out, std::ostream& err) {
   const Subcommand& join = *find_subcommand("join");
   if (arguments.size() > 1 && (arguments[1] == "--help" || arguments[1] == "-h")) {
@@ -641,7 +647,7 @@ inline int print_generated(const Arguments& arguments, std::ostream& out, std::o
   return kBadUsage;
 }
 
-// Runs a subcommand that asks no node.
+// Runs a subcommand that works on local files: `doctor`, `archive` or `recover`.
 inline int run_here(const Subcommand& subcommand, Arguments arguments,
                     const Environment& environment, std::ostream& out, std::ostream& err) {
   arguments.erase(arguments.begin());
@@ -689,7 +695,7 @@ inline std::optional<int> run(Arguments& arguments, const Environment& environme
   if (subcommand->is_sql) return administer_sql(*options, environment, out, err);
   if (subcommand->moves_keys) return move_keys(*options, out, err);
   if (subcommand->is_backup) {
-    lower_thread_priority();  // a node on this machine comes first
+    lower_thread_priority();  // so that the backup does not slow down a node on this machine
     if (options->verify) return verify_backup(*options, out, err);
     return options->every_secs != 0 ? BackupSchedule(*options, out, err).run()
                                     : back_up(*options, out, err);

@@ -21,7 +21,7 @@
 namespace seshat::cli {
 
 struct ArchiveReport {
-  std::string text;  // the times that each history covers
+  std::string text;  // lists the time ranges that the archived WAL covers
   std::vector<std::string> problems;
 };
 
@@ -53,7 +53,8 @@ inline void check_history(const std::string& history, postgres::ArchivedWal& wal
 
 }  // namespace detail
 
-// Reads every record in `directory`, which is an sql.archive_dir.
+// Reads every WAL record in `directory` (an sql.archive_dir), and reports the time ranges that can
+// be restored, any gaps, and damaged files.
 [[nodiscard]] inline Result<ArchiveReport> check_archive(const std::string& directory) {
   const auto names = backup::names_in(directory);
   if (!names) return names.error();
@@ -72,7 +73,8 @@ inline void check_history(const std::string& history, postgres::ArchivedWal& wal
   return report;
 }
 
-// `arguments`: the directory, or flags of a node that name it. Returns the exit code.
+// Runs `seshat archive`, and returns the exit code. `arguments` is either the archive directory or
+// node flags that set sql.archive_dir.
 [[nodiscard]] inline int show_archive(Arguments arguments, const Environment& environment,
                                       std::ostream& out, std::ostream& err) {
   const auto refuse = [&](const std::string& why, int code) {

@@ -44,7 +44,7 @@
 
 namespace seshat::cli {
 
-// A backup that was made or checked.
+// The figures that are reported after a backup was made, verified or restored.
 struct BackupSummary {
   std::string file;
   backup::Info info;
@@ -52,15 +52,16 @@ struct BackupSummary {
   std::uint64_t size_bytes = 0;
   std::uint64_t sql_size_bytes = 0;  // 0: there is no SQL database
   std::uint64_t user_count = 0;
-  std::uint64_t sql_until_us = 0;  // the last commit from an archive, since 1970; 0: none
+  std::uint64_t sql_until_us = 0;  // Unix time up to which archived WAL was replayed; 0: none
 };
 
 // ---- The node -----------------------------------------------------------------------------------
 
-// The keys of a cluster, as one node sends them.
+// Reads the records of a backup from a running node, with SESHAT.BACKUP READ.
 class NodeRecords final : public backup::Source {
  public:
-  // `client` has just received `begun`, the reply to SESHAT.BACKUP BEGIN.
+  // Continues the backup that `client` has just started. `begun` is the reply to its SESHAT.BACKUP
+  // BEGIN.
   NodeRecords(std::shared_ptr<Client> client, const resp::Value& begun, const Options& options)
       : client_(std::move(client)), options_(options) {
     info_.cluster_id = detail::cell(begun, "cluster");
@@ -114,12 +115,12 @@ class NodeRecords final : public backup::Source {
   const Options& options_;
   backup::Info info_;
   std::string piece_;
-  std::string_view rest_;  // of piece_
+  std::string_view rest_;  // the part of `piece_` that has not been parsed yet
 };
 
 // ---- One backup ---------------------------------------------------------------------------------
 
-// Returns a text such as "12 keys, 2 users and the SQL database".
+// Describes what a backup contains, for example "12 keys, 2 users and the SQL database".
 [[nodiscard]] inline std::string contents_text(const BackupSummary& summary) {
   std::string text = count_text(summary.key_count) + " keys";
   if (summary.user_count != 0)
@@ -129,7 +130,7 @@ class NodeRecords final : public backup::Source {
                                    : text + " as of " + exact_time_text(summary.sql_until_us);
 }
 
-// Counts the users among the records.
+// A sink that passes records on to another sink and counts the ACL users among them.
 class CountingSink final : public backup::Sink {
  public:
   CountingSink(backup::Sink& next, BackupSummary& summary) : next_(next), summary_(summary) {}
@@ -149,7 +150,7 @@ class CountingSink final : public backup::Sink {
   if (!as_json) {
     std::string text = summary.file + ": " + contents_text(summary) + ", " +
                        size_text(summary.size_bytes) + ", taken at " + time_text(info.taken_at_ms);
-    if (info.index != 0) {  // a dump of Redis has none
+    if (info.index != 0) {  // a Redis dump has no log index
       text += " after log entry " + std::to_string(info.index) + " of term " +
               std::to_string(info.term);
     }
@@ -173,7 +174,8 @@ namespace detail {
 
 inline Answer refusal(std::string problem) { return {kRefused, std::move(problem), {}}; }
 
-// Replaces the backup of keys that has begun by one that belongs to the moment of `sql`.
+// Copies the SQL database and restarts the backup of the keys, so that both are consistent with
+// each other. Returns the reply to the new SESHAT.BACKUP BEGIN, which `client` has sent.
 inline Answer begin_with_sql(const Options& options, SqlBackup& sql,
                              std::unique_ptr<Client>& client, std::ostream& err) {
   client.reset();
@@ -208,8 +210,9 @@ inline Result<void> copy_records(NodeRecords& records, backup::Sink& writer, std
   return {};
 }
 
-// The file is created first, so that a wrong name is noticed at once. Regular backups share one
-// partial file, so that a killed program leaves at most one.
+// Writes one backup to `place` (a path, a URL or "-") and fills in `summary`. The file is created
+// first, so that a wrong name is noticed at once. Scheduled backups share one temporary file name,
+// so that killed runs leave at most one partial file.
 inline Answer make_backup(const Options& options, const std::string& place, std::ostream& err,
                           BackupSummary& summary) {
   summary = {place, {}};

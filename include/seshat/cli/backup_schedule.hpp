@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cli/backup_schedule.hpp - `seshat backup --every`: regular backups in a folder, and their rotation.
 //
-//   seshat-2027-01-31T020000Z-6b1f03aa.backup    the time, and the series: how the cluster's id begins
+//   seshat-2027-01-31T020000Z-6b1f03aa.backup    the time, and the series (a cluster id prefix)
 //
 // The newest backup of a series tells when the next one is due. So a restart changes nothing, and
 // several machines can share a folder.
@@ -26,7 +26,8 @@ namespace detail {
 
 using WallClock = std::chrono::system_clock;
 
-// Names sort by time. Those of 1.0 have no series.
+// Returns the file name of a scheduled backup that begins at `at`. These names sort by time. Names
+// written by Seshat 1.0 have no `series` suffix.
 inline std::string backup_name(WallClock::time_point at, const std::string& series = {}) {
   const auto ms = std::chrono::duration_cast<std::chrono::milliseconds>(at.time_since_epoch());
   std::string time = time_text(static_cast<std::uint64_t>(std::max<std::int64_t>(ms.count(), 1)));
@@ -38,8 +39,9 @@ inline std::optional<std::uint64_t> time_in_name_us(const std::string& name) {
   return parse_time_us(name.substr(7, 18));
 }
 
-// Returns the series of a backup. One of 1.0 names its cluster only inside. nullopt: this is no
-// regular backup.
+// Returns the series of a scheduled backup: the suffix of its name that identifies the cluster.
+// Seshat 1.0 wrote no suffix, so then the cluster id is read from the file. Returns nullopt if
+// `name` is not a scheduled backup.
 inline std::optional<std::string> series_of(const std::string& folder, const std::string& name) {
   const std::size_t plain_bytes = backup_name({}).size();
   if (name.size() < plain_bytes || !name.starts_with("seshat-") || !name.ends_with(".backup") ||
@@ -52,8 +54,8 @@ inline std::optional<std::string> series_of(const std::string& folder, const std
   return reader ? "-" + (*reader)->info().cluster_id.substr(0, 8) : "";
 }
 
-// Whether a backup was made less than `every` ago. One from the future was made while the clock was
-// wrong, and must not keep the next one from being made.
+// Returns whether one of the backups in `names` was made less than `every` ago. Ignores backups
+// dated in the future: they come from a wrong clock and must not delay the next backup.
 inline bool has_recent(const std::vector<std::string>& names, WallClock::time_point now,
                        std::chrono::seconds every) {
   const std::string earliest = backup_name(now - every);
@@ -62,8 +64,8 @@ inline bool has_recent(const std::vector<std::string>& names, WallClock::time_po
       names, [&](const std::string& name) { return name > earliest && name <= latest; });
 }
 
-// In the order in which they are to be deleted. Backups from the future were made while the clock
-// was wrong, so they come first. Otherwise each new backup would be deleted before them.
+// Sorts backup names into the order of deletion, oldest first. Backups dated in the future (by a
+// wrong clock) count as the oldest; otherwise each new backup would be deleted before them.
 inline std::vector<std::string> oldest_first(std::vector<std::string> names,
                                              WallClock::time_point now) {
   std::sort(names.begin(), names.end());
@@ -72,8 +74,8 @@ inline std::vector<std::string> oldest_first(std::vector<std::string> names,
   return names;
 }
 
-// Returns `place` itself if it is a file. Of a folder, it returns the newest regular backup, or the
-// newest one that began before `until_us`.
+// Returns the backup file to restore. If `place` is a file, that is `place` itself. If it is a
+// folder, that is its newest scheduled backup, ignoring those that began after `until_us`.
 inline Result<std::string> choose_backup(const std::string& place,
                                          std::optional<std::uint64_t> until_us) {
   std::error_code ignored;
@@ -83,7 +85,7 @@ inline Result<std::string> choose_backup(const std::string& place,
   if (!names) return names.error();
   if (backup::is_url(place) && names->size() == 1 && place.ends_with("/" + names->front()))
     return place;
-  std::map<std::string, std::string> newest;  // by series
+  std::map<std::string, std::string> newest;  // series -> name of its newest backup
   for (const std::string& name : *names) {
     const auto series = series_of(place, name);
     if (series && (!until_us || time_in_name_us(name) <= until_us)) newest[*series] = name;
@@ -99,7 +101,8 @@ inline Result<std::string> choose_backup(const std::string& place,
   return Error{text};
 }
 
-// Deletes the WAL that is older than this backup, in its own history.
+// Deletes the archived WAL segments that precede the backup file `oldest`. Only the WAL history
+// that the backup belongs to is affected.
 inline Result<void> prune_archive(const std::string& archive, const std::string& oldest) {
   Result<backup::InputFile> file = backup::InputFile::open(oldest);
   if (!file) return file.error();
@@ -135,7 +138,8 @@ class BackupSchedule {
     nodes_.insert(nodes_.begin(), options_.address);
   }
 
-  // Returns the exit code, but only with --once, or if the folder can't be used at the start.
+  // Makes backups on schedule until the process is stopped. Returns an exit code only with --once,
+  // after a usage error, or if the folder can't be used at the start.
   [[nodiscard]] int run() {
     std::error_code ignored;
     if (!backup::is_url(folder_)) std::filesystem::create_directories(folder_, ignored);
@@ -160,7 +164,8 @@ class BackupSchedule {
     return detail::fail(options_, detail::refusal(why), out_, err_);
   }
 
-  // The node that has worked last is asked first.
+  // Makes a backup if one is due, trying each known node until one succeeds, and then deletes old
+  // backups. The node that succeeded last is tried first. Returns an exit code.
   [[nodiscard]] int try_all_nodes() {
     int code = kNotReachable;
     for (std::size_t i = 0; i < nodes_.size() && code != kDone && code != kBadUsage; ++i) {
@@ -173,7 +178,8 @@ class BackupSchedule {
     return rotated ? kDone : fail(rotated.error().text);
   }
 
-  // A user that may run nothing but backups learns the cluster's id from one that it begins.
+  // Learns the cluster's nodes and id from the current node, and sets `series_`. If the ACL user
+  // may not run INFO, the id is taken from the reply to SESHAT.BACKUP BEGIN.
   [[nodiscard]] detail::Answer meet_cluster() {
     std::unique_ptr<Client> client;
     detail::Answer answer = detail::connect(options_, client);
@@ -219,7 +225,8 @@ class BackupSchedule {
     return detail::series_of(folder_, name) == series_;
   }
 
-  // Also deletes the SQL files of 1.0, and uploads that were given up long ago.
+  // Deletes all but the newest --keep backups, along with the separate SQL files that Seshat 1.0
+  // wrote. Also deletes partial uploads older than a day and, with --archive, obsolete WAL.
   [[nodiscard]] Result<void> rotate() {
     std::vector<std::string> old = detail::oldest_first(own_, Clock::now());
     const auto first_kept =
@@ -246,15 +253,15 @@ class BackupSchedule {
     return pruned;
   }
 
-  Options options_;  // with the address of the node that is asked
+  Options options_;  // its `address` is the node that is being tried
   std::ostream& out_;
   std::ostream& err_;
   const std::string folder_ = options_.argument;
   const std::chrono::seconds every_{options_.every_secs};
   std::vector<HostPort> nodes_;
   std::string series_;
-  std::vector<std::string> names_;  // in the folder, before the last backup
-  std::vector<std::string> own_;    // the backups of the series
+  std::vector<std::string> names_;  // all files in the folder, as listed before the last backup
+  std::vector<std::string> own_;    // file names of this cluster's backups
   std::string pruned_for_;
 };
 

@@ -66,12 +66,12 @@ struct ServerUrl {
   bool has_tls = false;
   std::string user = {};  // empty: the default user
   std::string password = {};
-  std::optional<std::uint16_t> database = {};  // nullopt: all
+  std::optional<std::uint16_t> database = {};  // nullopt: all databases
 };
 
 namespace detail {
 
-// "a%40b" ──> "a@b". Other text than %XX stays as it is.
+// Decodes the %XX escapes of a URL: "a%40b" becomes "a@b". All other text is left unchanged.
 inline std::string percent_decoded(std::string_view text) {
   std::string out;
   for (std::size_t at = 0; at < text.size(); ++at) {
@@ -89,7 +89,7 @@ inline std::string percent_decoded(std::string_view text) {
 
 }  // namespace detail
 
-// Errors do not contain the URL, because it may contain a password.
+// Parses a redis:// or rediss:// URL. Errors do not quote it, because it may contain a password.
 [[nodiscard]] inline Result<ServerUrl> parse_server_url(std::string_view url) {
   const Error wrong{
       "the URL must be redis://HOST:PORT, such as redis://127.0.0.1:6379. Possible additions are "
@@ -123,11 +123,11 @@ inline std::string percent_decoded(std::string_view text) {
 struct Login {
   std::string password = {};  // empty: none
   std::string user = "default";
-  // Tells users how to give the password, if it is missing or wrong.
+  // The hint that is appended to the error if the password is missing or wrong.
   std::string_view advice =
       "set SESHAT_CLIENT_REQUIREPASS in the environment, or use --config with a file that contains "
       "client.requirepass; --user NAME logs in as another user than default";
-  std::string name = {};  // of the connection, as in CLIENT LIST; empty: none
+  std::string name = {};  // connection name shown by CLIENT LIST; empty: none
 };
 
 namespace detail {
@@ -144,8 +144,8 @@ class Client {
  public:
   using Deadline = std::chrono::steady_clock::time_point;
 
-  // Call this before connect() to use TLS. `host` is the name that the node's certificate must
-  // contain; empty: any. Returns an error if the files cannot be used.
+  // Enables TLS; call it before connect(). The server's certificate must contain the name `host`,
+  // unless that is empty. Returns an error if the files cannot be used.
   [[nodiscard]] Result<void> use_tls(const tls::Files& files, const std::string& host) {
     if (const auto fault = tls_context_.load(files, tls::Role::kClient, tls::Verify::kYes)) {
       return Error{fault->key + " " + fault->path + ": " + fault->what};
@@ -183,7 +183,7 @@ class Client {
     return Error{problem + "; " + std::string(login.advice)};
   }
 
-  // Whether the server has answered in the Redis protocol, even if connect() has failed.
+  // Returns whether the server has answered in the Redis protocol, even if connect() failed.
   [[nodiscard]] bool has_answered() const { return has_answered_; }
 
   // Sends a request and returns the reply, which may be an error reply.
@@ -196,8 +196,8 @@ class Client {
     return std::move(replies->front());
   }
 
-  // Sends complete requests in RESP, and returns the reply to each. All replies together must be
-  // small, because they are read only after everything was sent.
+  // Sends RESP-encoded requests as one pipeline, and returns the next `count` replies. The replies
+  // must be small in total, because they are read only after everything was sent.
   [[nodiscard]] Result<std::vector<resp::Value>> ask_all(std::string requests, std::size_t count,
                                                          Deadline deadline) {
     if (tls_ && !tls_->seal(requests)) return Error{tls_->problem()};
@@ -211,7 +211,8 @@ class Client {
     return replies;
   }
 
-  // For what is no reply: appends the bytes that arrive within this time, which may be none.
+  // Waits up to `wait_ms` for raw bytes, such as a replication stream, and appends them to `into`.
+  // Receiving nothing is not an error.
   [[nodiscard]] Result<void> receive(std::string& into, int wait_ms) {
     pollfd ready{socket_.native_handle(), POLLIN, 0};
     if (parsed_ == input_.size() && ::poll(&ready, 1, wait_ms) > 0) {
@@ -241,10 +242,10 @@ class Client {
     return asio::error::timed_out;
   }
 
-  // Redis has HELLO since version 6.
+  // Logs in with HELLO 3. Falls back to AUTH or PING for Redis 5 and older, which lack HELLO.
   [[nodiscard]] Result<resp::Value> greet(const Login& login, Deadline deadline) {
     std::vector<std::string> hello = {"HELLO", "3"};
-    // A user may have no password, but it must be named.
+    // Any user other than "default" needs AUTH, even without a password.
     const bool logs_in = !login.password.empty() || login.user != "default";
     if (logs_in) hello.insert(hello.end(), {"AUTH", login.user, login.password});
     if (!login.name.empty()) hello.insert(hello.end(), {"SETNAME", login.name});
@@ -315,19 +316,20 @@ class Client {
   asio::io_context io_{1};
   Tcp::socket socket_{io_};
   std::string input_;
-  std::size_t parsed_ = 0;  // bytes at the beginning of input_
-  // Values of any size can be copied. The parser needs no memory for what has not arrived yet.
+  std::size_t parsed_ = 0;  // number of bytes at the start of `input_` that were consumed
+  // The parser has no size limits, so that values of any size can be copied. This is safe because
+  // it allocates memory only for bytes that have arrived.
   resp::ReplyParser parser_{resp::Limits::none()};
   tls::Context tls_context_;
   std::unique_ptr<tls::Session> tls_;  // null: no TLS
   bool has_answered_ = false;
 };
 
-// What a subcommand was given.
+// The parsed arguments and flags of a subcommand.
 struct Options {
   const Subcommand* subcommand = nullptr;
   std::string argument;
-  std::vector<std::string> command;  // of Subcommand::takes_command and is_sql
+  std::vector<std::string> command;  // the command of `seshat trace`, or the action of `seshat sql`
   HostPort address = {"127.0.0.1", 6379};
   std::string user = "default";
   std::string password;  // empty: none
@@ -338,46 +340,48 @@ struct Options {
   bool all = false;
   bool json = false;
   bool help = false;
-  std::uint64_t shard = 0;  // of `transfer-leader`; 0: none
-  // Of `reshard` and `move`
+  std::uint64_t shard = 0;  // --shard of `transfer-leader`; 0: not given
+  // Flags of `seshat reshard` and `seshat move`.
   bool cancels = false;
   bool keeps_database_0 = false;
   std::string slots;
   std::string database;
   std::string to;
-  // Of `backup` and `restore`
-  bool verify = false;  // also of `import`, as are the next three
+  // Flags of `seshat backup`, `seshat restore` and `seshat import`.
+  bool verify = false;  // `backup verify` or `import --verify`
   bool skips_unsupported = false;
   bool follows = false;
   bool finishes = false;
-  std::uint64_t every_secs = 0;  // 0: make one backup
-  std::uint64_t keep = 0;        // 0: keep all backups
-  std::string data_dir;          // for a new cluster
-  std::uint64_t id = 1;          // of its node
-  std::uint64_t shards = 0;      // of that cluster; 0: not given
-  bool into_cluster = false;     // the one at `address`
+  std::uint64_t every_secs = 0;  // interval between backups; 0: make only one
+  std::uint64_t keep = 0;        // number of backups to keep; 0: all
+  std::string data_dir;          // data directory of the new cluster
+  std::uint64_t id = 1;          // node id of the new cluster's only node
+  std::uint64_t shards = 0;      // number of shards of the new cluster; 0: not given
+  bool into_cluster = false;     // --into: write to the running cluster at `address`
   // The database that gets the keys of source.database. nullopt: keys stay in their databases.
   std::optional<std::uint16_t> into_database = {};
-  bool assumes_one_database = false;      // only --into has named one
-  std::optional<std::uint64_t> until_us;  // since 1970; nullopt: the moment of the backup
-  Config::Sql sql;                        // with archive_dir only if it is to be used
+  // --into names a database and the source URL does not, so the source must use only database 0.
+  bool assumes_one_database = false;
+  std::optional<std::uint64_t> until_us;  // --until as Unix time; nullopt: the backup's time
+  Config::Sql sql;                        // SQL settings; `archive_dir` is empty unless needed
   bool without_sql = false;
-  bool once = false;                      // with `every_secs`: end after one round
-  std::vector<HostPort> other_addresses;  // for `every_secs`
-  ServerUrl source;                       // of `import`
-  tls::Files source_tls = {               // for rediss://
+  bool once = false;                      // --once: make a backup if one is due, then exit
+  std::vector<HostPort> other_addresses;  // fallback nodes for scheduled backups
+  ServerUrl source;                       // the server that `seshat import` copies from
+  tls::Files source_tls = {               // TLS files for a rediss:// source
       {"--tls-cert-file", {}},
       {"--tls-key-file", {}},
       {"--tls-ca-file", {}}};
   std::uint64_t timeout_ms = 10'000;         // how long to retry while the cluster is not ready
-  std::uint64_t answer_timeout_ms = 60'000;  // for one reply; changes can take long
+  std::uint64_t answer_timeout_ms = 60'000;  // how long to wait for one reply
 };
 
 namespace detail {
 
+// The outcome of a request or of a step of a subcommand: an exit code, with an error or a reply.
 struct Answer {
   ExitCode code = kNotReachable;
-  std::string problem = {};  // for users; empty if kDone
+  std::string problem = {};  // error message for the user; empty if `code` is kDone
   resp::Value reply = {};
 };
 
@@ -393,12 +397,14 @@ inline std::string_view code_of(const resp::Value& error) {
   return std::string_view(error.text).substr(0, error.text.find(' '));
 }
 
-// Every cluster has a member. An empty list means that the node does not know them yet.
+// Returns whether `reply` is an empty list. Every cluster has a member, so this means that the node
+// does not know the members yet.
 inline bool knows_nobody(const resp::Value& reply) {
   return reply.kind == resp::Kind::kArray && reply.elements.empty();
 }
 
-// Whether to repeat the request. This is safe even for changes.
+// Returns whether `reply` reports a temporary condition, so that the request should be retried.
+// Retrying is then safe even for requests that change the cluster.
 inline bool is_temporary(const resp::Value& reply) {
   if (reply.kind != resp::Kind::kError) return knows_nobody(reply);
   constexpr std::array<std::string_view, 5> kCodes = {"LOADING", "MOVED", "CLUSTERDOWN", "TRYAGAIN",
@@ -414,7 +420,7 @@ inline std::vector<std::string> words_of(const Options& options) {
   return words;
 }
 
-// Removes error codes that mean nothing to users.
+// Turns an error reply into a message for the user, without codes such as ERR or TRYAGAIN.
 inline std::string text_for_users(const std::string& error, const std::string& address) {
   if (error.starts_with("ERR unknown command")) {
     return "the server at " + address +
@@ -431,15 +437,15 @@ inline Deadline in_ms(std::uint64_t ms) {
   return SteadyClock::now() + std::chrono::milliseconds(ms);
 }
 
-// A node may listen on a wildcard address, to which nobody can connect.
+// Returns `address` with a wildcard host, such as 0.0.0.0, replaced by the loopback address.
 inline HostPort address_to_dial(HostPort address) {
   if (!is_wildcard_host(address.host)) return address;
   address.host = address.host.find(':') == std::string::npos ? "127.0.0.1" : "::1";
   return address;
 }
 
-// The files for a connection to a node with these settings. If clients need no certificate, the
-// node may have no authority. Then its own certificate is trusted.
+// Returns the TLS files for connecting to a node that has these settings. A node that requires no
+// client certificates may have no CA file; then the node's own certificate is trusted.
 inline tls::Files tls_files(const Config::Client& client) {
   const std::string& authority =
       client.tls_ca_file.empty() ? client.tls_cert_file : client.tls_ca_file;
@@ -448,12 +454,14 @@ inline tls::Files tls_files(const Config::Client& client) {
           {"client.tls_ca_file", authority}};
 }
 
-// The name that the certificate of a node must contain; empty: any.
+// Returns the host name that the server's certificate must contain. For a loopback address it
+// returns an empty string, which accepts any name.
 inline std::string name_to_check(const HostPort& address) {
   return is_loopback_host(address.host) ? "" : address.host;
 }
 
-// Replaces `client`. Returns the problem in an Answer without a reply.
+// Connects and logs in to the node at `options.address`, replacing `client` with the new
+// connection. The result has an exit code and any error, but no reply.
 inline Answer connect(const Options& options, std::unique_ptr<Client>& client) {
   client = std::make_unique<Client>();
   if (options.tls) {
@@ -462,7 +470,8 @@ inline Answer connect(const Options& options, std::unique_ptr<Client>& client) {
     if (!ready) return {kBadUsage, ready.error().text};
   }
   Login login{options.password, options.user};
-  // The live page does not show tools as clients. The command of `seshat trace` is the user's.
+  // Name the connection as a tool's, so that the admin web page does not list it as a client.
+  // `seshat trace` is the exception, because it runs the user's own command.
   if (options.subcommand != nullptr && !options.subcommand->takes_command) {
     login.name = std::string(kToolPrefix).append(options.subcommand->name);
   }
@@ -507,8 +516,8 @@ inline Answer ask_once(const Options& options, const std::vector<std::string>& w
   return answer;
 }
 
-// Repeats the request while the cluster is not ready. Afterwards, `client` is connected to the node
-// that answered.
+// Sends a request, and retries it while the cluster is not ready. Afterwards, `client` is connected
+// to the node that answered.
 inline Answer ask(const Options& options, const std::vector<std::string>& words,
                   std::unique_ptr<Client>& client, std::ostream& err) {
   const Deadline give_up = in_ms(options.timeout_ms);
@@ -548,7 +557,8 @@ inline const resp::Value* field(const resp::Value& map, std::string_view name) {
   return nullptr;
 }
 
-// A table cell. It is empty for null, and for fields that an older node does not send.
+// Returns the field `name` of a map reply as text for a table cell. The text is empty if the field
+// is null or missing (an older node may not send it).
 inline std::string cell(const resp::Value& map, std::string_view name) {
   const resp::Value* value = field(map, name);
   if (value == nullptr || value->kind == resp::Kind::kNull) return {};
@@ -565,7 +575,7 @@ inline std::optional<std::uint64_t> number(const resp::Value& map, std::string_v
   return static_cast<std::uint64_t>(value->integer);
 }
 
-// Returns one field of INFO; empty: the node does not tell it.
+// Returns one field of INFO, or an empty string if the node does not report it.
 inline std::string info_field(Client& client, const char* section, const std::string& name) {
   const Result<resp::Value> info = client.ask({"INFO", section}, in_ms(10'000));
   if (!info) return {};
@@ -575,12 +585,12 @@ inline std::string info_field(Client& client, const char* section, const std::st
   return {};
 }
 
-// Returns the nodes in a reply of CLUSTER SLOTS, which names a leader first.
+// Returns the distinct node addresses in a reply of CLUSTER SLOTS. The first one is a leader.
 inline std::vector<HostPort> nodes_in(const resp::Value& slots) {
   std::vector<HostPort> members;
   for (const resp::Value& range : slots.elements) {
     for (const resp::Value& member : range.elements) {
-      if (member.elements.size() < 2) continue;  // its first or last slot
+      if (member.elements.size() < 2) continue;  // skip the two slot numbers of the range
       const HostPort address{member.elements[0].text,
                              static_cast<std::uint16_t>(member.elements[1].integer)};
       if (std::ranges::count(members, address) == 0) members.push_back(address);

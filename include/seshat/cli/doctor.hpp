@@ -61,7 +61,8 @@ namespace seshat::cli {
 
 // ---- The data directory -------------------------------------------------------------------------
 
-// Whether the data directory is absent or empty. The root of a new file system contains lost+found.
+// Returns whether the data directory is absent or empty. Ignores LOCK, and the lost+found directory
+// of a new file system.
 [[nodiscard]] inline bool is_unused(const std::string& data_dir) {
   std::error_code error;
   const std::filesystem::directory_iterator files(data_dir, error);
@@ -71,13 +72,13 @@ namespace seshat::cli {
   });
 }
 
-// Whether this user may not read and write the data directory, which then belongs to another one.
+// Returns whether the current user lacks permission to read and write the data directory.
 [[nodiscard]] inline bool is_forbidden(const std::string& data_dir) {
   return ::faccessat(AT_FDCWD, data_dir.c_str(), R_OK | W_OK | X_OK, AT_EACCESS) != 0 &&
          errno == EACCES;
 }
 
-// Whether a node uses the data directory now.
+// Returns whether a running node holds the lock on the data directory.
 [[nodiscard]] inline bool is_in_use(const std::string& data_dir) {
   const int file = ::open((data_dir + "/LOCK").c_str(), O_RDWR | O_CLOEXEC);
   if (file < 0) return false;
@@ -91,7 +92,8 @@ namespace seshat::cli {
 
 // ---- The machine --------------------------------------------------------------------------------
 
-// Writes a few blocks to a nameless file in `dir`, or in its parent if `dir` does not exist.
+// Measures free space and fsync latency by writing a few blocks to a temporary file in `dir`. If
+// `dir` does not exist, its nearest existing ancestor is used.
 [[nodiscard]] inline DiskFacts measure_disk(const std::string& dir) {
   DiskFacts disk;
   std::error_code error;
@@ -109,7 +111,7 @@ namespace seshat::cli {
     disk.error = std::strerror(errno);
     return disk;
   }
-  ::unlink(name.c_str());  // so that it disappears whatever happens
+  ::unlink(name.c_str());  // so that even a crash leaves no file behind
   using Clock = std::chrono::steady_clock;
   constexpr std::size_t kWrites = 20;
   const auto give_up = Clock::now() + std::chrono::seconds(2);
@@ -128,12 +130,12 @@ namespace seshat::cli {
   return disk;
 }
 
-// Tries to listen there.
+// Tries to listen on `addr`, the value of the setting `key`, and returns the outcome.
 [[nodiscard]] inline PortFacts try_port(std::string_view key, const std::string& addr) {
   using Tcp = asio::ip::tcp;
   PortFacts port{key, addr, {}};
   const std::optional<HostPort> address = split_address(addr);
-  if (!address) return port;  // the settings say what is wrong
+  if (!address) return port;  // the check of the settings reports an invalid address
   asio::io_context io;
   asio::error_code error;
   Tcp::resolver resolver(io);
@@ -168,7 +170,7 @@ class Doctor {
     check_machine();
     return std::move(findings_);
   }
-  // What examine() has looked at.
+  // Returns a description of each check that examine() has run.
   [[nodiscard]] const std::vector<std::string>& checked() const { return checked_; }
 
  private:
@@ -253,7 +255,8 @@ class Doctor {
     if (!wrong->empty()) add({{Severity::kProblem, *wrong}});
   }
 
-  // An archive that hangs would stop this command, too. So the node is asked first.
+  // Checks the WAL archive for gaps and damage. It first asks the running node for known archive
+  // problems, because reading a hung file system would hang this command too.
   void check_wal_archive() {
     if (!config_.sql.enabled || config_.sql.archive_dir.empty()) return;
     checked_.push_back("the archive in " + config_.sql.archive_dir);
@@ -327,7 +330,8 @@ class Doctor {
     add(check(peers, self_));
   }
 
-  // Also finds what this command can't see, for example that the other nodes refuse this one.
+  // Reports a problem if the running node knows no leader. This also reveals faults that the other
+  // checks can't see, for example that the other nodes refuse this node.
   void check_leader() {
     if (!is_running_) return;
     checked_.emplace_back("whether the node answers clients and knows a leader");
@@ -345,7 +349,7 @@ class Doctor {
                          "see the other findings, and its log"});
   }
 
-  // From the answer of this node.
+  // Fills `members_` from the local node's reply to SESHAT.MEMBERS.
   void take_members(const resp::Value& members) {
     self_.joins = false;
     for (const resp::Value& member : members.elements) {
@@ -374,14 +378,16 @@ class Doctor {
     if (Result<void> reached = client.connect(to, deadline, {settings.requirepass}); !reached) {
       return reached.error();
     }
-    if (words[0] == "CLUSTER") (void)client.ask({"CLUSTER", "SLOTS"}, deadline);  // see client.mode
+    // A node may refuse CLUSTER INFO until the client has asked for the slots (see client.mode).
+    if (words[0] == "CLUSTER") (void)client.ask({"CLUSTER", "SLOTS"}, deadline);
     Result<resp::Value> reply = client.ask(words, deadline);
     if (reply && reply->kind == resp::Kind::kError) return Error{reply->text};
     return reply;
   }
 
-  // The request contains no action. The answer shows whether the address, the certificates and the
-  // secret are right, and whether the other node belongs to the same cluster.
+  // Sends an empty RPC to each peer, and records the outcome in `peers`. The reply shows whether
+  // the address, the certificates and the secret are right, and whether the peer belongs to the
+  // same cluster.
   void call_peers(std::vector<PeerFacts>& peers) const {
     Calls calls;
     calls.request.from = self_.id;
@@ -395,7 +401,8 @@ class Doctor {
     }
   }
 
-  // Its clock, and how it knows this node. Not every node answers clients on other machines.
+  // Queries a peer's client port for its clock and for its membership record of this node. Failures
+  // are ignored, because a node need not accept clients from other machines.
   void ask_clients_port(PeerFacts& peer, const std::string& client_addr) {
     const auto now_ms = [] { return static_cast<std::int64_t>(LeaderClock::wall_ms()); };
     const std::int64_t began_ms = now_ms();
@@ -422,13 +429,14 @@ class Doctor {
   Findings findings_;
   std::vector<std::string> checked_;
   bool is_running_ = false;
-  bool is_forbidden_ = false;  // so it is unknown whether the node runs, and what data it has
+  bool is_forbidden_ = false;  // this user can't access the data directory
   SelfFacts self_;
   std::map<NodeId, NodeInfo> members_;
   ClockFacts clock_;
 };
 
-// `arguments`: the flags with which the node is started.
+// Runs `seshat doctor`, and returns the exit code. `arguments` are the flags with which the node is
+// started.
 [[nodiscard]] inline int doctor(const Arguments& arguments, const Environment& environment,
                                 std::ostream& out) {
   const Settings settings = load_server_settings(arguments, environment);

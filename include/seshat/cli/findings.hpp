@@ -40,11 +40,12 @@ enum class Severity : std::uint8_t {
 struct Finding {
   Severity severity;
   std::string what;
-  std::string advice = {};  // what to do; empty: nothing
+  std::string advice = {};  // how to fix it; may be empty
 };
 using Findings = std::vector<Finding>;
 
-// The worst first, each with what to do; then what was checked, and a summary.
+// Formats the report of `seshat doctor`: the findings with their advice, worst first, then the list
+// of checks, then a summary line.
 [[nodiscard]] inline std::string text_of(Findings findings,
                                          const std::vector<std::string>& checked = {}) {
   std::ranges::stable_sort(findings, {}, &Finding::severity);
@@ -67,7 +68,7 @@ using Findings = std::vector<Finding>;
 
 struct DiskFacts {
   std::string dir;
-  std::optional<std::string> error;    // why it can't be written
+  std::optional<std::string> error;    // why `dir` can't be written
   std::vector<std::uint64_t> sync_us;  // how long each of several writes with fsync took
   std::uint64_t free_bytes = 0;
   std::uint64_t size_bytes = 0;
@@ -116,7 +117,8 @@ struct DiskFacts {
   return findings;
 }
 
-// `possible`: how many client connections the limit of open files allows.
+// Warns if the open-file limit is too low for the configured number of client connections.
+// `possible` is the number of connections that the limit allows.
 [[nodiscard]] inline Findings check_file_limit(std::size_t possible, const Config& config) {
   const std::uint64_t wanted = config.limits.max_concurrent_client_connections;
   if (possible >= wanted) return {};
@@ -128,11 +130,11 @@ struct DiskFacts {
 }
 
 struct ClockFacts {
-  std::optional<bool> is_synchronized;  // nullopt: the system does not say
+  std::optional<bool> is_synchronized;  // whether NTP keeps the clock in sync; nullopt: unknown
   struct Other {
     std::string addr;
-    std::int64_t ahead_ms = 0;         // its clock minus ours
-    std::uint64_t uncertainty_ms = 0;  // how long the request took
+    std::int64_t ahead_ms = 0;         // the other node's clock minus ours
+    std::uint64_t uncertainty_ms = 0;  // round-trip time of the TIME request
   };
   std::vector<Other> others;
 };
@@ -158,9 +160,9 @@ struct ClockFacts {
 }
 
 struct PortFacts {
-  std::string_view key;  // "node.client_addr"
+  std::string_view key;  // name of the setting, such as "node.client_addr"
   std::string addr;
-  std::string error;  // why this node could not listen there
+  std::string error;  // why this node could not listen on `addr`; empty: it could
 };
 
 [[nodiscard]] inline Findings check(const PortFacts& port) {
@@ -173,7 +175,8 @@ struct PortFacts {
 
 // ---- The data directory -------------------------------------------------------------------------
 
-// Whether there is a way back after this program was started on data of the version `written`.
+// Reports whether this program can read data written by version `written`, and whether a downgrade
+// to that version remains possible afterwards.
 [[nodiscard]] inline Findings check_way_back(std::string_view written) {
   const std::string now(kVersion);
   const std::string then(written);
@@ -184,7 +187,7 @@ struct PortFacts {
                  ", which may be too old to read it",
              "use seshat " + then + " or a newer version"}};
   }
-  if (!is_older(written, now)) return {};  // this is no upgrade
+  if (!is_older(written, now)) return {};  // same version: nothing to report
   if (can_read(written, now)) {
     return {{Severity::kNote, "the data was written by seshat " + then + ", and this program is " +
                                   now + ". You can go back: both use the same formats"}};
@@ -195,7 +198,7 @@ struct PortFacts {
                                 "cluster.auto_upgrade = false also after that"}};
 }
 
-// Checks the data of a node that does not run.
+// Checks the data directory of a stopped node.
 [[nodiscard]] inline Findings check(const Result<StoppedNode>& node, const Config& config) {
   if (!node) return {{Severity::kProblem, node.error().text}};
   const NodeIdentity& identity = node->identity;
@@ -223,9 +226,9 @@ struct PortFacts {
 struct PeerFacts {
   NodeId id;  // 0: unknown
   std::string addr;
-  std::string error;  // why there was no answer; empty: it has answered
+  std::string error;  // why the peer did not answer; empty: it answered
   bool is_other_cluster = false;
-  // How its cluster knows our node, if it has said so.
+  // The peer's membership record of the local node.
   struct Self {
     std::string state;        // "active", "removed", ...; empty: not a member
     std::string incarnation;  // 16 hex digits
@@ -238,7 +241,7 @@ struct SelfFacts {
   NodeId id;
   std::string cluster_id;         // empty: in no cluster yet
   std::uint64_t incarnation = 0;  // 0: unknown
-  bool joins = false;             // it is about to join a cluster
+  bool joins = false;             // whether the node is about to join a cluster
 };
 
 namespace detail {
@@ -271,10 +274,11 @@ inline std::optional<Finding> check_self(const PeerFacts& peer, const SelfFacts&
 
 }  // namespace detail
 
-// `peers`: all other members.
+// Checks that the other members (`peers`) are reachable, belong to the same cluster and accept this
+// node, and that a majority is available.
 [[nodiscard]] inline Findings check(const std::vector<PeerFacts>& peers, const SelfFacts& self) {
   Findings findings;
-  std::size_t reached = 1;  // this node
+  std::size_t reached = 1;  // starts at 1 to count this node
   bool has_told_self = false;
   for (const PeerFacts& peer : peers) {
     if (!peer.error.empty()) {

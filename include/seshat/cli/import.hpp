@@ -52,8 +52,9 @@ namespace seshat::cli {
 
 namespace detail {
 
-// One line: the servers, the position, and how many keys were copied. It is stored first when
-// nothing has been copied yet, so that an import that is interrupted early can be repeated, too.
+// A checkpoint file from which an interrupted import can resume. Its single line holds the ids of
+// source and target, the scan cursor, and the number of keys copied. It is first written before any
+// key is copied, so that an import that is interrupted early can resume, too.
 class ImportPosition {
  public:
   explicit ImportPosition(const Options& options)
@@ -64,12 +65,13 @@ class ImportPosition {
                    ? "-" + std::to_string(*options.into_database)
                    : "")) {}
 
-  // Between which servers keys are copied. If one of the ids is unknown, nothing is stored.
+  // Sets the source's run id and the target's cluster id. If either is empty, store() does nothing.
   void begin(std::string run_id, std::string cluster_id) {
     run_id_ = std::move(run_id);
     cluster_id_ = std::move(cluster_id);
   }
-  // Returns whether an earlier import between the same servers was interrupted.
+  // Loads the checkpoint of an interrupted import between the same servers. Returns false if there
+  // is none.
   [[nodiscard]] bool load() {
     std::string run_id;
     std::string cluster_id;
@@ -109,7 +111,7 @@ class ImportPosition {
   std::string cluster_id_;
 };
 
-// Copies what an earlier import has not copied yet.
+// Copies the remaining keys to the cluster, and stores a checkpoint about every 10,000 keys.
 inline Result<void> copy_pages(RunningKeys& keys, RunningCluster& cluster, ImportPosition& position,
                                Progress& progress) {
   constexpr std::uint64_t kKeysBetweenPositions = 10'000;
@@ -129,7 +131,7 @@ inline Result<void> copy_pages(RunningKeys& keys, RunningCluster& cluster, Impor
     if (!is_due || !keys.is_at_end_of_page()) continue;
     if (Result<void> written = cluster.finish(); !written) return written;
     stored_count = position.key_count;
-    if (keys.position().empty()) continue;  // the next database has no position yet
+    if (keys.position().empty()) continue;  // there is no cursor between two databases
     position.cursor = keys.position();
     if (Result<void> stored = position.store(); !stored) return stored;
   }
@@ -216,7 +218,7 @@ inline Answer verify_import(const Options& options, std::ostream& err, std::uint
 
 inline Answer import_keys(const Options& options, std::ostream& out, std::ostream& err,
                           std::uint64_t& key_count) {
-  // A wrong address or password does not get better with time.
+  // Test the connections first, because retrying would not fix a wrong address or password.
   if (!options.finishes || !options.force) {
     if (const auto reached = ImportSource(options).connect(options.source.address); !reached)
       return reached.error();

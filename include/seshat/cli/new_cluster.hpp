@@ -30,21 +30,21 @@
 namespace seshat::cli {
 
 struct NewClusterOptions {
-  std::uint64_t id = 1;  // of its only node
+  std::uint64_t id = 1;  // node id of the cluster's only node
   std::uint64_t shards = 1;
   bool keeps_database_0 = false;
-  bool has_high_databases = false;  // see backup::Info
-  bool has_sql = false;             // in place()
+  bool has_high_databases = false;  // whether a single shard has keys above database 15
+  bool has_sql = false;             // whether an SQL database was restored, too
 };
 
 namespace detail {
 
-// The settings of the node that writes the data. It has no ports.
+// Returns the settings of the in-process node that writes the data. The node opens no ports.
 inline Settings new_cluster_settings(const NewClusterOptions& options,
                                      const std::filesystem::path& data_dir) {
   constexpr std::uint64_t kMemoryMb = 512;
   Arguments arguments = {"--node.data_dir=" + data_dir.string(),
-                         "--node.client_addr=localhost:1",  // must be valid; removed below
+                         "--node.client_addr=localhost:1",  // placeholder; cleared below
                          "--admin.http_addr=", "--node.threads=1",
                          "--limits.max_concurrent_client_connections=1"};
   const auto set = [&](const char* key, std::uint64_t value) {
@@ -58,8 +58,8 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
   set("limits.request_timeout_secs", 3600);  // a slow disk is no reason to fail
   set("storage.memory_mb", std::min(default_memory_mb(), kMemoryMb));
   Settings settings = load_settings(arguments, {});
-  // The highest values that any cluster can have. The rules for settings would demand memory for
-  // them.
+  // Raise the limits to the highest values that any cluster can have. This is done after
+  // validation, which would demand more memory for such limits.
   Config::Limits& limits = settings.line.config.limits;
   limits.max_key_size_bytes = 65'535;
   limits.max_value_size_bytes = 512 << 20;
@@ -71,7 +71,7 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
   return settings;
 }
 
-// What an error reply of the node means to somebody who restores a backup.
+// Rewrites a "disk full" error reply as advice for the user. Returns other errors unchanged.
 inline std::string explained(const std::string& error, const Config::Limits& limits) {
   if (!error.starts_with("ERR disk full")) return error;
   return "its disk has less than " + std::to_string(limits.min_free_disk_mb) +
@@ -79,7 +79,7 @@ inline std::string explained(const std::string& error, const Config::Limits& lim
          "another disk";
 }
 
-// The first error among `replies`; empty: there is none.
+// Returns the first error among the RESP `replies`, or an empty string if there is none.
 inline std::string first_error(std::string_view replies) {
   resp::ReplyParser parser;
   while (!replies.empty() && parser.parse(replies) == resp::Status::kComplete) {
@@ -94,9 +94,9 @@ inline std::string first_error(std::string_view replies) {
 
 class NewCluster final : public backup::Sink {
  public:
-  // `data_dir` must be absent or empty, or contain an interrupted restore.
+  // Creates and locks `data_dir`, which must be absent, empty, or left by an interrupted restore.
   [[nodiscard]] static Result<std::unique_ptr<NewCluster>> create(const std::string& data_dir);
-  // Call it before add().
+  // Starts the in-process node and waits until it is ready. Call it before add().
   [[nodiscard]] Result<void> begin(const NewClusterOptions& options);
   ~NewCluster() override {
     stop();
@@ -107,14 +107,14 @@ class NewCluster final : public backup::Sink {
   NewCluster(const NewCluster&) = delete;
   NewCluster& operator=(const NewCluster&) = delete;
 
-  // Until finish(), the directory `sql` is here.
+  // Returns the staging directory, which holds the node's data and `sql` until finish().
   [[nodiscard]] std::filesystem::path place() const { return data_dir_ / "restoring"; }
   [[nodiscard]] Result<void> add(const backup::Record& record) override;
   [[nodiscard]] Result<void> finish() override;
 
  private:
   static constexpr std::size_t kBatchSizeBytes = 1 << 20;
-  static constexpr std::size_t kMaxBatches = 4;  // that wait for their replies
+  static constexpr std::size_t kMaxBatches = 4;  // limit on batches in flight
   static constexpr std::chrono::seconds kStartTimeout{30};
 
   explicit NewCluster(std::filesystem::path data_dir) : data_dir_(std::move(data_dir)) {}
@@ -153,7 +153,7 @@ class NewCluster final : public backup::Sink {
       changed_.notify_all();
     });
   }
-  // Waits until at most `count` batches wait for their replies.
+  // Waits until at most `count` batches are in flight. Fails if a write or the node has failed.
   [[nodiscard]] Result<void> await_batches(std::size_t count) {
     std::unique_lock lock(mutex_);
     changed_.wait(lock, [&] { return waiting_batches_ <= count || !problem_.empty(); });
@@ -161,7 +161,7 @@ class NewCluster final : public backup::Sink {
     return Error{"the data could not be written to " + data_dir_.string() + ": " +
                  detail::explained(problem_, settings_.line.config.limits)};
   }
-  // Returns when everything is on disk.
+  // Stops the node, and waits until all its data is on disk.
   void stop() {
     if (!thread_.joinable()) return;
     {
@@ -172,7 +172,8 @@ class NewCluster final : public backup::Sink {
     thread_.join();
     server_.reset();
   }
-  // The database comes last, because a data directory without it is refused.
+  // Moves the files from the staging directory into `data_dir_`. RocksDB's directory is moved last:
+  // a node refuses a data directory without it, and so never starts on an incomplete one.
   [[nodiscard]] Result<void> move_into_place() {
     if (Result<void> given = backup::give_to_owner(data_dir_); !given) return given;
     std::error_code error;
@@ -191,7 +192,7 @@ class NewCluster final : public backup::Sink {
   const std::filesystem::path data_dir_;
   const bool is_new_dir_ = ::access(data_dir_.c_str(), F_OK) != 0;
   bool has_place_ = false;
-  backup::FileHandle lock_;  // on data_dir_
+  backup::FileHandle lock_;  // holds an exclusive flock on `data_dir_`
   Settings settings_;
   std::unique_ptr<Server> server_;
   std::thread thread_;
@@ -216,7 +217,8 @@ inline Result<std::unique_ptr<NewCluster>> NewCluster::create(const std::string&
   return cluster;
 }
 
-// Only a reshard gives one shard all databases. The shards are still empty, so it is quick.
+// Starts the node, and reshards if the backup needs a layout that only a reshard can create, such
+// as all databases in one shard. That is quick, because the shards are still empty.
 inline Result<void> NewCluster::begin(const NewClusterOptions& options) {
   Result<void> done = start(options);
   if (done)
@@ -228,7 +230,8 @@ inline Result<void> NewCluster::begin(const NewClusterOptions& options) {
                 move_plans::kNothingToMove);
 }
 
-// The directory may be the root of a file system, which has a lost+found.
+// Locks the data directory, checks that it is empty, and creates the staging directory in it.
+// Ignores lost+found, because the directory may be the root of a file system.
 inline Result<void> NewCluster::create_place() {
   std::error_code error;
   std::filesystem::create_directories(data_dir_, error);
@@ -278,8 +281,8 @@ inline Result<void> NewCluster::repeat(const Words& words, std::string_view expe
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Batches may run at the same time, so a key that continues in the next one must wait for its
-// beginning.
+// Adds a record to the current batch, and sends the batch when it is full. Batches may run
+// concurrently, so a record that continues a key from an earlier batch waits for that batch.
 inline Result<void> NewCluster::add(const backup::Record& record) {
   const std::uint64_t shards = settings_.line.config.cluster.shards;
   if (const std::uint32_t count = shards > 1 ? kMaxDatabases : kDatabases;

@@ -32,26 +32,26 @@ namespace seshat::cli {
 
 inline constexpr std::string_view kGenerate = "generate";
 
-// What may follow a flag.
+// The kind of value that a flag takes, for shell completion.
 enum class FlagValue : std::uint8_t {
-  kNone,  // it is a switch
+  kNone,  // the flag takes no value
   kWords,
   kFile,
-  kOther,  // nothing that a shell could propose
+  kOther,  // a value that the shell can't complete
 };
 
 struct Flag {
-  std::string name;  // "--id"
+  std::string name;  // for example "--id"
   std::string comment;
   FlagValue value = FlagValue::kNone;
-  std::string words = {};  // for kWords, with spaces between them
+  std::string words = {};  // the possible values for kWords, separated by spaces
 };
 
 // ---- Manual pages -------------------------------------------------------------------------------
 
 namespace detail {
 
-// Escapes what roff would read as a request, or print as another character.
+// Escapes the characters that roff would interpret as markup or print differently.
 inline std::string roff(std::string_view text) {
   constexpr std::string_view kSpecial = "\\-'`";
   constexpr std::array kEscaped = {"\\e", "\\-", "\\(aq", "\\(ga"};
@@ -65,7 +65,7 @@ inline std::string roff(std::string_view text) {
   return out;
 }
 
-// Paragraphs are separated by empty lines. Indented lines are printed as they are.
+// Appends `text` as roff paragraphs, split at empty lines. Indented lines are kept verbatim.
 inline void append_paragraphs(std::string& out, std::string_view text) {
   while (!text.empty()) {
     const std::size_t end = std::min(text.find('\n'), text.size());
@@ -81,7 +81,7 @@ inline void append_paragraphs(std::string& out, std::string_view text) {
   }
 }
 
-// A term in bold, and its description.
+// Appends a roff list item: a term in bold, and its description.
 inline void append_item(std::string& out, std::string_view term, std::string_view description) {
   out += ".TP\n\\fB" + roff(term) + "\\fR\n" + roff(description) + "\n";
 }
@@ -125,8 +125,8 @@ inline void append_subcommands(std::string& out) {
   }
 }
 
-// Their defaults are computed at the start, so those of the machine that makes this page are wrong
-// elsewhere.
+// Returns whether the default of a setting is computed from the machine at startup. The manual must
+// not print such a default, because it would be that of the build machine.
 inline bool depends_on_machine(const config::Key& key) {
   return key.section() == "storage" || key.path == "node.threads" ||
          key.path == "limits.max_memory_per_raft_log_mb";
@@ -140,7 +140,7 @@ inline std::string default_of(const config::Key& key) {
 
 }  // namespace detail
 
-// seshat(1)
+// Returns the manual page seshat(1).
 [[nodiscard]] inline std::string program_manual() {
   std::string out = detail::page_title("SESHAT", '1', "User Commands");
   out.append("seshat \\- ").append(detail::roff(config::kAbout)) += "\n.SH SYNOPSIS\n";
@@ -159,7 +159,7 @@ inline std::string default_of(const config::Key& key) {
   return out + ".SH SEE ALSO\n.BR seshat.toml (5),\n.BR redis\\-cli (1)\n";
 }
 
-// seshat.toml(5)
+// Returns the manual page seshat.toml(5).
 [[nodiscard]] inline std::string settings_manual() {
   std::string out = detail::page_title("SESHAT.TOML", '5', "File Formats");
   out += "seshat.toml \\- the configuration of a Seshat node\n.SH DESCRIPTION\n";
@@ -181,7 +181,7 @@ inline std::string default_of(const config::Key& key) {
 
 namespace detail {
 
-// The first part of a comment: "the speed of ...; 0: no limit" loses its end.
+// Returns a help text up to its first semicolon or line break.
 inline std::string brief(std::string_view comment) {
   return std::string(comment.substr(0, comment.find_first_of(";\n")));
 }
@@ -207,7 +207,7 @@ inline std::string names_of(const std::vector<Flag>& flags, std::string_view sep
 
 }  // namespace detail
 
-// The flags of `seshat`, and of subcommands that ask no node.
+// Returns the flags that start a node. Local subcommands such as `doctor` accept them, too.
 [[nodiscard]] inline std::vector<Flag> node_flags() {
   std::vector<Flag> flags = {
       {std::string(config::kConfigFlag), detail::brief(config::kConfigComment), FlagValue::kFile}};
@@ -221,7 +221,7 @@ inline std::string names_of(const std::vector<Flag>& flags, std::string_view sep
   return flags;
 }
 
-// The flags of a subcommand.
+// Returns the flags that a subcommand accepts.
 [[nodiscard]] inline std::vector<Flag> flags_of(const Subcommand& subcommand) {
   std::vector<Flag> flags;
   if (subcommand.command.empty()) flags = node_flags();
@@ -238,7 +238,7 @@ inline std::string names_of(const std::vector<Flag>& flags, std::string_view sep
 
 namespace detail {
 
-// The flags of the node and of all subcommands, each once.
+// Returns the flags of the node and of all subcommands, without duplicates.
 inline std::vector<Flag> all_flags() {
   std::vector<Flag> flags = node_flags();
   for (const Subcommand& subcommand : kSubcommands) {
@@ -266,7 +266,7 @@ inline std::vector<Flag> subcommand_names() {
   return names;
 }
 
-// In single quotes. `quote` is how the shell writes a single quote there.
+// Returns `text` in single quotes. `quote` is the shell's escape sequence for a single quote.
 inline std::string quoted(std::string_view text, std::string_view quote) {
   std::string out = "'";
   for (const char c : text) {
@@ -284,7 +284,7 @@ inline std::string fish_flag(const Flag& flag, std::string_view condition) {
   return out + " -d " + quoted(flag.comment, "\\'") + "\n";
 }
 
-// An array for _describe: 'name:comment' on each line.
+// Returns a zsh array for _describe, with one 'name:comment' on each line.
 inline std::string zsh_array(const std::vector<Flag>& flags) {
   std::string out = "(\n";
   for (const Flag& flag : flags) {
@@ -392,8 +392,7 @@ inline constexpr auto kGeneratedFiles = std::to_array<GeneratedFile>({
     {"seshat.fish", detail::fish_completion},
 });
 
-// The text of one file, by the name under which it is installed. Returns nullopt if there is no
-// such file.
+// Returns the contents of the generated file named `file`, or nullopt if there is no such file.
 [[nodiscard]] inline std::optional<std::string> generate(std::string_view file) {
   const auto found = std::ranges::find(kGeneratedFiles, file, &GeneratedFile::name);
   return found == kGeneratedFiles.end() ? std::nullopt : std::optional(found->text());

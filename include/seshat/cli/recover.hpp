@@ -53,7 +53,8 @@ inline bool has_sql(const StoppedNode& node) {
   return std::ranges::count(node.groups, GroupKind::kSql, &StoppedNode::Group::kind) != 0;
 }
 
-// Returns a line for SQL and for each shard, unless one shard is all there is.
+// Returns one line with the last log position for each shard and for the SQL group. Returns nothing
+// for a cluster with one shard and no SQL.
 inline std::string group_lines(const StoppedNode& node) {
   const bool has_shards =
       std::ranges::count(node.groups, GroupKind::kData, &StoppedNode::Group::kind) > 1;
@@ -133,7 +134,7 @@ inline std::string what_may_be_wrong(const StoppedNode& node) {
 
 }  // namespace detail
 
-// What the directory contains and what may be missing. `now_ms`: milliseconds since 1970.
+// Describes a stopped node's data: its cluster, last write and key count. `now_ms` is Unix time.
 [[nodiscard]] inline std::string text_of(const StoppedNode& node, std::uint64_t now_ms) {
   const std::string id = std::to_string(node.identity.id.value);
   const std::string cluster = node.identity.cluster_id.empty()
@@ -154,7 +155,8 @@ inline std::string what_may_be_wrong(const StoppedNode& node) {
 
 namespace detail {
 
-// Prints what is wrong if the arguments name no directory.
+// Returns the data directory that the arguments name. Prints an error and returns nullopt if they
+// are invalid or name none.
 inline std::optional<std::string> data_dir_of(const Arguments& arguments,
                                               const Environment& environment, std::ostream& err) {
   const CommandLine line = parse_command_line(arguments, environment);
@@ -165,8 +167,8 @@ inline std::optional<std::string> data_dir_of(const Arguments& arguments,
   return std::nullopt;
 }
 
-// Prints the contents of the directory. Returns an exit code if it can't be recovered, or need not
-// be.
+// Prints what the directory contains and what a recovery would lose. Returns nullopt if the
+// recovery may proceed, or an exit code if it is refused or unnecessary.
 inline std::optional<int> show(const std::string& data_dir, bool force, std::ostream& out,
                                std::ostream& err) {
   const Result<StoppedNode> node = recover_stopped_node(data_dir, RecoveryMode::kPlan);
@@ -193,7 +195,7 @@ inline std::optional<int> show(const std::string& data_dir, bool force, std::ost
   return kDone;
 }
 
-// seshat recover --shards
+// Runs `seshat recover --shards`, and returns the exit code.
 inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& out,
                           std::ostream& err) {
   const auto refuse = [&](const std::string& why) {
@@ -235,7 +237,8 @@ inline int recover_shards(const std::string& data_dir, bool yes, std::ostream& o
 
 }  // namespace detail
 
-// `arguments`: --yes, --force, --shards, and flags of a node that name its data directory.
+// Runs `seshat recover`, and returns the exit code. `arguments` may contain --yes, --force,
+// --shards, and node flags that name the data directory.
 [[nodiscard]] inline int recover(Arguments arguments, const Environment& environment,
                                  std::ostream& out, std::ostream& err) {
   const bool yes = std::erase(arguments, "--yes") != 0;

@@ -21,7 +21,8 @@
 
 namespace seshat::cli {
 
-// What is wrong with the arguments; empty: nothing.
+// Returns the usage error in the arguments of `reshard` or `move`, or an empty string if they are
+// valid.
 [[nodiscard]] inline std::string why_not_move(const Options& options) {
   if (options.cancels) return {};
   if (options.subcommand->is_move) {
@@ -35,7 +36,7 @@ namespace seshat::cli {
 
 namespace detail {
 
-// `status`: the reply of SESHAT.MOVES.
+// Formats the reply of SESHAT.MOVES as one line of progress.
 inline std::string progress_text(const resp::Value& status) {
   std::string text = cell(status, "percent") + "%, " + cell(status, "step");
   if (const auto bytes = number(status, "sent-bytes"); bytes > 100'000U)
@@ -53,7 +54,7 @@ inline std::vector<std::string> move_request(const Options& options) {
   return words;
 }
 
-// How to ask each member. The one that was named comes first.
+// Returns connection options for each member, starting with the node that the user named.
 inline std::vector<Options> members_of(const Options& options, Client& client) {
   std::vector<Options> members = {options};
   members[0].timeout_ms = 0;
@@ -105,7 +106,8 @@ inline std::string warning_of(const std::vector<Options>& members, bool divides_
   return text;
 }
 
-// Prints a line for each step, and every few seconds. Returns the last status.
+// Polls the members until the plan with id `plan` has ended, and returns the last reply of
+// SESHAT.MOVES. Prints the progress at each new copy step, and every five seconds.
 inline Answer await_plan(const std::vector<Options>& members, std::uint64_t plan,
                          std::uint64_t timeout_ms, std::ostream& err) {
   Deadline give_up = in_ms(timeout_ms);
@@ -131,13 +133,14 @@ inline Answer await_plan(const std::vector<Options>& members, std::uint64_t plan
     if (!is_new && SteadyClock::now() < next_line) continue;
     next_line = in_ms(5'000);
     err << progress_text(status.reply) << "\n" << std::flush;
-    if (!cell(status.reply, "problem").empty()) ++asked;  // this node may be cut off
+    // After a problem, poll the next member, because this one may be partitioned from the rest.
+    if (!cell(status.reply, "problem").empty()) ++asked;
   }
 }
 
 }  // namespace detail
 
-// For `seshat shards`. Empty: nothing moves.
+// Returns the progress line that `seshat shards` prints while keys move, or else an empty string.
 [[nodiscard]] inline std::string moves_text(Client& client) {
   const Result<resp::Value> status = client.ask({"SESHAT.MOVES"}, detail::in_ms(5'000));
   if (!status || detail::cell(*status, "state") != "active") return {};

@@ -23,14 +23,16 @@ namespace seshat::cli {
 
 namespace detail {
 
-// Follows "restored 5 keys". A node with a new data directory does not run yet.
+// Returns the hint on how to start the new node, which is appended to the success message. It is
+// empty if the keys went into a running cluster.
 inline std::string next_step(const Options& options) {
   if (options.into_cluster) return {};
   return "; start the node with your settings, or with: seshat --data-dir " + options.data_dir +
          (options.id == 1 ? "" : " --id " + std::to_string(options.id));
 }
 
-// Begins to read a backup or a dump of Redis. `on_sql`: see backup::Reader.
+// Opens `file` as a Seshat backup or a Redis dump. `on_sql` receives the backup's SQL database in
+// chunks, if there is one.
 inline Result<std::unique_ptr<backup::Source>> open_source(
     const Options& options, backup::InputFile& file, const backup::Writer::Write& on_sql = {}) {
   const auto read = [&file](char* into, std::size_t size) { return file.read(into, size); };
@@ -45,7 +47,7 @@ inline Result<std::unique_ptr<backup::Source>> open_source(
   return std::unique_ptr<backup::Source>(*std::move(reader));
 }
 
-// For each record that was read from `file`.
+// Returns a per-record callback that shows how much of `file` has been read.
 inline auto show_position(const backup::InputFile& file, Progress& progress) {
   return [&](std::uint64_t count) {
     if (progress.is_due())
@@ -68,7 +70,7 @@ inline Result<void> copy_to(backup::Sink& sink, backup::Source& source,
 
 // ---- Into a running cluster ---------------------------------------------------------------------
 
-// Reads the whole file, and returns to its beginning.
+// Reads the whole file to validate it and summarize its contents, and then rewinds it.
 inline Result<backup::Contents> examine(const Options& options, backup::InputFile& file,
                                         std::ostream& err) {
   if (Result<void> begun = file.rewind(); !begun) return begun.error();
@@ -92,7 +94,7 @@ inline Answer restore_into_cluster(const Options& options, backup::InputFile& fi
   const Result<backup::Contents> contents = examine(options, file, err);
   const auto source = contents ? open_source(options, file) : contents.error();
   if (!source) return refusal(file.name() + ": " + source.error().text + "; nothing was written");
-  // A wrong address or password does not get better with time.
+  // Test the connection first, because retrying would not fix a wrong address or password.
   std::unique_ptr<Client> client;
   if (Answer reached = connect(options, client); reached.code != kDone) return reached;
   RunningCluster cluster(options, err);
@@ -106,7 +108,7 @@ inline Answer restore_into_cluster(const Options& options, backup::InputFile& fi
 
 // ---- Into a data directory ----------------------------------------------------------------------
 
-// Reads the second file of a backup of 1.0.
+// Reads the SQL database of a backup made by Seshat 1.0, which stored it in a separate file.
 inline Result<void> read_old_sql(const std::string& place, const backup::Info& keys,
                                  const backup::Writer::Write& on_sql) {
   Result<backup::InputFile> file = backup::InputFile::open(place + std::string(backup::kSqlSuffix));
@@ -117,8 +119,8 @@ inline Result<void> read_old_sql(const std::string& place, const backup::Info& k
   return begun ? backup::read_sql_file(*file, keys, on_sql) : begun;
 }
 
-// Returns whether the backup was made after --until. Its own time is printed in whole seconds, so
-// that second counts as its moment.
+// Returns whether the backup was made after the --until time. Users see a backup's time rounded
+// down to seconds, so an --until equal to that rounded time is accepted.
 inline bool is_too_new(const backup::Info& info, const Options& options) {
   return options.until_us && *options.until_us / 1000 < info.taken_at_ms &&
          *options.until_us != info.taken_at_ms / 1000 * 1'000'000;
@@ -180,7 +182,8 @@ inline Answer restore_from(const std::string& place, const Options& options, std
   return filled ? Answer{kDone} : refusal(file->name() + ": " + filled.error().text + result);
 }
 
-// A backup's name tells only when it began. If --until lies within it, the one before it is needed.
+// Chooses a backup and restores it. A file name tells only when the backup began, so if the chosen
+// one turns out to be newer than --until, the previous one is tried.
 inline Answer restore(const Options& options, std::ostream& err, BackupSummary& summary) {
   for (std::optional<std::uint64_t> begun_by_us = options.until_us;;) {
     const Result<std::string> place = choose_backup(options.argument, begun_by_us);
@@ -192,7 +195,8 @@ inline Answer restore(const Options& options, std::ostream& err, BackupSummary& 
   }
 }
 
-// Returns a private directory for `verify`, and its lock. It reuses one that a killed run has left.
+// Returns a private temporary directory for `backup verify`, and a lock on it. Reuses a directory
+// that a killed run has left behind.
 inline Result<std::pair<std::string, backup::FileHandle>> scratch_directory() {
   for (int number = 0;; ++number) {
     const std::string path =

@@ -41,7 +41,7 @@ namespace seshat::cli {
 
 namespace detail {
 
-// The first error in a reply, also inside the array that EXEC returns. Null: there is none.
+// Returns the first error in a reply, or null. Also searches arrays, such as the reply to EXEC.
 inline const resp::Value* find_error(const resp::Value& reply) {
   if (reply.kind == resp::Kind::kError) return &reply;
   for (const resp::Value& element : reply.elements) {
@@ -54,14 +54,15 @@ inline const resp::Value* find_error(const resp::Value& reply) {
 
 using Words = std::vector<std::string_view>;
 
-// Calls add() for each command that writes the next elements. Returns whether there are more.
+// Calls add() with the commands that write the next batch of a collection's elements. Returns
+// whether more elements may remain.
 inline bool commands_for_elements(const backup::Record& record, backup::ElementReader& elements,
                                   const std::function<void(const Words&)>& add) {
-  // Each element may go to another page of a large collection. So many of them stay far below
-  // limits.max_steps_per_write. A list only grows at its end.
+  // Each element may touch a different page of a large collection, so batches are limited to stay
+  // far below limits.max_steps_per_write. Lists need no limit, because they only grow at the end.
   constexpr std::size_t kElementsAtOnce = 500;
   constexpr std::array kCommands = {"", "",    "HSET", "RPUSH", "SADD", "ZADD", "SESHAT.XRESTORE",
-                                    "", "HSET"};  // by Type
+                                    "", "HSET"};  // indexed by backup::Type
   Words words = {kCommands.at(static_cast<std::size_t>(record.type)), record.key};
   std::deque<std::string> scores;
   std::size_t count = 0;
@@ -124,7 +125,7 @@ class WriteRequests {
 
   [[nodiscard]] std::size_t size_bytes() const { return requests_.size(); }
   [[nodiscard]] std::size_t count() const { return count_; }
-  // Call it before text(), and add nothing afterwards.
+  // Ends the batch by selecting database 0 again. Call it after the last add(), before text().
   void end() { select(0); }
   [[nodiscard]] const std::string& text() const { return requests_; }
   void clear() { *this = {}; }
@@ -159,7 +160,7 @@ struct DatabaseSize {
   std::uint64_t key_count = 0;
 };
 
-// The databases in a reply of INFO keyspace. A line is, for example,
+// Returns the databases and their key counts from a reply of INFO keyspace, which has lines such as
 // "db1:keys=2,expires=0,avg_ttl=0".
 inline std::vector<DatabaseSize> databases_in(const std::string& info) {
   std::vector<DatabaseSize> databases;
@@ -181,11 +182,12 @@ inline std::vector<DatabaseSize> databases_in(const std::string& info) {
 
 class RunningCluster final : public backup::Sink {
  public:
-  // `options` names one node, and says how to connect to all of them.
+  // Creates a client for the cluster of the node at `options.address`. The login and TLS options
+  // apply to all nodes.
   RunningCluster(Options options, std::ostream& err) : options_(std::move(options)), err_(err) {}
 
-  // Call it first. Checks that the cluster is empty, unless options.force is set, and that it
-  // accepts keys and values of these sizes.
+  // Checks that the cluster is empty (unless options.force is set), and that it accepts the
+  // databases and sizes in `contents`. Call it before add().
   [[nodiscard]] Result<void> prepare(const backup::Contents& contents) {
     return insist([&] {
       detail::Answer answer =
@@ -206,7 +208,7 @@ class RunningCluster final : public backup::Sink {
   }
 
   [[nodiscard]] Result<void> add(const backup::Record& record) override {
-    if (record.type == backup::Type::kUser) return {};  // the cluster keeps its own
+    if (record.type == backup::Type::kUser) return {};  // the cluster keeps its own ACL users
     backup::Record placed = record;
     if (options_.into_database) placed.database = *options_.into_database;
     requests_.add(placed);
@@ -216,10 +218,11 @@ class RunningCluster final : public backup::Sink {
   }
 
   [[nodiscard]] Result<void> finish() override { return send_batch(); }
-  // Whether some keys may have been written.
+  // Returns whether some keys may have been written.
   [[nodiscard]] bool has_written() const { return has_written_; }
 
-  // For requests that may be repeated. Replies may be errors, but none that would pass with time.
+  // Sends `count` pipelined requests to the leader, and returns the replies, including permanent
+  // errors. A temporary failure resends all requests, so they must be idempotent.
   [[nodiscard]] Result<std::vector<resp::Value>> call_all(const std::string& requests,
                                                           std::size_t count) {
     Result<std::vector<resp::Value>> replies = Error{};
@@ -234,7 +237,7 @@ class RunningCluster final : public backup::Sink {
     });
     return done ? replies : done.error();
   }
-  // The same for one request. An error reply is an error.
+  // Sends one idempotent request to the leader, with retries. An error reply becomes an Error.
   [[nodiscard]] Result<resp::Value> call(const Words& words) {
     std::string request;
     resp::append_command(request, words);
@@ -244,7 +247,7 @@ class RunningCluster final : public backup::Sink {
       return Error{refused(replies->front()).problem};
     return replies->front();
   }
-  // `advice` follows the error.
+  // Fails if the cluster (or the --into database) has keys. `advice` is appended to the error.
   [[nodiscard]] Result<void> require_empty(const std::string& advice) {
     return insist([&] { return check_empty(advice); });
   }
@@ -253,8 +256,8 @@ class RunningCluster final : public backup::Sink {
   static constexpr std::size_t kBatchSizeBytes = 1 << 20;
   static constexpr std::size_t kBatchRequests = 4096;
 
-  // Repeats `attempt` at the current leader until it returns kDone or kRefused, or for
-  // options.timeout_ms.
+  // Retries `attempt` at the current leader until it succeeds, fails permanently, or
+  // options.timeout_ms has passed.
   [[nodiscard]] Result<void> insist(const std::function<detail::Answer()>& attempt) {
     const detail::Deadline give_up = detail::in_ms(options_.timeout_ms);
     auto wait = detail::kFirstWait;
@@ -277,8 +280,8 @@ class RunningCluster final : public backup::Sink {
 
   // ---- The leader
 
-  // Any node that was seen knows the others. CLUSTER SLOTS names the leader first. With many
-  // shards, that node forwards the keys of the others.
+  // Connects to the leader, which is the first node in any known node's reply to CLUSTER SLOTS.
+  // With many shards, it also tells that leader to forward requests for the other shards.
   [[nodiscard]] detail::Answer find_leader() {
     if (nodes_.empty()) nodes_ = {options_.address};
     detail::Answer answer;
@@ -289,7 +292,7 @@ class RunningCluster final : public backup::Sink {
       if (slots.code == kNotReachable) continue;
       if (slots.problem.ends_with("support disabled"))
         return {kRefused, "--into names a server that is not Seshat"};
-      if (slots.code != kDone) {  // another node may know more
+      if (slots.code != kDone) {  // try the next node
         answer = slots;
         continue;
       }
@@ -346,7 +349,8 @@ class RunningCluster final : public backup::Sink {
             "the cluster is not empty: it has " + std::to_string(key_count) + " keys. " + advice};
   }
 
-  // Otherwise a refused SELECT would let the keys after it overwrite those of another database.
+  // Checks that the cluster has the database `highest`. If a SELECT failed inside a batch, the keys
+  // after it would overwrite those of another database.
   [[nodiscard]] detail::Answer check_database(std::uint32_t highest) {
     if (highest == 0) return {kDone};
     for (const std::uint32_t database : {highest, 0U}) {
@@ -361,7 +365,8 @@ class RunningCluster final : public backup::Sink {
     return {kDone};
   }
 
-  // Another server than Seshat may not have the setting.
+  // Checks that the cluster's `setting` is at least `needed_bytes`. The check passes if the server
+  // does not report the setting, as a server other than Seshat may not.
   [[nodiscard]] detail::Answer check_limit(const char* setting, std::size_t needed_bytes) {
     detail::Answer answer = ask({"CONFIG", "GET", setting});
     if (answer.code == kNotReachable) return answer;
@@ -394,7 +399,7 @@ class RunningCluster final : public backup::Sink {
     return {kDone};
   }
 
-  // The answer for an error reply.
+  // Converts an error reply to an Answer: kUnderWay if the error is temporary, else kRefused.
   [[nodiscard]] detail::Answer refused(const resp::Value& error) const {
     const std::string address = join_address(options_.address.host, options_.address.port);
     constexpr std::array<std::string_view, 5> kMayPass = {"NOQUORUM ", "ERR timeout", "ERR busy",
@@ -407,9 +412,9 @@ class RunningCluster final : public backup::Sink {
             "the node at " + address + " answered: " + detail::text_for_users(error.text, address)};
   }
 
-  Options options_;  // with the address of the leader
+  Options options_;  // its `address` is the leader, once that is found
   std::ostream& err_;
-  std::vector<HostPort> nodes_;     // that were seen
+  std::vector<HostPort> nodes_;     // addresses of the known nodes
   std::unique_ptr<Client> client_;  // null: not connected to the leader
   WriteRequests requests_;
   bool has_written_ = false;

@@ -22,7 +22,7 @@ namespace seshat::cli {
 
 namespace detail {
 
-// "1,2,3", or "1,13,25,...,1021".
+// Formats the list field `name` with at most `most` numbers: "1,2,3" or "1,13,25,...,1021".
 inline std::string list_cell(const resp::Value& row, std::string_view name, std::size_t most) {
   const resp::Value* list = field(row, name);
   std::string text;
@@ -36,7 +36,7 @@ inline std::string list_cell(const resp::Value& row, std::string_view name, std:
   return text;
 }
 
-// "0-99,200-299,...". --json has all ranges.
+// Formats a shard's first four slot ranges, as in "0-99,200-299". Only --json shows all ranges.
 inline std::string slots_cell(const resp::Value& shard) {
   constexpr std::size_t kMostNumbers = 8;
   const resp::Value* slots = field(shard, "slots");
@@ -52,7 +52,7 @@ inline bool is_of_many_shards(const resp::Value& row) { return cell(row, "kind")
 
 }  // namespace detail
 
-// `shards`: the reply of SESHAT.SHARDS.
+// Formats the reply of SESHAT.SHARDS as a table.
 [[nodiscard]] inline std::string shards_table(const resp::Value& shards) {
   using detail::cell;
   Table table({{"SHARD", Align::kRight},
@@ -79,12 +79,12 @@ inline bool is_of_many_shards(const resp::Value& row) { return cell(row, "kind")
   return table.text();
 }
 
-// `rows`: the reply of SESHAT.STATUS.
+// Returns whether a reply of SESHAT.STATUS comes from a cluster with many shards.
 [[nodiscard]] inline bool has_many_shards(const resp::Value& rows) {
   return std::ranges::any_of(rows.elements, detail::is_of_many_shards);
 }
 
-// One line for each node, with the sums of its shards.
+// Formats the reply of SESHAT.STATUS as a table with one line per node, summed over its shards.
 [[nodiscard]] inline std::string nodes_table(const resp::Value& rows) {
   struct Sums {
     std::string address;
@@ -95,7 +95,7 @@ inline bool is_of_many_shards(const resp::Value& row) { return cell(row, "kind")
     std::uint64_t log_bytes = 0;
   };
   std::map<std::uint64_t, Sums> nodes;
-  std::map<std::uint64_t, bool> is_led;  // by shard
+  std::map<std::uint64_t, bool> is_led;  // shard id -> whether it has a leader
   for (const resp::Value& row : rows.elements) {
     Sums& node = nodes[detail::number(row, "node").value_or(0)];
     node.address = detail::cell(row, "address");

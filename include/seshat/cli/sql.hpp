@@ -22,7 +22,7 @@
 
 namespace seshat::cli {
 
-// `nodes`: the reply of SESHAT.SQL STATUS.
+// Formats the reply of SESHAT.SQL STATUS as a table, followed by the nodes' problems.
 [[nodiscard]] inline std::string sql_table(const resp::Value& nodes) {
   using detail::cell;
   Table table({{"NODE", Align::kRight},
@@ -42,7 +42,7 @@ namespace seshat::cli {
   return table.text() + problems;
 }
 
-// `users`: the reply of SESHAT.SQL USERS.
+// Formats the reply of SESHAT.SQL USERS as a table.
 [[nodiscard]] inline std::string sql_users_table(const resp::Value& users) {
   using detail::cell;
   Table table({{"NAME"},
@@ -59,7 +59,7 @@ namespace seshat::cli {
   return table.text();
 }
 
-// Why these are not an action and its arguments; empty: they are.
+// Returns the usage error in the arguments of `seshat sql`, or an empty string if they are valid.
 [[nodiscard]] inline std::string why_not_sql_action(const std::vector<std::string>& words) {
   constexpr auto kActions = std::to_array<std::string_view>(
       {"status", "users", "user NAME", "reader NAME DATABASE", "operator NAME", "keys NAME on|off",
@@ -76,7 +76,8 @@ namespace seshat::cli {
   return "'" + words[0] + "' is no action";
 }
 
-// Returns the exit code. There is no argument for the password, because other users could see it.
+// Runs `seshat sql`, and returns the exit code. A new password comes from PGPASSWORD or is
+// generated. It is never an argument, because other users of the machine could see it.
 [[nodiscard]] inline int administer_sql(const Options& options, const Environment& environment,
                                         std::ostream& out, std::ostream& err) {
   std::vector<std::string> words = {"SESHAT.SQL"};

@@ -52,7 +52,8 @@ class SqlBackup {
 
  private:
   [[nodiscard]] Result<std::string> ask(const char* step) {
-    constexpr std::uint64_t kTimeoutMs = 600'000;  // the first bytes wait for a checkpoint
+    // The timeout is long because PostgreSQL makes a checkpoint before it sends the first bytes.
+    constexpr std::uint64_t kTimeoutMs = 600'000;
     Result<resp::Value> reply =
         client_->ask({"SESHAT.SQL", "BACKUP", step, id_}, detail::in_ms(kTimeoutMs));
     if (reply && reply->kind != resp::Kind::kError) return std::move(reply->text);

@@ -18,7 +18,7 @@
 
 namespace seshat::cli {
 
-// kExitTexts explains them to users.
+// The exit codes of subcommands. kExitTexts explains them to users.
 enum ExitCode : int {
   kDone = 0,
   kRefused = 1,       // the cluster refused, or was not ready in time; nothing was done
@@ -30,7 +30,8 @@ enum ExitCode : int {
 
 struct Subcommand {
   std::string_view name;
-  std::string_view command;  // the RESP command; empty: it asks no node, and has a node's flags
+  // The RESP command to send. It is empty for local subcommands, which take the flags of a node.
+  std::string_view command;
   std::string_view argument = {};
   bool takes_force = false;
   bool takes_all = false;
@@ -40,24 +41,27 @@ struct Subcommand {
   bool is_backup = false;
   bool is_restore = false;
   bool takes_command = false;  // `argument` and everything after it is a command for the node
-  bool is_import = false;      // then is_restore, too, because it has the same flags
-  bool is_live = false;        // it refreshes a page for people, and has no JSON
+  bool is_import = false;      // implies is_restore, because `import` shares its flags
+  bool is_live = false;        // shows a continuously refreshed screen; has no --json
   bool is_sql = false;         // `argument` may have arguments of its own
-  bool moves_keys = false;     // then it is one of the next two
+  bool moves_keys = false;     // set together with is_reshard or is_move
   bool is_reshard = false;
   bool is_move = false;
-  bool takes_long = false;  // its reply may take hours
+  bool takes_long = false;  // the node may take hours to reply
   std::string_view summary;
   std::string_view details;
-  std::string_view done = {};  // printed on success, with %s for the argument; empty: print a table
+  // The success message, with %s for the argument. If it is empty, a table is printed instead.
+  std::string_view done = {};
 };
 
-// A flag of subcommands. Line breaks in `comment` are those of --help.
+// A command-line flag of one or more subcommands. --help keeps the line breaks in `comment`.
 struct SubcommandFlag {
   std::string_view name;
-  std::string_view argument;  // empty: a switch
+  std::string_view argument;  // placeholder for the value, such as "FILE"; empty: takes no value
   std::string_view comment;
-  bool Subcommand::* only_if = nullptr;  // null: every subcommand that asks a node has it
+  // The field that must be true for a subcommand to accept this flag. If null, every subcommand
+  // that sends a RESP command accepts the flag.
+  bool Subcommand::* only_if = nullptr;
 };
 
 inline constexpr auto kSubcommands = std::to_array<Subcommand>({
@@ -390,7 +394,7 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
     {"--help", "", "print this help and exit"},
 });
 
-// By exit code.
+// The description of each exit code, indexed by ExitCode.
 inline constexpr auto kExitTexts = std::to_array<std::string_view>({
     "done",
     "refused, or the cluster was not ready in time; nothing was changed",
@@ -401,23 +405,23 @@ inline constexpr auto kExitTexts = std::to_array<std::string_view>({
 });
 
 [[nodiscard]] inline bool has_flag(const Subcommand& subcommand, const SubcommandFlag& flag) {
-  if (subcommand.is_restore && flag.name == "--addr") return false;  // it has --into
+  if (subcommand.is_restore && flag.name == "--addr") return false;  // --into replaces --addr
   if (subcommand.is_live && flag.name == "--json") return false;
   if (flag.only_if == nullptr) return !subcommand.command.empty();
   return subcommand.*flag.only_if;
 }
 
-// Whether it has flags that a node does not have.
+// Returns whether the subcommand accepts any flag of kSubcommandFlags.
 [[nodiscard]] inline bool has_own_flags(const Subcommand& subcommand) {
   return std::ranges::any_of(
       kSubcommandFlags, [&](const SubcommandFlag& flag) { return has_flag(subcommand, flag); });
 }
 
-// For the --help of the program: how to call subcommands, and one line for each.
+// The usage line for subcommands in `seshat --help`.
 inline constexpr std::string_view kSubcommandUsage =
     "SUBCOMMAND [ARGUMENT] [--FLAG VALUE]...   administer a cluster, see below";
 
-// Returns null if there is no such subcommand.
+// Returns the subcommand with this name, or null if there is none.
 [[nodiscard]] inline const Subcommand* find_subcommand(std::string_view name) {
   const auto found = std::ranges::find(kSubcommands, name, &Subcommand::name);
   return found == kSubcommands.end() ? nullptr : &*found;
@@ -427,7 +431,8 @@ inline constexpr std::string_view kSubcommandUsage =
 
 namespace detail {
 
-// Further lines of `comment` are aligned with the first one.
+// Appends one option and its description to a help text. Continuation lines of `comment` are
+// aligned with its first line.
 inline void append_option(std::string& out, std::string_view option, std::string_view comment) {
   constexpr std::size_t kWidth = 22;
   out.append("  ").append(option).append(kWidth - std::min(option.size(), kWidth - 1), ' ');
@@ -440,7 +445,7 @@ inline void append_option(std::string& out, std::string_view option, std::string
 
 }  // namespace detail
 
-// For example "seshat leave ID [--force] [--addr HOST:PORT]".
+// Returns the usage line, for example "seshat leave ID [--force] [--addr HOST:PORT]".
 [[nodiscard]] inline std::string usage_of(const Subcommand& subcommand) {
   std::string usage = "seshat " + std::string(subcommand.name);
   if (subcommand.takes_command) {
@@ -465,7 +470,7 @@ inline void append_option(std::string& out, std::string_view option, std::string
   return out;
 }
 
-// The output of `seshat SUBCOMMAND --help`.
+// Returns the output of `seshat SUBCOMMAND --help`.
 [[nodiscard]] inline std::string help_of(const Subcommand& subcommand) {
   using detail::append_option;
   std::string out = "usage: " + usage_of(subcommand) + "\n\n";

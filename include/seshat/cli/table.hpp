@@ -36,7 +36,7 @@ namespace seshat::cli {
 
 enum class Align : std::uint8_t { kLeft, kRight };
 
-// A line with a JSON object. Replies are written as append_json() does.
+// The value of a field in json_line(). A reply is formatted by append_json().
 using JsonValue = std::variant<bool, std::uint64_t, std::string, const resp::Value*>;
 
 // Appends a reply as JSON: maps become objects, errors and other texts become strings. Bytes that
@@ -63,7 +63,7 @@ class Table {
     rows_.push_back(std::move(cells));
   }
 
-  // The titles and all rows, each on its own line.
+  // Returns the table as text: a line of titles, then one line for each row.
   [[nodiscard]] std::string text() const {
     std::vector<std::size_t> widths;
     for (std::size_t i = 0; i < columns_.size(); ++i) {
@@ -94,7 +94,7 @@ class Table {
   std::vector<std::vector<std::string>> rows_;
 };
 
-// For example "512B", "4.1kB", "100.0MB". Units are powers of 1000.
+// Formats a size, for example "512B", "4.1kB" or "100.0MB". Units are powers of 1000.
 [[nodiscard]] inline std::string size_text(std::uint64_t size_bytes) {
   constexpr std::array<std::string_view, 5> kUnits = {"kB", "MB", "GB", "TB", "PB"};
   if (size_bytes < 1000) return std::to_string(size_bytes) + "B";
@@ -108,7 +108,7 @@ class Table {
          std::string(kUnits[unit]);
 }
 
-// For example "2026-11-21T23:53:01Z"; empty for 0.
+// Formats a time, for example "2026-11-21T23:53:01Z". Returns "" for 0.
 [[nodiscard]] inline std::string time_text(std::uint64_t ms_since_1970) {
   namespace chrono = std::chrono;
   constexpr std::uint64_t kYear9999 = 253'402'300'799'000;
@@ -126,7 +126,7 @@ class Table {
   return text.data();
 }
 
-// For example "3 minutes ago"; empty if `then_ms` is 0.
+// Formats the time since `then_ms`, for example "3 minutes ago". Returns "" if `then_ms` is 0.
 [[nodiscard]] inline std::string age_text(std::uint64_t then_ms, std::uint64_t now_ms) {
   if (then_ms == 0) return {};
   if (then_ms > now_ms + 1000) return "in the future: check the clocks";
@@ -184,6 +184,7 @@ inline void append_json(std::string& out, const resp::Value& value) {
   }
 }
 
+// Returns `fields` as a JSON object on one line.
 [[nodiscard]] inline std::string json_line(
     std::initializer_list<std::pair<std::string_view, JsonValue>> fields) {
   std::string line;
@@ -201,14 +202,14 @@ inline void append_json(std::string& out, const resp::Value& value) {
 
 // ---- Progress -----------------------------------------------------------------------------------
 
-// For example "12,345".
+// Formats a number with thousands separators, for example "12,345".
 [[nodiscard]] inline std::string count_text(std::uint64_t count) {
   std::string text = std::to_string(count);
   for (std::size_t at = text.size(); at > 3;) text.insert(at -= 3, ",");
   return text;
 }
 
-// Prints nothing if the standard error is not a terminal, so that logs stay readable.
+// A progress line on standard error. It is printed only on a terminal, so that logs stay readable.
 class Progress {
  public:
   explicit Progress(std::ostream& err, bool is_terminal = ::isatty(STDERR_FILENO) == 1)
@@ -219,12 +220,13 @@ class Progress {
     if (is_shown_) err_ << "\r\x1b[K" << std::flush;
   }
 
-  // Whether to call show() now: a few times a second.
+  // Returns whether it is time to call show(). On a terminal, that is a few times a second.
   [[nodiscard]] bool is_due() const {
     return is_terminal_ && Clock::now() - shown_at_ >= kInterval;
   }
 
-  // `done` of `total` is for the percentage. A `total` or `size_bytes` of 0 is unknown.
+  // Redraws the line, with `done` as a percentage of `total`. Pass 0 for `total` or `size_bytes` if
+  // the value is unknown.
   void show(std::uint64_t done, std::uint64_t total, std::uint64_t keys, std::uint64_t size_bytes) {
     shown_at_ = Clock::now();
     is_shown_ = true;

@@ -54,20 +54,22 @@ namespace seshat::cli {
 namespace top_detail {
 
 inline constexpr std::uint64_t kIntervalMs = 1000;
-inline constexpr std::uint64_t kPatienceMs = 1000;  // for each answer
-inline constexpr std::size_t kRows = 5;             // of commands, and of keys
+inline constexpr std::uint64_t kPatienceMs = 1000;
+inline constexpr std::size_t kRows = 5;             // rows in the tables of commands and of keys
 
 // ---- Calls and their durations ------------------------------------------------------------------
 
 struct Calls {
   std::uint64_t count = 0;
-  std::map<std::uint64_t, std::uint64_t> below_us = {};  // a limit -> the calls just below it
+  // Latency histogram: the number of calls in each bucket, by the bucket's upper limit.
+  std::map<std::uint64_t, std::uint64_t> below_us = {};
 
   void add(const Calls& other) {
     count += other.count;
     for (const auto& [limit_us, calls] : other.below_us) below_us[limit_us] += calls;
   }
-  // After CONFIG RESETSTAT or a restart, the counts begin at 0 again.
+  // Returns the calls made since the sample `before`. Returns all calls if the counters were reset
+  // in between, by CONFIG RESETSTAT or a restart.
   [[nodiscard]] Calls since(Calls before) const {
     if (count < before.count) return *this;
     Calls added{count - before.count};
@@ -76,7 +78,7 @@ struct Calls {
     }
     return added;
   }
-  // For example "<2.1ms"; empty without calls.
+  // Formats a latency percentile, for example "<2.1ms". Returns "" if there were no calls.
   [[nodiscard]] std::string percentile(std::uint64_t percent) const {
     std::uint64_t all = 0;
     for (const auto& [limit_us, calls] : below_us) all += calls;
@@ -95,7 +97,7 @@ struct Calls {
 };
 using CallsOfCommands = std::map<std::string, Calls>;
 
-// From a reply of LATENCY HISTOGRAM, in which each count includes those of lower limits.
+// Parses a reply of LATENCY HISTOGRAM. The bucket counts in the reply are cumulative.
 inline CallsOfCommands calls_in(const resp::Value& reply) {
   CallsOfCommands commands;
   for (std::size_t i = 0; i + 1 < reply.elements.size(); i += 2) {
@@ -112,7 +114,7 @@ inline CallsOfCommands calls_in(const resp::Value& reply) {
   return commands;
 }
 
-// The number after "name:" in a reply of INFO; 0: there is none.
+// Returns the number after "name:" in a reply of INFO, or 0 if there is none.
 inline std::uint64_t info_number(std::string_view info, const std::string& name) {
   const std::size_t at = info.find("\n" + name + ":");
   if (at == std::string_view::npos) return 0;
@@ -122,12 +124,14 @@ inline std::uint64_t info_number(std::string_view info, const std::string& name)
 
 // ---- One node -----------------------------------------------------------------------------------
 
-// Connects again after a failure. It counts its own requests, so that the page can leave them out.
+// A connection to one node that reconnects after a failure. It counts its own requests, so that
+// they can be subtracted from the node's statistics.
 class WatchedNode {
  public:
   explicit WatchedNode(Options options) : options_(std::move(options)) { options_.timeout_ms = 0; }
 
-  // Empty: there was no answer, and problem() says why. `name`: of the command in statistics.
+  // Sends `requests` as a pipeline and returns the replies. If the node does not answer, the result
+  // is empty and problem() says why. `name` is the command's name in the node's statistics.
   [[nodiscard]] std::vector<resp::Value> ask_all(
       const std::string& name, const std::vector<std::vector<std::string>>& requests) {
     if (client_ == nullptr) {
@@ -146,7 +150,7 @@ class WatchedNode {
     }
     return *std::move(replies);
   }
-  // nullopt: there was no answer, or an error.
+  // Sends one command and returns its reply. Returns nullopt for no reply or an error reply.
   [[nodiscard]] std::optional<resp::Value> ask(const std::string& name,
                                                const std::vector<std::string>& words) {
     std::vector<resp::Value> replies = ask_all(name, {words});
@@ -157,7 +161,7 @@ class WatchedNode {
 
   struct Sample {
     std::string info;
-    CallsOfCommands calls = {};  // since the last sample; counts are per second
+    CallsOfCommands calls = {};  // calls since the last sample; `count` is per second
   };
   [[nodiscard]] std::optional<Sample> sample() {
     const auto info = ask("info", {"INFO", "clients", "memory", "raft", "keyspace"});
@@ -197,14 +201,14 @@ class WatchedNode {
   Options options_;
   std::unique_ptr<Client> client_;  // null: not connected
   std::string problem_;
-  std::optional<CallsOfCommands> totals_;  // of the last sample
+  std::optional<CallsOfCommands> totals_;  // the node's counters at the last sample
   detail::SteadyClock::time_point sampled_at_;
-  std::map<std::string, std::uint64_t> own_calls_;  // since then
+  std::map<std::string, std::uint64_t> own_calls_;  // requests sent since the last sample
 };
 
 // ---- The largest keys ---------------------------------------------------------------------------
 
-// Looks at all keys of all databases, a few at a time, and then begins again.
+// Finds the largest keys by scanning all databases, a batch at a time, in repeated passes.
 class LargestKeys {
  public:
   static constexpr std::size_t kKeysAtOnce = 1000;
@@ -220,7 +224,7 @@ class LargestKeys {
       if (size.database > database_) cursor_ = "0";
       database_ = size.database;
       if (seen_ >= enough) return;
-      // A page ends with its range of slots.
+      // SCAN stops at the end of a slot range, so one batch may need several calls.
       for (std::size_t pages = 0; pages < kMostPages; ++pages) {
         if (!scan(leader)) problem_ = leader.problem();
         if (!problem_.empty() || cursor_ == "0" || seen_ + kKeysAtOnce / 2 >= enough) break;
@@ -257,12 +261,12 @@ class LargestKeys {
     std::string type = {};
   };
 
-  // False: it has failed.
+  // Scans the next page of keys and records the largest ones. Returns false on failure.
   [[nodiscard]] bool scan(WatchedNode& leader) {
     if (!leader.ask("select", {"SELECT", std::to_string(database_)})) return false;
     const auto page = leader.ask("scan", {"SCAN", cursor_, "COUNT", std::to_string(kKeysAtOnce)});
     if (!page || page->elements.size() != 2) {
-      cursor_ = "0";  // it may be the cause
+      cursor_ = "0";  // an invalid cursor may have caused the failure
       return false;
     }
     std::vector<std::vector<std::string>> requests;
@@ -273,7 +277,7 @@ class LargestKeys {
     if (sizes.size() != requests.size()) return false;
     for (std::size_t i = 0; i < sizes.size(); ++i) {
       if (sizes[i].kind == resp::Kind::kError) return false;
-      if (sizes[i].kind != resp::Kind::kInteger) continue;  // it was deleted
+      if (sizes[i].kind != resp::Kind::kInteger) continue;  // the key was deleted
       add({requests[i].back(), database_, static_cast<std::uint64_t>(sizes[i].integer)});
     }
     for (Key& key : found_) {
@@ -296,10 +300,10 @@ class LargestKeys {
   }
 
   std::uint64_t key_count_ = 0;
-  std::string problem_;         // of the last look(); empty: none
-  std::vector<Key> last_pass_;  // empty: no pass has found a key yet
-  // Of the current pass
-  std::vector<Key> found_;  // the largest first
+  std::string problem_;         // the error of the last batch; empty: none
+  std::vector<Key> last_pass_;  // the largest keys of the last complete pass, if any
+  // State of the current pass over all keys
+  std::vector<Key> found_;  // the largest keys so far, in descending size
   std::uint32_t database_ = 0;
   std::string cursor_ = "0";
   std::uint64_t seen_ = 0;
@@ -327,7 +331,7 @@ class Pages {
  public:
   explicit Pages(const Options& options) : options_(options) { (void)node_at(options.address); }
 
-  // The first page has no rates yet.
+  // Queries the cluster and returns the text of the next page. The first page has no rates yet.
   [[nodiscard]] std::string next() {
     const std::optional<resp::Value> status = ask_for_status();
     if (!status) return "No node answers: " + node_at(options_.address).problem() + "\n";
@@ -344,7 +348,7 @@ class Pages {
     commands_.clear();
     problems_.clear();
     leader_ = {};
-    // The leader is asked first. Otherwise a follower would seem to lack what came in between.
+    // Sample the leader first. Otherwise writes between two samples would look like follower lag.
     std::map<std::uint64_t, std::vector<std::string>> rows;
     for (const bool leads : {true, false}) {
       for (const resp::Value& row : status->elements) {
@@ -378,7 +382,7 @@ class Pages {
     }));
   }
 
-  // Asks the node that has answered last, and then all others that are known.
+  // Returns a reply of SESHAT.STATUS. Tries the node that answered last, then all known nodes.
   [[nodiscard]] std::optional<resp::Value> ask_for_status() {
     std::vector<WatchedNode*> nodes = {asked_};
     for (auto& [address, node] : nodes_) nodes.push_back(&node);
@@ -391,7 +395,7 @@ class Pages {
     return std::nullopt;
   }
 
-  // Empty: the cluster has no SQL.
+  // Returns the SQL section of the page, or "" if the cluster has no SQL.
   [[nodiscard]] std::string sql_text(const resp::Value& status) {
     const bool has_sql = std::ranges::any_of(
         status.elements, [](const resp::Value& row) { return detail::cell(row, "kind") == "sql"; });
@@ -401,7 +405,8 @@ class Pages {
     return "\n" + sql_table(*nodes);
   }
 
-  // Only CLUSTER NODES knows the ports for TLS. Its lines begin with "...ID HOST:PORT@".
+  // Returns the client address of the node in a status row. With TLS, the port is taken from
+  // CLUSTER NODES, the only command that reports it. Its lines begin with "...ID HOST:PORT@".
   [[nodiscard]] HostPort address_of(const resp::Value& row) {
     HostPort address = split_address(detail::cell(row, "address")).value_or(options_.address);
     if (!options_.tls) return address;
@@ -436,7 +441,7 @@ class Pages {
     cells[4] = all.percentile(50);
     cells[5] = all.percentile(99);
     const std::uint64_t clients = info_number(sample->info, "connected_clients");
-    cells[7] = count_text(std::max<std::uint64_t>(clients, 1) - 1);  // without this program
+    cells[7] = count_text(std::max<std::uint64_t>(clients, 1) - 1);  // minus our connection
     cells[8] = size_text(info_number(sample->info, "used_memory"));
     if (cells[2] == "leader") leader_ = {&node, sample->info};
     const std::uint64_t applied = info_number(sample->info, "raft_group_1_applied_index");
@@ -448,21 +453,21 @@ class Pages {
 
   const Options& options_;
   std::map<std::string, WatchedNode> nodes_;  // by address
-  WatchedNode* asked_ = nullptr;              // for the status
+  WatchedNode* asked_ = nullptr;              // the node that last answered SESHAT.STATUS
   LargestKeys largest_;
-  // Of the current page
+  // Data collected for the current page
   CallsOfCommands commands_;
   std::string problems_;
   struct Leader {
-    WatchedNode* node = nullptr;  // null: there is none
+    WatchedNode* node = nullptr;  // null: no leader has answered
     std::string info;
   } leader_;
 };
 
 // ---- The terminal -------------------------------------------------------------------------------
 
-// While it exists, key presses arrive at once and are not shown. Ctrl-C is a key press, too, and
-// SIGTERM waits for the destructor, so that the settings of the terminal are restored.
+// Keeps the terminal in raw mode while it exists: key presses arrive at once, without echo. Ctrl-C
+// is read as a key and SIGTERM is blocked, so that the destructor can restore the terminal.
 class Terminal {
  public:
   Terminal() : has_keys_(::tcgetattr(STDIN_FILENO, &before_) == 0) {
@@ -480,7 +485,7 @@ class Terminal {
   Terminal(const Terminal&) = delete;
   Terminal& operator=(const Terminal&) = delete;
 
-  // Overwrites the last page instead of clearing the screen, which would flicker.
+  // Draws `page` over the previous one. Clearing the screen first would cause flicker.
   static void show(std::string_view page, std::ostream& out) {
     winsize size{};
     const bool is_known = ::ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_row != 0;
@@ -494,14 +499,14 @@ class Terminal {
     out << text << "\x1b[J" << std::flush;
   }
 
-  // False: the user wants to quit.
+  // Waits for one refresh interval or a key press. Returns false if the user wants to quit.
   [[nodiscard]] bool wait() const {
     sigset_t pending;
     if (::sigpending(&pending) == 0 && sigismember(&pending, SIGTERM) == 1) return false;
     pollfd keys{has_keys_ ? STDIN_FILENO : -1, POLLIN, 0};
     if (::poll(&keys, 1, static_cast<int>(kIntervalMs)) <= 0) return true;
     char key = 0;
-    constexpr std::string_view kQuit = "qQ\x03\x04";  // with Ctrl-C and Ctrl-D
+    constexpr std::string_view kQuit = "qQ\x03\x04";  // q, Q, Ctrl-C and Ctrl-D
     return ::read(STDIN_FILENO, &key, 1) == 1 && kQuit.find(key) == std::string_view::npos;
   }
 

@@ -31,8 +31,8 @@
 namespace seshat::cli {
 
 struct TracedReply {
-  resp::Value reply;  // of the command
-  resp::Value trace;  // kNull: the node has none
+  resp::Value reply;  // the reply to the traced command
+  resp::Value trace;  // kNull if the node has no trace of the command
 };
 
 // Runs the command `words` with a trace. The node keeps the trace open until all nodes have
@@ -43,7 +43,7 @@ struct TracedReply {
   constexpr std::chrono::milliseconds kInterval{5};
   const Result<resp::Value> id = client.ask({"SESHAT.TRACE", "NEXT"}, deadline);
   if (!id) return id.error();
-  if (id->kind != resp::Kind::kInteger) return TracedReply{*id, {}};  // it is refused
+  if (id->kind != resp::Kind::kInteger) return TracedReply{*id, {}};  // tracing was refused
   Result<resp::Value> reply = client.ask(words, deadline);
   if (!reply) return reply.error();
   const std::vector<std::string> get = {"SESHAT.TRACE", "GET", std::to_string(id->integer)};
@@ -70,12 +70,12 @@ struct Row {
   std::uint64_t took_us = 0;
 };
 
-// 0: the node has not sent it.
+// Returns the numeric field `name` of `map`, or 0 if the field is missing.
 inline std::uint64_t number(const resp::Value& map, std::string_view name) {
   return detail::number(map, name).value_or(0);
 }
 
-// Text of a node can't move the cursor of the terminal.
+// Replaces unprintable characters with '?', so that text from a node can't control the terminal.
 inline std::string printable(std::string text) {
   for (char& c : text) c = c >= ' ' && c <= '~' ? c : '?';
   return text;
@@ -94,13 +94,13 @@ inline std::vector<Row> rows_of(const resp::Value& trace) {
   return rows;
 }
 
-// 1420 us ──> "1.420"
+// Formats microseconds as milliseconds: 1420 becomes "1.420".
 inline std::string ms_text(std::uint64_t us) {
   const std::string fraction = std::to_string(us % 1000);
   return std::to_string(us / 1000) + "." + std::string(3 - fraction.size(), '0') + fraction;
 }
 
-// Steps of any length are visible.
+// Draws the bar of one step on a time axis that ends at `end_us`. A bar has at least one '#'.
 inline std::string bar(const Row& row, std::uint64_t end_us) {
   constexpr std::uint64_t kWidth = 40;
   const auto column = [&](std::uint64_t us) {
@@ -118,7 +118,7 @@ inline std::string padded(const std::string& text, std::size_t width, Align alig
 
 }  // namespace trace_detail
 
-// The steps of a trace as a table with bars.
+// Formats the steps of a trace as a table with a bar for each step.
 [[nodiscard]] inline std::string waterfall(const resp::Value& trace) {
   using trace_detail::ms_text;
   using trace_detail::padded;
@@ -143,7 +143,7 @@ inline std::string padded(const std::string& text, std::size_t width, Align alig
   return out;
 }
 
-// The reply of a command, for people.
+// Formats the reply to a command as human-readable text.
 [[nodiscard]] inline std::string reply_text(const resp::Value& reply) {
   if (reply.kind == resp::Kind::kSimpleString) return trace_detail::printable(reply.text);
   if (reply.kind == resp::Kind::kError) return "(error) " + trace_detail::printable(reply.text);

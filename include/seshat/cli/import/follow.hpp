@@ -4,8 +4,9 @@
 //   each master ──> ReplicaLink ──> its RDB file: checked, and then written ──┬──> ImportTarget
 //                               └─> its writes: replay_of() ──────────────────┘
 //
-// The only state is the marks in the cluster. After a broken connection, a failover or a restart,
-// the masters continue from there. If one can't, all keys are copied again.
+// The only durable state is the import mark (a progress record) in each shard. After a broken
+// connection, a failover or a restart, the masters resume from the offsets in the marks. If one
+// can't, all keys are copied again.
 //
 // Guarantees: No write is applied twice. An earlier copy is deleted only after all new files were
 //             received and checked, and only while the import has not been finished.
@@ -35,13 +36,16 @@
 
 namespace seshat::cli::detail {
 
-// The code of an Answer says how to continue: kNotReachable: try again; kUnderWay: copy all keys.
+// Runs `seshat import --follow`. Each step returns an Answer whose code selects the next step:
+// kDone follows the masters' writes, kUnderWay copies all keys, kNotReachable waits and then
+// retries the copy, and kRefused stops.
 class Follower {
  public:
   Follower(const Options& options, std::ostream& out, std::ostream& err)
       : options_(options), out_(out), err_(err), source_(options), target_(options, err) {}
 
-  // Returns kDone after `seshat import --finish`.
+  // Copies all keys and then applies the source's writes until the import ends. Returns kDone if
+  // `seshat import --finish` ended it.
   [[nodiscard]] Answer run() {
     Answer next = begin();
     while (next.code != kRefused) {
@@ -78,7 +82,8 @@ class Follower {
   }
   [[nodiscard]] Result<std::vector<Master>> masters() { return source_.masters(positions_); }
 
-  // A last batch of a killed program may still arrive, so taking over may need another attempt.
+  // Starts a new import, or takes over the one that is recorded in the cluster. The takeover is
+  // retried on a conflict, because the last batch of a killed importer may still arrive.
   [[nodiscard]] Answer begin() {
     if (Result<void> opened = target_.open(); !opened) return answer_of(opened);
     if (Result<void> empty = has_begun() ? Result<void>() : require_empty(); !empty)
@@ -150,7 +155,9 @@ class Follower {
     return answer_of(done);
   }
 
-  // Slots move one at a time, and each copy costs all masters a dump.
+  // Schedules a new full copy in ten seconds, because slots of the source have moved. The delay
+  // lets the migration finish: slots move one at a time, and each copy makes every master write a
+  // dump.
   [[nodiscard]] Answer await_slots() {
     copy_at_ = in_ms(10'000);
     return {kUnderWay, "slots have moved"};
@@ -232,9 +239,10 @@ class Follower {
     if (!added) return Error{name_of_write(words) + " can't be copied: " + added.error().text};
     return target_.is_full() ? target_.flush() : added;
   }
-  // Each master of a cluster deletes the same library.
+  // Runs a FUNCTION command on the target. Ignores "not found" errors, because every master of a
+  // Redis Cluster replicates the deletion of the same library.
   [[nodiscard]] Result<void> change_functions(Words words) {
-    if (options_.into_database) {  // other programs may have functions, too
+    if (options_.into_database) {  // the cluster is shared: keep other applications' functions
       if (equals_ignoring_case(words[1], "flush")) return {};
       if (equals_ignoring_case(words[1], "restore")) words.back() = "REPLACE";
     }
@@ -278,7 +286,8 @@ class Follower {
       return found->front().fact("cluster_enabled") == "1"
                  ? await_slots()
                  : Answer{kUnderWay, "the URL names other databases"};
-    // All writes from before the last check were applied, and that check was recent.
+    // The import is in sync if the previous check was recent, and all writes made before that check
+    // have been applied.
     const Deadline now = SteadyClock::now();
     bool is_in_sync = now - std::exchange(checked_at_, now) < kLongestWait && !goals_.empty();
     goals_.resize(links_.size());
@@ -310,7 +319,7 @@ class Follower {
     return {kDone};
   }
 
-  // Applies one batch.
+  // Applies one batch of the writes that were received from master `i`.
   [[nodiscard]] Answer apply_writes(std::size_t i) {
     const ReplicaLink::Status status = links_[i]->status();
     StreamPosition& position = positions_[i];
@@ -384,7 +393,7 @@ class Follower {
   [[nodiscard]] bool is_due(std::string_view state) const {
     return state != state_ || SteadyClock::now() >= report_at_;
   }
-  // A line for each change of the state, and every five seconds.
+  // Prints a progress line if the state has changed, or if the last line is five seconds old.
   void report(std::string_view state, const std::string& text,
               std::optional<std::uint64_t> lag_bytes = {}) {
     if (!is_due(state)) return;
@@ -404,16 +413,17 @@ class Follower {
   std::ostream& err_;
   ImportSource source_;
   ImportTarget target_;
-  // For each master
+  // The next three vectors have one element for each master.
   std::vector<StreamPosition> positions_;
   std::vector<std::unique_ptr<ReplicaLink>> links_;  // null: not connected
-  std::vector<std::uint64_t> goals_;                 // its offset at the last check
+  // Each master's replication offset at the last check.
+  std::vector<std::uint64_t> goals_;
   Deadline check_at_;
   Deadline checked_at_;
-  std::string slots_;  // of the masters, when a copy was last tried
+  std::string slots_;  // fingerprint of the masters' slots at the last attempt to copy
   Deadline copy_at_;
-  bool has_gaps_ = false;      // of the dumps
-  bool was_replaced_ = false;  // another program has changed the marks
+  bool has_gaps_ = false;      // whether unsupported keys in the dumps were skipped
+  bool was_replaced_ = false;  // whether another process has changed the import marks
   std::string state_;
   Deadline report_at_;
   std::set<std::string> warnings_;
@@ -421,8 +431,9 @@ class Follower {
 
 // ---- --finish -----------------------------------------------------------------------------------
 
-// PFCOUNT changes nothing here, but it waits during CLIENT PAUSE WRITE. Redis does not show a pause
-// in another way. The connections can't be used afterwards.
+// Returns an error unless all masters are paused by CLIENT PAUSE WRITE. Redis does not report a
+// pause, so this sends a harmless PFCOUNT, which blocks during a pause. The connections can't be
+// used afterwards.
 inline Result<void> check_paused(const std::vector<Master>& masters) {
   for (const Master& master : masters) {
     std::string key;
@@ -444,13 +455,13 @@ inline Result<void> check_paused(const std::vector<Master>& masters) {
   return {};
 }
 
-// Why the cluster may lack writes of these masters; empty: it has all.
+// Returns why the cluster may lack writes of these masters, or an empty string if it has them all.
 inline std::string why_behind(const ImportTarget& target, const std::vector<Master>& masters) {
   const auto is_at_end = [](const StreamPosition& at, const Master& master) {
     return at.keys == master.keys && at.offset == master.offset() && at.is_continued_by(master);
   };
   for (const ImportTarget::Shard& shard : target.shards()) {
-    if (shard.stored.empty()) continue;  // an earlier --finish was interrupted
+    if (shard.stored.empty()) continue;  // an interrupted --finish has already cleared this mark
     if (!shard.mark.is_complete) return "the copy is not complete";
     if (!std::ranges::equal(shard.mark.positions, masters, is_at_end))
       return "some writes are missing: --follow must run, and say \"in sync\"";
@@ -475,15 +486,16 @@ inline Result<void> await_last_write(const Options& options, ImportTarget& targe
     if (const auto read = target.read_marks(); !read) return refuse(read.error().text);
     masters = source.masters();
     std::string problem = masters ? why_behind(target, *masters) : masters.error().text;
-    // Sentinels reconnect to a paused master, so the first check may have missed them.
+    // Check for Sentinels again: they may have been reconnecting during the first check.
     if (problem.empty()) problem = source.why_unsafe_to_pause(masters->front());
     if (problem.empty()) return {};
     if (SteadyClock::now() > give_up) return refuse(problem);
   }
 }
 
-// `check` runs when the cluster has all writes, and may refuse. The text of the reply says what
-// the cluster has.
+// Runs `seshat import --finish`: waits until the cluster has all writes, then ends the import. With
+// --verify, `check` runs in between, and the import stays open if it fails. On success, the reply
+// text tells the user whether anything is missing.
 inline Answer finish_import(const Options& options, std::ostream& err,
                             const std::function<Answer()>& check) {
   ImportTarget target(options, err);
@@ -509,7 +521,8 @@ inline Answer finish_import(const Options& options, std::ostream& err,
     has_gaps = has_gaps || shard.mark.has_gaps;
   }
   if (has_gaps) text += ", but --skip-unsupported has left some out";
-  // A PING of the master may have changed the marks since they were read.
+  // Clear the import marks. Retry on a conflict: even a paused master sends PINGs, which advance
+  // the offsets in the marks.
   for (Result<void> ended; !(ended = target.set_marks(ImportMark{}));) {
     if (!target.take_conflict() || !target.read_marks())
       return {kUnderWay, ended.error().text + "; repeat the command"};

@@ -26,18 +26,19 @@ struct Replay {
     kNothing,
     kSelect,
     kWrite,
-    kFunctions,  // changes libraries; it may be repeated
+    kFunctions,  // a FUNCTION command that changes libraries; safe to repeat
     kSlotsMove,  // keys move between masters, whose writes have no common order
     kUnsupported,
   };
   Kind kind = Kind::kNothing;
   Words words = {};
-  const Command* command = nullptr;  // of kWrite
+  const Command* command = nullptr;  // the command to run if `kind` is kWrite
 };
 
 namespace detail {
 
-// Removes an option and its values. `passed`: options with one value that may come before it.
+// Removes the option `name` and its `values` arguments from `words`, searching from index `from`.
+// `passed` lists the options with one argument that the search must skip over.
 inline void remove_option(Words& words, std::size_t from, std::string_view name, std::size_t values,
                           const Words& passed) {
   for (std::size_t i = from; i + values < words.size(); ++i) {
@@ -49,12 +50,13 @@ inline void remove_option(Words& words, std::size_t from, std::string_view name,
     if (std::ranges::any_of(passed, is)) {
       i += i + 1 < words.size() && words[i + 1] == "=" ? 2 : 1;
     } else if (!words[i].empty() && words[i].front() <= '9') {
-      return;  // the id of XADD, after which fields follow
+      return;  // reached XADD's entry id, after which there are no more options
     }
   }
 }
 
-// XNACK key group mode IDS count id ... gives entries to a consumer without a name.
+// Rewrites `XNACK key group mode IDS count id ...` as an XCLAIM for a consumer with an empty name.
+// Returns `words` unchanged if they are malformed.
 inline Words claim_for_nobody(const Words& words) {
   const std::size_t count = words.size() > 6 && equals_ignoring_case(words[4], "ids")
                                 ? parse_number<std::size_t>(words[5]).value_or(0)
@@ -70,7 +72,8 @@ inline Words claim_for_nobody(const Words& words) {
   return claim;
 }
 
-// Newer servers accept the arguments of HPEXPIREAT in any order, and Valkey later times.
+// Puts the arguments of HPEXPIREAT into the standard order, and caps the expiry time. Newer servers
+// accept the arguments in any order, and Valkey accepts later times than Seshat.
 inline void order_field_options(Words& words) {
   static const std::string kLatest = std::to_string(collections::kMaxFieldTimeMs);
   const auto fields = std::find_if(words.begin() + 2, words.end() - 1, [](std::string_view word) {
@@ -88,7 +91,8 @@ inline void order_field_options(Words& words) {
   if (parse_number<std::uint64_t>(words[2]) > collections::kMaxFieldTimeMs) words[2] = kLatest;
 }
 
-// Removes what Seshat lacks, or could not divide among shards, if it does not change the effect.
+// Rewrites a replicated command into one with the same effect, if Seshat lacks the command or one
+// of its options, or could not split it among shards.
 inline void simplify(const std::string& name, Words& words) {
   if (name == "msetnx") words[0] = "MSET";
   if (name == "hpexpireat" && words.size() > 5) order_field_options(words);
@@ -106,7 +110,7 @@ inline void simplify(const std::string& name, Words& words) {
 
 }  // namespace detail
 
-// Its words point into `args`.
+// Decides how to replay one replicated command. The words of the result point into `args`.
 [[nodiscard]] inline Replay replay_of(Args args, const kv::Limits& limits, std::uint32_t database) {
   using Kind = Replay::Kind;
   constexpr auto kIgnored =

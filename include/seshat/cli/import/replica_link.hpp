@@ -35,9 +35,10 @@ namespace seshat::cli {
 class ReplicaLink {
  public:
   struct Status {
-    std::optional<StreamPosition> start;  // of the writes; nullopt: they do not arrive yet
+    std::optional<StreamPosition> start;  // where the write stream begins; nullopt: not begun yet
     std::uint64_t dump_bytes = 0;
-    // Why the link has ended. kNotReachable: try again. kUnderWay: the master can't continue.
+    // Why the link has ended; nullopt while it runs. The code kNotReachable means that reconnecting
+    // may help, and kUnderWay that a new full copy is needed.
     std::optional<detail::Answer> end;
   };
 
@@ -59,10 +60,11 @@ class ReplicaLink {
     const std::lock_guard lock(mutex_);
     return status_;
   }
-  // The RDB file. Use it only after Status::start is set.
+  // Returns the received RDB file. Use it only after Status::start is set.
   [[nodiscard]] backup::Spool& dump() { return dump_; }
 
-  // The next write, which is valid until the next call; empty: none has arrived. Advances `offset`.
+  // Returns the next replicated command and advances `offset` past it. The result is valid until
+  // the next call, and is empty if no complete command has arrived.
   [[nodiscard]] Result<std::span<const std::string_view>> next(std::uint64_t& offset) {
     for (;;) {
       const resp::Status parsed = parser_.parse(std::string_view(writes_).substr(parsed_));
@@ -87,11 +89,12 @@ class ReplicaLink {
   static constexpr int kAcknowledgeMs = 100;
   static constexpr std::uint64_t kSpoolBytes = 128 << 20;
 
-  // ---- The thread. Functions that return false have set problem_.
+  // ---- The receiver thread. A function that returns false stores the error in `problem_`.
 
   [[nodiscard]] detail::Answer run(StreamPosition from) {
     const bool is_new = from.id.empty();
-    // Valkey sends fields that expire only to replicas of version 9. Version 7 refuses this.
+    // Valkey sends hash fields with an expiry time only to replicas that announce version 9. Valkey
+    // 7 rejects the announcement, so the reply is ignored.
     if (!master_.fact("valkey_version").empty())
       (void)master_.ask({"REPLCONF", "version", "9.0.0"}, 3000);
     std::string line;
@@ -116,13 +119,15 @@ class ReplicaLink {
     for (detail::Deadline due; spool_writes() && receive();) {
       if (detail::SteadyClock::now() < due) continue;
       due = detail::in_ms(kAcknowledgeMs);
-      // Only a sign of life: with its real offset, this would count for WAIT, and FAILOVER could choose it.
+      // Acknowledge offset 0, only as a keepalive. With the real offset, this link would count as a
+      // replica for WAIT, and FAILOVER could choose it.
       if (!send({"REPLCONF", "ACK", "0"})) break;
     }
     return problem_;
   }
 
-  // `head` is "$size", or "$EOF:" and the 40 bytes that follow the file.
+  // Receives the RDB file into `dump_`. `head` is the line before the file: either "$size", or
+  // "$EOF:" and a 40-byte delimiter that marks the end of the file.
   [[nodiscard]] bool receive_dump(const std::string& head) {
     const std::string mark = head.starts_with("$EOF:") ? head.substr(5) : "";
     const std::uint64_t size =
@@ -148,7 +153,8 @@ class ReplicaLink {
     return check(spools_.back().append(std::exchange(input_, {})), kRefused);
   }
 
-  // The master sends empty lines while it prepares the file.
+  // Reads one reply line, skipping the empty lines that the master sends while it prepares the RDB
+  // file. Returns false after an error reply or a broken connection.
   [[nodiscard]] bool read_line(std::string& line) {
     constexpr std::size_t kMaxBytes = 4096;
     while (input_.erase(0, input_.find_first_not_of("\r\n")).find("\r\n") == std::string::npos &&
@@ -185,19 +191,19 @@ class ReplicaLink {
     return static_cast<bool>(result);
   }
 
-  // Of the thread
+  // State of the receiver thread.
   const Master master_;
   std::string input_;
   detail::Answer problem_;
   detail::Deadline give_up_ = detail::in_ms(kSilenceMs);
   backup::Spool dump_;
-  // Of the owner
+  // State of the thread that calls next().
   resp::RequestParser parser_{resp::Limits::none()};
   std::string writes_;
   std::size_t parsed_ = 0;
-  // Shared
+  // State shared by both threads.
   std::atomic<bool> is_stopping_ = false;
-  mutable std::mutex mutex_;  // guards the next two
+  mutable std::mutex mutex_;  // guards `status_` and `spools_`
   Status status_;
   std::deque<backup::Spool> spools_;
   std::thread thread_;

@@ -31,15 +31,16 @@
 
 namespace seshat::cli {
 
-// The keys of another server. Several keys belong to a page; the import can continue after each
-// page.
+// Reads the keys of a running server as backup records. A page is the result of one SCAN call; an
+// interrupted import can resume after any page.
 class RunningKeys final : public backup::Source {
  public:
   explicit RunningKeys(const Options& options) : options_(options), source_(options) {
     if (options.skips_unsupported) skip_unsupported();
   }
 
-  // Asks for the run ids, the functions, and which databases have keys.
+  // Connects to the masters, and reads their run ids, their functions, and which databases have
+  // keys.
   [[nodiscard]] Result<void> begin() {
     Result<std::vector<Master>> masters = source_.masters();
     if (!masters) return masters.error();
@@ -53,12 +54,14 @@ class RunningKeys final : public backup::Source {
     return {};
   }
 
-  // Different after each start of the server; empty: unknown.
+  // Returns an id that changes whenever a source server restarts. It is empty if unknown.
   [[nodiscard]] const std::string& run_id() const { return run_id_; }
-  // Why functions can't be read; empty: they can, or the server has none.
+  // Returns the error with which the server refused FUNCTION LIST. It is empty if the command
+  // succeeded or the server does not support functions.
   [[nodiscard]] const std::string& functions_problem() const { return functions_problem_; }
 
-  // Looks at all keys without their values.
+  // Scans all keys to count them, find the largest sizes and detect unsupported types, and then
+  // rewinds. Reads the values of collections, but not those of strings.
   [[nodiscard]] Result<backup::Contents> look_at_all(Progress& progress, std::ostream& err) {
     backup::Contents contents;
     for (const std::string& code : libraries_) {
@@ -117,8 +120,8 @@ class RunningKeys final : public backup::Source {
     }
   }
 
-  // After the last record of a page: what continue_at() needs to read the rest. Empty at the end of
-  // a database.
+  // Returns the position from which continue_at() can resume. Call it only after the last record of
+  // a page. The result is empty at the end of a database.
   [[nodiscard]] std::string position() const {
     return cursor_ == "0" ? "" : parts_[at_].name() + ":" + cursor_;
   }
@@ -129,7 +132,8 @@ class RunningKeys final : public backup::Source {
   void continue_at(const std::string& position) {
     const std::size_t colon = position.find(':');
     const auto found = std::ranges::find(parts_, position.substr(0, colon), &Part::name);
-    if (colon == std::string::npos || found == parts_.end()) return;  // from the beginning
+    // Unknown position: start over.
+    if (colon == std::string::npos || found == parts_.end()) return;
     at_ = static_cast<std::size_t>(found - parts_.begin());
     cursor_ = position.substr(colon + 1);
   }
@@ -152,9 +156,9 @@ class RunningKeys final : public backup::Source {
     std::size_t size_bytes = 0;
     std::optional<std::uint64_t> expires_at_ms;
     bool is_collection = false;
-    std::string value;  // once it was read; of a collection: what DUMP returns
+    std::string value;  // set by read_values(); for a collection, the DUMP payload
   };
-  // The elements of current_, if it is a collection.
+  // A parser for the elements in the DUMP payload of a collection.
   struct Elements {
     explicit Elements(std::string_view value)
         : input(backup::RdbInput::from_memory(value)),
@@ -163,7 +167,7 @@ class RunningKeys final : public backup::Source {
     backup::RdbElements elements;
   };
   static constexpr std::size_t kMaxValuesBytes = 16 << 20;
-  static constexpr std::int64_t kGone = -2;  // the key does not exist any more
+  static constexpr std::int64_t kGone = -2;  // PTTL's reply for a key that does not exist
 
   [[nodiscard]] Error failed(const std::string& why) const {
     return Error{server().name() + " can't be read: " + why};
@@ -173,8 +177,9 @@ class RunningKeys final : public backup::Source {
     return server().ask(words, timeout_ms_);
   }
 
-  // READONLY lets a follower answer. Without SESHAT.FORWARD, SCAN would find only the shards that
-  // the node leads.
+  // Reads the current master's databases, run id and functions. A Seshat node is first sent
+  // READONLY, so that a follower answers, and SESHAT.FORWARD, so that SCAN also covers the shards
+  // that the node does not lead.
   [[nodiscard]] Result<void> begin_server() {
     if (server().is_seshat()) {
       for (const char* command : {"READONLY", "SESHAT.FORWARD"}) (void)ask({command});
@@ -190,7 +195,8 @@ class RunningKeys final : public backup::Source {
     return read_functions();
   }
 
-  // A key is missed if it moves to a master that was read before.
+  // Ends the scan, and fails if slots have moved since it began. A key would be missed if it moved
+  // to a master that was already scanned.
   [[nodiscard]] Result<bool> check_end() {
     const Result<std::vector<Master>> now = source_.masters();
     if (!now) return now.error();
@@ -198,8 +204,8 @@ class RunningKeys final : public backup::Source {
     return Error{"slots of the cluster have moved, so keys may be missing"};
   }
 
-  // Redis has functions since version 7. If they can't be read, the keys can still be copied: the
-  // user may be allowed to do only that.
+  // Reads the server's function libraries (Redis 7 and later). An error reply is only recorded,
+  // because the ACL user may be allowed to read keys but not functions.
   [[nodiscard]] Result<void> read_functions() {
     const Result<resp::Value> reply =
         server().client->ask({"FUNCTION", "LIST", "WITHCODE"}, detail::in_ms(timeout_ms_));
@@ -212,7 +218,7 @@ class RunningKeys final : public backup::Source {
     return {};
   }
 
-  // The reply to `command` for each of `keys`.
+  // Sends `command key` for each of `keys` in one pipeline, and returns the replies.
   [[nodiscard]] Result<std::vector<resp::Value>> ask_about(const std::vector<std::string>& keys,
                                                            std::string_view command) {
     std::string requests;
@@ -222,9 +228,9 @@ class RunningKeys final : public backup::Source {
     return replies ? std::move(replies) : failed(replies.error().text);
   }
 
-  // When each key expires, in milliseconds since 1970. Negative: never, or kGone. Redis has
-  // PEXPIRETIME since version 7. With an older one, keys may expire later, by the duration of the
-  // request. An error reply must not pass for an expiry time.
+  // Returns each key's expiry time in Unix milliseconds: -1 if it never expires, kGone if it does
+  // not exist. Before Redis 7, which added PEXPIRETIME, this falls back to PTTL, so the times may
+  // be late by the duration of the request. An error reply makes the call fail.
   [[nodiscard]] Result<std::vector<std::int64_t>> expiry_times(
       const std::vector<std::string>& keys) {
     Result<std::vector<resp::Value>> replies = ask_about(keys, "PEXPIRETIME");
@@ -324,7 +330,7 @@ class RunningKeys final : public backup::Source {
     return {};
   }
 
-  // The next record of this page. False: there is none.
+  // Reads the next record of the current SCAN page. Returns false at the end of the page.
   [[nodiscard]] Result<bool> next_of_page(backup::Record& record) {
     for (;;) {
       if (elements_ != nullptr) {
@@ -369,18 +375,18 @@ class RunningKeys final : public backup::Source {
   std::vector<Master> masters_;
   backup::Info info_;
   std::string run_id_;
-  std::vector<std::string> libraries_;  // of functions: those that next() has not returned
+  std::vector<std::string> libraries_;  // function libraries that next() has not returned yet
   std::string functions_problem_;
-  std::vector<Part> parts_;                        // to read; at least one
-  std::size_t at_ = 0;                             // the current one
-  std::map<std::size_t, std::uint32_t> selected_;  // on the connection to each master
+  std::vector<Part> parts_;                        // the databases to scan; at least one
+  std::size_t at_ = 0;                             // index of the current element of `parts_`
+  std::map<std::size_t, std::uint32_t> selected_;  // master index -> its selected database
   std::string cursor_ = "0";
-  bool has_begun_ = false;   // otherwise, cursor "0" is not the end of the database
-  std::vector<Key> keys_;    // of this page; the last one comes next
-  std::vector<Key> values_;  // the same, with their values
+  bool has_begun_ = false;   // whether a SCAN was sent, so that cursor "0" means the end
+  std::vector<Key> keys_;    // keys of this page whose values are unread; taken from the back
+  std::vector<Key> values_;  // keys of this page whose values were read; taken from the back
   Key current_;
-  std::unique_ptr<Elements> elements_;  // set: current_ has more elements
-  std::string part_;                    // the value of a record with elements
+  std::unique_ptr<Elements> elements_;  // null unless `current_` has more elements
+  std::string part_;                    // buffer for the elements of the last record returned
   backup::RefusedTypes refused_;
   std::string reported_;
 };

@@ -30,7 +30,8 @@ namespace seshat::cli {
 
 namespace detail {
 
-// The value of a line "name:value" in a reply of INFO; empty: there is none.
+// Returns the value of the line "name:value" in a reply of INFO, or an empty string if it is
+// missing.
 inline std::string value_in_info(const std::string& info, const std::string& name) {
   const std::size_t found = info.find("\n" + name + ":");
   if (found == std::string::npos) return {};
@@ -40,12 +41,12 @@ inline std::string value_in_info(const std::string& info, const std::string& nam
 
 }  // namespace detail
 
-// A connection to a server with keys.
+// A connection to one source server of an import, normally a Redis master.
 struct Master {
   HostPort address;
   std::unique_ptr<Client> client;
-  std::string info = {};  // its reply to INFO
-  std::string keys = {};  // one word that stands for its slots and databases
+  std::string info = {};  // the server's reply to INFO
+  std::string keys = {};  // fingerprint of the slots and databases copied from this server
   std::int64_t first_slot = 0;
 
   [[nodiscard]] std::string name() const { return join_address(address.host, address.port); }
@@ -55,15 +56,15 @@ struct Master {
   [[nodiscard]] std::uint64_t number(const std::string& field) const {
     return parse_number<std::uint64_t>(fact(field)).value_or(0);
   }
-  // How many bytes of writes it has sent to its replicas.
+  // Returns the master's replication offset: the bytes of writes that it has sent to replicas.
   [[nodiscard]] std::uint64_t offset() const { return number("master_repl_offset"); }
-  // Whether its writes are those of this replication id, or continue them.
+  // Returns whether `id` is the master's current or previous replication id.
   [[nodiscard]] bool has_history(const std::string& id) const {
     return id == fact("master_replid") || id == fact("master_replid2");
   }
   [[nodiscard]] bool is_seshat() const { return !fact("seshat_version").empty(); }
 
-  // An error reply is an error, too.
+  // Sends a request and returns the reply. An error reply is returned as an Error.
   [[nodiscard]] Result<resp::Value> ask(const std::vector<std::string>& words,
                                         std::uint64_t timeout_ms) const {
     Result<resp::Value> reply = client->ask(words, detail::in_ms(timeout_ms));
@@ -73,14 +74,15 @@ struct Master {
   }
 };
 
-// How far the writes of one master were applied.
+// The position in one master's replication stream up to which writes were applied.
 struct StreamPosition {
-  std::string keys;     // see Master
-  std::string id = {};  // its replication id; empty: nothing was copied yet
+  std::string keys;     // fingerprint of the master's slots and databases
+  std::string id = {};  // the master's replication id; empty: nothing was copied yet
   std::uint64_t offset = 0;
-  std::uint32_t database = 0;  // that the writes have selected there
+  std::uint32_t database = 0;  // the database that the stream has selected at `offset`
 
-  // Whether the master has made the same writes up to here, and still has the later ones.
+  // Returns whether replication from `master` can resume here: it has the same history up to this
+  // position, and its backlog still holds the later writes.
   [[nodiscard]] bool is_continued_by(const Master& master) const {
     const std::uint64_t end = id == master.fact("master_replid")
                                   ? master.offset() + 1
@@ -88,8 +90,9 @@ struct StreamPosition {
     return master.has_history(id) && offset < end &&
            offset + 1 >= master.number("repl_backlog_first_byte_offset");
   }
-  // Whether the master may replace what was copied. One that has restarted from an older dump may
-  // not. Unlike a replica that has taken over, it has no backlog from before its new id.
+  // Returns whether it is safe to replace the copied data with that of `master`. It is unsafe if
+  // the master has another history, or has restarted from an older dump. Unlike a promoted replica,
+  // a restarted master has no backlog from before its new replication id.
   [[nodiscard]] bool may_be_replaced_by(const Master& master) const {
     const std::uint64_t end = master.number("second_repl_offset");
     const bool is_older = id == master.fact("master_replid2") && offset >= end &&
@@ -144,8 +147,9 @@ class ImportSource {
     return server;
   }
 
-  // In the order of their slots. Each of the positions in `copied` must belong to one of
-  // them, because an address may be used by another server by now.
+  // Connects to all masters of the source, and returns them in the order of their slots. Fails
+  // unless each position in `copied` belongs to one of them, because another server may have taken
+  // over an address.
   [[nodiscard]] Result<std::vector<Master>> masters(
       const std::vector<StreamPosition>& copied = {}) {
     std::string problem;
@@ -170,8 +174,9 @@ class ImportSource {
     return Error{problem};
   }
 
-  // Sentinel takes a paused master for dead, and promotes a replica, whose writes would never
-  // arrive. Returns what the operator must do against that; empty: nothing.
+  // Returns what the operator must do before pausing `master`, or an empty string if pausing is
+  // safe. Sentinel treats a paused master as dead and promotes a replica, whose writes the import
+  // would miss.
   [[nodiscard]] std::string why_unsafe_to_pause(const Master& master) const {
     if (master.fact("cluster_enabled") == "1") return {};
     const auto listeners = master.ask({"PUBSUB", "NUMSUB", "__sentinel__:hello"}, timeout_ms_);
@@ -223,7 +228,8 @@ class ImportSource {
     return one;
   }
 
-  // A replica is, for example, "slave0:ip=10.0.0.2,port=6379,state=online". An import has port 0.
+  // Returns the addresses of the server's replicas, from INFO lines such as
+  // "slave0:ip=10.0.0.2,port=6379,state=online". Skips importers, which appear with port 0.
   [[nodiscard]] static std::vector<HostPort> replicas_of(const Master& server) {
     std::vector<HostPort> replicas;
     for (int i = 0;; ++i) {
@@ -273,7 +279,8 @@ class ImportSource {
     return Error{node.name() + " knows no master for some slots: see redis-cli --cluster check"};
   }
 
-  // Only a master itself knows that its slots move.
+  // Connects to a master of a Redis Cluster. Fails if its slots are migrating, which only that
+  // master itself reports.
   [[nodiscard]] Result<Master> connect_to_owner(const HostPort& address) const {
     auto master = connect(address);
     if (!master) return Error{master.error().problem + "; it is a master of the cluster"};
@@ -292,7 +299,7 @@ class ImportSource {
 
   const Options& options_;
   const std::uint64_t timeout_ms_;
-  std::vector<HostPort> known_;  // the one that has answered last comes first
+  std::vector<HostPort> known_;  // all server addresses seen; the last one that worked is first
 };
 
 }  // namespace seshat::cli

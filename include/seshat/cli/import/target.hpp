@@ -32,7 +32,7 @@
 
 namespace seshat::cli {
 
-// For messages: the command, and what is usually its key.
+// Describes a write for messages: the command name and its first argument, usually the key.
 [[nodiscard]] inline std::string name_of_write(Args args) {
   return to_upper(args[0]) + (args.size() > 1 ? " " + backup::quoted_key(args[1]) : "");
 }
@@ -40,12 +40,13 @@ inline constexpr std::string_view kOrCopyAgain =
     ". If that is a limit, raise it on every node, and run this again. Otherwise, with --force, a "
     "new copy of all keys gets past this write";
 
+// The progress record of an import. Each shard stores one, as text.
 struct ImportMark {
   bool is_complete = false;  // the shard has the copy, and all writes up to `positions`
   std::vector<StreamPosition> positions;
   bool has_gaps = false;  // --skip-unsupported has left something out
 
-  // `batch` makes the text unique.
+  // Serializes the mark. `batch` is a batch id that makes the text unique.
   [[nodiscard]] std::string text(const std::string& batch) const {
     std::ostringstream out;
     out << (is_complete ? "following " : "copying ") << batch << (has_gaps ? "+gaps" : "");
@@ -68,14 +69,14 @@ struct ImportMark {
 class ImportTarget {
  public:
   struct Queued {
-    std::string words;  // in RESP, with their database and count
+    std::string words;  // RESP bulk strings: database, argument count, then the arguments
     std::size_t count = 0;
     std::uint64_t offset = 0;
     std::uint32_t database = 0;
   };
   struct Shard {
-    std::string slot;         // one of its slots
-    std::string stored = {};  // its mark; empty: no import is under way
+    std::string slot;         // any slot of the shard, used to route requests to it
+    std::string stored = {};  // text of the shard's import mark; empty: no import in progress
     ImportMark mark = {};
     std::deque<Queued> queue = {};
     std::size_t at_once = kBatchCommands;
@@ -87,13 +88,13 @@ class ImportTarget {
   [[nodiscard]] RunningCluster& cluster() { return cluster_; }
   [[nodiscard]] const std::vector<Shard>& shards() const { return shards_; }
   [[nodiscard]] const kv::Limits& limits() const { return limits_; }
-  // How many shards have a mark.
+  // Returns the number of shards that have an import mark.
   [[nodiscard]] std::size_t marked() const {
     return static_cast<std::size_t>(
         std::ranges::count_if(shards_, [](const Shard& shard) { return !shard.stored.empty(); }));
   }
 
-  // Call it first.
+  // Reads the cluster's shards, limits and import marks. Call it before any other method.
   [[nodiscard]] Result<void> open() {
     const Result<resp::Value> shards = cluster_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
@@ -124,7 +125,8 @@ class ImportTarget {
     return read ? check_database() : read.error();
   }
 
-  // Fails if the import in progress has another database. It sends a batch that changes nothing.
+  // Fails if an import into a different database is in progress. It finds out by sending an empty
+  // batch.
   [[nodiscard]] Result<void> check_database() {
     const Shard& shard = shards_.front();
     if (shard.stored.empty()) return {};
@@ -141,7 +143,8 @@ class ImportTarget {
                  "; --finish needs the same --into as its --follow"};
   }
 
-  // Keys can move until all shards have marks. If they have moved, this ends the import.
+  // Ends the import with an error if slots or databases have moved between shards since open().
+  // Such moves are possible until all shards have an import mark.
   [[nodiscard]] Result<void> check_layout() {
     const Result<resp::Value> shards = cluster_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
@@ -150,7 +153,7 @@ class ImportTarget {
     return Error{"keys have moved to other shards since this command began; start it again"};
   }
 
-  // Returns whether another program has changed one.
+  // Reloads the import mark of every shard. Returns whether another process has changed any.
   [[nodiscard]] Result<bool> read_marks() {
     bool has_changed = false;
     for (Shard& shard : shards_) {
@@ -162,11 +165,13 @@ class ImportTarget {
     return has_changed;
   }
 
-  // Whether a batch was refused because another program has changed a mark.
+  // Returns whether a batch was refused because another process changed an import mark, and clears
+  // that flag.
   [[nodiscard]] bool take_conflict() { return std::exchange(has_conflict_, false); }
 
-  // Discards the queues, and gives all shards this mark. nullopt: each keeps its positions, but
-  // batches of an earlier program are refused from now on. A mark without positions ends the import.
+  // Discards the queued commands, and stores `mark` in all shards. A mark without positions ends
+  // the import. With nullopt, each shard keeps its positions, but refuses late batches of an
+  // earlier importer from now on.
   [[nodiscard]] Result<void> set_marks(const std::optional<ImportMark>& mark) {
     std::vector<Batch> batches;
     for (Shard& shard : shards_) {
@@ -178,7 +183,8 @@ class ImportTarget {
 
   // ---- Commands. Between two calls of flush(), all must come from the same master.
 
-  // `offset`: after this write. 0: it belongs to the copy.
+  // Where a write comes from. `offset` is the replication offset after the write, or 0 if the write
+  // is part of the full copy.
   struct Origin {
     std::size_t master = 0;
     std::uint64_t offset = 0;
@@ -218,8 +224,8 @@ class ImportTarget {
     return queued_bytes_ >= kBatchBytes || queued_ >= kBatchCommands;
   }
 
-  // Applies the queued commands. Afterwards, every shard is at least at `reached`; null: they
-  // belong to the copy.
+  // Applies the queued commands, and advances every shard's position for `master` to at least
+  // `reached`. Pass null for commands of the full copy, which have no position.
   [[nodiscard]] Result<void> flush(std::size_t master = 0,
                                    const StreamPosition* reached = nullptr) {
     queued_ = queued_bytes_ = 0;
@@ -255,11 +261,12 @@ class ImportTarget {
   struct Batch {
     Shard* shard;
     ImportMark mark;
-    std::size_t count = 0;  // of commands, from the front of the queue
-    std::string text = {};  // of the mark
+    std::size_t count = 0;  // number of commands, taken from the front of the shard's queue
+    std::string text = {};  // `mark` in serialized form
   };
 
-  // --follow waits for the cluster, as a replica waits for its master.
+  // Returns the options for the target cluster, with `force` set. With --follow, requests are
+  // retried for a day, so that the import survives an outage of the cluster.
   [[nodiscard]] static Options patient(Options options) {
     if (options.follows) options.timeout_ms = 86'400'000;
     options.force = true;
@@ -338,7 +345,8 @@ class ImportTarget {
     return batch;
   }
 
-  // A batch that is too much work for one log entry changes nothing. The next one is half as large.
+  // Sends the batches, and removes the applied commands from the queues. A batch that is too large
+  // for one log entry stays queued, and the shard's next batch is half as large.
   [[nodiscard]] Result<void> send(std::vector<Batch> batches) {
     std::string requests;
     for (Batch& batch : batches) append_request(batch, requests);
@@ -374,7 +382,8 @@ class ImportTarget {
             std::string(kOrCopyAgain)};
   }
 
-  static constexpr std::size_t kHeadWords = 6;  // with a database
+  // Words of SESHAT.IMPORT APPLYDB before the commands.
+  static constexpr std::size_t kHeadWords = 6;
   void append_request(Batch& batch, std::string& requests) {
     const Shard& shard = *batch.shard;
     if (!batch.mark.positions.empty()) batch.text = batch.mark.text(hex_16(++batch_id_));
@@ -390,7 +399,8 @@ class ImportTarget {
   }
 
   RunningCluster cluster_;
-  const std::optional<std::uint32_t> database_;  // that gets all keys; nullopt: they keep theirs
+  // The target database for all keys. With nullopt, each key keeps its database number.
+  const std::optional<std::uint32_t> database_;
   kv::Limits limits_;
   std::vector<std::int64_t> layout_;
   std::vector<Shard> shards_;

@@ -41,7 +41,8 @@ class Comparison {
     std::vector<std::string> examples;
   };
 
-  // Reads all records of one side. Returns the number of keys. nullopt: all databases.
+  // Reads and digests the records of one side, and returns the number of keys. If `database` is
+  // set, other databases are skipped.
   [[nodiscard]] Result<std::uint64_t> read(backup::Source& source, Side side,
                                            std::optional<std::uint16_t> database,
                                            Progress& progress) {
@@ -63,7 +64,8 @@ class Comparison {
     return written_.error();
   }
 
-  // Ignores what has expired by this time.
+  // Compares the two sides and returns the differences. Ignores keys and fields that have expired
+  // by `now_ms`.
   [[nodiscard]] Result<Differences> compare(std::uint64_t now_ms) {
     constexpr std::size_t kExamples = 10;
     if (!written_) return written_.error();
@@ -97,7 +99,7 @@ class Comparison {
  private:
   static constexpr std::uint64_t kNever = ~std::uint64_t{0};
 
-  // A key, or a field that expires.
+  // The unit of comparison: a key, or a hash field that has its own expiry time.
   struct Item {
     std::string name;
     std::uint64_t expires_at_ms = 0;
@@ -111,7 +113,8 @@ class Comparison {
     return item;
   }
 
-  // The digest of a key is a sum, because the sides have their elements in different orders.
+  // Adds a record to the digest of its key. The digest is a sum of element hashes, because the two
+  // sides may list the elements in different orders.
   void add(const backup::Record& record) {
     const backup::Type type = is_hash(record.type) ? backup::Type::kHash : record.type;
     const auto add_bytes = [&](std::string_view bytes, std::uint64_t position) {
@@ -146,7 +149,8 @@ class Comparison {
       return bytes;
     }
     if (part->front() == "XGROUP" && (*part)[1] == "CREATECONSUMER") return {};
-    if (part->front() == "XGROUP" || part->front() == "XCLAIM") part->resize(5);  // up to its id
+    // Ignore the arguments after the entry id.
+    if (part->front() == "XGROUP" || part->front() == "XCLAIM") part->resize(5);
     return backup::write_part(*part);
   }
 
@@ -159,8 +163,9 @@ class Comparison {
   }
 
   Side side_ = kSource;
-  std::optional<std::uint16_t> source_database_;  // the keys of both sides are named by it
-  std::optional<Item> key_;                       // whose records are being read
+  // If set, the keys of both sides are compared and reported under this database number.
+  std::optional<std::uint16_t> source_database_;
+  std::optional<Item> key_;                       // the key whose records are being read
   std::array<std::pair<backup::Spool, std::string>, 128> buckets_;
   Result<void> written_;
 };
