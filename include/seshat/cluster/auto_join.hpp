@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cluster/auto_join.hpp - cluster.auto_join: with the same settings, an empty node founds, joins, or replaces itself.
+// seshat/cluster/auto_join.hpp - cluster.auto_join: with the same settings, an empty node founds a
+// cluster, joins one, or replaces the member that it was before it lost its data.
 //
 // It keeps asking all of initial_members to let it join (cluster/joining.hpp). Each reply has a
 // FounderReport.
@@ -46,16 +47,17 @@ class AutoFounding {
         own_{node.id, node.incarnation, founders_hash(settings_.initial_members, settings_.shards),
              node.cluster_id.empty(), !node.cluster_id.empty()} {}
 
-  // Returns the report for a node that asks.
+  // Returns this node's report, for the reply to a join request from `asker`.
   [[nodiscard]] FounderReport report_to(NodeId asker) {
     if (asker == first_founder()) has_promised_ = true;
     return own_;
   }
-  // A node with data has connected. It need not be a founder.
+  // Records that a cluster already exists, for example because a node with data has connected.
   void note_cluster() { own_.knows_cluster = true; }
 
-  // Call these before a request, and with its reply. Only one may be in flight.
+  // Marks the start of a join request. Only one request may be in flight.
   void asking() { has_promised_ = false; }
+  // Handles the reply to a join request. This node becomes a founder if the reply lists it as one.
   void heard(const CallReply& reply) {
     if (!reply.founder || reply.founder->knows_cluster) note_cluster();
     if (!reply.founder) return;
@@ -69,16 +71,18 @@ class AutoFounding {
     const bool is_listed = listed != other.incarnations.end() && listed->second == own_.incarnation;
     if (is_listed && own_.is_undecided && !has_promised_) found(other.incarnations);
   }
-  // Call it when all founders were asked. Returns what founding waits for; empty: there is a cluster.
+  // Ends a round of requests to all founders. Returns a text that says what founding still waits
+  // for, or "" if a cluster already exists.
   [[nodiscard]] std::string end_round(std::uint64_t now_ms);
 
-  // Set once this node is a founder.
+  // Returns this node's origin once it has become a founder, and nullopt before that.
   [[nodiscard]] const std::optional<Origin>& origin() const { return origin_; }
 
  private:
   using Incarnations = std::map<NodeId, std::uint64_t>;
 
-  // Members dial a missing node every second. So those that are no founders can object, too.
+  // How long all founders must stay undecided before a cluster is founded. Members of an existing
+  // cluster dial a missing node every second, so even non-founders make contact within this time.
   static constexpr std::uint64_t kSteadyMs = 2'000;
 
   [[nodiscard]] NodeId first_founder() const { return settings_.initial_members.begin()->first; }
@@ -89,16 +93,18 @@ class AutoFounding {
 
   FoundingSettings settings_;
   FounderReport own_;
+  // Whether this node has told the first founder, during the current request, that it is undecided.
   bool has_promised_ =
-      false;  // during this request, the first founder was told that this node is undecided
-  Incarnations undecided_;  // in this round
-  NodeId differing_;        // in this round: a node with other settings
+      false;
+  Incarnations undecided_;  // the nodes that were undecided in this round
+  NodeId differing_;        // a node that reported different settings in this round
   Incarnations steady_;     // the undecided founders of all rounds since steady_since_ms_
   std::uint64_t steady_since_ms_ = 0;
   std::optional<Origin> origin_;
 };
 
-// The answers of one round are from different moments. Two equal rounds prove invariant 1.
+// The replies of one round come from different moments. Only two rounds with equal results prove
+// that all founders were undecided at the same time (invariant 1 above).
 inline std::string AutoFounding::end_round(std::uint64_t now_ms) {
   undecided_[own_.id] = own_.incarnation;
   Incarnations founders;
@@ -121,8 +127,9 @@ inline std::string AutoFounding::end_round(std::uint64_t now_ms) {
   return "a cluster, or all founders" + missing;
 }
 
-// On the leader: returns why the member `node` can't be replaced by an empty node now. `seshat leave`
-// has further checks. `is_connected`: to this node.
+// Returns why the member `node` can't be replaced by an empty node now, or nullopt if it can. Call
+// it on the leader. `is_connected` says whether a node is connected to this one. The removal itself
+// makes the further checks of `seshat leave`.
 [[nodiscard]] inline std::optional<std::string> why_not_replace(
     NodeId node, const std::function<bool(NodeId)>& is_connected, const Placement& placement) {
   const std::string who = "node " + std::to_string(node.value);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cluster/callback_waiters.hpp - Waiters that call a function, for requests of other threads.
+// seshat/cluster/callback_waiters.hpp - Waiters that call a function, for other threads' requests.
 //
 // Threads: the loop. Needs: cluster/replica.hpp.
 #ifndef SESHAT_CLUSTER_CALLBACK_WAITERS_HPP
@@ -16,13 +16,14 @@ namespace seshat {
 
 class CallbackWaiters {
  public:
-  // Gets the outcome of a proposal, or an empty Outcome for a read.
+  // A callback that receives the outcome of a proposal, or an empty Outcome for a read.
   using Done = std::function<void(const Outcome&)>;
   using Failed = std::function<void(Refusal)>;
-  // For a caller that treats all refusals alike. It gets null for them.
+  // A single callback for success and failure. It receives null if the request was refused.
   using Callback = std::function<void(const Outcome*)>;
 
-  // The result exists until it is called. A follower forwards its request.
+  // Returns a new Waiter that calls `done` or `failed` and then deletes itself. A follower always
+  // forwards the request of this Waiter to the leader.
   [[nodiscard]] Waiter& add(Done&& done, Failed&& failed) {
     const std::uint64_t id = next_id_++;
     return waiting_.try_emplace(id, *this, id, std::move(done), std::move(failed)).first->second;

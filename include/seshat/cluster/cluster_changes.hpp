@@ -2,7 +2,7 @@
 // seshat/cluster/cluster_changes.hpp - membership changes: from a request to the configuration of
 // every Raft group.
 //   join, leave, promote ──> requests ──> next_record() ──> record of the system group (membership.hpp)
-//   (calls, SESHAT.*) │ desired state
+//   (calls, SESHAT.*)                                            │ desired state
 //                                  the leader of each group: reconcile()
 //                                                                v
 //                                       Raft's configurations, system group first
@@ -48,19 +48,20 @@ class ClusterChanges {
    public:
     virtual ~OtherNodes() = default;
     [[nodiscard]] virtual bool is_connected(NodeId node) const = 0;
-    // The last status that `node` reported; nullopt: none, or it is too old.
+    // Returns the last status that `node` reported, or nullopt if there is no recent one.
     [[nodiscard]] virtual std::optional<NodeStatus> fresh_status(NodeId node) const = 0;
-    // `answer` gets the reply, or kNotReady or kUnderWay with the reason if there was none.
+    // Sends an RPC. `answer` gets the reply, or kNotReady or kUnderWay and a reason if none came.
     virtual void call(NodeId node, CallRequest request, std::function<void(CallReply)> answer) = 0;
   };
   using Answer = std::function<void(CallReply)>;
 
   struct Options {
     bool auto_promote = true;
-    std::uint64_t answer_timeout_ms = 30'000;  // a longer change continues without its caller
+    // After this time the caller gets a reply, even if the change is still in progress.
+    std::uint64_t answer_timeout_ms = 30'000;
   };
 
-  // `placement`: null if no group is placed.
+  // `placement` may be null if every group has a replica on every node.
   ClusterChanges(Options options, Membership& membership, const std::map<GroupId, Replica*>& groups,
                  const Clock& clock, OtherNodes& other_nodes, Placement* placement = nullptr)
       : options_(options),
@@ -76,24 +77,24 @@ class ClusterChanges {
   }
 
   // ---- requests
-  // From an administrator of this node. Forwarded to the leader if necessary.
+  // Handles an administrator's request to this node. Forwards it to the leader if necessary.
   void administer(const AdminRequest& request, Answer answer);
-  // From another node. Not forwarded again.
+  // Handles a request from another node. Never forwards it.
   void handle(const CallRequest& request, Answer answer);
 
   // ---- execution
-  // Call it every tick. Changes the groups that this node leads as the record says, and answers
-  // requests.
+  // Reconfigures the groups that this node leads to match the membership record, and answers
+  // waiting requests. Call it every tick.
   void tick();
-  // Call it when peers report that this node was removed. Answers the requests that wait for that.
-  // This node's own record will not show the removal, because it receives no more entries.
+  // Answers the requests that wait for this node's removal. Call it when peers report the removal:
+  // this node's own membership record will not show it, because the node receives no more entries.
   void removed() {
     removed_ = true;
     answer_waiting();
   }
-  // On the leader of the system group: the record to propose next; nullopt: no change is needed.
+  // Returns the membership record that the system group's leader should propose next, if any.
   [[nodiscard]] std::optional<ClusterMembership> next_record(std::uint64_t time_ms);
-  // On that leader: what was requested for the map of shards.
+  // Returns the changes to the shard map that operators have requested from this leader.
   [[nodiscard]] Placement::Overrides overrides() const {
     Placement::Overrides overrides;
     for (const auto& [shard, request] : preferences_) overrides.leaders[shard] = request.first;
@@ -112,9 +113,9 @@ class ClusterChanges {
   // How often one request may start a leadership transfer in each group.
   static constexpr int kMaxTransfers = 3;
 
-  // kRequested: this leader has not seen the change in the record; it may be in the log. kRecorded:
-  // the change will be completed, whichever node leads. kTransferring and kGivenUp are for
-  // leadership transfers, which are not recorded.
+  // How far a request has got. kRequested: the change is not in the membership record yet, but may
+  // be in the log. kRecorded: the change will be completed, whichever node leads. kTransferring and
+  // kGivenUp are for leadership transfers, which are not recorded.
   enum class Progress : std::uint8_t { kRequested, kRecorded, kTransferring, kDone, kGivenUp };
   struct Waiting {
     NodeId about;
@@ -130,7 +131,7 @@ class ClusterChanges {
     MemberState state;
     bool force = false;
   };
-  // What a request for a leadership transfer has done in one group.
+  // The state of a requested leadership transfer in one group.
   struct Transfer {
     Term asked_in;
     int times = 0;
@@ -148,7 +149,7 @@ class ClusterChanges {
   [[nodiscard]] CallRequest call_for(const AdminRequest& request) const {
     return {membership_.self().node_id, membership_.cluster_id(), {}, request};
   }
-  // A client that was told to try again may repeat a request that has been completed.
+  // Returns whether a leave or promote request has already taken effect, as when a client retries.
   [[nodiscard]] bool is_done(const AdminRequest& request) const {
     const auto state = membership_.state(request.node);
     if (request.action == AdminAction::kLeave) return state == MemberState::kRemoved;
@@ -158,7 +159,7 @@ class ClusterChanges {
     waiting_.push_back({about, clock_.now_ms() + options_.answer_timeout_ms, std::move(progress),
                         std::move(answer)});
   }
-  // The client was told to try again. The old request must not take effect hours later.
+  // Drops the pending requests about `node`, so that they can't take effect long after a timeout.
   void forget_requests(NodeId node) {
     joining_.erase(node);
     states_.erase(node);
@@ -184,8 +185,8 @@ class ClusterChanges {
     if (node == membership_.self().node_id || other_nodes_.is_connected(node)) return std::nullopt;
     return who + " can't be reached from node " + std::to_string(membership_.self().node_id.value);
   }
-  // The voters after all requested changes. If two nodes leave at the same time, neither may count
-  // as a remaining voter for the other.
+  // Returns the voters as they will be after all requested changes. If two nodes leave at the same
+  // time, neither may count as a remaining voter for the other.
   [[nodiscard]] std::vector<NodeId> future_voters() const {
     std::vector<NodeId> voters = membership_.roles().voters;
     for (const auto& [node, wanted] : states_) {
@@ -211,15 +212,15 @@ class ClusterChanges {
   void transfer(const AdminRequest& request, bool everywhere, Answer answer);
   [[nodiscard]] Progress transfer_group(Replica& replica, NodeId to, bool everywhere,
                                         Transfer& transfer);
-  // The reply does not matter: the caller watches which node leads.
+  // Asks `leader` to transfer leadership to `to`. Ignores the reply: callers watch who leads.
   void request_transfer(NodeId leader, NodeId to) {
     other_nodes_.call(leader, call_for({AdminAction::kTransferLeader, to}),
                       [](const CallReply&) {});
   }
 
   void reconcile(GroupId group, Replica& replica);
-  // A new leader of `group` may be disconnected from the leader of the system group without having
-  // noticed. So it waits for a message from that leader before it trusts its own record.
+  // Returns whether this node has heard from the system group's leader since it became the leader
+  // of `group`. Until then it may be partitioned, and its membership record may be stale.
   [[nodiscard]] bool hear_system_leader(GroupId group, const raft::Raft& raft) {
     const raft::Raft& of_system = system().raft();
     if (of_system.is_leader()) return true;
@@ -230,7 +231,7 @@ class ClusterChanges {
     return of_system.current_term() > led.system_term ||
            of_system.round_received() > led.system_round;
   }
-  // Other leaving nodes are no candidates: they would transfer leadership back.
+  // Transfers leadership to the most advanced voter that is not leaving the cluster.
   void transfer_to_remaining_voter(Replica& replica) {
     if (replica.plans_transfers()) return replica.request_transfer({});
     const std::vector<raft::PeerStatus> peers = replica.raft().peers();
@@ -243,9 +244,9 @@ class ClusterChanges {
     }
     if (most_advanced != nullptr) replica.request_transfer(most_advanced->id);
   }
-  // A node may be removed from the system group before it learns that it is leaving. It would then
-  // lead other groups forever without ever changing their members, so it is asked to transfer
-  // leadership.
+  // Asks leaders that are leaving the cluster to transfer leadership. A node may be removed from
+  // the system group before it learns that it is leaving. It would then lead other groups forever
+  // without changing their members.
   void replace_leaving_leaders() {
     const std::uint64_t now_ms = clock_.now_ms();
     if (now_ms < next_transfer_ms_) return;
@@ -267,16 +268,16 @@ class ClusterChanges {
   }
   template <class IndexOf>
   [[nodiscard]] bool has_applied(NodeId node, IndexOf index_of) const;
-  // Whether `node` is a member of every group and has applied the current configurations. Before
-  // that, it must not vote: if its id was used before, older log entries may say that it is the
-  // only voter, and it would elect itself.
+  // Returns whether `node` is a member of every group and has applied the current configurations.
+  // Before that, it must not vote: if its id was used before, older log entries may say that it is
+  // the only voter, and it would elect itself.
   [[nodiscard]] bool knows_members(NodeId node) const {
     return has_applied(node, [node](GroupId, const raft::Raft& raft) -> std::optional<Index> {
       if (!raft.configuration().has(node)) return std::nullopt;
       return raft.configuration_index();
     });
   }
-  // New entries commit all the time, so those that committed more than kMaxLagMs ago are enough.
+  // Returns whether `node` knows the members and has applied all that was committed kMaxLagMs ago.
   [[nodiscard]] bool has_caught_up(NodeId node) const {
     return knows_members(node) &&
            has_applied(node, [this](GroupId group, const raft::Raft&) -> std::optional<Index> {
@@ -294,17 +295,17 @@ class ClusterChanges {
              std::find(voters.begin(), voters.end(), node) != voters.end();
     });
   }
-  // A leaving node transfers its leadership and changes no members. So another voter must first be
-  // a voter in every group: otherwise a group whose only voter leaves could never remove it.
+  // Returns whether another node is a voter in every group, or `node` is not a voter. A leaving
+  // leader changes no members, so a group whose only voter leaves could never remove it.
   [[nodiscard]] bool has_successor(NodeId node) const {
     const std::vector<NodeId> voters = membership_.roles().voters;
     return std::all_of(voters.begin(), voters.end(), [&](NodeId voter) { return voter != node; }) ||
            std::any_of(voters.begin(), voters.end(),
                        [&](NodeId voter) { return voter != node && is_voter_everywhere(voter); });
   }
-  // A founder that had no data when it started may not vote until it has applied the record that
-  // lists it (Membership::may_vote). If its vote were needed before that, nobody could be elected
-  // to send it the record.
+  // Returns whether a majority of the other voters may vote. A founder that started without data
+  // may not vote until it has applied the membership record that lists it (Membership::may_vote).
+  // If its vote were needed before that, nobody could be elected to send it the record.
   [[nodiscard]] bool can_elect_without(NodeId node) const {
     std::vector<NodeId> voters = membership_.roles().voters;
     if (std::erase(voters, node) == 0) return true;  // a learner has no vote
@@ -327,7 +328,7 @@ class ClusterChanges {
   [[nodiscard]] bool gives_replicas_away(NodeId node) const {
     return placement_ != nullptr && placement_->is_leaving(node);
   }
-  // Only voters are given replicas.
+  // Returns whether `node` has no replicas left to move before it leaves. Only voters have any.
   [[nodiscard]] bool is_without_shards(NodeId node) const {
     if (shards_.empty() || membership_.state(node) != MemberState::kActive) return true;
     return gives_replicas_away(node) && placement_->shards_on(node).empty();
@@ -339,8 +340,8 @@ class ClusterChanges {
     return "its replicas are being moved away, which waits for shards" + shards +
            " (if most of their nodes are lost, see seshat recover --help)";
   }
-  // Keeps the commit index of each tick. The front is the newest one that is at least kMaxLagMs
-  // old, if there is one.
+  // Adds each group's commit index to its history, once per tick. The history begins with the
+  // newest sample that is at least kMaxLagMs old, if there is one.
   void record_commits() {
     const std::uint64_t now_ms = clock_.now_ms();
     for (const auto& [id, replica] : replicas_) {
@@ -353,9 +354,10 @@ class ClusterChanges {
 
   Options options_;
   Membership& membership_;
-  std::map<GroupId, Replica*> replicas_;  // of the groups that every node has
-  std::map<GroupId, Replica*> shards_;    // the placed ones
-  Replica* sql_ = nullptr;                // joins replicas_ when it has members; null: no SQL
+  std::map<GroupId, Replica*> replicas_;  // replicas of the groups that are on every node
+  std::map<GroupId, Replica*> shards_;    // replicas of the shards placed on selected nodes
+  // The SQL group's replica, or null; it is added to `replicas_` once the group has voters.
+  Replica* sql_ = nullptr;
   Placement* placement_;
   // What this node knew about the system group when it became the leader of another group.
   struct Led {
@@ -367,11 +369,12 @@ class ClusterChanges {
   const Clock& clock_;
   OtherNodes& other_nodes_;
 
-  // Requests to this leader that are not in the record yet.
+  // Requests to this leader that are not in the membership record or the shard map yet.
   std::map<NodeId, Hello> joining_;
   std::map<NodeId, Wanted> states_;
+  // The requested leader of each shard, and the epoch of the map at the time of the request.
   std::map<GroupId, std::pair<NodeId, std::uint64_t>>
-      preferences_;  // with the epoch of the request
+      preferences_;
   std::optional<AdminRequest> moves_;
   std::optional<std::uint64_t> backup_ms_;
   std::deque<Waiting> waiting_;
@@ -482,7 +485,7 @@ inline std::optional<std::string> ClusterChanges::why_not_promote(NodeId node, b
   const std::string who = "node " + std::to_string(node.value);
   const auto state = membership_.state(node);
   if (state == MemberState::kActive)
-    return std::nullopt;  // recorded, but not complete in every group
+    return std::nullopt;  // the promotion is recorded, but not yet complete in every group
   if (state != MemberState::kJoining) return who + " is not a learner: it must join first";
   if (force) return std::nullopt;
   if (!has_caught_up(node)) {
@@ -501,7 +504,7 @@ inline void ClusterChanges::note_backup(std::uint64_t at_ms, Answer answer) {
       std::move(answer));
 }
 
-// The answer comes when the plan is recorded.
+// Handles a request to reshard, move keys or cancel moves. Answers once the plan is recorded.
 inline void ClusterChanges::plan_moves(const AdminRequest& request, Answer answer) {
   if (placement_ == nullptr || !placement_->map() || !system().raft().is_current() || moves_) {
     return answer({CallStatus::kNotReady, "the leader is not ready for this request"});
@@ -517,7 +520,8 @@ inline void ClusterChanges::plan_moves(const AdminRequest& request, Answer answe
       });
 }
 
-// The leader of the shard hands over when it sees the new preference (cluster/preferred_leaders.hpp).
+// Records a new preferred leader for a shard, and answers once that node leads. The current leader
+// transfers leadership when it sees the preference (cluster/preferred_leaders.hpp).
 inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer answer) {
   const NodeId node = request.node;
   const GroupId shard = request.shard;
@@ -556,9 +560,9 @@ inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer an
   wait_for(node, progress, std::move(answer));
 }
 
-// Asks the leader of each group once per term, and waits for groups without a leader. Requests to
-// other leaders are sent only if `everywhere`: a node that received the request from a peer
-// transfers only the groups that it leads itself.
+// Transfers the leadership of the groups in `replicas_` to `request.node`. Asks each group's leader
+// once per term, and waits for groups without a leader. If `everywhere` is false, as for a request
+// from a peer, it transfers only the groups that this node leads.
 //
 // Two requests with different targets could move the leadership back and forth until they time out.
 // So a request leaves a group alone once `to` has led it, and after kMaxTransfers attempts.
@@ -630,7 +634,8 @@ inline void ClusterChanges::tick() {
   }
   if (leads_system()) replace_leaving_leaders();
   if (leads_system() && placement_ != nullptr && placement_->map()) {
-    for (const NodeId node : placement_->map()->leaving) {  // an earlier leader may have begun it
+    // Resume removals that an earlier leader began.
+    for (const NodeId node : placement_->map()->leaving) {
       if (membership_.state(node) != MemberState::kActive) continue;
       states_.try_emplace(node, Wanted{MemberState::kLeaving});
     }
@@ -683,7 +688,8 @@ inline std::optional<ClusterMembership> ClusterChanges::next_record(std::uint64_
   return std::nullopt;
 }
 
-// Changes nothing while this node's copy of the record may be outdated.
+// Moves the configuration of a group that this node leads towards the membership record or the
+// shard map. Changes no members while this node's copy of the record may be outdated.
 inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
   if (!membership_.has_seen_all() && !replica.is_placed()) return;
   const raft::Raft& raft = replica.raft();
@@ -708,8 +714,8 @@ inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
   (void)replica.change_members(std::move(roles.voters), std::move(roles.learners));
 }
 
-// Whether `node` has applied each group's log up to the index that `index_of` returns, according to
-// the status that it reports once a second.
+// Returns whether `node` has applied each group's log up to the index that `index_of` returns,
+// according to the status that it reports once a second.
 template <class IndexOf>
 bool ClusterChanges::has_applied(NodeId node, IndexOf index_of) const {
   const auto status = other_nodes_.fresh_status(node);
@@ -767,7 +773,7 @@ inline void ClusterChanges::answer_waiting() {
       still.push_back(std::move(waiting));
     }
   }
-  // An answer may have added new requests.
+  // The `answer` callbacks above may have added new requests to `waiting_`.
   for (Waiting& waiting : waiting_) still.push_back(std::move(waiting));
   waiting_ = std::move(still);
 }

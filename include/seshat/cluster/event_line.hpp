@@ -51,7 +51,7 @@ enum class EventKind : std::uint8_t {
   kSent,
   kReceived,
   kLost,
-  // What happens to nodes and networks
+  // Failures of nodes and of the network
   kCrash,
   kStop,
   kPartition,
@@ -59,7 +59,7 @@ enum class EventKind : std::uint8_t {
   // Clients
   kRequest,
   kReply,
-  // A live cluster
+  // Events that only a live cluster has
   kCluster,
   kFigures,
   kLeftOut,
@@ -67,7 +67,7 @@ enum class EventKind : std::uint8_t {
   kViolation,
 };
 
-// By EventKind.
+// The name of each event kind in JSON, indexed by EventKind.
 inline constexpr std::array<std::string_view, 32> kEventNames = {
     "start",      "state",        "follower", "pre_candidate", "candidate", "leader",    "timer",
     "vote_given", "vote_refused", "appended", "truncated",     "durable",   "committed", "applied",
@@ -83,17 +83,17 @@ static_assert(kEventNames.size() == static_cast<std::size_t>(EventKind::kViolati
 // Receives the events.
 class EventSink {
  public:
-  // False: leave this event out. Asked before the line is made, so that a busy node need not make
-  // lines that nobody can read.
+  // Returns whether the sink wants an event of this kind now. It is called before the line is
+  // formatted, so that a busy node does not format lines that would be dropped.
   [[nodiscard]] virtual bool wants(EventKind /*kind*/) { return true; }
-  // One JSON object without a line break. Valid until the call returns.
+  // Receives one event as a JSON object without a line break. `line` is valid only during the call.
   virtual void write(EventKind kind, std::string_view line) = 0;
 
  protected:
   ~EventSink() = default;
 };
 
-// Where an event happened. What is unknown is left out of the line.
+// The node, group and term in which an event happened. Unset fields are left out of the line.
 struct EventPlace {
   NodeId node = {};
   std::optional<GroupId> group = {};
@@ -128,25 +128,26 @@ class EventLine {
   EventLine& add(std::string_view name, T value) {
     return add_json(name, std::to_string(value));
   }
-  // For Term, Index, NodeId and GroupId.
+  // Adds a field whose value is a Term, Index, NodeId or GroupId.
   template <class Tag>
   EventLine& add(std::string_view name, raft::Number<Tag> number) {
     return add(name, number.value);
   }
-  // `json` is a complete value.
+  // Adds a field whose value is already formatted as JSON.
   EventLine& add_json(std::string_view name, std::string_view json) {
     append_name(name);
     text_ += json;
     return *this;
   }
-  // As milliseconds.
+  // Adds a field with a time, converted to milliseconds.
   EventLine& add_time(std::string_view name, std::uint64_t time_us) {
     append_name(name);
     append_ms(time_us);
     return *this;
   }
 
-  // `paper`: the section of the Raft paper that explains the event, or "thesis n"; empty: none.
+  // Closes the JSON object and returns the line. `paper`, if not empty, is the section of the Raft
+  // paper that explains the event, or "thesis n".
   [[nodiscard]] std::string_view finish(std::string_view paper = {}) {
     if (!paper.empty()) add("paper", paper);
     text_ += '}';
@@ -159,7 +160,7 @@ class EventLine {
     text_ += name;
     text_ += "\":";
   }
-  // With as many of three decimals as are needed.
+  // Appends `us` as milliseconds, with up to three decimals and no trailing zeros.
   void append_ms(std::uint64_t us) {
     text_ += std::to_string(us / 1000);
     std::string decimals = std::to_string(1000 + us % 1000);

@@ -40,9 +40,9 @@
 
 namespace seshat {
 
-// Why a node gives a candidate no vote, in plain English; nullopt: it will give its vote. Follows
-// the rules of raft::Raft one by one, in the order in which it applies them. `raft` has not handled
-// `message` yet, which contains `request`.
+// Returns why a node will refuse its vote, in plain English, or nullopt if it will grant it. Checks
+// the rules of raft::Raft in the same order as the core does. Call it before `raft` handles
+// `message`, whose body is `request`.
 [[nodiscard]] inline std::optional<std::string> why_vote_is_refused(
     const raft::Raft& raft, std::uint64_t now_ms, const raft::Message& message,
     const raft::RequestVote& request) {
@@ -50,7 +50,7 @@ namespace seshat {
   if (message.term < term || (request.pre_vote && message.term == term)) {
     return "it is already in term " + std::to_string(term.value);
   }
-  // Thesis 4.2.3 and 6.4
+  // A node that has a current leader refuses votes, except in a transfer (thesis 4.2.3 and 6.4).
   const bool overrides = request.transfer && !request.pre_vote;
   if (!overrides && raft.withholds_votes(now_ms)) {
     if (raft.is_leader()) return "it leads, and a majority has just answered it";
@@ -64,7 +64,7 @@ namespace seshat {
     if (vote == raft.id()) return "it has already voted for itself in this term";
     return "it has already voted for node " + std::to_string(vote.value) + " in this term";
   }
-  // §5.4.1
+  // The candidate's log must be at least as up to date as the voter's (§5.4.1).
   const raft::Log& log = raft.log();
   if (request.last_log_term < log.last_term()) {
     return "its own log is more up to date: it ends in term " +
@@ -78,17 +78,17 @@ namespace seshat {
   return std::nullopt;
 }
 
-// "RequestVote", "PreVoteReply", "Heartbeat", ...
+// Returns the name of the message's type, such as "RequestVote", "PreVoteReply" or "Heartbeat".
 [[nodiscard]] std::string_view message_name(const raft::Message& message);
 
-// Connects the events of one message on its way: a hash of its contents, sender and receiver.
+// Returns an id that links the events of one message: a hash of its contents, sender and receiver.
 [[nodiscard]] std::string message_id(GroupId group, const raft::Message& message);
 
 class EventWriter final : public RaftListener {
  public:
   struct Time {
-    std::uint64_t us = 0;       // as the events show it
-    std::uint64_t raft_ms = 0;  // the `now_ms` of the core
+    std::uint64_t us = 0;       // the timestamp for events
+    std::uint64_t raft_ms = 0;  // the time on the Raft core's clock
   };
   using Clock = std::function<Time()>;
 
@@ -97,18 +97,18 @@ class EventWriter final : public RaftListener {
     is_listening = true;
   }
 
-  // The process has started, and `raft` has only what was on its disk.
+  // Writes the "start" event of a group. Call it when `raft` has just been restored from disk.
   void on_start(GroupId group, const raft::Raft& raft) {
     groups_[group] = {};
     write_state(group, raft, EventKind::kStart);
   }
-  // Writes the whole state, for readers that begin to read here. Groups that were given neither to
-  // this function nor to on_start() are ignored.
+  // Writes the full state of a group, for readers that join the stream at this point. The writer
+  // ignores a group until it is passed to this function or to on_start().
   void write_state(GroupId group, const raft::Raft& raft, EventKind kind = EventKind::kState) {
     groups_[group].id = group;
     write_all(kind, groups_[group], raft);
   }
-  // The client's request that appends entries until the next call; 0: none. Only for the events.
+  // Sets the number of the client request that later "appended" events name. 0 means none.
   void set_client_request(std::uint64_t number) { client_request_ = number; }
 
   // ---- RaftListener
@@ -124,7 +124,7 @@ class EventWriter final : public RaftListener {
   // Restarts of the election timer within this time are reported together.
   static constexpr std::uint64_t kTimerIntervalUs = 50'000;
 
-  struct Run {  // entries of one term
+  struct Run {  // consecutive log entries of one term
     Index first;
     Term term;
     friend bool operator==(const Run&, const Run&) = default;
@@ -141,14 +141,14 @@ class EventWriter final : public RaftListener {
     bool pre_vote = false;
     std::optional<std::string> refusal;
   };
-  // What a reader of the events knows.
+  // The state of a group as it was last reported in events.
   struct Group {
     GroupId id;
     const raft::Raft* raft = nullptr;
     raft::Role role = raft::Role::kFollower;
     Term term;
     NodeId leader;
-    std::vector<Run> log;  // without gaps
+    std::vector<Run> log;  // the log as contiguous runs of entries
     Index last;
     Index durable;
     Index committed;
@@ -157,15 +157,15 @@ class EventWriter final : public RaftListener {
     Index members_since;
     raft::Configuration members;
     std::vector<Peer> progress;
-    std::uint64_t lease_until_ms = 0;  // by the core's clock
+    std::uint64_t lease_until_ms = 0;  // end of the lease on the Raft core's clock
     std::uint64_t timeout_ms = 0;
     std::uint64_t elapsed_ms = 0;
     std::uint64_t timer_reported_us = 0;
-    bool timer_restarted = false;  // and not reported yet
+    bool timer_restarted = false;  // the election timer has an unreported restart
     bool is_installing = false;
-    bool lost_connection = false;  // to the leader
-    std::vector<Peer> peers;       // after the last step
-    // Of the step that comes next
+    bool lost_connection = false;  // the connection to the leader broke
+    std::vector<Peer> peers;       // the followers' progress after the last step
+    // The message that the next step handles, and the vote that it will cause
     const raft::Message* message = nullptr;
     std::optional<Vote> vote;
   };
@@ -216,7 +216,7 @@ class EventWriter final : public RaftListener {
   }
   void report_entries(Group& known, const raft::Log& log);
   void report_members(Group& known, const raft::Raft& raft);
-  // "durable", "committed" or "applied"
+  // Writes a "durable", "committed" or "applied" event if the index has advanced beyond `last`.
   void report_index(EventKind kind, Group& known, Index& last, Index now) {
     if (now <= last) return;
     if (!sink_.wants(kind)) return;
@@ -225,14 +225,15 @@ class EventWriter final : public RaftListener {
     write(kind, line.add("last", last), kind == EventKind::kDurable ? "" : "5.3");
   }
   void report_peers(Group& known, const raft::Raft& raft);
-  // `peer`: after this step; known.peers: before it.
+  // Writes an event if a snapshot transfer to `peer` has begun or failed. `peer` is the follower's
+  // state after this step; `known.peers` has its state before the step.
   void report_transfer(const Group& known, const Peer& peer) {
     const auto before = std::ranges::find(known.peers, peer.id, &Peer::id);
     const bool needed = before != known.peers.end() && before->needs_snapshot;
     if (needed == peer.needs_snapshot) return;
-    // After a transfer, the leader continues after the snapshot; after a failed one, as before.
+    // A successful transfer moves next_index past the snapshot. A failed one does not.
     const bool has_failed = needed && peer.next_index == peer.match_index + 1;
-    if (needed && !has_failed) return;  // the peer reports it
+    if (needed && !has_failed) return;  // the peer reports a successful installation itself
     EventLine line = this->line(EventKind::kSnapshot, known);
     line.add("what", needed ? "failed" : "sending").add("to", peer.id);
     write(EventKind::kSnapshot, line, "7");
@@ -266,7 +267,7 @@ class EventWriter final : public RaftListener {
   NodeId node_;
   Clock clock_;
   EventSink& sink_;
-  Time now_;  // of the current call
+  Time now_;  // the time at which the current call began
   std::map<GroupId, Group> groups_;
   std::uint64_t client_request_ = 0;
 };
@@ -301,7 +302,7 @@ inline std::string_view message_name(const raft::Message& message) {
 
 namespace event_detail {
 
-// Adds the details of a message to a line, and returns the section that explains the message.
+// Adds the details of a message to a line. Returns the section of the Raft paper that explains it.
 struct Details {
   EventLine& line;
 
@@ -375,7 +376,8 @@ inline void EventWriter::report_message(EventKind kind, GroupId group,
 
 // ---- The whole state ----------------------------------------------------------------------------
 
-// Terms never decrease within a log, so the end of each run is found by bisection.
+// Splits the log into runs of entries with the same term. Terms never decrease within a log, so
+// binary search finds the end of each run.
 inline std::vector<EventWriter::Run> EventWriter::runs_of(const raft::Log& log) {
   std::vector<Run> runs;
   for (Index first = std::max(log.base_index(), Index{1}); first <= log.last_index();) {
@@ -411,7 +413,7 @@ inline std::string members_of(Index index, const raft::Configuration& members) {
          list_of(members.learners) + "}";
 }
 
-// [[1,2],[3,4]]: for each element of `list`, the numbers that `numbers_of` returns.
+// Formats `list` as JSON such as [[1,2],[3,4]]. `numbers_of` returns the row for each element.
 template <class List, class NumbersOf>
 std::string table_of(const List& list, NumbersOf numbers_of) {
   std::string table = "[";
@@ -474,8 +476,8 @@ inline void EventWriter::write_all(EventKind kind, Group& known, const raft::Raf
   report_timer(known, raft);
 }
 
-// The line does not contain the lease and the timer. So they count as unknown, and are reported
-// after it.
+// Copies the state of `raft` into `known`. A state event lacks the lease and the election timer, so
+// these two are reset here, which causes separate events for them.
 inline void EventWriter::take_state(Group& known, const raft::Raft& raft) {
   known.lease_until_ms = 0;
   known.timeout_ms = 0;
@@ -577,7 +579,7 @@ inline EventWriter::Reason EventWriter::why_follower(const Group& known,
   }
   if (raft.leader() != NodeId{}) return {leader + " leads this term", "5.2"};
   if (known.vote && !known.vote->refusal) return {"it votes for another node", "5.2"};
-  // A timer that has ended starts again; a broken connection leaves it as it is.
+  // An election timeout restarts the timer. A broken connection does not.
   const bool has_ended = raft.election_timeout_ms() != known.timeout_ms ||
                          raft.election_elapsed_ms(now_.raft_ms) < known.elapsed_ms;
   if (!has_ended) return {event_detail::kLostConnection, ""};
@@ -586,7 +588,8 @@ inline EventWriter::Reason EventWriter::why_follower(const Group& known,
 
 // ---- The log
 
-// §5.3: logs that agree on the term of an entry agree on all entries before it.
+// Writes events for compacted, truncated and appended entries. To find a truncation, it compares
+// terms: logs that agree on the term of an entry agree on all entries before it (§5.3).
 inline void EventWriter::report_log(Group& known, const raft::Raft& raft) {
   const raft::Log& log = raft.log();
   if (raft.first_index() > known.first_on_disk) {
@@ -597,7 +600,7 @@ inline void EventWriter::report_log(Group& known, const raft::Raft& raft) {
     EventLine line = this->line(EventKind::kCompacted, known);
     write(EventKind::kCompacted, line.add("first", known.first_on_disk), "7");
   }
-  // The entries after known.last were not reported, and have left the memory.
+  // If unreported entries are no longer in memory, report the full state instead.
   if (known.last < log.base_index()) return write_all(EventKind::kState, known, raft);
   Index same = std::min(known.last, log.last_index());
   for (auto run = known.log.rbegin(); run != known.log.rend() && same > log.base_index();) {
@@ -615,7 +618,7 @@ inline void EventWriter::report_log(Group& known, const raft::Raft& raft) {
   }
 }
 
-// One event for neighbours of the same term and type.
+// Writes one "appended" event for each run of new entries with the same term and type.
 inline void EventWriter::report_entries(Group& known, const raft::Log& log) {
   while (known.last < log.last_index()) {
     const raft::Entry& first = log.at(known.last + 1);
@@ -649,7 +652,8 @@ inline void EventWriter::report_members(Group& known, const raft::Raft& raft) {
 
 // ---- What only a leader has
 
-// A busy sink refuses progress, but each transfer of a snapshot is reported.
+// Writes events for the followers' progress and for snapshot transfers. A busy sink may skip
+// progress events, but snapshot events are always written.
 inline void EventWriter::report_peers(Group& known, const raft::Raft& raft) {
   std::vector<Peer> peers = peers_of(raft);
   for (const Peer& peer : peers) report_transfer(known, peer);

@@ -50,8 +50,10 @@ class Forwarding {
  public:
   static constexpr std::size_t kMaxWaiting = 65536;
   static constexpr std::size_t kMaxWaitingSizeBytes = 64U << 20;
-  static constexpr std::size_t kMaxDelayedBytes = 32U << 20;  // of all groups
-  static constexpr std::size_t kSlowBytesPerMs = 4'000;       // large requests get a longer timeout
+  // Total size of the requests that may wait for room in the logs of all groups.
+  static constexpr std::size_t kMaxDelayedBytes = 32U << 20;
+  // A request's timeout grows by 1 ms for this many bytes.
+  static constexpr std::size_t kSlowBytesPerMs = 4'000;
   // A node that loses leadership still answers earlier requests. This is how long a follower waits
   // for these answers after it has learned of a new leader.
   static constexpr std::uint64_t kOldLeaderTimeoutMs = 500;
@@ -62,15 +64,15 @@ class Forwarding {
   class Host {
    public:
     virtual Sent send_forwarded(NodeId to, Forwarded forwarded) = 0;
-    // Proposes an operation if a client of this node could propose it. 0: it was refused, and
-    // waiter.failed() was called.
+    // Proposes a forwarded operation, with the same checks as for a local client. Returns its
+    // index. If it is refused, calls waiter.failed() and returns 0.
     virtual Index propose_forwarded(GroupId group, const std::string& operation,
                                     Waiter& waiter) = 0;
-    // False: this node is stopping.
+    // Returns whether this node accepts forwarded requests. It does not while it is stopping.
     [[nodiscard]] virtual bool serves_forwarded() const = 0;
-    // The time with which this node stamps entries as the leader of the group.
+    // Returns the time with which this node stamps entries as the leader of the group.
     [[nodiscard]] virtual std::uint64_t leader_time_ms(GroupId group) const = 0;
-    // For a group of which this node has no replica; nullopt: it has one.
+    // Returns the leader of a group that has no replica here, or nullopt if it has a replica here.
     [[nodiscard]] virtual std::optional<Leadership> remote_leader(GroupId /*group*/) const {
       return std::nullopt;
     }
@@ -80,15 +82,15 @@ class Forwarding {
                            Waiter& waiter) {
       waiter.failed(Refusal::kNotLeader);
     }
-    // Few replies of remote reads wait to be sent to this node.
+    // Returns whether the send queue to this peer has room for another reply to a remote read.
     [[nodiscard]] virtual bool has_room_for_reply(NodeId /*to*/) const { return true; }
 
    protected:
     ~Host() = default;
   };
 
-  // `timeout_ms`: how long to wait for an answer. `first_id`: a random number, so that this process
-  // does not reuse the ids of an earlier one. `listener`: null: none.
+  // `timeout_ms` is how long to wait for an answer. `first_id` should be random, so that this
+  // process does not reuse the request ids of an earlier one. `listener` may be null.
   Forwarding(std::map<GroupId, Replica*> replicas, const Clock& clock, std::uint64_t timeout_ms,
              std::uint64_t first_id, Host& host, RaftListener* listener = nullptr)
       : replicas_(std::move(replicas)),
@@ -103,8 +105,8 @@ class Forwarding {
   void add(Replica& replica) { replicas_[replica.group()] = &replica; }
 
   // ---- on the follower
-  // Returns an id, for reads that must see this write. 0: it was refused, and waiter.failed() was
-  // called.
+  // Forwards a write to the leader. Returns a request id, for reads that must see this write. If
+  // the write is refused, calls waiter.failed() and returns 0.
   std::uint64_t propose(GroupId group, std::string operation, Waiter& waiter,
                         OperationType type = OperationType::kCommand);
   // Calls waiter.readable() when this node's own state is new enough for a linearizable read.
@@ -114,8 +116,8 @@ class Forwarding {
     if (waits) batch.after_id = std::max(batch.after_id, after_id);
     batch.readers.push_back(&waiter);
   }
-  // The leader executes it when its state is new enough. It has another queue than writes, so it
-  // leaves only when the write `after_id` is answered.
+  // Sends a read to the leader, which executes it once its state is new enough. Remote reads and
+  // writes use different queues, so the read is held back until the write `after_id` is answered.
   void read_remotely(GroupId group, std::uint64_t after_id, std::string body, Waiter& waiter) {
     if (writes_.contains(after_id)) {
       sent_.at(after_id).later_reads.emplace_back(std::move(body), &waiter);
@@ -127,27 +129,29 @@ class Forwarding {
          waiter);
   }
   void set_timeout_ms(std::uint64_t timeout_ms) { timeout_ms_ = timeout_ms; }
-  // Lets requests wait this long for a leader that keeps sending heartbeats, as its own clients do.
+  // Sets how long requests may wait for a slow leader that still sends heartbeats. The leader's own
+  // clients wait equally long.
   void set_request_timeout_ms(std::uint64_t timeout_ms) { request_timeout_ms_ = timeout_ms; }
   void call_backup(NodeId node, std::string_view body, std::uint64_t timeout_ms, Waiter& waiter) {
     call(node, MessageKind::kBackupRequest, {0, {}, body, 0, {}}, timeout_ms, waiter);
   }
-  // The latest time of the current leader's clock that this node has received; 0: none.
+  // Returns the latest clock reading received from the current leader, or 0 if there is none.
   [[nodiscard]] std::uint64_t heard_time_ms(GroupId group) const {
     const auto heard = heard_time_ms_.find(group);
     return heard == heard_time_ms_.end() ? 0 : heard->second;
   }
-  // Whether a write with this id or an earlier one has not been answered yet.
+  // Returns whether a write with an id up to `up_to_id` is still unanswered.
   [[nodiscard]] bool is_under_way(std::uint64_t up_to_id) const {
     return !writes_.empty() && *writes_.begin() <= up_to_id;
   }
-  // The highest index of an answered write. This node's state includes these writes when it has
-  // applied this index.
+  // Returns the highest log index of a forwarded write that was answered. Once this node has
+  // applied that index, its state includes all answered writes.
   [[nodiscard]] Index answered_index(GroupId group) const {
     const auto answered = answered_index_.find(group);
     return answered == answered_index_.end() ? Index{} : answered->second;
   }
-  // True: further writes should wait. If the leader fails, the loop ends all of them in one go.
+  // Returns whether further writes should wait because too many requests are in flight. The limit
+  // is low because the event loop must fail them all in one iteration if the leader is lost.
   [[nodiscard]] bool is_full(GroupId group) const {
     const auto load = loads_.find(group);
     return load != loads_.end() && (load->second.count >= kMaxWaiting / 16 ||
@@ -155,38 +159,38 @@ class Forwarding {
   }
   [[nodiscard]] bool has_queued_reads() const { return !remote_reads_.empty(); }
   [[nodiscard]] bool has_delayed() const { return !delayed_.empty(); }
-  // Requests of this node without an answer.
+  // Returns the number of this node's requests that have no answer yet.
   [[nodiscard]] std::size_t waiting() const { return sent_.size() + batches_.size(); }
 
   // ---- events
   void receive(NodeId from, const ForwardedRequest& request);
-  // Proposes the requests that have waited for room in the log. Call it before the replicas are pumped.
+  // Serves the requests that have waited for room in the log. Call it before Replica::pump().
   void serve_delayed();
   void receive(NodeId from, ForwardedReply reply) {
     const auto found = sent_.find(reply.id);
-    if (found == sent_.end() || found->second.to != from) return;  // it has timed out
+    if (found == sent_.end() || found->second.to != from) return;  // the request has timed out
     auto request = take(found);
     finish(request.mapped(), reply);
     for (auto& [body, reader] : request.mapped().later_reads) {
       read_remotely(request.mapped().group, reply.id, std::move(body), *reader);
     }
   }
-  // A request or reply of an RPC.
+  // Handles a request or reply of an RPC.
   void receive(NodeId from, const EncodedMessage& message);
-  // A stream to or from the peer broke, so that requests and answers may be lost.
+  // Fails all requests in flight to `peer`. Call it when a stream to or from the peer breaks.
   void peer_down(NodeId peer) {
     fail_where([&](const SentRequest& request) { return request.to == peer; }, Refusal::kUnknown);
   }
   void leadership_changed(GroupId group);
   void tick();
-  // Sends the reads of this iteration, and executes those of other nodes.
+  // Sends the reads batched in this loop iteration, and executes the remote reads of other nodes.
   void end_iteration() {
     for (auto& [of, batch] : std::exchange(batches_, {})) {
       send_reads(of.first, std::move(batch));
     }
     if (has_queued_reads()) run_remote_reads();
   }
-  // Call it when this node has failed or is stopping. Refuses all waiting requests.
+  // Fails all waiting requests. Call it when this node has failed or is stopping.
   void abandon(Refusal of_unsent_reads = Refusal::kStorage) {
     fail_where([](const SentRequest&) { return true; }, Refusal::kUnknown);
     for (auto& [of, batch] : std::exchange(batches_, {})) {
@@ -203,10 +207,11 @@ class Forwarding {
     std::size_t size_bytes = 0;
     bool leader_is_gone = false;  // there is a new leader, so the deadline is shorter
     bool is_rpc = false;
-    OperationType type = OperationType::kCommand;                // of a write
-    Waiter* writer = nullptr;                                    // of a write or an RPC
-    std::vector<Waiter*> readers{};                              // of a read
-    std::vector<std::pair<std::string, Waiter*>> later_reads{};  // see read_remotely()
+    OperationType type = OperationType::kCommand;                // set only for a write
+    Waiter* writer = nullptr;                                    // the waiter of a write or an RPC
+    std::vector<Waiter*> readers{};                              // the waiters of a batch of reads
+    // Remote reads that are sent once this write is answered.
+    std::vector<std::pair<std::string, Waiter*>> later_reads{};
   };
   using SentMap = std::map<std::uint64_t, SentRequest>;
   // Reads of one group that leave in one request. Reads of connections with an unanswered write are
@@ -231,11 +236,11 @@ class Forwarding {
     GroupId group;
     bool is_read;
     std::optional<MessageKind> rpc;
-    std::string body;               // of an RPC
-    std::uint64_t deadline_ms = 0;  // of a remote read: its sender has given up by then
+    std::string body;               // the payload of an RPC
+    std::uint64_t deadline_ms = 0;  // when the sender of a remote read stops waiting
     bool is_running = false;
-    Index index;   // of a write
-    Traced trace;  // if the other node wants to know the steps
+    Index index;   // the log index of a write
+    Traced trace;  // set if the sender has requested a trace
   };
   struct AskedKey {
     NodeId from;
@@ -278,7 +283,8 @@ class Forwarding {
   [[nodiscard]] bool has_listener() const {
     return listener_ != nullptr && listener_->is_listening;
   }
-  // Call it only if has_listener(). `steps`: of the leader.
+  // Reports a request event to the listener. `steps` are the trace steps that the leader sent, if
+  // any. Call it only if has_listener().
   void report(RequestEvent::Kind kind, GroupId group, const Waiter& waiter,
               const std::vector<TraceStep>* steps = nullptr) const {
     listener_->on_request({kind, waiter.traced().id, group, 0, steps});
@@ -292,7 +298,8 @@ class Forwarding {
     report(Kind::kAnswered, request.group, *request.writer, &reply.steps);
     report(Kind::kReply, request.group, *request.writer);
   }
-  // See ForwardedRequest::steps_from_us. The lowest value that one of the waiters needs.
+  // Returns the lowest trace threshold among `waiters`, or 0 if none of them is traced. The leader
+  // reports the steps of a request that takes at least this long.
   [[nodiscard]] std::uint32_t steps_from_us(const std::vector<Waiter*>& waiters) const {
     std::uint32_t least_us = 0;
     for (const Waiter* waiter : waiters) {
@@ -305,7 +312,7 @@ class Forwarding {
                          std::size_t size_bytes = 0) {
     Load& load = loads_[group];
     load = {load.count + 1, load.size_bytes + size_bytes};
-    // A large one needs time for the network and two disks.
+    // A large request gets extra time to cross the network and to be written to two disks.
     const std::uint64_t deadline_ms = clock_.now_ms() + timeout_ms_ + size_bytes / kSlowBytesPerMs;
     return sent_[id] = {to, group, term, deadline_ms, size_bytes};
   }
@@ -334,12 +341,14 @@ class Forwarding {
     return sent_.extract(at);
   }
 
-  // The index of the last unanswered write of that node and group, up to this id; 0: none.
+  // Returns the log index of the last unanswered write with the sender and group of `up_to`, and
+  // with at most its id. Returns 0 if there is none.
   [[nodiscard]] Index index_of(const AskedKey& up_to) const {
     for (auto behind = asked_writes_.upper_bound(up_to); behind != asked_writes_.begin();) {
       const auto& [key, asked] = *--behind;
       if (key.from != up_to.from || key.group != up_to.group) break;
-      if (asked->index != Index{}) return asked->index;  // one that waits for locks has none
+      // A write that waits for locks has no index yet.
+      if (asked->index != Index{}) return asked->index;
     }
     return {};
   }
@@ -368,7 +377,8 @@ class Forwarding {
     reply.refusal = static_cast<std::uint32_t>(refusal);
     send_answer(asked, std::move(reply));
   }
-  // The follower must apply this index before it serves the read, so it needs the commit index now.
+  // Replies with the index that the follower must apply before it serves the read. Also sends the
+  // commit index at once, so that the follower need not wait for the next heartbeat.
   void answer_read(Asked& asked) {
     Replica& replica = *replicas_.at(asked.group);
     ForwardedReply reply;
@@ -377,7 +387,7 @@ class Forwarding {
     reply.time_ms = host_.leader_time_ms(asked.group);
     send_answer(asked, std::move(reply));
   }
-  // If the answer can't be sent, the request times out on the other node.
+  // Sends the reply and deletes the request. If the reply is lost, the sender times out.
   void send_answer(Asked& asked, ForwardedReply reply) {
     const AskedKey key{asked.from, asked.group, asked.id};
     if (asked.trace) reply.steps = listener_->end_forwarded(asked.trace, asked.group, asked.index);
@@ -398,10 +408,12 @@ class Forwarding {
   Host& host_;
   RaftListener* const listener_;
 
-  SentMap sent_;                                           // by id, which is the order of sending
+  // Requests in flight, by id, which is the order of sending.
+  SentMap sent_;
   std::set<std::uint64_t> writes_;                         // ids of the writes in sent_
-  std::map<GroupId, Load> loads_;                          // of sent_
-  std::map<std::pair<GroupId, bool>, ReadBatch> batches_;  // bool: after an unanswered write
+  std::map<GroupId, Load> loads_;                          // count and size of requests in `sent_`
+  // Unsent reads, by group and by whether they follow an unanswered write.
+  std::map<std::pair<GroupId, bool>, ReadBatch> batches_;
   std::map<GroupId, std::uint64_t> heard_time_ms_;
   std::map<GroupId, Index> answered_index_;
 
@@ -409,7 +421,8 @@ class Forwarding {
   AskedMap asked_reads_;
   std::map<std::pair<NodeId, GroupId>, std::size_t> asked_count_;
   std::map<std::pair<NodeId, GroupId>, RemoteReads> remote_reads_;
-  std::map<GroupId, std::deque<Delayed>> delayed_;  // empty queues are erased
+  // Requests that wait for room in the log; empty queues are erased.
+  std::map<GroupId, std::deque<Delayed>> delayed_;
   std::size_t delayed_bytes_ = 0;
 };
 
@@ -454,11 +467,12 @@ inline void Forwarding::send_reads(GroupId group, ReadBatch batch) {
   const auto refuse = [&](Refusal refusal) {
     for (Waiter* reader : batch.readers) reader->failed(refusal);
   };
-  if (raft(group).is_leader()) {  // it has become the leader
+  if (raft(group).is_leader()) {  // this node became the leader after the reads were queued
     for (Waiter* reader : batch.readers) replicas_.at(group)->read({}, *reader);
     return;
   }
-  if (host_.remote_leader(group)) return refuse(Refusal::kNotLeader);  // its replica was moved
+  // This node's replica may have moved away after the reads were queued.
+  if (host_.remote_leader(group)) return refuse(Refusal::kNotLeader);
   const NodeId to = raft(group).leader();
   if (to == NodeId{}) return refuse(no_leader_refusal(group));
   if (loads_[group].count >= kMaxWaiting) return refuse(Refusal::kBusy);
@@ -506,7 +520,7 @@ inline void Forwarding::receive(NodeId from, const EncodedMessage& message) {
 inline void Forwarding::finish(SentRequest& request, ForwardedReply& reply) {
   if (has_listener()) report_answer(request, reply);
   if (reply.refusal != 0) {
-    // A newer node may send a number that this version does not know.
+    // A newer node may send a refusal code that this version does not know.
     const bool is_known = reply.refusal <= static_cast<std::uint32_t>(Refusal::kRetry);
     const Refusal refusal = is_known ? static_cast<Refusal>(reply.refusal) : Refusal::kUnknown;
     return fail(request, refusal, no_leader_refusal(request.group));
@@ -531,9 +545,9 @@ inline void Forwarding::finish(SentRequest& request, ForwardedReply& reply) {
   for (Waiter* reader : request.readers) replicas_.at(request.group)->read_at(reply.index, *reader);
 }
 
-// An unanswered read has changed nothing, so it is refused with another reason than a write. A
-// waiter may send new requests from failed(); they have higher ids, and this loop does not reach
-// them.
+// Fails the requests in flight that match a predicate. Writes fail with `of_write`. Reads have
+// changed nothing, so they fail with a timeout or for lack of a leader. A waiter may send new
+// requests from failed(); they have higher ids, and this loop does not reach them.
 template <class Which>
 void Forwarding::fail_where(Which which, Refusal of_write) {
   const std::uint64_t last = last_id_;
@@ -551,8 +565,8 @@ void Forwarding::fail_where(Which which, Refusal of_write) {
   }
 }
 
-// The time that was received is from the clock of the old leader. During an election, requests
-// stay: the old leader may be elected again.
+// Forgets the old leader's clock reading, and shortens the deadlines of the requests sent to it.
+// During an election the deadlines stay, because the old leader may be elected again.
 inline void Forwarding::leadership_changed(GroupId group) {
   if (!replicas_.contains(group)) return;
   heard_time_ms_.erase(group);
@@ -581,7 +595,8 @@ inline void Forwarding::tick() {
 
 // ---- The leader ---------------------------------------------------------------------------------
 
-// A read that must see a write stays behind it.
+// Serves a forwarded request, or queues it while the log is full. A read that must see an earlier
+// write uses the same queue, so that it can't overtake the write.
 inline void Forwarding::receive(NodeId from, const ForwardedRequest& request) {
   const bool is_ordered = !request.operation.empty() || request.after_id != 0;
   const bool is_full = replicas_.contains(request.group) && raft(request.group).log_is_full();
@@ -627,7 +642,7 @@ inline void Forwarding::serve(NodeId from, const ForwardedRequest& request,
   }
   if (!is_read) {
     const Index index = host_.propose_forwarded(request.group, request.operation, asked);
-    const auto waits = asked_writes_.find(key);  // not found if it was answered
+    const auto waits = asked_writes_.find(key);  // not found if the write was already answered
     if (waits != asked_writes_.end()) waits->second->index = index;
     return;
   }
@@ -642,7 +657,8 @@ inline void Forwarding::serve(NodeId from, const ForwardedRequest& request,
   replica.read(after, asked);
 }
 
-// A reply may be a million times as large as its request.
+// Executes queued remote reads, a few at a time and only while their replies can be sent. This
+// bounds memory: a reply may be a million times as large as its request.
 inline void Forwarding::run_remote_reads() {
   constexpr std::size_t kMaxRunning = 4;  // for each node and group
   for (auto& [of, reads] : remote_reads_) {

@@ -32,13 +32,13 @@
 
 namespace seshat {
 
-// From the configuration.
+// The settings that decide whether a node founds a cluster or joins one.
 struct FoundingSettings {
   NodeId id;
   std::string addr;                               // the address for peers; empty: no peer port
   std::map<NodeId, std::string> initial_members;  // empty: not given
   std::string join_addr;                          // empty: not given
-  std::uint32_t shards = 1;                       // 1: perhaps not given
+  std::uint32_t shards = 1;                       // 1 is also the default if not given
   bool auto_join = false;
 };
 [[nodiscard]] inline FoundingSettings founding_settings(const Config& config) {
@@ -54,12 +54,12 @@ struct FoundingSettings {
   return settings;
 }
 
-// From the data directory.
+// What the data directory records about the node's earlier runs.
 struct FoundingPast {
   Origin origin;
   std::string cluster_id;                   // empty: not in a cluster yet
-  std::optional<ClusterMembership> record;  // of the system group
-  bool is_empty = true;                     // no log, no vote
+  std::optional<ClusterMembership> record;  // the system group's membership record
+  bool is_empty = true;                     // the node has no log and no vote
   std::size_t shards = 1;                   // 0: not known yet
 
   [[nodiscard]] bool has_cluster() const { return !cluster_id.empty() || record; }
@@ -70,8 +70,8 @@ struct ResolvedOrigin {
   std::string warning;  // which settings are ignored, and why; empty: none
 };
 
-// Returns a hash that founders compare while their cluster has no id: FNV-1a over "id=addr," and the
-// number of many shards.
+// Returns a hash that founders compare while their cluster has no id. It is FNV-1a over "id=addr,"
+// for each founder, and over the number of shards if there is more than one.
 [[nodiscard]] inline std::uint64_t founders_hash(const std::map<NodeId, std::string>& founders,
                                                  std::uint32_t shards) {
   std::uint64_t hash = kFnv1aStart;
@@ -80,14 +80,16 @@ struct ResolvedOrigin {
   return shards <= 1 ? hash : fnv1a("shards=" + std::to_string(shards), hash);
 }
 
-// For a new data directory. With auto_join, a node counts as joining until it becomes a founder.
+// Returns the Origin for a new data directory. With auto_join, a node counts as joining until it
+// becomes a founder.
 [[nodiscard]] inline Origin first_origin(const FoundingSettings& settings) {
   if (settings.auto_join) return {{}, settings.initial_members.begin()->second};
   if (!settings.join_addr.empty()) return {{}, settings.join_addr};
   if (!settings.initial_members.empty()) return {settings.initial_members, {}};
   return {{{settings.id, settings.addr}}, {}};
 }
-// For an existing data directory. The error names the settings that contradict it.
+// Returns the Origin for an existing data directory, or an error that names the settings that
+// contradict it.
 [[nodiscard]] Result<ResolvedOrigin> resolve_origin(const FoundingPast& past,
                                                     const FoundingSettings& settings);
 
@@ -95,7 +97,7 @@ namespace founding_detail {
 
 using Founders = std::map<NodeId, std::string>;
 
-// "1=a:7379,2=b:7379", as on the command line.
+// Formats the founders as on the command line: "1=a:7379,2=b:7379".
 inline std::string show(const Founders& founders) {
   std::string text;
   for (const auto& [id, addr] : founders) {
@@ -110,7 +112,8 @@ inline std::string show(const Origin& origin) {
   return "it was started with cluster.initial_members " + show(origin.founders);
 }
 
-// The only member of a cluster may change its address, because no other node uses it.
+// Returns whether `settings` contradict how the node was first started. The only member of a
+// cluster may change its address, because no other node uses it.
 inline bool contradict(const Origin& origin, const FoundingSettings& settings) {
   if (!settings.join_addr.empty()) return !origin.joins();
   if (settings.initial_members.empty()) return false;
@@ -180,7 +183,7 @@ inline Result<ResolvedOrigin> resolve_origin(const FoundingPast& past,
     return resolved;
   }
   Origin& origin = resolved.origin;
-  // The node at the old address may no longer exist.
+  // Use the new join address, because the node at the old one may no longer exist.
   if (origin.joins() && !settings.join_addr.empty()) origin.join_addr = settings.join_addr;
   if (origin.founders.size() == 1) origin.founders = {{settings.id, settings.addr}};
   return resolved;

@@ -34,7 +34,7 @@ class Joining {
   Joining(std::string addr, Ask ask) : addrs_{std::move(addr)}, ask_(std::move(ask)) {}
   Joining(AutoFounding founding, Ask ask) : ask_(std::move(ask)), founding_(std::move(founding)) {}
 
-  // Call it every tick. `hello` describes this node.
+  // Starts the next attempt to join, if one is due. Call it every tick, with this node's Hello.
   void tick(std::uint64_t now_ms, const Hello& hello) {
     now_ms_ = now_ms;
     hello_ = hello;
@@ -45,19 +45,19 @@ class Joining {
     ask_next();
   }
 
-  // Adds the address of a member to those that are asked.
+  // Adds a member's address to the addresses that join requests are sent to.
   void learn(const std::string& addr) {
     if (addr.empty() || std::find(addrs_.begin(), addrs_.end(), addr) != addrs_.end()) return;
     addrs_.push_back(addr);
   }
 
-  // The members; set when this node has joined.
+  // Returns the cluster's members once this node has joined, and nullopt before that.
   [[nodiscard]] const std::optional<ClusterMembership>& membership() const { return membership_; }
   [[nodiscard]] const ShardMap& map() const { return map_; }
-  // Set when this node can't join: the reason, and what to do.
+  // Returns why joining has failed for good and how to fix that, or nullopt if it has not failed.
   [[nodiscard]] const std::optional<std::string>& failure() const { return failure_; }
 
-  // Null without cluster.auto_join.
+  // Returns the state of automatic founding, or null if cluster.auto_join is off.
   [[nodiscard]] AutoFounding* founding() { return founding_ ? &*founding_ : nullptr; }
   // Returns what this node waits for, for the log.
   [[nodiscard]] std::string waits_for() const {
@@ -85,7 +85,7 @@ class Joining {
     }
     if (founding_) founding_->heard(*answer);
     if (founding_ && founding_->origin()) return;
-    // It knows no more than this node does.
+    // An undecided founder is not in a cluster either, so try the next address.
     if (answer->founder && answer->founder->is_undecided) return ask_next();
     switch (answer->status) {
       case CallStatus::kAccepted:
@@ -99,7 +99,7 @@ class Joining {
         if (founding_ && answer->leader_addr.empty())
           last_problem_ += " (if it has lost its majority for good, see docs/recovery.md)";
         learn(answer->leader_addr);
-        // Limited, because two nodes may each report the other as the leader.
+        // Follow only a few redirects, because two nodes may each report the other as the leader.
         if (!answer->leader_addr.empty() && ++redirects_ <= 3) return ask(answer->leader_addr);
         return ask_next();
       case CallStatus::kNotReady:
@@ -131,7 +131,7 @@ class Joining {
                "has a leader (seshat status)";
   }
 
-  std::vector<std::string> addrs_;  // of known members
+  std::vector<std::string> addrs_;  // addresses of the known members
   Ask ask_;
   std::optional<AutoFounding> founding_;
   std::string waits_for_ = "the other nodes";
@@ -140,7 +140,7 @@ class Joining {
   std::uint64_t next_attempt_ms_ = 0;
   std::size_t attempts_ = 0;
   std::size_t asked_ = 0;      // how many of addrs_ were asked in this attempt
-  std::size_t redirects_ = 0;  // in this attempt
+  std::size_t redirects_ = 0;  // redirects followed in this attempt
   ShardMap map_;
   bool asking_ = false;
   std::string last_problem_;

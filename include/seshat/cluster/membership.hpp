@@ -41,17 +41,17 @@ namespace seshat {
 
 class Membership {
  public:
-  // What this node tells its peers, and whether its data directory had no log and no vote.
+  // This node's handshake data, and whether it started without a log and without a vote.
   struct Self : Hello {
     bool new_at_start = false;
   };
 
-  // `addresses`: initial_members, including this node; empty on a node that joins a cluster.
+  // `addresses` is cluster.initial_members, including this node. It is empty on a joining node.
   Membership(Self self, std::map<NodeId, std::string> addresses) : self_(std::move(self)) {
     set_founders(std::move(addresses));
   }
 
-  // Replaces `addresses` when resolve_origin() has decided how the node began.
+  // Sets the founders' addresses and incarnations, once resolve_origin() has determined them.
   void set_founders(std::map<NodeId, std::string> addresses,
                     std::map<NodeId, std::uint64_t> incarnations = {}) {
     agreed_founders_ = std::move(incarnations);
@@ -59,8 +59,8 @@ class Membership {
     set_addresses(std::move(addresses));
   }
 
-  // Call it if the own address was guessed from the host name. If the record has the same name with
-  // a domain, this keeps that address, because other nodes may not resolve the short one.
+  // Keeps this node's recorded address if it is the current one plus a domain, because other nodes
+  // may not resolve the short name. Call it if the address was guessed from the host name.
   void keep_qualified_addr() {
     const std::string recorded = addr(self_.node_id);
     const std::optional<HostPort> before = split_address(recorded);
@@ -70,11 +70,11 @@ class Membership {
   }
 
   // ---- handshakes
-  // The Hello that describes this node to its peers.
+  // Returns the Hello that describes this node to its peers.
   [[nodiscard]] Hello hello(bool log_is_empty, bool voted_for_another) const;
-  // nullopt: accept the peer. Otherwise the reason for the refusal, and what to do.
+  // Returns why a peer must be refused and how to fix that, or nullopt to accept the peer.
   [[nodiscard]] std::optional<std::string> why_refused(const Hello& hello) const;
-  // Whether this node was removed from the cluster and still has the data directory from before.
+  // Returns whether the sender of `hello` was removed and still has its old data directory.
   [[nodiscard]] bool was_removed(const Hello& hello) const {
     if (is_fenced(hello.incarnation)) return true;
     if (!record_) return false;
@@ -90,47 +90,49 @@ class Membership {
     self_.shards = founding_shards(map);
     set_addresses(addresses_);
   }
-  // Two nodes that join at the same time refuse each other until their logs have arrived. These
-  // two functions recognize that. Only a member can have told the peer the id of the cluster.
+  // Returns whether `peer` has joined so recently that this node does not list it yet. Only a
+  // member can have told the peer the id of the cluster.
   [[nodiscard]] bool has_just_joined(const Hello& peer) const {
     return is_of_this_cluster(peer) && !was_removed(peer) && !members().contains(peer.node_id);
   }
+  // Returns whether the peer's membership record is from before this node joined. Two nodes that
+  // join at the same time refuse each other until their logs have arrived.
   [[nodiscard]] bool has_not_heard_of_joining(const Hello& peer) const {
     return is_of_this_cluster(peer) && peer.membership_version < joined_version_;
   }
-  // A peer with this Hello was accepted.
+  // Records that this node has accepted the peer that sent `hello`.
   void note_peer(const Hello& hello) {
     peers_[hello.node_id] = hello;
     reset_silence(hello);
   }
-  // A peer with this Hello has refused this node.
+  // Records that the peer that sent `hello` has refused this node.
   void note_refusal(const Hello& hello);
   void note_acceptance(NodeId id) { refused_by_.erase(id); }
   void forget_peer(NodeId id) { peers_.erase(id); }
-  // Call it once a second on a node without a log or a vote. Forgets peers that have been silent
-  // for some seconds. Otherwise a misconfigured founder would keep the others from founding the
-  // cluster even after it was stopped.
+  // Forgets peers that have been silent for some seconds. Otherwise a misconfigured founder would
+  // keep the others from founding the cluster even after it was stopped. Call it once a second on a
+  // node without a log or a vote.
   void forget_silent_peers(const std::function<bool(NodeId)>& is_connected);
-  // Whether the last accepted peer with this id has this incarnation.
+  // Returns whether the last accepted peer with this id has this incarnation.
   [[nodiscard]] bool is_peer(NodeId id, std::uint64_t incarnation) const {
     const auto found = peers_.find(id);
     return found != peers_.end() && found->second.incarnation == incarnation;
   }
-  // Its last Hello; nullopt: it was not accepted since the start.
+  // Returns the last accepted Hello of peer `id`, or nullopt if there is none.
   [[nodiscard]] std::optional<Hello> peer(NodeId id) const {
     const auto found = peers_.find(id);
     return found == peers_.end() ? std::nullopt : std::optional(found->second);
   }
 
   // ---- the system group
-  // The current record.
+  // Sets the current membership record.
   void set_record(ClusterMembership record) {
     if (self_.cluster_id.empty()) self_.cluster_id = record.cluster_id;
     record_ = std::move(record);
   }
   [[nodiscard]] const std::optional<ClusterMembership>& record() const { return record_; }
-  // On the leader: the record to propose; nullopt: the current one is up to date. A new cluster
-  // gets the id `fresh_cluster_id`.
+  // Returns the membership record that the leader should propose, or nullopt if the current one is
+  // up to date. A new cluster gets the id `fresh_cluster_id`.
   [[nodiscard]] std::optional<ClusterMembership> proposal(const std::string& fresh_cluster_id,
                                                           std::uint64_t time_ms) const;
 
@@ -138,20 +140,20 @@ class Membership {
   [[nodiscard]] ClusterVersion cluster_version() const {
     return record_ ? record_->cluster_version() : ClusterVersion::k1_0;
   }
-  // Returns the record with a higher version, if all members are connected and accept it. A member that is
-  // down may return with its older release.
+  // Returns the membership record with a higher cluster version, if all members accept that
+  // version. All must be connected, because a member that is down may return with an older release.
   [[nodiscard]] std::optional<ClusterMembership> upgraded(
       const std::function<bool(NodeId)>& is_connected) const;
 
   // ---- members
-  // All members that are not removed, including this node, with their addresses for peers.
+  // Returns the peer addresses of all members that are not removed, including this node.
   [[nodiscard]] std::map<NodeId, std::string> members() const;
   [[nodiscard]] std::optional<MemberState> state(NodeId id) const {
     if (!record_) return std::nullopt;
     const auto member = record_->members.find(id);
     return member == record_->members.end() ? std::nullopt : std::optional(member->second.state);
   }
-  // The desired configuration of every group.
+  // Returns the voters and learners that the groups should have according to the membership record.
   [[nodiscard]] raft::Configuration roles() const;
   // Returns whether every founder has started, or is being removed.
   [[nodiscard]] bool has_seen_all() const {
@@ -165,33 +167,33 @@ class Membership {
       return stays(member.second) && lacks_lua(member.second.capabilities);
     });
   }
-  // The reply to a node that asks to join. For the leader of the system group.
+  // Returns the reply to a node that asks to join. Call it on the leader of the system group.
   [[nodiscard]] CallReply answer_join(const Hello& hello) const;
-  // The record with this node added; nullopt: it already is a member.
+  // Returns the membership record with the sender of `hello` added, or nullopt if it is a member.
   [[nodiscard]] std::optional<ClusterMembership> joined(const Hello& hello,
                                                         std::uint64_t time_ms) const;
-  // The record with the member in this state.
+  // Returns a copy of the membership record in which member `id` has `state`.
   [[nodiscard]] ClusterMembership with_state(NodeId id, MemberState state,
                                              std::uint64_t time_ms) const;
-  // On a node that has just joined: sets its peers, until it has received the record through the
-  // log.
+  // Takes the cluster id and the peers from the reply to a successful join request. This node uses
+  // them until the membership record arrives through the log.
   void set_joined(const ClusterMembership& membership);
 
   // ---- voting
-  // Whether this node may vote in `group`. `has_voted`: this process has already voted while it was
-  // allowed to.
+  // Returns whether this node may vote in `group`. `has_voted` says whether this process has
+  // already cast a vote while it was allowed to.
   [[nodiscard]] bool may_vote(GroupId group, bool has_voted) const;
-  // The peer because of which this new node may not vote yet: the peer has data, or it knows that
-  // this node once had data. Only while there is no record.
+  // Returns a peer that keeps this new node from voting: the peer has data, or knows that this node
+  // once had data. Returns nullopt if there is no such peer, or once a membership record exists.
   [[nodiscard]] std::optional<NodeId> vote_blocked_by() const;
-  // The record lists this node, with this data directory.
+  // Returns whether the membership record lists this node with its current data directory.
   [[nodiscard]] bool is_listed() const {
     if (!record_) return false;
     const auto member = record_->members.find(self_.node_id);
     return member != record_->members.end() && member->second.state != MemberState::kRemoved &&
            member->second.incarnation == self_.incarnation;
   }
-  // The record knows this node id with another incarnation: its data directory was lost.
+  // Returns whether this node has lost its data: the record lists its id with another incarnation.
   [[nodiscard]] bool was_wiped() const {
     if (!record_) return false;
     const auto member = record_->members.find(self_.node_id);
@@ -200,26 +202,27 @@ class Membership {
   }
 
   // ---- addresses
-  // The addresses for peers and for clients; empty: unknown.
+  // Returns the address at which node `id` accepts peers, or "" if it is unknown.
   [[nodiscard]] std::string addr(NodeId id) const {
     const auto known = members();
     const auto found = known.find(id);
     return found == known.end() ? std::string() : found->second;
   }
+  // Returns the address at which node `id` accepts clients, or "" if it is unknown.
   [[nodiscard]] std::string client_addr(NodeId id) const {
     return known(id, &Hello::client_addr, &NodeInfo::client_addr);
   }
-  // The port for clients with TLS, at the same host; 0: none that is known.
+  // Returns the TLS port of node `id`, on the host of client_addr(), or 0 if none is known.
   [[nodiscard]] std::uint16_t client_tls_port(NodeId id) const {
     return known(id, &Hello::client_tls_port, &NodeInfo::client_tls_port);
   }
-  // The address of its HTTP endpoint; empty: none that is known.
+  // Returns the address of the HTTP endpoint of node `id`, or "" if none is known.
   [[nodiscard]] std::string http_addr(NodeId id) const {
     return known(id, &Hello::http_addr, &NodeInfo::http_addr);
   }
   [[nodiscard]] const std::map<NodeId, std::string>& initial_members() const { return addresses_; }
   [[nodiscard]] const Self& self() const { return self_; }
-  // 32 hex digits; empty: not known yet.
+  // Returns the cluster's id as 32 hex digits, or "" if it is not known yet.
   [[nodiscard]] const std::string& cluster_id() const { return self_.cluster_id; }
 
  private:
@@ -230,7 +233,7 @@ class Membership {
     addresses_ = std::move(addresses);
     self_.members_hash = founders_hash(addresses_, self_.shards);
   }
-  // Records what the node reports.
+  // Copies what a node reports in its Hello into its entry of the membership record.
   static void describe(const Hello& hello, NodeInfo& info) {
     info.incarnation = hello.incarnation;
     info.client_addr = hello.client_addr;
@@ -271,18 +274,18 @@ class Membership {
   [[nodiscard]] bool is_of_this_cluster(const Hello& hello) const {
     return !hello.cluster_id.empty() && hello.cluster_id == self_.cluster_id;
   }
-  // Whether the node has data of the cluster that this one has replaced (`seshat recover`).
+  // Returns whether the peer has data of the old cluster that `seshat recover` has replaced.
   [[nodiscard]] bool was_left_behind(const Hello& hello) const {
     return record_ && !hello.cluster_id.empty() && hello.cluster_id == record_->recovered_from;
   }
-  // A peer with a newer record is accepted without checks: the leader that wrote this record has
-  // accepted it, and this node may receive the record from that peer.
+  // Returns whether the peer has a newer membership record of this cluster. Such a peer skips the
+  // membership checks: a leader has accepted it, and this node may need to get the record from it.
   [[nodiscard]] bool has_newer_record(const Hello& hello) const {
     const std::uint64_t ours = record_ ? record_->membership_version : 0;
     return hello.membership_version > ours && !why_other_cluster(hello);
   }
-  // A peer that reports a cluster of the same founders is never forgotten. Otherwise this node
-  // could found a second cluster while that peer restarts.
+  // Restarts the timer after which a silent peer is forgotten. A peer that reports a cluster of the
+  // same founders is never forgotten, or this node could found a second cluster while it restarts.
   void reset_silence(const Hello& hello) {
     if (!hello.cluster_id.empty() && hello.members_hash == self_.members_hash) {
       silent_secs_.erase(hello.node_id);
@@ -293,12 +296,15 @@ class Membership {
 
   Self self_;
   bool joins_ = false;                // this node is not a founder
-  std::uint64_t joined_version_ = 0;  // of the record with which this process has joined
+  std::uint64_t joined_version_ = 0;  // the membership version at which this process joined
   std::map<NodeId, std::string> addresses_;
-  std::map<NodeId, std::uint64_t> agreed_founders_;  // Origin::incarnations
-  std::map<NodeId, Hello> peers_;                    // the last accepted Hello of each
+  // The founders' incarnations, as agreed through cluster.auto_join.
+  std::map<NodeId, std::uint64_t> agreed_founders_;
+  std::map<NodeId, Hello> peers_;                    // the last accepted Hello of each peer
   std::set<NodeId> refused_by_;  // peers that refused this node and have not accepted it since
-  std::map<NodeId, std::uint64_t> silent_secs_;  // of peers that may be forgotten
+  // How long each peer has been silent; only peers listed here can be forgotten.
+  std::map<NodeId, std::uint64_t> silent_secs_;
+  // Incarnations of lost nodes, which must be refused.
   std::vector<std::uint64_t> fenced_;
   std::optional<ClusterMembership> record_;
 };
@@ -474,7 +480,7 @@ inline raft::Configuration Membership::roles() const {
   return roles;
 }
 
-// Two members must not have the same address.
+// Returns a refusal if another member already has the address of the joining node.
 inline std::optional<CallReply> Membership::check_address(const Hello& hello) const {
   for (const auto& [id, info] : record_->members) {
     const bool taken = id != hello.node_id && info.addr == hello.addr;
@@ -585,13 +591,13 @@ inline void Membership::set_joined(const ClusterMembership& membership) {
 
 // ---- Voting -------------------------------------------------------------------------------------
 
-// With a record:
-// - It lists this incarnation: a leader has accepted this node. In the system group it may vote. In a
-//   data group it may vote only after its promotion, because older log entries may say that it is
+// With a membership record:
+// - It lists this incarnation: a leader has accepted this node. It may vote in the system group. In
+//   a data group it may vote only after its promotion, because older log entries may say that it is
 //   the only voter, if its id was used before (ClusterChanges::knows_members).
 // - It does not list this node yet: a leader exists and will add it.
 //
-// Without a record:
+// Without a membership record:
 // - A node that joins a cluster may not vote; a leader will accept it.
 // - A founder may vote if it has data, or if all founders have agreed on its incarnation.
 // - A new founder may vote while all peers that have answered are new, too, and none refuses it.
@@ -627,7 +633,7 @@ inline std::optional<NodeId> Membership::vote_blocked_by() const {
   return std::nullopt;
 }
 
-// The node's own report, or else the record.
+// Returns one attribute of node `id`: from its last Hello, or else from the membership record.
 template <class Value>
 Value Membership::known(NodeId id, Value Hello::* reported, Value NodeInfo::* recorded) const {
   if (id == self_.node_id) return self_.*reported;

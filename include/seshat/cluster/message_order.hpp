@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cluster/message_order.hpp - keeps the order of messages that reach a node on different ways.
+// seshat/cluster/message_order.hpp - orders Pub/Sub messages that reach a node by different paths.
 //
 //   a client of node 1:   PUBLISH a   ── from node 1, number 7 ───────────────────> ┐
 //                         EVAL ... b  ── in the log, entry 40, after (node 1, 7) ─> ├─> a, b, c
 //                         PUBLISH c   ── from node 1, number 8, after (log, 40) ──> ┘
 //
-// The message of a script comes with the log, and all others directly from their node. Either way
-// may be faster. So a message names the last one that its node has sent on the other way, and waits
-// for it. That one was sent earlier, so messages never wait for each other.
+// The message of a script comes with the log, and all others directly from their node. Either path
+// may be faster. So a message names the last one that its node has sent on the other path, and
+// waits for it. That one was sent earlier, so two messages never wait for each other.
 //
 // Guarantees: The messages of each source keep their order.
 // Bounds:     A message waits for kMaxWaitMs at most, because the other one may be lost. If more
@@ -41,7 +41,8 @@ class MessageOrder {
 
   MessageOrder(const Clock& clock, Deliver deliver) : clock_(clock), deliver_(std::move(deliver)) {}
 
-  // Returns true if the caller must deliver the message now. Otherwise release() delivers it.
+  // Accepts message `id`, which must follow message `after`. Returns true if the caller must
+  // deliver it now. Otherwise it is queued, and release() delivers it.
   [[nodiscard]] bool admit(MessageId id, MessageId after, bool is_sharded, std::string_view channel,
                            std::string_view text) {
     Source& source = sources_[id.source];
@@ -55,14 +56,15 @@ class MessageOrder {
     may_release_ = may_release_ || size_bytes_ > kMaxBytes;
     return false;
   }
-  // Nobody has to wait for this message, or for earlier ones of its source.
+  // Marks message `id` and all earlier ones of its source as handled, so that none waits for them.
   void pass(MessageId id) {
     std::uint64_t& passed = sources_[id.source].passed;
     passed = std::max(passed, id.number);
     may_release_ = size_bytes_ != 0;
   }
 
-  // Whether release() should be called soon. Call it regularly, too.
+  // Returns whether release() may have messages to deliver now. Call release() periodically even if
+  // not, because waiting messages time out.
   [[nodiscard]] bool may_release() const { return may_release_; }
   // Delivers the messages that need not wait any more.
   void release() {
@@ -70,7 +72,8 @@ class MessageOrder {
     }
     may_release_ = false;
   }
-  // The node may restart, and then numbers its messages from 1 again.
+  // Delivers the waiting messages of `node` and forgets its sequence numbers. If the node restarts,
+  // it numbers its messages from 1 again.
   void forget(NodeId node) {
     Source& source = sources_[node];
     while (!source.waiting.empty()) deliver_first(node, source);
@@ -93,8 +96,8 @@ class MessageOrder {
   struct Source {
     std::deque<Waiting> waiting;
     std::uint64_t passed = 0;
-    // A message that did not come. Its number may be from before a restart of the source, so it
-    // says nothing about other numbers.
+    // The number of a message that never arrived and is no longer awaited. It may be from before a
+    // restart of the source, so it says nothing about lower numbers.
     std::uint64_t given_up = 0;
   };
 
@@ -111,7 +114,7 @@ class MessageOrder {
     pass({node, first.number});
     deliver_(first.is_sharded, first.channel, first.text);
   }
-  // Returns whether it has delivered a message.
+  // Delivers the messages whose predecessors were handled. Returns whether it delivered any.
   bool release_passed() {
     const std::size_t before_bytes = size_bytes_;
     for (auto& [node, source] : sources_) {
@@ -121,7 +124,8 @@ class MessageOrder {
     }
     return size_bytes_ != before_bytes;
   }
-  // Returns false if the oldest message may still wait.
+  // Ends the wait of the oldest message if it has timed out or the queues are too large. Returns
+  // whether it did.
   bool give_up_oldest() {
     const Waiting* oldest = nullptr;
     for (const auto& [node, source] : sources_) {

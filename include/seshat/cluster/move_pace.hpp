@@ -18,23 +18,23 @@
 
 namespace seshat {
 
-// What the clients of a node have done so far.
+// Cumulative counters of the client traffic on a node.
 struct ClientActivity {
   std::uint64_t requests = 0;    // reads and applied entries, also those of other nodes' clients
-  std::uint64_t replies = 0;     // to this node's clients
-  std::uint64_t latency_us = 0;  // the sum for these replies
+  std::uint64_t replies = 0;     // replies sent to this node's clients
+  std::uint64_t latency_us = 0;  // the total latency of `replies`
 };
 
 class MovePace {
  public:
-  // Counts a log entry of the move itself.
+  // Counts a log entry that the move has written, so that it is not taken for client traffic.
   void count_step(std::uint64_t size_bytes) {
     ++steps_;
     unpaced_bytes_ += size_bytes;
   }
 
-  // Returns whether the move must wait before it reads more rows. `mb_per_sec`: a fixed rate, or 0.
-  // activity() returns the ClientActivity.
+  // Returns whether the move must wait before it reads more rows. `mb_per_sec` is a fixed rate, or
+  // 0 to adapt to the clients. activity() must return the current ClientActivity.
   template <class Activity>
   [[nodiscard]] bool must_pause(std::uint64_t now_ms, std::uint64_t mb_per_sec, Activity activity) {
     if (mb_per_sec != 0) return exceeds_rate(now_ms * 1000, mb_per_sec);
@@ -52,14 +52,14 @@ class MovePace {
   static constexpr std::uint64_t kWorkMs = 200;
   static constexpr double kClientShare = 0.8;
 
-  // What clients have done in one period, or in recent ones.
+  // The client traffic in one period, or a decaying sum over recent periods.
   struct Period {
     double ms = 0;
     double requests = 0;
     double replies = 0;
     double latency_us = 0;
 
-    // Earlier periods lose half of their weight.
+    // Adds the period `next`, after halving the weight of the earlier periods.
     void add(const Period& next) {
       *this = {ms / 2 + next.ms, requests / 2 + next.requests, replies / 2 + next.replies,
                latency_us / 2 + next.latency_us};
@@ -73,7 +73,7 @@ class MovePace {
   };
 
   [[nodiscard]] Period end_period(std::uint64_t now_ms, const ClientActivity& now) {
-    // Counters fall after CONFIG RESETSTAT.
+    // The difference is clamped at 0, because CONFIG RESETSTAT resets the counters.
     const auto since = [](std::uint64_t from, std::uint64_t to) {
       return static_cast<double>(to - std::min(from, to));
     };
@@ -83,14 +83,16 @@ class MovePace {
             since(began.replies, now.replies), since(began.latency_us, now.latency_us)};
   }
 
-  // Returns the share of their speed that clients keep during the work. A node can't time the clients of
-  // other nodes, or requests that wait in a socket. Such delays lower the rate of requests.
+  // Returns the clients' speed while the move works, as a fraction of their speed during pauses. It
+  // compares request rates as well as latencies, because a node can't time the clients of other
+  // nodes, or requests that wait in a socket.
   [[nodiscard]] double client_speed() const {
     return std::min(pauses_.round_trip_us() / work_.round_trip_us(),
                     work_.per_second() / std::max(pauses_.per_second(), 1.0));
   }
 
-  // The shortest pause is needed for the comparison.
+  // Returns how long to pause so that clients keep kClientShare of their speed. The pause is never
+  // 0, because the clients' undisturbed speed is measured during it.
   [[nodiscard]] std::uint64_t pause_ms(double worked_ms) const {
     const double needed_ms = worked_ms * (kClientShare - client_speed()) / (1 - kClientShare);
     return static_cast<std::uint64_t>(std::clamp(needed_ms, 50.0, 800.0));
@@ -98,8 +100,9 @@ class MovePace {
 
   [[nodiscard]] bool exceeds_rate(std::uint64_t now_us, std::uint64_t mb_per_sec) {
     constexpr std::uint64_t kCatchUpUs = 100'000;     // a pause may end a tick too late
-    constexpr std::uint64_t kMaxPauseUs = 5'000'000;  // MoveSender would count as stuck
-    // Changes of clients are copied during a pause. They must not extend it.
+    // After a longer pause, MoveSender would be considered stuck.
+    constexpr std::uint64_t kMaxPauseUs = 5'000'000;
+    // Client writes are still copied during a pause. Their bytes must not extend the pause.
     if (now_us < due_us_) return true;
     const std::uint64_t bytes = std::exchange(unpaced_bytes_, 0);
     if (std::exchange(is_paused_, false)) return false;
@@ -110,14 +113,14 @@ class MovePace {
   }
 
   bool is_paused_ = false;
-  // Without a fixed rate
+  // State for adaptive pacing
   Period work_;
   Period pauses_;
-  std::optional<ClientActivity> at_begin_;  // of the present period
+  std::optional<ClientActivity> at_begin_;  // the counters when the current period began
   std::optional<std::uint64_t> period_begin_ms_;
   std::uint64_t period_end_ms_ = 0;
   std::uint64_t steps_ = 0;
-  // With a fixed rate
+  // State for pacing at a fixed rate
   std::uint64_t unpaced_bytes_ = 0;
   std::uint64_t due_us_ = 0;
 };

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cluster/move_plans.hpp - decides which keys move to which shard, on the leader of the system group.
+// seshat/cluster/move_plans.hpp - the system group's leader decides which keys move to which shard.
 //
 //   seshat reshard, seshat move ──> MovePlan ──> Move ──> kMoved or kCancelled ──> the next Move ...
 //
-// Plan and move are a part of the map, so a new leader continues them. One move runs at a time. A move
-// that fails is cancelled, and repeated with a new number and half of its keys.
+// The plan and the current move are part of the map, so a new leader continues them. One move runs
+// at a time. A move that fails is cancelled, and repeated with a new number and half of its keys.
 //
 // Threads: any; these are pure functions.
 #ifndef SESHAT_CLUSTER_MOVE_PLANS_HPP
@@ -22,11 +22,11 @@
 namespace seshat::move_plans {
 
 inline constexpr std::string_view kNothingToMove = "nothing has to move";
-// The beginnings of the refusals that FORCE overrides.
+// Prefixes of the error messages for refusals that FORCE overrides.
 inline constexpr std::string_view kDividesDatabase0 = "this divides database 0 among shards";
 inline constexpr std::string_view kSeparatesDatabases = "this puts databases into different shards";
 
-// The lowest id that is not in the map, and not among `taken`.
+// Returns the lowest group id that is neither in the map nor in `taken`.
 [[nodiscard]] inline GroupId unused_id(const ShardMap& map, std::set<GroupId> taken = {}) {
   taken.merge(owners_of(map));
   taken.insert(map.retired.begin(), map.retired.end());
@@ -42,7 +42,7 @@ inline void set_keys(ShardMap& map, GroupId id, const KeySet& keys, std::uint64_
     map.shards.insert(map.shards.begin(), {id});
   const auto shard = std::ranges::find(map.shards, id, &GroupInfo::id);
   shard->changed_in = epoch;
-  shard->is_abandoned = false;  // a recovery may find the last copy of some keys there
+  shard->is_abandoned = false;  // a recovery may find the last copy of keys in an abandoned shard
 
   shard->slots = keys.slots;
   shard->databases = keys.databases;
@@ -58,7 +58,7 @@ namespace detail {
   return found == map.shards.end() ? KeySet{} : found->keys();
 }
 
-// A spare shard, or else a new one.
+// Returns the id of a spare shard that is not in `taken`, or else an unused id for a new shard.
 [[nodiscard]] inline GroupId further_shard(const ShardMap& map, const std::set<GroupId>& taken) {
   for (const GroupInfo& shard : map.shards) {
     if (!shard.has_keys() && !shard.is_abandoned && !taken.contains(shard.id)) return shard.id;
@@ -66,7 +66,8 @@ namespace detail {
   return unused_id(map, taken);
 }
 
-// Each shard gets as many units as at a founding, and keeps as many of its own as it can.
+// Divides `count` key units (slots or databases), starting at `first`, evenly among `shards`. Each
+// shard keeps as many of its own units as it can. Adds the units that it must receive to `gains`.
 inline void divide(const RoutingTable& routing, KeyUnit first, KeyUnit count,
                    const std::set<GroupId>& shards, std::map<GroupId, KeySet>& gains) {
   std::map<GroupId, std::size_t> room;
@@ -90,7 +91,8 @@ inline void divide(const RoutingTable& routing, KeyUnit first, KeyUnit count,
   }
 }
 
-// Few programs use high databases. So they are dealt out in rounds, one for each shard.
+// Returns the keys that each shard must receive in a reshard. Databases other than 0 are assigned
+// round-robin instead of in ranges, because few programs use the high-numbered ones.
 [[nodiscard]] inline std::map<GroupId, KeySet> gains_of_reshard(const ShardMap& map,
                                                                 const AdminRequest& request) {
   const RoutingTable routing(map);
@@ -145,7 +147,7 @@ inline void divide(const RoutingTable& routing, KeyUnit first, KeyUnit count,
                                      : " to shard " + std::to_string(request.shard.value));
 }
 
-// The map with the plan for this request. The numbers of both are not set yet.
+// Returns `map` with a plan for `request`. The map's epoch and the plan's number are set later.
 [[nodiscard]] inline Result<ShardMap> with_plan(ShardMap map, const AdminRequest& request) {
   map.founding_shards = founding_shards(map);
   for (std::uint32_t i = RoutingTable(map).databases(); i < kMaxDatabases; ++i)
@@ -197,8 +199,8 @@ inline void decide(ShardMap& map, bool has_moved, std::uint64_t epoch) {
 
 }  // namespace detail
 
-// The reply to kReshard, kMove or kCancelMoves: "plan 17" if that plan does what was requested.
-// nullopt: the request has to be recorded first.
+// Returns the reply to a kReshard, kMove or kCancelMoves request, for example "plan 17" if that
+// plan does what was requested. Returns nullopt if the request must be recorded in the map first.
 [[nodiscard]] inline std::optional<CallReply> answer_to(const ShardMap& map,
                                                         const AdminRequest& request) {
   const bool cancels = request.action == AdminAction::kCancelMoves;
@@ -227,7 +229,7 @@ inline void decide(ShardMap& map, bool has_moved, std::uint64_t epoch) {
       change + ", so that some commands will fail (docs/shards.md); FORCE does it anyway"};
 }
 
-// The next move of a plan that has targets, without its number and its sender.
+// Returns the plan's next move, with `number` and `sender` unset. The plan must have targets.
 [[nodiscard]] inline Move next_move(const ShardMap& map) {
   const auto& [to, wanted] = map.plan->targets.front();
   const KeyUnits of_one_kind = (wanted.slots.empty() ? wanted : KeySet{wanted.slots}).units();
@@ -248,18 +250,19 @@ inline void decide(ShardMap& map, bool has_moved, std::uint64_t epoch) {
   return {};
 }
 
-// What the leader knows.
+// The inputs of advance(): the cluster's state as the leader of the system group sees it.
 struct Facts {
-  std::uint64_t epoch = 0;  // of the next map
+  std::uint64_t epoch = 0;  // the epoch of the next map
   std::optional<AdminRequest> request;
   MoveReport report;
-  std::uint64_t finished = 0;  // both shards have followed the decision of this move
+  std::uint64_t finished = 0;  // number of the last move that both of its shards have finished
   std::function<bool(NodeId)> reaches;
   std::function<NodeId(GroupId)> leader_of;
   std::set<GroupId> unusable = {};  // spare shards that are abandoned, or lack a majority
 };
 
-// Takes the next step, if there is one. A new shard gets its replicas from the caller.
+// Advances the plan in `map` by one step, if possible. If that adds a shard, the caller must choose
+// its replicas.
 inline void advance(ShardMap& map, const Facts& facts) {
   if (!facts.request && !is_moving(map)) return;
   const KeyScope::Kind rules = rules_of(map);

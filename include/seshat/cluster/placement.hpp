@@ -54,12 +54,13 @@ class Placement {
     const Membership& membership;
     const RoutingTable& routing;
     const Clock& clock;
-    std::function<bool(NodeId)> reaches;  // true for this node
+    std::function<bool(NodeId)> reaches;  // whether a node is reachable; true for this node itself
     PreferredLeaders::StatusOf status_of;
-    std::uint32_t replication_factor = 0;  // for a new cluster
-    std::uint64_t replace_after_ms = 0;    // for nodes that can't be reached; 0: never
+    std::uint32_t replication_factor = 0;  // used only when a cluster is founded
+    // The replicas of a node move away after it was unreachable for this long; 0: never.
+    std::uint64_t replace_after_ms = 0;
   };
-  // What operators have requested.
+  // Changes to the shard map that operators have requested.
   struct Overrides {
     std::map<GroupId, NodeId> leaders = {};
     std::vector<NodeId> leaving = {};
@@ -70,7 +71,7 @@ class Placement {
   explicit Placement(Environment environment)
       : environment_(std::move(environment)), preferred_leaders_(environment_.status_of) {}
 
-  // Call it for each group of the map.
+  // Registers this node's Replica object of a group. Call it for each group of the map.
   void add(Replica& replica) {
     replicas_[replica.group()] = &replica;
     if (!replica.is_placed()) return;
@@ -82,14 +83,15 @@ class Placement {
   // ---- the map
   void set_map(std::optional<ShardMap> map) { map_ = std::move(map); }
   [[nodiscard]] const std::optional<ShardMap>& map() const { return map_; }
-  // On the leader of the system group: what to record, if it differs from map().
+  // Returns the desired shard map. The system group's leader records it if it differs from map().
   [[nodiscard]] ShardMap wanted_map(const Overrides& overrides) const;
-  // Null: no map is recorded yet.
+  // Returns the map's entry for `shard`, or null if no map is recorded yet.
   [[nodiscard]] const GroupInfo* planned(GroupId shard) const {
     return map_ ? &*std::ranges::find(map_->shards, shard, &GroupInfo::id) : nullptr;
   }
   [[nodiscard]] bool is_leaving(NodeId node) const { return map_ && has(map_->leaving, node); }
-  // On that leader: the shards that still have the node, or whose leader may still add it.
+  // Returns the shards that still have `node` as a member, or whose leader may still add it. Call
+  // it on the leader of the system group.
   [[nodiscard]] std::vector<GroupId> shards_on(NodeId node) const {
     std::vector<GroupId> found;
     for (const Shard& shard : shards_) {
@@ -102,11 +104,12 @@ class Placement {
   }
 
   // ---- on the leader of a shard, every tick
-  // Call it only while this node's copy of the map is current.
+  // Takes the next step to make the shard's members match the map. Call it only while this node's
+  // copy of the map is current.
   void follow_map(Replica& replica);
-  // Hands the group to its preferred leader; see PreferredLeaders. The leaders of all groups must
-  // reach each other, so a node with a cut link hands over to a voter that has none, if there is
-  // one.
+  // Transfers leadership to the group's preferred leader; see PreferredLeaders. The leaders of all
+  // groups must reach each other, so a partly partitioned node transfers to a fully connected voter
+  // instead, if there is one.
   void follow_preference(Replica& replica, bool is_unused) {
     if (!map_) return;
     const GroupInfo* info = is_placed(replica.group()) ? planned(replica.group()) : nullptr;
@@ -124,14 +127,15 @@ class Placement {
                             info != nullptr ? info->preferred_in : 0, gives_way);
   }
 
-  // The same for the SQL group, which follows only node.leader_priority.
+  // Transfers leadership according to node.leader_priority alone. It is used for the SQL group.
   void follow_priority(Replica& replica) {
     if (priorities_.differ() && !has_cut_link() && !replica.is_transferring())
       follow_preference(replica, false);
   }
   // Returns `preferred`, unless node.leader_priority asks for another leader of the group.
   [[nodiscard]] NodeId by_priority(const Replica& replica, NodeId preferred) const;
-  // Call it every tick while the shard has no leader. True: this node now continues alone.
+  // Tries to make this node the only voter of a shard that has lost its majority for good. Returns
+  // true if it did. Call it every tick while the shard has no leader.
   [[nodiscard]] bool recover(GroupId id);
 
   // ---- moves of keys (node/moves.hpp)
@@ -143,20 +147,23 @@ class Placement {
   void note_finished(std::uint64_t move) { finished_move_ = move; }
 
   // ---- reports
+  // Adds the reachable voters and the state of the placed shards to this node's status report.
   void add_to(NodeStatus& own) const;
-  // Call it for this node's own status, too.
+  // Records the status that node `from` has reported. Call it for this node's own status, too.
   void heard(NodeId from, const NodeStatus& status);
-  // True once when other nodes should get this node's status now, because they may wait for it.
+  // Returns whether this node's status should be sent now, because something that other nodes may
+  // wait for has changed since the last call.
   [[nodiscard]] bool take_dirty();
-  // Call it every tick, after heard(), and when a connection has ended. Returns the shards for which
-  // replica_number() or remote_leader() has changed.
+  // Recomputes this node's view of each shard. Returns the shards for which replica_number() or
+  // remote_leader() has changed. Call it every tick, after heard(), and when a connection ends.
   [[nodiscard]] std::vector<GroupId> refresh();
 
   // ---- what this node knows, for any group
   [[nodiscard]] bool is_placed(GroupId group) const {
     return group.value < kMaxGroups && by_id_[group.value] != nullptr;
   }
-  // Returns whether this node has for some time not reached a node that another one reaches.
+  // Returns whether this node is partly partitioned: for several seconds, it has been unable to
+  // reach a node that one of its peers can reach.
   [[nodiscard]] bool has_cut_link() const {
     return cut_since_ms_ &&
            environment_.clock.now_ms() >=
@@ -168,9 +175,10 @@ class Placement {
       return environment_.reaches(other.first) && has(other.second, node);
     });
   }
-  // A node has room until it reports otherwise.
+  // Returns whether `node` has enough disk space. That is assumed until it reports a low disk.
   [[nodiscard]] bool has_room(NodeId node) const { return !low_disks_.contains(node); }
-  // 0: this node has no replica. A replica that returns has another number than before.
+  // Returns a number that changes each time this node gains a replica of `group`, or 0 while it has
+  // no replica.
   [[nodiscard]] std::uint64_t replica_number(GroupId group) const {
     if (!is_placed(group)) return 1;
     return of(group).has_replica ? of(group).replicas_so_far : 0;
@@ -179,25 +187,27 @@ class Placement {
   [[nodiscard]] bool is_removed(GroupId group) const {
     return is_placed(group) && of(group).is_removed;
   }
-  // nullopt: this node has a replica.
+  // Returns the leader of a group that has no replica here, or nullopt if it has a replica here.
   [[nodiscard]] std::optional<Leadership> remote_leader(GroupId group) const {
     return has_replica(group) ? std::nullopt : std::optional(of(group).remote);
   }
   [[nodiscard]] NodeId leader(GroupId group) const {
     return has_replica(group) ? replicas_.at(group)->raft().leader() : of(group).remote.leader;
   }
-  // Of a shard without a replica here.
+  // Returns the usage that the shard's leader last reported. Use it if there is no local replica.
   [[nodiscard]] ShardUsage reported_usage(GroupId shard) const { return of(shard).usage; }
-  // Adds the shards and their leaders.
+  // Adds the shards and their leaders to `topology`.
   void add_to(Topology& topology, bool has_gateway) const;
 
  private:
   static constexpr std::uint64_t kCheckIntervalMs = 100;
-  // A handover that fails delays writes, so it is not repeated at once.
+  // The delay before a leadership transfer is retried. Each failed transfer delays writes.
   static constexpr std::uint64_t kRepeatHandoverMs = 3'000;
-  // All nodes notice a dead node within this time, so they do not mistake it for a cut link.
+  // How long a link must be down to count as cut. All nodes notice a dead node within this time, so
+  // they do not mistake it for a cut link.
   static constexpr std::uint64_t kCutLinkMs = 3'000;
-  // With one shard, no key waits for a cut link, so a brief cut should not change the leader.
+  // How long a link must be down to count as cut if there is only one shard. A cut link then makes
+  // no key unavailable, so a brief cut should not change the leader.
   static constexpr std::uint64_t kCutLinkOfOneShardMs = 15'000;
   static constexpr std::uint64_t kAbandonAfterMs = 10'000;
 
@@ -209,24 +219,26 @@ class Placement {
     [[nodiscard]] GroupId id() const { return replica->group(); }
 
     Replica* replica = nullptr;
-    // From the reports of leaders
+    // State taken from the status reports of the shard's leaders
     NodeId last_leader;
     Term term;
     bool still_leads = false;
-    raft::Configuration members;  // committed
-    raft::Position members_at;    // the leader had committed this entry, and they were in force
-    Index knew_map_until;  // the leader had applied this entry of the system group; 0: they change
+    raft::Configuration members;  // the committed configuration
+    raft::Position members_at;    // the leader's term and commit index when it reported `members`
+    // The leader's applied index in the system group; 0 while the shard's members are changing.
+    Index knew_map_until;
     ShardUsage usage;
     std::map<NodeId, Holder> holders;  // nodes that say they have a replica
     bool wants_recovery = false;
-    // Set by refresh()
+    // State computed by refresh()
     bool has_replica = false;
     bool is_removed = false;
     std::uint64_t replicas_so_far = 0;
     Leadership remote;
     std::uint64_t had_quorum_at_ms = 0;
-    std::uint64_t led_at_ms = 0;  // when it last had a leader, or the system group had none
-    // While this node leads
+    // The last time that the shard had a leader, or that the system group had none.
+    std::uint64_t led_at_ms = 0;
+    // State used while this node leads the shard
     std::uint64_t next_check_ms = 0;
     Index committed_at_check;
   };
@@ -244,7 +256,7 @@ class Placement {
     return replicas_.at(kSystemGroup)->raft().last_applied();
   }
   [[nodiscard]] std::uint64_t next_epoch() const { return system_applied().value + 1; }
-  // Whether the members are from a leader that knows the present map.
+  // Returns whether `shard.members` was reported by a leader that knew the current map.
   [[nodiscard]] bool is_reported(const Shard& shard) const {
     return shard.knew_map_until != Index{} && shard.knew_map_until >= system_applied();
   }
@@ -255,7 +267,7 @@ class Placement {
   [[nodiscard]] std::vector<NodeId> voters() const;
   [[nodiscard]] NodeId well_connected_voter(const Replica& replica) const;
   void check_links();
-  // Returns whether it has neither keys nor a leader. Nothing waits for such a shard.
+  // Returns whether the shard has neither keys nor a leader. Nothing waits for such a shard.
   [[nodiscard]] bool is_dead_spare(const Shard& shard) const {
     return map_ && leader(shard.id()) == NodeId{} && !planned(shard.id())->has_keys();
   }
@@ -275,7 +287,7 @@ class Placement {
   PreferredLeaders preferred_leaders_;
   LeaderPriorities priorities_;
   std::map<GroupId, Replica*> replicas_;
-  std::deque<Shard> shards_;  // the placed ones
+  std::deque<Shard> shards_;  // the shards that are placed on selected nodes
   std::array<Shard*, kMaxGroups> by_id_{};
   std::set<NodeId> low_disks_;
   std::map<NodeId, std::vector<NodeId>> reached_by_;
@@ -285,7 +297,7 @@ class Placement {
   MoveReport last_ended_;
   std::uint64_t finished_move_ = 0;
   std::map<NodeId, std::uint64_t> reached_at_ms_;
-  std::vector<std::uint64_t> last_state_;  // at the last call of take_dirty()
+  std::vector<std::uint64_t> last_state_;  // the state that take_dirty() saw in its last call
 };
 
 // =================================================================================================
@@ -325,7 +337,8 @@ inline ShardMap Placement::wanted_map(const Overrides& overrides) const {
   return map;
 }
 
-// Ids are limited, so this abandons only shards that block a move, or a node that leaves.
+// Marks spare shards as abandoned once they have had no leader for kAbandonAfterMs. Group ids are
+// limited, so it does so only if the shard blocks a move or the removal of a node.
 inline void Placement::abandon_dead_spares(ShardMap& map) const {
   for (GroupInfo& info : map.shards) {
     if (!is_placed(info.id) || !is_dead_spare(of(info.id))) continue;
@@ -367,8 +380,8 @@ inline void Placement::place(ShardMap& map, const Overrides& overrides) const {
   choose_survivors(map, hosts);
 }
 
-// Spare shards do not count for the balance. Changes that are not necessary come one at a time, and
-// only while all is well.
+// Chooses the replicas and preferred leaders of the placed shards. Rebalancing ignores spare
+// shards, moves one replica at a time, and happens only while the cluster is stable.
 inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) const {
   const std::set<GroupId> owners = owners_of(map);
   ShardMap used{{}, map.replication_factor};
@@ -394,14 +407,16 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
                                : !map_ || map.shards != map_->shards || owners != owners_of(*map_);
   if (has_changed) balance_leaders(used.shards);
   for (GroupInfo& shard : used.shards) {
-    if (is_placed(shard.id)) continue;  // it has started
+    if (is_placed(shard.id)) continue;  // the shard already runs, so its founders are fixed
     for (const NodeId node : shard.replicas)
       shard.founders[node] = environment_.membership.record()->members.at(node).incarnation;
   }
   copy_back(used);
 }
 
-// A dead node stays a member. When it returns, it gets replicas as a new node does.
+// Returns `hosts` without the nodes that have been unreachable for `replace_after_ms`, provided
+// that the shards have leaders and `needed` usable hosts remain. A dead node stays a member. When
+// it returns, it gets replicas as a new node does.
 inline ReplicaHosts Placement::without_dead(const ReplicaHosts& hosts, std::size_t needed) const {
   const auto is_led = [this](const Shard& shard) {
     return leader(shard.id()) != NodeId{} || is_dead_spare(shard);
@@ -459,7 +474,8 @@ inline MoveStatus Placement::move_status(const ShardMap& map) const {
 
 // ---- A lost majority ----------------------------------------------------------------------------
 
-// All nodes that stay must have reported, because another one may have a newer replica.
+// Chooses the node that recovers each shard with a lost majority, and fences the lost nodes. Waits
+// for reports from all remaining nodes, because any of them may have the newest replica.
 inline void Placement::choose_survivors(ShardMap& map, const ReplicaHosts& hosts) const {
   for (GroupInfo& info : map.shards) {
     if (!is_placed(info.id)) continue;
@@ -506,7 +522,7 @@ inline bool Placement::recover(GroupId id) {
 
 // ---- The leader of a shard ----------------------------------------------------------------------
 
-// A leader that removed itself would lose the writes that are under way, so it hands over first.
+// A leader that removed itself would lose the writes in flight, so it transfers leadership first.
 inline void Placement::follow_map(Replica& replica) {
   Shard& shard = *by_id_.at(replica.group().value);
   const raft::Raft& raft = replica.raft();
@@ -535,7 +551,8 @@ inline void Placement::follow_map(Replica& replica) {
   (void)replica.change_members(voters, {});
 }
 
-// Shards are spread over the best nodes. The other groups choose the same one.
+// If several nodes have the highest priority, placed shards are distributed among them. All other
+// groups choose the first of these nodes.
 inline NodeId Placement::by_priority(const Replica& replica, NodeId preferred) const {
   std::vector<NodeId> nodes = replica.is_placed() ? planned(replica.group())->replicas : voters();
   std::erase_if(nodes, [&](NodeId node) {
@@ -564,7 +581,7 @@ inline NodeId Placement::well_connected_voter(const Replica& replica) const {
   return steady.empty() ? last_choice : steady[environment_.clock.now_ms() / 1000 % steady.size()];
 }
 
-// The members that have caught up, and have applied the records that let them vote. Sorted.
+// Returns the sorted members that have caught up and have applied the entries that let them vote.
 inline std::vector<NodeId> Placement::ready_members(const raft::Raft& raft, GroupId id,
                                                     Index required) const {
   std::vector<NodeId> ready = {self()};
@@ -642,7 +659,8 @@ inline bool Placement::take_dirty() {
   return std::exchange(last_state_, state) != state;
 }
 
-// If one direction of a link fails early, a peer can stay connected without ever reporting.
+// Detects whether a peer reaches a node that this node does not. A connected node counts as reached
+// only once it has sent a status, because one direction of the link may have failed.
 inline void Placement::check_links() {
   const auto hears = [this](NodeId node) {
     return environment_.reaches(node) && reached_by_.contains(node);
@@ -674,7 +692,8 @@ inline std::vector<GroupId> Placement::refresh() {
     const bool is_member = raft.is_leader() || raft.configuration().has(self());
     const bool has_replica = is_member && !shard.is_removed && !raft.is_empty();
     Leadership remote = has_replica ? Leadership{} : reported_leadership(shard);
-    // Clients do not retry after NOQUORUM. So wait as long as a replica would: connections may be new.
+    // Clients do not retry after NOQUORUM, and connections may still be opening. So report a lost
+    // quorum only after an election timeout, as a replica does.
     if (!remote.lacks_quorum) shard.had_quorum_at_ms = now_ms;
     remote.lacks_quorum = now_ms - shard.had_quorum_at_ms > raft.config().election_timeout_max_ms;
     if (has_replica == shard.has_replica && remote == shard.remote) continue;
@@ -692,7 +711,7 @@ inline Leadership Placement::reported_leadership(const Shard& shard) const {
   const std::vector<NodeId>& voters = shard.members.voters;
   const auto reached =
       static_cast<std::size_t>(std::ranges::count_if(voters, environment_.reaches));
-  // The others disconnect a node that leaves, so what it reaches says nothing about the shard.
+  // Peers disconnect a leaving node, so it can't tell whether the shard has lost its quorum.
   const bool stays = !is_leaving(self()) && has(this->voters(), self());
   return {{}, shard.term, stays && !voters.empty() && reached < raft::majority_of(voters.size())};
 }

@@ -39,8 +39,9 @@ inline NodeId least_busy(const std::vector<GroupInfo>& shards, const std::vector
   return std::ranges::min(nodes, {}, [&](NodeId node) { return led_by(shards, node); });
 }
 
-// Takes a shard from the last node of `path`, and gives one to a node that has at most `most`. If
-// that node has no replica of the shard, nodes in between each get one shard and pass another on.
+// Moves one leader preference from the last node of `path` to a node that is preferred for at most
+// `most` shards. If the two share no shard, it searches for a chain of nodes that each take one
+// preference and give up another. Returns whether it succeeded.
 inline bool pass_on(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
                     std::ptrdiff_t most) {
   const NodeId from = path.back();
@@ -54,7 +55,7 @@ inline bool pass_on(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
   for (GroupInfo& shard : shards) {
     for (const NodeId to : shard.replicas) {
       if (shard.preferred_leader != from || std::ranges::count(path, to) != 0) continue;
-      path.push_back(to);  // it stays there, so that each node is tried once
+      path.push_back(to);  // never popped, so that each node is tried only once
       if (!pass_on(shards, path, most)) continue;
       shard.preferred_leader = to;
       return true;
@@ -65,8 +66,9 @@ inline bool pass_on(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
 
 }  // namespace leaders_detail
 
-// Changes few preferences, so that each shard prefers one of its replicas, and no node is preferred
-// for two shards more than another, as far as the replicas allow that. Each shard must have one.
+// Balances the preferred leaders with few changes. Afterwards each shard prefers one of its
+// replicas, and the nodes' counts differ by at most one, as far as the placement allows. Each shard
+// must have at least one replica.
 inline void balance_leaders(std::vector<GroupInfo>& shards) {
   for (GroupInfo& shard : shards) {
     const bool has_replica = std::ranges::count(shard.replicas, shard.preferred_leader) != 0;
@@ -123,17 +125,19 @@ class LeaderPriorities {
 
 class PreferredLeaders {
  public:
-  // A node that has just returned may fail again, and its caches are empty.
+  // How long a preferred node must be healthy before it gets the leadership back. A node that has
+  // just returned may fail again, and its caches are empty.
   static constexpr std::uint64_t kSteadyMs = 10'000;
 
-  // The last status of a connected node; nullopt: there is no fresh one.
+  // Returns the last status of a connected node, or nullopt if there is no recent one.
   using StatusOf = std::function<std::optional<NodeStatus>(NodeId)>;
 
   explicit PreferredLeaders(StatusOf status_of) : status_of_(std::move(status_of)) {}
 
-  // Call it every tick, for each shard. `is_unused`: no client has written to the shard, so a
-  // handover disturbs nobody. `preferred_in`: see GroupInfo. `is_urgent`: as if an operator had
-  // asked.
+  // Transfers leadership to `preferred` once that node is ready. Call it every tick for each shard.
+  // `is_unused` means that no client has written to the shard, so a transfer disturbs nobody.
+  // `preferred_in` is the epoch in which an operator last chose the leader. `is_urgent` treats the
+  // transfer as if an operator had requested it.
   void tick(Replica& replica, NodeId preferred, bool is_unused, std::uint64_t now_ms,
             std::uint64_t preferred_in = 0, bool is_urgent = false) {
     const raft::Raft& raft = replica.raft();
@@ -158,10 +162,11 @@ class PreferredLeaders {
                         now_ms - leading.steady_since_ms >= kSteadyMs;
     if (!is_due) return;
     replica.request_transfer(preferred);
-    leading = {preferred, preferred_in, now_ms, now_ms + kSteadyMs};  // in case it fails
+    // Delay the next attempt, in case this transfer fails.
+    leading = {preferred, preferred_in, now_ms, now_ms + kSteadyMs};
   }
-  // Call it before tick() if `preferred` was chosen by its priority. Unlike a new choice of the map,
-  // it may just have returned, so it must first be steady.
+  // Makes a newly preferred node wait kSteadyMs before it gets the leadership. Call it before
+  // tick() if `preferred` was chosen by its priority, because the node may have just restarted.
   void await_steady(GroupId group, NodeId preferred, std::uint64_t now_ms) {
     const auto found = leading_.find(group);
     if (found != leading_.end() && found->second.preferred != preferred)
@@ -170,7 +175,7 @@ class PreferredLeaders {
 
  private:
   static constexpr std::uint64_t kCheckIntervalMs = 100;
-  // Nodes report once a second what they have applied.
+  // How far the preferred node may lag. Nodes report their applied index only once a second.
   static constexpr std::uint64_t kMaxLagMs = 2'000;
 
   struct Leading {
@@ -179,8 +184,9 @@ class PreferredLeaders {
     std::uint64_t steady_since_ms = 0;
     std::uint64_t next_check_ms = 0;
     bool is_new_choice = false;
-    bool is_requested = false;  // by an operator
-    // The preferred node must have applied `required`. That was committed at least kMaxLagMs ago.
+    bool is_requested = false;  // an operator has requested the transfer
+    // The index that the preferred node must have applied: an earlier commit index, which is
+    // advanced every kMaxLagMs.
     std::optional<Index> required = {};
     Index required_next = {};
     std::uint64_t require_at_ms = 0;

@@ -46,7 +46,7 @@ namespace seshat {
 // The clients of this node that have subscribed to something.
 class LocalSubscribers {
  public:
-  // A message from another node, or a keyspace notification.
+  // Delivers a message from another node, or a keyspace notification, to the subscribers.
   virtual void deliver(bool is_sharded, std::string_view channel, std::string_view text) = 0;
   [[nodiscard]] virtual bool has_subscribers() const = 0;
   // Answers a request that another node has passed to Publishing::ask().
@@ -64,12 +64,12 @@ class Publishing {
   // A node whose last subscriber has left still receives messages for this long, because the next
   // subscriber often comes soon.
   static constexpr std::uint64_t kKeepMs = 10'000;
-  // Programs often publish right after they have sent SUBSCRIBE to another node, without waiting
-  // for its reply. A paused node would miss that message. So a node asks for a pause only if it
-  // receives more unwanted messages than this in a second.
+  // A node asks its peers to pause only if it receives more unwanted messages than this in a
+  // second. Pausing has a cost: programs often publish right after sending SUBSCRIBE to another
+  // node, without waiting for the reply, and a paused node would miss that message.
   static constexpr std::uint64_t kManyMessages = 1'000;
   static constexpr std::uint64_t kAnswerTimeoutMs = 1'000;
-  // If more messages wait for deliver(), they are delivered at once.
+  // The maximum number of messages that wait for deliver(). Beyond it, they are delivered at once.
   static constexpr std::size_t kMaxReceived = 4096;
 
   using Answers = std::vector<std::string>;
@@ -77,10 +77,10 @@ class Publishing {
   // The node that owns this object.
   class Host {
    public:
-    // Queues it for a node. It may be lost.
+    // Queues a message for node `to`. The message may be lost.
     virtual void send_published(NodeId to, Published published) = 0;
     [[nodiscard]] virtual bool is_connected(NodeId node) const = 0;
-    // With their addresses.
+    // Returns the other nodes and their addresses.
     [[nodiscard]] virtual const std::map<NodeId, std::string>& other_nodes() const = 0;
 
    protected:
@@ -92,9 +92,10 @@ class Publishing {
   Publishing(const Publishing&) = delete;
   Publishing& operator=(const Publishing&) = delete;
 
-  // They must outlive this object. Until this is called, there are none.
+  // Sets the local subscribers, which must outlive this object. Initially there are none.
   void set_subscribers(LocalSubscribers* subscribers) { subscribers_ = subscribers; }
-  // Gives a message of a log entry to the subscribers of this node. `after`: see last_sent().
+  // Delivers a message that a log entry has published to the subscribers of this node. `after` is
+  // the message that it must follow; see last_sent().
   void publish_here(GroupId group, Index entry, MessageId after, bool is_sharded,
                     std::string_view channel, std::string_view text) {
     const MessageId id{from_log(group), entry.value};
@@ -105,29 +106,31 @@ class Publishing {
     }
   }
 
-  // Sends the message to the other nodes that want messages. True: the caller gives it to the
-  // subscribers of this node. False: it follows the message of a script, and is delivered later.
-  // It follows the scripts of `shard`; 0: of the shard in which a script has published last.
+  // Sends a message to the other nodes that want messages. Returns true if the caller must deliver
+  // it to the local subscribers, and false if it waits for a script's message and is delivered
+  // later. It is ordered after the scripts of `shard`; 0 means the shard where one last published.
   bool publish(bool is_sharded, std::string_view channel, std::string_view text,
                GroupId shard = {});
 
-  // The message that those of a script must follow, if the script is proposed now.
+  // Returns the id of the last message that this node has published, if that was recently. The
+  // messages of a script that is proposed now must follow it.
   [[nodiscard]] MessageId last_sent() const { return if_recent(last_sent_); }
-  // A client of this node gets the reply of a script that has published in this entry.
+  // Records that the script in `entry` has published, so that later messages are ordered after it.
+  // Call it when a client of this node gets the script's reply.
   void published_in(GroupId group, Index entry) {
     Sent& last = last_of_scripts_[group];
     last = {{from_log(group), std::max(entry.value, last.id.number)}, clock_.now_ms()};
     group_of_last_script_ = group;
   }
 
-  // Asks the other nodes that are connected. `done` gets the answers that come within
-  // kAnswerTimeoutMs, perhaps before this returns.
+  // Sends `request` to all connected nodes. Calls `done`, perhaps before returning, with the
+  // answers that arrive within kAnswerTimeoutMs.
   void ask(const std::string& request, std::function<void(const Answers&)> done);
 
-  // Whether all connected nodes send their messages to this one. If not, they are asked to: try
-  // again when take_change() is true. Call it before a client subscribes.
+  // Asks paused nodes to resume, and returns whether all connected nodes send their messages here.
+  // Call it before a client subscribes. If it returns false, retry when take_change() is true.
   [[nodiscard]] bool ask_for_all();
-  // True once after ask_for_all() was false and would now be true.
+  // Returns true, once, when a call of ask_for_all() that returned false would now succeed.
   [[nodiscard]] bool take_change() {
     if (!was_awaited_) return false;
     was_awaited_ = std::ranges::any_of(
@@ -135,14 +138,14 @@ class Publishing {
     return !was_awaited_;
   }
 
-  // Gives the messages of other nodes to the subscribers. Call it when the requests that have
-  // arrived from clients are executed: a program may publish on another node right after it has
-  // sent SUBSCRIBE to this one.
+  // Delivers the messages of other nodes to the subscribers. Call it after executing the client
+  // requests that have arrived: a program may publish on another node right after it has sent
+  // SUBSCRIBE to this one.
   void deliver() {
     for (auto& [from, message] : std::exchange(received_, {})) take(from, message);
     order_.release();
   }
-  // Whether messages wait for deliver().
+  // Returns whether messages wait for deliver().
   [[nodiscard]] bool has_messages() const { return !received_.empty() || order_.may_release(); }
 
   // ---- events
@@ -150,15 +153,15 @@ class Publishing {
     received_.emplace_back(from, std::move(message));
     if (received_.size() > kMaxReceived) deliver();
   }
-  // A stream to or from this node has ended.
+  // Stops waiting for messages and answers of `peer`. Call it when a stream to or from it ends.
   void peer_down(NodeId peer);
   void tick();
 
  private:
-  // A node that was asked to pause. It stays here until it has answered a kResume.
+  // A node that was asked to stop sending messages. It counts as paused until it answers a kResume.
   struct Paused {
     std::uint64_t asked_ms = 0;    // when the last kPause or kResume was sent
-    std::uint64_t number = 0;      // of the kResume; 0: none was sent
+    std::uint64_t number = 0;      // the request number of the kResume; 0: none was sent
     std::uint64_t resumed_ms = 0;  // when the first kResume was sent
   };
 
@@ -167,7 +170,7 @@ class Publishing {
     std::uint64_t at_ms = 0;
   };
 
-  // Until `awaited` is empty or the time is up.
+  // A request to all nodes that is in flight. It ends when `awaited` is empty, or at `until_ms`.
   struct Request {
     std::set<NodeId> awaited;
     Answers answers;
@@ -178,7 +181,8 @@ class Publishing {
   [[nodiscard]] bool has_subscribers() const {
     return subscribers_ != nullptr && subscribers_->has_subscribers();
   }
-  // An older message has arrived, or is lost. A node that has just started would wait for it in vain.
+  // Returns the id of `sent` if it was sent recently, or else an empty id. An older message has
+  // already arrived or is lost, and a node that has just started would wait for it in vain.
   [[nodiscard]] MessageId if_recent(const Sent& sent) const {
     return clock_.now_ms() < sent.at_ms + MessageOrder::kMaxWaitMs ? sent.id : MessageId{};
   }
@@ -198,7 +202,7 @@ class Publishing {
     const std::uint64_t now_ms = clock_.now_ms();
     if (!count_unwanted(now_ms)) return;
     const auto [place, is_new] = paused_.try_emplace(node);
-    // Messages that were under way still arrive for a moment.
+    // Do not repeat kPause at once: messages in flight keep arriving for a moment.
     if (!is_new && now_ms < place->second.asked_ms + kRepeatMs) return;
     place->second = {now_ms};
     host_.send_published(node, {PublishedKind::kPause});
@@ -217,8 +221,8 @@ class Publishing {
     request->second.answers.push_back(std::move(answer));
     end_requests(number);
   }
-  // Ends the requests from this number on that have all answers, or whose time is up. `done` may
-  // call ask().
+  // Completes the requests, starting at `number`, that have all answers or have timed out. Their
+  // `done` callbacks may call ask().
   void end_requests(std::uint64_t number = 0) {
     for (auto each = requests_.lower_bound(number); each != requests_.end();) {
       number = each->first;
@@ -240,14 +244,14 @@ class Publishing {
   Sent last_sent_;
   std::map<GroupId, Sent> last_of_scripts_;
   GroupId group_of_last_script_ = kFirstDataGroup;
-  std::vector<std::pair<NodeId, Published>> received_;  // for deliver()
-  std::set<NodeId> unwanted_by_;                        // they have asked this node to pause
+  std::vector<std::pair<NodeId, Published>> received_;  // messages that wait for deliver()
+  std::set<NodeId> unwanted_by_;                        // peers that asked this node to pause
   std::map<NodeId, Paused> paused_;
   std::map<std::uint64_t, Request> requests_;
   std::uint64_t last_number_ = 0;
   std::uint64_t unwanted_ = 0;  // messages without a subscriber, since unwanted_ms_
   std::uint64_t unwanted_ms_ = 0;
-  std::optional<std::uint64_t> wanted_ms_;  // when there last were subscribers
+  std::optional<std::uint64_t> wanted_ms_;  // when this node last had subscribers
   bool was_awaited_ = false;                // ask_for_all() has returned false
 };
 
@@ -352,9 +356,9 @@ inline void Publishing::tick() {
   }
 }
 
-// paused_ is kept: the other node may not have noticed that a stream broke.
+// The peer stays in `paused_`, because it may not have noticed that a stream broke.
 inline void Publishing::peer_down(NodeId peer) {
-  deliver();  // what this peer has sent belongs to the stream that has ended
+  deliver();  // handle the messages of the ended stream before resetting the peer's state
   order_.forget(peer);
   unwanted_by_.erase(peer);
   for (auto& [number, request] : requests_) request.awaited.erase(peer);

@@ -28,11 +28,11 @@ struct RaftEvent {
   enum class Kind : std::uint8_t {
     kProposed,       // the leader appended entry `last` to its log in memory
     kWriting,        // entries `first` to `last` go to the disk, in the write `write_id`
-    kSynced,         // that write and all earlier ones are on disk
+    kSynced,         // the write `write_id` and all earlier ones are on disk
     kCommitted,      // entries `first` to `last` are committed
     kApplied,        // everything up to `last` is applied
-    kLeaderChanged,  // this node has another leader, or none, or another term
-    // For messages, which Replica passes to on_sending() and on_received(); see RaftRecorder.
+    kLeaderChanged,  // the leader or the term that this node knows has changed
+    // Kinds that RaftRecorder uses for the messages passed to on_sending() and on_received().
     kSent,
     kAnswered,
   };
@@ -46,7 +46,7 @@ struct RaftEvent {
 // A client's request whose steps are recorded.
 struct Traced {
   std::uint64_t id = 0;      // 0: this request is not traced
-  std::uint32_t min_us = 1;  // its steps are needed only if it takes at least this long
+  std::uint32_t min_us = 1;  // keep the trace only if the request takes at least this long
   bool is_asked = false;     // the client asked for the trace
 
   explicit operator bool() const { return id != 0; }
@@ -54,7 +54,7 @@ struct Traced {
 
 struct RequestEvent {
   enum class Kind : std::uint8_t {
-    // These begin a step, which lasts until the next one begins.
+    // Each of the following kinds begins a step of the trace, which lasts until the next one.
     kForward,      // a write was sent to the leader
     kAskLeader,    // a read asks the leader which entry this node must have applied
     kAskMajority,  // a read asks a majority of the nodes whether this one still leads
@@ -63,34 +63,36 @@ struct RequestEvent {
     kReadMemory,
     kReadDisk,
     kReply,
-    // These describe the current step.
+    // The following kinds add details to the current step.
     kConfirmed,  // a majority has answered heartbeat `round`
-    kAnswered,   // the leader has answered, perhaps with its own steps
+    kAnswered,   // the leader has answered, perhaps with its own trace steps
   };
   Kind kind = Kind::kReply;
   std::uint64_t request = 0;  // Traced::id; 0: the request is not traced
   GroupId group = {};
   std::uint64_t round = 0;
-  const std::vector<TraceStep>* steps = nullptr;  // valid during the call
+  // The leader's trace steps, with kAnswered; valid only during on_request().
+  const std::vector<TraceStep>* steps = nullptr;
 };
 
 class RaftListener {
  public:
-  // False: only on_received() is called.
+  // Whether the listener wants events. While it is false, only on_received() is called.
   bool is_listening = false;
 
   virtual void on_event(const RaftEvent& /*event*/) {}
   virtual void on_request(const RequestEvent& /*event*/) {}
-  // The core has handled an input, or is about to hand out results. `raft` lives until the last
-  // call for its group.
+  // Called when the Raft core has handled an input or is about to hand out results. `raft` stays
+  // valid until the last call for its group.
   virtual void on_step(GroupId /*group*/, const raft::Raft& /*raft*/) {}
-  // `message` has arrived, and Raft has not handled it yet.
+  // Called when `message` has arrived, before Raft handles it.
   virtual void on_received(GroupId group, const raft::Message& message) = 0;
-  // `message` is about to be sent. The listener may fill in its times (raft::FollowerTimes).
+  // Called before `message` is sent. The listener may fill in its times (raft::FollowerTimes).
   virtual void on_sending(GroupId group, raft::Message& message) = 0;
-  // Another node has forwarded a request to this one, the leader, and wants to know its steps if
-  // they take `min_us`. end_forwarded() returns them, and must follow. `index`: of a write.
+  // Starts tracing a request that another node has forwarded to this leader. The sender wants the
+  // steps if the request takes at least `min_us`. A call of end_forwarded() must follow.
   [[nodiscard]] virtual Traced begin_forwarded(std::uint32_t /*min_us*/) { return {}; }
+  // Ends the trace of a forwarded request and returns its steps. `index` is a write's log index.
   [[nodiscard]] virtual std::vector<TraceStep> end_forwarded(const Traced& /*request*/,
                                                              GroupId /*group*/, Index /*index*/) {
     return {};

@@ -53,22 +53,21 @@ class Replica {
     Applier& applier;
     SnapshotSender& snapshots;
     LeadershipObserver& observer;
-    RaftListener* listener = nullptr;   // null: none
-    GroupKind kind = GroupKind::kData;  // as in the map, and so is the next one
-    bool is_placed = false;
+    RaftListener* listener = nullptr;   // may be null
+    GroupKind kind = GroupKind::kData;  // the group's kind in the shard map
+    bool is_placed = false;  // the group has replicas on selected nodes only
   };
 
   Replica(GroupId group, raft::Config config, raft::Restored restored,
           std::uint64_t request_timeout_ms, Environment environment);
 
   // ---- clients
-  // Appends `data` to the log and returns its index, for reads that must come after it. 0: it was
-  // refused, and waiter.failed() has been called.
+  // Appends `data` to the log and returns its index, for reads that must come after it. If the
+  // proposal is refused, calls waiter.failed() and returns 0.
   Index propose(std::string data, Waiter& waiter);
-  // Whether a linearizable read may access the state machine now. `after` is the index of the
-  // caller's last write, which the read must see.
-  // The clock is read after the request has arrived. If the process is paused in between, the lease
-  // can only end earlier.
+  // Returns whether a linearizable read may access the state machine now. `after` is the index of
+  // the caller's last write, which the read must see. The clock is read after the request has
+  // arrived, so a pause of the process can't make an expired lease look valid.
   [[nodiscard]] bool readable(Index after) {
     if (abandoned_) return false;
     const auto index = raft_.lease_read(environment_.clock.now_ms());
@@ -98,14 +97,16 @@ class Replica {
   void transfer_leadership(NodeId to = {}) {
     raft_.transfer_leadership(environment_.clock.now_ms(), to);
   }
-  // The same when nothing is wrong, so that no client should notice it.
+  // Starts a graceful leadership transfer to `to`, which clients should not notice. If a
+  // TransferPlanner is set, the request goes to the planner.
   void request_transfer(NodeId to) {
     if (planner_.request) return planner_.request(to);
     raft_.transfer_leadership(environment_.clock.now_ms(), to, true);
   }
-  // For an owner that has work to do before request_transfer(). It calls transfer_leadership() afterwards.
+  // Hooks for an owner that must prepare for a leadership transfer. request_transfer() calls
+  // `request`, and the owner calls transfer_leadership() when it is ready.
   struct TransferPlanner {
-    std::function<void(NodeId)> request;  // 0: the owner chooses the node
+    std::function<void(NodeId)> request;  // takes the new leader; with 0, the owner chooses one
     std::function<bool()> is_requested;
     std::function<bool(NodeId)> can_take_over;
   };
@@ -117,7 +118,7 @@ class Replica {
   [[nodiscard]] bool is_transferring() const {
     return raft_.transferring() || (plans_transfers() && planner_.is_requested());
   }
-  // See raft::Raft::send_commit_index.
+  // Sends `peer` the commit index now instead of with the next heartbeat.
   void send_commit_index(NodeId peer) { raft_.send_commit_index(peer); }
   void set_may_vote(bool may_vote) { raft_.set_may_vote(may_vote); }
   void expect_busy_disk(std::size_t size_bytes) { raft_.expect_busy_disk(size_bytes); }
@@ -133,7 +134,7 @@ class Replica {
   }
 
   // ---- members
-  // See raft::Raft::change_members.
+  // Proposes a change of the group's members; see raft::Raft::change_members.
   raft::ProposeStatus change_members(std::vector<NodeId> voters, std::vector<NodeId> learners) {
     if (abandoned_) return raft::ProposeStatus::kNotLeader;
     return raft_.change_members(environment_.clock.now_ms(), std::move(voters), std::move(learners))
@@ -153,25 +154,25 @@ class Replica {
     raft_.snapshot_ended(environment_.clock.now_ms(), peer, installed);
     report_step();
   }
-  // True: the owner must replace this group's log and state by the snapshot and then call
-  // on_installed().
+  // Begins to install a snapshot. If it returns true, the owner must replace this group's log and
+  // state with the snapshot and then call on_installed().
   [[nodiscard]] bool begin_install(const raft::Snapshot& snapshot);
-  // See raft::Raft::begin_drop.
+  // Begins to delete this replica after its removal from the group; see raft::Raft::begin_drop.
   [[nodiscard]] std::optional<raft::Snapshot> begin_drop() {
     return abandoned_ ? std::nullopt : raft_.begin_drop(environment_.clock.now_ms());
   }
-  // This node is stopping or was removed from the group, so requests would wait in vain.
+  // Fails all waiting requests. Call it when this node is stopping or was removed from the group.
   void refuse_waiting() { fail_all_waiting(Refusal::kNotLeader); }
   void on_installed() {
     raft_.installed(environment_.clock.now_ms());
     report_step();
   }
 
-  // Hands out all results of the inputs since the last call. `hold_proposals`: keep new proposals
-  // back, so that more of them share a write.
+  // Passes Raft's pending output to the disk, the network and the state machine. With
+  // `hold_proposals`, new proposals are held back, so that more of them share a write.
   void pump(bool hold_proposals = false);
-  // The disk has failed, so that this node can't keep its promises. Refuses all waiting and later
-  // requests. pump() must not be called again.
+  // Refuses all waiting and future requests. Call it when the disk has failed. pump() must not be
+  // called afterwards.
   void abandon() {
     abandoned_ = true;
     fail_all_waiting();
@@ -180,13 +181,13 @@ class Replica {
   // ---- state
   [[nodiscard]] GroupId group() const { return group_; }
   [[nodiscard]] const raft::Raft& raft() const { return raft_; }
-  // Gives the log one of so many equal parts of the memory in `whole`.
+  // Limits the log's memory to the limits in `whole` divided by `parts`.
   void share_memory(const raft::Config& whole, std::size_t parts) {
     raft_.limit_log(whole.max_log_memory_size_bytes / parts, whole.applied_tail_size_bytes / parts);
   }
   [[nodiscard]] bool has_lease() const { return raft_.has_lease(environment_.clock.now_ms()); }
-  // No majority can be reached, as far as this node can tell: it stepped down for that reason, or
-  // it has seen no leader for longer than the maximum election timeout.
+  // Returns whether a majority seems unreachable: this node stepped down for that reason, or it has
+  // seen no leader for longer than the maximum election timeout.
   [[nodiscard]] bool lacks_quorum() const {
     if (raft_.leader() != NodeId{}) return false;
     if (raft_.lost_quorum()) return true;
@@ -198,33 +199,34 @@ class Replica {
   }
   [[nodiscard]] std::size_t waiting() const { return proposals_.size() + reads_.size(); }
   [[nodiscard]] std::size_t pending_proposals() const { return proposals_.size(); }
-  // Since the start: proposals that were refused, or whose outcome is unknown.
+  // Returns how many proposals were refused or ended with an unknown outcome since the start.
   [[nodiscard]] std::uint64_t failed_proposals() const { return failed_proposals_; }
-  // During an election, the one before it. 0: there was none since the start.
+  // Returns the most recent known leader, even during an election, or 0 if there was none yet.
   [[nodiscard]] NodeId last_leader() const { return last_leader_; }
-  // How often last_leader() has changed.
+  // Returns how often last_leader() has changed.
   [[nodiscard]] std::uint64_t leader_changes() const { return leader_changes_; }
 
  private:
-  static constexpr std::size_t kSlowBytesPerMs = 4'000;  // large proposals get a longer timeout
+  // A proposal's timeout grows by 1 ms for this many bytes.
+  static constexpr std::size_t kSlowBytesPerMs = 4'000;
 
   struct Proposal {
     Index index;
     Term term;
     std::uint64_t deadline_ms;
-    Waiter* waiter;  // null after it was called
+    Waiter* waiter;  // null once the proposal has timed out
   };
   struct Read {
     std::uint64_t deadline_ms;
     Index after;
     Waiter* waiter;
-    std::optional<Index> applying = {};  // the index to wait for, once confirmed
+    std::optional<Index> applying = {};  // the index to wait for, once the read is confirmed
   };
 
   [[nodiscard]] bool has_listener() const {
     return environment_.listener != nullptr && environment_.listener->is_listening;
   }
-  // Call it only if has_listener().
+  // Reports an event to the listener. Call it only if has_listener().
   void report(RaftEvent::Kind kind, Index first, Index last, std::uint64_t write_id = 0) const {
     environment_.listener->on_event({kind, group_, first, last, write_id});
   }
@@ -250,8 +252,8 @@ class Replica {
     if (abandoned_) return Refusal::kStorage;
     return lacks_quorum() ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
-  // A write that timed out may have been overwritten by another leader. A read would wait for its
-  // index forever.
+  // Clamps `after` to the end of the log. Another leader may have truncated a write that timed out,
+  // and a read would wait for its index forever.
   [[nodiscard]] Index in_log(Index after) const {
     return std::min(after, raft_.log().last_index());
   }
@@ -287,13 +289,13 @@ class Replica {
     }
   }
   void expire();
-  // A client that is redirected to the leader does not count.
+  // Fails a proposal and counts the failure, unless the client is only redirected to the leader.
   void fail(Waiter& proposal, Refusal refusal) {
     const bool is_redirect = refusal == Refusal::kNotLeader && raft_.leader() != NodeId{};
     if (!is_redirect) ++failed_proposals_;
     proposal.failed(refusal);
   }
-  // Called as soon as leadership is lost, so that clients do not wait for a timeout.
+  // Fails all waiting requests. Runs when leadership is lost, so that none waits for its timeout.
   void fail_all_waiting() { fail_all_waiting(refusal()); }
   void fail_all_waiting(Refusal of_reads) {
     for (const Proposal& proposal : std::exchange(proposals_, {})) {
@@ -303,8 +305,9 @@ class Replica {
     for (const auto& [id, read] : std::exchange(reads_, {})) read.waiter->failed(of_reads);
   }
   void notice_leadership();
-  // This node may have become leader, taken a proposal and lost leadership since the last call. The
-  // entry that is applied at that index may then be another leader's.
+  // Returns whether this node has lost leadership since the last pump(). It may even have been
+  // elected, accepted a proposal and been deposed in that time. The entry that is applied at the
+  // proposal's index may then be another leader's.
   [[nodiscard]] bool lost_leadership() const {
     const bool leading = raft_.is_leader();
     if (seen_leading_ && (!leading || raft_.current_term() != seen_term_)) return true;
@@ -318,8 +321,8 @@ class Replica {
   raft::Raft raft_;
   TransferPlanner planner_;
 
-  std::deque<Proposal> proposals_;       // by index
-  std::map<std::uint64_t, Read> reads_;  // by id
+  std::deque<Proposal> proposals_;       // proposals not yet applied, in index order
+  std::map<std::uint64_t, Read> reads_;  // waiting reads, by id
   std::set<std::pair<Index, std::uint64_t>>
       applying_;  // confirmed reads, by the index that has to be applied
   std::uint64_t next_read_id_ = 1;
@@ -327,7 +330,7 @@ class Replica {
   std::uint64_t failed_proposals_ = 0;
   std::uint64_t leader_changes_ = 0;
 
-  // At the end of the last pump()
+  // The leadership state at the end of the last pump()
   Term seen_term_;
   NodeId seen_leader_;
   NodeId last_leader_;
@@ -387,7 +390,7 @@ inline void Replica::read_at(Index index, Waiter& waiter) {
   await_applied(id, index);
 }
 
-// Earlier writes are handed out first, so that the disk does them before it replaces the log.
+// Calls pump() first, so that earlier writes reach the disk before the snapshot replaces the log.
 inline bool Replica::begin_install(const raft::Snapshot& snapshot) {
   if (abandoned_) return false;
   pump();
@@ -399,7 +402,7 @@ inline bool Replica::begin_install(const raft::Snapshot& snapshot) {
 inline void Replica::on_applied(Index last, const std::vector<Outcome>& outcomes) {
   if (has_listener()) report(RaftEvent::Kind::kApplied, {}, last);
   raft_.applied(environment_.clock.now_ms(), last);
-  raft_.hand_out_again();  // entries of the batch that were not applied yet
+  raft_.hand_out_again();  // the next Ready repeats the unapplied entries of the batch
   report_step();
   const Index first = last + 1 - outcomes.size();
   while (!proposals_.empty() && proposals_.front().index <= last) {
@@ -437,7 +440,7 @@ inline void Replica::pump(bool hold_proposals) {
 
 inline void Replica::confirm(const raft::ReadResult& result) {
   const auto found = reads_.find(result.id);
-  if (found == reads_.end()) return;  // it has timed out
+  if (found == reads_.end()) return;  // the read has timed out
   Waiter* waiter = found->second.waiter;
   if (result.ok) {
     const Index index = std::max(result.index, found->second.after);
@@ -451,11 +454,11 @@ inline void Replica::confirm(const raft::ReadResult& result) {
   waiter->failed(refusal());
 }
 
-// Checks in order of arrival. A large proposal has a longer timeout, and also delays the timeouts
-// of the proposals after it.
+// Fails the requests that have timed out, in order of arrival. A large proposal has a longer
+// timeout, and so also delays the timeouts of the proposals after it.
 inline void Replica::expire() {
   const std::uint64_t now_ms = environment_.clock.now_ms();
-  // By position, because a waiter may propose again, which invalidates iterators.
+  // Iterate by position, because a waiter may propose again, which invalidates iterators.
   for (std::size_t i = 0; i < proposals_.size() && proposals_[i].deadline_ms <= now_ms; ++i) {
     // The proposal stays in the queue, because it may still be applied.
     Waiter* waiter = std::exchange(proposals_[i].waiter, nullptr);

@@ -26,9 +26,9 @@ namespace seshat {
 
 // A node that may have replicas.
 struct ReplicaHost {
-  std::string zone = {};  // empty: it shares none with other nodes
+  std::string zone = {};  // empty: the node shares no zone with other nodes
   bool is_reachable = true;
-  bool has_room = true;  // on its disk
+  bool has_room = true;  // the node has enough free disk space
 };
 using ReplicaHosts = std::map<NodeId, ReplicaHost>;
 
@@ -42,7 +42,7 @@ inline std::ptrdiff_t replicas_on(const ShardMap& map, NodeId node) {
   return std::ranges::count_if(map.shards, [&](const auto& shard) { return has(shard, node); });
 }
 
-// How many replicas of the shard, apart from that of `except`, are in the zone of `node`.
+// Counts the shard's replicas in the zone of `node`, ignoring the replica on `except`.
 inline std::ptrdiff_t in_zone_of(const GroupInfo& shard, NodeId node, NodeId except,
                                  const ReplicaHosts& hosts) {
   const std::string& zone = hosts.at(node).zone;
@@ -57,7 +57,8 @@ inline void add(GroupInfo& shard, NodeId node) {
 
 }  // namespace choice_detail
 
-// A cluster with fewer hosts than the replication factor has a replica on each of them.
+// Removes the replicas on nodes that are not in `hosts`, then fills each shard up to the
+// replication factor. With fewer hosts than that, each host gets a replica.
 inline void complete_replicas(ShardMap& map, const ReplicaHosts& hosts) {
   for (GroupInfo& shard : map.shards) {
     std::erase_if(shard.replicas, [&](NodeId node) { return !hosts.contains(node); });
@@ -76,11 +77,12 @@ inline void complete_replicas(ShardMap& map, const ReplicaHosts& hosts) {
   }
 }
 
-// Call it after complete_replicas(). Returns false if no move would improve anything.
+// Moves the one replica that most improves zone diversity or balance. Returns false if no move
+// would improve either. Call it after complete_replicas().
 inline bool move_one_replica(ShardMap& map, const ReplicaHosts& hosts) {
   std::map<NodeId, std::ptrdiff_t> counts;
   for (const auto& [node, host] : hosts) counts[node] = choice_detail::replicas_on(map, node);
-  // Zones come first. Of equal moves, one is chosen that needs no other leader.
+  // Rank moves by zone diversity, then by balance, then by whether the preferred leader stays.
   std::tuple<std::ptrdiff_t, std::ptrdiff_t, bool> best_gain = {0, 1, true};
   std::tuple<GroupInfo*, NodeId, NodeId> best = {};
   for (GroupInfo& shard : map.shards) {

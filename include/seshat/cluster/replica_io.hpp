@@ -46,24 +46,25 @@ class SnapshotSender {
   virtual void send_snapshot(GroupId group, NodeId peer) = 0;
 };
 
-// The result of applying one entry. Nodes send each other these numbers: never change them.
+// The result of applying one entry. Its enum values are in the peer protocol: never change them.
 struct Outcome {
   enum class Kind : std::uint8_t {
     kOk = 0,
     kInteger = 1,
-    kReply = 2,     // `reply`, in RESP3. For a transaction: the replies to all its commands
+    // The result is `reply`, in RESP3; for a transaction, the replies to all its commands.
+    kReply = 2,
     kNone = 3,      // a transaction was not executed, because a watched key has changed
     kTooLarge = 4,  // a transaction was not executed, because it would have exceeded its limit
     // Nothing was done, because a key is locked or has moved (kv/shards/guard.hpp). `reply` returns
     // the operation, so that its proposer need not keep a copy.
     kRetry = 5,
   };
-  // With kTooLarge. These numbers must never change.
+  // The limit that a kTooLarge outcome has exceeded. These numbers must never change.
   enum Limit : std::int64_t {
     kOutOfMemory = 0,
     kOutOfSteps = 1,
     kOutOfDisk = 2,
-    // Since the cluster version 1.1
+    // The following values exist since cluster version 1.1.
     kKeyTooLarge = 3,
     kValueTooLarge = 4,
     kChannelTooLarge = 5,
@@ -71,26 +72,28 @@ struct Outcome {
     kReplyTooLarge = 7,
   };
 
-  // With kNone of a step of a transaction: an import owns the database.
+  // The detail of kNone when a transaction step was refused because an import owns the database.
   struct Importing {
     friend bool operator==(Importing, Importing) = default;
   };
-  // With kRetry of kCommit: the coordinator needs a higher stamp than this.
+  // The detail of kRetry for a kCommit step: the coordinator must retry with a stamp above this.
   enum class AbortedUntil : std::uint64_t {};
-  // With kReply of a move's kFinish: the rows of keys that the shard does not own.
+  // The detail of kReply for a move's kFinish step: what has become of the rows of the keys that
+  // the shard does not own.
   enum class OldRows : std::uint8_t { kGone = 0, kPurging = 1, kKept = 2 };
-  // The Index is that of the entry: with kRetry, or with kReply if a script has published.
+  // Extra information about an outcome. An Index is the entry's own log index. It comes with
+  // kRetry, or with kReply if a script has published a message.
   using Detail = std::variant<std::monostate, Index, Limit, Importing, AbortedUntil, OldRows>;
 
   Kind kind = Kind::kOk;
-  std::int64_t integer = 0;  // of kInteger
+  std::int64_t integer = 0;  // the result if `kind` is kInteger
   std::string reply = {};
   bool was_slow = false;    // other entries had to wait for this one
-  std::string called = {};  // see kv/called_commands.hpp
+  std::string called = {};  // the commands that a script called (kv/called_commands.hpp)
 
   Detail detail = {};
 
-  // Returns the detail of this type, or else zero.
+  // Returns `detail` if it holds a `Type`, or else a zero value.
   template <class Type>
   [[nodiscard]] Type get() const {
     return std::holds_alternative<Type>(detail) ? std::get<Type>(detail) : Type{};
@@ -99,7 +102,8 @@ struct Outcome {
   friend bool operator==(const Outcome&, const Outcome&) = default;
 };
 
-// The peer protocol has one number for Outcome::integer and all details.
+// Encodes `outcome.integer` or `outcome.detail` as the single number that the peer protocol has for
+// both.
 [[nodiscard]] inline std::int64_t wire_number_of(const Outcome& outcome) {
   if (std::holds_alternative<Outcome::Importing>(outcome.detail)) return 1;
   return outcome.integer + outcome.get<Outcome::Limit>() +
@@ -108,7 +112,8 @@ struct Outcome {
          static_cast<std::int64_t>(outcome.get<Outcome::OldRows>());
 }
 
-// The reverse, for an outcome that has its kind and its reply. `type`: of its operation.
+// Decodes a result of wire_number_of() into `outcome`, whose `kind` and `reply` must already be
+// set. `type` is the type of the operation that produced the outcome.
 inline void set_wire_number(Outcome& outcome, std::int64_t number, OperationType type) {
   using Kind = Outcome::Kind;
   if (number == 0 || outcome.kind <= Kind::kInteger) {
@@ -128,8 +133,8 @@ inline void set_wire_number(Outcome& outcome, std::int64_t number, OperationType
 
 // The entries whose Outcome a client waits for. Replies to other entries need not be produced.
 struct AwaitedEntries {
-  Index from = {};                 // the first one
-  std::vector<Index> except = {};  // in order
+  Index from = {};                 // the first awaited entry
+  std::vector<Index> except = {};  // entries that nobody waits for, in ascending order
 
   [[nodiscard]] bool includes(Index index) const {
     return index >= from && !std::binary_search(except.begin(), except.end(), index);
@@ -139,11 +144,11 @@ struct AwaitedEntries {
 class Applier {
  public:
   virtual ~Applier() = default;
-  // Applies these entries in order, or only the first of them. Replica::on_applied follows with an
-  // Outcome for each entry that was applied. The replica passes the remaining entries again.
+  // Applies `entries`, or a prefix of them, in order. Replica::on_applied follows with an Outcome
+  // for each entry that was applied. The replica passes the remaining entries again.
   virtual void apply(GroupId group, std::vector<raft::Entry> entries, AwaitedEntries awaited) = 0;
-  // Applies all of them at once if that takes little time and no disk access. nullopt: nothing was
-  // done.
+  // Applies all `entries` synchronously and returns their outcomes, if that takes little time and
+  // no disk access. Otherwise it does nothing and returns nullopt.
   [[nodiscard]] virtual std::optional<std::vector<Outcome>> apply_now(
       GroupId /*group*/, const std::vector<raft::Entry>& /*entries*/,
       const AwaitedEntries& /*awaited*/) {
@@ -163,7 +168,7 @@ enum class Refusal : std::uint8_t {
   kTimeout = 5,          // not committed in time; the write may still take effect
   kUnknown = 6,          // leadership, disk or connection was lost; the write may still take effect
   kBusy = 7,             // nothing was appended: too many requests wait for the leader's answer
-  kReplyTooLarge = 8,    // it was executed, but the leader's answer is too large to be sent
+  kReplyTooLarge = 8,    // the request was executed, but its reply is too large to send
   kRequestTooLarge = 9,  // nothing was appended: too large for another node
   kRetry = 10,           // nothing was done: a key is locked, or has moved
 };
@@ -180,13 +185,14 @@ class Waiter {
   virtual void done(const Outcome& outcome) = 0;  // a proposal was committed and applied
   virtual void readable() = 0;                    // a read may look at the state machine now
   virtual void failed(Refusal refusal) = 0;
-  // False: the reply in done() is not needed, because the client is gone.
+  // Returns whether done() needs the reply. It does not if the client has disconnected.
   [[nodiscard]] virtual bool wants_reply() const { return true; }
-  // The client has asked which nodes exist, so it follows MOVED (client.on_follower = "auto").
+  // Returns whether the client is assumed to follow MOVED, because it has asked which nodes exist.
+  // This matters with client.on_follower = "auto".
   [[nodiscard]] virtual bool follows_moved() const { return false; }
-  // A follower forwards this request, whatever client.on_follower says.
+  // Returns whether a follower must forward this request, whatever client.on_follower says.
   [[nodiscard]] virtual bool is_forwarded() const { return false; }
-  // The trace of the request. Called only while a RaftListener is listening.
+  // Returns the trace of the request. Called only while a RaftListener is listening.
   [[nodiscard]] virtual Traced traced() const { return {}; }
 
  protected:
@@ -197,12 +203,12 @@ class Waiter {
 struct Leadership {
   NodeId leader;  // 0: unknown
   Term term;
-  bool lacks_quorum = false;  // see Replica::lacks_quorum
+  bool lacks_quorum = false;  // a majority of the group seems unreachable
 
   friend bool operator==(const Leadership&, const Leadership&) = default;
 };
 
-// pump() calls it when the leader has changed.
+// An observer that Replica::pump() notifies when the leader or the term has changed.
 class LeadershipObserver {
  public:
   virtual ~LeadershipObserver() = default;

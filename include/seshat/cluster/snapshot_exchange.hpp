@@ -2,8 +2,8 @@
 // seshat/cluster/snapshot_exchange.hpp - log compaction, and snapshots for members that need
 // deleted log entries.
 //
-//   leader    send_snapshot ──> does the log continue after the newest one? ──> open ──> stream ──> ended
-//                                └── no: build one, for all members that wait ──┘
+//   leader    send_snapshot ──> is the newest one recent enough? ──> open ──> stream ──> ended
+//                                └── no: build one for all that wait ──┘
 //   follower  offered ──> (rows arrive) ──> received ──> Raft, then the disk ──> installed
 // A log is compacted every snapshot_interval_entries, or when all logs together reach
 // snapshot_interval_bytes (a tenth of that while the disk is low).
@@ -17,8 +17,8 @@
 // Guarantees: Each group receives at most one snapshot at a time. When its connection breaks, the
 //             received rows stay, and the next offer of the same snapshot continues after them. A
 //             snapshot is removed after its last transfer, or if it was not used for a minute. A
-//             snapshot that an administrator requested stays until there is a newer one, the disk is
-//             nearly low, release_unused() is called, or the node stops.
+//             snapshot that an administrator requested stays until there is a newer one, the disk
+//             is nearly low, release_unused() is called, or the node stops.
 // Limits:     a follower needs a second snapshot if the log grows by more than the size of the
 //             first one during its transfer.
 // Threads:    the loop. Answers of the store and the peers come back through `post`.
@@ -65,9 +65,9 @@ class SnapshotExchange final : public SnapshotSender {
     SnapshotTransport* peers;  // null: this node has no peers
     const Membership& membership;
     const Clock& clock;
-    // Runs `work` on the loop. Any thread.
+    // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
-    // The address that this node dials for a member.
+    // Returns the address at which this node connects to a member.
     std::function<std::string(NodeId)> dial_addr;
   };
 
@@ -76,18 +76,19 @@ class SnapshotExchange final : public SnapshotSender {
         environment_(std::move(environment)),
         logger_(logger.of(LogPart::kCluster)) {}
 
-  // For a node that opens its peer port after it has made this object.
+  // Sets the transport. A node calls it if it opens its peer port after creating this object.
   void connect(SnapshotTransport& peers) { environment_.peers = &peers; }
-  // Call it before any other function.
+  // Sets the replicas of this node. Call it before any other function.
   void set_replicas(std::map<GroupId, Replica*> replicas) { replicas_ = std::move(replicas); }
 
-  // Call it every tick.
+  // Compacts logs, retries failed transfers and removes unused snapshots. Call it every tick.
   void tick();
-  // Whether the log is so long that the next tick should come soon.
+  // Returns whether some log is due for compaction, so that tick() should be called soon.
   [[nodiscard]] bool has_long_log() const;
-  // Takes a snapshot of every group that has applied an entry, and keeps it. `done` receives the result.
+  // Takes and keeps a snapshot of every group that has applied an entry. `done` receives the
+  // result.
   void take_all(const std::function<void(CallReply)>& done);
-  // Removes all snapshots that no member needs, because they keep the space of deleted data.
+  // Removes all snapshots that no member needs, to free the disk space of deleted data.
   void release_unused() {
     to_keep_.clear();
     for (const auto& [group, replica] : replicas_) remove_if_unused(group);
@@ -110,41 +111,42 @@ class SnapshotExchange final : public SnapshotSender {
   void failed(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
               const std::string& reason);
   void installed(GroupId group);
-  // For a node that was removed from the shard: deletes its keys and its log, by installing a
-  // snapshot without keys. Call it every tick, because it may have to wait or fail.
+  // Deletes this node's keys and log of a shard from which it was removed, by installing an empty
+  // snapshot. Call it every tick, because the deletion may be delayed or fail.
   void drop_replica(GroupId group);
-  // Whether this node is receiving or installing a snapshot of the group.
+  // Returns whether this node is receiving or installing a snapshot of the group.
   [[nodiscard]] bool is_restoring(GroupId group) const { return incoming_.contains(group); }
 
  private:
-  // The log may reach this many intervals before applied changes are written early, so that it can
-  // be compacted. Writing them later is cheaper, because later changes replace earlier ones.
+  // When more than this many times snapshot_interval_entries could be compacted, applied changes
+  // are flushed early to allow it. Flushing later is cheaper, because later changes replace earlier
+  // ones.
   static constexpr std::uint64_t kMaxIntervals = 8;
   static constexpr std::uint64_t kRetryMs = 1'000;
   static constexpr std::uint64_t kQuickRetries = 30;
   static constexpr std::uint64_t kDropPauseMs = 250;
-  static constexpr std::uint64_t kAbandonedMs = 60'000;  // for snapshots without a transfer
+  static constexpr std::uint64_t kAbandonedMs = 60'000;  // how long an unused snapshot is kept
 
   using Route = std::pair<GroupId, NodeId>;
   struct Outgoing {
-    std::uint64_t number = 0;  // of the attempt
+    std::uint64_t number = 0;  // identifies the attempt, so that stale callbacks are ignored
     Index index;
     std::shared_ptr<SnapshotTransfer> transfer;
     std::optional<std::uint64_t> retry_at_ms;  // set after a failure
   };
   // A member that was sent a snapshot and has not caught up yet. The log is kept for it.
   struct Served {
-    std::uint64_t size_bytes = 0;  // of the snapshot
+    std::uint64_t size_bytes = 0;  // size of the snapshot
     std::uint64_t reachable_at_ms = 0;
   };
   struct Incoming {
     SnapshotMetadata metadata;
     std::shared_ptr<SnapshotWriter> writer;
-    std::uint64_t idle_since_ms = 0;  // 0: in use
+    std::uint64_t idle_since_ms = 0;  // when the connection broke; 0: the transfer is active
     std::function<void(SnapshotReply)> done;
 
-    // The end of an old stream may be reported after a newer one has continued with the writer.
-    // That stream then holds a reference to it.
+    // Returns whether no stream uses the writer. It also checks the reference count, because the
+    // end of an old stream may be reported after a newer stream has taken over the writer.
     [[nodiscard]] bool is_idle() const { return idle_since_ms != 0 && writer.use_count() <= 1; }
   };
 
@@ -163,7 +165,7 @@ class SnapshotExchange final : public SnapshotSender {
     for (const auto& [route, sending] : std::map(outgoing_)) {
       if (!sending.retry_at_ms || *sending.retry_at_ms > now_ms) continue;
       outgoing_.erase(route);
-      find(route.first)->on_snapshot_ended(route.second, {});  // Raft asks again if necessary
+      find(route.first)->on_snapshot_ended(route.second, {});  // Raft may request a new one
     }
   }
   void drop_abandoned() {
@@ -177,11 +179,11 @@ class SnapshotExchange final : public SnapshotSender {
     for (const GroupId group : abandoned) drop_incoming(group);
   }
 
-  // `share_bytes`: the size above which this log is compacted.
+  // Compacts the group's log if it has enough removable entries, or is larger than `share_bytes`.
   void consider_cut(GroupId group, Replica& replica, std::uint64_t share_bytes);
-  // Returns whether large entries have added a twelfth of snapshot_interval_bytes since a cut in the last
-  // second. The next cut would come within seconds anyway. If it comes now, RocksDB drops these
-  // entries from its memory, instead of writing them to the disk once more.
+  // Returns whether large entries have grown the log beyond quick_cut_bytes() within a second of
+  // its last compaction. Compacting it now, and not a few seconds later, lets RocksDB drop these
+  // entries from memory instead of writing them to disk again.
   [[nodiscard]] bool fills_quickly(GroupId group, const LogStats& log) const {
     const auto cut_at_ms = cut_at_ms_.find(group);
     return cut_at_ms != cut_at_ms_.end() &&
@@ -192,7 +194,8 @@ class SnapshotExchange final : public SnapshotSender {
   [[nodiscard]] std::uint64_t quick_cut_bytes() const {
     return options_.snapshot_interval_bytes / 12;
   }
-  // Returns the `share_bytes` for consider_cut(). While all logs together are too large, the long ones get equal shares.
+  // Returns the size above which a group's log is compacted. While all logs together exceed the
+  // limit, the limit is divided equally among the data groups.
   [[nodiscard]] std::uint64_t log_share_bytes() const {
     const SnapshotStore& store = environment_.store;
     const std::uint64_t limit_bytes =
@@ -215,8 +218,9 @@ class SnapshotExchange final : public SnapshotSender {
       at = renew_hold(at->first, at->second) ? std::next(at) : served_.erase(at);
     }
   }
-  // The log is kept until the peer's last entry would remain even after compaction to
-  // max_log_size_bytes. The term of that entry is sent with the next ones.
+  // Returns whether extra log must still be kept for a peer that was sent a snapshot. It is kept
+  // until the peer's last entry would survive a compaction to max_log_size_bytes, because
+  // AppendEntries needs the term of that entry.
   [[nodiscard]] bool renew_hold(Route route, Served& served) const {
     const raft::Raft& raft = find(route.first)->raft();
     const auto peer = status_of(route);
@@ -242,7 +246,8 @@ class SnapshotExchange final : public SnapshotSender {
   }
 
   using Built = std::function<void(const Result<SnapshotMetadata>&)>;
-  // `also` is called with the result, before the snapshot is sent to members that wait for it.
+  // Starts building a snapshot. `also`, if set, receives the result before the snapshot is sent to
+  // the members that wait for it.
   void build(GroupId group, const Built& also) {
     building_.insert(group);
     const ClusterMembership membership =
@@ -271,7 +276,7 @@ class SnapshotExchange final : public SnapshotSender {
     sending.number = next_number_++;
     sending.retry_at_ms = environment_.clock.now_ms() + kRetryMs;
   }
-  // A new snapshot can be built from the database.
+  // Removes a snapshot that can't be read. A new one can be built from the database.
   void remove_damaged(GroupId group, Index index) {
     logger_.warn("removed a snapshot that can't be read", {{"group", group}, {"index", index}});
     if (is_kept(group, index)) to_keep_.erase(group);
@@ -281,7 +286,8 @@ class SnapshotExchange final : public SnapshotSender {
     const auto kept = to_keep_.find(group);
     return kept != to_keep_.end() && kept->second == index;
   }
-  // A snapshot keeps old database files alive, so it takes more disk space the longer it exists.
+  // Removes the group's snapshot unless one is being sent or built. A snapshot keeps old database
+  // files alive, so it takes more disk space the longer it exists.
   void remove_if_unused(GroupId group) {
     const bool used = std::any_of(outgoing_.begin(), outgoing_.end(), [&](const auto& sending) {
       return sending.first.first == group;
@@ -295,8 +301,9 @@ class SnapshotExchange final : public SnapshotSender {
   }
   void remove_unused();
 
-  // The snapshot for a replica of a placed shard must include the last change of the members.
-  // See "Empty replicas" in raft.hpp. nullopt: that change is not applied yet.
+  // Returns the lowest index that a snapshot for this peer must include. For a placed shard, that
+  // is the last membership change (see "Empty replicas" in raft.hpp). Returns nullopt if the peer
+  // must wait until that change is applied.
   [[nodiscard]] std::optional<Index> least_index_for(Route route) const {
     const raft::Raft& raft = find(route.first)->raft();
     if (!find(route.first)->is_placed()) return Index{};
@@ -307,7 +314,8 @@ class SnapshotExchange final : public SnapshotSender {
 
   [[nodiscard]] std::optional<std::string> why_refused(const SnapshotOffer& offer) const;
   void receive(const SnapshotOffer& offer, std::function<void(SnapshotAnswer)> answer);
-  // The writer deletes its files, which may take time, so the store destroys it on another thread.
+  // Discards the group's incoming snapshot. The store destroys its writer on another thread,
+  // because deleting the files may take time.
   void drop_incoming(GroupId group) {
     const auto coming = incoming_.find(group);
     if (coming == incoming_.end()) return;
@@ -327,16 +335,16 @@ class SnapshotExchange final : public SnapshotSender {
   Environment environment_;
   Logger logger_;
   std::map<GroupId, Replica*> replicas_;
-  std::map<GroupId, Index> cut_asked_;          // the last index that was requested
-  std::map<GroupId, std::uint64_t> cut_at_ms_;  // the time of that request
+  std::map<GroupId, Index> cut_asked_;          // index of the last compaction request
+  std::map<GroupId, std::uint64_t> cut_at_ms_;  // time of the last compaction request
 
   std::uint64_t next_number_ = 1;
   std::map<Route, Outgoing> outgoing_;
   std::map<Route, Served> served_;
-  std::map<Route, std::uint64_t> failures_;      // of transfers, since the last success
-  std::map<GroupId, std::set<NodeId>> waiting_;  // for a snapshot that is being built
+  std::map<Route, std::uint64_t> failures_;      // failed transfers since the last success
+  std::map<GroupId, std::set<NodeId>> waiting_;  // peers that wait for a snapshot to be built
   std::multiset<GroupId> building_;
-  std::map<GroupId, Index> to_keep_;             // the snapshot that an administrator asked for
+  std::map<GroupId, Index> to_keep_;             // snapshots that an administrator requested
   std::map<GroupId, std::uint64_t> used_at_ms_;  // when the newest snapshot was last used
 
   std::map<GroupId, Incoming> incoming_;
@@ -393,7 +401,8 @@ inline void SnapshotExchange::consider_cut(GroupId group, Replica& replica,
   }
   to = std::min(to, log.applied_durable);
   if (to <= cut) return;
-  // A cut removes a whole interval of entries, or a tenth of a log that is too large.
+  // Compact only if that removes snapshot_interval_entries, or if the log exceeds `share_bytes` and
+  // at least a tenth of that size is freed.
   if (to - cut < options_.snapshot_interval_entries) {
     const SnapshotStore& store = environment_.store;
     if (log.size_bytes <= share_bytes) return;
@@ -407,8 +416,9 @@ inline void SnapshotExchange::consider_cut(GroupId group, Replica& replica,
 
 // ---- Sending ------------------------------------------------------------------------------------
 
-// The log has to contain the snapshot's last entry, so that this node can continue after it. No
-// snapshot is built for an unreachable member: it would take disk space until the member returns.
+// Sends the newest snapshot to `peer`. Builds a new one first unless the log still contains the
+// snapshot's last entry, after which replication continues. No snapshot is built for an unreachable
+// member, because it would take disk space until the member returns.
 inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
   if (environment_.peers == nullptr) return;
   const Route route{group, peer};
@@ -476,8 +486,9 @@ inline void SnapshotExchange::opened(Route route, std::uint64_t number,
   const auto found = outgoing_.find(route);
   if (found == outgoing_.end() || found->second.number != number) return;
   const auto [group, peer] = route;
-  // The message would carry the term of another leader. This node may lead again before the next
-  // tick, and must then begin a new transfer.
+  // Give up if this node has lost leadership, because the offer would carry another leader's term.
+  // Forget the transfer now, so that a new one can start if this node leads again before the next
+  // tick.
   if (!find(group)->raft().is_leader()) return (void)outgoing_.erase(found);
   if (!reader) {
     remove_damaged(group, found->second.index);
@@ -512,7 +523,8 @@ inline void SnapshotExchange::ended(Route route, std::uint64_t number,
   if (!outcome) {
     if (progress.unreadable) remove_damaged(group, found->second.index);
     send_again_later(route, outcome.error().text);
-    // The cause lasts, for example a full disk. Until the next attempt, the snapshot would only take space.
+    // Repeated failures suggest a lasting cause, such as a full disk. Then wait longer, and remove
+    // the snapshot to free its space until the next attempt.
     if (++failures_[route] % kQuickRetries != 0) return;
     found->second.retry_at_ms = environment_.clock.now_ms() + kAbandonedMs;
     return remove_newest(group);
@@ -526,7 +538,7 @@ inline void SnapshotExchange::ended(Route route, std::uint64_t number,
   remove_if_unused(group);
 }
 
-// Also removes snapshots of an earlier process.
+// Removes snapshots that were not used for kAbandonedMs, including those from before a restart.
 inline void SnapshotExchange::remove_unused() {
   if (environment_.store.disk_nearly_low()) release_unused();
   const std::uint64_t now_ms = environment_.clock.now_ms();
@@ -549,7 +561,7 @@ inline void SnapshotExchange::take_all(const std::function<void(CallReply)>& don
     std::size_t left;
     std::uint64_t rows = 0;
     std::uint64_t size_bytes = 0;
-    std::string problem = {};  // the first one
+    std::string problem = {};  // the first error
   };
   std::map<GroupId, Replica*> filled = replicas_;
   std::erase_if(filled, [](const auto& group) {
@@ -693,9 +705,9 @@ inline void SnapshotExchange::failed(GroupId group, const std::shared_ptr<Snapsh
 
 // ---- Dropping a replica -------------------------------------------------------------------------
 
-// Nobody continues a broken transfer to a node that was removed. An empty replica may be
-// returning, so it keeps what it has received.
 inline void SnapshotExchange::drop_replica(GroupId group) {
+  // Discard a broken transfer, because no leader resumes it for a removed node. An empty replica
+  // keeps what it has received, because it may be rejoining the shard.
   const auto coming = incoming_.find(group);
   if (coming != incoming_.end() && coming->second.is_idle() && !find(group)->raft().is_empty()) {
     drop_incoming(group);

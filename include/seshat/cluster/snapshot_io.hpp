@@ -26,8 +26,8 @@ namespace seshat {
 struct LogStats {
   Index first_index{1};
   Index last_index;
-  Index applied_durable;         // applied and durable
-  std::uint64_t size_bytes = 0;  // approximate size of its entries
+  Index applied_durable;         // last entry whose applied changes are on disk
+  std::uint64_t size_bytes = 0;  // approximate size of the log's entries
 };
 
 // The logs and snapshots of a node's groups. The owner (the loop) makes every call; none waits for
@@ -38,18 +38,18 @@ class SnapshotStore {
   virtual ~SnapshotStore() = default;
 
   [[nodiscard]] virtual LogStats log_stats(GroupId group) const = 0;
-  // The index up to which the log must be deleted so that about `keep_size_bytes` remain.
+  // Returns the index up to which the log must be deleted so that about `keep_size_bytes` remain.
   [[nodiscard]] virtual Index cut_point(GroupId group, std::uint64_t keep_size_bytes) const = 0;
-  // The approximate size of the log's entries up to and including `last`.
+  // Returns the approximate size of the log's entries up to and including `last`.
   [[nodiscard]] virtual std::uint64_t log_size_until(GroupId group, Index last) const = 0;
-  // Removes the applied entries up to and including `to` when the applied state is durable.
-  // on_log_cut follows.
+  // Removes the applied entries up to and including `to`, once the applied state is durable. The
+  // store then calls on_log_cut().
   virtual void cut_log(GroupId group, Index to) = 0;
   // Writes applied changes of the group to disk now, so that its log can be compacted.
   virtual void write_soon(GroupId group) = 0;
-  // Whether less than min_free_disk_mb of disk space is free.
+  // Returns whether less than min_free_disk_mb of disk space is free.
   [[nodiscard]] virtual bool disk_low() const = 0;
-  // Returns whether compactions need the space that snapshots keep.
+  // Returns whether disk space is so short that compactions need the space held by snapshots.
   [[nodiscard]] virtual bool disk_nearly_low() const { return disk_low(); }
 
   using Built = std::function<void(Result<SnapshotMetadata>)>;
@@ -58,17 +58,17 @@ class SnapshotStore {
   // Builds a snapshot and replaces the previous one, unless that is just as new. `membership` is
   // stored with it.
   virtual void build_snapshot(GroupId group, ClusterMembership membership, Built done) = 0;
-  // Snapshots of earlier processes count, too.
+  // Returns the group's newest snapshot, which may date from before a restart.
   [[nodiscard]] virtual std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const = 0;
   virtual void open_snapshot(GroupId group, Index index, Opened done) = 0;
-  // newest_snapshot() no longer returns it; its files are removed after the last reader is
-  // destroyed.
+  // Removes a snapshot. newest_snapshot() no longer returns it, and its files are deleted after its
+  // last reader is destroyed.
   virtual void remove_snapshot(GroupId group, Index index) = 0;
   virtual void receive_snapshot(SnapshotMetadata metadata, Receiving done) = 0;
-  // Replaces the group's state and log by the snapshot, after everything that was appended and
-  // applied before. on_installed follows. The writer came from receive_snapshot(), and its finish()
-  // succeeded. Until on_installed, only hard state may be appended to the group, nothing applied,
-  // and no other snapshot installed.
+  // Replaces the group's state and log with the snapshot, after all earlier appends and applies,
+  // and then calls on_installed(). The writer must come from receive_snapshot(), and its finish()
+  // must have succeeded. Until on_installed(), the caller may append only hard state to the group,
+  // and must not apply entries or install another snapshot.
   virtual void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) = 0;
   // Destroys the writer, and with it what it has received, on a thread that may wait for the disk.
   virtual void discard_snapshot(std::shared_ptr<SnapshotWriter> snapshot) = 0;
@@ -76,9 +76,9 @@ class SnapshotStore {
 
 // ---- The network --------------------------------------------------------------------------------
 
-// The answer to an offered snapshot. kGoOn comes with a writer, and the sender continues after its
-// last_key(); kInstalled with the index up to which the receiver has everything; kRefused with a
-// reason.
+// The answer to an offered snapshot. kGoOn comes with a writer, and the sender resumes after its
+// last_key(). kInstalled comes with the index up to which the receiver has everything. kRefused
+// comes with a reason.
 struct SnapshotAnswer {
   SnapshotReply reply;
   std::shared_ptr<SnapshotWriter> writer = {};
@@ -86,16 +86,16 @@ struct SnapshotAnswer {
 
 struct SnapshotTransferOptions {
   std::uint64_t max_bytes_per_second = 0;      // 0: no limit
-  std::uint64_t progress_timeout_ms = 60'000;  // it fails after this time without progress
+  std::uint64_t progress_timeout_ms = 60'000;  // the transfer fails if it stalls this long
 };
 
 struct SnapshotProgress {
-  std::uint64_t sent_bytes = 0;   // in all attempts
-  std::uint64_t connections = 0;  // attempts
+  std::uint64_t sent_bytes = 0;   // total over all attempts
+  std::uint64_t connections = 0;  // number of connection attempts
   bool unreadable = false;        // the reader failed; a retry would not help
 };
 
-// The transfer of one snapshot to one node. Any thread.
+// The transfer of one snapshot to one node. Any thread may use it.
 class SnapshotTransfer {
  public:
   virtual ~SnapshotTransfer() = default;

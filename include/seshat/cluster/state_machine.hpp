@@ -19,21 +19,22 @@
 namespace seshat {
 
 struct ApplyOptions {
-  // Replies of other entries are not needed and not kept.
+  // The entries whose replies a client waits for. Replies of other entries are not kept.
   AwaitedEntries awaited = {};
-  // The limit for the replies and rows of one batch. The entry that exceeds it is the last one.
+  // The size limit for the replies and rows of one batch. The batch ends with the entry that
+  // exceeds it.
   std::uint64_t max_batch_bytes = 8U << 20;
-  // Exceeding the limit is an error, because the calling thread must not take long.
+  // Whether the calling thread must not take long. If so, exceeding max_batch_bytes is an error.
   bool is_urgent = false;
 };
 
 class StateMachine {
  public:
   virtual ~StateMachine() = default;
-  // Applies the entries that follow the last applied one, or the first few of them, and returns an
-  // Outcome for each; at least one. After an error, the state is unchanged and the batch must be
-  // discarded. The same entries would fail again on every replica with the same data, unless the
-  // batch could not be read or was urgent.
+  // Applies `entries`, which follow the last applied entry, and returns an Outcome for each one
+  // applied. It may stop early, but applies at least one. After an error, the state is unchanged
+  // and the batch must be discarded. The same entries would fail on every replica with the same
+  // data, unless the cause was a failed read or `is_urgent`.
   [[nodiscard]] virtual Result<std::vector<Outcome>> apply(Batch& batch,
                                                            const std::vector<raft::Entry>& entries,
                                                            const ApplyOptions& options) = 0;
@@ -41,12 +42,13 @@ class StateMachine {
                                                    const std::vector<raft::Entry>& entries) {
     return apply(batch, entries, {});
   }
-  // The state that `map` contains; all zero if the map is empty. Call committed() when readers use
-  // this map.
+  // Loads and returns the state stored in `map`, which is all zero for an empty map. Call
+  // committed() once readers use this map.
   [[nodiscard]] virtual Result<MachineState> restore(const OrderedMap& map) = 0;
-  // Readers can now see what was applied.
+  // Notifies the state machine that readers can now see what was applied.
   virtual void committed() {}
-  // The keys of rows that `entries` will probably read. It may be called while apply() reads.
+  // Returns the keys of the rows that `entries` will probably read. It may be called while apply()
+  // reads.
   [[nodiscard]] virtual std::vector<std::string> rows_to_read(
       const std::vector<raft::Entry>& /*entries*/) const {
     return {};
@@ -91,7 +93,7 @@ Result<std::optional<Record>> read_record(const OrderedMap& map, std::string_vie
 
 }  // namespace detail
 
-// nullopt: there is no such record. An error: it can't be read.
+// Returns the membership record, nullopt if there is none, or an error if it can't be read.
 [[nodiscard]] inline Result<std::optional<ClusterMembership>> read_membership(
     const OrderedMap& map) {
   return detail::read_record<ClusterMembership>(map, kMembershipKey, codec::decode_membership);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cluster/survivor.hpp - what one node has left of its cluster, and what a recovery makes of it.
+// seshat/cluster/survivor.hpp - the data of a surviving node, and the plan to recover from it.
 //
 //   the disk ──> Survivor ── plan_recovery() ──> RecoveryPlan ──> the disk
 //
@@ -35,52 +35,52 @@ struct Survivor {
   };
 
   NodeIdentity identity;
-  std::map<GroupId, Group> groups;  // all that the disk has
-  std::string sql_copy = {};  // the encoded sql::Copy; empty: there are no files of PostgreSQL
+  std::map<GroupId, Group> groups;  // all groups on the node's disk
+  std::string sql_copy = {};  // the encoded sql::Copy; empty: the node has no PostgreSQL files
 };
 
-// What a recovery can't keep, apart from the last writes of each group.
+// The data that a recovery loses, in addition to the last writes of each group.
 struct RecoveryLosses {
   enum class Sql : std::uint8_t {
     kNothing,
-    kLaterCommits,  // the node's copy can't follow its log, so it continues as it is
-    kAll,           // the node has no copy
+    kLaterCommits,  // the node's SQL database can't replay its log, so later commits are lost
+    kAll,           // the node has no copy of the SQL database
   };
-  // A command over several shards of which only some parts are there.
+  // A multi-shard command whose changes survived in only some of its shards.
   struct TornCommand {
-    std::vector<std::string> keys;  // some that it has changed
-    std::vector<GroupId> lacking;
+    std::vector<std::string> keys;  // some of the keys that the command changed
+    std::vector<GroupId> lacking;  // shards whose part is lost
   };
 
-  KeySet keys;                          // of which no shard has a complete copy
-  std::vector<GroupId> missing_shards;  // that own some of these keys, but have no replica here
-  KeySet outdated;  // of which only an abandoned shard has a copy, from before they moved
+  KeySet keys;                          // keys of which no shard has a complete copy
+  std::vector<GroupId> missing_shards;  // owners of lost keys that have no replica on this node
+  KeySet outdated;  // moved keys whose only copy is the old one, in an abandoned shard
   std::vector<TornCommand> torn;
   Sql sql = Sql::kNothing;
 
-  // Returns whether data of any age is lost.
+  // Returns whether old data may be lost too, and not only the last writes.
   [[nodiscard]] bool are_grave() const {
     return !keys.empty() || !outdated.empty() || sql != Sql::kNothing;
   }
 };
 
 struct RecoveryPlan {
-  // The group continues as after a snapshot, with this node as its only voter.
+  // The new state of a group that restarts as if from a snapshot, with this node as its only voter.
   struct Restart {
     MachineState state;
-    std::map<std::string, std::optional<std::string>, std::less<>> rows;  // nullopt: it is erased
+    std::map<std::string, std::optional<std::string>, std::less<>> rows;  // nullopt: erase the row
   };
 
   NodeIdentity identity;
   std::map<GroupId, Restart> restarts;
-  // Each other group keeps its log, and commits it with this entry.
+  // The entry to append for each group that is not in `restarts`. It commits the group's log.
   std::map<GroupId, raft::Entry> last_entries;
-  std::string sql_copy;  // replaces that of the survivor; empty: that stays
+  std::string sql_copy;  // new value of Survivor::sql_copy; empty: unchanged
   RecoveryLosses losses;
   std::vector<GroupId> behind_map;  // shards that have missed the end of a move
 };
 
-// Returns the last map in the rows or in the log of the system group.
+// Returns the newest shard map in the rows or in the log of the system group.
 [[nodiscard]] inline Result<ShardMap> newest_map(const Survivor& survivor) {
   const Survivor::Group& system = survivor.groups.at(kSystemGroup);
   Result<std::optional<ShardMap>> map = read_shard_map(*system.rows);
@@ -94,8 +94,8 @@ struct RecoveryPlan {
   return completed(map->value_or(founding_map(survivor.identity.shards)));
 }
 
-// Plans the new cluster, and changes nothing. `cluster_id`: 32 random hex digits. `now_ms`: since
-// 1970. An error: some rows or entries can't be read.
+// Plans the new cluster, and changes nothing. `cluster_id` is 32 random hex digits, and `now_ms` is
+// Unix time. Returns an error if some rows or entries can't be read.
 template <class = void>
 [[nodiscard]] Result<RecoveryPlan> plan_recovery(const Survivor& survivor,
                                                  const std::string& cluster_id,

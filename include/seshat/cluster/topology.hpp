@@ -23,15 +23,15 @@ namespace seshat {
 
 struct ClusterNode {
   NodeId id;
-  std::string host;  // of its client address; empty: not known
+  std::string host;  // host of the node's client address; empty: not known
   std::uint16_t port = 0;
   std::uint16_t peer_port = 0;
   bool connected = false;
   std::uint16_t tls_port = 0;  // 0: none known
   std::string http_addr = {};  // empty: none known
 
-  // The port to report to a client that is connected with TLS or without, as in Redis. If the node
-  // has no such port, this is its other one.
+  // Returns the port to report to a client. As in Redis, a TLS client gets the TLS port if the node
+  // has one.
   [[nodiscard]] std::uint16_t port_for(bool by_tls) const {
     return by_tls && tls_port != 0 ? tls_port : port;
   }
@@ -39,28 +39,28 @@ struct ClusterNode {
 
 struct ClusterShard {
   std::vector<SlotRange> slots;
-  // The leader; during an election, the last known one. Redis also keeps listing a failed master,
-  // because clients that find no node for a slot forget the cluster. 0: never known.
+  // The leader, or the last known one during an election; 0 if none was ever known. Redis also
+  // keeps listing a failed master, because clients that find no node for a slot forget the cluster.
   NodeId leader;
-  bool is_led = false;
+  bool is_led = false;  // whether the shard has a leader now
   std::vector<NodeId> replicas;
   GroupId id = kFirstDataGroup;
   NodeId preferred_leader = {};              // 0: none
-  std::vector<NodeId> wanted_replicas = {};  // differs from `replicas` while one is being moved
-  bool is_placed = false;
+  std::vector<NodeId> wanted_replicas = {};  // differs from `replicas` while a replica is moved
+  bool is_placed = false;  // whether its replicas are on chosen members, instead of on all
 };
 
 // The last reshard or move that an operator has requested.
 struct MoveStatus {
-  std::uint64_t plan = 0;  // 0: there was none
+  std::uint64_t plan = 0;  // id of the plan; 0: nothing was requested
   std::string goal;
   bool is_active = false;
   bool is_cancelled = false;
-  std::uint32_t percent = 0;  // of its slots and databases
-  // Of the current move
+  std::uint32_t percent = 0;  // share of the plan's slots and databases that have moved
+  // The progress of the current move.
   std::string step;
   std::uint64_t sent_bytes = 0;
-  std::string problem;  // why it waits; empty: it does not
+  std::string problem;  // why the move is waiting; empty: it is not waiting
 };
 
 struct Topology {
@@ -69,11 +69,12 @@ struct Topology {
   bool ok = false;  // some shard has a leader
   std::vector<ClusterNode> nodes;
   std::vector<ClusterShard> shards;
-  // If nodes forward requests: the group of the users, as if it had all slots.
+  // The single shard shown to cluster clients if nodes forward requests. It is the first data
+  // group, listed as if it had all slots.
   std::optional<ClusterShard> gateway = {};
   MoveStatus moves = {};
 
-  // The first shard that `node` leads; null: none.
+  // Returns the first shard that `node` leads, or null if there is none.
   [[nodiscard]] const ClusterShard* led_by(NodeId node) const {
     const auto found = std::ranges::find_if(
         shards, [&](const ClusterShard& shard) { return shard.is_led && shard.leader == node; });
@@ -85,11 +86,12 @@ struct Topology {
   }
 };
 
-// The cluster as clients of Redis Cluster are shown it. They assume that a node is either a master,
-// or a replica of all slots of one master. Otherwise they miss keys, or count them several times.
+// Returns the topology to show to Redis Cluster clients. They assume that a node is either a
+// master, or a replica of all slots of one master. Otherwise they miss keys, or count them several
+// times.
 //
 //   any node can serve all slots   one master; all other nodes are its replicas
-//   shards are placed              every node is the master of the shards that it leads; no replicas
+//   shards are placed              every node is the master of the shards it leads; no replicas
 //
 // Many clients give up if a slot has no master that they can reach. So another master stands in for
 // the dead leader of a shard, and refuses or redirects its requests.
@@ -116,15 +118,15 @@ struct Topology {
   return topology;
 }
 
-// 40 hex digits, always the same for a node, as Redis Cluster names its nodes: "seshat-node-" in
-// hex, then the id.
+// Returns a node's name in the format of Redis Cluster, 40 hex digits: "seshat-node-" in hex,
+// followed by the id.
 [[nodiscard]] inline std::string cluster_node_name(NodeId id) {
   return "7365736861742d6e6f64652d" + hex_16(id.value);
 }
 
 struct MemberStatus {
   NodeInfo info;
-  bool connected = false;  // to this node; true for this node itself
+  bool connected = false;  // whether the member is this node or is connected to it
   bool is_self = false;
   std::optional<NodeStatus> status = {};  // the last report; nullopt: none has arrived
   std::uint64_t heard_ms_ago = 0;
@@ -135,8 +137,8 @@ struct ClusterStatus {
   std::vector<MemberStatus> members;
 };
 
-// What a node has applied, as it last reported. Redis calls the position in its stream of writes
-// the replication offset; here it is an index of the log.
+// Returns the applied index that `node` last reported for `shard`, or 0. Clients see it as Redis'
+// replication offset.
 [[nodiscard]] inline std::uint64_t replication_offset(const ClusterStatus& cluster, NodeId node,
                                                       GroupId shard) {
   for (const MemberStatus& member : cluster.members) {
@@ -159,8 +161,8 @@ class PeerStatuses {
     std::uint64_t at_ms = 0;
   };
 
-  // Sets the peers to dial and their addresses. What is known about remaining peers is kept. True:
-  // something has changed.
+  // Sets the peers to dial and their addresses, and keeps what is known about peers that remain.
+  // Returns whether anything changed.
   bool set(std::map<NodeId, std::string> dialed) {
     if (dialed == dialed_) return false;
     dialed_ = std::move(dialed);
@@ -174,8 +176,8 @@ class PeerStatuses {
     const auto found = states_.find(node);
     if (found != states_.end()) found->second.heard = Heard{std::move(status), now_ms};
   }
-  // One of the two nodes refuses the other for `reason`. True: log it. A refused node tries again
-  // every second, and the same reason is logged once.
+  // Records that this node refused `node`, or was refused by it. Returns true if the reason is new
+  // and should be logged. A refused node retries every second, which would flood the log.
   bool refused(NodeId node, const std::string& reason) {
     const auto found = states_.find(node);
     constexpr std::size_t kMaxNonMembers = 16;
@@ -185,18 +187,18 @@ class PeerStatuses {
     std::string& told = found == states_.end() ? non_members_refused_[node] : found->second.refused;
     return std::exchange(told, reason) != reason;
   }
-  // Both nodes accept each other: the next refusal is logged again.
+  // Records that this node and `node` accept each other, so that the next refusal is logged again.
   void accepted(NodeId node) {
     const auto found = states_.find(node);
     if (found != states_.end()) found->second.refused.clear();
   }
 
-  // Its last report; null: none.
+  // Returns the last status report of `node`, or null if there is none.
   [[nodiscard]] const Heard* last_heard(NodeId node) const {
     const State* state = find(node);
     return state != nullptr && state->heard ? &*state->heard : nullptr;
   }
-  // The same, unless it is too old.
+  // Returns the last status of `node`, or nullopt if there is none or it is older than kFreshMs.
   [[nodiscard]] std::optional<NodeStatus> fresh_status(NodeId node, std::uint64_t now_ms) const {
     const State* state = find(node);
     if (state == nullptr || !state->heard) return std::nullopt;
@@ -205,12 +207,12 @@ class PeerStatuses {
   }
 
  private:
-  // Peers report every second; a few reports may be late.
+  // How long a status stays valid. Peers report every second, so a few reports may be late.
   static constexpr std::uint64_t kFreshMs = 5'000;
 
   struct State {
     std::optional<Heard> heard;
-    std::string refused;  // the reason that was logged last
+    std::string refused;  // the last logged reason for a refusal
   };
 
   [[nodiscard]] const State* find(NodeId node) const {
@@ -219,8 +221,8 @@ class PeerStatuses {
   }
 
   std::map<NodeId, std::string> dialed_;
-  std::map<NodeId, State> states_;                     // of the dialed peers
-  std::map<NodeId, std::string> non_members_refused_;  // the same for other nodes
+  std::map<NodeId, State> states_;                     // one for each dialed peer
+  std::map<NodeId, std::string> non_members_refused_;  // last logged refusal of each non-member
 };
 
 }  // namespace seshat
