@@ -49,12 +49,12 @@ enum class Order : std::uint8_t {
   kKey,       // streams: the keys as they are
 };
 
-// What the header of a large collection says.
+// The header of a large collection, which is stored with its key.
 struct Header {
   CollectionId id;
   PageNumbers numbers;
   TreeRoot root;
-  TreeRoot members;       // of a sorted set
+  TreeRoot members;       // a sorted set's second tree, which maps members to scores
   std::string head = {};  // see Collection::head()
 
   friend bool operator==(const Header&, const Header&) = default;
@@ -65,14 +65,15 @@ inline constexpr char kTreeForm = '\x01';
 inline constexpr char kHeadForm = '\x02';
 inline constexpr std::size_t kScoreBytes = 8;
 inline constexpr std::size_t kHashBytes = 6;
-// What a search in a packed collection costs, in addition to the elements that it compares one
-// by one; see OrderedMap::count_work().
+// The fixed cost of a search in a packed collection, for OrderedMap::count_work(). Elements that
+// are compared one by one cost extra.
 inline constexpr std::uint64_t kSearchBytes = 64;
 
-// nullopt: the collection is packed, or the data is damaged.
+// Decodes a header. Returns nullopt if the collection is packed, or the data is damaged.
 [[nodiscard]] std::optional<Header> read_header(std::string_view data);
 [[nodiscard]] std::string write_header(const Header& header, Order order);
-// The same collection, if its pages have another number of a database. `data` must have no head.
+// Returns `data` with the database number in its header replaced by `number`. A packed collection
+// is returned unchanged. `data` must have no head (see Collection::head()).
 [[nodiscard]] inline std::string in_database(std::string_view data, std::uint32_t number) {
   const std::optional<Header> header = read_header(data);
   if (!header) return std::string(data);
@@ -81,9 +82,10 @@ inline constexpr std::uint64_t kSearchBytes = 64;
   append_varint(moved, number);
   return moved.append(data);
 }
-// How many elements a collection has, from what is stored with its key.
+// Returns the number of elements of a collection, given the data stored with its key.
 [[nodiscard]] std::uint64_t count_in(std::string_view data);
-// The hash that orders fields and members, and serves as a cursor. It must never change.
+// Returns the hash that orders fields and members, and serves as a scan cursor. The algorithm must
+// never change.
 [[nodiscard]] inline std::uint64_t element_hash(std::string_view field) {
   constexpr std::uint64_t kOddFraction = 0x9e3779b97f4a7c15;  // from the golden ratio
   const std::uint64_t hash = fnv1a(field);
@@ -94,10 +96,12 @@ class Collection {
  public:
   using NewId = std::function<CollectionId()>;
 
-  // `data` is what encoded() returned; empty: a new collection. The maps must outlive this object.
+  // Opens a collection for reading. `data` is what encoded() returned, or empty for a new
+  // collection. The map must outlive this object.
   Collection(const OrderedMap& map, std::string_view data, Order order)
       : Collection(map, nullptr, data, order, {}) {}
-  // `new_id` is called if the collection becomes a tree.
+  // Opens a collection for writing. `new_id` is called if the collection becomes a tree. The batch
+  // must outlive this object.
   Collection(Batch& batch, std::string_view data, Order order, NewId new_id)
       : Collection(batch, &batch, data, order, std::move(new_id)) {}
   Collection(const Collection&) = delete;
@@ -109,7 +113,8 @@ class Collection {
     return damaged_ ? Lookup::kFailed : rows_ ? rows_->problem() : Lookup::kFound;
   }
 
-  // See OrderedMap::count_work(). False: the collection has failed.
+  // Charges work to the request's budget (see OrderedMap::count_work()). If that is exceeded, marks
+  // the collection as failed and returns false.
   bool count_work(std::uint64_t bytes) {
     is_refused_ = is_refused_ || !map_.count_work(bytes);
     return !is_refused_;
@@ -120,39 +125,42 @@ class Collection {
   [[nodiscard]] bool is_packed() const { return !tree_; }
   [[nodiscard]] std::uint64_t size() const { return tree_ ? tree_->size() : page_.entries.size(); }
   [[nodiscard]] bool empty() const { return size() == 0; }
-  // What to store with the key. An empty collection is not stored, unless it is a stream.
+  // Returns the data to store with the key. An empty collection is not stored, unless it is a
+  // stream.
   [[nodiscard]] std::string encoded();
-  // What a stream, or a hash whose fields expire, stores in the row of its key in addition.
+  // Returns the metadata that a stream, or a hash with expiring fields, stores with its key.
   [[nodiscard]] std::string_view head() const { return header_.head; }
   void set_head(std::string head) { header_.head = std::move(head); }
 
-  // The rank of a key. If it was not found, of the first greater one (kScore) or size() (kHash).
+  // Looks up a key and returns its rank. If the key is absent, this is the rank at which it would
+  // be inserted.
   [[nodiscard]] Tree::Place find(std::string_view key);
-  // The value of the element that find() has found, until the next call.
+  // Returns the value of the element that find() has found. It is valid until the next call.
   [[nodiscard]] std::string_view value() { return tree_ ? tree_->value() : value_; }
-  // As Tree::visit(). The views are valid during the call.
+  // Visits a range of ranks, as Tree::visit() does. An element is valid only during its callback.
   template <class Visit>
   bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit);
-  // Visits about `count` elements from a cursor on, in the order of hashes, and returns the next
-  // cursor; 0: there are no more. Visits fewer if they are large. A scan visits every element that
-  // exists from its first call to its last.
+  // Visits about `count` elements from `cursor` on, in hash order, or fewer if they are large.
+  // Returns the next cursor, or 0 at the end. A scan visits every element that exists from its
+  // first call to its last.
   template <class Visit>
   std::uint64_t scan(std::uint64_t cursor, std::uint64_t count, Visit visit);
 
-  // The changes of Tree. Arguments must not point into this collection.
+  // These functions change elements, as those of Tree do. Their arguments must not point into this
+  // collection.
   bool put(std::string_view key, std::string_view value);
   bool erase(std::string_view key);
   void insert_at(std::uint64_t rank, std::string_view key, std::string_view value);
   void replace_at(std::uint64_t rank, std::string_view value);
   void erase_range(std::uint64_t first, std::uint64_t count);
-  // The same for many elements, which is much faster. For streams and sorted sets, the keys
-  // must ascend. If a key is repeated, its last value is stored. put_all() returns how many
-  // elements are new, erase_all() how many were erased.
+  // These functions change many elements at once, which is much faster. For streams and sorted
+  // sets, the keys must ascend. If a key is repeated, its last value is stored. put_all() returns
+  // how many elements are new, and erase_all() how many were erased.
   std::uint64_t put_all(std::span<const Element> elements);
   std::uint64_t erase_all(std::span<const std::string_view> keys);
-  void insert_all_at(std::uint64_t rank, std::span<const std::string_view> values);  // of a list
+  void insert_all_at(std::uint64_t rank, std::span<const std::string_view> values);  // lists only
 
-  // The members of a sorted set with their scores; null while it is packed.
+  // Returns a sorted set's tree from members to scores, or null while the set is packed.
   [[nodiscard]] Tree* members() { return members_ ? &*members_ : nullptr; }
   [[nodiscard]] static std::string hashed(std::string_view field) {
     std::string key;
@@ -180,15 +188,15 @@ class Collection {
   const NewId new_id_;
   std::string data_;
   bool damaged_ = false;
-  bool is_refused_ = false;  // see OrderedMap::count_work()
+  bool is_refused_ = false;  // OrderedMap::count_work() has returned false
   bool has_shrunk_ = false;
-  bool has_made_tree_ = false;  // whose pages no stored value names yet
-  // Packed
+  bool has_made_tree_ = false;  // the tree is new, so no stored value refers to its pages yet
+  // The state of a packed collection.
   Page page_;
   std::size_t page_bytes_ = 0;
-  std::forward_list<std::string> kept_;  // what changes have added to the page
+  std::forward_list<std::string> kept_;  // owns the keys and values that were added to `page_`
   std::string_view value_;
-  // A tree
+  // The state of a collection that is a tree.
   Header header_;
   std::optional<PageRows> rows_;
   std::optional<Tree> tree_;
@@ -202,7 +210,8 @@ class Collection {
 
 namespace collection_detail {
 
-// Removes the head from the front of the data. Damaged data becomes empty.
+// Removes the head (see Collection::head()) from the front of `data` and returns it. Damaged data
+// becomes empty.
 inline std::string_view take_head(std::string_view& data) {
   if (data.empty() || data.front() != kHeadForm) return {};
   ByteReader in(data.substr(1));
@@ -328,9 +337,9 @@ inline void Collection::unpack_if_large() {
   kept_.clear();
 }
 
-// The new value does not name the pages of the tree, so the sweep must remove them. If the old
-// value names them, the caller drops them when it replaces that value. Otherwise this function
-// drops them.
+// Converts a tree back to the packed form if it is small enough. Its pages become garbage. If the
+// stored value refers to them, the caller drops them when it replaces that value. Otherwise this
+// function drops them.
 inline void Collection::pack_if_small() {
   if (size() > kUnpackedBytes / 2 || failed()) return;
   Page page;
@@ -487,14 +496,14 @@ inline std::uint64_t Collection::put_all(std::span<const Element> elements) {
   if (order_ != Order::kHash) return added + tree_->put_all(elements);
   if (!count_work(elements.size() * kSortBytes)) return added;
   std::vector<std::string> keys;
-  keys.reserve(elements.size());  // so that no key moves
+  keys.reserve(elements.size());  // keeps the views in `sorted` valid
   std::vector<Element> sorted;
   sorted.reserve(elements.size());
   for (const auto& [key, value] : elements) {
     sorted.push_back({keys.emplace_back(hashed(key)), value});
   }
   std::ranges::stable_sort(sorted, {}, &Element::key);
-  // Of equal keys, the last one stays.
+  // Remove duplicate keys, keeping the last of each.
   const auto end = std::unique(sorted.rbegin(), sorted.rend(), [](const auto& a, const auto& b) {
                      return a.key == b.key;
                    }).base();
@@ -528,9 +537,9 @@ inline void Collection::insert_all_at(std::uint64_t rank,
   tree_->insert_all_at(rank, elements);
 }
 
-// Copies the pages that `header` leads to, for COPY and MOVE. Every row is copied as it is, under
-// the same page number. So this reads each page once, and needs no order. kFound: `header` now
-// belongs to the copy.
+// Copies all pages of a collection to the id `to`, for COPY and MOVE. Each row is read once and
+// copied unchanged, under the same page number. On success, returns kFound and makes `header` refer
+// to the copy.
 [[nodiscard]] inline Lookup copy_pages(Batch& batch, Header& header, const CollectionId& to) {
   PageRows from(batch, header.id);
   PageNumbers numbers;

@@ -41,7 +41,7 @@ namespace seshat::collections {
 struct Consumer {
   std::uint32_t number = 0;
   std::uint64_t seen_ms = 0;
-  std::uint64_t active_ms = 0;  // when it last got an entry; 0: never
+  std::uint64_t active_ms = 0;  // when the consumer last received an entry; 0: never
 
   [[nodiscard]] static Consumer read(std::string_view value) {
     ByteReader in(value);
@@ -70,26 +70,26 @@ struct PendingEntry {
 
 class ConsumerGroup {
  public:
-  // What XINFO GROUPS calls entries-read; nullopt: not known.
+  // The entries-read counter of XINFO GROUPS; nullopt if it is not known.
   using EntriesRead = std::optional<std::uint64_t>;
 
-  // Looks a group up. The stream must outlive it.
+  // Looks up a group by name. The stream must outlive this object.
   ConsumerGroup(Stream& stream, std::string_view name);
 
   [[nodiscard]] bool exists() const { return number_ != 0; }
   [[nodiscard]] const std::string& name() const { return name_; }
-  // Stands in the keys of all elements about this group.
+  // Returns the group's number, which is part of the keys of its consumers and pending entries.
   [[nodiscard]] std::uint32_t number() const { return number_; }
   [[nodiscard]] static std::uint32_t number_in(std::string_view key) {
     const std::string_view number = key.substr(std::min<std::size_t>(1, key.size()), 4);
     return static_cast<std::uint32_t>(read_big_endian(number));
   }
-  // The id of the last entry that was delivered.
+  // Returns the id of the last entry that was delivered.
   [[nodiscard]] const StreamId& last_id() const { return last_id_; }
   [[nodiscard]] const EntriesRead& entries_read() const { return entries_read_; }
   // Creates the group, or changes it.
   void set(const StreamId& last_id, const EntriesRead& entries_read);
-  // Erases the group with its consumers and pending entries, whatever their number.
+  // Erases the group with all its consumers and pending entries.
   void erase();
 
   // ---- Consumers, sorted by name
@@ -97,17 +97,18 @@ class ConsumerGroup {
     if (!elements_.find(key(kConsumer, name)).found) return std::nullopt;
     return Consumer::read(elements_.value());
   }
-  // Creates the consumer if there is none, and notes that it was seen. `active_ms`: 0 keeps it.
+  // Creates the consumer if needed, records that it was seen at `now_ms`, and returns its number.
+  // An `active_ms` of 0 keeps the stored value.
   std::uint32_t add_consumer(std::string_view name, std::uint64_t now_ms,
                              std::uint64_t active_ms = 0);
-  // Returns how many entries it had pending.
+  // Erases a consumer and its pending entries. Returns the number of these entries.
   std::uint64_t erase_consumer(std::string_view name);
   [[nodiscard]] std::uint64_t consumer_count() { return stream_.with_prefix(key(kConsumer)).count; }
   [[nodiscard]] std::string name_of(std::uint32_t consumer) {
     if (!elements_.find(numbered(kName, consumer)).found) return {};
     return std::string(elements_.value());
   }
-  // Calls visit(name, consumer) until it returns false.
+  // Calls visit(name, consumer) for each consumer, until it returns false.
   template <class Visit>
   void visit_consumers(Visit visit);
 
@@ -126,7 +127,7 @@ class ConsumerGroup {
 
   // Makes entries pending for this consumer, and no longer for any other. The ids must ascend.
   void deliver(std::span<const StreamId> ids, std::uint32_t consumer, std::uint64_t now_ms);
-  // Adds or changes a single one. `before`: what pending() returns now.
+  // Adds or changes one pending entry. `before` must be the current result of pending(id).
   void assign(const StreamId& id, const PendingEntry& entry,
               const std::optional<PendingEntry>& before) {
     elements_.put(key(id), entry.written());
@@ -134,7 +135,7 @@ class ConsumerGroup {
     if (before) elements_.erase(key(id, before->consumer));
     elements_.put(key(id, entry.consumer), {});
   }
-  // Returns whether the entry was pending.
+  // Removes an entry from the pending entries. Returns whether it was pending.
   bool acknowledge(const StreamId& id) {
     const std::optional<PendingEntry> entry = pending(id);
     if (!entry) return false;
@@ -143,8 +144,8 @@ class ConsumerGroup {
     return true;
   }
 
-  // Calls on_consumer(name, consumer) or on_pending(id, entry) for an element of a group. Skips elements that
-  // only help to find others.
+  // Decodes an element of a group, and calls on_consumer(name, consumer) or on_pending(id, entry).
+  // Skips elements that are only index entries.
   template <class OnConsumer, class OnPending>
   static void describe(const Element& element, OnConsumer on_consumer, OnPending on_pending);
 
@@ -167,7 +168,7 @@ class ConsumerGroup {
     if (consumer) append_big_endian(key, *consumer, 4);
     return key;
   }
-  // Erases these entries from the lists of their consumers.
+  // Removes these entries from the pending lists of their current consumers.
   void take_back(std::span<const StreamId> ids);
 
   Stream& stream_;
@@ -302,10 +303,10 @@ void ConsumerGroup::visit_pending(const StreamId& first, const StreamId& last, O
   });
 }
 
-// New entries come after all that were delivered, unless XGROUP SETID has gone back.
 inline void ConsumerGroup::deliver(std::span<const StreamId> ids, std::uint32_t consumer,
                                    std::uint64_t now_ms) {
   if (ids.empty()) return;
+  // Some ids may already be pending if XGROUP SETID has moved the group backwards.
   take_back(ids);
   const std::string value = PendingEntry{consumer, now_ms, 1}.written();
   std::vector<std::string> keys;

@@ -30,15 +30,15 @@
 
 namespace seshat::collections {
 
-// The latest expiry time of a field, as in Redis. A score can hold it exactly.
+// The latest expiry time that a field can have, as in Redis. A double represents it exactly.
 inline constexpr std::uint64_t kMaxFieldTimeMs = (1ULL << 46) - 1;
 
 struct FieldTimes {
   std::uint64_t first_ms = 0;  // when the first field expires
-  std::uint64_t last_ms = 0;   // when no field is left; 0: never
+  std::uint64_t last_ms = 0;   // when the last field expires; 0: some field never expires
   std::string_view sorted_set = {};
 
-  // From what is stored with the key of a hash. nullopt: no field expires.
+  // Decodes the times from the data stored with a hash's key. Returns nullopt if no field expires.
   [[nodiscard]] static std::optional<FieldTimes> of(std::string_view data) {
     const std::string_view head = collection_detail::take_head(data);
     if (head.empty()) return std::nullopt;
@@ -56,10 +56,10 @@ struct FieldTimes {
   }
 };
 
-// Functions without a comment are those of Collection.
+// A hash that hides its expired fields. Functions without a comment work as in Collection.
 class Hash {
  public:
-  // Fields that expire at `now_ms` or earlier are absent.
+  // Opens a hash for reading. Fields that expire at `now_ms` or earlier are treated as absent.
   Hash(const OrderedMap& map, std::string_view data, std::uint64_t now_ms)
       : fields_(map, data, Order::kHash), now_ms_(now_ms) {
     const auto stored = FieldTimes::of(data);
@@ -78,12 +78,13 @@ class Hash {
     if (stored->first_ms <= now_ms) expired_ = count_expired_by(now_ms);
   }
 
-  // Lets visit() search for the live fields if nearly all have expired. The hash must not change afterwards.
+  // Lets visit() search for the live fields, instead of skipping expired ones, if nearly all have
+  // expired. The hash must not change afterwards.
   void allow_search() { may_search_ = true; }
 
-  // It includes expired fields.
+  // Returns the stored fields, including expired ones.
   [[nodiscard]] Collection& collection() { return fields_; }
-  // Null: no field expires.
+  // Returns the sorted set of expiry times, or null if no field expires.
   [[nodiscard]] Collection* times() { return times_ ? &times_->collection() : nullptr; }
   [[nodiscard]] bool failed() const { return fields_.failed() || (times_ && times_->failed()); }
   [[nodiscard]] std::uint64_t size() const {
@@ -132,12 +133,12 @@ class Hash {
       if (!is_expired(field.key)) visit(field);
     });
   }
-  // The field keeps its expiry time.
+  // Sets the value of a field. A live field keeps its expiry time.
   void put(std::string_view field, std::string_view value) {
     if (is_expired(field)) set_expiry(field, std::nullopt);
     fields_.put(field, value);
   }
-  // The fields lose their expiry times.
+  // Sets many fields and clears their expiry times. Returns how many fields are new.
   std::uint64_t put_all(std::span<const Element> fields) {
     const std::uint64_t before = size();
     for (std::size_t i = 0; times_ && i < fields.size(); ++i)
@@ -145,7 +146,8 @@ class Hash {
     fields_.put_all(fields);
     return size() - before;
   }
-  // Expired fields stay, because callers store the hash only if this returns more than 0.
+  // Erases fields and returns how many it erased. It leaves expired fields alone, because callers
+  // store the hash only if the result is above 0.
   std::uint64_t erase_all(std::span<const std::string_view> fields) {
     if (!times_) return fields_.erase_all(fields);
     std::vector<std::string_view> others(fields.begin(), fields.end());
@@ -160,7 +162,8 @@ class Hash {
     const std::optional<double> score = times_ ? times_->score(field) : std::nullopt;
     return score ? std::optional(static_cast<std::uint64_t>(*score)) : std::nullopt;
   }
-  // A time must be in the future, and its field must exist.
+  // Sets or clears a field's expiry time. To set a time, the field must exist and the time must be
+  // in the future.
   void set_expiry(std::string_view field, std::optional<std::uint64_t> at_ms) {
     if (is_expired(field)) --expired_;
     if (!at_ms) {
@@ -171,12 +174,12 @@ class Hash {
     times_->put(field, static_cast<double>(std::min(*at_ms, kMaxFieldTimeMs)),
                 times_->score(field));
   }
-  // The same for different fields that have no time yet, which is much faster.
+  // Sets the expiry times of distinct fields that have none yet, much faster than set_expiry().
   void add_expiries(std::span<const SortedSet::Scored> times) {
     if (!times_) times_ = std::make_unique<SortedSet>(*batch_, "", new_id_);
     times_->add_all(times);
   }
-  // Whether a field that is there now has expired by a later time.
+  // Returns whether a field that is live now will have expired by the time `ms`.
   [[nodiscard]] bool loses_field_by(std::uint64_t ms) {
     return times_ && count_expired_by(ms) > expired_;
   }
@@ -211,7 +214,8 @@ class Hash {
     });
     return static_cast<std::uint64_t>(found);
   }
-  // The rank of a field if expired ones count, too. Only for a hash that is not changed.
+  // Converts a rank among the live fields to a rank among all stored fields. The hash must not
+  // change between calls.
   [[nodiscard]] std::uint64_t stored_rank(std::uint64_t rank) {
     if (expired_ != 0 && gaps_.empty()) {
       times_->visit(0, expired_, Direction::kForward, [&](std::string_view field, double) {
@@ -224,7 +228,7 @@ class Hash {
     return rank + static_cast<std::uint64_t>(std::ranges::upper_bound(gaps_, rank) - gaps_.begin());
   }
 
-  // Fills live_ranks_, unless it is cheaper to step over the expired fields.
+  // Fills live_ranks_ and returns true, unless it is cheaper to skip the expired fields one by one.
   bool find_few_live_ranks() {
     constexpr std::uint64_t kFieldsPerSearch = 32;
     if (!may_search_ || expired_ <= kFieldsPerSearch * size() || fields_.is_packed() ||
@@ -239,8 +243,9 @@ class Hash {
     std::ranges::sort(live_ranks_);
     return true;
   }
-  // Adds the ranks of the fields without a time, by bisection. The members of times_ have the same order as
-  // the fields, so a range has such a field if it is longer than the same range of members.
+  // Adds the ranks of the fields that never expire to live_ranks_, by bisection. The members of
+  // times_ have the same order as the fields. So a range of fields contains one that never expires
+  // if it is longer than the matching range of members.
   void find_persistent(std::uint64_t from, std::uint64_t to, std::uint64_t members_from,
                        std::uint64_t members_to) {
     if (to - from <= members_to - members_from || failed()) return;
@@ -260,13 +265,13 @@ class Hash {
   Batch* const batch_ = nullptr;
   const Collection::NewId new_id_;
   std::unique_ptr<SortedSet> times_;
-  std::uint64_t expired_ = 0;        // the first members of times_
-  std::vector<std::uint64_t> gaps_;  // for each expired field: how many others come before it
+  std::uint64_t expired_ = 0;        // number of expired fields; they come first in times_
+  std::vector<std::uint64_t> gaps_;  // for each expired field, the number of live fields before it
   bool may_search_ = false;
-  std::vector<std::uint64_t> live_ranks_;  // in fields_; empty: they were not searched
+  std::vector<std::uint64_t> live_ranks_;  // ranks in fields_; empty: not searched yet
 };
 
-// Copies the pages of the expiry times, as copy_pages() does. `data` then names the copy.
+// Copies the pages of a hash's expiry times, and makes `data` refer to the copy. See copy_pages().
 [[nodiscard]] inline Lookup copy_time_pages(Batch& batch, std::string& data,
                                             const Collection::NewId& new_id) {
   const auto times = FieldTimes::of(data);

@@ -32,24 +32,24 @@ namespace seshat::collections {
 // These constants decide which rows a replica has, so they must be the same on all replicas. They
 // change only with a new record version.
 inline constexpr std::size_t kSplitBytes = 2048;     // a page that is larger is split
-inline constexpr std::size_t kSmallBytes = 512;      // a page that is smaller may be merged ...
-inline constexpr std::size_t kMergedBytes = 1536;    // ... if the result is not larger than this
+inline constexpr std::size_t kSmallBytes = 512;      // a smaller page may be merged with a sibling
+inline constexpr std::size_t kMergedBytes = 1536;    // the largest page that a merge may produce
 inline constexpr std::size_t kInlineBytes = 512;     // a larger element has a row of its own
-inline constexpr std::size_t kKeyPartBytes = 128;    // what the page keeps of its key
-inline constexpr std::size_t kPackedBytes = 4096;    // a larger collection is a tree ...
-inline constexpr std::size_t kUnpackedBytes = 1024;  // ... until it is smaller than this
+inline constexpr std::size_t kKeyPartBytes = 128;    // key prefix of a large element in its page
+inline constexpr std::size_t kPackedBytes = 4096;    // a larger collection becomes a tree
+inline constexpr std::size_t kUnpackedBytes = 1024;  // a smaller tree is packed again
 
-// An element of a leaf, or a child of an inner page. The views point into the bytes of the page, or
-// to whatever a change has put there.
+// An element of a leaf, or a child of an inner page. The views point into the bytes of the page or,
+// for new and changed entries, into buffers of the caller.
 struct Entry {
-  std::string_view key = {};  // of a large element, only the first bytes; of a child, its separator
-  std::string_view value = {};  // of a large element, empty
-  std::uint64_t row = 0;        // of a large element, where the rest is; 0: it is not large
-  std::uint64_t count = 1;      // elements: 1, or all below a child, whose page is `row`
-  std::size_t key_bytes = 0;    // of the whole element
+  std::string_view key = {};  // an element's key (only a prefix if large), or a child's separator
+  std::string_view value = {};  // empty for a large element
+  std::uint64_t row = 0;        // a child's page, or a large element's overflow row; otherwise 0
+  std::uint64_t count = 1;      // number of elements below a child; 1 for an element
+  std::size_t key_bytes = 0;    // size of the full key, even if `key` is only a prefix
   std::size_t value_bytes = 0;
-  // The bytes from which an element was decoded, so that encode() can copy them. Replace such an
-  // element as a whole. Empty for children and new elements.
+  // The bytes from which an element was decoded; empty for children and new elements. encode()
+  // copies them, so to change a decoded element, replace the whole Entry.
   std::string_view encoded = {};
 };
 
@@ -68,20 +68,20 @@ struct Page {
 
 [[nodiscard]] std::size_t size_bytes(const Entry& entry, bool is_leaf);
 void encode(const Page& page, std::string& out);
-// Returns false if the bytes are damaged.
+// Decodes `bytes` into `page`. Returns false if they are damaged.
 [[nodiscard]] bool decode(std::string_view bytes, Page& page);
-// Changes the count of a child in the `bytes` from which it was decoded. Returns false, and
-// leaves them, if the new number has another length.
+// Overwrites the count of a child in the `bytes` from which it was decoded. Returns false and
+// changes nothing if the new count needs a varint of a different length.
 [[nodiscard]] bool set_count(const Entry& child, std::uint64_t count, std::string& bytes);
 
 // ---- Numbers ------------------------------------------------------------------------------------
 
-// A byte for every 7 bits. The result is that of (bits + 6) / 7, without the slow division.
+// Returns the size of `number` as a varint. It equals (bits + 6) / 7, without the slow division.
 [[nodiscard]] constexpr std::size_t varint_bytes(std::uint64_t number) {
   return (static_cast<std::size_t>(std::bit_width(number | 1)) * 9 + 64) / 64;
 }
 
-// Returns the end of what was written.
+// Writes `number` as a varint at `at`, and returns the position after it.
 [[nodiscard]] inline char* write_varint(char* at, std::uint64_t number) {
   for (; number >= 0x80; number >>= 7) *at++ = static_cast<char>(number | 0x80);
   *at++ = static_cast<char>(number);
@@ -93,7 +93,7 @@ inline void append_varint(std::string& out, std::uint64_t number) {
   out += static_cast<char>(number);
 }
 
-// Takes numbers and strings from the front of some bytes. After an error, everything is 0 or empty.
+// Reads varints and strings from a buffer. After an error, every result is 0 or empty.
 class ByteReader {
  public:
   explicit ByteReader(std::string_view bytes)
@@ -207,7 +207,7 @@ inline void read_child(ByteReader& in, Entry& entry) {
   entry.key_bytes = entry.value_bytes = 0;
 }
 
-// Overwrites `entries` until they or the bytes end. Returns how many it has read.
+// Decodes into `entries` until the span is full or the input ends. Returns how many were decoded.
 inline std::size_t read_entries(ByteReader& in, bool is_leaf, std::span<Entry> entries) {
   std::size_t count = 0;
   if (is_leaf) {

@@ -38,7 +38,7 @@ struct CollectionId {
 };
 inline constexpr std::size_t kCollectionKeyBytes = 15;  // prefix, slot, database, number
 
-// The beginning of all row keys with this prefix that belong to a collection.
+// Returns the common start of a collection's page keys or garbage keys, depending on `prefix`.
 [[nodiscard]] std::string collection_key(char prefix, const CollectionId& id);
 void append_page(std::string& key, std::uint64_t page);
 // Returns the key of a page, or of its garbage row.
@@ -47,17 +47,18 @@ void append_page(std::string& key, std::uint64_t page);
   append_page(key, page);
   return key;
 }
-// Leaves all pages of a collection to sweep().
+// Marks all pages of a collection as garbage, for sweep() to remove.
 inline void drop_all_pages(Batch& batch, const CollectionId& id) {
-  // Not empty, because the store reads empty rows twice.
+  // The value is a placeholder, because the store reads empty rows twice.
   batch.put(collection_key(kGarbagePrefix, id), "1");
 }
 
-// Which page numbers a collection may use next. They are stored in its header. Few numbers are
-// reused, and none from a part that was cut off. So numbers have 64 bits: a stream that is always
-// trimmed may need a billion of them each week.
+// The page numbers that a collection may use next, stored in its header. They have 64 bits because
+// few are reused, and none from a dropped subtree. A stream that is constantly trimmed may need a
+// billion of them each week.
 struct PageNumbers {
-  // Enough for a queue of constant length: it frees one page for each new one.
+  // The longest free list. It is enough for a queue of constant length, which frees one page for
+  // each new one.
   static constexpr std::size_t kMaxFree = 8;
   std::uint64_t next = 1;
   std::vector<std::uint64_t> free = {};
@@ -65,10 +66,10 @@ struct PageNumbers {
   friend bool operator==(const PageNumbers&, const PageNumbers&) = default;
 };
 
-// What an element costs besides its size (OrderedMap::count_work()).
-inline constexpr std::uint64_t kDecodeBytes = 10;  // when its page is read or written
-inline constexpr std::uint64_t kVisitBytes = 50;   // when it is visited
-inline constexpr std::uint64_t kSortBytes = 600;   // when it is hashed, and sorted with many others
+// Costs for each element, which OrderedMap::count_work() is charged in addition to the bytes read.
+inline constexpr std::uint64_t kDecodeBytes = 10;  // cost of decoding or encoding an element
+inline constexpr std::uint64_t kVisitBytes = 50;   // cost of visiting an element
+inline constexpr std::uint64_t kSortBytes = 600;   // cost of hashing and sorting an element
 
 class PageRows {
  public:
@@ -80,21 +81,21 @@ class PageRows {
   }
 
   [[nodiscard]] bool failed() const { return problem_ != Lookup::kFound; }
-  // kFound, or why a row could not be read.
+  // Returns kFound, or why a row could not be read.
   [[nodiscard]] Lookup problem() const { return problem_; }
-  // Returns false, so that a caller can return it.
+  // Records the first failure. Always returns false, so that callers can write `return fail()`.
   bool fail(Lookup why = Lookup::kFailed) {
     if (!failed()) problem_ = why;
     return false;
   }
 
-  // The size of all rows that were read and written.
+  // These return the total size of the rows that were read, and of those that were written.
   [[nodiscard]] std::uint64_t read_bytes() const { return read_bytes_; }
   [[nodiscard]] std::uint64_t written_bytes() const { return written_bytes_; }
 
-  // Returns false if the row can't be read.
+  // Reads a page into `bytes`. Returns false if its row can't be read.
   [[nodiscard]] bool read(std::uint64_t page, std::string& bytes);
-  // Counts searches in pages that were read before (OrderedMap::count_work()).
+  // Charges the request's budget for searches in pages that were already read.
   bool search(std::uint64_t elements = 1) { return count_work(elements * kLookupBytes); }
   bool count_work(std::uint64_t bytes) {
     return map_.count_work(bytes) || fail(Lookup::kNotInMemory);
@@ -103,18 +104,18 @@ class PageRows {
     written_bytes_ += bytes.size();
     batch_->put(row_key(page), bytes);
   }
-  // Frees the number as well.
+  // Erases a page, and keeps its number for reuse if the free list has room.
   void erase(std::uint64_t page) {
     batch_->erase(row_key(page));
     if (numbers_->free.size() < PageNumbers::kMaxFree) numbers_->free.push_back(page);
   }
   [[nodiscard]] std::uint64_t allocate();
-  // Leaves a page, and everything that can be reached from it, to the sweep.
+  // Marks a page and its subtree as garbage, for sweep() to remove.
   void drop(std::uint64_t page) {
-    // Not empty, because the store reads empty rows twice.
+    // The value is a placeholder, because the store reads empty rows twice.
     batch_->put(page_key(kGarbagePrefix, id_, page), "1");
   }
-  // The same for all pages of the collection.
+  // Marks all pages of the collection as garbage.
   void drop_all() { drop_all_pages(*batch_, id_); }
 
  private:
@@ -127,7 +128,7 @@ class PageRows {
   const OrderedMap& map_;
   Batch* batch_ = nullptr;  // null: only for reading
   PageNumbers* numbers_ = nullptr;
-  std::string key_;  // buffer
+  std::string key_;  // buffer for row_key()
   CollectionId id_;
   Lookup problem_ = Lookup::kFound;
   std::uint64_t read_bytes_ = 0;
@@ -144,13 +145,13 @@ class PageRows {
 // these pages any more, so replicas may differ in them for a while.
 
 struct Sweep {
-  std::vector<std::string> rows;  // remove these
-  bool is_complete = false;  // `rows` ends with the garbage row itself; otherwise sweep it again
+  std::vector<std::string> rows;  // keys of the rows to remove
+  bool is_complete = false;  // `rows` ends with the garbage row itself; if false, sweep again
 };
 
-// Finds up to `most` rows. A part is swept from its leaves upwards, so that a sweep
-// that was interrupted can continue. Returns why a row could not be read, or kFound.
-// `swept_until`: the last row that the previous call has found for this garbage row.
+// Finds up to `most` rows that `garbage_row` marks for removal. Returns kFound, or why a row could
+// not be read. A subtree is swept from its leaves upwards, so that an interrupted sweep can resume.
+// `swept_until` is the last row that the previous call found for this garbage row.
 [[nodiscard]] Lookup sweep(const OrderedMap& map, std::string_view garbage_row, std::size_t most,
                            Sweep& found, std::string_view swept_until = {});
 
@@ -197,7 +198,8 @@ inline std::string page_row(std::string_view collection, std::uint64_t page) {
   return row;
 }
 
-// Rows that are missing were removed by an earlier sweep.
+// Adds the rows of a subtree to `found`, children first. Skips missing pages, which an earlier
+// sweep has removed.
 inline Lookup sweep_page(const OrderedMap& map, std::string_view collection, std::uint64_t number,
                          std::size_t most, Sweep& found) {
   const std::string row = page_row(collection, number);
@@ -230,7 +232,7 @@ inline Lookup sweep(const OrderedMap& map, std::string_view garbage_row, std::si
   const std::string_view page = garbage_row.substr(kCollectionKeyBytes);
   Lookup lookup = Lookup::kFound;
   if (page.empty()) {
-    const std::string end = collection + std::string(9, '\xff');  // behind every page number
+    const std::string end = collection + std::string(9, '\xff');  // after every page number
     const std::string_view from = swept_until.empty() ? collection : swept_until;
     lookup = map.scan(from, end, [&](std::string_view row, std::string_view) {
       found.rows.emplace_back(row);

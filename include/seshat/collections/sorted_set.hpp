@@ -29,7 +29,7 @@
 
 namespace seshat::collections {
 
-// 8 bytes whose order is the order of numbers.
+// Returns an element's key: the score as 8 bytes that sort in numeric order, then the member.
 [[nodiscard]] inline std::string score_key(double score, std::string_view member) {
   constexpr std::uint64_t kSign = 1ULL << 63;
   const std::uint64_t bits = std::bit_cast<std::uint64_t>(score == 0 ? 0.0 : score);
@@ -51,7 +51,7 @@ class SortedSet {
   SortedSet(Batch& batch, std::string_view data, Collection::NewId new_id)
       : elements_(batch, data, Order::kScore, std::move(new_id)) {}
 
-  // Its elements are a member and a score.
+  // Returns the underlying collection. member_of() and score_of() decode its elements.
   [[nodiscard]] Collection& collection() { return elements_; }
   [[nodiscard]] static std::string_view member_of(const Element& element) {
     return element.key.substr(std::min(kScoreBytes, element.key.size()));
@@ -64,22 +64,22 @@ class SortedSet {
   [[nodiscard]] bool empty() const { return elements_.empty(); }
 
   [[nodiscard]] std::optional<double> score(std::string_view member);
-  // With the rank, which costs another search.
   struct Ranked {
     std::uint64_t rank;
     double score;
   };
+  // Returns a member's rank and score. In a large set, it costs one more search than score().
   [[nodiscard]] std::optional<Ranked> rank(std::string_view member);
-  // How many members come before this score, or before this score and member.
+  // Returns how many members come before this score, or before this score and member.
   [[nodiscard]] std::uint64_t count_below(double score, std::string_view member = {}) {
     return elements_.find(score_key(score, member)).rank;
   }
-  // How many members have this score or a lower one.
+  // Returns how many members have this score or a lower one.
   [[nodiscard]] std::uint64_t count_up_to(double score) {
     if (score == std::numeric_limits<double>::infinity()) return size();
     return count_below(std::nextafter(score, std::numeric_limits<double>::infinity()));
   }
-  // Calls visit(member, score) until it returns false.
+  // Calls visit(member, score) for `count` members from rank `first` on, until it returns false.
   template <class Visit>
   bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit) {
     return elements_.visit(first, count, direction, [&](const Element& element) {
@@ -87,20 +87,21 @@ class SortedSet {
       return visit(member_of(element), score_of(element));
     });
   }
-  // The same for all members. Searches in other large sets are fast in this order.
+  // Calls visit(member, score) for all members, until it returns false. A large set is visited in
+  // hash order, which makes it fast to look up the members in other large sets.
   template <class Visit>
   bool visit_by_name(Visit visit);
-  // See Collection::scan(). Calls visit(member, score).
+  // Calls visit(member, score) for one step of a scan, as in Collection::scan().
   template <class Visit>
   std::uint64_t scan(std::uint64_t cursor, std::uint64_t count, Visit visit);
 
-  // Adds a member or changes its score. `before` is its score() now.
+  // Adds a member or changes its score. `before` must be the current result of score(member).
   void put(std::string_view member, double score, const std::optional<double>& before);
-  // Adds members that are not there yet, which is much faster than put(). None may be repeated.
   struct Scored {
     std::string_view member;
     double score;
   };
+  // Adds many members, much faster than put(). They must be distinct and not in the set yet.
   void add_all(std::span<const Scored> members);
   bool erase(std::string_view member) {
     const auto before = score(member);
@@ -109,18 +110,21 @@ class SortedSet {
     if (Tree* members = elements_.members()) members->erase(Collection::hashed(member));
     return true;
   }
-  // Costs O(log n) for each member, or for each of the others if these are fewer.
+  // Erases `count` members from rank `first` on. It costs O(log n) for each erased member, or for
+  // each remaining member if fewer remain.
   void erase_range(std::uint64_t first, std::uint64_t count);
-  // Makes erase_range() read fewer members at a time if they are large. This changes its pages.
+  // Makes erase_range() read fewer members at a time if they are large. This affects which pages
+  // are written, so all replicas must make the same choice.
   void limit_memory() { max_bytes_at_once_ = 16 << 20; }
 
  private:
   // How many members erase_range() reads into memory at a time.
   static constexpr std::uint64_t kAtOnce = 65'536;
-  // Both return with how many members they are done, which may be fewer than `count`.
+  // These remove a range of members from the member-to-score tree, or add it. They return how many
+  // members they processed, which may be fewer than `count`.
   std::uint64_t forget_members(std::uint64_t first, std::uint64_t count);
   std::uint64_t remember_members(std::uint64_t first, std::uint64_t count);
-  // Puts pairs of Collection::hashed() and a score into the tree of members.
+  // Inserts pairs of hashed member and encoded score into the member-to-score tree.
   void put_members(std::vector<std::pair<std::string, std::string>> by_name) {
     std::ranges::sort(by_name);
     std::vector<Element> elements;
@@ -189,7 +193,7 @@ inline void SortedSet::put(std::string_view member, double score,
   if (before) elements_.erase(score_key(*before, member));
   const bool has_members = elements_.members() != nullptr;
   elements_.put(score_key(score, member), {});
-  if (!has_members) return;  // if this has made a tree of it, the member is there already
+  if (!has_members) return;  // if put() has unpacked the set, both trees have the member
   elements_.members()->put(Collection::hashed(member), score_key(score, {}));
 }
 

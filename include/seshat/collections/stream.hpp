@@ -38,7 +38,7 @@
 
 namespace seshat::collections {
 
-// Clients write it as 1700000000000-0.
+// The id of a stream entry. Clients write it as 1700000000000-0.
 struct StreamId {
   std::uint64_t time_ms = 0;
   std::uint64_t sequence = 0;
@@ -48,7 +48,7 @@ struct StreamId {
 inline constexpr StreamId kLastStreamId{std::numeric_limits<std::uint64_t>::max(),
                                         std::numeric_limits<std::uint64_t>::max()};
 
-// The ids next to this one; nullopt: there is none.
+// These return the id directly after or before `id`, or nullopt if there is none.
 [[nodiscard]] inline std::optional<StreamId> next(const StreamId& id) {
   if (id == kLastStreamId) return std::nullopt;
   if (id.sequence == kLastStreamId.sequence) return StreamId{id.time_ms + 1, 0};
@@ -63,13 +63,13 @@ inline constexpr StreamId kLastStreamId{std::numeric_limits<std::uint64_t>::max(
   return std::to_string(id.time_ms) + "-" + std::to_string(id.sequence);
 }
 
-// The fields of an entry and their values, which alternate.
+// A reader for the fields and values of a stream entry, which alternate.
 class Fields {
  public:
   explicit Fields(std::string_view value)
       : in_(value), count_(std::min<std::uint64_t>(in_.number(), value.size())) {}
   [[nodiscard]] std::size_t count() const { return static_cast<std::size_t>(count_); }
-  // The next field or value. It points into `value`, and is empty after the last one.
+  // Returns the next field or value, as a view into the encoded entry. It is empty at the end.
   [[nodiscard]] std::string_view next() { return in_.bytes(in_.number()); }
   [[nodiscard]] static std::string write(std::span<const std::string_view> fields);
 
@@ -80,16 +80,16 @@ class Fields {
 
 class Stream {
  public:
-  // Trimming that is not exact removes this many entries at once. Redis removes whole nodes of its
-  // tree, which have 100 entries by default.
+  // Approximate trimming (~) removes entries in blocks of this size. Redis removes whole nodes of
+  // its tree, which have 100 entries by default.
   static constexpr std::uint64_t kTrimmedTogether = 100;
 
   struct Head {
-    StreamId last_id = {};     // of all entries that were ever there, unless XSETID has changed it
-    StreamId deleted_id = {};  // the highest one that XDEL has removed
-    std::uint64_t added = 0;   // entries, ever
+    StreamId last_id = {};     // the highest id ever added, unless XSETID has changed it
+    StreamId deleted_id = {};  // the highest id that XDEL has removed
+    std::uint64_t added = 0;   // number of entries ever added
     std::uint64_t length = 0;
-    std::uint32_t next_number = 1;  // of a consumer group or a consumer
+    std::uint32_t next_number = 1;  // number for the next consumer group or consumer
 
     friend bool operator==(const Head&, const Head&) = default;
   };
@@ -105,19 +105,19 @@ class Stream {
   [[nodiscard]] Collection& collection() { return elements_; }
   [[nodiscard]] bool failed() const { return elements_.failed(); }
   [[nodiscard]] Head& head() { return head_; }
-  // Whether a change matters to clients that wait for new entries.
+  // Returns whether the stream has changed in a way that should wake blocked readers.
   [[nodiscard]] bool is_dirty() const { return is_dirty_; }
   void set_dirty() { is_dirty_ = true; }
-  // What to store with the key. Unlike other collections, a stream stays when it is empty.
+  // Returns the data to store with the key. Unlike other collections, an empty stream is stored.
   [[nodiscard]] std::string encoded();
 
   // ---- Entries
   [[nodiscard]] std::uint64_t length() const { return head_.length; }
-  // The ids of the first and the last entry; 0-0: there is none.
+  // These return the id of the first and of the last entry, or 0-0 if the stream is empty.
   [[nodiscard]] StreamId first_id() { return id_at(0); }
   [[nodiscard]] StreamId top_id() { return id_at(head_.length - 1); }
-  // The position of the first entry that has this id or a higher one. Most clients ask for
-  // everything from the beginning, or for what is new. Both are known without a search.
+  // Returns the position of the first entry with this id or a higher one. The common cases, reading
+  // from the beginning and reading only new entries, need no search.
   [[nodiscard]] std::uint64_t position_of(const StreamId& id) {
     if (id == StreamId{} || head_.length == 0) return 0;
     if (id > head_.last_id) return head_.length;
@@ -125,17 +125,18 @@ class Stream {
     return rank - std::min(rank, others());
   }
   [[nodiscard]] bool contains(const StreamId& id) { return elements_.find(key_of(id)).found; }
-  // What Fields reads, until the next call; nullopt: there is no such entry.
+  // Returns an entry's encoded fields (see Fields), or nullopt if there is no such entry. They are
+  // valid until the next call.
   [[nodiscard]] std::optional<std::string_view> fields_of(const StreamId& id) {
     if (!contains(id)) return std::nullopt;
     return elements_.value();
   }
 
   struct Range {
-    std::uint64_t first = 0;  // position
+    std::uint64_t first = 0;  // position of the first element
     std::uint64_t count = 0;
   };
-  // The entries with ids from `first` to `last`.
+  // Returns the range of entries with ids from `first` to `last`, inclusive.
   [[nodiscard]] Range between(const StreamId& first, const StreamId& last) {
     if (first > last) return {};
     const std::uint64_t from = position_of(first);
@@ -143,7 +144,7 @@ class Stream {
     const std::uint64_t to = behind ? position_of(*behind) : head_.length;
     return {from, to - std::min(from, to)};
   }
-  // Calls visit(id, fields) until it returns false.
+  // Calls visit(id, fields) for each entry in `range`, until it returns false.
   template <class Visit>
   bool visit(const Range& range, Direction direction, Visit visit) {
     return elements_.visit(others() + range.first, range.count, direction,
@@ -153,7 +154,7 @@ class Stream {
                            });
   }
 
-  // The id must be higher than the last one.
+  // Appends an entry. Its id must be higher than the stream's last id.
   void append(const StreamId& id, std::span<const std::string_view> fields) {
     elements_.insert_at(elements_.size(), key_of(id), Fields::write(fields));
     head_.last_id = id;
@@ -175,16 +176,16 @@ class Stream {
   }
 
   // ---- How far a reader has come
-  // Whether XDEL has removed an entry that has this id or a higher one and came after the first
-  // entry. Then it is not known how many entries a reader has yet to read.
+  // Returns whether XDEL has left a gap at or after `id`. Gaps before the first entry do not count.
+  // With a gap, the lag of a consumer group can't be computed from its counter.
   [[nodiscard]] bool has_gap_from(const StreamId& id) {
     return head_.length > 0 && head_.deleted_id != StreamId{} && id <= head_.deleted_id &&
            first_id() <= head_.deleted_id;
   }
-  // How many entries were ever added with this id or a lower one; nullopt: not known.
+  // Returns how many entries were ever added with this id or a lower one, or nullopt if unknown.
   [[nodiscard]] std::optional<std::uint64_t> added_up_to(const StreamId& id);
 
-  // Calls visit(element) for all elements that are not entries, from a position on, until it
+  // Calls visit(element) for the elements of consumer groups, from position `first` on, until it
   // returns false.
   template <class Visit>
   bool visit_others(std::uint64_t first, Visit visit) {
@@ -192,11 +193,11 @@ class Stream {
   }
 
   // ---- For ConsumerGroup
-  // The positions of all elements whose keys have this prefix.
+  // Returns the range of all elements whose keys begin with `prefix`.
   [[nodiscard]] Range with_prefix(std::string prefix) {
     const std::uint64_t first = elements_.find(prefix).rank;
     while (prefix.back() == '\xff') prefix.pop_back();
-    ++prefix.back();  // the shortest key that is greater than all of them
+    ++prefix.back();  // now it is greater than every key with the prefix
     const std::uint64_t end = elements_.find(prefix).rank;
     return {first, end - std::min(first, end)};
   }
@@ -216,7 +217,7 @@ class Stream {
  private:
   void read_head();
   [[nodiscard]] StreamId id_at(std::uint64_t position);
-  // How many elements come before the entries.
+  // Returns the number of elements of consumer groups, which come before the entries.
   [[nodiscard]] std::uint64_t others() const {
     return elements_.size() - std::min(elements_.size(), head_.length);
   }
@@ -229,7 +230,7 @@ class Stream {
   Collection elements_;
   Head head_;
   bool is_dirty_ = false;
-  std::string key_;  // buffer
+  std::string key_;  // buffer for key_of()
 };
 
 // =================================================================================================
@@ -274,7 +275,8 @@ inline std::string Stream::encoded() {
 
 // ---- Entries ------------------------------------------------------------------------------------
 
-// For an empty stream, top_id() passes 2^64 - 1, which is no position.
+// Returns the id of the entry at `position`, or 0-0 if there is none. For an empty stream, top_id()
+// passes 2^64 - 1.
 inline StreamId Stream::id_at(std::uint64_t position) {
   StreamId found;
   if (position >= head_.length) return found;
@@ -285,7 +287,7 @@ inline StreamId Stream::id_at(std::uint64_t position) {
   return found;
 }
 
-// The answers are those of Redis, where first_id() is stored.
+// The results match those of Redis. Redis stores the first id, whereas first_id() looks it up.
 inline std::optional<std::uint64_t> Stream::added_up_to(const StreamId& id) {
   if (head_.added == 0) return 0;
   if (head_.length == 0 && id <= head_.last_id) return head_.added;

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/collections/string.hpp - String: reads and changes parts of a string, whatever its size.
 //
-// A string is stored with its key. If it has more than 8 KB when a part of it changes, it is split into
-// pages, and its key gets a Header (collections/collection.hpp) whose root.count is the size in bytes:
+// A string is stored with its key. If it has more than 8 KB when a part of it changes, it is split
+// into pages, and its key gets a Header (collections/collection.hpp) whose root.count is the size
+// in bytes:
 //
 //   offset   0           4096        8192        12288
 //            [ page 0    ][ no row   ][ page 2 ]  [ page 3 ]      missing bytes are zeros
@@ -28,12 +29,13 @@ namespace seshat::collections {
 
 class String {
  public:
-  // These decide which rows a replica has. They change only with a new record version.
+  // These sizes decide which rows a replica has. They change only with a new record version.
   static constexpr std::uint64_t kPageBytes = 4096;
   static constexpr std::uint64_t kMaxUnpagedBytes = 2 * kPageBytes;
 
-  // `data` is what the key stores. Unless it is a header, it must outlive this object. `new_id` is
-  // called if the string is split into pages; without it, that never happens.
+  // Opens a string from the `data` stored with its key. Unless `is_paged`, `data` must outlive this
+  // object. `new_id` is called if the string is split into pages. Without `new_id`, it is never
+  // split.
   String(const OrderedMap& map, std::string_view data, bool is_paged,
          Collection::NewId new_id = {});
 
@@ -46,10 +48,10 @@ class String {
   // Returns the size of the pages that were read.
   [[nodiscard]] std::uint64_t read_bytes() const { return read_bytes_; }
 
-  // Returns `count` bytes from `offset` on, or fewer at the end of the string or after an error. They
-  // are valid until the next call.
+  // Returns `count` bytes from `offset` on, or fewer at the end of the string or after an error.
+  // They are valid until the next call.
   [[nodiscard]] std::string_view read(std::uint64_t offset, std::uint64_t count);
-  // Returns up to `count` bytes of a paged string, without another copy.
+  // Returns up to `count` bytes from the start of a paged string, by moving out the read buffer.
   [[nodiscard]] std::string read_first(std::uint64_t count) {
     (void)read(0, count);
     return std::move(result_);
@@ -81,18 +83,18 @@ class String {
     if (is_new) read_page(page, at->second.bytes);
     return at->second;
   }
-  // Sets the size, which must not shrink, and chooses the form for it.
+  // Sets the size, which must not shrink, and splits the string into pages if it is large enough.
   void prepare_change(std::uint64_t size_bytes);
 
   const OrderedMap& map_;
   const Collection::NewId new_id_;
   Lookup problem_ = Lookup::kFound;
-  // Without pages
+  // The state of a string without pages.
   std::string_view stored_;
   std::optional<std::string> changed_;
-  // With pages
+  // The state of a paged string.
   std::optional<Header> header_;
-  std::uint64_t stored_size_bytes_ = 0;  // later pages have no rows yet
+  std::uint64_t stored_size_bytes_ = 0;  // size before any change; pages beyond it have no rows yet
   std::map<std::uint64_t, LoadedPage> pages_;
   bool is_changed_ = false;
   std::uint64_t read_bytes_ = 0;
@@ -112,7 +114,8 @@ inline String::String(const OrderedMap& map, std::string_view data, bool is_page
   stored_size_bytes_ = size();
 }
 
-// Zeros count as work, too, because a small request can ask for megabytes of them.
+// Reads a page into `bytes`, which is empty if the page has no row. Implicit zeros are charged to
+// the budget too, because a small request can ask for megabytes of them.
 inline void String::read_page(std::uint64_t page, std::string& bytes) {
   Lookup lookup = problem_;
   if (lookup == Lookup::kFound) {

@@ -32,7 +32,7 @@
 
 namespace seshat::collections {
 
-// What a header stores about a tree.
+// The root page and element count of a tree, which are stored in the collection's header.
 struct TreeRoot {
   std::uint64_t page = 0;  // 0: the tree is empty
   std::uint64_t count = 0;
@@ -49,7 +49,7 @@ enum class Direction : std::uint8_t { kForward, kBackward };
 
 class Tree {
  public:
-  // Both must outlive the tree. Changes update `root`.
+  // Opens a tree. `rows` and `root` must outlive it. Changes update `root`.
   Tree(PageRows& rows, TreeRoot& root);
   ~Tree();
   Tree(const Tree&) = delete;
@@ -58,37 +58,37 @@ class Tree {
   [[nodiscard]] std::uint64_t size() const { return root_.count; }
 
   struct Place {
-    std::uint64_t rank = 0;  // of the first element whose key is not less
-    bool found = false;      // it is equal
+    std::uint64_t rank = 0;  // rank of the first element whose key is not less than the search key
+    bool found = false;      // whether an element has exactly the search key
   };
-  // The result of value() is valid until the next call.
+  // Looks up a key. value() then returns its value, which is valid until the next call.
   [[nodiscard]] Place find(std::string_view key);
   [[nodiscard]] std::string_view value() { return element().value; }
 
-  // Calls visit(element) for `count` elements from `first` on, until it returns false. kBackward:
-  // the same elements in reverse order. Returns false if a row can't be read.
+  // Calls visit(element) for `count` elements from rank `first` on, until it returns false.
+  // kBackward visits the same elements in reverse order. Returns false if a row can't be read.
   template <class Visit>
   bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit);
 
   // Inserts an element, or replaces its value. Returns true if it is new.
   bool put(std::string_view key, std::string_view value);
-  // Inserts at a rank. The keys must stay in order.
+  // Inserts an element at `rank`. The keys must stay in order.
   void insert_at(std::uint64_t rank, std::string_view key, std::string_view value);
   void replace_at(std::uint64_t rank, std::string_view value);
-  // Returns whether the element was there.
+  // Erases the element with this key. Returns whether it existed.
   bool erase(std::string_view key);
-  // Cuts off whole subtrees, and leaves their pages to the sweep.
+  // Erases `count` elements from rank `first` on. Whole subtrees are only marked as garbage.
   void erase_range(std::uint64_t first, std::uint64_t count);
-  // The same as put(), erase() and insert_at() for many elements, whose keys must ascend. All
-  // changes to a leaf are written together, and a leaf without changes is not written. put_all()
-  // returns how many elements are new, erase_all() how many were erased.
+  // These put, erase or insert many elements, whose keys must ascend. All changes to a leaf are
+  // written together, and an unchanged leaf is not written. put_all() returns how many elements are
+  // new, and erase_all() how many were erased.
   std::uint64_t put_all(std::span<const Element> elements);
   std::uint64_t erase_all(std::span<const std::string_view> keys);
   void insert_all_at(std::uint64_t rank, std::span<const Element> elements);
 
  private:
   static constexpr std::size_t kMaxLevels = 40;
-  static constexpr std::size_t kMinSplit = 4;  // entries of an inner page that is split
+  static constexpr std::size_t kMinSplit = 4;  // an inner page with fewer entries is not split
 
   // A page on the path from the root to a leaf, and the position of the entry on that path.
   struct Node {
@@ -96,12 +96,12 @@ class Tree {
     std::string bytes = {};
     Page page = {};
     std::size_t at = 0;
-    // `bytes` encodes `page`, so that it needs no decoding or encoding. Only enter() sets it.
+    // Whether `bytes` matches `page`, so that neither needs converting. Only enter() sets it.
     bool is_encoded = false;
   };
 
-  // Each command makes its own trees. They take over the buffers of earlier trees on the same thread.
-  // That saves allocations, and enter() need not decode a page again that is still the same.
+  // Buffers that a tree passes on to the next tree on its thread, as each command creates its own
+  // trees. This saves allocations, and enter() need not decode an unchanged page again.
   struct Buffers {
     std::vector<Node> path;
     std::string encoded;
@@ -115,16 +115,16 @@ class Tree {
     path_.reserve(kMaxLevels);
     return path_.emplace_back();
   }
-  // Reads a page as this level of the path. A leaf ends the path. False: it can't be read.
+  // Reads a page into path_[level]. A leaf ends the path. Returns false if the read fails.
   bool enter(std::size_t level, std::uint64_t number);
   bool read(std::uint64_t number, Node& node);
   bool decode_page(Node& node);
   void write(Node& node);
   [[nodiscard]] int compare(const Entry& entry, std::string_view key);
-  // Sets path_, rank_ and found_. Returns false if a row can't be read.
+  // Searches from the root, and sets path_, rank_ and found_. Returns false if a read fails.
   bool descend_to_key(std::string_view key);
   void find_in_leaf(std::string_view key);
-  // The same as descend_to_key(), but after find() it may stay in the same leaf.
+  // Searches like descend_to_key(), but reuses the leaf of a preceding find() if possible.
   bool seek(std::string_view key);
   bool descend_to_rank(std::uint64_t rank);
   [[nodiscard]] Element element();
@@ -134,14 +134,14 @@ class Tree {
   void insert_here(std::string_view key, std::string_view value);
   void replace_here(std::string_view value);
   void erase_here();
-  // The key at which the next leaf begins; nullopt: the path leads to the last leaf.
+  // Returns the key at which the next leaf begins, or nullopt if the path leads to the last leaf.
   [[nodiscard]] std::optional<std::string_view> end_of_leaf() const;
-  // Whether an element certainly has this value already.
+  // Returns whether the entry is known to have this value, without reading its overflow row.
   [[nodiscard]] static bool has_value(const Entry& entry, std::string_view value) {
     return entry.value_bytes == value.size() && (value.empty() || entry.value == value);
   }
-  // Put or erase the first elements, as far as they belong to the leaf of the path. They return how
-  // many that were.
+  // These put, insert or erase the leading elements that belong to the current leaf. They return
+  // how many elements they consumed.
   [[nodiscard]] std::size_t put_in_leaf(std::span<const Element> elements);
   [[nodiscard]] std::size_t insert_in_leaf(std::span<const Element> elements);
   [[nodiscard]] std::size_t erase_in_leaf(std::span<const std::string_view> keys,
@@ -172,16 +172,16 @@ class Tree {
 
   PageRows& rows_;
   TreeRoot& root_;
-  std::vector<Node> path_;  // never grows beyond what is reserved: its pages point into its strings
+  std::vector<Node> path_;  // must never reallocate, because its pages point into its strings
   std::uint64_t rank_ = 0;
   bool found_ = false;
-  bool is_after_find_ = false;                 // the path is still valid
-  std::forward_list<std::string> separators_;  // of this change
+  bool is_after_find_ = false;                 // path_ is still valid from the last find()
+  std::forward_list<std::string> separators_;  // separators created by the current change
   std::string encoded_;
-  std::string large_;     // an element that has a row of its own
-  std::string other_;     // another one, to compare with
-  std::string replaced_;  // the element whose value changes
-  std::string written_;   // the part of an element for its own row
+  std::string large_;     // buffer for a large element, which has an overflow row
+  std::string other_;     // buffer for a large element that is compared
+  std::string replaced_;  // buffer for a large element whose value changes
+  std::string written_;   // buffer for an overflow row that is written
 };
 
 // =================================================================================================
@@ -219,8 +219,8 @@ inline bool Tree::decode_page(Node& node) {
   return rows_.count_work(node.page.entries.size() * kDecodeBytes);
 }
 
-// The upper pages are usually those of the last search. They are read again all the same, because
-// the steps of an entry count each read.
+// The upper pages are usually those of the last search. They are still read again, because each
+// read counts towards the work limit of a log entry.
 inline bool Tree::enter(std::size_t level, std::uint64_t number) {
   if (level == kMaxLevels) (void)rows_.fail();
   if (!rows_.read(number, encoded_)) return false;
@@ -256,7 +256,7 @@ inline Element Tree::whole(const Entry& entry, std::string& storage) {
   return {bytes.substr(0, entry.key_bytes), bytes.substr(entry.key_bytes)};
 }
 
-// Less than 0: the entry's key is less. A row is read only if the parts in the page are equal.
+// Compares the entry's key with `key`, like strcmp(). Reads the overflow row only if needed.
 inline int Tree::compare(const Entry& entry, std::string_view key) {
   if (entry.key.size() == entry.key_bytes) return entry.key.compare(key);
   const int by_part = entry.key.compare(key.substr(0, entry.key.size()));
@@ -284,7 +284,7 @@ inline bool Tree::descend_to_key(std::string_view key) {
   return path_.empty() || rows_.fail();
 }
 
-// Adds the position in the leaf to rank_.
+// Searches the current leaf for `key`, sets found_, and adds the position in the leaf to rank_.
 inline void Tree::find_in_leaf(std::string_view key) {
   Node& leaf = path_.back();
   const std::vector<Entry>& entries = leaf.page.entries;
@@ -295,7 +295,8 @@ inline void Tree::find_in_leaf(std::string_view key) {
   found_ = at != entries.end() && compare(*at, key) == 0;
 }
 
-// So searches for ascending keys read each leaf once, and a change after find() reads nothing.
+// By reusing the leaf, ascending searches read each leaf once, and a change after find() needs no
+// read.
 inline bool Tree::seek(std::string_view key) {
   if (!std::exchange(is_after_find_, false) || path_.empty()) return descend_to_key(key);
   const std::vector<Entry>& entries = path_.back().page.entries;
@@ -307,7 +308,7 @@ inline bool Tree::seek(std::string_view key) {
   return rows_.search();
 }
 
-// Rank size() leads behind the last element.
+// Points the path at the element with this rank, or past the last element if `rank` is size().
 inline bool Tree::descend_to_rank(std::uint64_t rank) {
   if (root_.page == 0) path_.clear();
   rank_ = rank;
@@ -349,7 +350,7 @@ bool Tree::visit(std::uint64_t first, std::uint64_t count, Direction direction, 
   return !rows_.failed();
 }
 
-// Both return false if the visit has ended. An element whose row can't be read is not visited.
+// Visits one element, unless its row can't be read. Returns false if the traversal must stop.
 template <class Visit>
 bool Tree::visit_entry(const Entry& entry, Visit& visit, std::string& storage) {
   const Element element = whole(entry, storage);
@@ -387,7 +388,7 @@ bool Tree::visit_page(std::uint64_t number, std::uint64_t first, std::uint64_t c
 
 // ---- Changing -----------------------------------------------------------------------------------
 
-// Puts a large element into a row of its own: `row`, or a new one if that is 0.
+// Returns a leaf entry. A large element is written to the overflow `row`, or a new row if it is 0.
 inline Entry Tree::make_entry(std::string_view key, std::string_view value, std::uint64_t row) {
   if (key.size() + value.size() <= kInlineBytes) {
     if (row != 0) rows_.erase(row);
@@ -571,7 +572,7 @@ inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
 inline void Tree::settle(std::int64_t added, bool check_all) {
   separators_.clear();
   root_.count += static_cast<std::uint64_t>(added);
-  std::size_t changed = path_.back().at;  // the entry that was added, if one was
+  std::size_t changed = path_.back().at;  // position of the added entry, if any
   for (std::size_t level = path_.size(); level-- > 0;) {
     Node& node = path_[level];
     if (check_all || node.page.is_leaf()) node.is_encoded = false;
@@ -608,7 +609,8 @@ inline void Tree::remove_empty(std::size_t level) {
   parent.page.entries.erase(parent.page.entries.begin() + static_cast<std::ptrdiff_t>(parent.at));
 }
 
-// A page that grows at an end of the tree is left full, so that a list has few pages.
+// Returns the position at which to split a page. A page that grows at an end of the tree is left
+// full, so that a list has few pages.
 inline std::size_t Tree::split_at(std::size_t level, std::size_t changed) const {
   const Page& page = path_[level].page;
   const std::size_t size = page.entries.size();
@@ -659,7 +661,7 @@ inline void Tree::split(std::size_t level, std::size_t changed) {
   write(root);
 }
 
-// The shortest beginning of the right key that is greater than the left key.
+// Returns the shortest prefix of the right key that is greater than the left key.
 inline std::string_view Tree::separator(const Entry& left, const Entry& right) {
   const std::string_view low = whole(left, other_).key;
   const std::string_view high = whole(right, large_).key;
@@ -676,7 +678,7 @@ inline bool Tree::merge(std::size_t level) {
   std::vector<Entry>& siblings = parent.page.entries;
   if (siblings.size() < 2) return false;
   const bool is_last = parent.at + 1 == siblings.size();
-  const std::size_t at = is_last ? parent.at - 1 : parent.at;  // of the left one
+  const std::size_t at = is_last ? parent.at - 1 : parent.at;  // position of the left page
   const Entry& other = siblings[is_last ? at : at + 1];
   const std::size_t size = node.page.size_bytes();
   const std::uint64_t room = (kMergedBytes - size) * node.page.count();
@@ -698,7 +700,7 @@ inline bool Tree::merge(std::size_t level) {
   return true;
 }
 
-// While the root has only one child, that becomes the root.
+// Replaces the root with its child, as long as it has only one.
 inline void Tree::shrink() {
   if (root_.page == 0) return;
   Node& root = path_.front();
@@ -731,7 +733,7 @@ inline void Tree::erase_range(std::uint64_t first, std::uint64_t count) {
   if (first < root_.count && descend_to_rank(first)) settle(0, true);
 }
 
-// Removes some elements below a page, but never all of them.
+// Removes a range of elements from the subtree of page `number`. At least one must remain.
 inline bool Tree::cut(std::uint64_t number, std::uint64_t first, std::uint64_t count) {
   Node node;
   if (!read(number, node)) return false;
@@ -761,7 +763,7 @@ inline bool Tree::cut(std::uint64_t number, std::uint64_t first, std::uint64_t c
   return !rows_.failed();
 }
 
-// Children that were cut off get a page of their own, so that one garbage row is enough for them.
+// Frees entries cut from a page. Subtrees get a common parent, so one garbage row covers them all.
 inline void Tree::drop(std::uint8_t level, std::vector<Entry> children) {
   if (level == 0) {
     for (const Entry& element : children) {
