@@ -56,14 +56,15 @@ namespace seshat {
 using Arguments = std::vector<std::string>;              // without the program name
 using Environment = std::map<std::string, std::string>;  // name -> value
 
-// An error or a warning, and its place.
+// An error or a warning about the configuration, and where it was found.
 struct Problem {
   std::string source;    // a file, an environment variable or a flag
   std::size_t line = 0;  // line in the file, from 1; 0: unknown, or no file
   std::string key;       // "raft.lease_ms"; empty: not about one setting
-  std::string value;     // as given; empty: not shown
+  std::string value;     // the value as given; empty: not shown
   std::string what;      // what is wrong, and what is valid
 
+  // Formats the problem as one line, for example:
   // "seshat.toml:12: raft.lease_ms = 290: must be at most 0.85 of vote_withhold_ms (255 here)"
   [[nodiscard]] std::string text() const;
 };
@@ -74,7 +75,7 @@ struct CommandLine {
     kRun,
     kShowHelp,     // print help_text, exit 0
     kShowVersion,  // print kVersion, exit 0
-    kCheckConfig,  // report that it is valid, exit 0
+    kCheckConfig,  // report that the configuration is valid, exit 0
     kRefuse,       // print `problems`, exit 2
   };
   Action action = Action::kRun;
@@ -91,20 +92,20 @@ struct CommandLine {
   std::map<std::string, Place, std::less<>> places = {};
 };
 
-// Reads all sources in their order. --help and --version take precedence over everything, even over
-// problems. If a flag is given twice, the last one counts.
+// Reads the settings from the file, the environment and the flags. --help and --version take
+// precedence over everything, even over problems. If a flag is given twice, the last one counts.
 template <class = void>
 [[nodiscard]] CommandLine parse_command_line(const Arguments& arguments,
                                              const Environment& environment);
 
-// The output of --help: every flag, and every setting with its default, range and description.
-// `also` describes another way to call the program.
+// Returns the output of --help: every flag, and every setting with its default, range and
+// description. `also` describes another way to call the program.
 [[nodiscard]] std::string help_text(std::string_view program, std::string_view also = {});
 
 // Converts `environ` to a map. `variables` ends with a null pointer, and may be null.
 [[nodiscard]] Environment environment_of(const char* const* variables);
 
-// The host name of this machine, or "localhost" if it has none.
+// Returns the host name of this machine, or "localhost" if it has none.
 [[nodiscard]] std::string host_name();
 
 // ---------------------------------------------------------------------------------------------
@@ -113,7 +114,7 @@ template <class = void>
 
 namespace config {
 
-// Without a value: it asks for an action, or sets a setting.
+// A flag that takes no value. It requests an action, or sets the setting `path` to `value`.
 struct PlainFlag {
   std::string_view name;
   std::string_view comment;
@@ -145,7 +146,7 @@ inline constexpr std::string_view kPrecedence =
     "over the file. --flag VALUE and --flag=VALUE are the same. In flags and variables, lists are\n"
     "written as 1=host:port,2=host:port.\n";
 
-// Larger files are refused.
+// The size limit for a configuration file.
 inline constexpr std::size_t kMaxFileSizeBytes = 1'048'576;
 
 // ---------------------------------------------------------------------------------------------
@@ -179,7 +180,7 @@ using Place = CommandLine::Place;
 
 // One "id = address" of a list, not checked yet.
 struct Entry {
-  std::string key;  // "cluster.initial_members[0]" (position), "cluster.dial[2]" (id)
+  std::string key;  // name in messages: "cluster.initial_members[POSITION]", "cluster.dial[ID]"
   Place place;
   std::int64_t id = 0;
   std::string addr;
@@ -191,8 +192,8 @@ struct Entry {
 
 // ---- The file --------------------------------------------------------------------------------
 
-// Depending on how it was built, toml++ throws errors or returns them. This returns them in both
-// cases.
+// Parses a TOML document. Errors are returned as a Problem, whether or not toml++ was built with
+// exceptions.
 [[nodiscard]] inline std::variant<toml::table, Problem> parse_toml(const std::string& text) {
   const auto problem_of = [](const toml::parse_error& error) {
     return Problem{"", error.source().begin.line, "", "", std::string(error.description())};
@@ -214,7 +215,7 @@ struct Entry {
 #endif
 }
 
-// Describes a value of the wrong type.
+// Returns the name of a value's type, for error messages.
 [[nodiscard]] inline std::string type_name(const toml::node& node) {
   if (node.is_table()) return "a table";
   if (node.is_array()) return "a list";
@@ -233,10 +234,10 @@ struct Entry {
 
 // ---- The environment -------------------------------------------------------------------------
 
-// Kubernetes describes the services of a namespace to every container through variables. For a
-// service named seshat-client-tls, it sets SESHAT_CLIENT_TLS_PORT=tcp://10.0.0.1:6379, and further
-// variables that end in _SERVICE_HOST, _SERVICE_PORT, _PORT_6379_TCP, _PORT_6379_TCP_ADDR and so
-// on.
+// Returns whether an environment variable looks like one that Kubernetes sets to describe a
+// service. For a service named seshat-client-tls, it sets
+// SESHAT_CLIENT_TLS_PORT=tcp://10.0.0.1:6379, and further variables that end in _SERVICE_HOST,
+// _SERVICE_PORT, _PORT_6379_TCP and so on.
 [[nodiscard]] inline bool is_service_link(std::string_view name, std::string_view value) {
   for (const std::string_view scheme : {"tcp://", "udp://", "sctp://"}) {
     if (value.starts_with(scheme)) return true;
@@ -292,7 +293,7 @@ class Reader {
     for (const Setting& setting : settings_) {
       read_text(*setting.key, {setting.flag}, setting.value);
     }
-    // Rules that the profile breaks are reported where it was chosen.
+    // Problems with values from the profile are reported at the place where node.profile was set.
     const Place profile = place_of("node.profile");
     for (const std::string_view path : fill_profile(result_.config, given_)) {
       result_.places.emplace(path, profile);
@@ -347,7 +348,8 @@ class Reader {
     }
   }
 
-  // Returns false if it is another flag. --help and --version cannot be overridden.
+  // Handles a flag from kPlainFlags, or returns false if `name` is not one. Later flags cannot
+  // override --help and --version.
   [[nodiscard]] bool read_plain_flag(const std::string& name, bool has_value) {
     using Action = CommandLine::Action;
     const auto flag = std::ranges::find(kPlainFlags, name, &PlainFlag::name);
@@ -464,8 +466,8 @@ class Reader {
     }
   }
 
-  // Only a warning, and only if the name resembles a setting: other programs may also use SESHAT_
-  // variables.
+  // Warns about an unknown SESHAT_ variable whose name resembles a setting. It is not an error,
+  // because other programs may also use SESHAT_ variables.
   void warn_of_unknown_variable(const std::string& name) {
     std::vector<std::string> names;
     for (const Key& key : keys()) names.push_back(environment_name(key));
@@ -535,7 +537,7 @@ class Reader {
     assign_entries(key, place, entries);
   }
 
-  // `key` is "cluster.initial_members[0]".
+  // Reads one {id, addr} table. `key` names it in messages, as in "cluster.initial_members[0]".
   [[nodiscard]] std::optional<Entry> read_member(const std::string& key, const Place& place,
                                                  const toml::node& node) {
     const toml::table* table = node.as_table();
@@ -615,7 +617,7 @@ class Reader {
     for (BrokenRule& rule : broken) {
       if (failed_.contains(key_part(rule.key)) || failed_.contains(rule.partner)) continue;
       Place place = place_of(rule.key);
-      // This setting has its default value, so the other one was set.
+      // If `rule.key` has its default value, report where the rule's other setting was set.
       if (place.source.empty()) place = place_of(rule.partner);
       auto& list = rule.severity == Severity::kError ? result_.problems : result_.warnings;
       list.push_back({place.source, place.line, std::move(rule.key), std::move(rule.value),
@@ -623,7 +625,7 @@ class Reader {
     }
   }
 
-  // Where `path`, or the list that contains it, was set. Defaults have an empty place.
+  // Returns where `path`, or the list that contains it, was set. The result is empty for a default.
   [[nodiscard]] Place place_of(std::string path) const {
     while (true) {
       if (const auto found = result_.places.find(path); found != result_.places.end())
@@ -642,7 +644,7 @@ class Reader {
   std::string file_;  // empty: no file
   std::vector<Setting> settings_;
   GivenKeys given_;
-  std::set<std::string, std::less<>> failed_;  // had a problem; exempt from rules
+  std::set<std::string, std::less<>> failed_;  // invalid settings, whose rules are skipped
   bool unreadable_ = false;                    // the file could not be read, so no rule is checked
 };
 
@@ -655,7 +657,7 @@ class Reader {
 
 inline std::string Problem::text() const {
   std::string out;
-  const auto append = [&out](std::string_view part) {  // keeps text from outside on one line
+  const auto append = [&out](std::string_view part) {  // escapes line breaks in user input
     log_detail::append_escaped(out, part, log_detail::Quotes::kKept);
   };
   append(source);

@@ -26,13 +26,13 @@ struct HostPort {
 // not resolve names.
 [[nodiscard]] std::optional<HostPort> split_address(std::string_view address);
 
-// The inverse of split_address.
+// Returns "host:port", with brackets around an IPv6 address.
 [[nodiscard]] std::string join_address(std::string_view host, std::uint16_t port);
 
-// 0.0.0.0, :: and their longer forms: valid for listening, but not for connecting.
+// Returns whether `host` is 0.0.0.0 or a form of ::, which are valid only for listening.
 [[nodiscard]] bool is_wildcard_host(std::string_view host);
 
-// localhost, 127.0.0.0/8, ::1.
+// Returns whether `host` is localhost, ::1 or in 127.0.0.0/8.
 [[nodiscard]] bool is_loopback_host(std::string_view host);
 
 namespace config::detail {
@@ -41,7 +41,7 @@ namespace config::detail {
   return !text.empty() && text.find_first_not_of(characters) == std::string_view::npos;
 }
 
-// Four numbers from 0 to 255, separated by dots.
+// Returns whether `text` is four numbers from 0 to 255, separated by dots.
 [[nodiscard]] inline bool is_ipv4(std::string_view text) {
   int parts = 0;
   while (true) {
@@ -53,15 +53,15 @@ namespace config::detail {
   }
 }
 
-// A host name (letters, digits, '-', '_', '.') or an IPv4 address.
+// Returns whether `host` is a host name (letters, digits, '-', '_', '.') or an IPv4 address.
 [[nodiscard]] inline bool is_name_or_ipv4(std::string_view host) {
   if (host.size() > 253) return false;
   if (consists_of(host, "0123456789.")) return is_ipv4(host);
   return consists_of(host, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.");
 }
 
-// Checks only the characters; the resolver does the rest. A zone such as "%eth0" may follow (RFC
-// 4007).
+// Returns whether `host` has the characters of an IPv6 address, with an optional zone such as
+// "%eth0" (RFC 4007). The resolver checks the exact syntax later.
 [[nodiscard]] inline bool looks_like_ipv6(std::string_view host) {
   const std::size_t percent = std::min(host.find('%'), host.size());
   const std::string_view address = host.substr(0, percent);

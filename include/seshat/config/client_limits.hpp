@@ -24,10 +24,10 @@
 
 namespace seshat {
 
-// 0 means no limit.
+// The output buffer limits for one class of clients. 0 means no limit.
 struct OutputLimit {
   std::uint64_t hard_bytes = 0;
-  std::uint64_t soft_bytes = 0;  // allowed for soft_secs
+  std::uint64_t soft_bytes = 0;  // may be exceeded for at most soft_secs
   std::uint64_t soft_secs = 0;
 };
 
@@ -44,11 +44,11 @@ struct OutputLimits {
 [[nodiscard]] std::optional<std::uint64_t> parse_memory_share(std::string_view text,
                                                               std::uint64_t whole_bytes);
 
-// Parses "CLASS HARD SOFT SECONDS" for each class that changes. Others stay as in `before`.
+// Parses one or more "CLASS HARD SOFT SECONDS". Classes that are not named stay as in `before`.
 [[nodiscard]] std::optional<OutputLimits> parse_output_limits(std::string_view text,
                                                               OutputLimits before = {});
 
-// As Redis shows them, in bytes.
+// Formats the limits as Redis' CONFIG GET does, with sizes in bytes.
 [[nodiscard]] std::string show_output_limits(const OutputLimits& limits);
 
 // =================================================================================================
@@ -100,7 +100,7 @@ inline std::optional<std::uint64_t> parse_memory_share(std::string_view text,
 
 namespace client_limits_detail {
 
-// Removes the first word of `text` and returns it; empty: there is none.
+// Removes the first word of `text` and returns it. The result is empty if no word is left.
 inline std::string_view take_word(std::string_view& text) {
   text.remove_prefix(std::min(text.find_first_not_of(' '), text.size()));
   const std::string_view word = text.substr(0, text.find(' '));
@@ -108,7 +108,7 @@ inline std::string_view take_word(std::string_view& text) {
   return word;
 }
 
-// "HARD SOFT SECONDS"
+// Parses "HARD SOFT SECONDS" and removes it from the front of `text`.
 inline std::optional<OutputLimit> take_output_limit(std::string_view& text) {
   const auto hard = parse_memory_size(take_word(text));
   const auto soft = parse_memory_size(take_word(text));

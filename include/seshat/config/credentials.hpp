@@ -36,11 +36,11 @@ namespace seshat {
 
 struct Credentials {
   std::shared_ptr<const tls::Context> clients;      // null: no TLS for clients
-  std::shared_ptr<const tls::Context> sql_clients;  // the same certificate; clients need none
-  std::uint64_t clients_hash = 0;  // changes when `clients` was loaded from other files
+  std::shared_ptr<const tls::Context> sql_clients;  // like `clients`, without client certificates
+  std::uint64_t clients_hash = 0;  // hash of the files and options of `clients`, to detect changes
   HttpsFiles http;
   PeerSecurity peers;
-  std::int64_t peers_expire_at_secs = 0;  // the certificate for peers, since 1970; 0: there is none
+  std::int64_t peers_expire_at_secs = 0;  // Unix time when the peer certificate expires; 0: none
 };
 
 // Everything that a node needs to start.
@@ -48,7 +48,7 @@ struct Settings {
   CommandLine line;  // includes problems with credentials
   Credentials credentials;
 };
-// Returns what is wrong with the file at `path`.
+// Validates the file at `path`, and returns an error that says what is wrong with it.
 using CheckFile = std::function<Result<void>(const std::string& path)>;
 [[nodiscard]] Settings load_settings(const Arguments& arguments, const Environment& environment,
                                      const CheckFile& check_acl_file = nullptr);
@@ -82,8 +82,9 @@ class Loader {
   }
 
  private:
-  // A node that has data only warns, so that an upgrade does not stop its cluster. But with SQL,
-  // a peer is a superuser of PostgreSQL, and can run programs.
+  // Reports an error if other machines can reach the peer port without authentication. A node that
+  // has data only warns, so that an upgrade does not stop its cluster. With SQL it is always an
+  // error, because a peer is a PostgreSQL superuser and can run programs.
   void check_peer_port() {
     const auto port = split_address(config_.node.internal_addr);
     const bool is_protected =
@@ -96,13 +97,15 @@ class Loader {
             "`openssl rand -hex 32`, and set it as cluster.secret on every node, or set "
             "[peer_tls]. If only nodes can reach this port, set cluster.private_network = true"));
   }
-  // Also true if this user may not look into the directory. See store/data_dir.hpp for the name.
+  // Returns whether the data directory holds a database, or can't be inspected. store/data_dir.hpp
+  // describes its layout.
   [[nodiscard]] bool may_have_data() const {
     std::error_code error;
     return std::filesystem::exists(config_.node.data_dir + "/rocksdb/CURRENT", error) || error;
   }
 
-  // Other problems of the directory may pass, for example when a disk is mounted.
+  // Reports an error if the data directory is a file, or its path leads through one. Other problems
+  // are ignored here because they may be temporary, such as a disk that is not mounted yet.
   void check_data_dir() {
     std::error_code error;
     static_cast<void>(std::filesystem::status(config_.node.data_dir + "/.", error));
@@ -138,7 +141,8 @@ class Loader {
     }
   }
 
-  // SQL clients log in with a password, so client.tls_auth_clients does not apply to them.
+  // Loads the TLS context for SQL clients. They log in with a password, so client.tls_auth_clients
+  // does not apply to them.
   void load_sql_tls(const tls::Files& files) {
     const auto context = std::make_shared<tls::Context>();
     if (const auto fault = context->load(files, tls::Role::kServer, tls::Verify::kNo)) {
@@ -148,8 +152,8 @@ class Loader {
     credentials_.sql_clients = context;
   }
 
-  // gRPC reads these certificates itself, but its error messages say little. So they are checked
-  // here with OpenSSL.
+  // Loads the certificates for TLS between nodes. They are checked with OpenSSL first, because
+  // gRPC's own error messages say little.
   void load_peer_tls() {
     const Config::PeerTls& tls = config_.peer_tls;
     std::int64_t expires_at_secs = 0;
@@ -173,8 +177,8 @@ class Loader {
     peers.server_name = tls.server_name;
   }
 
-  // One secret per line. Only the first line has to be valid, because 1.0 ignores invalid
-  // others.
+  // Loads the cluster secrets from cluster.secret and cluster.secret_file, which has one per line.
+  // Only the first line must be valid, because release 1.0 ignores later invalid lines.
   void load_secret() {
     std::vector<std::string>& secrets = credentials_.peers.secrets;
     if (!config_.cluster.secret.empty()) secrets = {config_.cluster.secret};
@@ -200,7 +204,7 @@ class Loader {
     warn_if_others_can_read(key, path);
   }
 
-  // Adds where the setting was made.
+  // Returns a Problem for the setting `key`, with the file, variable or flag that set it.
   [[nodiscard]] Problem problem(const std::string& key, std::string value, std::string what) const {
     const auto place = line_.places.find(key);
     if (place == line_.places.end()) return {"", 0, key, std::move(value), std::move(what)};
@@ -210,7 +214,7 @@ class Loader {
     line_.problems.push_back(problem(key, config::show(path), std::move(what)));
   }
 
-  // Returns false if a file was refused.
+  // Loads `files` into `context`, and reports errors and warnings. Returns false after an error.
   [[nodiscard]] bool take(tls::Context& context, const tls::Files& files, tls::Verify verify) {
     if (const auto fault = context.load(files, tls::Role::kServer, verify)) {
       refuse(fault->key, fault->path, fault->what);
@@ -223,7 +227,6 @@ class Loader {
     return true;
   }
 
-  // Other users of this machine should not be able to read it.
   void warn_if_others_can_read(const std::string& key, const std::string& path) {
     std::error_code error;
     const auto permissions = std::filesystem::status(path, error).permissions();

@@ -26,14 +26,15 @@
 namespace seshat {
 
 struct FileShares {
-  // With fewer files, a large compaction or a snapshot may fail.
+  // The number of open files that the store needs. With fewer, a large compaction or a snapshot may
+  // fail.
   static constexpr std::size_t kSafeForStore = 128;
 
   std::size_t store = 0;
   std::size_t peers = 0;    // connections from and to other nodes
-  std::size_t http = 0;     // connections
+  std::size_t http = 0;     // HTTP connections
   std::size_t closing = 0;  // clients that were refused or have quit, but are still connected
-  std::size_t sql = 0;      // connections of PostgreSQL's clients, and to its server
+  std::size_t sql = 0;      // connections from SQL clients and to the PostgreSQL server
   std::size_t clients = 0;
 
   [[nodiscard]] std::size_t without_clients() const { return store + peers + http + closing + sql; }
@@ -43,19 +44,21 @@ namespace file_shares_detail {
 
 inline constexpr FileShares kLargest{.store = 1024, .peers = 256, .http = 256, .closing = 512};
 
-// The standard streams, listening sockets, and what event loops and gRPC need to wait for sockets.
+// Returns how many files the process itself needs: standard streams, listening sockets, and the
+// descriptors of event loops and gRPC.
 [[nodiscard]] inline std::size_t program_files(const Config& config) {
   return 16 + 4 * config.node.threads + (config.listens_for_peers() ? 10 : 0);
 }
 
-// A connection has two files, and a third one if it reads keys.
+// Returns how many files to reserve for SQL. A connection uses two, and a third if it reads keys.
 [[nodiscard]] inline std::size_t sql_files(const Config& config) {
   return config.sql.enabled ? 4 * config.sql.max_connections + 256 : 0;
 }
 
 }  // namespace file_shares_detail
 
-// Every part gets a few files, even if their sum exceeds a very low `limit`.
+// Divides `limit` open files among the parts of a node. Every part gets a few, even if their sum
+// exceeds a very low `limit`.
 [[nodiscard]] inline FileShares file_shares(const Config& config,
                                             std::size_t limit = open_file_limit()) {
   using file_shares_detail::kLargest;
@@ -72,8 +75,8 @@ inline constexpr FileShares kLargest{.store = 1024, .peers = 256, .http = 256, .
   return shares;
 }
 
-// Raises the limit of this process as far as `clients` need it and the system allows. Returns how
-// many of these clients fit.
+// Raises the process's limit of open files to serve `clients` connections, as far as the system
+// allows. Returns how many of these clients fit.
 [[nodiscard]] inline std::size_t reserve_files(const Config& config, std::size_t clients) {
   raise_file_limit(file_shares_detail::program_files(config) +
                    file_shares_detail::sql_files(config) +

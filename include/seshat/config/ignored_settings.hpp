@@ -42,7 +42,7 @@ class IgnoredSettings {
   void append_to(std::vector<std::pair<std::string, std::string>>& settings) const;
 
  private:
-  std::map<std::string_view, std::string> values_;  // of those that were set, by Setting::name
+  std::map<std::string_view, std::string> values_;  // values from CONFIG SET, by Setting::name
 };
 
 // =================================================================================================
@@ -59,7 +59,7 @@ enum Type : std::uint8_t { kInteger, kMemory, kYesOrNo, kChoice, kText };
 
 struct Setting {
   std::string_view name;
-  std::string_view old_name;  // empty: it has none
+  std::string_view old_name;  // alias from older versions of Redis; empty: none
   Type type;
   std::string_view at_start;
   std::int64_t min = 0;
@@ -121,7 +121,7 @@ inline constexpr auto kSettings = std::to_array<Setting>({
     {"zset-max-listpack-value", "zset-max-ziplist-value", kMemory, "64"},
 });
 
-// Null: it is no ignored setting.
+// Returns the ignored setting with this name or alias, or null if there is none.
 inline const Setting* find(std::string_view name) {
   const auto* const found = std::ranges::find_if(kSettings, [&](const Setting& setting) {
     return equals_ignoring_case(setting.name, name) ||
@@ -130,7 +130,7 @@ inline const Setting* find(std::string_view name) {
   return found == kSettings.end() ? nullptr : found;
 }
 
-// These return what is wrong with `value`. If nothing is, they change it to what CONFIG GET shows.
+// Validates a numeric `value` and normalizes it for CONFIG GET. Returns an error text, or "".
 inline std::string check_number(const Setting& setting, std::string& value) {
   std::optional<std::int64_t> number = resp::parse_integer(value);
   if (setting.type == kMemory) {
@@ -145,6 +145,7 @@ inline std::string check_number(const Setting& setting, std::string& value) {
          std::to_string(setting.max) + " inclusive";
 }
 
+// Validates `value` and normalizes it for CONFIG GET. Returns an error text, or "".
 inline std::string check(const Setting& setting, std::string& value) {
   if (setting.type == kInteger || setting.type == kMemory) return check_number(setting, value);
   if (setting.type == kText) return value.size() > kMaxTextBytes ? "argument is too long" : "";

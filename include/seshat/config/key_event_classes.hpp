@@ -17,12 +17,12 @@
 
 namespace seshat {
 
-// The sum of some KeyEventClass.
+// A bit mask of KeyEventClass values.
 using KeyEventClasses = std::uint32_t;
 
 enum KeyEventClass : KeyEventClasses {
   kKeyspaceEvents = 1U << 0,  // K: the channel names the key, the message names the event
-  kKeyeventEvents = 1U << 1,  // E: the other way round
+  kKeyeventEvents = 1U << 1,  // E: the channel names the event, the message names the key
   kGenericEvents = 1U << 2,
   kStringEvents = 1U << 3,
   kListEvents = 1U << 4,
@@ -30,10 +30,10 @@ enum KeyEventClass : KeyEventClasses {
   kHashEvents = 1U << 6,
   kSortedSetEvents = 1U << 7,
   kExpiredEvents = 1U << 8,
-  kEvictedEvents = 1U << 9,  // never happens
+  kEvictedEvents = 1U << 9,  // unused: Seshat never evicts keys
   kStreamEvents = 1U << 10,
-  kKeyMissEvents = 1U << 11,  // never reported
-  kModuleEvents = 1U << 12,   // never happens
+  kKeyMissEvents = 1U << 11,  // unused: Seshat does not report key misses
+  kModuleEvents = 1U << 12,   // unused: Seshat has no modules
   kNewKeyEvents = 1U << 13,
 };
 
@@ -56,14 +56,14 @@ inline constexpr std::array<std::pair<char, KeyEventClass>, 14> kLetters = {{
     {'m', kKeyMissEvents},
 }};
 
-// The letter A.
+// The event classes that the letter A stands for.
 inline constexpr KeyEventClasses kAll = kGenericEvents | kStringEvents | kListEvents | kSetEvents |
                                         kHashEvents | kSortedSetEvents | kExpiredEvents |
                                         kEvictedEvents | kStreamEvents | kModuleEvents;
 
 }  // namespace key_event_detail
 
-// nullopt: a letter is unknown.
+// Parses the letters of notify-keyspace-events. Returns nullopt if a letter is unknown.
 [[nodiscard]] inline std::optional<KeyEventClasses> parse_key_event_classes(
     std::string_view letters) {
   KeyEventClasses classes = 0;
@@ -78,8 +78,8 @@ inline constexpr KeyEventClasses kAll = kGenericEvents | kStringEvents | kListEv
   return classes;
 }
 
-// In the order in which Redis shows them.
-// Redis leaves out "n" if all classes are on.
+// Returns the letters for `classes`, in the order in which Redis shows them. Like Redis, it omits
+// "n" if it shows "A".
 [[nodiscard]] inline std::string show_key_event_classes(KeyEventClasses classes) {
   std::string letters;
   if ((classes & key_event_detail::kAll) == key_event_detail::kAll) {

@@ -40,9 +40,9 @@
 
 namespace seshat {
 
-// The default of node.threads. One thread executes all commands, and it can rarely use more than
-// three others that read and write. With two cores, the storage and network threads already keep
-// both busy (docs/concurrency.md).
+// Returns the default of node.threads. One thread executes all commands, and it can rarely keep
+// more than three I/O threads busy. With two cores, the storage and network threads already use
+// both (docs/concurrency.md).
 [[nodiscard]] inline std::uint64_t default_threads() {
   const unsigned cores = std::thread::hardware_concurrency();
   return cores <= 2 ? 1 : std::min(cores, 4U);
@@ -77,40 +77,40 @@ struct Config {
     std::string client_addr = "127.0.0.1:6379";
     std::string internal_addr;  // empty: no port for other nodes
     std::string data_dir = "./seshat-data";
-    std::string advertise_addr;         // empty only if internal_addr is
+    std::string advertise_addr;         // empty only if internal_addr is empty
     std::string advertise_client_addr;  // never empty after loading
     std::uint64_t threads = default_threads();
     Profile profile = Profile::kDefault;  // see config/profile.hpp
-    std::string zone;                     // empty: it shares none with other nodes
+    std::string zone;                     // empty: the node is in a zone of its own
     std::uint64_t leader_priority = kDefaultLeaderPriority;
-    bool has_guessed_addr = false;  // no setting: advertise_addr is from the host name
+    bool has_guessed_addr = false;  // not a setting: advertise_addr came from the host name
     friend bool operator==(const Node&, const Node&) = default;
   } node;
 
   struct Cluster {
     bool bootstrap = true;                 // false if this node joins a cluster
-    std::vector<Member> initial_members;   // empty: alone, joining, or see cluster/founding.hpp
+    std::vector<Member> initial_members;   // may be empty; see cluster/founding.hpp
     std::uint64_t replication_factor = 3;  // a smaller cluster has one copy per node
-    std::uint64_t shards = 1;              // of a new cluster
+    std::uint64_t shards = 1;              // number of shards of a new cluster
     std::string join_addr;                 // empty: this node does not join a cluster
     bool auto_join = false;                // see cluster/auto_join.hpp
     bool auto_promote = true;
     bool auto_upgrade = true;
     std::uint64_t replace_after_secs = 0;       // 0: never
-    std::uint64_t move_mb_per_sec = 0;          // 0: see cluster/move_pace.hpp
-    std::map<std::uint64_t, std::string> dial;  // wins over a member's replicated address
+    std::uint64_t move_mb_per_sec = 0;          // 0: adaptive (cluster/move_pace.hpp)
+    std::map<std::uint64_t, std::string> dial;  // local overrides of member addresses, by id
     std::string secret;                         // empty: see secret_file
     std::string secret_file;                    // see config/peer_security.hpp
     bool private_network = false;
     friend bool operator==(const Cluster&, const Cluster&) = default;
   } cluster;
 
-  // Between nodes. All three files are set, or none.
+  // TLS between nodes. Either all three files are set, or none.
   struct PeerTls {
     std::string cert_file;
     std::string key_file;
     std::string ca_file;
-    std::string server_name;  // in all certificates; empty: the dialed host
+    std::string server_name;  // name in every node's certificate; empty: the dialed host
     friend bool operator==(const PeerTls&, const PeerTls&) = default;
   } peer_tls;
 
@@ -138,31 +138,31 @@ struct Config {
     std::string requirepass;                // empty: no password
     std::string acl_file;                   // users of this node (server/users.hpp); empty: none
     bool protected_mode = true;
-    std::uint64_t databases = 16;                 // that clients can select
-    std::uint64_t timeout = 0;                    // in seconds; 0: never
+    std::uint64_t databases = 16;                 // number of databases that clients can select
+    std::uint64_t timeout = 0;                    // idle timeout in seconds; 0: none
     std::int64_t slowlog_slower_than_us = 10000;  // negative: none
     std::uint64_t slowlog_max_entries = 128;
     std::uint64_t latency_monitor_threshold_ms = 0;  // 0: none
     std::string notify_keyspace_events;              // empty: none
     std::uint64_t tls_port = 0;                      // on the host of client_addr; 0: no TLS
-    bool tls_only = false;                           // client_addr is closed
+    bool tls_only = false;                           // do not listen on the port of client_addr
     std::string tls_cert_file;
     std::string tls_key_file;
     std::string tls_ca_file;
     TlsAuthClients tls_auth_clients = TlsAuthClients::kYes;
-    std::uint64_t tls_advertise_port = 0;  // after loading: the port for MOVED
+    std::uint64_t tls_advertise_port = 0;  // TLS port in MOVED replies; 0: tls_port
     friend bool operator==(const Client&, const Client&) = default;
   } client;
 
   struct Admin {
     std::string http_addr = "127.0.0.1:9090";  // empty: no HTTP endpoint
-    std::string advertise_http_addr;           // after loading: empty only if http_addr is
-    bool tls = false;                          // HTTPS, with the files of Client
-    std::string page_addr;                     // another server of the live page; empty: none
+    std::string advertise_http_addr;           // after loading, empty only if http_addr is empty
+    bool tls = false;                          // serve HTTPS with client.tls_cert_file
+    std::string page_addr;                     // another origin of the dashboard; empty: none
     // Not a setting: whether the user has set http_addr or advertise_http_addr.
     bool has_given_addr = false;
 
-    // Whether the node may take the next free port.
+    // Returns whether the HTTP endpoint may use the next free port if its own is taken.
     [[nodiscard]] bool may_move() const {
       return !has_given_addr && http_addr == Admin().http_addr;
     }
@@ -176,21 +176,21 @@ struct Config {
     bool enabled = false;
     std::string addr = "127.0.0.1:5432";
     std::string replica_addr;  // empty: none
-    SqlTls tls = SqlTls::kNo;  // with the files of Client
+    SqlTls tls = SqlTls::kNo;  // uses client.tls_cert_file and client.tls_key_file
     std::uint64_t max_connections = 100;
     std::uint64_t max_replica_delay_ms = 1000;
     std::string archive_dir;   // empty: none
-    std::string postgres_dir;  // empty: it is searched for
-    std::string user;          // empty: postgres, or else nobody
+    std::string postgres_dir;  // directory of PostgreSQL's programs; empty: search for it
+    std::string user;          // OS user for PostgreSQL; empty: "postgres", or else "nobody"
     std::string settings;      // see config/sql_settings.hpp
-    bool is_restored = false;  // no setting: `seshat restore` founds a cluster that has a database
+    bool is_restored = false;  // not a setting: `seshat restore` supplies the SQL database
     friend bool operator==(const Sql&, const Sql&) = default;
   } sql;
 
   struct Log {
     LogLevel level = LogLevel::kInfo;
     LogFormat format = LogFormat::kText;
-    // Of one part each; kDefault: `level`.
+    // The log levels of individual components. kDefault means `level`.
     PartLevel server_level = PartLevel::kDefault;
     PartLevel node_level = PartLevel::kDefault;
     PartLevel cluster_level = PartLevel::kDefault;
@@ -199,7 +199,7 @@ struct Config {
   } log;
 
   struct Trace {
-    std::uint64_t one_in = 0;          // 0: none
+    std::uint64_t one_in = 0;          // trace one in this many requests; 0: none
     std::uint64_t slower_than_ms = 0;  // 0: none
     std::string otlp_addr;             // empty: traces are not exported
     friend bool operator==(const Trace&, const Trace&) = default;
@@ -209,7 +209,7 @@ struct Config {
     std::uint64_t max_key_size_bytes = 256;
     std::uint64_t max_value_size_bytes = 65536;
     std::uint64_t max_request_size_bytes = 8388608;
-    // No setting: the profile has derived max_request_size_bytes from the memory of this node.
+    // Not a setting: whether the profile derived max_request_size_bytes from this node's memory.
     bool has_automatic_request_size = false;
     std::uint64_t max_steps_per_write = 30'000'000;
     std::uint64_t max_memory_per_write_mb = 0;  // 0: see write_memory_bytes()
@@ -224,36 +224,35 @@ struct Config {
   } limits;
 
   struct Storage {
-    // The defaults below, and that of max_memory_per_raft_log_mb, depend on this value.
+    // Memory for the whole process. It sets the defaults of the cache sizes and the log's memory.
     std::uint64_t memory_mb = default_memory_mb();
     std::uint64_t row_cache_mb = memory_shares(memory_mb).row_cache_mb;
     std::uint64_t block_cache_mb = memory_shares(memory_mb).block_cache_mb;
     friend bool operator==(const Storage&, const Storage&) = default;
   } storage;
 
-  // Whether other nodes can connect. Even a single node may have a port, so that others can join
-  // it.
+  // Returns whether other nodes can connect. Even a single node may listen, so others can join.
   [[nodiscard]] bool listens_for_peers() const { return !node.internal_addr.empty(); }
-  // Returns the size of a request that every node accepts, whatever its memory and its release.
+  // Returns the request size that every node accepts, whatever its memory and its release.
   [[nodiscard]] std::uint64_t common_request_bytes() const {
     if (!limits.has_automatic_request_size) return limits.max_request_size_bytes;
     return std::max(config::kMinApplicationRequestBytes, limits.max_value_size_bytes);
   }
-  // Whether nodes use TLS with each other.
+  // Returns whether nodes use TLS with each other.
   [[nodiscard]] bool has_peer_tls() const { return !peer_tls.cert_file.empty(); }
-  // Whether a port uses client.tls_auth_clients. The ports for SQL do not.
+  // Returns whether the Redis or HTTP port uses TLS. Only they obey client.tls_auth_clients.
   [[nodiscard]] bool has_redis_or_http_tls() const { return client.tls_port != 0 || admin.tls; }
   [[nodiscard]] bool has_sql_tls() const { return sql.enabled && sql.tls != SqlTls::kNo; }
   [[nodiscard]] bool has_secret() const {
     return !cluster.secret.empty() || !cluster.secret_file.empty();
   }
-  // Whether this node joins an existing cluster, unless its data directory already belongs to one.
+  // Returns whether this node is set to join a cluster if its data directory belongs to none yet.
   [[nodiscard]] bool joins() const { return !cluster.join_addr.empty(); }
 
   friend bool operator==(const Config&, const Config&) = default;
 };
 
-// Seshat's own tools give their connections names that begin with this.
+// The prefix of the connection names that Seshat's own tools use.
 inline constexpr std::string_view kToolPrefix = "seshat-";
 
 // Whether this build has the HTTP endpoint of admin.http_addr.
@@ -281,9 +280,9 @@ enum class KeyType : std::uint8_t {
   kChoice,
   kListenAddress,  // host:port
   kDialAddress,    // host:port without a wildcard host
-  kMemoryShare,    // parse_memory_share()
-  kOutputLimit,    // parse_output_limits()
-  kKeyEvents,      // parse_key_event_classes()
+  kMemoryShare,    // text for parse_memory_share()
+  kOutputLimit,    // text for parse_output_limits()
+  kKeyEvents,      // text for parse_key_event_classes()
   kMembers,
   kDial,
 };
@@ -293,12 +292,12 @@ enum class KeyType : std::uint8_t {
 struct Key {
   std::string_view path;  // "section.name"
   KeyType type = KeyType::kText;
-  std::int64_t min = 0;  // only for kInteger, both inclusive
+  std::int64_t min = 0;  // min and max are inclusive, and apply only to kInteger
   std::int64_t max = 0;
   std::string_view unit;
   std::span<const std::string_view> choices;  // the names of the enumerators
   bool may_be_empty = false;                  // an empty text means "not set"
-  bool is_secret = false;                     // never shown
+  bool is_secret = false;                     // the value is never shown
   std::string_view comment;
   std::string_view flag;  // a short flag in addition to --section.name; empty: none
   Value (*get)(const Config&) = nullptr;
@@ -310,26 +309,26 @@ struct Key {
   [[nodiscard]] constexpr std::string_view name() const { return path.substr(path.find('.') + 1); }
 };
 
-// In the order of seshat.toml.example.
+// Returns all settings, in the order of seshat.toml.example.
 [[nodiscard]] std::span<const Key> keys();
 
-// In the same order.
+// Returns the names of all sections, in the order of seshat.toml.example.
 [[nodiscard]] std::vector<std::string> sections();
 
-// Returns null if there is no such setting.
+// Returns the setting with this path, or null if there is none.
 [[nodiscard]] const Key* find_key(std::string_view path);
 
-// SESHAT_<SECTION>_<KEY>, for example SESHAT_RAFT_LEASE_MS.
+// Returns the name of a setting's environment variable, for example SESHAT_RAFT_LEASE_MS.
 [[nodiscard]] std::string environment_name(const Key& key);
 
-// What the setting accepts, to follow "must be": "an integer from 1 to 600000 (ms)".
+// Describes the valid values of a setting, for example "an integer from 1 to 600000 (ms)".
 [[nodiscard]] std::string expectation(const Key& key);
 
 // Returns why `value` is invalid, as "must be ...", or nothing if it is valid. Ids and addresses in
 // lists are checked elsewhere.
 [[nodiscard]] std::optional<std::string> why_not(const Key& key, const Value& value);
 
-// A value as shown in messages: 290, true, "text", 1=host:port,2=host:port.
+// Formats a value for messages: 290, true, "text", 1=host:port,2=host:port.
 [[nodiscard]] std::string show(const Value& value);
 
 // ---------------------------------------------------------------------------------------------
@@ -353,7 +352,7 @@ inline constexpr Choices<4> kLogLevels = {"debug", "info", "warn", "error"};
 inline constexpr Choices<5> kPartLevels = {"default", "debug", "info", "warn", "error"};
 inline constexpr Choices<2> kLogFormats = {"text", "json"};
 
-// The section that contains a field, for example config.raft for &Config::Raft::lease_ms.
+// Returns the section that contains a field, for example config.raft for &Config::Raft::lease_ms.
 template <class Section, class Field>
 constexpr auto& section_of(auto& config, Field Section::* /*field*/) {
   auto sections =
@@ -375,7 +374,7 @@ constexpr KeyType type_of() {
   return std::integral<Field> ? KeyType::kInteger : KeyType::kText;
 }
 
-// A setting that is stored in `kField`. `kNames`: of its enumerators.
+// Defines a setting that is stored in `kField`. For an enum, `kNames` lists the enumerators.
 template <auto kField, const auto& kNames = kNoChoices,
           class Field =
               std::remove_cvref_t<decltype(section_of(std::declval<Config&>(), kField).*kField)>>
@@ -421,7 +420,7 @@ constexpr Key integer(std::string_view path, std::int64_t min, std::int64_t max,
   return key;
 }
 
-// A text that may be empty.
+// Defines a text setting that may be empty.
 template <auto kField>
 constexpr Key text(std::string_view path, std::string_view comment, KeyType type = KeyType::kText,
                    std::string_view flag = {}) {
@@ -680,7 +679,7 @@ inline std::string environment_name(const Key& key) {
   return name;
 }
 
-// What settings accept, by KeyType. That of numbers and choices depends on the setting.
+// Descriptions of valid values, indexed by KeyType. expectation() builds the two empty ones.
 inline constexpr std::array<std::string_view, 11> kExpectations = {
     "",
     "true or false",
@@ -694,7 +693,7 @@ inline constexpr std::array<std::string_view, 11> kExpectations = {
     "a list such as [{id = 1, addr = \"host:port\"}]",
     "a table such as {2 = \"host:port\"}"};
 
-// For example "lease" or "read-index".
+// Lists the choices of a setting for a message, for example: "lease" or "read-index".
 [[nodiscard]] inline std::string list_of_choices(const Key& key) {
   std::string list;
   for (const std::string_view choice : key.choices) {
@@ -721,7 +720,7 @@ namespace detail {
   return address && (type != KeyType::kDialAddress || !is_wildcard_host(address->host));
 }
 
-// Only for settings that are stored as text.
+// Returns why `text` is invalid for a setting that is stored as text, or nullopt if it is valid.
 [[nodiscard]] inline std::optional<std::string> why_not_text(const Key& key,
                                                              std::string_view text) {
   if (text.empty() && key.may_be_empty) return std::nullopt;

@@ -35,8 +35,8 @@
 namespace seshat {
 
 struct LiveSetting {
-  std::string_view name;  // in Redis
-  std::string_view path;  // in the configuration
+  std::string_view name;  // Redis-style name, for CONFIG SET
+  std::string_view path;  // "section.name" in Seshat's configuration
 };
 
 inline constexpr auto kLiveSettings = std::to_array<LiveSetting>({
@@ -68,11 +68,11 @@ inline constexpr auto kLiveSettings = std::to_array<LiveSetting>({
 // The result of reading the configuration again.
 struct ReadAgain {
   Config live;
-  std::vector<const config::Key*> changed;       // already changed in `live`
-  std::vector<const config::Key*> need_restart;  // unchanged
+  std::vector<const config::Key*> changed;       // settings whose new values are in `live`
+  std::vector<const config::Key*> need_restart;  // settings whose new values need a restart
 };
 
-// Returns null if the setting does not exist or cannot change at run time.
+// Looks up a setting by name or path. Returns null if it is unknown or cannot change at run time.
 [[nodiscard]] inline const LiveSetting* find_live_setting(std::string_view name) {
   const auto found = std::ranges::find_if(kLiveSettings, [&](const LiveSetting& setting) {
     return equals_ignoring_case(setting.name, name) || equals_ignoring_case(setting.path, name);
@@ -82,15 +82,16 @@ struct ReadAgain {
 
 namespace live_settings_detail {
 
-// A buffer that grows may be twice as large as its contents.
+// Returns `limit_bytes`, raised if needed to fit the largest request; 0 (no limit) stays 0. The
+// factor allows for a growing buffer, which may be twice as large as its contents.
 inline std::uint64_t room_for_a_request(const Config& config, std::uint64_t limit_bytes) {
   return limit_bytes == 0 ? 0 : std::max(limit_bytes, 3 * config.limits.max_request_size_bytes);
 }
 
 }  // namespace live_settings_detail
 
-// The limit for the memory of all clients; 0: none. It is always enough to receive the largest
-// request.
+// Returns the memory limit for all clients together, or 0 for no limit. It is always enough to
+// receive the largest request.
 [[nodiscard]] inline std::uint64_t max_client_memory_bytes(const Config& config) {
   const std::uint64_t whole_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
   const std::string& text = config.limits.maxmemory_clients;
@@ -100,8 +101,8 @@ inline std::uint64_t room_for_a_request(const Config& config, std::uint64_t limi
   return live_settings_detail::room_for_a_request(config, limit_bytes);
 }
 
-// The limits for data that waits to be sent to one client. The hard limit of normal clients is
-// raised in the same way.
+// Returns the limits for data that waits to be sent to one client. A hard limit for normal clients
+// is raised to at least three times the largest request.
 [[nodiscard]] inline OutputLimits output_limits(const Config& config) {
   OutputLimits limits =
       parse_output_limits(config.limits.client_output_buffer_limit).value_or(OutputLimits{});
@@ -110,7 +111,7 @@ inline std::uint64_t room_for_a_request(const Config& config, std::uint64_t limi
   return limits;
 }
 
-// The value as Redis shows it: yes, no, a number or a text.
+// Formats a setting's value as Redis shows it: yes, no, a number or a text.
 [[nodiscard]] inline std::string show_live(const LiveSetting& setting, const Config& config) {
   const config::Key& key = *config::find_key(setting.path);
   const config::Value value = key.get(config);
@@ -127,7 +128,7 @@ inline std::uint64_t room_for_a_request(const Config& config, std::uint64_t limi
   return std::to_string(std::get<std::int64_t>(value));
 }
 
-// The settings for CONFIG GET. `live` is `at_start` with all later changes.
+// Returns all names and values for CONFIG GET. `live` is `at_start` with all later changes.
 [[nodiscard]] inline std::vector<std::pair<std::string, std::string>> all_settings(
     const Config& at_start, const Config& live) {
   const auto address = split_address(at_start.node.client_addr);
@@ -156,17 +157,17 @@ inline std::uint64_t room_for_a_request(const Config& config, std::uint64_t limi
   return settings;
 }
 
-// The level of each part.
+// Returns the effective log level of each component.
 [[nodiscard]] inline LogLevels log_levels(const Config& config) {
   const auto level_of = [&](Config::PartLevel level) {
     if (level == Config::PartLevel::kDefault) return config.log.level;
-    return static_cast<LogLevel>(static_cast<int>(level) - 1);  // the same names in the same order
+    return static_cast<LogLevel>(static_cast<int>(level) - 1);  // PartLevel has kDefault first
   };
   return {level_of(config.log.server_level), level_of(config.log.node_level),
           level_of(config.log.cluster_level), level_of(config.log.peer_level)};
 }
 
-// "ERR CONFIG SET failed (possibly related to argument 'x') - why"
+// Returns Redis' error message for a CONFIG SET that failed because of the setting `name`.
 [[nodiscard]] inline std::string config_set_error(std::string_view name, std::string_view why) {
   return "ERR CONFIG SET failed (possibly related to argument '" +
          std::string(name.substr(0, 128)) + "') - " + std::string(why);
@@ -174,7 +175,8 @@ inline std::uint64_t room_for_a_request(const Config& config, std::uint64_t limi
 
 namespace live_settings_detail {
 
-// In addition to kLiveSettings. The files of credentials are read together with these settings.
+// Returns whether a reload applies this setting without a restart. That holds for kLiveSettings,
+// cluster.dial, and credentials, whose files are read again too.
 inline bool takes_effect_at_once(std::string_view path, bool has_same_kind_of_peers) {
   if (find_live_setting(path) != nullptr) return true;
   if (path.starts_with("peer_tls.")) return has_same_kind_of_peers;
@@ -217,7 +219,7 @@ inline std::optional<config::Value> parse(const config::Key& key, std::string_vi
   return std::nullopt;
 }
 
-// Returns which rule the changed limits for sizes break, or an empty text.
+// Checks changed size limits for keys, values and requests. Returns an error text, or "".
 inline std::string why_not_sizes(const Config& before, const Config& now) {
   const auto sizes_of = [](const Config::Limits& limits) {
     return std::array{limits.max_key_size_bytes, limits.max_value_size_bytes,
@@ -234,7 +236,7 @@ inline std::string why_not_sizes(const Config& before, const Config& now) {
          std::to_string(most_bytes) + " bytes";
 }
 
-// Whether CONFIG GET knows this name. Secrets exist, but are not shown.
+// Returns whether a setting has this name, including secrets, which CONFIG GET does not show.
 inline bool exists(std::string_view name, const Config& config) {
   if (config::find_key(name) != nullptr) return true;
   const auto settings = all_settings(config, config);
@@ -244,7 +246,8 @@ inline bool exists(std::string_view name, const Config& config) {
 
 }  // namespace live_settings_detail
 
-// `before` is the configuration as it was read last. `live` also contains changes by CONFIG SET.
+// Applies a reloaded configuration, `now`, to `live`, and lists the changes. `before` is the
+// configuration as it was last read. `live` also contains changes by CONFIG SET.
 [[nodiscard]] inline ReadAgain read_again(const Config& at_start, const Config& before,
                                           const Config& now, Config live) {
   ReadAgain result{std::move(live), {}, {}};

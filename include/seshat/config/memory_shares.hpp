@@ -24,12 +24,12 @@
 
 namespace seshat {
 
-// A node cannot work with less.
+// The least memory with which a node can work.
 inline constexpr std::uint64_t kMinMemoryMb = 64;
 inline constexpr std::uint64_t kMaxMemoryMb = 1'048'576;
 
-// While a request is stored, its data exists several times: as received, in the log, on the way to the
-// disk, and applied.
+// The memory that a request may need, as a multiple of its size. Its data exists several times: as
+// received, in the log, on the way to the disk, and applied.
 inline constexpr std::uint64_t kCopiesOfRequest = 8;
 
 struct MemoryShares {
@@ -42,7 +42,7 @@ struct MemoryShares {
   std::uint64_t clients_mb = 0;
 };
 
-// Divides `memory_mb`, which is at least kMinMemoryMb.
+// Divides `memory_mb` among the parts of a node. It must be at least kMinMemoryMb.
 [[nodiscard]] constexpr MemoryShares memory_shares(std::uint64_t memory_mb) {
   MemoryShares shares;
   shares.program_mb = 32;
@@ -56,23 +56,23 @@ struct MemoryShares {
   return shares;
 }
 
-// Returns what one write may use in addition to the shares: once for its changes, and once for its
-// script. `setting_mb`: limits.max_memory_per_write_mb.
+// Returns the memory that one write may use for its changes, on top of MemoryShares. Its script may
+// use as much again. `setting_mb` is limits.max_memory_per_write_mb.
 [[nodiscard]] constexpr std::uint64_t write_memory_bytes(std::uint64_t memory_mb,
                                                          std::uint64_t setting_mb) {
   if (setting_mb != 0) return std::max(setting_mb, kMinMemoryMb / 8) << 20;
   return std::min<std::uint64_t>(memory_mb / 8, 256) << 20;
 }
 
-// How many short reads may wait for the disk at the same time. Each may hold a megabyte and a value
-// of the largest size; together, they get an eighth of the memory.
+// Returns the number of threads for short reads that wait for the disk. Each may hold a megabyte
+// and a value of the largest size. Together, they get an eighth of the memory.
 [[nodiscard]] constexpr std::uint64_t reader_threads(std::uint64_t memory_mb,
                                                      std::uint64_t max_value_size_bytes) {
   return std::clamp<std::uint64_t>(memory_mb / 8 / (1 + (max_value_size_bytes >> 20)), 2, 16);
 }
 
-// The default of storage.memory_mb: half of the available memory. The other half is left to other
-// programs and to the file cache, from which RocksDB reads its tables.
+// Returns the default of storage.memory_mb: half of the available memory. The other half is left to
+// other programs and to the file cache, from which RocksDB reads its tables.
 [[nodiscard]] inline std::uint64_t default_memory_mb() {
   static const std::uint64_t kDefault =
       std::clamp(machine_memory_bytes() >> 21, kMinMemoryMb, kMaxMemoryMb);

@@ -26,8 +26,8 @@
 
 namespace seshat::config::detail {
 
-// Levenshtein distance: the smallest number of insertions, deletions and replacements from `a` to
-// `b`.
+// Returns the Levenshtein distance: the fewest insertions, deletions and replacements that turn `a`
+// into `b`.
 [[nodiscard]] inline std::size_t edit_distance(std::string_view a, std::string_view b) {
   std::vector<std::size_t> row(b.size() + 1);
   for (std::size_t j = 0; j <= b.size(); ++j) row[j] = j;
@@ -42,17 +42,17 @@ namespace seshat::config::detail {
   return row[b.size()];
 }
 
-// Longer names are not compared, because the time grows with the square of the length.
+// The longest name for which a correction is suggested, since edit_distance() takes quadratic time.
 inline constexpr std::size_t kLongestGuess = 64;
 
-// The candidate that begins with `name`, or the most similar one if it is similar enough.
+// Returns the candidate that begins with `name`, or the most similar one if it is similar enough.
 [[nodiscard]] inline std::optional<std::string> nearest(std::string_view name,
                                                         std::span<const std::string> candidates) {
   if (name.size() > kLongestGuess) return std::nullopt;
   std::optional<std::string> best;
   std::size_t best_distance = std::max<std::size_t>(2, name.size() / 3) + 1;
   for (const std::string& candidate : candidates) {
-    const bool cut_short = name.size() > 2 && candidate.starts_with(name);  // lease, lease_ms
+    const bool cut_short = name.size() > 2 && candidate.starts_with(name);
     const std::size_t distance = cut_short ? 0 : edit_distance(name, candidate);
     if (distance >= best_distance) continue;
     best = candidate;
@@ -61,15 +61,15 @@ inline constexpr std::size_t kLongestGuess = 64;
   return best;
 }
 
-// "did you mean X?", or a list of all candidates.
+// Returns "did you mean X?" if a candidate resembles `name`, or else a list of all candidates.
 [[nodiscard]] inline std::string suggestion(std::string_view name,
                                             std::span<const std::string> candidates) {
   if (const auto best = nearest(name, candidates)) return "did you mean " + *best + "?";
   return "known are " + joined(candidates, ", ");
 }
 
-// A suggestion for an unknown "section.name": the same name in another section, a similar name in
-// this section, or all names in this section.
+// Returns a suggestion for an unknown "section.name": the same name in another section, a similar
+// name in this section, or all names in this section.
 [[nodiscard]] inline std::string key_suggestion(std::string_view section, std::string_view name) {
   std::vector<std::string> in_section;
   for (const Key& key : keys()) {
@@ -84,7 +84,7 @@ inline constexpr std::string_view kBlanks = " \t\r\v\f";
 inline constexpr std::string_view kBareKeyCharacters =
     "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_";
 
-// For flags that people know from Redis and other servers.
+// Returns what to use instead of a flag that people know from Redis or other servers.
 [[nodiscard]] inline std::optional<std::string> advice_for_flag(std::string_view flag) {
   constexpr std::array<std::string_view, 4> kAddress = {"--port", "-p", "--bind", "--host"};
   if (std::ranges::find(kAddress, flag) != kAddress.end()) {
@@ -95,7 +95,8 @@ inline constexpr std::string_view kBareKeyCharacters =
   return std::nullopt;
 }
 
-// For a line of a file (from 1) that is not valid TOML. Secrets are not repeated.
+// Returns advice if an invalid line of TOML lacks the quotes around a string. `line` counts from 1.
+// The advice never shows a secret.
 [[nodiscard]] inline std::optional<std::string> advice_for_line(std::string_view text,
                                                                 std::size_t line) {
   for (; line > 1 && !text.empty(); --line) {
@@ -126,8 +127,8 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 
 [[nodiscard]] inline bool is_ascii(char c) { return static_cast<unsigned char>(c) < 0x80; }
 
-// The position after the string that begins at `start`, with one quote or three. In the long form, it
-// stops at a character beyond ASCII that follows a backslash, which toml++ can't read.
+// Returns the position after the TOML string that begins at `start`. In a triple-quoted string, it
+// stops early at a non-ASCII character after a backslash, which toml++ can't read.
 [[nodiscard]] inline std::size_t end_of_string(std::string_view text, std::size_t start) {
   const char quote = text[start];
   const std::string three(3, quote);
@@ -138,7 +139,8 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
       const std::size_t next = text.find_first_not_of(kWhitespace, ++i);
       if (long_form && next < text.size() && !is_ascii(text[next])) return next;
     } else if (text.substr(i).starts_with(closing)) {
-      const std::string_view last = text.substr(i, long_form ? 5 : 1);  // two more may be content
+      // The content of a triple-quoted string may end with up to two more quotes.
+      const std::string_view last = text.substr(i, long_form ? 5 : 1);
       return i + std::min(last.find_first_not_of(quote), last.size());
     } else if (!long_form && text[i] == '\n') {
       return i;
@@ -147,7 +149,7 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
   return text.size();
 }
 
-// Whether the '[' or '[[' at `start` is followed by the name of a section.
+// Returns whether the '[' or '[[' at `start` is followed by the name of a section.
 [[nodiscard]] inline bool is_section_named(std::string_view text, std::size_t start) {
   text.remove_prefix(start + (text.substr(start).starts_with("[[") ? 2 : 1));
   text.remove_prefix(std::min(text.find_first_not_of(kBlanks), text.size()));
@@ -155,7 +157,7 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
          consists_of(text.substr(0, 1), kBareKeyCharacters);
 }
 
-// Whether the text begins with a date, and a time that lacks its hour.
+// Returns whether the text begins with a date, followed by a time without a two-digit hour.
 [[nodiscard]] inline bool lacks_time(std::string_view text) {
   std::string shape = to_lower(text.substr(0, 13));
   std::ranges::replace_if(shape, [](char c) { return c >= '1' && c <= '9'; }, '0');
@@ -163,11 +165,11 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
          !shape.ends_with("00");
 }
 
-// Three mistakes make toml++ up to 3.4 fail an assertion instead of returning an error: a section
-// without a name ("[.raft]", marzer/tomlplusplus#301), a '}' where a list expects a value
-// ("[{...}, }]"), and a date without its time ("2026-01-01T:"). Many letters beyond ASCII cause
-// undefined behavior. So such input is refused before toml++ sees it: outside of strings and
-// comments, only ASCII is valid. Returns the position of the first such mistake, or npos.
+// Returns the position of the first mistake that would crash toml++, or npos. Up to version 3.4, it
+// fails an assertion on a section without a name ("[.raft]", marzer/tomlplusplus#301), a '}' where
+// a list expects a value ("[{...}, }]"), and a date without its time ("2026-01-01T:"). Many
+// non-ASCII letters cause undefined behavior, so only ASCII is accepted outside of strings and
+// comments.
 [[nodiscard]] inline std::size_t find_misplaced_character(std::string_view text) {
   std::size_t depth = 0;
   char previous = '\n';  // the last significant character; line ends count outside of brackets
@@ -188,7 +190,7 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
   return std::string_view::npos;
 }
 
-// What is wrong at the position that find_misplaced_character() has returned.
+// Returns what is wrong at the position that find_misplaced_character() has returned.
 [[nodiscard]] inline std::string why_misplaced(std::string_view text, std::size_t at) {
   if (text[at] == '[') return "a section must be [name]";
   if (text[at] == '}') return "misplaced '}'";

@@ -19,14 +19,15 @@
 namespace seshat {
 
 struct PeerSecurity {
-  // Contents of PEM files. All three are set, or none.
+  // The contents of the three PEM files for TLS. Either all three are set, or none.
   std::string certificate;
   std::string private_key;
-  std::string authority;  // signs the certificates of other nodes
-  // The name that the certificate of a dialed node must contain. Empty: the dialed host.
+  std::string authority;  // the CA that signs the certificates of other nodes
+  // The name that the certificate of a dialed node must contain. If empty, the dialed host name is
+  // used.
   std::string server_name;
-  // This node sends the first secret with every call, and accepts calls with any of them. Empty: no
-  // secret is used, and calls with a secret are refused.
+  // The cluster's shared secrets. This node sends the first one with every call, and accepts calls
+  // with any of them. If the list is empty, calls that carry a secret are refused.
   std::vector<std::string> secrets;
 
   [[nodiscard]] bool has_tls() const { return !certificate.empty(); }
@@ -34,16 +35,16 @@ struct PeerSecurity {
   friend bool operator==(const PeerSecurity&, const PeerSecurity&) = default;
 };
 
-// For the HTTP endpoint: contents of PEM files.
+// The contents of the PEM files for the HTTP endpoint.
 struct HttpsFiles {
   std::string certificate;  // empty: HTTP without TLS
   std::string private_key;
-  std::string authority;  // signs client certificates; empty: clients need no certificate
+  std::string authority;  // the CA of client certificates; empty: clients need no certificate
 
   friend bool operator==(const HttpsFiles&, const HttpsFiles&) = default;
 };
 
-// The credentials for new streams and calls.
+// Holds the current credentials, which new streams and calls use.
 class CurrentSecurity {
  public:
   explicit CurrentSecurity(PeerSecurity first) { set(std::move(first)); }

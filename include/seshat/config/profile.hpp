@@ -28,15 +28,17 @@ struct ProfileSetting {
   std::string_view choice = {};
 };
 
-// With the profile, a request has room for two of the largest values. It may be larger on a node with
-// much memory, because libraries send a whole batch of jobs as one command or transaction.
+// The lowest request size limit in the "applications" profile: room for two of the largest values.
+// A node with much memory gets a higher limit, because client libraries send a whole batch of jobs
+// as one command or transaction.
 inline constexpr std::uint64_t kMinApplicationRequestBytes = 32U << 20;
 [[nodiscard]] constexpr std::uint64_t application_request_bytes(std::uint64_t memory_mb) {
   return std::clamp<std::uint64_t>((memory_mb / 16) << 20, kMinApplicationRequestBytes, 256U << 20);
 }
 
-// Other limits follow from these: the replies of a transaction (client_limits), and the lowest memory
-// for clients (max_client_memory_bytes).
+// The settings of the "applications" profile. Two more limits are derived from them: the size of a
+// transaction's replies (client_limits) and the minimum memory for clients
+// (max_client_memory_bytes).
 inline constexpr auto kApplicationSettings = std::to_array<ProfileSetting>({
     {"client.on_follower", 0, "auto"},
     {"client.on_unknown_outcome", 0, "disconnect"},
@@ -46,7 +48,7 @@ inline constexpr auto kApplicationSettings = std::to_array<ProfileSetting>({
     {"limits.max_steps_per_write", 6'000'000'000},
 });
 
-// Which limit was exceeded, and what raises it:
+// Returns a text that names an exceeded limit, and the profile if it would raise that limit:
 //   limits.max_key_size_bytes is 256; node.profile = "applications" raises it to 8192
 [[nodiscard]] inline std::string explain_limit(std::string_view path, std::uint64_t limit) {
   std::string text = std::string(path) + " is " + std::to_string(limit);

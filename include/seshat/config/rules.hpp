@@ -37,16 +37,18 @@ struct BrokenRule {
   enum class Severity : std::uint8_t { kError, kWarning };
   Severity severity = Severity::kError;
   std::string key;      // the setting to change, possibly in a list: "...members[2].addr"
-  std::string partner;  // the other setting of the rule; empty: none. If one of them could not
-                        // be read, the rule is not reported
-  std::string value;    // of `key`; empty: not shown
+  // The other setting that the rule involves, if any. The rule is not reported if either setting
+  // could not be parsed.
+  std::string partner;
+  std::string value;    // the value of `key`; empty: not shown
   std::string what;     // what is wrong, and what is valid
 };
 
 // The paths of settings that were set explicitly.
 using GivenKeys = std::set<std::string, std::less<>>;
 
-// `left` must be at most `percent` of `right`, or less than that if `strictly`. Both are integers.
+// A rule between two integer settings: `left` must be at most `percent` percent of `right`, or less
+// than that if `strictly` is set.
 struct Limit {
   std::string_view left;
   std::string_view right;
@@ -73,7 +75,7 @@ namespace detail {
 
 using Severity = BrokenRule::Severity;
 
-// Whether one machine can't listen on both.
+// Returns whether two addresses conflict, so that one machine can't listen on both.
 inline bool overlap(const HostPort& a, const HostPort& b) {
   return a.port == b.port &&
          (a.host == b.host || is_wildcard_host(a.host) || is_wildcard_host(b.host));
@@ -102,7 +104,7 @@ namespace detail {
   return std::string(setting.choice);
 }
 
-// Everything in storage.memory_mb except the row cache.
+// Returns the sum of all parts of storage.memory_mb except the row cache.
 [[nodiscard]] inline std::uint64_t memory_beside_rows_mb(const Config& config) {
   const MemoryShares shares = memory_shares(config.storage.memory_mb);
   return shares.program_mb + shares.write_buffers_mb + shares.write_behind_mb + shares.clients_mb +
@@ -148,7 +150,8 @@ class RuleCheck {
   void warn(std::string_view key, std::string_view partner, std::string what) {
     add(Severity::kWarning, std::string(key), std::string(partner), shown(key), std::move(what));
   }
-  // Lists are too long for a message.
+  // Returns a setting's value for an error message. Returns "" for secrets, and for member lists,
+  // which are too long.
   [[nodiscard]] std::string shown(std::string_view path) const {
     const Key& key = *find_key(path);
     return key.is_secret || key.type == KeyType::kMembers ? "" : show(key.get(config_));
@@ -158,7 +161,7 @@ class RuleCheck {
     return std::get<std::int64_t>(find_key(path)->get(config_));
   }
 
-  // "cluster.initial_members[2].addr"
+  // Returns the path of a member's field, such as "cluster.initial_members[2].addr".
   [[nodiscard]] static std::string member_key(std::size_t position, std::string_view field) {
     return "cluster.initial_members[" + std::to_string(position) + "]." + std::string(field);
   }
@@ -231,7 +234,7 @@ class RuleCheck {
             " here)");
   }
 
-  // A node either creates a cluster or joins one, whose members are then known.
+  // Checks that the node is configured either to create a cluster or to join one, but not both.
   void check_joining() {
     const Config::Cluster& cluster = config_.cluster;
     const std::string join_key = "cluster.join_addr";
@@ -428,7 +431,7 @@ class RuleCheck {
     const std::string key = "cluster.initial_members";
     const std::size_t count = config_.cluster.initial_members.size();
     const std::string members = std::to_string(count) + (count == 1 ? " member" : " members");
-    if (config_.joins()) return;  // another rule reports the whole list
+    if (config_.joins()) return;  // check_joining() rejects any initial_members
     if (count == 1) {
       warn(key, "",
            members + " is for development only, because a failure stops the cluster; use 3 or 5");
@@ -508,8 +511,8 @@ class RuleCheck {
 
 }  // namespace detail
 
-// Changes the settings of node.profile, except those that were set explicitly. Returns the paths of
-// the changed ones.
+// Applies the settings of node.profile, except those that were set explicitly. Returns the paths of
+// the settings that it changed.
 inline std::vector<std::string_view> fill_profile(Config& config, const GivenKeys& given) {
   std::vector<std::string_view> changed;
   if (config.node.profile != Config::Profile::kApplications) return changed;
@@ -582,7 +585,7 @@ inline std::vector<std::string_view> fill_profile(Config& config, const GivenKey
 
 namespace detail {
 
-// Replaces a wildcard host, to which nobody can connect.
+// Returns `address` with a wildcard host replaced by `host_name`, so that others can connect to it.
 [[nodiscard]] inline std::string diallable(const std::string& address, std::string_view host_name) {
   const std::optional<HostPort> parts = split_address(address);
   if (!parts || !is_wildcard_host(parts->host)) return address;

@@ -22,7 +22,8 @@ namespace seshat::config {
 
 using SqlSettings = std::vector<std::pair<std::string, std::string>>;
 
-// Replication, durability and access depend on these. sql/postgres/settings.hpp has their values.
+// The PostgreSQL settings that users must not change, because replication, durability and access
+// control depend on them. sql/postgres/settings.hpp has their values.
 inline constexpr auto kOwnSqlSettings =
     std::to_array<std::string_view>({"config_file",
                                      "data_directory",
@@ -57,7 +58,8 @@ inline constexpr auto kOwnSqlSettings =
                                      "unix_socket_directories",
                                      "wal_sender_timeout"});
 
-// Settings that would have no effect, by the beginning of their names, and what to do instead.
+// The name prefixes of PostgreSQL settings that would have no effect, each with advice for the
+// user.
 inline constexpr auto kReplacedSqlSettings =
     std::to_array<std::pair<std::string_view, std::string_view>>(
         {{"archive_", "use sql.archive_dir"},
@@ -74,8 +76,9 @@ inline constexpr auto kReplacedSqlSettings =
          {"syslog_", "PostgreSQL writes to the node's log"},
          {"wal_receiver_", "replicas get their WAL from Raft"}});
 
-// The node has the sockets of clients, so it applies the settings tcp_* itself. Returns the value in
-// PostgreSQL's unit for that setting; nullopt: it is not valid.
+// Parses the value of a tcp_* setting, and returns it in PostgreSQL's unit for that setting.
+// Returns nullopt if it is invalid. The node applies these settings itself, because it owns the
+// client sockets.
 [[nodiscard]] inline std::optional<int> tcp_setting(std::string_view name, std::string_view value) {
   const std::size_t digits = std::min(value.find_first_not_of("0123456789"), value.size());
   const auto number = parse_number<std::uint32_t>(value.substr(0, digits));
@@ -83,7 +86,7 @@ inline constexpr auto kReplacedSqlSettings =
       value.substr(std::min(value.find_first_not_of(' ', digits), value.size()));
   const std::uint64_t own_ms = name == "tcp_user_timeout" ? 1 : 1000;
   const std::uint64_t most =
-      name == "tcp_keepalives_count" ? 127 : 32'767'000 / own_ms;  // as in Linux
+      name == "tcp_keepalives_count" ? 127 : 32'767'000 / own_ms;  // the limits of Linux
   const std::array<std::pair<std::string_view, std::uint64_t>, 5> units = {
       {{"", own_ms}, {"ms", 1}, {"s", 1000}, {"min", 60'000}, {"h", 3'600'000}}};
   for (const auto& [text, ms] : units) {
@@ -93,7 +96,8 @@ inline constexpr auto kReplacedSqlSettings =
   return std::nullopt;
 }
 
-// Semicolons or line breaks separate the settings. A value may stand in single quotes.
+// Parses "name = value" pairs that are separated by semicolons or line breaks. A value may be in
+// single quotes. Returns an error for a setting that users must not change.
 [[nodiscard]] inline Result<SqlSettings> parse_sql_settings(std::string_view text) {
   const auto trimmed = [](std::string_view part, std::string_view blanks) {
     part.remove_prefix(std::min(part.find_first_not_of(blanks), part.size()));
