@@ -10,8 +10,8 @@
 // A successful write is on disk on a majority of the nodes, and every later read sees it. By
 // default there is one node. Three nodes, in three programs, keep working when one of them fails.
 //
-// Each operation has two forms: one waits and returns a Result, the other returns at once and passes
-// the Result to a callback. Operations that run at the same time take effect in any order.
+// Each operation has two forms: one waits and returns a Result, the other returns at once and
+// passes the Result to a callback. Operations that run at the same time take effect in any order.
 //
 // Threads:   any thread may use a Database, until one thread destroys it.
 // Callbacks: run on threads of the Database, or on the calling thread if the operation fails at
@@ -52,7 +52,7 @@ struct DatabaseError {
     kNoLeader,    // an election is in progress: try again in a moment
     kNoMajority,  // a majority of the nodes can't be reached: start them, or repair the network
     kBusy,        // too many operations are in progress: wait for some of them, then try again
-    kDiskFull,    // on a majority of the nodes
+    kDiskFull,    // a majority of the nodes is low on disk space
     kRefused,     // the operation is not valid, for example because its key is too long
     kStopped,     // this node has stopped: open the database again
     // The operation may have been executed, or may still be. Read the key before you repeat it.
@@ -62,6 +62,7 @@ struct DatabaseError {
   Reason reason;
   std::string text;
 
+  // Returns whether the operation may have taken effect, or still may, despite this error.
   [[nodiscard]] bool may_have_happened() const {
     return reason == Reason::kTimeout || reason == Reason::kUnknown;
   }
@@ -70,9 +71,11 @@ struct DatabaseError {
 class Database {
  public:
   struct Options {
+    // The directory for the data. It is created if necessary. Only one Database at a time can open
+    // it.
     std::string
-        data_dir;  // is created if it does not exist; only one database at a time can open it
-    std::uint64_t memory_mb = 256;  // of the whole process; above it, the caches shrink
+        data_dir;
+    std::uint64_t memory_mb = 256;  // memory target of the whole process; above it, caches shrink
 
     // An address such as "127.0.0.1:6379", at which Redis clients are served as well. Empty: none.
     std::string client_addr = {};
@@ -89,27 +92,30 @@ class Database {
     // Any other key of seshat.toml.example, such as {"cluster.secret_file", "/etc/seshat/secret"}.
     std::map<std::string, std::string> settings = {};
 
-    // Is called with each log line, on any thread.
+    // The function that receives each log line, on any thread.
     LogSink log = write_to_stderr;
     LogLevel log_level = LogLevel::kWarn;
-    // Is called once if the node has to stop, for example because its disk failed. Every operation
-    // fails from then on.
+    // A function that is called once if the node has to stop, for example because its disk failed.
+    // Every operation fails from then on.
     std::function<void(const std::string& why)> on_failure = {};
 
-    // How long operations that wait are repeated while there is no leader or no majority.
+    // How long blocking operations are retried while there is no leader or no majority.
     std::chrono::milliseconds leader_timeout = std::chrono::seconds(5);
   };
 
   // Writes that take effect together or not at all.
   class Batch {
    public:
+    // Adds a write of `value` to `key`, and returns this batch. The key expires after
+    // `expires_after`, which must not be negative; 0 means never. write() checks the sizes.
     Batch& set(std::string_view key, std::string_view value,
                std::chrono::milliseconds expires_after = {});
+    // Adds the removal of `key`, and returns this batch.
     Batch& remove(std::string_view key);
 
    private:
     friend class Database;
-    std::string requests_;  // in RESP
+    std::string requests_;  // the batch's commands, encoded in RESP
   };
 
   template <class T>
@@ -118,58 +124,82 @@ class Database {
   using Callback = std::function<void(Result<T>)>;
   using Rows = std::map<std::string, std::string>;
 
-  // A single node can serve when this returns. A member of a cluster may still have to wait for the
-  // others.
+  // Opens or creates the database in `options.data_dir`, and starts its node. A single node can
+  // serve when this returns; a member of a cluster may still have to wait for the others. Returns
+  // an Error if an option is invalid, the directory is in use or damaged, or a port can't be
+  // opened.
   [[nodiscard]] static seshat::Result<Database> open(Options options);
 
-  // Finishes operations in progress, except scans, for at most five seconds, and writes everything
-  // to disk.
+  // Closes the database. Waits at most five seconds for operations in progress, except scans, and
+  // writes everything to disk.
   ~Database() {
     if (node_) node_->close();
   }
+  // Moves an open database. No operation may be called on the moved-from object.
   Database(Database&&) = default;
   Database& operator=(Database&&) = default;
 
   // ---- Operations that wait
+  //
+  // Each can fail with any DatabaseError::Reason. After kNoLeader and kNoMajority, it is retried
+  // until Options::leader_timeout has passed. Inside a callback, it fails with kRefused.
 
+  // Returns the value of `key`, or nullopt if the key does not exist (redis.io/commands/get). Fails
+  // with kRefused if the key holds another type than a string.
   [[nodiscard]] Result<std::optional<std::string>> get(std::string_view key) const {
     return wait<std::optional<std::string>>([&](auto done) { get(key, std::move(done)); });
   }
-  // The key is removed after `expires_after`; 0: never.
+  // Sets `key` to `value` (redis.io/commands/set). The key expires after `expires_after`; 0 means
+  // never. Fails with kRefused if the key or value is too large, or `expires_after` is negative.
   Result<void> set(std::string_view key, std::string_view value,
                    std::chrono::milliseconds expires_after = {}) {
     return wait<void>([&](auto done) { set(key, value, expires_after, std::move(done)); });
   }
+  // Executes the writes of `batch` as one transaction (redis.io/commands/exec). Fails with kRefused
+  // if a key, a value or the batch is too large.
   Result<void> write(const Batch& batch) {
     return wait<void>([&](auto done) { write(batch, std::move(done)); });
   }
-  // Returns whether the key existed.
+  // Removes `key`, whatever its type, and returns whether it existed (redis.io/commands/del).
   Result<bool> remove(std::string_view key) {
     return wait<bool>([&](auto done) { remove(key, std::move(done)); });
   }
+  // Returns whether `key` exists, whatever its type (redis.io/commands/exists).
   [[nodiscard]] Result<bool> exists(std::string_view key) const {
     return wait<bool>([&](auto done) { exists(key, std::move(done)); });
   }
-  // All strings whose keys begin with `prefix`, without hashes, lists and other types. This reads
-  // every key of the database, page by page, and may miss writes that happen at the same time.
+  // Returns all keys that begin with `prefix` and hold strings, with their values. It reads every
+  // key of the database, page by page (redis.io/commands/scan), and may miss concurrent writes. If
+  // a page fails, it returns only the error.
   [[nodiscard]] Result<Rows> scan(std::string_view prefix) const {
     return wait<Rows>([&](auto done) { scan(prefix, std::move(done)); });
   }
-  // Any Redis command that docs/commands.md lists: command({"INCR", "visits"}). Subscriptions are
-  // refused. Each call has a new session, so SELECT, WATCH and MULTI do not affect the next one.
+  // Executes a Redis command of docs/commands.md and returns its reply: command({"INCR",
+  // "visits"}). An error reply becomes a DatabaseError. Subscriptions fail with kRefused. Each call
+  // has a new session, so SELECT, WATCH and MULTI do not affect the next one.
   Result<resp::Value> command(const std::vector<std::string_view>& words) {
     return wait<resp::Value>([&](auto done) { command(words, std::move(done)); });
   }
 
-  // ---- The same with a callback
+  // ---- Operations with a callback
+  //
+  // Each copies its arguments and returns at once. `done` gets the same result or error as the
+  // waiting form returns, but kNoLeader and kNoMajority are not retried.
 
+  // Reads `key`, and passes its value to `done`, or nullopt if it does not exist.
   void get(std::string_view key, Callback<std::optional<std::string>> done) const;
+  // Sets `key` to `value`, then calls `done`. The key expires after `expires_after`; 0 means never.
   void set(std::string_view key, std::string_view value, std::chrono::milliseconds expires_after,
            Callback<void> done);
+  // Executes the writes of `batch` as one transaction, then calls `done`.
   void write(const Batch& batch, Callback<void> done);
+  // Removes `key`, and passes to `done` whether it existed.
   void remove(std::string_view key, Callback<bool> done);
+  // Passes to `done` whether `key` exists.
   void exists(std::string_view key, Callback<bool> done) const;
+  // Passes to `done` all keys that begin with `prefix` and hold strings, with their values.
   void scan(std::string_view prefix, Callback<Rows> done) const;
+  // Executes a Redis command, and passes its reply to `done`.
   void command(const std::vector<std::string_view>& words, Callback<resp::Value> done);
 
   // ---- The interface to the node (database/embedded_node.hpp)
@@ -178,9 +208,10 @@ class Database {
    public:
     using Done = Callback<std::vector<resp::Value>>;
     virtual ~Node() = default;
-    // Executes requests in RESP as those of one client. `done` gets their replies, or one error.
+    // Executes RESP-encoded `requests` in one new session. `done` gets their replies, or one error.
     virtual void execute(std::string requests, Done done) = 0;
-    // Whether the calling thread runs a callback of this node. If it waited, it would wait forever.
+    // Returns whether the calling thread is in a callback of this node, where waiting would
+    // deadlock.
     [[nodiscard]] virtual bool is_in_callback() const = 0;
     // Finishes operations in progress. Later ones fail.
     virtual void close() = 0;
@@ -217,7 +248,8 @@ inline std::string set_request(std::string_view key, std::string_view value,
   return request({"SET", key, value, "PX", std::to_string(expires_after.count())});
 }
 
-// docs/commands.md and docs/guide.md list the errors. All others are about the request itself.
+// Converts an error reply to a DatabaseError by its prefix (see docs/commands.md and
+// docs/guide.md). An error that is not listed here is about the request itself, and gets kRefused.
 inline DatabaseError error_of(std::string text) {
   using Reason = DatabaseError::Reason;
   static constexpr std::pair<std::string_view, Reason> kReasons[] = {
@@ -240,7 +272,8 @@ inline DatabaseError error_of(std::string text) {
   return {Reason::kRefused, std::move(text)};
 }
 
-// SCAN returns a page of keys, MGET their values, and so on until the cursor is 0 again.
+// A running Database::scan(). It reads a page of keys with SCAN and their values with MGET, until
+// the cursor is 0 again.
 class Scan : public std::enable_shared_from_this<Scan> {
  public:
   Scan(Database::Node& node, std::string_view prefix, Database::Callback<Database::Rows> done)
@@ -269,7 +302,7 @@ class Scan : public std::enable_shared_from_this<Scan> {
     ask(std::move(bytes), [this](resp::Value& values) {
       for (std::size_t i = 0; i < keys_.size(); ++i) {
         resp::Value& value = values.elements.at(i);
-        if (value.kind != resp::Kind::kBulkString) continue;  // no string, or removed since
+        if (value.kind != resp::Kind::kBulkString) continue;  // not a string, or removed after SCAN
         rows_.insert_or_assign(std::move(keys_[i].text), std::move(value.text));
       }
       finish_page();
@@ -311,7 +344,8 @@ inline Database::Batch& Database::Batch::remove(std::string_view key) {
 
 // ---- With a callback ----------------------------------------------------------------------------
 
-// The first error counts: after one in a batch, EXEC only says that there was one.
+// Executes `requests`, and passes the last reply through `convert` to `done`. If there are errors,
+// `done` gets the first one, because a later EXEC only says that the transaction was aborted.
 template <class T, class Convert>
 void Database::execute(std::string&& requests, Callback<T> done, Convert convert) const {
   node_->execute(std::move(requests), [done = std::move(done), convert](auto replies) {
@@ -369,7 +403,8 @@ inline void Database::command(const std::vector<std::string_view>& words,
 
 // ---- Waiting ------------------------------------------------------------------------------------
 
-// Without a leader or a majority, the operation was not executed, so it is safe to repeat it.
+// Starts an operation with `start` and waits for its result. Retries while there is no leader or no
+// majority, which is safe because the operation was not executed then.
 template <class T, class Start>
 Database::Result<T> Database::wait(Start start) const {
   if (node_->is_in_callback()) {

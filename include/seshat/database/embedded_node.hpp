@@ -36,7 +36,8 @@ namespace seshat {
 
 namespace database_detail {
 
-// Databases are configured like the daemon, with the same rules and error messages.
+// Converts the options of a Database to server settings. They pass through the daemon's
+// command-line parser, so the same rules and error messages apply.
 inline Settings settings_of(const Database::Options& options) {
   Arguments arguments;
   const auto set = [&](const std::string& key, const std::string& value) {
@@ -54,10 +55,10 @@ inline Settings settings_of(const Database::Options& options) {
   set("cluster.initial_members", members);
   set("cluster.join_addr", options.join_addr);
   set("client.on_follower", "forward");
-  arguments.emplace_back("--admin.http_addr=");  // none, unless `settings` has one
+  arguments.emplace_back("--admin.http_addr=");  // no HTTP port, unless `options.settings` sets one
   set("storage.memory_mb", std::to_string(options.memory_mb));
   if (options.client_addr.empty()) {
-    set("node.client_addr", "localhost:1");  // the rules want an address; see below
+    set("node.client_addr", "localhost:1");  // a placeholder to pass validation; cleared below
     set("node.threads", "1");
     set("limits.max_concurrent_client_connections", "1");
   }
@@ -65,7 +66,8 @@ inline Settings settings_of(const Database::Options& options) {
   Settings settings = load_server_settings(arguments, {});
   for (std::vector<Problem>* problems : {&settings.line.problems, &settings.line.warnings}) {
     for (Problem& problem : *problems) {
-      if (!problem.key.empty()) problem.source.clear();  // a flag, which the program did not use
+      // The source names a command-line flag, which the embedding program never passed.
+      if (!problem.key.empty()) problem.source.clear();
     }
   }
   if (options.client_addr.empty()) {  // no port is opened
@@ -157,16 +159,17 @@ class EmbeddedNode final : public Database::Node {
     void fail(DatabaseError error);
 
    private:
-    static constexpr std::size_t kOverheadBytes = 4096;  // of its connection, roughly
+    static constexpr std::size_t kOverheadBytes = 4096;  // rough memory cost of its connection
     EmbeddedNode& node_;
     const std::size_t size_bytes_;
-    Done done_;  // empty: it was called
+    Done done_;  // the callback; empty after it was called
   };
 
   EmbeddedNode(Settings settings, std::function<void(const std::string&)> on_failure)
       : settings_(std::move(settings)), on_failure_(std::move(on_failure)) {}
 
-  // The server is destroyed outside the lock, because it then fails the remaining operations.
+  // Runs the server until it stops, then destroys it. The destruction happens outside the lock,
+  // because it calls the callbacks of the remaining operations.
   void run() {
     name_this_thread("seshat");
     const Result<void> ended = server_->run();
@@ -192,8 +195,8 @@ class EmbeddedNode final : public Database::Node {
   Settings settings_;
   std::function<void(const std::string&)> on_failure_;
   std::atomic<std::size_t> waiting_bytes_{0};
-  std::atomic<std::thread::id> callback_thread_;  // runs a callback now
-  std::mutex mutex_;                              // guards the next three
+  std::atomic<std::thread::id> callback_thread_;  // the thread that is running a callback, if any
+  std::mutex mutex_;                              // guards the next three members
   std::unique_ptr<Server> server_;                // null: the node has stopped
   bool is_closing_ = false;
   std::string stopped_because_;
@@ -221,7 +224,7 @@ inline void EmbeddedNode::Operation::answer(std::string_view replies) {
     replies.remove_prefix(parser.consumed());
     values.push_back(parser.take());
   }
-  if (values.empty()) values.emplace_back();  // SHUTDOWN has no reply: null stands for it
+  if (values.empty()) values.emplace_back();  // SHUTDOWN has no reply, so report a null
   node_.callback_thread_ = std::this_thread::get_id();
   std::exchange(done_, nullptr)(std::move(values));
   node_.callback_thread_ = std::thread::id();
