@@ -21,19 +21,20 @@
 
 namespace seshat {
 
-// The minor number of a release. A record without it is from 1.0.
+// The minor version number of a release. A record that has no cluster version is from 1.0.
 enum class ClusterVersion : std::uint8_t {
   k1_0 = 0,  // NOLINT(readability-identifier-naming)
-  // Its changes have a star in docs/changelog.md.
+  // The changes that depend on version 1.1 are marked with a star in docs/changelog.md.
   k1_1 = 1,  // NOLINT(readability-identifier-naming)
   kNewest = k1_1,
 };
 
-// The optional parts of a build, as bits. A cluster uses a part only if all its members have it.
-// Nodes of 1.0 send the same numbers, 4 and 5, as the newest version of their operations.
+// A bit set of the optional features of a build. A cluster uses a feature only if all its members
+// have it. The values are compatible with 1.0, whose nodes send their newest operation version in
+// this field: 4, or 5 with Lua.
 using Capabilities = std::uint32_t;
 inline constexpr Capabilities kCanRunScripts = 1;
-inline constexpr Capabilities kCanRunCommands = 4;  // every build
+inline constexpr Capabilities kCanRunCommands = 4;  // set in every build
 #ifdef SESHAT_WITH_LUA
 inline constexpr Capabilities kOwnCapabilities = kCanRunCommands | kCanRunScripts;
 #else

@@ -16,7 +16,7 @@
 // read. A record with a newer version is refused with an explanation. A decoded std::string_view
 // refers to the input.
 //
-// Most of these lists are generated. Where one is written out, a new field must be added to it.
+// Most describe() field lists are generated. A new field must be added to any hand-written list.
 // tests/unit/format/wire_codec_test.cpp compares the bytes with those of nanopb.
 //
 // Threads: any.
@@ -46,7 +46,7 @@ namespace seshat::codec {
 // ---- Fields -------------------------------------------------------------------------------------
 
 inline constexpr std::size_t kMaxIds = 1024;
-// More than the numbers of a value or an operation take.
+// The space that is reserved for the numeric fields of an encoded value or operation.
 inline constexpr std::size_t kRecordHeadBytes = 64;
 
 void describe(auto& field, Is<raft::Configuration> auto& configuration) {
@@ -89,8 +89,9 @@ inline Error undecodable(const char* record, const char* why) {
   return Error{std::string(record) + " is damaged: " + why};
 }
 
-// What is wrong with a record that has a version. The version is the first field, so a newer
-// version is recognized even if the other fields cannot be read.
+// Returns the error for a record that is too new or damaged, or nullopt if it is valid. `ok` says
+// whether it was parsed. The version is the first field, so a newer version is recognized even if
+// the other fields cannot be read.
 inline std::optional<Error> fault_of(const char* name, std::uint32_t version, bool ok,
                                      std::uint32_t newest = kRecordVersion) {
   if (version > newest) {
@@ -126,7 +127,7 @@ inline std::uint32_t version_of(const raft::Entry& entry) {
   return entry.type == raft::EntryType::kConfigChange ? kConfigurationRecordVersion : 1;
 }
 
-// An entry that is written, and those that follow it in the same row of the log.
+// A log entry to encode, with the entries that follow it in the same row of the log.
 struct EntryRow {
   const raft::Entry& entry;
   std::uint32_t version = version_of(entry);
@@ -151,7 +152,7 @@ EntryRow written(const raft::Entry& entry, const FieldWriter<Out>& /*by*/) {
   return {entry};
 }
 
-// An entry that is read.
+// The decoded fields of a log entry, before they are validated.
 struct EntryFields {
   Term term;
   Index index;
@@ -187,7 +188,8 @@ inline Result<raft::Entry> entry_of(const EntryFields& fields, std::uint32_t ver
 
 }  // namespace detail
 
-// Appends a VersionedLogEntry. Programs that know only versions below `least_version` will refuse it.
+// Appends `entry` to `out` as a VersionedLogEntry. Releases that know only record versions below
+// `least_version` will refuse it.
 inline void encode(const raft::Entry& entry, std::string& out, std::uint32_t least_version = 1) {
   append(out, EntryRow{entry, std::max(version_of(entry), least_version)}, entry.size_bytes());
 }
@@ -259,10 +261,10 @@ inline Result<StoredValue> decode_stored_value(std::string_view bytes) {
   return detail::undecodable("StoredValue", "its type is unknown");
 }
 
-// One of the databases in a MachineState. Those that are empty and have their first number are left
-// out.
+// The state of one database with its index, as an encoded MachineState stores it. Databases that
+// are empty and still have their initial number are not stored.
 struct PlacedDatabase {
-  std::uint32_t database = 0;  // as clients count them
+  std::uint32_t database = 0;  // the index that clients pass to SELECT
   DatabaseState state;
 };
 
@@ -368,7 +370,7 @@ inline std::string encode(const Operation& operation) {
   return out;
 }
 
-// Reuses the memory of `operation`.
+// Decodes `bytes` into `operation`, reusing the memory of its argument list.
 inline Result<void> decode_operation_into(Operation& operation, std::string_view bytes) {
   std::uint32_t version = 0;
   operation.arguments.clear();

@@ -20,20 +20,20 @@
 
 namespace seshat {
 
-// How many databases a cluster can have: with one shard 0 to 15, as in Redis; and with many shards.
+// The number of databases in a cluster: 16 with one shard, as in Redis, and 1024 with many shards.
 inline constexpr std::uint32_t kDatabases = 16;
 inline constexpr std::uint32_t kMaxDatabases = 1024;
 
 struct DatabaseState {
   std::uint32_t number = 0;
-  std::uint64_t key_count = 0;  // see counts_of() in format/records.hpp
+  std::uint64_t key_count = 0;  // not stored for database 0; see counts_of() in records.hpp
   std::uint64_t expiring_count = 0;
 
   friend bool operator==(const DatabaseState&, const DatabaseState&) = default;
 };
 
-// Each batch of entries copies this object. So databases from 16 on take room only once they are
-// used.
+// The states of all databases of a group. Databases from 16 on take memory only once they are used,
+// because this object is copied for each batch of entries.
 class DatabaseStates {
  public:
   DatabaseStates() {
@@ -43,7 +43,7 @@ class DatabaseStates {
     return database < kDatabases ? database : kFurtherNumbers + database;
   }
 
-  // `database` is below kMaxDatabases.
+  // Returns the state of `database`, which must be below kMaxDatabases.
   [[nodiscard]] DatabaseState operator[](std::uint32_t database) const {
     if (database < kDatabases) return usual_[database];
     const auto found = std::ranges::lower_bound(further_, database, {}, &Further::database);
@@ -56,7 +56,8 @@ class DatabaseStates {
   [[nodiscard]] std::uint32_t number(std::uint32_t database) const {
     return (*this)[database].number;
   }
-  // The database that has this number now. nullopt: it was emptied.
+  // Returns the database whose row keys now contain `number`. Returns nullopt if there is none,
+  // because that database was emptied.
   [[nodiscard]] std::optional<std::uint32_t> database_of(std::uint32_t number) const {
     std::optional<std::uint32_t> found;
     for_each([&](std::uint32_t database, const DatabaseState& state) {
@@ -95,7 +96,7 @@ class DatabaseStates {
   }
 
   std::array<DatabaseState, kDatabases> usual_;
-  std::vector<Further> further_;  // sorted
+  std::vector<Further> further_;  // the used databases from 16 on, sorted by index
 };
 
 }  // namespace seshat

@@ -37,18 +37,19 @@
 
 namespace seshat::codec {
 
-// T is Record, perhaps const.
+// Satisfied if T is Record or const Record.
 template <class T, class Record>
 concept Is = std::same_as<std::remove_const_t<T>, Record>;
 
-// For fields that may have any size.
+// The `max_size` of a field that may have any size.
 inline constexpr std::size_t kNoLimit = std::numeric_limits<std::size_t>::max();
 
-// `size_hint`: about how many bytes the texts in it take. `out` then needs to grow only once.
+// Appends the encoded `record` to `out`. `size_hint` estimates the total size of the record's
+// strings, so that `out` needs to grow only once.
 template <class Record>
 void append(std::string& out, const Record& record, std::size_t size_hint = 0);
-// False: the bytes are incomplete or invalid. `record` keeps what the bytes do not contain.
-// `version`: see FieldReader::version().
+// Decodes `bytes` into `record`, and the record's version field into `version`. Returns false if
+// the bytes are incomplete or invalid. Fields that the bytes do not contain keep their values.
 template <class Record>
 [[nodiscard]] bool read(std::string_view bytes, Record&& record, std::uint32_t& version);
 template <class Record>
@@ -57,7 +58,7 @@ template <class Record>
   return read(bytes, record, version);
 }
 
-// raft::Index and the like.
+// A strongly typed integer, such as raft::Index.
 template <class T>
 concept TypedNumber =
     requires(T number) { requires std::same_as<decltype(number.value), std::uint64_t>; };
@@ -71,7 +72,8 @@ concept Text = std::same_as<T, std::string> || std::same_as<T, std::string_view>
   return static_cast<std::uint64_t>(number);
 }
 
-// `Out` is a wire::Writer, or a wire::Size that counts the bytes.
+// Encodes the fields that describe() passes to it. `Out` is a wire::Writer, or a wire::Size that
+// only counts the bytes.
 template <class Out>
 class FieldWriter {
  public:
@@ -111,7 +113,7 @@ class FieldWriter {
     if (value != nullptr) record(field, *value);
   }
   void encoded(std::uint32_t field, std::string_view record) { out_.element(field, record); }
-  // The version of a record is always its first field.
+  // Writes the record's version, which is always field 1.
   void version(std::uint32_t value) { out_.number(1, std::uint64_t{value}); }
 
  private:
@@ -131,14 +133,14 @@ class FieldWriter {
   Out& out_;
 };
 
-// `max_size`: how many bytes a text may have, or how many elements there may be. Otherwise the input
-// is invalid.
+// Decodes the fields that describe() passes to it. The input is invalid if a string has more than
+// `max_size` bytes, or a list has more than `max_size` elements.
 class FieldReader {
  public:
   explicit FieldReader(std::string_view bytes) : in_(bytes) { next(); }
 
-  // Takes the field if it comes next. Fields that come in ascending order are all taken in one call
-  // of describe().
+  // Reads `field` into `value` if it comes next in the input. If the input has its fields in
+  // ascending order, one call of describe() reads them all.
   template <class T>
   void operator()(std::uint32_t field, T& value, std::size_t max_size = kNoLimit) {
     while (field_ == field) {
@@ -146,14 +148,15 @@ class FieldReader {
       next();
     }
   }
-  // Calls take(field, bytes) while fields of this range come next. It returns whether they are valid.
+  // Calls take(field, bytes) while the next field's number is between `first` and `last`. `take`
+  // returns whether the bytes are valid.
   void encoded(std::uint32_t first, std::uint32_t last, auto take) {
     for (std::string_view bytes; field_ >= first && field_ <= last; next()) {
       in_.take(bytes);
       if (in_.ok() && !take(field_, bytes)) in_.refuse();
     }
   }
-  // Takes the version that the record has, whatever it would be written with.
+  // Reads the record's version from the input. The argument matters only to FieldWriter.
   void version(std::uint32_t /*written*/) { (*this)(1, version_); }
   [[nodiscard]] std::uint32_t version() const { return version_; }
 
@@ -163,13 +166,13 @@ class FieldReader {
     while (field_ != 0) {
       const std::size_t left_bytes = in_.left_bytes();
       describe(*this, record);
-      if (in_.left_bytes() == left_bytes) next();  // an unknown field
+      if (in_.left_bytes() == left_bytes) next();  // skip an unknown field
     }
     return in_.ok();
   }
 
  private:
-  // In an enum, for all numbers that do not fit.
+  // The value that an enum field gets if the decoded number does not fit in a byte.
   static constexpr std::uint32_t kUnknown = 0xff;
 
   void next() { field_ = in_.next() ? in_.field() : 0; }
@@ -232,8 +235,9 @@ class FieldReader {
   std::uint32_t version_ = 0;
 };
 
-// Overload these two for elements of lists that differ from what describe() writes and reads.
-// `written` returns what is written for an element, and read_into() adds an element to a list.
+// Customization points for list elements that describe() does not handle directly. written()
+// returns the record to encode for an element. read_into() decodes an element and appends it to a
+// list.
 template <class Record, class Out>
 [[nodiscard]] const Record& written(const Record& element, const FieldWriter<Out>& /*by*/) {
   return element;  // NOLINT(bugprone-return-const-ref-from-parameter)

@@ -36,7 +36,7 @@ struct SlotRange {
   friend bool operator==(const SlotRange&, const SlotRange&) = default;
 };
 
-// Both lists are sorted.
+// A set of slots of database 0 and of whole other databases. Both lists are sorted.
 struct KeySet {
   std::vector<SlotRange> slots = {};
   std::vector<std::uint32_t> databases = {};
@@ -48,7 +48,7 @@ struct KeySet {
     }
     return keys;
   }
-  // `unit` must be above all that it has.
+  // Adds `unit`, which must be greater than all units in the set.
   void append(KeyUnit unit) {
     if (unit >= kSlotCount) return databases.push_back(unit - kSlotCount);
     const auto slot = static_cast<Slot>(unit);
@@ -69,7 +69,7 @@ struct KeySet {
   }
 
   [[nodiscard]] bool empty() const { return slots.empty() && databases.empty(); }
-  // The first range that ends at this slot or later; null: there is none.
+  // Returns the first range that ends at or after `slot`, or null if there is none.
   [[nodiscard]] const SlotRange* range_from(KeyUnit slot) const {
     const auto found = std::ranges::lower_bound(
         slots, slot, {}, [](SlotRange range) -> KeyUnit { return range.last; });
@@ -88,7 +88,8 @@ struct KeySet {
            std::ranges::all_of(databases,
                                [](std::uint32_t i) { return i != 0 && i < kMaxDatabases; });
   }
-  // "slots 0-99,200", or "databases 1,13,25,...". For a set that has only one of both.
+  // Returns a text such as "slots 0-99,200" or "databases 1,13,25,...". The set must contain either
+  // slots or databases, not both.
   [[nodiscard]] std::string text(std::size_t most_named = 3) const {
     std::vector<std::string> names;
     names.reserve(slots.size() + databases.size());

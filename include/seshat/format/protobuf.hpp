@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/format/protobuf.hpp - the adapter for nanopb: converts C++ records to Protocol Buffers and back.
+// seshat/format/protobuf.hpp - converts C++ records to Protocol Buffers and back, with nanopb.
 //
 //   std::string bytes = protobuf::encode<proto::ShardMap>(map);
 //   if (!protobuf::decode<proto::ShardMap>(bytes, map)) return damaged;
@@ -42,7 +42,8 @@ struct MapEntry {
   Value value;
 };
 
-// In all three classes, `Message` is void unless the field is a message.
+// Fills nanopb's struct from a C++ record, and encodes it. Here and in `Taker` and `Reader`, the
+// parameter `Message` is void unless the field is a message.
 struct Writer {
   template <class Message>
   static bool write(pb_ostream_t* out, const auto& record, decltype(pb_encode)* encode) {
@@ -99,14 +100,14 @@ struct Writer {
   }
 };
 
-// After pb_decode(): copies what is in the struct.
+// Copies the fields from nanopb's struct to the C++ record, after pb_decode().
 struct Taker {
   template <class Message, class C, class T>
   void field(C& c, T& value) {
     if constexpr (std::is_array_v<C>) {
       value = c;
     } else if constexpr (std::is_enum_v<C>) {
-      std::uint32_t number = 0;  // which the enum may not have
+      std::uint32_t number = 0;  // the decoded number may be outside the enum's range
       std::memcpy(&number, &c, sizeof(number));
       field<void>(number, value);
     } else if constexpr (codec::TypedNumber<T>) {
@@ -127,7 +128,7 @@ struct Taker {
     }
   }
 
-  bool ok = true;  // every number has fitted
+  bool ok = true;  // false if decoding failed, or a number did not fit in its field
 };
 
 inline bool read_input(pb_istream_t* in, pb_byte_t* out, std::size_t count) {
@@ -136,7 +137,7 @@ inline bool read_input(pb_istream_t* in, pb_byte_t* out, std::size_t count) {
   return true;
 }
 
-// Before pb_decode(): sets the callbacks for texts and lists.
+// Decodes a C++ record. Before pb_decode(), it sets the callbacks that read strings and lists.
 struct Reader {
   template <class Message>
   static bool read(pb_istream_t* in, auto& record) {
@@ -147,7 +148,8 @@ struct Reader {
     Message::bind(taker, c, record);
     return taker.ok;
   }
-  // If the input has a number in the place of bytes, nanopb passes a stream of its own.
+  // Decodes one string, number or message. Returns false if the input has a number where bytes are
+  // expected; nanopb then passes a stream whose callback is not read_input().
   template <class Message, class T>
   static bool element(pb_istream_t* in, T& value) {
     if constexpr (codec::Text<T>) {
@@ -181,7 +183,7 @@ struct Reader {
         } else {
           if (std::is_void_v<Message> && !codec::Text<typename T::value_type> &&
               in->bytes_left == 0)
-            return true;  // packed numbers, but none
+            return true;  // an empty packed list of numbers
           const bool fits = codec::Text<typename T::value_type> || all.size() < kMaxElements;
           return fits && element<Message>(in, all.emplace_back());
         }
@@ -216,8 +218,9 @@ template <class Message>
   return bytes;
 }
 
-// `record` must be new. False: the bytes are incomplete or invalid, and `record` has the fields
-// before the damage. A std::string_view in it refers to `bytes`.
+// Decodes `bytes` into `record`, which must be default-constructed. Returns false if the bytes are
+// incomplete or invalid; `record` then has the fields before the damage. Any std::string_view in
+// the record refers to `bytes`.
 template <class Message>
 [[nodiscard]] bool decode(std::string_view bytes, auto& record) {
   pb_istream_t in =

@@ -2,9 +2,9 @@
 // seshat/format/raft_types.hpp - the numbers, entries and messages of raft.hpp, for headers that
 // do not call the class Raft.
 //
-// raft.hpp has to stay one file, so that it can be copied. The Makefile therefore extracts its first
-// part. After a change of the algorithm, only the units that run it are compiled again. Other builds
-// get the whole file.
+// raft.hpp has to stay one file, so that it can be copied. The Makefile therefore extracts its
+// first part. After a change of the algorithm, only the units that run it are compiled again. Other
+// builds get the whole file.
 #ifndef SESHAT_FORMAT_RAFT_TYPES_HPP
 #define SESHAT_FORMAT_RAFT_TYPES_HPP
 

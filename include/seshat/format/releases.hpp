@@ -29,7 +29,7 @@ struct Release {
   std::uint32_t protocol;
 };
 
-// All releases since 1.0.0, and last the version of this program. Never change the row of a release.
+// All releases since 1.0.0. The last row is this program. Never change the row of a past release.
 inline constexpr auto kReleases = std::to_array<Release>({
     {"1.0.0", 6, 5, 6},
     {"1.1.0", 7, 6, 7},
@@ -42,8 +42,8 @@ static_assert(
     "a format or the version has changed: raise the version in version.hpp, and add a row "
     "to kReleases");
 
-// Returns null for a version that this program does not know. A patch release has the
-// formats of its minor release.
+// Returns the formats of `version`, or null if this program does not know it. A patch release has
+// the formats of its minor release.
 [[nodiscard]] constexpr const Release* find_release(std::string_view version) {
   for (const Release& release : kReleases) {
     const std::string_view minor = release.version.substr(0, release.version.rfind('.') + 1);
@@ -52,8 +52,8 @@ static_assert(
   return nullptr;
 }
 
-// Whether `reader` can read the data directory that `writer` has written. False if either is
-// unknown.
+// Returns whether release `reader` can read a data directory that release `writer` has written.
+// Returns false if either release is unknown.
 [[nodiscard]] constexpr bool can_read(std::string_view reader, std::string_view writer) {
   const Release* reads = find_release(reader);
   const Release* writes = find_release(writer);
@@ -61,7 +61,8 @@ static_assert(
          reads->operation >= writes->operation;
 }
 
-// Whether version `a` is older than `b`: "1.9.0" is older than "1.10.0". An empty one is the oldest.
+// Returns whether version `a` is older than `b`: "1.9.0" is older than "1.10.0". An empty version
+// counts as the oldest.
 [[nodiscard]] inline bool is_older(std::string_view a, std::string_view b) {
   const auto numbers = [](std::string_view version) {
     std::array<std::uint32_t, 3> parts{};
@@ -69,7 +70,7 @@ static_assert(
     const char* const end = version.data() + version.size();
     for (std::uint32_t& part : parts) {
       at = std::from_chars(at, end, part).ptr;
-      if (at != end) ++at;  // the dot
+      if (at != end) ++at;  // skip the dot
     }
     return parts;
   };

@@ -48,7 +48,7 @@
 
 namespace seshat {
 
-// The rows of the database with number 0, and those of all others.
+// The first byte of a row key. The "Numbered" prefixes are for databases whose number is not 0.
 inline constexpr char kValuePrefix = '\x10';
 inline constexpr char kNumberedValuePrefix = '\x11';
 inline constexpr char kExpiryPrefix = '\x20';
@@ -57,13 +57,13 @@ inline constexpr char kRemovalPrefix = '\x30';
 inline constexpr std::string_view kImportKey = "\x79";
 inline constexpr std::size_t kValueKeyHeadBytes = 9;  // prefix, slot, hash
 inline constexpr std::size_t kExpiryKeyHeadBytes = 17;
-inline constexpr std::size_t kNumberedBytes = 8;  // copy and database, after the slot
+inline constexpr std::size_t kNumberedBytes = 8;  // size of the copy and database fields
 
-// 64-bit FNV-1a, of which value keys store 48 bits. It must never change, because keys on disk
-// contain it.
+// Returns the 64-bit FNV-1a hash of `key`. The function must never change, because row keys on disk
+// contain 48 bits of the hash.
 [[nodiscard]] inline std::uint64_t key_hash(std::string_view key) { return fnv1a(key); }
-// Writes the row key of a user's key to `out`. `number`: that of its database in row keys
-// (DatabaseState::number). `slot`: slot_of(key).
+// Writes the row key of a user's key to `out`. `number` is the DatabaseState::number of its
+// database, and `slot` must be slot_of(key).
 inline void value_key(std::uint32_t number, Slot slot, std::string_view key, std::string& out) {
   const std::uint64_t hash = key_hash(key);
   if (number != 0) {
@@ -81,14 +81,14 @@ inline void value_key(std::uint32_t number, Slot slot, std::string_view key, std
   out.append(key);
 }
 
-// What the key of a value's row contains.
+// The parts of a value's row key.
 struct ValuePlace {
   std::uint32_t copy = 0;
   std::uint32_t number = 0;
   std::uint64_t position = 0;  // slot and hash, by which the rows of a database are sorted
   std::string_view key;
 };
-// nullopt: `row` is no such key.
+// Splits the row key of a value into its parts. Returns nullopt if `row` is not the key of a value.
 [[nodiscard]] inline std::optional<ValuePlace> place_of_row(std::string_view row) {
   const bool is_numbered = row.starts_with(kNumberedValuePrefix);
   const std::size_t head_bytes = kValueKeyHeadBytes + (is_numbered ? kNumberedBytes : 0);
@@ -106,7 +106,7 @@ struct ValuePlace {
   return place;
 }
 
-// The first row key at this position of the database with this number.
+// Returns the lowest row key at `position` (slot and hash) in the database with this `number`.
 [[nodiscard]] inline std::string row_at(std::uint32_t number, std::uint64_t position) {
   std::string bytes;
   append_big_endian(bytes, position, 8);
@@ -125,29 +125,32 @@ inline void expiry_key(std::uint64_t expires_at_ms, std::string_view value_key, 
   out.append(value_key.substr(1));
 }
 
-// The expiry time in such a row key, which must have at least kExpiryKeyHeadBytes.
+// Returns the expiry time in a key of the expiry index. The key must be at least
+// kExpiryKeyHeadBytes long.
 [[nodiscard]] inline std::uint64_t expiry_of(std::string_view expiry_key) {
   return read_big_endian(expiry_key.substr(1, sizeof(std::uint64_t)));
 }
 
-// The value's key for a row of the expiry index.
+// Returns the row key of the value that a key of the expiry index refers to.
 [[nodiscard]] inline std::string value_key_of(std::string_view expiry_key) {
   const bool is_numbered = expiry_key.starts_with(kNumberedExpiryPrefix);
   std::string key(1, is_numbered ? kNumberedValuePrefix : kValuePrefix);
   return key.append(expiry_key.substr(1 + sizeof(std::uint64_t)));
 }
 
-// The key of the row that remembers when the value at `value_key`, or one with the same 16 bits of
-// hash, was last removed. The same keys of two databases rarely share a row.
+// Returns the key of the row that records when the value at `value_key` was last deleted. Values
+// with the same 16 bits of hash share that row. The database's `number` is mixed in, so that equal
+// keys of two databases rarely do.
 [[nodiscard]] inline std::string removal_key(std::uint32_t number, std::string_view value_key) {
-  constexpr std::uint32_t kOddFraction = 0x9e37;  // from the golden ratio
+  constexpr std::uint32_t kOddFraction = 0x9e37;  // 2^16 divided by the golden ratio
   const std::size_t at = (number == 0 ? 0 : kNumberedBytes) + kValueKeyHeadBytes - 2;
   const std::uint64_t hash =
       read_big_endian(value_key.substr(at, 2)) + std::uint64_t{number} * kOddFraction;
   return {kRemovalPrefix, static_cast<char>(hash >> 8), static_cast<char>(hash)};
 }
 
-// Reads the MachineState of a data group. kAbsent: `state` is that of an empty group.
+// Reads the MachineState of a data group. If none is stored, returns kAbsent and sets `state` to
+// that of an empty group.
 [[nodiscard]] inline Lookup read_data_state(const OrderedMap& map, std::string& storage,
                                             MachineState& state) {
   state = {};

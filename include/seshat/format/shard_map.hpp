@@ -13,8 +13,8 @@
 //                3       data     8192 to 16383         2, 4, 6 ...   placed
 //                4       SQL                                          all members
 //
-// Moves change the map (cluster/move_plans.hpp). Group 1 is a shard while it has keys. A placed shard
-// that has lost all its keys is spare: clients do not see it, and a later move uses it again.
+// Moves change the map (cluster/move_plans.hpp). Group 1 is a shard while it has keys. A placed
+// shard that has lost all its keys is spare: clients do not see it, and a later move uses it again.
 //
 // Threads: none inside.
 #ifndef SESHAT_FORMAT_SHARD_MAP_HPP
@@ -30,7 +30,8 @@
 
 namespace seshat {
 
-// Founders use it until their first leader has recorded it, with replicas.
+// Returns the initial map of a cluster with this many shards. Founders use it until their first
+// leader has assigned the replicas and recorded the map.
 [[nodiscard]] inline ShardMap founding_map(std::uint32_t shards) {
   const bool are_placed = shards > 1;
   const std::uint32_t count = std::max(shards, 1U);
@@ -50,8 +51,8 @@ namespace seshat {
   return map;
 }
 
-// 1.0 does not rewrite the map of a cluster that it has upgraded. Such a map has only the slots and
-// replicas of its one shard.
+// Returns `map` with the groups and databases that a map from before 1.0 lacks. Such a map has only
+// the slots and replicas of its one shard, and 1.0 did not rewrite it during the upgrade.
 [[nodiscard]] inline ShardMap completed(ShardMap map) {
   if (!map.other_groups.empty() && !map.shards.empty()) return map;
   ShardMap complete = founding_map(1);
@@ -60,7 +61,7 @@ namespace seshat {
   return complete;
 }
 
-// Sorted by id.
+// Returns all groups of the map, sorted by id.
 [[nodiscard]] inline std::vector<GroupInfo> groups_of(const ShardMap& map) {
   std::vector<GroupInfo> groups = map.shards;
   groups.insert(groups.end(), map.other_groups.begin(), map.other_groups.end());
@@ -88,7 +89,7 @@ namespace seshat {
   return map.move || (map.plan && !map.plan->targets.empty());
 }
 
-// The groups that have keys, or are about to get or lose some.
+// Returns the groups that have keys, or are about to gain or lose some.
 [[nodiscard]] inline std::set<GroupId> owners_of(const ShardMap& map) {
   std::set<GroupId> owners;
   const auto add = [&](GroupId id, const auto& keys) {
@@ -103,8 +104,9 @@ namespace seshat {
   return owners;
 }
 
-// Which keys a script can use together with a key of database 0. The rules get stricter before
-// the first key moves, and looser after the last one. A database 0 that moves at once stays whole.
+// Returns which keys a script may use together with a key of database 0. The scope narrows before
+// the first key moves, and widens only after the last one has moved. If all of database 0 moves in
+// one step, it does not count as sharded.
 [[nodiscard]] inline KeyScope::Kind rules_of(const ShardMap& map) {
   if (owners_of(map) == std::set{kFirstDataGroup}) return KeyScope::Kind::kAll;
   const auto is_part = [](const auto& keys) {
@@ -120,10 +122,11 @@ namespace seshat {
   return count > 1 ? std::to_string(count) + " shards" : "one shard";
 }
 
-// A map with an index of its slots and databases.
+// A ShardMap with lookup tables from slots and databases to shards.
 class RoutingTable {
  public:
-  // `is_known`: false on a node that is joining. No request may be routed then.
+  // Builds the lookup tables. `is_known` is false on a joining node, which has no map yet and must
+  // not route requests.
   explicit RoutingTable(ShardMap map = founding_map(1), bool is_known = true)
       : map_(std::move(map)), is_known_(is_known) {
     for (const GroupInfo& shard : map_.shards) {
@@ -144,9 +147,9 @@ class RoutingTable {
   [[nodiscard]] const ShardMap& map() const { return map_; }
   [[nodiscard]] bool is_known() const { return is_known_; }
   [[nodiscard]] std::uint64_t layout() const { return map_.layout; }
-  // Group 1 has all keys, so the cluster behaves like one Redis server.
+  // Returns whether group 1 has all keys, so that the cluster behaves like one Redis server.
   [[nodiscard]] bool has_one_owner() const { return rules_ == KeyScope::Kind::kAll; }
-  // Null: the map has no such group.
+  // Returns the group with this id, or null if the map has none.
   [[nodiscard]] const GroupInfo* find(GroupId id) const {
     for (const auto* groups : {&map_.shards, &map_.other_groups}) {
       const auto found = std::ranges::find(*groups, id, &GroupInfo::id);
@@ -154,12 +157,14 @@ class RoutingTable {
     }
     return nullptr;
   }
-  // The groups that have keys; and those together with the group of the users.
+  // shards() returns the groups that have keys. data_groups() also includes group 1, which stores
+  // the ACL users.
   [[nodiscard]] const std::vector<GroupId>& shards() const { return shards_; }
   [[nodiscard]] const std::vector<GroupId>& data_groups() const { return data_groups_; }
   [[nodiscard]] std::uint32_t databases() const { return databases_; }
 
-  // The slot counts only in database 0.
+  // Returns the shard that owns the keys of `slot` in `database`. The slot matters only in database
+  // 0.
   [[nodiscard]] GroupId shard_of(std::uint32_t database, Slot slot) const {
     return GroupId{database == 0 || database >= databases_ ? of_slot_[slot]
                                                            : of_database_[database]};
@@ -168,7 +173,7 @@ class RoutingTable {
     return unit < kSlotCount ? shard_of(0, static_cast<Slot>(unit))
                              : shard_of(unit - kSlotCount, 0);
   }
-  // Which keys one log entry can use together with a key of this database.
+  // Returns which keys one log entry may use together with a key of `database`.
   [[nodiscard]] KeyScope::Kind scope_of(std::uint32_t database) const {
     return database == 0 || has_one_owner() ? rules_ : KeyScope::Kind::kDatabase;
   }

@@ -20,7 +20,7 @@
 
 namespace seshat {
 
-// ---- Moves (kv/shards/move_steps.hpp) ------------------------------------------------------------
+// ---- Moves (kv/shards/move_steps.hpp) -----------------------------------------------------------
 
 struct KeyCount {
   std::uint32_t database = 0;
@@ -30,33 +30,33 @@ struct KeyCount {
 
 struct MoveStep {
   enum class Kind : std::uint8_t {
-    // For the source
+    // Steps in the log of the source shard
     kSend = 1,
     kClose = 2,
     kReopen = 3,
-    // For the target
+    // Steps in the log of the target shard
     kReceive = 4,
     kRows = 5,
     kComplete = 6,
-    // For both
+    // Steps in the logs of both shards
     kFinish = 7,
     kPurge = 8,
     kPurged = 9,
-    kRelease = 10,  // since 1.1, for the source
+    kRelease = 10,  // since 1.1: the source may now delete the moved rows
   };
 
   Kind kind = Kind::kSend;
   std::uint64_t move = 0;
-  std::uint64_t token = 0;            // random, of the sender's process
-  std::uint64_t sequence = 0;         // counts the sender's steps for this shard
-  KeySet keys = {};                   // kSend, kClose, kReceive, kComplete
+  std::uint64_t token = 0;            // a random id of the sender's process
+  std::uint64_t sequence = 0;         // the step's number among those sent to this shard
+  KeySet keys = {};                   // kSend, kClose, kReceive, kComplete: the keys that move
   std::uint64_t layout = 0;           // kSend: ShardMap::rules_since; kFinish: ShardMap::layout
-  GroupId target = {};                // kReceive; since 1.1 also kFinish
-  bool is_new_shard = false;          // kReceive: it gets the functions of the source
-  std::string rows = {};              // kRows, kPurge; see kv/shards/moved_rows.hpp
-  std::uint64_t time_ms = 0;          // kComplete: that of the source
-  bool has_moved = false;             // kFinish
-  std::vector<KeyCount> counts = {};  // kFinish: the target replies them, and the source gets them
+  GroupId target = {};                // kReceive, and since 1.1 kFinish: the target shard
+  bool is_new_shard = false;          // kReceive: the target takes the source's Lua functions
+  std::string rows = {};              // kRows, kPurge: encoded rows (kv/shards/moved_rows.hpp)
+  std::uint64_t time_ms = 0;          // kComplete: the clock of the source shard
+  bool has_moved = false;             // kFinish: whether the move succeeded
+  std::vector<KeyCount> counts = {};  // kFinish on the source: key counts from the target
 };
 
 // Which keys a shard serves, and its last move.
@@ -69,46 +69,47 @@ struct Ownership {
     kKeeping = 4,  // since 1.1: the keys have moved, but some node may not have their new copy yet
   };
 
-  // Keys that it has given away, or does not have yet. Their rows are invisible. Keys that it has
-  // never had to do with are not listed, because no map has ever routed them here.
+  // The keys that the shard has given away or does not own yet. Their rows are invisible. Keys that
+  // were never assigned to the shard are not listed, because no map has ever routed them here.
   KeySet absent;
-  std::uint64_t changed_in = 0;   // the layout in which it last gained or lost keys
-  std::uint64_t rules_since = 0;  // requests of older layouts are refused
-  std::uint64_t id_tag = 0;       // see Keyspace::tag_collections()
+  std::uint64_t changed_in = 0;   // the map epoch in which the shard last gained or lost keys
+  std::uint64_t rules_since = 0;  // requests routed by a map before this epoch are refused
+  std::uint64_t id_tag = 0;       // part of new collection ids (Keyspace::tag_collections())
 
   std::uint64_t move = 0;
   Role role = Role::kIdle;
   KeySet keys;
-  bool is_closed = false;  // the map may decide at any moment, so requests for `keys` wait
+  bool is_closed = false;  // requests for `keys` wait, because the move is about to be decided
   std::uint64_t token = 0;
   std::uint64_t sequence = 0;
-  std::uint64_t numbers = 0;     // changes when one of the databases is emptied
-  std::vector<KeyCount> counts;  // of each database for which rows have arrived
+  // A fingerprint of the databases' numbers in row keys. It reveals a flush during the move.
+  std::uint64_t numbers = 0;
+  std::vector<KeyCount> counts;  // key counts of each database for which rows have arrived
 
-  // Since 1.1
-  std::optional<KeySet> received;  // all keys that moves have ever given to it
-  GroupId kept_for;                // kKeeping: the target
+  // The remaining fields exist since 1.1.
+  std::optional<KeySet> received;  // all keys that have ever moved to this shard
+  GroupId kept_for;                // kKeeping: the shard to which the keys have moved
 
   [[nodiscard]] bool awaits_decision() const {
     return role == Role::kSending || role == Role::kReceiving;
   }
 };
 
-// ---- Transactions (kv/shards/commit_steps.hpp) ---------------------------------------------------
+// ---- Transactions (kv/shards/commit_steps.hpp) --------------------------------------------------
 
 struct TransactionId {
   std::uint64_t stamp = 0;   // rises with each transaction of a coordinator
-  std::uint64_t origin = 0;  // random, of the coordinator's process
+  std::uint64_t origin = 0;  // a random id of the coordinator's process
 
   friend auto operator<=>(const TransactionId&, const TransactionId&) = default;
 };
 
 struct CommitStep {
   enum class Kind : std::uint8_t {
-    // For participants
+    // Steps in the logs of the participating shards
     kPrepare = 1,
     kFinish = 2,
-    // For the home shard
+    // Steps in the log of the home shard, which decides the transaction
     kCommit = 3,
     kAbort = 4,
     kForget = 5,
@@ -116,13 +117,17 @@ struct CommitStep {
 
   Kind kind = Kind::kPrepare;
   TransactionId id = {};
-  GroupId home = {};                 // kPrepare; 0: it only locks the whole shard, for a backup
-  std::vector<GroupId> others = {};  // kCommit
-  bool needs_absent_keys = false;    // kPrepare and kCommit of MSETNX
-  bool is_committed = false;         // kFinish
+  // kPrepare: the shard that decides the transaction. If 0, the step only locks the whole shard for
+  // a backup.
+  GroupId home = {};
+  std::vector<GroupId> others = {};  // kCommit: the other participating shards
+  bool needs_absent_keys = false;    // kPrepare, kCommit: no key may exist yet (MSETNX)
+  bool is_committed = false;         // kFinish: whether to commit or abort
   std::vector<TransactionId> forgotten = {};
-  std::uint64_t rank = 0;  // since 1.1, kPrepare and kCommit; see node/lock_queue.hpp
-  // Since 1.1: it is one command for all shards, and an error in any of them aborts it.
+  // Since 1.1, for kPrepare and kCommit: the priority in lock conflicts (node/lock_queue.hpp).
+  std::uint64_t rank = 0;
+  // Since 1.1: whether the transaction is one command for all shards. An error in any shard then
+  // aborts it.
   bool is_broadcast = false;
 
   [[nodiscard]] bool has_commands() const {
@@ -130,7 +135,7 @@ struct CommitStep {
   }
 };
 
-// The row of a prepared transaction, or of a decision.
+// The stored record of a prepared transaction, or of the decision to commit or abort one.
 struct TransactionRow {
   Index index;
   std::uint64_t time_ms = 0;
@@ -141,12 +146,14 @@ struct TransactionRow {
   return type == OperationType::kCommitStep || type == OperationType::kCommitScripts;
 }
 
-// A node that is stopping still proposes these, so that it leaves no locks behind.
+// Returns whether `operation` is a commit step without commands, such as kFinish or kAbort. A
+// stopping node still proposes such steps, so that it leaves no locks behind.
 [[nodiscard]] inline bool ends_transaction(const Operation& operation) {
   return operation.type == OperationType::kCommitStep && operation.arguments.size() == 1;
 }
 
-// nullopt: the operation is damaged, or of another type.
+// Decodes the CommitStep in `operation`. Returns nullopt if the operation is damaged or has another
+// type.
 [[nodiscard]] inline std::optional<CommitStep> commit_step_of(const Operation& operation) {
   CommitStep step;
   const bool ok = is_commit_step(operation.type) && !operation.arguments.empty() &&

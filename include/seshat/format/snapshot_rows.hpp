@@ -34,7 +34,7 @@ struct SnapshotRows {
   bool last = false;  // these are the last rows
 };
 
-// A complete snapshot on this node's disk. Calls may wait for the disk. One call at a time.
+// Reads a complete snapshot from this node's disk. Calls may block, and must not overlap.
 class SnapshotReader {
  public:
   virtual ~SnapshotReader() = default;
@@ -44,17 +44,17 @@ class SnapshotReader {
                                                   std::size_t max_size_bytes) = 0;
 };
 
-// An incoming snapshot in a temporary place. The destructor deletes it unless it was installed.
-// Calls may wait for the disk. One call at a time.
+// Writes an incoming snapshot to a temporary place. The destructor deletes the snapshot unless it
+// was installed. Calls may block, and must not overlap.
 class SnapshotWriter {
  public:
   virtual ~SnapshotWriter() = default;
   [[nodiscard]] virtual const SnapshotMetadata& metadata() const = 0;
   // Adds the next rows. After an error, only the destructor may be called.
   [[nodiscard]] virtual Result<void> write(std::string_view rows) = 0;
-  // The last key written; empty: none yet.
+  // Returns the last key written, or "" if there is none yet.
   [[nodiscard]] virtual const std::string& last_key() const = 0;
-  // Call this after the last row: checks all rows against the metadata, and makes them durable.
+  // Checks all rows against the metadata, and makes them durable. Call it after the last row.
   [[nodiscard]] virtual Result<void> finish() = 0;
 };
 
@@ -90,25 +90,25 @@ inline bool take_row(std::string_view& rows, std::string_view& key, std::string_
 
 // ---- Snapshots in transfer ----------------------------------------------------------------------
 
-// The first message.
+// The first message of a snapshot transfer.
 struct SnapshotOffer {
   PeerMessage message;  // an InstallSnapshot
   std::string cluster_id;
   SnapshotMetadata metadata;
 };
 
-// Some of its rows, ordered by key.
+// Consecutive rows of a snapshot, ordered by key.
 struct SnapshotChunk {
-  std::uint64_t number = 0;    // 1, 2, 3 ... within one call
-  std::string rows;            // encoded as in format/snapshot_rows.hpp
-  std::uint64_t checksum = 0;  // of `rows`
+  std::uint64_t number = 0;    // sequence number within one transfer, from 1
+  std::string rows;            // rows encoded by append_row()
+  std::uint64_t checksum = 0;  // checksum of `rows`
   bool last = false;           // this is the last chunk
   bool is_partial = false;     // since 1.1: its last row may continue in the next chunk
 
   friend bool operator==(const SnapshotChunk&, const SnapshotChunk&) = default;
 };
 
-// The sender sends one offer, then chunks.
+// A message from the sender of a snapshot: first one offer, then chunks.
 using SnapshotFrame = std::variant<SnapshotOffer, SnapshotChunk>;
 
 // The receiver answers the offer and each chunk, and reports when the snapshot is installed.
@@ -120,10 +120,10 @@ struct SnapshotReply {
   };
   Status status = Status::kRefused;
   std::string reason = {};
-  std::string after_key = {};  // answers the offer: the last key that is already there; empty: none
+  std::string after_key = {};  // reply to an offer: the last key already received, if any
   Index index = {};
   std::uint64_t received_chunk = 0;   // number of the last chunk that was received
-  bool takes_partial_chunks = false;  // since 1.1; answers the offer
+  bool takes_partial_chunks = false;  // since 1.1, reply to an offer: rows may span chunks
 
   friend bool operator==(const SnapshotReply&, const SnapshotReply&) = default;
 };

@@ -39,8 +39,8 @@ enum class Type : std::uint8_t { kVarint = 0, kFixed64 = 1, kBytes = 2, kFixed32
 
 inline constexpr std::size_t kMaxVarintSizeBytes = 10;
 
-// A byte for every 7 bits: (bits + 6) / 7. For up to 64 bits, the result is the same without the
-// slow division.
+// Returns the encoded size of `value`: one byte for every 7 bits. For up to 64 bits, the formula
+// equals (bits + 6) / 7, but avoids the slow division.
 [[nodiscard]] constexpr std::size_t varint_size_bytes(std::uint64_t value) {
   return (static_cast<std::size_t>(std::bit_width(value | 1)) * 9 + 64) / 64;
 }
@@ -70,7 +70,7 @@ class Size {
   void head(std::uint32_t field, std::size_t size_bytes) {
     size_bytes_ += varint_size_bytes(tag(field, Type::kBytes)) + varint_size_bytes(size_bytes);
   }
-  // Counts bytes that the caller knows.
+  // Adds `size_bytes` to the total, for content whose size the caller already knows.
   void skip(std::size_t size_bytes) { size_bytes_ += size_bytes; }
 
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
@@ -83,8 +83,8 @@ class Size {
 // destructor.
 class Writer {
  public:
-  // Reserves `size_bytes`. Writing more is allowed, and allocates again.
-  // Let the string grow by more than requested, or many small records would be copied each time.
+  // Reserves room for `size_bytes` more bytes in `out`; writing more is allowed. The capacity grows
+  // at least twofold, so that appending many small records does not copy the string each time.
   Writer(std::string& out, std::size_t size_bytes) : out_(out) {
     const std::size_t needed = out.size() + size_bytes;
     if (needed > out.capacity()) out.reserve(std::max(needed, 2 * out.capacity()));
@@ -93,19 +93,19 @@ class Writer {
   Writer& operator=(const Writer&) = delete;
   ~Writer() { flush(); }
 
-  // omits 0
+  // Writes a varint field, unless `value` is 0.
   void number(std::uint32_t field, std::uint64_t value) {
     if (value != 0) varints(tag(field, Type::kVarint), value);
   }
-  // omits nullopt, not 0
+  // Writes a varint field, even a 0, unless `value` is nullopt.
   void number(std::uint32_t field, std::optional<std::uint64_t> value) {
     if (value) varints(tag(field, Type::kVarint), *value);
   }
-  // omits empty bytes
+  // Writes a length-delimited field, unless `value` is empty.
   void bytes(std::uint32_t field, std::string_view value) {
     if (!value.empty()) element(field, value);
   }
-  // also writes empty bytes
+  // Writes a length-delimited field even if `value` is empty, as a list element requires.
   void element(std::uint32_t field, std::string_view value) {
     head(field, value.size());
     flush();
@@ -130,8 +130,8 @@ class Writer {
     gathered_size_bytes_ = static_cast<std::size_t>(at - gathered_.data());
   }
 
-  // Numbers are collected here until the next bytes field, because appending each to the string is
-  // slow.
+  // The size of the buffer that collects varints until the next bytes field. Appending each varint
+  // to the string would be slow.
   static constexpr std::size_t kGatheredSizeBytes = 128;
   std::string& out_;
   std::array<char, kGatheredSizeBytes> gathered_;
@@ -159,7 +159,7 @@ class Reader {
     }
     value = static_cast<std::uint32_t>(number_);
   }
-  // any number except 0 is true
+  // Reads the current field as a bool. Any number except 0 is true.
   void take(bool& value) {
     if (type_ != Type::kVarint) return refuse();
     value = number_ != 0;
@@ -168,19 +168,19 @@ class Reader {
     if (type_ != Type::kBytes) return refuse();
     value = bytes_;
   }
-  // Calls visit(number) for each of the numbers that the field has. A field with many numbers may
-  // be repeated, or contain them all.
+  // Calls visit(number) for each number in the current field, which is either a single varint or a
+  // packed list.
   template <class Visit>
   void take_each(Visit visit);
-  // Marks the input as invalid, if a value makes no sense to the caller.
+  // Marks the input as invalid, and stops reading. Callers use it to reject a value.
   void refuse() {
     ok_ = false;
     at_ = end_;
   }
 
-  // After the current field.
+  // Returns the number of bytes after the current field.
   [[nodiscard]] std::size_t left_bytes() const { return static_cast<std::size_t>(end_ - at_); }
-  // Valid after next() has returned false: everything was read, and nothing was invalid.
+  // Returns whether the input was valid so far. The result is final once next() has returned false.
   [[nodiscard]] bool ok() const { return ok_; }
 
  private:
@@ -189,7 +189,7 @@ class Reader {
     value = static_cast<unsigned char>(*at_++);
     return true;
   }
-  // The tenth byte has only one of the 64 bits.
+  // Reads a varint of up to ten bytes. Returns false if it is truncated or exceeds 64 bits.
   [[nodiscard]] bool long_varint(std::uint64_t& value) {
     constexpr unsigned kLastShift = 7 * (kMaxVarintSizeBytes - 1);
     value = 0;
@@ -208,7 +208,7 @@ class Reader {
     std::uint64_t size_bytes = 0;
     if (type_ == Type::kBytes) return varint(size_bytes) && split(size_bytes);
     if (type_ == Type::kFixed64) return split(8);
-    return type_ == Type::kFixed32 && split(4);  // otherwise a group, or an unknown type
+    return type_ == Type::kFixed32 && split(4);  // protobuf groups and unknown types are invalid
   }
   [[nodiscard]] bool split(std::uint64_t size_bytes) {
     if (size_bytes > left_bytes()) return false;
@@ -232,7 +232,8 @@ class Reader {
 
 // ---- Writer -------------------------------------------------------------------------------------
 
-// If this were inlined into varints(), each number would take a third more instructions.
+// Appends the buffered varints to the string. If this were inlined into varints(), each number
+// would take a third more instructions.
 [[gnu::noinline]] inline void Writer::flush() {
   out_.append(gathered_.data(), gathered_size_bytes_);
   gathered_size_bytes_ = 0;
