@@ -34,8 +34,8 @@
 
 namespace seshat::kv {
 
-// One value of the largest size and 32 MB more: the event loop can copy that much without missing
-// heartbeats.
+// Returns how many bytes a transaction may write and reply: one value of the largest size, plus 32
+// MB. The event loop can copy that much without missing heartbeats.
 [[nodiscard]] constexpr std::uint64_t max_transaction_size(std::uint64_t max_value_size_bytes) {
   return (32ULL << 20) + max_value_size_bytes;
 }
@@ -44,31 +44,38 @@ namespace seshat::kv {
 struct Limits {
   std::size_t max_key_size_bytes = 256;
   std::size_t max_value_size_bytes = 65'536;
-  std::size_t max_request_size_bytes = 1 << 20;  // also of all commands that a transaction queues
-  // The bound for what a transaction replies and writes.
+  std::size_t max_request_size_bytes = 1 << 20;  // also limits the total that MULTI queues
+  // The limit for the bytes that a transaction writes and replies.
   std::uint64_t max_transaction_size_bytes = max_transaction_size(65'536);
-  std::uint32_t databases = kDatabases;  // how many clients may use
-  std::uint64_t max_memory_bytes = 0;    // of scripts that run as reads; 0: 256 MB
-  std::uint64_t max_retry_ms = 30'000;   // for keys that are locked or moving
+  std::uint32_t databases = kDatabases;  // number of databases that clients may select
+  std::uint64_t max_memory_bytes = 0;    // memory limit of scripts that run as reads; 0: 256 MB
+  std::uint64_t max_retry_ms = 30'000;   // how long to retry if keys are locked or moving
   std::uint64_t max_steps_per_read = kMinStepsOfRead;
 };
 
-// SORT, GEORADIUS, GEORADIUSBYMEMBER and BITFIELD are writes, but often change nothing. Then this
-// returns the read command with the same reply, which needs no log entry; otherwise nullptr.
+// Returns the read-only variant of a write command (SORT_RO for SORT) if `args` change nothing, and
+// otherwise nullptr. The variant has the same reply and needs no log entry. SORT, GEORADIUS,
+// GEORADIUSBYMEMBER and BITFIELD have one (redis.io/commands/sort_ro).
 [[nodiscard]] const Command* read_form(const Command& command, Args args);
 // Which limit a request exceeds.
 enum class TooLarge : std::uint8_t { kNothing, kKey, kValue };
+// Returns whether a key or a value in `args` has more bytes than `limits` allow, or kNothing. Here
+// and below, `args` begins with the command name and must fit the command's arity.
 [[nodiscard]] TooLarge too_large(const Command& command, Args args, const Limits& limits);
-// The error text. It names the setting.
+// Returns the error text for a key or value that is too large. It names the setting to raise.
 [[nodiscard]] std::string too_large_text(TooLarge what, const Limits& limits);
-// The same error when an entry is applied: APPEND and SETRANGE know the new size only then. Replies
-// count towards the limit of a transaction, so nodes with different settings must write the same.
+// The reply if a value turns out too large while its entry is applied, as with APPEND and SETRANGE.
+// It omits the limit: replies count towards the size of a transaction, so they must be equal on
+// nodes with different settings.
 inline constexpr std::string_view kValueTooLargeReply = "-ERR value too large\r\n";
 
-// Writes a reply that is given in RESP3, in the protocol of `reply`. `command` is what it replies
-// to; null: no command of this table.
+// Writes the encoded reply `resp3` to `reply`, and converts it if the client uses RESP2. `command`
+// produced the reply and decides its shape in RESP2; with null, only the types are converted.
+// `resp3` must be a complete reply, or the process may abort.
 void reply_resp3(std::string_view resp3, const Command* command, resp::Writer& reply);
-// Writes the reply to a write that was applied, or to a transaction. `limits` are for its errors.
+// Writes the client's reply for the `outcome` of an applied write or transaction. That is an error
+// if it exceeded a limit or must be retried. `command` may be null for a transaction. `limits` are
+// only quoted in error texts.
 void reply_outcome(const Outcome& outcome, const Command* command, resp::Writer& reply,
                    const Limits& limits = {});
 inline constexpr std::string_view kTryAgain =
@@ -77,21 +84,25 @@ inline constexpr std::string_view kReadTooLarge =
     "ERR command too large: it reads too much at once; ask for fewer elements, or raise "
     "limits.max_steps_per_write";
 
-// Returns the error reply if the arguments of a write are wrong; otherwise it is empty.
-// `database`: the selected one. `is_urgent`: see WriteCall.
+// Checks the arguments of a write before it is proposed, without reading any key. Returns the
+// encoded error reply, or an empty string if they are valid. `database` is the one that the client
+// has selected. If `is_urgent`, slow checks may be left until the entry is applied.
 [[nodiscard]] std::string check_write(const Command& command, Args args, const Limits& limits,
                                       std::uint32_t database = 0, bool is_urgent = false);
-// Plain operations have no limit for their work. So a DEL of more keys than this is an
-// ordinary command.
+// The maximum number of keys in a kDelete operation, whose work is not limited when it is applied.
+// A DEL with more keys is logged as a kCommand, whose work is.
 inline constexpr std::size_t kMaxPlainKeys = 16;
-// Returns the operation for the log.
+// Returns the log operation for a write that has passed check_write(). A simple SET or DEL in
+// database 0 gets a compact type of its own (format/records.hpp). The operation refers to the bytes
+// of `args`, which must outlive it.
 [[nodiscard]] Operation operation_of(const Command& command, Args args, const Limits& limits,
                                      std::uint32_t database = 0);
-// Whether a connection could have made this operation within these limits. This checks operations
-// that another node has forwarded.
+// Returns whether `operation` is well formed and within `limits`. The leader checks this before it
+// proposes an operation that another node has forwarded.
 [[nodiscard]] bool is_proposable(const Operation& operation, const Limits& limits);
-// Whether a forwarded operation can have this outcome. `replies`: how many commands of a
-// transaction touch keys; 1 for everything else.
+// Returns whether an `outcome` that another node has sent is well formed. `of_transaction` says
+// whether the operation was a transaction or script. `replies` is the expected number of RESP
+// replies: one for each command of a transaction that touches keys, and otherwise 1.
 [[nodiscard]] bool is_outcome(const Outcome& outcome, bool of_transaction, std::size_t replies);
 // =================================================================================================
 // Bodies
@@ -104,8 +115,8 @@ inline const Command* read_form(const Command& command, Args args) {
   return only_reads ? index().find(std::string(command.name) + "_ro") : nullptr;
 }
 
-// Keys have a limit of their own. Every other argument of a write may become a value, except those
-// of scripts: what a script stores is checked when it does so.
+// Checks keys against the key limit, and the other arguments of a write against the value limit. A
+// script's arguments are exempt from the value limit, which applies when the script stores them.
 inline TooLarge too_large(const Command& command, Args args, const Limits& limits) {
   bool key_too_large = false;
   for_each_key(command, args, [&](std::string_view key) {
@@ -132,7 +143,7 @@ inline std::string too_large_text(TooLarge what, const Limits& limits) {
 
 namespace detail {
 
-// RESP3 has [[a, 1], [b, 2]] where RESP2 has [a, 1, b, 2].
+// Flattens the pairs of a RESP3 reply for RESP2: [[a, 1], [b, 2]] becomes [a, 1, b, 2].
 inline void flatten(resp::Value& reply) {
   std::vector<resp::Value> flat;
   for (resp::Value& element : reply.elements) {
@@ -145,7 +156,8 @@ inline void flatten(resp::Value& reply) {
   reply.elements = std::move(flat);
 }
 
-// RESP3 has {a: [...]} where RESP2 has [[a, [...]]]. Every null in them stands for an array.
+// Converts the maps of a RESP3 reply to pairs for RESP2: {a: [...]} becomes [[a, [...]]]. Every
+// null becomes a null array.
 inline void pair_up(resp::Value& reply) {
   if (reply.kind == resp::Kind::kNull) reply.kind = resp::Kind::kNullArray;
   if (reply.kind == resp::Kind::kMap) {
@@ -162,8 +174,8 @@ inline void pair_up(resp::Value& reply) {
   for (resp::Value& element : reply.elements) pair_up(element);
 }
 
-// Does what resp::write() does, for the types that commands about keys reply with. It needs no tree
-// of the values, of which there may be a million.
+// Converts an encoded RESP3 reply to RESP2, for the types that key commands reply with. Unlike
+// resp::write(), it needs no tree of the values, of which there may be a million.
 inline void append_resp2(std::string_view resp3, bool has_null_arrays, resp::Writer& reply) {
   while (!resp3.empty()) {
     const std::size_t end = resp3.find("\r\n");
@@ -197,7 +209,8 @@ inline void append_resp2(std::string_view resp3, bool has_null_arrays, resp::Wri
 
 }  // namespace detail
 
-// Strings, integers and errors are the same in RESP2 and RESP3.
+// Writes a RESP3 reply in the client's protocol. Strings, integers and errors are the same in RESP2
+// and RESP3.
 inline void reply_resp3(std::string_view resp3, const Command* command, resp::Writer& reply) {
   constexpr std::string_view kSame = "$:+-";
   if (resp3 == kNullArrayReply) return reply.null_array();
@@ -223,7 +236,8 @@ inline void reply_resp3(std::string_view resp3, const Command* command, resp::Wr
   resp::write(reply, value);
 }
 
-// Returns the error for Outcome::Kind::kTooLarge.
+// Returns the error text for a write that was undone because it exceeded `limit`, an
+// Outcome::Limit. `command` may be null for a transaction.
 inline std::string undone_text(std::int64_t limit, const Command* command, const Limits& limits) {
   const std::string undone = "; nothing was done";
   const auto because = [&](const std::string& why) {
@@ -287,7 +301,8 @@ inline std::string check_write(const Command& command, Args args, const Limits& 
 
 namespace detail {
 
-// The command of a log entry; nullptr: there is none, or its arguments exceed the limits.
+// Returns the command that `args` names. Returns nullptr if it is unknown, or if its arguments have
+// the wrong number or exceed `limits`.
 inline const Command* applicable(Args args, const Limits& limits) {
   const Command* command = find(args);
   const bool fits = command != nullptr && arity_fits(*command, args.size()) &&
@@ -295,13 +310,14 @@ inline const Command* applicable(Args args, const Limits& limits) {
   return fits ? command : nullptr;
 }
 
-// A connection queues no more than this.
+// Returns whether a transaction is within the size limits that a client's connection enforces.
 inline bool has_size_of_transaction(const Operation& operation, const TransactionRecord& record,
                                     const Limits& limits) {
   std::uint64_t size_bytes = 0;
   for (const auto& [database, args] : record.commands) {
     size_bytes += TransactionQueue::size_of(args);
-    // It may be a part of a command that was not queued.
+    // A single command may be one shard's part of a request without MULTI, so it is not charged the
+    // queue's overhead per argument.
     if (record.commands.size() == 1) size_bytes -= args.size() * sizeof(std::string);
   }
   return size_bytes <= limits.max_request_size_bytes &&
@@ -309,7 +325,7 @@ inline bool has_size_of_transaction(const Operation& operation, const Transactio
          operation.max_transaction_size_bytes <= limits.max_transaction_size_bytes;
 }
 
-// Scripts have an operation of their own.
+// Returns whether an operation of `type` may contain `command`. Only some types allow scripts.
 inline bool is_known_to(OperationType type, const Command& command) {
   return command.is_about_keys() && (!command.has(kScripting) || has_scripts(type));
 }
@@ -431,6 +447,8 @@ inline Operation operation_of(const Command& command, Args args, const Limits& l
 
 // ---- Log entries (kv/apply.hpp) -----------------------------------------------------------------
 
+// Returns the error text if a script calls `command` with a key or value that is too large, and
+// otherwise an empty text. The limits come from the log entry, so all replicas agree.
 inline std::string_view size_error(const Command& command, Args args,
                                    const CommandToApply& to_apply) {
   Limits limits;
@@ -441,6 +459,8 @@ inline std::string_view size_error(const Command& command, Args args,
   return problem == TooLarge::kKey ? "ERR key too large" : "ERR value too large";
 }
 
+// Undoes the running transaction or script if `reply` is the error of a limit that Redis does not
+// have. Does nothing before cluster version 1.1.
 inline void undo_after_limit(const CommandToApply& to_apply, std::string_view reply) {
   if (!reply.starts_with('-') || to_apply.budget == nullptr ||
       to_apply.keys.cluster_version() < ClusterVersion::k1_1)
@@ -456,6 +476,7 @@ inline void undo_after_limit(const CommandToApply& to_apply, std::string_view re
   }
 }
 
+// Returns the keys in a request, or none if its command is unknown or has the wrong arity.
 inline std::vector<std::string_view> keys_of(Args args) {
   std::vector<std::string_view> keys;
   const Command* command = args.empty() ? nullptr : find(args);
@@ -464,6 +485,9 @@ inline std::vector<std::string_view> keys_of(Args args) {
   return keys;
 }
 
+// Executes one command of a committed entry, and appends its reply or error to `to_apply.reply`.
+// Returns false if this node can't execute the command, because it is unknown or has the wrong
+// arity. If the entry's work limit is exceeded, it may return true without a reply.
 inline bool apply_command(const CommandToApply& to_apply) {
   const Args args = to_apply.args;
   const Command* command = find(args);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/applied_reports.hpp - tells the event loop and readers what applied entries have changed.
+// seshat/kv/applied_reports.hpp - tells the event loop and readers what applied entries changed.
 //
 //   applying     begin_batch() ──> batch() ... ──> the rows are visible ──> publish()
 //   event loop   take() ──> the reports of all batches up to an entry, as one
@@ -9,8 +9,8 @@
 //                     server/blocked_clients.hpp lets them try again
 //   DatabaseNumbers   which number each database has in row keys
 //
-// Every node reports the entries that it applies, no matter which node proposed them. So clients are
-// also told about writes that were sent to other nodes, and can wait on any node.
+// Every node reports the entries that it applies, no matter which node proposed them. So clients
+// also learn of writes that were sent to other nodes, and can wait on any node.
 //
 // Guarantees: after listen() has returned true, every change is reported that was not visible in
 //             the rows at that time, until ignore() is called.
@@ -38,17 +38,19 @@
 
 namespace seshat {
 
-// `Report` has empty() and add(Report&&), which adds what came later.
+// Passes reports about applied entries from the applying thread to the event loop. `Report` must
+// have empty() and add(Report&&), which merges a later report into it.
 template <class Report>
 class AppliedReports {
  public:
   // ---- The event loop
-  // Asks for reports from now on. False: the entries that are being applied now are not reported.
+  // Turns reporting on. Returns false if a batch is already being applied without a report.
   [[nodiscard]] bool listen() {
     is_wanted_ = true;
     return !is_unreported_;
   }
-  // The effects of entries up to `applied`. Call it after the waiters of these entries were called.
+  // Removes the reports of entries up to `applied`, and returns them merged. Call it after the
+  // waiters of these entries were notified.
   [[nodiscard]] Report take(Index applied) {
     Report taken;
     if (!has_published_) return taken;
@@ -60,8 +62,8 @@ class AppliedReports {
     has_published_ = !published_.empty();
     return taken;
   }
-  // Ends the reports until the next listen().
-  // A batch that is being applied may still publish its report, which the next call discards.
+  // Turns reporting off until the next listen(), and discards pending reports. A batch that is
+  // being applied may still publish its report, which the next call discards.
   void ignore() {
     if (is_wanted_) is_wanted_ = false;
     if (!has_published_) return;
@@ -71,18 +73,20 @@ class AppliedReports {
   }
 
   // ---- Applying
-  // Either this sees the call of listen(), or listen() sees that a batch has begun.
+  // Starts the report of a new batch. The order of the atomic accesses ensures that either this
+  // function sees a concurrent listen(), or listen() sees that the batch has begun.
   void begin_batch() {
     is_unreported_ = true;
     batch_is_reported_ = is_wanted_;
     if (batch_is_reported_) is_unreported_ = false;
-    if (!batch_.empty()) batch_ = {};  // of a batch that was not used
+    if (!batch_.empty()) batch_ = {};  // drop the report of an abandoned batch
   }
   [[nodiscard]] bool is_listening() const { return batch_is_reported_; }
   [[nodiscard]] Report& batch() { return batch_; }
-  // All changes of the batch so far were undone.
+  // Discards the current report, because the batch's changes so far were rolled back.
   void undo() { batch_ = {}; }
-  // The rows of the batch are visible; `last` is its last entry.
+  // Passes the batch's report to the event loop. Call it once the batch's rows are visible. `last`
+  // is the index of its last entry.
   void publish(Index last) {
     is_unreported_ = false;
     if (!batch_is_reported_ || batch_.empty()) return;
@@ -97,27 +101,27 @@ class AppliedReports {
   }
 
  private:
-  // If the event loop is so far behind, later reports are added to the last one.
+  // The maximum number of queued reports. Further reports are merged into the last one.
   static constexpr std::size_t kMaxPublished = 64;
 
   std::atomic<bool> is_wanted_{false};
   std::atomic<bool> is_unreported_{false};  // a batch is being applied without a report
-  // Of the batch that is being applied
+  // The state of the batch that is being applied.
   bool batch_is_reported_ = false;
   Report batch_;
 
   std::atomic<bool> has_published_{false};
-  std::mutex mutex_;  // guards the next member
+  std::mutex mutex_;  // guards `published_`
   std::deque<std::pair<Index, Report>> published_;
 };
 
 class ChangedKeys {
  public:
-  // With the index of the entry that has changed the key; 0: several entries have.
+  // Maps each key to the index of the entry that changed it, or to 0 if several entries did.
   using Keys = std::map<std::string, Index, std::less<>>;
 
   [[nodiscard]] const Keys& keys() const { return keys_; }
-  // Any key may have changed. Then keys() is empty.
+  // Returns whether every key must be treated as changed. In that case, keys() is empty.
   [[nodiscard]] bool has_all() const { return has_all_; }
   [[nodiscard]] bool empty() const { return keys_.empty() && !has_all_; }
 
@@ -149,7 +153,7 @@ class ChangedKeys {
 
  private:
   static constexpr std::size_t kMaxBytes = 8 << 20;
-  static constexpr std::size_t kOverheadBytes = 100;  // of each key; an estimate
+  static constexpr std::size_t kOverheadBytes = 100;  // estimated memory overhead per key
 
   Keys keys_;
   std::size_t size_bytes_ = 0;
@@ -160,21 +164,21 @@ using ChangeReports = AppliedReports<ChangedKeys>;
 
 struct KeyGain {
   static constexpr std::uint64_t kEverybody = ~std::uint64_t{0};
-  std::uint64_t elements = 0;  // how many clients can get one
-  bool is_more = false;        // true: in addition to earlier reports; false: all that the key has
+  std::uint64_t elements = 0;  // how many blocked clients can get an element
+  bool is_more = false;        // whether `elements` adds to earlier reports or replaces them
   std::uint64_t turn = 0;      // set by GainedKeys: lower for keys that were filled earlier
 };
 
 struct GainedKeys {
-  using Key = std::pair<std::uint32_t, std::string>;  // the database that clients select, the name
+  using Key = std::pair<std::uint32_t, std::string>;  // the database index and the key name
 
   std::map<Key, KeyGain> keys;
-  // Any key may have changed: databases were exchanged, or a snapshot was installed.
+  // Whether any key may have changed, because of SWAPDB or an installed snapshot.
   bool has_all = false;
   std::uint64_t turns = 0;
 
   [[nodiscard]] bool empty() const { return keys.empty() && !has_all; }
-  // In the order in which they were filled.
+  // Returns the entries of `keys` in the order in which the keys gained elements.
   [[nodiscard]] std::vector<const std::pair<const Key, KeyGain>*> in_turn() const {
     std::vector<const std::pair<const Key, KeyGain>*> sorted;
     sorted.reserve(keys.size());
@@ -182,7 +186,8 @@ struct GainedKeys {
     std::ranges::sort(sorted, {}, [](const auto* entry) { return entry->second.turn; });
     return sorted;
   }
-  // kEverybody stays, so that clients hear of a removed stream whatever its key holds afterwards.
+  // Merges `gain` into the report for `key`. kEverybody is never overwritten, so that all clients
+  // blocked on a deleted stream wake up, whatever the key holds afterwards.
   void add(Key key, const KeyGain& gain) {
     const auto [at, is_new] = keys.try_emplace(std::move(key));
     KeyGain& known = at->second;
@@ -213,20 +218,23 @@ class DatabaseNumbers {
   }
 
   // ---- Reading
-  // Odd while a change becomes visible.
+  // Returns the seqlock counter of the database numbers. It is odd while they are changing.
   [[nodiscard]] std::uint64_t version() const { return version_; }
   [[nodiscard]] std::uint32_t number(std::uint32_t database) const { return numbers_[database]; }
-  // Whether rows that were read since version() had this value belong to one state.
+  // Returns whether the database numbers have been stable since version() returned `version`. If
+  // so, the rows read in that time match the numbers.
   [[nodiscard]] bool is_unchanged(std::uint64_t version) const {
     return version % 2 == 0 && version_ == version;
   }
 
   // ---- Applying
-  // Call it before rows become visible together with other numbers.
+  // Marks the database numbers as changing if `next` has different ones. Call it before the batch's
+  // rows become visible.
   void begin_change(const DatabaseStates& next) {
     if (version_ % 2 == 0 && differs(next)) ++version_;
   }
-  // The rows are visible.
+  // Stores the new database numbers, and ends the change. Call it once the batch's rows are
+  // visible.
   void publish(const DatabaseStates& databases) {
     if (version_ % 2 == 0 && !differs(databases)) return;
     if (version_ % 2 == 0) ++version_;

@@ -20,32 +20,33 @@ namespace seshat {
 
 struct Command;
 
-// Applies one command of the table in kv/commands.hpp to `keys`, and appends its reply in RESP3.
-// Returns false if this node does not know the command.
+// A command of a log entry, with everything that kv::apply_command() needs to run it.
 struct CommandToApply {
   Keyspace& keys;
   std::span<const std::string_view> args;  // the command's name first
   std::uint64_t max_value_size_bytes = 0;
   std::string& reply;
-  const Budget* budget = nullptr;  // in a transaction
+  const Budget* budget = nullptr;  // the limits of the enclosing transaction, if any
   bool is_awaited = true;          // false: the reply is not needed
-  // For scripts
+  // The remaining fields are mainly for scripts.
   std::uint64_t max_key_size_bytes = 0;
   resp::Protocol protocol = resp::Protocol::kResp3;
-  std::string_view permissions = {};   // as in Operation
-  bool has_waited = false;             // the same
-  std::uint64_t max_memory_bytes = 0;  // the same
-  KeyScope scope = {};                 // the same
-  DiskState disk_state = {};           // the same
+  std::string_view permissions = {};   // the script's ACL rules; empty: no restrictions
+  bool has_waited = false;             // this is a retry of a blocking command
+  std::uint64_t max_memory_bytes = 0;  // the script's memory limit, as in Operation
+  KeyScope scope = {};                 // the keys that the script may use
+  DiskState disk_state = {};           // decides whether the script may add data
 };
 
 namespace kv {
 
-[[nodiscard]] bool apply_command(const CommandToApply& command);  // in kv.hpp
-// The keys that a command names; none if this node does not know it.
+// Applies one command of the table in kv/commands.hpp, and appends its reply in RESP3. Returns
+// false if this node does not know the command.
+[[nodiscard]] bool apply_command(const CommandToApply& command);
+// Returns the keys that a command names, or none if this node does not know the command.
 [[nodiscard]] std::vector<std::string_view> keys_of(std::span<const std::string_view> args);
-// The error text for arguments of a script that are too large; empty: they are not. It is a part of
-// the script's result, so it must be the same on every replica.
+// Returns the error text if a script calls `command` with arguments that are too large, and
+// otherwise "". The text is part of the script's result, so it must be the same on every replica.
 [[nodiscard]] std::string_view size_error(const Command& command,
                                           std::span<const std::string_view> args,
                                           const CommandToApply& to_apply);

@@ -36,10 +36,10 @@ inline constexpr std::string_view kNotPositive = "ERR value is out of range, mus
 inline constexpr std::int64_t kMost = std::numeric_limits<std::int64_t>::max();
 
 inline constexpr std::string_view kValueTooLarge = "ERR value too large";
-// Above the proto-max-bulk-len of Redis, the error has the text of Redis.
+// Redis' default proto-max-bulk-len. Larger values are refused with Redis' own error text.
 inline constexpr std::uint64_t kRedisMaxValueBytes = 512ULL << 20;
 
-// Returns whether a value may have this size. If not, it has written the error.
+// Returns whether a value may have this size. If not, writes an error reply.
 inline bool fits(const WriteCall& call, std::uint64_t size_bytes) {
   if (size_bytes <= call.max_value_size_bytes) return true;
   call.reply.error(size_bytes > kRedisMaxValueBytes
@@ -48,7 +48,7 @@ inline bool fits(const WriteCall& call, std::uint64_t size_bytes) {
   return false;
 }
 
-// Whether a command for strings must refuse this value; null: there is none. Writes the error.
+// Writes WRONGTYPE and returns true if `value` is not a string. Null (an absent key) is accepted.
 // The value must come from Keyspace::get_string() or get_strings().
 inline bool refuses(const StoredValue* value, resp::Writer& reply) {
   if (value == nullptr || value->type == ValueType::kString) return false;
@@ -58,22 +58,22 @@ inline bool refuses(const StoredValue* value, resp::Writer& reply) {
 
 inline constexpr std::int64_t kMinDatabase = std::numeric_limits<std::int32_t>::min();
 inline constexpr std::int64_t kMaxDatabase = std::numeric_limits<std::int32_t>::max();
-// The number of a database as Redis parses it, which may not exist. nullopt: `text` is no integer
-// of 32 bits.
+// Parses a database index as Redis does, without checking that the database exists. Returns nullopt
+// if `text` is not a 32-bit integer.
 inline std::optional<std::int64_t> parse_database(std::string_view text) {
   const auto database = resp::parse_integer(text);
   const bool fits = database && *database >= kMinDatabase && *database <= kMaxDatabase;
   return fits ? database : std::nullopt;
 }
 
-// The error text of Redis if parse_database() has refused `text`.
+// Returns Redis' error text for a `text` that parse_database() has refused.
 inline std::string database_error(std::string_view text) {
   if (!resp::parse_integer(text)) return std::string(kNotAnInteger);
   return "ERR value is out of range, value must between " + std::to_string(kMinDatabase) + " and " +
          std::to_string(kMaxDatabase);
 }
 
-// nullopt: the error was written.
+// Parses an integer. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<std::int64_t> integer(resp::Writer& reply,
                                                          std::string_view text) {
   const auto number = resp::parse_integer(text);
@@ -81,7 +81,8 @@ inline std::string database_error(std::string_view text) {
   return number;
 }
 
-// `problem` is the error for anything but a number of at least `least`.
+// Parses an integer of at least `least`. On failure, writes the error `problem` and returns
+// nullopt.
 [[nodiscard]] inline std::optional<std::int64_t> at_least(resp::Writer& reply,
                                                           std::string_view text, std::int64_t least,
                                                           std::string_view problem) {
@@ -91,7 +92,8 @@ inline std::string database_error(std::string_view text) {
   return std::nullopt;
 }
 
-// Any number but the smallest, whose absolute value does not exist.
+// Parses a count that may be negative. INT64_MIN is refused, because it can't be negated. On
+// failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<std::int64_t> any_count(resp::Writer& reply,
                                                            std::string_view text) {
   const auto number = integer(reply, text);
@@ -101,7 +103,8 @@ inline std::string database_error(std::string_view text) {
   return std::nullopt;
 }
 
-// What strtod() accepts, but without leading spaces, NaN, and numbers that are too large or small.
+// Parses a double as strtod() does, but returns nullopt for leading spaces, NaN, overflow and
+// underflow.
 [[nodiscard]] inline std::optional<double> number(std::string_view text) {
   const bool negative = text.starts_with('-');
   if (negative || text.starts_with('+')) text.remove_prefix(1);
@@ -115,7 +118,8 @@ inline std::string database_error(std::string_view text) {
   return negative ? -number : number;
 }
 
-// Positions from `first` to `last`, where negative ones count from the end.
+// A range of positions in a collection. range_of() computes it from inclusive Redis indexes, where
+// negative ones count from the end.
 struct Range {
   std::uint64_t first = 0;
   std::uint64_t count = 0;
@@ -130,7 +134,7 @@ struct Range {
   return {static_cast<std::uint64_t>(first), static_cast<std::uint64_t>(last - first + 1)};
 }
 
-// For HSCAN, SSCAN and ZSCAN.
+// The cursor and options of HSCAN, SSCAN and ZSCAN.
 struct ElementScan {
   std::uint64_t cursor = 0;
   std::uint64_t count = 10;
@@ -170,7 +174,7 @@ struct ElementScan {
       scan.pattern = options[i + 1];
     } else if (is_hash && equals_ignoring_case(options[i], "novalues")) {
       scan.with_values = false;
-      --i;  // it has no argument
+      --i;  // NOVALUES takes no argument
     } else {
       reply.error(wrong_scan_option(options[i]));
       return false;
@@ -179,10 +183,10 @@ struct ElementScan {
   return true;
 }
 
-// The keys without repetitions, in the order in which they first appear: SUNION k k k reads k once.
+// Returns the keys without duplicates, in order of first appearance: SUNION k k k reads k once.
 [[nodiscard]] inline std::vector<std::string_view> different(Args keys) {
   std::vector<std::string_view> found;
-  HashSet<std::string_view> seen;  // its order is not used
+  HashSet<std::string_view> seen;  // never iterated, so the result is deterministic
   for (const std::string_view key : keys) {
     if (seen.insert(key).second) found.push_back(key);
   }
@@ -198,7 +202,8 @@ struct CountedArguments {
   Args options;
 };
 
-// Of SINTERCARD, ZINTERCARD, LMPOP and ZMPOP. `at` is the position of the number.
+// Splits "numkeys key ... options", as in SINTERCARD, into keys and options. `at` is the position
+// of numkeys. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<CountedArguments> counted_arguments(Args args, std::size_t at,
                                                                        resp::Writer& reply) {
   const auto count =
@@ -216,7 +221,7 @@ struct CountedArguments {
 // The arguments of LMPOP and ZMPOP: numkeys key ... first|last [COUNT count].
 struct PopArguments {
   Args keys;
-  bool is_first = false;  // LEFT or MIN
+  bool is_first = false;  // true for LEFT or MIN, false for RIGHT or MAX
   std::uint64_t count = 1;
 };
 
@@ -244,7 +249,8 @@ struct PopArguments {
   return parsed;
 }
 
-// The LIMIT of SINTERCARD and ZINTERCARD. nullopt: an error was written.
+// Parses the LIMIT option of SINTERCARD and ZINTERCARD. On failure, writes an error reply and
+// returns nullopt.
 [[nodiscard]] inline std::optional<std::size_t> cardinality_limit(Args options,
                                                                   resp::Writer& reply) {
   std::int64_t limit = 0;

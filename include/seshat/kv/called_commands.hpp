@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/called_commands.hpp - the commands that scripts have called, for MONITOR and INFO commandstats.
+// seshat/kv/called_commands.hpp - the commands that scripts called, for MONITOR and commandstats.
 //
-// A script may run on another thread or node, and may be stopped and run again. So the report of its
-// last run travels with its reply, as lines:
+// A script may run on another thread or node, and may be stopped and run again. So the report of
+// its last run travels with its reply, as lines:
 //
 //   set 2 0               for each command: how often it was called, and how often it failed
 //   0 "set" "k" "v"       for each call, if MONITOR is on: the database and the arguments
@@ -39,7 +39,8 @@ class CalledCommands {
   explicit CalledCommands(bool is_monitored, bool tracks_keys = false)
       : is_monitored_(is_monitored), tracks_keys_(tracks_keys) {}
 
-  // `command`: a name from the table of commands.
+  // Records one call by a script. `command` must be a name from the command table, because it is
+  // not copied.
   void add(std::string_view command, std::uint32_t database, std::span<const std::string_view> args,
            bool has_failed) {
     auto count = std::ranges::find(counts_, command, &Count::command);
@@ -64,7 +65,8 @@ class CalledCommands {
     for (const char byte : key) append_hex(keys_, static_cast<unsigned char>(byte), 2);
     keys_ += '\n';
   }
-  // Returns the keys of a report. nullopt: it has no list of them, or they were too many.
+  // Returns the keys that a script has read, according to its `report`. Returns nullopt if keys
+  // were not tracked, or if there were too many.
   [[nodiscard]] static std::optional<std::vector<std::string>> keys_in(std::string_view report) {
     if (!report.starts_with(kHasKeys)) return std::nullopt;
     std::vector<std::string> keys;
@@ -80,8 +82,8 @@ class CalledCommands {
     return keys;
   }
 
-  // The script would fail with a sharded database 0, or with any second shard. Its report then has
-  // one call of this name.
+  // Pseudo-commands that mark a script in its report. kCrossesSlots means that the script would
+  // fail if database 0 were sharded, kCrossesDatabases that it would fail with any second shard.
   static constexpr std::string_view kCrossesSlots = "!slots";
   static constexpr std::string_view kCrossesDatabases = "!databases";
   void note(std::string_view name) {
@@ -126,7 +128,7 @@ class CalledCommands {
   bool is_monitored_;
   bool tracks_keys_;
   std::set<std::string> read_;
-  std::string keys_;  // their lines in the report
+  std::string keys_;  // the report's lines for the keys in `read_`
   std::vector<Count> counts_;
   std::string lines_;
 };

@@ -37,65 +37,75 @@
 namespace seshat {
 
 struct Command;
-struct LocalCall;                                // server/control.hpp
+struct LocalCall;                                // defined in server/control.hpp
 using Args = std::span<const std::string_view>;  // the command's name first
 
 // ---- What a command's function is given ---------------------------------------------------------
 
-inline constexpr int kNoKey = 1 << 30;                         // for ReadCall::first_key
-inline constexpr std::uint64_t kMinStepsOfRead = 250'000'000;  // no write waits for a read
+inline constexpr int kNoKey = 1 << 30;  // a ReadCall::first_key that matches no argument
+// The lowest step limit for a script that runs as a read. It can be high, because reads do not
+// delay writes.
+inline constexpr std::uint64_t kMinStepsOfRead = 250'000'000;
 
-// Asks ReplicatedStore::times() only when a key with an expiry time is found. For the event loop.
+// The arguments for a deferred call of ReplicatedStore::times(), which a read makes only if it
+// finds a key with an expiry time. Only the event loop may use it.
 struct GroupTimes {
   const ReplicatedStore& store;
   GroupId group;
   bool read_only;
-  bool is_fresh = false;  // as in ReadTimes
+  bool is_fresh = false;  // passed on to ReadTimes::is_fresh
 };
 
 // One request of a read command.
 struct ReadCall {
   const OrderedMap& map;
   Args args;
-  Slot slot;  // of the first key
+  Slot slot;  // the slot of the first key
   ReadScratch& scratch;
-  std::variant<ReadTimes, GroupTimes> clock;    // read only for keys that expire
-  int first_key = 1;                            // the argument that `slot` belongs to
-  std::optional<std::uint64_t> key_count = {};  // if the caller knows it better than the map
-  // A longer reply is an error. Only commands with many keys or values come near it.
+  std::variant<ReadTimes, GroupTimes> clock;    // consulted only for keys that can expire
+  int first_key = 1;                            // position in `args` of the key in `slot`
+  std::optional<std::uint64_t> key_count = {};  // if set, overrides the key count in `map`
+  // The limits on reply size and work. Only commands with many keys or values come near them.
   Budget budget = {};
-  std::uint32_t database = 0;  // that the client has selected
-  std::uint32_t number = 0;    // of this database in row keys; a scan alone reads it itself
-  // For commands that choose elements at random. In a log entry, it is the same on every replica.
-  // 0: any choice will do.
+  std::uint32_t database = 0;  // the database that the client has selected
+  // The number of `database` in row keys. A scan outside a transaction or script looks it up
+  // itself.
+  std::uint32_t number = 0;
+  // The seed for commands that choose elements at random. In a log entry, it is the same on every
+  // replica. If it is 0, the command picks its own seed.
   std::uint64_t random_seed = 0;
-  // Not null if the request can wait and run again. The command may put here the arguments with
-  // which it runs then.
+  // Where a blocking command may store the arguments for its retry. Null if the request can't
+  // block.
   std::vector<std::string>* next_args = nullptr;
   bool has_waited = false;  // an earlier attempt has found nothing
-  // Null in log entries, where all replicas must reply the same.
+  // The node's record of when keys were used. Null in log entries, where all replicas must give the
+  // same reply.
   KeyUses* uses = nullptr;
-  // For scripts, which may select databases. Null in log entries.
+  // The number of each database in row keys, for scripts that call SELECT. Null in log entries.
   const DatabaseNumbers* numbers = nullptr;
-  std::string_view permissions = {};   // of a script, as in Operation
-  std::uint64_t max_memory_bytes = 0;  // the same
-  bool is_frozen = false;              // the map is a snapshot, which nobody changes
-  KeyScope scope = {};                 // of a script
-  CalledCommands* called = nullptr;    // the same; may be null
-  const KeySet* absent = nullptr;      // for scans: see Ownership; may be null
-  ClusterVersion cluster_version = ClusterVersion::kNewest;  // older only in log entries
-  std::uint64_t max_steps = kMinStepsOfRead;                 // of a script that is not urgent
-  bool is_nested = false;                                    // in a transaction or script
+  std::string_view permissions = {};   // a script's ACL rules; empty: no restrictions
+  std::uint64_t max_memory_bytes = 0;  // a script's memory limit, as in Operation
+  bool is_frozen = false;              // `map` is a snapshot that does not change
+  KeyScope scope = {};                 // the keys that a script may use
+  CalledCommands* called = nullptr;    // records a script's calls; may be null
+  const KeySet* absent = nullptr;      // keys that scans skip (Ownership::absent); may be null
+  // The version whose behavior the command must have. Only log entries use an older one.
+  ClusterVersion cluster_version = ClusterVersion::kNewest;
+  // The step limit for a script, unless `budget.is_urgent` is set.
+  std::uint64_t max_steps = kMinStepsOfRead;
+  bool is_nested = false;  // the read runs in a transaction or script
 
   [[nodiscard]] ReadTimes times() const;
 
-  // Returns kFound, kAbsent, or why the answer is unknown. `value.data` points into the scratch.
+  // Looks up `key`. Returns kFound, kAbsent, or why the answer is unknown. `value.data` points into
+  // `scratch`.
   [[nodiscard]] Lookup get(std::string_view key, StoredValue& value) const;
-  // Looks several keys up at one moment. Calls visit(value) for each, with nullptr for an absent
-  // key, until it returns false.
+  // Looks up several keys atomically. Calls visit(value) for each, with nullptr for an absent key,
+  // until `visit` returns false.
   template <class Visit>
   [[nodiscard]] Lookup get_all(Args keys, Visit visit) const;
-  // What a read function returns after it has replied to kFound or kAbsent.
+  // Converts the result of a lookup to the result of a ReadFunction. kAbsent becomes kFound,
+  // because an absent key also gets a reply.
   [[nodiscard]] static Lookup answered(Lookup lookup) {
     return lookup == Lookup::kAbsent ? Lookup::kFound : lookup;
   }
@@ -105,22 +115,24 @@ struct ReadCall {
 // it is applied.
 struct WriteCall {
   Keyspace* keys;         // null: check the arguments only, and reply if they are wrong
-  std::string_view name;  // of the command
+  std::string_view name;  // the command's name
   Args args;
   std::uint64_t max_value_size_bytes;
   resp::Writer& reply;
-  std::uint32_t database = 0;             // that the client has selected
-  std::uint32_t databases = kDatabases;   // how many it may name
+  std::uint32_t database = 0;             // the database that the client has selected
+  std::uint32_t databases = kDatabases;   // the number of databases in the cluster
   const CommandToApply* entry = nullptr;  // null: the request is not in the log yet
-  bool has_waited = false;                // as in Operation
-  bool is_urgent = false;                 // the check may leave slow parts to the log entry
+  bool has_waited = false;                // this is a retry of a blocking command
+  bool is_urgent = false;                 // slow checks may be deferred until the entry applies
 
   [[nodiscard]] bool checking() const { return keys == nullptr; }
-  // As Keyspace::count_work_since(). It also counts while the arguments of a script's call are checked.
+  // Charges `bytes` of work to the log entry if the cluster has at least this `version`. Returns
+  // false if that exceeds the entry's limit. It also counts while a script's call is only checked.
   [[nodiscard]] bool count_work_since(ClusterVersion version, std::uint64_t bytes) const {
     return entry == nullptr || entry->keys.count_work_since(version, bytes);
   }
-  // As in Redis, a client that waits for a key keeps waiting if the key gets another type.
+  // Returns whether a blocked client must skip `key`, because it now holds another type than
+  // `type`. As in Redis, the client keeps waiting instead of getting WRONGTYPE.
   [[nodiscard]] bool waits_past(std::string_view key, ValueType type) const {
     const StoredValue* const value = has_waited ? keys->get(key) : nullptr;
     return value != nullptr && value->type != type;
@@ -146,8 +158,8 @@ inline void refuse_expire_time(const WriteCall& call) {
   call.reply.error("ERR invalid expire time in '" + std::string(call.name) + "' command");
 }
 
-// Returns milliseconds since 1970, which may be in the past or negative. nullopt: an error was
-// written.
+// Converts `time` to milliseconds since 1970, which may be in the past or negative. On failure,
+// writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<std::int64_t> any_expire_time(const WriteCall& call,
                                                                  const ExpireTime& time) {
   const auto given = resp::parse_integer(time.text);
@@ -169,7 +181,8 @@ inline void refuse_expire_time(const WriteCall& call) {
   return at_ms;
 }
 
-// The same, but 0 and less are errors, as in Redis for most commands.
+// Converts `time` to milliseconds since 1970. An argument of 0 or less is invalid, as in most Redis
+// commands. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<std::uint64_t> expire_time(const WriteCall& call,
                                                               const ExpireTime& time) {
   const auto given = resp::parse_integer(time.text);
@@ -184,11 +197,11 @@ inline void refuse_expire_time(const WriteCall& call) {
 
 // ---- The table ----------------------------------------------------------------------------------
 
-// What a write function appends instead of null_array(). RESP3 has only one null, but a client that
-// speaks RESP2 gets a null array.
+// The null array reply, which write functions append instead of calling null_array(). They reply in
+// RESP3, which has only one null, but a RESP2 client must still get a null array.
 inline constexpr std::string_view kNullArrayReply = "*-1\r\n";
 
-// For channels, and for the patterns that clients subscribe to.
+// The size limit for channel names and subscription patterns.
 inline constexpr std::size_t kMaxChannelBytes = 16'384;
 inline constexpr std::string_view kChannelTooLarge =
     "ERR channel too large: a name or pattern may have at most 16384 bytes";
@@ -196,7 +209,7 @@ inline constexpr std::string_view kChannelTooLarge =
 inline constexpr std::string_view kDiskFull =
     "ERR disk full: less than limits.min_free_disk_mb is left on a majority of the nodes; "
     "delete keys, or free some space there";
-// A reason follows, such as one of the next three.
+// The start of the error for a stopped script. A reason follows, such as one of the next three.
 inline constexpr std::string_view kScriptStopped =
     "ERR the script was stopped, and nothing was changed: ";
 inline constexpr std::string_view kNeedsMoreSteps =
@@ -209,11 +222,13 @@ inline constexpr std::string_view kRepliesTooMuch =
     "or are above 256 MB";
 
 using LocalFunction = void (*)(const LocalCall& call);
-// Appends the reply and returns kFound. If it returns anything else, it has appended nothing.
+// Executes a read command: appends the reply and returns kFound. If it returns anything else, it
+// has appended nothing.
 using ReadFunction = Lookup (*)(const ReadCall& call, resp::Writer& reply);
-// Appends the reply. If `call.checking()`, it appends only errors.
+// Executes a write command, and appends the reply. If `call.checking()`, it appends only errors.
 using WriteFunction = void (*)(WriteCall& call);
-// For commands that differ in constants: LPUSH is &write_with<push, End::kLeft, IfAbsent::kCreate>.
+// read_with() and write_with() bind constant arguments, so that several commands can share a
+// function: LPUSH is &write_with<push, End::kLeft, IfAbsent::kCreate>.
 template <auto kFunction, auto... kConstants>
 Lookup read_with(const ReadCall& call, resp::Writer& reply) {
   return kFunction(call, reply, kConstants...);
@@ -224,27 +239,28 @@ void write_with(WriteCall& call) {
   kFunction(call, kConstants...);
 }
 
-// For blocking commands. Their functions never wait: they reply null if they find nothing, and the
-// server repeats the request when one of its keys gains something (server/blocked_clients.hpp). In
-// MULTI and scripts, nothing waits, and null is the reply. Returns how long the request may wait,
-// in ms; 0: forever; nullopt: it does not wait.
+// Returns the timeout of a blocking request in ms: 0 for no timeout, nullopt if it does not block.
+// The command's own function never waits. It replies null if it finds nothing, and the server
+// repeats the request when one of its keys gains an element (server/blocked_clients.hpp). In MULTI
+// and scripts, null is the final reply.
 using WaitFunction = std::optional<std::uint64_t> (*)(Args args);
-// Whether a request of a write command changes nothing.
+// Returns whether a write command only reads when it has these arguments.
 using OnlyReadsFunction = bool (*)(Args args);
-// Returns the consumer group of a request. Those of different groups do not compete for elements.
+// Returns the consumer group of a request. Requests of different groups do not compete for
+// elements.
 using ShareFunction = std::string_view (*)(Args args);
-// Fills the request. If it returns an error text, the cluster is not asked.
+// Builds an AdminRequest from the arguments. If it returns an error text, the request is not sent.
 using AdminFunction = std::optional<std::string> (*)(Args args, AdminRequest& request);
 
 enum class CommandKind : std::uint8_t {
   kContainer,  // has only subcommands
   kRead,       // looks up keys once this node may serve a linearizable read
   kScan,       // a read of all keys: never on the event loop
-  kWatch,      // a read for a later EXEC
+  kWatch,      // WATCH: a read whose result a later EXEC checks
   kWrite,      // changes keys when its log entry is applied, on every replica
   kAdmin,      // turns its arguments into an AdminRequest, which the cluster carries out
   kLocal,      // answers from the session and the server, and never touches Raft
-  // Local commands of which server/requests/executor.hpp does the main part
+  // Local commands that are mostly implemented in server/requests/executor.hpp
   kExec,
   kChangeUsers,
   kBackup,
@@ -273,14 +289,14 @@ enum CommandFlag : std::uint32_t {
   // Properties that COMMAND does not show
   kOnFollowers = 1U << 15,          // as in Redis, a follower answers it without READONLY
   kReturnsValues = 1U << 16,        // its reply may contain a stored value for each key
-  kReturnsValueWithGet = 1U << 17,  // the same if GET is among its options
-  kAsksAboutKeys = 1U << 18,        // does not count as a use of its keys: see kv/key_uses.hpp
-  kChecksSizes = 1U << 19,          // its function knows how large its arguments may be
+  kReturnsValueWithGet = 1U << 17,  // like kReturnsValues, but only with the option GET
+  kAsksAboutKeys = 1U << 18,        // does not update its keys' idle time (kv/key_uses.hpp)
+  kChecksSizes = 1U << 19,          // its function checks the argument sizes itself
   kScripting = 1U << 20,        // runs, stores or removes scripts: needs OperationType::kScripts
-  kNoMulti = 1U << 21,          // not inside a transaction
+  kNoMulti = 1U << 21,          // not allowed inside a transaction
   kRunsInMulti = 1U << 22,      // runs at once after MULTI, instead of being queued
-  kForgetsWatches = 1U << 23,   // waits for earlier WATCHes that are still being read
-  kSelects = 1U << 24,          // SELECT: changes where later commands run
+  kForgetsWatches = 1U << 23,   // clears WATCHes, so it waits for those still in flight
+  kSelects = 1U << 24,          // SELECT: changes the database of later commands
   kWaitsForReplies = 1U << 25,  // runs after all earlier requests of its client are answered
   kSubscribes = 1U << 26,       // SUBSCRIBE and the like
   kHearsChanges = 1U << 27,     // CLIENT TRACKING: needs the reports of changed keys
@@ -291,47 +307,49 @@ enum CommandFlag : std::uint32_t {
   kPublishes = 1U << 30,  // PUBLISH and SPUBLISH
 };
 
-// What a command uses. It decides how the command is split over shards, like Redis' request_policy.
+// Which data a command accesses. This decides how the command is split over shards, like Redis'
+// request_policy.
 enum class Reach : std::uint8_t {
   kKeys,            // the keys that it names
-  kEachKey,         // the same, but it can be divided into one command for each shard
-  kPatterns,        // also keys that patterns lead to
+  kEachKey,         // the keys that it names, independently: it can be split by shard
+  kPatterns,        // the keys that it names, and those that its patterns refer to (SORT)
   kSlot,            // all keys of the slot that it names
   kDatabase,        // all keys of the selected database
-  kTwoDatabases,    // keys of another database, too
-  kDatabaseOption,  // the same, if it has the option DB
-  kCode,            // some scripts, of which each shard has a copy
+  kTwoDatabases,    // keys of two databases
+  kDatabaseOption,  // like kTwoDatabases, but only with the option DB
+  kCode,            // stored scripts, of which each shard has a copy
   kEverything,      // all keys, scripts or functions of the cluster
 };
 
 // How the replies of several shards become one, like Redis' response_policy.
 enum class Merge : std::uint8_t {
   kAllSucceeded,  // the first error, or else any reply
-  kOneSucceeded,  // the same, but "not found" is no error if another shard succeeds
+  kOneSucceeded,  // like kAllSucceeded, but ignores "not found" if any shard succeeds
   kSum,
-  kLogicalAnd,   // of arrays, element by element
-  kConcatenate,  // arrays
-  kByKey,        // arrays, in the order of the request's keys
-  kRandom,       // one that is not null
+  kLogicalAnd,   // the AND of the arrays, element by element
+  kConcatenate,  // the arrays, one after another
+  kByKey,        // the arrays' elements, in the order of the request's keys
+  kRandom,       // a random reply that is not null
   kCursor,       // one shard at a time; the cursor says which
 };
 
-// How the reply in RESP2 differs from that in RESP3, apart from what all types have in common.
+// How a command's RESP2 reply differs from its RESP3 reply, beyond the standard type conversions.
 enum class Resp2Form : std::uint8_t {
   kUsual,
-  kFlatPairs,         // an array of pairs is flat
-  kPairsByKey,        // a map is an array of pairs, and each null stands for an array
-  kNullArrays,        // each null stands for an array
-  kEndsWithNullArray  // a null at the end stands for an array
+  kFlatPairs,         // an array of pairs becomes a flat array
+  kPairsByKey,        // a map becomes an array of pairs, and each null a null array
+  kNullArrays,        // each null becomes a null array
+  kEndsWithNullArray  // a null at the end becomes a null array
 };
 
-// The positions of keys among the arguments: first, first + step, and so on up to last. A negative
-// `last` counts from the end; 0 means no keys. `access` says what the command does with them, in
-// Redis' words. `count_at` is the position of a number: as many keys follow it, in addition to the
-// others. If there are no others, `step` is their distance. 0: there is no such number. `streams_at` is the first position at which the word STREAMS
-// may stand; the keys are the first half of what follows it. 0: there is no such word.
-// `store_at` is the first position at which STORE or STOREDIST may stand; another key follows it.
-// 0: there are no such options.
+// Where a command's keys are among its arguments. A position of 0 means "none".
+//   first, last, step  Keys are at first, first + step, ... last. A negative `last` counts from
+//                      the end.
+//   access             The flags of Redis' key specifications, such as "RW access update".
+//   count_at           The position of numkeys; that many further keys follow it. If `first` is
+//                      0, they are `step` apart.
+//   streams_at         The earliest position of STREAMS. The first half of what follows are keys.
+//   store_at           The earliest position of STORE or STOREDIST, which a key follows.
 struct KeyPositions {
   int first = 0;
   int last = 0;
@@ -358,8 +376,8 @@ constexpr CommandKind usual_kind(std::uint32_t flags, bool reads, bool writes, b
   return is_admin ? CommandKind::kAdmin : CommandKind::kContainer;
 }
 
-// A function of a command, or none. It can be asked at compile time whether it was set. With
-// -fsanitize=null, g++ can't compare a plain pointer to a function then.
+// An optional function pointer whose presence can be tested at compile time. A plain pointer would
+// not do: with -fsanitize=null, g++ can't compare it in a constant expression.
 template <class Function>
 class FunctionOf {
  public:
@@ -377,33 +395,34 @@ class FunctionOf {
 
 struct Command {
   std::string_view name;  // lower case; for subcommands "client|list"
-  // One function, which decides the kind. Scripts have two: they are read first if they may, and
-  // `write` is for log entries.
+  // The command's implementation. Usually one of these is set, and it determines `kind`. Script
+  // commands set two: `read` is tried first if allowed, and `write` runs in log entries.
   FunctionOf<ReadFunction> read = {};
   FunctionOf<WriteFunction> write = {};
   FunctionOf<LocalFunction> local = {};
   FunctionOf<AdminFunction> admin = {};
-  int arity = 0;  // with the name; negative: at least that many
+  int arity = 0;  // number of arguments, including the name; -N: at least N
   std::uint32_t flags = 0;
   KeyPositions keys = {};
-  std::string_view group = {};  // as COMMAND DOCS shows it
-  std::string_view since = {};  // the version of Redis, or for SESHAT.* of Seshat
+  std::string_view group = {};  // the command group that COMMAND DOCS shows
+  std::string_view since = {};  // the Redis version that added it (SESHAT.*: Seshat's)
   std::string_view complexity = {};
   std::string_view summary = {};
   std::string_view arguments = {};  // "key value [NX | XX]"; see server/commands/syntax.hpp
   CommandKind kind =
       usual_kind(flags, read.is_set(), write.is_set(), local.is_set(), admin.is_set());
-  // Without options and in database 0, its log entry has this type.
+  // The operation type of the command's log entry if it has no options and runs in database 0.
   OperationType plain = OperationType::kCommand;
   std::span<const Command> subcommands = {};
   WaitFunction waits = nullptr;
   ShareFunction shares_with = nullptr;
-  // For BITFIELD. If it only reads, so does the command of the same name with "_ro".
+  // Detects BITFIELD requests that only read. They run as the command's "_ro" variant.
   OnlyReadsFunction only_reads = nullptr;
   Resp2Form resp2 = Resp2Form::kUsual;
   Reach reach = Reach::kKeys;
   Merge merge = Merge::kAllSucceeded;
-  // Until the cluster has this version, clients get an error, and logged scripts do not see it.
+  // The cluster version that introduced the command. In an older cluster, clients get an error, and
+  // scripts in log entries do not see the command.
   ClusterVersion first_version = ClusterVersion::k1_0;
   std::string_view short_name = name_after_bar(name);  // "list" of "client|list"
 
@@ -412,11 +431,12 @@ struct Command {
   [[nodiscard]] constexpr bool is_read() const {
     return kind == CommandKind::kRead || kind == CommandKind::kScan || kind == CommandKind::kWatch;
   }
-  // Returns whether transactions may contain it in a cluster of this version.
+  // Returns whether transactions may contain the command in a cluster of this version.
   [[nodiscard]] constexpr bool may_be_nested(ClusterVersion version) const {
     return !has(kNoMulti) && (kind != CommandKind::kScan || version >= ClusterVersion::k1_1);
   }
-  // Whether it runs in log entries: in transactions and scripts, it does so even if it only reads.
+  // Returns whether the command reads or writes keys. Such commands can run in log entries, the
+  // reads as part of a transaction or script.
   [[nodiscard]] constexpr bool is_about_keys() const { return is_read() || is_write(); }
 };
 
@@ -427,7 +447,7 @@ struct Command {
          ": upgrade all nodes, and check that none has cluster.auto_upgrade = false";
 }
 
-// Completes a table whose commands belong to the same group, except for those that name another.
+// Returns `commands` with `group` filled in for each command that has no group yet.
 template <std::size_t kCount>
 consteval std::array<Command, kCount> in_group(std::string_view group,
                                                std::array<Command, kCount> commands) {
@@ -439,7 +459,7 @@ consteval std::array<Command, kCount> in_group(std::string_view group,
 
 using CommandTable = std::span<const Command>;
 
-// Finds a name in upper or lower case; nullptr: unknown. This searches the whole table.
+// Finds a command by linear search, ignoring case. Returns nullptr if the name is unknown.
 [[nodiscard]] inline const Command* find_command(CommandTable table, std::string_view name) {
   for (const Command& command : table) {
     if (equals_ignoring_case(command.short_name, name)) return &command;
@@ -447,7 +467,8 @@ using CommandTable = std::span<const Command>;
   return nullptr;
 }
 
-// The same for a full name, such as "get" or "client|list".
+// Finds a command or subcommand by its full name, such as "get" or "client|list". Returns nullptr
+// if the name is unknown.
 [[nodiscard]] inline const Command* find_full_name(CommandTable table, std::string_view name) {
   const std::size_t bar = name.find('|');
   const Command* command = find_command(table, name.substr(0, bar));
@@ -455,7 +476,8 @@ using CommandTable = std::span<const Command>;
   return find_command(command->subcommands, name.substr(bar + 1));
 }
 
-// Returns the subcommand that a request names, or `command` if it has none; nullptr: unknown.
+// Returns the subcommand that a request names, or `command` if it names none. Returns nullptr if
+// the subcommand is unknown.
 [[nodiscard]] inline const Command* named_by(const Command* command, Args args) {
   if (command == nullptr || command->subcommands.empty() || args.size() < 2) return command;
   return find_command(command->subcommands, args[1]);
@@ -464,14 +486,14 @@ using CommandTable = std::span<const Command>;
 // The commands of several tables, sorted by name, with a hash table of their names.
 class CommandIndex {
  public:
-  // Takes the commands and subcommands that a cluster of this version has.
+  // Indexes those commands and subcommands of `tables` that exist in this cluster version.
   explicit CommandIndex(std::initializer_list<CommandTable> tables,
                         ClusterVersion version = ClusterVersion::kNewest);
   CommandIndex(const CommandIndex&) = delete;
   CommandIndex& operator=(const CommandIndex&) = delete;
 
   [[nodiscard]] CommandTable all() const { return commands_; }
-  // The command or subcommand that a request names; nullptr: there is none.
+  // Returns the command or subcommand that a request names, or nullptr if there is none.
   [[nodiscard]] const Command* find(Args args) const {
     return args.empty() ? nullptr : named_by(find(args[0]), args);
   }
@@ -486,9 +508,9 @@ class CommandIndex {
   }
 
  private:
-  static constexpr std::size_t kPlaces = 1024;  // more than twice as many as commands
+  static constexpr std::size_t kPlaces = 1024;  // more than twice the number of commands
 
-  // `name` must not be empty. Upper and lower case have the same place.
+  // Returns the hash bucket of `name`, ignoring case. `name` must not be empty.
   [[nodiscard]] static std::size_t place_of(std::string_view name) {
     const auto folded = [](char c) -> std::size_t {
       return static_cast<unsigned char>(to_lower(c));
@@ -497,15 +519,17 @@ class CommandIndex {
   }
 
   std::vector<Command> commands_;
-  std::vector<std::vector<Command>> subcommands_;  // those lists that had to be shortened
-  // A command's number, counted from 1, stands at the place of its name or soon after it. 0: empty.
+  // Copies of the subcommand lists from which subcommands of newer versions were removed.
+  std::vector<std::vector<Command>> subcommands_;
+  // A hash table with linear probing. Each bucket holds 1 + an index into `commands_`, or 0 if
+  // empty.
   std::array<std::uint16_t, kPlaces> places_{};
 };
 
 namespace kv {
 
-// All commands about keys, sorted by name, and the one that a request names; nullptr: none. Does not
-// check the number of arguments. See kv/commands.hpp.
+// commands() returns all commands that access keys, sorted by name. find() returns the one that a
+// request names, or nullptr; it does not check the arity. Both are defined in kv/commands.hpp.
 [[nodiscard]] CommandTable commands();
 [[nodiscard]] const Command* find(Args args);
 
@@ -516,7 +540,7 @@ namespace kv {
   return command.arity >= 0 ? count == command.arity : count >= -command.arity;
 }
 
-// Whether an argument is a key. The name is argument 0.
+// Returns whether the argument at `index` is a key. The command's name is argument 0.
 [[nodiscard]] bool is_key(const Command& command, std::size_t index, Args args);
 // Calls visit(position) for each argument that is a key. The number of arguments must be right.
 template <class Visit>
@@ -527,17 +551,18 @@ void for_each_key(const Command& command, Args args, Visit visit) {
   for_each_key_position(command, args, [&](std::size_t position) { visit(args[position]); });
 }
 
-// Remembers that a command has used its keys. `uses` may be null. `number` is that of their
-// database in row keys.
+// Records in `uses`, unless it is null, that a command has accessed its keys. `number` is the
+// number of their database in row keys.
 inline void note_uses(KeyUses* uses, const Command& command, Args args, std::uint32_t number) {
   if (uses == nullptr || !uses->is_recording() || command.has(kAsksAboutKeys)) return;
   for_each_key(command, args, [&](std::string_view key) { uses->note(number, key); });
 }
 
-// Whether a blocking command puts what it takes into its second key: BLMOVE and BRPOPLPUSH.
+// Returns whether a blocking command pushes the popped element to its second key, as BLMOVE and
+// BRPOPLPUSH do.
 [[nodiscard]] inline bool moves_element(const Command& command) { return command.has(kDenyOom); }
 
-// The keys that a blocking command waits for: all of them, but not the destination of BLMOVE.
+// Returns the keys that a blocking command waits for: all except the destination of BLMOVE.
 [[nodiscard]] inline std::vector<std::string> awaited_keys(const Command& command, Args args) {
   std::vector<std::string> keys;
   for_each_key(command, args, [&](std::string_view key) {
@@ -547,7 +572,8 @@ inline void note_uses(KeyUses* uses, const Command& command, Args args, std::uin
   return keys;
 }
 
-// Whether a reply is null, in any protocol: a blocking command has found nothing.
+// Returns whether `reply` is a RESP2 or RESP3 null, which a blocking command replies if it finds
+// nothing.
 [[nodiscard]] inline bool is_null(std::string_view reply) {
   return reply == "_\r\n" || reply == "$-1\r\n" || reply == kNullArrayReply;
 }
@@ -555,8 +581,6 @@ inline void note_uses(KeyUses* uses, const Command& command, Args args, std::uin
 [[nodiscard]] inline std::string wrong_arity_text(std::string_view command_name) {
   return "ERR wrong number of arguments for '" + std::string(command_name) + "' command";
 }
-
-// the text of Redis
 
 // =================================================================================================
 // Bodies
@@ -585,7 +609,8 @@ inline CommandIndex::CommandIndex(std::initializer_list<CommandTable> tables,
   }
 }
 
-// The keys of XREAD and XREADGROUP. None, if the number of what follows the word is odd.
+// Returns the positions [first, end) of the keys of XREAD or XREADGROUP. The range is empty if an
+// odd number of arguments follows STREAMS.
 inline std::pair<std::size_t, std::size_t> keys_of_streams(Args args) {
   for (std::size_t at = 1; at < args.size(); ++at) {
     if (equals_ignoring_case(args[at], "streams")) {
@@ -599,8 +624,8 @@ inline std::pair<std::size_t, std::size_t> keys_of_streams(Args args) {
   return {0, 0};
 }
 
-// The positions of the keys that follow a number: the first one, and the one after the last. After
-// a wrong number there are no keys; the command will reply with an error.
+// Returns the positions [first, end) of the keys that follow numkeys or STREAMS. The range is empty
+// if numkeys is invalid; the command will then reply with an error.
 inline std::pair<std::size_t, std::size_t> counted_keys(const KeyPositions& keys, Args args) {
   if (keys.streams_at != 0) return keys_of_streams(args);
   const auto at = static_cast<std::size_t>(keys.count_at);
@@ -612,13 +637,14 @@ inline std::pair<std::size_t, std::size_t> counted_keys(const KeyPositions& keys
   return {at + 1, at + 1 + static_cast<std::size_t>(*count) * keys.counted_step()};
 }
 
-// The position of the key in which SORT and GEORADIUS store their result. 0: they only reply.
+// Returns the position of the key in which SORT or GEORADIUS stores its result, or 0 if there is
+// none.
 inline std::size_t stored_key(const KeyPositions& keys, Args args) {
   if (keys.store_at == 0) return 0;
   const auto is = [&](std::size_t at, std::string_view name) {
     return equals_ignoring_case(args[at], name);
   };
-  std::size_t found = 0;  // the last one counts
+  std::size_t found = 0;  // the last STORE option wins
   for (auto at = static_cast<std::size_t>(keys.store_at); at + 1 < args.size(); ++at) {
     if (is(at, "store") || is(at, "storedist")) {
       found = ++at;
@@ -656,7 +682,7 @@ void for_each_key_position(const Command& command, Args args, Visit visit) {
   for (std::int64_t i = keys.first; i <= last && i < size; i += keys.step) {
     visit(static_cast<std::size_t>(i));
   }
-  if (keys.store_at == 0) return;  // the usual case, without a call
+  if (keys.store_at == 0) return;  // fast path: most commands have no STORE option
   if (const std::size_t stored = stored_key(keys, args); stored != 0) visit(stored);
 }
 

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/command_info.hpp - the replies of COMMAND: flags, keys and categories of commands.
 //
-// Each function answers one subcommand from a table. Clients are told about all commands
-// (server/commands/docs.hpp), scripts about those that they know (kv/script_calls.hpp). Replies have
+// Each function answers one subcommand from a table. Clients see all commands
+// (server/commands/docs.hpp), scripts only those that they know (kv/script_calls.hpp). Replies have
 // the layout of Redis 7.4.
 //
 // Threads: any.
@@ -53,7 +53,9 @@ inline std::vector<std::string_view> flag_names(const Command& command) {
   return names;
 }
 
-// https://redis.io/docs/latest/develop/reference/command-tips/ . Clients concatenate by default.
+// Returns the command's request_policy and response_policy tips. Concatenating the replies needs no
+// tip, because clients do that by default.
+// See https://redis.io/docs/latest/develop/reference/command-tips/
 inline std::vector<std::string> tips(const Command& command) {
   constexpr std::array<std::string_view, 8> kMerges = {
       "all_succeeded", "one_succeeded", "agg_sum", "agg_logical_and", "", "", "special", "special"};
@@ -75,9 +77,9 @@ void simple_strings(const Names& names, resp::Writer& reply) {
   for (const auto& name : names) reply.simple_string(name);
 }
 
-// The beginning of a key specification as Redis 7 gives it: where the search begins, and how the
-// keys are found from there. With a keyword, the search begins behind that word, and `index` is
-// where it may stand at the earliest.
+// Writes the start of a Redis 7 key specification; the caller adds the three fields of "find_keys".
+// The search for keys begins at `index`. With a `keyword`, it begins after that word, and `index`
+// is the word's earliest position.
 inline void begin_keys(std::string_view access, int index, std::string_view type,
                        resp::Writer& reply, std::string_view keyword = {}) {
   reply.map(3);
@@ -100,14 +102,15 @@ inline void begin_keys(std::string_view access, int index, std::string_view type
   reply.map(3);
 }
 
-// Completes a "range". `last`: counted from the first key; negative: from the end of the request.
+// Completes a key specification of the type "range". `last` is relative to the first key or, if
+// negative, to the end of the request.
 inline void end_range(int last, int step, int limit, resp::Writer& reply) {
   reply.field("lastkey", last);
   reply.field("keystep", step);
   reply.field("limit", limit);
 }
 
-// The keys that follow their number.
+// Writes the specification of the keys that follow a numkeys argument.
 inline void describe_counted_keys(const KeyPositions& keys, resp::Writer& reply) {
   begin_keys(keys.first == 0 ? keys.access : "RO access", keys.count_at, "keynum", reply);
   reply.field("keynumidx", 0);
@@ -115,13 +118,13 @@ inline void describe_counted_keys(const KeyPositions& keys, resp::Writer& reply)
   reply.field("keystep", keys.counted_step());
 }
 
-// The first half of what follows the word STREAMS.
+// Writes the specification of stream keys: the first half of the arguments after STREAMS.
 inline void describe_stream_keys(const KeyPositions& keys, resp::Writer& reply) {
   begin_keys(keys.access, keys.streams_at, "range", reply, "STREAMS");
   end_range(-1, 1, 2, reply);
 }
 
-// The key that follows STORE or STOREDIST.
+// Writes the specification of the key that follows STORE or STOREDIST.
 inline void describe_stored_key(const KeyPositions& keys, std::string_view keyword,
                                 resp::Writer& reply) {
   begin_keys("OW update", keys.store_at, "range", reply, keyword);
@@ -151,7 +154,7 @@ inline void describe_keys(const Command& command, resp::Writer& reply) {
 
 }  // namespace detail
 
-// One command, as COMMAND shows it: https://redis.io/commands/command/ . Ten elements a command.
+// Writes the ten-element array that describes one command: https://redis.io/commands/command/
 inline void describe(const Command& command, resp::Writer& reply) {
   reply.array(10);
   reply.bulk(command.name);
@@ -195,8 +198,8 @@ inline void info(CommandTable commands, Args request, resp::Writer& reply) {
 
 namespace detail {
 
-// FILTERBY MODULE name: no command belongs to a module. ACLCAT category, without the @. PATTERN
-// glob.
+// Returns whether `command` matches a FILTERBY option of COMMAND LIST. `kind` is MODULE (which no
+// command matches), ACLCAT (a category without the @) or PATTERN (a glob).
 inline bool passes(const Command& command, std::string_view kind, std::string_view value,
                    GlobMatcher& glob) {
   if (equals_ignoring_case(kind, "module")) return false;
@@ -211,8 +214,8 @@ inline bool passes(const Command& command, std::string_view kind, std::string_vi
 
 }  // namespace detail
 
-// COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN glob]; subcommands only with a
-// filter.
+// Answers COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN glob]. Subcommands are
+// listed only if there is a filter.
 inline void list(CommandTable commands, Args request, resp::Writer& reply) {
   const Args filters = request.subspan(2);
   std::vector<std::string_view> names;
@@ -240,7 +243,8 @@ inline void list(CommandTable commands, Args request, resp::Writer& reply) {
 
 namespace detail {
 
-// The keys of a request, or none and an error that was written.
+// Returns the keys of a request. If it is invalid or has no keys, writes an error reply and returns
+// an empty list.
 inline std::vector<std::string_view> keys_of(CommandTable commands, Args args,
                                              resp::Writer& reply) {
   std::vector<std::string_view> keys;
@@ -250,7 +254,7 @@ inline std::vector<std::string_view> keys_of(CommandTable commands, Args args,
   } else if (!arity_fits(*command, args.size())) {
     reply.error("ERR Invalid number of arguments specified for command");
   } else {
-    const bool are_keys = command->keys.access != "not_key";  // but names of shard channels
+    const bool are_keys = command->keys.access != "not_key";  // "not_key" marks shard channels
     if (are_keys) for_each_key(*command, args, [&](std::string_view key) { keys.push_back(key); });
     if (keys.empty()) reply.error("ERR The command has no key arguments");
   }

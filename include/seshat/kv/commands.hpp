@@ -18,7 +18,8 @@
 
 namespace seshat::kv {
 
-// It is a template, so that src/units/commands.cpp can compile it.
+// Returns the index of all commands that access keys. It is a template, so that it can be compiled
+// once, in src/units/commands.cpp.
 template <class = void>
 [[nodiscard]] const CommandIndex& index();
 

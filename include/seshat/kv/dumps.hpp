@@ -49,7 +49,8 @@ using collections::ConsumerGroup;
 using collections::Stream;
 using collections::StreamId;
 
-// Returns false if the part is damaged, or does not fit what came before.
+// Adds one part of a backed-up stream, such as an entry or a consumer group, to `stream`. Returns
+// false if the part is damaged or inconsistent with the earlier parts.
 [[nodiscard]] bool add_part(Stream& stream, std::string_view part, std::uint64_t now_ms);
 
 using backup::StreamPart;
@@ -75,7 +76,8 @@ inline std::string group_part(Stream& stream, std::string_view name) {
       backup::group_part(name, text_of(group.last_id()), read ? std::to_string(*read) : "-1"));
 }
 
-// `element` is a consumer or a pending entry of `group`. Empty: it is neither.
+// Encodes a consumer or a pending entry of `group` as a backup part. Returns an empty string if
+// `element` is neither.
 inline std::string member_part(ConsumerGroup& group, const collections::Element& element) {
   std::optional<std::string> part;
   ConsumerGroup::describe(
@@ -93,8 +95,8 @@ inline std::string member_part(ConsumerGroup& group, const collections::Element&
   return part.value_or(std::string());
 }
 
-// Calls visit(std::string_view part) until it returns false. Returns the position at which to
-// continue; 0: there are no more parts.
+// Calls visit(std::string_view part) for the stream's backup parts from `position` on, until it
+// returns false. Returns the position at which to continue, or 0 after the last part.
 template <class Visit>
 [[nodiscard]] std::uint64_t visit_parts(Stream& stream, std::uint64_t position, Visit visit) {
   bool wants_more = true;
@@ -198,13 +200,15 @@ namespace seshat {
 
 namespace dump_payloads {
 
-inline constexpr unsigned kRdbVersion = 10;            // of Redis 7.0, so that it can read payloads
-inline constexpr unsigned kFieldTimesRdbVersion = 12;  // of Redis 7.4
+// The RDB version of Redis 7.0, so that Redis 7.0 can restore our payloads.
+inline constexpr unsigned kRdbVersion = 10;
+// The RDB version of Redis 7.4, used for hashes whose fields have expiry times.
+inline constexpr unsigned kFieldTimesRdbVersion = 12;
 inline constexpr std::size_t kFooterBytes = 10;
 
 }  // namespace dump_payloads
 
-// The type of a value in backups and RDB files. nullopt: they can't contain it.
+// Returns the type that a value has in backups and RDB files, or nullopt if they can't contain it.
 [[nodiscard]] inline std::optional<backup::Type> backup_type_of(ValueType type) {
   switch (type) {
     case ValueType::kString:
@@ -224,7 +228,7 @@ inline constexpr std::size_t kFooterBytes = 10;
   return std::nullopt;
 }
 
-// Its views point into `element`.
+// Converts an element of a collection to its backup form. The result points into `element`.
 [[nodiscard]] inline backup::Element backup_element(ValueType type,
                                                     const collections::Element& element) {
   using collections::SortedSet;
@@ -242,14 +246,14 @@ inline constexpr std::size_t kFooterBytes = 10;
 
 namespace dump_payloads {
 
-// Completes a payload.
+// Appends the RDB version and the checksum to a payload.
 inline void append_footer(std::string& payload) {
   const bool has_times = payload.starts_with(backup::rdb_type_number(backup::Type::kExpiringHash));
   append_little_endian(payload, has_times ? kFieldTimesRdbVersion : kRdbVersion, 2);
   append_little_endian(payload, crc64(payload), 8);
 }
 
-// The type and the value; nullopt: the checksum is wrong.
+// Returns the payload without its version and checksum, or nullopt if the checksum is wrong.
 [[nodiscard]] inline std::optional<std::string_view> without_footer(std::string_view payload) {
   if (payload.size() < kFooterBytes) return std::nullopt;
   const std::string_view value = payload.substr(0, payload.size() - kFooterBytes);
@@ -259,8 +263,8 @@ inline void append_footer(std::string& payload) {
   return value;
 }
 
-// Reads a payload without its footer. A string that packs several elements may be longer than any
-// value that a client can write. A stream has up to 100 entries in one such string.
+// A reader for a payload without its footer. It accepts strings above the size limit for values,
+// because one RDB string may pack many elements, such as 100 entries of a stream.
 class Input {
  public:
   Input(std::string_view value, std::uint64_t max_value_size_bytes)
@@ -280,11 +284,11 @@ class Input {
   backup::RdbInput input_;
 };
 
-// Whether the value is complete, and all parts have allowed sizes.
+// Returns whether the payload holds one complete value whose elements have allowed sizes.
 //
-// Three bytes of a compressed string may stand for 264. So there is a limit for all elements
-// together, which is about what a log entry may need (KeyValueMachine). Without it, a payload of 8
-// MB could take a second here and 700 MB of memory on every node.
+// Three bytes of a compressed string may expand to 264. So the total size of the elements is
+// limited, too, to about the memory limit of a log entry (KeyValueMachine). Otherwise an 8 MB
+// payload could take a second here and 700 MB of memory on every node.
 inline bool is_fine(Input& input, std::size_t size_bytes, std::uint64_t version,
                     std::uint64_t max_value_size_bytes) {
   constexpr std::uint64_t kAlwaysAllowedBytes = 64ULL << 20;
@@ -312,8 +316,9 @@ inline bool is_fine(Input& input, std::size_t size_bytes, std::uint64_t version,
          longest_bytes <= max_value_size_bytes;
 }
 
-// Returns how much work `call` may spend on reading a payload. A check that runs out of it must pass: the
-// payload is read again when the command is applied, and there its work counts.
+// Returns how much work `call` may spend on reading a payload. If the check of the arguments
+// reaches this limit, it must accept the payload: the payload is read again, and the work is
+// counted, when the command is applied.
 [[nodiscard]] inline std::uint64_t max_work_bytes(const WriteCall& call) {
   constexpr std::uint64_t kOnEventLoopBytes = 50'000;
   if (call.entry == nullptr) return call.is_urgent ? kOnEventLoopBytes : Budget::kUnlimited;
@@ -353,7 +358,7 @@ inline void dump_hash(const ReadCall& call, CollectionReader& in, std::string& p
   });
 }
 
-// Returns false if the stream can't be read.
+// Writes the stream at args[1] to `payload` in RDB format. Returns false if it can't be read.
 inline bool dump_stream(const ReadCall& call, CollectionReader& in, std::string& payload) {
   collections::Stream* stream = in.open<ValueType::kStream>(call.args[1]);
   if (stream == nullptr) return true;
@@ -407,11 +412,11 @@ inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
 
 struct RestoreOptions {
   bool replaces = false;
-  bool is_absolute = false;  // the time to live is a time since 1970
+  bool is_absolute = false;  // ABSTTL: `ttl_ms` is a Unix time
   std::int64_t ttl_ms = 0;
 };
 
-// nullopt: an error was written.
+// Parses the TTL and options of RESTORE. If they are invalid, writes an error and returns nullopt.
 inline std::optional<RestoreOptions> parse_restore(const WriteCall& call) {
   RestoreOptions options;
   const auto refuse = [&](std::string_view problem) -> std::optional<RestoreOptions> {
@@ -446,7 +451,7 @@ inline std::optional<RestoreOptions> parse_restore(const WriteCall& call) {
   return options;
 }
 
-// Adds some elements of a hash, list or set at once. Returns false after the last ones.
+// Adds the next batch of `elements` to a hash, list or set. Returns false after the last batch.
 inline bool restore_some(Collection& value, ValueType type, backup::RdbElements& elements) {
   constexpr std::size_t kAtOnce = 4096;
   constexpr std::size_t kBytesAtOnce = 1 << 20;
@@ -506,8 +511,10 @@ inline void restore_expiring_hash(WriteCall& call, backup::RdbElements& fields,
   hash.save();
 }
 
-// SESHAT.XRESTORE key part ... (backup/record.hpp). Parts that do not fit the stream are ignored, so
-// they can be sent again. Other commands can't make a deleted entry pending.
+// SESHAT.XRESTORE key part ...
+// Adds parts of a backup (backup/record.hpp) to a stream. Parts that conflict with the stream are
+// ignored, so they can safely be sent twice. The command exists because no Redis command can make a
+// deleted entry pending.
 inline void xrestore(WriteCall& call) {
   constexpr std::uint64_t kWorkPerWord = 20;
   for (const std::string_view part : call.args.subspan(2)) {
@@ -531,7 +538,8 @@ inline void restore_stream(WriteCall& call, backup::RdbElements& elements,
   ChangedValue<ValueType::kStream> stream(call, call.args[1],
                                           ChangedValue<ValueType::kStream>::Replace{});
   for (backup::Element element; elements.next(element);) {
-    (void)stream_parts::add_part(*stream, element.name, call.keys->now_ms());  // was checked before
+    // restore() has already validated the parts.
+    (void)stream_parts::add_part(*stream, element.name, call.keys->now_ms());
   }
   stream.expire_at(expires_at_ms);
   stream.save();
@@ -586,7 +594,7 @@ inline void restore_key(WriteCall& call, const RestoreOptions& options, std::str
 }
 
 // RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
-// It counts the work of unpacking or that of storing, whichever is more.
+// The command is charged for unpacking the payload or for storing it, whichever is more work.
 inline void restore(WriteCall& call) {
   constexpr std::uint64_t kWorkPerPayload = 5000;
   const auto options = parse_restore(call);

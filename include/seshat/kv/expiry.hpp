@@ -39,16 +39,17 @@
 
 namespace seshat {
 
-// A place in each part of the expiry index: the key of a row without its first byte.
+// A position in each of the two parts of the expiry index: a row key without its prefix byte.
 using ExpiryCursor = std::array<std::string, 2>;
 
 struct ExpiryScan {
   static constexpr std::size_t kKeysPerEntry = 512;
-  static constexpr std::size_t kMaxBytes = 1 << 20;  // of the keys from each part
+  // Limit for the total size of keys per index part.
+  static constexpr std::size_t kMaxBytes = 1 << 20;
 
   ExpiryCursor from = {};
   std::uint64_t until_ms = 0;
-  std::size_t max_keys = kKeysPerEntry;  // from each part
+  std::size_t max_keys = kKeysPerEntry;  // limit per index part
   DiskRead how = DiskRead::kScan;
 };
 
@@ -56,29 +57,32 @@ struct ExpiredKeys {
   std::vector<std::string> keys;
   // No other key expires before this time; 0: the scan has failed.
   std::uint64_t next_ms = 0;
-  std::vector<std::uint32_t> numbers = {};  // that their databases have in row keys
-  ExpiryCursor begin = {};                  // at the first of the keys
-  ExpiryCursor end = {};                    // after the last one
+  std::vector<std::uint32_t> numbers = {};  // for each key, its database's number in row keys
+  ExpiryCursor begin = {};                  // index position of the first key found
+  ExpiryCursor end = {};                    // index position after the last key found
 
-  // Returns how many log entries remove these keys; see removal_of().
+  // Returns how many log entries are needed to remove `keys`; see removal_of().
   [[nodiscard]] std::size_t entries() const {
     return (keys.size() + ExpiryScan::kKeysPerEntry - 1) / ExpiryScan::kKeysPerEntry;
   }
 };
 
-// Returns the place before all rows of this time.
+// Returns the position in the expiry index just before all rows with this expiry time.
 [[nodiscard]] inline std::string expiry_place(std::uint64_t time_ms) {
   std::string place;
   append_big_endian(place, time_ms, 8);
   return place;
 }
 
+// Decides when the leader scans the expiry index, and tracks the entries that remove the keys.
+//
 //   kIdle ── begin() ──> kScanning ── found() ──> kRemoving ── all entries have ended ──> kIdle
 //                            ^                        │ the round has more keys
 //                            └── begin() ── kHasMore <┘
 class Expiry final : public Waiter {
  public:
-  // Notes what entries have added to the index: the earliest time, and the number of rows.
+  // Records that log entries have added `rows` rows to the expiry index, the earliest of which
+  // expires at `earliest_ms`.
   void add(std::uint64_t earliest_ms, std::uint64_t rows) {
     added_ms_ = std::min(added_ms_, earliest_ms);
     added_rows_ += rows;
@@ -86,7 +90,7 @@ class Expiry final : public Waiter {
   // Makes the next round read the index from its beginning.
   void reset() { added_ms_ = 0; }
 
-  // Returns the scan to make now; nullopt: none. `time_ms`: the leader's clock.
+  // Returns the scan to run now, or nullopt if none is due. `time_ms` is the leader's clock.
   [[nodiscard]] std::optional<ExpiryScan> begin(std::uint64_t now_ms, std::uint64_t time_ms) {
     if (state_ == State::kScanning || state_ == State::kRemoving) return std::nullopt;
     const std::uint64_t added_rows = std::exchange(added_rows_, 0);
@@ -102,7 +106,8 @@ class Expiry final : public Waiter {
     state_ = State::kScanning;
     return scan_;
   }
-  // Takes the result of the scan. The caller then proposes each of its entries with this waiter.
+  // Accepts the result of a scan. The caller must then propose each removal entry, with this object
+  // as its Waiter.
   void found(const ExpiredKeys& found) {
     state_ = State::kRemoving;
     next_ms_ = found.next_ms;
@@ -115,7 +120,7 @@ class Expiry final : public Waiter {
   }
   // Returns whether begin() should be called without waiting for the next tick.
   [[nodiscard]] bool has_more() const { return state_ == State::kHasMore; }
-  // How many keys were removed by entries of this node.
+  // Returns how many expired keys were removed by entries that this node proposed.
   [[nodiscard]] std::uint64_t removed() const { return removed_; }
 
   void done(const Outcome& outcome) override {
@@ -127,7 +132,8 @@ class Expiry final : public Waiter {
   void readable() override {}
   void failed(Refusal refusal) override {
     next_ms_ = 0;
-    if (refusal == Refusal::kLogFull) pause_until_ms_ = 0;  // clients would take all new room
+    // Retry without a pause, or clients would take all log space that becomes free.
+    if (refusal == Refusal::kLogFull) pause_until_ms_ = 0;
     if (--waiting_entries_ == 0) end_scan();
   }
 
@@ -135,8 +141,8 @@ class Expiry final : public Waiter {
   static constexpr std::uint64_t kPauseMs = 200;
   enum class State : std::uint8_t { kIdle, kScanning, kRemoving, kHasMore };
 
-  // A slow entry may have left some of its keys or fields. Then, and after a failure, a new round reads
-  // the same rows again.
+  // Ends the scan and decides whether the round continues. After a failure, or if a slow entry has
+  // left some expired keys or fields, a new round reads the same rows again.
   void end_scan() {
     if (was_slow_ && left_keys_ != 0) next_ms_ = pause_until_ms_ = 0;
     if (next_ms_ != 0) scan_.from = end_;
@@ -147,11 +153,11 @@ class Expiry final : public Waiter {
   State state_ = State::kIdle;
   ExpiryScan scan_;
   std::uint64_t pause_until_ms_ = 0;
-  std::uint64_t added_ms_ = Keyspace::kNever;  // since the round began
-  std::uint64_t added_rows_ = 0;               // since the scan began
+  std::uint64_t added_ms_ = Keyspace::kNever;  // earliest expiry time added since the round began
+  std::uint64_t added_rows_ = 0;               // index rows added since the scan began
   std::uint64_t removed_ = 0;
 
-  // Of the last scan
+  // The result of the last scan, and the progress of its removal entries
   std::uint64_t next_ms_ = 0;
   ExpiryCursor end_;
   std::size_t waiting_entries_ = 0;
@@ -161,12 +167,12 @@ class Expiry final : public Waiter {
 
 namespace expiry_detail {
 
-// Tombstones, and the rows of databases that were emptied, remain in the index until a compaction removes
-// them. A scan ends after this many, and reports the time that it has reached. So the next scan may come
-// too early, but never too late.
+// The maximum number of dead rows that one scan skips. Tombstones and the rows of flushed databases
+// stay in the index until a compaction. A scan that hits the limit reports the time that it has
+// reached, so the next scan may come too early, but never too late.
 inline constexpr std::size_t kMaxDeadRows = 1024;
 
-// Adds the expired keys of one part of the index.
+// Adds the expired keys in one part of the expiry index to `found`.
 inline Lookup find_in(std::size_t part, const OrderedMap& map, const ExpiryScan& scan,
                       const MachineState& state, const KeySet& absent, ExpiredKeys& found) {
   const char prefix = part == 0 ? kExpiryPrefix : kNumberedExpiryPrefix;
@@ -224,7 +230,8 @@ inline Lookup find_in(std::size_t part, const OrderedMap& map, const ExpiryScan&
   return found;
 }
 
-// Returns one of the entries that remove these keys. Its arguments point into `found` and `numbers`.
+// Returns the operation that removes batch number `entry` of the expired keys. Its arguments point
+// into `found` and `numbers`.
 [[nodiscard]] inline Operation removal_of(const ExpiredKeys& found,
                                           std::vector<std::string>& numbers,
                                           std::size_t entry = 0) {

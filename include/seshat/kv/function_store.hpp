@@ -35,24 +35,24 @@ inline constexpr char kFunctionPrefix = '\x61';
 
 struct FunctionLibrary {
   std::string name;
-  std::string sha1;  // of the code: 20 bytes
+  std::string sha1;  // SHA-1 of the code, 20 bytes
   std::vector<script::LibraryFunction> functions;
 };
 
 struct FoundFunction {
-  std::string name;  // as it was registered
-  std::string sha1;  // of its library
+  std::string name;  // spelled as the library registered it
+  std::string sha1;  // SHA-1 of the code of the function's library
   std::uint32_t flags = 0;
   [[nodiscard]] bool is_read_only() const { return (flags & script::kNoWrites) != 0; }
 };
 
-// Ignores upper and lower case, as Redis does.
+// Looks up a function by name in all libraries. Ignores case, as Redis does.
 [[nodiscard]] Lookup find_function(const OrderedMap& map, std::string_view name,
                                    FoundFunction& function);
 
 namespace function_store_detail {
 
-// Reads the row with the list. After the first damage, everything is empty.
+// A parser for the row that lists the libraries. After an error, all reads return 0 or "".
 class ListReader {
  public:
   explicit ListReader(std::string_view row) : rest_(row) {}
@@ -106,7 +106,7 @@ inline constexpr std::string_view kListKey{"\x61", 1};
 
 }  // namespace function_store_detail
 
-// kAbsent: there are none, and `libraries` is empty.
+// Reads the list of libraries. Returns kAbsent, with `libraries` empty, if there are none.
 [[nodiscard]] inline Lookup read_libraries(const OrderedMap& map,
                                            std::vector<FunctionLibrary>& libraries) {
   libraries.clear();
@@ -133,7 +133,7 @@ inline constexpr std::string_view kListKey{"\x61", 1};
   return map.get(function_store_detail::code_key(sha1), code);
 }
 
-// Does not build the whole list, because every FCALL calls this.
+// Searches the encoded list in place. Every FCALL calls this, so it avoids read_libraries().
 inline Lookup find_function(const OrderedMap& map, std::string_view name, FoundFunction& found) {
   std::string row;
   const Lookup lookup = map.get(function_store_detail::kListKey, row);
@@ -154,7 +154,7 @@ inline Lookup find_function(const OrderedMap& map, std::string_view name, FoundF
   return list.is_damaged() ? Lookup::kFailed : Lookup::kAbsent;
 }
 
-// The libraries while one entry changes them.
+// The function libraries, loaded so that one log entry can change them.
 class FunctionStore {
  public:
   explicit FunctionStore(Batch& batch) : batch_(batch) {
@@ -162,9 +162,9 @@ class FunctionStore {
     failed_ = lookup != Lookup::kFound && lookup != Lookup::kAbsent;
   }
 
-  // A row could not be read, so that the changes of this entry must not be used.
+  // Returns whether a read has failed. If so, the changes of this log entry must be discarded.
   [[nodiscard]] bool failed() const { return failed_; }
-  // The names of the functions of all libraries, in upper case.
+  // Returns the names of the functions of all libraries, in upper case.
   [[nodiscard]] HashSet<std::string> function_names() const {
     HashSet<std::string> names;
     for (const FunctionLibrary& library : libraries_) {
@@ -177,7 +177,7 @@ class FunctionStore {
   [[nodiscard]] bool has_code(std::string_view sha1) const {
     return std::ranges::find(libraries_, sha1, &FunctionLibrary::sha1) != libraries_.end();
   }
-  // No library and no function may have these names yet.
+  // Adds a library. Its name and the names of its functions must not be in use.
   void add(FunctionLibrary library, std::string_view code) {
     std::erase(unused_, library.sha1);
     added_.emplace_back(library.sha1, code);
@@ -185,7 +185,7 @@ class FunctionStore {
         std::ranges::upper_bound(libraries_, library.name, {}, &FunctionLibrary::name);
     libraries_.insert(next, std::move(library));
   }
-  // Returns whether it existed.
+  // Removes a library. Returns whether it existed.
   bool erase(std::string_view library) {
     const auto found = std::ranges::find(libraries_, library, &FunctionLibrary::name);
     if (found == libraries_.end()) return false;
@@ -200,14 +200,14 @@ class FunctionStore {
   [[nodiscard]] bool save();
 
  private:
-  // Each FCALL searches the whole list.
+  // The size limit for the row that lists the libraries. Each FCALL searches that row linearly.
   static constexpr std::size_t kMaxListBytes = 256 << 10;
 
   Batch& batch_;
   bool failed_ = false;
   std::vector<FunctionLibrary> libraries_;
   std::vector<std::string> unused_;  // SHA-1s of code that is not needed any more
-  std::vector<std::pair<std::string, std::string>> added_;  // SHA-1s with the code
+  std::vector<std::pair<std::string, std::string>> added_;  // SHA-1 and code of each new library
 };
 
 inline bool FunctionStore::save() {

@@ -38,12 +38,12 @@ struct KeyEvent {
   // and `key` the text.
   enum class Kind : std::uint8_t { kChange, kMessage, kShardMessage };
 
-  raft::Index index;  // of the log entry
+  raft::Index index;  // the log entry that caused the event
   std::string name;   // such as "set" or "expired"
   std::string key;
-  std::uint32_t database = 0;  // as clients select it
+  std::uint32_t database = 0;  // the index that clients pass to SELECT
   Kind kind = Kind::kChange;
-  MessageId after = {};  // Operation::after_message
+  MessageId after = {};  // the pub/sub message that must be delivered first
 
   friend bool operator==(const KeyEvent&, const KeyEvent&) = default;
 };
@@ -55,20 +55,21 @@ struct Names {
   std::string_view command;
   KeyEventClass event_class;
   std::string_view written;
-  std::string_view expires = {};  // after `written`, if the key has a new expiry time
+  std::string_view expires = {};  // follows `written` if the key gets a new expiry time
   std::string_view removed = "del";
-  std::string_view persists = {};  // after `written`, if the key never expires
-  std::string_view also = {};      // after `written`, always
-  bool takes = false;  // it removes elements; `written` then comes before `removed`, too
+  std::string_view persists = {};  // follows `written` if the key has no expiry time
+  std::string_view also = {};      // an event that always follows `written`
+  // Whether the command removes elements. If it empties the key, `written` precedes `removed`.
+  bool takes = false;
 };
 
-// A command that takes elements.
+// Returns the event names of a command that removes elements from a collection.
 constexpr Names takes(std::string_view name, KeyEventClass event_class, std::string_view written) {
   return {name, event_class, written, {}, "del", {}, {}, true};
 }
 
-// Names that depend on the arguments are empty here. The last row is for commands that are not in
-// the table.
+// The event names of each command. Names that depend on the arguments are empty here. The last row
+// is the fallback for all other commands.
 inline constexpr auto kNames = std::to_array<Names>({
     {"append", kStringEvents, "append"},
     {"bitfield", kStringEvents, "setbit"},
@@ -184,14 +185,14 @@ class KeyEvents {
   void set_classes(KeyEventClasses classes) { classes_ = classes; }
   [[nodiscard]] KeyEventClasses classes() const { return classes_; }
 
-  // Whether the events of this command are in the table.
+  // Returns whether kNames lists the events of this command.
   [[nodiscard]] static bool knows(std::string_view command) {
     return !names_of(command).command.empty();
   }
 
   // ---- While entries are applied
-  // The events of this entry follow. An entry may be applied again if its batch was discarded: this
-  // removes its earlier events and those of later entries.
+  // Starts collecting the events of the log entry `index`. An entry is applied again if its batch
+  // was discarded, so this first drops any events of this entry and of later ones.
   void begin_entry(raft::Index index, MessageId after = {}) {
     drop_from(index);
     index_ = index;
@@ -200,41 +201,42 @@ class KeyEvents {
     wants_changes_ = (classes_ & (kKeyspaceEvents | kKeyeventEvents)) != 0;
     if (wants_changes_) names_ = source_ = {};
   }
-  // Whether notifications are on for this entry. If not, its changes need not be reported.
+  // Returns whether keyspace notifications are on for this entry, so that changes must be reported.
   [[nodiscard]] bool wants_changes() const { return wants_changes_; }
-  // The entry was undone.
+  // Discards the events of the entry `index` and of later entries, which were undone.
   void drop_from(raft::Index index) {
     while (!events_.empty() && events_.back().index >= index) events_.pop_back();
   }
-  // The changes of this command follow. `args` begin with its name and must stay valid until the
-  // next command begins.
+  // Chooses the event names for the command that is about to run. `args` begin with the command's
+  // name and must stay valid until the next command begins.
   void begin_command(std::span<const std::string_view> args);
 
   void name_events(std::string_view first, std::string_view second) {
     names_.written = first;
     names_.also = second;
   }
-  // A value was written. `is_new`: there was none.
+  // The expiry time that a key has after a write.
   enum class Expiry : std::uint8_t { kNever, kSameTime, kNewTime };
+  // Records the events for a write to `key`. `is_new` means that the key did not exist before.
   void written(std::uint32_t database, std::string_view key, bool is_new, Expiry expiry);
   void removed(std::uint32_t database, std::string_view key);
   void expired(std::uint32_t database, std::string_view key) {
     add(kExpiredEvents, "expired", database, key);
   }
-  // For events that a command causes only sometimes.
+  // Records one event if its class is enabled. Use it for events that kNames does not cover.
   void add(KeyEventClass event_class, std::string_view name, std::uint32_t database,
            std::string_view key) {
     if ((classes_ & event_class) == 0 || name.empty()) return;
     events_.push_back(
         {index_, std::string(name), std::string(key), database, KeyEvent::Kind::kChange, after_});
   }
-  // A script has published a message.
+  // Records a message that a script has published.
   void published(bool is_sharded, std::string_view channel, std::string_view text) {
     const auto kind = is_sharded ? KeyEvent::Kind::kShardMessage : KeyEvent::Kind::kMessage;
     events_.push_back({index_, std::string(channel), std::string(text), 0, kind, after_});
     has_published_ = true;
   }
-  // In this entry.
+  // Returns whether the current log entry has published a message.
   [[nodiscard]] bool has_published() const { return has_published_; }
 
   // ---- When the changes are visible
@@ -258,10 +260,10 @@ class KeyEvents {
   raft::Index index_;
   MessageId after_;
   bool has_published_ = false;
-  // Of the command that is running
+  // The event names of the running command
   Names names_{};
-  std::string own_name_;  // if it is not in the table
-  Names source_{};        // for the first of two keys, from which it takes an element
+  std::string own_name_;  // the command's name in lower case, if kNames does not list it
+  Names source_{};        // event names for the source key of LMOVE, SMOVE and the like
   std::string_view source_key_;
   std::vector<KeyEvent> events_;
 };
@@ -279,7 +281,7 @@ void visit_notifications(const KeyEvent& event, KeyEventClasses classes, Visit v
 
 // ---- Names --------------------------------------------------------------------------------------
 
-// A command that is not in the table reports its own name.
+// Looks the command up in kNames. An unlisted command uses its own name as the event name.
 inline void KeyEvents::begin_command(std::span<const std::string_view> args) {
   if (!wants_changes_) return;
   names_ = names_of(args[0]);
@@ -295,7 +297,8 @@ inline void KeyEvents::begin_command(std::span<const std::string_view> args) {
 
 namespace key_event_detail {
 
-// The argument after the keys of LMPOP and others; empty: there is none. args[at]: how many keys.
+// Returns the argument after the keys of a command like LMPOP, or "" if there is none. args[at] is
+// the number of keys.
 inline std::string_view after_keys(std::span<const std::string_view> args, std::size_t at) {
   std::size_t keys = 0;
   const std::string_view count = args[at];
@@ -303,7 +306,7 @@ inline std::string_view after_keys(std::span<const std::string_view> args, std::
   return keys < args.size() - at - 1 ? args[at + 1 + keys] : std::string_view();
 }
 
-// Whether the options of ZADD include INCR. They end before the first score.
+// Returns whether the options of ZADD, which end before the first score, include INCR.
 inline bool adds_to_score(std::span<const std::string_view> args) {
   for (const std::string_view arg : args.subspan(2)) {
     if (equals_ignoring_case(arg, "incr")) return true;
@@ -315,8 +318,8 @@ inline bool adds_to_score(std::span<const std::string_view> args) {
   return false;
 }
 
-// Whether the command with this event removes the old value before it writes the new one. Redis
-// then reports a new key.
+// Returns whether the command that causes `event` removes the old value before it writes the new
+// one. Redis then also sends the event "new".
 inline bool replaces_key(std::string_view event) {
   return event == "copy_to" || event == "rename_to" || event == "restore";
 }
@@ -334,7 +337,7 @@ inline std::string_view name_of_subcommand(std::string_view subcommand) {
 
 }  // namespace key_event_detail
 
-// The command takes an element from args[1] and adds it to args[2].
+// Sets the event names for a command that moves an element from the key args[1] to args[2].
 inline void KeyEvents::name_move(Args args, std::string_view taken, std::string_view added) {
   names_.written = added;
   if (args[1] == args[2]) {
@@ -346,7 +349,8 @@ inline void KeyEvents::name_move(Args args, std::string_view taken, std::string_
   }
 }
 
-// The number of arguments is right. Wrong ones change nothing, so any event will do for them.
+// Sets the event names that depend on the command's arguments. Only the arity has been checked, but
+// a command with invalid arguments changes nothing, so its names are never used.
 inline void KeyEvents::name_by_arguments(Args args) {
   const auto is = [&](std::string_view name) { return names_.command == name; };
   const auto is_left = [](std::string_view arg) { return equals_ignoring_case(arg, "left"); };
@@ -384,7 +388,8 @@ inline void KeyEvents::written(std::uint32_t database, std::string_view key, boo
   if (expiry == Expiry::kNever) add(kGenericEvents, names.persists, database, key);
 }
 
-// MOVE writes the new key before it removes the old one. Redis reports the old one first.
+// Records the events for the removal of `key`. Our MOVE writes the new key first, but Redis reports
+// "move_from" before "move_to", so these two events are swapped.
 inline void KeyEvents::removed(std::uint32_t database, std::string_view key) {
   const bool is_source = !source_.command.empty() && key == source_key_;
   const Names& names = is_source ? source_ : names_;

@@ -40,14 +40,14 @@ inline constexpr std::string_view kSortPatterns =
     "ERR BY and GET of SORT can't have patterns in database 0, because this cluster has many "
     "shards; use another database";
 
-// Whether all keys of the request have this slot.
+// Returns whether all keys of the request hash to `slot`.
 [[nodiscard]] inline bool is_in_slot(const Command& command, Args args, Slot slot) {
   bool is_in = true;
   for_each_key(command, args, [&](std::string_view key) { is_in = is_in && slot_of(key) == slot; });
   return is_in;
 }
 
-// Whether each shard can execute the command for its own keys.
+// Returns whether the command can be split, so that each shard executes it for its own keys.
 [[nodiscard]] inline bool is_divisible(const Command& command) {
   return command.reach == Reach::kEachKey || command.kind == CommandKind::kWatch;
 }
@@ -57,7 +57,7 @@ inline constexpr std::string_view kSortPatterns =
   return std::ranges::any_of(args.subspan(3), is_option);
 }
 
-// Whether SORT looks up other keys.
+// Returns whether SORT has a BY or GET pattern, which makes it look up other keys.
 [[nodiscard]] inline bool has_patterns(Args args) {
   for (std::size_t i = 2; i + 1 < args.size(); ++i) {
     const bool looks_up =
@@ -67,7 +67,8 @@ inline constexpr std::string_view kSortPatterns =
   return false;
 }
 
-// Why the command can't run in one shard, apart from the keys that it names. Empty: it can.
+// Returns the error text if the command needs data outside one shard, or "" if it does not. The
+// keys that the command names are not checked here.
 [[nodiscard]] inline std::string_view why_not_in_shard(const Command& command, Args args,
                                                        bool is_single_shard) {
   switch (command.reach) {
@@ -90,7 +91,7 @@ inline constexpr std::string_view kSortPatterns =
   return {};
 }
 
-// Why a script may not call this; empty: it may.
+// Returns the error text if a script that is limited to `scope` may not call the command, else "".
 [[nodiscard]] inline std::string_view why_not_in_script(KeyScope scope, const Command& command,
                                                         Args args) {
   using Kind = KeyScope::Kind;

@@ -29,13 +29,13 @@ namespace seshat {
 
 class KeyUses {
  public:
-  // By a clock that never goes back. The owner calls this at least once a second.
+  // Sets the current time, from a monotonic clock. The owner calls this at least once a second.
   void set_now(std::uint64_t now_ms) {
     now_s_.store(static_cast<std::uint32_t>(now_ms / 1000), std::memory_order_relaxed);
   }
   [[nodiscard]] bool is_recording() const { return is_recording_.load(std::memory_order_acquire); }
-  // A key is used now. `number` is that of its database in row keys. Only if is_recording().
-  // Another thread may have noted a later time.
+  // Records that `key` is used now, unless another thread has recorded a later time. `number` is
+  // the number of its database in row keys. Requires is_recording().
   void note(std::uint32_t number, std::string_view key) {
     const std::uint32_t now_s = now_s_.load(std::memory_order_relaxed);
     std::atomic<std::uint32_t>& last_s = last_use(number, key);
@@ -44,9 +44,9 @@ class KeyUses {
            !last_s.compare_exchange_weak(before_s, now_s, std::memory_order_relaxed)) {
     }
   }
-  // For how many whole seconds a key was not used, as far as this is known. The first call begins
-  // to record.
-  // Both times are rounded down, and the time of a use may have been a second old.
+  // Returns a lower bound for the seconds since `key` was last used. The first call starts the
+  // recording. The result is reduced by 2 s, because times are rounded down and the clock may lag
+  // by a second.
   [[nodiscard]] std::uint32_t idle_s(std::uint32_t number, std::string_view key) {
     std::call_once(begun_, [this] { begin(); });
     const std::uint32_t last_s =
@@ -72,7 +72,7 @@ class KeyUses {
   std::atomic<std::uint32_t> now_s_{0};
   std::atomic<bool> is_recording_{false};
   std::once_flag begun_;
-  // These two do not change once is_recording_ is set.
+  // `last_uses_` and `began_s_` do not change once `is_recording_` is set.
   std::unique_ptr<Times> last_uses_;
   std::uint32_t began_s_ = 0;
 };

@@ -45,19 +45,19 @@
 
 namespace seshat {
 
-// Which scripts count as work of an entry because they have to be compiled. That must not depend on
-// what a replica has compiled before. The first script has a limit of its own, and the last few
-// are certainly still compiled.
+// Decides which script compilations are charged to the work limit of a log entry. The decision must
+// not depend on what a replica has cached. The entry's first script is free, because it has its own
+// limit. So is a repeat of one of its last few scripts, which every replica has cached.
 class CompiledScripts {
  public:
-  // Returns whether this script counts.
+  // Records that the entry runs the script `id`. Returns whether its compilation is charged.
   [[nodiscard]] bool add(std::uint64_t id) {
     if (std::ranges::find(last_, id) != last_.end()) return false;
     last_[count_ % last_.size()] = id;
     return count_++ > 0;
   }
 
-  std::uint64_t uncounted_work_bytes = 0;  // what this replica has needed for the other ones
+  std::uint64_t uncounted_work_bytes = 0;  // this replica's work for uncharged compilations
 
  private:
   std::array<std::uint64_t, 4> last_{};
@@ -68,10 +68,10 @@ inline constexpr std::string_view kImportingReply =
     "-READONLY `seshat import --follow` writes to this cluster: end it with `seshat import "
     "--finish`\r\n";
 
-// Follows what an entry does with keys (kv/shards/moved_rows.hpp).
+// An observer of the keys that a log entry uses (kv/shards/moved_rows.hpp).
 class KeyObserver {
  public:
-  // Before the value or the pages of the key change.
+  // Called when a key is accessed, before its value or its pages change.
   virtual void on_key(std::uint32_t database, std::string_view key) = 0;
   virtual void on_rename(const StoredValue& value) = 0;
 
@@ -83,7 +83,7 @@ class Keyspace {
  public:
   static constexpr std::uint64_t kNever = ~std::uint64_t{0};
   static constexpr std::uint64_t kCopiesPerByte = 32;  // see cost_bytes()
-  // Buffers for applying. Reusing them avoids allocations for each entry.
+  // Buffers that are reused for every log entry, to avoid allocations.
   struct Scratch {
     std::string key;
     std::string map_key;
@@ -99,7 +99,7 @@ class Keyspace {
     }
   };
 
-  // For the changes of one entry, whose index is `index`. The state's time must be set already.
+  // Opens the keys for the changes of the log entry `index`. `state.time_ms` must be set already.
   Keyspace(Batch& batch, MachineState& state, Index index, Scratch& scratch,
            const Budget& budget = {Budget::kUnlimited})
       : batch_(batch),
@@ -118,54 +118,56 @@ class Keyspace {
   [[nodiscard]] Index index() const { return index_; }
   [[nodiscard]] std::uint64_t now_ms() const { return state_.time_ms; }
   [[nodiscard]] ClusterVersion cluster_version() const { return state_.cluster_version; }
-  // Counts work that earlier versions did not count. Returns false beyond the limit.
+  // Counts `bytes` of work if the cluster's version is at least `version`. Returns false if that
+  // exceeds the entry's limit.
   [[nodiscard]] bool count_work_since(ClusterVersion version, std::uint64_t bytes) {
     return cluster_version() < version || rows_.count_work(bytes);
   }
-  // Keys and fields that expire at this time or earlier are absent.
+  // Returns the expiry cutoff: keys and fields that expire at this time or earlier are absent.
   [[nodiscard]] std::uint64_t expired_by_ms() const {
     return is_import_batch_ ? 0 : state_.time_ms;
   }
-  // Makes this entry a batch of an import (kv/commands/import.hpp), in which nothing expires.
-  // `database`: the only one that it changes; nullopt: any.
+  // Marks this entry as a batch of an import (kv/commands/import.hpp), in which nothing expires.
+  // `database` is the only database that the import changes, or nullopt if it may change any.
   void begin_import_batch(bool is_last, std::optional<std::uint32_t> database) {
     is_import_batch_ = true;
     state_.is_importing = !is_last;
     state_.imported_database = database && !is_last ? *database + 1 : 0;
-    if (is_last) expect_expiry(0);  // scans have passed its keys
+    if (is_last) expect_expiry(0);  // expiry scans have skipped the imported keys
   }
-  // Returns the database of an import that has only one.
+  // Returns the database to which the running import is limited, if there is one.
   [[nodiscard]] std::optional<std::uint32_t> imported_database() const {
     return state_.imported_database != 0 ? std::optional(state_.imported_database - 1)
                                          : std::nullopt;
   }
   [[nodiscard]] bool is_import_batch() const { return is_import_batch_; }
-  // Whether only the batches of an import may change the selected database, and this entry is none.
+  // Returns whether the selected database is reserved for an import that this entry is not part of.
   [[nodiscard]] bool is_read_only() const { return state_.imports(database_) && !is_import_batch_; }
-  // For commands that read. Beyond the bounds of an entry, lookups fail.
+  // Returns the rows for commands that read. Lookups fail once the entry exceeds its budget.
   [[nodiscard]] const Batch& batch() const { return rows_; }
-  // The same for rows that belong to no key, such as the pages of collections.
+  // Returns the writable rows, such as pages of collections. Access counts against the budget.
   [[nodiscard]] LimitedBatch& rows() { return rows_; }
-  // The entry reads or needs too much. Nothing of it may count (Outcome::Kind::kTooLarge).
+  // Returns whether the entry has exceeded its budget for work or memory. All its changes must then
+  // be undone (Outcome::Kind::kTooLarge).
   [[nodiscard]] bool is_too_large() const { return rows_.is_exceeded(); }
-  // Notes that a command of a transaction or script has exceeded a limit, which undoes all of it.
+  // Records that a command has exceeded a limit. Its whole transaction or script will be undone.
   void exceed_budget(Outcome::Limit limit = Outcome::kOutOfMemory) {
     if (!exceeded_limit_) exceeded_limit_ = limit;
   }
   [[nodiscard]] bool has_exceeded_budget() const { return exceeded_limit_.has_value(); }
-  // Returns the first such limit.
+  // Returns the first limit that was passed to exceed_budget().
   [[nodiscard]] Outcome::Limit exceeded_limit() const {
     return exceeded_limit_.value_or(Outcome::kOutOfMemory);
   }
 
   // ---- Databases
-  // Until the first call, get(), put() and the others mean the keys of database 0.
+  // Selects the database on which get(), put() and the others work. The default is database 0.
   void select(std::uint32_t database);
-  // Selects the database that has this number in row keys. False: no database has it any more.
+  // Selects the database that has this number in row keys. Returns false if none has it any more.
   [[nodiscard]] bool select_number(std::uint32_t number);
   [[nodiscard]] std::uint32_t database() const { return database_; }
   [[nodiscard]] std::uint32_t database_number() const { return number_; }
-  // The number of keys in the selected database.
+  // Returns the number of keys in the selected database.
   [[nodiscard]] std::uint64_t key_count() const { return counts_of(state_, database_).key_count; }
   // Removes all keys of the selected database, or of all databases, in constant time.
   void flush();
@@ -174,15 +176,15 @@ class Keyspace {
   void swap(std::uint32_t first, std::uint32_t second);
 
   // ---- Keys of the selected database
-  // Returns null if the key is absent or has expired. The result is valid until the next call of
-  // get(), put() or erase().
+  // Returns the value of `key`, or null if the key is absent or has expired. The result is valid
+  // until the next call of get(), put() or erase().
   [[nodiscard]] const StoredValue* get(std::string_view key);
   // Works like get(), but returns a paged string as a kString with its first `needed_bytes` bytes.
   [[nodiscard]] const StoredValue* get_string(std::string_view key,
                                               std::uint64_t needed_bytes = Budget::kUnlimited);
-  // Replaces the value and the expiry time. `data` must not point into a result of get(). If the
-  // time has passed, the key is removed. The pages of a large collection are left to the sweep,
-  // unless `data` is a header of the same collection.
+  // Sets the value and the expiry time of `key`. If that time has passed, removes the key. `data`
+  // must not point into a result of get(). The pages of the old value are deleted in the
+  // background, unless `data` is a header of the same collection.
   void put(std::string_view key, std::string_view data, std::optional<std::uint64_t> expires_at_ms,
            ValueType type = ValueType::kString);
   // Changes the expiry time of a key that exists, as put() does.
@@ -190,7 +192,7 @@ class Keyspace {
     load(key);
     put(key, std::string(value_.data), expires_at_ms, value_.type);
   }
-  // Returns whether the key existed. The rows of an expired key are removed as well.
+  // Removes `key` and returns whether it existed. The rows of an expired key are removed, too.
   bool erase(std::string_view key) { return erase(key, Pages::kDrop); }
   // Gives a key, with its value and expiry time, another name. Returns false if it is absent.
   bool rename(std::string_view from, std::string_view to);
@@ -198,20 +200,20 @@ class Keyspace {
   bool remove_if_expired(std::string_view key);
   // Removes some expired fields of a hash, unless is_read_only(). Returns false if it has none.
   bool remove_expired_fields(std::string_view key);
-  // Whether a watched key is unchanged: see WatchToken.
+  // Returns whether a watched key is unchanged since WATCH created `token`.
   [[nodiscard]] bool is_unchanged(std::string_view key, const struct WatchToken& token);
-  // The earliest expiry time that put() has set.
+  // Returns the earliest expiry time that this entry has set, or kNever.
   [[nodiscard]] std::uint64_t earliest_new_expiry_ms() const { return earliest_new_expiry_ms_; }
   [[nodiscard]] std::uint64_t new_expiries() const { return new_expiries_; }
   // Returns the size of the values and pages that the entry has written.
   [[nodiscard]] std::uint64_t written_bytes() const { return kept_bytes_ + rows_.changed_bytes(); }
-  // What the entry costs every replica in addition to its own size: the values that it has written,
-  // and in 1.0 a small part of what it has read and copied.
+  // Returns the memory that the entry costs every replica, apart from its own size: the bytes that
+  // it has written and, in cluster version 1.0, a fraction of those that it has read and copied.
   [[nodiscard]] std::uint64_t cost_bytes() const {
     const bool counts_copies = cluster_version() == ClusterVersion::k1_0;
     return written_bytes() + (counts_copies ? copied_bytes_ / kCopiesPerByte : 0);
   }
-  // Returns the limit for cost_bytes(), given the limits of an Operation for replies and for memory.
+  // Returns the limit for cost_bytes(), given the Operation's limits for replies and memory.
   [[nodiscard]] std::uint64_t memory_limit_bytes(std::uint64_t reply_bytes,
                                                  std::uint64_t memory_bytes) const {
     if (cluster_version() == ClusterVersion::k1_0 || rows_.budget().is_urgent) return reply_bytes;
@@ -219,29 +221,29 @@ class Keyspace {
   }
   void count_copied(std::uint64_t bytes) { copied_bytes_ += bytes; }
   void count_written(std::uint64_t bytes) { kept_bytes_ += bytes; }
-  // A hash of everything that the entry has written.
+  // Returns a hash of everything that the entry has written.
   [[nodiscard]] std::uint64_t changes_hash() const { return batch_.changes_hash(); }
 
   // ---- For collections
-  // An id that no other collection has or had: it contains the index of this entry.
+  // Returns a collection id that was never used before. It contains the index of this entry.
   [[nodiscard]] collections::CollectionId new_collection(std::string_view key);
-  // Reports what clients may wait for (kv/applied_reports.hpp).
+  // Reports new elements to `reports`, to wake blocked clients (kv/applied_reports.hpp).
   void report_to(GainReports& reports) {
     if (reports.is_listening()) gains_ = &reports;
   }
-  // The next put() of a stream adds no entry to it.
+  // Declares that the next put() of a stream adds no stream entry, so it wakes no blocked client.
   void add_nothing() { adds_nothing_ = true; }
-  // The same on every replica, and different for each call.
+  // Returns the next pseudo-random number. Every replica gets the same sequence.
   [[nodiscard]] std::uint64_t next_random();
 
   // ---- For moves and transactions over several shards (kv/shards/)
   [[nodiscard]] Batch& unlimited_rows() { return batch_; }
   void report_to(KeyObserver& observer) { observer_ = &observer; }
-  // Collections keep their ids when they move. So the ids that a shard makes contain its own id, once
-  // it has received keys.
+  // Sets the tag that new collection ids contain. Collections keep their ids when they move, so a
+  // shard that has received keys uses its group id as the tag, to keep the ids unique.
   void tag_collections(std::uint64_t tag) { id_tag_ = tag; }
   void use_randoms_of(Index entry) { random_seed_ = entry.value; }
-  // The expiry index has a row of this time, which scans may have passed.
+  // Makes the next expiry scan go back to `at_ms`, where the index has a row that it must not miss.
   void expect_expiry(std::uint64_t at_ms) {
     earliest_new_expiry_ms_ = std::min(earliest_new_expiry_ms_, at_ms);
     ++new_expiries_;
@@ -254,13 +256,14 @@ class Keyspace {
     if (gains_ != nullptr) gains_->changed_all();
     if (changes_ != nullptr) changes_->add_all();
   }
-  // Makes all rows of the selected database dead. Its keys must not be counted any more.
+  // Gives the selected database a new number in row keys, which makes all its rows unreachable. The
+  // caller must have subtracted its keys from the total counts.
   void renumber() {
     state_.creation_before_flush = state_.last_creation;
     state_.databases[database_] = {state_.next_database_number++, 0, 0};
     select(database_);
   }
-  // Database 0 has no counts of its own: see counts_of().
+  // Adds `change` to the key counts. The count of database 0 is derived: see counts_of().
   void count_key(std::int64_t change) {
     state_.key_count += static_cast<std::uint64_t>(change);
     if (database_ == 0) return;
@@ -275,7 +278,7 @@ class Keyspace {
   // ---- For scripts
   [[nodiscard]] CompiledScripts& scripts() { return scripts_; }
   void report_to(CalledCommands& called) { called_ = &called; }
-  // Null: no client waits for this entry.
+  // Returns the record of commands that scripts call, or null if no client waits for this entry.
   [[nodiscard]] CalledCommands* called() const { return called_; }
 
   // ---- For clients that cache values (kv/applied_reports.hpp)
@@ -290,29 +293,30 @@ class Keyspace {
   [[nodiscard]] KeyUses* uses() const { return uses_; }
 
   // ---- For subscribers (kv/key_events.hpp)
-  // Reports changes and published messages.
+  // Reports changes of keys and published messages to `events`.
   void report_to(KeyEvents& events) { events_ = &events; }
-  // Whether notifications are on.
+  // Returns whether keyspace notifications are on.
   [[nodiscard]] bool reports_changes() const {
     return events_ != nullptr && events_->wants_changes();
   }
-  // The changes of this command follow; see KeyEvents::begin_command().
+  // Chooses the event names for the command that is about to run; see KeyEvents::begin_command().
   void begin_command(std::span<const std::string_view> args) {
     if (reports_changes()) events_->begin_command(args);
   }
-  // For a command whose events depend on the data. Call it before put() or erase().
+  // Sets the event names of a command whose events depend on the data. Call it before put() or
+  // erase().
   void name_events(std::string_view first, std::string_view second = {}) {
     if (reports_changes()) events_->name_events(first, second);
   }
-  // Reports an event that put() and erase() do not know of. Call it after them.
+  // Reports an event in addition to those of put() and erase(). Call it after them.
   void add_event(KeyEventClass event_class, std::string_view name, std::string_view key) {
     if (reports_changes()) events_->add(event_class, name, database_, key);
   }
-  // A script publishes a message. The subscribers of each node get it when that node has applied
-  // this entry.
+  // Publishes a message for a script. Each node delivers it to its own subscribers after it has
+  // applied this entry.
   void publish(bool is_sharded, std::string_view channel, std::string_view text);
 
-  // A read has failed, so that the changes of this entry must not be used.
+  // Records that a read has failed. The changes of this entry must then be discarded.
   void fail() { failed_ = true; }
   [[nodiscard]] bool failed() const { return failed_; }
 
@@ -322,7 +326,7 @@ class Keyspace {
   // Reads the row of a key, expired or not, unless it is loaded already.
   void load(std::string_view key);
   [[nodiscard]] bool is_expired() const { return found_ && has_expired(value_, expired_by_ms()); }
-  // The loaded key gets this value; null: it is removed.
+  // Updates the expiry index and counts for the loaded key's new value. Null means removal.
   void index_expiry(const StoredValue* next);
   void report_expiry();
   void report_write(std::optional<std::uint64_t> expires_at_ms);
@@ -330,9 +334,9 @@ class Keyspace {
   bool erase(std::string_view key, Pages pages);
   // Drops the pages of the loaded value, unless `next` has the same ones.
   void drop_pages(const StoredValue& next);
-  // The loaded key gets this value, or none (kString).
+  // Reports the loaded key's new value to blocked clients. For a removal, pass kString.
   void report(ValueType type, std::string_view data);
-  // Subtracts the loaded value from the cost if this entry has written it.
+  // Subtracts the size of the loaded value from written_bytes() if this entry has written it.
   void forget_kept() {
     if (found_ && value_.mod_index == index_) kept_bytes_ -= value_.data.size();
   }
@@ -361,7 +365,7 @@ class Keyspace {
   std::string& encoded_;
   bool found_ = false;
   StoredValue value_;
-  std::optional<StoredValue> joined_;  // see get_string()
+  std::optional<StoredValue> joined_;  // the paged string that get_string() has assembled
   std::uint64_t new_collections_ = 0;
   std::uint64_t randoms_ = 0;
   std::uint64_t random_seed_ = index_.value;
@@ -370,7 +374,7 @@ class Keyspace {
   // The selected database, and its number in row keys
   std::uint32_t database_ = 0;
   std::uint32_t number_;
-  GainReports* gains_ = nullptr;  // null: no client has waited yet
+  GainReports* gains_ = nullptr;  // null: no client has blocked on a key yet
   ChangedKeys* changes_ = nullptr;
   KeyUses* uses_ = nullptr;  // null: no OBJECT IDLETIME yet
   CalledCommands* called_ = nullptr;
@@ -384,16 +388,17 @@ class Keyspace {
 struct WatchToken {
   Index mod_index;     // the entry that wrote the row; 0: there was no row
   bool there = false;  // the key existed and had not expired
-  // Of an absent key: the last applied entry. A later one may have written and removed the key. 0:
-  // removals were not recorded yet.
+  // For an absent key, the last applied entry at the time of WATCH. EXEC uses it to detect that the
+  // key was created and removed again. It is 0 if the shard did not record removals yet.
   Index seen_at;
   std::uint32_t database = 0;
-  // In row keys. Another one means that the database was emptied or exchanged.
+  // The database's number in row keys. It changes when the database is flushed or swapped.
   std::uint32_t number = 0;
 
   friend bool operator==(const WatchToken&, const WatchToken&) = default;
 };
-// kFound: `token` is set. `number` is that of the database in row keys; token.database stays 0.
+// Reads what WATCH must remember about `key` into `token`, and returns kFound on success. `number`
+// is the database's number in row keys. The caller must set `token.database`.
 [[nodiscard]] Lookup read_watch_token(const OrderedMap& map, std::string_view key,
                                       const ReadTimes& times, WatchToken& token,
                                       std::uint32_t number = 0);
@@ -408,7 +413,8 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, cons
   StoredValue value;
   token = {};
   token.number = number;
-  // The state comes first: an entry that creates the key between both reads must be after seen_at.
+  // Read the state first: an entry that creates the key between the two reads must have an index
+  // above `seen_at`.
   MachineState state;
   Lookup lookup = read_data_state(map, storage, state);
   if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
@@ -443,7 +449,7 @@ inline void Keyspace::load(std::string_view key) {
                          kWorkPerKeyByte * key.size());
   if (found_) {
     count_copied(value_.data.size());
-    (void)rows_.count_work(value_.data.size() / 2);  // a write copies it more often
+    (void)rows_.count_work(value_.data.size() / 2);  // put() charges more: it copies more often
   }
   loaded_ = true;
 }
@@ -522,7 +528,7 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   loaded_ = false;
 }
 
-// Of the loaded key, which has its old value.
+// Records the keyspace events for a write to the loaded key. Call it before the value changes.
 inline void Keyspace::report_write(std::optional<std::uint64_t> expires_at_ms) {
   using Expiry = KeyEvents::Expiry;
   const bool was_there = found_ && !is_expired();
@@ -600,7 +606,8 @@ inline void Keyspace::drop_pages(const StoredValue& next) {
   if (has_field_times(value_)) drop(field_times(value_).sorted_set, field_times(next).sorted_set);
 }
 
-// When a stream is removed, the clients that wait in its consumer groups get an error.
+// Reports how many blocked clients the loaded key can serve. The removal of a stream wakes all of
+// them, because clients that wait in its consumer groups must get an error.
 inline void Keyspace::report(ValueType type, std::string_view data) {
   const bool adds_nothing = std::exchange(adds_nothing_, false);
   if (type == ValueType::kStream) {
@@ -614,8 +621,9 @@ inline void Keyspace::report(ValueType type, std::string_view data) {
   }
 }
 
-// An entry has 2^16 ids. In 1.0, each counts as 16 KB, so that the limit for transactions (at most
-// 544 MB) allows fewer.
+// Builds the id from the shard's tag, the entry's index and a 16-bit counter. In cluster version
+// 1.0, each id is charged 16 KB, so a transaction reaches its size limit (at most 544 MB) before
+// the counter overflows.
 inline collections::CollectionId Keyspace::new_collection(std::string_view key) {
   constexpr int kOrdinalBits = 16;
   constexpr int kTagShift = 58;
@@ -627,14 +635,15 @@ inline collections::CollectionId Keyspace::new_collection(std::string_view key) 
           id_tag_ << kTagShift | index_.value << kOrdinalBits | new_collections_++};
 }
 
-// splitmix64 of the entry's index and time, and of how many numbers this entry has taken.
+// Returns splitmix64 of the entry's index, its time, and the number of its earlier calls.
 inline std::uint64_t Keyspace::next_random() {
   std::uint64_t state = random_seed_ * kSplitmix64Step ^ state_.time_ms;
   state += randoms_++ * kSplitmix64Step;
   return splitmix64(state);
 }
 
-// A large collection keeps its pages, so the slot in their rows may not be that of the new key.
+// Moves only the key's own row. A large collection keeps its pages, so the slot in their row keys
+// may differ from the slot of the new name.
 inline bool Keyspace::rename(std::string_view from, std::string_view to) {
   const StoredValue* value = get(from);
   if (value == nullptr) return false;
@@ -661,7 +670,7 @@ inline bool Keyspace::select_number(std::uint32_t number) {
   return database.has_value();
 }
 
-// A database without keys has no rows, so it keeps its number.
+// Empties the selected database by giving it a new number. An empty database keeps its number.
 inline void Keyspace::flush() {
   if (changes_ != nullptr) changes_->add_all();  // as in Redis, even if there are no keys
   const DatabaseState counts = counts_of(state_, database_);
@@ -688,7 +697,7 @@ inline void Keyspace::swap(std::uint32_t first, std::uint32_t second) {
   if (first == 0) second_counts.key_count = second_counts.expiring_count = 0;
   if (second == 0) first_counts.key_count = first_counts.expiring_count = 0;
   report_all_changed();
-  note_creation();  // of all keys that come from the other database
+  note_creation();  // for WATCH, the keys that come from the other database are new
   state_.creation_before_flush = state_.last_creation;
   state_.databases[first] = second_counts;
   state_.databases[second] = first_counts;
@@ -704,7 +713,7 @@ inline Index Keyspace::last_removal() {
   return failed_ ? Index{} : Index{read_big_endian(encoded_)};
 }
 
-// Remembers that the loaded key was absent again after the entry `index`.
+// Records for WATCH that the loaded key still existed at the entry `index`, and is now removed.
 inline void Keyspace::note_removal(Index index) {
   if (state_.removals_since == Index{}) return;
   if (index != index_ && last_removal() >= index) return;
@@ -713,8 +722,8 @@ inline void Keyspace::note_removal(Index index) {
   batch_.put(removal_key(number_, map_key_), encoded_);
 }
 
-// The rows of a database that was emptied can't be read any more. A key that was absent has stayed
-// absent until then if no key at all was created in that time.
+// Compares the key with `token`. The old rows of a flushed database can't be read, so an absent key
+// then counts as unchanged only if no key at all was created between WATCH and the flush.
 inline bool Keyspace::is_unchanged(std::string_view key, const WatchToken& token) {
   select(token.database);
   const bool was_emptied = number_ != token.number;

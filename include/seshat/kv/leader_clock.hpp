@@ -28,8 +28,8 @@ class LeaderClock {
   using WallClock = std::function<std::uint64_t()>;
   explicit LeaderClock(WallClock wall_clock = &wall_ms) : wall_clock_(std::move(wall_clock)) {}
 
-  // `monotonic_ms`: a clock that never goes back. `applied_ms`: the highest timestamp that was
-  // applied.
+  // Returns the timestamp for a new entry of `term`. `monotonic_ms` is the time of a monotonic
+  // clock, and `applied_ms` is the highest timestamp that was applied.
   [[nodiscard]] std::uint64_t stamp_ms(raft::Term term, std::uint64_t monotonic_ms,
                                        std::uint64_t applied_ms) {
     const bool new_term = term != term_ || last_ms_ == 0;
@@ -37,7 +37,8 @@ class LeaderClock {
     if (!new_term) last_ms_ += monotonic_ms - last_monotonic_ms_;
     term_ = term;
     last_monotonic_ms_ = monotonic_ms;
-    // Entries of an earlier leader may be applied only now. The time continues after them.
+    // Entries of an earlier leader may have been applied since the last call. Never return a time
+    // before theirs.
     last_ms_ = std::max(last_ms_, applied_ms);
     return last_ms_;
   }

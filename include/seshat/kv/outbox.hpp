@@ -41,7 +41,7 @@ inline constexpr char kPrefix = '\x78';
          (equals_ignoring_case(args[0], "publish") || equals_ignoring_case(args[0], "spublish"));
 }
 
-// A channel counts as a key.
+// Returns the slot of the command's first key or of its channel, or 0 if it has neither.
 [[nodiscard]] inline Slot slot_of_row(std::span<const std::string_view> args) {
   if (is_publish(args)) return slot_of(args[1]);
   const std::vector<std::string_view> keys = kv::keys_of(args);
@@ -63,7 +63,7 @@ inline constexpr char kPrefix = '\x78';
   return static_cast<KeyUnit>(read_big_endian(key.substr(1, 2)));
 }
 
-// Its views point into the arguments of an entry.
+// A decoded batch of outbox commands. Its views point into the arguments of a log entry.
 struct Record {
   struct Row {
     std::uint64_t id = 0;
@@ -75,7 +75,7 @@ struct Record {
   std::vector<Row> rows;
 };
 
-// nullopt: the arguments are damaged.
+// Decodes the arguments of an outbox log entry. Returns nullopt if they are damaged.
 [[nodiscard]] inline std::optional<Record> read_record(
     std::span<const std::string_view> arguments) {
   ArgumentReader in(arguments);
@@ -93,9 +93,10 @@ struct Record {
   return record;
 }
 
+// The last outbox row that a slot or database has executed, and the errors of that row's batch.
 class Mark {
  public:
-  // `row`: empty if there is none.
+  // Decodes a stored mark. An empty `row` means that nothing was executed yet.
   explicit Mark(std::string_view row = {}) {
     if (row.size() < 16) return;
     batch_ = read_big_endian(row.substr(0, 8));
@@ -103,7 +104,8 @@ class Mark {
     errors_ = row.substr(16);
   }
 
-  // Returns false if this row was executed before.
+  // Moves the mark to the outbox row `id` of `batch`. Returns false if that row was executed
+  // before.
   [[nodiscard]] bool advance(std::uint64_t batch, std::uint64_t id) {
     if (std::pair(batch, id) <= std::pair(batch_, id_)) return false;
     if (batch != batch_) errors_.clear();
@@ -111,7 +113,7 @@ class Mark {
     id_ = id;
     return true;
   }
-  // The reply, in RESP, to the row that advance() has just accepted.
+  // Records the RESP reply to the row that advance() has just accepted, if the reply is an error.
   void note(std::string_view reply) {
     constexpr std::size_t kMaxErrorBytes = 200;
     if (!reply.starts_with('-')) return;
@@ -135,7 +137,7 @@ class Mark {
   std::string errors_;
 };
 
-// Splits the result of Mark::errors_of().
+// Parses the result of Mark::errors_of() into a map from row id to error text.
 [[nodiscard]] inline std::map<std::uint64_t, std::string> errors_by_id(std::string_view errors) {
   std::map<std::uint64_t, std::string> found;
   for (const std::string_view line : split(errors, "\n")) {

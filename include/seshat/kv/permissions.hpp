@@ -36,12 +36,12 @@ namespace seshat {
 
 // ---- Categories ---------------------------------------------------------------------------------
 
-// They follow from the table of commands, so that a new command needs no list of its own.
+// ACL categories are derived from the command table, so a new command needs no extra listing.
 //
-// Entries of the log can name a category, so every replica must know the same commands in it: a
-// command may change its categories only with the cluster version.
+// Log entries can name a category, so all replicas must agree on its commands: a command may change
+// its categories only with the cluster version.
 
-// In the order in which ACL CAT lists them.
+// All ACL categories, in the order in which ACL CAT lists them.
 inline constexpr auto kCategories = std::to_array<std::string_view>(
     {"@keyspace",   "@read",        "@write",    "@set",         "@sortedset", "@list",
      "@hash",       "@string",      "@bitmap",   "@hyperloglog", "@geo",       "@stream",
@@ -65,7 +65,7 @@ inline constexpr auto kForAdmins = std::to_array<std::string_view>({"lastsave", 
 
 }  // namespace categories_detail
 
-// The categories of a command or subcommand, in this order.
+// Returns the ACL categories of a command or subcommand, in the order of kCategories.
 [[nodiscard]] inline std::vector<std::string_view> categories(const Command& command) {
   namespace detail = categories_detail;
   const bool is_container = !command.subcommands.empty() && command.kind == CommandKind::kContainer;
@@ -105,7 +105,7 @@ inline constexpr auto kForAdmins = std::to_array<std::string_view>({"lastsave", 
   return names;
 }
 
-// `category` begins with '@', in lower case.
+// Returns whether the command is in `category`, a lower-case name that begins with '@'.
 [[nodiscard]] inline bool is_in_category(const Command& command, std::string_view category) {
   const std::vector<std::string_view> names = categories(command);
   return std::ranges::find(names, category) != names.end();
@@ -113,12 +113,12 @@ inline constexpr auto kForAdmins = std::to_array<std::string_view>({"lastsave", 
 
 // ---- Permissions --------------------------------------------------------------------------------
 
-// Why a request is refused. The later ones are more specific.
+// The reason why a request is refused. Later enumerators are more specific.
 enum class Denial : std::uint8_t { kNothing, kCommand, kKey, kChannel };
 
 struct Verdict {
   Denial denial = Denial::kNothing;
-  std::size_t argument = 0;  // of kKey and kChannel: its position in the request
+  std::size_t argument = 0;  // position of the denied key or channel in the request
 
   [[nodiscard]] bool is_allowed() const { return denial == Denial::kNothing; }
 };
@@ -127,12 +127,13 @@ struct Verdict {
 struct KeyAccess {
   bool reads = false;
   bool writes = false;
-  bool is_pattern = false;  // of SORT: any key may be read
+  bool is_pattern = false;  // the argument is a SORT pattern, which may read any key
 };
 
 class Permissions {
  public:
-  // `commands`: all that requests may name. Their names must stay where they are.
+  // Builds the permissions from a user's selectors. `commands` lists every command that a request
+  // may name; the names must outlive this object.
   Permissions(const std::vector<acl::Selector>& selectors, CommandTable commands) {
     for (const acl::Selector& selector : selectors) {
       selectors_.emplace_back(selector, commands);
@@ -141,14 +142,14 @@ class Permissions {
     }
   }
 
-  // One selector must allow all of the request: the command, its keys and its channels.
-  // Like Redis, returns the denial of the selector that came closest to allowing the request.
-  // A request is denied if its keys or channels take too long to compare with the patterns.
+  // Checks whether a single selector allows the whole request: its command, keys and channels. If
+  // none does, returns the denial of the selector that came closest, as Redis does. A request is
+  // also denied if its keys or channels take too long to match against the patterns.
   [[nodiscard]] Verdict check(const Command& command, Args args) const {
     GlobMatcher glob(kMaxSteps);
     return check(command, args, glob);
   }
-  // The same, and adds to `work_bytes` (base/budget.hpp).
+  // Checks the request, and adds the cost of the check to `work_bytes` (base/budget.hpp).
   [[nodiscard]] Verdict check(const Command& command, Args args, std::uint64_t& work_bytes) const {
     constexpr std::uint64_t kWorkPerSelector = 50;
     constexpr std::uint64_t kWorkPerGlobStep = 4;
@@ -160,9 +161,9 @@ class Permissions {
   [[nodiscard]] bool allow_everything() const {
     return std::ranges::any_of(selectors_, &Allowed::allows_everything);
   }
-  // The selectors, one in each line.
+  // Returns the selectors as ACL rules, one selector per line.
   [[nodiscard]] const std::string& text() const { return text_; }
-  // nullopt: `text` is not a result of text().
+  // Parses the result of text(). Returns nullopt if `text` is malformed.
   [[nodiscard]] static std::optional<Permissions> from_text(std::string_view text,
                                                             CommandTable commands) {
     std::vector<acl::Selector> selectors;
@@ -212,8 +213,9 @@ class Permissions {
     void set(const Command& command, bool is_allowed);
 
     acl::Selector selector_;
-    HashSet<std::string_view> commands_;  // that may run with any arguments
-    std::map<std::string_view, std::vector<std::string>> first_arguments_;  // "+select|0"
+    HashSet<std::string_view> commands_;  // commands that are allowed with any arguments
+    // The allowed first arguments of each command, from rules such as "+select|0".
+    std::map<std::string_view, std::vector<std::string>> first_arguments_;
   };
 
   std::vector<Allowed> selectors_;
@@ -224,14 +226,15 @@ class Permissions {
 
 namespace permissions_detail {
 
-// `words`: KeyPositions::access. Commands that only tell whether a key exists neither read nor
-// write it.
+// Parses the access flags of a key specification (KeyPositions::access). A command that only checks
+// whether a key exists neither reads nor writes it.
 inline KeyAccess access_of(std::string_view words) {
   const auto has = [&](std::string_view word) { return words.find(word) != words.npos; };
   return {has("access"), has("insert") || has("update") || has("delete")};
 }
 
-// Some commands do different things with their keys, for which the table has no words.
+// Returns how the command accesses the key args[position]. The command table has one set of flags
+// per command, so access that depends on the key or on options is decided here.
 inline KeyAccess access_of(const Command& command, Args args, std::size_t position) {
   const KeyPositions& keys = command.keys;
   if (position == stored_key(keys, args)) return {false, true};
@@ -253,7 +256,7 @@ inline KeyAccess access_of(const Command& command, Args args, std::size_t positi
   return access_of(keys.access);
 }
 
-// Calls visit() for BY pattern and GET pattern, until it returns false.
+// Calls visit(position, KeyAccess) for each BY or GET pattern of SORT, until it returns false.
 template <class Visit>
 void visit_patterns_of_sort(Args args, Visit visit) {
   for (std::size_t i = 2; i + 1 < args.size(); ++i) {
@@ -300,7 +303,7 @@ void for_each_command(CommandTable table, Visit visit) {
 template <class Visit>
 void for_each_key_access(const Command& command, Args args, Visit visit) {
   namespace detail = permissions_detail;
-  if (command.keys.access == "not_key") return;  // shard channels, which have slots as keys do
+  if (command.keys.access == "not_key") return;  // shard channels have slots, but are not keys
   bool goes_on = true;
   for_each_key_position(command, args, [&](std::size_t position) {
     goes_on = goes_on && visit(position, detail::access_of(command, args, position));
@@ -313,8 +316,8 @@ void for_each_key_access(const Command& command, Args args, Visit visit) {
 
 namespace permissions_detail {
 
-// Returns whether Redis 7.4 has this command, but our table does not. Rules for hardened users name
-// many of them.
+// Returns whether Redis 7.4 has this command, but our table does not. The ACL rules of restricted
+// users often name such commands.
 inline bool is_only_in_redis(std::string_view name, CommandTable commands) {
   // clang-format off
   constexpr auto kNames = std::to_array<std::string_view>({
@@ -350,8 +353,8 @@ inline std::string_view name_error(std::string_view name, bool allows, CommandTa
 
 }  // namespace permissions_detail
 
-// Accepts the names of these commands, and of all categories. "+select|0" allows a command only
-// with this first argument, if it has no subcommands.
+// Returns a check for ACL rules that accepts the names of `commands` and of all categories. For a
+// command without subcommands, it also accepts a first argument, as in "+select|0".
 [[nodiscard]] inline acl::NameCheck known_names(CommandTable commands) {
   return [commands](std::string_view name, bool allows) {
     return permissions_detail::name_error(name, allows, commands);
@@ -377,7 +380,7 @@ inline void Permissions::Allowed::set(const Command& command, bool is_allowed) {
   first_arguments_.erase(command.name);
 }
 
-// Rules about commands that this release does not have change nothing.
+// Applies one rule, such as "+get" or "-@write". Rules about unknown commands are ignored.
 inline void Permissions::Allowed::apply(std::string_view rule, CommandTable commands) {
   const bool allows = rule.starts_with('+');
   const std::string_view name = rule.substr(1);
@@ -415,7 +418,8 @@ inline bool Permissions::Allowed::may_use_key(std::string_view key, const KeyAcc
   });
 }
 
-// A pattern of PSUBSCRIBE must be allowed as it is written.
+// Returns whether the selector allows `channel`. A PSUBSCRIBE pattern must be literally equal to an
+// allowed pattern.
 inline bool Permissions::Allowed::may_use_channel(std::string_view channel, bool is_pattern,
                                                   GlobMatcher& glob) const {
   if (selector_.has_all_channels) return true;
@@ -447,25 +451,27 @@ inline Verdict Permissions::Allowed::check(const Command& command, Args args,
 
 namespace script_commands {
 
-// What a script may do if its user may not do everything.
+// The permissions of a restricted user, against which the commands of a script are checked.
 class ScriptUser {
  public:
-  // `permissions`: see Permissions::text(). If it is damaged, the user may do nothing.
+  // Parses `permissions`, a result of Permissions::text(). If it is damaged, nothing is allowed.
   ScriptUser(std::string_view permissions, CommandTable commands)
       : permissions_(parse(permissions, commands)), commands_(commands) {}
 
-  // The error for a command that the user may not run with these arguments; empty: it may.
+  // Returns the error text if the user may not run the command with these arguments, else "".
   [[nodiscard]] std::string_view refusal(const Command& command, Args args) const {
     return text_of(permissions_.check(command, args, work_bytes_).denial);
   }
-  // The work of refusal() since the last call.
+  // Returns the work that refusal() has done since the last call of this function.
   [[nodiscard]] std::uint64_t take_work_bytes() const { return std::exchange(work_bytes_, 0); }
-  // The same for a request whose command is in the table.
+  // Returns the error text if the user may not run `args`, else "". args[0] must be a known
+  // command.
   [[nodiscard]] std::string_view refusal(Args args) const {
     return refusal(*find_command(commands_, args[0]), args);
   }
 
-  // The texts of Redis, but a log entry does not have the user's name. Empty for kNothing.
+  // Returns the error text for `denial`, or "" for kNothing. The texts are those of Redis without
+  // the user's name, which a log entry does not contain.
   [[nodiscard]] static std::string_view text_of(Denial denial) {
     switch (denial) {
       case Denial::kNothing:
@@ -490,7 +496,7 @@ class ScriptUser {
   mutable std::uint64_t work_bytes_ = 0;
 };
 
-// What a script was refused, if it has ended with this error.
+// Returns the ACL denial that a script's error text reports, or kNothing for any other error.
 [[nodiscard]] inline Denial denial_in(std::string_view error) {
   for (const Denial denial : {Denial::kCommand, Denial::kKey, Denial::kChannel}) {
     if (error.starts_with(ScriptUser::text_of(denial))) return denial;
@@ -498,8 +504,8 @@ class ScriptUser {
   return Denial::kNothing;
 }
 
-// Returns null if `permissions` is empty: the user may do everything. The result is valid until the
-// next call on this thread.
+// Returns the ScriptUser for `permissions`, or null if they are empty, which means unrestricted.
+// The result is valid until the next call on this thread.
 [[nodiscard]] inline const ScriptUser* script_user(std::string_view permissions,
                                                    CommandTable commands) {
   thread_local std::string text;

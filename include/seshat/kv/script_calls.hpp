@@ -70,7 +70,7 @@ inline constexpr auto kOtherCommands = std::to_array<Command>({
   return kIndexes[static_cast<std::size_t>(version)];
 }
 
-// The error for a request that names none of known_commands().
+// Returns the error text for a script's call of a command that is not in known_commands().
 [[nodiscard]] inline std::string_view why_unknown(Args args) {
   if (equals_ignoring_case(args[0], "info") || equals_ignoring_case(args[0], "cluster")) {
     return "ERR This Redis command is not allowed from script: every node runs the script, and "
@@ -83,7 +83,8 @@ inline constexpr auto kOtherCommands = std::to_array<Command>({
   return "ERR Unknown Redis command called from script";
 }
 
-// For redis.acl_check_cmd(); nullopt: the command is unknown. A null `user` may do everything.
+// Returns whether `user` may run the command, for redis.acl_check_cmd(). Returns nullopt if the
+// command is unknown. A null `user` may do everything.
 [[nodiscard]] inline std::optional<bool> is_permitted(const CommandIndex& known, Args args,
                                                       const ScriptUser* user) {
   const Command* const command = known.find(args);
@@ -91,7 +92,8 @@ inline constexpr auto kOtherCommands = std::to_array<Command>({
   return user == nullptr || user->refusal(*command, args).empty();
 }
 
-// What COMMAND costs in addition to its reply: it looks at each command that it is asked about.
+// Returns the script steps that COMMAND is charged in addition to its reply. They grow with the
+// number of commands that it inspects. Returns 0 for any other command.
 [[nodiscard]] inline std::uint64_t steps_to_describe(const CommandIndex& known, Args args) {
   constexpr std::uint64_t kStepsPerCommand = 400;
   constexpr std::uint64_t kStepsPerByteOfPattern = 4;
@@ -103,7 +105,7 @@ inline constexpr auto kOtherCommands = std::to_array<Command>({
   return (args.size() > 2 ? args.size() - 2 : all) * kStepsPerCommand;
 }
 
-// Answers one of kOtherCommands, except SELECT, PUBLISH and SPUBLISH. `now_ms`: for TIME.
+// Answers one of kOtherCommands, except SELECT, PUBLISH and SPUBLISH. TIME replies `now_ms`.
 inline void answer_without_keys(const CommandIndex& known, const Command& command, Args args,
                                 std::uint64_t now_ms, resp::Writer& reply) {
   const CommandTable all = known.all();

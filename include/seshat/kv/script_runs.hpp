@@ -51,9 +51,9 @@ namespace seshat::script_commands {
 
 inline constexpr std::string_view kUnknownScript = "NOSCRIPT No matching script. Please use EVAL.";
 
-// What the first line of a script says, such as "#!lua flags=no-writes".
+// The parsed shebang line of a script, such as "#!lua flags=no-writes".
 struct Header {
-  std::string_view source;  // the script without that line, but with its end
+  std::string_view source;  // the script after the shebang, starting with its newline
   std::uint32_t flags = 0;  // see script::kFunctionFlags
   std::string problem = {};
 };
@@ -69,7 +69,7 @@ inline void read_flags(std::string_view flags, Header& header) {
   }
 }
 
-// The event loop computes the SHA-1 of a script.
+// The size limit for a script. It bounds the time that the event loop spends on the SHA-1.
 inline constexpr std::size_t kMaxScriptBytes = 1 << 20;
 inline constexpr std::string_view kScriptTooLarge =
     "ERR the script is larger than 1 MB; pass data as arguments instead";
@@ -104,7 +104,7 @@ inline Header read_header(std::string_view body) {
 
 inline constexpr std::size_t kFirstKey = 3;  // EVAL script numkeys key ... arg ...
 
-// Returns the error text of a wrong number of keys; empty: it is right.
+// Returns the error text if the numkeys argument is invalid, else "".
 inline std::string_view key_count_error(Args args) {
   const auto count = resp::parse_integer(args[kFirstKey - 1]);
   if (!count) return "ERR value is not an integer or out of range";
@@ -114,7 +114,7 @@ inline std::string_view key_count_error(Args args) {
   return *count < 0 ? "ERR Number of keys can't be negative" : "";
 }
 
-// By the names of the commands, in upper or lower case.
+// Returns whether the command `name` is EVALSHA or EVALSHA_RO, ignoring case.
 [[nodiscard]] inline bool is_by_sha1(std::string_view name) {
   return equals_ignoring_case(name.substr(0, 7), "evalsha");
 }
@@ -123,13 +123,13 @@ inline std::string_view key_count_error(Args args) {
   return name.size() > 3 && equals_ignoring_case(name.substr(name.size() - 3), "_ro");
 }
 
-// For functions that read.
+// Writes an error reply and returns kFound, which a read command returns when it has replied.
 inline Lookup refuse(resp::Writer& reply, std::string_view text) {
   reply.error(text);
   return Lookup::kFound;
 }
 
-// Whether the arguments of SCRIPT FLUSH or FUNCTION FLUSH are right: [ASYNC | SYNC].
+// Returns whether the arguments of SCRIPT FLUSH or FUNCTION FLUSH are valid: [ASYNC | SYNC].
 [[nodiscard]] inline bool is_flush(Args args) {
   return args.size() == 2 || (args.size() == 3 && (equals_ignoring_case(args[2], "async") ||
                                                    equals_ignoring_case(args[2], "sync")));
@@ -137,17 +137,18 @@ inline Lookup refuse(resp::Writer& reply, std::string_view text) {
 
 #ifdef SESHAT_WITH_LUA
 
-inline constexpr std::int64_t kUrgentSteps = 500'000;  // of a read on the event loop: about 2 ms
+// The step limit for a script that runs as a read on the event loop: about 2 ms.
+inline constexpr std::int64_t kUrgentSteps = 500'000;
 
-// Returns the interpreter of this thread, with the rules of this version.
+// Returns this thread's interpreter, set to follow the rules of `version`.
 inline script::Interpreter& interpreter(ClusterVersion version = ClusterVersion::kNewest) {
   thread_local script::Interpreter lua;
   lua.set_version(version);
   return lua;
 }
 
-// The complete error reply for a script that can't run; empty: it may. It is not compiled, because
-// that can take too long for the event loop.
+// Returns the RESP error reply if the script can't run, else "". Does not compile the script,
+// because that can take too long for the event loop.
 inline std::string why_not(std::string_view body) {
   std::string error;
   resp::Writer reply(error, resp::Protocol::kResp3);
@@ -169,7 +170,7 @@ inline std::string why_not(std::string_view body) {
   return equals_ignoring_case(args[0], "publish") || equals_ignoring_case(args[0], "spublish");
 }
 
-// Why a script may not publish this; empty: it may.
+// Returns the error text if a script may not run this PUBLISH or SPUBLISH, else "".
 [[nodiscard]] inline std::string_view why_not_publish(Args args, bool is_read_only,
                                                       const ScriptUser* user) {
   if (args.size() != 3) return "ERR Wrong number of args calling Redis command from script";
@@ -179,9 +180,9 @@ inline std::string why_not(std::string_view body) {
   return is_read_only ? "ERR Write commands are not allowed from read-only scripts." : "";
 }
 
-// The database that a script selects for its later commands. nullopt: an error was written. Nodes
-// may have different settings, so all of kDatabases can be selected. With many shards, only
-// `current` can.
+// Replies to a script's SELECT. Returns the selected database, or nullopt after an error reply. Any
+// database below kDatabases is accepted, because the settings of nodes may differ. In a cluster
+// with many shards, only `current` is accepted.
 [[nodiscard]] inline std::optional<std::uint32_t> selected(Args args, const ScriptUser* user,
                                                            KeyScope scope, std::uint32_t current,
                                                            resp::Writer& reply) {
@@ -202,7 +203,7 @@ inline std::string why_not(std::string_view body) {
   return std::nullopt;
 }
 
-// Why a script may not call this; empty: it may.
+// Returns the error text if a script may not call the command with these arguments, else "".
 [[nodiscard]] inline std::string refusal_of(const Command* command, Args args, bool is_read_only,
                                             const ScriptUser* user, KeyScope scope) {
   if (command == nullptr) return std::string(why_unknown(args));
@@ -226,11 +227,12 @@ inline std::string why_not(std::string_view body) {
   return {sha1, source, args.subspan(kFirstKey, keys), args.subspan(kFirstKey + keys)};
 }
 
-// Counts the steps of a script as work on its rows, so that it shares one limit with its commands.
+// The base class for handlers of redis.call(). It charges the script's Lua steps to the work budget
+// of the rows, so that the script and its commands share one limit.
 template <class Rows>
 class CommandsWithLimit : public script::Commands {
  public:
-  // The steps that a script may use now; less than 0: the limit is exceeded.
+  // Returns how many steps the script may still use, or -1 if it has exceeded the limit.
   [[nodiscard]] std::int64_t steps_left() const {
     if (rows_.is_exceeded()) return -1;
     return static_cast<std::int64_t>(
@@ -267,12 +269,14 @@ class CommandsWithLimit : public script::Commands {
         given_(steps_left()),
         called_(called) {}
 
-  // As call(). A null `command` is unknown.
+  // Executes a command for call(). Returns whether the script may continue. `command` is null if
+  // the command is unknown.
   virtual bool run(const Command* command, Args args, resp::Protocol protocol,
                    std::string& reply) = 0;
   [[nodiscard]] virtual std::uint32_t database() const = 0;
 
-  // For `seshat reshard`, which warns of such scripts. `script`: the arguments of EVAL or FCALL.
+  // Records whether the command uses another database or slot than the script has declared. `seshat
+  // reshard` warns of such scripts. `script` holds the arguments of EVAL or FCALL.
   void note_reach(const Command* command, Args args, Args script) {
     if (called_ == nullptr || command == nullptr || !arity_fits(*command, args.size())) return;
     const bool selects = is_select(args) && resp::parse_integer(args[1]) != database();
@@ -287,25 +291,25 @@ class CommandsWithLimit : public script::Commands {
   }
 
   const CommandIndex& known_;
-  const ScriptUser* const user_;  // null: it may do everything
+  const ScriptUser* const user_;  // null: the user is unrestricted
 
  private:
   const LimitedRows<Rows>& rows_;
-  const std::uint64_t max_steps_at_once_;  // between two commands
-  std::int64_t given_;                     // to the script, by the last call
+  const std::uint64_t max_steps_at_once_;  // limit for the steps between two commands
+  std::int64_t given_;                     // the steps last granted to the script
   CalledCommands* const called_;
 };
 
 // ---- Log entries --------------------------------------------------------------------------------
 
-// A high limit is meant for commands, which take longer than in Redis. An endless loop without
-// commands should end sooner.
+// Returns how many steps a script may run without calling a command. A high work limit is meant for
+// commands, which take longer than in Redis; an endless loop of pure Lua should end sooner.
 [[nodiscard]] inline std::uint64_t max_steps_between_commands(Keyspace& keys) {
   if (keys.cluster_version() == ClusterVersion::k1_0) return Budget::kUnlimited;
   return std::max(Operation::kDefaultMaxSteps, keys.rows().budget().work_bytes / kWorkPerStep / 4);
 }
 
-// redis.call() of a script whose entry is being applied.
+// Executes redis.call() for a script whose log entry is being applied.
 class CommandsOfEntry final : public CommandsWithLimit<Batch> {
  public:
   CommandsOfEntry(const CommandToApply& to_apply, std::uint32_t flags)
@@ -319,7 +323,7 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
         is_read_only_((flags & script::kNoWrites) != 0),
         may_use_reserve_((flags & script::kAllowOom) != 0) {}
 
-  // Returns false if the entry can't be applied now, or writes or reads too much.
+  // Executes one command. Returns false if the entry can't be applied now or has exceeded a limit.
   bool run(const Command* command, Args args, resp::Protocol protocol,
            std::string& reply) override {
     const bool may_continue = execute(command, args, protocol, reply);
@@ -380,8 +384,8 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
   [[nodiscard]] bool has_room() const {
     return to_apply_.keys.cost_bytes() <= budget_.memory_bytes;
   }
-  // The nodes have different subscribers, but every script must get the same result on all of them.
-  // So the number of receivers is always 0.
+  // Publishes a message and always replies 0 receivers. The nodes have different subscribers, but a
+  // script must get the same result on all of them.
   void publish(Args args, resp::Writer& reply) {
     const std::string_view refusal = why_not_publish(args, is_read_only_, user_);
     if (!refusal.empty()) return reply.error(refusal);
@@ -390,12 +394,12 @@ class CommandsOfEntry final : public CommandsWithLimit<Batch> {
   }
 
   const CommandToApply& to_apply_;
-  const Budget budget_;  // of each command
+  const Budget budget_;  // the limits for each command
   const bool is_read_only_;
   bool may_use_reserve_;
 };
 
-// Counts what the interpreter has needed to compile this script (CompiledScripts).
+// Charges the entry for compiling `script`, unless CompiledScripts exempts the script.
 inline void count_compilation(Keyspace& keys, const script::Script& script) {
   const script::Interpreter::Compilation& compilation = interpreter().compilation();
   const std::uint64_t work_bytes = compilation.steps * kWorkPerStep;
@@ -407,7 +411,7 @@ inline void count_compilation(Keyspace& keys, const script::Script& script) {
   }
 }
 
-// Appends the reply of a script or function. Returns false if it could not be compiled.
+// Runs a script or function and appends its reply. Returns false if it could not be compiled.
 inline bool run_script(const CommandToApply& to_apply, const script::Script& script,
                        std::uint32_t flags) {
   Keyspace& keys = to_apply.keys;
@@ -434,7 +438,8 @@ inline bool run_script(const CommandToApply& to_apply, const script::Script& scr
   return interpreter().compilation().succeeded;
 }
 
-// For commands that always compile. False: this thread must not take that long.
+// Returns whether a command may compile code now. On the event loop, where that takes too long, it
+// returns false and marks the budget as exceeded, so the entry is retried on another thread.
 [[nodiscard]] inline bool may_compile(Keyspace& keys) {
   if (keys.rows().budget().is_urgent) keys.rows().exceed();
   return !keys.is_too_large();
@@ -442,8 +447,9 @@ inline bool run_script(const CommandToApply& to_apply, const script::Script& scr
 
 // ---- Reads --------------------------------------------------------------------------------------
 
-// Returns the same value each time that a row is read. It copies what was read, unless the map is a
-// snapshot. After kMaxRecordedBytes, it reports kNotInMemory, and the script runs on a snapshot.
+// A map with repeatable reads. It keeps a copy of each row that was read, unless the underlying map
+// is a snapshot. After kMaxRecordedBytes, it returns kNotInMemory, and the script runs again on a
+// snapshot.
 class RecordingMap final : public OrderedMap {
  public:
   explicit RecordingMap(const ReadCall& call) : map_(call.map), is_frozen_(call.is_frozen) {}
@@ -452,7 +458,7 @@ class RecordingMap final : public OrderedMap {
     if (is_frozen_) return map_.get(key, value);
     auto row = rows_.find(key);
     if (row != rows_.end()) {
-      constexpr std::size_t kCopiesPerRead = 16;  // a copy is so many times faster than a read
+      constexpr std::size_t kCopiesPerRead = 16;  // a copy costs 1/16 of a read
       const std::size_t size_bytes = row->second ? row->second->size() : 0;
       if (!count_work(size_bytes / kCopiesPerRead)) return Lookup::kNotInMemory;
     } else {
@@ -476,7 +482,7 @@ class RecordingMap final : public OrderedMap {
     return map_.count_work(bytes);
   }
 
-  // Whether no row has changed since it was read.
+  // Returns whether no row has changed since it was read.
   [[nodiscard]] bool is_one_moment() const {
     if (rows_.size() < 2) return true;
     std::vector<std::string> keys;
@@ -501,7 +507,7 @@ class RecordingMap final : public OrderedMap {
   mutable std::size_t recorded_bytes_ = 0;
 };
 
-// redis.call() of a script that runs as a read.
+// Executes redis.call() for a script that runs as a read.
 class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
  public:
   CommandsOfRead(const ReadCall& read, const LimitedMap& map, bool is_read_only)
@@ -544,8 +550,8 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
     const Lookup lookup = command->read(call, writer);
     if (map_.is_exceeded()) return false;
     if (lookup != Lookup::kFound) return stop(lookup);
-    // On the event loop, this means that the script has to run on another thread. There, it is
-    // stopped.
+    // A command that exceeds its budget stops the script. If this is the event loop, the script
+    // then runs again on another thread.
     return !scratch.is_exceeded || (read_.budget.is_urgent && stop(Lookup::kNotInMemory));
   }
   [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
@@ -554,7 +560,8 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
   [[nodiscard]] std::optional<bool> may_call(Args args) const override {
     return is_permitted(known_, args, user_);
   }
-  // Why a command has stopped the script; kFound: none has. kAbsent: it wants to write.
+  // Returns why a command has stopped the script: kAbsent if the script wants to write, otherwise
+  // the result of the failed lookup. Returns kFound if no command has stopped it.
   [[nodiscard]] Lookup stopped_by() const { return stopped_by_; }
 
  private:
@@ -572,7 +579,8 @@ class CommandsOfRead final : public CommandsWithLimit<const OrderedMap> {
   Lookup stopped_by_ = Lookup::kFound;
 };
 
-// `map` may have been read before.
+// Runs a script as a read and appends its reply. Returns kAbsent if the script wants to write, and
+// kNotInMemory if it must run on another thread. `map` may already hold recorded rows.
 inline Lookup answer(const ReadCall& call, const RecordingMap& map, const script::Script& script,
                      bool is_read_only, resp::Writer& reply) {
   script::Interpreter& lua = interpreter();

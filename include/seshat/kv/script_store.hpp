@@ -38,7 +38,7 @@ inline constexpr char kScriptPrefix = '\x60';
   return bytes;
 }
 
-// kFound: `body` is set. `sha1`: 20 bytes.
+// Reads the body of the script with this SHA-1 (20 raw bytes). Returns kFound if it is stored.
 [[nodiscard]] inline Lookup read_script(const OrderedMap& map, std::string_view sha1,
                                         std::string& body) {
   return map.get(kScriptPrefix + std::string(sha1), body);
@@ -50,14 +50,14 @@ class ScriptStore {
   static constexpr std::size_t kMaxLoaded = 10'000;
   enum class Source : char { kEval = 0, kLoad = 1 };
 
-  // For the changes of one entry.
+  // Opens the stored scripts for the changes of one log entry.
   explicit ScriptStore(Batch& batch) : batch_(batch) {}
 
-  // kFailed and kNotInMemory: the entry must not be applied now.
+  // Reads the body of a script. After kFailed or kNotInMemory, the entry must not be applied now.
   [[nodiscard]] Lookup find(std::string_view sha1, std::string& body) {
     return noted(read_script(batch_, sha1, body));
   }
-  // Returns false if there are too many loaded scripts.
+  // Stores a script. Returns false if SCRIPT LOAD has already stored kMaxLoaded scripts.
   bool add(std::string_view sha1, std::string_view body, Source source);
   void erase_all() {
     for (const Source source : {Source::kEval, Source::kLoad}) {
@@ -68,7 +68,7 @@ class ScriptStore {
       if (!list.empty()) batch_.erase(list_key(source));
     }
   }
-  // A row could not be read, so that the changes of this entry must not be used.
+  // Returns whether a read has failed. If so, the changes of this log entry must be discarded.
   [[nodiscard]] bool failed() const { return failed_; }
 
  private:
@@ -106,7 +106,7 @@ inline bool ScriptStore::add(std::string_view sha1, std::string_view body, Sourc
   if (source == Source::kLoad) {
     if (position_in(list, sha1) != list.npos) return true;
     if (list.size() >= kMaxLoaded * kSha1Bytes) return false;
-    // It came with EVAL before. From now on, it stays.
+    // If EVAL has stored the script before, take it off that list, so that it is never evicted.
     std::string evaluated = read_list(Source::kEval);
     const std::size_t position = position_in(evaluated, sha1);
     if (position != evaluated.npos) {

@@ -33,7 +33,7 @@ class StateDigests {
   static constexpr std::uint64_t kIntervalMs = 5'000;
   static constexpr std::size_t kKeptIntervals = 12;  // a minute
 
-  // The data was read from disk, or replaced by a snapshot. `state`: the state of this data.
+  // Starts over from `state`, after the data was read from disk or replaced by a snapshot.
   void restart(const MachineState& state) {
     const Index applied = state.applied_index;
     committed_ = {{applied + 1, applied, 0}, end_of_interval_ms(state.time_ms)};
@@ -48,10 +48,10 @@ class StateDigests {
     ended_.clear();
     changes_hash_ = 0;
   }
-  // The hash of what the current entry has written.
+  // Sets the hash of what the current entry has written.
   void written(std::uint64_t changes_hash) { changes_hash_ = changes_hash; }
-  // `state` after the current entry.
-  // The counts are included, because a key that is missing on one replica may change nothing else.
+  // Adds the current entry to the digest. `state` is the state after the entry. The key counts are
+  // included, because a key that is missing on one replica may change nothing else.
   void end_entry(const MachineState& state) {
     StateDigest& digest = current_.digest;
     if (state.time_ms >= current_.until_ms) {
@@ -64,7 +64,7 @@ class StateDigests {
     digest.hash = fold(digest.hash + std::exchange(changes_hash_, 0) + kOdd, counts ^ kOdd);
     digest.last = state.applied_index;
   }
-  // The batch is committed.
+  // Makes the digests of the batch visible to read(). Call it when the batch is committed.
   void publish() {
     committed_ = current_;
     const std::lock_guard lock(mutex_);
@@ -75,7 +75,7 @@ class StateDigests {
     ended_.clear();
   }
 
-  // The last intervals, the oldest first.
+  // Returns the digests of the most recent intervals, oldest first.
   [[nodiscard]] std::vector<StateDigest> read() const {
     const std::lock_guard lock(mutex_);
     std::vector<StateDigest> digests(published_.begin(), published_.end());
@@ -97,7 +97,7 @@ class StateDigests {
   }
 
   Interval committed_{{Index{1}, Index{}, 0}};
-  // Of the batch that is being applied
+  // The state of the batch that is being applied
   Interval current_;
   std::vector<StateDigest> ended_;
   std::uint64_t changes_hash_ = 0;

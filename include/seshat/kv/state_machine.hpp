@@ -51,15 +51,15 @@
 
 namespace seshat {
 
-// What the entries of a batch have needed so far.
+// The memory and work that the entries of a batch have used so far.
 struct BatchCost {
   bool is_first = true;          // no entry was applied yet
-  std::uint64_t size_bytes = 0;  // of replies and rows
+  std::uint64_t size_bytes = 0;  // total size of the replies and the written rows
   std::uint64_t work_bytes = 0;
   bool is_full = false;  // no further entry may follow
 };
 
-// A data group: keys and values.
+// The state machine of a data group, which holds keys and values.
 class KeyValueMachine final : public StateMachine {
  public:
   using StateMachine::apply;
@@ -79,43 +79,43 @@ class KeyValueMachine final : public StateMachine {
   }
   [[nodiscard]] std::vector<std::string> rows_to_read(
       const std::vector<raft::Entry>& entries) const override;
-  // What entries have written, for comparison with other replicas. Any thread.
+  // Returns digests of the applied writes, to compare replicas. Any thread may call it.
   [[nodiscard]] const StateDigests& digests() const { return digests_; }
   [[nodiscard]] const SharedGuard& guard() const { return guard_.shared(); }
   [[nodiscard]] ChangeRecorder& recorder() { return recorder_; }
-  // What clients wait for.
+  // Returns the reports of keys that have gained elements, which wake blocked clients.
   [[nodiscard]] GainReports& gains() { return gains_; }
-  // What clients must not cache any more.
+  // Returns the reports of changed keys, which invalidate client-side caches.
   [[nodiscard]] ChangeReports& changes() { return changes_; }
   [[nodiscard]] UserChanges& users() { return users_; }
-  // Any thread.
+  // Returns the access times of keys, for OBJECT IDLETIME. Any thread may call it.
   [[nodiscard]] KeyUses& uses() { return uses_; }
-  // Keyspace notifications. `on_events` is called when the changes are visible, on the thread that
-  // applies entries. Set it before the first entry is applied.
+  // Sets the callback for keyspace notifications. It runs on the thread that applies entries, once
+  // the changes are visible. Set it before the first entry is applied.
   void set_on_events(std::function<void(std::vector<KeyEvent>)> on_events) {
     on_events_ = std::move(on_events);
   }
-  // Any thread.
+  // Sets the enabled classes of keyspace notifications. Any thread may call it.
   void set_event_classes(KeyEventClasses classes) { events_.set_classes(classes); }
   [[nodiscard]] KeyEventClasses event_classes() const { return events_.classes(); }
-  // The time of the state and whether keys or fields may expire, as last committed. They are published
-  // after the state: a reader with a newer time than state would miss keys. Any thread.
+  // Return the time of the last committed state, and whether it has keys that may expire. Both are
+  // published after the rows, or a reader could take live keys for expired. Thread-safe.
   [[nodiscard]] std::uint64_t time_ms() const { return time_ms_; }
   [[nodiscard]] bool may_expire() const { return may_expire_; }
-  // See MachineState. Call it only before entries are applied.
+  // Returns whether the replica was moved to another node. Call it only before entries are applied.
   [[nodiscard]] bool was_dropped() const { return state_.is_dropped; }
-  // The numbers of the databases in row keys, as last committed. Any thread.
+  // Returns each database's number in row keys, as last committed. Any thread may call it.
   [[nodiscard]] const DatabaseNumbers& databases() const { return databases_; }
   // Return the earliest expiry time that was set since the last call, and about how many were set.
   [[nodiscard]] std::uint64_t take_earliest_new_expiry_ms() {
     return earliest_new_expiry_ms_.exchange(Keyspace::kNever);
   }
   [[nodiscard]] std::uint64_t take_new_expiries() { return new_expiries_.exchange(0); }
-  // Returns the most bytes that one entry has written since the last call. Any thread.
+  // Returns the most bytes that one entry has written since the last call. Any thread may call it.
   [[nodiscard]] std::uint64_t take_largest_change_bytes() {
     return largest_change_bytes_.exchange(0);
   }
-  // The work of all entries since the start, including those that were undone. Any thread.
+  // Returns the work of all entries since startup, even undone ones. Any thread may call it.
   [[nodiscard]] std::uint64_t applied_steps() const { return work_bytes_ / kWorkPerStep; }
 
  private:
@@ -125,12 +125,12 @@ class KeyValueMachine final : public StateMachine {
     Keyspace& keys;
     const ApplyOptions& options;
     bool is_awaited;
-    bool is_first = true;  // of its batch
+    bool is_first = true;  // the entry is the first of its batch
   };
-  // Adds to `cost`.
+  // Applies one entry, and adds its memory and work to `cost`.
   [[nodiscard]] Result<Outcome> apply_one(Batch& batch, const raft::Entry& entry,
                                           const ApplyOptions& options, BatchCost& cost);
-  // What an operation may do.
+  // Returns the limits of an operation for memory and work.
   [[nodiscard]] static Budget budget_of(const Operation& operation, std::size_t entry_bytes,
                                         bool is_urgent, bool is_first);
   static void add_cost(Keyspace& keys, Outcome& outcome, const ApplyOptions& options,
@@ -138,7 +138,7 @@ class KeyValueMachine final : public StateMachine {
   [[nodiscard]] Result<Outcome> apply_operation(const Work& work);
   [[nodiscard]] Outcome set(const Operation& operation, Keyspace& keys);
   [[nodiscard]] Outcome del(const Operation& operation, Keyspace& keys);
-  // Appends the reply.
+  // Executes one command and appends its reply to `reply`.
   [[nodiscard]] Result<void> run(const Work& work, std::span<const std::string_view> args,
                                  std::string& reply, const Budget* budget = nullptr);
   [[nodiscard]] Result<Outcome> run_alone(const Work& work);
@@ -156,26 +156,26 @@ class KeyValueMachine final : public StateMachine {
   void release_excess();
 
   static constexpr std::size_t kKeptArguments = 1024;
-  // The memory that an entry may need while it is applied, in addition to a few copies of its
-  // arguments. The same on every replica.
+  // The memory that an entry may use while it is applied, in addition to a few copies of its
+  // arguments. The limit must be the same on every replica.
   static constexpr std::uint64_t kMaxMemoryBytes = 64ULL << 20;
   static constexpr std::uint64_t kChangeOverheadBytes = 100;
   static constexpr std::uint64_t kUrgentMemoryBytes = 4ULL << 20;
-  // Limits for work (base/budget.hpp). The clients of a batch get their replies together, so a slow
-  // entry is a batch of its own: only the first entry may be slow, and a long one ends its batch.
+  // Limits for work (base/budget.hpp). The clients of a batch get their replies together, so only
+  // its first entry may exceed kSlowWorkBytes, and an entry above kLongWorkBytes ends the batch.
   static constexpr std::uint64_t kSlowWorkBytes = 8ULL << 20;
   static constexpr std::uint64_t kLongWorkBytes = 2ULL << 20;
   static constexpr std::uint64_t kBatchWorkBytes = 32ULL << 20;
   static constexpr std::uint64_t kUrgentWorkBytes = 4ULL << 20;
   static constexpr std::uint64_t kUrgentBatchWorkBytes = 16ULL << 20;
-  // The event loop parses the replies of a transaction once more.
+  // The work charged for each value in a transaction's replies, which the event loop parses again.
   static constexpr std::uint64_t kWorkPerReplyValue = 200;
   static constexpr std::uint64_t max_reply_values(std::uint64_t max_bytes) {
     return std::max<std::uint64_t>(1 << 20, max_bytes / 128);
   }
-  static constexpr std::size_t kLongestErrorBytes = 256;  // only scripts make longer ones
+  static constexpr std::size_t kLongestErrorBytes = 256;  // only scripts produce longer errors
   MachineState state_;
-  // Kept to reuse their memory
+  // Buffers that are kept between entries to reuse their memory
   Operation operation_;
   std::string unused_reply_;  // buffer for replies that are not needed
   Keyspace::Scratch scratch_;
@@ -192,13 +192,13 @@ class KeyValueMachine final : public StateMachine {
   UserChanges users_;
   GuardWriter guard_;
   ChangeRecorder recorder_;
-  std::uint64_t batch_expiry_ms_ = Keyspace::kNever;  // not committed yet
+  std::uint64_t batch_expiry_ms_ = Keyspace::kNever;  // earliest expiry time set by this batch
   std::atomic<std::uint64_t> earliest_new_expiry_ms_{Keyspace::kNever};
   std::atomic<std::uint64_t> new_expiries_{0};
   std::atomic<std::uint64_t> largest_change_bytes_{0};
 };
 
-// The system group: the members of the cluster, and the slots of each group.
+// The state machine of the system group: the cluster's members, and the slots of each group.
 class SystemMachine final : public StateMachine {
  public:
   using StateMachine::apply;
@@ -208,7 +208,7 @@ class SystemMachine final : public StateMachine {
   [[nodiscard]] Result<MachineState> restore(const OrderedMap& map) override;
   void committed() override { digests_.publish(); }
   [[nodiscard]] const StateDigests& digests() const { return digests_; }
-  // As they were when the state was restored. Later changes are read from the map.
+  // Return the membership and the shard map as restore() read them, without later changes.
   [[nodiscard]] const std::optional<ClusterMembership>& restored_membership() const {
     return restored_membership_;
   }
@@ -247,9 +247,9 @@ inline Result<Outcome> configure(const raft::Entry& entry, MachineState& state) 
   return Outcome{};
 }
 
-// The part that both machines share: it checks the order of entries, skips no-ops, records changes
-// of the Raft configuration, and writes the state into the same batch. `apply_one` adds to the cost
-// of the batch.
+// Applies a batch of entries, for both state machines. It checks their order, skips no-ops, records
+// changes of the Raft configuration, and writes the state into the same batch. `apply_one` applies
+// a normal entry and adds to the cost of the batch.
 template <class ApplyOne>
 Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry> entries,
                                        MachineState& state, StateDigests& digests,
@@ -278,7 +278,7 @@ Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry
     if (is_undone) {
       batch.undo();
       state = before;
-      // The entries before it are discarded with the batch. Next time, this entry comes first.
+      // The undo also discarded the earlier entries: redo them. This entry starts the next batch.
       if (!outcomes.empty()) {
         return apply_all(batch, entries.first(outcomes.size()), state, digests, state_key, options,
                          apply_one);
@@ -350,10 +350,10 @@ inline Result<std::vector<Outcome>> KeyValueMachine::apply(Batch& batch,
   return outcomes;
 }
 
-// The rows of the keys that commands name. Pages of large collections are not among them.
+// Returns the row keys to prefetch for the keys that commands name, without pages of collections.
 inline std::vector<std::string> KeyValueMachine::rows_to_read(
     const std::vector<raft::Entry>& entries) const {
-  constexpr std::size_t kMostRows = 4096;  // more could displace each other in the caches
+  constexpr std::size_t kMostRows = 4096;  // more rows could evict each other from the caches
   std::vector<std::string> rows;
   const auto add = [&](std::uint32_t database, std::span<const std::string_view> keys) {
     if (database >= kMaxDatabases) return;
@@ -395,7 +395,7 @@ inline Result<Outcome> KeyValueMachine::apply_one(Batch& batch, const raft::Entr
   const auto decoded = codec::decode_operation_into(operation_, detail::payload(entry));
   if (!decoded) return decoded.error();
   state_.time_ms = std::max(state_.time_ms, operation_.time_ms);
-  // A new leader may not have heard yet that the version has risen.
+  // Never lower the cluster's version: a new leader may not know yet that it has risen.
   state_.cluster_version = operation_.cluster_version =
       std::max(state_.cluster_version, operation_.cluster_version);
   const std::string_view bytes = detail::payload(entry);
@@ -459,13 +459,13 @@ inline void KeyValueMachine::add_cost(Keyspace& keys, Outcome& outcome, const Ap
   cost.is_full = is_long || cost.size_bytes > options.max_batch_bytes;
 }
 
-// Only the limits of a first entry decide its outcome. Any other entry that exceeds its limits is
-// applied again as the first one.
+// Returns the limits of an entry. Only those of a batch's first entry decide an outcome: any other
+// entry that exceeds its limits is applied again as the first entry of the next batch.
 inline Budget KeyValueMachine::budget_of(const Operation& operation, std::size_t entry_bytes,
                                          bool is_urgent, bool is_first) {
   if (is_urgent) return {kUrgentMemoryBytes, kUrgentWorkBytes, true};
   Budget budget{kMaxMemoryBytes + 4 * (entry_bytes + operation.max_value_size_bytes)};
-  // Plain operations are small, and remove_expired() ends by itself.
+  // Plain operations are small and remove_expired() limits itself, so neither needs a work limit.
   const bool has_limit =
       !is_plain(operation.type) && operation.type != OperationType::kRemoveExpired;
   if (has_limit && operation.cluster_version >= ClusterVersion::k1_1) {
@@ -475,7 +475,7 @@ inline Budget KeyValueMachine::budget_of(const Operation& operation, std::size_t
   if (!is_first) {
     budget.work_bytes = kSlowWorkBytes;
   } else if (has_limit) {
-    constexpr std::uint64_t kCopiesOfValue = 8;  // one value of the largest size can always be used
+    constexpr std::uint64_t kCopiesOfValue = 8;  // enough work to handle a value of maximum size
     const std::uint64_t steps =
         operation.max_steps != 0 ? operation.max_steps : Operation::kDefaultMaxSteps;
     budget.work_bytes =
@@ -582,8 +582,8 @@ inline Result<Outcome> KeyValueMachine::transact(const Work& work) {
   return run_all(work, *transaction);
 }
 
-// Whether a transaction exceeds its limit must not depend on whether its client still waits. The
-// texts of errors do not count, because they may differ in another release.
+// Runs the commands of a transaction. Replies count towards its size limit even if no client waits,
+// so that all replicas agree. Error texts do not count, because they may differ between releases.
 inline Result<Outcome> KeyValueMachine::run_all(const Work& work,
                                                 const TransactionRecord& transaction) {
   std::uint64_t max_bytes = work.operation.max_transaction_size_bytes;
@@ -645,7 +645,7 @@ inline Result<Outcome> KeyValueMachine::run_outbox(const Work& work) {
   };
   std::uint64_t max_bytes = work.operation.max_transaction_size_bytes;
   if (work.options.is_urgent) max_bytes = std::min(max_bytes, work.options.max_batch_bytes);
-  const Budget budget{max_bytes, max_bytes * Keyspace::kCopiesPerByte};  // of scripts
+  const Budget budget{max_bytes, max_bytes * Keyspace::kCopiesPerByte};  // limits for scripts
   for (const auto& [id, database, args] : record->rows) {
     outbox::Mark& mark =
         mark_at(outbox::mark_key(outbox::unit_of_row(database, args), record->source));
@@ -676,9 +676,9 @@ inline Result<Outcome> KeyValueMachine::run_outbox(const Work& work) {
   return errors;
 }
 
-// Removes the keys that have expired by the state's time, which this entry has advanced. A database
-// that was emptied since the keys were listed has another number. If that takes long, because the
-// values are large, the other keys are left to a later entry (Expiry::done).
+// Removes the listed keys that have expired by the state's time, which this entry has advanced. It
+// skips keys whose database was flushed since they were listed. If large values make the removal
+// slow, the remaining keys are left to a later entry (Expiry::done).
 inline Result<Outcome> KeyValueMachine::remove_expired(const Operation& operation, Keyspace& keys) {
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
   ArgumentReader in(operation.arguments);
@@ -753,9 +753,8 @@ inline Result<Outcome> SystemMachine::apply_one(Batch& batch, const raft::Entry&
   }
 }
 
-// A change is based on the membership that its proposer knew. If that is not the current one,
-// because two leaders proposed changes, nothing is changed: the outcome is 0 instead of 1, and the
-// change is proposed again.
+// Stores a new membership if its version directly follows the current one; the outcome is then 1.
+// Otherwise, as when two leaders have proposed changes, the outcome is 0 and the proposer retries.
 inline Result<Outcome> SystemMachine::set_membership(Batch& batch, std::string_view record) {
   Result<ClusterMembership> next = codec::decode_membership(record);
   if (!next) return next.error();
@@ -767,7 +766,7 @@ inline Result<Outcome> SystemMachine::set_membership(Batch& batch, std::string_v
   return Outcome{Outcome::Kind::kInteger, follows ? 1 : 0, {}};
 }
 
-// This is checked first, because a record that can't be read would prevent every later start.
+// Stores a new shard map. It is decoded first, since an unreadable one would prevent every restart.
 inline Result<Outcome> SystemMachine::set_shard_map(Batch& batch, std::string_view record) {
   const Result<ShardMap> shard_map = codec::decode_shard_map(record);
   if (!shard_map) return shard_map.error();

@@ -30,12 +30,12 @@
 
 namespace seshat {
 
-struct Command;  // kv/command.hpp
+struct Command;  // defined in kv/command.hpp
 
 struct WatchedKey {
   std::string key;
   WatchToken token;
-  GroupId group = {};  // that has made the token
+  GroupId group = {};  // the shard that issued `token`
 };
 
 // ---- On a connection ----------------------------------------------------------------------------
@@ -50,14 +50,14 @@ class TransactionQueue {
   static constexpr std::size_t kMaxWatched = 4096;
 
   [[nodiscard]] bool active() const { return active_; }
-  // A command could not be queued, so EXEC will refuse the transaction.
+  // Returns whether a command could not be queued, so that EXEC will refuse the transaction.
   [[nodiscard]] bool broken() const { return broken_; }
-  // Whether EXEC has something to execute or to compare.
+  // Returns whether EXEC has commands to execute or watched keys to check.
   [[nodiscard]] bool has_work() const {
     return active_ && !broken_ && (!commands_.empty() || !watched_.empty());
   }
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
-  // All memory that the queue takes, including watched keys.
+  // Returns the memory that the queue uses, including watched keys.
   [[nodiscard]] std::size_t memory_bytes() const {
     return size_bytes_ + commands_.capacity() * sizeof(Queued) + watched_bytes_;
   }
@@ -65,13 +65,13 @@ class TransactionQueue {
   [[nodiscard]] std::vector<Queued> take_commands() { return std::exchange(commands_, {}); }
   [[nodiscard]] const std::vector<WatchedKey>& watched() const { return watched_; }
 
-  // If a WATCH has failed, EXEC must refuse the transaction.
+  // Starts queuing commands, for MULTI. If a WATCH has failed, EXEC must refuse the transaction.
   void begin() {
     active_ = true;
     broken_ = watch_failed_;
   }
   void break_off() { broken_ = active_; }
-  // The memory that a queued command takes.
+  // Returns the memory that a command with these arguments uses in the queue.
   [[nodiscard]] static std::size_t size_of(std::span<const std::string_view> args) {
     std::size_t size_bytes = 0;
     for (const std::string_view arg : args) size_bytes += arg.size() + sizeof(std::string);
@@ -88,7 +88,7 @@ class TransactionQueue {
     watch_failed_ = true;
     break_off();
   }
-  // If a key is watched twice, the first token counts.
+  // Adds a watched key. If a key is watched twice, the first token counts.
   void watch(WatchedKey watched) {
     for (const WatchedKey& known : watched_) {
       if (known.key == watched.key && known.token.database == watched.token.database) return;
@@ -108,7 +108,7 @@ class TransactionQueue {
   bool active_ = false;
   bool broken_ = false;
   bool watch_failed_ = false;
-  std::size_t size_bytes_ = 0;  // of the commands
+  std::size_t size_bytes_ = 0;  // total size of the queued commands
   std::vector<Queued> commands_;
   std::vector<WatchedKey> watched_;
   std::size_t watched_bytes_ = 0;
@@ -122,7 +122,7 @@ struct PlacedCommand {
   const TransactionQueue::Words* words;
 };
 
-// Its views point into the arguments of an entry.
+// A transaction decoded from a log entry. Its views point into the entry's arguments.
 struct TransactionRecord {
   struct Command {
     std::uint32_t database;
@@ -134,7 +134,7 @@ struct TransactionRecord {
 
 // ---- Replies ------------------------------------------------------------------------------------
 
-// Takes arguments one after the other.
+// Reads the arguments of a log entry in order. After an error, failed() stays true.
 class ArgumentReader {
  public:
   explicit ArgumentReader(std::span<const std::string_view> arguments) : left_(arguments) {}
@@ -150,7 +150,7 @@ class ArgumentReader {
     left_ = left_.subspan(taken.size());
     return taken;
   }
-  // Decimal digits and nothing else.
+  // Reads the next argument as a decimal number. If it is not one, sets failed() and returns 0.
   template <class Number = std::uint64_t>
   [[nodiscard]] Number number() {
     const auto text = take(1);
@@ -169,8 +169,8 @@ class ArgumentReader {
   bool failed_ = false;
 };
 
-// Returns the arguments of an entry. They point into the parameters and into `numbers`, none of
-// which may change afterwards.
+// Encodes a transaction as the arguments of a log entry. They point into `watched`, the commands'
+// words and `numbers`, none of which may change afterwards.
 [[nodiscard]] inline std::vector<std::string_view> write_transaction(
     const std::vector<WatchedKey>& watched, const std::vector<PlacedCommand>& commands,
     std::vector<std::string>& numbers) {
@@ -198,7 +198,7 @@ class ArgumentReader {
   return arguments;
 }
 
-// nullopt: write_transaction() has not made these arguments.
+// Decodes the result of write_transaction(). Returns nullopt if the arguments are malformed.
 [[nodiscard]] inline std::optional<TransactionRecord> read_transaction(
     std::span<const std::string_view> arguments) {
   ArgumentReader in(arguments);
@@ -224,8 +224,8 @@ class ArgumentReader {
 
 // ---- Replies ------------------------------------------------------------------------------------
 
-// The keys in the arguments of WATCH, with the tokens of its reply, which has four numbers for each
-// key. `database` is that of the keys.
+// Pairs each key in the arguments of WATCH with its token from the internal `reply`, which has four
+// numbers for each key. The keys are in `database`.
 [[nodiscard]] inline std::vector<WatchedKey> watched_keys(const std::vector<std::string>& args,
                                                           std::string_view reply,
                                                           std::uint32_t database = 0) {
@@ -270,7 +270,8 @@ class ArgumentReader {
   return first;
 }
 
-// The number of values in replies that this node has written, including arrays and maps.
+// Counts the RESP values in `replies`, including arrays and maps themselves. The input must come
+// from this node, because it is not validated.
 [[nodiscard]] inline std::uint64_t count_values(std::string_view replies) {
   std::uint64_t count = 0;
   for (std::size_t at = 0; at < replies.size(); ++count) {

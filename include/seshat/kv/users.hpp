@@ -65,19 +65,20 @@ struct Selector {
   bool has_all_channels = false;
   std::vector<std::string> channels;
   bool begins_with_all = false;       // the rules about commands begin with +@all, not with -@all
-  std::vector<std::string> commands;  // the others in their order: "+get", "-@dangerous"
+  std::vector<std::string> commands;  // the remaining command rules, in order: "+get", "-@admin"
 };
 
 struct User {
   enum class Payloads : std::uint8_t { kSkip, kCheck };
 
-  bool is_on = false;  // may log in
+  bool is_on = false;  // the user may log in
   bool has_no_password = false;
-  Payloads payloads = Payloads::kCheck;         // only shown: RESTORE checks every payload
-  std::vector<std::string> passwords;           // SHA-256, 64 hexadecimal digits
-  std::vector<Selector> selectors{Selector{}};  // the first one always exists
+  // The sanitize-payload flag. It is only displayed: RESTORE checks every payload.
+  Payloads payloads = Payloads::kCheck;
+  std::vector<std::string> passwords;           // SHA-256 hashes, 64 hexadecimal digits each
+  std::vector<Selector> selectors{Selector{}};  // never empty; the first is the root selector
 
-  // The time does not depend on which password is right.
+  // Returns whether the password is valid. The time taken does not reveal which hash matched.
   [[nodiscard]] bool accepts(std::string_view password) const {
     const std::string hash = sha256_hex(password);
     bool is_right = has_no_password;
@@ -87,8 +88,8 @@ struct User {
 };
 
 inline constexpr std::string_view kUnknownName = "Unknown command or category name in ACL";
-// Returns why a rule can't name this command or category, or an empty text. `name` is in lower
-// case; `allows`: the rule begins with +. An empty function accepts all names.
+// Returns why a rule can't name this command or category, or an empty string. `name` is in lower
+// case, and `allows` is true if the rule begins with +. An empty function accepts all names.
 using NameCheck = std::function<std::string_view(std::string_view name, bool allows)>;
 
 struct RuleError {
@@ -100,14 +101,14 @@ struct RuleError {
 
 // ---- Texts --------------------------------------------------------------------------------------
 
-// Names and patterns may not have spaces or zeros.
+// Returns whether `text` contains whitespace or a NUL byte, which names and patterns must not.
 [[nodiscard]] inline bool has_spaces(std::string_view text) {
   constexpr std::string_view kSpaces(" \t\n\v\f\r\0", 7);
   return text.find_first_of(kSpaces) != text.npos;
 }
 
-// Clients may send a selector in several arguments: "(+set", "~a)". Returns them as one rule. If a
-// parenthesis is not closed, returns nullopt and the position of that argument in `unmatched`.
+// Returns the arguments as rules, joining a selector that spans several, such as "(+set", "~a)". If
+// a parenthesis is not closed, returns nullopt and sets `unmatched` to that argument's position.
 [[nodiscard]] inline std::optional<std::vector<std::string>> join_selectors(
     std::span<const std::string_view> arguments, std::size_t& unmatched) {
   std::vector<std::string> rules;
@@ -128,7 +129,7 @@ struct RuleError {
   return rules;
 }
 
-// The rules without readable passwords: >secret becomes #2bb8...
+// Returns the rule with its plaintext password, if any, hashed: >secret becomes #2bb8...
 [[nodiscard]] inline std::string without_password(std::string_view rule) {
   if (!rule.starts_with('>') && !rule.starts_with('<')) return std::string(rule);
   return (rule.starts_with('>') ? "#" : "!") + sha256_hex(rule.substr(1));
@@ -140,7 +141,8 @@ namespace detail {
 
 inline constexpr std::string_view kSyntaxError = "Syntax error";
 
-// `name`: in lower case. Removes the rules that the new one replaces, which bounds their number.
+// Adds the rule +name or -name; `name` must be in lower case. Removes the rules that the new one
+// replaces, which bounds their number.
 inline void add_command_rule(Selector& selector, char sign, const std::string& name) {
   std::vector<std::string>& rules = selector.commands;
   if (name == "@all") {
@@ -152,7 +154,7 @@ inline void add_command_rule(Selector& selector, char sign, const std::string& n
     return rule == name || (rule.starts_with(name) && rule[name.size()] == '|');
   });
   rules.push_back(sign + name);
-  // The first rules have no effect if they say the same as +@all or -@all before them.
+  // Drop leading rules that only repeat the initial +@all or -@all.
   const auto matters = [&](const std::string& rule) {
     return (rule[0] == '+') != selector.begins_with_all;
   };
@@ -161,14 +163,15 @@ inline void add_command_rule(Selector& selector, char sign, const std::string& n
 
 // ---- Rules about keys and channels --------------------------------------------------------------
 
-// Every request of the user is compared with these patterns. `count`: how many the list has.
+// Returns why `pattern` can't be added to a list of `count` patterns, or an empty string. The
+// limits exist because every request of the user is matched against the list.
 inline std::string_view pattern_error(std::string_view pattern, std::size_t count) {
   constexpr std::size_t kMaxPatterns = 4096;
   if (count >= kMaxPatterns) return "A selector may have at most 4096 patterns of each kind";
   return is_quick_pattern(pattern) ? "" : "A pattern may have at most 256 bytes after its first *";
 }
 
-// ~pattern, %R~pattern, %W~pattern or %RW~pattern
+// Applies a rule ~pattern, %R~pattern, %W~pattern or %RW~pattern. Returns an error text, or "".
 inline std::string_view add_keys(Selector& selector, std::string_view rule) {
   if (selector.has_all_keys) {
     return "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not "
@@ -213,7 +216,7 @@ inline std::string_view add_channels(Selector& selector, std::string_view patter
 
 }  // namespace detail
 
-// Changes a selector. Returns why the rule is wrong, or an empty text.
+// Applies one rule to a selector. Returns why the rule is invalid, or an empty string.
 [[nodiscard]] inline std::string_view change_selector(Selector& selector, std::string_view rule,
                                                       const NameCheck& check = {}) {
   const auto is = [&](std::string_view word) { return equals_ignoring_case(rule, word); };
@@ -269,7 +272,7 @@ inline std::string_view change_passwords(User& user, std::string_view rule) {
   return {};
 }
 
-// "(+set ~a*)"
+// Adds a selector from a rule such as "(+set ~a*)". Returns an error text, or an empty string.
 inline std::string_view add_selector(User& user, std::string_view rule, const NameCheck& check) {
   Selector selector;
   for (const std::string_view inner : split(rule.substr(1, rule.size() - 2), " ")) {
@@ -321,7 +324,7 @@ inline std::string_view apply_rule(User& user, std::string_view rule, const Name
   return std::nullopt;
 }
 
-// The user "default" before any ACL SETUSER: it needs no password and may do everything.
+// Returns the user "default" before any ACL SETUSER: it needs no password and may do everything.
 [[nodiscard]] inline User default_user() {
   User user;
   user.is_on = user.has_no_password = true;
@@ -348,7 +351,7 @@ inline std::vector<std::string> rules_of(const Selector& selector) {
   return rules;
 }
 
-// "on", "nopass", ...
+// Returns the user's flags, such as "on" and "nopass".
 [[nodiscard]] inline std::vector<std::string> flags_of(const User& user) {
   std::vector<std::string> flags = {user.is_on ? "on" : "off"};
   if (user.has_no_password) flags.emplace_back("nopass");
@@ -377,11 +380,11 @@ inline std::vector<std::string> rules_of(const Selector& selector) {
 
 namespace seshat {
 
-// What has changed: users by their names; nullopt: the user was deleted.
+// A set of changes to ACL users. In `users`, nullopt means that the user was deleted.
 struct ChangedUsers {
   std::map<std::string, std::optional<acl::User>, std::less<>> users;
-  std::set<std::string, std::less<>> deleted;  // also those that were created again
-  bool is_all = false;                         // there are no other users
+  std::set<std::string, std::less<>> deleted;  // deleted users, even if created again since
+  bool is_all = false;                         // `users` lists all users, not only changed ones
 
   [[nodiscard]] bool empty() const { return users.empty() && !is_all; }
 };
@@ -389,7 +392,7 @@ struct ChangedUsers {
 class UserChanges {
  public:
   // ---- The event loop
-  // What has changed since the last call.
+  // Returns the changes published since the last call.
   [[nodiscard]] ChangedUsers take() {
     if (!has_published_) return {};
     const std::lock_guard lock(mutex_);
@@ -398,7 +401,7 @@ class UserChanges {
   }
 
   // ---- Applying
-  // Forgets what was reported for a batch that was not used.
+  // Starts a batch, and discards the changes of an earlier one that was never published.
   void begin_batch() {
     if (!batch_.empty()) batch_ = {};
   }
@@ -406,12 +409,12 @@ class UserChanges {
     if (!user) batch_.deleted.emplace(name);
     batch_.users.insert_or_assign(std::string(name), std::move(user));
   }
-  // All users are reported again.
+  // Starts a batch that lists all users and replaces the known ones.
   void begin_all() {
     batch_ = {};
     batch_.is_all = true;
   }
-  // The rows of the batch are visible.
+  // Makes the batch's changes available to take(). Call it once the batch's rows are visible.
   void publish() {
     if (batch_.empty()) return;
     const std::lock_guard lock(mutex_);
@@ -427,12 +430,13 @@ class UserChanges {
  private:
   ChangedUsers batch_;
   std::atomic<bool> has_published_{false};
-  std::mutex mutex_;  // guards the next member
+  std::mutex mutex_;  // guards `published_`
   ChangedUsers published_;
 };
 
 inline constexpr std::size_t kMaxUsers = 10'000;
-inline constexpr std::size_t kMaxRulesBytes = 65'536;  // of one user
+// Limit on the total size of one user's rules.
+inline constexpr std::size_t kMaxRulesBytes = 65'536;
 inline constexpr std::size_t kMaxUserNameBytes = 1024;
 
 namespace user_store_detail {
@@ -445,7 +449,7 @@ inline std::string row_of(std::string_view name) {
   return std::string{kPrefix, '\1'} + std::string(name);
 }
 
-// Each name ends with a line end, because a name may be empty.
+// Splits the stored list of user names. A newline follows each name, because a name may be empty.
 inline std::vector<std::string> split_names(std::string_view text) {
   std::vector<std::string> names;
   while (!text.empty()) {
@@ -456,7 +460,7 @@ inline std::vector<std::string> split_names(std::string_view text) {
   return names;
 }
 
-// The rows of one batch.
+// Reads and writes the user rows of a batch, and remembers whether a read has failed.
 class Rows {
  public:
   explicit Rows(Batch& batch) : batch_(batch) {}
@@ -483,7 +487,7 @@ class Rows {
   bool failed_ = false;
 };
 
-// nullopt: a newer release has written it, or it is damaged.
+// Parses a stored user. Returns nullopt if the row is damaged or was written by a newer release.
 inline std::optional<acl::User> parse_user(std::string_view row) {
   if (!row.starts_with(kVersion)) return std::nullopt;
   acl::User user;
@@ -492,7 +496,8 @@ inline std::optional<acl::User> parse_user(std::string_view row) {
   return user;
 }
 
-// Lets ACL SETUSER be repeated, for example after a restore. The permissions stay the same.
+// Removes duplicate selectors, so that ACL SETUSER can be repeated, for example after a restore.
+// The permissions stay the same.
 inline void drop_repeated_selectors(acl::User& user) {
   std::set<std::vector<std::string>> seen;
   const auto is_repeated = [&](const acl::Selector& each) {
@@ -563,7 +568,7 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
 
 }  // namespace user_store_detail
 
-// Whether a node could have made these arguments.
+// Returns whether these are valid arguments for an operation of type kUsers.
 [[nodiscard]] inline bool are_about_users(std::span<const std::string_view> arguments) {
   if (arguments.size() < 2) return false;
   if (arguments[0] == "set") return !acl::has_spaces(arguments[1]);
@@ -582,7 +587,7 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
                                : detail::delete_users(batch, arguments.subspan(1), changes, reply);
 }
 
-// Reports all users that `map` contains.
+// Reads all users from `map` into `changes`.
 [[nodiscard]] inline Result<void> restore_users(const OrderedMap& map, UserChanges& changes) {
   namespace detail = user_store_detail;
   changes.begin_all();

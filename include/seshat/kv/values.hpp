@@ -18,16 +18,17 @@
 
 namespace seshat {
 
-// A key that has expired by state_ms, which all replicas share, is absent. A key that has expired
-// by now_ms, the leader's clock, must not be returned any more; a time entry then advances state_ms
-// (docs/consistency.md).
+// The times by which a read decides whether a key has expired. A key that has expired by state_ms,
+// which all replicas share, is absent. A key that has expired by now_ms, the leader's clock, must
+// not be returned any more; a time entry then advances state_ms (docs/consistency.md).
 struct ReadTimes {
   std::uint64_t state_ms = 0;
   std::uint64_t now_ms = 0;
-  // A time entry was applied after the request came. Fields then expire by state_ms, because in a
-  // large hash, another one may always be about to expire.
+  // Whether a log entry has advanced state_ms since the request arrived. Hash fields then expire by
+  // state_ms alone. Otherwise a read of a large hash could wait forever, as field after field
+  // expires.
   bool is_fresh = false;
-  // The later of the two, from which the remaining time to live is computed.
+  // Returns the later of state_ms and now_ms, from which the remaining time to live is computed.
   [[nodiscard]] std::uint64_t latest_ms() const { return now_ms > state_ms ? now_ms : state_ms; }
 };
 
@@ -35,21 +36,21 @@ struct ReadTimes {
 struct ReadScratch {
   std::string map_key;
   std::string record;
-  // How many keys were found, and not found.
+  // Counts of the keys that were found and not found.
   std::uint64_t hits = 0;
   std::uint64_t misses = 0;
   std::uint64_t read_bytes = 0;  // size of the values that were read
   bool is_exceeded = false;      // the command needs more than its Budget: do not use its reply
 };
 
-// Reads the value of a key, even if it has expired. `number` is that of the database in row keys.
+// Reads the value of a key, even if it has expired. `number` identifies the database in row keys.
 // `value.data` points into scratch.record.
 [[nodiscard]] Lookup read_value(const OrderedMap& map, std::uint32_t number, Slot slot,
                                 std::string_view key, ReadScratch& scratch, StoredValue& value);
-// The same. `value.data` points into `storage`.
+// Reads the value of a key, even if it has expired. `value.data` points into `storage`.
 [[nodiscard]] Lookup read_value(const OrderedMap& map, std::string_view key, std::string& storage,
                                 StoredValue& value, std::uint32_t number = 0);
-// Decodes a row. kFailed: it is damaged. `value.data` points into `record`.
+// Decodes a row into `value`, whose data points into `record`. Returns kFailed if it is damaged.
 [[nodiscard]] Lookup decoded_value(std::string_view record, StoredValue& value);
 [[nodiscard]] inline bool has_field_times(const StoredValue& value) {
   return value.type == ValueType::kHash && value.data.starts_with(collections::kHeadForm);
@@ -63,7 +64,7 @@ struct ReadScratch {
   return value.expires_at_ms || has_field_times(value);
 }
 
-// Whether the key, or its last field, has expired by this time.
+// Returns whether the key, or every field of a hash, has expired by `time_ms`.
 [[nodiscard]] inline bool has_expired(const StoredValue& value, std::uint64_t time_ms) {
   if (value.expires_at_ms && *value.expires_at_ms <= time_ms) return true;
   if (!has_field_times(value)) return false;
@@ -71,11 +72,11 @@ struct ReadScratch {
   return last_ms != 0 && last_ms <= time_ms;
 }
 
-// How long before a write its row in the expiry index may lie.
+// A value's time in the expiry index is at most this much earlier than the write that stored it.
 inline constexpr std::uint64_t kMaxOverdueMs = 5000;
 
-// The time of a value's row in the expiry index: when the key or its first field expires. 0: it has
-// no row.
+// Returns a value's time in the expiry index: when the key or its first field expires. Returns 0 if
+// the value never expires.
 [[nodiscard]] inline std::uint64_t due_ms(const StoredValue& value) {
   if (!may_expire(value)) return 0;
   std::uint64_t first_ms = value.expires_at_ms.value_or(~std::uint64_t{0});
@@ -83,7 +84,8 @@ inline constexpr std::uint64_t kMaxOverdueMs = 5000;
   return std::max(first_ms, value.created_at_ms - std::min(value.created_at_ms, kMaxOverdueMs));
 }
 
-// Returns kFound, kAbsent or kDue for a value that was found, by these times.
+// Checks a value's expiry. Returns kAbsent if it has expired by state_ms, kDue if it has expired
+// only by now_ms, and otherwise kFound.
 [[nodiscard]] Lookup at_times(const StoredValue& value, const ReadTimes& times);
 
 // =================================================================================================

@@ -46,7 +46,7 @@ inline void set_bit(std::string& data, std::uint64_t bit, bool value) {
   data[bit / 8] = static_cast<char>(value ? others | mask : others);
 }
 
-// From `first` up to `end`, which does not belong to the range.
+// The half-open range of bit positions [first, end).
 struct Bits {
   std::uint64_t first = 0;
   std::uint64_t end = 0;
@@ -70,7 +70,7 @@ inline std::int64_t count_ones(std::string_view data, Bits range) {
   return count;
 }
 
-// The first bit with this value; nullopt: there is none.
+// Returns the position of the first bit in `range` that equals `value`, or nullopt if none does.
 inline std::optional<std::uint64_t> find_bit(std::string_view data, Bits range, bool value) {
   constexpr std::uint64_t kWordBits = 64;
   const std::uint64_t without = value ? 0 : ~std::uint64_t{0};
@@ -87,8 +87,8 @@ inline std::optional<std::uint64_t> find_bit(std::string_view data, Bits range, 
   return std::nullopt;
 }
 
-// Calls visit(data, bits, base) for consecutive parts of the range, until it returns false. `bits` are
-// positions in `data`, which begins at the bit `base` of the string.
+// Calls visit(data, bits, base) for consecutive parts of the range, until it returns false. `bits`
+// are positions in `data`, which begins at bit `base` of the string.
 template <class Visit>
 void visit_bits(String& text, Bits range, Visit visit) {
   constexpr std::uint64_t kPartBits = 4 * String::kPageBytes * 8;
@@ -104,8 +104,8 @@ void visit_bits(String& text, Bits range, Visit visit) {
 
 // ---- Arguments
 
-// The number of a bit. With the `width` of a field, #2 means the third field. nullopt: the error
-// was written.
+// Parses a bit offset. If a field `width` is given, "#2" means 2 * width. On failure, writes an
+// error reply and returns nullopt.
 inline std::optional<std::uint64_t> parse_offset(std::string_view text, resp::Writer& reply,
                                                  std::int64_t width = 0) {
   const bool counts_fields = width > 0 && text.starts_with('#');
@@ -140,7 +140,7 @@ struct RangeArguments {
   }
 };
 
-// nullopt: the error was written.
+// Parses the range of BITCOUNT or BITPOS. On failure, writes an error reply and returns nullopt.
 inline std::optional<RangeArguments> parse_range(Args args, resp::Writer& reply) {
   RangeArguments range;
   if (!args.empty()) range.start = arguments::integer(reply, args[0]);
@@ -160,7 +160,7 @@ inline std::optional<RangeArguments> parse_range(Args args, resp::Writer& reply)
 
 enum class Overflow : std::uint8_t { kWrap, kSaturate, kFail };
 
-// One GET, SET or INCRBY.
+// One GET, SET or INCRBY of a BITFIELD command.
 struct FieldOperation {
   enum class Kind : std::uint8_t { kGet, kSet, kIncrement };
   Kind kind = Kind::kGet;
@@ -171,13 +171,14 @@ struct FieldOperation {
   std::int64_t value = 0;
 
   [[nodiscard]] std::uint64_t end() const { return offset + width; }
-  // Returns the bytes that contain the field, as far as the string has them.
+  // Returns the bytes that contain the field, or fewer if the string ends earlier.
   [[nodiscard]] std::string_view bytes_in(String& text) const {
     return text.read(offset / 8, (offset % 8 + width + 7) / 8);
   }
 };
 
-// i8 or u63. Returns false after an error.
+// Parses a field type, such as i8 or u63, into `operation`. On failure, writes an error reply and
+// returns false.
 inline bool parse_type(std::string_view text, FieldOperation& operation, resp::Writer& reply) {
   operation.is_signed = text.starts_with('i');
   const bool has_sign = operation.is_signed || text.starts_with('u');
@@ -200,7 +201,8 @@ inline std::optional<Overflow> parse_overflow(std::string_view name, resp::Write
   return std::nullopt;
 }
 
-// nullopt: this is not an operation, or it has too few arguments.
+// Returns the kind of BITFIELD operation that `args` begins with. Returns nullopt if it is unknown
+// or has too few arguments.
 inline std::optional<FieldOperation::Kind> kind_of(Args args) {
   using Kind = FieldOperation::Kind;
   const std::size_t values = args.size() - 1;
@@ -210,7 +212,7 @@ inline std::optional<FieldOperation::Kind> kind_of(Args args) {
   return std::nullopt;
 }
 
-// nullopt: the error was written.
+// Parses the operations of BITFIELD. On failure, writes an error reply and returns nullopt.
 inline std::optional<std::vector<FieldOperation>> parse_operations(Args args, resp::Writer& reply) {
   std::vector<FieldOperation> operations;
   Overflow overflow = Overflow::kWrap;
@@ -243,7 +245,7 @@ inline std::optional<std::vector<FieldOperation>> parse_operations(Args args, re
   return operations;
 }
 
-// Numbers of 64 bits, with or without a sign, and their sums.
+// An integer that can hold any signed or unsigned 64-bit number, and the sum of two.
 __extension__ using Wide = __int128;
 
 inline Wide read_field(String& text, const FieldOperation& field) {
@@ -256,7 +258,7 @@ inline Wide read_field(String& text, const FieldOperation& field) {
   return Wide{bits} - (is_negative ? Wide{1} << field.width : 0);
 }
 
-// The string must be long enough.
+// Writes `value` to the bit field. The string must already be long enough.
 inline void write_field(String& text, const FieldOperation& field, Wide value) {
   std::string data(field.bytes_in(text));
   if (text.problem() != Lookup::kFound) return;
@@ -266,7 +268,8 @@ inline void write_field(String& text, const FieldOperation& field, Wide value) {
   text.write(field.offset / 8, data);
 }
 
-// The number to store: `value` if it fits, otherwise what OVERFLOW asks for. nullopt: nothing.
+// Returns `value`, wrapped or saturated if it does not fit in the field. With OVERFLOW FAIL,
+// returns nullopt in that case.
 inline std::optional<Wide> fitted(const FieldOperation& field, Wide value) {
   const Wide count = Wide{1} << field.width;
   const Wide least = field.is_signed ? -count / 2 : 0;
@@ -278,11 +281,12 @@ inline std::optional<Wide> fitted(const FieldOperation& field, Wide value) {
   return rest > most ? rest - count : rest;
 }
 
-// Returns the reply: the new value of INCRBY, otherwise the old one; nullopt: it did not fit.
+// Executes one BITFIELD operation. Returns the new value for INCRBY, and the old value for GET and
+// SET. Returns nullopt if OVERFLOW FAIL prevented the write.
 inline std::optional<Wide> run(const FieldOperation& field, String& text) {
   const Wide before = read_field(text, field);
   if (field.kind == FieldOperation::Kind::kGet) return before;
-  // As in Redis, SET takes a negative number for a field without a sign as a very large one.
+  // As in Redis, SET on an unsigned field casts a negative number to uint64_t.
   Wide next = field.is_signed ? Wide{field.value} : Wide{static_cast<std::uint64_t>(field.value)};
   const bool increments = field.kind == FieldOperation::Kind::kIncrement;
   if (increments) next = before + field.value;
@@ -296,14 +300,14 @@ template <class Combine>
 void combine(std::string& result, std::string_view data, Combine with) {
   const std::size_t size = std::max(result.size(), data.size());
   result.resize(size, '\0');
-  char* const bytes = result.data();  // lets the compiler combine many bytes at once
+  char* const bytes = result.data();  // a local pointer lets the compiler vectorize the loops
   for (std::size_t i = 0; i < data.size(); ++i)
     bytes[i] = static_cast<char>(with(bytes[i], data[i]));
   for (std::size_t i = data.size(); i < size; ++i)
     bytes[i] = static_cast<char>(with(bytes[i], '\0'));
 }
 
-// The last three compare the first source with all others.
+// The operations of BITOP. The last three combine the first source with the OR of all others.
 enum class BitOperation : std::uint8_t { kAnd, kOr, kXor, kNot, kOne, kDiff, kDiff1, kAndOr };
 inline std::optional<BitOperation> operation_called(std::string_view name) {
   constexpr std::array kNames = {"and", "or", "xor", "not", "one", "diff", "diff1", "andor"};
@@ -313,8 +317,9 @@ inline std::optional<BitOperation> operation_called(std::string_view name) {
   return std::nullopt;
 }
 
-// Adds a source after the first one. `others`: for ONE, the bits that are in several sources; else
-// those of all sources but the first.
+// Merges a BITOP source other than the first into `result` or `others`. For ONE, `others` collects
+// the bits that are set in several sources. For DIFF, DIFF1 and ANDOR, it collects the OR of all
+// sources but the first.
 inline void add_source(BitOperation operation, std::string_view data, std::string& result,
                        std::string& others) {
   if (operation == BitOperation::kAnd) return combine(result, data, std::bit_and<>());
@@ -337,7 +342,7 @@ inline void finish(BitOperation operation, std::string& result, std::string& oth
   combine(result, others, [](auto kept, auto removed) { return kept & ~removed; });
 }
 
-// Whether a BITFIELD has no SET and no INCRBY.
+// Returns whether a BITFIELD request has no SET and no INCRBY.
 inline bool only_reads(Args args) {
   return std::none_of(args.begin() + 2, args.end(), [](std::string_view arg) {
     return equals_ignoring_case(arg, "set") || equals_ignoring_case(arg, "incrby");
@@ -354,7 +359,7 @@ inline Lookup getbit(const ReadCall& call, resp::Writer& reply) {
   });
 }
 
-// As in Redis, a range needs an end.
+// Answers BITCOUNT. As in Redis, a start without an end is a syntax error.
 inline Lookup bitcount(const ReadCall& call, resp::Writer& reply) {
   if (call.args.size() == 3) reply.error(arguments::kSyntaxError);
   const auto range =
@@ -373,7 +378,7 @@ inline Lookup bitcount(const ReadCall& call, resp::Writer& reply) {
   });
 }
 
-// Without an end, the first 0 may be the bit after the string.
+// Answers BITPOS. If no end is given, a search for 0 may find the first bit after the string.
 inline Lookup bitpos(const ReadCall& call, resp::Writer& reply) {
   const auto wanted = arguments::integer(reply, call.args[2]);
   if (wanted && *wanted != 0 && *wanted != 1) reply.error("ERR The bit argument must be 1 or 0.");
@@ -433,7 +438,8 @@ inline void setbit(WriteCall& call) {
   call.reply.integer(before ? 1 : 0);
 }
 
-// SET and INCRBY make the string long enough for their fields, even if the new value does not fit.
+// Executes BITFIELD. SET and INCRBY extend the string to cover their fields, even if they then fail
+// with an overflow.
 inline void bitfield(WriteCall& call) {
   const auto operations = parse_operations(call.args.subspan(2), call.reply);
   if (!operations || call.checking()) return;

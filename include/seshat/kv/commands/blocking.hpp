@@ -23,9 +23,10 @@
 
 namespace seshat::blocking_commands {
 
-// Seconds as a decimal number, in milliseconds. nullopt: `problem` is the error.
+// Parses a timeout in decimal seconds, and returns it in milliseconds. On failure, sets `problem`
+// to the error text and returns nullopt.
 inline std::optional<std::uint64_t> timeout_ms(std::string_view text, std::string_view& problem) {
-  constexpr double kMostMs = 1e15;  // 30,000 years; Redis accepts some more
+  constexpr double kMostMs = 1e15;  // 30,000 years; Redis' limit is higher
   const std::optional<double> seconds = arguments::number(text);
   const double ms = seconds ? std::ceil(*seconds * 1000) : 0;
   problem = {};
@@ -39,7 +40,7 @@ inline std::optional<std::uint64_t> timeout_ms(std::string_view text, std::strin
   return problem.empty() ? std::optional(static_cast<std::uint64_t>(ms)) : std::nullopt;
 }
 
-// Returns false after an error.
+// Returns whether `text` is a valid timeout. If not, writes an error reply.
 inline bool check_timeout(WriteCall& call, std::string_view text) {
   std::string_view problem;
   if (timeout_ms(text, problem)) return true;
@@ -84,7 +85,7 @@ inline void pop_scored(WriteCall& call, bool is_lowest) {
   call.reply.raw(kNullArrayReply);
 }
 
-// See WaitFunction: the timeout is the last argument, or the first after the name.
+// These two WaitFunctions return a request's timeout in ms, from its last or its first argument.
 [[nodiscard]] inline std::optional<std::uint64_t> waits_last(Args args) {
   std::string_view ignored;
   return timeout_ms(args.back(), ignored);
@@ -114,7 +115,7 @@ inline void brpoplpush(WriteCall& call) {
   }
 }
 
-// Redis looks at the timeout last.
+// Executes BLMPOP. As in Redis, the timeout is validated after the other arguments.
 inline void blmpop(WriteCall& call) {
   const Args args = call.args.subspan(1);
   const bool is_valid = pop_arguments(args, "left", "right", call.reply).has_value();

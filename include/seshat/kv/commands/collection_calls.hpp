@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/commands/collection_calls.hpp - how commands read and change hashes, lists, sets, sorted sets
-// and streams.
+// seshat/kv/commands/collection_calls.hpp - how commands read and change hashes, lists, sets,
+// sorted sets and streams.
 //
 //   read    answer_from(call, reply, [&](CollectionReader& in) {
 //             Hash* hash = in.open<ValueType::kHash>(call.args[1]);            null: there is none
@@ -58,7 +58,7 @@ inline Collection& collection_of(Hash& contents) { return contents.collection();
 inline Collection& collection_of(SortedSet& contents) { return contents.collection(); }
 inline Collection& collection_of(collections::Stream& contents) { return contents.collection(); }
 
-// Only streams stay when they are empty.
+// Returns whether the collection's key should exist. Empty collections are deleted, except streams.
 template <class Contents>
 bool is_stored(const Contents& contents) {
   return !contents.empty();
@@ -74,7 +74,7 @@ using Contents = std::conditional_t<
     std::conditional_t<kType == ValueType::kStream, collections::Stream,
                        std::conditional_t<kType == ValueType::kHash, Hash, Collection>>>;
 
-// The memory for each element that a command keeps, in addition to the bytes of the element.
+// The memory overhead that is charged for each element that a command keeps in memory.
 inline constexpr std::uint64_t kElementBytes = 64;
 
 // ---- Reading ------------------------------------------------------------------------------------
@@ -84,18 +84,18 @@ class CollectionReader {
   CollectionReader(const ReadCall& call, const resp::Writer& reply)
       : call_(call), reply_(reply), begin_(reply.size()) {}
 
-  // Null: the key is absent, has another type, or can't be read. In the last two cases the reply
-  // will not be used. The result is valid as long as the reader.
+  // Opens the collection at `key`. The result lives as long as the reader. Returns null if the key
+  // is absent, has another type, or can't be read. In the last two cases, the reply is discarded.
   template <ValueType kType>
   [[nodiscard]] Contents<kType>* open(std::string_view key);
-  // The type of a key; nullopt: it is absent or can't be read.
+  // Returns the type of `key`, or nullopt if it is absent or can't be read.
   [[nodiscard]] std::optional<ValueType> type_of(std::string_view key) {
     StoredValue value;
     const Lookup lookup = problem_ == Lookup::kFound ? call_.get(key, value) : problem_;
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) problem_ = lookup;
     return lookup == Lookup::kFound ? std::optional(value.type) : std::nullopt;
   }
-  // The value of a key that holds a string; nullopt: it does not, or can't be read.
+  // Returns the string at `key`, or nullopt if the key holds no string or can't be read.
   [[nodiscard]] std::optional<std::string> text(std::string_view key) {
     StoredValue value;
     const Lookup lookup = problem_ == Lookup::kFound ? call_.get(key, value) : problem_;
@@ -108,37 +108,39 @@ class CollectionReader {
       problem_ = string_calls_detail::read_with_pages(call_, key, value.mod_index, value);
     return problem_ == Lookup::kFound ? std::optional(std::string(value.data)) : std::nullopt;
   }
-  // Whether the reply may become longer. If not, it will not be used, and the command should end.
+  // Returns whether the reply and the kept elements are within the memory limit. If not, the reply
+  // is discarded, and the command should end.
   [[nodiscard]] bool has_room() const {
     const std::uint64_t most_bytes = call_.budget.memory_bytes;
     return kept_bytes_ <= most_bytes && reply_.size() - begin_ <= most_bytes;
   }
-  // Counts an element of this size that is kept in addition to the reply, and perhaps sorted.
-  // Returns has_room().
+  // Charges the memory and work for an element that the command keeps outside the reply, and may
+  // sort. Returns false if a limit is exceeded.
   [[nodiscard]] bool keep(std::size_t size_bytes) {
     kept_bytes_ += size_bytes + kElementBytes;
     return spend(collections::kSortBytes) && has_room();
   }
-  // Counts an element that is stored, compared with others, or searched for among them. Returns
-  // false if that takes too long: the reply will not be used, and the command should end.
+  // Charges the work of storing, comparing or looking up one element. Returns false if the work
+  // limit is exceeded: the reply is then discarded, and the command should end.
   [[nodiscard]] bool compare() { return spend(kLookupBytes); }
 
-  // Call it before the command takes longer than about a millisecond. If this returns false, the
-  // command should end: its reply will not be used, and it runs again on another thread.
+  // Returns whether the command may take longer than about a millisecond on this thread. If not,
+  // the command should end: its reply is discarded, and it runs again on another thread.
   [[nodiscard]] bool begin_long_work() {
     if (call_.budget.is_urgent && problem_ == Lookup::kFound) problem_ = Lookup::kNotInMemory;
     return !call_.budget.is_urgent;
   }
 
-  // Counts work as the bytes that could be read in that time. Transactions and scripts have a limit
-  // for these. Returns false as compare() does.
+  // Charges work, measured as the bytes that could be read in the same time. It also counts towards
+  // the limit of a transaction or script. Returns false if the work limit is exceeded.
   [[nodiscard]] bool count_work(std::uint64_t bytes) {
     call_.scratch.read_bytes += bytes;
     return spend(bytes);
   }
 
   // ---- For answer_from()
-  // kFound: the reply can be used. kAbsent: a key has changed during the read.
+  // Checks that the read was consistent. Returns kFound if the reply can be used, kAbsent if a key
+  // has changed during the read, or else why the read failed.
   [[nodiscard]] Lookup finish();
   [[nodiscard]] bool has_wrong_type() const { return has_wrong_type_; }
 
@@ -156,12 +158,12 @@ class CollectionReader {
   };
   template <ValueType kType>
   Contents<kType>* add(std::string_view key, const StoredValue& value);
-  // The times count as another collection, so finish() checks that the key is not older than the
-  // clock.
+  // Opens a hash whose fields can expire. Its expiry times are registered as a second collection,
+  // so finish() checks that the key has not changed since before the clock was read.
   [[nodiscard]] std::shared_ptr<Hash> open_expiring(std::string_view key,
                                                     const StoredValue& value) {
     const ReadTimes times = call_.times();
-    // The row may be newer than the times. They are 0 in a batch of an import.
+    // The row may be newer than `times`. During an import, both times are 0 and nothing expires.
     const std::uint64_t now_ms = times.now_ms == 0 && times.state_ms == 0
                                      ? 0
                                      : std::max(times.state_ms, value.created_at_ms);
@@ -193,11 +195,12 @@ class CollectionReader {
   bool has_wrong_type_ = false;
 };
 
-// Runs `answer` until it has seen a single state, and then keeps its reply.
+// Calls answer(CollectionReader&) to write the reply, and retries if a key changed during the read.
+// After three attempts, returns kNotInMemory, so that the caller retries on a snapshot.
 template <class Answer>
 [[nodiscard]] Lookup answer_from(const ReadCall& call, resp::Writer& reply, Answer answer);
 
-// LLEN, HLEN, SCARD and ZCARD.
+// Replies with the size of a collection, for LLEN, HLEN, SCARD and ZCARD.
 template <ValueType kType>
 [[nodiscard]] Lookup reply_size(const ReadCall& call, resp::Writer& reply) {
   return answer_from(call, reply, [&](CollectionReader& in) {
@@ -206,7 +209,7 @@ template <ValueType kType>
   });
 }
 
-// HEXISTS and SISMEMBER.
+// Replies whether a collection contains an element, for HEXISTS and SISMEMBER.
 template <ValueType kType>
 [[nodiscard]] Lookup reply_whether_found(const ReadCall& call, resp::Writer& reply) {
   return answer_from(call, reply, [&](CollectionReader& in) {
@@ -217,33 +220,36 @@ template <ValueType kType>
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Lets a write command read other keys. Returns false if its reply is an error now.
+// Calls read(CollectionReader&), so that a write command can read other keys. Returns false if the
+// read failed or found a wrong type; the command should then end.
 template <class Read>
 [[nodiscard]] bool read_within(WriteCall& call, Read read);
 
 template <ValueType kType>
 class ChangedValue {
  public:
-  // Opens what a key holds. If that has another type, the error is written.
+  // Opens the collection at `key`. If the key has another type, writes the WRONGTYPE error.
   ChangedValue(WriteCall& call, std::string_view key);
-  // Begins a new value, which replaces a value of any type. The key will not expire.
+  // Selects the constructor that starts an empty value without an expiry time, to replace a value
+  // of any type.
   struct Replace {};
   ChangedValue(WriteCall& call, std::string_view key, Replace) : call_(call), key_(key) {
     open({});
   }
-  // If a page could not be read, the entry must fail, even if the command has changed nothing.
+  // Fails the log entry if a page could not be read, even if the command has changed nothing.
   ~ChangedValue() { check(); }
   ChangedValue(const ChangedValue&) = delete;
   ChangedValue& operator=(const ChangedValue&) = delete;
 
   [[nodiscard]] bool is_refused() const { return contents_ == nullptr; }
-  // Whether the key was there before.
+  // Returns whether the key existed when it was opened.
   [[nodiscard]] bool existed() const { return existed_; }
   [[nodiscard]] Contents<kType>& operator*() { return *contents_; }
   [[nodiscard]] Contents<kType>* operator->() { return contents_.get(); }
-  // nullopt: the key will not expire. Otherwise, it keeps its time.
+  // Sets the key's expiry time; nullopt removes it. Without this call, the key keeps its expiry
+  // time.
   void expire_at(std::optional<std::uint64_t> ms) { expires_at_ms_ = ms; }
-  // Call it after changes. If the collection is empty, this removes the key.
+  // Stores the changes. Deletes the key if the collection is empty, unless it is a stream.
   void save() {
     Collection& collection = collection_calls_detail::collection_of(*contents_);
     std::string data;
@@ -293,7 +299,7 @@ class ChangedValue {
   std::unique_ptr<Contents<kType>> contents_;
 };
 
-// HDEL and SREM.
+// Removes the named elements from a collection, for HDEL and SREM.
 template <ValueType kType>
 void erase_elements(WriteCall& call) {
   if (call.checking()) return;
@@ -306,7 +312,7 @@ void erase_elements(WriteCall& call) {
 
 // ---- Random choice ------------------------------------------------------------------------------
 
-// splitmix64: equal seeds give equal numbers, on every machine.
+// A random number generator (splitmix64). Equal seeds give equal numbers on every machine.
 class RandomNumbers {
  public:
   explicit RandomNumbers(std::uint64_t seed) : state_(seed) {}
@@ -315,8 +321,8 @@ class RandomNumbers {
     if (state_ == 0) state_ = any();
   }
   [[nodiscard]] std::uint64_t below(std::uint64_t end) { return splitmix64(state_) % end; }
-  // Different numbers below `end`, in ascending order.
-  // Floyd's algorithm: one number for each result, however many there are to choose from.
+  // Returns up to `count` distinct numbers below `end`, in ascending order. Floyd's algorithm needs
+  // only one random number per result, however large `end` is.
   [[nodiscard]] std::vector<std::uint64_t> different(std::uint64_t count, std::uint64_t end) {
     std::set<std::uint64_t> chosen;
     for (std::uint64_t last = end - std::min(count, end); last < end; ++last) {
@@ -329,12 +335,13 @@ class RandomNumbers {
   std::uint64_t state_;
 };
 
-// The arguments of HRANDFIELD, SRANDMEMBER and ZRANDMEMBER, and their replies.
+// Parses and answers HRANDFIELD, SRANDMEMBER and ZRANDMEMBER.
 struct RandomChoice {
   std::optional<std::int64_t> count = {};  // negative: elements may be chosen repeatedly
   bool with_values = false;
 
-  // `option` asks for values too; empty: there is no such option. Returns false after an error.
+  // Parses the arguments. `option` is the name of the command's WITHVALUES or WITHSCORES option, or
+  // empty if it has none. On failure, writes an error reply and returns false.
   [[nodiscard]] bool parse(const ReadCall& call, resp::Writer& reply, std::string_view option);
   // Replies with visit(element) for each chosen element. `contents` may be null.
   template <class Elements, class Visit>
@@ -344,7 +351,8 @@ struct RandomChoice {
 
 // ---- Scans --------------------------------------------------------------------------------------
 
-// Calls next(contents, scan, found), which appends to `found` and returns the next cursor.
+// Answers HSCAN, SSCAN or ZSCAN. Calls next(contents, scan, found), which appends to `found` and
+// returns the next cursor.
 template <ValueType kType, class Next>
 [[nodiscard]] Lookup answer_scan(const ReadCall& call, resp::Writer& reply, Next next);
 
@@ -365,7 +373,7 @@ Contents<kType>* CollectionReader::add(std::string_view key, const StoredValue& 
   }
   Collection* collection = &collection_calls_detail::collection_of(*contents);
   opened_.push_back({std::string(key), value.mod_index, contents, collection});
-  // A command can open a million small collections.
+  // Charge the memory of small collections too, because one command can open a million of them.
   if (opened_.size() > 1 && collection->is_packed()) {
     (void)keep(value.data.size() + collection->size() * kElementBytes);
   }
@@ -395,7 +403,8 @@ inline Lookup CollectionReader::finish() {
     call_.scratch.read_bytes += opened.collection->read_bytes();
     if (problem_ == Lookup::kFound) problem_ = opened.collection->problem();
   }
-  // A single row always comes from one state. Pages that changed during the read can look damaged.
+  // Reading a single row is atomic, so only reads of several rows are checked again. That includes
+  // failed reads, because pages that changed during the read can look damaged.
   if (problem_ != Lookup::kFound && problem_ != Lookup::kFailed) return problem_;
   if (!has_pages && opened_.size() < 2) return problem_;
   const std::uint64_t hits = call_.scratch.hits;
@@ -426,7 +435,7 @@ Lookup answer_from(const ReadCall& call, resp::Writer& reply, Answer answer) {
     }
     return Lookup::kFound;
   }
-  return Lookup::kNotInMemory;  // see DiskRead::kFrozen
+  return Lookup::kNotInMemory;  // the caller retries on a snapshot (DiskRead::kFrozen)
 }
 
 // ---- Writing
@@ -523,7 +532,7 @@ void RandomChoice::answer(const ReadCall& call, resp::Writer& reply, CollectionR
   }
 }
 
-// As in Redis, wrong options are no error if the key does not exist.
+// As in Redis, invalid scan options are ignored if the key does not exist.
 template <ValueType kType, class Next>
 Lookup answer_scan(const ReadCall& call, resp::Writer& reply, Next next) {
   const auto cursor = arguments::cursor(reply, call.args[2]);

@@ -50,7 +50,7 @@ namespace collections {
   return "string";
 }
 
-// nullopt: no type of Redis has this name.
+// Returns the type that TYPE reports as `name`, or nullopt if there is none.
 [[nodiscard]] inline std::optional<ValueType> type_called(std::string_view name) {
   for (const ValueType type : {ValueType::kString, ValueType::kHash, ValueType::kList,
                                ValueType::kSet, ValueType::kSortedSet, ValueType::kStream}) {

@@ -37,14 +37,14 @@ namespace seshat::function_commands {
 
 // ---- The code of a library ----------------------------------------------------------------------
 
-// What the first line of a library says: "#!lua name=mylib".
+// The parsed first line of a library: "#!lua name=mylib".
 struct Header {
-  std::string_view source;  // the code without that line, but with its end
+  std::string_view source;  // the code from the first line break on
   std::string_view name;
   std::string problem = {};
 };
 
-// Removes the first word from a line. Words may have quotes.
+// Removes the first word from `line`, and returns it. Quotes are not interpreted.
 inline std::string_view take_word(std::string_view& line) {
   constexpr std::string_view kSpaces = " \t\r\v\f";
   line.remove_prefix(std::min(line.find_first_not_of(kSpaces), line.size()));
@@ -93,7 +93,7 @@ inline Header read_header(std::string_view code) {
   return header;
 }
 
-// The code of a library that was checked, with its name and functions.
+// A validated library that is ready to be stored: its name, functions and code.
 struct NewLibrary {
   FunctionLibrary library;
   std::string_view code;
@@ -101,8 +101,9 @@ struct NewLibrary {
 
 #ifdef SESHAT_WITH_LUA
 
-// Runs the code. nullopt: an error was written, or this node can't apply the entry now. The event
-// loop checks only the header, and also gets nullopt.
+// Runs a library's code to find the functions that it registers. Returns nullopt after writing an
+// error reply, or if this node can't apply the entry now. If `call.checking()`, it checks only the
+// header, and always returns nullopt.
 inline std::optional<NewLibrary> examine(WriteCall& call, std::string_view code) {
   script::Interpreter& lua = script_commands::interpreter();
   if (!lua.problem().empty()) {
@@ -141,8 +142,9 @@ inline std::optional<NewLibrary> examine(WriteCall& call, std::string_view /*cod
 
 // ---- Changes ------------------------------------------------------------------------------------
 
-// Returns false if an error was written. Then nothing has changed. `quote`: around names in errors.
-// With many shards, the same code may be loaded again: clients send it to every master.
+// Adds libraries to `store`, and saves it. On failure, writes an error reply, saves nothing and
+// returns false. `quote` surrounds library names in errors. With many shards, loading the same code
+// again is no error, because clients send it to every master.
 inline bool add_libraries(WriteCall& call, FunctionStore& store, std::vector<NewLibrary> added,
                           bool replaces, std::string_view quote) {
   for (const NewLibrary& next : added) {
@@ -169,7 +171,8 @@ inline bool add_libraries(WriteCall& call, FunctionStore& store, std::vector<New
   return false;
 }
 
-// Returns the codes in the payload of FUNCTION RESTORE. nullopt: an error was written, or it takes too long.
+// Returns the code of each library in the payload of FUNCTION RESTORE. Returns nullopt after
+// writing an error reply, or if the work limit is exceeded.
 inline std::optional<std::vector<std::string>> codes_in(const WriteCall& call) {
   constexpr std::size_t kMaxBytes = 16 << 20;  // a small payload may be decompressed to a large one
   std::vector<std::string> codes;
@@ -186,7 +189,7 @@ inline std::optional<std::vector<std::string>> codes_in(const WriteCall& call) {
     are_libraries = input->read_byte() == backup::kRdbLibrary;
     if (!are_libraries) break;
     input->read_string(codes.emplace_back());
-    size_bytes += sizeof(std::string) + codes.back().size();  // empty ones need memory, too
+    size_bytes += sizeof(std::string) + codes.back().size();  // even empty strings take memory
   }
   (void)call.count_work_since(ClusterVersion::k1_1, input->work_bytes());
   if (input->work_bytes() > max_work_bytes) return std::nullopt;
@@ -267,7 +270,7 @@ inline void restore(WriteCall& call) {
 
 // ---- Reads --------------------------------------------------------------------------------------
 
-// Returns kFound even if there are no libraries.
+// Reads the list of all libraries. Returns kFound even if there are none.
 inline Lookup read_all(const ReadCall& call, std::vector<FunctionLibrary>& libraries) {
   const Lookup lookup = read_libraries(call.map, libraries);
   return ReadCall::answered(lookup);
@@ -300,7 +303,7 @@ struct ListOptions {
   bool with_code = false;
 };
 
-// nullopt: an error was written.
+// Parses the options of FUNCTION LIST. On failure, writes an error reply and returns nullopt.
 inline std::optional<ListOptions> parse_list(Args args, resp::Writer& reply) {
   ListOptions options;
   for (std::size_t i = 2; i < args.size(); ++i) {
@@ -396,7 +399,8 @@ inline Lookup stats(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
-// The payload has the same form as that of DUMP (kv/dumps.hpp), with any number of libraries.
+// Answers FUNCTION DUMP. The payload has the format of DUMP (kv/dumps.hpp), with any number of
+// libraries.
 inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
   std::vector<FunctionLibrary> libraries;
   Lookup lookup = read_all(call, libraries);
@@ -420,13 +424,13 @@ inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
 
 inline constexpr std::string_view kNotFound = "ERR Function not found";
 
-// Empty: the number of keys is right.
+// Returns the error text for an invalid numkeys argument of FCALL, or "" if it is valid.
 inline std::string_view key_count_error(Args args) {
   const bool is_number = resp::parse_integer(args[2]).has_value();
   return is_number ? script_commands::key_count_error(args) : "ERR Bad number of keys provided";
 }
 
-// Empty: the command may call the function.
+// Returns the error text if FCALL_RO calls a function that may write, and otherwise "".
 inline std::string_view refusal_of(std::string_view command, const FoundFunction& function) {
   return !function.is_read_only() && script_commands::is_read_form(command)
              ? "ERR Can not execute a script with write flag using *_ro command."
@@ -456,7 +460,7 @@ inline void apply(WriteCall& call) {
   script_commands::run_script(*call.entry, script_of(call.args, function, code), function.flags);
 }
 
-// As script_commands::answer().
+// Tries to run FCALL or FCALL_RO as a read. Returns kAbsent if the call needs a log entry.
 inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
   using script_commands::refuse;
   const script_commands::RecordingMap map(call);
@@ -479,7 +483,8 @@ inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
 
 #else
 
-// Never called: see script_commands::apply().
+// Stubs for builds without Lua. apply() is never called, because such a node does not announce
+// support for scripts.
 inline void apply(WriteCall& call) { call.keys->fail(); }
 
 inline Lookup answer(const ReadCall& /*call*/, resp::Writer& reply) {

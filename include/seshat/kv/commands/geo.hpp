@@ -6,7 +6,7 @@
 // Places are members of a sorted set; their scores are those of kv/commands/geohash.hpp. Replies and errors
 // are those of Redis 7.4.
 //
-// Threads: functions that read run wherever their map allows it, others where entries are applied.
+// Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_GEO_HPP
 #define SESHAT_KV_COMMANDS_GEO_HPP
 
@@ -29,13 +29,13 @@
 namespace seshat::geo_commands {
 
 inline std::string text_with_decimals(double number, int decimals) {
-  std::array<char, 400> bytes;  // for any double
+  std::array<char, 400> bytes;  // large enough for any double
   char* const end = bytes.data() + bytes.size();
   return {bytes.data(),
           std::to_chars(bytes.data(), end, number, std::chars_format::fixed, decimals).ptr};
 }
 
-// A longitude or latitude as clients get it: with 17 decimals, but without zeros at the end.
+// Formats a longitude or latitude for a reply: 17 decimals, without trailing zeros.
 inline std::string coordinate_text(double degrees) {
   std::string text = text_with_decimals(degrees, 17);
   text.erase(text.find_last_not_of('0') + 1);
@@ -52,11 +52,11 @@ enum class Order : std::uint8_t { kNone, kNearestFirst, kFarthestFirst };
 
 struct GeoQuery {
   geohash::Area area;
-  std::optional<std::string_view> member = {};  // whose place is the center
+  std::optional<std::string_view> member = {};  // if set, the search is centered on this member
   double unit_m = 1;
   Order order = Order::kNone;
-  std::uint64_t count = 0;  // 0: all
-  bool any = false;         // the first that are found, not the nearest
+  std::uint64_t count = 0;  // maximum number of results; 0: no limit
+  bool any = false;         // ANY: return the first matches found, not the nearest
   bool with_distance = false;
   bool with_score = false;
   bool with_place = false;
@@ -64,10 +64,10 @@ struct GeoQuery {
   bool stores_distance = false;
 };
 
-// Which options a command has.
+// The variant of a search command, which decides which options it accepts.
 enum class Form : std::uint8_t { kRadius, kRadiusReadOnly, kSearch, kSearchStore };
 
-// Reads longitude and latitude. nullopt: the error was written.
+// Parses a longitude and a latitude. On failure, writes an error reply and returns nullopt.
 inline std::optional<Place> parse_place(Args texts, resp::Writer& reply) {
   const auto longitude = arguments::number(texts[0]);
   const auto latitude = longitude ? arguments::number(texts[1]) : std::nullopt;
@@ -77,7 +77,8 @@ inline std::optional<Place> parse_place(Args texts, resp::Writer& reply) {
   }
   const Place place{*longitude, *latitude};
   if (place.is_valid()) return place;
-  const auto text = [](double number) {  // as std::to_string(), which is slow for huge numbers
+  // Formats a number like std::to_string(), which is too slow for huge numbers.
+  const auto text = [](double number) {
     std::array<char, 320> digits{};
     return std::string(digits.data(), std::to_chars(digits.data(), digits.data() + digits.size(),
                                                     number, std::chars_format::fixed, 6)
@@ -97,7 +98,7 @@ inline std::optional<double> parse_unit(std::string_view name, resp::Writer& rep
   return std::nullopt;
 }
 
-// A radius and its unit. Returns false after an error.
+// Parses a radius and its unit into `query`. On failure, writes an error reply and returns false.
 inline bool parse_radius(Args texts, GeoQuery& query, resp::Writer& reply) {
   const auto radius = arguments::number(texts[0]);
   if (!radius || *radius < 0) {
@@ -111,7 +112,8 @@ inline bool parse_radius(Args texts, GeoQuery& query, resp::Writer& reply) {
   return true;
 }
 
-// Width, height and their unit.
+// Parses a width, a height and their unit into `query`.
+// On failure, writes an error reply and returns false.
 inline bool parse_box(Args texts, GeoQuery& query, resp::Writer& reply) {
   const auto width = arguments::number(texts[0]);
   const auto height = width ? arguments::number(texts[1]) : std::nullopt;
@@ -131,15 +133,15 @@ inline bool parse_box(Args texts, GeoQuery& query, resp::Writer& reply) {
   return true;
 }
 
-// Which of the options were given that GEOSEARCH has, but not GEORADIUS.
+// Records which of the FROM... and BY... options of GEOSEARCH were given.
 struct SearchOptions {
   bool has_center = false;
   bool has_box = false;
   bool has_radius = false;
 };
 
-// Reads an option with its values. Returns how many arguments it takes; 0: it is none of these, or
-// an error was written.
+// Parses one FROMMEMBER, FROMLONLAT, BYRADIUS or BYBOX option. Returns the number of arguments
+// consumed, or 0 if it does not recognize the option or has written an error reply.
 inline std::size_t parse_search_option(Args options, SearchOptions& found, GeoQuery& query,
                                        resp::Writer& reply) {
   const std::string_view name = options[0];
@@ -167,7 +169,8 @@ inline std::size_t parse_search_option(Args options, SearchOptions& found, GeoQu
   return 0;
 }
 
-// Reads an option that is the same for all commands, with its value.
+// Parses one option that shapes the result, such as WITHDIST, COUNT or STORE. Returns the number of
+// arguments consumed, or 0 if it does not recognize the option or has written an error reply.
 inline std::size_t parse_common_option(Args options, Form form, GeoQuery& query,
                                        resp::Writer& reply) {
   const auto is = [&](std::string_view name) { return equals_ignoring_case(options[0], name); };
@@ -200,7 +203,7 @@ inline std::size_t parse_common_option(Args options, Form form, GeoQuery& query,
   return 0;
 }
 
-// Why these options can't be combined; empty: they can.
+// Returns the error message for conflicting or missing options, or "" if the options are valid.
 inline std::string conflict(const GeoQuery& query, Form form, const SearchOptions& found,
                             std::string_view command) {
   const bool is_search = form == Form::kSearch || form == Form::kSearchStore;
@@ -218,7 +221,7 @@ inline std::string conflict(const GeoQuery& query, Form form, const SearchOption
   return query.any && query.count == 0 ? "ERR the ANY argument requires COUNT argument" : "";
 }
 
-// Returns false after an error.
+// Parses all options of a search into `query`. On failure, writes an error reply and returns false.
 inline bool parse_options(Args options, Form form, std::string_view command, GeoQuery& query,
                           resp::Writer& reply) {
   const bool is_search = form == Form::kSearch || form == Form::kSearchStore;
@@ -244,7 +247,7 @@ inline bool parse_options(Args options, Form form, std::string_view command, Geo
   return problem.empty();
 }
 
-// GEORADIUS key longitude latitude radius unit ...
+// Parses `GEORADIUS key longitude latitude radius unit ...`.
 inline bool parse_around_place(Args args, Form form, GeoQuery& query, resp::Writer& reply) {
   const auto place = parse_place(args.subspan(2), reply);
   if (!place) return false;
@@ -253,7 +256,7 @@ inline bool parse_around_place(Args args, Form form, GeoQuery& query, resp::Writ
          parse_options(args.subspan(6), form, args[0], query, reply);
 }
 
-// GEORADIUSBYMEMBER key member radius unit ...
+// Parses `GEORADIUSBYMEMBER key member radius unit ...`.
 inline bool parse_around_member(Args args, Form form, GeoQuery& query, resp::Writer& reply) {
   query.member = args[2];
   return parse_radius(args.subspan(3), query, reply) &&
@@ -279,10 +282,10 @@ inline void sort_and_cut(std::vector<Found>& found, const GeoQuery& query) {
   if (query.count > 0 && found.size() > query.count) found.resize(query.count);
 }
 
-// Finds the places in the area, in the order of the cells. With ANY, the search ends after COUNT
-// places. With COUNT alone, it keeps only the best places whenever it has found many more.
+// Finds the places in the query's area, one geohash cell after another. With ANY, the search ends
+// after COUNT places. With COUNT alone, it periodically drops all but the best COUNT places.
 inline std::vector<Found> search(CollectionReader& in, SortedSet& set, const GeoQuery& query) {
-  constexpr std::uint64_t kMany = 2000;  // places take 1 to 2 us each
+  constexpr std::uint64_t kMany = 2000;  // checking one candidate takes 1 to 2 us
   constexpr std::uint64_t kBytesPerPlace = 1000;
   constexpr std::size_t kMostExtra = 1000;
   std::vector<Found> found;
@@ -312,7 +315,8 @@ inline std::vector<Found> search(CollectionReader& in, SortedSet& set, const Geo
   return found;
 }
 
-// nullopt: the error was written.
+// Runs `query` on the sorted set at `key` and returns the matches in the requested order.
+// Writes an error reply and returns nullopt if the member at the center does not exist.
 inline std::optional<std::vector<Found>> results(CollectionReader& in, std::string_view key,
                                                  GeoQuery query, resp::Writer& reply) {
   std::vector<Found> found;
@@ -361,7 +365,8 @@ inline void reply_found(resp::Writer& reply, const Found& one, const GeoQuery& q
 
 using Parse = bool (*)(Args args, Form form, GeoQuery& query, resp::Writer& reply);
 
-// As in Redis, a key of another type is reported before a wrong option.
+// Implements GEOSEARCH and the read-only forms of GEORADIUS.
+// As in Redis, WRONGTYPE takes precedence over an invalid option.
 inline Lookup reply_search(const ReadCall& call, resp::Writer& reply, Form form, Parse parse) {
   GeoQuery query;
   std::string problem;
@@ -410,8 +415,8 @@ inline bool parse_search(Args args, Form form, GeoQuery& query, resp::Writer& re
   return parse_options(args.subspan(is_stored ? 3 : 2), form, args[0], query, reply);
 }
 
-// Calls visit(place) for each member, or visit(nullptr) if it does not exist. visit() writes the
-// reply.
+// Replies with an array that has one element for each requested member. visit(place) writes the
+// element; `place` is null if the member does not exist.
 template <class Visit>
 Lookup reply_places(const ReadCall& call, resp::Writer& reply, Visit visit) {
   return answer_from(call, reply, [&](CollectionReader& in) {
@@ -466,7 +471,7 @@ inline void geoadd(WriteCall& call) {
     return call.reply.error(arguments::kSyntaxError);
   }
   std::vector<double> scores;
-  std::vector<std::string_view> pairs;  // as ZADD has them; their scores are not read
+  std::vector<std::string_view> pairs;  // score-member pairs as for ZADD; scores are placeholders
   for (std::size_t i = 0; i < places.size(); i += 3) {
     const auto place = parse_place(places.subspan(i), call.reply);
     if (!place) return;

@@ -35,7 +35,7 @@ namespace seshat::geohash {
 inline constexpr double kMaxLongitude = 180;
 inline constexpr double kMaxLatitude = 85.05112878;
 
-// In degrees.
+// A position on the earth, in degrees.
 struct Place {
   double longitude = 0;
   double latitude = 0;
@@ -45,18 +45,19 @@ struct Place {
   }
 };
 
-// A circle, or a box whose sides point to the north and to the east.
+// A search area: a circle, or a box whose sides run north-south and east-west.
 struct Area {
   Place center;
-  std::optional<double> radius_m = {};  // nullopt: a box
+  std::optional<double> radius_m = {};  // nullopt if the area is a box
   double width_m = 0;
   double height_m = 0;
 
-  // The distance from the center, in meters; nullopt: the place is outside.
+  // Returns the distance from the center to `place` in meters, or nullopt if it is outside the
+  // area.
   [[nodiscard]] std::optional<double> distance_to(const Place& place) const;
 };
 
-// Scores from `first` up to `end`, which does not belong to the range.
+// The half-open range of scores [first, end).
 struct Scores {
   double first = 0;
   double end = 0;
@@ -66,7 +67,7 @@ inline constexpr int kMostSteps = 26;
 inline constexpr double kEarthRadiusMeters = 6372797.560856;
 inline constexpr double kRadian = 3.14159265358979323846 / 180.0;
 
-// 0110 ──> 00010100
+// Inserts a zero bit before each bit of `number`: 0110 becomes 00010100.
 inline std::uint64_t spread(std::uint32_t number) {
   std::uint64_t bits = number;
   bits = (bits | bits << 16) & 0x0000ffff0000ffff;
@@ -98,7 +99,7 @@ struct Cell {
   int steps = 0;
 
   [[nodiscard]] std::uint64_t bits() const { return spread(column) << 1 | spread(row); }
-  // The grid wraps around: the eastern neighbor of the last column is the first one.
+  // Returns the cell `east` columns and `north` rows away. The grid wraps around at its edges.
   [[nodiscard]] Cell neighbor(int east, int north) const {
     const std::uint32_t last = (1U << steps) - 1;
     Cell next = *this;
@@ -126,7 +127,8 @@ inline Cell cell_of(const Place& place, int steps, double max_latitude = kMaxLat
   return {number(place.longitude, kMaxLongitude), number(place.latitude, max_latitude), steps};
 }
 
-// Scores that no place has are converted as on x86.
+// Converts a score to its geohash bits.
+// Out-of-range scores, which ZADD can store, are converted as on x86, whatever the machine.
 inline std::uint64_t bits_of(double score) {
   constexpr double kEnd = 9223372036854775808.0;  // 2^63
   if (score >= 0 && score < 2 * kEnd) return static_cast<std::uint64_t>(score);
@@ -140,7 +142,7 @@ inline double latitude_distance_m(double from, double to) {
   return kEarthRadiusMeters * std::abs(to * kRadian - from * kRadian);
 }
 
-// Chooses a grid whose cells are about as large as the area.
+// Returns the precision (Cell::steps) of a grid whose cells are about as large as the search area.
 inline int steps_for(double radius_m, double latitude) {
   constexpr double kHalfEquatorMeters = 20037726.37;
   if (radius_m == 0) return kMostSteps;
@@ -163,7 +165,7 @@ inline Bounds bounds_of(const Area& area) {
   const double width_m = area.radius_m.value_or(area.width_m / 2);
   const Place& center = area.center;
   const double north = height_m / kEarthRadiusMeters / kRadian;
-  // The edge on which meridians are closer together
+  // The area spans the most degrees of longitude at the edge that is nearer to the pole.
   const double edge = center.latitude < 0 ? center.latitude - north : center.latitude + north;
   const double east =
       width_m / kEarthRadiusMeters / script::elementary::cos(edge * kRadian) / kRadian;
@@ -171,7 +173,7 @@ inline Bounds bounds_of(const Area& area) {
           {center.latitude - north, center.latitude + north}};
 }
 
-// Whether the cell and its neighbors cover these bounds.
+// Returns whether `cell` and its neighbors together cover `bounds`.
 inline bool covers(const Cell& cell, const Bounds& bounds) {
   return cell.neighbor(0, 1).latitudes().max >= bounds.latitudes.max &&
          cell.neighbor(0, -1).latitudes().min <= bounds.latitudes.min &&
@@ -179,12 +181,12 @@ inline bool covers(const Cell& cell, const Bounds& bounds) {
          cell.neighbor(-1, 0).longitudes().min <= bounds.longitudes.min;
 }
 
-// The place must be valid.
+// Encodes `place`, which must be valid, as a sorted-set score.
 [[nodiscard]] inline double score_of(const Place& place) {
   return static_cast<double>(cell_of(place, kMostSteps).bits());
 }
 
-// The middle of the smallest cell that a score names.
+// Decodes a score: returns the center of its cell in the finest grid.
 [[nodiscard]] inline Place place_of(double score) {
   const std::uint64_t bits = bits_of(score);
   const Cell cell{gather(bits >> 1), gather(bits), kMostSteps};
@@ -194,8 +196,8 @@ inline bool covers(const Cell& cell, const Bounds& bounds) {
           std::clamp((latitudes.min + latitudes.max) / 2, -kMaxLatitude, kMaxLatitude)};
 }
 
-// The geohash that other programs use: 11 letters and digits.
-// 5 bits for each character. There are only 52, so the last character is always 0.
+// Returns the standard 11-character geohash string of `place`. Each character encodes 5 bits. Only
+// 52 bits are available, so the last character is always 0.
 [[nodiscard]] inline std::string text_of(const Place& place) {
   constexpr std::string_view kDigits = "0123456789bcdefghjkmnpqrstuvwxyz";
   constexpr double kPole = 90;
@@ -205,7 +207,7 @@ inline bool covers(const Cell& cell, const Bounds& bounds) {
   return text + '0';
 }
 
-// The haversine formula.
+// Returns the great-circle distance between two places, using the haversine formula.
 [[nodiscard]] inline double distance_m(const Place& from, const Place& to) {
   using script::elementary::asin;
   using script::elementary::cos;
@@ -227,7 +229,7 @@ inline std::optional<double> Area::distance_to(const Place& place) const {
     }
     return distance_m(center, place);
   }
-  // The difference of the latitudes alone is never more than the distance, and faster to compute.
+  // Reject distant places early: the north-south distance is a cheap lower bound.
   const double least_m = latitude_distance_m(center.latitude, place.latitude);
   constexpr double kRounding = 1.000001;
   if (least_m > *radius_m * kRounding) return std::nullopt;
@@ -235,7 +237,8 @@ inline std::optional<double> Area::distance_to(const Place& place) const {
   return distance <= *radius_m ? std::optional(distance) : std::nullopt;
 }
 
-// In the order in which Redis searches them, because unsorted results are returned in that order.
+// Returns the score ranges of the cells (at most 9) that cover `area`. They are in the order in
+// which Redis searches them, because that is the order of unsorted results.
 [[nodiscard]] inline std::vector<Scores> search_cells(const Area& area) {
   const Bounds bounds = bounds_of(area);
   const double radius_m = area.radius_m.value_or(
@@ -261,7 +264,8 @@ inline std::optional<double> Area::distance_to(const Place& place) const {
   constexpr std::array<Step, 9> kOrder = {
       {{0, 0}, {0, 1}, {0, -1}, {1, 0}, {-1, 0}, {1, 1}, {-1, 1}, {1, -1}, {-1, -1}}};
   std::vector<Scores> found;
-  std::optional<Cell> last;  // in a coarse grid, two neighbors can be the same cell
+  // The previous cell, to skip duplicates: in a coarse grid, two neighbors can be the same cell.
+  std::optional<Cell> last;
   for (const auto [east, north] : kOrder) {
     const Cell cell = center.neighbor(east, north);
     if (!is_needed(east, north) || cell == last) continue;

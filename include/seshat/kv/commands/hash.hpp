@@ -4,7 +4,7 @@
 // Replies and errors are those of Redis 7.4. Functions that write run twice: first to check the
 // arguments, then on every replica (docs/adding-a-command.md).
 //
-// Threads: functions that read run wherever their map allows it, others where entries are applied.
+// Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_HASH_HPP
 #define SESHAT_KV_COMMANDS_HASH_HPP
 
@@ -26,7 +26,7 @@ using ChangedHash = ChangedValue<ValueType::kHash>;
 
 enum class Shown : std::uint8_t { kFields, kValues, kBoth };
 
-// HKEYS, HVALS and HGETALL.
+// Implements HKEYS, HVALS and HGETALL.
 inline Lookup reply_all(const ReadCall& call, resp::Writer& reply, Shown shown) {
   return answer_from(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
@@ -41,7 +41,8 @@ inline Lookup reply_all(const ReadCall& call, resp::Writer& reply, Shown shown) 
   });
 }
 
-// nullopt: an error was written.
+// Stores the field-value pairs of HSET or HMSET and returns the number of new fields.
+// Returns nullopt after an error reply, or if the call only checks the arguments.
 inline std::optional<std::int64_t> set_all(WriteCall& call) {
   if (call.args.size() % 2 != 0) {
     call.reply.error(wrong_arity_text(call.name));

@@ -4,7 +4,7 @@
 // Replies and errors are those of Redis 7.4; HGETDEL, HGETEX and HSETEX are those of Redis 8. Fields
 // expire by the time of the log, as keys do (kv/keyspace.hpp).
 //
-// Threads: functions that read run wherever their map allows it, others where entries are applied.
+// Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_HASH_EXPIRY_HPP
 #define SESHAT_KV_COMMANDS_HASH_EXPIRY_HPP
 
@@ -26,7 +26,7 @@ namespace seshat::hash_commands {
 using key_commands::From;
 using key_commands::Unit;
 
-// Replies for each field
+// Status codes that HEXPIRE, HTTL and related commands return for each field.
 inline constexpr int kNoField = -2;
 inline constexpr int kNoTime = -1;
 inline constexpr int kDeleted = 2;
@@ -36,7 +36,8 @@ inline constexpr int kDeleted = 2;
 inline constexpr std::string_view kFieldsMissing =
     "ERR Mandatory argument FIELDS is missing or not at the right position";
 
-// The fields of: FIELDS numfields field ... Empty: an error was written.
+// Parses `FIELDS numfields field ...` and returns the fields.
+// On failure, writes an error reply and returns an empty span.
 inline Args fields_in(
     Args args, resp::Writer& reply,
     std::string_view wrong_count = "ERR Number of fields must be a positive integer") {
@@ -49,7 +50,8 @@ inline Args fields_in(
   return {};
 }
 
-// Milliseconds since 1970. nullopt: an error was written.
+// Converts a field's expiry argument to milliseconds since 1970. On failure, writes an error reply
+// and returns nullopt.
 inline std::optional<std::uint64_t> field_time(const WriteCall& call, const ExpireTime& time) {
   if (resp::parse_integer(time.text).value_or(0) < 0) {
     call.reply.error("ERR invalid expire time, must be >= 0");
@@ -61,15 +63,16 @@ inline std::optional<std::uint64_t> field_time(const WriteCall& call, const Expi
   return std::nullopt;
 }
 
-// Of HGETEX and HSETEX.
+// The options of HGETEX and HSETEX.
 struct FieldOptions {
-  Args fields;  // for HSETEX, with their values
+  Args fields;  // field names; for HSETEX, field-value pairs
   std::optional<std::uint64_t> at_ms;
-  bool has_keyword = false;        // PERSIST or KEEPTTL
-  std::optional<bool> must_exist;  // FXX or FNX
+  bool has_keyword = false;        // PERSIST (HGETEX) or KEEPTTL (HSETEX) was given
+  std::optional<bool> must_exist;  // true for FXX, false for FNX
 };
 
-// nullopt: an error was written.
+// Parses the options of HSETEX (if `has_values`) or HGETEX.
+// On failure, writes an error reply and returns nullopt.
 inline std::optional<FieldOptions> field_options(const WriteCall& call, bool has_values) {
   const std::string keyword = has_values ? "KEEPTTL" : "PERSIST";
   const std::size_t step = has_values ? 2 : 1;
@@ -111,7 +114,7 @@ inline std::optional<FieldOptions> field_options(const WriteCall& call, bool has
 
 // ---- Reading ------------------------------------------------------------------------------------
 
-// HTTL, HEXPIRETIME and others. Unlike for keys, seconds are rounded up.
+// Implements HTTL, HPTTL, HEXPIRETIME and HPEXPIRETIME. Unlike TTL, it always rounds seconds up.
 inline Lookup reply_times(const ReadCall& call, resp::Writer& reply, From from, Unit unit) {
   const std::uint64_t from_ms = from == From::kNow ? call.times().latest_ms() : 0;
   return answer_from(call, reply, [&](CollectionReader& in) {
@@ -133,7 +136,8 @@ inline Lookup reply_times(const ReadCall& call, resp::Writer& reply, From from, 
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Gives fields one expiry time; nullopt: none. A time in the past deletes them.
+// Sets the expiry time of hash fields to `at_ms`, or removes it if `at_ms` is nullopt.
+// A time in the past deletes the fields.
 class TimeChange {
  public:
   TimeChange(WriteCall& call, ChangedHash& hash, std::optional<std::uint64_t> at_ms)
@@ -143,7 +147,8 @@ class TimeChange {
   [[nodiscard]] std::string_view event() const {
     return deletes() ? "hdel" : at_ms_ ? "hexpire" : "hpersist";
   }
-  // The field must exist. Returns what HEXPIRE and HPERSIST reply for it.
+  // Changes the expiry time of `field`, which must exist.
+  // Returns the field's status code for the reply of HEXPIRE or HPERSIST.
   int apply(std::string_view field) {
     if (!at_ms_ && !hash_->expiry(field)) return kNoTime;
     has_changed_ = true;
@@ -176,7 +181,8 @@ inline void change_times(WriteCall& call, ChangedHash& hash, Args fields,
   change.save();
 }
 
-// As in Redis, a wrong type is reported before wrong arguments.
+// Implements HEXPIRE and its variants.
+// As in Redis, WRONGTYPE takes precedence over invalid arguments.
 inline void hexpire(WriteCall& call, ExpireTime::Kind kind) {
   if (call.checking()) return;
   ChangedHash hash(call, call.args[1]);
@@ -204,7 +210,8 @@ inline void hpersist(WriteCall& call) {
     change_times(call, hash, fields_in(call.args.subspan(2), call.reply), std::nullopt);
 }
 
-// A short request can name a large field many times, so the reply has a limit.
+// Implements HGETEX and HGETDEL: replies with the fields' values and changes their expiry times.
+// The reply size is limited, because a short request can name a large field many times.
 inline void get_and_change(WriteCall& call, const FieldOptions& options) {
   if (call.checking() || options.fields.empty()) return;
   ChangedHash hash(call, call.args[1]);

@@ -32,7 +32,7 @@
 // what it has counted.
 //
 // Guarantees: never trusts the bytes; equal results on every machine.
-// Threads:    pfcount() runs wherever its map allows it, other commands where entries are applied.
+// Threads:    pfcount() may run on any thread, other commands where entries are applied.
 #ifndef SESHAT_KV_COMMANDS_HYPERLOGLOG_HPP
 #define SESHAT_KV_COMMANDS_HYPERLOGLOG_HPP
 
@@ -62,20 +62,20 @@ class HyperLogLog {
  public:
   static constexpr std::size_t kRegisters = 16'384;
   using Registers = std::array<std::uint8_t, kRegisters>;
-  // Whether a string has the header of a HyperLogLog and a possible length. Its runs may still be
-  // damaged.
+  // Returns whether `bytes` has the header of a HyperLogLog and a plausible length.
+  // The runs of a sparse value are not checked.
   [[nodiscard]] static bool is_one(std::string_view bytes) {
     if (bytes.size() < kHeaderBytes || !bytes.starts_with("HYLL")) return false;
     const char encoding = bytes[kEncodingAt];
     return encoding == 1 || (encoding == 0 && bytes.size() == kDenseBytes);
   }
 
-  // Without elements.
+  // Creates an empty HyperLogLog.
   HyperLogLog() : bytes_("HYLL\x01") {
     bytes_.resize(kHeaderBytes, '\0');
     append_run(0, kRegisters, bytes_);
   }
-  // is_one(bytes) must hold.
+  // Copies an encoded HyperLogLog. is_one(bytes) must be true.
   explicit HyperLogLog(std::string_view bytes) : bytes_(bytes) {}
 
   [[nodiscard]] const std::string& bytes() const { return bytes_; }
@@ -83,10 +83,10 @@ class HyperLogLog {
 
   enum class Change : std::uint8_t { kNone, kChanged, kDamaged };
   [[nodiscard]] Change add(std::string_view element) { return add_all({&element, 1}); }
-  // Leads to the same bytes as add() for each element.
+  // Adds all `elements`. The resulting bytes are the same as after one add() for each element.
   [[nodiscard]] Change add_all(std::span<const std::string_view> elements);
-  // Raises each register to at least this value. With `dense`, the value becomes dense in any case.
-  // Returns false if it is damaged.
+  // Raises each register to at least its value in `registers`. If `dense` is set, converts to the
+  // dense encoding first. Returns false if this HyperLogLog is damaged.
   [[nodiscard]] bool raise_to(const Registers& registers, bool dense) {
     if (dense && !make_dense()) return false;
     Start start;
@@ -96,9 +96,9 @@ class HyperLogLog {
     forget_count();
     return true;
   }
-  // Returns false if the value is damaged.
+  // Converts to the dense encoding. Returns false if this HyperLogLog is damaged.
   [[nodiscard]] bool make_dense();
-  // Marks the last count as out of date.
+  // Marks the cardinality that is cached in the header as out of date.
   void forget_count() { bytes_[kCountAt + 7] = static_cast<char>(bytes_[kCountAt + 7] | '\x80'); }
 
  private:
@@ -110,14 +110,14 @@ class HyperLogLog {
   static constexpr std::size_t kDenseBytes = kHeaderBytes + kRegisters * kRegisterBits / 8;
   static constexpr std::size_t kMostSparseBytes = 3000;
   static constexpr std::uint8_t kMostSparseValue = 32;
-  static constexpr std::size_t kMostInRun = 4;  // of a run that is not 0
+  static constexpr std::size_t kMostInRun = 4;  // maximum length of a run of nonzero registers
 
   struct Run {
     std::uint8_t value = 0;
-    std::size_t length = 0;  // in registers
+    std::size_t length = 0;  // number of registers
     std::size_t bytes = 1;
   };
-  // nullopt: its second byte is missing.
+  // Decodes the sparse run at byte offset `at`. Returns nullopt if a two-byte run is truncated.
   [[nodiscard]] static std::optional<Run> run_at(std::string_view bytes, std::size_t at) {
     const unsigned first = static_cast<unsigned char>(bytes[at]);
     if (first >= 0x80)
@@ -128,11 +128,12 @@ class HyperLogLog {
   }
   static void append_run(std::uint8_t value, std::size_t length, std::string& out);
 
-  // Where the search for a register begins. In ascending order, each register is found at once.
+  // The sparse run at which the search for a register begins.
+  // Reusing it for registers in ascending order avoids rescanning the earlier runs.
   struct Start {
-    std::size_t previous = 0;  // the run before; 0: there is none
+    std::size_t previous = 0;  // byte offset of the previous run; 0: there is none
     std::size_t at = kHeaderBytes;
-    std::size_t first = 0;  // the first register of the run at `at`
+    std::size_t first = 0;  // index of the first register in the run at `at`
   };
   Change raise(std::size_t index, std::uint8_t value, Start& start) {
     return is_sparse() ? raise_sparse(index, value, start) : raise_dense(index, value);
@@ -144,20 +145,21 @@ class HyperLogLog {
   std::string bytes_;
 };
 
-// Reads a value without copying it.
+// A read-only view of an encoded HyperLogLog. It does not copy the bytes.
 class HyperLogLogView {
  public:
   using Registers = HyperLogLog::Registers;
-  // HyperLogLog::is_one(bytes) must hold.
+  // Wraps `bytes`, for which HyperLogLog::is_one() must be true.
   explicit HyperLogLogView(std::string_view bytes) : bytes_(bytes) {}
 
   [[nodiscard]] bool is_sparse() const { return bytes_[HyperLogLog::kEncodingAt] != 0; }
-  // What was counted last, unless it is out of date.
+  // Returns the cardinality that is cached in the header, or nullopt if it is out of date.
   [[nodiscard]] std::optional<std::uint64_t> last_count() const {
     const std::uint64_t count = read_little_endian(bytes_.substr(HyperLogLog::kCountAt, 8));
     return count >> 63 == 0 ? std::optional(count) : std::nullopt;
   }
-  // Raises each register in `most` to that of this value. Returns false if it is damaged.
+  // Merges this HyperLogLog into `most` by taking the maximum of each register.
+  // Returns false if this HyperLogLog is damaged.
   [[nodiscard]] bool merge_into(Registers& most) const;
   // Calls visit(value, length) for each run of a sparse value. Returns false if it is damaged.
   template <class Visit>
@@ -179,7 +181,7 @@ class HyperLogLogView {
 
 namespace hyperloglog_detail {
 
-// MurmurHash64A by Austin Appleby.
+// Hashes `bytes` with Austin Appleby's MurmurHash64A.
 inline std::uint64_t hash_of(std::string_view bytes) {
   constexpr std::uint64_t kSeed = 0xadc83b19;
   constexpr std::uint64_t kFactor = 0xc6a4a7935bd1e995;
@@ -217,7 +219,8 @@ inline std::uint8_t dense_register(std::string_view registers, std::size_t index
   return static_cast<std::uint8_t>(both >> bit % 8 & 63U);
 }
 
-// Sigma and tau of Ertl's paper. Each adds terms until its sum no longer changes.
+// sigma() and tau() compute the correction terms of Ertl's estimator (arXiv:1702.01284).
+// Each sums a series until the result no longer changes.
 inline double sigma(double x) {
   if (x == 1) return std::numeric_limits<double>::infinity();
   double sum = x;
@@ -248,9 +251,9 @@ inline double tau(double x) {
 
 }  // namespace hyperloglog_detail
 
-// Estimates how many different elements have led to these registers.
+// Estimates the number of distinct elements from the registers.
 [[nodiscard]] inline std::uint64_t estimated_count(const HyperLogLog::Registers& registers) {
-  constexpr int kHighest = 51;                        // of a register: 50 zeros and 1
+  constexpr int kHighest = 51;                        // maximum register value: 50 zeros plus 1
   constexpr double kAlpha = 0.721347520444481703680;  // 1 / (2 log 2)
   constexpr auto kAll = static_cast<double>(HyperLogLog::kRegisters);
   std::array<int, 64> with_value{};
@@ -261,7 +264,7 @@ inline double tau(double x) {
   }
   sum += kAll * hyperloglog_detail::sigma(with_value[0] / kAll);
   const double count = std::round(kAlpha * kAll * kAll / sum);
-  constexpr double kEnd = 9223372036854775808.0;  // 2^63; only damaged registers lead there
+  constexpr double kEnd = 9223372036854775808.0;  // 2^63; only damaged registers give such a count
   return count < kEnd ? static_cast<std::uint64_t>(count) : 0;
 }
 
@@ -276,7 +279,7 @@ inline bool HyperLogLogView::merge_into(Registers& most) const {
       index = end;
     });
   }
-  // Three bytes have four registers.
+  // The dense encoding packs four 6-bit registers into three bytes.
   for (std::size_t at = HyperLogLog::kHeaderBytes; at + 2 < bytes_.size(); at += 3) {
     std::uint64_t bits = read_little_endian({bytes_.data() + at, 3});
     for (const std::size_t end = index + 4; index < end; ++index, bits >>= 6) {
@@ -301,7 +304,8 @@ inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std:
   }
 }
 
-// Of many elements, most change nothing. A copy of the registers tells this faster than the runs.
+// Adds the elements. In a large batch most of them change nothing, so they are first checked
+// against a decoded copy of the registers, which is faster than searching the sparse runs.
 inline HyperLogLog::Change HyperLogLog::add_all(std::span<const std::string_view> elements) {
   constexpr std::size_t kMany = 100;
   const bool has_copy = elements.size() >= kMany;
@@ -350,10 +354,11 @@ inline HyperLogLog::Change HyperLogLog::raise_dense(std::size_t index, std::uint
   return Change::kChanged;
 }
 
-// Replaces the run with the register by up to three others.
+// Raises register `index` of a sparse value by splitting its run into up to three runs.
+// Converts to the dense encoding if the result does not fit the sparse one.
 inline HyperLogLog::Change HyperLogLog::raise_sparse(std::size_t index, std::uint8_t value,
                                                      Start& start) {
-  Start place = start;  // of the run with the register
+  Start place = start;  // advances to the run that contains register `index`
   std::optional<Run> run;
   for (;;) {
     run = place.at < bytes_.size() ? run_at(bytes_, place.at) : std::nullopt;
@@ -374,11 +379,13 @@ inline HyperLogLog::Change HyperLogLog::raise_sparse(std::size_t index, std::uin
   }
   bytes_.replace(place.at, run->bytes, runs);
   join_runs(place.previous != 0 ? place.previous : kHeaderBytes);
-  if (place.at == start.at) start = Start{};  // this run may have been joined with the one before
+  // Reset `start` if its run may have been merged into the previous one.
+  if (place.at == start.at) start = Start{};
   return Change::kChanged;
 }
 
-// Joins equal neighbors among the next five runs. Redis looks no further, and the bytes must agree.
+// Merges adjacent runs of equal value among the five runs from offset `at`.
+// The limit is that of Redis, so that both produce identical bytes.
 inline void HyperLogLog::join_runs(std::size_t at) {
   constexpr int kLookedAt = 5;
   for (int i = 0; i < kLookedAt && at < bytes_.size(); ++i) {
@@ -404,7 +411,7 @@ namespace seshat::hyperloglog_commands {
 
 inline constexpr std::string_view kDamaged = "INVALIDOBJ Corrupted HLL object detected";
 
-// Whether a value can't be used. Writes the error.
+// Writes a WRONGTYPE error and returns true if `value` is not a HyperLogLog.
 inline bool refuses(const StoredValue& value, resp::Writer& reply) {
   if (arguments::refuses(&value, reply)) return true;
   if (HyperLogLog::is_one(value.data)) return false;
@@ -417,8 +424,8 @@ inline void save(const WriteCall& call, std::string_view key, const HyperLogLog&
   call.keys->put(key, counter.bytes(), expires_at_ms);
 }
 
-// One bulk string, such as "Z:10000 v:3,1 z:20". If the value is damaged, it shows the runs before
-// the damage.
+// Replies to PFDEBUG DECODE with the sparse runs as text, such as "Z:10000 v:3,1 z:20". If the
+// value is damaged, the text ends before the damage.
 inline void reply_runs(resp::Writer& reply, HyperLogLogView counter) {
   constexpr std::size_t kMostInByte = 64;
   std::string text;
@@ -432,7 +439,7 @@ inline void reply_runs(resp::Writer& reply, HyperLogLogView counter) {
   reply.bulk(text);
 }
 
-// The registers of several keys are merged first, so that nothing counts twice.
+// Implements PFCOUNT. The registers of several keys are merged first, so no element counts twice.
 inline Lookup pfcount(const ReadCall& call, resp::Writer& reply) {
   const std::vector<std::string_view> keys = arguments::different(call.args.subspan(1));
   const std::size_t begin = reply.size();
@@ -471,7 +478,7 @@ inline void pfadd(WriteCall& call) {
   call.reply.integer(is_changed ? 1 : 0);
 }
 
-// The destination is merged, too. It becomes dense if one of the values is.
+// Implements PFMERGE. The destination is also a source. It becomes dense if any source is dense.
 inline void pfmerge(WriteCall& call) {
   if (call.checking()) return;
   const auto registers = std::make_unique<HyperLogLog::Registers>();
@@ -496,7 +503,8 @@ inline void pfmerge(WriteCall& call) {
   call.reply.simple_string("OK");
 }
 
-// PFDEBUG GETREG | DECODE | ENCODING | TODENSE key. As in Redis, GETREG makes the value dense.
+// Implements `PFDEBUG GETREG | DECODE | ENCODING | TODENSE key`.
+// As in Redis, GETREG makes the value dense.
 inline void pfdebug(WriteCall& call) {
   if (call.checking()) return;
   const std::string_view name = call.args[1];

@@ -10,7 +10,7 @@
 // still finds them, and they are not removed while there is a mark. Other clients can't write
 // during that time. With APPLYDB, all this holds for only one database, and the others work as usual.
 //
-// Threads: MARK runs wherever its map allows it, APPLY where entries are applied.
+// Threads: MARK may run on any thread, APPLY where entries are applied.
 #ifndef SESHAT_KV_COMMANDS_IMPORT_HPP
 #define SESHAT_KV_COMMANDS_IMPORT_HPP
 
@@ -27,7 +27,8 @@
 
 namespace seshat::import_commands {
 
-// SESHAT.IMPORT MARK slot. Empty: no import is under way.
+// Implements `SESHAT.IMPORT MARK slot`.
+// Replies with the shard's progress mark, or with an empty string if no import is in progress.
 inline Lookup mark(const ReadCall& call, resp::Writer& reply) {
   const Lookup lookup = call.map.get(kImportKey, call.scratch.record);
   if (lookup == Lookup::kFound) reply.bulk(call.scratch.record);
@@ -35,7 +36,8 @@ inline Lookup mark(const ReadCall& call, resp::Writer& reply) {
   return call.answered(lookup);
 }
 
-// Returns the error of the first command that fails; empty: none does.
+// Runs the commands of a batch, or only validates them if `call.checking()`.
+// Returns the error of the first command that fails, or "" if none fails.
 inline std::string apply_all(WriteCall& call, std::optional<std::uint32_t> only) {
   std::string reply;
   for (ArgumentReader in(call.args.subspan(only ? 6 : 5)); !in.at_end(); reply.clear()) {
@@ -44,7 +46,7 @@ inline std::string apply_all(WriteCall& call, std::optional<std::uint32_t> only)
     const Command* command = in.failed() ? nullptr : kv::find(args);
     if (command != nullptr && !call.checking() &&
         command->first_version > call.keys->cluster_version())
-      command = nullptr;  // as on older replicas
+      command = nullptr;  // treat it as unknown, as replicas of an older release do
     const bool is_plain = command != nullptr && command->has(kWrite) && !command->has(kScripting);
     if (!is_plain || !arity_fits(*command, args.size())) return "a batch may contain only writes";
     if (only && database != *only) return "a batch may change only its own database";
@@ -52,7 +54,8 @@ inline std::string apply_all(WriteCall& call, std::optional<std::uint32_t> only)
     call.keys->select(database);
     (void)kv::apply_command({*call.keys, args, call.max_value_size_bytes, reply});
     if (call.keys->is_too_large() || call.keys->failed()) break;
-    constexpr std::uint64_t kMaxCostBytes = 512 << 20;  // see Keyspace::new_collection()
+    // This limit keeps a batch from running out of collection ids (Keyspace::new_collection()).
+    constexpr std::uint64_t kMaxCostBytes = 512 << 20;
     if (call.keys->cost_bytes() > kMaxCostBytes + call.max_value_size_bytes / 2)
       call.keys->rows().exceed();
     if (!reply.starts_with('-')) continue;
@@ -63,10 +66,12 @@ inline std::string apply_all(WriteCall& call, std::optional<std::uint32_t> only)
   return {};
 }
 
-// SESHAT.IMPORT APPLY slot expected-mark next-mark [database count word ...] ...
+// Applies a batch of imported commands and replaces the shard's progress mark:
 //
-// An empty mark ends the import. If a command fails, the later ones do not run, and "failed " is put
-// before the mark, so that no tool continues from there.
+//   SESHAT.IMPORT APPLY slot expected-mark next-mark [database count word ...] ...
+//
+// An empty next-mark ends the import. If a command fails, the later ones do not run, and the mark
+// gets the prefix "failed ", so that no import resumes from it.
 inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only) {
   if (call.checking()) {
     if (const std::string problem = apply_all(call, only); !problem.empty())
@@ -96,7 +101,8 @@ inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only) {
 
 inline void apply(WriteCall& call) { apply_batch(call, std::nullopt); }
 
-// The same, with the database after the marks.
+// Implements SESHAT.IMPORT APPLYDB, which applies a batch to a single database.
+// The database number follows the two marks.
 inline void apply_to_database(WriteCall& call) {
   ArgumentReader in(call.args.subspan(5));
   const std::uint32_t database = in.database();
@@ -106,7 +112,8 @@ inline void apply_to_database(WriteCall& call) {
 
 // ---- The table ----------------------------------------------------------------------------------
 
-// APPLY can change any key, so it must not be in the category @write.
+// Flags of the SESHAT.IMPORT subcommands.
+// They omit kWrite: APPLY can change any key, so the ACL category @write must not grant it.
 inline constexpr std::uint32_t kForTool = kAdmin | kNoScript | kNoMulti;
 
 // clang-format off

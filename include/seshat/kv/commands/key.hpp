@@ -3,7 +3,7 @@
 //
 // Replies and errors are those of Redis 7.4. SCAN and KEYS are in kv/commands/scan.hpp.
 //
-// Threads: functions that read run wherever their map allows it, others where entries are applied.
+// Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_KEY_HPP
 #define SESHAT_KV_COMMANDS_KEY_HPP
 
@@ -30,7 +30,8 @@ enum class Unit : std::uint8_t { kSeconds, kMilliseconds };
 
 enum class From : std::uint8_t { kNow, k1970 };
 
-// TTL, EXPIRETIME and others: -2 if the key is absent, -1 if it does not expire.
+// Implements TTL, PTTL, EXPIRETIME and PEXPIRETIME.
+// Replies with -2 if the key does not exist, and with -1 if it does not expire.
 inline Lookup reply_time(const ReadCall& call, resp::Writer& reply, From from, Unit unit) {
   const std::uint64_t from_ms = from == From::kNow ? call.times().latest_ms() : 0;
   StoredValue value;
@@ -53,7 +54,8 @@ struct ExpireFlags {
   bool lt = false;
 };
 
-// Returns false after it has written an error.
+// Parses the NX, XX, GT and LT options of EXPIRE.
+// On failure, writes an error reply and returns false.
 inline bool parse_flags(const WriteCall& call, ExpireFlags& flags) {
   for (const std::string_view name : call.args.subspan(3)) {
     if (equals_ignoring_case(name, "nx")) {
@@ -80,7 +82,8 @@ inline bool parse_flags(const WriteCall& call, ExpireFlags& flags) {
   return true;
 }
 
-// A key that does not expire counts as one that expires later than any other.
+// Returns whether `flags` allow changing an expiry time from `now_ms` to `next_ms`.
+// For GT and LT, a missing expiry time counts as infinitely late.
 inline bool flags_allow(const ExpireFlags& flags, const std::optional<std::uint64_t>& now_ms,
                         std::int64_t next_ms) {
   if (flags.nx && now_ms) return false;
@@ -106,8 +109,8 @@ inline void set_time_to_live(WriteCall& call, ExpireTime::Kind kind) {
   call.keys->set_expiry(call.args[1], static_cast<std::uint64_t>(*at_ms));
 }
 
-// Copies the value and expiry time of a key to another name, in the selected database or in
-// `target`, which stays selected. Returns false if there is no such key.
+// Copies the value and expiry time of key `from` to key `to`. If `target` is set, the copy goes to
+// that database, which stays selected afterwards. Returns false if `from` does not exist.
 inline bool copy_value(Keyspace& keys, std::string_view from, std::string_view to,
                        std::optional<std::uint32_t> target = {}) {
   const StoredValue* value = keys.get(from);
@@ -164,7 +167,7 @@ inline Lookup type(const ReadCall& call, resp::Writer& reply) {
   return call.answered(lookup);
 }
 
-// Expired keys count until they are removed, as in Redis.
+// Implements DBSIZE. As in Redis, expired keys count until they are removed.
 inline Lookup dbsize(const ReadCall& call, resp::Writer& reply) {
   std::uint64_t count = 0;
   if (call.key_count) {
@@ -179,8 +182,8 @@ inline Lookup dbsize(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
-// Why a large collection could not be read. Pages that changed during the read can look damaged.
-// Then this returns kNotInMemory, so that the command reads again.
+// Returns the reason why a paged collection could not be read. Pages can look damaged if the key
+// changed during the read. In that case it returns kNotInMemory, so that the command is retried.
 inline Lookup problem_of(const Collection& collection, const ReadCall& call, std::string_view key,
                          Index mod_index) {
   if (collection.problem() != Lookup::kFailed) return collection.problem();
@@ -189,8 +192,8 @@ inline Lookup problem_of(const Collection& collection, const ReadCall& call, std
   return is_same ? Lookup::kFailed : Lookup::kNotInMemory;
 }
 
-// The rule of Redis for size and content. Unlike in Redis, APPEND does not make a string "raw" for
-// good.
+// Implements OBJECT ENCODING: replies with the encoding that Redis would choose for the value's
+// size and content. Unlike in Redis, APPEND does not make a string permanently "raw".
 inline Lookup object_encoding(const ReadCall& call, resp::Writer& reply) {
   StoredValue value;
   const Lookup lookup = call.get(call.args[2], value);
@@ -209,7 +212,7 @@ inline Lookup object_encoding(const ReadCall& call, resp::Writer& reply) {
   return lookup;
 }
 
-// Replies null for a key that does not exist.
+// Calls `answer` if the key of an OBJECT subcommand exists. Otherwise, replies with null.
 inline Lookup if_exists(const ReadCall& call, resp::Writer& reply, const auto& answer) {
   StoredValue value;
   const Lookup lookup = call.get(call.args[2], value);
@@ -222,7 +225,8 @@ inline Lookup object_refcount(const ReadCall& call, resp::Writer& reply) {
   return if_exists(call, reply, [&] { reply.integer(1); });
 }
 
-// The first sentence is that of Redis with its default settings. redis-cli --hotkeys shows it.
+// Implements OBJECT FREQ, which fails for every existing key. The error begins like that of Redis
+// with default settings; `redis-cli --hotkeys` shows it to the user.
 inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
   return if_exists(call, reply, [&] {
     reply.error(
@@ -232,7 +236,8 @@ inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
   });
 }
 
-// Never longer than the key was idle on this node: some programs delete idle keys.
+// Implements OBJECT IDLETIME. The result never exceeds the key's real idle time on this node,
+// because some programs delete idle keys.
 inline Lookup object_idletime(const ReadCall& call, resp::Writer& reply) {
   return if_exists(call, reply, [&] {
     if (call.uses != nullptr) return reply.integer(call.uses->idle_s(call.number, call.args[2]));
@@ -242,9 +247,10 @@ inline Lookup object_idletime(const ReadCall& call, resp::Writer& reply) {
   });
 }
 
-// Estimates the size of the pages of a large collection from some elements. 0 `samples`: from all.
+// Estimates the total size of a large collection's pages from `samples` elements, or from all
+// elements if `samples` is 0.
 inline std::uint64_t estimated_pages_bytes(Collection& collection, std::uint64_t samples) {
-  constexpr std::uint64_t kHeadBytes = 3;  // of an element
+  constexpr std::uint64_t kHeadBytes = 3;  // overhead of each element in a page
   const std::uint64_t size = collection.size();
   if (samples == 0 || samples > size) samples = size;
   std::uint64_t sampled_bytes = 0;
@@ -264,7 +270,7 @@ inline std::uint64_t estimated_pages_bytes(Collection& collection, std::uint64_t
   return sampled_bytes * size / samples * trees * 4 / 3;
 }
 
-// The size of its rows before compression.
+// Implements MEMORY USAGE: replies with the uncompressed size of the key's rows in storage.
 inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
   constexpr std::int64_t kUsualSamples = 5;
   std::optional<std::int64_t> samples = kUsualSamples;
@@ -298,7 +304,7 @@ inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
   return call.answered(lookup);
 }
 
-// Replies with four integers for each key: mod_index, there, seen_at and number of its WatchToken.
+// Reads the WatchToken of each key for WATCH, and replies with its four fields as integers.
 inline Lookup watch(const ReadCall& call, resp::Writer& reply) {
   const ReadTimes times = call.times();
   const std::size_t begin = reply.size();
@@ -357,7 +363,7 @@ struct CopyOptions {
   std::optional<std::uint32_t> database;
 };
 
-// Returns false after it has written an error.
+// Parses the DB and REPLACE options of COPY. On failure, writes an error reply and returns false.
 inline bool parse_copy(const WriteCall& call, CopyOptions& options) {
   const auto refuse = [&](std::string_view text) {
     call.reply.error(text);
@@ -398,7 +404,7 @@ inline void copy(WriteCall& call) {
 
 // ---- Databases ----------------------------------------------------------------------------------
 
-// Constant time, whatever the number of keys: see kv/keyspace.hpp.
+// Implements MOVE: copies the key to the target database and then erases the original.
 
 inline void move(WriteCall& call) {
   const auto database = arguments::parse_database(call.args[2]);
@@ -432,7 +438,8 @@ inline void swapdb(WriteCall& call) {
   call.reply.simple_string("OK");
 }
 
-// Returns false if there is nothing to do yet, or after it has written an error.
+// Validates the arguments of FLUSHDB or FLUSHALL and returns whether to flush now.
+// Returns false after an error reply, or if the call only checks the arguments.
 inline bool may_flush(const WriteCall& call) {
   const bool is_option = call.args.size() == 2 && (equals_ignoring_case(call.args[1], "async") ||
                                                    equals_ignoring_case(call.args[1], "sync"));

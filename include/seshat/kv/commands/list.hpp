@@ -4,7 +4,7 @@
 // Replies and errors are those of Redis 7.4. Functions that write run twice: first to check the
 // arguments, then on every replica (docs/adding-a-command.md).
 //
-// Threads: functions that read run wherever their map allows it, others where entries are applied.
+// Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_LIST_HPP
 #define SESHAT_KV_COMMANDS_LIST_HPP
 
@@ -113,7 +113,8 @@ inline void move(WriteCall& call, End from_end, End to_end) {
   call.reply.bulk(moved);
 }
 
-// LMPOP. Of BLMPOP, `args` begin with the timeout.
+// Implements LMPOP and BLMPOP: pops from the first non-empty list. `args[0]` is ignored; it is the
+// command name for LMPOP and the timeout for BLMPOP.
 inline void pop_first(WriteCall& call, Args args) {
   const auto counted = pop_arguments(args, "left", "right", call.reply);
   if (!counted || call.checking()) return;
@@ -135,9 +136,9 @@ inline void pop_first(WriteCall& call, Args args) {
 // ---- LPOS
 
 struct Search {
-  std::int64_t rank = 1;  // the first match that counts; negative: from the end
+  std::int64_t rank = 1;  // RANK: start at the nth match; negative: search from the tail
   std::optional<std::int64_t> count = {};
-  std::int64_t max_compared = 0;  // 0: all
+  std::int64_t max_compared = 0;  // MAXLEN; 0: no limit
 };
 
 inline bool parse_search(const ReadCall& call, resp::Writer& reply, Search& search) {
@@ -191,8 +192,8 @@ inline std::vector<std::uint64_t> positions(Collection& list, std::string_view v
 
 // ---- LREM
 
-// The positions of elements with this value, in ascending order. count > 0: the first ones;
-// count < 0: the last ones; 0: all.
+// Returns the positions of the elements that LREM removes, in ascending order. A positive `count`
+// selects the first matches of `value`, a negative one the last matches, and 0 all of them.
 inline std::vector<std::uint64_t> to_remove(Collection& list, std::string_view value,
                                             std::int64_t count) {
   Search search;
@@ -205,7 +206,7 @@ inline std::vector<std::uint64_t> to_remove(Collection& list, std::string_view v
 
 // ---- Reading ------------------------------------------------------------------------------------
 
-// As in Redis, a wrong index is an error only if the key exists.
+// Implements LINDEX. As in Redis, a non-integer index is an error only if the key exists.
 inline Lookup lindex(const ReadCall& call, resp::Writer& reply) {
   return answer_from(call, reply, [&](CollectionReader& in) {
     Collection* list = in.open<ValueType::kList>(call.args[1]);

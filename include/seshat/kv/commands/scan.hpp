@@ -37,16 +37,18 @@ namespace seshat::key_commands {
 using arguments::kNotAnInteger;
 using arguments::kSyntaxError;
 
-// SCAN counts in positions (ValuePlace::position). This one comes after those of all keys.
+// The exclusive upper bound of key positions. A position (ValuePlace::position) combines a key's
+// slot and hash, and defines the order of a scan.
 inline constexpr std::uint64_t kPositionsEnd = std::uint64_t{kSlotCount} << 48;
 
-// A cursor of SCAN stays below 2^53, because many clients keep it in a double:
+// Layout of a SCAN cursor. It stays below 2^53, because many clients keep it in a double:
 //
 //   slot: 14 bits   the first bits of the hash: 17   part: 6   kCursorMark: 16
 //
-// Slot and hash bits select a section of the rows. Nearly every section has one row or none, and is
-// returned as a whole. The keys of a crowded section, whose hashes may all be equal, are divided
-// into parts by another hash. A number without the mark, such as 0, is taken as a position.
+// The slot and hash bits select a range of keys, called a section.
+// Most sections have at most one key, and SCAN returns them whole.
+// An oversized section, whose key hashes may all be equal, is divided into parts by a second hash.
+// A cursor without kCursorMark, such as 0, is taken as a key position.
 inline constexpr int kHashBits = 48;
 inline constexpr int kSectionHashBits = 17;
 inline constexpr int kPartBits = 6;
@@ -57,24 +59,25 @@ inline constexpr std::uint64_t kParts = 1ULL << kPartBits;
 inline constexpr std::uint64_t kSections = std::uint64_t{kSlotCount} << kSectionHashBits;
 inline constexpr std::uint64_t kSectionSize = 1ULL << (kHashBits - kSectionHashBits);
 static_assert(kSections << (kPartBits + kMarkBits) == kCursorEnd);
-// For a section that is returned as a whole.
+// SCAN returns a section with more rows than this in parts, over several calls.
 inline constexpr std::uint64_t kMaxSectionRows = 256;
 
-// Where a SCAN continues.
+// A decoded SCAN cursor: the point at which the scan continues.
 struct ScanPlace {
   std::uint64_t position = 0;
-  std::uint64_t part = 0;  // of the section at `position`; 0: the whole section may be returned
+  std::uint64_t part = 0;  // next part of the section to read; 0: start of the section
 
   [[nodiscard]] std::uint64_t section() const { return position / kSectionSize; }
 };
 
-// Never 0, which means the end of the scan, except after the last section.
+// Encodes a section and a part as a SCAN cursor.
+// Returns 0, which ends the scan, only if `section` is past the last one.
 inline std::uint64_t cursor_of(std::uint64_t section, std::uint64_t part) {
   if (section >= kSections) return 0;
   return ((section << kPartBits | part) << kMarkBits) | kCursorMark;
 }
 
-// The cursor with which a scan begins at this slot.
+// Returns the cursor that starts a scan at `slot`.
 inline std::uint64_t cursor_at(Slot slot) {
   return cursor_of(std::uint64_t{slot} << kSectionHashBits, 0);
 }
@@ -88,27 +91,31 @@ inline ScanPlace place_of(std::uint64_t cursor) {
   return {cursor, 0};
 }
 
-// Keys with equal positions, by accident or on purpose, usually differ in this hash.
+// Returns the part of an oversized section that `key` belongs to. It uses a second hash, which
+// usually separates keys whose positions collide by accident or by attack.
 inline std::uint64_t part_of(std::string_view key) {
   const std::uint64_t hash = fnv1a(key, kSplitmix64Step);
   return ((hash ^ hash >> 32) * kSplitmix64Step) >> (64 - kPartBits);
 }
 
-// Finds the rows of one database, whose number in row keys may have changed since the request came.
-// So the scan begins with the MachineState, which it sees at the same moment as the rows.
+// Selects the rows of one database during a scan. Row keys identify the database by an internal
+// number, which may have changed since the request arrived. So the scan first reads that number
+// from the MachineState row, in the same snapshot as the other rows.
 class DatabaseRows {
  public:
   DatabaseRows(std::uint32_t database, std::uint64_t from, std::uint64_t to)
       : database_(database), from_(from), to_(to) {}
 
-  // For a caller that knows the number. Returns the row at which its scan begins.
+  // Sets the database's internal number, if the caller already knows it.
+  // Returns the row key at which to start the scan.
   [[nodiscard]] std::string begin_with(std::uint32_t number) {
     number_ = number;
     return row_at(number, from_);
   }
 
   enum class Row : std::uint8_t { kMine, kSkip, kEnd, kDamaged };
-  // kMine: `place` describes the row. kSkip: continue at `skip_to`.
+  // Classifies the next row of the scan. Sets `place` if it returns kMine, and sets `skip_to` to
+  // the row key at which to continue if it returns kSkip.
   [[nodiscard]] Row look_at(std::string_view row, std::string_view record, ValuePlace& place,
                             std::string& skip_to) {
     if (!number_) return begin(row, record, skip_to);
@@ -120,7 +127,7 @@ class DatabaseRows {
     if (place.copy == 0 && place.number == *number_) {
       return place.position < to_ ? Row::kMine : Row::kEnd;
     }
-    // Within a slot, databases are sorted by their numbers.
+    // Seek to this database's next rows. Within a slot, rows are sorted by database number.
     const std::uint64_t slot = place.position >> 48;
     const bool comes_later = place.copy == 0 && place.number < *number_;
     const std::uint64_t next = comes_later ? slot << 48 : (slot + 1) << 48;
@@ -129,7 +136,8 @@ class DatabaseRows {
     return Row::kSkip;
   }
 
-  // Returns the first position that can follow when the scan has reached `row`; nullopt: unknown.
+  // Returns the lowest key position that the scan can still find once it has reached `row`, or
+  // nullopt if that is unknown.
   [[nodiscard]] std::optional<std::uint64_t> position_at(std::string_view row) const {
     const std::optional<ValuePlace> place = place_of_row(row);
     if (!number_ || !place) return std::nullopt;
@@ -140,7 +148,8 @@ class DatabaseRows {
   }
 
  private:
-  // A group without a state has its first numbers.
+  // Handles the first row of the scan: reads the database's internal number from the MachineState.
+  // If no MachineState is stored yet, the database still has its initial number.
   [[nodiscard]] Row begin(std::string_view row, std::string_view record, std::string& skip_to) {
     number_ = DatabaseStates::first_number(database_);
     if (row == kDataStateKey) {
@@ -158,7 +167,8 @@ class DatabaseRows {
   std::optional<std::uint32_t> number_;
 };
 
-// Counts the work of a scan in a transaction or script. The functions return false beyond its limit.
+// Charges a scan to the work limit of its transaction or script. count() and end() return false
+// once the limit is exceeded.
 class ScanWork {
  public:
   ScanWork(const ReadCall& call, std::uint64_t from) : call_(call), slot_(from >> kHashBits) {}
@@ -173,7 +183,7 @@ class ScanWork {
   static constexpr std::uint64_t kWorkPerRow = 400;
   static constexpr std::uint64_t kWorkPerKeyByte = 8;
   static constexpr std::uint64_t kWorkPerSlot =
-      250;  // it may have deleted rows, or other databases
+      250;  // for skipping a slot's deleted rows and other databases
 
   [[nodiscard]] bool advance(std::uint64_t position, std::uint64_t work_bytes) {
     const std::uint64_t before = std::exchange(slot_, std::max(slot_, position >> kHashBits));
@@ -184,9 +194,10 @@ class ScanWork {
   std::uint64_t slot_;
 };
 
-// Visits the keys of the selected database that exist, from one position to another. A damaged row
-// makes the scan fail. With a type, keys of other types count as absent. A long run of deleted rows is
-// reported as an absent key, so that the caller can stop.
+// Calls visit(position, key, exists) for each key of the selected database with a position in
+// [from, to), until it returns false. `exists` is false if the key has expired or does not match
+// `type`. A long run of deleted rows is also reported as a key that does not exist, so that the
+// caller can stop. A damaged row makes the scan fail.
 template <class Visit>
 Lookup for_each_key_from(const ReadCall& call, std::uint64_t from, std::uint64_t to, Visit visit,
                          std::optional<ValueType> type = {}) {
@@ -233,7 +244,8 @@ inline void reply_keys(const std::vector<std::string>& keys, resp::Writer& reply
   for (const std::string& key : keys) reply.bulk(key);
 }
 
-// The pattern of KEYS or SCAN. It may take about as long as it takes to read the keys.
+// Matches keys against the glob pattern of KEYS or SCAN.
+// Matching is limited to about as much time as reading the keys takes.
 class KeyFilter {
  public:
   explicit KeyFilter(std::string_view pattern) : pattern_(pattern) {}
@@ -252,7 +264,7 @@ class KeyFilter {
   GlobMatcher glob_{16 * GlobMatcher::kFewSteps};
 };
 
-// COUNT is a hint. If it is larger, a page still has this size.
+// Limits on one SCAN reply. COUNT is only a hint, so a larger COUNT is silently reduced.
 inline constexpr std::uint64_t kMaxScanCount = 100'000;
 inline constexpr std::size_t kMaxPageBytes = 8 << 20;
 
@@ -268,7 +280,7 @@ struct ScanOptions {
   }
 };
 
-// Returns false after it has written an error.
+// Parses the cursor and the options of SCAN. On failure, writes an error reply and returns false.
 inline bool parse_scan(const ReadCall& call, resp::Writer& reply, ScanOptions& options) {
   const auto cursor = arguments::cursor(reply, call.args[1]);
   if (!cursor) return false;
@@ -295,18 +307,18 @@ inline bool parse_scan(const ReadCall& call, resp::Writer& reply, ScanOptions& o
   return true;
 }
 
-// What one call of SCAN returns.
+// The result of one SCAN call.
 struct ScanPage {
-  std::uint64_t cursor;  // begins as the cursor of the request
+  std::uint64_t cursor;  // in: the request's cursor; out: the next cursor
   std::vector<std::string> keys;
 };
 
-// Reads whole sections until there are enough rows. Returns true in `crowded` if the first section
-// has too many rows; nothing was read then.
+// Fills `page` with whole sections until it has seen COUNT rows or the page is full.
+// If the first section has more than kMaxSectionRows rows, it sets `crowded` and adds no keys.
 inline Lookup scan_sections(const ReadCall& call, ScanOptions& options, ScanPage& page,
                             bool& crowded) {
-  std::uint64_t section = kSections;  // the current one
-  std::uint64_t rows = 0;             // in this section
+  std::uint64_t section = kSections;  // the section being read; kSections: none yet
+  std::uint64_t rows = 0;             // rows seen in `section`
   std::uint64_t rows_before = 0;
   std::size_t keys_before = 0;
   std::size_t size_bytes = 0;
@@ -333,8 +345,8 @@ inline Lookup scan_sections(const ReadCall& call, ScanOptions& options, ScanPage
       options.type);
 }
 
-// Reads one part of a crowded section. This has to look at all rows of the section, so a complete
-// scan reads each of them once for each part.
+// Fills `page` with one part of an oversized section.
+// It has to read all rows of the section, so a complete scan reads each of them once for each part.
 inline Lookup scan_part(const ReadCall& call, ScanOptions& options, ScanPage& page) {
   const ScanPlace place = place_of(page.cursor);
   const std::uint64_t section = place.section();
@@ -351,7 +363,8 @@ inline Lookup scan_part(const ReadCall& call, ScanOptions& options, ScanPage& pa
       options.type);
 }
 
-// For CLUSTER COUNTKEYSINSLOT and GETKEYSINSLOT. nullopt: an error was written.
+// Parses the slot argument of CLUSTER COUNTKEYSINSLOT and GETKEYSINSLOT.
+// On failure, writes an error reply and returns nullopt.
 inline std::optional<std::uint64_t> parse_slot(std::string_view text, resp::Writer& reply) {
   const auto slot = resp::parse_integer(text);
   if (slot && *slot >= 0 && *slot < kSlotCount) return static_cast<std::uint64_t>(*slot);
@@ -381,8 +394,8 @@ inline Lookup keys(const ReadCall& call, resp::Writer& reply) {
   return lookup;
 }
 
-// A cursor says which keys may still be missing. It means the same on every replica, while keys
-// come and go. Some keys may be returned twice, as in Redis.
+// Implements SCAN. The cursor is a position in the key order, so it is valid on every replica, even
+// while keys are added and removed. As in Redis, a key may be returned twice.
 inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
   ScanOptions options;
   if (!parse_scan(call, reply, options)) return Lookup::kFound;
@@ -402,7 +415,7 @@ inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
   return lookup;
 }
 
-// Begins at a random place and searches all rows once.
+// Implements RANDOMKEY: replies with the first key from a random position on, wrapping around.
 inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
   thread_local std::mt19937_64 random{std::random_device{}()};
   const std::uint64_t middle = (call.random_seed != 0 ? call.random_seed : random()) %

@@ -31,8 +31,9 @@ namespace seshat::script_commands {
 
 #ifdef SESHAT_WITH_LUA
 
-// The scripts of EVAL_RO, for EVALSHA_RO. They are in no log: as in Redis, each node has its own.
-// When they are too large together, all are removed, and clients send them again.
+// A cache of the scripts sent with EVAL_RO, so that EVALSHA_RO can find them.
+// It is not replicated: as in Redis, each node has its own.
+// A full cache is cleared, and clients send their scripts again.
 //
 // Threads: any.
 class ScriptsOfReads {
@@ -58,7 +59,7 @@ class ScriptsOfReads {
 
  private:
   static constexpr std::size_t kMaxSizeBytes = 4 << 20;
-  static constexpr std::size_t kSizeOfEmptyBytes = 200;  // about what the map needs for an entry
+  static constexpr std::size_t kSizeOfEmptyBytes = 200;  // approximate overhead of a map entry
 
   void clear_locked() {
     scripts_.clear();
@@ -77,7 +78,8 @@ inline ScriptsOfReads& scripts_of_reads() {
 
 inline constexpr std::uint64_t kWorkPerHashedByte = 8;
 
-// Finds the script of EVALSHA, or takes that of EVAL. Returns false if the call has ended.
+// Sets `sha1` and `body` to the script that EVAL passes or EVALSHA names.
+// Returns false if the call has failed; the failure is already reported.
 inline bool find_script(WriteCall& call, std::string& sha1, std::string& body) {
   if (!is_by_sha1(call.name)) {
     if (call.args[1].size() > kMaxScriptBytes) {
@@ -114,7 +116,8 @@ inline void apply(WriteCall& call) {
   if (scripts.failed()) call.keys->fail();
 }
 
-// For SCRIPT LOAD. Returns false if the call has ended.
+// Compiles `body` for SCRIPT LOAD and sets `sha1`.
+// Returns false if the call has failed; the failure is already reported.
 inline bool compile(WriteCall& call, std::string_view body, std::string& sha1) {
   if (!may_compile(*call.keys)) return false;
   if (!interpreter().problem().empty()) {
@@ -134,8 +137,8 @@ inline bool compile(WriteCall& call, std::string_view body, std::string& sha1) {
   return call.keys->rows().count_work(work_bytes) && is_compiled;
 }
 
-// A script without writes needs no log entry, except to be stored at its first EVAL. Returns
-// kAbsent if it needs one.
+// Tries to run a script as a read, without a log entry. Returns kAbsent if it needs an entry, for
+// example because the script writes, or because its first EVAL must store it.
 inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
   const bool only_reads = is_read_form(call.args[0]);
   const bool has_sha1 = is_by_sha1(call.args[0]);
@@ -166,7 +169,8 @@ inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
 
 #else
 
-// Never called: a node without Lua does not tell the others that it knows scripts.
+// Stubs for builds without Lua. apply() is never called, because such a node does not announce
+// support for scripts to the other nodes.
 inline void apply(WriteCall& call) { call.keys->fail(); }
 inline bool compile(WriteCall& call, std::string_view /*body*/, std::string& /*sha1*/) {
   call.keys->fail();
@@ -237,7 +241,8 @@ inline Lookup exists(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
-// A script ends by itself, on every replica at the same instruction.
+// Implements SCRIPT KILL, which always fails with NOTBUSY.
+// A runaway script is stopped by its step limit instead, at the same instruction on every replica.
 inline Lookup kill(const ReadCall& /*call*/, resp::Writer& reply) {
   reply.error("NOTBUSY No scripts in execution right now.");
   return Lookup::kFound;

@@ -4,7 +4,7 @@
 // Replies and errors are those of Redis 7.4. Functions that write run twice: first to check the
 // arguments, then on every replica (docs/adding-a-command.md).
 //
-// Threads: functions that read run wherever their map allows it, others where entries are applied.
+// Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_SET_HPP
 #define SESHAT_KV_COMMANDS_SET_HPP
 
@@ -28,7 +28,7 @@ using ChangedSet = ChangedValue<ValueType::kSet>;
 using Members = std::vector<std::string>;
 enum class Combine : std::uint8_t { kUnion, kIntersection, kDifference };
 
-// All members for which `wanted` returns true, until there are `most`.
+// Appends the members of `set` that satisfy `wanted` to `found`, until it has `most` members.
 template <class Wanted>
 void collect(CollectionReader& in, Collection& set, std::size_t most, Members& found,
              Wanted wanted) {
@@ -39,7 +39,8 @@ void collect(CollectionReader& in, Collection& set, std::size_t most, Members& f
   });
 }
 
-// Begins with the smallest set, and looks each member up in the others.
+// Returns up to `most` members that are in all `sets`.
+// It iterates over the smallest set and looks up each member in the others.
 inline Members intersection(CollectionReader& in, std::vector<Collection*> sets, std::size_t most) {
   Members found;
   if (std::ranges::find(sets, nullptr) != sets.end()) return found;
@@ -64,7 +65,7 @@ inline Members difference(CollectionReader& in, const std::vector<Collection*>& 
 inline Members all_members(CollectionReader& in, std::vector<Collection*> sets) {
   Members found;
   std::erase(sets, nullptr);
-  HashSet<std::string> seen;  // not needed for a single set; its order is not used
+  HashSet<std::string> seen;  // detects duplicates across sets; never iterated
   for (Collection* set : sets) {
     if (!in.has_room()) break;
     collect(in, *set, arguments::kMost, found, [&](std::string_view member) {
@@ -74,7 +75,8 @@ inline Members all_members(CollectionReader& in, std::vector<Collection*> sets) 
   return found;
 }
 
-// Opens all sets first, so that a key of another type is always an error.
+// Returns the union, intersection or difference of the sets at `keys`.
+// It opens all sets first, so that a key of another type is always an error.
 inline Members combine(CollectionReader& in, Args keys, Combine how,
                        std::size_t most = arguments::kMost) {
   std::vector<Collection*> sets;
@@ -101,7 +103,7 @@ inline Lookup reply_combined(const ReadCall& call, resp::Writer& reply, Combine 
   });
 }
 
-// Returns how many of the members are new.
+// Adds `members` to `set` and returns how many of them are new.
 template <class Names>
 std::uint64_t add_all(Collection& set, const Names& members) {
   std::vector<Element> elements;
@@ -125,7 +127,7 @@ inline void store_combined(WriteCall& call, Combine how) {
 
 // Removes random members and returns them.
 inline Members take_any(const WriteCall& call, Collection& set, std::uint64_t count) {
-  // One pass over the set is as fast as a search for each 32nd member.
+  // One lookup by rank costs about as much as iterating over this many members.
   constexpr std::uint64_t kSizePerSearch = 32;
   Members taken;
   const auto take = [&](const Element& element) {

@@ -6,7 +6,7 @@
 // A pattern names a key for each element, whose place is the star; `->` is followed by a field of a
 // hash. Replies and errors are those of Redis 7.4. ALPHA compares bytes, whatever the locale.
 //
-// Threads: sort_ro() runs wherever its map allows it, sort() where entries are applied.
+// Threads: sort_ro() may run on any thread, sort() where entries are applied.
 #ifndef SESHAT_KV_COMMANDS_SORT_HPP
 #define SESHAT_KV_COMMANDS_SORT_HPP
 
@@ -31,14 +31,14 @@ struct SortQuery {
   bool is_alphabetic = false;
   std::int64_t offset = 0;
   std::int64_t limit = -1;                  // negative: no limit
-  std::optional<std::string_view> by = {};  // without a star: do not sort
-  std::vector<std::string_view> get = {};   // empty: the elements themselves
+  std::optional<std::string_view> by = {};  // BY pattern; one without `*` disables sorting
+  std::vector<std::string_view> get = {};   // GET patterns; empty: return the elements themselves
   std::optional<std::string_view> store = {};
 
   [[nodiscard]] bool keeps_order() const { return by && by->find('*') == by->npos; }
 };
 
-// Returns false after an error.
+// Parses the options of SORT into `query`. On failure, writes an error reply and returns false.
 inline bool parse(Args options, bool may_store, SortQuery& query, resp::Writer& reply) {
   for (std::size_t i = 0; i < options.size(); ++i) {
     const std::string_view name = options[i];
@@ -70,11 +70,12 @@ inline bool parse(Args options, bool may_store, SortQuery& query, resp::Writer& 
   return true;
 }
 
-// What a pattern leads to for one element; nullopt: nothing, or another type.
+// Returns the string or hash field that a BY or GET pattern names for `element`.
+// Returns nullopt if it does not exist or the key has the wrong type.
 inline std::optional<std::string> look_up(CollectionReader& in, std::string_view pattern,
                                           std::string_view element) {
   if (pattern == "#") return std::string(element);
-  // The reader keeps the name of each key that it was asked for.
+  // `in` remembers the name of every key that it looks up, so charge for that memory.
   if (!in.keep(pattern.size() + element.size())) return std::nullopt;
   const std::size_t star = pattern.find('*');
   if (star == pattern.npos || !in.count_work(pattern.size())) return std::nullopt;
@@ -118,7 +119,7 @@ inline std::vector<std::string> elements_of(CollectionReader& in, std::string_vi
   return elements;
 }
 
-// An element, and what it is sorted by.
+// An element with its sort key.
 struct Sorted {
   std::string element;
   double number = 0;
@@ -130,13 +131,13 @@ inline bool comes_first(const SortQuery& query, const Sorted& a, const Sorted& b
   return a.number != b.number ? a.number < b.number : a.element < b.element;
 }
 
-// Returns false if something is not a number.
+// Sorts `elements` as `query` specifies. Returns false if a numeric sort meets a non-numeric value.
 inline bool sort_elements(CollectionReader& in, const SortQuery& query,
                           std::vector<std::string>& elements) {
   std::vector<Sorted> sorted;
   sorted.reserve(elements.size());
   for (std::string& element : elements) {
-    if (!in.has_room()) return true;  // the result will not be used
+    if (!in.has_room()) return true;  // over the memory limit: the result will be discarded
     Sorted one{std::move(element)};
     one.text = query.by ? look_up(in, *query.by, one.element) : std::optional(one.element);
     if (one.text && !in.keep(one.text->size())) return true;
@@ -155,12 +156,14 @@ inline bool sort_elements(CollectionReader& in, const SortQuery& query,
   return true;
 }
 
-// The elements that LIMIT leaves, or what GET finds for them. nullopt: an error was written.
+// Runs a SORT query. Returns the sorted elements within LIMIT, or the values of their GET patterns.
+// Returns nullopt after an error reply, or if the memory limit is exceeded.
 inline std::optional<std::vector<std::optional<std::string>>> results(CollectionReader& in,
                                                                       std::string_view key,
                                                                       SortQuery query,
                                                                       resp::Writer& reply) {
-  // A set has no order to keep. Redis sorts it for scripts and for STORE, and promises nothing else.
+  // A set has no order of its own, so sort it alphabetically even if BY disables sorting.
+  // Redis does so in scripts and with STORE, and leaves the order unspecified otherwise.
   if (query.keeps_order() && in.type_of(key) == ValueType::kSet) {
     query.by.reset();
     query.is_alphabetic = true;

@@ -5,7 +5,7 @@
 // arguments, then on every replica (docs/adding-a-command.md). ZUNION, ZINTER and ZDIFF are in
 // kv/commands/sorted_set_algebra.hpp.
 //
-// Threads: functions that read run wherever their map allows it, others where entries are applied.
+// Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_SORTED_SET_HPP
 #define SESHAT_KV_COMMANDS_SORTED_SET_HPP
 
@@ -42,14 +42,14 @@ struct Bound {
   double score = 0;
   std::string_view member = {};
   bool is_exclusive = false;
-  int infinity = 0;  // of members: -1 is before all, 1 after all
+  int infinity = 0;  // for BYLEX: -1 for "-", 1 for "+", otherwise 0
 };
 
 struct RangeQuery {
   By by = By::kRank;
   bool is_reverse = false;
   bool with_scores = false;
-  std::int64_t first = 0;  // ranks
+  std::int64_t first = 0;  // `first` and `last` are the bounds of a range by rank
   std::int64_t last = 0;
   Bound min;
   Bound max;
@@ -57,8 +57,8 @@ struct RangeQuery {
   std::int64_t limit = -1;  // negative: no limit
 };
 
-// What strtod() accepts to its end, even nothing. As in Redis, a number that is too large is
-// infinite, and a zero byte ends the text.
+// Parses a number as leniently as Redis does with strtod(): empty text is 0, an overflow is
+// infinity, and a zero byte ends the text. Returns nullopt if `text` is not entirely a number.
 inline std::optional<double> bound_number(std::string_view text) {
   text = text.substr(0, text.find('\0'));
   while (!text.empty() && (text.front() == ' ' || (text.front() >= '\t' && text.front() <= '\r'))) {
@@ -97,7 +97,8 @@ inline bool parse_member(std::string_view text, Bound& bound) {
   return true;
 }
 
-// Reads both ends, given as `min` and `max`. Returns false after an error.
+// Parses the range bounds `min` and `max` into `query`.
+// On failure, writes an error reply and returns false.
 inline bool parse_ends(std::string_view min, std::string_view max, RangeQuery& query,
                        resp::Writer& reply) {
   if (query.by == By::kRank) {
@@ -116,11 +117,11 @@ inline bool parse_ends(std::string_view min, std::string_view max, RangeQuery& q
   return false;
 }
 
-// What the name of a command has decided already.
+// The range options that a command's name implies, such as BYSCORE and REV for ZREVRANGEBYSCORE.
 struct FixedRange {
   std::optional<By> by = {};
   std::optional<bool> is_reverse = {};
-  bool is_stored = false;  // there are no scores in the reply
+  bool is_stored = false;  // true for ZRANGESTORE, which rejects WITHSCORES
 };
 
 inline bool parse_options(Args options, FixedRange fixed, RangeQuery& query, resp::Writer& reply) {
@@ -151,7 +152,8 @@ inline bool parse_options(Args options, FixedRange fixed, RangeQuery& query, res
   return true;
 }
 
-// Reads what follows the key: two ends and options. nullopt: an error was written.
+// Parses the two bounds and the options of a ZRANGE-like command.
+// On failure, writes an error reply and returns nullopt.
 inline std::optional<RangeQuery> parse_range(Args args, const FixedRange& fixed,
                                              resp::Writer& reply) {
   RangeQuery query;
@@ -172,12 +174,14 @@ inline std::optional<RangeQuery> parse_range(Args args, const FixedRange& fixed,
   return query;
 }
 
-// How many members come before the beginning of a range, or before its end.
+// Converts a score bound to a rank: returns the number of members before the start of the range,
+// or, if `is_end`, up to its end.
 inline std::uint64_t before_score(SortedSet& set, const Bound& bound, bool is_end) {
   return bound.is_exclusive == is_end ? set.count_below(bound.score) : set.count_up_to(bound.score);
 }
 
-// Members are in order only if all have the same score.
+// Converts a BYLEX bound to a rank: returns the number of members before the start of the range,
+// or, if `is_end`, up to its end. It assumes that all members have the same score.
 inline std::uint64_t before_member(SortedSet& set, const Bound& bound, bool is_end) {
   if (bound.infinity != 0) return bound.infinity < 0 ? 0 : set.size();
   double score = 0;
@@ -186,11 +190,12 @@ inline std::uint64_t before_member(SortedSet& set, const Bound& bound, bool is_e
     return false;
   });
   std::string member(bound.member);
-  if (bound.is_exclusive != is_end) member += '\0';  // the next possible member
+  if (bound.is_exclusive != is_end) member += '\0';  // smallest string after `member`
   return set.count_below(score, member);
 }
 
-// The ranks that a query selects, in ascending order of scores.
+// Returns the range of ranks that `query` selects.
+// Ranks count from the lowest score, even with REV.
 inline arguments::Range ranks_of(SortedSet& set, const RangeQuery& query) {
   arguments::Range range;
   if (query.by == By::kRank) {
@@ -202,7 +207,8 @@ inline arguments::Range ranks_of(SortedSet& set, const RangeQuery& query) {
   range.first = before(set, query.min, false);
   const std::uint64_t end = before(set, query.max, true);
   range.count = end > range.first ? end - range.first : 0;
-  const auto offset = static_cast<std::uint64_t>(query.offset);  // a negative one is huge
+  // A negative offset wraps around to a huge number, so the result is empty.
+  const auto offset = static_cast<std::uint64_t>(query.offset);
   const std::uint64_t left = range.count - std::min(offset, range.count);
   const std::uint64_t count =
       query.limit < 0 ? left : std::min(left, static_cast<std::uint64_t>(query.limit));
@@ -215,7 +221,8 @@ inline Direction direction_of(bool is_reverse) {
   return is_reverse ? Direction::kBackward : Direction::kForward;
 }
 
-// RESP3 has an array for each pair, RESP2 a flat one.
+// Writes the array header for `count` members. With scores, RESP3 nests each member-score pair in
+// its own array, while RESP2 uses one flat array.
 inline void begin_pairs(resp::Writer& reply, std::uint64_t count, bool with_scores) {
   const bool is_flat = with_scores && reply.protocol() == resp::Protocol::kResp2;
   reply.array(static_cast<std::size_t>(is_flat ? 2 * count : count));
@@ -244,13 +251,13 @@ inline Lookup reply_range(const ReadCall& call, resp::Writer& reply, const Fixed
   });
 }
 
-// The older forms of ZRANGE, whose names decide what a range is.
+// Implements the older forms of ZRANGE, such as ZRANGEBYSCORE and ZREVRANGE.
 inline Lookup reply_fixed_range(const ReadCall& call, resp::Writer& reply, By by,
                                 Direction direction) {
   return reply_range(call, reply, {by, direction == Direction::kBackward});
 }
 
-// ZCOUNT, ZLEXCOUNT
+// Implements ZCOUNT and ZLEXCOUNT.
 inline Lookup reply_count(const ReadCall& call, resp::Writer& reply, By by) {
   RangeQuery query;
   query.by = by;
@@ -261,7 +268,7 @@ inline Lookup reply_count(const ReadCall& call, resp::Writer& reply, By by) {
   });
 }
 
-// ZREMRANGEBYSCORE and others
+// Implements ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX.
 inline void remove_range(WriteCall& call, By by) {
   RangeQuery query;
   query.by = by;
@@ -304,7 +311,8 @@ struct AddOptions {
   bool increments = false;
 };
 
-// Returns the position of the first score. GEOADD has only some of these options.
+// Parses the options of ZADD or GEOADD and returns the index of the first argument after them.
+// GEOADD accepts only NX, XX and CH.
 inline std::size_t parse_add(Args args, AddOptions& options, bool is_geoadd = false) {
   std::size_t at = 2;
   for (; at < args.size(); ++at) {
@@ -327,7 +335,7 @@ inline std::size_t parse_add(Args args, AddOptions& options, bool is_geoadd = fa
   return at;
 }
 
-// The error for options that do not fit together; empty: they do.
+// Returns the error message for incompatible ZADD options, or "" if they are compatible.
 inline std::string_view add_problem(const AddOptions& options, std::size_t pairs) {
   if (options.nx && options.xx) {
     return "ERR XX and NX options at the same time are not compatible";
@@ -341,16 +349,16 @@ inline std::string_view add_problem(const AddOptions& options, std::size_t pairs
   return {};
 }
 
-// What ZADD has done with one member.
+// The outcome of ZADD for one member.
 struct Added {
   bool is_new = false;
   bool is_changed = false;
-  std::optional<double> score = {};  // nullopt: the options did not allow it
+  std::optional<double> score = {};  // resulting score; nullopt if the update was rejected
   bool is_nan = false;
 };
 
-// If `new_members` is not null, a new member is only appended to it, and the caller adds it with
-// SortedSet::add_all().
+// Adds or updates one member as `options` allow. If `new_members` is not null, a new member is only
+// appended to that vector, and the caller inserts it later with SortedSet::add_all().
 inline Added add(SortedSet& set, std::string_view member, double score, const AddOptions& options,
                  std::vector<SortedSet::Scored>* new_members) {
   const std::optional<double> before = set.score(member);
@@ -367,7 +375,8 @@ inline Added add(SortedSet& set, std::string_view member, double score, const Ad
   return {!before, is_changed, score};
 }
 
-// Whether SortedSet::add_all() is faster, and allowed: no member may be repeated.
+// Returns whether to insert the score-member `pairs` in bulk with SortedSet::add_all().
+// That is faster only for many members, and requires them to be distinct.
 inline bool are_many_and_different(Args pairs) {
   constexpr std::size_t kMany = 32;
   if (pairs.size() < 2 * kMany) return false;
@@ -444,7 +453,7 @@ inline void pop(WriteCall& call, bool is_min) {
   }
 }
 
-// Replaces what a key holds.
+// Replaces the value of `key` with a sorted set of `members`, and replies with their number.
 inline void store(WriteCall& call, std::string_view key, const std::vector<Scored>& members) {
   ChangedSortedSet set(call, key, ChangedSortedSet::Replace{});
   std::vector<SortedSet::Scored> added;
@@ -455,7 +464,8 @@ inline void store(WriteCall& call, std::string_view key, const std::vector<Score
   call.reply.integer(static_cast<std::int64_t>(members.size()));
 }
 
-// ZMPOP. Of BZMPOP, `args` begin with the timeout.
+// Implements ZMPOP and BZMPOP: pops from the first non-empty sorted set. `args[0]` is ignored; it
+// is the command name for ZMPOP and the timeout for BZMPOP.
 inline void pop_first(WriteCall& call, Args args) {
   const auto counted = pop_arguments(args, "min", "max", call.reply);
   if (!counted || call.checking()) return;

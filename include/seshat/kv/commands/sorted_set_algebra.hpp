@@ -5,7 +5,7 @@
 //
 // Sets are accepted, too: each member has the score 1. Replies and errors are those of Redis 7.4.
 //
-// Threads: functions that read run wherever their map allows it, others where entries are applied.
+// Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_SORTED_SET_ALGEBRA_HPP
 #define SESHAT_KV_COMMANDS_SORTED_SET_ALGEBRA_HPP
 
@@ -35,7 +35,7 @@ enum class Aggregate : std::uint8_t { kSum, kMin, kMax };
 struct CombineQuery {
   Combine how = Combine::kUnion;
   Args keys;
-  std::vector<double> weights;  // one for each key
+  std::vector<double> weights;  // one weight for each key
   Aggregate aggregate = Aggregate::kSum;
   bool with_scores = false;
   std::size_t most = arguments::kMost;
@@ -48,7 +48,7 @@ inline std::optional<Aggregate> aggregate_of(std::string_view name) {
   return std::nullopt;
 }
 
-// Returns false after an error.
+// Parses the values of WEIGHTS into `query`. On failure, writes an error reply and returns false.
 inline bool parse_weights(Args texts, CombineQuery& query, resp::Writer& reply) {
   for (std::size_t i = 0; i < texts.size(); ++i) {
     const auto weight = arguments::number(texts[i]);
@@ -87,7 +87,8 @@ inline bool parse_combine_options(Args options, bool is_stored, CombineQuery& qu
   return true;
 }
 
-// Reads the number at the front of `args` and the keys that follow; `options` is the rest.
+// Parses `numkeys key ...` into `query` and sets `options` to the remaining arguments.
+// On failure, writes an error reply and returns false.
 inline bool parse_keys(Args args, std::string_view name, CombineQuery& query, Args& options,
                        resp::Writer& reply) {
   const auto count = arguments::integer(reply, args[0]);
@@ -108,7 +109,8 @@ inline bool parse_keys(Args args, std::string_view name, CombineQuery& query, Ar
 
 // ---- Sources
 
-// A set or a sorted set; neither: the key does not exist.
+// One input of ZUNION, ZINTER or ZDIFF: a set or a sorted set.
+// Both pointers are null if the key does not exist.
 struct Source {
   Collection* set = nullptr;
   SortedSet* scored = nullptr;
@@ -121,7 +123,8 @@ struct Source {
     if (scored != nullptr) return scored->score(member);
     return set != nullptr && set->find(member).found ? std::optional(1.0) : std::nullopt;
   }
-  // In an order in which score() of other sources is fast.
+  // Calls visit(member, score) for each member, in an order that makes it fast to look up the same
+  // members in other sources.
   template <class Visit>
   void visit(Visit visit) const {
     if (scored != nullptr) scored->visit_by_name(visit);
@@ -129,7 +132,7 @@ struct Source {
     set->visit(0, set->size(), Direction::kForward,
                [&](const Element& element) { return visit(element.key, 1.0); });
   }
-  // As in Redis, infinity * 0 is 0.
+  // Returns `score` times the weight. As in Redis, infinity * 0 is 0.
   [[nodiscard]] double weighted(double score) const {
     const double value = weight * score;
     return std::isnan(value) ? 0 : value;
@@ -140,11 +143,12 @@ inline double aggregated(Aggregate how, double total, double value) {
   if (how == Aggregate::kMin) return std::min(total, value);
   if (how == Aggregate::kMax) return std::max(total, value);
   const double sum = total + value;
-  return std::isnan(sum) ? 0 : sum;  // infinity - infinity
+  return std::isnan(sum) ? 0 : sum;  // infinity - infinity counts as 0
 }
 
-// The smallest one comes first, because the order decides how sums are rounded. Only a difference
-// keeps the order of the keys. A key that is repeated with the same weight changes only sums.
+// Opens the input sets and returns them smallest first, or in argument order for a difference.
+// The order matters because it decides how sums are rounded.
+// A key that is repeated with the same weight is skipped, unless scores are summed.
 inline std::vector<Source> open_sources(CollectionReader& in, const CombineQuery& query) {
   std::vector<Source> sources;
   const bool is_difference = query.how == Combine::kDifference;
@@ -172,7 +176,7 @@ inline std::vector<Source> open_sources(CollectionReader& in, const CombineQuery
 inline std::vector<Scored> union_of(CollectionReader& in, const std::vector<Source>& sources,
                                     Aggregate how) {
   std::vector<Scored> members;
-  HashMap<std::string, std::size_t> places;  // in `members`; its order is not used
+  HashMap<std::string, std::size_t> places;  // index of each member in `members`; never iterated
   for (const Source& source : sources) {
     if (!in.has_room()) break;
     source.visit([&](std::string_view member, double score) {
@@ -219,7 +223,7 @@ inline std::vector<Scored> difference_of(CollectionReader& in, const std::vector
   return members;
 }
 
-// In the order of a sorted set.
+// Returns the union, intersection or difference for `query`, sorted by score and then by member.
 inline std::vector<Scored> combined(CollectionReader& in, const CombineQuery& query) {
   const std::vector<Source> sources = open_sources(in, query);
   std::vector<Scored> members =
@@ -237,7 +241,7 @@ inline Lookup reply_combined(const ReadCall& call, resp::Writer& reply, Combine 
   query.how = how;
   Args options;
   if (!parse_keys(call.args.subspan(1), call.args[0], query, options, reply)) return Lookup::kFound;
-  // As in Redis, a key of another type is reported before a wrong option.
+  // As in Redis, WRONGTYPE takes precedence over an invalid option.
   std::string problem;
   resp::Writer parsing(problem, reply.protocol());
   (void)parse_combine_options(options, false, query, parsing);
@@ -269,7 +273,7 @@ inline void store_combined(WriteCall& call, Combine how) {
 inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
   CombineQuery query;
   query.how = Combine::kIntersection;
-  query.aggregate = Aggregate::kMin;  // scores don't matter
+  query.aggregate = Aggregate::kMin;  // scores are unused; kMin lets repeated keys be skipped
   Args options;
   if (!parse_keys(call.args.subspan(1), call.args[0], query, options, reply)) {
     return Lookup::kFound;

@@ -5,7 +5,7 @@
 // arguments, then on every replica (docs/adding-a-command.md). The time in new ids is that of the log
 // entry, so all replicas choose the same ids.
 //
-// Threads: functions that read run wherever their map allows it, others where entries are applied.
+// Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_STREAM_HPP
 #define SESHAT_KV_COMMANDS_STREAM_HPP
 
@@ -35,7 +35,7 @@ using collections::StreamId;
 inline constexpr std::string_view kInvalidId =
     "ERR Invalid stream ID specified as stream command argument";
 
-// The first or last id of a range. Also accepts - and +, and (5-1, which excludes 5-1 itself.
+// Which end of an id range an argument specifies.
 enum class End : std::uint8_t { kFirst, kLast };
 
 // ---- Trimming
@@ -43,49 +43,51 @@ enum class End : std::uint8_t { kFirst, kLast };
 // The options of XADD and XTRIM: MAXLEN | MINID [= | ~] threshold [LIMIT count].
 struct Trim {
   enum class By : std::uint8_t { kNothing, kLength, kId };
-  enum class Rule : std::uint8_t { kKeepRef, kDelRef, kAcked };  // see stream_deletion.hpp
+  // How trimming treats entries that consumer groups still refer to (see stream_deletion.hpp).
+  enum class Rule : std::uint8_t { kKeepRef, kDelRef, kAcked };
   By by = By::kNothing;
   std::optional<Rule> rule = {};
   bool is_exact = true;
   std::uint64_t max_length = 0;
   StreamId min_id = {};
-  std::optional<std::uint64_t> limit = {};  // removes at most so many entries
+  std::optional<std::uint64_t> limit = {};  // maximum number of entries to remove
 
   // Returns how many entries to remove from the front.
   [[nodiscard]] std::uint64_t excess(collections::Stream& stream) const;
-  // Removes entries, and returns how many.
+  // Trims `stream` and returns the number of entries removed.
   std::uint64_t apply(collections::Stream& stream) const;
 };
 
-// The arguments of XADD behind the key.
+// The arguments of XADD after the key.
 struct Addition {
   Trim trim = {};
   bool creates_stream = true;
-  std::optional<StreamId> id = {};  // nullopt: *
-  bool has_sequence = true;         // not 5-*
-  std::size_t fields_at = 0;        // the position of the first field
+  std::optional<StreamId> id = {};  // nullopt for `*`, which generates the id
+  bool has_sequence = true;         // false for an id like `5-*`
+  std::size_t fields_at = 0;        // index of the first field in the arguments
 };
 
 // ---- XREAD and XREADGROUP
 
 struct Reading {
-  std::uint64_t count = 0;                     // 0: all entries
-  std::optional<std::uint64_t> block_ms = {};  // 0: forever; nullopt: do not wait
+  std::uint64_t count = 0;                     // maximum entries per stream; 0: no limit
+  std::optional<std::uint64_t> block_ms = {};  // BLOCK timeout; 0: forever; nullopt: don't block
   std::optional<std::string_view> group = {};
   std::string_view consumer = {};
-  bool acknowledges = false;  // NOACK
+  bool acknowledges = false;  // NOACK: delivered entries do not become pending
   Args keys = {};
-  Args ids = {};  // as many as keys
+  Args ids = {};  // one id for each key
 };
 
-// Redis accepts what strtoull() does: also " 5", +5 and 007.
+// Parses one half of a stream id. Like strtoull() in Redis, it also accepts " 5", "+5" and "007".
 inline std::optional<std::uint64_t> parse_number(std::string_view text) {
   text.remove_prefix(std::min(text.find_first_not_of(" \t\n\v\f\r"), text.size()));
   if (text.starts_with('+')) text.remove_prefix(1);
   return seshat::parse_number<std::uint64_t>(text);
 }
 
-// Accepts 5-1, and also 5, which gets the sequence number `sequence`. nullopt: `text` is no id.
+// Parses a stream id such as "5-1", or "5", which gets the sequence number `sequence`.
+// Returns nullopt if `text` is not a valid id.
 [[nodiscard]] inline std::optional<StreamId> parse_id(std::string_view text,
                                                       std::uint64_t sequence = 0) {
   constexpr std::size_t kMaxSizeBytes = 127;
@@ -99,7 +101,7 @@ inline std::optional<std::uint64_t> parse_number(std::string_view text) {
   return StreamId{*time_ms, *given};
 }
 
-// As parse_id(). nullopt: an error was written.
+// Parses a stream id. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<StreamId> id(resp::Writer& reply, std::string_view text) {
   const std::optional<StreamId> id = parse_id(text);
   if (!id) reply.error(kInvalidId);
@@ -116,6 +118,8 @@ inline std::optional<std::uint64_t> parse_number(std::string_view text) {
   return ids;
 }
 
+// Parses one end of an id range: an id, "-", "+", or an exclusive bound such as "(5-1". On failure,
+// writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<StreamId> bound(resp::Writer& reply, std::string_view text,
                                                    End end) {
   const bool is_first = end == End::kFirst;
@@ -138,8 +142,8 @@ inline std::optional<std::uint64_t> parse_number(std::string_view text) {
 
 // ---- Trimming
 
-// Approximate trimming removes whole groups of entries, as Redis does: this touches fewer pages, and
-// most appends then have nothing to remove.
+// Returns how many entries to remove. As in Redis, approximate trimming (~) removes only whole
+// blocks of entries: this touches fewer pages, and most appends then have nothing to remove.
 inline std::uint64_t Trim::excess(collections::Stream& stream) const {
   if (by == By::kNothing) return 0;
   const std::uint64_t length = stream.length();
@@ -174,7 +178,8 @@ inline std::uint64_t Trim::apply(collections::Stream& stream) const {
                  ids.push_back(id);
                  return ids.size() < count;
                });
-  const StreamId deleted_id = stream.head().deleted_id;  // trimming does not change it
+  // Trimming must not change the highest deleted id, so restore it after the erase() calls.
+  const StreamId deleted_id = stream.head().deleted_id;
   for (std::size_t i = 0; i < ids.size() && !stream.failed(); ++i) {
     for (collections::ConsumerGroup& group : groups) group.acknowledge(ids[i]);
     stream.erase(ids[i]);
@@ -183,7 +188,7 @@ inline std::uint64_t Trim::apply(collections::Stream& stream) const {
   return ids.size();
 }
 
-// Reads the options of XADD and XTRIM one after the other.
+// Parses the trimming options of XADD and XTRIM, one at a time.
 class TrimParser {
  public:
   TrimParser(Args args, resp::Writer& reply) : args_(args), reply_(reply) {}
@@ -196,8 +201,8 @@ class TrimParser {
     return true;
   }
 
-  // Reads the option at `at`, and moves `at` behind it. Returns false if it is no option for
-  // trimming; true also after an error: see failed().
+  // Parses the option at index `at` and advances `at` past it. Returns false if it is not a
+  // trimming option. An invalid trimming option returns true, so check failed().
   [[nodiscard]] bool take(std::size_t& at) {
     constexpr std::array kRules = {"keepref", "delref", "acked"};
     for (std::size_t i = 0; i < kRules.size() && !trim_.rule; ++i) {
@@ -218,7 +223,8 @@ class TrimParser {
     return true;
   }
 
-  // Checks whether the options may be combined.
+  // Validates the combination of options and returns them.
+  // On failure, writes an error reply and returns nullopt.
   [[nodiscard]] std::optional<Trim> finish() {
     constexpr std::uint64_t kDefaultLimit = 100 * collections::Stream::kTrimmedTogether;
     const bool has_limit = trim_.limit.has_value();
@@ -264,7 +270,7 @@ class TrimParser {
   bool failed_ = false;
 };
 
-// nullopt: the error was written.
+// Parses the arguments of XADD. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<Addition> addition(const WriteCall& call) {
   const Args args = call.args;
   TrimParser options(args, call.reply);
@@ -323,7 +329,8 @@ inline std::optional<std::uint64_t> timeout_ms(resp::Writer& reply, std::string_
   return static_cast<std::uint64_t>(*timeout);
 }
 
-// `is_in_group`: it is XREADGROUP. nullopt: the error was written.
+// Parses the arguments of XREADGROUP (if `is_in_group`) or XREAD.
+// On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<Reading> reading(Args args, bool is_in_group,
                                                     resp::Writer& reply) {
   Reading reading;
@@ -378,13 +385,14 @@ inline std::optional<Reading> parsed(Args args) {
   return stream_arguments::reading(args, equals_ignoring_case(args[0], "xreadgroup"), reply);
 }
 
-// How long a request may wait, in milliseconds; 0: forever; nullopt: not at all.
+// Returns the BLOCK timeout of XREAD or XREADGROUP (0: forever), or nullopt if it does not block.
 [[nodiscard]] inline std::optional<std::uint64_t> block_ms(Args args) {
   const std::optional<Reading> reading = parsed(args);
   return reading ? reading->block_ms : std::nullopt;
 }
 
-// The consumer group of XREADGROUP. Clients that read for different groups do not compete.
+// Returns the consumer group that an XREADGROUP request names.
+// Blocked clients compete for new entries only within the same group.
 [[nodiscard]] inline std::string_view group_of(Args args) {
   const std::optional<Reading> reading = parsed(args);
   return reading ? reading->group.value_or(std::string_view()) : std::string_view();
@@ -394,10 +402,6 @@ inline std::optional<Reading> parsed(Args args) {
 
 namespace seshat::stream_commands {
 
-// Reading
-
-// Writing
-
 // ---- For kv/commands/stream_group.hpp -----------------------------------------------------------
 
 using collections::Stream;
@@ -406,7 +410,7 @@ using ChangedStream = ChangedValue<ValueType::kStream>;
 
 inline void reply_id(resp::Writer& reply, const StreamId& id) { reply.bulk(text_of(id)); }
 
-// An entry: its id, and its fields with their values.
+// Writes one stream entry to the reply: its id, then its fields and values.
 inline void reply_entry(resp::Writer& reply, const StreamId& id, std::string_view fields) {
   collections::Fields next(fields);
   reply.array(2);
@@ -415,7 +419,7 @@ inline void reply_entry(resp::Writer& reply, const StreamId& id, std::string_vie
   for (std::size_t i = 0; i < next.count(); ++i) reply.bulk(next.next());
 }
 
-// All entries of a range. Returns false if the reply has become too large.
+// Writes the entries in `range` as an array. Returns false if the reply has become too large.
 inline bool reply_entries(resp::Writer& reply, Stream& stream, const Stream::Range& range,
                           Direction direction, CollectionReader& in) {
   reply.array(static_cast<std::size_t>(range.count));
@@ -425,7 +429,7 @@ inline bool reply_entries(resp::Writer& reply, Stream& stream, const Stream::Ran
   });
 }
 
-// The reply of XREAD and XREADGROUP: a map in RESP3, and an array of pairs in RESP2.
+// Writes the header of an XREAD or XREADGROUP reply: a map in RESP3, an array of pairs in RESP2.
 inline void begin_parts(resp::Writer& reply, std::size_t streams) {
   reply.protocol() == resp::Protocol::kResp3 ? reply.map(streams) : reply.array(streams);
 }
@@ -437,7 +441,8 @@ inline void begin_part(resp::Writer& reply, std::string_view key) {
 
 // ---- XRANGE
 
-// nullopt: an error was written. A negative count is 0.
+// Parses the optional COUNT of XRANGE; a negative count becomes 0. On failure, writes an error
+// reply and returns nullopt.
 inline std::optional<std::uint64_t> count_option(Args options, resp::Writer& reply) {
   std::int64_t count = arguments::kMost;
   for (std::size_t i = 0; i < options.size(); i += 2) {
@@ -475,7 +480,7 @@ inline Lookup range(const ReadCall& call, resp::Writer& reply, Direction directi
 
 // ---- XREAD
 
-// Up to `count` entries after an id; 0: all of them.
+// Returns the range of up to `count` entries after `id`. A `count` of 0 means no limit.
 inline Stream::Range behind(Stream& stream, const StreamId& id, std::uint64_t count) {
   const std::optional<StreamId> first = next(id);
   Stream::Range range =
@@ -484,7 +489,8 @@ inline Stream::Range behind(Stream& stream, const StreamId& id, std::uint64_t co
   return range;
 }
 
-// Returns the id after which a client wants to read; nullopt: an error was written.
+// Resolves an id argument of XREAD, which may be "$" or "+", to the id after which to read.
+// On failure, writes an error reply and returns nullopt.
 inline std::optional<StreamId> read_from(std::string_view text, Stream* stream,
                                          resp::Writer& reply) {
   if (text == "+" && stream != nullptr && stream->length() > 0)
@@ -497,7 +503,7 @@ inline std::optional<StreamId> read_from(std::string_view text, Stream* stream,
   return std::nullopt;
 }
 
-// The arguments for the next try of a request that waits. $ becomes the id that it stood for.
+// Returns the arguments with which a blocked XREAD is retried: "$" is replaced by its resolved id.
 inline std::vector<std::string> next_args(Args args, const std::vector<StreamId>& ids) {
   std::vector<std::string> next(args.begin(), args.end() - static_cast<std::ptrdiff_t>(ids.size()));
   for (const StreamId& id : ids) next.push_back(text_of(id));
@@ -554,7 +560,7 @@ inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
 inline constexpr std::string_view kNotAboveTop =
     "ERR The ID specified in XADD is equal or smaller than the target stream top item";
 
-// nullopt: the stream already has this id, or a higher one.
+// Returns the id for the entry that XADD appends, or nullopt if it would not be above `last_id`.
 inline std::optional<StreamId> new_id(const stream_arguments::Addition& addition,
                                       const StreamId& last_id, std::uint64_t now_ms) {
   if (!addition.id) {
@@ -588,7 +594,7 @@ inline void xadd(WriteCall& call) {
   reply_id(call.reply, *id);
 }
 
-// As in Redis, wrong ids are no error if the key does not exist.
+// Implements XDEL. As in Redis, an invalid id is an error only if the key exists.
 inline void xdel(WriteCall& call) {
   if (call.checking()) return;
   ChangedStream stream(call, call.args[1]);
@@ -616,10 +622,10 @@ inline void xtrim(WriteCall& call) {
 struct NewHead {
   StreamId last_id;
   std::optional<std::uint64_t> added;
-  StreamId deleted_id;  // 0-0: unchanged
+  StreamId deleted_id;  // MAXDELETEDID; 0-0: keep the current value
 };
 
-// nullopt: an error was written.
+// Parses the arguments of XSETID. On failure, writes an error reply and returns nullopt.
 inline std::optional<NewHead> new_head(const WriteCall& call) {
   const auto refuse = [&](std::string_view error) {
     call.reply.error(error);

@@ -25,11 +25,12 @@
 namespace seshat::stream_group_commands {
 
 struct Deletion {
-  std::string rule;  // in upper case; empty: KEEPREF
+  std::string rule;  // "KEEPREF", "DELREF" or "ACKED"; empty means KEEPREF
   std::vector<StreamId> ids;
 };
 
-// nullopt: an error was written.
+// Parses the options and ids of XDELEX or XACKDEL.
+// On failure, writes an error reply and returns nullopt.
 inline std::optional<Deletion> parse_deletion(Args args, resp::Writer& reply) {
   const auto refuse = [&](std::string_view error) {
     reply.error(error);
@@ -57,8 +58,8 @@ inline std::optional<Deletion> parse_deletion(Args args, resp::Writer& reply) {
   return deletion;
 }
 
-// Replies for each id: 1: deleted; 2: a group still needs it; -1: there is no such entry, or for
-// XACKDEL no such pending one.
+// Implements XACKDEL (if `acknowledges`) and XDELEX. The reply for each id is 1 if the entry was
+// deleted, 2 if a group still needs it, or -1 if it does not exist (for XACKDEL: is not pending).
 inline void delete_entries(WriteCall& call, bool acknowledges) {
   const auto deletion = parse_deletion(call.args.subspan(acknowledges ? 3 : 2), call.reply);
   if (!deletion || call.checking()) return;

@@ -42,18 +42,18 @@ using stream_commands::ChangedStream;
 using stream_commands::reply_entry;
 using stream_commands::reply_id;
 
-// An array whose length is known only at its end.
+// Buffers the elements of a RESP array whose length is not known in advance.
 class OpenArray {
  public:
   explicit OpenArray(const resp::Writer& reply) : items_(bytes_, reply.protocol()) {}
-  // To write the next element.
+  // Counts one more element and returns the writer for it.
   [[nodiscard]] resp::Writer& next() {
     ++count_;
     return items_;
   }
   [[nodiscard]] std::size_t count() const { return count_; }
   [[nodiscard]] std::size_t size_bytes() const { return bytes_.size(); }
-  // Whether a command that delivers entries should end.
+  // Returns whether the array has reached the size at which a command stops delivering entries.
   [[nodiscard]] bool is_full() const { return bytes_.size() >= kMostBytes; }
   void close(resp::Writer& reply) const {
     reply.array(count_);
@@ -104,7 +104,8 @@ struct GroupOptions {
   ConsumerGroup::EntriesRead entries_read = {};
 };
 
-// nullopt: an error was written.
+// Parses the options of XGROUP CREATE or SETID.
+// On failure, writes an error reply and returns nullopt.
 inline std::optional<GroupOptions> group_options(const WriteCall& call, bool may_make_stream) {
   GroupOptions options;
   for (std::size_t i = 5; i < call.args.size(); ++i) {
@@ -137,7 +138,7 @@ struct NamedGroup {
       call.reply.error(kNeedsKey);
     }
   }
-  // Whether the group exists. If not, an error was written.
+  // Returns whether the group exists. If it returns false, an error reply has been written.
   [[nodiscard]] bool has_group(const WriteCall& call) const {
     if (!group) return false;
     if (group->exists()) return true;
@@ -146,7 +147,8 @@ struct NamedGroup {
   }
 
   ChangedStream stream;
-  std::optional<ConsumerGroup> group;  // nullopt: an error was written
+  // nullopt if the key is missing or not a stream. The constructor has then written the error.
+  std::optional<ConsumerGroup> group;
 };
 
 inline void xgroup_create(WriteCall& call) {
@@ -225,14 +227,15 @@ inline void xgroup_delconsumer(WriteCall& call) {
 
 // ---- XREADGROUP ---------------------------------------------------------------------------------
 
-// Notes that a consumer was seen, and creates it if necessary.
+// Updates a consumer's last-seen time, and creates the consumer if necessary.
 inline void see_consumer(WriteCall& call, std::string_view key, ConsumerGroup& group,
                          std::string_view name) {
   if (!group.consumer(name)) call.keys->add_event(kStreamEvents, "xgroup-createconsumer", key);
   group.add_consumer(name, call.keys->now_ms());
 }
 
-// Opens the group that XREADGROUP reads for in one of its streams. nullopt: an error was written.
+// Opens the consumer group in the i-th stream of an XREADGROUP request, and validates the id given
+// for that stream. On failure, writes an error reply and returns nullopt.
 inline std::optional<ConsumerGroup> group_to_read_for(const WriteCall& call, ChangedStream& stream,
                                                       const stream_arguments::Reading& reading,
                                                       std::size_t i) {
@@ -258,14 +261,15 @@ inline std::optional<ConsumerGroup> group_to_read_for(const WriteCall& call, Cha
   return group;
 }
 
-// The id after which a consumer reads its pending entries again; nullopt: it wants new entries. As
-// in Redis, the last possible id means the same as >.
+// Returns the id after which XREADGROUP redelivers pending entries, or nullopt if the client wants
+// new entries (">"). As in Redis, the highest possible id means the same as ">".
 inline std::optional<StreamId> read_again_from(std::string_view text) {
   const std::optional<StreamId> id = stream_arguments::parse_id(text);
   return id == kLastStreamId ? std::nullopt : id;
 }
 
-// Counts the entries that a group has read, as Redis does. It may lose count after XDEL.
+// Updates a group's entries-read counter for the delivery of `id`.
+// As in Redis, the count may become unknown after XDEL.
 inline void count_read(Stream& stream, const StreamId& id, ConsumerGroup::EntriesRead& read) {
   if (read && !stream.has_gap_from(id)) {
     ++*read;
@@ -274,7 +278,8 @@ inline void count_read(Stream& stream, const StreamId& id, ConsumerGroup::Entrie
   }
 }
 
-// Replies with entries that were not yet delivered to the group. Without any, nothing changes.
+// Delivers entries that the group has not received yet, and appends them to `entries`.
+// Changes nothing if there are none.
 inline void deliver_new(WriteCall& call, const stream_arguments::Reading& reading, Stream& stream,
                         ConsumerGroup& group, OpenArray& entries) {
   const Stream::Range range = stream_commands::behind(stream, group.last_id(), reading.count);
@@ -294,14 +299,15 @@ inline void deliver_new(WriteCall& call, const stream_arguments::Reading& readin
   if (!reading.acknowledges) group.deliver(ids, consumer, now_ms);
 }
 
-// Replies with the pending entries of this consumer. If an entry is no longer in the stream, its
-// fields are null.
+// Redelivers the consumer's pending entries with ids above `behind`, and appends them to `entries`.
+// An entry that is no longer in the stream has null instead of its fields.
 inline void deliver_again(WriteCall& call, const stream_arguments::Reading& reading,
                           const StreamId& behind, Stream& stream, ConsumerGroup& group,
                           OpenArray& entries) {
   const std::uint64_t now_ms = call.keys->now_ms();
   const std::uint32_t consumer = group.add_consumer(reading.consumer, now_ms);
-  const std::optional<StreamId> first = next(behind);  // always there
+  // A next id always exists, because read_again_from() never returns the highest id.
+  const std::optional<StreamId> first = next(behind);
   std::vector<std::pair<StreamId, PendingEntry>> delivered;
   const auto reply = [&](const StreamId& id, const PendingEntry& entry) {
     resp::Writer& next = entries.next();
@@ -325,7 +331,8 @@ inline void xreadgroup(WriteCall& call) {
   const auto reading = stream_arguments::reading(call.args, true, call.reply);
   if (!reading || call.checking()) return;
   const std::size_t streams = reading->keys.size();
-  for (std::size_t i = 0; i < streams && streams > 1; ++i) {  // nothing may change before an error
+  // Validate all streams first, so that an error leaves all of them unchanged.
+  for (std::size_t i = 0; i < streams && streams > 1; ++i) {
     ChangedStream stream(call, reading->keys[i]);
     if (!group_to_read_for(call, stream, *reading, i)) return;
   }
@@ -377,12 +384,12 @@ inline void xack(WriteCall& call) {
 struct Claim {
   std::uint64_t min_idle_ms = 0;
   bool only_ids = false;
-  bool force = false;  // also entries that are not pending
+  bool force = false;  // FORCE: also claim entries that are not pending
   std::optional<std::uint64_t> delivered_ms = {};
   std::optional<std::uint64_t> deliveries = {};
 };
 
-// Gives pending entries of a group to a consumer.
+// Transfers pending entries of a group to a consumer, for XCLAIM and XAUTOCLAIM.
 class Claimer {
  public:
   Claimer(WriteCall& call, Stream& stream, ConsumerGroup& group, const Claim& claim)
@@ -391,7 +398,8 @@ class Claimer {
   [[nodiscard]] OpenArray& entries() { return entries_; }
 
   enum class Result : std::uint8_t { kClaimed, kLeft, kGone };
-  // kGone: the entry was deleted from the stream, and so it is not pending any more.
+  // Tries to claim entry `id`, whose current pending state is `before`.
+  // If the entry was deleted from the stream, removes it from the pending list and returns kGone.
   Result claim(const StreamId& id, const std::optional<PendingEntry>& before) {
     const auto fields = stream_.fields_of(id);
     if (!fields) {
@@ -422,7 +430,8 @@ class Claimer {
   std::optional<std::uint32_t> consumer_;
 };
 
-// The min-idle-time of XCLAIM and XAUTOCLAIM. nullopt: an error was written.
+// Parses the min-idle-time of XCLAIM or XAUTOCLAIM.
+// On failure, writes an error reply and returns nullopt.
 inline std::optional<std::uint64_t> min_idle(const WriteCall& call, std::string_view command) {
   const auto idle = resp::parse_integer(call.args[4]);
   if (idle) return static_cast<std::uint64_t>(std::max<std::int64_t>(*idle, 0));
@@ -430,7 +439,8 @@ inline std::optional<std::uint64_t> min_idle(const WriteCall& call, std::string_
   return std::nullopt;
 }
 
-// The group that XCLAIM and XAUTOCLAIM name. nullopt: an error was written.
+// Opens the consumer group that XCLAIM or XAUTOCLAIM names.
+// On failure, writes an error reply and returns nullopt.
 inline std::optional<ConsumerGroup> group_to_claim_from(const WriteCall& call,
                                                         ChangedStream& stream) {
   if (stream.is_refused()) return std::nullopt;
@@ -447,7 +457,8 @@ struct ClaimArguments {
   StreamId last_id = {};
 };
 
-// Reads one option of XCLAIM and moves `at` behind it. Returns false if an error was written.
+// Parses one option of XCLAIM and advances `at` past it.
+// On failure, writes an error reply and returns false.
 inline bool claim_option(const WriteCall& call, std::size_t& at, ClaimArguments& parsed) {
   const std::string_view name = call.args[at++];
   const auto is = [&](std::string_view option) { return equals_ignoring_case(name, option); };
@@ -477,8 +488,8 @@ inline bool claim_option(const WriteCall& call, std::size_t& at, ClaimArguments&
     if (*number >= 0) parsed.claim.deliveries = static_cast<std::uint64_t>(*number);
     return true;
   }
-  // Clients may compute the time from a clock that is ahead of this one. An import keeps the times of
-  // its source, as a dump does.
+  // A delivery time in the future becomes the current time, because the client's clock may be
+  // ahead. An import keeps the times of its source server, as restoring a dump does.
   std::int64_t delivered_ms = *number;
   if (is("idle") && __builtin_sub_overflow(now_ms, *number, &delivered_ms)) delivered_ms = now_ms;
   if (delivered_ms < 0 || (delivered_ms > now_ms && !call.keys->is_import_batch()))
@@ -487,7 +498,7 @@ inline bool claim_option(const WriteCall& call, std::size_t& at, ClaimArguments&
   return true;
 }
 
-// The options begin at the first argument that is no id.
+// Implements XCLAIM. Its options begin at the first argument that is not a valid id.
 inline void xclaim(WriteCall& call) {
   if (call.checking()) return;
   ChangedStream stream(call, call.args[1]);
@@ -525,7 +536,7 @@ struct AutomaticClaim {
   std::uint64_t count = 100;
 };
 
-// nullopt: an error was written.
+// Parses the arguments of XAUTOCLAIM. On failure, writes an error reply and returns nullopt.
 inline std::optional<AutomaticClaim> automatic_claim(const WriteCall& call) {
   constexpr std::int64_t kMostCount = std::numeric_limits<std::int64_t>::max() / 16;
   const auto min_idle_ms = min_idle(call, "XAUTOCLAIM");
@@ -554,7 +565,8 @@ inline std::optional<AutomaticClaim> automatic_claim(const WriteCall& call) {
   return parsed;
 }
 
-// Up to `count` pending entries from `first` on, and one more, whose id says where to continue.
+// Returns up to `count` + 1 pending entries, starting at `first`.
+// The extra entry tells the caller where to continue.
 inline std::vector<std::pair<StreamId, PendingEntry>> next_pending(ConsumerGroup& group,
                                                                    const StreamId& first,
                                                                    std::uint64_t count) {
@@ -566,7 +578,7 @@ inline std::vector<std::pair<StreamId, PendingEntry>> next_pending(ConsumerGroup
   return found;
 }
 
-// Looks at no more than ten times as many entries as it may claim.
+// Implements XAUTOCLAIM. It examines at most 10 * COUNT pending entries.
 inline void xautoclaim(WriteCall& call) {
   constexpr std::uint64_t kAttempts = 10;
   constexpr std::uint64_t kAtOnce = 128;
@@ -588,7 +600,7 @@ inline void xautoclaim(WriteCall& call) {
     const auto pending = next_pending(*group, *first, std::min(attempts, kAtOnce));
     first.reset();
     for (const auto& [id, entry] : pending) {
-      // The last one only says where to continue.
+      // The extra entry after a full batch is not claimed yet: the next batch starts with it.
       const bool is_behind = &id == &pending.back().first && pending.size() > kAtOnce;
       if (is_behind || !may_continue()) {
         first = id;

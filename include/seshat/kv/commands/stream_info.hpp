@@ -4,7 +4,7 @@
 // Replies and errors are those of Redis 7.4. Idle times are computed with the clock of the node
 // that answers.
 //
-// Threads: wherever their map allows it.
+// Threads: any.
 #ifndef SESHAT_KV_COMMANDS_STREAM_INFO_HPP
 #define SESHAT_KV_COMMANDS_STREAM_INFO_HPP
 
@@ -27,7 +27,7 @@ namespace seshat::stream_group_commands {
 
 // ---- XPENDING -----------------------------------------------------------------------------------
 
-// The arguments of XPENDING behind the group.
+// The arguments of XPENDING after the group name.
 struct PendingQuery {
   std::uint64_t min_idle_ms = 0;
   StreamId first = {};
@@ -36,7 +36,7 @@ struct PendingQuery {
   std::optional<std::string_view> consumer = {};
 };
 
-// nullopt: an error was written.
+// Parses the extended form of XPENDING. On failure, writes an error reply and returns nullopt.
 inline std::optional<PendingQuery> pending_query(Args args, resp::Writer& reply) {
   const auto refuse = [&reply] {
     reply.error(arguments::kSyntaxError);
@@ -65,7 +65,8 @@ inline std::optional<PendingQuery> pending_query(Args args, resp::Writer& reply)
   return query;
 }
 
-// Looks up names of consumers. Keeps the last one: the next entry often has the same consumer.
+// Looks up consumer names by number.
+// It caches the last name, because consecutive pending entries often have the same consumer.
 class Names {
  public:
   explicit Names(ConsumerGroup& group) : group_(group) {}
@@ -77,7 +78,7 @@ class Names {
 
  private:
   ConsumerGroup& group_;
-  std::uint32_t number_ = 0;  // no consumer has it
+  std::uint32_t number_ = 0;  // number of the cached consumer; 0: none yet
   std::string name_;
 };
 
@@ -160,7 +161,7 @@ inline void reply_optional(resp::Writer& reply, const std::optional<std::uint64_
   count ? reply_count(reply, *count) : reply.null();
 }
 
-// How many entries were not yet delivered to the group; null: unknown.
+// Replies with the number of entries not yet delivered to the group, or null if it is unknown.
 inline void reply_lag(Stream& stream, const ConsumerGroup& group, resp::Writer& reply) {
   const std::uint64_t added = stream.head().added;
   if (added == 0) return reply.integer(0);
@@ -170,8 +171,8 @@ inline void reply_lag(Stream& stream, const ConsumerGroup& group, resp::Writer& 
   reply.integer(static_cast<std::int64_t>(added - *read));
 }
 
-// The fields with which both forms of XINFO STREAM begin. Seshat has no radix tree: it replies with
-// the numbers of nodes that Redis would have for small entries.
+// Writes the fields with which both forms of XINFO STREAM begin.
+// Seshat has no radix tree, so it reports the node counts that Redis would have for small entries.
 inline void describe_head(Stream& stream, resp::Writer& reply) {
   const Stream::Head& head = stream.head();
   const std::uint64_t nodes =
@@ -204,7 +205,8 @@ inline void describe_briefly(Stream& stream, resp::Writer& reply) {
   }
 }
 
-// Up to `count` pending entries; 0: all.
+// Writes the "pel-count" and "pending" fields of XINFO STREAM FULL for a group or one consumer.
+// Lists up to `count` entries, or all if `count` is 0.
 inline void describe_pending(CollectionReader& in, ConsumerGroup& group,
                              ConsumerGroup::OfConsumer consumer, std::uint64_t count,
                              resp::Writer& reply) {
@@ -271,7 +273,8 @@ inline void describe_fully(CollectionReader& in, Stream& stream, std::uint64_t c
   });
 }
 
-// The count of XINFO STREAM key FULL [COUNT count]; nullopt: an error was written.
+// Parses `XINFO STREAM key FULL [COUNT count]` and returns the count.
+// On failure, writes an error reply and returns nullopt.
 inline std::optional<std::uint64_t> full_count(Args args, resp::Writer& reply) {
   constexpr std::uint64_t kDefaultCount = 10;
   const bool has_count = args.size() == 6 && equals_ignoring_case(args[4], "count");
@@ -285,7 +288,7 @@ inline std::optional<std::uint64_t> full_count(Args args, resp::Writer& reply) {
   return *count < 0 ? kDefaultCount : static_cast<std::uint64_t>(*count);
 }
 
-// As in Redis, wrong options are no error if the key does not exist.
+// Implements XINFO STREAM. As in Redis, a missing key is reported before invalid options.
 inline Lookup xinfo_stream(const ReadCall& call, resp::Writer& reply) {
   return answer_from(call, reply, [&](CollectionReader& in) {
     Stream* stream = in.open<ValueType::kStream>(call.args[2]);

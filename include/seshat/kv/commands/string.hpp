@@ -2,11 +2,11 @@
 // seshat/kv/commands/string.hpp - GET, SET, INCR, LCS and other commands for strings.
 //
 // Replies and errors are those of Redis 7.4; IFEQ, IFNE, DELEX and MSETEX are those of Redis 8.4, and
-// DELIFEQ is that of Valkey 9. Functions
-// that write run twice: first to check the arguments, then on every replica
+// DELIFEQ is that of Valkey 9.
+// Functions that write run twice: first to check the arguments, then on every replica
 // (docs/adding-a-command.md).
 //
-// Threads: functions that read run wherever their map allows it, others where entries are applied.
+// Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_STRING_HPP
 #define SESHAT_KV_COMMANDS_STRING_HPP
 
@@ -28,31 +28,32 @@
 
 namespace seshat {
 
-// What two strings have in common: "ohmytext" and "mynewtext" have "mytext".
+// The longest common subsequence (LCS) of two strings: "mytext" for "ohmytext" and "mynewtext".
 //
-// Each byte of the first string has a row in a table. Bit j of row i is 0 if the longest common
-// subsequence of the first i and j bytes is longer than that of i and j - 1 bytes. 64 bits are
-// computed at once.
+// The table has one row of bits for each byte of the first string.
+// Let L(i, j) be the LCS length of the prefixes with i and j bytes.
+// Bit j of row i is 0 if L(i, j) > L(i, j - 1). 64 bits are computed at once.
 //
 // M. Crochemore et al., "A fast and practical bit-vector algorithm for the LCS problem", 2001.
 //
 // If there are several solutions, the result is that of Redis 7.4.
 class CommonSubsequence {
  public:
-  // Positions of equal bytes in both strings.
+  // A contiguous piece of the subsequence: its offset in each string, and its length.
   struct Match {
     std::size_t first;
     std::size_t second;
     std::size_t size;
   };
-  // Whether the table is small enough: up to 32 MB. Filling it takes a few milliseconds.
+  // Returns whether the strings are short enough to compute their LCS.
+  // The table may have up to 32 MB, which takes a few milliseconds to fill.
   [[nodiscard]] static bool is_possible(std::string_view first, std::string_view second) {
-    // Redis needs 4 bytes for each pair of bytes, and allows 512 MB.
+    // This is the limit of Redis, which needs 4 bytes for each pair of bytes and allows 512 MB.
     constexpr std::size_t kMostPairs = 128U << 20;
     return (first.size() + 1) <= kMostPairs / (second.size() + 1) &&
            table_bytes(first, second) <= kMostBytes;
   }
-  // Whether it takes less than a millisecond.
+  // Returns whether computing the LCS takes less than a millisecond.
   [[nodiscard]] static bool is_quick(std::string_view first, std::string_view second) {
     return table_bytes(first, second) <= kQuickBytes;
   }
@@ -60,11 +61,11 @@ class CommonSubsequence {
     return first.size() * words_for(second) * sizeof(Word);
   }
 
-  // The strings must live as long as this object.
+  // Computes the LCS table. Both strings must outlive this object.
   CommonSubsequence(std::string_view first, std::string_view second)
       : first_(first), second_(second), words_(words_for(second)), rows_(first.size() * words_) {
     if (rows_.empty()) return;
-    // The positions of each byte value in the second string, if the first string contains it.
+    // For each byte value that occurs in `first`, a bitmap of its positions in `second`.
     std::array<std::vector<Word>, 256> places;
     for (const char c : first) places[static_cast<unsigned char>(c)].resize(words_);
     for (std::size_t j = 0; j < second.size(); ++j) {
@@ -94,7 +95,7 @@ class CommonSubsequence {
     for (const Match& match : found) text += first_.substr(match.first, match.size);
     return text;
   }
-  // The last one first.
+  // Returns the contiguous pieces of the subsequence, from last to first.
   [[nodiscard]] std::vector<Match> matches() const {
     std::vector<Match> found;
     bool continues = false;
@@ -123,14 +124,14 @@ class CommonSubsequence {
   [[nodiscard]] static std::size_t words_for(std::string_view text) {
     return (text.size() + kBits - 1) / kBits;
   }
-  // Whether the subsequence of the first i and j bytes is longer than that of i and j - 1 bytes.
+  // Returns whether the prefixes with i and j bytes have a longer LCS than those with i and j - 1.
   [[nodiscard]] bool grows_at(std::size_t i, std::size_t j) const {
     return (rows_[(i - 1) * words_ + (j - 1) / kBits] >> (j - 1) % kBits & 1U) == 0;
   }
 
   const std::string_view first_;
   const std::string_view second_;
-  const std::size_t words_;  // of a row
+  const std::size_t words_;  // number of words in each table row
   std::vector<Word> rows_;
   std::size_t size_ = 0;
 };
@@ -160,7 +161,8 @@ struct SetOptions {
 
 enum class OptionsOf : std::uint8_t { kSet, kGetex };
 
-// The rules of Redis: only one of a time, KEEPTTL and PERSIST, and only one condition.
+// Parses the options of SET or GETEX, starting at `args[from]`. Returns false on a syntax error. As
+// in Redis, an expiry time, KEEPTTL and PERSIST exclude each other, and so do the conditions.
 inline bool parse_options(Args args, std::size_t from, OptionsOf of, SetOptions& options) {
   const bool is_set = of == OptionsOf::kSet;
   for (std::size_t i = from; i < args.size(); ++i) {
@@ -194,7 +196,8 @@ inline bool parse_options(Args args, std::size_t from, OptionsOf of, SetOptions&
   return true;
 }
 
-// Whether the conditions hold for the current value; null: the key does not exist.
+// Returns whether `value` satisfies NX, XX, IFEQ or IFNE. `value` is null if the key does not
+// exist.
 inline bool conditions_hold(const SetOptions& options, const StoredValue* value) {
   if (options.nx) return value == nullptr;
   if (options.xx) return value != nullptr;
@@ -208,7 +211,7 @@ inline void reply_value(resp::Writer& reply, const StoredValue* value) {
   reply.bulk(value->data);
 }
 
-// SETEX and PSETEX.
+// Implements SETEX and PSETEX.
 inline void set_with_time(WriteCall& call, ExpireTime::Kind kind) {
   const auto expires_at_ms = expire_time(call, ExpireTime{kind, call.args[2]});
   if (!expires_at_ms || call.checking()) return;
@@ -220,7 +223,7 @@ inline void add(WriteCall& call, std::int64_t increment) {
   if (call.checking()) return;
   std::int64_t number = 0;
   std::optional<std::uint64_t> expires_at_ms;
-  constexpr std::uint64_t kTooLongBytes = 32;  // for an integer
+  constexpr std::uint64_t kTooLongBytes = 32;  // longer than any integer, so read no further
   if (const StoredValue* value = call.keys->get_string(call.args[1], kTooLongBytes)) {
     if (refuses(value, call.reply)) return;
     const auto parsed = resp::parse_integer(value->data);
@@ -249,7 +252,7 @@ inline Lookup get(const ReadCall& call, resp::Writer& reply) {
   return call.answered(lookup);
 }
 
-// If a value is not in memory, the part of the reply that was written is removed again.
+// Implements MGET. If a value is not in memory, the partly written reply is discarded.
 inline Lookup mget(const ReadCall& call, resp::Writer& reply) {
   const std::size_t begin = reply.size();
   bool fits = true;
@@ -296,7 +299,8 @@ inline Lookup getrange(const ReadCall& call, resp::Writer& reply) {
 
 // ---- Setting ------------------------------------------------------------------------------------
 
-// Returns how much of the old value these options need. One more byte shows that it is longer.
+// Returns how many bytes of the old value must be read for `options`.
+// IFEQ and IFNE need one byte more than their operand, to detect a longer value.
 [[nodiscard]] inline std::uint64_t needed_bytes(const SetOptions& options) {
   if (options.get) return Budget::kUnlimited;
   return options.if_equal.value_or(options.if_not_equal.value_or("")).size() + 1;
@@ -351,7 +355,7 @@ inline void getdel(WriteCall& call) {
   if (value != nullptr) (void)call.keys->erase(call.args[1]);
 }
 
-// As in Redis, a wrong time is an error only if the key exists.
+// Implements GETEX. As in Redis, an invalid expiry time is an error only if the key exists.
 inline void getex(WriteCall& call) {
   SetOptions options;
   if (!parse_options(call.args, 2, OptionsOf::kGetex, options)) {
@@ -510,10 +514,10 @@ struct LcsOptions {
   bool only_size = false;
   bool positions = false;
   bool with_sizes = false;
-  std::int64_t least = 0;  // the size of the matches to return
+  std::int64_t least = 0;  // MINMATCHLEN: shorter matches are left out
 };
 
-// Returns false after an error.
+// Parses the options of LCS. On failure, writes an error reply and returns false.
 inline bool parse_lcs(Args options, LcsOptions& parsed, resp::Writer& reply) {
   for (std::size_t i = 0; i < options.size(); ++i) {
     if (equals_ignoring_case(options[i], "len")) {
@@ -560,7 +564,7 @@ inline void reply_matches(const CommonSubsequence& common, const LcsOptions& opt
   reply.integer(static_cast<std::int64_t>(common.size()));
 }
 
-// Keys that do not exist are empty strings.
+// Implements LCS. A missing key counts as an empty string.
 inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
   std::vector<std::string> texts;
   bool are_strings = true;
@@ -569,7 +573,7 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
     texts.emplace_back(value != nullptr ? value->data : std::string_view());
     return true;
   });
-  // With fewer than two texts, the limit of a transaction was exceeded, and the reply is not used.
+  // Fewer than two texts mean that a transaction exceeded its limit, so the reply is not used.
   if (lookup != Lookup::kFound || texts.size() < 2) return lookup;
   if (call.budget.is_urgent && !CommonSubsequence::is_quick(texts[0], texts[1]))
     return Lookup::kNotInMemory;
@@ -584,7 +588,8 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
     return Lookup::kNotInMemory;
   } else {
     const CommonSubsequence common(texts[0], texts[1]);
-    // Transactions and scripts have a limit for what they read. The table takes about as long.
+    // Charge the LCS table to the read limit of a transaction or script: filling it takes about as
+    // long as reading the same number of bytes.
     call.scratch.read_bytes += CommonSubsequence::table_bytes(texts[0], texts[1]);
     if (options.positions) {
       reply_matches(common, options, reply);

@@ -30,7 +30,8 @@ using collections::String;
 
 namespace string_calls_detail {
 
-// Reads the row of a key again. Returns kNotInMemory if the entry `mod_index` is no longer the last that wrote it.
+// Reads the row of a key again. Returns kNotInMemory if the key has changed since the log entry
+// `mod_index` wrote it.
 [[nodiscard]] inline Lookup read_again(const ReadCall& call, std::string_view key, Index mod_index,
                                        StoredValue& value) {
   const Lookup lookup = read_value(call.map, call.number, slot_of(key), key, call.scratch, value);
@@ -39,7 +40,7 @@ namespace string_calls_detail {
   return has_changed ? Lookup::kNotInMemory : lookup;
 }
 
-// Returns kFound if all pages that `text` has read belong to this version of the key.
+// Returns kFound if all pages that `text` has read belong to the version `mod_index` of the key.
 [[nodiscard]] inline Lookup confirm(const ReadCall& call, std::string_view key, Index mod_index,
                                     const String& text) {
   call.scratch.read_bytes += text.read_bytes();
@@ -48,7 +49,7 @@ namespace string_calls_detail {
   return read_again(call, key, mod_index, value);
 }
 
-// Reads a key again, with all its pages. `value.data` points into the scratch.
+// Reads a key again, with all its pages. `value.data` then points into `call.scratch`.
 [[nodiscard]] inline Lookup read_with_pages(const ReadCall& call, std::string_view key,
                                             Index mod_index, StoredValue& value) {
   Lookup lookup = read_again(call, key, mod_index, value);
@@ -63,7 +64,7 @@ namespace string_calls_detail {
 
 }  // namespace string_calls_detail
 
-// Calls answer(&text) for `value`, which was found for the command's first argument.
+// Replies by calling answer(&text) with the string in `value`, the value of the key args[1].
 template <class Answer>
 [[nodiscard]] Lookup answer_from_string(const ReadCall& call, resp::Writer& reply,
                                         const StoredValue& value, Answer answer) {
@@ -79,7 +80,7 @@ template <class Answer>
   return lookup;
 }
 
-// Looks the key up first, and calls answer(nullptr) if it is absent.
+// Looks up the key args[1] and calls answer() with its string, or with null if the key is absent.
 template <class Answer>
 [[nodiscard]] Lookup answer_from_string(const ReadCall& call, resp::Writer& reply, Answer answer) {
   StoredValue value;
@@ -89,10 +90,12 @@ template <class Answer>
   return call.answered(lookup);
 }
 
-// Works like ReadCall::get_all(), but visit() gets a paged string as a kString with all its bytes.
+// Calls visit() with the value of each key, as ReadCall::get_all() does. A paged string is passed
+// as a kString with all its bytes.
 template <class Visit>
 [[nodiscard]] Lookup get_strings(const ReadCall& call, Args keys, Visit visit) {
-  // No pages can be read during get_all(). So from the first paged string on, it only notes versions.
+  // No pages can be read during get_all(). So from the first paged string on, the callback only
+  // records the version of each key, and the loop below reads the values.
   std::size_t next = 0;
   std::vector<std::optional<Index>> versions;  // nullopt: the key is absent
   Lookup lookup = call.get_all(keys, [&](const StoredValue* value) -> bool {
@@ -113,10 +116,10 @@ template <class Visit>
   return lookup;
 }
 
-// The string at a command's first argument. Use no other key while this object exists.
+// The string at the key args[1], opened for writing. Use no other key while this object exists.
 class ChangedString {
  public:
-  // Opens the string, or begins an empty one. If the key has another type, the error is written.
+  // Opens the string, or starts an empty one. Replies WRONGTYPE if the key has another type.
   explicit ChangedString(WriteCall& call) : keys_(*call.keys), key_(call.args[1]) {
     const StoredValue* found = keys_.get(key_);
     const StoredValue value = found != nullptr ? *found : StoredValue{};
@@ -132,7 +135,7 @@ class ChangedString {
                   std::move(new_id));
     size_before_bytes_ = text_->size();
   }
-  // If a page could not be read, the entry must fail, even if the command has changed nothing.
+  // Makes the log entry fail if a page could not be read, even if the command changed nothing.
   ~ChangedString() {
     if (text_ && text_->problem() != Lookup::kFound) keys_.fail();
   }
@@ -147,7 +150,8 @@ class ChangedString {
   void save() {
     const std::uint64_t least_bytes = keys_.written_bytes() + text_->size() - size_before_bytes_;
     const std::string data = text_->save(keys_.rows());
-    // Zeros have no rows, but backups contain them. So one script must not create terabytes.
+    // Count all growth as written. Pages of zeros are not stored, but backups contain them, so one
+    // script must not be able to create terabytes of them.
     if (text_->is_paged())
       keys_.count_written(least_bytes - std::min(least_bytes, keys_.written_bytes()));
     keys_.put(key_, data, expires_at_ms_,

@@ -35,7 +35,7 @@
 
 namespace seshat {
 
-// Keeps its changes to itself.
+// A batch that keeps its changes in memory and never writes them to the underlying map.
 class TrialBatch final : public Batch {
  public:
   explicit TrialBatch(const OrderedMap& below) : below_(below) {}
@@ -64,9 +64,9 @@ class TrialBatch final : public Batch {
   std::map<std::string, std::optional<std::string>, std::less<>> changes_;
 };
 
-// For one entry.
+// Applies one log entry of a two-phase commit.
 struct CommitSteps {
-  // Each entry looks at all of them.
+  // The limit for prepared transactions. Every log entry is checked against all their locks.
   static constexpr std::size_t kMaxPrepared = 1024;
 
   Keyspace& keys;
@@ -89,7 +89,7 @@ struct CommitSteps {
     if (keys.is_read_only() && !step->is_broadcast && footprint_of(operation).writes)
       return Outcome{.kind = Outcome::Kind::kNone, .detail = Outcome::Importing{}};
     if (!check_conditions(*step, *part)) return Outcome{Outcome::Kind::kNone};
-    // For reads of several shards (server/requests/multi_shard.hpp).
+    // Start recording key removals, which multi-shard reads need (server/requests/multi_shard.hpp).
     if (state.removals_since == Index{} && !part->commands.empty() &&
         !footprint_of(operation).writes)
       state.removals_since = keys.index();
@@ -102,7 +102,7 @@ struct CommitSteps {
   }
 
  private:
-  using Scripts = std::map<std::string, std::string>;  // by their SHA-1
+  using Scripts = std::map<std::string, std::string>;  // script bodies by SHA-1
 
   [[nodiscard]] static Error damaged() { return Error{"a step of a transaction is damaged"}; }
   [[nodiscard]] bool has_run(const Result<Outcome>& outcome) const {
@@ -120,7 +120,8 @@ struct CommitSteps {
            std::ranges::none_of(kv::keys_of(part.commands[0].args), exists);
   }
 
-  // The stored scripts are not locked. So EVALSHA becomes EVAL, or gets a name that no script has.
+  // Returns the operation with each EVALSHA replaced by EVAL, because stored scripts are not locked
+  // and may change before kFinish. An unknown SHA-1 is replaced by a name that no script can have.
   [[nodiscard]] Operation with_scripts(const Operation& operation, const TransactionRecord& part,
                                        Scripts& scripts) {
     Operation whole = operation;
@@ -197,7 +198,8 @@ struct CommitSteps {
     return Outcome{};
   }
 
-  // It must not fail, but may have to store scripts that kPrepare has found. So it has wider limits.
+  // Executes a prepared transaction. It gets higher limits than in kPrepare, because it must not
+  // fail, and may have to store scripts again that were deleted since then.
   [[nodiscard]] Result<Outcome> run_prepared(TransactionId id) {
     constexpr std::uint64_t kMargin = 64;
     std::string bytes;

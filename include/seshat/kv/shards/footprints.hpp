@@ -18,7 +18,7 @@
 
 namespace seshat {
 
-// The scope of one command in an entry.
+// Returns which keys one command may use, given the scope of its log entry.
 [[nodiscard]] inline KeyScope scope_of(KeyScope of_entry, std::uint32_t database, Args args) {
   using Kind = KeyScope::Kind;
   if (of_entry.kind != Kind::kEachSlot) return of_entry;
@@ -37,7 +37,8 @@ inline void add_database(Footprint& used, std::uint32_t database) {
   database == 0 ? void(used.has_all = true) : used.keys.push_back({unit_of(database, 0)});
 }
 
-// A script may use keys that it does not name.
+// Adds the keys of a command to `used`. For a script, adds its whole scope, because a script may
+// use keys that it does not declare.
 inline void add_command(Footprint& used, const Command& command, Args args, std::uint32_t database,
                         KeyScope scope) {
   used.writes = used.writes || command.is_write();
@@ -93,7 +94,8 @@ inline void add_outbox(Footprint& used, const Operation& operation) {
   return used;
 }
 
-// Empty for the steps of moves, and for the removal of expired keys, which check for themselves.
+// Returns the keys that an operation uses. The result is empty for the steps of moves and for the
+// removal of expired keys, which check the guard themselves.
 [[nodiscard]] inline Footprint footprint_of(const Operation& operation) {
   Footprint used;
   const Args args = operation.arguments;
@@ -119,8 +121,9 @@ inline void add_outbox(Footprint& used, const Operation& operation) {
     case OperationType::kCommitStep:
     case OperationType::kCommitScripts:
       footprint_detail::add_transaction(used, args.subspan(1), operation.scope);
+      // An empty transaction locks the whole shard, for a backup; see CommitStep::home.
       used.has_all =
-          used.has_all || args.size() == 2;  // an empty transaction: see CommitStep::home
+          used.has_all || args.size() == 2;
       break;
     default:
       break;

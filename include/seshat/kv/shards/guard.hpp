@@ -42,7 +42,7 @@ inline constexpr std::string_view kRefusalsKey = "\x7c";
   return key;
 }
 
-// Returns false if the row can't be read.
+// Reads the shard's Ownership row, if there is one. Returns false if it can't be read.
 [[nodiscard]] inline bool read_ownership(const OrderedMap& map, Ownership& ownership) {
   std::string row;
   const Lookup lookup = map.get(kOwnershipKey, row);
@@ -54,13 +54,13 @@ inline constexpr std::string_view kRefusalsKey = "\x7c";
 struct Footprint {
   struct Key {
     KeyUnit unit;
-    std::uint32_t hash = 0;  // 0: all keys of the unit
+    std::uint32_t hash = 0;  // 0: all keys of the slot or database `unit`
 
     friend auto operator<=>(const Key&, const Key&) = default;
   };
 
   std::vector<Key> keys = {};  // sorted
-  bool has_all = false;        // of the shard
+  bool has_all = false;        // the request uses all keys of the shard
   bool writes = false;
 
   [[nodiscard]] bool empty() const { return keys.empty() && !has_all; }
@@ -79,7 +79,7 @@ struct Footprint {
   }
 };
 
-// A transaction that is prepared here, or that this shard has committed as its home.
+// A transaction that is prepared in this shard, or that this shard has committed as its home shard.
 struct OpenTransaction {
   CommitStep step;
   Index index;
@@ -96,11 +96,11 @@ struct Guard {
   Transactions prepared;
   Transactions committed;
   std::uint64_t aborted_until = 0;  // no transaction up to this stamp can commit any more
-  // The last entry of each pipeline that was refused. Many connections share a pipeline.
+  // For each pipeline, the index of its last refused entry. Many connections share a pipeline.
   std::array<Index, kPipelines> refused_at{};
-  std::uint64_t version = 0;  // counts the changes in this process
+  std::uint64_t version = 0;  // counts the changes of the guard since the process started
 
-  // Whether every request that was routed by this layout is free.
+  // Returns whether every request routed by the map epoch `layout` may run, whatever its keys.
   [[nodiscard]] bool is_clear(std::uint64_t layout) const {
     return version == 0 || (prepared.empty() && !ownership->is_closed &&
                             ownership->role != Ownership::Role::kReceiving &&
@@ -118,7 +118,7 @@ struct Guard {
     }
     return Verdict::kFree;
   }
-  // Only locks of entries up to `last` count.
+  // Returns whether `used` conflicts with a transaction prepared at or before the index `last`.
   [[nodiscard]] bool is_locked(const Footprint& used, Index last = kAllLocks) const {
     return std::ranges::any_of(prepared, [&](const auto& each) {
       return each->index <= last && each->locks.conflicts_with(used);
@@ -134,16 +134,16 @@ struct Guard {
     for (const auto& each : prepared) newest = std::max(newest, each->index);
     return newest;
   }
-  // Null: it is not in the list.
+  // Returns the transaction `id` in `list`, or null if it is not there.
   [[nodiscard]] static const OpenTransaction* find(const Transactions& list, TransactionId id) {
     const auto found = std::ranges::find(list, id, [](const auto& each) { return each->step.id; });
     return found == list.end() ? nullptr : found->get();
   }
 };
 
-// Passes the guard from the thread that applies entries to readers. They take current() before they
-// read rows, and ask afterwards whether it has changed in a way that matters to them. A change is
-// announced before its rows are visible, and published after that.
+// Passes the guard from the thread that applies entries to readers. A reader calls current() before
+// it reads rows, and checks afterwards whether its keys were locked or moved since then. A change
+// is announced before its rows become visible, and published afterwards.
 class SharedGuard {
  public:
   // ---- The event loop
@@ -185,7 +185,7 @@ class SharedGuard {
   std::atomic<std::uint64_t> changed_in_{0};
   std::atomic<std::uint64_t> moved_in_{0};
   std::array<std::atomic<std::uint64_t>, 1024> locked_in_{};
-  mutable std::mutex mutex_;  // guards the next member
+  mutable std::mutex mutex_;  // protects `published_`
   std::shared_ptr<const Guard> published_;
 };
 

@@ -45,7 +45,8 @@ class GuardWriter {
   void publish() { shared_.publish(guard_); }
 
   // ---- Entries
-  // Whether the entry may run. If not, it also stops the entries that follow it in its pipeline.
+  // Returns whether the entry may run. After a refusal, the entries that follow it in its pipeline
+  // are refused, too, so that they can't overtake it.
   [[nodiscard]] bool admit(const Operation& operation, Index index, Batch& rows) {
     const std::uint32_t pipeline = operation.pipeline % Guard::kPipelines;
     const bool would_overtake = operation.ordered_since != Index{} &&
@@ -66,7 +67,8 @@ class GuardWriter {
     change().ownership = std::make_shared<const Ownership>(std::move(next));
     if (affects_readers) shared_.announce_move(version_);
   }
-  // `operation`: a kPrepare, or a kCommit without its commands.
+  // Stores a prepared transaction with its locks, or a commit decision. `operation` is a kPrepare,
+  // or a kCommit without its commands.
   void open(const CommitStep& step, const Operation& operation, Index index, std::uint64_t time_ms,
             Batch& rows) {
     rows.put(transaction_key(step.id), protobuf::encode<proto::TransactionRow>(TransactionRow{
@@ -90,7 +92,8 @@ class GuardWriter {
   }
 
  private:
-  // The first change of a batch makes a copy, which no reader has yet.
+  // Returns the guard for modification. The first call in a batch copies it, because readers may
+  // hold the old one.
   [[nodiscard]] Guard& change() {
     if (!before_batch_) {
       const auto copy = std::make_shared<Guard>(*guard_);
@@ -140,7 +143,7 @@ class GuardWriter {
   }
 
   std::shared_ptr<const Guard> guard_ = std::make_shared<const Guard>();
-  std::shared_ptr<const Guard> before_batch_;  // null: this batch has not changed it
+  std::shared_ptr<const Guard> before_batch_;  // the guard for undo(); null if it is unchanged
   Guard* changing_ = nullptr;
   std::uint64_t version_ = 0;
   SharedGuard shared_;

@@ -27,7 +27,7 @@
 
 namespace seshat {
 
-// For one entry.
+// Applies one log entry of a move of keys between shards.
 class MoveSteps {
  public:
   MoveSteps(Keyspace& keys, MachineState& state, GuardWriter& guard)
@@ -72,13 +72,15 @@ class MoveSteps {
     if (step.sequence != own_.sequence + 1) return kFailed;  // a recovery has lost entries
     if (step.kind == Kind::kClose && guard_->is_locked(footprint_of(own_.keys)))
       return Outcome::Kind::kRetry;
-    // Wait for a prepared FLUSHALL. It would delete keys that were written after the source ran it.
+    // Wait until a prepared FLUSHALL has finished here. Otherwise it would delete moved keys that
+    // were written after the source shard ran it.
     if (step.kind == Kind::kComplete && state_.cluster_version >= ClusterVersion::k1_1 &&
         guard_->is_locked({footprint_of(own_.keys).keys}))
       return Outcome::Kind::kRetry;
     own_.sequence = step.sequence;
     own_.is_closed = step.kind == Kind::kClose || step.kind == Kind::kComplete;
-    state_.time_ms = std::max(state_.time_ms, step.time_ms);  // or expired keys would return
+    // Catch up with the source's time, or keys that have expired there would reappear.
+    state_.time_ms = std::max(state_.time_ms, step.time_ms);
     for_each_row(step, [this](MovedRow& row) { receive(row); });
     return kDone;
   }
@@ -105,7 +107,7 @@ class MoveSteps {
       hash = hash * kSplitmix64Step + number;
     return hash;
   }
-  // A spare shard has missed the changes of scripts and functions.
+  // Deletes all scripts and functions. Those of a spare shard that is used again are outdated.
   void erase_code() {
     ScriptStore scripts(rows_);
     FunctionStore functions(rows_);
@@ -155,7 +157,7 @@ class MoveSteps {
     codec::encode(value, record_);
     rows_.put(key, record_);
   }
-  // Adds the value to the counts and to the expiry index, or removes it.
+  // Adds the value to the counts and the expiry index if `change` is 1, or removes it if it is -1.
   void index(std::string_view key, const StoredValue& value, std::int64_t change, KeyCount& count) {
     count.keys += static_cast<std::uint64_t>(change);
     if (value.expires_at_ms) count.expiring += static_cast<std::uint64_t>(change);
@@ -164,7 +166,8 @@ class MoveSteps {
     expiry_key(due_ms(value), key, row);
     change > 0 ? rows_.put(row, {}) : rows_.erase(row);
   }
-  // The headers of collections contain the number of their database. nullopt: it is a string.
+  // Returns the value's data with the database number in its collection headers set to `number`.
+  // Returns nullopt for a plain string, which has no header.
   [[nodiscard]] static std::optional<std::string> renumbered(const StoredValue& value,
                                                              std::uint32_t number) {
     if (value.type == ValueType::kString) return std::nullopt;
@@ -183,7 +186,8 @@ class MoveSteps {
 
   // ---- After the decision
   [[nodiscard]] Outcome finish(const MoveStep& step) {
-    if (step.move > own_.move && own_.role == Role::kIdle) {  // so that it can't begin any more
+    // If the move has not begun here, record its number, so that it can't begin later.
+    if (step.move > own_.move && own_.role == Role::kIdle) {
       own_.move = step.move;
       own_.counts.clear();
     }
@@ -235,7 +239,8 @@ class MoveSteps {
     return kDone;
   }
 
-  // If no key of a database stays, its rows are left to compactions.
+  // Starts deleting the rows of the keys that this shard does not keep. A database without
+  // remaining keys just gets a new number, and compactions drop its rows.
   void discard() {
     for (const KeyCount& count : own_.counts) {
       if (counts_of(state_, count.database).key_count != 0) {

@@ -29,11 +29,11 @@
 
 namespace seshat {
 
-// In a MoveStep: varints, and texts after their sizes.
+// A row that a move sends. In MoveStep::rows, it is encoded as varints and length-prefixed strings.
 struct MovedRow {
   std::string key;
-  std::optional<std::string> value = {};  // nullopt: it was erased
-  std::uint32_t database = 0;  // as clients count them; for a script, its ScriptStore::Source
+  std::optional<std::string> value = {};  // nullopt: the row was erased
+  std::uint32_t database = 0;  // the index used by SELECT; for a script, its ScriptStore::Source
 
   [[nodiscard]] std::size_t size_bytes() const {
     return 16 + key.size() + (value ? value->size() : 0);
@@ -44,7 +44,7 @@ struct MovedRow {
     collections::append_varint(out += key, value ? value->size() + 1 : 0);
     if (value) out += *value;
   }
-  // Returns false if the bytes are damaged.
+  // Decodes the next row from `in`. Returns false if the bytes are damaged.
   [[nodiscard]] bool read(collections::ByteReader& in) {
     database = in.number32();
     key = in.bytes(in.number());
@@ -55,7 +55,7 @@ struct MovedRow {
 };
 using MovedRows = std::deque<MovedRow>;
 
-// The databases of a move, by their numbers in row keys.
+// The databases of a move: a map from the number in row keys to the index used by SELECT.
 using MovedDatabases = std::map<std::uint32_t, std::uint32_t>;
 
 [[nodiscard]] inline MovedDatabases databases_of(const KeySet& keys, const MachineState& state) {
@@ -66,7 +66,8 @@ using MovedDatabases = std::map<std::uint32_t, std::uint32_t>;
   return databases;
 }
 
-inline constexpr std::size_t kPageNumberAt = 3;  // where the key of a page has that of its database
+// The offset of the database number in the row key of a page.
+inline constexpr std::size_t kPageNumberAt = 3;
 
 [[nodiscard]] inline bool is_of_collection(std::string_view row) {
   return row.size() >= collections::kCollectionKeyBytes &&
@@ -77,7 +78,7 @@ inline constexpr std::size_t kPageNumberAt = 3;  // where the key of a page has 
   return static_cast<std::uint32_t>(read_big_endian(row.substr(kPageNumberAt, 4)));
 }
 
-// Adds the beginnings of the keys of the value's pages.
+// Appends the row key prefixes of the value's pages to `prefixes`.
 inline void add_collections(const StoredValue& value, std::deque<std::string>& prefixes) {
   if (value.type == ValueType::kString) return;
   for (const std::string_view data : {value.data, field_times(value).sorted_set}) {
@@ -86,7 +87,7 @@ inline void add_collections(const StoredValue& value, std::deque<std::string>& p
   }
 }
 
-// Each call may read a later state of the map.
+// Reads all rows of the keys that move, in chunks. Each read() may see a later state of the data.
 class RowScanner {
  public:
   explicit RowScanner(const KeySet& keys)
@@ -94,11 +95,11 @@ class RowScanner {
 
   [[nodiscard]] bool has_all_values() const { return next_row_ == kImportKey; }
   [[nodiscard]] bool has_all_pages() const { return collections_.empty(); }
-  // One of the databases was emptied since the first call.
+  // Returns whether one of the databases was flushed since the first read().
   [[nodiscard]] bool was_flushed() const { return was_flushed_; }
-  // The last entry that the last read has seen.
+  // Returns the applied index that the last read() has seen.
   [[nodiscard]] Index read_at() const { return read_at_; }
-  // How many of the slots it has passed.
+  // Returns the percentage of the slots that have been scanned.
   [[nodiscard]] std::uint32_t percent() const {
     const std::optional<ValuePlace> place = place_of_row(next_row_);
     if (!place) return next_row_.empty() ? 0 : 100;
@@ -106,12 +107,13 @@ class RowScanner {
     return static_cast<std::uint32_t>(100 -
                                       100 * (all >> (place->position >> 48)).count() / all.count());
   }
-  // The key may have got a name that the scan has passed.
+  // Queues the pages of a renamed collection, because the scan may already have passed its new
+  // name.
   void add_renamed(const std::string& collection) {
     if (renamed_.insert(collection).second) collections_.push_back(collection);
   }
 
-  // Appends about `size_bytes` of either values or pages. False: the map can't be read.
+  // Appends about `size_bytes` of either values or pages. Returns false if `map` can't be read.
   [[nodiscard]] bool read(const OrderedMap& map, std::size_t size_bytes, MovedRows& rows) {
     std::string storage;
     MachineState state;
@@ -128,7 +130,8 @@ class RowScanner {
     }
     return true;
   }
-  // The rows that name pages to sweep, of the collections in `pages`.
+  // Appends the garbage rows of the collections in `pages`. These rows list pages that await
+  // deletion. Returns false if `map` can't be read.
   [[nodiscard]] bool read_garbage(const OrderedMap& map, const MovedRows& pages, MovedRows& rows) {
     std::string last;
     for (const MovedRow& page : pages) {
@@ -152,7 +155,8 @@ class RowScanner {
     rows.push_back({std::string(row), std::string(value), database});
     left_bytes_ -= static_cast<std::int64_t>(rows.back().size_bytes());
   }
-  // Number 0 has all its slots first. The other numbers take turns in each slot.
+  // Returns the first row key to scan at or after `slot` and the database `number`. The rows of
+  // number 0 come first, sorted by slot. All other rows follow, sorted by slot and then by number.
   [[nodiscard]] std::string first_row_from(KeyUnit slot, std::uint32_t number) const {
     const SlotRange* range = slots_.range_from(slot);
     if (number == 0 && (range == nullptr || !databases_.contains(0))) return first_row_from(0, 1);
@@ -211,15 +215,16 @@ class RowScanner {
   const KeySet slots_;
   MovedDatabases databases_;
   std::string next_row_;
-  std::deque<std::string> collections_;  // whose pages are still to be read
-  std::string next_page_;                // of the first of them
+  std::deque<std::string> collections_;  // prefixes of the collections that are still to be read
+  std::string next_page_;                // where to continue in the first of `collections_`
   std::set<std::string> renamed_;
   std::int64_t left_bytes_ = 0;
   Index read_at_;
   bool was_flushed_ = false;
 };
 
-// Finds the rows to delete. A key comes after its pages, so that a new scan finds what is left.
+// Finds the rows to delete after a move. It returns a key only after its pages, so that a restarted
+// scan can still find the remaining pages through the key.
 class PurgeScanner {
  public:
   explicit PurgeScanner(const KeySet& keys) : scanner_(keys) {}
@@ -229,7 +234,8 @@ class PurgeScanner {
     return scanner_.was_flushed() || (scanner_.has_all_values() && scanner_.has_all_pages());
   }
 
-  // Reads about `size_bytes`, and appends rows without their values. False: the map can't be read.
+  // Reads about `size_bytes`, and appends rows without their values. Returns false if `map` can't
+  // be read.
   [[nodiscard]] bool read(const OrderedMap& map, std::size_t size_bytes, MovedRows& rows) {
     MovedRows found;
     if (!scanner_.read(map, size_bytes, found)) return false;
@@ -247,10 +253,11 @@ class PurgeScanner {
 
  private:
   RowScanner scanner_;
-  MovedRows keys_;  // that wait for their pages
+  MovedRows keys_;  // rows of keys, held back until their pages have been returned
 };
 
-// A pass returns the code that is there when it begins, unless an earlier pass has returned it.
+// Reads the stored scripts and functions for a move. Each pass returns those that exist when it
+// begins and that no earlier pass has returned.
 class CodeScanner {
  public:
   explicit CodeScanner(bool with_functions) : with_functions_(with_functions) {}
@@ -258,7 +265,7 @@ class CodeScanner {
   void begin_pass() { has_list_ = false; }
   [[nodiscard]] bool has_all() const { return has_list_ && left_.empty(); }
 
-  // Appends about `size_bytes`. False: the map can't be read.
+  // Appends about `size_bytes` of rows. Returns false if `map` can't be read.
   [[nodiscard]] bool read(const OrderedMap& map, std::size_t size_bytes, MovedRows& rows) {
     if (!std::exchange(has_list_, true)) list(map);
     for (; !left_.empty() && size_bytes != 0; left_.pop_front()) {
@@ -299,29 +306,31 @@ class CodeScanner {
   }
 
   const bool with_functions_;
-  MovedRows left_;  // without their values
+  MovedRows left_;  // rows that this pass has yet to read; their values are not set
   std::set<std::pair<std::string, std::uint32_t>> sent_;
   bool has_list_ = false;
   bool ok_ = true;
 };
 
-// Stands between the entries and their batch, on the node that sends a move. It keeps only the last
-// value of each row. The sender closes the keys long before kMaxBytes, at which the move fails.
+// A wrapper around the batch that records changes of moving keys, on the node that sends a move. It
+// keeps only the last value of each row. The move fails at kMaxBytes of changes, but the sender
+// blocks access to the keys long before that.
 class ChangeRecorder final : public Batch, public KeyObserver {
  public:
   static constexpr std::size_t kMaxBytes = 32 << 20;
   struct Changes {
-    std::map<std::string, MovedRow> rows;  // pages come before the rows that make them garbage
-    std::deque<std::string> renamed;       // see add_collections()
+    // The changed rows by row key. In this order, pages precede the rows that mark them as garbage.
+    std::map<std::string, MovedRow> rows;
+    std::deque<std::string> renamed;       // row key prefixes of the pages of renamed collections
   };
 
   // ---- The event loop
-  // Call it before kSend is proposed. 0: stop.
+  // Starts recording for `move`, or stops if it is 0. Call it before kSend is proposed.
   void record(std::uint64_t move) {
     const std::lock_guard lock(mutex_);
     restart(move);
   }
-  // False after a snapshot, or after too many changes.
+  // Returns whether changes are recorded for `move`. A snapshot or too many changes end that.
   [[nodiscard]] bool is_recording(std::uint64_t move) const { return move_ == move; }
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
   [[nodiscard]] Changes take() {
@@ -369,7 +378,7 @@ class ChangeRecorder final : public Batch, public KeyObserver {
     if (const auto database = database_of(key)) add({std::string(key), {}, *database});
     batch_->erase(key);
   }
-  // The owner undoes the batch itself.
+  // Forgets the changes recorded for this batch. The caller must undo the wrapped batch itself.
   void undo() override {
     rows_.clear();
     batch_bytes_ = 0;
@@ -384,7 +393,8 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   }
 
  private:
-  // One write can change pages millions of times. The move then copies the keys again.
+  // Records a changed row, unless the batch has recorded too much: one write can change pages
+  // millions of times. If rows are dropped, the move copies the keys again.
   void add(MovedRow row) {
     has_lost_rows_ = batch_bytes_ > 4 * kMaxBytes;
     if (has_lost_rows_) return;
@@ -396,8 +406,9 @@ class ChangeRecorder final : public Batch, public KeyObserver {
     published_ = {};
     size_bytes_ = 0;
   }
-  // nullopt: the row stays. A page belongs to the slot of the key that was used last, because
-  // commands that carry values between slots are not allowed while only one of them moves.
+  // Returns the database of a row that moves, or nullopt if the row does not move. A page is taken
+  // to belong to the key that was used last. That is safe, because no command may carry a value
+  // between a slot that moves and one that does not.
   [[nodiscard]] std::optional<std::uint32_t> database_of(std::string_view row) const {
     if (row[0] == outbox::kPrefix)
       return keys_.has(outbox::unit_of_mark(row)) ? std::optional(0U) : std::nullopt;
@@ -407,7 +418,7 @@ class ChangeRecorder final : public Batch, public KeyObserver {
     return found == databases_.end() ? std::nullopt : std::optional(found->second);
   }
 
-  // Of the batch that is being applied
+  // The state of the batch that is being applied
   Batch* batch_ = nullptr;
   std::uint64_t batch_move_ = 0;
   KeySet keys_;
@@ -415,10 +426,10 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   bool is_key_moving_ = false;
   std::vector<MovedRow> rows_;
   std::deque<std::string> renamed_;
-  std::size_t batch_bytes_ = 0;  // of rows_
+  std::size_t batch_bytes_ = 0;  // total size of `rows_`
   bool has_lost_rows_ = false;
 
-  std::mutex mutex_;  // held while the next members change
+  std::mutex mutex_;  // held while the members below change
   std::atomic<std::uint64_t> move_{0};
   std::atomic<std::size_t> size_bytes_{0};
   Changes published_;

@@ -45,12 +45,13 @@ namespace seshat {
 
 class RecoveredShards {
  public:
-  // It changes both.
+  // Keeps references to `map` and `plan`, both of which the recovery modifies.
   RecoveredShards(ShardMap& map, RecoveryPlan& plan) : map_(map), plan_(plan) {}
 
   [[nodiscard]] Result<void> add(GroupId id, const Survivor::Group& group);
   [[nodiscard]] Result<void> settle_transactions();
-  // Also raises the epoch of the map above all that a shard knows, and sets RecoveryPlan::restarts.
+  // Gives each slot and database to the shard with its newest complete copy. Then the map's epoch
+  // is above every epoch that a shard knows, and RecoveryPlan::restarts is set.
   [[nodiscard]] Result<void> settle_keys();
 
  private:
@@ -73,18 +74,19 @@ class RecoveredShards {
     KeyValueMachine machine;
     MachineState state;
     Ownership own;
-    std::uint64_t log_begins_ms = 0;  // earlier entries are not known; 0: all are
-    KeyUnits stored;                  // of which it has rows
-    KeyUnits served;                  // when its log ends
-    KeyUnits won;                     // in the new cluster
+    std::uint64_t log_begins_ms = 0;  // entries before this time are gone; 0: the log is complete
+    KeyUnits stored;                  // slots and databases of which the shard has rows
+    KeyUnits served;                  // slots and databases that it serves at the end of its log
+    KeyUnits won;                     // slots and databases that it gets in the new cluster
   };
 
   struct Transaction {
     bool is_committed = false;
     std::uint64_t time_ms = 0;
-    std::set<GroupId> shards;  // that take part
+    std::set<GroupId> shards;  // the shards that take part in the transaction
+    // The shards whose part of the transaction has survived, each with its first key if it writes.
     std::map<GroupId, std::vector<std::string>>
-        parts;  // that are there, with the keys that they write
+        parts;
     std::set<GroupId> finished;
   };
 
@@ -100,7 +102,7 @@ class RecoveredShards {
 
   ShardMap& map_;
   RecoveryPlan& plan_;
-  const RoutingTable routing_{map_};  // as it was
+  const RoutingTable routing_{map_};  // the routing before the recovery
   std::map<GroupId, Shard> shards_;
   std::map<TransactionId, Transaction> transactions_;
 };
@@ -127,7 +129,8 @@ inline Result<void> RecoveredShards::add(GroupId id, const Survivor::Group& grou
 
 // ---- Transactions -------------------------------------------------------------------------------
 
-// The home shard forgets its decision, so only the logs may still have it.
+// Records what a log entry of the shard `id` reveals about a transaction. The home shard deletes a
+// decision when all shards have finished, so only the logs may still show it.
 inline void RecoveredShards::note_step(GroupId id, const Operation& operation) {
   const std::optional<CommitStep> step = commit_step_of(operation);
   if (!step) return;
@@ -196,7 +199,8 @@ inline void RecoveredShards::note_torn(const Transaction& transaction) {
 
 // ---- Keys ---------------------------------------------------------------------------------------
 
-// Only its rows show which keys a shard has received before 1.1.
+// Computes which slots and databases the shard stores and serves. It scans the rows, because before
+// version 1.1 a shard did not record which keys it had received.
 inline Result<void> RecoveredShards::find_keys(GroupId id, Shard& shard) {
   const auto visit = [&](std::string_view row, std::string_view, std::string& skip_to) {
     const std::optional<ValuePlace> place = place_of_row(row);
@@ -227,9 +231,9 @@ inline Result<void> RecoveredShards::find_keys(GroupId id, Shard& shard) {
   return {};
 }
 
-// One move runs at a time. So of two shards with the same keys, the one with the later move has
-// them later. Within a move, the target's copy counts from kComplete, unless the source knows of a
-// cancellation.
+// Returns the shard with the newest complete copy of `unit`, or null. Only one move runs at a time,
+// so the shard with the later move has the newer copy. Within a move, the target's copy wins from
+// kComplete on, unless the source knows that the move was cancelled.
 inline RecoveredShards::Shard* RecoveredShards::newest_copy(KeyUnit unit) {
   enum Stage : std::uint8_t { kOld, kComplete, kDecided };
   Shard* newest = nullptr;
@@ -247,7 +251,8 @@ inline RecoveredShards::Shard* RecoveredShards::newest_copy(KeyUnit unit) {
   return newest;
 }
 
-// Returns whether the owner has received a unit without keys before 1.1, which has left no trace.
+// Returns whether `owner` has received the slot or database `unit` while it had no keys. Before
+// version 1.1, such a move left no trace in the shard.
 inline bool RecoveredShards::is_empty_in(GroupId owner, KeyUnit unit) const {
   if (!shards_.contains(owner)) return false;
   const Ownership& own = shards_.at(owner).own;
@@ -297,8 +302,9 @@ inline Result<void> RecoveredShards::settle_keys() {
   return {};
 }
 
-// The running node purges slots that another shard has won. Only the remains of lost slots must go
-// now.
+// Rewrites the shard's ownership, key counts and map entry for the keys that it gets. Only the
+// leftover rows of lost slots are deleted now; the running node later purges slots that another
+// shard gets.
 inline Result<void> RecoveredShards::rewrite(GroupId id, Shard& shard, const KeyUnits& lost) {
   const KeySet remains{KeySet::of(shard.stored & shard.won & lost).slots};
   for (PurgeScanner scanner(remains); !remains.empty() && !scanner.has_all();) {

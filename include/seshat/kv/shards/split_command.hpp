@@ -26,7 +26,8 @@ class SplitCommand {
   using Words = TransactionQueue::Words;
   using Replies = std::map<GroupId, std::string_view>;
 
-  // Gives each shard its keys of database 0. A command that can't be split goes to its first key.
+  // Splits a command in database 0, so that each shard gets its own keys. A command that can't be
+  // split goes to the shard of its first key.
   SplitCommand(const Command& command, Args args, const RoutingTable& routing)
       : merge_(command.merge) {
     const auto add = [&](std::string_view key, Args words) {
@@ -38,14 +39,14 @@ class SplitCommand {
     if (!key_scope::is_divisible(command)) {
       const std::vector<std::string_view> keys = kv::keys_of(args);
       add(keys.empty() ? "" : keys.front(), args.subspan(1));
-    } else if ((args.size() - 1) % step != 0) {  // one shard replies the error of MSET
+    } else if ((args.size() - 1) % step != 0) {  // let one shard reply MSET's arity error
       add(args[1], std::array{args[1], args[2], args[1]});
     } else {
       for (std::size_t at = 1; at < args.size(); at += step) add(args[at], args.subspan(at, step));
     }
   }
 
-  // Gives each of these shards a copy.
+  // Gives each of `shards` a copy of the whole command.
   SplitCommand(const Command& command, Args args, const std::vector<GroupId>& shards)
       : merge_(command.merge) {
     for (const GroupId shard : shards) parts_[shard].assign(args.begin(), args.end());
@@ -55,7 +56,8 @@ class SplitCommand {
   [[nodiscard]] static bool is_copied(const Command& command) {
     return command.reach == Reach::kDatabase || command.reach >= Reach::kCode;
   }
-  // Returns whether a shard lacks the library. FUNCTION DELETE succeeds if any shard has it.
+  // Returns whether the reply says that a shard lacks a function library. That is no failure:
+  // FUNCTION DELETE succeeds if any shard has the library.
   [[nodiscard]] static bool says_not_found(std::string_view reply) {
     return reply == "-ERR Library not found\r\n";
   }
@@ -68,7 +70,8 @@ class SplitCommand {
     return reply.starts_with('-') && !says_not_found(reply);
   }
 
-  // Writes the reply of the whole command. Only a read may have no parts.
+  // Merges the shards' replies into the reply of the whole command. `replies` may be empty only for
+  // a read.
   void merge(Replies replies, resp::Writer& out) const {
     for (const auto& [shard, reply] : replies) {
       if (is_failure(reply)) return out.raw(reply);
@@ -95,7 +98,7 @@ class SplitCommand {
         return merge_flags(replies, out);
       case Merge::kRandom:
         return merge_random(replies, out);
-      case Merge::kCursor:  // no shard is left
+      case Merge::kCursor:  // SCAN has no shard left to visit
         return out.raw("*2\r\n$1\r\n0\r\n*0\r\n");
     }
   }
@@ -109,7 +112,7 @@ class SplitCommand {
   }
 
  private:
-  // The same for each reply. Returns the sum.
+  // Calls take_number() on each reply, and returns the sum.
   static std::int64_t take_numbers(Replies& replies) {
     std::int64_t sum = 0;
     for (auto& [shard, reply] : replies) sum += take_number(reply);

@@ -25,8 +25,8 @@ class TransactionParts {
     std::string replies;
   };
 
-  // `operation`: a transaction in database 0, or one command that is divisible or copied, or
-  // MSETNX.
+  // Splits `operation` by shard. It must be a transaction in database 0, an MSETNX, or one command
+  // that can be split by key or is sent to all shards.
   TransactionParts(const Operation& operation, const RoutingTable& routing) {
     if (operation.type == OperationType::kDelete || operation.type == OperationType::kCommand) {
       std::vector<std::string_view> args = operation.arguments;
@@ -45,14 +45,16 @@ class TransactionParts {
 
   [[nodiscard]] std::map<GroupId, Part>& parts() { return parts_; }
   [[nodiscard]] bool needs_absent_keys() const { return needs_absent_keys_; }
-  // Returns whether it is one command for all shards, such as FLUSHALL.
+  // Returns whether the operation is one command for all shards, such as FLUSHALL.
   [[nodiscard]] bool is_broadcast() const { return is_broadcast_; }
-  // Returns whether no shard may execute it after these replies of one. Errors do not stop an EXEC.
+  // Returns whether these replies of one shard abort the operation in all shards. Only a broadcast
+  // is aborted by an error; an EXEC is not.
   [[nodiscard]] bool is_failure(std::string_view replies) const {
     return is_broadcast_ && SplitCommand::is_failure(replies);
   }
 
-  // The outcome if a condition has failed.
+  // Returns the outcome for the client when a shard has refused its part: a watched key has
+  // changed, a key of MSETNX exists, or an import is running.
   [[nodiscard]] Outcome not_executed(const Outcome& of_part) const {
     if (std::holds_alternative<Outcome::Importing>(of_part.detail)) {
       Outcome refusal{Outcome::Kind::kReply};
@@ -61,7 +63,7 @@ class TransactionParts {
     }
     return {needs_absent_keys_ ? Outcome::Kind::kInteger : Outcome::Kind::kNone};
   }
-  // When all parts have their replies.
+  // Returns the merged replies of all commands. Every part must have its replies.
   [[nodiscard]] Outcome merged() const {
     std::map<GroupId, std::string_view> left;
     for (const auto& [shard, part] : parts_) left[shard] = part.replies;

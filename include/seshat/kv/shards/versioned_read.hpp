@@ -19,7 +19,8 @@
 
 namespace seshat::versioned_read {
 
-// The removals are read after the key, so that they cover the time since it was seen absent.
+// Computes a version that changes whenever one of the keys does. For an absent key, the record of
+// removals is read after the key, so that it includes every removal up to that lookup.
 [[nodiscard]] inline Lookup read_version(const ReadCall& call, std::uint64_t& version) {
   const auto add = [&](std::uint64_t number) {
     version += number;
