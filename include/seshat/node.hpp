@@ -42,7 +42,7 @@ class Node final : public LocalNode, private LeadershipObserver {
 
   [[nodiscard]] ReplicatedStore& store() override { return store_; }
   [[nodiscard]] const NodeView& view() const override { return view_; }
-  // For the checks of the simulator.
+  // Returns the node's components, so that the simulator can check them.
   [[nodiscard]] const node_info::Sources& parts() const { return view_.sources(); }
 
   // ---- the event loop
@@ -97,7 +97,8 @@ class Node final : public LocalNode, private LeadershipObserver {
 
   // ---- stopping
   void begin_shutdown() override {
-    life_.is_stopping = is_dirty_ = true;  // so that no shard is handed back
+    // Tell the peers at once, so that they do not transfer leadership back to this node.
+    life_.is_stopping = is_dirty_ = true;
     groups_.begin_stop();
     store_.backups().begin_stop();
   }
@@ -120,14 +121,15 @@ class Node final : public LocalNode, private LeadershipObserver {
  private:
   // How many frames from peers may wait for the event loop. Later ones are dropped.
   static constexpr std::size_t kMaxWaitingFrames = 4096;
-  // After its disk has stalled, shards do not return to this node for this long.
+  // How long this node declines to take back leadership after its disk has stalled.
   static constexpr std::uint64_t kDeclinesToLeadMs = 300'000;
-  // Used if the node has no peer port.
+  // A transport that drops all messages, for a node without a peer port.
   class NoTransport final : public Transport {
    public:
     void send(GroupId, raft::Message) override {}
   };
-  // Waiting requests are completed first, so that their clients get replies.
+  // Transfers the leadership of each group that has no waiting requests. The other groups complete
+  // their requests first, so that clients get replies.
   void transfer_leadership() {
     for (const auto& [id, replica] : groups_.replicas()) {
       if (replica->raft().is_leader() && replica->waiting() == 0) replica->transfer_leadership();
@@ -156,7 +158,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   void send_status();
   void leadership_changed(GroupId group) override;
 
-  // Each part gets the earlier ones that it needs.
+  // The order of the members matters: each is constructed from those above it.
   const Config& config_;
   NodeEnvironment environment_;
   const NodeClock& clock_ = environment_.clock;
@@ -186,7 +188,7 @@ class Node final : public LocalNode, private LeadershipObserver {
                                     [this](NodeId member) { return cluster_.dial_addr(member); }},
       logger_);
 
-  // What clients and operators use
+  // Services for clients and operators
   WriteLimits limits_{config_, cluster_};
   Publishing publishing_{cluster_.id(), clock_, cluster_};
   ShardReports reports_{groups_, cluster_, publishing_, clock_,
@@ -219,15 +221,16 @@ class Node final : public LocalNode, private LeadershipObserver {
 
   NoTransport no_transport_;
   KeyEventClasses key_event_classes_ = 0;
-  std::vector<std::function<void()>> events_;  // reused by drain()
-  std::map<GroupId, NodeId> leaders_;          // when leadership_changed() was last called; 0: none
+  std::vector<std::function<void()>> events_;  // buffer that drain() reuses
+  std::map<GroupId, NodeId> leaders_;          // last known leader of each group; 0: none
   std::uint64_t next_status_ms_ = 0;
   std::uint64_t declines_until_ms_ = 0;
   bool reported_disk_low_ = false;
   bool logged_disk_low_ = false;
   bool logged_cut_link_ = false;
-  ClusterVersion logged_version_ = ClusterVersion::kNewest;  // a new node logs no upgrade
-  bool is_dirty_ = false;  // other nodes should get the status now
+  // The last cluster version logged. It starts at kNewest, so that a new node logs no upgrade.
+  ClusterVersion logged_version_ = ClusterVersion::kNewest;
+  bool is_dirty_ = false;  // this node's status has changed and should be sent to its peers now
 };
 
 template <class>
@@ -246,7 +249,8 @@ extern template Result<std::unique_ptr<LocalNode>> Node::start<>(const Config&, 
 
 // ---- Starting -----------------------------------------------------------------------------------
 
-// The system group comes first, because it has the map.
+// Opens the peer port and starts all groups. The system group comes first, because it stores the
+// map of the others.
 inline Result<void> Node::begin() {
   Result<raft::Restored> system = cluster_.restore();
   if (!system) return system.error();
@@ -310,7 +314,7 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
     if (!restored) return restored.error();
     start_group(info, group, *std::move(restored));
   }
-  // A group without keys has hardly any entries.
+  // Divide the log memory among the shards that own keys. The others have hardly any entries.
   const std::set<GroupId> owners = owners_of(store_.routing().map());
   for (Shard* shard : groups_.shards()) {
     shard->replica().share_memory(environment_.raft, owners.contains(shard->id())
@@ -322,8 +326,8 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
   return {};
 }
 
-// Groups that are on all nodes get the same seed, so that one node tends to lead them. Their
-// heartbeats then share messages.
+// Starts the local replica of a group and registers it. Groups that are on all nodes get the same
+// seed, so that one node tends to lead them. Their heartbeats then share messages.
 inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restored restored) {
   raft::Config config = environment_.raft;
   config.id = cluster_.id();
@@ -364,7 +368,7 @@ inline Node::~Node() {
   store_.close();
   events_.clear();
   mailbox_.take(events_);
-  events_.clear();  // they may refer to objects of the storage
+  events_.clear();  // the events may refer to objects of the storage
   storage_.reset();
 }
 
@@ -436,8 +440,9 @@ inline void Node::log_changes() {
                {{"min_free_disk_mb", config_.limits.min_free_disk_mb}});
 }
 
-// A replica that the map has moved away is closed. A node that was just added again may still be
-// listed as removed, but it has a leader.
+// Moves leadership to the preferred nodes, and drops replicas that the map has moved away. A
+// replica that knows a leader is kept: it may just have been added again and still be listed as
+// removed.
 inline void Node::tick_placement() {
   Placement& placement = cluster_.placement();
   refresh_placement();

@@ -7,7 +7,7 @@
 //   end()     releases the frozen data
 //
 // With many shards, all of them hold back their writes until they are frozen (node/coordinator.hpp).
-// A hold has a deadline. If it has ended too early, the frozen rows show that, and all begins again.
+// A hold has a deadline. If it ended too early, the frozen rows show that, and the backup restarts.
 //
 // Shards of which this node has no replica are frozen by their leaders, and read from there.
 //
@@ -64,13 +64,14 @@
 
 namespace seshat {
 
-// The functions and keys of a frozen map as records, piece by piece. One thread at a time.
+// Converts a snapshot of a group's data into backup records, piece by piece. Only one thread at a
+// time may use it.
 class FrozenRecords {
  public:
   explicit FrozenRecords(std::shared_ptr<const OrderedMap> map, bool with_functions = true)
       : map_(std::move(map)), with_functions_(with_functions) {}
 
-  // Index, term, time and number of keys. The time is that of the last write; 0: there was none.
+  // Reads the snapshot's index, term, key count and time of the last write (0 if there was none).
   [[nodiscard]] Result<backup::Info> read_info() {
     const Result<MachineState> state = detail::read_state(*map_, kDataStateKey);
     if (!state) return Error{"ERR storage failure: " + state.error().text};
@@ -88,8 +89,8 @@ class FrozenRecords {
     });
     return info;
   }
-  // After read_info(): whether the rows belong to the moment of this hold. Without a hold, whether
-  // the group has all keys.
+  // Returns whether the snapshot was taken while the transaction `hold` blocked writes. If `hold`
+  // is empty, returns whether the group owns all keys. Call read_info() first.
   [[nodiscard]] bool is_of(TransactionId hold) const {
     std::string row;
     if (hold == TransactionId{}) return ownership_.absent.empty() && !ownership_.is_closed;
@@ -97,8 +98,8 @@ class FrozenRecords {
   }
   void include_users() { with_users_ = true; }
 
-  // About `size_bytes` of records, but at least one if there is any. Keys that had expired by the
-  // time of the last write are left out.
+  // Returns the next records: about `size_bytes`, but at least one if any are left. Skips keys that
+  // had expired by the time of the last write.
   [[nodiscard]] Result<std::string> read(std::size_t size_bytes) {
     std::string records;
     bool is_damaged = !read_users(size_bytes, records) ||
@@ -120,7 +121,7 @@ class FrozenRecords {
           if (is_damaged) return false;
           if (has_expired(*value, time_ms_)) return true;
           const std::optional<std::uint32_t> database = databases_.database_of(place->number);
-          if (!database) return true;  // it was emptied
+          if (!database) return true;  // the row's database was flushed
           if (ownership_.absent.has(unit_of(*database, slot_of(place->key)))) return true;
           const auto type =
               has_field_times(*value) ? backup::Type::kExpiringHash : backup_type_of(value->type);
@@ -193,7 +194,8 @@ class FrozenRecords {
     backup::append_record(record, records);
     return text.problem() == Lookup::kFound;
   }
-  // Works like read_elements() for a stream. `next_element_` is the position of its next part.
+  // Appends a record with the next parts of a stream, starting at position `next_element_`. Returns
+  // whether there are more.
   [[nodiscard]] Result<bool> read_parts(backup::Record record, std::string& records) {
     collections::Stream stream(*map_, record.value);
     std::string value;
@@ -238,53 +240,53 @@ class FrozenRecords {
   std::shared_ptr<const OrderedMap> map_;
   const bool with_functions_;
   bool with_users_ = false;
-  ChangedUsers users_;  // that are not returned yet
+  ChangedUsers users_;  // users that read() has not returned yet
   std::uint64_t time_ms_ = 0;
   DatabaseStates databases_;
   Ownership ownership_;
   std::size_t next_library_ = 0;
   std::string next_row_{1, kValuePrefix};
-  std::uint64_t next_element_ = 0;  // of the collection in that row
+  std::uint64_t next_element_ = 0;  // position within the collection at `next_row_`
 };
 
-// What a node asks of another one that has some shards of its backup, and the answer. These numbers
-// must never change.
+// An RPC request or reply for backing up shards that are on another node. The values of Kind are
+// part of the protocol and must never change.
 struct BackupStep {
   enum class Kind : std::uint8_t { kBegin = 1, kRead = 2, kKeep = 3, kEnd = 4 };
   Kind kind = Kind::kBegin;
   std::uint64_t id = 0;
-  std::vector<GroupId> shards = {};  // of kBegin
-  // Only in answers
+  std::vector<GroupId> shards = {};  // for kBegin: the shards to freeze
+  // The next four fields are set only in replies.
   std::string problem = {};
   std::vector<backup::ShardPosition> positions = {};
   std::uint64_t key_count = 0;
   std::string piece = {};
-  TransactionId hold = {};  // of kBegin
+  TransactionId hold = {};  // for kBegin: the transaction that blocks writes
 };
 
 class Backups final : public BackupSource {
  public:
   static constexpr std::size_t kMaxBackups = 2;
-  static constexpr std::size_t kMaxParts = 64;  // of backups that are read from other nodes
+  static constexpr std::size_t kMaxParts = 64;  // limit on partial backups served to other nodes
   static constexpr std::uint64_t kMaxIdleMs = 60'000;
   static constexpr std::size_t kPieceSizeBytes = 256 << 10;
 
   struct Environment {
     Storage& storage;
     const NodeClock& clock;
-    // Runs `work` on the loop. Any thread.
+    // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
-    // Calls the waiter when this node has applied every write that is acknowledged now.
+    // Calls the waiter once this node has applied all writes acknowledged before the call.
     std::function<void(GroupId, Waiter&)> catch_up;
     std::function<std::string(GroupId, Refusal)> refusal_text;
     std::function<std::string()> cluster_id;
-    // See Placement::remote_leader and Forwarding::call_backup.
+    // Returns the leader of a group that has no replica here (Placement::remote_leader).
     std::function<std::optional<Leadership>(GroupId)> remote_leader = [](GroupId) {
       return std::nullopt;
     };
     std::function<void(NodeId, const std::string& request, Waiter&)> call = {};
     const RoutingTable& routing = shared_default<RoutingTable>();
-    Coordinator* coordinator = nullptr;  // for many shards
+    Coordinator* coordinator = nullptr;  // blocks writes while several shards are frozen
   };
   using Begun = std::function<void(Result<BackupStart>)>;
   using Read = std::function<void(Result<std::string>)>;
@@ -315,7 +317,8 @@ class Backups final : public BackupSource {
       if (remote) elsewhere[remote->leader].push_back(group);
       if (!remote) reading.groups.emplace_back(reading, group);
     }
-    reading.awaited = reading.groups.size() + elsewhere.size() + 1;  // some may answer at once
+    // The extra 1 keeps the count above zero until all requests are sent; some complete at once.
+    reading.awaited = reading.groups.size() + elsewhere.size() + 1;
     for (const auto& [node, shards] : elsewhere) begin_on(node, shards, reading);
     for (Group& group : reading.groups) environment_.catch_up(group.id, group);
     caught_up(reading);
@@ -362,7 +365,7 @@ class Backups final : public BackupSource {
       if (!reading.is_busy && now_ms - reading.used_at_ms > kMaxIdleMs) end(id);
     }
   }
-  // A BackupStep of another node.
+  // Handles an encoded BackupStep from another node, and passes the reply to `waiter`.
   void answer(const std::string& request, Waiter& waiter);
 
  private:
@@ -384,7 +387,7 @@ class Backups final : public BackupSource {
 
     Reading& reading;
     const GroupId id;
-    std::shared_ptr<FrozenRecords> records;  // used by the pool while the reading is busy
+    std::shared_ptr<FrozenRecords> records;  // used by `pool_` while `reading.is_busy`
     backup::Info info;
   };
   struct Reading {
@@ -397,14 +400,14 @@ class Backups final : public BackupSource {
     TransactionId hold;
     bool has_keys_in_group_1 = true;
     std::deque<Group> groups;
-    std::size_t awaited = 0;  // groups that must still catch up, and then be frozen
+    std::size_t awaited = 0;  // number of catch-ups, and later of freezes, still in flight
     std::size_t next_group = 0;
-    std::map<NodeId, std::uint64_t> parts;  // backups on other nodes, until they were read
+    std::map<NodeId, std::uint64_t> parts;  // ids of unfinished partial backups, by node
     backup::Info of_parts;
     std::uint64_t kept_at_ms = 0;
-    std::string problem;  // why it can't begin
+    std::string problem;  // why the backup can't begin; empty if it can
     std::uint64_t used_at_ms = 0;
-    bool is_busy = true;  // something is under way that refers to this object
+    bool is_busy = true;  // an operation in flight refers to this object
     bool has_ended = false;
   };
 
@@ -413,7 +416,8 @@ class Backups final : public BackupSource {
 
   void begin_all(const Begun& done, int attempt, std::uint64_t began_ms) {
     constexpr int kMaxAttempts = 8;
-    constexpr std::uint64_t kAwaitLeadersMs = 2'000;  // of shards whose replicas have just moved
+    // How long to retry while a shard has no leader, as happens after its replicas have moved.
+    constexpr std::uint64_t kAwaitLeadersMs = 2'000;
     const auto begun = [=, this](Result<BackupStart> start) {
       if (start || is_stopping_) return done(std::move(start));
       const bool awaits_leader = start.error().text.starts_with("CLUSTERDOWN") &&
@@ -430,7 +434,8 @@ class Backups final : public BackupSource {
     };
     const std::vector<GroupId> groups = environment_.routing.data_groups();
     if (environment_.routing.has_one_owner()) return begin(groups, begun);
-    for (const GroupId group : groups) environment_.storage.write_soon(group);  // shortens the hold
+    // Flushing now shortens the time for which writes are blocked.
+    for (const GroupId group : groups) environment_.storage.write_soon(group);
     const TransactionId hold = environment_.coordinator->next_id();
     const auto frozen = [=, this,
                          shards = environment_.routing.shards()](Result<BackupStart> start) {
@@ -454,7 +459,7 @@ class Backups final : public BackupSource {
     const GroupInfo* group = environment_.routing.find(id);
     return group != nullptr && group->is_placed;
   }
-  // Only a whole backup has group 1.
+  // Returns how many partial backups other nodes are reading. Only full backups include group 1.
   [[nodiscard]] std::size_t count_of_parts() const {
     return static_cast<std::size_t>(std::ranges::count_if(readings_, [](const auto& reading) {
       return reading.second.groups.front().id != kFirstDataGroup;
@@ -473,14 +478,15 @@ class Backups final : public BackupSource {
   }
   void begin_on(NodeId node, const std::vector<GroupId>& shards, Reading& reading);
   void read_elsewhere(Reading& reading, const Read& done);
-  // `reading` may be deleted when this returns.
+  // Counts one completed catch-up, and freezes the groups after the last one. May delete `reading`.
   void caught_up(Reading& reading) {
     if (--reading.awaited != 0) return;
     if (!reading.problem.empty()) return begun(reading);
     reading.awaited = reading.groups.size();
     for (Group& group : reading.groups) freeze(group);
   }
-  // Each shard has a copy of the functions of group 1.
+  // Takes a snapshot of the group. Functions are backed up only from group 1, because the other
+  // shards have copies of them.
   void freeze(Group& group) {
     environment_.storage.freeze(group.id, [this, &group](const auto& map) {
       auto records = std::make_shared<FrozenRecords>(map, group.id == kFirstDataGroup);
@@ -519,7 +525,7 @@ class Backups final : public BackupSource {
     info.version = kVersion;
     return info;
   }
-  // On the pool. Empty: all groups have been read.
+  // Returns the next records, or an empty string after the last local group. Runs on `pool_`.
   [[nodiscard]] static Result<std::string> read_piece(Reading& reading) {
     for (; reading.next_group < reading.groups.size(); ++reading.next_group) {
       Result<std::string> piece = reading.groups[reading.next_group].records->read(kPieceSizeBytes);
@@ -527,7 +533,8 @@ class Backups final : public BackupSource {
     }
     return std::string();
   }
-  // Call it when nothing refers to the object any more. Removes it if it has ended.
+  // Marks the backup as idle, and deletes it if it has ended. Call it when no operation refers to
+  // `reading` any more.
   void settle(Reading& reading) {
     reading.is_busy = false;
     reading.used_at_ms = environment_.clock.now_ms();
@@ -550,11 +557,12 @@ class Backups final : public BackupSource {
   Environment environment_;
   std::map<std::uint64_t, Reading> readings_;
   CallbackWaiters waiters_;
-  std::size_t holding_ = 0;  // backups that have no Reading yet
+  std::size_t holding_ = 0;  // number of starting backups that are not in `readings_` yet
   std::vector<std::function<void()>> repeats_;
-  // Other nodes may still use the ids of an earlier process.
+  // The last backup id. It starts from the clock, because other nodes may still use ids from before
+  // this node restarted.
   std::uint64_t last_id_ = environment_.clock.wall_ms() << 10;
-  WorkPool pool_;  // one thread, from the first backup on
+  WorkPool pool_;  // one thread, started by the first backup
   bool has_thread_ = false;
   bool is_stopping_ = false;
 };
@@ -576,7 +584,7 @@ inline void Backups::begin_on(NodeId node, const std::vector<GroupId>& shards, R
        });
 }
 
-// After a failure, a piece may be lost. So the backup ends.
+// Reads the next piece from another node. A failure ends the backup, because a piece may be lost.
 inline void Backups::read_elsewhere(Reading& reading, const Read& done) {
   if (reading.parts.empty()) {
     settle(reading);
@@ -647,7 +655,7 @@ inline void Backups::answer(const std::string& request, Waiter& waiter) {
 class BackgroundSave {
  public:
   struct Environment {
-    std::string path;  // of the file
+    std::string path;  // path of the RDB file
     std::uint64_t min_free_disk_mb = 0;
     // Runs work on the loop; any thread may call it.
     std::function<void(std::function<void()>)> post;
@@ -687,7 +695,8 @@ class BackgroundSave {
       });
     });
   }
-  // Any thread; the loop waits for it.
+  // Appends records to the RDB file, or commits the file if `records` is empty. Runs on `pool_`;
+  // the event loop does not touch the file until it returns.
   [[nodiscard]] Result<void> write(std::string_view records) {
     if (Result<void> checked = check_disk(); !checked) return checked;
     if (!file_) {
@@ -708,7 +717,8 @@ class BackgroundSave {
     if (Result<void> finished = writer_->finish(); !finished) return finished;
     return file_->commit();
   }
-  // Storage::disk_low() would notice it up to a second later, and the file grows fast.
+  // Returns an error if free disk space is below the minimum. Storage::disk_low() is not enough: it
+  // lags by up to a second, and the file grows fast.
   [[nodiscard]] Result<void> check_disk() const {
     std::error_code error;
     const auto directory = std::filesystem::path(environment_.path).parent_path();
@@ -737,7 +747,7 @@ class BackgroundSave {
   const Environment environment_;
   SaveStatus status_;
   BackupStart start_;
-  // Used by the thread while it writes.
+  // The output file and its writer. The thread of `pool_` uses them during write().
   std::optional<backup::NewFile> file_;
   std::unique_ptr<backup::RdbWriter> writer_;
   bool has_thread_ = false;

@@ -32,11 +32,12 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     ClusterMember& cluster;
     SnapshotExchange& exchange;
     KeyReports& reports;
-    // Runs work on the loop. Any thread.
+    // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
   };
 
-  // `origin` and `first_id` are random, so that they differ in each process.
+  // `origin` is part of transaction ids, and `first_id` is the first id for forwarded requests.
+  // Both must be random, so that ids differ in each process.
   ClientStore(Environment node, RaftListener& listener, std::uint64_t origin,
               std::uint64_t first_id)
       : node_(std::move(node)),
@@ -47,13 +48,13 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
 
   [[nodiscard]] Forwarding& forwarding() { return forwarding_; }
-  // See LocalNode::await_leader.
+  // Returns whether some shard has no reachable leader now, but should elect one soon.
   [[nodiscard]] bool await_leader() {
     return elections_.update(node_.groups, node_.life.is_serving());
   }
-  // Releases what backups hold of the storage. No other call may follow.
+  // Ends all backups, which releases their storage snapshots. No other call may follow.
   void close() { backups_.reset(); }
-  // Counts the reads of this node's clients.
+  // Returns the number of reads by this node's clients.
   [[nodiscard]] std::uint64_t reads() const { return reads_; }
   [[nodiscard]] bool is_idle() const { return awaiting_.empty() && coordinator_.is_idle(); }
   void tick() {
@@ -69,7 +70,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     coordinator_.tick(shards);
   }
 
-  // Runs the work of await_change() that is due.
+  // Posts the await_change() callbacks whose group has changed, or all of them if `is_tick`.
   void wake(bool is_tick) {
     if (awaiting_.empty()) return;
     std::erase_if(awaiting_, [&](Awaiting& each) {
@@ -78,7 +79,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
       return true;
     });
   }
-  // Call it with each new map.
+  // Remembers which slots have moved away from this node's shards. Call it with each new shard map.
   void note_map() {
     for (const GroupInfo& before : std::exchange(
              shards_, routing().is_known() ? routing().map().shards : std::vector<GroupInfo>())) {
@@ -89,8 +90,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     }
   }
 
-  // A member that restarts has the users as they were when it stopped. One that was still joining
-  // may have only some of them.
+  // Initializes from the restored state. A restarted member trusts its stored ACL users, unless it
+  // was still joining and may have only some of them.
   void start() {
     const ClusterMember& cluster = node_.cluster;
     awaits_version_ = !cluster.membership().record() && node_.config.cluster.auto_upgrade;
@@ -99,7 +100,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
                    cluster.membership().state(cluster.id()) != MemberState::kJoining;
   }
   void set_remote_reader(RemoteReader* reader) { remote_reader_ = reader; }
-  // See LocalNode::end_write_pause.
+  // Returns true, once, when some paused requests can continue.
   [[nodiscard]] bool end_write_pause() {
     const auto has_room = [this](GroupId group) { return !forwarding_.is_full(group); };
     bool may_continue = std::erase_if(paused_, has_room) != 0;
@@ -109,7 +110,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
       may_continue = std::exchange(awaits_version_, false) || may_continue;
     return elections_.take_end() || may_continue;
   }
-  // Calls the waiter when this node has applied every write that is acknowledged now. Unlike
+  // Calls the waiter once this node has applied all writes acknowledged before the call. Unlike
   // read(), this does not depend on client.follower_reads.
   void catch_up(GroupId group, Waiter& waiter) {
     if (may_forward(group)) return forwarding_.read(group, 0, waiter);
@@ -124,7 +125,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     if (placement().leader(group) == NodeId{}) return std::nullopt;
     return node_.groups[group].raft().is_leader();
   }
-  // A preferred leader may have led before it was restarted.
+  // Returns whether this node may have led the group within the last `ms`. The preferred leader
+  // always counts, because it may have led before a restart.
   [[nodiscard]] bool was_master(GroupId group, std::uint64_t ms) const override {
     return routing().find(group)->preferred_leader == node_.cluster.id() ||
            node_.groups[group].has_led_within(ms);
@@ -139,7 +141,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] bool awaits_leader(GroupId group) const override {
     return elections_.is_awaited(group);
   }
-  // Operations that a read needs are always forwarded (Executor::wait_for_time).
+  // Appends the operation to the group's log, or forwards it to the leader. Operations that a read
+  // needs are forwarded even if the client would get a redirect (Executor::wait_for_time).
   WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (operation.type == OperationType::kScripts)
       operation.after_message = node_.publishing.last_sent();
@@ -163,8 +166,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
                         Waiter& waiter) override {
     Operation limited = operation;
     if (!node_.limits.fit_to_all_nodes(limited)) return waiter.failed(Refusal::kRequestTooLarge);
-    // With an old map, it would lock the keys of one shard again and again, while another one
-    // refuses.
+    // Postpone a retry while this node's shard map may be stale. Otherwise each attempt would lock
+    // keys in one shard, only to be refused by another.
     const raft::Raft& system = node_.cluster.raft();
     if (waited_ms != 0 && (system.last_applied() < system.commit_index() || system.disk_stalled()))
       return waiter.done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
@@ -196,7 +199,9 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     }
     node_.groups.replica(group).read(after.index, waiter);
   }
-  // A gateway stands for all shards (cluster/topology.hpp), so MOVED would contradict it.
+  // Returns whether requests are forwarded instead of redirected. With several shards, "auto"
+  // always forwards: clients may have been told that one node serves all slots (the gateway in
+  // cluster/topology.hpp), and MOVED would contradict that.
   [[nodiscard]] bool forwards(bool follows_moved) const override {
     using OnFollower = Config::OnFollower;
     const OnFollower on_follower = node_.config.client.on_follower;
@@ -209,8 +214,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] ChangedUsers take_changed_users() override {
     return node_.groups[kFirstDataGroup].take_changed_users();
   }
-  // A new node knows all users when it has applied the entries that were committed when it first
-  // knew the current commit index.
+  // Returns whether this node knows all ACL users. A new node does once it has applied its log up
+  // to the first up-to-date commit index that it has learned.
   [[nodiscard]] bool check_users() override {
     if (knows_users_) return true;
     const raft::Raft& raft = node_.groups.replica(kFirstDataGroup).raft();
@@ -263,7 +268,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     node_.storage.read_from_disk(group, how, std::move(work));
   }
   void post(std::function<void()> work) override { node_.post(std::move(work)); }
-  // A node that is still joining knows no voters.
+  // Returns whether fewer than a majority of the group's voters have free disk space. Returns false
+  // on a joining node, which knows no voters yet.
   [[nodiscard]] bool disk_is_full(GroupId group) const override {
     const std::vector<NodeId>& voters = placement().has_replica(group)
                                             ? node_.groups[group].raft().configuration().voters
@@ -274,14 +280,16 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     return !voters.empty() &&
            static_cast<std::size_t>(with_room) < raft::majority_of(voters.size());
   }
-  // A leader is limited by its log in memory, a follower by the requests that it has forwarded.
+  // Returns true if writes to the group must pause. A leader is limited by its log in memory, a
+  // follower by the requests that it has forwarded.
   [[nodiscard]] bool pause_if_full(GroupId group) override {
     Shard& data = node_.groups[group];
     if (data.raft().is_leader() || !forwarding_.is_full(group)) return data.pause_if_full();
     paused_.insert(group);
     return true;
   }
-  // A new cluster begins with 1.0. The wait ends, because a founder may be missing or older.
+  // Returns true while requests should wait for a new cluster to raise its version from 1.0. The
+  // wait is bounded, because a founding node may be down or run an older release.
   [[nodiscard]] bool pause_for_version() override {
     constexpr std::uint64_t kMaxWaitMs = 2000;
     if (!awaits_version_ || cluster_version() == ClusterVersion::kNewest) return false;
@@ -337,7 +345,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
   Index propose_forwarded(GroupId group, const std::string& bytes, Waiter& waiter) override {
     Result<Operation> operation = codec::decode_operation(bytes);
-    // The limits for sizes are those of the client's node.
+    // Sizes are not checked here: the node that forwarded the operation has applied its own limits.
     const kv::Limits limits{kAnySize, kAnySize, kAnySize, kAnySize, routing().databases()};
     const bool is_served = operation && (!has_scripts(operation->type) || all_have_lua()) &&
                            kv::is_proposable(*operation, limits);
@@ -379,7 +387,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
           operation.type == OperationType::kOutboxScripts ? DiskState::kHasRoom : disk_state(group);
     return node_.groups[group].propose(std::move(operation), waiter);
   }
-  // Scripts that drain a queue may use half of the reserve. This node can only measure its own.
+  // Returns the disk state to record in a script's log entry. Scripts that drain a queue may use
+  // half of limits.min_free_disk_mb. Only this node's free space can be measured for that.
   [[nodiscard]] DiskState disk_state(GroupId group) const {
     if (cluster_version() < ClusterVersion::k1_1 || !disk_is_full(group))
       return DiskState::kHasRoom;
@@ -391,12 +400,11 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] bool reads_stale() const {
     return node_.config.client.follower_reads == Config::FollowerReads::kStale;
   }
-  // This node is a follower, and its state is new enough for a read with follower_reads = "stale".
-  // The state must include the earlier writes of the same connection. Otherwise the leader is
-  // asked.
+  // Returns whether this follower may serve a read from its own data under follower_reads =
+  // "stale". The data must include `after`, the last write of the same connection.
   [[nodiscard]] bool serves_stale(GroupId group, WriteMark after) const {
     if (!reads_stale()) return false;
-    // The writes may have gone to another shard, from which this replica has not got the keys yet.
+    // This replica has not applied the latest key move, so it may lack writes to the moved keys.
     if (guard(group).current()->ownership->changed_in < routing().find(group)->changed_in)
       return false;
     const raft::Raft& raft = node_.groups.replica(group).raft();
@@ -411,7 +419,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] bool forwards(const Waiter& waiter) const {
     return waiter.is_forwarded() || forwards(waiter.follows_moved());
   }
-  // This node is a follower and knows the leader.
+  // Returns whether this node is a working follower that knows the group's leader.
   [[nodiscard]] bool may_forward(GroupId group) const {
     return !node_.groups[group].raft().is_leader() && placement().leader(group) != NodeId{} &&
            !node_.life.failure;
@@ -428,15 +436,15 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   std::unique_ptr<Backups> backups_ = make_backups();
   std::vector<Awaiting> awaiting_;
   std::uint64_t reads_ = 0;
-  std::vector<GroupInfo> shards_;  // of the last map
+  std::vector<GroupInfo> shards_;  // the shards at the last call of note_map()
   KeyUnits former_slots_;
   std::uint64_t former_until_ms_ = 0;
   RemoteReader* remote_reader_ = nullptr;
   bool knows_users_ = false;
   bool awaits_version_ = false;
-  std::uint64_t version_due_ms_ = 0;        // 0: no request has waited for it
-  std::optional<Index> users_complete_at_;  // see check_users()
-  std::set<GroupId> paused_;                // too many of their writes are forwarded
+  std::uint64_t version_due_ms_ = 0;        // deadline of pause_for_version(); 0: not set yet
+  std::optional<Index> users_complete_at_;  // log index at which all ACL users are known
+  std::set<GroupId> paused_;                // groups with too many forwarded writes in flight
 };
 
 }  // namespace seshat

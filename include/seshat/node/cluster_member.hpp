@@ -55,15 +55,15 @@ class ClusterMember final : public Group,
  public:
   struct Environment {
     const Config& config;
-    std::string http_addr;  // see NodeEnvironment
+    std::string http_addr;  // advertised HTTP address; empty if there is none
     Storage& storage;
     const NodeClock& clock;
     std::function<std::uint64_t()> random;
-    // Runs `work` on the loop. Any thread.
+    // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
-    // Stops the node. `what`: the reason; `headline`: the message in the log.
+    // Stops the node. The arguments are the reason and the log message.
     std::function<void(std::string, std::string_view)> fail;
-    // Starts those that do not run yet. The storage has opened them.
+    // Starts the given groups, unless they already run. The storage must have opened them.
     std::function<Result<void>(const std::vector<GroupInfo>&)> start_groups;
   };
 
@@ -79,13 +79,13 @@ class ClusterMember final : public Group,
   // Decides how this node began: alone, as a founder, or by joining a cluster. Call it before a
   // port is open, because handshakes depend on it.
   [[nodiscard]] Result<void> resolve_origin();
-  // `network`: null without a peer port.
+  // Sets the peer network, which is null if the node has no peer port.
   void connect(Network* network) { network_ = network; }
   [[nodiscard]] Network* network() const { return network_; }
   void start(Start with) override;
-  // For each group that has started.
+  // Registers the local replica of a group. Call it for each group that has started.
   void add(Replica& replica);
-  // Opens the groups of the map that this node knows. Blocks on the disk.
+  // Opens and starts the groups in the current shard map. Blocks on the disk.
   [[nodiscard]] Result<void> open_groups();
   // Returns an error if this node has peers but no peer port.
   [[nodiscard]] Result<void> check_peer_port() const;
@@ -101,7 +101,7 @@ class ClusterMember final : public Group,
   void refresh_self();
   void log_forgetting() { forgetting_.log(replicas_); }
 
-  // See PeerEvents.
+  // Accepts or refuses a peer's handshake. This and the next three functions handle PeerEvents.
   void greet(const Hello& hello, const std::function<void(HelloReply)>& answer);
   void peer_up(NodeId peer, const Hello& hello);
   void peer_refused(NodeId peer, const HelloReply& refusal);
@@ -126,9 +126,8 @@ class ClusterMember final : public Group,
     return std::count_if(dialed.begin(), dialed.end(),
                          [&](const auto& peer) { return is_connected(peer.first); });
   }
-  // Whether `node` is connected and has reported its status lately; true for this node.
-  // When the network fails, connections break only after some seconds, but status reports stop at
-  // once. So both must be present.
+  // Returns whether `node` is this node, or is connected and has reported its status recently.
+  // After a network failure, a connection takes seconds to break, but status reports stop at once.
   [[nodiscard]] bool reaches(NodeId node) const {
     if (node == id()) return true;
     const PeerStatuses::Heard* heard = peer_statuses_.last_heard(node);
@@ -136,14 +135,14 @@ class ClusterMember final : public Group,
     return is_connected(node) &&
            (heard == nullptr || now_ms - heard->at_ms <= 2 * kStatusIntervalMs);
   }
-  // Whether `node` has forgotten entries of the group and has not caught up yet, as far as this
-  // node knows.
+  // Returns whether `node` is known to have lost log entries that it had acknowledged in this
+  // group, and has not caught up yet.
   [[nodiscard]] bool has_forgotten(NodeId node, const Replica& replica) const;
-  // Whether this node seems to be connected to a majority of the group's voters. Those that have
-  // forgotten entries do not count.
+  // Returns whether this node can reach a majority of the group's voters. Voters that have lost
+  // acknowledged entries do not count.
   [[nodiscard]] bool reaches_majority(const Replica& replica) const;
-  // Returns whether its connections tell which nodes are alive. They do not while it is still
-  // dialing after its start, or once the others drop it because it leaves.
+  // Returns whether this node's connections show reliably which nodes are alive. They do not just
+  // after startup, or once the node is leaving the cluster and its peers disconnect it.
   [[nodiscard]] bool can_judge_majority() const {
     constexpr std::uint64_t kDialingMs = 2'000;
     const MemberState state = membership_.state(id()).value_or(MemberState::kActive);
@@ -155,10 +154,10 @@ class ClusterMember final : public Group,
   [[nodiscard]] bool is_joining() const { return joining_ != nullptr; }
   [[nodiscard]] const Joining* joining() const { return joining_.get(); }
   [[nodiscard]] bool is_reading_records() const { return is_reading_; }
-  // This node was removed from its cluster and can stop.
+  // Returns whether this node was removed from its cluster and can stop.
   [[nodiscard]] bool was_removed() const { return was_removed_; }
   [[nodiscard]] bool may_vote() const { return may_vote_; }
-  // The address that this node dials for `member`.
+  // Returns the address to dial for `member`. cluster.dial overrides the advertised address.
   [[nodiscard]] std::string dial_addr(NodeId member) const {
     const auto instead = dial_.find(member.value);
     return instead == dial_.end() ? membership_.addr(member) : instead->second;
@@ -167,7 +166,7 @@ class ClusterMember final : public Group,
     dial_ = dial;
     refresh_peers();
   }
-  // These addresses for all other members.
+  // Returns the address to dial for each other member.
   [[nodiscard]] std::map<NodeId, std::string> dialed() const;
   [[nodiscard]] const std::map<NodeId, std::string>& other_nodes() const override {
     return peer_statuses_.dialed();
@@ -180,14 +179,14 @@ class ClusterMember final : public Group,
                                : PeerLink::Pushed::kLost;
   }
 
-  // By the newest map that this node knows.
+  // Returns the routing table of the newest shard map that this node knows.
   [[nodiscard]] const RoutingTable& routing() const { return routing_; }
   [[nodiscard]] Placement& placement() { return placement_; }
   [[nodiscard]] const Placement& placement() const { return placement_; }
 
  private:
   static constexpr std::string_view kCouldNotJoin = "stopping: this node can't join the cluster";
-  // ClusterChanges answers within its own timeout; this adds time for the network.
+  // Timeout for RPCs to other nodes: the timeout of ClusterChanges plus a margin for the network.
   static constexpr std::uint64_t kCallTimeoutMs = 45'000;
 
   // The parts of this node's Hello that change. Compared in every iteration of the event loop.
@@ -204,7 +203,7 @@ class ClusterMember final : public Group,
     friend bool operator==(const HelloState&, const HelloState&) = default;
   };
 
-  // ClusterChanges::OtherNodes
+  // ---- ClusterChanges::OtherNodes
   [[nodiscard]] std::optional<NodeStatus> fresh_status(NodeId node) const override {
     if (!is_connected(node)) return std::nullopt;
     return peer_statuses_.fresh_status(node, environment_.clock.now_ms());
@@ -235,7 +234,7 @@ class ClusterMember final : public Group,
     const History now = history();
     return membership_.hello(now.log_is_empty, now.voted_for_another);
   }
-  // Any thread.
+  // Returns the groups in `map`, without the SQL group if SQL is disabled. Any thread may call it.
   [[nodiscard]] std::vector<GroupInfo> own_groups(const ShardMap& map) const {
     std::vector<GroupInfo> groups = groups_of(map);
     std::erase_if(groups, [this](const GroupInfo& group) {
@@ -243,7 +242,8 @@ class ClusterMember final : public Group,
     });
     return groups;
   }
-  // A node that has joined gets the older maps from the log.
+  // Switches to a new shard map and opens its groups. Ignores maps older than the current one,
+  // which a newly joined node sees while it replays the log.
   [[nodiscard]] Result<void> follow(const ShardMap& map) {
     if (map.epoch < routing_.map().epoch) return {};
     const RoutingTable before = std::exchange(routing_, RoutingTable(map));
@@ -255,7 +255,7 @@ class ClusterMember final : public Group,
   void read_records();
   void set_records(const Result<std::optional<ClusterMembership>>& membership,
                    const Result<std::optional<ShardMap>>& shard_map);
-  // A new record may refuse a peer that was accepted earlier.
+  // Disconnects peers that were accepted earlier, but that the new membership record refuses.
   void disconnect_refused() {
     for (const auto& [peer, addr] : peer_statuses_.dialed()) {
       const auto seen = membership_.peer(peer);
@@ -270,7 +270,8 @@ class ClusterMember final : public Group,
     if (network_ == nullptr) return;
     if (peer_statuses_.set(dialed())) network_->set_peers(peer_statuses_.dialed());
   }
-  // A peer is present if it is connected, or if its status still arrives over its own connection.
+  // Forgets peers that are neither connected nor sending status reports. Does nothing once this
+  // node has data.
   void forget_silent_peers() {
     if (!own_hello().empty) return;
     const std::uint64_t since_ms = environment_.clock.now_ms() - 2 * kStatusIntervalMs;
@@ -310,7 +311,7 @@ class ClusterMember final : public Group,
   }
   void end_joining() {
     joining_.reset();
-    refresh_self();  // before the new peers are dialed
+    refresh_self();  // update the Hello before dialing the new peers
     refresh_peers();
     for (const auto& [node, greet] : std::exchange(early_hellos_, {})) greet();
   }
@@ -320,20 +321,21 @@ class ClusterMember final : public Group,
   Logger logger_;
   Membership membership_;
   SystemMachine machine_;
-  std::map<GroupId, Replica*> replicas_;  // of all groups
+  std::map<GroupId, Replica*> replicas_;  // the local replica of every open group
   RoutingTable routing_{founding_map(1), false};
   const std::uint64_t started_ms_ = environment_.clock.now_ms();
-  std::optional<std::uint64_t> first_tick_ms_;  // opening the groups may take seconds
+  // Time of the first tick. It may be seconds after `started_ms_`, because opening groups is slow.
+  std::optional<std::uint64_t> first_tick_ms_;
   std::unique_ptr<ClusterChanges> changes_;
   Network* network_ = nullptr;
 
-  std::unique_ptr<Joining> joining_;                      // until this node has joined
-  std::map<NodeId, std::function<void()>> early_hellos_;  // answers to handshakes until then
+  std::unique_ptr<Joining> joining_;                      // null unless this node is joining
+  std::map<NodeId, std::function<void()>> early_hellos_;  // handshakes to answer after joining
 
   std::string fresh_cluster_id_;
   std::optional<RecordWriter> record_writer_;
-  bool is_reading_ = false;   // the records are being read from disk
-  bool reads_again_ = false;  // they have changed since, so read them again
+  bool is_reading_ = false;   // the membership and shard map are being read from disk
+  bool reads_again_ = false;  // the records changed during the current read
 
   PeerStatuses peer_statuses_;
   Placement placement_{{membership_, routing_, environment_.clock,
@@ -343,8 +345,8 @@ class ClusterMember final : public Group,
                         environment_.config.cluster.replace_after_secs * 1000}};
   ForgettingLog forgetting_{logger_, environment_.config.node.data_dir};
   std::uint64_t next_forget_ms_ = 0;
-  std::optional<HelloState> hello_state_;  // of the last Hello
-  bool has_met_majority_ = false;          // since it started
+  std::optional<HelloState> hello_state_;  // state from which the last Hello was built
+  bool has_met_majority_ = false;          // this node has reached a majority since it started
   bool has_voted_ = false;
   bool may_vote_ = false;
   bool was_removed_ = false;
@@ -374,7 +376,7 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
                    environment_.storage.is_new()},
                   {}),
       fresh_cluster_id_(hex_16(environment_.random())) {
-  fresh_cluster_id_ += hex_16(environment_.random());  // 32 digits
+  fresh_cluster_id_ += hex_16(environment_.random());  // two halves make 32 hex digits
 }
 
 inline Result<raft::Restored> ClusterMember::restore() {
@@ -407,7 +409,7 @@ inline Result<void> ClusterMember::resolve_origin() {
   if (!settled->warning.empty()) logger_.warn(settled->warning);
   if (Result<void> recorded = storage.record_origin(settled->origin); !recorded) return recorded;
   membership_.set_founders(settled->origin.founders, settled->origin.incarnations);
-  // Depends on how the node began, not on its present settings.
+  // Use the recorded origin, because the settings may have changed since the first start.
   const bool was_alone = !settled->origin.joins() && settled->origin.founders.size() == 1;
   storage.set_ends_on_damage(membership_.record() ? membership_.roles().voters.size() > 1
                                                   : !was_alone);
@@ -506,9 +508,9 @@ inline void ClusterMember::become_founder(const Origin& origin) {
   end_joining();
 }
 
-// A member does not need cluster.join_addr. But if a node of another cluster answers at this
-// address, this node has the wrong data directory. No answer is no error, because that node may no
-// longer exist. After `seshat recover`, the setting names a node of the old cluster.
+// Stops this node if cluster.join_addr belongs to another cluster, which means that the data
+// directory is the wrong one. It is no error if nobody answers, because that node may be gone. The
+// check is skipped after `seshat recover`, when the setting still names a node of the old cluster.
 inline void ClusterMember::check_cluster() {
   const Config& config = environment_.config;
   const bool was_recovered = !membership_.record()->recovered_from.empty();
@@ -543,7 +545,8 @@ inline void ClusterMember::tick() {
   forget_silent_peers();
 }
 
-// The lost nodes may have returned. So the request ends as soon as a shard has any leader.
+// Makes this node the only voter of the shards named by `seshat recover --shards`. A shard is taken
+// off that list as soon as it has any leader, because its lost nodes may have returned.
 inline void ClusterMember::recover_shards() {
   constexpr std::uint64_t kPatienceMs = 3'000;
   std::vector<GroupId> shards = environment_.storage.identity().recovers;
@@ -559,8 +562,9 @@ inline void ClusterMember::recover_shards() {
   }
 }
 
-// Lost nodes that return are a minority of the cluster, but may be the majority of a shard. They
-// must not elect its leader before they could learn that they are fenced.
+// A node votes in a shard with its own replica set only after it has reached a majority of the
+// cluster. Otherwise nodes that were given up as lost could return, form a majority of that shard,
+// and elect a leader before they learn that they are fenced.
 inline void ClusterMember::refresh_self() {
   for (const auto& [group, replica] : replicas_) {
     has_voted_ = has_voted_ || (may_vote_ && replica->raft().voted_for() != NodeId{});
@@ -582,7 +586,8 @@ inline void ClusterMember::refresh_self() {
   network_->set_hello(own_hello());
 }
 
-// A leader knows it sooner than the member's next status report could tell.
+// Checks the local Raft state first, because a leader learns of lost entries before the member's
+// next status report arrives.
 inline bool ClusterMember::has_forgotten(NodeId node, const Replica& replica) const {
   if (std::ranges::count(replica.raft().members_that_forgot(), node) != 0) return true;
   const PeerStatuses::Heard* heard = peer_statuses_.last_heard(node);
@@ -621,7 +626,7 @@ inline void ClusterMember::handle(const CallRequest& request,
   changes_->handle(request, send);
 }
 
-// Removes the member. The empty node then asks again, and joins.
+// Removes a member that has lost its disk. That node then repeats its join request and is added.
 inline void ClusterMember::replace_member(NodeId node,
                                           const std::function<void(CallReply)>& answer) {
   const bool is_current =
@@ -645,7 +650,8 @@ inline void ClusterMember::greet(const Hello& hello,
   // restart, a node that is still joining knows the id of its cluster, and accepts the members:
   // they send it the record that ends joining, even if the node at cluster.join_addr is gone.
   if (joining_ && membership_.cluster_id().empty()) {
-    // The reply to the request may be lost, and the node that was asked may have left since.
+    // Remember this peer as another address to join through. The reply to the join request may be
+    // lost, and the node that got the request may have left since.
     if (hello.to == id()) joining_->learn(hello.addr);
     if (hello.to == id() && !hello.cluster_id.empty() && joining_->founding() != nullptr)
       joining_->founding()->note_cluster();
@@ -697,7 +703,8 @@ inline void ClusterMember::peer_refused(NodeId peer, const HelloReply& refusal) 
 
 // ---- The system group's records -----------------------------------------------------------------
 
-// One read at a time, because the results of two reads could arrive in the wrong order.
+// Reads the membership record and the shard map in the background. Only one read runs at a time,
+// because the results of two could arrive in the wrong order.
 inline void ClusterMember::read_records() {
   if (is_reading_) {
     reads_again_ = true;
@@ -706,7 +713,8 @@ inline void ClusterMember::read_records() {
   is_reading_ = true;
   environment_.storage.read_from_disk(kSystemGroup, DiskRead::kLive, [this](const OrderedMap& map) {
     Result<std::optional<ShardMap>> shard_map = read_shard_map(map);
-    if (shard_map && *shard_map) {  // new groups are created here, so that the loop does not wait
+    // Open new groups on this thread, so that the event loop does not wait for the disk.
+    if (shard_map && *shard_map) {
       *shard_map = completed(**shard_map);
       const Result<void> opened = environment_.storage.open_groups(own_groups(**shard_map));
       if (!opened) shard_map = opened.error();
@@ -749,14 +757,14 @@ inline void ClusterMember::set_records(const Result<std::optional<ClusterMembers
   Storage& storage = environment_.storage;
   if (storage.identity().cluster_id.empty()) storage.set_cluster_id(record.cluster_id);
   membership_.set_record(record);
-  refresh_self();  // before the new peers are dialed
+  refresh_self();  // update the Hello before dialing the new peers
   storage.set_ends_on_damage(membership_.roles().voters.size() > 1);
   if (joining_ && membership_.is_listed()) end_joining();
   refresh_peers();
   disconnect_refused();
 }
 
-// A leader that lost its quorum needs no check.
+// A leader that stepped down for lack of a quorum reports false, whatever its connections show.
 inline bool ClusterMember::reaches_majority(const Replica& replica) const {
   const raft::Raft& raft = replica.raft();
   if (raft.lost_quorum()) return false;

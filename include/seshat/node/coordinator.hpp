@@ -66,15 +66,15 @@ class Coordinator {
     GroupId id;
     std::shared_ptr<const Guard> guard;
     bool leads = false;
-    bool is_current = false;  // it has a leader, and is not far behind
+    bool is_current = false;  // the replica knows a leader and is not far behind it
   };
 
-  // `origin`: a random number.
+  // `origin` is a random number that makes the transaction ids of this process unique.
   Coordinator(ReplicatedStore& store, const NodeClock& clock, std::uint64_t origin)
       : store_(store), clock_(clock), origin_(origin) {}
 
-  // Makes one attempt, for a request that has waited `waited_ms`. The waiter is called as by
-  // Replica::propose.
+  // Makes one attempt to commit a multi-shard operation whose request has already waited
+  // `waited_ms`. Calls the waiter as Replica::propose does.
   void commit(const Operation& operation, std::uint64_t waited_ms, Waiter& waiter) {
     constexpr std::uint64_t kUnrankedMs = 100;
     if (operation.layout != store_.routing().layout())
@@ -86,7 +86,8 @@ class Coordinator {
       return lock_whole_shards(attempt, waited_ms);
     }
     attempt->home = parts.rbegin()->first;
-    // With one participant, it locks shards in their order, and needs no rank unless it starves.
+    // The rank is the priority for locks (node/lock_queue.hpp). A transaction over two shards locks
+    // them in order and can't deadlock, so it needs a rank only if it starves.
     if (operation.awaits_locks && (parts.size() > 2 || waited_ms > kUnrankedMs))
       attempt->rank = waited_ms + 1;
     prepare(attempt);
@@ -95,15 +96,15 @@ class Coordinator {
   // Returns the last entry that this node has proposed for a transaction.
   [[nodiscard]] WriteMark last_step(GroupId shard) const { return last_steps_.at(shard.value); }
 
-  // Stops the writes of all shards until release(), or for about kTimeoutMs. They have no
-  // transaction in flight when the waiter gets kOk.
+  // Blocks writes to all shards until release(), or for about kTimeoutMs. When the waiter gets kOk,
+  // no other transaction is in flight.
   void hold_writes(TransactionId id, Waiter& waiter) {
     const Operation nothing{.type = OperationType::kTransaction,
                             .arguments = {"0"},
                             .layout = store_.routing().layout()};
     const auto attempt = std::make_shared<Attempt>(id, nothing, store_.routing(), waiter);
     for (const GroupId shard : store_.routing().shards()) attempt->divided.parts()[shard];
-    lock_whole_shards(attempt, UINT32_MAX);  // it outranks all requests
+    lock_whole_shards(attempt, UINT32_MAX);  // the longest wait gives the highest lock priority
   }
   void release(TransactionId id, const std::vector<GroupId>& shards) {
     for (const GroupId shard : shards) send_until_done(shard, {.kind = Kind::kFinish, .id = id});
@@ -146,11 +147,11 @@ class Coordinator {
 
     const TransactionId id;
     const std::string bytes;
-    Operation operation;  // without its arguments
+    Operation operation;  // the original operation, without its arguments
     TransactionParts divided;
     Waiter& waiter;
     State state = State::kPreparing;
-    GroupId home;  // 0: it only takes locks
+    GroupId home;  // the shard that stores the decision; 0 if the attempt only takes locks
     std::uint64_t rank = 0;
     std::vector<GroupId> locked;  // participants that have prepared, or may have
     std::size_t reply_bytes = 0;
@@ -159,7 +160,8 @@ class Coordinator {
 
   // ---- kPreparing
 
-  // First checks that every shard answers. Otherwise a hung shard would keep the others locked.
+  // Locks all keys of each participant. First checks that every shard answers, because a hung shard
+  // would keep the others locked.
   void lock_whole_shards(const AttemptPtr& attempt, std::uint64_t waited_ms) {
     attempt->operation.awaits_locks = true;
     attempt->rank = waited_ms + kTimeoutMs;
@@ -226,7 +228,8 @@ class Coordinator {
                         waiters_.add(done, failed)));
   }
 
-  // A part that only reads need not run again.
+  // Finishes all participants and replies to the client. A participant that only reads is just
+  // unlocked, because its commands need not run again.
   void on_committed(const AttemptPtr& attempt) {
     const auto writes = [&](GroupId shard) { return attempt->divided.parts().at(shard).writes; };
     const auto reply = [attempt](bool is_visible) {
@@ -282,12 +285,14 @@ class Coordinator {
     return {Outcome::Kind::kRetry, 0, attempt.bytes};
   }
 
-  // Late answers of other participants come here, too.
+  // Unlocks the participants and, unless the attempt has already ended, reports `outcome`. It is
+  // called again for participants that answer after the abort.
   void abort(Attempt& attempt, const Outcome& outcome) {
     release(attempt.id, std::exchange(attempt.locked, {}));
     if (attempt.state != State::kEnded) attempt.end().done(outcome);
   }
-  // Without kCommit, nothing is done, whatever has become of the step.
+  // Unlocks the participants and reports `refusal`. An unknown outcome is reported as kNotLeader,
+  // because no key changes without kCommit.
   void abort(Attempt& attempt, Refusal refusal) {
     raft::require(attempt.state != State::kDeciding || !may_have_run(refusal),
                   "a transaction is aborted that may be committed");
@@ -298,7 +303,7 @@ class Coordinator {
 
   // ---- After the decision. Any node may take these steps, and repeat them.
 
-  // `then` learns whether all have finished.
+  // Sends kFinish to all participants, and calls `then` with whether all have applied it.
   void finish_all(
       TransactionId id, GroupId home, const std::vector<GroupId>& participants,
       const std::function<bool(GroupId)>& writes,
@@ -331,7 +336,8 @@ class Coordinator {
     });
   }
 
-  // Repeats the step for kTimeoutMs, as a request that waits for a leader is repeated.
+  // Proposes the step to the shard, and retries for up to kTimeoutMs. Calls `done` with the
+  // outcome, or with null if it gives up.
   void send_until_done(
       GroupId shard, const CommitStep& step,
       const CallbackWaiters::Callback& done = [](const Outcome*) {}, std::uint64_t until_ms = 0) {
@@ -381,7 +387,8 @@ class Coordinator {
   std::uint64_t stamp_ = 0;
   CallbackWaiters waiters_;
   std::array<WriteMark, kMaxGroups> last_steps_{};
-  std::map<GroupId, std::vector<TransactionId>> finished_;  // by their homes
+  // Finished transactions for which the next tick sends kForget, by home shard.
+  std::map<GroupId, std::vector<TransactionId>> finished_;
   // When this node first saw each open transaction, or last tried to complete it.
   std::map<std::pair<GroupId, TransactionId>, std::uint64_t> seen_at_ms_;
 };

@@ -22,6 +22,8 @@
 
 namespace seshat {
 
+// Measures how long ago the oldest entry that is not applied yet was committed.
+//
 //   time              -300 ms    -200 ms    -100 ms    now
 //   commit index        100        200        300      400
 //   applied                          └─ 230               so the node is 100 ms behind
@@ -32,7 +34,7 @@ class ApplyLag {
  public:
   static constexpr std::uint64_t kLong = std::numeric_limits<std::uint64_t>::max();
 
-  // Call this with each tick. `committed`: the highest commit index that this node knows.
+  // Samples the log's progress; call it every tick. `committed` is the highest known commit index.
   void note(std::uint64_t now_ms, bool has_leader, Index committed, Index applied) {
     if (!has_leader) {
       seen_.clear();
@@ -45,7 +47,8 @@ class ApplyLag {
     seen_.push_back({now_ms, committed});
     while (now_ms - seen_.front().at_ms > kKeptMs) seen_.pop_front();
   }
-  // kLong: this node knows no leader, or has not caught up since it found one.
+  // Returns how far applying lags behind committing. Returns kLong if this node knows no leader, or
+  // has not caught up since it found one.
   [[nodiscard]] std::uint64_t behind_ms(std::uint64_t now_ms, Index applied) const {
     if (seen_.empty() || (!has_caught_up_ && applied < first_)) return kLong;
     const auto missing = std::find_if(seen_.begin(), seen_.end(),
@@ -61,9 +64,9 @@ class ApplyLag {
     std::uint64_t at_ms;
     Index committed;
   };
-  std::deque<Seen> seen_;       // oldest first
-  Index first_;                 // was committed when the node heard from a leader again
-  bool has_caught_up_ = false;  // has applied first_
+  std::deque<Seen> seen_;       // recent samples of the commit index, oldest first
+  Index first_;                 // commit index when the node last found a leader
+  bool has_caught_up_ = false;  // the node has applied `first_`
 };
 
 // Notices that a group has work, but commits nothing.
@@ -71,7 +74,8 @@ class CommitStall {
  public:
   static constexpr std::uint64_t kLimitMs = 5000;
 
-  // Call this with each tick. `has_work`: entries are not committed yet, or the log refuses new ones.
+  // Samples the commit index; call it every tick. `has_work` means that some entries are not
+  // committed yet, or that the log refuses new ones.
   void note(std::uint64_t now_ms, bool has_work, Index committed) {
     if (!has_work || committed != committed_) since_ms_.reset();
     if (has_work && !since_ms_) since_ms_ = now_ms;
@@ -86,6 +90,8 @@ class CommitStall {
   Index committed_;
 };
 
+// Measures the round-trip time from a leader to each follower.
+//
 //   leader ── heartbeat of round 7 ──> follower
 //          <── reply of round 7 ──────┘            the time in between is added to the histogram
 //
@@ -94,8 +100,8 @@ class RoundTrips {
  public:
   using Time = std::chrono::steady_clock::time_point;
 
-  // Call this when the leader of a group has sent messages. `round`: the latest one, 0: none yet.
-  // now() is called for each new round only.
+  // Records when the group's leader sent heartbeat round `round` (0 if it has sent none yet). Calls
+  // now() only if the round is new.
   template <class Now>
   void sent(GroupId id, Term term, std::uint64_t round, Now now) {
     Group& group = groups_[id];
@@ -119,7 +125,7 @@ class RoundTrips {
     times_[from].add(static_cast<std::uint64_t>(took.count()));
   }
 
-  // By peer.
+  // Returns a histogram of round-trip times in microseconds for each peer.
   [[nodiscard]] const std::map<NodeId, Histogram>& times() const { return times_; }
 
  private:
@@ -130,9 +136,9 @@ class RoundTrips {
   struct Group {
     Term term;
     std::uint64_t last_sent = 0;
-    // Later rounds overwrite these, so a peer that is more rounds behind is not measured.
+    // Ring buffer of recent rounds. A peer that lags by more rounds than fit is not measured.
     std::array<Round, 64> rounds{};
-    std::map<NodeId, std::uint64_t> answered = {};  // the latest round of each peer
+    std::map<NodeId, std::uint64_t> answered = {};  // the latest round that each peer has answered
   };
 
   std::map<GroupId, Group> groups_;
@@ -155,21 +161,22 @@ class Batching {
   // Positions in the leader's log.
   struct Log {
     std::uint64_t committed;
-    std::uint64_t handed_out;  // up to here, entries were given to the disk and the network
+    std::uint64_t handed_out;  // last index passed to the disk and the network
     std::uint64_t last;
   };
 
-  // The longest wait. It is also limited to the time of two rounds.
+  // The longest delay of a write. The delay is also limited to two rounds of replication.
   static constexpr std::chrono::microseconds kMaxWait{5000};
-  // With fewer writes, waiting for a late client costs the others more than separate rounds.
+  // The fewest concurrent writes for which batching pays off. With fewer, waiting for a late client
+  // costs more than separate rounds.
   static constexpr std::uint64_t kMinWrites = 4;
 
-  // Whether writes may wait at all, from the next call of waits() on.
+  // Enables or disables batching, from the next call of waits() on.
   void allow(bool allowed) { allowed_ = allowed; }
   [[nodiscard]] bool allowed() const { return allowed_; }
 
-  // Call it in each iteration of the event loop before entries are sent. True: new entries wait,
-  // and waits() must be called again by until(). False: send all of them now.
+  // Returns true if new entries should wait for more; call it again by until() in that case. Call
+  // it in each iteration of the event loop, before entries are sent.
   [[nodiscard]] bool waits(const Log& log, Clock::time_point now) {
     note_commit(log.committed, now);
     const std::uint64_t waiting = log.last - log.handed_out;
@@ -189,7 +196,7 @@ class Batching {
     return false;
   }
   [[nodiscard]] std::optional<Clock::time_point> until() const { return until_; }
-  // Call it when this node is not the leader.
+  // Forgets the current batch and all estimates. Call it when leadership changes.
   void reset() {
     until_.reset();
     round_.reset();
@@ -197,7 +204,7 @@ class Batching {
     round_time_ = {};  // so that the first write of a later term does not wait
   }
 
-  // How many rounds waited for more writes.
+  // Returns how many rounds of replication were delayed to wait for more writes.
   [[nodiscard]] std::uint64_t rounds() const { return rounds_; }
 
  private:
@@ -212,8 +219,8 @@ class Batching {
     round_time_ += (now - round_->began - round_time_) / 8;
     round_.reset();
   }
-  // `expected_` falls by an eighth of the difference in each round, so that disconnected clients
-  // are no longer expected after a few rounds.
+  // Ends the wait and starts timing a round. `expected_` falls by an eighth of the difference in
+  // each round, so that disconnected clients are no longer expected after a few rounds.
   void begin_round(const Log& log, Clock::time_point now) {
     const std::uint64_t unanswered = log.last - log.committed;
     expected_ -= (expected_ - unanswered + 7) / 8;
@@ -222,9 +229,9 @@ class Batching {
   }
 
   bool allowed_ = false;
-  std::optional<Clock::time_point> until_;  // set while writes wait
-  std::uint64_t expected_ = 0;              // unanswered at the same time, recently
-  Clock::duration round_time_{};            // smoothed
+  std::optional<Clock::time_point> until_;  // end of the wait; set only while writes wait
+  std::uint64_t expected_ = 0;              // recent peak number of uncommitted writes
+  Clock::duration round_time_{};            // moving average of a round's duration
   std::optional<Round> round_;
   std::uint64_t rounds_ = 0;
 };

@@ -27,9 +27,10 @@ class Elections {
   Elections(const Config& config, const Clock& clock, const ClusterMember& cluster)
       : config_(config), clock_(clock), cluster_(cluster) {}
 
-  // Returns whether any group is awaited. `may_wait`: false if the node is stopping.
+  // Determines for which groups requests should wait for an election, and returns whether there are
+  // any. `may_wait` is false if the node is stopping.
   [[nodiscard]] bool update(const Groups& groups, bool may_wait) {
-    // Each iteration of the loop calls this, and most shards have the same leader as another one.
+    // Check each leader's connection only once: this runs in every iteration of the event loop.
     connected_.assign(1, cluster_.id());
     std::uint64_t awaited = 0;
     for (const auto& shard : groups.shards()) {
@@ -43,13 +44,13 @@ class Elections {
         awaited |= bit_of(shard->id());
       }
     }
-    // If none is left, the caller learns it from the result.
+    // The end of the last wait needs no flag, because the return value reports it.
     has_ended_ = has_ended_ || (awaited != 0 && (awaited_ & ~awaited) != 0);
     awaited_ = awaited;
     return awaited != 0;
   }
   [[nodiscard]] bool is_awaited(GroupId group) const { return (awaited_ & bit_of(group)) != 0; }
-  // True once when a group is not awaited any more, while others still are.
+  // Returns true, once, after the wait for one group has ended while others still lack a leader.
   [[nodiscard]] bool take_end() { return std::exchange(has_ended_, false); }
 
  private:
@@ -59,8 +60,8 @@ class Elections {
   [[nodiscard]] static std::uint64_t bit_of(GroupId group) {
     return std::uint64_t{1} << group.value;
   }
-  // After a leader has crashed, its followers still name it as the leader until they start an
-  // election. Requests that they forward to it would fail, so the connection to it is checked, too.
+  // Returns whether the group has a leader that can take requests. Also checks the connection to
+  // the leader, because followers keep naming a crashed leader until they start an election.
   [[nodiscard]] bool is_led(const raft::Raft& raft, bool may_forward) {
     const NodeId leader = raft.leader();
     if (leader == NodeId{} || raft.transferring()) return false;
@@ -83,9 +84,9 @@ class Elections {
   const Config& config_;
   const Clock& clock_;
   const ClusterMember& cluster_;
-  std::vector<NodeId> connected_;  // leaders that update() has checked
+  std::vector<NodeId> connected_;  // leaders found connected during the current update()
   std::map<GroupId, std::uint64_t> leaderless_since_ms_;
-  std::uint64_t awaited_ = 0;  // a bit for each group
+  std::uint64_t awaited_ = 0;  // bit mask of the groups whose election requests wait for
   bool has_ended_ = false;
 };
 

@@ -27,12 +27,12 @@
 
 namespace seshat {
 
-// Clock::now_ms() is for leases and timeouts.
+// The clocks of a node. Leases and timeouts use the inherited now_ms().
 class NodeClock : public Clock {
  public:
-  // The time of day in milliseconds since 1970. It may jump in both directions.
+  // Returns the time of day in milliseconds since 1970. It may jump in both directions.
   [[nodiscard]] virtual std::uint64_t wall_ms() const = 0;
-  // A monotonic clock for durations below a millisecond.
+  // Returns a monotonic time that is precise enough for durations below a millisecond.
   [[nodiscard]] virtual std::chrono::steady_clock::time_point steady_now() const = 0;
 };
 
@@ -52,20 +52,20 @@ struct NodeEnvironment {
   using Connect =
       std::function<Result<std::unique_ptr<Network>>(const NetworkSettings&, PeerEvents&)>;
 
-  std::unique_ptr<Storage> storage;  // open, not started
-  // Opens the peer port. Empty: the node has no peer port, and must be the only member of its
-  // cluster.
+  std::unique_ptr<Storage> storage;  // must be open, but not started yet
+  // Opens the peer port. If this function is empty, the node has no peer port and must be the only
+  // member of its cluster.
   Connect connect;
   const NodeClock& clock;  // must outlive the node
   std::function<std::uint64_t()> random = &system_random;
-  // The node sets `id`, `voters` and `seed` itself.
+  // Raft settings for all groups. The node sets `id`, `voters` and `seed` itself.
   raft::Config raft;
-  std::string http_addr = {};  // for the other nodes; empty: this node has no HTTP endpoint
-  // Prepares for so many further threads that run scripts.
+  std::string http_addr = {};  // HTTP address advertised to peers; empty if there is none
+  // Reserves address space for scripts on the given number of additional apply threads.
   std::function<Result<void>(std::size_t)> reserve_appliers = [](std::size_t) {
     return Result<void>();
   };
-  std::size_t move_piece_bytes = 256 << 10;  // the rows of a move in one log entry
+  std::size_t move_piece_bytes = 256 << 10;  // size of the rows in one log entry of a key move
 };
 
 }  // namespace seshat

@@ -19,7 +19,9 @@ class ForgettingLog {
   ForgettingLog(const Logger& logger, const std::string& data_dir)
       : logger_(logger), data_dir_(data_dir) {}
 
-  // The line about this node promises that it will not vote, so it waits until a crash can't undo that.
+  // Logs which members have lost acknowledged entries, or have caught up, since the last call. The
+  // warning about this node promises that it will not vote, so it waits until that state is on
+  // disk.
   void log(const std::map<GroupId, Replica*>& replicas) {
     for (const auto& [group, replica] : replicas) {
       const raft::Raft& raft = replica->raft();
@@ -28,7 +30,8 @@ class ForgettingLog {
         continue;
       }
       std::vector<NodeId> now = raft.members_that_forgot();
-      // If it has caught up by the same write, the next call logs that.
+      // Log the postponed warning even if this node has caught up since. The next call logs that it
+      // has.
       if (unlogged_.erase(group) != 0 && !raft.has_forgotten()) now.push_back(raft.id());
       if (now.empty() && logged_.empty()) continue;
       const std::vector<NodeId> before = std::exchange(logged_[group], now);
@@ -67,7 +70,7 @@ class ForgettingLog {
   const Logger& logger_;
   const std::string& data_dir_;
   std::map<GroupId, std::vector<NodeId>> logged_;
-  std::set<GroupId> unlogged_;  // of this node
+  std::set<GroupId> unlogged_;  // groups whose warning about this node is postponed
 };
 
 }  // namespace seshat

@@ -28,7 +28,7 @@ class Group {
     raft::Restored restored;
     std::uint64_t request_timeout_ms;
     Replica::Environment environment;
-    bool joins = false;  // this node is none of its first voters
+    bool joins = false;  // this node is not one of the group's initial voters
   };
 
   Group() = default;
@@ -36,16 +36,18 @@ class Group {
   Group& operator=(const Group&) = delete;
   virtual ~Group() = default;
 
-  // The storage restores machine(). Then start() is called, before any other function.
+  // Returns the group's state machine. The storage restores it first; start() is called next,
+  // before any other function.
   [[nodiscard]] virtual StateMachine& machine() = 0;
   virtual void start(Start with) {
     replica_ = std::make_unique<Replica>(with.id, with.config, std::move(with.restored),
                                          with.request_timeout_ms, with.environment);
   }
   virtual void tick() = 0;
-  // `holds_proposals`: see Batching.
+  // Passes the Raft output of this loop iteration to the disk and the network. If `holds_proposals`
+  // is set, new proposals may wait for a larger batch (see Batching).
   virtual void end_iteration(bool /*holds_proposals*/) { replica_->pump(); }
-  // The storage has applied entries, or installed a snapshot.
+  // Called after the storage has applied entries or installed a snapshot.
   virtual void state_changed() {}
   // Refuses proposals from now on.
   virtual void begin_stop() { is_stopping_ = true; }

@@ -31,7 +31,7 @@ class Groups final : public LogStore {
   Shard& make_shard(GroupId id, const Shard::Environment& environment) {
     return owned_.emplace_back(id, environment);
   }
-  // When it has started.
+  // Registers a group that has started.
   void add(Group& group) {
     all_.push_back(by_id_.at(group.replica().group().value) = &group);
     replicas_[group.replica().group()] = &group.replica();
@@ -40,18 +40,18 @@ class Groups final : public LogStore {
     if (is_stopping_) group.begin_stop();
   }
 
-  // Null: it is not open.
+  // Returns the group, or null if it is not open.
   [[nodiscard]] Group* find(GroupId id) const {
     return id.value < kMaxGroups ? by_id_[id.value] : nullptr;
   }
   [[nodiscard]] const std::map<GroupId, Replica*>& replicas() const { return replicas_; }
   [[nodiscard]] Replica& replica(GroupId id) const { return *replicas_.at(id); }
-  // The data groups.
+  // Returns the groups of kind kData.
   [[nodiscard]] const std::vector<Shard*>& shards() const { return shards_; }
   [[nodiscard]] Shard& operator[](GroupId id) const {
     return static_cast<Shard&>(*by_id_.at(id.value));
   }
-  // Of a function of Shard.
+  // Returns the sum of the getter `value` over all shards.
   [[nodiscard]] std::uint64_t sum(std::uint64_t (Shard::*value)() const) const {
     std::uint64_t sum = 0;
     for (const auto& shard : shards_) sum += (*shard.*value)();
@@ -59,13 +59,14 @@ class Groups final : public LogStore {
   }
 
   // ---- the event loop
-  // A small entry can change many rows. While they are written, the disk is busy, not stalled.
+  // Tells all groups to expect a slow disk after a small entry has changed many rows, so that they
+  // do not mistake the busy disk for a stalled one.
   void allow_for_large_changes() {
     for (const auto& shard : shards_) expect_busy_disk(shard->take_largest_change_bytes(), {});
   }
-  // Call it every tick. A leader notices a stalled disk only when it writes. So idle leaders probe
-  // the disk if other work waits for it, and no group makes progress. `is_reading`: the cluster's
-  // records are being read from the disk.
+  // Makes idle leaders probe the disk if work is waiting for it and no group makes progress. A
+  // leader would otherwise notice a stalled disk only when it writes. Call it every tick.
+  // `is_reading` means that the system group's records are being read from the disk.
   void watch_disk(bool is_reading) {
     constexpr std::uint64_t kProbeAfterMs = 2'000;
     bool is_waiting = is_reading;
@@ -85,11 +86,11 @@ class Groups final : public LogStore {
     const bool holds_proposals = delays_proposals();
     for (Group* group : all_) group->end_iteration(holds_proposals);
   }
-  // Call end_iteration() at this time at the latest, so that delayed proposals are sent.
+  // Returns the time by which end_iteration() must be called to send delayed proposals, if any.
   [[nodiscard]] std::optional<Batching::Clock::time_point> batch_deadline() const {
     return batching_.until();
   }
-  // Threads of this machine wait for cores. To save CPU time, writes then wait for each other.
+  // Sets whether the machine is short of CPU time. If it is, writes are delayed to form batches.
   void set_short_of_cpu(bool is_short) { batching_.allow(is_short); }
   [[nodiscard]] const Batching& batching() const { return batching_; }
   // Refuses proposals from now on.
@@ -106,10 +107,11 @@ class Groups final : public LogStore {
   void fetch(GroupId group, raft::Fetch fetch) override { storage_.fetch(group, fetch); }
 
  private:
-  // Batching sees the logs of all groups that this node leads as one.
+  // Returns whether new proposals should wait for a larger batch. The logs of all shards that this
+  // node leads count as one log.
   [[nodiscard]] bool delays_proposals() {
     Batching::Log log{};
-    std::uint64_t led = 0;  // a bit for each group
+    std::uint64_t led = 0;  // bit mask of the shards that this node leads
     for (const auto& shard : shards_) {
       const raft::Raft& raft = shard->raft();
       if (!raft.is_leader() || is_stopping_) continue;
@@ -138,7 +140,7 @@ class Groups final : public LogStore {
   std::map<GroupId, Replica*> replicas_;
   Batching batching_;
   std::uint64_t led_ = 0;
-  std::uint64_t progress_ = 0;  // a sum of log indexes
+  std::uint64_t progress_ = 0;  // sum of all applied and durable indexes at the last tick
   std::uint64_t progress_at_ms_ = clock_.now_ms();
   bool is_stopping_ = false;
 };

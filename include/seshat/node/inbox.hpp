@@ -79,9 +79,10 @@ class Inbox final : public StoreEvents, public PeerEvents {
   }
 
   // ---- PeerEvents
-  // Raft repeats its messages, so further frames are dropped when too many wait. But if one contains
-  // a forwarded request or reply, a client waits for it. Closing the connection to the peer makes
-  // both nodes fail the requests that are under way. SQL has its own bounds, and is never dropped.
+  // Queues a peer's frame for the event loop, or drops it if too many are queued; Raft resends its
+  // messages. If a dropped frame has a forwarded request or reply, the peer is disconnected, so
+  // that both nodes fail their requests in flight. SQL messages have their own bounds and are never
+  // dropped.
   void on_frame(NodeId from, std::uint64_t incarnation, Frame frame) override {
     for (EncodedMessage& message : frame.encoded) {
       if (!is_sql(message) || (node_.sql != nullptr && node_.sql->receive_now(from, message)))
@@ -156,8 +157,9 @@ class Inbox final : public StoreEvents, public PeerEvents {
   }
 
  private:
-  // A node that lost its disk and joined again has the same id as before. A late acknowledgement from
-  // the old process must not count for the new one: the new disk does not have these entries.
+  // Dispatches the contents of a frame, unless it comes from an earlier incarnation of the peer. A
+  // node that lost its disk rejoins with the same id, and late acknowledgements from its old
+  // process must not count.
   void receive(NodeId from, std::uint64_t incarnation, Frame& frame) {
     if (!node_.cluster.membership().is_peer(from, incarnation)) return;
     for (const PeerMessage& message : frame.messages) {

@@ -30,7 +30,7 @@
 
 namespace seshat::node_info {
 
-// The parts of a node that are described here.
+// The parts of a node from which INFO, metrics and status reports are built.
 struct Sources {
   const Config& config;
   const NodeClock& clock;
@@ -46,7 +46,8 @@ struct Sources {
   [[nodiscard]] bool has_replica(GroupId group) const {
     return cluster.placement().has_replica(group);
   }
-  // Redis clients do not depend on the SQL group, or on spare shards.
+  // Returns whether the group has a replica here that Redis clients depend on. They do not depend
+  // on the SQL group or on shards that own no keys.
   [[nodiscard]] bool has_keys_or_members(GroupId group) const {
     const GroupInfo* info = cluster.routing().find(group);
     const bool is_spare = info != nullptr && info->is_placed && !info->has_keys();
@@ -60,7 +61,7 @@ inline std::string numbers(const std::vector<NodeId>& nodes) {
   return text;
 }
 
-// The lines about one group in section "raft".
+// Appends the lines about one group to the INFO section "raft".
 inline void append_group(std::string& out, const Replica& replica, const LogStats& log,
                          std::uint64_t now_ms) {
   const raft::Raft& raft = replica.raft();
@@ -101,8 +102,8 @@ inline void append_group(std::string& out, const Replica& replica, const LogStat
   }
 }
 
-// The section "replication", in the fields of Redis. It describes the first shard that this node
-// leads, or else the first one that it has.
+// Appends the INFO section "replication", with the field names of Redis. It describes the first
+// shard that this node leads, or else the first one that it has.
 inline void append_replication(std::string& out, const Sources& node) {
   std::vector<GroupId> shards = node.cluster.routing().shards();
   std::erase_if(shards, [&](GroupId id) { return !node.has_replica(id); });
@@ -124,8 +125,8 @@ inline void append_replication(std::string& out, const Sources& node) {
     line(out, "slave_repl_offset", raft.last_applied().value);
     return line(out, "slave_read_only", 1);
   }
-  // slave0:ip=...,port=...,state=online,offset=... for each connected member. An offset is a log
-  // index.
+  // Add a line "slaveN:ip=...,port=...,state=...,offset=..." for each connected member. The offset
+  // is a log index.
   std::size_t number = 0;
   for (const raft::PeerStatus& peer : raft.peers()) {
     const auto address = split_address(cluster.membership().client_addr(peer.id));
@@ -137,7 +138,7 @@ inline void append_replication(std::string& out, const Sources& node) {
   }
 }
 
-// The section "keyspace", for the shards that this node has.
+// Appends the INFO section "keyspace". It counts only shards with a replica on this node.
 inline void append_keyspace(std::string& out, const Sources& node) {
   std::map<std::uint32_t, DatabaseState> databases;
   for (const GroupId shard : node.cluster.routing().shards()) {
@@ -167,7 +168,7 @@ inline std::uint64_t log_memory_bytes(const Sources& node) {
   return size_bytes;
 }
 
-// How storage.memory_mb is used.
+// Appends the INFO lines that show how storage.memory_mb is used.
 inline void append_memory(std::string& out, const Sources& node) {
   const StoreStats stats = node.storage.stats();
   line(out, "mem_row_cache", stats.row_cache_bytes);
@@ -177,7 +178,7 @@ inline void append_memory(std::string& out, const Sources& node) {
   line(out, "mem_raft_log", log_memory_bytes(node));
 }
 
-// The lines about the disk in section "persistence".
+// Appends the lines about the disk to the INFO section "persistence".
 inline void append_store(std::string& out, const StoreStats& stats, bool disk_low) {
   line(out, "store_size_bytes", stats.size_bytes);
   line(out, "store_live_bytes", stats.live_bytes);
@@ -218,7 +219,7 @@ inline void append_raft(std::string& out, const Sources& node) {
   line(out, "applied_steps", node.groups.sum(&Shard::applied_steps));
 }
 
-// Since 1970; 0: there was none.
+// Returns the Unix time of the cluster's last backup, or 0 if there was none.
 inline std::uint64_t last_backup_secs(const Sources& node) {
   const auto& record = node.cluster.membership().record();
   return record ? record->last_backup_ms / 1000 : 0;
@@ -242,7 +243,7 @@ inline void append_persistence(std::string& out, const Sources& node) {
        seconds(save.last_took_ms.has_value(), save.last_took_ms.value_or(0)));
   line(out, "rdb_last_save_time", save.last_saved_at_secs);
   line(out, "rdb_last_bgsave_status", save.problem.empty() ? "ok" : "err");
-  line(out, "aof_enabled", 1);  // the Raft log, as in CONFIG GET appendonly
+  line(out, "aof_enabled", 1);  // the Raft log counts as an append-only file
 }
 
 inline ShardUsage usage_of(const Sources& node, GroupId shard) {
@@ -252,7 +253,7 @@ inline ShardUsage usage_of(const Sources& node, GroupId shard) {
           node.groups[shard].entries_per_sec()};
 }
 
-// The status that the node sends to its peers.
+// Returns the status that the node sends to its peers.
 inline NodeStatus status_of(const Sources& node) {
   NodeStatus status;
   status.disk_low = node.storage.disk_low();
@@ -346,7 +347,8 @@ inline GroupMetrics group_metrics(const Sources& node, const Replica& replica) {
   return group;
 }
 
-// "no majority of group 1 answers; missing nodes: 2, 3"
+// Returns a text such as "no majority of group 1 answers; missing nodes: 2, 3", or an empty string
+// if this node reaches a majority.
 inline std::string why_no_majority(const ClusterMember& cluster, const Replica& replica) {
   const raft::Configuration& members = replica.raft().configuration();
   if (cluster.reaches_majority(replica)) return {};
@@ -377,19 +379,21 @@ inline std::string why_not_serving(const Sources& node, const Replica& replica) 
     return "this node has forgotten entries of " + name + " and must catch up";
   }
   if (replica.raft().leader() == NodeId{}) return name + " has no leader";
-  // One of many shards must not make all nodes unready, so there it counts only for its leader.
+  // One stalled shard among many makes only its leader unready, so that other nodes keep serving.
   if (replica.kind() == GroupKind::kData && node.groups[replica.group()].is_stalled() &&
       (!replica.is_placed() || replica.raft().is_leader()) &&
       node.cluster.reaches_majority(replica)) {
     return name + " can't commit its writes: check the disks of its nodes";
   }
-  // Members that catch up keep their leader in office, even if it can't commit without them.
+  // Members that have lost entries still answer the leader, so it does not step down even if it
+  // can't commit without them.
   if (!replica.raft().members_that_forgot().empty()) return why_no_majority(node.cluster, replica);
   return {};
 }
 
-// Returns why the cluster can't spare another node yet, after this one has started. A rolling update
-// stops the next node as soon as this one is ready. `awaits_links`: false once a link counts as cut.
+// Returns why the cluster can't afford to lose another node yet after this one has started, or an
+// empty string. A rolling update stops the next node as soon as this one is ready. If
+// `awaits_links` is set, this node must also reach every voter that other nodes reach.
 inline std::string why_not_settled(const Sources& node, const Topology& topology,
                                    bool awaits_links) {
   const ClusterMember& cluster = node.cluster;
@@ -509,7 +513,7 @@ class View final : public NodeView {
     for (const auto& [id, replica] : node_.groups.replicas()) {
       if (!node_.has_keys_or_members(id)) continue;
       metrics.groups.push_back(group_metrics(node_, *replica));
-      // A shard without a leader would make every node unready, although the others can be served.
+      // Ignore a leaderless shard while others can be served, or it would make every node unready.
       const bool is_leaderless = replica->raft().leader() == NodeId{};
       if (replica->is_placed() && is_leaderless && metrics.shards_with_leader > 0) continue;
       if (id != kSystemGroup) {
@@ -553,7 +557,7 @@ class View final : public NodeView {
  private:
   const Sources node_;
   const std::uint64_t awaits_links_until_ms_ =
-      node_.clock.now_ms() + 120'000;  // longer than DNS caches
+      node_.clock.now_ms() + 120'000;  // long enough for cached DNS records to expire
   mutable bool has_settled_ = false;
 };
 

@@ -41,7 +41,8 @@ class LockQueue {
   }
   [[nodiscard]] bool is_idle() const { return waiting_.empty() && unapplied_.empty(); }
 
-  // Returns 0 if the operation waits, or was refused.
+  // Appends the operation to the log if its keys are free, and returns its index. Returns 0 if the
+  // operation was queued or refused.
   Index propose(Operation operation, Waiter& waiter) {
     const std::optional<MoveStep> closing = move_step_of(operation);
     Waiting next{closing ? footprint_of(closing->keys) : footprint_of(operation),
@@ -63,7 +64,8 @@ class LockQueue {
     return {};
   }
 
-  // Call it in each iteration of the loop, unless is_idle().
+  // Appends the queued operations that can run now, and fails those that can't wait any longer.
+  // Call it in each iteration of the event loop, unless is_idle().
   void update(bool leads, Index applied) {
     if (!leads) {
       unapplied_.clear();
@@ -91,7 +93,7 @@ class LockQueue {
     Waiter* waiter;
     std::uint64_t until_ms;
     std::string operation = {};
-    bool is_locked = false;  // false: it waits for a move
+    bool is_locked = false;  // true if the operation waits for a lock, false if for a key move
 
     [[nodiscard]] Waiter& take_waiter() {
       raft::require(waiter != nullptr, "an operation has left the queue twice");
@@ -100,14 +102,14 @@ class LockQueue {
   };
   using Queue = std::list<Waiting>;
 
-  // A kPrepare does not overtake the operations before `place` that wait for locks. kMoved: its
-  // request must begin again.
+  // Returns whether `next` can run (kFree), must wait (kWait) or must be retried from the start
+  // (kMoved). A kPrepare does not overtake operations before `place` that wait for the same locks.
   [[nodiscard]] Guard::Verdict check(Waiting& next, Queue::iterator place) const {
     const Guard& guard = *guard_.current();
     const Guard::Verdict verdict =
         next.is_closing ? Guard::Verdict::kFree : guard.check_ownership(next.used, next.layout);
     next.is_locked = false;
-    // It would keep the target of the move locked, too.
+    // A step sent to all shards must not wait for a move: it would keep the move's target locked.
     if (verdict == Guard::Verdict::kWait && next.step && next.step->is_broadcast)
       return Guard::Verdict::kMoved;
     if (verdict != Guard::Verdict::kFree) return verdict;
@@ -146,7 +148,8 @@ class LockQueue {
   static void refuse(Waiting& next) {
     next.take_waiter().done({Outcome::Kind::kRetry, 0, std::move(next.operation)});
   }
-  // Waiters may add to the queue.
+  // Appends or refuses every queued operation that is done waiting. Their callbacks may add to the
+  // queue during the loop.
   void release() {
     for (auto at = waiting_.begin(); at != waiting_.end();) {
       const Guard::Verdict verdict = check(*at, at);
@@ -168,8 +171,8 @@ class LockQueue {
   const Clock& clock_;
   const Append append_;
   Queue waiting_;
-  std::deque<OpenTransaction> unapplied_;  // entries that lock or unlock
-  std::uint64_t version_ = 0;              // of the guard
+  std::deque<OpenTransaction> unapplied_;  // unapplied log entries that lock or unlock keys
+  std::uint64_t version_ = 0;              // version of `guard_` at the last update()
   bool has_changed_ = false;
 };
 

@@ -29,7 +29,7 @@ struct GroupMetrics {
   std::uint64_t has_leader = 0;  // 1: this node knows the leader
   std::uint64_t commit_index = 0;
   std::uint64_t applied_index = 0;
-  std::uint64_t log_size_bytes = 0;  // on disk
+  std::uint64_t log_size_bytes = 0;  // size of the log on disk
   std::uint64_t log_memory_bytes = 0;
   std::uint64_t pending_proposals = 0;
   std::uint64_t failed_proposals = 0;
@@ -37,8 +37,7 @@ struct GroupMetrics {
   std::uint64_t lease_left_ms = 0;
   std::uint64_t keys = 0;
 
-  // Makes this the sum of several groups, except for the term (the highest) and lease_left_ms
-  // (unchanged).
+  // Adds the metrics of another group. Keeps the higher term, and leaves lease_left_ms unchanged.
   void add(const GroupMetrics& other) {
     term = std::max(term, other.term);
     for (const auto value :
@@ -55,28 +54,28 @@ struct NodeMetrics {
   NodeId id;
   std::vector<GroupMetrics> groups;
   std::size_t members = 0;
-  std::size_t reachable_members = 0;  // with this node
-  std::size_t shards = 0;             // that have keys
+  std::size_t reachable_members = 0;  // includes this node
+  std::size_t shards = 0;             // number of shards that own keys
   std::size_t shards_with_leader = 0;
   MoveStatus moves;
   std::size_t prepared_transactions = 0;
   std::uint64_t keys_expired = 0;
-  std::uint64_t state_differences = 0;  // see node/state_check.hpp
+  std::uint64_t state_differences = 0;  // mismatches between replicas (node/state_check.hpp)
   std::map<NodeId, Histogram> round_trips;
   StoreStats store;
   bool disk_low = false;
-  std::uint64_t last_backup_secs = 0;  // since 1970; 0: there was none
+  std::uint64_t last_backup_secs = 0;  // Unix time; 0 if there was no backup
 
-  // For the probes in admin/pages.hpp.
-  std::string no_majority;  // the reason; empty: this node reaches a majority of every group
-  std::string not_serving;  // the reason; empty: this node serves clients, or redirects them
+  // The health probes in admin/pages.hpp use the remaining fields.
+  std::string no_majority;  // why some group has no reachable majority; empty if all have one
+  std::string not_serving;  // why this node can't serve or redirect clients; empty if it can
   std::uint64_t entries_behind = 0;
-  std::uint64_t behind_ms = 0;  // see node/delays.hpp
+  std::uint64_t behind_ms = 0;  // the largest ApplyLag of any shard (node/delays.hpp)
 };
 
-// Appends "key:value", for INFO.
 namespace node_info {
 
+// Appends the line "key:value" to the text of INFO.
 inline void line(std::string& out, std::string_view key, std::string_view value) {
   out.append(key).append(":").append(value).append("\r\n");
 }

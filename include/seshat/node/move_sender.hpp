@@ -47,7 +47,7 @@ class MoveHost {
   // Returns how much a move may write to a majority of the shard's disks.
   [[nodiscard]] virtual std::uint64_t room_bytes(GroupId shard) const = 0;
 
-  // These concern this node's replica of the shard.
+  // The next four functions act on this node's replica of the shard.
   [[nodiscard]] virtual std::uint64_t estimate_bytes(GroupId shard, const KeySet& keys) const = 0;
   [[nodiscard]] virtual ChangeRecorder& recorder(GroupId shard) = 0;
   [[nodiscard]] virtual Index applied(GroupId shard) const = 0;
@@ -57,14 +57,14 @@ class MoveHost {
   ~MoveHost() = default;
 };
 
-// Work that proposes one step at a time. It ends when its owner drops it.
+// A background task of a key move, which proposes one step at a time until it is stopped.
 class MoveTask : public std::enable_shared_from_this<MoveTask> {
  public:
   struct Environment {
     ReplicatedStore& store;
     MoveHost& host;
     CallbackWaiters& waiters;
-    std::size_t piece_bytes;  // of the rows in one entry
+    std::size_t piece_bytes;  // target size of the rows in one log entry
   };
 
   MoveTask(const Environment& environment, std::uint64_t move)
@@ -79,7 +79,8 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
 
   [[nodiscard]] std::uint64_t move() const { return move_; }
   void stop() { has_ended_ = true; }
-  // Call it often.
+  // Starts the next step or retries the current one, unless the task is busy or paused. Call it
+  // often.
   void run() {
     if (is_busy_ || has_ended_ || now_ms() < not_before_ms_) return;
     step_.empty() ? advance() : propose();
@@ -89,7 +90,8 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   using Kind = MoveStep::Kind;
 
   virtual void advance() = 0;
-  // False: repeat the step a little later. Null: it was refused, or its outcome is unknown.
+  // Handles the outcome of a step, which is null if the step was refused or its result is unknown.
+  // Returns false to have the step retried a little later.
   virtual bool on_outcome(GroupId shard, const Outcome* outcome) = 0;
 
   [[nodiscard]] std::uint64_t now_ms() const { return host_.now_ms(); }
@@ -105,7 +107,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
     step_ = protobuf::encode<proto::MoveStep>(step);
     propose();
   }
-  // Takes as many rows as fit into one entry.
+  // Removes as many of `rows` as fit into one log entry, and returns them encoded.
   [[nodiscard]] std::string piece_of(MovedRows& rows) const {
     std::string piece;
     for (; !rows.empty() &&
@@ -114,7 +116,8 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
       rows.front().append_to(piece);
     return piece;
   }
-  // `work` runs on another thread, and returns whether it could read.
+  // Runs `work` on a storage thread, and then resumes the task. `work` returns false if it can't
+  // read.
   void read(GroupId shard, DiskRead how, std::function<bool(const OrderedMap&)> work) {
     is_busy_ = true;
     store_.read_from_disk(
@@ -126,7 +129,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
           });
         });
   }
-  // Returns whether the next window must wait.
+  // Returns whether the rate limit delays reading the next batch of rows.
   [[nodiscard]] bool must_pause() {
     return pace_.must_pause(now_ms(), host_.mb_per_sec(),
                             [this] { return host_.client_activity(); });
@@ -160,7 +163,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
 
   const std::uint64_t move_;
   GroupId shard_;
-  std::string step_;  // that is not done yet
+  std::string step_;  // the encoded step in progress; empty if there is none
   bool closes_ = false;
   bool is_busy_ = false;
   bool has_ended_ = false;
@@ -170,7 +173,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
 
 class MoveSender final : public MoveTask {
  public:
-  // For the move of the present map. `token`: a random number of this process.
+  // `move` must be the move in the current shard map. `token` is a random id of this process.
   MoveSender(const Environment& environment, const Move& move, std::uint64_t token)
       : MoveTask(environment, move.number),
         plan_(move),
@@ -182,7 +185,7 @@ class MoveSender final : public MoveTask {
 
   [[nodiscard]] const MoveReport& report() const { return report_; }
   void stop_recording() { recorder_.record(0); }
-  // Call it every tick.
+  // Fails the move if it is stuck or its sender has restarted. Call it every tick.
   void check_progress() {
     constexpr std::uint64_t kMaxClosedMs = 2'000;
     constexpr std::uint64_t kMaxStuckMs = 10'000;
@@ -246,8 +249,8 @@ class MoveSender final : public MoveTask {
       set_closed(true);
     }
   }
-  // A shard without keys may be abandoned. So before it loses its last keys, no other shard may
-  // need its decisions.
+  // Returns whether the source may give up the moving keys now. A shard without keys may be
+  // abandoned, so it keeps its last keys while other shards need its two-phase commit decisions.
   [[nodiscard]] bool may_lose_keys() const {
     return store_.guard(plan_.from).current()->committed.empty() ||
            !(store_.routing().find(plan_.from)->keys() - plan_.keys).empty();
@@ -269,7 +272,8 @@ class MoveSender final : public MoveTask {
     if (scanner_.was_flushed()) return "a database was emptied";
     return is_unreadable_ ? "its sender can't read the keys" : "";
   }
-  // Whether the recorder has all changes up to the last step of the source, and the last window.
+  // Returns whether the local replica has applied the last step sent to the source, and all writes
+  // that the last scan saw. The recorder then has their changes.
   [[nodiscard]] bool has_caught_up() const {
     const Ownership& own = ownership(plan_.from);
     return own.move == move() && own.sequence == sequences_.at(plan_.from) &&
@@ -285,7 +289,7 @@ class MoveSender final : public MoveTask {
   }
   bool on_outcome(GroupId shard, const Outcome* outcome) override {
     report_.problem.clear();
-    // While the source refuses kClose, its keys are open.
+    // A refused kClose also counts as progress, because the keys stay open to clients.
     if (outcome != nullptr && keys_ != Keys::kComplete) progress_at_ms_ = now_ms();
     if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry) {
       const char* why = sequences_[shard] == 1
@@ -297,7 +301,7 @@ class MoveSender final : public MoveTask {
     }
     if (outcome->kind != Outcome::Kind::kOk)
       fail("a database was emptied, or its sender has restarted");
-    // A follower would learn of the commit only with the next heartbeat.
+    // Catch up now, because a follower would learn of the commit only with the next heartbeat.
     if (shard == plan_.from && store_.leads(shard) != true) host_.catch_up(shard);
     return true;
   }
@@ -309,7 +313,8 @@ class MoveSender final : public MoveTask {
     send_next(plan_.from, {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = plan_.keys});
   }
 
-  // A window is newer than all changes that were sent, and the next changes are at least as new.
+  // Reads the next batch of rows from a snapshot of the source. These rows are newer than all
+  // changes already sent, and the next changes are at least as new as the rows.
   void read_window() {
     report_.percent = scanner_.percent();
     has_changes_ = false;
@@ -318,7 +323,9 @@ class MoveSender final : public MoveTask {
              scanner_.read_garbage(map, rows_, garbage_);
     });
   }
-  // A sweep follows the pages that the target has. So garbage comes after their last changes.
+  // Queues the recorded changes for sending, and then the garbage rows, which list pages to delete.
+  // The target follows the links in these pages to delete them, so it needs their last changes
+  // first.
   void take_changes() {
     has_changes_ = true;
     ChangeRecorder::Changes changes = recorder_.take();
@@ -349,13 +356,13 @@ class MoveSender final : public MoveTask {
   const bool is_new_shard_;
   RowScanner scanner_{plan_.keys};
   CodeScanner code_{is_new_shard_};
-  MovedRows rows_;  // to be sent
+  MovedRows rows_;  // rows waiting to be sent
   MovedRows garbage_;
   std::map<GroupId, std::uint64_t> sequences_;
   MoveReport report_{plan_.number};
   std::uint64_t progress_at_ms_ = now_ms();
   int last_rounds_ = 0;
-  bool has_changes_ = false;  // up to the last window, or to kClose
+  bool has_changes_ = false;  // take_changes() need not run again before the next scan or kClose
   bool knows_all_collections_ = false;
   Keys keys_ = Keys::kOpen;
 };

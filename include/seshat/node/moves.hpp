@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/moves.hpp - the parts that one node has in a move of keys.
+// seshat/node/moves.hpp - the roles that one node plays in a move of keys.
 //
 //   the sender that the map names     MoveSender (node/move_sender.hpp): copies the keys
 //   the leader of the system group    MoveFinisher: tells both shards the decision
@@ -22,11 +22,12 @@
 
 namespace seshat {
 
-// Repeats kFinish until the shard has no rows left to purge. A node that lags delays this only
-// briefly.
+// Tells both shards of a move its decision. Repeats kFinish until the shard has no rows left to
+// purge. A node that lags delays this only briefly.
 class MoveFinisher final : public MoveTask {
  public:
-  // A substitute begins later, and does not wait for the purge.
+  // With `is_substitute`, the task stands in for the system group's leader: it starts a second
+  // later, and does not wait for the purge.
   MoveFinisher(const Environment& environment, const ShardMap& map, bool is_substitute)
       : MoveTask(environment, map.move->number),
         step_{.kind = Kind::kFinish,
@@ -61,15 +62,15 @@ class MoveFinisher final : public MoveTask {
 
   MoveStep step_;
   const std::uint64_t began_ms_ = now_ms();
-  std::deque<GroupId> shards_;  // first the one that serves the keys
+  std::deque<GroupId> shards_;  // shards still to notify; the owner of the keys comes first
   const bool is_substitute_;
 };
 
-// Ends what a shard has left of a move: the rows that it keeps, or a cancellation that it has
-// missed.
+// Cleans up a shard after a move: releases the rows that it has kept as a spare copy, or applies a
+// cancellation that it has missed.
 class MoveReleaser final : public MoveTask {
  public:
-  // `is_needed`: whether some node still lacks the copy in that target.
+  // `is_needed(target)` returns whether some node still lacks the moved keys in shard `target`.
   MoveReleaser(const Environment& environment, GroupId shard, const Ownership& own,
                std::function<bool(GroupId)> is_needed)
       : MoveTask(environment, own.move), shard_(shard), is_needed_(std::move(is_needed)) {}
@@ -90,12 +91,14 @@ class MoveReleaser final : public MoveTask {
     began_ms_ = now_ms();
     if (own.role == Ownership::Role::kSending && store_.routing().find(shard_)->is_abandoned)
       return give_up_all_keys();
-    // Only `seshat recover --shards` can lose a kFinish. It refuses if the keys have moved.
+    // If the move ended without this shard's kFinish, it was cancelled: only `seshat recover
+    // --shards` can lose that entry, and it refuses to run if the keys have moved.
     const bool has_ended = map.epoch > move() && (!map.move || map.move->number != move());
     if (has_ended) send(shard_, {.kind = Kind::kFinish});
   }
 
-  // A source is abandoned only after all its keys have moved.
+  // Finishes the move as successful in an abandoned source shard. A source is abandoned only after
+  // all its keys have moved.
   void give_up_all_keys() {
     const auto state = detail::read_state(store_.cached(shard_), kDataStateKey);
     if (!state) return;
@@ -142,7 +145,7 @@ class MovePurger final : public MoveTask {
   }
   const GroupId shard_;
   PurgeScanner scanner_;
-  MovedRows rows_;  // to be deleted
+  MovedRows rows_;  // rows waiting to be deleted
 };
 
 class Moves final : private MoveHost {
@@ -153,19 +156,19 @@ class Moves final : private MoveHost {
     const Groups& groups;
     ClusterMember& cluster;
     Logger logger;
-    std::uint64_t reserve_bytes;  // limits.min_free_disk_mb
-    std::size_t piece_bytes;      // of the rows in one entry
-    std::uint64_t mb_per_sec;     // cluster.move_mb_per_sec
+    std::uint64_t reserve_bytes;  // disk space to keep free (limits.min_free_disk_mb)
+    std::size_t piece_bytes;      // target size of the rows in one log entry
+    std::uint64_t mb_per_sec;     // rate limit (cluster.move_mb_per_sec)
   };
 
-  // `token`: a random number.
+  // `token` is a random id of this process, by which a restart of the sender is detected.
   Moves(Environment node, ClientStore& store, std::uint64_t token)
       : node_(std::move(node)),
         store_(store),
         environment_{store, *this, waiters_, node_.piece_bytes},
         token_(token) {}
 
-  // See LocalNode::pace_moves.
+  // Sets the rate limit for moves; see LocalNode::pace_moves.
   void pace(std::uint64_t mb_per_sec, std::function<Histogram()> latencies) {
     mb_per_sec_ = mb_per_sec;
     latencies_ = std::move(latencies);
@@ -179,7 +182,8 @@ class Moves final : private MoveHost {
     return sender_ ? std::optional(sender_->report()) : std::nullopt;
   }
 
-  // A move leaves 1.5 times the reserve free, so that clients can still write.
+  // Returns how much a move may write to this node's disk, or 0 if that is unknown. A move leaves
+  // 1.5 times `reserve_bytes` free, so that clients can still write.
   [[nodiscard]] std::uint64_t own_room_bytes() const {
     const std::uint64_t free_bytes = node_.storage.stats().free_disk_bytes;
     const std::uint64_t kept_bytes = node_.reserve_bytes / 2 * 3;
@@ -201,8 +205,8 @@ class Moves final : private MoveHost {
     }
   }
 
-  // Call it in each iteration of the loop, unless is_idle(). True: other nodes need this node's
-  // status now.
+  // Starts, runs and stops the tasks of the current move. Returns true if this node should send its
+  // status to its peers now. Call it in each iteration of the event loop, unless is_idle().
   [[nodiscard]] bool update() {
     const Move& move = map().move ? *map().move : shared_default<Move>();
     const bool is_open = move.decision == Move::Decision::kNone;
@@ -259,7 +263,8 @@ class Moves final : private MoveHost {
     std::ranges::sort(rooms, std::greater<>());
     return rooms.empty() ? 0 : rooms[rooms.size() / 2];
   }
-  // Assumes that all keys have the same size, and all slots the same number of keys.
+  // Estimates the size of `keys` on disk. Assumes that all keys have the same size, and all slots
+  // the same number of keys.
   [[nodiscard]] std::uint64_t estimate_bytes(GroupId shard, const KeySet& keys) const override {
     const auto state = detail::read_state(store_.cached(shard), kDataStateKey);
     if (!state || state->key_count == 0) return 0;
@@ -287,8 +292,8 @@ class Moves final : private MoveHost {
     return own.move == move.number && own.awaits_decision();
   }
 
-  // Returns whether a node that follows this shard has a replica of the target without the new
-  // copy.
+  // Returns whether this node or a reachable follower of `shard` has a replica of `target` that has
+  // not received the moved keys yet.
   [[nodiscard]] bool lacks_copy(const Shard& shard, GroupId target, std::uint64_t move) const {
     if (node_.groups.find(target) == nullptr) return true;
     if (node_.cluster.placement().has_replica(target) &&
@@ -303,14 +308,15 @@ class Moves final : private MoveHost {
     });
   }
 
-  // Makes `task` that of this move, and runs it. 0: none.
+  // Runs the task for move number `move`, creating it if needed. Stops the task of any other move.
+  // If `move` is 0, no task remains.
   template <class Task, class... Arguments>
   void keep(std::shared_ptr<Task>& task, std::uint64_t move, const Arguments&... arguments) {
     if (task && task->move() != move) std::exchange(task, nullptr)->stop();
     if (!task && move != 0) task = std::make_shared<Task>(environment_, arguments...);
     if (task) task->run();
   }
-  // The same for the task of a shard's last move.
+  // Runs the shard's task for its latest move if `is_wanted`, and otherwise stops and removes it.
   template <class Task, class... Arguments>
   void keep(std::map<GroupId, std::shared_ptr<Task>>& tasks, const Shard& shard, bool is_wanted,
             const Arguments&... arguments) {
@@ -320,7 +326,8 @@ class Moves final : private MoveHost {
     if (!is_wanted) tasks.erase(shard.id());
   }
 
-  // Clients of other nodes wait until these have the new map.
+  // Sends the system group's commit index to all peers, and logs the move's decision. Their clients
+  // are blocked until they apply the new shard map.
   void announce(const Move& move) {
     for (const raft::PeerStatus& peer : node_.cluster.raft().peers())
       node_.cluster.replica().send_commit_index(peer.id);
@@ -336,7 +343,7 @@ class Moves final : private MoveHost {
   const MoveTask::Environment environment_;
   const std::uint64_t token_;
   std::uint64_t mb_per_sec_ = node_.mb_per_sec;
-  std::function<Histogram()> latencies_;  // null: this node has no Redis server
+  std::function<Histogram()> latencies_;  // client latencies; null without a Redis server
   std::shared_ptr<MoveSender> sender_;
   std::shared_ptr<MoveFinisher> finisher_;
   std::shared_ptr<MoveFinisher> substitute_;

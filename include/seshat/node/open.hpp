@@ -24,9 +24,9 @@
 
 namespace seshat {
 
-// Opens the data directory and the peer port. `config` must outlive the node. `http_addr`: where the
-// other nodes find the HTTP endpoint of this one; empty: there is none. After an error, no thread is
-// left running. A template, so that it can be compiled in another translation unit.
+// Opens the data directory and the peer port, and starts a node. `config` must outlive the node.
+// `http_addr` is the HTTP address to advertise to peers, or empty. After an error, no thread is
+// left running. This is a template so that it can be compiled in another translation unit.
 template <class = void>
 [[nodiscard]] Result<std::unique_ptr<LocalNode>> open_node(const Config& config,
                                                            const PeerSecurity& security,

@@ -34,7 +34,8 @@ inline constexpr const char* kFusesArithmetic =
     "this program would compute other scores and distances than other nodes, because its compiler "
     "has fused multiplications and additions: compile it with -ffp-contract=off";
 
-// The exact product is 1 - 2^-60, which is rounded to 1 unless it is fused with the addition.
+// Returns whether the compiler emits fused multiply-add. The exact product is 1 - 2^-60, which is
+// rounded to 1 unless it is fused with the addition.
 [[nodiscard]] inline bool fuses_arithmetic() {
   const volatile double a = 1 + 0x1p-30;
   const volatile double b = 1 - 0x1p-30;
@@ -52,7 +53,8 @@ inline raft::Config raft_defaults(const Config& config) {
   raft.vote_withhold_ms = config.raft.vote_withhold_ms;
   raft.lease_ms = config.raft.lease_ms;
   raft.max_log_memory_size_bytes = config.limits.max_memory_per_raft_log_mb << 20;
-  if (!config.listens_for_peers()) raft.applied_tail_size_bytes = 1 << 20;  // it has no followers
+  // A node without a peer port has no followers that could need applied entries.
+  if (!config.listens_for_peers()) raft.applied_tail_size_bytes = 1 << 20;
   return raft;
 }
 
@@ -64,8 +66,8 @@ Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSec
                                              std::string http_addr) {
   static const SystemClock clock;
   if (node_detail::fuses_arithmetic()) return Error{node_detail::kFusesArithmetic};
-  // The applier, two of the pool, and three that run iterations of the loop: its own, that of the
-  // storage and that of the peers.
+  // Six threads can run scripts: the apply thread, two pool threads, and the three that run
+  // iterations of the event loop (the loop, storage and network threads).
   constexpr std::size_t kThreadsWithScripts = 6;
   if (!script::reserve_threads(kThreadsWithScripts)) return Error{node_detail::kNoRoomForScripts};
   Result<std::unique_ptr<Storage>> storage = open_storage(config);

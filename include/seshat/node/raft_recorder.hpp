@@ -62,22 +62,22 @@ namespace seshat {
 // A request that was answered.
 struct AnsweredRequest {
   std::string_view command = {};
-  std::uint64_t began_us = 0;  // by this node's steady clock, as is the next one
+  std::uint64_t began_us = 0;  // both times are from this node's steady clock
   std::uint64_t ended_us = 0;
   bool has_failed = false;
   bool is_read = false;
   GroupId group = {};
-  Index index = {};  // of a write that this node proposed
+  Index index = {};  // log index, if the request is a write that this node proposed
 };
 
-// All times are in us of this node's steady clock; 0: not yet, or not known.
+// The times below are microseconds of this node's steady clock. 0 means not yet, or unknown.
 
-// A message to another node, and its answer.
+// The times of a message to another node and of its reply.
 struct PeerTimes {
   NodeId id;
   std::uint64_t sent_us = 0;
-  std::uint64_t answered_us = 0;      // for a write: the peer has the entry on disk
-  raft::FollowerTimes follower = {};  // measured by the peer; 0 if its version does not know this
+  std::uint64_t answered_us = 0;      // for a write: when the peer reported the entry as on disk
+  raft::FollowerTimes follower = {};  // durations measured by the peer; 0 from older releases
 };
 
 // When the steps of one log entry happened.
@@ -95,13 +95,13 @@ struct RequestStep {
   RequestEvent::Kind kind = RequestEvent::Kind::kReply;
   std::uint64_t began_us = 0;
   GroupId group = {};
-  std::uint64_t round = 0;                   // of kAskMajority
-  std::vector<PeerTimes> peers = {};         // that were asked in this round
-  std::vector<TraceStep> leader_steps = {};  // of kForward and kAskLeader
+  std::uint64_t round = 0;                   // for kAskMajority: the heartbeat round
+  std::vector<PeerTimes> peers = {};         // the peers that were sent `round`
+  std::vector<TraceStep> leader_steps = {};  // for kForward and kAskLeader: the leader's trace
 };
 
 struct RequestTimes {
-  EntryTimes entry;  // of a write that this node proposed
+  EntryTimes entry;  // set if the request is a write that this node proposed
   std::vector<RequestStep> steps = {};
 
   [[nodiscard]] bool all_answered() const {
@@ -159,7 +159,7 @@ class Steps {
     add(name, self_, 1, at_us_, end_us);
     at_us_ = end_us;
   }
-  // These add parts of such a step.
+  // The next three functions add children to the step that next() has just added.
   void add_own(std::string_view name, std::uint64_t from_us, std::uint64_t to_us) {
     add(name, self_, 2, from_us, to_us);
   }
@@ -181,8 +181,8 @@ class Steps {
   std::vector<TraceStep> steps_;
 };
 
-// The time that the message and its answer travelled is not known for each direction. Half of it is
-// put before the peer's work.
+// Adds the round trip to a peer, with the peer's fsync inside it. The network delay is assumed to
+// be the same in both directions.
 inline void Steps::add_peer(const PeerTimes& peer) {
   const std::string name = "to node " + std::to_string(peer.id.value);
   if (peer.answered_us == 0) {
@@ -198,7 +198,8 @@ inline void Steps::add_peer(const PeerTimes& peer) {
   add("write and fsync", peer.id, 3, from_us, from_us + sync_us);
 }
 
-// `steps` come from another node, which may be wrong: none of them may leave the step that ends now.
+// Nests the leader's steps in the current step. Their times come from another node and may be
+// wrong, so they are clamped to the current step.
 inline void Steps::add_leader(const std::vector<TraceStep>& steps, std::uint64_t sent_us) {
   constexpr std::uint32_t kDeepest = 8;
   if (steps.empty()) return;
@@ -261,11 +262,11 @@ inline std::vector<TraceStep> steps_of(const AnsweredRequest& request, NodeId se
 class RaftRecorder final : public RaftListener {
  public:
   static constexpr std::size_t kMaxEvents = 16'384;
-  // At most this many forwarded requests are reported in detail each second. Each report reads the
-  // ring.
+  // At most this many forwarded requests are reported in detail each second, because each report
+  // scans all recorded events.
   static constexpr std::uint64_t kMaxReportsPerSecond = 500;
 
-  // `clock` is only called while events are recorded.
+  // The source of time. It is called only while events are recorded.
   using Clock = std::function<std::chrono::steady_clock::time_point()>;
   RaftRecorder(Clock clock, NodeId self) : clock_(std::move(clock)), self_(self) {}
 
@@ -275,23 +276,24 @@ class RaftRecorder final : public RaftListener {
     listen_if_needed();
   }
   void end();
-  // Events before `since_us` do not count: the entry may have replaced another one.
+  // Returns when the steps of a log entry happened. Ignores events before `since_us`, which may
+  // belong to an overwritten entry with the same index.
   [[nodiscard]] EntryTimes times_of(GroupId group, Index index, std::uint64_t since_us) const;
 
   // ---- Requests
-  // For Traced::id.
+  // Returns a new id for a traced request (Traced::id).
   [[nodiscard]] std::uint64_t new_id() { return next_id_++; }
   [[nodiscard]] RequestTimes times_of(std::uint64_t id, const AnsweredRequest& request) const;
   [[nodiscard]] std::vector<TraceStep> steps_of(const AnsweredRequest& request,
                                                 const RequestTimes& times) const {
     return seshat::steps_of(request, self_, times);
   }
-  // Must follow for each id, when its times are not needed any more. No event of the request may
-  // come after it.
+  // Discards the recorded steps of a request. Call it for each id from new_id(), after the last
+  // event of the request.
   void forget(std::uint64_t id) { requests_.erase(id); }
 
   // ---- Other listeners
-  // Everything about Raft is reported to `listener`, too. Null: to nobody.
+  // Forwards all Raft events to `listener` as well. Null ends the forwarding.
   void pass_on_to(RaftListener* listener) {
     listener_ = listener;
     listen_if_needed();
@@ -331,13 +333,13 @@ class RaftRecorder final : public RaftListener {
     std::uint64_t write_id = 0;
     NodeId peer = {};
     raft::FollowerTimes follower = {};
-    std::uint64_t round = 0;  // of a message
+    std::uint64_t round = 0;  // heartbeat round, if the event is a message
   };
   struct Request {
-    std::uint64_t began_us = 0;  // if it was forwarded to this node
+    std::uint64_t began_us = 0;  // arrival time; set only for requests forwarded to this node
     std::vector<RequestStep> steps;
   };
-  // A message of the leader that asks for times.
+  // A received AppendEntries for which the leader wants this follower's timings.
   struct Rpc {
     GroupId group;
     Index last;
@@ -372,12 +374,12 @@ class RaftRecorder final : public RaftListener {
   RaftListener* listener_ = nullptr;
   std::size_t recordings_ = 0;
   std::vector<Recorded> ring_;
-  std::size_t next_ = 0;  // the oldest event, once the ring is full
+  std::size_t next_ = 0;  // position of the oldest event, once `ring_` is full
   std::deque<Rpc> rpcs_;
 
-  std::map<std::uint64_t, Request> requests_;  // by id
+  std::map<std::uint64_t, Request> requests_;  // traced requests, by id
   std::uint64_t next_id_ = 1;
-  RateLimit reports_{kMaxReportsPerSecond};  // of forwarded requests
+  RateLimit reports_{kMaxReportsPerSecond};  // limits detailed traces of forwarded requests
 };
 
 // =================================================================================================
@@ -444,7 +446,8 @@ inline EntryTimes RaftRecorder::times_of(GroupId group, Index index, std::uint64
   return times;
 }
 
-// Only the first event of each kind counts. `write_id`: the write that contains the entry.
+// Adds the event's time to `times` if it concerns entry `index`. Only the first event of each kind
+// counts. `write_id` remembers, between calls, which disk write contains the entry.
 inline void RaftRecorder::add(const Recorded& event, Index index, std::uint64_t& write_id,
                               EntryTimes& times) {
   const auto set = [&](std::uint64_t& at_us, bool includes) {
@@ -507,7 +510,8 @@ inline RequestTimes RaftRecorder::times_of(std::uint64_t id, const AnsweredReque
   return times;
 }
 
-// An answer to a later round counts, too: replies repeat the latest round that has arrived.
+// Returns when each peer was sent the step's heartbeat round, and when it answered. An answer to a
+// later round counts, too: replies repeat the latest round that has arrived.
 inline std::vector<PeerTimes> RaftRecorder::peers_of(const RequestStep& step) const {
   std::vector<PeerTimes> peers;
   for (std::size_t i = 0; i < ring_.size(); ++i) {
@@ -526,8 +530,8 @@ inline std::vector<PeerTimes> RaftRecorder::peers_of(const RequestStep& step) co
   return peers;
 }
 
-// The other node asks before it knows whether the request will be slow. So most requests are only
-// reported as a whole.
+// Ends the trace of a forwarded request and returns its steps. The forwarding node asks for a trace
+// before it knows whether the request will be slow, so a fast one gets only its total time.
 inline std::vector<TraceStep> RaftRecorder::end_forwarded(const Traced& request, GroupId group,
                                                           Index index) {
   const AnsweredRequest answered{.command = "on the leader",
@@ -568,7 +572,8 @@ inline void RaftRecorder::follow_rpcs(const RaftEvent& event) {
   }
 }
 
-// One reply can acknowledge several messages. It has the times of the last one.
+// Returns the timings for a reply that acknowledges `match_index`, and forgets the acknowledged
+// messages. If there are several, the timings are those of the last one.
 inline std::optional<raft::FollowerTimes> RaftRecorder::answer(GroupId group, Index match_index) {
   std::optional<raft::FollowerTimes> times;
   const std::uint64_t now = now_us();

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/record_writer.hpp - the leader of the system group keeps its two records up to date.
 //
-// It proposes one change at a time: of the members first, and then of the map. It also names the node
+// It proposes one change at a time: of the members first, then of the map. It also names the node
 // that begins the SQL group.
 //
 // Threads: the loop.
@@ -30,28 +30,30 @@ class RecordWriter {
     ClusterChanges& changes;
     Replica& system;
     std::function<bool(NodeId)> reaches;
-    std::string fresh_cluster_id;  // the first leader gives it to the cluster
+    std::string fresh_cluster_id;  // the id for a cluster that has none yet
   };
 
   explicit RecordWriter(Environment node) : node_(std::move(node)) {}
 
   void set_sql(Replica& sql) { sql_ = &sql; }
-  // Call it every tick while this node leads, and has read the records that it has applied.
+  // Proposes the next change of the membership record or the shard map, if one is needed. Call it
+  // every tick while this node leads and has read the records that it has applied.
   void propose_next() {
     const raft::Raft& raft = node_.system.raft();
     if (is_proposing_ || raft.last_applied() != raft.log().last_index()) return;
     std::optional<ClusterMembership> next =
         membership_.proposal(node_.fresh_cluster_id, stamp_ms());
     if (next && node_.config.sql.is_restored) next->has_restored_sql = true;
-    if (!next && !node_.placement.map()) return propose_map();  // before a node can join
+    if (!next && !node_.placement.map()) return propose_map();  // the map precedes any join
     if (!next) next = membership_.upgraded(node_.reaches);
     if (!next) next = node_.changes.next_record(stamp_ms());
     if (!next) next = with_sql_founder();
     if (!next) return propose_map();
     propose(OperationType::kSetMembership, codec::encode(*next));
   }
-  // Begins the SQL group if the record names this node. It asks the others again, because it may
-  // run on an old copy of its disk. Call it every tick.
+  // Bootstraps the SQL group if the membership record names this node as its founder. It first
+  // checks again that no other member has SQL entries, because this node may run on an old copy of
+  // its disk. Call it every tick.
   void found_sql() {
     if (lacks_sql_members() &&
         membership_.record()->sql_founder == membership_.self().incarnation && others_await_sql())
@@ -78,7 +80,8 @@ class RecordWriter {
   [[nodiscard]] bool lacks_sql_members() const {
     return sql_ != nullptr && sql_->raft().configuration().voters.empty() && membership_.record();
   }
-  // This leader names itself, also if the founder has left before it began.
+  // Returns a membership record that names this node as the founder of the SQL group. Returns
+  // nullopt if the group has begun, or if its founder is still a member.
   [[nodiscard]] std::optional<ClusterMembership> with_sql_founder() const {
     if (!lacks_sql_members() || !others_await_sql()) return std::nullopt;
     ClusterMembership next = *membership_.record();

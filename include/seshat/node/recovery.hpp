@@ -4,7 +4,7 @@
 //                  before                                   after
 //   identity       cluster A                                cluster B, with this node as founder
 //   system group   members 1 2 3, and a log                 member 1, as after a snapshot: no log
-//   data group     ... 57 58 59                             ... 57 58 59 60: node 1 is the only voter
+//   data group     ... 57 58 59                             ... 57 58 59 60: only node 1 votes
 //
 // The system group keeps no log, because its old entries could only bring back the old members.
 // Neither do the shards of a sharded cluster, because their rows are rewritten
@@ -61,9 +61,10 @@ namespace recovery_detail {
     if (routing.find(id) != nullptr || !group.has_replica() ||
         std::ranges::count(map.retired, id) != 0)
       continue;
-    map.retired.push_back(id);  // a node that joins opens groups before its log has their map
+    // A joining node opens groups before its log has the map that lists them.
+    map.retired.push_back(id);
   }
-  // The map may have missed a whole reshard.
+  // Check the shard's own rows and log, too: the map may have missed an entire reshard.
   Ownership own;
   const Survivor::Group& first = survivor.groups.at(kFirstDataGroup);
   has_one_shard = has_one_shard && read_ownership(*first.rows, own) && own.move == 0 &&
@@ -94,7 +95,8 @@ namespace recovery_detail {
   return done;
 }
 
-// A copy that would need another node's help begins the log again, as a restored database does.
+// Plans the recovery of the SQL group. If the local PostgreSQL copy can't continue the log without
+// another node, it begins a new log, as a restored database does.
 [[nodiscard]] inline Result<void> plan_sql(const Survivor& survivor, GroupId id,
                                            ClusterMembership& record, RecoveryPlan& plan) {
   const bool had_database = std::exchange(record.sql_founder, 0) != 0 || record.has_restored_sql;
@@ -131,7 +133,7 @@ namespace recovery_detail {
   return {};
 }
 
-// All entries in the log of an only voter are committed.
+// Plans to make this node the group's only voter, which commits all entries in its log.
 inline void make_only_voter(GroupId id, const Survivor::Group& group, RecoveryPlan& plan) {
   const raft::Configuration alone{{plan.identity.id}, {}, {}};
   const Term term{group.log.hard_state.term.value + 1};

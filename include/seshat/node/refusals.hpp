@@ -13,7 +13,7 @@
 
 namespace seshat::refusals {
 
-// Redirects a client to the leader. Empty if its address is not known.
+// Returns the MOVED error that redirects a client to the leader, or "" if its address is unknown.
 inline std::string moved_text(const Membership& membership, Config::Moved form, Slot slot,
                               NodeId leader, bool by_tls) {
   const std::string addr = membership.client_addr(leader);
@@ -37,16 +37,17 @@ inline std::string not_voting_text(const Membership& membership) {
          " has data; if you do not need that data, start that node with an empty data directory";
 }
 
-// What the text depends on.
+// The state of this node that error_text() needs.
 struct RefusingNode {
   const ClusterMember& cluster;
-  const Replica& replica;  // of the group that has refused
+  const Replica& replica;  // this node's replica of the group that refused
   Config::Moved moved;
-  bool is_restoring = false;  // a snapshot of that group
+  bool is_restoring = false;  // the replica is restoring a snapshot
   bool has_failed = false;
 };
 
-// Returns the error for a client. `slot`: for a redirection; nullopt: it can't be redirected.
+// Returns the error that a client gets for `refusal`. `slot` goes into a MOVED error; pass nullopt
+// if the request can't be redirected.
 inline std::string error_text(const RefusingNode& node, std::optional<Slot> slot, Refusal refusal,
                               bool by_tls) {
   const GroupId group = node.replica.group();

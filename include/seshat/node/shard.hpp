@@ -44,9 +44,9 @@ class Shard final : public Group {
     Storage& storage;
     const NodeClock& clock;
     const Membership& membership;
-    // Runs `work` on the loop. Any thread.
+    // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
-    // Keyspace notifications and messages of scripts, of entries that were applied.
+    // Receives the keyspace notifications and script messages that applied entries have produced.
     std::function<void(GroupId, std::span<const KeyEvent>)> notify;
   };
 
@@ -61,7 +61,8 @@ class Shard final : public Group {
 
   [[nodiscard]] StateMachine& machine() override { return machine_; }
   void start(Start with) override {
-    // An earlier node with this id may have been a voter, so the first entries would mislead it.
+    // A joining node starts a placed shard from a snapshot. An earlier node with the same id may
+    // have been a voter, so the first entries of the log would mislead the new one.
     const bool is_new =
         with.restored.base_index == Index{} && with.restored.entries.empty() && with.joins;
     with.restored.is_empty = machine_.was_dropped() || (is_new && with.environment.is_placed);
@@ -104,19 +105,20 @@ class Shard final : public Group {
     status.digests = machine_.digests().read();
     status.received_move = received_move();
   }
-  // See GroupStatus.
+  // Returns the number of the latest move whose rows this replica has received completely.
   [[nodiscard]] std::uint64_t received_move() const {
     const Ownership& own = *guard().current()->ownership;
     return own.role == Ownership::Role::kReceiving && !own.is_closed ? own.move - 1 : own.move;
   }
 
-  // Whether this node was the leader that appended the entry.
+  // Returns whether this node was the leader that appended the entry at `index`.
   [[nodiscard]] bool has_appended(Index index) const {
     return raft().log().knows(index) ? raft().log().term_at(index) == led_term_
                                      : raft().is_leader();
   }
   static constexpr std::uint64_t kLongestScanMs = 15 * 60'000ULL;
-  // See ReplicatedStore::was_master.
+  // Returns whether this node may have led the shard in the last `ms`, or in the last
+  // kLongestScanMs if the shard had been written to. See ReplicatedStore::was_master.
   [[nodiscard]] bool has_led_within(std::uint64_t ms) const {
     const std::uint64_t ago_ms = environment_.clock.now_ms() - led_until_ms_;
     // A restarted node does not know what it has led.
@@ -131,70 +133,73 @@ class Shard final : public Group {
   Index propose(Operation operation, Waiter& waiter);
   [[nodiscard]] const SharedGuard& guard() const { return machine_.guard(); }
   [[nodiscard]] ChangeRecorder& recorder() { return machine_.recorder(); }
-  // The highest stamp that was applied here.
+  // Returns the highest timestamp of the entries that this node has applied.
   [[nodiscard]] std::uint64_t state_time_ms() const { return machine_.time_ms(); }
-  // The stamp that an entry would get now. Meaningful only on the leader.
+  // Returns the timestamp that an entry would get now. It is meaningful only on the leader.
   [[nodiscard]] std::uint64_t leader_time_ms() const {
     return leader_clock_.stamp_ms(raft().current_term(), environment_.clock.now_ms(),
                                   machine_.time_ms());
   }
   [[nodiscard]] std::uint64_t applied_steps() const { return machine_.applied_steps(); }
-  // What clients of this node wait for.
+  // Starts to collect the keys that gain elements, for blocked clients (BLPOP). Returns false if
+  // the entries that are being applied right now will be missed.
   [[nodiscard]] bool report_gained_keys() { return machine_.gains().listen(); }
   [[nodiscard]] GainedKeys take_gained_keys() {
     return machine_.gains().take(raft().last_applied());
   }
-  // What clients of this node must not cache any more.
+  // Starts to collect changed keys, for client-side caching. Returns false if the entries that are
+  // being applied right now will be missed.
   [[nodiscard]] bool report_changed_keys() { return machine_.changes().listen(); }
   [[nodiscard]] ChangedKeys take_changed_keys();
   void ignore_changed_keys() { machine_.changes().ignore(); }
   [[nodiscard]] ChangedUsers take_changed_users() { return machine_.users().take(); }
-  // The numbers of the databases in row keys, for reads that look rows up.
+  // Returns the numbers that represent the databases in row keys. Reads need them to find rows.
   [[nodiscard]] const DatabaseNumbers& databases() const { return machine_.databases(); }
   [[nodiscard]] KeyUses& key_uses() { return machine_.uses(); }
-  // True: the log in memory is full, and writes must wait until end_write_pause().
+  // Pauses writes and returns true if the in-memory log is full. See end_write_pause().
   [[nodiscard]] bool pause_if_full() {
     if (!raft().log_is_full()) return false;
     writes_paused_ = true;
     return true;
   }
-  // True once after pause_if_full(), when the log has room again.
-  // That is when a quarter of the log's memory is free, so that clients do not continue for only one
-  // write each.
+  // Ends the pause of pause_if_full() if the log has room again, and returns whether it did. A
+  // quarter of the log's memory must be free, so that clients do not resume for only one write.
   [[nodiscard]] bool end_write_pause() {
     if (!writes_paused_) return false;
     writes_paused_ = raft().is_leader() &&
                      raft().log().size_bytes() > raft().config().max_log_memory_size_bytes / 4 * 3;
     return !writes_paused_;
   }
-  // See KeyValueMachine.
+  // Returns the most bytes that one entry has written since the last call.
   [[nodiscard]] std::uint64_t take_largest_change_bytes() {
     return machine_.take_largest_change_bytes();
   }
-  // How many other voters have all committed entries; nullopt: this node does not lead.
+  // Returns how many other voters have all committed entries, or nullopt if this node does not
+  // lead.
   [[nodiscard]] std::optional<std::size_t> caught_up_replicas() const;
 
-  // How many expired keys this node has removed as the leader.
+  // Returns how many expired keys this node has removed as the leader.
   [[nodiscard]] std::uint64_t keys_expired() const { return expiry_.removed(); }
-  // How many entries were applied in about the last second.
+  // Returns how many entries were applied in about the last second.
   [[nodiscard]] std::uint64_t entries_per_sec() const { return entries_per_sec_; }
-  // The highest commit index that this node knows, perhaps beyond the end of its log.
+  // Returns the highest commit index that this node knows. It may be beyond the end of its log.
   [[nodiscard]] Index known_commit_index() const {
     return std::max(raft().commit_index(), raft().leader_commit_index());
   }
   // Returns whether writes have waited for seconds without a commit.
   [[nodiscard]] bool is_stalled() const { return stall_.is_stalled(environment_.clock.now_ms()); }
-  // How far this node is behind the leader; see node/delays.hpp.
+  // Returns how far this node lags behind the leader; see node/delays.hpp.
   [[nodiscard]] std::uint64_t behind_ms() const {
     return lag_.behind_ms(environment_.clock.now_ms(), raft().last_applied());
   }
 
  private:
-  // See take_changed_keys().
+  // A node that lags by more than kMaxBehindMs for kMaxUnheardMs invalidates its clients' caches.
   static constexpr std::uint64_t kMaxBehindMs = 1000;
   static constexpr std::uint64_t kMaxUnheardMs = 2000;
 
-  // After a restart, entries of the old log may be applied a second time. They are not reported.
+  // Passes key events to Environment::notify. It skips those of entries that were in the log at
+  // startup, because these may be applied for the second time.
   void report(const std::vector<KeyEvent>& events) const {
     const auto first = std::ranges::upper_bound(events, last_restored_, {}, &KeyEvent::index);
     environment_.notify(id_, {first, events.end()});
@@ -234,11 +239,11 @@ class Shard final : public Group {
   LockQueue locks_{machine_.guard(), environment_.clock, std::bind_front(&Shard::append, this)};
   mutable LeaderClock leader_clock_;
   Expiry expiry_;
-  Term expiry_term_;  // in which it was last used
+  Term expiry_term_;  // the term in which expiry_ was last used
   ApplyLag lag_;
   CommitStall stall_;
   Index last_restored_;              // the end of the log when this node started
-  std::uint64_t current_at_ms_ = 0;  // when this node last knew what has changed
+  std::uint64_t current_at_ms_ = 0;  // when this node was last caught up, or invalidated all caches
   std::uint64_t measured_at_ms_ = 0;
   Index measured_index_;
   std::uint64_t entries_per_sec_ = 0;
@@ -265,15 +270,15 @@ inline Index Shard::propose(Operation operation, Waiter& waiter) {
 }
 
 inline Index Shard::append(Operation&& operation, Waiter& waiter) {
-  if (raft().is_leader()) operation.time_ms = leader_time_ms();  // else it is refused
+  if (raft().is_leader()) operation.time_ms = leader_time_ms();  // a follower refuses it below
   operation.cluster_version = environment_.membership.cluster_version();
   return replica_->propose(codec::encode(operation), waiter);
 }
 
 // ---- Clients that cache values ------------------------------------------------------------------
 
-// A node that is cut off does not learn which keys the other nodes change. Until it has caught up,
-// its clients must forget all values every kMaxUnheardMs.
+// Returns the keys that have changed since the last call. A node that is cut off does not learn of
+// changes, so it reports all keys as changed every kMaxUnheardMs until it has caught up.
 inline ChangedKeys Shard::take_changed_keys() {
   ChangedKeys changed = machine_.changes().take(raft().last_applied());
   const std::uint64_t now_ms = environment_.clock.now_ms();

@@ -48,17 +48,17 @@ struct ShardReport {
   };
   GroupId group;
   Term term;
-  std::uint64_t number = 0;  // 1, 2, 3 ... for each receiver; 0: it has only events
+  std::uint64_t number = 0;  // sequence number per receiver, from 1; 0: the report has only events
   bool has_all_gained = false;
   bool has_all_changed = false;
   std::vector<Gain> gained = {};
   std::vector<std::string> changed = {};
-  std::vector<KeyEvent> events = {};  // of whole entries
+  std::vector<KeyEvent> events = {};  // the events of one entry are never split between reports
 };
 
 class ShardReports final : public KeyReports {
  public:
-  // `redirects`: clients of Redis Cluster subscribe on every master.
+  // `redirects` means that clients use Redis Cluster, and so subscribe on every master.
   ShardReports(Groups& shards, ClusterMember& cluster, Publishing& publishing, const Clock& clock,
                bool redirects)
       : shards_(shards),
@@ -100,16 +100,19 @@ class ShardReports final : public KeyReports {
   }
 
   // ---- events
-  // This node has applied entries with these events.
+  // Delivers the events of entries that this node has applied to local subscribers. The leader of a
+  // placed shard also sends them to the nodes that are not its voters.
   void applied(GroupId id, std::span<const KeyEvent> events);
   void receive(std::string_view body);
+  // Records which reports the node `from` requests in its status.
   void heard(NodeId from, const NodeStatus& status);
-  // Call it when Placement::refresh() has returned this shard.
+  // Handles a change of the shard's placement. Call it when Placement::refresh() has returned `id`.
   void placement_changed(GroupId id) {
     OfShard& group = of(id);
     const std::uint64_t number = placement_.replica_number(id);
     if (std::exchange(group.replica_number, number) != number) group.has_missed = true;
-    is_dirty_ = is_dirty_ || (number == 0 && group.own != Wants{});  // for a new leader
+    // Send the status again, so that a new leader learns which reports this node wants.
+    is_dirty_ = is_dirty_ || (number == 0 && group.own != Wants{});
   }
   void tick();
   void end_iteration() {
@@ -126,7 +129,7 @@ class ShardReports final : public KeyReports {
       status.wants_changed_keys = status.lacks_replica && of(status.group).own.changed;
     }
   }
-  // True once when it has changed.
+  // Returns whether this node's status must be sent again, and clears that flag.
   [[nodiscard]] bool take_dirty() { return std::exchange(is_dirty_, false); }
 
  private:
@@ -144,21 +147,21 @@ class ShardReports final : public KeyReports {
   };
   struct Listener {
     Wants wants;
-    Wants served = {};         // by the last report
-    std::uint64_t number = 0;  // of the last report
+    Wants served = {};         // what the last report covered
+    std::uint64_t number = 0;  // sequence number of the last report
     std::uint64_t sent_ms = 0;
   };
   struct OfShard {
     Wants own;
-    GainedKeys gained;  // until the clients of this node take them
+    GainedKeys gained;  // keys that the clients of this node have not taken yet
     ChangedKeys changed;
     bool has_missed = false;
     std::uint64_t replica_number = 1;
-    Index delivered;  // the events up to this entry
-    // On the leader
+    Index delivered;  // the last entry whose events were delivered
+    // State on the leader
     std::map<NodeId, Listener> listeners;
     std::uint64_t sends_events_until_ms = 0;
-    // Without a replica: the last report
+    // State on a node without a replica: the last report that it received
     Term term;
     std::uint64_t number = 0;
     std::uint64_t heard_ms = 0;
@@ -172,11 +175,13 @@ class ShardReports final : public KeyReports {
     is_dirty_ = true;
     of(id).heard_ms = clock_.now_ms();
   }
-  // The first client that caches values waits for the first report, which it need not be told of.
+  // Returns whether the first caching client still waits for the leader's first report. That client
+  // has cached nothing yet, so the report need not invalidate anything.
   [[nodiscard]] bool awaits_changes(const OfShard& group) const {
     return clock_.now_ms() < group.awaits_changes_until_ms;
   }
-  // False: entries are being applied that will not be reported.
+  // Makes the shard collect the keys that `wants` selects. Returns false if the entries that are
+  // being applied right now will be missed.
   [[nodiscard]] bool listen(GroupId id, Wants wants) {
     const bool has_gains = !wants.gained || shards_[id].report_gained_keys();
     return (!wants.changed || shards_[id].report_changed_keys()) && has_gains;
@@ -243,7 +248,7 @@ inline void ShardReports::collect(GroupId id) {
 
 inline ShardReport ShardReports::report_of(const GainedKeys& gained, const ChangedKeys& changed,
                                            Wants wants) {
-  constexpr std::size_t kBytesOfKey = 16;  // apart from its name
+  constexpr std::size_t kBytesOfKey = 16;  // bytes per key, in addition to its name
   ShardReport report;
   std::size_t size_bytes = 0;
   if (wants.gained) {
@@ -263,7 +268,8 @@ inline ShardReport ShardReports::report_of(const GainedKeys& gained, const Chang
   return size_bytes <= kMaxReportBytes ? report : ShardReport{{}, {}, 0, true, true};
 }
 
-// Changes before the first report of a leader were not reported.
+// Handles a report from a shard's leader. If it is that leader's first one, or follows a gap, all
+// keys count as changed.
 inline void ShardReports::receive(std::string_view body) {
   ShardReport report;
   if (!protobuf::decode<proto::ShardReport>(body, report) || !placement_.is_placed(report.group))
@@ -323,7 +329,7 @@ inline void ShardReports::tick() {
 
 // ---- Events -------------------------------------------------------------------------------------
 
-// A learner may still be far behind, so it is sent the events, too.
+// Learners are sent the events, too, because their replicas may still be far behind.
 inline void ShardReports::applied(GroupId id, std::span<const KeyEvent> events) {
   deliver(id, events);
   const raft::Raft& raft = shards_[id].raft();

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/sql_group.hpp - the Raft group for SQL on one node. It implements sql/group.hpp.
 //
-// Every node with sql.enabled is a member. SQL may be enabled long after the cluster was founded, so
+// Every node with sql.enabled is a member. SQL may be enabled long after a cluster was founded, so
 // the group has no founding members. The system group names one node, which begins alone. Then
 // ClusterChanges adds the others.
 //
@@ -44,7 +44,7 @@ class SqlGroup final : public Group, public sql::Group {
     // Runs work with the rows of the group, on a thread that may wait for the disk.
     std::function<void(GroupId, std::function<void(const OrderedMap&)>)> read;
     std::function<void(NodeId, EncodedMessage)> send;
-    // As `post`, but the calling thread may run an iteration of the loop.
+    // Runs work on the loop, like `post`, but the calling thread may run that iteration itself.
     std::function<void(std::function<void()>)> run = post;
   };
 
@@ -69,11 +69,12 @@ class SqlGroup final : public Group, public sql::Group {
 
   // ---- the event loop
   void tick() override;
-  // Call it every tick, even before start(). `roles`: those of the members of the cluster.
+  // Updates the view with the cluster's state. `roles` lists the voters and learners of the
+  // cluster. Call it every tick, even before start().
   void observe(const raft::Configuration& roles, const std::optional<ClusterMembership>& record,
                bool disk_low);
-  // What is published here must be visible before any message leaves: with a vote or a transfer,
-  // this node gives up its lease.
+  // Updates the view and lets the replica do its pending work. The view is updated before any
+  // message is sent, because a vote or a leadership transfer gives up this node's lease.
   void end_iteration(bool /*holds_proposals*/) override {
     if (lease_was_used_.exchange(false)) (void)replica_->readable({});  // keeps the lease alive
     publish();
@@ -88,7 +89,8 @@ class SqlGroup final : public Group, public sql::Group {
   void receive(NodeId from, const EncodedMessage& message) {
     tell([&](Listener& listener) { listener.received(from, message); });
   }
-  // Any thread. False: pass the message to receive().
+  // Offers a message to the listener without waiting for the event loop. If it returns false, pass
+  // the message to receive(). Any thread may call it.
   [[nodiscard]] bool receive_now(NodeId from, const EncodedMessage& message) {
     bool is_taken = false;
     tell([&](Listener& listener) { is_taken = listener.received_early(from, message); });
@@ -180,12 +182,14 @@ class SqlGroup final : public Group, public sql::Group {
   }
 
  private:
+  // A pending call of await_copies().
   struct Uncopied {
-    Index index;  // 0: the loop has not seen it yet
+    Index index;  // the commit index to wait for; 0: the loop has not set it yet
     std::function<void()> done;
   };
 
-  // mutex_ is held. A leader's first entry follows all entries of earlier leaders.
+  // Returns whether this node leads and has applied an entry of its own term, and thus all entries
+  // of earlier leaders. The caller holds mutex_.
   [[nodiscard]] bool leads() const {
     return view_.leader == view_.self && applied_term_ == view_.term;
   }
@@ -216,7 +220,7 @@ class SqlGroup final : public Group, public sql::Group {
   CallbackWaiters waiters_;
   Index announced_;  // the commit index at the last tick
 
-  std::atomic<GroupId> id_{GroupId{}};  // 0: it is not open
+  std::atomic<GroupId> id_{GroupId{}};  // 0: the group is not open
   std::atomic<bool> lease_was_used_{false};
   std::atomic<bool> has_copy_{false};
 
@@ -237,8 +241,8 @@ class SqlGroup final : public Group, public sql::Group {
 // Bodies
 // =================================================================================================
 
-// Replicas replay only what is committed. Without this, the last commit of a burst would wait for a
-// heartbeat.
+// Sends a new commit index to the followers. They replay only committed WAL, so the last commit of
+// a burst would otherwise wait for a heartbeat.
 inline void SqlGroup::tick() {
   if (raft().is_leader() && announced_ != raft().commit_index()) {
     announced_ = raft().commit_index();
@@ -257,7 +261,8 @@ inline void SqlGroup::observe(const raft::Configuration& roles,
   if (environment_.clock.now_ms() >= transfer_until_ms_) view_.transfer_to.reset();
 }
 
-// The primary counts without its Raft log, because it syncs its WAL before it sends it.
+// Completes the calls of await_copies() whose entries a majority has. The primary counts regardless
+// of its Raft log, because it syncs its WAL before it sends it.
 inline void SqlGroup::release_copied() {
   std::unique_lock lock(mutex_);
   if (uncopied_.empty() || !raft().is_leader()) return;
@@ -281,7 +286,7 @@ inline void SqlGroup::release_copied() {
   }
 }
 
-// The lease of an only voter has no end.
+// Copies the leader, term and lease from Raft for other threads. A sole voter's lease never ends.
 inline void SqlGroup::publish() {
   constexpr std::uint64_t kNever = ~std::uint64_t{0};
   const std::uint64_t now_ms = environment_.clock.now_ms();

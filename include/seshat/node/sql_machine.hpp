@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/sql_machine.hpp - the state machine of the SQL group: a sql::WalLog and its pieces, as rows.
+// seshat/node/sql_machine.hpp - the state machine of the SQL group: stores the WAL as rows.
 //
 //   00                           MachineState
 //   80                           WalLog
@@ -30,12 +30,13 @@ namespace seshat {
 
 class SqlMachine final : public StateMachine {
  public:
-  // Gets the log and the term of the last entry when readers can see them.
+  // Called when applied entries become visible to readers, with the log and the last entry's term.
   using OnCommitted = std::function<void(const sql::WalLog&, Term)>;
 
   explicit SqlMachine(OnCommitted on_committed) : on_committed_(std::move(on_committed)) {}
 
-  // An Outcome has the integer 1 if its entry counts.
+  // Applies entries. An entry's Outcome is the integer 1 if it took effect, and 0 if it was
+  // ignored.
   using StateMachine::apply;
   [[nodiscard]] Result<std::vector<Outcome>> apply(Batch& batch,
                                                    const std::vector<raft::Entry>& entries,
@@ -71,7 +72,7 @@ class SqlMachine final : public StateMachine {
   }
   [[nodiscard]] const StateDigests& digests() const { return digests_; }
 
-  // The pieces from `first` on, until one is missing or they have `max_bytes`.
+  // Returns consecutive WAL pieces from `first` on, until one is missing or they reach `max_bytes`.
   [[nodiscard]] static Result<std::vector<sql::Piece>> read(const OrderedMap& map,
                                                             std::uint64_t first,
                                                             std::size_t max_bytes) {
@@ -87,7 +88,7 @@ class SqlMachine final : public StateMachine {
     return pieces;
   }
 
-  // Deletes all pieces, so that a copy can begin the log again as a new database.
+  // Deletes all WAL pieces, so that a PostgreSQL copy can begin a new log as a new database.
   static void forget_database(Batch& batch, const sql::WalLog& log) {
     for (std::uint64_t piece = log.first; piece < log.next; ++piece) batch.erase(key_of(piece));
     batch.put(kLogKey, sql::encode(sql::WalLog{}));

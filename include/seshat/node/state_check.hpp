@@ -2,7 +2,7 @@
 // seshat/node/state_check.hpp - checks whether the data of this node differs from that of others.
 //
 //   own digests ─────────────┐
-//   reports of other nodes ──┴──> compare_states() ──> confirmed, a warning, or: this node must stop
+//   reports of other nodes ──┴──> compare_states() ──> confirmed, a warning, or this node must stop
 //
 // Nodes of different releases are compared, too. So neither the rows of an entry nor their
 // hash may change without the cluster version (format/cluster_version.hpp).
@@ -27,7 +27,7 @@
 
 namespace seshat {
 
-// What another voter reports.
+// The state digests that another voter has reported.
 struct ReportedDigests {
   NodeId node;
   std::vector<StateDigest> digests;
@@ -35,7 +35,7 @@ struct ReportedDigests {
 
 struct StateDifference {
   StateDigest own;
-  std::vector<NodeId> others;  // voters that have written something else
+  std::vector<NodeId> others;  // voters whose digest differs from `own`
   // A majority of the voters agrees, and this replica has written something else.
   bool is_outvoted = false;
 
@@ -49,14 +49,15 @@ struct StateComparison {
   std::optional<StateDifference> difference;
 };
 
-// `others`: the other voters. `is_voter`: this replica is one, too.
+// Compares this replica's digests with those of the other voters. `is_voter` says whether this
+// replica counts towards the majority.
 [[nodiscard]] inline StateComparison compare_states(const std::vector<StateDigest>& own,
                                                     const std::vector<ReportedDigests>& others,
                                                     std::size_t voter_count, bool is_voter) {
   const std::size_t majority = raft::majority_of(voter_count);
   StateComparison comparison;
   for (const StateDigest& digest : own) {
-    std::map<std::uint64_t, std::size_t> votes;  // by hash
+    std::map<std::uint64_t, std::size_t> votes;  // number of voters for each hash
     if (is_voter) ++votes[digest.hash];
     StateDifference difference{digest, {}, false};
     for (const ReportedDigests& other : others) {
@@ -106,12 +107,13 @@ class StateCheck {
     return std::nullopt;
   }
 
-  // Up to this entry, a majority has written the same as this node. 0: not compared yet.
+  // Returns the index up to which a majority has written the same data as this node, or 0 if
+  // nothing was confirmed yet.
   [[nodiscard]] Index confirmed(GroupId group) const {
     const auto found = groups_.find(group);
     return found == groups_.end() ? Index{} : found->second.confirmed;
   }
-  // How many comparisons have found a difference.
+  // Returns how many comparisons have found a difference.
   [[nodiscard]] std::uint64_t differences() const { return differences_; }
 
  private:
@@ -119,10 +121,11 @@ class StateCheck {
 
   struct Group {
     Index confirmed;
-    Index counted;  // differences up to here are counted
+    Index counted;  // the end of the last interval that was counted in differences_
   };
 
-  // Old reports do not count: a node that has stopped must not outvote another one.
+  // Returns the recent digests of the other connected voters. Old reports are left out, because a
+  // node that has stopped must not outvote another one.
   [[nodiscard]] static std::vector<ReportedDigests> reports(GroupId group,
                                                             const std::vector<NodeId>& voters,
                                                             const ClusterMember& cluster,

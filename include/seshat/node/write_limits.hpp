@@ -20,7 +20,7 @@ class WriteLimits {
   WriteLimits(const Config& config, const ClusterMember& cluster)
       : config_(config), cluster_(cluster) {}
 
-  // Takes the changes of CONFIG SET.
+  // Replaces the limits after CONFIG SET.
   void set(const Config::Limits& limits) { limits_ = limits; }
 
   // Returns the size of the largest log entry that every node accepts: a request, the overhead of
@@ -32,14 +32,14 @@ class WriteLimits {
   [[nodiscard]] std::uint64_t write_memory_bytes() const {
     return seshat::write_memory_bytes(config_.storage.memory_mb, limits_.max_memory_per_write_mb);
   }
-  // A forwarded request may have to wait for the slowest write.
+  // Returns the timeout of a forwarded request, which may have to wait for the slowest write.
   [[nodiscard]] std::uint64_t forwarding_timeout_ms() const {
     constexpr std::uint64_t kStepsPerSecond = 250'000'000;
     return 1000 * (limits_.raft_rpc_timeout_secs + limits_.max_steps_per_write / kStepsPerSecond);
   }
 
-  // This node may allow its clients more than another node can receive or hold. Lowers the limit
-  // for replies if necessary, and returns false if the request is too large.
+  // Returns whether every node can receive and hold `operation`, and lowers its reply limit if
+  // necessary. This node's settings may allow more than those of another node.
   [[nodiscard]] bool fit_to_all_nodes(Operation& operation) const {
     const std::uint64_t usual_reply_bytes = kv::max_transaction_size(limits_.max_value_size_bytes);
     std::uint64_t& reply_bytes = operation.max_transaction_size_bytes;
@@ -61,12 +61,12 @@ class WriteLimits {
                                          cluster_.routing().databases()});
   }
 
-  // On the leader: writes the limits for steps and memory into the operation.
-  // Every node applies the entry, so the one with the least memory sets that limit.
+  // Writes the limits for steps and memory into the operation. The leader calls it. Every node
+  // applies the entry, so the node with the least memory determines the memory limit.
   void stamp(Operation& operation) const {
     if (is_plain(operation.type)) return;
     const std::uint64_t steps = limits_.max_steps_per_write;
-    // 1.0 has no higher setting, and only the steps bound the memory of its entries.
+    // Release 1.0 allows no more steps than this, because only steps bound an entry's memory there.
     const bool is_too_high = cluster_version() == ClusterVersion::k1_0 && steps > 5'000'000'000;
     operation.max_steps = steps == Operation::kDefaultMaxSteps || is_too_high ? 0 : steps;
     if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;
