@@ -17,7 +17,7 @@
 // Order:    messages of one kind and group arrive in order or are lost: when a queue is full, while
 //           the stream is down, or when it breaks. Only Raft messages without entries can overtake
 //           others, or arrive twice.
-// Liveness: both ends of a stream send something every third of the liveness timeout, and cancel a
+// Liveness: both ends of a stream send something about twice per liveness timeout, and cancel a
 //           stream that is silent for the whole timeout, whatever TCP reports. While heartbeats
 //           arrive, a frame may take five times as long.
 // Dialing:  attempts are 100 ms to 1 s apart. A peer that connects to this node is dialed at once.
@@ -96,7 +96,7 @@ class Peers final : public Network {
   void set_hello(Hello hello) override;
   void set_security(PeerSecurity security) override;
   void set_peers(const std::map<NodeId, std::string>& dial) override;
-  // The message is lost, and counted, if the queue is full or the stream is down.
+  // Queues a Raft message. If the queue is full or the stream is down, it is dropped and counted.
   void send(GroupId group, raft::Message message) override;
   PeerLink::Pushed forward(NodeId to, Forwarded forwarded) override {
     return push(to, std::move(forwarded));
@@ -135,8 +135,9 @@ class Peers final : public Network {
   void disconnect(NodeId peer, std::string reason) override;
   void call(const std::string& addr, const CallRequest& request, std::uint64_t timeout_ms,
             std::function<void(Result<CallReply>)> done) override;
-  // The channel calls the reader on its threads for blocking work and releases it soon after the
-  // end. Several transfers may run at once, each with its own reader.
+  // Starts to send a snapshot to the node at `addr`. The reader is called on a disk thread, and is
+  // released soon after the transfer ends. Several transfers may run at once, each with its own
+  // reader.
   std::shared_ptr<SnapshotTransfer> send_snapshot(const std::string& addr,
                                                   const SnapshotOffer& offer,
                                                   std::shared_ptr<SnapshotReader> reader,
@@ -146,7 +147,7 @@ class Peers final : public Network {
 
   // ---- For reports
   [[nodiscard]] std::map<NodeId, PeerStats> stats() const;
-  // The port it listens on, for example if listen_addr had port 0.
+  // Returns the listening port, which the system has chosen if listen_addr had port 0.
   [[nodiscard]] int port() const { return listener_->port(); }
 
  private:
@@ -179,8 +180,8 @@ class Peers final : public Network {
     }
     if (from) from->end(reason, grpc::StatusCode::ABORTED);
   }
-  // gRPC can't release a call while its connection accepts no data. Then the peers' thread is
-  // detached: it ends by itself and uses nothing but Core.
+  // Closes the callback queue and joins its thread. gRPC can't release a call while its connection
+  // accepts no data. In that case the thread is detached: it ends by itself and uses only Core.
   void end_callbacks() {
     core_->callbacks->close();
     std::unique_lock lock(core_->mutex);
@@ -189,7 +190,7 @@ class Peers final : public Network {
     lock.unlock();
     ended ? callbacks_.join() : callbacks_.detach();
   }
-  // No reader or writer is called or held after this.
+  // Stops the disk threads. Afterwards, no snapshot reader or writer is called or held.
   void end_slow_work() {
     std::shared_ptr<WorkPool> slow;
     {
@@ -204,9 +205,9 @@ class Peers final : public Network {
   std::thread timer_;
   std::thread callbacks_;
 
-  // Owner thread
+  // Used only by the owner thread
   std::shared_ptr<const peer_detail::PeerMap> peers_;  // the same map as in Core
-  std::optional<NodeStatus> status_;                   // the last one that was sent
+  std::optional<NodeStatus> status_;                   // the last status that was sent
 };
 
 // =================================================================================================
@@ -217,7 +218,7 @@ namespace peer_detail {
 
 // ---- The timer's thread: ticks and dials --------------------------------------------------------
 
-// Returns the IP address of the peer's accepted stream. Empty: there is none.
+// Returns the IP address that the peer's accepted stream comes from, or "" if there is no stream.
 [[nodiscard]] inline std::string source_ip(Core& core, NodeId peer) {
   const std::lock_guard lock(core.mutex);
   const auto found = core.accepted.find(peer);
@@ -257,8 +258,8 @@ inline void dial(Core& core, const std::shared_ptr<Peer>& peer, const Hello& hel
   return !peer.stream && peer.link.dial_due(core.now_ms());
 }
 
-// A peer whose address changed has one stream at a time: on_peer_down for the old one comes before
-// on_peer_up for the new one.
+// Dials each peer whose next attempt is due. If a peer's address has changed, its old stream must
+// end first, so that on_peer_down comes before the new stream's on_peer_up.
 inline void dial_due_peers(Core& core) {
   const std::optional<Hello> hello = core.current_hello();
   if (!hello) return;
@@ -282,7 +283,7 @@ inline void tick(Core& core) {
   for (const auto& stream : core.streams(core.receiving)) stream->tick();
 }
 
-// Whether every stream is up and nothing else is in progress.
+// Returns whether every stream is up and nothing else is in progress.
 [[nodiscard]] inline bool is_stable(Core& core) {
   if (core.options.repeats_heartbeats) return false;
   {
@@ -299,7 +300,7 @@ inline void tick(Core& core) {
          std::ranges::all_of(core.streams(core.incoming), stands);
 }
 
-// Returns when the channel stops.
+// Runs the timer thread, which ticks all streams and dials peers, until the channel stops.
 inline void run_timer(Core& core) {
   name_this_thread("peer-timer");
   using SteadyClock = std::chrono::steady_clock;
@@ -312,7 +313,7 @@ inline void run_timer(Core& core) {
     core.changed.wait_until(lock, due, [&] { return core.timer_wanted || core.stopping(); });
     core.timer_wanted = false;
     lock.unlock();
-    (void)core.now_ms();  // the clock loses time if nobody reads it for longer than a step
+    (void)core.now_ms();  // PeerClock loses time unless it is read regularly
     if (const auto now = SteadyClock::now(); now >= due) {
       ticked = now;
       if (!core.stopping()) tick(core);
@@ -499,7 +500,7 @@ namespace peer_detail {
 
 inline PeerOptions peer_options(const Config& config, const PeerSecurity& security,
                                 const NetworkSettings& settings) {
-  // Copying a larger value takes so long that heartbeats may be late.
+  // Copying a value above this size takes so long that heartbeats may be late.
   constexpr std::size_t kLargeValueBytes = 1 << 20;
   PeerOptions options;
   options.self = settings.self;
@@ -510,7 +511,7 @@ inline PeerOptions peer_options(const Config& config, const PeerSecurity& securi
       options.limits.usual_message_size_bytes, settings.max_operation_size_bytes + (1U << 16));
   options.repeats_heartbeats = config.limits.max_value_size_bytes > kLargeValueBytes;
   options.dial = settings.dial;
-  options.max_connections = file_shares(config).peers / 4 * 3;  // the others are dialed
+  options.max_connections = file_shares(config).peers / 4 * 3;  // a quarter is for outgoing ones
   return options;
 }
 
@@ -526,11 +527,11 @@ Result<std::unique_ptr<Network>> open_network(const Config& config, const PeerSe
   return std::unique_ptr<Network>(*std::move(peers));
 }
 
-// ---- Requests of other programs ------------------------------------------------------------------
+// ---- Requests of other programs -----------------------------------------------------------------
 
 namespace peer_detail {
 
-// Only outgoing calls are made, so there are no events.
+// Ignores all events, for a program that makes only outgoing calls.
 class NoEvents final : public PeerEvents {
  public:
   void on_hello(Hello, std::function<void(HelloReply)>) override {}
@@ -552,7 +553,7 @@ template <class>
 std::vector<Result<CallReply>> call_nodes(const Calls& calls, const PeerSecurity& security) {
   PeerOptions options;
   options.self = calls.request.from;
-  options.listen_addr = "127.0.0.1:0";  // any free port; nobody knows it
+  options.listen_addr = "127.0.0.1:0";  // any free port; nobody connects to it
   options.security = security;
   peer_detail::NoEvents events;
   const Logger silent(LogLevel::kError, LogFormat::kText, [](std::string_view) {});

@@ -54,7 +54,8 @@ using IpAddresses = std::vector<std::string>;
   return found;
 }
 
-// Create it with std::make_shared. Each `addr` is host:port, as it is configured.
+// A cache of the IP addresses of other nodes. Create it with std::make_shared. Each `addr` is a
+// configured host:port.
 class AddressBook : public std::enable_shared_from_this<AddressBook> {
  public:
   using LookUp = std::function<Result<IpAddresses>(const std::string& name)>;
@@ -85,7 +86,8 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     put_first(entry.candidates, ip);
     drop_old(entry);
   }
-  // Records a failed attempt. Another node may have the first candidate now, so that goes last.
+  // Records a failed attempt. The address that was tried first moves to the end of the candidates,
+  // because it may belong to another node now.
   void failed(const std::string& addr) {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
@@ -93,12 +95,12 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     if (!entry.candidates.empty() && entry.candidates.front() == entry.tried)
       std::rotate(entry.candidates.begin(), entry.candidates.begin() + 1, entry.candidates.end());
   }
-  // Returns whether the settings or DNS give this address.
+  // Returns whether `addr` resolves to `ip`, literally or by DNS.
   [[nodiscard]] bool is_listed(const std::string& addr, const std::string& ip) {
     const std::lock_guard lock(mutex_);
     return std::ranges::count(entries_[addr].answer, ip) != 0;
   }
-  // Returns what is wrong with the lookup of the name, for the log. Empty: nothing.
+  // Returns why the DNS lookup of `addr` has not succeeded, for the log, or "" if it has.
   [[nodiscard]] std::string problem(const std::string& addr) {
     const std::lock_guard lock(mutex_);
     const Entry& entry = entries_[addr];
@@ -112,15 +114,15 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
   using Clock = std::chrono::steady_clock;
 
   struct Entry {
-    IpAddresses answer;  // of the last successful lookup
+    IpAddresses answer;  // result of the last successful lookup
     std::string last_good;
-    IpAddresses candidates;  // these two
+    IpAddresses candidates;  // `answer` and `last_good`, in the order to try them
     std::string tried;       // the first candidate of the last attempt
     bool has_failed = false;
     bool has_tried_source = false;
     bool is_looking = false;
-    Clock::time_point look_at;  // the next lookup begins no earlier
-    std::string error;          // of the last lookup
+    Clock::time_point look_at;  // earliest time of the next lookup
+    std::string error;          // why the last lookup failed
   };
 
   [[nodiscard]] static std::string host_of(const std::string& addr) {
@@ -165,7 +167,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
 
   const LookUp look_up_;
   std::mutex mutex_;
-  std::map<std::string, Entry> entries_;  // never erased
+  std::map<std::string, Entry> entries_;  // never erased: lookup threads refer to the entries
 };
 
 }  // namespace seshat::peer_detail

@@ -60,14 +60,14 @@ class OutgoingCall final : public DialedCall, public Dialed {
                           std::chrono::milliseconds(timeout_ms_));
     ask(channel, kCallMethod, request_);
   }
-  // Usually gRPC's own deadline comes first, but gRPC may keep a call whose connection accepts no
-  // data.
+  // Cancels the call if it has timed out. gRPC's own deadline usually comes first, but gRPC may
+  // keep a call whose connection accepts no data.
   void tick() override {
     if (core_->now_ms() - began_at_ms_ > timeout_ms_ + 2 * core_->tick_ms) {
       break_off("no answer within " + std::to_string(timeout_ms_) + " ms");
     }
   }
-  // calls done_ at once
+  // Cancels the call, and passes the error to done_ at once.
   void break_off(std::string reason) override {
     context_.TryCancel();
     settle(failure(reason));
@@ -115,8 +115,8 @@ class OutgoingCall final : public DialedCall, public Dialed {
 
 // ---- A call to us -------------------------------------------------------------------------------
 
-// Reads one message and writes one. The thread that sets finished_ ends the call, with or without a
-// reply.
+// A call from another node: it reads one request and writes one reply. The thread that sets
+// finished_ ends the call, with or without a reply.
 class IncomingCall final : public AcceptedStream,
                            public std::enable_shared_from_this<IncomingCall> {
  public:
@@ -126,7 +126,7 @@ class IncomingCall final : public AcceptedStream,
         from_(context().peer()),
         began_at_ms_(core_->now_ms()) {}
 
-  // begins to read
+  // Starts to read the request.
   void start() { read(in_); }
   void tick() {
     bool asked = false;
@@ -140,7 +140,7 @@ class IncomingCall final : public AcceptedStream,
           grpc::StatusCode::DEADLINE_EXCEEDED);
     }
   }
-  // any thread
+  // Ends the call with an error status. Any thread may call it.
   void end(const std::string& reason, grpc::StatusCode code) {
     if (!finish_once()) return;
     finish({code, reason});
@@ -186,7 +186,7 @@ class IncomingCall final : public AcceptedStream,
   const std::string from_;
   const std::uint64_t began_at_ms_;
   grpc::ByteBuffer in_;
-  grpc::ByteBuffer out_;  // for the thread that set finished_
+  grpc::ByteBuffer out_;  // used only by the thread that set finished_
 
   std::mutex mutex_;  // guards the members below
   bool asked_ = false;

@@ -32,9 +32,10 @@ namespace seshat::codec {
 
 // ---- Fields -------------------------------------------------------------------------------------
 
-// Limits for one frame: empty requests would use far more memory than bytes on the wire.
+// Limits on the number of items in a frame. Without them, a frame of empty requests would take far
+// more memory than bytes on the wire.
 inline constexpr std::size_t kMaxForwarded = 65'536;
-inline constexpr std::size_t kMaxSteps = 256;  // a trace has about twenty
+inline constexpr std::size_t kMaxSteps = 256;  // a trace has about twenty steps
 
 void describe(auto& field, Is<ForwardedRequest> auto& request) {
   proto::ForwardedRequest::describe(field, request);
@@ -52,7 +53,7 @@ void describe(auto& field, Is<Published> auto& published) {
 
 // ---- Raft messages: a struct for each on our side, one flat message on the wire -----------------
 
-// These numbers must never change.
+// The type of a Raft message on the wire. These numbers must never change.
 enum class MessageType : std::uint8_t {
   kUnknown = 0,
   kRequestVote = 1,
@@ -63,7 +64,7 @@ enum class MessageType : std::uint8_t {
   kInstallSnapshot = 6,
 };
 
-// The numbers of all messages.
+// The scalar fields of all types of Raft messages.
 struct MessageNumbers {
   MessageType type = MessageType::kUnknown;
   GroupId group;
@@ -76,7 +77,7 @@ struct MessageNumbers {
   std::uint64_t round = 0;
   std::uint32_t withhold_ms = 0;
   Index conflict_index;
-  bool success = false;  // or granted
+  bool success = false;  // `success` or `granted`
   bool pre_vote = false;
   bool transfer = false;
   Index compactable_index;
@@ -88,7 +89,8 @@ struct MessageNumbers {
   bool is_empty = false;
 };
 
-// Written: std::span<const raft::Entry> and a pointer. Read: a vector and a configuration.
+// A Raft message in its wire layout. For encoding, it refers to its entries and configuration; for
+// decoding, it owns them.
 template <class Entries, class Configuration>
 struct FlatMessage : MessageNumbers {
   Entries entries = {};
@@ -105,7 +107,8 @@ void describe(auto& field, Message& message) {
 
 namespace detail {
 
-// Calls same(field, member) for each number of a message, and returns its type.
+// Calls `same` with each scalar member of `body`, preceded by the field of `flat` that holds it on
+// the wire. Returns the type of the message.
 template <class Body>
 MessageType pair([[maybe_unused]] auto same, MessageNumbers& flat, Body& body) {
   if constexpr (Is<Body, raft::RequestVote>) {
@@ -147,7 +150,7 @@ MessageType pair([[maybe_unused]] auto same, MessageNumbers& flat, Body& body) {
   return MessageType::kTimeoutNow;
 }
 
-// The result refers to `message`.
+// Converts `message` to its wire layout. The result refers to `message`.
 inline WrittenMessage flat(const PeerMessage& message) {
   const auto& [from, to, term, body] = message.message;
   WrittenMessage out;
@@ -171,7 +174,7 @@ bool take_as(ReadMessage& in, PeerMessage& message) {
   return true;
 }
 
-// False: the type is unknown to this program.
+// Moves a decoded message into `message`. Returns false if this release does not know its type.
 inline bool take_message(ReadMessage& in, PeerMessage& message) {
   switch (in.type) {
     case MessageType::kRequestVote:
@@ -200,7 +203,8 @@ WrittenMessage written(const PeerMessage& message, const FieldWriter<Out>& /*by*
   return detail::flat(message);
 }
 
-// Unknown types from newer nodes are skipped. The protocol version says which types both nodes know.
+// Decodes a Raft message and appends it to `messages`. Returns false if it is malformed. Unknown
+// types from newer nodes are skipped; the protocol version says which types both nodes know.
 inline bool read_into(std::vector<PeerMessage>& messages, std::string_view bytes,
                       const FieldReader& /*by*/) {
   ReadMessage in;
@@ -209,7 +213,7 @@ inline bool read_into(std::vector<PeerMessage>& messages, std::string_view bytes
   return true;
 }
 
-// A field of a frame that nanopb converts.
+// Encodes an optional field of a frame with nanopb. The next overload decodes it.
 template <class Message, class Out>
 void by_nanopb(FieldWriter<Out>& field, std::uint32_t number, const auto& record) {
   if (record) field.encoded(number, protobuf::encode<Message>(*record));

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/core.hpp - the state that all streams and calls of a node share.
 //
-// They use gRPC's generic API with the encoding of peer/codec.hpp, without generated code. gRPC uses
+// They use gRPC's generic API with the encoding of peer/codec.hpp, and no generated code. gRPC uses
 // a call object (peer/reactor.hpp) until its on_done(). Core keeps the object alive until then, and
 // outlives them all.
 //
@@ -65,11 +65,11 @@ inline constexpr int kServerHandshakeTimeoutMs = 10'000;  // gRPC's default is 2
 inline constexpr int kKeepaliveTimeMs = 10'000;
 inline constexpr int kKeepaliveTimeoutMs = 5000;
 inline constexpr std::uint64_t kShutdownMs = 500;
-inline constexpr std::uint64_t kCalmTicks = 8;  // length of one tick while everything is idle
+inline constexpr std::uint64_t kCalmTicks = 8;  // the timer's period, in ticks, while all is idle
 
 // ---- Frames in gRPC's buffers -------------------------------------------------------------------
 
-// Passes the string's own memory to gRPC, which frees it after the last use.
+// Wraps `bytes` in a gRPC buffer without copying. gRPC frees the string after its last use.
 inline grpc::ByteBuffer to_buffer(std::string bytes) {
   auto* owned = new std::string(std::move(bytes));
   const auto destroy = [](void* text) { delete static_cast<std::string*>(text); };
@@ -85,7 +85,7 @@ std::string encoded(const Message& message, std::size_t size_hint = 0) {
   return bytes;
 }
 
-// The result of `decode`, which must not keep views into the bytes.
+// Returns the result of `decode` for the bytes in `buffer`. It must not keep views into them.
 template <class Decode>
 auto decoded(const grpc::ByteBuffer& buffer, Decode decode) -> decltype(decode("")) {
   grpc::Slice slice;
@@ -104,7 +104,7 @@ inline std::size_t max_frame_size_bytes(const PeerQueueLimits& limits) {
   return std::min<std::size_t>(size_bytes, std::numeric_limits<int>::max());
 }
 
-// Snapshot chunks: as many rows as fit, or one row as large as a log entry may be.
+// Returns the size limit of a snapshot chunk, which may contain a row as large as a log entry.
 inline std::size_t max_chunk_size_bytes(const PeerQueueLimits& limits) {
   const std::size_t size_bytes = limits.max_message_size_bytes + kSnapshotChunkSizeBytes;
   return std::min<std::size_t>(size_bytes, std::numeric_limits<int>::max());
@@ -124,11 +124,12 @@ class Dialed {
  public:
   virtual ~Dialed() = default;
   virtual void tick() = 0;
-  // Any thread. Only the first reason is kept.
+  // Cancels the stream or call. Any thread may call it. Only the first reason is kept.
   virtual void break_off(std::string reason) = 0;
-  // Whether it is up, and has no timer except the one for keepalive frames.
+  // Returns whether the stream is up, and needs no timer except the one for keepalive frames.
   [[nodiscard]] virtual bool stands() const { return false; }
-  // Whether its end has not been reported yet, so that `peer` can't be dialed again.
+  // Returns whether this is a stream to `peer` whose end has not been reported yet. Until then,
+  // `peer` can't be dialed again.
   [[nodiscard]] virtual bool occupies(NodeId /*peer*/) const { return false; }
 };
 
@@ -143,7 +144,7 @@ struct Peer {
   const std::string addr;
   mutable std::mutex mutex;  // guards everything below, and the state of `stream`
   PeerLink link;
-  std::shared_ptr<Outgoing> stream;  // being dialed, or up
+  std::shared_ptr<Outgoing> stream;  // the stream that is being dialed or is up
   bool dropped = false;              // no longer in the set of peers: never dialed again
 
   [[nodiscard]] std::shared_ptr<Outgoing> current() const {
@@ -152,34 +153,38 @@ struct Peer {
   }
 };
 
-// The stream that uses a SnapshotWriter; spent: the writer can't be used again.
+// Records which stream uses a SnapshotWriter.
 struct WriterUse {
   std::weak_ptr<IncomingSnapshotStream> holder;
-  bool spent = false;
+  bool spent = false;  // the writer has finished or failed, and can't be used again
 };
 
 using PeerMap = std::map<NodeId, std::shared_ptr<Peer>>;
 
-// Outlives Peers while the owner still holds an `answer` callback or gRPC holds a call.
+// The state that all streams and calls share. It outlives Peers while the owner still holds an
+// `answer` callback or gRPC holds a call.
 struct Core : std::enable_shared_from_this<Core> {
   Core(PeerOptions given, PeerEvents& told, const Logger& logger);
 
-  const PeerOptions options;  // `security` in it is only the initial one
+  const PeerOptions options;  // options.security is only the initial value of `security`
   CurrentSecurity security;
   const std::shared_ptr<AddressBook> addresses = std::make_shared<AddressBook>();
   const std::uint64_t tick_ms;
-  // The longest silence in one direction: a third of the liveness timeout, if ticks are on time.
+  // The idle time after which a stream sends a keepalive: just under half the liveness timeout.
   const std::uint64_t keepalive_ms;
   // Changes with `peers`, so that a stream knows when to look up its Peer again.
   std::atomic<std::uint64_t> peers_version = 1;
-  // Set by the listener. Outlives the channel if gRPC can't release a call.
+  // The completion queue, which the listener creates. It outlives the channel if gRPC can't release
+  // a call.
   std::shared_ptr<CallbackQueue> callbacks;
-  // Incoming calls use it until they end. It must be destroyed before the completion queue.
+  // The gRPC server, which incoming calls use until they end. It must be destroyed before the
+  // completion queue.
   std::unique_ptr<grpc::Server> server;
 
-  std::mutex mutex;  // guards everything below; never held together with a peer's or a stream's
+  // Guards everything below. It is never held together with the mutex of a peer or a stream.
+  std::mutex mutex;
   std::condition_variable changed;
-  bool timer_wanted = false;  // to dial, or to tick more often
+  bool timer_wanted = false;  // the timer thread must wake up, to dial or to tick more often
   bool accepting = false;     // gRPC waits for the next incoming call
   bool ended = false;         // the peers' thread has ended
   std::optional<Hello> hello;
@@ -192,7 +197,7 @@ struct Core : std::enable_shared_from_this<Core> {
   std::map<OutgoingSnapshot*, std::shared_ptr<OutgoingSnapshot>> sending;
   std::map<IncomingSnapshotStream*, std::shared_ptr<IncomingSnapshotStream>> receiving;
   std::map<std::weak_ptr<SnapshotWriter>, WriterUse, std::owner_less<>> writers;
-  std::shared_ptr<WorkPool> slow;        // null: stopped
+  std::shared_ptr<WorkPool> slow;        // threads for disk I/O; null: stopped
   std::map<NodeId, Incoming*> accepted;  // the newest stream of each peer
   std::optional<std::uint64_t> fault_logged_at_ms;
   std::uint64_t faults_withheld = 0;
@@ -202,7 +207,7 @@ struct Core : std::enable_shared_from_this<Core> {
     const std::lock_guard lock(mutex);
     return peers;
   }
-  // null: not a peer
+  // Returns the peer with this id, or null if there is none.
   [[nodiscard]] std::shared_ptr<Peer> peer(NodeId id) {
     const std::shared_ptr<const PeerMap> all = current_peers();
     const auto found = all->find(id);
@@ -212,45 +217,47 @@ struct Core : std::enable_shared_from_this<Core> {
     const std::lock_guard lock(mutex);
     return hello;
   }
-  // Any thread, under any lock. Never earlier than a time that was taken under the same lock
-  // before.
+  // Returns the time of the channel's clock. Any thread may call it, under any lock. Times that are
+  // read under the same lock never decrease.
   [[nodiscard]] std::uint64_t now_ms() { return clock_.now_ms(); }
   void wake_timer() {
     const std::lock_guard lock(mutex);
     want_timer();
   }
-  // the mutex is held
+  // Wakes the timer thread. The caller holds `mutex`.
   void want_timer() {
     timer_wanted = true;
     changed.notify_all();
   }
-  // False: the channel is stopping.
+  // Keeps an outgoing stream or call alive until forget(). Returns false if the channel is
+  // stopping.
   [[nodiscard]] bool keep(const std::shared_ptr<Dialed>& begun);
-  // gRPC has released `ended`, an element of `kept`. Destroys it.
+  // Removes `ended` from the map `kept`, which destroys it. Call it when gRPC has released the
+  // call.
   template <class Stream>
   void forget(std::map<Stream*, std::shared_ptr<Stream>>& kept, Stream* ended);
-  // For work that blocks on the disk. False: the channel is stopping.
+  // Runs `work` on a thread that may block on the disk. Returns false if the channel is stopping.
   [[nodiscard]] bool post_slow(WorkPool::Work work) {
     const std::lock_guard lock(mutex);
     if (!slow) return false;
     slow->post(std::move(work));
     return true;
   }
-  // Destroys an object whose destructor may block on the disk.
+  // Releases `object` on a disk thread, because its destructor may block.
   void destroy_slowly(std::shared_ptr<void> object) {
     static_cast<void>(post_slow([kept = std::move(object)] {}));
   }
   // Returns how long a stream may deliver nothing, while its peer is known to be alive.
   [[nodiscard]] std::uint64_t max_stall_ms() const { return 5 * options.liveness_timeout_ms; }
-  // The longest silence of a snapshot's sender: one value of maximum size may take that long at 4
-  // MB/s.
+  // Returns how long a snapshot's sender may be silent: the liveness timeout, plus the time to send
+  // a value of maximum size at 4 MB/s.
   [[nodiscard]] std::uint64_t max_chunk_silence_ms() const {
     return options.liveness_timeout_ms + options.limits.usual_message_size_bytes / 4096;
   }
   // Logs a fault of another node, at most one line a second.
   void log_fault(std::string_view what, NodeId peer, std::string_view from);
-  // The same for a fault that repeats every second until an operator acts: logged again after a
-  // minute, or at once if the fault or its host is different.
+  // Logs a fault that recurs until an operator acts. Each combination of fault and host is logged
+  // at most once a minute.
   void log_repeated_fault(std::string_view what, const std::string& from);
   // Removes messages from `frame` that are not from the peer `from` to this node.
   void drop_foreign(NodeId from, Frame& frame) {
@@ -260,20 +267,21 @@ struct Core : std::enable_shared_from_this<Core> {
     if (dropped != 0) log_fault("dropped messages that are not this peer's to us", from, "");
   }
 
-  // A copy of `outgoing`, `incoming` or a similar map, taken under the lock.
+  // Returns the streams in a map such as `outgoing` or `incoming`, copied under the lock.
   template <class Stream>
   std::vector<std::shared_ptr<Stream>> streams(
       const std::map<Stream*, std::shared_ptr<Stream>>& kept);
   // Calls told(events, log), unless the channel is stopping.
   template <class Told>
   void tell(Told told);
-  // Calls work(), which reports how something ended, even while the channel is stopping.
+  // Calls work(), which reports the result of a call or transfer, even while the channel is
+  // stopping. Shutdown waits for it to return.
   template <class Work>
   void even_at_the_end(Work work);
   [[nodiscard]] bool stopping() const { return stopping_; }
-  // After this, tell() does nothing, and no call of it is running.
+  // Marks the channel as stopping, so that tell() does nothing, and waits for running callbacks.
   void stop_telling();
-  // After stop_telling() and the end of all calls: waits for the last reports.
+  // Waits until no callback to the owner is running. Call it only after stop_telling().
   void wait_told() {
     std::unique_lock lock(mutex);
     changed.wait(lock, [&] { return telling_ == 0; });
@@ -392,8 +400,9 @@ inline void Core::log_repeated_fault(std::string_view what, const std::string& f
 
 // ---- Connections --------------------------------------------------------------------------------
 
-// By default, gRPC pings for each message to estimate the bandwidth, and checks for compression and
-// statistics. Our few streams have fixed limits and need none of that.
+// The gRPC settings for both ends of a connection. By default, gRPC pings for each message to
+// estimate the bandwidth, and checks for compression and statistics. Our few streams have fixed
+// limits and need none of that.
 inline constexpr std::array<std::pair<const char*, int>, 6> kStreamArguments{{
     {GRPC_ARG_HTTP2_BDP_PROBE, 0},
     {GRPC_ARG_HTTP2_STREAM_LOOKAHEAD_BYTES, 4 << 20},
@@ -406,7 +415,7 @@ inline constexpr std::array<std::pair<const char*, int>, 6> kStreamArguments{{
 inline grpc::ChannelArguments channel_arguments(std::size_t max_receive_size_bytes,
                                                 std::size_t max_send_size_bytes) {
   grpc::ChannelArguments arguments;
-  arguments.SetInt(GRPC_ARG_USE_LOCAL_SUBCHANNEL_POOL, 1);  // use no old connection
+  arguments.SetInt(GRPC_ARG_USE_LOCAL_SUBCHANNEL_POOL, 1);  // never reuse a connection
   arguments.SetInt(GRPC_ARG_ENABLE_HTTP_PROXY, 0);          // peers are never behind a proxy
   arguments.SetInt(GRPC_ARG_ENABLE_RETRIES, 0);
   arguments.SetInt(GRPC_ARG_SERVICE_CONFIG_DISABLE_RESOLUTION, 1);
@@ -423,7 +432,7 @@ inline grpc::ChannelArguments channel_arguments(std::size_t max_receive_size_byt
   return arguments;
 }
 
-// Opens a channel to the node at `addr`, and adds the secret to `call`. It tries the `candidates` in
+// Opens a channel to the node at `addr`, and adds the secret to `call`. It tries `candidates` in
 // turn. If there are none, gRPC looks the name up.
 [[nodiscard]] inline std::shared_ptr<grpc::Channel> connect(Core& core, const std::string& addr,
                                                             const IpAddresses& candidates,
@@ -441,7 +450,7 @@ inline grpc::ChannelArguments channel_arguments(std::size_t max_receive_size_byt
     target += join_address(is_mapped ? "::ffff:" + ip : ip, named->port) + ",";
   }
   target.pop_back();
-  // The certificate must have the name, and not the address.
+  // Verify the certificate against the host name, not the IP address.
   if (security->server_name.empty()) arguments.SetSslTargetNameOverride(named->host);
   return open_channel(target, *security, arguments);
 }

@@ -55,40 +55,42 @@
 
 namespace seshat::peer_detail {
 
-// The suffix "-bin" allows any bytes.
+// The metadata key of the shared secret. The suffix "-bin" lets gRPC accept any bytes as its value.
 inline constexpr const char* kSecretName = "seshat-secret-bin";
 
-// A channel to `addr`, with TLS if `security` has it.
+// Opens a gRPC channel to `addr`, with TLS if `security` configures it.
 [[nodiscard]] std::shared_ptr<grpc::Channel> open_channel(const std::string& addr,
                                                           const PeerSecurity& security,
                                                           grpc::ChannelArguments arguments);
-// Each new connection uses the current certificate of `security`, which must outlive the server.
+// Returns the credentials for the listener. Each new connection uses the current certificate of
+// `security`, which must outlive the server.
 [[nodiscard]] std::shared_ptr<grpc::ServerCredentials> server_credentials(
     const CurrentSecurity& security);
 
-// Call it before the call starts.
+// Adds the shared secret, if there is one, to the metadata of a call that has not started yet.
 void add_secret(grpc::ClientContext& context, const PeerSecurity& security);
 
 using Metadata = std::multimap<grpc::string_ref, grpc::string_ref>;
-// Why a call with this metadata is rejected, as a text for the caller; nullopt: it is accepted.
+// Checks the secret in a call's metadata. Returns the error text for the caller, or nullopt if the
+// call is accepted.
 [[nodiscard]] std::optional<std::string> why_rejected(const Metadata& metadata,
                                                       const PeerSecurity& security);
 
-// Adds an explanation to gRPC's reason for a failed connection, if there is a better one.
+// Returns gRPC's reason for a failed connection, with advice added if it points to a TLS problem.
 [[nodiscard]] std::string explained(const std::string& reason, const PeerSecurity& security);
 
-// A listener learns about failed handshakes only from gRPC's log. From here on, log lines about
-// handshakes and errors are collected instead of written to stderr. If GRPC_VERBOSITY is set in the
-// environment, nothing changes.
+// Starts to collect gRPC's log lines about handshakes and errors, instead of writing them to
+// stderr. A listener learns about failed handshakes only this way. Does nothing if GRPC_VERBOSITY
+// is set in the environment.
 void collect_grpc_log(const PeerSecurity& security);
 
 struct GrpcLogLine {
-  std::string text;  // for log lines
-  std::string from;  // "ipv4:10.0.0.1:34567"; empty: unknown
+  std::string text;  // the message for this node's log
+  std::string from;  // the remote address, such as "ipv4:10.0.0.1:34567"; empty: unknown
 
   friend auto operator<=>(const GrpcLogLine&, const GrpcLogLine&) = default;
 };
-// Lines collected since the last call: a few at most, without duplicates.
+// Returns the lines collected since the last call: a few at most, without duplicates.
 [[nodiscard]] std::vector<GrpcLogLine> take_grpc_log();
 
 // =================================================================================================
@@ -109,14 +111,15 @@ inline std::shared_ptr<grpc::Channel> open_channel(const std::string& addr,
   return grpc::CreateCustomChannel(addr, grpc::SslCredentials(options), arguments);
 }
 
-// Only the credentials of gRPC's C core can change their certificate. This class takes their ownership.
+// Wraps and owns server credentials of gRPC's C core, because only those can change their
+// certificate at run time.
 template <class Base = grpc::ServerCredentials>
 class CoreCredentials final : public Base {
  public:
   explicit CoreCredentials(grpc_server_credentials* core) : Base(core) {}
 };
 
-// In older versions of gRPC, the base class is only an interface.
+// The specialization for older versions of gRPC, whose base class is only an interface.
 template <class Base>
   requires std::is_abstract_v<Base>
 class CoreCredentials<Base> final : public Base {
@@ -137,7 +140,7 @@ class CoreCredentials<Base> final : public Base {
   grpc_server_credentials* const core_;
 };
 
-// gRPC calls this before each handshake. `security` is a CurrentSecurity.
+// Gives gRPC the current certificate before each handshake. `security` is a CurrentSecurity.
 inline grpc_ssl_certificate_config_reload_status fetch_certificate(
     void* security, grpc_ssl_server_certificate_config** config) {
   const auto now = static_cast<const CurrentSecurity*>(security)->get();
@@ -174,7 +177,7 @@ inline std::optional<std::string> why_rejected(const Metadata& metadata,
   const std::string_view given(said->second.data(), said->second.size());
   bool is_known = false;
   for (const std::string& secret : security.secrets) {
-    is_known = same_secret(given, secret) || is_known;  // always compares all
+    is_known = same_secret(given, secret) || is_known;  // no early exit, for constant time
   }
   if (is_known) return std::nullopt;
   return "the calling node sent a wrong secret: cluster.secret or cluster.secret_file must be the "
@@ -202,14 +205,15 @@ inline constexpr auto kExplanations = std::to_array<Explanation>({
     {"alert", "the other node does not accept the certificate of this one: see its log"},
 });
 
-// Some libraries write the same words in capitals and with underscores.
+// Returns `text` in lower case and with spaces for underscores, because TLS libraries spell the
+// same error in both ways.
 inline std::string normalised(std::string_view text) {
   std::string out = to_lower(text);
   std::ranges::replace(out, '_', ' ');
   return out;
 }
 
-// Empty: there is no better explanation.
+// Returns the explanation for an error text of gRPC, or "" if there is none.
 inline std::string_view explanation_of(std::string_view text) {
   const std::string normal = normalised(text);
   for (const Explanation& each : kExplanations) {
@@ -237,13 +241,14 @@ struct GrpcLog {
   std::set<GrpcLogLine> words;
 };
 
-// Never destroyed: gRPC's threads may log until the process ends.
+// Returns the process-wide collection of gRPC's log lines. It is never destroyed, because gRPC's
+// threads may log until the process ends.
 inline GrpcLog& grpc_log() {
   static GrpcLog& words = *new GrpcLog;
   return words;
 }
 
-// The quoted text after `name`, if any.
+// Returns the text between `name` and the next double quote, or "" if `name` does not occur.
 inline std::string quoted_behind(std::string_view text, std::string_view name) {
   const std::size_t found = text.find(name);
   if (found == std::string_view::npos) return {};
@@ -272,7 +277,7 @@ inline void collect_grpc_line(gpr_log_func_args* said) {
   const std::string_view text = said->message;
   const bool is_listeners = file.ends_with("chttp2_server.cc");
   const bool is_handshake = is_listeners && text.starts_with("Handshaking failed");
-  // When TLS fails a handshake, the listener's own line follows, or the dialer's call fails.
+  // The TLS layer's line is redundant: the listener logs the failure, or the dialer's call fails.
   const bool is_doubled = file.ends_with("ssl_transport_security.cc");
   if (!is_handshake && (said->severity != GPR_LOG_SEVERITY_ERROR || is_doubled)) return;
   GrpcLogLine word =

@@ -34,7 +34,7 @@ class EntryQueue {
  public:
   struct Queued {
     PeerMessage message;
-    std::size_t size_bytes = 0;  // by message_size_bytes()
+    std::size_t size_bytes = 0;  // the result of message_size_bytes()
 
     [[nodiscard]] raft::AppendEntries& append() {
       return std::get<raft::AppendEntries>(message.message.body);
@@ -49,7 +49,8 @@ class EntryQueue {
     return std::ranges::find(queue_, group, group_of) != queue_.end();
   }
 
-  // `next` must have entries.
+  // Queues `next`, which must have entries. If it continues the last message of its group, the two
+  // are merged.
   void push(Queued next) {
     size_bytes_ += next.size_bytes;
     const auto last = std::ranges::find(queue_.rbegin(), queue_.rend(), group_of(next), group_of);
@@ -69,7 +70,7 @@ class EntryQueue {
     queue_.pop_front();
     return message;
   }
-  // Splits the first message, so that it has at most this size, or only one entry.
+  // Splits the first message, so that it has at most `max_size_bytes`, or only one entry.
   void fit_front(std::size_t max_size_bytes) {
     if (empty() || front().size_bytes <= max_size_bytes ||
         queue_.front().append().entries.size() == 1)
@@ -91,7 +92,8 @@ class EntryQueue {
            !last.append().asks_for_times && end.index == next.append().prev_log_index &&
            end.term == next.append().prev_log_term;
   }
-  // Removes the first entries from a message that is larger than this size, and returns them.
+  // Removes and returns the first entries of `rest`: as many as fit into `max_size_bytes`, but at
+  // least one. `rest` must be larger than that.
   [[nodiscard]] static Queued split_off(Queued& rest, std::size_t max_size_bytes) {
     std::vector<raft::Entry> entries = std::exchange(rest.append().entries, {});
     Queued first{rest.message, kMessageHeadBytes};

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/peer/heartbeats.hpp - a second connection to a peer, so that load never delays a heartbeat.
+// seshat/peer/heartbeats.hpp - a second connection to a peer, so that load never delays heartbeats.
 //
 //   the stream               entries, entries, heartbeat, entries ──> Incoming ──> on_frame
 //   this connection                            its copy ────────────────^
 //
-// TCP delivers in order, so on a slow or lossy link a heartbeat can wait for seconds behind entries.
+// TCP delivers in order, so on a slow or lossy link a heartbeat can wait seconds behind entries.
 // While the stream has load, this connection carries copies of heartbeats, acknowledgements, votes
 // and the status (PeerLink::take_copies). Raft accepts duplicates, in any order.
 //
@@ -39,8 +39,8 @@ class OutgoingHeartbeats final : public DialedStream, public Dialed {
                 channel_arguments(kMaxHelloSizeBytes, max_frame_size_bytes(core_->options.limits))),
         kHeartbeatsMethod, out_, in_);
   }
-  // Sends the copies that are due. An empty frame keeps firewalls from forgetting an idle
-  // connection. Any thread.
+  // Sends the copies of urgent messages that are due. On an idle connection, it sends an empty
+  // frame now and then, so that firewalls keep it open. Any thread may call it.
   void tick() override {
     std::unique_lock lock(peer_->mutex);
     if (is_writing_ || has_ended_) return;
@@ -67,7 +67,7 @@ class OutgoingHeartbeats final : public DialedStream, public Dialed {
   }
 
  private:
-  // The peer sends nothing, so a read ends only with the call.
+  // Handles the end of the call. The peer sends nothing, so a read completes only then.
   void on_read(bool /*ok*/) override {
     break_off({});
     std::unique_lock lock(peer_->mutex);
@@ -92,7 +92,7 @@ class OutgoingHeartbeats final : public DialedStream, public Dialed {
   grpc::ByteBuffer in_;
   grpc::ByteBuffer out_;
   // Guarded by the peer's mutex
-  bool is_writing_ = true;  // the token
+  bool is_writing_ = true;  // true at first, because start() writes the token
   bool has_ended_ = false;
   bool is_lost_ = false;  // the read has ended
   std::uint64_t wrote_at_ms_ = core_->now_ms();

@@ -25,9 +25,9 @@ namespace seshat::peer_detail {
 
 class IncomingStream : public AcceptedStream {
  public:
-  // begins to read
+  // Starts to read the next message.
   void start() { read(in_); }
-  // Any thread. Only the first reason is kept.
+  // Ends the stream with this status. Any thread may call it. Only the first reason is kept.
   void end(std::string reason, grpc::StatusCode code) {
     if (!claim()) return;
     {
@@ -48,7 +48,7 @@ class IncomingStream : public AcceptedStream {
         from_(context().peer()),
         began_at_ms_(core_->now_ms()) {}
 
-  // The stream is ending. Finish may follow when this returns.
+  // Called when the stream begins to end. gRPC's Finish may be called as soon as this returns.
   virtual void on_ending() {}
 
   [[nodiscard]] bool claim() {
@@ -77,8 +77,8 @@ class IncomingStream : public AcceptedStream {
 
   const std::shared_ptr<Core> core_;
   const std::string from_;
-  grpc::ByteBuffer in_;   // for the read in progress
-  grpc::ByteBuffer out_;  // for the write in progress
+  grpc::ByteBuffer in_;   // buffer of the read in progress
+  grpc::ByteBuffer out_;  // buffer of the write in progress
 
   std::mutex mutex_;  // guards everything below, and members of derived classes that say so
   int claims_ = 0;

@@ -60,13 +60,15 @@ namespace seshat::peer_detail {
 // Untrusted: a body that is too large or does not fit its message, or a piece without a body, ends
 // the stream.
 
-// The value of `message` that can be sent as a body; null if it has none, or several.
+// Returns the data of the only entry in `message`, which can be sent in pieces. Returns null unless
+// the message has exactly one entry.
 inline std::shared_ptr<const std::string> body_of(const raft::Message& message) {
   const auto* append = std::get_if<raft::AppendEntries>(&message.body);
   return append != nullptr && append->entries.size() == 1 ? append->entries.front().data : nullptr;
 }
 
-// Puts the value into the only message of `frame`. False: that message has no place for it.
+// Puts a reassembled value into the only message of `frame`. Returns false unless the frame has
+// exactly one message, with a place for a value.
 [[nodiscard]] inline bool give_body(Frame& frame, std::string body) {
   const bool alone = frame.messages.size() + frame.forwarded.size() +
                          frame.forwarded_replies.size() + frame.encoded.size() +
@@ -89,18 +91,18 @@ inline std::shared_ptr<const std::string> body_of(const raft::Message& message) 
   return true;
 }
 
-// For one incoming stream.
+// Reassembles the large values that arrive in pieces on one incoming stream.
 class Assembly {
  public:
   explicit Assembly(std::size_t max_body_size_bytes) : max_body_size_bytes_(max_body_size_bytes) {}
 
   // Returns a complete frame: `frame` itself, or an earlier one whose last piece is in `frame`.
-  // nullopt: more pieces follow.
+  // Returns nullopt if more pieces must follow.
   [[nodiscard]] Result<std::optional<Frame>> take(Frame frame);
 
  private:
   const std::size_t max_body_size_bytes_;
-  std::optional<Frame> waiting_;  // for the rest of its body
+  std::optional<Frame> waiting_;  // the frame whose body is still incomplete
   std::string body_;
 };
 
@@ -128,7 +130,7 @@ inline Result<std::optional<Frame>> Assembly::take(Frame frame) {
 
 namespace seshat {
 
-// False: it is only a sign of life.
+// Returns whether `frame` has messages or a status, and so is more than a keepalive.
 [[nodiscard]] inline bool has_content(const Frame& frame) {
   return !frame.messages.empty() || !frame.forwarded.empty() || !frame.forwarded_replies.empty() ||
          !frame.encoded.empty() || !frame.published.empty() || frame.status;
@@ -136,14 +138,15 @@ namespace seshat {
 
 // Limits of the queue to one peer. Sizes are estimates, slightly above the size on the wire.
 struct PeerQueueLimits {
-  std::size_t max_messages = 4096;  // with entries, and as many without
-  // Above this, no entries are accepted; the last one accepted may be of any size. Entries share
-  // their memory with the log.
+  std::size_t max_messages = 4096;  // applies separately to Raft messages with and without entries
+  // The total size of queued entries at which no more are accepted. The last message that is
+  // accepted may be of any size. Entries share their memory with the log.
   std::size_t max_size_bytes = 64u << 20;
-  // Larger messages are neither sent nor accepted. It does not follow the settings, because the log
-  // and the data may have been written with other ones.
+  // The size of the largest message that is sent or accepted. It is independent of the settings,
+  // because the log and the data may have been written with other settings.
   std::size_t max_message_size_bytes = 2040u << 20;
-  // The largest message that the settings of all nodes provide for. 1.0 accepts no more.
+  // The size of the largest message that the settings of all nodes allow. A peer that runs release
+  // 1.0 accepts no larger one.
   std::size_t usual_message_size_bytes = 32u << 20;
   // Each kind of message gets a quarter of this size in a frame, or of the window if that is
   // smaller. A larger value is sent in pieces.
@@ -152,39 +155,39 @@ struct PeerQueueLimits {
   // Forwarded requests and replies have their own queue and up to a quarter of each frame.
   std::size_t max_forwarded = 65536;
   std::size_t max_forwarded_size_bytes = 64u << 20;
-  // The same for published messages. A peer that is too slow misses some of them.
+  // Published messages have their own queue and share of each frame. A slow peer misses some.
   std::size_t max_published = 65536;
   std::size_t max_published_size_bytes = 32u << 20;
-  // In the order of MessageKind.
+  // The size limit of the queue of each MessageKind, in the order of that enum.
   std::array<std::size_t, 7> max_encoded_size_bytes = {
       32u << 20,  128u << 20,  // remote reads, and their replies
       1u << 20,   32u << 20,   // requests for backups, and their replies
       16u << 20,  1u << 20,    // reports of shards, and of SQL
-      256u << 20,              // the windows of 1,000 SQL tunnels
+      256u << 20,              // the flow-control windows of 1,000 SQL tunnels
   };
 };
 
 struct PeerStats {
-  bool up = false;                    // the stream from this node to the peer
-  std::size_t queued_messages = 0;    // now
-  std::size_t queued_size_bytes = 0;  // now
-  // Since the start
-  std::uint64_t dropped_messages = 0;   // down, broken, queue full or too large
-  std::uint64_t dropped_published = 0;  // because too many were waiting
+  bool up = false;                    // the stream from this node to the peer is up
+  std::size_t queued_messages = 0;    // Raft messages that are waiting now
+  std::size_t queued_size_bytes = 0;  // size of the waiting messages that have entries
+  // Totals since the start
+  std::uint64_t dropped_messages = 0;   // Raft messages: stream down, queue full, or too large
+  std::uint64_t dropped_published = 0;  // published messages that did not fit into the queue
 };
 
 struct PeerOptions {
   NodeId self;
   std::string listen_addr;                   // host:port
   std::map<NodeId, std::string> dial;        // address of each peer (set_peers)
-  std::uint64_t rpc_timeout_ms = 5000;       // for the handshake
+  std::uint64_t rpc_timeout_ms = 5000;       // time limit of a handshake
   std::uint64_t liveness_timeout_ms = 3000;  // silence after which a stream is broken
-  PeerQueueLimits limits;                    // of each peer
-  // Requests may be so large that the event loop can't send heartbeats on time. The channel then
-  // repeats the last one, for 5 s at most, so that the leader keeps its followers.
+  PeerQueueLimits limits;                    // limits of each peer's send queue
+  // Whether the channel repeats the last heartbeat, for 5 s at most, while the event loop is busy.
+  // With very large requests, the leader would otherwise lose its followers.
   bool repeats_heartbeats = false;
   PeerSecurity security = {};
-  std::size_t max_connections = 192;  // to the port of this node (peer/port.hpp)
+  std::size_t max_connections = 192;  // limit of incoming connections (peer/port.hpp)
 };
 
 // Callbacks to the owner, made on threads of the channel and on the thread that calls flush(), from
@@ -198,7 +201,7 @@ class PeerEvents {
   // that it is not this node's own. If the reply's `self` has no node id, the Hello of set_hello()
   // is used.
   virtual void on_hello(Hello hello, std::function<void(HelloReply)> answer) = 0;
-  // Messages or status from a peer whose handshake was accepted; `incarnation` is from its Hello.
+  // Delivers a frame from a peer whose handshake was accepted; `incarnation` is from its Hello.
   // There is no flow control: limit what waits, and drop messages above the limit.
   virtual void on_frame(NodeId from, std::uint64_t incarnation, Frame frame) = 0;
   // Called after one or more calls of on_frame, on the same thread and without locks, so the
@@ -247,13 +250,13 @@ class PeerLink {
   static constexpr std::uint64_t kMinDialDelayMs = 100;
   static constexpr std::uint64_t kMaxDialDelayMs = 1000;
 
-  // `seed` makes nodes dial at different times.
+  // `seed` randomizes the retry delays, so that nodes dial at different times.
   PeerLink(PeerQueueLimits limits, std::uint64_t seed) : limits_(limits), random_(seed) {}
 
   // ---- the queue
   enum class Pushed : std::uint8_t { kQueued, kLost, kTooLarge };
   Pushed push(PeerMessage message);
-  // The caller must report an item that was not queued to the client that waits for it.
+  // Queues a forwarded request or reply. If that fails, the caller must inform the waiting client.
   Pushed push(Forwarded forwarded) {
     if (lanes_[0].items.size() >= limits_.max_forwarded) return Pushed::kLost;
     return std::visit(
@@ -269,7 +272,7 @@ class PeerLink {
   [[nodiscard]] std::size_t queued_bytes(MessageKind kind) const {
     return lanes_.at(lane_of(kind)).size_bytes;
   }
-  // Published messages are lost while the peer is down or too slow.
+  // Queues a published message. It is lost if the peer is down or too slow.
   Pushed push(Published published) {
     const bool is_full = lanes_.back().items.size() >= limits_.max_published;
     const Pushed pushed =
@@ -277,11 +280,11 @@ class PeerLink {
     if (stats_.up && pushed != Pushed::kQueued) ++stats_.dropped_published;
     return pushed;
   }
-  // The next frame to send: messages, and the status if it is due. nullopt: nothing to send.
-  // `size_bytes` is set to an estimate of its size.
+  // Returns the next frame to send, with the status if that is due, or nullopt if there is nothing
+  // to send. Sets `size_bytes` to an estimate of the frame's size.
   [[nodiscard]] std::optional<Frame> take(std::size_t& size_bytes);
-  // The next frame contains the status (new, or repeated as a sign of life), and whether anything
-  // was received from the peer since the last such frame.
+  // Sets the status that the next frame and all later keepalives carry. These frames also say
+  // whether anything was received from the peer since the previous one.
   void set_status(const NodeStatus& status) {
     status_ = status;
     ++status_number_;
@@ -291,32 +294,35 @@ class PeerLink {
   // Called on each tick while the owner may be busy: queues the latest heartbeat of each group
   // again if no newer one came in time. To Raft it is a duplicate message.
   void repeat_heartbeats(std::uint64_t now_ms);
-  // This node no longer leads `group`.
+  // Stops repeating the heartbeat of `group`. Call it when this node no longer leads the group.
   void forget_heartbeat(GroupId group) {
     heartbeats_.erase(group);
     std::erase_if(copies_, [group](const PeerMessage& each) { return each.group == group; });
   }
 
   // ---- the window, and copies for the second connection
-  // Call it after up(), unless the peer runs 1.0, which has neither.
+  // Enables the send window and the copies of urgent messages. Call it after up(), unless the peer
+  // runs release 1.0, which supports neither.
   void open_window() { window_.emplace(limits_.min_window_bytes); }
-  // Takes Frame::delivered_bytes. Afterwards, take() may have another frame.
+  // Records the peer's acknowledgement (Frame::delivered_bytes). Afterwards, take() may have
+  // another frame.
   void delivered(std::uint64_t total_bytes, std::uint64_t now_ms) {
     if (window_) window_->delivered(total_bytes, now_ms);
   }
-  // See SendWindow::stalled_ms.
+  // Returns for how long bytes have been in flight without any delivery.
   [[nodiscard]] std::uint64_t stalled_ms(std::uint64_t now_ms) const {
     return window_ ? window_->stalled_ms(now_ms) : 0;
   }
-  // Call it at least once a second.
+  // Updates the send window and is_loaded(). Call it at least once a second.
   void tick(std::uint64_t now_ms);
   // Returns whether urgent messages may have to wait behind others that were sent.
   [[nodiscard]] bool is_loaded() const { return is_loaded_; }
   [[nodiscard]] bool has_copies() const {
     return is_loaded_ && (!copies_.empty() || copied_status_number_ != status_number_);
   }
-  // Returns the newest urgent message of each group and type, and a new status. nullopt: there are
-  // none, or the last ones have just left.
+  // Returns a frame for the heartbeat connection: the newest urgent message of each group and type,
+  // and the status if it is new. Returns nullopt if there is nothing to send, or if the previous
+  // frame was taken less than kCopyIntervalMs ago.
   [[nodiscard]] std::optional<Frame> take_copies(std::uint64_t now_ms);
 
   // ---- the schedule
@@ -324,11 +330,11 @@ class PeerLink {
   void dial_at_once() { dial_at_ms_ = 0; }
   void dialed(std::uint64_t now_ms) { dialed_at_ms_ = now_ms; }
   void up(std::uint64_t now_ms, std::uint32_t protocol_version = kProtocolVersion);
-  // Drops all queued messages.
+  // Marks the stream as down, drops all queued messages, and schedules the next dial.
   void down(std::uint64_t now_ms);
   // Delays the next attempt by the maximum: the peer refused, or was disconnected on purpose.
   void hold_off(std::uint64_t now_ms) { dial_at_ms_ = now_ms + kMaxDialDelayMs; }
-  // An attempt failed. Returns whether to log it: once in each outage, and only after
+  // Records a failed dial. Returns whether to log it: once in each outage, and only after
   // `patience_ms`, because nodes that start together miss each other at first.
   // The delay counts from the start of the attempt, so a slow failure is retried at once.
   [[nodiscard]] bool failed(std::uint64_t now_ms, std::uint64_t patience_ms) {
@@ -337,38 +343,41 @@ class PeerLink {
     if (now_ms < down_at_ms_ + patience_ms) return false;
     return !std::exchange(unreachable_logged_, true);
   }
-  // Returns whether to log it: only if the reason has changed.
+  // Records that the peer refused the stream. Returns whether to log it: only if the reason is new.
   [[nodiscard]] bool refused(std::uint64_t now_ms, const std::string& reason) {
     hold_off(now_ms);
     return std::exchange(refusal_logged_, reason) != reason;
   }
 
-  // Something arrived from the peer. A later frame reports it.
+  // Records that something arrived from the peer. A later frame reports that to the peer.
   void note_received() { heard_ = true; }
   [[nodiscard]] const PeerStats& stats() const { return stats_; }
 
  private:
   using Queued = peer_detail::EntryQueue::Queued;
   using Item = std::variant<ForwardedRequest, ForwardedReply, Published, EncodedMessage>;
-  // The first has forwarded requests and replies, the last published messages, the others a MessageKind.
+  // A queue of messages other than Raft's. The first lane has forwarded requests and replies, the
+  // last has published messages, and each of the others has one MessageKind.
   struct Lane {
-    std::deque<std::pair<Item, std::size_t>> items;  // with their sizes
+    std::deque<std::pair<Item, std::size_t>> items;  // each message with its size in bytes
     std::size_t size_bytes = 0;
   };
   static constexpr std::size_t kLanes = 9;
-  static constexpr std::size_t kEntries = kLanes;  // in body_lane_
+  static constexpr std::size_t kEntries = kLanes;  // the lane number that represents queue_
   struct Heartbeat {
     PeerMessage message;
     std::optional<std::uint64_t> since_ms = {};  // when repeat_heartbeats() first saw it
-    std::uint64_t sent_at_ms = 0;                // about when it was last sent, from then on
+    std::uint64_t sent_at_ms = 0;                // roughly when it was last sent
   };
 
-  static constexpr std::size_t kFrameHeadBytes = 64;  // estimate
+  static constexpr std::size_t kFrameHeadBytes = 64;  // estimated overhead of a frame
   static constexpr std::uint64_t kHeartbeatOverdueMs = 100;
   static constexpr std::uint64_t kCopyIntervalMs = 40;
-  static constexpr std::uint64_t kLoadedMs = 3000;  // after the last data
+  // How long is_loaded() lasts after the last data.
+  static constexpr std::uint64_t kLoadedMs = 3000;
+  // How long a heartbeat is repeated. A leader whose event loop is busy for longer is deposed.
   static constexpr std::uint64_t kLongestTurnMs =
-      5000;  // an owner that is busy for longer loses its leadership
+      5000;
 
   [[nodiscard]] std::size_t share_bytes() const {
     return std::min(limits_.frame_size_bytes, window_ ? window_->size_bytes() : SIZE_MAX) / 4;
@@ -390,12 +399,13 @@ class PeerLink {
   }
   Pushed push(Lane& lane, std::size_t max_size_bytes, Item item);
   static void move_first(Lane& lane, Frame& frame);
-  // Whether the next message of a lane, or of kEntries, goes in pieces.
+  // Returns whether the next message of `lane`, which may be kEntries, must be sent in pieces.
   [[nodiscard]] bool has_large(std::size_t lane) const {
     if (lane == kEntries) return !queue_.empty() && goes_in_pieces(queue_.front());
     return !lanes_[lane].items.empty() && lanes_[lane].items.front().second > share_bytes();
   }
-  // Whether such messages may be sent now, between the pieces of a large value.
+  // Returns whether the next message of `lane` can be sent now in one frame. It can't while a large
+  // value of the same lane is being sent.
   [[nodiscard]] bool has_small(std::size_t lane) const {
     const bool is_empty = lane == kEntries ? queue_.empty() : lanes_[lane].items.empty();
     return !is_empty && !(body_ && body_lane_ == lane) && !has_large(lane);
@@ -403,8 +413,8 @@ class PeerLink {
   [[nodiscard]] bool overtakes_entries(const PeerMessage& message) const {
     return (body_ && body_lane_ == kEntries) || queue_.has(message.group);
   }
-  // A heartbeat that overtakes entries can't check whether they have arrived. Index 0 matches every
-  // log.
+  // Returns `heartbeat` with prev_log_index 0, which matches every log. A heartbeat that overtakes
+  // entries would otherwise fail the follower's consistency check.
   [[nodiscard]] static PeerMessage without_log_check(PeerMessage heartbeat) {
     auto& append = std::get<raft::AppendEntries>(heartbeat.message.body);
     append.prev_log_index = {};
@@ -428,7 +438,7 @@ class PeerLink {
   [[nodiscard]] Frame begin_body();
   [[nodiscard]] Frame take_small(std::size_t& size_bytes, bool is_only_urgent);
   void take_urgent(Frame& frame, std::size_t& size_bytes);
-  // Returns the size of the entries that it took.
+  // Moves queued AppendEntries into `frame`, up to share_bytes(), and returns their size.
   [[nodiscard]] std::size_t take_entries(Frame& frame) {
     std::size_t size_bytes = 0;
     while (has_small(kEntries) &&
@@ -438,7 +448,7 @@ class PeerLink {
     }
     return size_bytes;
   }
-  // Returns the size of what it took: a share of a frame, or one message.
+  // Moves messages of `lane` into `frame`, up to share_bytes(), and returns their size.
   [[nodiscard]] std::size_t take_share(std::size_t lane, Frame& frame) {
     std::size_t size_bytes = 0;
     for (; has_small(lane); move_first(lanes_[lane], frame)) {
@@ -449,7 +459,7 @@ class PeerLink {
     return size_bytes;
   }
 
-  // Doubles from the minimum to the maximum, and subtracts a random part of up to a fifth.
+  // Returns the delay before the next dial: exponential backoff, minus a jitter of up to a fifth.
   [[nodiscard]] std::uint64_t next_delay_ms() {
     const std::uint64_t doubled_ms = kMinDialDelayMs << std::min<std::uint32_t>(failures_, 10);
     const std::uint64_t delay_ms = std::min(kMaxDialDelayMs, doubled_ms);
@@ -457,11 +467,11 @@ class PeerLink {
   }
 
   PeerQueueLimits limits_;
-  std::uint32_t protocol_version_ = kProtocolVersion;  // of the peer
-  std::deque<PeerMessage> urgent_;                     // without entries
-  peer_detail::EntryQueue queue_;                      // with entries
+  std::uint32_t protocol_version_ = kProtocolVersion;  // the peer's version
+  std::deque<PeerMessage> urgent_;                     // Raft messages without entries
+  peer_detail::EntryQueue queue_;                      // Raft messages with entries
   std::array<Lane, kLanes> lanes_;
-  std::map<GroupId, Heartbeat> heartbeats_;  // the latest of each group
+  std::map<GroupId, Heartbeat> heartbeats_;  // the latest heartbeat of each group
 
   // A large value that is being sent in pieces; the message it belongs to was sent before.
   std::shared_ptr<const std::string> body_;
@@ -470,12 +480,12 @@ class PeerLink {
   bool small_goes_next_ = true;
   std::optional<NodeStatus> status_;
   bool speak_ = false;
-  bool heard_ = false;  // since the last frame that reported it
+  bool heard_ = false;  // something arrived from the peer, and no frame has reported it yet
   std::uint64_t status_number_ = 0;
 
   std::optional<peer_detail::SendWindow> window_;
   bool is_loaded_ = false;
-  bool has_sent_data_ = false;  // since the last tick
+  bool has_sent_data_ = false;  // a non-urgent message was sent since the last tick
   std::uint64_t loaded_at_ms_ = 0;
   std::vector<PeerMessage> copies_;
   std::uint64_t copied_status_number_ = 0;
@@ -487,9 +497,9 @@ class PeerLink {
   std::uint64_t dialed_at_ms_ = 0;
   std::uint64_t up_at_ms_ = 0;
   std::uint64_t down_at_ms_ = 0;
-  std::uint32_t failures_ = 0;       // since it was last up for some time
-  bool unreachable_logged_ = false;  // in this outage
-  std::string refusal_logged_;       // in this outage
+  std::uint32_t failures_ = 0;       // failed dials since the stream was last up for some time
+  bool unreachable_logged_ = false;  // the current outage was logged
+  std::string refusal_logged_;       // the last refusal that was logged in this outage
   std::mt19937_64 random_;
 };
 
@@ -593,11 +603,12 @@ inline Frame PeerLink::take_small(std::size_t& size_bytes, bool is_only_urgent) 
   return frame;
 }
 
-// Takes a large message and leaves its value to be sent in pieces.
+// Returns a frame with the next large message, without its value. The value moves to body_, to be
+// sent in pieces.
 inline Frame PeerLink::begin_body() {
   Frame frame;
   do {
-    body_lane_ = (body_lane_ + 1) % (kLanes + 1);  // they take turns
+    body_lane_ = (body_lane_ + 1) % (kLanes + 1);  // round robin over the lanes
   } while (!has_large(body_lane_));
   if (body_lane_ != kEntries) {
     Lane& lane = lanes_[body_lane_];
@@ -646,7 +657,8 @@ inline void PeerLink::tick(std::uint64_t now_ms) {
   copies_.clear();
 }
 
-// A refusal that arrives twice would make the leader send its entries again.
+// Keeps a copy of an urgent message for the heartbeat connection, while the stream is loaded. A
+// rejection of AppendEntries is not copied: a duplicate would make the leader resend its entries.
 inline void PeerLink::copy(const PeerMessage& message) {
   const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.message.body);
   if (!is_loaded_ || (reply != nullptr && !reply->success)) return;

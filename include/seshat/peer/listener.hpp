@@ -44,8 +44,11 @@ namespace seshat::peer_detail {
 
 // ---- A peer's stream to us ----------------------------------------------------------------------
 
-//   silent ── Hello ──> asking ── answer ──> accepted ───────┐
-//                          └──────────> refused, reply sent ─┴──> ending ──> finish ──> on_done
+// A stream that a peer has opened to this node. Its states:
+//
+//   kSilent ── Hello ──> kAsking ── answer() ──> kAccepted or kRefused
+//
+// A refused stream ends when its reply is sent. Every stream ends with finish(), then on_done().
 class Incoming final : public IncomingStream, public std::enable_shared_from_this<Incoming> {
  public:
   Incoming(std::shared_ptr<Core> core, std::unique_ptr<ServerCall> arrival)
@@ -55,7 +58,7 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
   void tick();
   [[nodiscard]] std::uint64_t token() const { return token_; }
   [[nodiscard]] std::string source_ip() const { return host_port_of(from_).host; }
-  // Takes a frame of the second connection. Returns false if this stream has ended.
+  // Delivers a frame of the peer's heartbeat connection. Returns false if this stream has ended.
   [[nodiscard]] bool receive_copies(Frame copies) {
     {
       const std::lock_guard lock(mutex_);
@@ -65,7 +68,7 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
     deliver(std::move(copies));
     return true;
   }
-  // See Dialed::stands().
+  // Returns whether the stream was accepted and is not ending.
   [[nodiscard]] bool stands() {
     const std::lock_guard lock(mutex_);
     return state_ == State::kAccepted && !ending_;
@@ -87,11 +90,12 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
   }
   void on_written(bool ok) override;
   void on_done() override;
-  // These return an error text, or nullopt.
+  // Handles a received frame. Returns an error text if it violates the protocol, or nullopt.
   [[nodiscard]] std::optional<std::string> receive(const grpc::ByteBuffer& in);
   [[nodiscard]] std::optional<std::string> receive_hello(Frame frame);
   void deliver(Frame frame);
-  // Confirms Frame::sent_bytes, now or after the current write. 0: there is no new number.
+  // Acknowledges Frame::sent_bytes to the peer, now or after the current write. With 0, it sends
+  // only an acknowledgement that is still pending.
   void confirm(std::uint64_t sent_bytes);
   void note_received() {
     if (const std::uint64_t version = core_->peers_version; version != peers_version_) {
@@ -102,8 +106,8 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
     const std::lock_guard lock(dialed_->mutex);
     dialed_->link.note_received();
   }
-  // This node's own stream to the peer has reported that it receives this one, so no keepalive
-  // frame is needed.
+  // Returns whether this node has recently told the peer, on its outgoing stream, that it receives
+  // this stream. If so, this stream needs no keepalive frame.
   [[nodiscard]] bool is_heard_of() {
     NodeId from;
     {
@@ -116,18 +120,18 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
   }
   void answer(HelloReply reply);
   void enter();
-  // The caller has claimed the stream and set writing_; on_written releases both.
+  // Writes `frame`. The caller has claimed the stream and set writing_; on_written() undoes both.
   void send(const Frame& frame) {
     out_ = to_buffer(encoded(frame));
     write(out_);
   }
 
   Assembly assembly_;  // used by read callbacks only
-  // The same peer as this node dials it; null: it does not. Looked up again when the set of peers
-  // changes. Used by read callbacks only.
+  // The state of the outgoing link to the same peer; null if this node does not dial it. It is
+  // looked up again when the set of peers changes. Used by read callbacks only.
   std::shared_ptr<Peer> dialed_;
   std::uint64_t peers_version_ = 0;
-  std::uint64_t status_number_ = 0;  // the highest; used by read callbacks only
+  std::uint64_t status_number_ = 0;  // the highest number received; used by read callbacks only
   const std::uint64_t token_ = system_random() | 1;
 
   // Guarded by mutex_
@@ -135,7 +139,7 @@ class Incoming final : public IncomingStream, public std::enable_shared_from_thi
   NodeId peer_;
   std::uint64_t incarnation_ = 0;
   std::uint64_t heard_copies_at_ms_ = 0;
-  std::uint64_t to_confirm_bytes_ = 0;  // 0: nothing
+  std::uint64_t to_confirm_bytes_ = 0;  // the Frame::sent_bytes to acknowledge next; 0: none
 };
 
 inline void Incoming::tick() {
@@ -235,7 +239,7 @@ inline std::optional<std::string> Incoming::receive_hello(Frame frame) {
     peer_ = frame.hello->node_id;
     incarnation_ = frame.hello->incarnation;
   }
-  // Otherwise it would replace the existing stream from the same node.
+  // Refuse a Hello that is meant for another node: it would replace its sender's existing stream.
   if (const NodeId to = frame.hello->to; to != NodeId{} && to != core_->options.self) {
     answer({false, "it is meant for node " + std::to_string(to.value), {}});
     return std::nullopt;
@@ -265,8 +269,9 @@ inline void Incoming::answer(HelloReply reply) {
   send(frame);
 }
 
-// Replaces an older stream of the same peer. Also dials the peer now, because it is reachable. Two
-// processes with copies of the same data directory replace each other's streams again and again.
+// Registers this stream as the peer's accepted one, and ends an older one. Also dials the peer now,
+// because it is reachable. Two processes with copies of the same data directory replace each
+// other's streams again and again.
 inline void Incoming::enter() {
   std::shared_ptr<Incoming> older;
   {
@@ -363,7 +368,7 @@ class Listener final {
  public:
   explicit Listener(std::shared_ptr<Core> core) : core_(std::move(core)) {}
 
-  // Creates Core::callbacks. An error says why the address can't be used.
+  // Starts to listen, and creates Core::callbacks. An error says why the address can't be used.
   [[nodiscard]] Result<void> start();
   // Ends all streams and connections, and returns when no new ones can arrive. Callbacks that still
   // run use nothing but Core.
@@ -373,12 +378,13 @@ class Listener final {
  private:
   struct Room {
     std::size_t most;
-    const char* full;  // the error text when it is full
+    const char* full;  // the error text when the limit is reached
   };
 
   void build_server();
   void start_port();
-  // The caller has entered the callback queue for the next call, which leaves it when it ends.
+  // Asks gRPC for the next incoming call. The caller must have called CallbackQueue::enter() for
+  // it; the call leaves the queue when it ends.
   void accept() {
     next_ = std::make_unique<ServerCall>([this](bool ok) { take_next(ok); });
     grpc::ServerCompletionQueue* queue = core_->callbacks->queue();
@@ -409,8 +415,8 @@ class Listener final {
   PeerPort port_;
 };
 
-// gRPC shuts down when its last object is destroyed. That can take 10 s, and the next start would
-// wait for it, so this keeps gRPC initialized.
+// Initializes gRPC for the lifetime of the process. Otherwise gRPC shuts down when its last object
+// is destroyed. That can take 10 s, and the next start would wait for it.
 //
 // gRPC uses Abseil's mutexes. In a build of Abseil without NDEBUG, such as Debian's, each lock
 // updates a global graph to detect deadlocks, under one spin lock. That is slow and only helps

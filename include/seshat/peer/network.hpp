@@ -33,9 +33,10 @@ namespace seshat {
 
 class Network : public Transport, public SnapshotTransport {
  public:
-  // The Hello for new streams. Existing streams stay up. The first call starts to connect to peers.
+  // Sets the Hello for new streams; existing ones stay up. The first call starts to dial the peers.
   virtual void set_hello(Hello hello) = 0;
-  // For new streams, calls and snapshots; existing ones stay up. TLS can't be switched on or off.
+  // Sets the certificates and secrets for new streams, calls and snapshots; existing ones stay up.
+  // TLS can't be switched on or off.
   virtual void set_security(PeerSecurity security) = 0;
   // Replaces the set of nodes to dial, and their addresses; this node itself is ignored. New peers
   // are dialed at once. Streams to and from removed peers end, and on_peer_down follows for each
@@ -47,9 +48,10 @@ class Network : public Transport, public SnapshotTransport {
   // repeated. kLost: the stream is down or its queue is full. kTooLarge: it exceeds the size limit.
   // After on_peer_down, queued items may be lost.
   virtual PeerLink::Pushed forward(NodeId to, Forwarded forwarded) = 0;
-  // The same for the other kinds of messages. Those of one kind keep their order.
+  // Queues an encoded message, with the same results as forward(). Messages of one kind keep their
+  // order.
   virtual PeerLink::Pushed send_encoded(NodeId to, EncodedMessage message) = 0;
-  // Any thread. As send_encoded() and flush().
+  // Sends an encoded message without waiting for flush(). Any thread may call it.
   virtual void send_now(NodeId to, EncodedMessage message) {
     send_encoded(to, std::move(message));
     flush();
@@ -58,19 +60,18 @@ class Network : public Transport, public SnapshotTransport {
   // Queues a published message; flush() sends it. It is lost if the stream breaks, or if too many
   // are waiting.
   virtual void publish(NodeId /*to*/, Published&& /*published*/) {}
-  // Sends the status to all peers with the next flush(), with every sign of life, and on every new
-  // stream.
+  // Sends the status to all peers with the next flush(), every keepalive, and on every new stream.
   virtual void send_status(NodeStatus status) = 0;
   // Starts a write to each peer with queued messages and no write in progress. Messages queued
   // during a write are sent when it ends.
   virtual void flush() = 0;
-  // Call it when this node no longer leads `group`.
+  // Stops repeating the heartbeats of `group`. Call it when this node no longer leads the group.
   virtual void forget_heartbeats(GroupId group) = 0;
 
   // Ends the streams to and from `peer`; on_peer_down follows for each that was up. The peer may
-  // dial again at any time. This node dials it after a second, or when a stream from it is accepted.
+  // dial again at any time. This node dials it after a second, or when its stream is accepted.
   virtual void disconnect(NodeId peer, std::string reason) = 0;
-  // Whether there are streams in both directions.
+  // Returns whether the streams to and from `peer` are both up.
   [[nodiscard]] virtual bool is_connected(NodeId peer) const = 0;
 
   // Sends a request to the node at `addr`, which need not be a peer, over a connection of its own.
@@ -85,7 +86,7 @@ class Network : public Transport, public SnapshotTransport {
 struct NetworkSettings {
   NodeId self;
   std::map<NodeId, std::string> dial;      // the peers known so far, and their addresses
-  std::size_t max_operation_size_bytes{};  // of an operation in a message
+  std::size_t max_operation_size_bytes{};  // size of the largest operation that a message must hold
 };
 
 // Opens the peer port of the daemon. A template, so that another translation unit can compile it:
@@ -99,15 +100,17 @@ template <class = void>
 
 // ---- For a program that is not a node itself ----------------------------------------------------
 
-//   call_nodes({.addrs = {"10.0.0.2:7379"}, .request = request}, security)[0]    its reply, or why not
+// The arguments of call_nodes(): one request, and the nodes to send it to.
+//
+//   call_nodes({.addrs = {"10.0.0.2:7379"}, .request = request}, security)[0]    reply or error
 struct Calls {
   std::vector<std::string> addrs;
   CallRequest request;
   std::uint64_t timeout_ms = 3000;
 };
 
-// Sends a request to the peer ports of other nodes. Blocks until all nodes have answered or the time
-// is over. One result for each address, in their order.
+// Sends a request to the peer ports of other nodes, and blocks until all have answered or timed
+// out. Returns one result for each address, in the same order.
 template <class = void>
 [[nodiscard]] std::vector<Result<CallReply>> call_nodes(const Calls& calls,
                                                         const PeerSecurity& security);

@@ -9,7 +9,8 @@
 // down; gRPC then reads the end of the stream.
 //
 // Bounds:  `max_connections`, counted until their owner has closed them. A new connection replaces
-//          an unauthenticated one (base/unauthenticated.hpp). If all are trusted, it waits in the kernel's queue.
+//          an unauthenticated one (base/unauthenticated.hpp). If all are trusted, it waits in the
+//          kernel's queue.
 // Threads: one of its own, from start() to stop(). trust(): any.
 // Needs:   asio, POSIX. Not gRPC.
 #ifndef SESHAT_PEER_PORT_HPP
@@ -48,7 +49,7 @@ class PeerPort {
   struct Options {
     std::size_t max_connections = 0;
     int max_unacknowledged_ms = 0;  // the kernel ends a connection whose data waits longer
-    // Takes the ownership of a connection that does not block.
+    // Takes ownership of an accepted, non-blocking socket.
     std::function<void(int listener, int connection)> hand_over;
     // Reports a problem, and the address that it concerns.
     std::function<void(std::string_view what, const std::string& from)> report;
@@ -70,7 +71,8 @@ class PeerPort {
   // Closes the port. Connections stay open.
   void stop() { acceptors_.stop(); }
 
-  // `peer`: as gRPC names it, such as "ipv4:10.0.0.1:34567" or "ipv6:%5B::1%5D:34567".
+  // Marks the connection from `peer` as authenticated. `peer` is an address in gRPC's format, such
+  // as "ipv4:10.0.0.1:34567" or "ipv6:%5B::1%5D:34567".
   void trust(std::string_view peer);
 
  private:
@@ -79,21 +81,22 @@ class PeerPort {
 
   struct Connection {
     int fd;
-    ino_t inode;  // tells whether `fd` still is this connection
+    ino_t inode;  // reveals whether `fd` was closed or reused
     HostPort from;
-    Clock::time_point due;  // it must have authenticated by then
+    Clock::time_point due;  // when it is disconnected, unless it has authenticated
     bool is_disconnected = false;
   };
 
   void take(int listener, Acceptors::Socket& socket);
   [[nodiscard]] bool make_room();
-  // Also sets the timer for the next one that will be due.
+  // Closes the connections that have not authenticated in time, and sets the timer for the next
+  // one.
   void end_overdue();
   void disconnect(UnauthenticatedConnections::Id id);
 
   Options options_;
   Acceptors acceptors_;
-  std::optional<asio::steady_timer> timer_;  // from listen() on
+  std::optional<asio::steady_timer> timer_;  // created by listen()
   int number_ = 0;
 
   std::mutex mutex_;  // guards everything below
@@ -108,14 +111,15 @@ class PeerPort {
 
 // ---- Addresses ----------------------------------------------------------------------------------
 
-// Removes a zone, and shows an IPv4 address that is mapped into IPv6 as IPv4.
+// Returns `host` without its IPv6 zone ("%eth0"), and an IPv4-mapped address as plain IPv4.
 [[nodiscard]] inline std::string plain_host(std::string_view host) {
   constexpr std::string_view kMapped = "::ffff:";
   if (host.starts_with(kMapped)) host.remove_prefix(kMapped.size());
   return std::string(host.substr(0, host.find('%')));
 }
 
-// See PeerPort::trust(). Older versions of gRPC do not escape the brackets.
+// Parses an address in gRPC's format, such as "ipv6:%5B::1%5D:34567". Older versions of gRPC do not
+// escape the brackets.
 [[nodiscard]] inline HostPort host_port_of(std::string_view peer) {
   peer.remove_prefix(peer.find(':') + 1);
   const std::size_t colon = peer.rfind(':');
@@ -125,7 +129,7 @@ class PeerPort {
   return {plain_host(host), parse_number<std::uint16_t>(peer.substr(colon + 1)).value_or(0)};
 }
 
-// 0: `fd` is not an open socket.
+// Returns the inode of `fd`, or 0 if it is not an open socket.
 [[nodiscard]] inline ino_t socket_inode(int fd) {
   struct stat status{};
   return ::fstat(fd, &status) == 0 && S_ISSOCK(status.st_mode) ? status.st_ino : 0;
@@ -172,9 +176,9 @@ inline void PeerPort::take(int listener, Acceptors::Socket& socket) {
   end_overdue();
 }
 
-// Returns whether another connection fits now. Unauthenticated ones are disconnected before the port is full,
-// so that a flood is accepted as fast as gRPC closes connections, and the kernel's queue stays
-// short.
+// Returns whether another connection fits now. Unauthenticated ones are disconnected before the
+// port is full, so that a flood is accepted as fast as gRPC closes connections, and the kernel's
+// queue stays short.
 inline bool PeerPort::make_room() {
   const std::size_t most = options_.max_connections;
   std::unique_lock lock(mutex_);
@@ -213,8 +217,8 @@ inline void PeerPort::end_overdue() {
   }
 }
 
-// gRPC may close the descriptor at any time, and its number may then belong to another socket. A
-// duplicate can't change between the check and the shutdown.
+// Shuts down a connection's socket. gRPC may close the descriptor at any time, and its number may
+// be reused, so the check and the shutdown use a duplicate of the descriptor.
 inline void PeerPort::disconnect(UnauthenticatedConnections::Id id) {
   unauthenticated_.remove(id);
   Connection& connection = connections_.at(id);

@@ -47,8 +47,8 @@ namespace seshat::peer_detail {
 class Callback {
  public:
   explicit Callback(std::function<void(bool ok)> call) : call_(std::move(call)) {}
-  // The tag for gRPC. gRPC orders what happens before an operation and after it, but
-  // ThreadSanitizer does not see into gRPC; the atomic counter shows it the same order.
+  // Returns the completion queue tag for an operation. gRPC synchronizes the start of an operation
+  // with its completion, but ThreadSanitizer can't see that; the atomic counter makes it visible.
   [[nodiscard]] void* tag() {
     turns_.fetch_add(1, std::memory_order_release);
     return this;
@@ -69,16 +69,17 @@ class CallbackQueue {
       : queue_(std::move(queue)) {}
 
   [[nodiscard]] grpc::ServerCompletionQueue* queue() { return queue_.get(); }
-  // The body of the peers' thread: calls `then` after each callback. Returns after close(), when
-  // all calls have left.
+  // Runs callbacks as their operations complete, and calls `then` after each. Returns after
+  // close(), when all calls have left. This is the main function of the peers' thread.
   void run(const std::function<void()>& then = [] {});
-  // Calls start(), which starts the operation with the callback `done`. A small write usually ends
-  // in that call. Then this returns true instead of waking the peers' thread for `done`.
+  // Calls start(), which must start an operation whose callback is `done`. Returns true if the
+  // operation completed within that call, as a small write usually does. `done` is then not called,
+  // which saves waking the peers' thread.
   [[nodiscard]] bool ends_at_once(const Callback& done, const std::function<void()>& start);
-  // The peers' thread will make this call. The callback must belong to a call that has entered.
+  // Schedules callback(ok) on the peers' thread. Its gRPC call must be between enter() and leave().
   void post(Callback& callback, bool ok);
-  // A call enters before its first operation and leaves after its last. After close(), only a call
-  // that is still in may let another one enter.
+  // Registers a gRPC call before its first operation; leave() follows its last one. After close(),
+  // only a call that is still registered may register another one.
   void enter() { in_.fetch_add(1); }
   void leave() {
     if (in_.fetch_sub(1) == 1) queue_->Shutdown();
@@ -92,7 +93,7 @@ class CallbackQueue {
   std::atomic<int> in_ = 1;  // calls in progress, plus one until close()
   Callback on_alarm_{[this](bool) { run_posted(); }};
 
-  std::mutex posted_mutex_;  // guards the rest
+  std::mutex posted_mutex_;  // guards the members below
   std::vector<std::pair<Callback*, bool>> posted_;
   std::optional<grpc::Alarm> alarm_;  // set while callbacks are posted
 };
@@ -110,7 +111,7 @@ class Reactor {
   explicit Reactor(std::shared_ptr<CallbackQueue> callbacks) : callbacks_(std::move(callbacks)) {}
   virtual ~Reactor() = default;
 
-  // over() is called after the last release(). Each operation in progress holds the object once.
+  // Adds a reference; each operation in progress holds one. The last release() calls over().
   void hold() { open_.fetch_add(1); }
   void release() {
     if (open_.fetch_sub(1) != 1) return;
@@ -151,7 +152,8 @@ class DialedStream : public StreamReactor {
 
   virtual void on_done(const grpc::Status& status) = 0;
 
-  // Called once, first: writes `out` and starts to read.
+  // Opens the stream, writes `out`, and starts to read into `in`. Call it once, before any other
+  // operation.
   void begin(const std::shared_ptr<grpc::Channel>& channel, const std::string& method,
              const grpc::ByteBuffer& out, grpc::ByteBuffer& in);
   void read(grpc::ByteBuffer& in) {
@@ -164,8 +166,9 @@ class DialedStream : public StreamReactor {
     call_->Write(out, write_done_.tag());
   }
 
-  // Works like write(), but returns true if the write has already ended; on_written() then does not follow.
-  // The caller must hold the object. After a large write, the peers' thread always continues, because many may follow.
+  // Writes `out`, and returns true if the write has already completed; on_written() is then not
+  // called. The caller must hold() the object. A large write always completes on the peers' thread,
+  // because many more may follow.
   [[nodiscard]] bool write_at_once(const grpc::ByteBuffer& out) {
     constexpr std::size_t kLargeBytes = 128 << 10;
     if (out.Length() > kLargeBytes) {
@@ -176,7 +179,7 @@ class DialedStream : public StreamReactor {
     release();
     return true;
   }
-  // Makes on_written() follow such a write after all.
+  // Schedules on_written() for a write that write_at_once() has reported as complete.
   void report_written() {
     hold();
     callbacks_->post(write_done_, true);
@@ -187,7 +190,8 @@ class DialedStream : public StreamReactor {
  private:
   void over() override { on_done(status_); }
 
-  // The first read sets a flag in the context after Callback::tag(), so only gRPC would order it.
+  // Orders one read after another. The first read sets a flag in the context after Callback::tag(),
+  // so ThreadSanitizer would not see that order otherwise.
   std::mutex metadata_mutex_;
   std::unique_ptr<grpc::GenericClientAsyncReaderWriter> call_;
   grpc::Status status_;
@@ -238,7 +242,7 @@ class AcceptedStream : public StreamReactor {
  protected:
   AcceptedStream(std::shared_ptr<CallbackQueue> callbacks, std::unique_ptr<ServerCall> arrival);
 
-  // The other end is gone or has canceled the call.
+  // Called when the other end is gone or has canceled the call.
   virtual void on_cancelled() {}
   virtual void on_done() = 0;
 
@@ -250,7 +254,8 @@ class AcceptedStream : public StreamReactor {
     hold();
     arrival_->stream.Write(out, write_done_.tag());
   }
-  // Call it once, while no write is in progress. No read or write may follow; on_done() does.
+  // Ends the call with `status`. Call it once, while no write is in progress. No read or write may
+  // follow; on_done() is called later.
   void finish(const grpc::Status& status) { arrival_->stream.Finish(status, finish_done_.tag()); }
   void write_and_finish(const grpc::ByteBuffer& out) {
     arrival_->stream.WriteAndFinish(out, {}, grpc::Status::OK, finish_done_.tag());
@@ -283,7 +288,7 @@ inline void CallbackQueue::run(const std::function<void()>& then) {
   }
 }
 
-// As grpc::CompletionQueue::DoThenAsyncNext(), which would also take events of other threads.
+// This imitates grpc::CompletionQueue::DoThenAsyncNext(), but takes no events of other threads.
 inline bool CallbackQueue::ends_at_once(const Callback& done, const std::function<void()>& start) {
   grpc_completion_queue_thread_local_cache_init(queue_->cq());
   start();
@@ -324,10 +329,10 @@ inline void DialedStream::begin(const std::shared_ptr<grpc::Channel>& channel,
   hold();  // until Finish completes
   context_.set_initial_metadata_corked(true);
   call_ = grpc::GenericStub(channel).PrepareCall(&context_, method, callbacks_->queue());
-  call_->StartCall(nullptr);  // sent with the first write
+  call_->StartCall(nullptr);  // the metadata is sent with the first write
   write(out);
   read(in);
-  // Requested at the start, so that the peer's status is not lost if this node cancels the call.
+  // Ask for the status now, so that it is not lost if this node cancels the call.
   call_->Finish(&status_, finish_done_.tag());
 }
 

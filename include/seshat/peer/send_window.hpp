@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/peer/send_window.hpp - limits the bytes in flight to a peer to what its link delivers in half a second.
+// seshat/peer/send_window.hpp - limits the bytes in flight to a peer to what its link delivers in
+// half a second.
 //
 //   frames ── Frame::sent_bytes, several times in a window ──> the peer
 //          <── Frame::delivered_bytes: the same number ───────┘
 //
-// gRPC and the kernel would accept megabytes, and then nothing could overtake them. With this window,
+// gRPC and the kernel would accept megabytes, which nothing could then overtake. With this window,
 // they wait in PeerLink, where groups and kinds of messages take turns. On a link with room, the
 // window doubles with each round trip.
 //
@@ -33,14 +34,14 @@ class SendWindow {
     return now_ms - waiting_since_ms_.value_or(now_ms);
   }
 
-  // Counts a frame. After each `interval_bytes`, it returns the number that the peer must confirm,
-  // and otherwise 0.
+  // Counts a frame as sent. Once per `interval_bytes`, it returns the total of sent bytes, which
+  // the peer must acknowledge. Otherwise it returns 0.
   [[nodiscard]] std::uint64_t sent(std::size_t size_bytes, std::size_t interval_bytes) {
     sent_bytes_ += size_bytes;
     if (sent_bytes_ - marked_bytes_ < interval_bytes) return 0;
     return marked_bytes_ = sent_bytes_;
   }
-  // Takes the peer's confirmation. It ignores numbers that are old, or were never sent.
+  // Records the peer's acknowledgement. Ignores a total that is old, or was never sent.
   void delivered(std::uint64_t total_bytes, std::uint64_t now_ms) {
     if (total_bytes <= delivered_bytes_ || total_bytes > marked_bytes_) return;
     recent_.push_back({now_ms, total_bytes - std::exchange(delivered_bytes_, total_bytes)});
@@ -55,7 +56,8 @@ class SendWindow {
   }
 
  private:
-  // TCP needs several round trips to repair a loss, and should have data to send in that time.
+  // The window is as large as the deliveries of this period. TCP needs several round trips to
+  // repair a loss, and should have data to send in that time.
   static constexpr std::uint64_t kPeriodMs = 500;
 
   struct Delivery {
@@ -65,9 +67,9 @@ class SendWindow {
 
   std::size_t min_size_bytes_;
   std::uint64_t sent_bytes_ = 0;
-  std::uint64_t marked_bytes_ = 0;  // the last number that the peer must confirm
+  std::uint64_t marked_bytes_ = 0;  // the last total that the peer was asked to acknowledge
   std::uint64_t delivered_bytes_ = 0;
-  std::deque<Delivery> recent_;  // within kPeriodMs
+  std::deque<Delivery> recent_;  // deliveries within the last kPeriodMs
   std::size_t recent_bytes_ = 0;
   std::optional<std::uint64_t> waiting_since_ms_;
 };

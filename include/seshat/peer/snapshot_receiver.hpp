@@ -1,9 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/snapshot_receiver.hpp - receives snapshots from other nodes.
 //
-//   silent ── offer ──> asking ── kGoOn ──> waiting ──> taking ── last chunk ──> finishing ──┐
-//     │                   │                 (for the writer)  │                               │
-//     └───────────────────┴── refused, already installed ─────┴── broken <── the end ── complete
+//   kSilent       until the offer arrives
+//   kAsking       until the owner answers; it may refuse, or have the snapshot already
+//   kWaiting             until no other stream uses the writer
+//   kTaking           until the last chunk is written
+//   kFinishing           until the writer has finished
+//   kComplete            the owner's reply ends the stream; it may also break in any earlier state
 //
 // Flow:     the next chunk is read from gRPC after the previous one was written, so a slow disk
 //           slows down the sender.
@@ -41,7 +44,7 @@
 
 namespace seshat::peer_detail {
 
-inline constexpr std::size_t kMaxOfferSizeBytes = 1 << 20;  // it contains the membership
+inline constexpr std::size_t kMaxOfferSizeBytes = 1 << 20;  // an offer contains the membership
 
 class IncomingSnapshotStream final : public IncomingStream,
                                      public std::enable_shared_from_this<IncomingSnapshotStream> {
@@ -50,7 +53,7 @@ class IncomingSnapshotStream final : public IncomingStream,
       : IncomingStream(std::move(core), std::move(arrival)) {}
 
   void tick();
-  // Ends in favor of a newer stream with the same writer, without telling the owner.
+  // Ends this stream because a newer one needs its writer. The owner is not notified.
   void hand_over();
 
  private:
@@ -88,16 +91,17 @@ class IncomingSnapshotStream final : public IncomingStream,
     if (!go_on) return reply(std::move(answer.reply));
     if (!answer.writer) return refuse("it can't store the snapshot");
     answer.writer = nullptr;
-    let_go();  // if the stream has ended in the meantime
+    let_go();  // in case the stream has ended in the meantime
     begin();
   }
   void begin();
   [[nodiscard]] std::optional<std::string> receive_chunk();
 
-  // Asks to be the only stream that uses `writer`. kBusy: another stream uses it and is stopping.
+  // kBusy: another stream still uses the writer. kSpent: the writer has finished or failed.
   enum class Taken : std::uint8_t { kTaken, kBusy, kSpent };
+  // Tries to become the only stream that uses `writer`. If another stream uses it, ends that one.
   [[nodiscard]] Taken take(const std::shared_ptr<SnapshotWriter>& writer);
-  // False: the writer can't be used again.
+  // Gives up this stream's exclusive use of `writer`. Returns whether the writer can be used again.
   [[nodiscard]] bool release(const std::shared_ptr<SnapshotWriter>& writer) {
     const std::lock_guard lock(core_->mutex);
     const auto use = core_->writers.find(writer);
@@ -105,13 +109,14 @@ class IncomingSnapshotStream final : public IncomingStream,
     if (use->second.holder.lock().get() == this) use->second.holder.reset();
     return !use->second.spent;
   }
-  // complete or failed
+  // Marks `writer` as unusable, because it has finished or failed.
   void spend(const std::shared_ptr<SnapshotWriter>& writer) {
     const std::lock_guard lock(core_->mutex);
     core_->writers[writer].spent = true;
   }
 
-  // Runs on a slow thread, with a claim and with working_ set.
+  // Writes a chunk, then reads the next one or finishes the snapshot. It runs on a disk thread; the
+  // caller has claimed the stream and set working_.
   void take_in(const SnapshotChunk& chunk) {
     const bool written = write_rows(chunk);
     if (written && chunk.last) finish();
@@ -152,7 +157,7 @@ class IncomingSnapshotStream final : public IncomingStream,
   }
 
   void let_go();
-  // final, unless it is kGoOn
+  // Sends a reply to the sender. Any status but kGoOn ends the stream.
   void reply(SnapshotReply reply) {
     {
       const std::lock_guard lock(mutex_);
@@ -183,20 +188,20 @@ class IncomingSnapshotStream final : public IncomingStream,
     write(out_);
   }
 
-  std::string rows_;  // of partial chunks; for the thread that has set working_
+  std::string rows_;  // bytes of partial chunks; used only by the thread that has set working_
 
   // Guarded by mutex_
   State state_ = State::kSilent;
   GroupId group_;
-  std::shared_ptr<SnapshotWriter> writer_;  // until the outcome was reported to the owner
-  bool working_ = false;                    // a slow thread uses the writer
+  std::shared_ptr<SnapshotWriter> writer_;  // null once the outcome was reported to the owner
+  bool working_ = false;                    // a thread is using the writer
   bool handed_over_ = false;
   std::uint64_t received_ = 0;  // number of chunks
   std::optional<SnapshotReply> reply_;
   bool last_reply_ = false;  // reply_, or the reply being written, is the final one
 };
 
-// Returns what is wrong with these rows, or nullopt. `last_key` is from the rows before them.
+// Returns what is wrong with `rows`, or nullopt. `last_key` is the key of the preceding row.
 [[nodiscard]] inline std::optional<std::string> fault_of(std::string_view rows,
                                                          std::string_view last_key) {
   std::string_view key;
@@ -247,7 +252,7 @@ inline void IncomingSnapshotStream::tick() {
 
 // ---- Replies ------------------------------------------------------------------------------------
 
-inline void IncomingSnapshotStream::on_written(bool) {  // after a failed one, on_cancelled follows
+inline void IncomingSnapshotStream::on_written(bool) {  // on_cancelled() handles a failure
   {
     const std::lock_guard lock(mutex_);
     writing_ = false;
@@ -283,7 +288,7 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_offer() {
   return std::nullopt;
 }
 
-// Continues from the writer's position, as soon as no other stream uses it.
+// Asks the sender for the rows after the writer's last key, once no other stream uses the writer.
 inline void IncomingSnapshotStream::begin() {
   std::shared_ptr<SnapshotWriter> writer;
   {
@@ -378,7 +383,8 @@ inline bool IncomingSnapshotStream::write_rows(const SnapshotChunk& chunk) {
   return static_cast<bool>(done);
 }
 
-// The snapshot is complete. The owner receives it even if the stream breaks now.
+// Finishes the writer after the last chunk and passes it to the owner, even if the stream breaks
+// during this call.
 inline void IncomingSnapshotStream::finish() {
   std::shared_ptr<SnapshotWriter> writer;
   {

@@ -4,7 +4,7 @@
 //   OutgoingSnapshot: the transfer            SnapshotStream: one attempt
 //         tick() ── dials, if needed again ─>   ── SnapshotOffer ──────────>
 //                                               <─ kGoOn after_key ─────────
-//         read_more() ── rows, slow thread ──>  ── SnapshotChunk 1, 2, 3 ..>   at most kWindow MB
+//         read_more() ── rows, disk thread ──>  ── SnapshotChunk 1, 2, 3 ..>   at most kWindow MB
 //                                               <─ kGoOn received_chunk ────   unacknowledged
 //         done <─────────────────────────────   <─ kInstalled, kRefused ────
 //
@@ -12,7 +12,7 @@
 //           after the last row that the receiver has.
 // Reader:   used by one thread at a time, never by a gRPC thread.
 // Memory:   the rows of at most kWindow + 1 reads for each transfer.
-// Liveness: after it has answered the offer, the receiver sends something every third of the
+// Liveness: after it has answered the offer, the receiver sends something about twice per
 //           liveness timeout. A sender that has to wait (slow disk, rate limit) sends empty chunks.
 // Threads:  see peer.hpp. Needs: peer/core.hpp, format/snapshot_rows.hpp; libgrpc++.
 #ifndef SESHAT_PEER_SNAPSHOT_SENDER_HPP
@@ -46,7 +46,7 @@ namespace seshat::peer_detail {
 inline constexpr std::size_t kWindow = 4;
 // Rows are sent in parts of this size, so that both ends see progress on a slow link.
 inline constexpr std::size_t kPartSizeBytes = 128 << 10;
-inline constexpr std::size_t kMaxSnapshotReplySizeBytes = 256 * 1024;  // it contains a key
+inline constexpr std::size_t kMaxSnapshotReplySizeBytes = 256 * 1024;  // a reply contains a key
 
 using SnapshotDone = std::function<void(Result<Index>)>;
 
@@ -68,7 +68,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   void tick();  // dials if it is time, and gives up if there is no progress
   void give_up(const std::string& reason) { settle(failure(reason)); }
 
-  // ---- of an attempt's threads
+  // ---- called by SnapshotStream
   void note_answer(const std::string& after_key);
   void note_progress() {
     const std::lock_guard lock(mutex_);
@@ -81,19 +81,20 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   }
   void settle(Result<Index> result);
   void lose(const SnapshotStream& stream, const std::string& reason, bool hopeless);
-  // Reads the next rows on a slow thread, if the window and the rate limit allow it.
+  // Reads the next rows on a disk thread, if the window and the rate limit allow it.
   void read_more();
 
  private:
   void read(const std::shared_ptr<SnapshotStream>& stream, const std::string& after_key);
-  // Destroys the reader on this (slow) thread if it is not needed any more.
+  // Marks the read as finished. If the transfer has ended, destroys the reader on this thread.
   void end_reading() {
     std::shared_ptr<SnapshotReader> reader;
     const std::lock_guard lock(mutex_);
     reading_ = false;
     if (settled_) reader = std::move(reader_);
   }
-  // Up to two ticks' worth may be sent at once, so that the average rate is reached.
+  // Refills the token bucket of the rate limit. It holds up to two ticks' worth of bytes, so that
+  // the average rate is reached.
   void earn() {
     const std::uint64_t rate = options_.max_bytes_per_second;
     const std::uint64_t now_ms = core_->now_ms();
@@ -108,7 +109,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
 
   const std::shared_ptr<Core> core_;
   const std::string addr_;
-  const std::string offer_;  // encoded
+  const std::string offer_;  // the encoded SnapshotOffer
   const SnapshotTransferOptions options_;
   const std::size_t chunk_size_bytes_;
 
@@ -119,16 +120,16 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   bool reading_ = false;
   std::shared_ptr<SnapshotStream> stream_;  // the current attempt
   std::uint64_t dial_at_ms_ = 0;
-  std::uint64_t failures_ = 0;  // since the last progress
+  std::uint64_t failures_ = 0;  // failed attempts since the last progress
   std::uint64_t moved_at_ms_;
   std::string furthest_key_;  // the furthest position that the receiver asked to continue from
   std::string last_loss_ = "nothing was heard from it";
-  std::int64_t budget_bytes_;  // may be sent now
+  std::int64_t budget_bytes_;  // bytes that the rate limit allows now
   std::uint64_t earned_at_ms_;
   SnapshotProgress progress_;
 };
 
-// One attempt. It ends in the same way as Outgoing (peer/stream.hpp).
+// The stream of one attempt to send a snapshot. It ends like Outgoing (peer/stream.hpp).
 class SnapshotStream final : public DialedStream, public Dialed {
  public:
   SnapshotStream(std::shared_ptr<Core> core, std::shared_ptr<OutgoingSnapshot> transfer)
@@ -141,7 +142,7 @@ class SnapshotStream final : public DialedStream, public Dialed {
   void tick() override;
   void break_off(std::string reason) override;
 
-  // The key after which the next rows are needed; nullopt: none now.
+  // Returns the key after which the next rows must be read, or nullopt if none are needed now.
   [[nodiscard]] std::optional<std::string> wanted_after() const {
     const std::lock_guard lock(mutex_);
     const bool wanted = answered_ && !ended_at_ms_ && !all_queued_ &&
@@ -185,7 +186,7 @@ class SnapshotStream final : public DialedStream, public Dialed {
     context_.TryCancel();  // ends a write that is still in progress
     if (idle) release();
   }
-  // The first call reports how the attempt ended, and allows the next one.
+  // Reports the end of this attempt to the transfer, which may then retry. Later calls do nothing.
   void settle(const std::string& reason, bool hopeless) {
     std::string first;
     {
@@ -203,13 +204,13 @@ class SnapshotStream final : public DialedStream, public Dialed {
 
   const std::shared_ptr<Core> core_;
   const std::shared_ptr<OutgoingSnapshot> transfer_;
-  grpc::ByteBuffer in_;   // for the read in progress
-  grpc::ByteBuffer out_;  // for the write in progress
+  grpc::ByteBuffer in_;   // buffer of the read in progress
+  grpc::ByteBuffer out_;  // buffer of the write in progress
 
-  std::atomic<bool> splits_rows_ = false;  // false for 1.0
+  std::atomic<bool> splits_rows_ = false;  // false if the receiver runs release 1.0
   mutable std::mutex mutex_;               // guards everything below
   bool answered_ = false;
-  bool writing_ = true;  // the offer
+  bool writing_ = true;  // true at first, because start() writes the offer
   bool lost_ = false;
   bool settled_ = false;
   std::string reason_;
@@ -219,14 +220,15 @@ class SnapshotStream final : public DialedStream, public Dialed {
   std::uint64_t wrote_at_ms_ = 0;
   std::string position_;             // the last key in the queue
   bool all_queued_ = false;          // the last rows are queued or sent
-  std::deque<SnapshotChunk> queue_;  // numbered when they are written
+  std::deque<SnapshotChunk> queue_;  // unsent chunks; write_next() numbers them
   std::uint64_t sent_ = 0;           // number of chunks
   std::uint64_t received_ = 0;       // number of acknowledged chunks
 };
 
 // ---- A transfer ---------------------------------------------------------------------------------
 
-// Small enough for a steady flow if there is a rate limit.
+// Returns how many bytes of rows to read at once. Under a rate limit, chunks are smaller, so that
+// they flow steadily.
 inline std::size_t chunk_size_bytes(const SnapshotTransferOptions& options) {
   const std::uint64_t rate = options.max_bytes_per_second;
   if (rate == 0) return kSnapshotChunkSizeBytes;
@@ -302,7 +304,7 @@ inline void OutgoingSnapshot::read(const std::shared_ptr<SnapshotStream>& stream
     progress_.unreadable = !rows;
   }
   if (rows) stream->push(std::move(*rows));  // ignored if that attempt has ended
-  end_reading();                             // after the stream knows its position
+  end_reading();                             // only after push() has advanced the position
   rows ? read_more() : give_up("its rows can't be read: " + rows.error().text);
 }
 
@@ -436,7 +438,7 @@ inline void SnapshotStream::on_written(bool) {  // a failed write also fails the
   last ? release() : write_next();
 }
 
-// False: the reply does not allow it.
+// Handles a kGoOn reply. Returns false if it acknowledges a chunk that was not sent.
 inline bool SnapshotStream::go_on(const SnapshotReply& reply) {
   bool first = false;
   bool moved = false;

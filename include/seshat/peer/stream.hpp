@@ -10,7 +10,7 @@
 //
 // Writes:   one at a time on each stream; the buffer lives until on_written. No lock is held while
 //           a frame is encoded, or during calls to gRPC or PeerEvents.
-// Dialing:  each attempt has its own channel and connection, to an address of peer/address_book.hpp.
+// Dialing:  each attempt has its own channel and connection, to an IP from peer/address_book.hpp.
 //           gRPC's backoff (up to 120 s) therefore never delays the next attempt, and a new stream
 //           never uses a dead connection.
 // Liveness: measured by PeerClock, so that a process that was stopped does not mistake its own
@@ -39,13 +39,14 @@ namespace peer_detail {
 
 // ---- Our stream to a peer -----------------------------------------------------------------------
 
-//   start ──> dialing ── accepted ──> up ──┐
-//                └── refused, silent ──────┴──> lost: a read failed ──> on_done: settled
+// The stream from this node to a peer. Its states:
 //
-// There always is a read in progress, and the end of the stream is noticed when it fails.
-// break_off() only cancels the call. gRPC may keep a canceled call for a long time if the
-// connection accepts no data. After two ticks the stream is therefore reported as ended (settled)
-// without waiting for gRPC.
+//   start ──> dialing ── accepted ──> up ──┐
+//                └── refused, silent ──────┴──> a read fails ──> on_done: the end is reported
+//
+// A read is always in progress, and its failure reveals the end of the stream. break_off() only
+// cancels the call. gRPC may keep a canceled call for a long time if the connection accepts no
+// data. After two ticks, the end is therefore reported without waiting for gRPC.
 class Outgoing final : public DialedStream, public Dialed {
  public:
   Outgoing(std::shared_ptr<Core> core, std::shared_ptr<Peer> peer)
@@ -56,17 +57,19 @@ class Outgoing final : public DialedStream, public Dialed {
         began_at_ms_(core_->now_ms()) {}
 
   void start(const Hello& hello, const IpAddresses& candidates);
-  void write_next();  // any thread; does nothing while a write is in progress
+  // Writes the queued frames, unless a write is in progress. Any thread may call it.
+  void write_next();
   void tick() override;
   void break_off(std::string reason) override;
-  // Like break_off(), but the peer is not dialed again for a second.
+  // Cancels the stream, and delays the next dial by a second.
   void send_away(std::string reason);
-  // The peer reports on its own stream that it receives this one.
+  // Records that the peer has confirmed, on its own stream, that it receives this stream.
   void is_heard() {
     const std::lock_guard lock(peer_.mutex);
     heard_at_ms_ = core_->now_ms();
   }
-  // Whether this node has recently reported on this stream that it receives the peer's.
+  // Returns whether this node has recently confirmed, on this stream, that it receives the peer's
+  // stream. Returns false while this stream is loaded.
   [[nodiscard]] bool said_heard() const {
     const std::lock_guard lock(peer_.mutex);
     return !peer_.link.is_loaded() && said_heard_at_ms_ &&
@@ -85,7 +88,7 @@ class Outgoing final : public DialedStream, public Dialed {
   void on_written(bool ok) override;
   void on_done(const grpc::Status& status) override;
 
-  // kRefused: by the node's owner. kTurnedAway: by the listener, because of the secret.
+  // kRefused: the peer refused the Hello. kTurnedAway: its listener rejected the secret.
   enum class State : std::uint8_t { kDialing, kUp, kRefused, kTurnedAway };
 
   void on_reply(const HelloReply& reply, std::uint64_t stream_token);
@@ -104,7 +107,8 @@ class Outgoing final : public DialedStream, public Dialed {
     if (idle) release();
   }
   void settle(const std::string& reason);
-  // Updates the peer's schedule and returns whether to log the end. The peer's mutex is held.
+  // Schedules the next dial after this stream has ended. Returns whether to log the end. The caller
+  // holds the peer's mutex.
   [[nodiscard]] bool account() {
     const std::uint64_t now_ms = core_->now_ms();
     bool log_it = true;
@@ -122,23 +126,23 @@ class Outgoing final : public DialedStream, public Dialed {
   const std::shared_ptr<Core> core_;
   const std::shared_ptr<Peer> kept_peer_;
   Peer& peer_;
-  grpc::ByteBuffer in_;   // for the read in progress
-  grpc::ByteBuffer out_;  // for the write in progress
+  grpc::ByteBuffer in_;   // buffer of the read in progress
+  grpc::ByteBuffer out_;  // buffer of the write in progress
 
   // Guarded by the peer's mutex
   State state_ = State::kDialing;
-  bool writing_ = true;  // the Hello
+  bool writing_ = true;  // true at first, because start() writes the Hello
   bool lost_ = false;
   bool settled_ = false;
   bool hold_off_ = false;
-  std::string reason_;  // the first one is kept
-  HelloReply refusal_;  // without its reason
+  std::string reason_;  // why the stream ended; the first reason is kept
+  HelloReply refusal_;  // the reply for on_peer_refused; reason_ replaces its reason
   std::optional<std::uint64_t> ended_at_ms_;
   std::uint64_t began_at_ms_;
   std::uint64_t heard_at_ms_ = 0;
   std::uint64_t wrote_at_ms_ = 0;
   std::optional<std::uint64_t> said_heard_at_ms_;
-  std::uint64_t stream_token_ = 0;  // 0: the peer takes no second connection
+  std::uint64_t stream_token_ = 0;  // 0: the peer accepts no heartbeat connection
   std::weak_ptr<OutgoingHeartbeats> heartbeats_;
   std::uint64_t dial_heartbeats_at_ms_ = 0;
 };
@@ -185,7 +189,8 @@ inline void Outgoing::write_next() {
     out_ = to_buffer(encoded(*frame, size_bytes));
     if (!write_at_once(out_)) return;
     lock.lock();
-    // Other threads may keep the queue filled, and this one has other work.
+    // After a few frames, let the peers' thread continue: other threads may keep the queue filled,
+    // and the calling thread has other work.
     constexpr int kMostFrames = 4;
     writing_ = lost_ || ++frames == kMostFrames;
     if (!writing_) continue;
@@ -194,7 +199,7 @@ inline void Outgoing::write_next() {
   }
 }
 
-// After a failed write, the read fails, too.
+// Continues with the next frame. A failed write needs no handling, because the read fails, too.
 inline void Outgoing::on_written(bool) {
   bool last = false;
   {
@@ -240,7 +245,7 @@ inline void Outgoing::break_off(std::string reason) {
     if (reason_.empty()) reason_ = std::move(reason);
     if (!ended_at_ms_) ended_at_ms_ = core_->now_ms();
   }
-  core_->wake_timer();  // it settles the stream if gRPC does not
+  core_->wake_timer();  // tick() reports the end if gRPC does not
   context_.TryCancel();
 }
 
@@ -336,7 +341,7 @@ inline void Outgoing::on_done(const grpc::Status& status) {
 // The reason for ending the stream to a node that has left the cluster. This is not a fault.
 inline constexpr const char* kNoLongerPeer = "it is no longer a peer";
 
-// The first call reports how the stream ended, and allows the next attempt.
+// Reports how the stream ended, and allows the next dial. Later calls do nothing.
 inline void Outgoing::settle(const std::string& reason) {
   State state{};
   bool log_it = false;
