@@ -44,25 +44,27 @@ class Arena {
 
   static constexpr std::size_t kMaxBytes = 256 << 20;
 
-  // Takes addresses; memory is used only where something is stored.
+  // Maps address space. Physical memory is used only where something is stored.
   Arena();
   ~Arena();
   Arena(const Arena&) = delete;
   Arena& operator=(const Arena&) = delete;
-  // Keeps addresses for the next `count` arenas. Returns false if the system refuses.
+  // Reserves address space for the next `count` arenas. Returns false if the system refuses.
   [[nodiscard]] static bool reserve(std::size_t count);
-  // False: the system has refused the addresses, and nothing else may be called.
+  // Returns whether the arena got its address space. If not, no other function may be called.
   [[nodiscard]] bool is_open() const { return base_ != nullptr; }
 
   // Frees all blocks.
   void clear();
-  // As the allocator of Lua: `old_size` is what the block was asked for. Returns null if there is
-  // no room, which never happens if a block shrinks.
+  // Allocates, resizes or frees a block, like a lua_Alloc. `old_size` is the size that was
+  // requested for `block`. Returns null if there is no room, which never happens if a block
+  // shrinks.
   [[nodiscard]] void* resize(void* block, std::size_t old_size, std::size_t size);
-  // Later blocks come from kScriptStart on. Returns false if the interpreter has grown beyond it.
+  // Makes all later allocations start at kScriptStart. Returns false if the interpreter has already
+  // grown beyond it.
   [[nodiscard]] bool begin_scripts();
   [[nodiscard]] std::size_t used_bytes() const { return head().end; }
-  // The arena and the memory that is counted with hold() may take this much together.
+  // Limits the sum of the arena's memory and the memory that is counted with hold().
   void set_limit(std::size_t bytes) { limit_bytes_ = std::min(bytes, kMaxBytes); }
   [[nodiscard]] std::size_t limit_bytes() const { return limit_bytes_; }
   // Counts memory that a script needs outside of the arena, until let_go(). Returns false, and
@@ -88,23 +90,23 @@ class Arena {
   void restore(const Image& image);
 
  private:
-  using Offset = std::uint32_t;  // from base_; 0: none
+  using Offset = std::uint32_t;  // distance from base_; 0: none
 
-  // Blocks up to kMaxSmall come in sizes with a list of free blocks each, and are cut from chunks.
-  // Larger ones are multiples of kPage, in one list that is sorted by address.
+  // Blocks up to kMaxSmall are cut from chunks, and have one free list per size class. Larger
+  // blocks are multiples of kPage, and share one free list that is sorted by address.
   static constexpr std::size_t kUnit = 16;
-  static constexpr std::size_t kLinear = 32;  // sizes 16, 32, ... 512
+  static constexpr std::size_t kLinear = 32;  // the size classes 16, 32, ... 512
   static constexpr std::size_t kMaxSmall = 32 << 10;
-  static constexpr std::size_t kSizes = kLinear + 4 * 6;  // then four for each doubling
+  static constexpr std::size_t kSizes = kLinear + 4 * 6;  // plus four classes per doubling
   static constexpr std::size_t kChunk = 64 << 10;
   static constexpr std::size_t kPage = 4096;
   // After a run that used more than this, the memory is returned to the system.
   static constexpr std::size_t kKeptBytes = 2 << 20;
 
   struct Head {
-    Offset end = 0;        // no block is behind this
-    Offset chunk = 0;      // the unused part of the current chunk
-    Offset chunk_end = 0;  // where it ends
+    Offset end = 0;        // the end of the last block
+    Offset chunk = 0;      // the start of the unused part of the current chunk
+    Offset chunk_end = 0;  // the end of the current chunk
     Offset large = 0;      // the first free large block
     Offset interpreter_end = 0;
     std::array<Offset, kSizes> small{};
@@ -112,13 +114,13 @@ class Arena {
 
   struct FreeBlock {
     Offset next;
-    std::uint32_t size;  // of a large block
+    std::uint32_t size;  // set only in large blocks
   };
 
   [[nodiscard]] static std::size_t small_index(std::size_t size) {
     const std::size_t units = (std::max<std::size_t>(size, 1) + kUnit - 1) / kUnit;
     if (units <= kLinear) return units - 1;
-    // From 2^k units to the next power of two, in four steps
+    // There are four size classes between 2^k units and the next power of two.
     const auto k = static_cast<std::size_t>(std::bit_width(units - 1)) - 1;
     const std::size_t step = (units - 1 - (std::size_t{1} << k)) >> (k - 2);
     return kLinear + 4 * (k - 5) + step;
@@ -130,7 +132,7 @@ class Arena {
     const std::size_t step = (index - kLinear) % 4;
     return ((std::size_t{1} << k) + ((step + 1) << (k - 2))) * kUnit;
   }
-  // What a block that was asked for with `size` takes.
+  // Returns how many bytes an allocation of `size` bytes occupies.
   [[nodiscard]] static std::size_t real_size(std::size_t size) {
     return size <= kMaxSmall ? small_size(small_index(size)) : (size + kPage - 1) / kPage * kPage;
   }
@@ -160,7 +162,7 @@ class Arena {
     }
     const std::size_t needed = small_size(index);
     if (head().chunk_end - head().chunk < needed) {
-      const Offset chunk = take_large(kChunk);  // what is left of the old one is lost
+      const Offset chunk = take_large(kChunk);  // the rest of the old chunk is wasted
       if (chunk == 0) return 0;
       head().chunk = chunk;
       head().chunk_end = static_cast<Offset>(chunk + kChunk);
@@ -170,7 +172,8 @@ class Arena {
     return block;
   }
 
-  // The first free block that is large enough, or new memory. There are few blocks of this size.
+  // Allocates a large block: the first free one that fits, or new memory. Returns 0 if there is no
+  // room. A linear search suffices, because there are few large blocks.
   [[nodiscard]] Offset take_large(std::size_t size) {
     Offset* link = &head().large;
     while (*link != 0 && at(*link).size < size) link = &at(*link).next;
@@ -199,7 +202,7 @@ class Arena {
     free = block;
   }
 
-  // Merges the block with adjacent free blocks, and with the free memory behind the last block.
+  // Frees a large block. Merges it with adjacent free blocks, and with the free memory at the end.
   void release_large(Offset block, std::size_t size) {
     Offset* link = &head().large;
     Offset* link_to_previous = nullptr;
@@ -226,7 +229,8 @@ class Arena {
     *link = block;
   }
 
-  // The unused rest of the last chunk does not have to be saved.
+  // Returns the end of the memory that save() copies. The unused rest of the last chunk is left
+  // out.
   [[nodiscard]] Offset script_end() const {
     return head().chunk_end == head().end ? head().chunk : head().end;
   }
@@ -243,8 +247,8 @@ class Arena {
 
 namespace arena_detail {
 
-// Returns addresses that begin at a multiple of 4 GB; null: the system refuses them. The system
-// chooses the first place, and then gets the multiples below it as hints.
+// Maps address space that begins at a multiple of 4 GB. Returns null if the system refuses. The
+// first attempt lets the system choose; later ones pass the multiples below that address as hints.
 inline char* map_addresses() {
   constexpr std::uintptr_t kAlignment = std::uintptr_t{1} << 32;
   constexpr int kMostAttempts = 1000;
@@ -262,7 +266,7 @@ inline char* map_addresses() {
   return nullptr;
 }
 
-// What Arena::reserve() has mapped.
+// The address ranges that Arena::reserve() has mapped and no arena uses yet.
 struct Reserve {
   std::mutex mutex;
   std::vector<char*> blocks;

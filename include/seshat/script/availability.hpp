@@ -22,8 +22,8 @@ inline constexpr std::string_view kNotAvailable =
     "ERR this program was built without Lua, so it can't run scripts; `make help` says how to "
     "build it with Lua";
 
-// Keeps address space for this many threads that run scripts. A node that could not run a script
-// would have to stop, so it finds out at its start. Returns false if the system refuses.
+// Reserves address space for `count` threads that run scripts. Returns false if the system refuses.
+// A node calls it at startup, because it would have to stop if it could not run a script later.
 [[nodiscard]] inline bool reserve_threads([[maybe_unused]] std::size_t count) {
 #ifdef SESHAT_WITH_LUA
   return Arena::reserve(count);

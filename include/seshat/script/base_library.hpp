@@ -76,7 +76,7 @@ inline int to_text(lua_State* lua) {
 
 // ---- Errors -------------------------------------------------------------------------------------
 
-// Redis raises its errors as tables; pcall() returns their text.
+// Replaces a Redis error table at the top of the stack with its `err` text, which pcall() returns.
 inline void take_error_text(lua_State* lua) {
   if (!lua_istable(lua, -1)) return;
   lua_pushliteral(lua, "err");
@@ -117,11 +117,11 @@ inline int protected_call_with_handler(lua_State* lua) {
 
 inline constexpr std::size_t kStepsPerSourceByte = 8;
 
-// Gives Lua the next piece. The larger the tables are, the longer it takes to look at them, and the
-// larger is the piece.
+// Returns the next piece of the source, as a lua_Reader. Pieces grow with the compiler's hash
+// tables, because inspecting larger tables takes longer.
 inline const char* next_piece(lua_State* lua, void* data, std::size_t* size) {
   constexpr std::size_t kSmallestPiece = 1024;
-  constexpr std::size_t kBytesPerName = 2;  // at least, with what separates it from the next one
+  constexpr std::size_t kBytesPerName = 2;  // the shortest name, plus a separator
   constexpr std::size_t kPlacesPerStep = 1;
   std::string_view& rest = *static_cast<std::string_view*>(data);
   *size = 0;
@@ -137,7 +137,8 @@ inline const char* next_piece(lua_State* lua, void* data, std::size_t* size) {
   return piece;
 }
 
-// See script/operators.hpp. nullopt: the text stays as it is.
+// Returns `text` with ^, % and / replaced by function calls (see script/operators.hpp), or nullopt
+// if the text stays unchanged.
 [[nodiscard]] inline std::optional<std::string> replace_operators(lua_State* lua,
                                                                   std::string_view text) {
   constexpr std::size_t kStepsPerByte = 4;
@@ -183,7 +184,7 @@ inline int load_text(lua_State* lua) {
   return loaded(lua, compile(lua, text, luaL_optstring(lua, 2, text.data())));
 }
 
-// The pieces come from a function, until it returns nil or an empty text.
+// Implements load(): calls a function for pieces of source until it returns nil or "".
 inline int load_pieces(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TFUNCTION);
   const char* const name = luaL_optstring(lua, 2, "=(load)");
@@ -203,7 +204,7 @@ inline int load_pieces(lua_State* lua) {
 
 // ---- Tables and lists ---------------------------------------------------------------------------
 
-// What identifies a key within a run.
+// Returns a number that identifies the table key at `index` within one run of a script.
 inline std::uint64_t identity_of(lua_State* lua, int index) {
   switch (lua_type(lua, index)) {
     case LUA_TNUMBER:
@@ -217,9 +218,9 @@ inline std::uint64_t identity_of(lua_State* lua, int index) {
   }
 }
 
-// All steps of a traversal together look at each place of the table once, and that is charged when
-// it begins. A script may also ask for the same step again and again, and each may skip many free
-// places. So a step that does not continue a traversal counts as the beginning of one.
+// Implements next(). A traversal visits each slot of the table once, and is charged for all of them
+// when it begins. A script could also repeat one call that skips many empty slots, so a call that
+// does not continue a traversal is charged as a new one.
 inline int next(lua_State* lua) {
   constexpr std::size_t kSmall = 256;
   luaL_checktype(lua, 1, LUA_TTABLE);
@@ -301,7 +302,8 @@ inline int unpack(lua_State* lua) {
 
 inline constexpr std::string_view kSpaces = " \f\n\r\t\v";
 
-// The digits of an integer in another base, as strtoul() reads them.
+// Parses `text` as an integer in `base`, as strtoul() does, and pushes it. Returns false if `text`
+// is not an integer.
 inline bool push_integer(lua_State* lua, std::string_view text, int base) {
   const std::size_t first = text.find_first_not_of(kSpaces);
   if (first == text.npos) return false;
@@ -385,14 +387,16 @@ inline int resume(lua_State* lua, lua_State* thread, int arguments) {
   return results;
 }
 
-// Charges in advance, because a coroutine may end before the hook first counts its instructions.
+// Implements coroutine.create(). It charges steps in advance, because a coroutine may end before
+// the hook first counts its instructions.
 inline int create(lua_State* lua) {
   charge(lua, Runtime::kInterval);
   luaL_argcheck(lua, lua_isfunction(lua, 1) && lua_iscfunction(lua, 1) == 0, 1,
                 "Lua function expected");
   lua_State* const thread = lua_newthread(lua);
+  // Draw a new hook interval, or the hook would sample the same instruction in every coroutine.
   Runtime::of(lua).set_interval(
-      thread);  // its own: otherwise all would look at the same instruction
+      thread);
   lua_pushvalue(lua, 1);
   lua_xmove(lua, thread, 1);
   return 1;

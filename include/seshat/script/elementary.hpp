@@ -71,17 +71,18 @@ inline constexpr double kHalfPiRest = -1.497384904859169777e-33;
 inline constexpr double kNan = std::numeric_limits<double>::quiet_NaN();
 inline constexpr double kInfinity = std::numeric_limits<double>::infinity();
 
-// Beyond these, e^x is infinity or 0.
+// e^x is infinity above kOverflow, and 0 below kUnderflow.
 inline constexpr double kOverflow = 710;
 inline constexpr double kUnderflow = -746;
 
-// x = k * log 2 + r, and e^r = (e^(r/256))^256. `x` must not overflow.
+// Returns e^x, which must not overflow. Splits x into k * log 2 + r, and computes e^r as
+// (e^(r/256))^256.
 inline Wide wide_exp(Wide x) {
   constexpr int kHalvings = 8;
   const double k = std::nearbyint(x.high / kLog2.high);
   Wide r = x - Wide{k, 0} * kLog2;
   r = {std::ldexp(r.high, -kHalvings), std::ldexp(r.low, -kHalvings)};
-  // The sum without its first term 1, which would hide the last digits
+  // Sum the Taylor series without its leading 1, which would cost precision.
   Wide term = r;
   Wide sum = r;
   for (int i = 2; i <= 10; ++i) {
@@ -94,7 +95,7 @@ inline Wide wide_exp(Wide x) {
   return {std::ldexp(sum.high, exponent), std::ldexp(sum.low, exponent)};
 }
 
-// x + x square / 3 + x square^2 / 5 + ..., up to the term with 1 / last.
+// Returns x + x * square / 3 + x * square^2 / 5 + ..., up to the term with the divisor `last`.
 inline Wide odd_series(Wide x, Wide square, int last) {
   Wide power = x;
   Wide sum = x;
@@ -105,7 +106,7 @@ inline Wide odd_series(Wide x, Wide square, int last) {
   return sum;
 }
 
-// x = m * 2^k with m near 1, and log m = 2 artanh((m - 1) / (m + 1)).
+// Returns log x. Splits x into m * 2^k with m near 1; then log m = 2 artanh((m - 1) / (m + 1)).
 inline Wide wide_log(double x) {
   int k = 0;
   double m = std::frexp(x, &k);
@@ -118,8 +119,8 @@ inline Wide wide_log(double x) {
   return sum + sum + Wide{static_cast<double>(k), 0} * kLog2;
 }
 
-// first[0] + first[1] x + ... + rest[0] x^n + ... The terms in `rest` must be so small that their
-// rounding errors do not matter.
+// Evaluates first[0] + first[1] x + ... + tail[0] x^n + ... The terms of `tail` must be so small
+// that their rounding errors do not matter.
 template <std::size_t kFirst, std::size_t kRest>
 Wide polynomial(Wide x, const std::array<Wide, kFirst>& first,
                 const std::array<double, kRest>& rest) {
@@ -130,7 +131,7 @@ Wide polynomial(Wide x, const std::array<Wide, kFirst>& first,
   return sum;
 }
 
-// 1 / begin!, -1 / (begin + 2)!, 1 / (begin + 4)!, ...
+// Returns the Taylor coefficients 1 / begin!, -1 / (begin + 2)!, 1 / (begin + 4)!, ...
 template <std::size_t kCount>
 constexpr std::array<double, kCount> alternating_factorials(int begin) {
   std::array<double, kCount> terms{};
@@ -144,7 +145,7 @@ constexpr std::array<double, kCount> alternating_factorials(int begin) {
   return terms;
 }
 
-// For -pi/4 <= x <= pi/4.
+// Returns sin x for -pi/4 <= x <= pi/4.
 inline Wide sin_near_0(Wide x) {
   static constexpr std::array kFirst = {Wide{-0.16666666666666666, -9.25185853854297e-18},
                                         Wide{0.008333333333333333, 1.1564823173178714e-19},
@@ -162,8 +163,8 @@ inline Wide cos_near_0(Wide x) {
   return Wide{1, 0} + square * polynomial(square, kFirst, kRest);
 }
 
-// The series of asin x is x + x^3 / 6 + 3 x^5 / 40 + ... These are the factors from x^(2 begin + 1)
-// on; `factor` is the one before.
+// Returns the coefficients of the series asin x = x + x^3 / 6 + 3 x^5 / 40 + ..., starting at the
+// term x^(2 begin + 1). `factor` is the coefficient of the preceding term.
 template <std::size_t kCount>
 constexpr std::array<double, kCount> arcsine_factors(int begin, double factor) {
   std::array<double, kCount> factors{};
@@ -176,7 +177,7 @@ constexpr std::array<double, kCount> arcsine_factors(int begin, double factor) {
   return factors;
 }
 
-// For 0 <= x <= 1/2, with its square.
+// Returns asin x for 0 <= x <= 1/2. `square` is x^2.
 inline Wide asin_near_0(Wide x, Wide square) {
   static constexpr std::array kFirst = {Wide{0.16666666666666666, 9.25185853854297e-18},
                                         Wide{0.075, 2.7755575615628915e-18},
@@ -187,7 +188,7 @@ inline Wide asin_near_0(Wide x, Wide square) {
   return x + x * square * polynomial(square, kFirst, kRest);
 }
 
-// An angle between -pi/4 and pi/4, and how many quarters of a circle were subtracted.
+// An angle, split into a number of right angles and a remainder between -pi/4 and pi/4.
 struct Angle {
   Wide rest;
   int quarters = 0;
@@ -196,7 +197,7 @@ inline Angle reduced(double x) {
   constexpr double kExactBelow = 1e15;
   if (std::abs(x) > kExactBelow) x = std::fmod(x, 4 * kHalfPi.high);
   const double k = std::nearbyint(x / kHalfPi.high);
-  // Exact products with each part of pi / 2, subtracted from the largest to the smallest
+  // Subtract k * pi / 2 as exact products with each part of pi / 2, the largest first.
   const double first = k * kHalfPi.high;
   const double second = k * kHalfPi.low;
   Wide rest = Wide{x - first, 0} - Wide{std::fma(k, kHalfPi.high, -first), 0};
@@ -213,7 +214,8 @@ inline Wide wide_cos(Angle angle) {
   return wide_sin(angle);
 }
 
-// atan x = 2 atan(x / (1 + sqrt(1 + x^2))), until x is small. For 0 <= x <= 1.
+// Returns atan x for 0 <= x <= 1. Applies atan x = 2 atan(x / (1 + sqrt(1 + x^2))) until x is small
+// enough for the series.
 inline Wide wide_atan(Wide x) {
   constexpr int kHalvings = 3;
   const Wide one{1, 0};
@@ -223,7 +225,7 @@ inline Wide wide_atan(Wide x) {
   return sum;
 }
 
-// The angle of a point, from 0 to pi / 2. Neither coordinate is negative, and not both are 0.
+// Returns the polar angle of (x, y), from 0 to pi / 2. Requires x, y >= 0, and not both 0.
 inline Wide angle_of(Wide x, Wide y) {
   return y.high <= x.high ? wide_atan(y / x) : kHalfPi - wide_atan(x / y);
 }
@@ -240,7 +242,7 @@ inline Wide angle_of(Wide x, Wide y) {
   return std::isinf(x) ? x : wide_log(x).rounded();
 }
 
-// The special cases are those of the C standard.
+// Returns x^y. Zeros, infinities and NaN are handled as in the C standard.
 [[nodiscard]] inline double pow(double x, double y) {
   if (y == 0 || x == 1) return 1;
   if (std::isnan(x) || std::isnan(y)) return kNan;
@@ -297,7 +299,7 @@ inline Wide angle_of(Wide x, Wide y) {
   }
   Wide angle;
   if (y != 0) {
-    // By powers of two, so that no quotient overflows
+    // Scale both coordinates by a power of two, so that no quotient overflows.
     const int scale = std::ilogb(std::max(x, y));
     angle = angle_of({std::ldexp(x, -scale), 0}, {std::ldexp(y, -scale), 0});
   }
@@ -345,7 +347,7 @@ inline Wide angle_of(Wide x, Wide y) {
 
 [[nodiscard]] inline double tanh(double x) {
   constexpr double kSmall = 1e-5;
-  constexpr double kLarge = 20;  // the result is 1
+  constexpr double kLarge = 20;  // above this, tanh x rounds to 1
   if (std::isnan(x) || x == 0) return x == 0 ? x : kNan;
   if (std::abs(x) < kSmall) return x - x * x * x / 3;
   if (std::abs(x) > kLarge) return std::copysign(1.0, x);

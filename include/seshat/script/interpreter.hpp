@@ -64,15 +64,15 @@ struct Script {
   std::string_view body;
   std::span<const std::string_view> keys = {};
   std::span<const std::string_view> args = {};
-  // Set: the body is a library, and this is the name of the function to call, as it was registered.
+  // The registered name of the function to call, if `body` is a library. nullopt for a script.
   std::optional<std::string_view> function = {};
 };
 
 struct Limits {
   std::int64_t steps = 50'000'000;  // about a quarter of a second
   std::size_t max_reply_bytes = kMaxTextBytes;
-  std::uint32_t seed = 0;  // of math.random()
-  // The calling thread must not take long: a large script that is not compiled yet is stopped.
+  std::uint32_t seed = 0;  // seed of math.random()
+  // Whether the calling thread must return quickly. If so, compiling a large script is aborted.
   bool is_urgent = false;
   std::size_t memory_bytes = Arena::kMaxBytes;
 };
@@ -83,45 +83,47 @@ class Interpreter {
   Interpreter(const Interpreter&) = delete;
   Interpreter& operator=(const Interpreter&) = delete;
 
-  // Why it can't run scripts; empty: it can. If there is a problem, nothing else may be called.
+  // Returns why the interpreter can't run scripts, or "" if it can. If there is a problem, no other
+  // function may be called.
   [[nodiscard]] std::string_view problem() const { return problem_; }
 
-  // All later calls follow the rules of this version. The default is the newest.
+  // Selects the cluster version whose rules all later calls follow. The default is the newest.
   void set_version(ClusterVersion version) { runtime_.version = version; }
 
-  // Appends the reply of a script, which may be an error. If the script was stopped, nothing is
-  // appended.
+  // Runs a script and appends its reply, which may be an error. If the script is stopped, returns
+  // the reason and appends nothing.
   [[nodiscard]] Stop run(const Script& script, const Limits& limits, Commands& commands,
                          resp::Writer& reply);
-  // The steps of the last run(), without those to compile the script.
+  // Returns the steps that the last run() used, not counting compilation.
   [[nodiscard]] std::uint64_t used_steps() const { return used_steps_; }
-  // Returns false if an error was appended.
+  // Compiles a script without running it. On failure, appends an error and returns false.
   [[nodiscard]] bool compile(const Script& script, resp::Writer& reply) {
     const bool compiles = prepare(script, false, reply) != nullptr;
     runtime_.arena.give_back();
     return compiles;
   }
-  // What the last run(), compile() or load() needed before the script could run. Only `was_needed`
+  // The cost and result of compiling in the last run(), compile() or load(). Only `was_needed`
   // differs between nodes.
   struct Compilation {
-    std::uint64_t steps = 0;  // to compile it, and to load a library
+    std::uint64_t steps = 0;  // cost of compiling, and for a library also of loading
     bool succeeded = false;
-    bool is_kept = false;     // the next run does not need these steps
-    bool was_needed = false;  // false: it was kept from an earlier call
+    bool is_kept = false;     // the next run need not compile again
+    bool was_needed = false;  // false if an earlier call had cached the result
   };
   [[nodiscard]] const Compilation& compilation() const { return compilation_; }
 
   struct Library {
     std::vector<LibraryFunction> functions;
-    std::uint64_t steps = 0;  // that it took to compile and load it
+    std::uint64_t steps = 0;  // cost of compiling and loading the library
     bool has_large_text = false;
   };
-  // Runs the body of a library, without its header. Null: an error was appended. The result is
-  // valid until the next call of this interpreter.
+  // Runs the body of a library, without its header line, and returns what it registered. The result
+  // is valid until the next call of this interpreter. On failure, appends an error and returns
+  // null.
   [[nodiscard]] const Library* load(std::string_view sha1, std::string_view body,
                                     resp::Writer& reply);
 
-  // Whether run() needs no body for this script, which was run before.
+  // Returns whether the compiled script is cached, so that run() does not need its body.
   [[nodiscard]] bool has_compiled(std::string_view sha1) const {
     return compiled_.contains(id_of({sha1, {}}));
   }
@@ -143,54 +145,58 @@ class Interpreter {
     Arena::Image image;
     std::uint64_t used_at = 0;
     Library library = {};
-    std::set<std::string, std::less<>> writers = {};  // functions that have written; "": the script
+    // Names of the functions that have executed a write. "" stands for a plain script.
+    std::set<std::string, std::less<>> writers = {};
   };
 
-  // A script and a library may have the same body.
+  // Returns the cache key. It includes the kind: a script and a library may have the same body.
   [[nodiscard]] std::string id_of(const Script& script) const {
     return std::string{static_cast<char>(runtime_.version), script.function ? 'l' : 's'}.append(
         script.sha1);
   }
-  // How many of the `given` steps were used.
+  // Returns how many of the `given` steps were used.
   [[nodiscard]] std::uint64_t steps_of(std::int64_t given) const {
     return static_cast<std::uint64_t>(given - std::max<std::int64_t>(runtime_.steps_left(), 0));
   }
-  // Makes an interpreter of the current version, and returns its memory.
+  // Creates a Lua state for the current version, and returns an image of its memory.
   [[nodiscard]] Arena::Image open();
   void collect();
-  // Leaves the function of a script, or those of a library, in the registry. Null: an error was
-  // appended. The result is valid until the next call.
+  // Compiles a script or library, or restores it from the cache, and leaves its functions in Lua's
+  // registry. The result is valid until the next call. On failure, appends an error and returns
+  // null.
   [[nodiscard]] const Library* prepare(const Script& script, bool is_urgent, resp::Writer& reply);
   [[nodiscard]] bool compile_body(const Script& script, std::int64_t steps, resp::Writer& reply);
   [[nodiscard]] bool load_functions(resp::Writer& reply);
-  // Returns false if the image is too large.
+  // Caches an image of the current memory under `id`. Returns false if the image is too large.
   bool remember(const std::string& id);
 
   static constexpr std::size_t kMaxCompiled = 64;
-  // A larger script is compiled again for each run. A larger library is refused.
+  // The largest cached image. A larger script is compiled for each run; a larger library is
+  // refused.
   static constexpr std::size_t kMaxImageBytes = 2 << 20;
-  static constexpr std::size_t kMaxCompiledBytes = 16 << 20;  // of all images
-  // It does not depend on Limits, because only some nodes have to compile the script of an entry.
+  static constexpr std::size_t kMaxCompiledBytes = 16 << 20;  // total size of all cached images
+  // The memory limit while compiling. It is independent of Limits, because some nodes compile the
+  // script of a log entry while others have it cached.
   static constexpr std::size_t kBytesToCompile = 16 << 20;
   static constexpr std::int64_t kStepsToCompile = 10'000'000;
   static constexpr std::int64_t kUrgentStepsToCompile = 1'000'000;
-  static constexpr std::int64_t kStepsToLoad = 2'000'000;  // this may run on the event loop
-  // For every run, and for every script that is compiled, because the memory is copied.
+  static constexpr std::int64_t kStepsToLoad = 2'000'000;  // low: loading may run on the event loop
+  // Fixed costs of copying the memory: at the start of each run, and after each compilation.
   static constexpr std::uint64_t kStepsToBegin = 1500;
   static constexpr std::uint64_t kStepsToSave = 20'000;
 
   Runtime runtime_;
   lua_State* lua_ = nullptr;
   std::string_view problem_;
-  // By version: the memory before a script is compiled. lua_ has the same address in all.
+  // The memory image without any script, for each cluster version. lua_ is valid in all of them.
   std::array<Arena::Image, static_cast<std::size_t>(ClusterVersion::kNewest) + 1> empty_;
   std::map<std::string, Compiled, std::less<>> compiled_;
   std::size_t compiled_bytes_ = 0;
-  std::size_t max_compiled_bytes_ = 2 * kMaxImageBytes;  // follows the limit of the last run
+  std::size_t max_compiled_bytes_ = 2 * kMaxImageBytes;  // run() derives it from its memory limit
   std::uint64_t runs_ = 0;
   std::uint64_t used_steps_ = 0;
   Compilation compilation_;
-  Library library_;  // that was loaded last
+  Library library_;  // the library that was loaded last
 };
 
 // =================================================================================================
@@ -199,7 +205,7 @@ class Interpreter {
 
 namespace interpreter_detail {
 
-// Where the registry keeps the compiled script.
+// The index of the compiled script in Lua's registry.
 inline constexpr int kScriptSlot = 1;
 
 inline int miss_global(lua_State* lua) {
@@ -207,17 +213,18 @@ inline int miss_global(lua_State* lua) {
   return luaL_error(lua, "Script attempted to access nonexistent global variable '%s'", name);
 }
 
-// Lua stores each text once, and recognizes a weak table by the address of the text "__mode". This
-// function changes the first character of that text. A script that writes "__mode" then gets
-// another text, which means nothing to Lua. Scripts can't get the changed text: it keeps its old
-// hash, which differs in the lowest bit from the hash of its new content, so no lookup finds it.
+// Makes Lua ignore "__mode" in metatables. Lua interns strings, and recognizes a weak table by the
+// address of the string "__mode". This function changes the first character of that string, so a
+// script that writes "__mode" gets a new string, which means nothing to Lua. Scripts can't get the
+// changed string: it keeps its old hash, which differs in the lowest bit from the hash of its new
+// content, so no lookup finds it.
 inline void disable_weak_tables(lua_State* lua) {
   lua_pushliteral(lua, "__mode");
   const_cast<char*>(lua_tostring(lua, -1))[0] ^= 1;  // NOLINT: it is in our arena
   lua_pop(lua, 1);
 }
 
-// Adds what Redis adds to an error: the SHA-1 of the script, and the line.
+// Adds the script's SHA-1 and the line number to an error message, as Redis does.
 inline int describe_error(lua_State* lua) {
   std::string text;
   lua_settop(lua, 1);
@@ -259,7 +266,7 @@ inline void set_list(lua_State* lua, const char* name, std::span<const std::stri
   lua_rawset(lua, -3);
 }
 
-// Pushes a function that redis.register_function() was given.
+// Pushes the function that was registered under `name` with redis.register_function().
 inline void push_function(lua_State* lua, std::string_view name) {
   lua_rawgeti(lua, LUA_REGISTRYINDEX, kFunctionsSlot);
   push_text(lua, name);
@@ -267,7 +274,8 @@ inline void push_function(lua_State* lua, std::string_view name) {
   lua_remove(lua, -2);
 }
 
-// As in Redis, `os` has only clock(). It counts steps, so that all nodes get the same result.
+// Creates the table `os`, which has only clock(), as in Redis. The clock counts steps, so that all
+// nodes get the same result.
 inline void open_os_library(lua_State* lua) {
   const auto clock = [](lua_State* thread) {
     constexpr double kStepsPerSecond = 250e6;
@@ -301,7 +309,8 @@ inline int open_libraries(lua_State* lua) {
   return 0;
 }
 
-// Sets the text that it is given if the library raises an error.
+// Runs a library's body inside lua_cpcall(). The argument points to a std::string, which receives
+// the message if the library raises an error.
 inline int load_protected(lua_State* lua) {
   std::string& problem = *static_cast<std::string*>(lua_touserdata(lua, 1));
   lua_settop(lua, 0);
@@ -318,7 +327,7 @@ inline int load_protected(lua_State* lua) {
     allow_registering(lua, 1, false);
     return 0;
   }
-  const bool is_raised = lua_istable(lua, -1);  // by a function of `redis`
+  const bool is_raised = lua_istable(lua, -1);  // the redis.* functions raise tables
   base_library::take_error_text(lua);
   const bool is_text = lua_isstring(lua, -1) != 0;
   problem = is_text ? (is_raised ? "" : "ERR ") + std::string(text_at(lua, -1)) : "ERR error";
@@ -387,7 +396,8 @@ inline Arena::Image Interpreter::open() {
   return runtime_.arena.save();
 }
 
-// The next collection begins when ten times as much memory is in use, which few scripts reach.
+// Runs a full garbage collection. The next one begins when ten times as much memory is in use,
+// which few scripts reach.
 inline void Interpreter::collect() {
   constexpr int kFirstPause = 1000;
   constexpr int kPause = 200;  // Lua's default
@@ -429,7 +439,7 @@ inline const Interpreter::Library* Interpreter::prepare(const Script& script, bo
   return &library_;
 }
 
-// Leaves the function in the registry.
+// Compiles the body into a function in Lua's registry. Appends an error if it returns false.
 inline bool Interpreter::compile_body(const Script& script, std::int64_t steps,
                                       resp::Writer& reply) {
   runtime_.begin(lua_, steps, 0);

@@ -30,12 +30,12 @@ namespace seshat::script {
 
 namespace json_library {
 
-// The recursion in both directions must fit on the stack of a thread.
+// The nesting limit for encoding and decoding, whose recursion must fit on a thread's stack.
 inline constexpr int kMaxDepth = 2000;
 
 inline constexpr std::uint64_t kStepsOfEscape = 8;
 
-// "\n" stands for a line feed, and so on.
+// Characters with a short escape sequence, and the letter that follows the backslash for each.
 inline constexpr std::string_view kEscaped = "\"\\/\b\t\n\f\r";
 inline constexpr std::string_view kNamesOfEscaped = "\"\\/btnfr";
 
@@ -77,7 +77,7 @@ class Encoder {
   void append_text(std::string_view text) {
     charge(lua_, text.size() / kCharactersPerStep);
     out_.append('"');
-    std::size_t plain = 0;  // where the part begins that is not written yet
+    std::size_t plain = 0;  // start of the part of `text` that is not written yet
     for (std::size_t i = 0; i < text.size(); ++i) {
       const std::string_view escaped = escape(text[i]);
       if (escaped.empty()) continue;
@@ -90,7 +90,7 @@ class Encoder {
     out_.append('"');
   }
 
-  // Empty: the character stands for itself.
+  // Returns the escape sequence for `c`, or "" if it needs none.
   [[nodiscard]] std::string_view escape(char c) {
     const auto code = static_cast<unsigned char>(c);
     if (code >= 48 && code != '\\' && code != 127) return {};
@@ -114,7 +114,8 @@ class Encoder {
     out_.append(number_text(lua_, number, settings_.precision));
   }
 
-  // The greatest index of an array; nullopt: the table is an object.
+  // Returns the greatest index of the table at the top of the stack, or nullopt if the table must
+  // be encoded as an object.
   [[nodiscard]] std::optional<int> array_size() {
     double greatest = 0;
     double count = 0;
@@ -169,7 +170,7 @@ class Encoder {
     out_.append(']');
   }
 
-  // The key is below the value.
+  // Appends the key of an object member. On the stack, the key is just below its value.
   void append_key() {
     lua_pushvalue(lua_, -2);
     if (lua_type(lua_, -1) == LUA_TNUMBER) {
@@ -204,7 +205,7 @@ class Decoder {
   Decoder(lua_State* lua, std::string_view text)
       : lua_(lua), settings_(Runtime::of(lua).json), text_(text) {}
 
-  // Pushes the value of the whole text.
+  // Parses the whole input and pushes its value.
   void decode() {
     if (text_.size() >= 2 && (text_[0] == '\0' || text_[1] == '\0')) {
       raise(lua_, "JSON parser does not support UTF-16 or UTF-32");
@@ -216,7 +217,7 @@ class Decoder {
   }
 
  private:
-  // What a token begins with: one of kTokens, where 0 stands for all numbers, or kError.
+  // The token types, each named by its first character. '0' stands for any number.
   static constexpr std::string_view kTokens{"{}[]\"0tfn:,\0", 12};
   static constexpr char kEnd = '\0';
   static constexpr char kError = '!';
@@ -240,7 +241,7 @@ class Decoder {
     problem_ = problem;
   }
 
-  // Reads the next token. The value of a text or number is pushed.
+  // Reads the next token. If it is a string or a number, pushes its value.
   void next() {
     charge(lua_, 2);
     constexpr std::string_view kMarks = "{}[]:,";
@@ -305,7 +306,7 @@ class Decoder {
     return true;
   }
 
-  // The four digits of "\u00e9", whose "\" is at `position`.
+  // Parses an escape such as "\u00e9" that starts at `position`. Returns nullopt if it is invalid.
   [[nodiscard]] std::optional<std::uint32_t> code_unit(std::size_t position) const {
     if (at(position) != '\\' || at(position + 1) != 'u' || position + 6 > text_.size()) return {};
     std::uint32_t code = 0;
@@ -352,7 +353,8 @@ class Decoder {
 
   // ---- Numbers
 
-  // Whether it begins with "+", a leading zero, "0x", "inf" or "nan", which JSON does not have.
+  // Returns whether the token starts with "+", a leading zero, "0x", "inf" or "nan". JSON allows
+  // none of these.
   [[nodiscard]] bool is_invalid_number() const {
     if (at(position_) == '+') return true;
     const std::size_t first = position_ + (at(position_) == '-' ? 1 : 0);
@@ -364,7 +366,7 @@ class Decoder {
     return start == "inf" || start == "nan";
   }
 
-  // As strtod() reads it, which accepts more than JSON has.
+  // Reads and pushes a number in the syntax of strtod(), which is more lenient than JSON.
   void read_number() {
     std::string_view rest = text_.substr(position_);
     const bool is_negative = rest.starts_with('-');
@@ -395,7 +397,7 @@ class Decoder {
     switch (token_) {
       case '"':
       case '0':
-        return;  // is there already
+        return;  // next() has pushed the value already
       case 't':
       case 'f':
         return lua_pushboolean(lua_, token_ == 't' ? 1 : 0);
@@ -455,7 +457,7 @@ class Decoder {
   const JsonSettings& settings_;
   std::string_view text_;
   std::size_t position_ = 0;
-  // The last token
+  // The most recently read token
   char token_ = kEnd;
   std::size_t token_at_ = 0;
   const char* problem_ = "";
@@ -469,7 +471,7 @@ inline int decode(lua_State* lua) {
 
 // ---- Settings -----------------------------------------------------------------------------------
 
-// Each function changes a setting, if it has an argument, and returns it.
+// Each function below returns a cjson setting, after changing it if the script passed a value.
 
 inline constexpr int kMost = std::numeric_limits<int>::max();
 
@@ -494,7 +496,7 @@ inline int change(lua_State* lua, int index, bool& setting) {
   return 1;
 }
 
-// The lowest and highest number follow the setting.
+// Gets or sets kSetting. For an integer, kLimits are its minimum and, optionally, its maximum.
 template <auto kSetting, int... kLimits>
 int setting(lua_State* lua) {
   return change(lua, 1, Runtime::of(lua).json.*kSetting, kLimits...);
@@ -526,7 +528,7 @@ inline int encode_invalid_numbers(lua_State* lua) {
   return 1;
 }
 
-// All instances share their settings.
+// Implements cjson.new(): pushes a new `cjson` table. All these tables share their settings.
 inline int another(lua_State* lua) {
   namespace lib = json_library;
   charge(lua, 200);

@@ -14,7 +14,7 @@
 
 namespace seshat::script {
 
-// The position of a flag is its bit. These numbers are stored, so flags are only added at the end.
+// The names of the flags, indexed by bit number. The bits are stored, so add flags only at the end.
 inline constexpr std::array<std::string_view, 5> kFunctionFlags = {
     "no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"};
 inline constexpr std::uint32_t kNoWrites = 1;
@@ -26,13 +26,13 @@ struct LibraryFunction {
   std::uint32_t flags = 0;
 };
 
-// 0: there is no such flag.
+// Returns the bit mask of the named flag, or 0 if there is no such flag.
 [[nodiscard]] inline std::uint32_t function_flag(std::string_view name) {
   const auto* const found = std::ranges::find(kFunctionFlags, name);
   return found == kFunctionFlags.end() ? 0 : 1U << (found - kFunctionFlags.begin());
 }
 
-// Names of libraries and functions have letters, digits and underscores.
+// Returns whether `name` is valid for a library or function: only letters, digits and underscores.
 [[nodiscard]] inline bool is_function_name(std::string_view name) {
   const auto is_allowed = [](char c) {
     return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '_';

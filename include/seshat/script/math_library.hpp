@@ -44,7 +44,7 @@ int call(lua_State* lua) {
   return 1;
 }
 
-// IEEE 754 defines their results, except for the sign of a NaN.
+// The C library's sqrt and fmod are deterministic (IEEE 754), except for the sign of a NaN.
 inline double square_root(double number) { return std::sqrt(number); }
 inline double remainder(double number, double divisor) { return std::fmod(number, divisor); }
 
@@ -101,7 +101,8 @@ inline void open_math_library(lua_State* lua) {
 
 namespace bit_library {
 
-// The number modulo 2^32. Adding 1.5 * 2^52 leaves the rounded number in the lowest bits.
+// Returns the argument at `index` modulo 2^32. Adding 1.5 * 2^52 leaves the rounded number in the
+// lowest bits of the double.
 inline std::uint32_t bits(lua_State* lua, int index) {
   constexpr double kShift = 6755399441055744.0;
   return static_cast<std::uint32_t>(
@@ -134,7 +135,7 @@ inline int rotate_left(lua_State* lua) { return push(lua, std::rotl(bits(lua, 1)
 inline int rotate_right(lua_State* lua) { return push(lua, std::rotr(bits(lua, 1), places(lua))); }
 inline int swap_bytes(lua_State* lua) { return push(lua, __builtin_bswap32(bits(lua, 1))); }
 
-// A negative number of digits means upper case.
+// Implements bit.tohex(). A negative digit count selects upper case.
 inline int to_hex(lua_State* lua) {
   std::uint32_t number = bits(lua, 1);
   const std::int64_t asked = lua_isnone(lua, 2) ? 8 : static_cast<std::int32_t>(bits(lua, 2));

@@ -24,9 +24,9 @@ namespace msgpack_library {
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-inline constexpr int kMaxDepth = 16;  // what is nested deeper becomes nil
+inline constexpr int kMaxDepth = 16;  // tables that are nested deeper are packed as nil
 
-// A type and a number of `size` bytes, big-endian.
+// Appends the `type` byte, followed by `number` as `size` big-endian bytes.
 inline void append(Text& out, std::uint8_t type, std::uint64_t number, std::size_t size) {
   out.append(static_cast<char>(type));
   out.append({big_endian(number).data() + 8 - size, size});
@@ -69,7 +69,8 @@ inline void append_text(Text& out, std::string_view text) {
   out.append(text);
 }
 
-// The header of an array (0x90, 0xdc) or a map (0x80, 0xde).
+// Appends the header of an array or a map. `small` and `large` are the type bytes for a 4-bit and a
+// 16-bit count: 0x90 and 0xdc for an array, 0x80 and 0xde for a map.
 inline void append_count(Text& out, std::size_t count, std::uint8_t small, std::uint8_t large) {
   if (count <= 15) return append(out, static_cast<std::uint8_t>(small | count), 0, 0);
   if (count <= 0xffff) return append(out, large, count, 2);
@@ -217,7 +218,7 @@ class Reader {
         raise(lua_, "Bad data format in input.");
     }
   }
-  // The count may be wrong, so memory is allocated only for values that were read.
+  // Reads and pushes an array. `count` is untrusted, so the table is not preallocated.
   void read_array(std::uint64_t count) {
     lua_newtable(lua_);
     for (std::uint64_t i = 1; i <= count; ++i) {

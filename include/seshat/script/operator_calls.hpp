@@ -27,7 +27,8 @@ namespace seshat::script {
 
 inline constexpr std::string_view kReplacedOperators = "^%/";
 
-// nullopt: `source` has no operator to replace. It must be shorter than 2 GB.
+// Returns `source` with the operators replaced by calls, or nullopt if there is none to replace.
+// `source` must be shorter than 2 GB.
 [[nodiscard]] std::optional<std::string> with_operator_calls(std::string_view source);
 
 // =================================================================================================
@@ -36,7 +37,7 @@ inline constexpr std::string_view kReplacedOperators = "^%/";
 
 namespace operator_calls {
 
-// Reads one token after the other.
+// A lexer for Lua source code.
 class Tokens {
  public:
   enum class Kind : std::uint8_t { kEnd, kName, kKeyword, kNumber, kString, kSymbol };
@@ -80,7 +81,7 @@ class Tokens {
       if (!skip_long_string()) end_ = std::min(source_.find_first_of("\n\r", end_), source_.size());
     }
   }
-  // [[...]] or [==[...]==]. False: none begins here.
+  // Skips a string of the form [[...]] or [==[...]==]. Returns false if none begins here.
   [[nodiscard]] bool skip_long_string() {
     if (peek() != '[') return false;
     std::size_t level = 0;
@@ -124,7 +125,7 @@ inline Tokens::Kind Tokens::read() {
   return Kind::kSymbol;
 }
 
-// Parses by recursive descent, and notes what to insert. Each function reads what its name says.
+// A recursive descent parser that records the edits that turn operators into calls.
 class Rewriter {
  public:
   explicit Rewriter(std::string_view source) : source_(source), tokens_(source) {}
@@ -135,12 +136,12 @@ class Rewriter {
   enum class Part : std::uint8_t { kOpening, kComma, kClosing, kSemicolon };
   struct Edit {
     std::uint32_t at;
-    std::int32_t order;  // among the edits at the same place
+    std::int32_t order;  // sort order among edits at the same offset
     Part part;
     char symbol;
   };
 
-  // Statements or a list of expressions, including the bracket or `end` that closes them.
+  // Parses statements or a list of expressions, including the closing bracket or `end`.
   void sequence() {
     descend();
     while (tokens_.kind() != Kind::kEnd && !take_closing()) {
@@ -148,14 +149,14 @@ class Rewriter {
         sequence();
       } else if (begins_operand()) {
         product();
-        (void)take("-");  // not the unary one
+        (void)take("-");  // a binary minus must not be parsed as a unary one
       } else {
         tokens_.next();
       }
     }
     --depth_;
   }
-  // Factors with *, / and % between them.
+  // Parses factors that are joined by *, / or %.
   void product() {
     const std::size_t begin = tokens_.begin();
     factor();
@@ -167,11 +168,11 @@ class Rewriter {
       const std::string_view divisor = source_.substr(right, tokens_.previous_end() - right);
       if (source_[at] == '%' || (source_[at] == '/' && !is_safe_divisor(divisor))) call(begin, at);
     }
-    // A statement that begins with a bracket must not call the result.
+    // Without a semicolon, a next statement that begins with "(" would call the result.
     const bool ends_with_call = !edits_.empty() && edits_.back().at == tokens_.previous_end();
     if (ends_with_call && tokens_.is("(")) add(tokens_.previous_end(), Part::kSemicolon);
   }
-  // An operand or a power, after any unary operators.
+  // Parses any unary operators, followed by an operand or a power.
   void factor() {
     while (take("-") || take("not") || take("#")) {
     }
@@ -198,7 +199,8 @@ class Rewriter {
     }
   }
 
-  // Lua refuses more than 200 levels, so the rest of such a text does not matter.
+  // Enters a nesting level. If that is too deep, skips the remaining source, which Lua rejects
+  // anyway (it allows 200 levels).
   void descend() {
     constexpr int kMaxDepth = 250;
     if (++depth_ <= kMaxDepth) return;
@@ -216,18 +218,19 @@ class Rewriter {
     const bool is_fixed = tokens_.kind() == Kind::kSymbol || tokens_.kind() == Kind::kKeyword;
     return !is_fixed || std::ranges::count(kOthers, tokens_.text()) != 0;
   }
-  // A division by a number such as 1000 never makes a NaN.
+  // Returns whether `text` is a nonzero literal such as 1000. Dividing by it never creates a NaN.
   [[nodiscard]] static bool is_safe_divisor(std::string_view text) {
     return text.size() < 20 && text.find_first_not_of("0123456789.") == text.npos &&
            text.find_first_of("123456789") != text.npos;
   }
-  // The operator is at `at`. Its operands begin at `begin`, and end with the previous token.
+  // Turns the operator at offset `at` into a call. Its left operand starts at `begin`, and its
+  // right operand ends with the previous token.
   void call(std::size_t begin, std::size_t at) {
     add(begin, Part::kOpening, source_[at]);
     add(at, Part::kComma);
     add(tokens_.previous_end(), Part::kClosing);
   }
-  // Inner calls are found first, but outer ones open first.
+  // Records an edit. Openings sort in reverse: an outer call is found last, but must open first.
   void add(std::size_t at, Part part, char symbol = 0) {
     const auto order = static_cast<std::int32_t>(edits_.size());
     edits_.push_back(

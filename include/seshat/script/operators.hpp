@@ -62,8 +62,8 @@ inline int divide(lua_State* lua) {
 
 }  // namespace operators
 
-// Call it after protect_globals(). The functions become methods of strings that pairs(string) does
-// not list.
+// Installs the operator functions as string methods that pairs(string) does not list. Call it after
+// protect_globals().
 inline void open_operators(lua_State* lua) {
   lua_getglobal(lua, "string");
   push_contents(lua, lua_gettop(lua));

@@ -27,22 +27,23 @@ class Matcher {
  public:
   static constexpr std::size_t kNone = std::string_view::npos;
 
-  // Both texts must outlive it. A leading `^` has no special meaning here: to anchor a pattern,
-  // callers remove it and try only one position.
+  // `subject` and `pattern` must outlive the matcher. A leading `^` has no special meaning here: to
+  // anchor a pattern, callers remove it and try only one position.
   Matcher(lua_State* lua, std::string_view subject, std::string_view pattern)
       : lua_(lua), subject_(subject), pattern_(pattern.substr(0, pattern.find('\0'))) {
     if (Runtime::of(lua).version >= ClusterVersion::k1_1)
       charge(lua, pattern_.size() / kBytesPerStep);
   }
 
-  // Returns the end of the match that begins at `from`; kNone: there is none.
+  // Returns the end of the match that begins at `from`, or kNone if there is none.
   [[nodiscard]] std::size_t match(std::size_t from) {
     captures_ = 0;
     depth_ = 0;
     return match_rest(from, 0);
   }
 
-  // After a match: how many values push_captures() pushes. Without captures, it is the whole match.
+  // Pushes the captures of the last match, and returns their number. If there are none and
+  // `or_whole_match` is set, pushes the whole match instead.
   int push_captures(std::size_t from, std::size_t end, bool or_whole_match = true) {
     const std::size_t count = captures_ == 0 && or_whole_match ? 1 : captures_;
     luaL_checkstack(lua_, static_cast<int>(count), "too many captures");
@@ -66,7 +67,7 @@ class Matcher {
  private:
   struct Capture {
     std::size_t from = 0;
-    std::size_t size = 0;  // or kIsOpen or kIsPosition
+    std::size_t size = 0;  // length in bytes, or kIsOpen or kIsPosition
   };
   static constexpr std::size_t kIsOpen = kNone;
   static constexpr std::size_t kIsPosition = kNone - 1;
@@ -74,8 +75,8 @@ class Matcher {
   static constexpr int kMaxDepth = 1000;
   static constexpr std::uint32_t kTicksPerCharge = 256;
 
-  // The functions up to close_capture() return the end of the match of everything from `at` in the
-  // pattern on, those below the end of their item alone.
+  // Below, `from` is an offset in the subject and `at` an offset in the pattern. The functions up
+  // to close_capture() match all the remaining pattern, and the later ones a single item.
 
   [[nodiscard]] std::size_t match_rest(std::size_t from, std::size_t at) {
     if (++depth_ > kMaxDepth) raise(lua_, "pattern too complex");
@@ -88,7 +89,8 @@ class Matcher {
     return end;
   }
 
-  // Either returns the result for the whole rest, or advances both positions and returns kContinue.
+  // Matches one pattern item, advances `from` and `at`, and returns kContinue. If the item decides
+  // the outcome of the whole match, returns the end of the match or kNone instead.
   [[nodiscard]] std::size_t match_item(std::size_t& from, std::size_t& at) {
     const char c = pattern_[at];
     const char next = at + 1 < pattern_.size() ? pattern_[at + 1] : '\0';
@@ -192,7 +194,8 @@ class Matcher {
     return subject_.substr(from).starts_with(same) ? from + same.size() : kNone;
   }
 
-  // Between a character outside of the set and one inside. Both ends of the text count as '\0'.
+  // Matches %f: returns whether `from` lies between a character outside the set and one inside it.
+  // Both ends of the subject count as '\0'.
   [[nodiscard]] bool match_frontier(std::size_t from, std::size_t set, std::size_t set_end) {
     const char before = from == 0 ? '\0' : subject_[from - 1];
     const char after = from < subject_.size() ? subject_[from] : '\0';
@@ -209,7 +212,7 @@ class Matcher {
     }
     if (c != '[') return at;
     if (at < pattern_.size() && pattern_[at] == '^') ++at;
-    // A "]" in the first place belongs to the set.
+    // A "]" directly after "[" or "[^" is a member of the set.
     for (const std::size_t first = at;
          at == first || at >= pattern_.size() || pattern_[at] != ']';) {
       tick();
@@ -236,7 +239,7 @@ class Matcher {
     }
   }
 
-  // The set is from `at`, its "[", to before `set_end`.
+  // Returns whether `c` is in the set "[...]" that starts at `at` and ends before `set_end`.
   [[nodiscard]] bool match_set(char c, std::size_t at, std::size_t set_end) {
     const auto code = static_cast<unsigned char>(c);
     const std::size_t last = set_end - 1;

@@ -24,16 +24,16 @@ namespace seshat::script {
 
 namespace read_only {
 
-// The metatable of a read-only table has these elements.
-inline constexpr int kMark = 1;      // refuse_assignment(), which no script can get
-inline constexpr int kContents = 2;  // the same as __index
-inline constexpr int kShown = 3;     // what getmetatable() returns
+// Integer keys in the metatable of a read-only table.
+inline constexpr int kMark = 1;      // holds refuse_assignment(), which no script can obtain
+inline constexpr int kContents = 2;  // holds the real contents, as __index does
+inline constexpr int kShown = 3;     // holds the result of getmetatable()
 
 inline constexpr const char* kRefusal = "Attempt to modify a readonly table";
 
 inline int refuse_assignment(lua_State* lua) { return luaL_error(lua, kRefusal); }
 
-// Pushes an element of the metatable, if the value at `index` is a read-only table.
+// Pushes metatable[part] of the read-only table at `index`. Returns false for any other value.
 [[nodiscard]] inline bool push_part(lua_State* lua, int index, int part) {
   if (lua_getmetatable(lua, index) == 0) return false;
   lua_rawgeti(lua, -1, kMark);
@@ -88,8 +88,8 @@ inline void move_contents(lua_State* lua, int index) {
   }
 }
 
-// Replaces the metatable at the top of the stack by a read-only copy. Lua reads metatables
-// directly, so it needs the original.
+// Replaces the metatable at the top of the stack by a read-only copy to show to scripts. Lua itself
+// needs the original, because it reads metatables with raw access.
 void replace_by_copy(lua_State* lua);
 
 // Makes the table at the top of the stack read-only.
@@ -120,7 +120,7 @@ inline void protect(lua_State* lua) {
 
 inline void replace_by_copy(lua_State* lua) {
   lua_newtable(lua);
-  lua_getfield(lua, -2, "__index");  // the only event that these metatables have
+  lua_getfield(lua, -2, "__index");  // these metatables have no other metamethod
   lua_setfield(lua, -2, "__index");
   lua_remove(lua, -2);
   protect(lua);
@@ -143,7 +143,7 @@ inline void wrap_functions(lua_State* lua) {
 
 }  // namespace read_only
 
-// Call it when all libraries are open.
+// Makes the globals and the library tables read-only. Call it when all libraries are open.
 inline void protect_globals(lua_State* lua) {
   read_only::wrap_functions(lua);
   lua_pushliteral(lua, "");
@@ -155,7 +155,7 @@ inline void protect_globals(lua_State* lua) {
   const int globals = lua_gettop(lua);
   for (lua_pushnil(lua); lua_next(lua, globals) != 0; lua_pop(lua, 1)) {
     if (!lua_istable(lua, -1) || lua_rawequal(lua, -1, globals) != 0) continue;
-    // A table with two names is protected already.
+    // A table with two global names is visited twice, but must be protected only once.
     read_only::push_part(lua, lua_gettop(lua), read_only::kContents) ? lua_pop(lua, 1)
                                                                      : read_only::protect(lua);
   }

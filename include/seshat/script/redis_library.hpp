@@ -32,11 +32,11 @@
 
 namespace seshat::script {
 
-// The version of Redis whose scripts run here.
+// The Redis version that scripts see.
 inline constexpr const char* kRedisVersion = "7.4.7";
 inline constexpr int kRedisVersionNumber = 0x00070407;
 
-// Where the registry keeps the functions of the loaded library, by their names.
+// The registry index of the table that maps names to the functions of the loaded library.
 inline constexpr int kFunctionsSlot = 2;
 
 namespace redis_library {
@@ -49,22 +49,22 @@ namespace redis_library {
 
 // ---- Commands -----------------------------------------------------------------------------------
 
-// The arguments of a command. A number can be read back without loss.
+// The arguments of a command, as strings. Numbers are formatted without loss of precision.
 struct Arguments {
   static constexpr std::uint64_t kStepsPerNumber = 60;
 
   std::vector<std::string_view> words;
-  std::vector<std::string> numbers;  // that `words` points to
+  std::vector<std::string> numbers;  // storage for the formatted numbers in `words`
   std::size_t size_bytes = 0;
 
-  // Returns the text of an error, or null.
+  // Reads the arguments from the Lua stack. Returns an error message, or null on success.
   [[nodiscard]] const char* read(lua_State* lua) {
     const int count = lua_gettop(lua);
     if (count == 0) return "ERR Please specify at least one argument for this redis lib call";
     words.reserve(static_cast<std::size_t>(count));
     for (int i = 1; i <= count; ++i) {
       if (lua_type(lua, i) == LUA_TNUMBER) {
-        numbers.reserve(static_cast<std::size_t>(count));  // so that no text moves
+        numbers.reserve(static_cast<std::size_t>(count));  // keeps the views in `words` valid
         charge(lua, kStepsPerNumber);
         const double number = lua_tonumber(lua, i) + 0.0;  // -0 becomes 0
         words.push_back(
@@ -80,7 +80,7 @@ struct Arguments {
   }
 };
 
-// Pushes the reply. Returns whether it is an error.
+// Runs the command on the Lua stack and pushes its reply. Returns whether the reply is an error.
 inline bool push_reply_of_command(lua_State* lua) {
   constexpr std::uint64_t kStepsPerCommand = 200;  // about a microsecond
   if (Runtime::of(lua).commands == nullptr) {
@@ -94,7 +94,8 @@ inline bool push_reply_of_command(lua_State* lua) {
   charge(lua, kStepsPerCommand + arguments.size_bytes / kCharactersPerStep);
   Runtime& runtime = Runtime::of(lua);
   charge(lua, runtime.commands->extra_steps(arguments.words));
-  // The same text may be passed many times, and the command copies each.
+  // Arguments can exceed the memory limit: a script may pass one string many times, and the command
+  // copies it each time.
   if (arguments.size_bytes > runtime.arena.limit_bytes()) stop(lua, Stop::kMemory);
   std::string reply;
   if (!runtime.share_steps()) stop(lua, Stop::kSteps);
@@ -137,7 +138,7 @@ inline int may_call(lua_State* lua) {
 
 // ---- Replies ------------------------------------------------------------------------------------
 
-// Calls push(text) with the only argument, or returns an error if there is another one.
+// Calls push(text) if the only argument is a string. Otherwise pushes an error.
 template <class Push>
 int reply_with(lua_State* lua, Push push) {
   const bool is_text = lua_gettop(lua) == 1 && lua_type(lua, 1) == LUA_TSTRING;
@@ -148,7 +149,7 @@ int reply_with(lua_State* lua, Push push) {
 inline int error_reply(lua_State* lua) {
   return reply_with(lua, [&](std::string_view text) {
     if (text.starts_with('-')) text.remove_prefix(1);
-    // A single word is no error code.
+    // A message of a single word has no error code, so it gets "ERR".
     const bool has_code = text.find(' ') != text.npos;
     push_error(lua, has_code ? std::string(text) : "ERR " + std::string(text));
   });
@@ -203,7 +204,7 @@ inline int log(lua_State* lua) {
   return 0;
 }
 
-// Scripts are always replicated as a whole, so these have nothing to do.
+// redis.replicate_commands() and redis.set_repl() do nothing: whole scripts are always replicated.
 inline int replicate_commands(lua_State* lua) {
   lua_pushboolean(lua, 1);
   return 1;
@@ -218,7 +219,7 @@ inline int set_repl(lua_State* lua) {
          "REPL_NONE.");
 }
 
-// There is no debugger.
+// redis.debug() and redis.breakpoint() do nothing, because there is no debugger.
 inline int nothing(lua_State* /*lua*/) { return 0; }
 inline int breakpoint(lua_State* lua) {
   lua_pushboolean(lua, 0);
@@ -227,7 +228,7 @@ inline int breakpoint(lua_State* lua) {
 
 // ---- Functions of libraries ---------------------------------------------------------------------
 
-// Numbers count as text.
+// Returns the string or number at `index` as a string. Raises `problem` for any other type.
 inline std::string text_or_refuse(lua_State* lua, int index, std::string_view problem) {
   if (lua_isstring(lua, index) == 0) refuse(lua, problem);
   return std::string(text_at(lua, index));
@@ -253,7 +254,7 @@ inline std::uint32_t read_flags(lua_State* lua, int index) {
   return flags;
 }
 
-// register_function('name', callback)
+// Reads the arguments of register_function('name', callback).
 inline LibraryFunction read_arguments(lua_State* lua) {
   LibraryFunction function;
   function.name =
@@ -264,8 +265,8 @@ inline LibraryFunction read_arguments(lua_State* lua) {
   return function;
 }
 
-// register_function{function_name = 'name', callback = ..., flags = {...}, description = ...}
-// Leaves the callback as the second value on the stack.
+// Reads the arguments of register_function{function_name = 'name', callback = ..., flags = {...},
+// description = ...}. Leaves the callback as the second value on the stack.
 inline LibraryFunction read_named_arguments(lua_State* lua) {
   constexpr int kTable = 1;
   constexpr int kCallback = 2;
@@ -309,7 +310,7 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
   return function;
 }
 
-// Names differ in more than upper and lower case, because FCALL ignores that.
+// Implements redis.register_function(). Names must differ in more than case, which FCALL ignores.
 inline int register_function(lua_State* lua) {
   std::vector<LibraryFunction>* const functions = Runtime::of(lua).registered;
   if (functions == nullptr) {
@@ -383,7 +384,7 @@ inline void open_redis_library(lua_State* lua) {
   lua_pushstring(lua, kRedisVersion);
   lua_setfield(lua, -2, "REDIS_VERSION");
   lua_pushvalue(lua, -1);
-  lua_setglobal(lua, "server");  // its name in Valkey
+  lua_setglobal(lua, "server");  // Valkey's name for the table `redis`
   lua_setglobal(lua, "redis");
 }
 

@@ -111,7 +111,8 @@ class ReplyReader {
       lua_rawseti(lua_, -2, static_cast<int>(i));
     }
   }
-  // The members of a set are keys whose value is true.
+  // Reads a map or a set, and pushes {name = table}. Members of a set become keys with the value
+  // true.
   void push_members(const char* name, std::int64_t count, bool have_values) {
     lua_createtable(lua_, 0, static_cast<int>(count));
     for (std::int64_t i = 0; i < count; ++i) {
@@ -159,7 +160,8 @@ class ReplyBuilder {
   }
 
  private:
-  // The reply is parsed again later, and resp::Limits::none() must accept its depth.
+  // The nesting limit. resp::Limits::none() must accept it, because the reply is parsed again
+  // later.
   static constexpr int kMaxDepth = 30;
 
   void append_value(int depth) {
@@ -182,7 +184,8 @@ class ReplyBuilder {
     value ? reply_.integer(1) : reply_.null();
   }
 
-  // Pushes a field if it has this type.
+  // Pushes the field `name` of the table at the top of the stack, if the field has this type.
+  // Returns whether it did.
   [[nodiscard]] bool push_field(const char* name, int type) {
     lua_pushstring(lua_, name);
     count_key(lua_, -2, -1);
@@ -193,7 +196,7 @@ class ReplyBuilder {
   }
 
   void append_table(int depth) {
-    charge(lua_, 80);  // for the fields that it looks for
+    charge(lua_, 80);  // cost of the field lookups below
     if (push_field("err", LUA_TSTRING)) {
       reply_.error(text_at(lua_, -1));
     } else if (push_field("ok", LUA_TSTRING)) {
@@ -214,7 +217,7 @@ class ReplyBuilder {
     lua_pop(lua_, 1);
   }
 
-  // A line: CR and LF would begin another reply.
+  // Appends a big number. CR and LF become spaces, because they would end the reply early.
   void append_big_number() {
     std::string number(text_at(lua_, -1));
     for (char& c : number) c = c == '\r' || c == '\n' ? ' ' : c;
@@ -225,7 +228,7 @@ class ReplyBuilder {
     const bool has_text = push_field("string", LUA_TSTRING);
     if (!has_text) return reply_.null();
     const std::string_view text = text_at(lua_, -1);
-    lua_pop(lua_, 1);  // the table keeps it
+    lua_pop(lua_, 1);  // `text` stays valid, because the table refers to the string
     if (!push_field("format", LUA_TSTRING)) return reply_.null();
     reply_.verbatim(text_at(lua_, -1), text);
     lua_pop(lua_, 1);
@@ -251,7 +254,7 @@ class ReplyBuilder {
     }
   }
 
-  // The first nil ends it.
+  // Appends the table at the top of the stack as an array, up to its first nil.
   void append_array(int depth) {
     int count = 0;
     for (bool is_end = false; !is_end;) {

@@ -46,18 +46,19 @@
 
 namespace seshat::script {
 
-// The largest text in a script. Larger ones could not be stored anyway.
+// The size limit for strings in a script. Larger ones could not be stored anyway.
 inline constexpr std::size_t kMaxTextBytes = 64 << 20;
-inline constexpr std::size_t kBytesPerStep = 32;          // that are copied or compared
-inline constexpr std::size_t kCharactersPerStep = 2;      // that are looked at one by one
-inline constexpr std::uint64_t kStepsOfNumberText = 150;  // Lua converts a number to a text
+inline constexpr std::size_t kBytesPerStep = 32;          // bytes that one step copies or compares
+// Characters that one step scans one by one.
+inline constexpr std::size_t kCharactersPerStep = 2;
+inline constexpr std::uint64_t kStepsOfNumberText = 150;  // cost of converting a number to a string
 
 // Why a script was stopped.
 enum class Stop : std::uint8_t {
   kNone,
-  kSteps,      // it ran too long
-  kMemory,     // it needed too much memory
-  kReply,      // its reply was too large
+  kSteps,      // the script ran too long
+  kMemory,     // the script needed too much memory
+  kReply,      // the script's reply was too large
   kAbandoned,  // Commands::call() returned false
 };
 
@@ -65,24 +66,25 @@ enum class Stop : std::uint8_t {
 class Commands {
  public:
   virtual ~Commands() = default;
-  // Runs a command, whose name comes first, and appends its reply in this protocol. Returns false
-  // if the script must stop at once; its result is not used then.
+  // Runs the command in `args` (name first), and appends its reply in `protocol`. Returns false if
+  // the script must stop at once; the script's result is then discarded.
   [[nodiscard]] virtual bool call(std::span<const std::string_view> args, resp::Protocol protocol,
                                   std::string& reply) = 0;
-  // The steps that call() will take for this command, if they are more than usual.
+  // Returns the steps to charge for this command on top of the usual cost of call().
   [[nodiscard]] virtual std::uint64_t extra_steps(
       std::span<const std::string_view> /*args*/) const {
     return 0;
   }
-  // redis.acl_check_cmd(): whether the user may run this command; nullopt: there is no such command.
+  // Returns whether the user may run this command, for redis.acl_check_cmd(). Returns nullopt if
+  // there is no such command.
   [[nodiscard]] virtual std::optional<bool> may_call(
       std::span<const std::string_view> /*args*/) const {
     return true;
   }
-  // Commands and the script share one limit. This is called before and after each command with the
-  // steps that the script has left. It returns how many it may really use.
+  // Synchronizes the step budget, which a script shares with its commands. Takes the steps that the
+  // script has left, and returns how many it may still use. Called before and after each command.
   [[nodiscard]] virtual std::int64_t share_steps(std::int64_t left) { return left; }
-  // redis.log(): levels 0 (debug) to 3 (warning).
+  // Writes a message of redis.log(). Levels range from 0 (debug) to 3 (warning).
   virtual void log(int /*level*/, std::string_view /*text*/) {}
 };
 
@@ -90,7 +92,7 @@ class Commands {
 class Random {
  public:
   void seed(std::uint32_t seed) { state_ = (std::uint64_t{seed} << 16) + 0x330E; }
-  // 0 to 2^31 - 1
+  // Returns a number from 0 to 2^31 - 1.
   [[nodiscard]] std::uint32_t next() {
     state_ = (state_ * 0x5DEECE66D + 0xB) & ((std::uint64_t{1} << 48) - 1);
     return static_cast<std::uint32_t>(state_ >> 17);
@@ -109,12 +111,13 @@ struct JsonSettings {
   bool converts_sparse = false;
   int sparse_ratio = 2;
   int sparse_safe = 10;
-  bool keeps_buffer = true;                     // has no effect
-  Invalid encodes_invalid = Invalid::kRefused;  // NaN and infinity
+  bool keeps_buffer = true;                     // encode_keep_buffer(); has no effect
+  Invalid encodes_invalid = Invalid::kRefused;  // how NaN and infinity are encoded
   bool decodes_invalid = true;
 };
 
-// The last steps of the latest traversals of large tables.
+// Remembers the last key that next() returned for a few large tables, so that continuing a
+// traversal is not charged like starting one.
 class Traversals {
  public:
   [[nodiscard]] bool ended_at(const void* table, std::uint64_t key) const {
@@ -139,7 +142,8 @@ class Traversals {
 
 class Runtime {
  public:
-  // The hook is called after at most this many instructions, or after each one; see vm_costs.hpp.
+  // The instruction hook runs at random intervals of up to about this many instructions; see
+  // vm_costs.hpp.
   static constexpr int kInterval = 1024;
   static constexpr std::uint64_t kSampleEvery = 8;
 
@@ -149,7 +153,7 @@ class Runtime {
     return *static_cast<Runtime*>(self);
   }
 
-  // A script begins: what it uses is counted until end().
+  // Resets the state for a new script, and counts its resource usage until end().
   void begin(lua_State* lua, std::int64_t steps, std::uint32_t seed) {
     constexpr std::uint32_t kOther = 0x9e3779b9;
     protocol = resp::Protocol::kResp2;
@@ -168,10 +172,10 @@ class Runtime {
     set_interval(lua);
   }
   void end() { is_running_ = false; }
-  // Whether a text was allocated since begin() that is too large to ignore its cost.
+  // Returns whether a string above kLargeBytes was allocated since begin().
   [[nodiscard]] bool has_large_text() const { return has_large_text_; }
   [[nodiscard]] bool counts_each_instruction() const { return counts_each_; }
-  // Returns false if nothing is left.
+  // Deducts `steps` from the budget. Returns false if the budget is exceeded.
   [[nodiscard]] bool spend(std::uint64_t steps) {
     if (!is_running_) return true;
     spent_steps_ += steps;
@@ -181,24 +185,25 @@ class Runtime {
   [[nodiscard]] std::int64_t steps_left() const { return steps_left_; }
   // Returns the steps since begin(), without those inside of commands.
   [[nodiscard]] std::uint64_t spent_steps() const { return spent_steps_; }
-  // See Commands::share_steps(). Returns false if nothing is left.
+  // Updates the budget through Commands::share_steps(). Returns false if it is exceeded.
   [[nodiscard]] bool share_steps() {
     steps_left_ = commands->share_steps(steps_left_);
     return steps_left_ >= 0;
   }
-  // What it costs to reach an object. In a large heap, it is rarely in the processor's cache.
+  // Returns the extra cost of accessing an object: in a large heap, that is usually a CPU cache
+  // miss.
   [[nodiscard]] std::uint64_t steps_to_reach() const {
     constexpr std::size_t kCachedBytes = 4 << 20;
     constexpr std::uint64_t kStepsOfMiss = 30;
     return touched_bytes_ > kCachedBytes ? kStepsOfMiss : 0;
   }
   [[nodiscard]] Stop stopped() const { return stopped_; }
-  // Only the first reason counts.
+  // Records why the script must stop, unless a reason was recorded before.
   void set_stopped(Stop reason) {
     if (stopped_ == Stop::kNone) stopped_ = reason;
   }
-  // The thread (coroutine) of Lua that runs now. Each counts its own instructions, and continues
-  // its count when it continues.
+  // Records which Lua thread (coroutine) runs now. Each thread keeps its own instruction count
+  // while it is suspended.
   void run_thread(lua_State* thread) {
     thread_ = thread;
     const bool counts_each = lua_gethookcount(thread) == 1;
@@ -209,10 +214,10 @@ class Runtime {
     const auto drawn = static_cast<int>(sampler_.next() % kInterval);
     lua_sethook(thread, hook, LUA_MASKCOUNT, counts_each_ ? 1 : 2 + drawn);
   }
-  // True in one of kSampleEvery cases, by the seed of the script.
+  // Returns true once in kSampleEvery calls on average. The script's seed determines when.
   [[nodiscard]] bool draw_sample() { return sampler_.next() % kSampleEvery == 0; }
-  // From now on, each instruction is looked at, because there are texts or lists so large that a
-  // single one can take long. This is allowed at any time, also during an allocation.
+  // Makes the hook run for every instruction from now on. With very large strings or lists, a
+  // single instruction can take long. May be called at any time, even during an allocation.
   void count_each_instruction() {
     if (counts_each_) return;
     counts_each_ = true;
@@ -220,7 +225,7 @@ class Runtime {
   }
   static constexpr std::size_t kLargeBytes = 16 << 10;
 
-  // The allocator of Lua; `self` is a Runtime.
+  // Implements lua_Alloc, and charges the script for the memory. `self` is a Runtime.
   static void* allocate(void* self, void* block, std::size_t old_size, std::size_t size) {
     Runtime& runtime = *static_cast<Runtime*>(self);
     if (size > old_size && runtime.is_running_) {
@@ -235,7 +240,8 @@ class Runtime {
         return nullptr;
       }
       if (is_large(old_size, size)) {
-        runtime.has_large_text_ = runtime.has_large_text_ || old_size == 0;  // lists grow
+        // A block that grows is a list, because strings are never resized.
+        runtime.has_large_text_ = runtime.has_large_text_ || old_size == 0;
         runtime.count_each_instruction();
       }
     }
@@ -245,19 +251,20 @@ class Runtime {
   }
 
   Arena arena;
-  ClusterVersion version = ClusterVersion::kNewest;    // whose rules the script follows
+  ClusterVersion version = ClusterVersion::kNewest;    // version whose rules the script follows
   Commands* commands = nullptr;                        // null: a library is being loaded
-  std::vector<LibraryFunction>* registered = nullptr;  // by that library
+  // Receives the functions of a library while it is loaded.
+  std::vector<LibraryFunction>* registered = nullptr;
   std::string script_sha1;
-  resp::Protocol protocol = resp::Protocol::kResp2;  // of the replies that the script sees
+  resp::Protocol protocol = resp::Protocol::kResp2;  // protocol of the replies to redis.call()
   Random random;
   JsonSettings json;
   Traversals traversals;
   lua_Hook hook = nullptr;
 
  private:
-  // This includes the work of the garbage collector, and of the system for memory that is used for
-  // the first time.
+  // Returns the cost of an allocation, including garbage collection and the page faults of memory
+  // that is used for the first time.
   [[nodiscard]] std::uint64_t steps_to_allocate(std::size_t size) {
     constexpr std::uint64_t kStepsPerBlock = 16;
     constexpr std::size_t kNewBytesPerStep = 4;
@@ -266,8 +273,8 @@ class Runtime {
     return kStepsPerBlock + 2 * steps_to_reach() + size / kBytesPerStep +
            (touched_bytes_ - before) / kNewBytesPerStep;
   }
-  // Nodes of a table take 40 bytes, and are allocated at once in powers of two. They are not copied
-  // by any instruction.
+  // Returns whether an allocation looks like the hash part of a table: a new block whose size is a
+  // power of two times 40 bytes (one node). No instruction copies these blocks.
   [[nodiscard]] static bool is_nodes(std::size_t old_size, std::size_t size) {
     constexpr std::size_t kNodeBytes = sizeof(vm::Node);
     return old_size == 0 && size % kNodeBytes == 0 && std::has_single_bit(size / kNodeBytes);
@@ -288,41 +295,41 @@ class Runtime {
   bool counts_each_ = false;
   Random sampler_;
   bool has_large_text_ = false;
-  std::size_t touched_bytes_ = 0;  // the most that the arena has used since begin()
+  std::size_t touched_bytes_ = 0;  // peak usage of the arena since begin()
 };
 
 // Ends the script.
 [[noreturn]] inline void stop(lua_State* lua, Stop reason) {
   Runtime::of(lua).set_stopped(reason);
-  (void)lua_newuserdata(lua, 1);  // fails, which throws
+  (void)lua_newuserdata(lua, 1);  // the allocation fails, so Lua throws
   std::abort();
 }
 
-// Ends the script if it was stopped before. For functions that have caught an error.
+// Ends the script if a stop is pending. Functions that catch Lua errors must call it.
 inline void stop_again(lua_State* lua) {
   const Stop reason = Runtime::of(lua).stopped();
   if (reason != Stop::kNone) stop(lua, reason);
 }
 
-// Counts work of a library function.
+// Deducts `steps` from the script's budget, and stops the script if the budget is exceeded.
 inline void charge(lua_State* lua, std::uint64_t steps) {
   if (!Runtime::of(lua).spend(steps)) stop(lua, Stop::kSteps);
 }
 
-// As stop_again(), for functions that may have caught an error. That is an exception, which takes a
-// few microseconds.
+// Ends the script if a stop is pending. Otherwise charges for the caught error, if any: a Lua error
+// is a C++ exception, which takes a few microseconds.
 inline void stop_or_charge(lua_State* lua, bool has_caught) {
   constexpr std::uint64_t kStepsPerError = 1000;
   stop_again(lua);
   if (has_caught) charge(lua, kStepsPerError);
 }
 
-// What it costs to find one of `count` keys that collide. A few always do.
+// Returns the cost of searching a hash chain of `count` keys. Short chains are free.
 [[nodiscard]] inline std::uint64_t steps_of_collisions(std::size_t count) {
   return count <= vm::kUsualChain ? 0 : count;
 }
 
-// What it costs to create a text that collides with others, and is compared with them.
+// Returns the cost of comparing a new string with the interned strings in its hash bucket.
 [[nodiscard]] inline std::uint64_t steps_of_text_collisions(lua_State* lua, const vm::Value& text) {
   constexpr std::size_t kUsual = 4;
   const std::size_t count = vm::texts_at_place_of(lua, text);
@@ -331,7 +338,7 @@ inline void stop_or_charge(lua_State* lua, bool has_caught) {
   return count <= kUsual ? 0 : count * each;
 }
 
-// What `a < b` costs. Lua compares the parts between zero bytes one by one.
+// Returns the cost of `a < b` for strings. Lua compares the parts between zero bytes one by one.
 [[nodiscard]] inline std::uint64_t steps_to_compare(std::string_view a, std::string_view b) {
   constexpr std::uint64_t kStepsPerPart = 10;
   const std::string_view shorter = a.size() < b.size() ? a : b;
@@ -339,7 +346,7 @@ inline void stop_or_charge(lua_State* lua, bool has_caught) {
   return kStepsPerPart * (1 + parts) + shorter.size() / kCharactersPerStep / 4;
 }
 
-// What `a ^ b` costs.
+// The cost of `a ^ b`.
 inline constexpr std::uint64_t kStepsOfPower = 400;
 
 // ---- Arguments and results of library functions -------------------------------------------------
@@ -350,19 +357,19 @@ template <class... Values>
   std::abort();
 }
 
-// The sign of a new NaN depends on the processor. This gives every NaN the sign that it has on x86.
+// Returns `number`, but gives a NaN the sign that it has on x86. That sign varies by processor.
 [[nodiscard]] inline double with_fixed_nan(double number) {
   return std::isnan(number) ? std::copysign(std::numeric_limits<double>::quiet_NaN(), -1) : number;
 }
 
-// Numbers outside of the range become the lowest integer on every machine.
+// Truncates `number` to an integer. If it is out of range, returns INT64_MIN on every machine.
 [[nodiscard]] inline std::int64_t to_integer(double number) {
   constexpr double kLimit = 9223372036854775808.0;  // 2^63
   const bool fits = number >= -kLimit && number < kLimit;
   return fits ? static_cast<std::int64_t>(number) : std::numeric_limits<std::int64_t>::min();
 }
 
-// The same for unsigned integers. Negative numbers wrap around.
+// Truncates `number` to an unsigned integer, identically on every machine. Negative numbers wrap.
 [[nodiscard]] inline std::uint64_t to_unsigned(double number) {
   constexpr double kHalf = 9223372036854775808.0;  // 2^63
   if (number < kHalf) return static_cast<std::uint64_t>(to_integer(number));
@@ -377,7 +384,8 @@ template <class... Values>
   return lua_isnoneornil(lua, index) ? otherwise : integer_argument(lua, index);
 }
 
-// Call it before Lua converts the value at `index` to a text.
+// Charges for converting a number at `index` to a string, and normalizes the sign of a NaN. Call it
+// before Lua converts the value.
 inline void prepare_conversion(lua_State* lua, int index) {
   if (lua_type(lua, index) != LUA_TNUMBER) return;
   charge(lua, kStepsOfNumberText);
@@ -389,7 +397,8 @@ inline void prepare_conversion(lua_State* lua, int index) {
   lua_replace(lua, position);
 }
 
-// Valid while the value is on the stack, as that of text_at(). A number is converted.
+// Returns the argument at `index` as a string; a number is converted. As with text_at(), the view
+// is valid while the value is on the stack.
 [[nodiscard]] inline std::string_view text_argument(lua_State* lua, int index) {
   prepare_conversion(lua, index);
   std::size_t size = 0;
@@ -403,7 +412,8 @@ inline void prepare_conversion(lua_State* lua, int index) {
   return {text, size};
 }
 
-// With this many significant digits, as "%.14g". NaN has no sign, which differs between machines.
+// Formats `number` like "%g" with `digits` significant digits. NaN is always "-nan", because its
+// real sign differs between machines.
 [[nodiscard]] inline std::string number_text(lua_State* lua, double number, int digits = 14) {
   constexpr std::uint64_t kSteps = 40;
   charge(lua, kSteps);
@@ -426,7 +436,7 @@ inline void push_text(lua_State* lua, std::string_view text) {
   }
 }
 
-// A text that a library function builds. Its size is charged for, and counts as memory of the script.
+// A string builder for library functions. Its size counts against the script's steps and memory.
 class Text {
  public:
   explicit Text(lua_State* lua) : lua_(lua) {}
@@ -450,7 +460,7 @@ class Text {
 
  private:
   void count(std::size_t size) {
-    constexpr std::size_t kNewBytesPerStep = 8;  // its memory may be used for the first time
+    constexpr std::size_t kNewBytesPerStep = 8;  // includes page faults of fresh memory
     if (size > kMaxTextBytes - bytes_.size() || !runtime_.arena.hold(size))
       stop(lua_, Stop::kMemory);
     held_bytes_ += size;
@@ -465,9 +475,9 @@ class Text {
 
 // ---- Tables -------------------------------------------------------------------------------------
 
-// These charge for places that are free, and for keys that collide. The table is at `index`.
+// These functions charge for the empty slots and the hash collisions of the table at `index`.
 
-// Pushes nil, the first key.
+// Charges for scanning all slots of the table, and pushes nil as the initial key for next_key().
 inline void begin_traversal(lua_State* lua, int index) {
   constexpr std::size_t kPlacesPerStep = 8;
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
@@ -475,7 +485,7 @@ inline void begin_traversal(lua_State* lua, int index) {
   lua_pushnil(lua);
 }
 
-// Call it before the key is looked for.
+// Charges for looking up the key at `key_index` in the table. Call it before the lookup.
 inline void count_key(lua_State* lua, int index, int key_index) {
   if (!Runtime::of(lua).draw_sample() || lua_isnil(lua, key_index)) return;
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
@@ -487,19 +497,19 @@ inline void count_key(lua_State* lua, int index, int key_index) {
                   (kStepsToFind + Runtime::of(lua).steps_to_reach() + steps_of_collisions(count)));
 }
 
-// As lua_next().
+// Calls lua_next(), and charges for the lookup.
 [[nodiscard]] inline bool next_key(lua_State* lua, int index) {
   count_key(lua, index, -1);
   return lua_next(lua, index) != 0;
 }
 
-// As lua_rawset().
+// Calls lua_rawset(), and charges for the lookup.
 inline void set_field_at(lua_State* lua, int index) {
   count_key(lua, index, -2);
   lua_rawset(lua, index);
 }
 
-// Call it before the items from `first` to `last` are read or written, `times` times each.
+// Charges for accessing the items `first` to `last`, `times` times each. Call it before the access.
 inline void count_items(lua_State* lua, int index, std::int64_t first, std::int64_t last,
                         std::uint64_t times = 1) {
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
@@ -511,7 +521,7 @@ inline void count_items(lua_State* lua, int index, std::int64_t first, std::int6
   }
 }
 
-// As lua_objlen().
+// Returns lua_objlen() of the table, and charges for the search for its end.
 [[nodiscard]] inline int list_size(lua_State* lua, int index) {
   vm::Lookups lookups(lua);
   lookups.find_end(*static_cast<const vm::Table*>(lua_topointer(lua, index)));
@@ -530,7 +540,7 @@ inline void add_functions(lua_State* lua, std::initializer_list<Function> functi
     lua_setfield(lua, -2, name);
   }
 }
-// Opens a table of Lua's own, and leaves it at the top of the stack.
+// Opens one of Lua's standard libraries, and leaves its table at the top of the stack.
 inline void open_lua_library(lua_State* lua, lua_CFunction open, const char* name) {
   lua_pushcfunction(lua, open);
   lua_call(lua, 0, 0);

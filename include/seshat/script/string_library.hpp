@@ -28,7 +28,7 @@ namespace seshat::script {
 
 namespace string_library {
 
-// Positions count from 1, and from the end if they are negative.
+// Converts a position that counts from the end (negative) to one that counts from 1 at the front.
 [[nodiscard]] inline std::int64_t from_front(std::int64_t position, std::size_t size) {
   if (position >= 0) return position;
   const auto end = static_cast<std::int64_t>(size);
@@ -118,7 +118,7 @@ inline int repeat(lua_State* lua) {
 
 // ---- Patterns -----------------------------------------------------------------------------------
 
-// Searches a text without a pattern, in linear time.
+// Returns the offset of the substring `wanted` in `text`, or npos. Takes linear time.
 [[nodiscard]] inline std::size_t find_plain(lua_State* lua, std::string_view text,
                                             std::string_view wanted) {
   charge(lua, (text.size() + wanted.size()) / 8);
@@ -129,7 +129,7 @@ inline int repeat(lua_State* lua) {
 }
 
 [[nodiscard]] inline bool is_plain(std::string_view pattern) {
-  return std::strpbrk(pattern.data(), "^$*+?.([%-") == nullptr;  // texts of Lua end with '\0'
+  return std::strpbrk(pattern.data(), "^$*+?.([%-") == nullptr;  // Lua strings end with '\0'
 }
 
 inline int search(lua_State* lua, bool wants_positions) {
@@ -169,7 +169,7 @@ inline int search(lua_State* lua, bool wants_positions) {
 inline int find(lua_State* lua) { return search(lua, true); }
 inline int match(lua_State* lua) { return search(lua, false); }
 
-// Its upvalues are the text, the pattern, and where to continue.
+// Implements the iterator of string.gmatch(). Upvalues: the subject, the pattern, the next offset.
 inline int next_match(lua_State* lua) {
   const std::string_view text = text_at(lua, lua_upvalueindex(1));
   Matcher matcher(lua, text, text_at(lua, lua_upvalueindex(2)));
@@ -201,7 +201,8 @@ struct Match {
   std::size_t end;
 };
 
-// "%1" stands for a capture, "%0" for the match, and "%" before anything else for that character.
+// Appends the replacement string of gsub(). In it, "%1" stands for a capture, "%0" for the match,
+// and "%" before any other character for that character.
 inline void append_replacement(lua_State* lua, const Match& match, Text& out) {
   const std::string_view replacement = text_at(lua, 3);
   for (std::size_t i = 0; i < replacement.size(); ++i) {
@@ -285,7 +286,7 @@ inline int replace(lua_State* lua) {
 
 // One conversion, such as "%-5.2f".
 struct Conversion {
-  std::array<char, 24> format{};  // for printf(), with the size of the argument
+  std::array<char, 24> format{};  // printf() format, including the length modifier
   char type = '\0';
   bool has_precision = false;
   unsigned digits = 0;  // the precision
@@ -293,7 +294,7 @@ struct Conversion {
 
 [[nodiscard]] inline bool is_digit(char c) { return c >= '0' && c <= '9'; }
 
-// Reads what follows a "%", and moves `rest` behind it.
+// Parses the conversion that follows a "%", and advances `rest` past it.
 inline Conversion parse_conversion(lua_State* lua, std::string_view& rest) {
   constexpr std::string_view kFlags = "-+ #0";
   const auto at = [&](std::size_t i) { return i < rest.size() ? rest[i] : '\0'; };
@@ -337,7 +338,7 @@ inline void append_quoted(std::string_view text, Text& out) {
   out.append('"');
 }
 
-// The result ends at the first '\0', as in Lua 5.1.
+// Appends `value` as snprintf() formats it. The output ends at the first '\0', as in Lua 5.1.
 template <class Value>
 void append_printed(const Conversion& conversion, Value value, Text& out) {
   std::array<char, 512> printed{};  // "%99.99f" of the largest number has 409 characters
@@ -358,7 +359,7 @@ inline void append_conversion(lua_State* lua, const Conversion& conversion, int 
     append_printed<unsigned long long>(conversion, to_unsigned(luaL_checknumber(lua, index)), out);
   } else if (is_one_of("eEfgG")) {
     const double number = luaL_checknumber(lua, index);
-    // The C library computes with all digits of a number.
+    // snprintf() computes every decimal digit, so its cost grows with the exponent.
     constexpr std::uint64_t kStepsPerDigit = 6;
     const int exponent = std::isnormal(number) ? std::ilogb(number) : 1000;
     charge(lua, kStepsOfNumberText + kStepsPerDigit * (conversion.digits + std::abs(exponent) / 3));
@@ -397,7 +398,7 @@ inline int format(lua_State* lua) {
 
 }  // namespace string_library
 
-// Makes the functions methods of all texts, too, as in `text:len()`.
+// Creates the table `string`. Its functions are also methods of all strings, as in `text:len()`.
 inline void open_string_library(lua_State* lua) {
   namespace lib = string_library;
   lua_newtable(lua);
@@ -415,7 +416,7 @@ inline void open_string_library(lua_State* lua) {
                       {"reverse", &lib::reverse},
                       {"sub", &lib::sub},
                       {"upper", &lib::upper}});
-  // The metatable of all texts
+  // Set the metatable that all strings share.
   lua_newtable(lua);
   lua_pushvalue(lua, -2);
   lua_setfield(lua, -2, "__index");

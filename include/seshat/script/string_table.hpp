@@ -26,7 +26,8 @@
 
 namespace seshat::script::string_table {
 
-// The names that a C++ compiler gives to luaM_realloc_, luaS_resize, luaS_newlstr and luaS_newudata.
+// The asm labels are the mangled names of luaM_realloc_, luaS_resize, luaS_newlstr and
+// luaS_newudata.
 void* reallocate(lua_State* lua, void* block, std::size_t old_size,
                  std::size_t size) asm("_Z13luaM_realloc_P9lua_StatePvmm");
 inline void resize(lua_State* lua, int places) asm("_Z11luaS_resizeP9lua_Statei");
@@ -43,9 +44,10 @@ inline constexpr std::uint8_t kWhiteBits = 3;
   return *reinterpret_cast<vm::Thread*>(lua)->global;
 }
 
-// The order of pairs() depends on it, so it may change only with the cluster's version.
+// Returns the hash of a string. The order of pairs() depends on it, so the algorithm may change
+// only with the cluster's version.
 [[nodiscard]] inline std::uint32_t hash_of(std::string_view text, ClusterVersion version) {
-  const std::size_t distance = text.size() / 32 + 1;  // between the bytes that Lua reads
+  const std::size_t distance = text.size() / 32 + 1;  // Lua hashes only bytes this far apart
   if (distance > 1 && version >= ClusterVersion::k1_1)
     return static_cast<std::uint32_t>(sip_hash(text, {}));
   auto hash = static_cast<std::uint32_t>(text.size());
@@ -58,7 +60,7 @@ inline constexpr std::uint8_t kWhiteBits = 3;
   return global.strings[hash & static_cast<std::uint32_t>(global.string_places - 1)];
 }
 
-// Allocates an object that `size` bytes follow. Raises Lua's error if there is no memory.
+// Allocates an object followed by `size + padding` bytes. Raises a Lua error if memory runs out.
 template <class Object>
 [[nodiscard]] Object& new_object(lua_State* lua, std::uint8_t type, std::size_t size,
                                  std::size_t padding) {
@@ -102,8 +104,8 @@ template <class Object>
       continue;
     const bool was_garbage = (text->marked & ~global.current_white & kWhiteBits) != 0;
     if (was_garbage) text->marked ^= kWhiteBits;
-    // Counts the steps for hashing and comparing the text. The allocator counts those of a new text.
-    // The hook stops a script that has no steps left.
+    // Charge for hashing and comparing the string. (The allocator charges for new strings.) If that
+    // exceeds the budget, the instruction hook stops the script.
     if (version >= ClusterVersion::k1_1) (void)runtime->spend(2 * (size / kBytesPerStep));
     return text;
   }
@@ -124,7 +126,8 @@ template <class Object>
   return &data;
 }
 
-// Returns whether Lua calls these functions. The interpreter must have a version after 1.0.
+// Returns whether Lua calls this file's functions instead of its own. The interpreter's cluster
+// version must be above 1.0.
 [[nodiscard]] inline bool is_linked(lua_State* lua) {
   constexpr std::string_view kText = "a text of which Lua would hash only a part";
   lua_pushlstring(lua, kText.data(), kText.size());

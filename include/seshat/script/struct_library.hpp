@@ -33,13 +33,13 @@ namespace struct_library {
 
 inline constexpr std::string_view kIntegers = "bBhHlLTiI";
 
-// Reads a format, one option after the other.
+// A parser for the format strings of the `struct` library.
 class Format {
  public:
   Format(lua_State* lua, std::string_view text)
       : lua_(lua), rest_(text.substr(0, text.find('\0'))) {}
 
-  // Reads the next option; false: there is none. `position` is where its value would begin.
+  // Reads the next option, whose value would begin at offset `position`. Returns false at the end.
   [[nodiscard]] bool next(std::size_t position) {
     if (rest_.empty()) return false;
     option_ = rest_[0];
@@ -59,7 +59,7 @@ class Format {
   [[nodiscard]] bool is_little() const { return is_little_; }
   [[nodiscard]] bool is_integer() const { return kIntegers.find(option_) != kIntegers.npos; }
 
-  // For an option without a value.
+  // Applies an option that has no value: byte order or alignment. Raises an error if it is unknown.
   void set_layout() {
     if (option_ == '<' || option_ == '>') {
       is_little_ = option_ == '<';
@@ -167,8 +167,8 @@ inline int pack(lua_State* lua) {
   return out.push();
 }
 
-// Pushes a text and returns its size in the data. The size of "c0" is the value before it, which is
-// popped.
+// Pushes the string of an "s" or "c" option, and returns how many bytes it takes in the data. For
+// "c0", the previously unpacked value is popped and used as the length.
 inline std::size_t unpack_text(lua_State* lua, const Format& format, std::string_view rest,
                                int& results) {
   std::size_t size = format.size();

@@ -19,9 +19,9 @@ namespace seshat::script {
 
 namespace table_library {
 
-inline constexpr std::uint64_t kStepsToMove = 4;  // one element
+inline constexpr std::uint64_t kStepsToMove = 4;  // cost of moving one element
 
-// The size of the table in the first argument.
+// Returns the length of the table in the first argument.
 inline int size(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
   return list_size(lua, 1);
@@ -108,7 +108,7 @@ inline int greatest_index(lua_State* lua) {
   return 1;
 }
 
-// Ends when the function returns something.
+// Implements table.foreach(). Stops when the callback returns a value other than nil.
 inline int for_each(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
   luaL_checktype(lua, 2, LUA_TFUNCTION);
@@ -129,7 +129,7 @@ inline int get_size(lua_State* lua) {
   return 1;
 }
 
-// As for_each(), for the items of a list.
+// Implements table.foreachi(). Stops when the callback returns a value other than nil.
 inline int for_each_item(lua_State* lua) {
   const int count = size(lua);
   luaL_checktype(lua, 2, LUA_TFUNCTION);
@@ -147,7 +147,7 @@ inline int for_each_item(lua_State* lua) {
   return 0;
 }
 
-// The order of table.sort() without a function.
+// Compares two values with `<`. This is the default comparator of table.sort().
 inline int is_less(lua_State* lua) {
   const bool are_texts = lua_type(lua, 1) == LUA_TSTRING && lua_type(lua, 2) == LUA_TSTRING;
   if (are_texts) charge(lua, steps_to_compare(text_at(lua, 1), text_at(lua, 2)));
@@ -155,8 +155,8 @@ inline int is_less(lua_State* lua) {
   return 1;
 }
 
-// Counts a comparison of table.sort(), whose order is the upvalue. That may be a function of a
-// library, which runs no instruction.
+// Calls the comparator of table.sort(), which is the upvalue, and charges for the call. The
+// comparator may be a C function, which the instruction hook does not see.
 inline int compare(lua_State* lua) {
   constexpr std::uint64_t kSteps = 30;
   charge(lua, kSteps + Runtime::of(lua).steps_to_reach());
@@ -166,7 +166,7 @@ inline int compare(lua_State* lua) {
   return 1;
 }
 
-// Its upvalue is Lua's function.
+// Implements table.sort(): calls Lua's own sort, which is the upvalue, and charges for its work.
 inline int sort(lua_State* lua) {
   const int count = size(lua);
   count_items(lua, 1, 1, count, 2 * std::bit_width(static_cast<unsigned>(count)));

@@ -25,7 +25,7 @@ struct Header {
   std::uint8_t type;
   std::uint8_t marked;
   std::uint8_t flags;
-  std::uint8_t log2_nodes;  // of a table
+  std::uint8_t log2_nodes;  // tables only: log2 of the number of hash nodes
 };
 struct Value {
   union {
@@ -46,7 +46,7 @@ struct String {
 };
 struct Node {
   Value value;
-  Value key;  // its padding holds nothing
+  Value key;  // Lua stores nothing in this field's padding
   const Node* next;
 };
 struct Table {
@@ -82,7 +82,7 @@ struct Call {
   const Value* function;
 };
 struct Global {
-  String** strings;  // all texts, by their hash
+  String** strings;  // hash table of all interned strings
   std::uint32_t string_count;
   int string_places;
   lua_Alloc allocate;
@@ -92,7 +92,7 @@ struct Global {
   std::uint64_t unused[17];
   Header* main_thread;
   std::uint64_t open_upvalues[5];
-  const Table* metatables[9];          // by type
+  const Table* metatables[9];          // indexed by Lua type
   const Header* metamethod_names[17];  // __index, __newindex, ...
 };
 struct Thread {
@@ -140,20 +140,20 @@ struct Instruction {
   [[nodiscard]] unsigned bx() const { return code >> 14; }
 };
 
-// The function that runs now. For hooks.
+// A view of the call frame of the running function, for use in hooks.
 class Frame {
  public:
   explicit Frame(lua_State* lua) : thread_(*reinterpret_cast<const Thread*>(lua)) {}
 
-  // Whether a function in Lua runs, and has begun. This is always true in a hook.
+  // Returns whether the function is written in Lua and has started. This is always true in a hook.
   [[nodiscard]] bool has_instruction() const {
     const Value& function = *thread_.call->function;
     const bool is_in_lua = function.type == LUA_TFUNCTION && function.object->flags == 0;
     return is_in_lua && thread_.next_instruction != closure().prototype->code;
   }
   [[nodiscard]] Instruction now() const { return {thread_.next_instruction[-1]}; }
-  // The previous instruction in the code, which usually ran just before. For the first one,
-  // this is an instruction that does nothing.
+  // Returns the preceding instruction in the code, which usually ran just before. At the start of a
+  // function, returns a no-op.
   [[nodiscard]] Instruction before() const {
     const bool is_first = thread_.next_instruction - 1 == closure().prototype->code;
     return {is_first ? 0 : thread_.next_instruction[-2]};
@@ -162,14 +162,14 @@ class Frame {
   [[nodiscard]] const Value& constant(unsigned number) const {
     return closure().prototype->constants[number];
   }
-  // An operand that is either.
+  // Returns the register or the constant that an operand refers to ("RK" in Lua's source).
   [[nodiscard]] const Value& operand(unsigned number) const {
     constexpr unsigned kConstant = 256;
     return number < kConstant ? in_register(number) : constant(number - kConstant);
   }
   [[nodiscard]] const Table& globals() const { return *closure().environment; }
   [[nodiscard]] Value globals_value() const { return {{.object = &globals().header}, LUA_TTABLE}; }
-  // How many values there are from a register to the top.
+  // Returns the number of values from register `from` to the top of the stack.
   [[nodiscard]] std::uint64_t open_values(unsigned from) const {
     return distance(thread_.base + from, thread_.top);
   }
@@ -187,28 +187,28 @@ class Frame {
   const Thread& thread_;
 };
 
-// 0: the value is no text.
+// Returns the length of a string, or 0 if `value` is not a string.
 [[nodiscard]] inline std::size_t text_size(const Value& value) {
   return value.type == LUA_TSTRING ? reinterpret_cast<const String*>(value.object)->size : 0;
 }
 
-// Empty: the value is no text.
+// Returns the bytes of a string, or an empty view if `value` is not a string.
 [[nodiscard]] inline std::string_view text_of(const Value& value) {
   if (value.type != LUA_TSTRING) return {};
   return {reinterpret_cast<const char*>(value.object) + sizeof(String), text_size(value)};
 }
 
-// How many keys the table has room for. A traversal looks at all these places.
+// Returns the number of slots in the table's array and hash parts. A traversal visits them all.
 [[nodiscard]] inline std::size_t places_of(const Table& table) {
   return static_cast<std::size_t>(table.list_size) + (std::size_t{1} << table.header.log2_nodes);
 }
 
 // ---- Collisions ---------------------------------------------------------------------------------
 //
-// Lua's hashes have no secret, so a script can choose keys and texts that all end up at the same
-// place. Every access then goes through all of them.
+// Lua's hashes have no secret seed, so a script can choose keys and strings that all land in one
+// bucket. Every access then walks through all of them.
 
-// The length of a hash chain. A longer one than `most` is not followed to its end.
+// Returns the length of a hash chain, but stops counting at `most`.
 template <class Link>
 [[nodiscard]] std::size_t length_of(const Link* next, std::size_t most = 1 << 20) {
   std::size_t length = 0;
@@ -216,7 +216,7 @@ template <class Link>
   return length;
 }
 
-// Where the hash chain of this key begins, in a table with `size` nodes.
+// Returns the index at which the key's hash chain begins, in a table with `size` nodes.
 [[nodiscard]] inline std::size_t place_of(const Value& key, std::size_t size) {
   std::uint32_t hash = 0;
   std::size_t place = 0;
@@ -232,28 +232,28 @@ template <class Link>
   return place;
 }
 
-// The length of the hash chain in which Lua looks for this key.
+// Returns the length of the hash chain that Lua searches for this key.
 [[nodiscard]] inline std::size_t keys_at_place_of(const Table& table, const Value& key) {
-  if (key.type == LUA_TNIL) return 0;  // its bits are arbitrary
+  if (key.type == LUA_TNIL) return 0;  // the bits of a nil are arbitrary
   return length_of(table.nodes + place_of(key, std::size_t{1} << table.header.log2_nodes));
 }
 
-// The length of the hash chain in which Lua looks for this text before it creates it.
+// Returns the length of the hash chain that Lua searches when it interns this string.
 [[nodiscard]] inline std::size_t texts_at_place_of(lua_State* lua, const Value& text) {
   const Global& global = *reinterpret_cast<const Thread*>(lua)->global;
   const std::uint32_t hash = reinterpret_cast<const String*>(text.object)->hash;
   return length_of(global.strings[hash & static_cast<std::uint32_t>(global.string_places - 1)]);
 }
 
-// The hash tables that Lua uses while it compiles a text.
+// Statistics of the hash tables that Lua uses while it compiles source code.
 struct Chains {
   static constexpr std::size_t kMaxLength = 200;  // longer chains are not followed further
   std::size_t longest = 0;
-  std::size_t places = 0;  // of all tables
+  std::size_t places = 0;  // total number of buckets in all tables
 };
 
-// For the function that gives Lua the text. Lua keeps the constants of each function that it
-// compiles in a table on the stack.
+// Measures the hash chains of the interned strings and of the tables on the stack, where Lua's
+// compiler keeps the constants of each function. Call it from the lua_Reader callback.
 [[nodiscard]] inline Chains chains_of_compiler(lua_State* lua) {
   Chains chains;
   const auto follow = [&](const auto* next) {
@@ -272,7 +272,7 @@ struct Chains {
   return chains;
 }
 
-// The value at an index of the stack that counts from the top, such as -1.
+// Returns the value at a negative stack index; -1 is the top.
 [[nodiscard]] inline const Value& value_at(lua_State* lua, int index) {
   return reinterpret_cast<const Thread*>(lua)->top[index];
 }

@@ -29,11 +29,11 @@
 
 namespace seshat::script {
 
-// What it costs if this value is a text that is converted to a number.
+// Returns the cost of converting `value` from a string to a number, or 0 if it is not a string.
 [[nodiscard]] inline std::uint64_t steps_to_convert(const vm::Value& value) {
   constexpr std::uint64_t kStepsOfShortNumber = 20;
   if (value.type != LUA_TSTRING) return 0;
-  const char* const text = vm::text_of(value).data();  // it ends with a zero byte
+  const char* const text = vm::text_of(value).data();  // Lua strings end with '\0'
   const bool is_hexadecimal = text[0] != '\0' && (text[1] == 'x' || text[1] == 'X');
   const std::size_t digits =
       std::strspn(text, is_hexadecimal ? "0123456789abcdefABCDEFxX.+- \t\n\v\f\r"
@@ -41,7 +41,8 @@ namespace seshat::script {
   return digits == 0 ? 0 : kStepsOfShortNumber + digits;
 }
 
-// Any function of a library may convert its arguments to numbers.
+// Returns the cost of a call instruction. Assumes that string arguments are converted to numbers,
+// as any library function may do.
 [[nodiscard]] inline std::uint64_t steps_of_call(const vm::Frame& frame, vm::Instruction call) {
   constexpr std::uint64_t kStepsOfCall = 10;
   const std::uint64_t values = call.b() == 0 ? frame.open_values(call.a()) : call.b();
@@ -50,8 +51,8 @@ namespace seshat::script {
   return steps;
 }
 
-// How many steps the current instruction takes in addition to the first, because of its operands.
-// For hooks.
+// Returns how many steps beyond the first the current instruction costs, given its operands. Call
+// it only from a hook.
 [[nodiscard]] inline std::uint64_t extra_steps(lua_State* lua) {
   constexpr std::uint64_t kStepsOfIterator = 20;
   constexpr std::uint64_t kStepsOfConcat = 12;
@@ -95,7 +96,8 @@ namespace seshat::script {
   }
 }
 
-// The same because it looks for a key or a text, which may collide with others.
+// Returns the cost of the current instruction's hash lookups, including collisions of keys and of
+// interned strings. Call it only from a hook.
 [[nodiscard]] inline std::uint64_t sampled_steps(lua_State* lua) {
   const vm::Frame frame(lua);
   const vm::Instruction now = frame.now();
@@ -129,7 +131,7 @@ namespace seshat::script {
   return steps + steps_of_collisions(count) + vm::steps_of_tables(lua);
 }
 
-// The hook that counts instructions.
+// Charges for the instructions that ran since the last call. This is Lua's count hook.
 inline void count_instructions(lua_State* lua, lua_Debug* /*where*/) {
   Runtime& runtime = Runtime::of(lua);
   const auto instructions = static_cast<std::uint64_t>(lua_gethookcount(lua));
@@ -143,8 +145,8 @@ inline void count_instructions(lua_State* lua, lua_Debug* /*where*/) {
   runtime.set_interval(lua);
 }
 
-// Runs a comparison, which allocates nothing, so that its cost is known exactly. Nothing may be
-// running in `lua`.
+// Returns whether the structures in vm.hpp match the linked Lua. It checks the cost of a string
+// comparison, which is known exactly because it allocates nothing. `lua` must be idle.
 [[nodiscard]] inline bool knows_this_lua(lua_State* lua) {
   const std::string text(10'000, 'a');
   const auto steps = static_cast<std::int64_t>(steps_to_compare(text, text));

@@ -24,7 +24,7 @@
 
 namespace seshat::script::vm {
 
-// So many keys may collide without a charge.
+// Hash chains up to this length cost no extra steps.
 inline constexpr std::size_t kUsualChain = 16;
 // Lua follows __index and __newindex through this many tables.
 inline constexpr int kMaxMetatables = 100;
@@ -33,22 +33,22 @@ inline constexpr int kMaxMetatables = 100;
   return value.type == LUA_TTABLE ? reinterpret_cast<const Table*>(value.object) : nullptr;
 }
 
-// Looks keys up as Lua does, and adds up the steps of long chains.
+// Repeats Lua's table lookups, to add up the cost of long hash chains.
 class Lookups {
  public:
   explicit Lookups(lua_State* lua) : global_(*reinterpret_cast<const Thread*>(lua)->global) {}
 
   [[nodiscard]] std::uint64_t steps() const { return steps_; }
 
-  // Whether table[index] is not nil.
+  // Returns whether table[index] is not nil.
   bool has_item(const Table& table, std::int64_t index) {
     if (index >= 1 && index <= table.list_size) return table.list[index - 1].type != LUA_TNIL;
     return find(table, {{.number = static_cast<double>(index)}, LUA_TNUMBER}) != nullptr;
   }
-  // As luaH_getn().
+  // Adds the cost of `#table`, by searching for the end of the list as luaH_getn() does.
   void find_end(const Table& table) {
     std::int64_t last = table.list_size;
-    if (last > 0 && !has_item(table, last)) return;  // it searches only the list
+    if (last > 0 && !has_item(table, last)) return;  // Lua then searches only the array part
     std::int64_t after = last + 1;
     for (; has_item(table, after); after *= 2) {
       last = after;
@@ -61,11 +61,12 @@ class Lookups {
       (has_item(table, middle) ? last : after) = middle;
     }
   }
-  // For an instruction that may call any metamethod of this value.
+  // Adds the cost of looking up every metamethod of `value`.
   void find_metamethods(const Value& value) {
     for (const Header* name : global_.metamethod_names) (void)metamethod(value, name);
   }
-  // Calls visit(table) for the tables in which value[key] is looked for, or stored.
+  // Calls visit(table) for each table in the __index chain that starts at `value`. If `stores` is
+  // set, follows __newindex instead.
   template <class Visit>
   void follow(const Value& value, bool stores, Visit visit) {
     const Value* next = &value;
@@ -75,7 +76,7 @@ class Lookups {
       next = metamethod(*next, global_.metamethod_names[stores ? 1 : 0]);
     }
   }
-  // For value[key], after the first table.
+  // Adds the cost of looking up `key` in the tables that `value` inherits from through metatables.
   void find_inherited(const Value& value, const Value& key, bool stores) {
     constexpr std::uint64_t kStepsPerTable = 4;
     int tables = 0;
@@ -88,7 +89,7 @@ class Lookups {
 
  private:
   void count(std::size_t keys) { steps_ += keys > kUsualChain ? keys : 0; }
-  // Null: it is nil. `key` is a text, or a number other than 0.
+  // Returns table[key], or null if that is nil. `key` must be a string, or a number other than 0.
   const Value* find(const Table& table, const Value& key) {
     const Node* node = table.nodes + place_of(key, std::size_t{1} << table.header.log2_nodes);
     std::size_t keys = 0;
@@ -110,7 +111,8 @@ class Lookups {
   std::uint64_t steps_ = 0;
 };
 
-// The steps of the current instruction for the end of a list and for metatables. For hooks.
+// Returns what the current instruction costs for metatable lookups and for the length operator.
+// Call it only from a hook.
 [[nodiscard]] inline std::uint64_t steps_of_tables(lua_State* lua) {
   const Frame frame(lua);
   const Instruction now = frame.now();
@@ -139,8 +141,8 @@ class Lookups {
 
 // ---- Tables that grow ---------------------------------------------------------------------------
 
-// The table for which Lua allocates new nodes now; null: there is none. Its search for a free node
-// has just passed the first one.
+// Returns the table that Lua is rehashing right now, or null. That table is recognized by its
+// `last_free`, which has moved below its first node.
 [[nodiscard]] inline const Table* growing_table(lua_State* lua) {
   const Table* found = nullptr;
   const auto look_at = [&](const Table& table) {
@@ -162,8 +164,8 @@ class Lookups {
   return found;
 }
 
-// The steps of collisions if a table moves its keys to this many nodes. Keys that were spread over
-// the old nodes may all collide in the new ones, so this must be known before Lua begins.
+// Returns the cost of the collisions when a table is rehashed into `nodes` nodes. Keys that did not
+// collide before may all collide then, so the cost must be known before Lua begins.
 [[nodiscard]] inline std::uint64_t steps_to_grow(const Table& table, std::size_t nodes) {
   std::vector<std::uint32_t> lengths(nodes);
   std::uint64_t steps = 0;
