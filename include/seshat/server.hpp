@@ -29,19 +29,19 @@ class Server {
   virtual ~Server() = default;
 
   // Serves until SIGTERM or SIGINT. Then it accepts no more clients, transfers leadership, and
-  // completes the requests under way, within a few seconds. Returns an error if the node had to
+  // completes the requests in flight, within a few seconds. Returns an error if the node had to
   // stop because its storage failed.
   [[nodiscard]] virtual Result<void> run() = 0;
 
   // ---- For programs that embed the server
-  // `answer` gets the replies to `requests` (RESP) on the event loop. If the server ends first, it
-  // is destroyed without being called.
+  // Executes `requests` (RESP), and calls `answer` with the replies on the event loop. If the
+  // server ends first, `answer` is destroyed without being called.
   virtual void execute(std::string requests, Answer answer) = 0;
   // Ends run(), as SIGTERM does.
   virtual void stop() = 0;
 };
 
-// As load_settings(), and also checks client.acl_file, which needs the server's table of commands.
+// Calls load_settings(), and also checks client.acl_file, which needs the server's command table.
 template <class = void>
 [[nodiscard]] Settings load_server_settings(const Arguments& arguments,
                                             const Environment& environment);

@@ -28,8 +28,8 @@
 
 namespace seshat {
 
-// The host of "host:port", without the brackets and zone of an IPv6 address. An IPv4 address that
-// is mapped into IPv6 is returned as IPv4.
+// Returns the host of "host:port", without the brackets and zone of an IPv6 address. An IPv4
+// address that is mapped into IPv6 is returned as IPv4.
 [[nodiscard]] inline std::string_view peer_host(std::string_view address) {
   std::string_view host = address.substr(0, std::min(address.rfind(':'), address.size()));
   if (host.starts_with('[') && host.ends_with(']')) host = host.substr(1, host.size() - 2);
@@ -38,9 +38,9 @@ namespace seshat {
   return host.starts_with(kMapped) ? host.substr(kMapped.size()) : host;
 }
 
-// Whether a client runs on this machine: it connects over loopback, or from an address of this
-// machine to the same address. Both addresses come from the kernel, which does not accept such
-// packets from the network. So they can't be forged.
+// Returns whether a client runs on this machine: both ends of its connection are loopback
+// addresses, or the same address. This can't be forged, because the kernel does not accept such
+// packets from the network.
 [[nodiscard]] inline bool comes_from_here(std::string_view address,
                                           std::string_view local_address) {
   const std::string_view client = peer_host(address);
@@ -54,11 +54,11 @@ namespace seshat {
 
 using acl::kDefaultUser;
 
-// Texts of Redis.
+// Error messages, worded as in Redis.
 inline constexpr std::string_view kNoAuthText = "NOAUTH Authentication required.";
 inline constexpr std::string_view kWrongPassText =
     "WRONGPASS invalid username-password pair or user is disabled.";
-// Redis' explanation, with the names of Seshat's settings.
+// The error message of protected mode: that of Redis, with the names of Seshat's settings.
 inline constexpr std::string_view kDeniedText =
     "DENIED Seshat is running in protected mode because protected mode is enabled and no password "
     "is set for the default user. In this mode connections are only accepted from the machine that "
@@ -80,7 +80,7 @@ class AclLog {
     std::string_view context;  // "toplevel", "multi" or "lua"
     std::string object;        // the command, key or channel
     std::string user;
-    std::string client;  // the latest one, as in CLIENT LIST
+    std::string client;  // the most recently refused client, as a line of CLIENT LIST
     std::uint64_t at_ms = 0;
     std::uint64_t count = 1;
     std::uint64_t id = 0;
@@ -90,7 +90,7 @@ class AclLog {
 
   void add(Entry entry) {
     ++counts_[entry.reason];
-    // Clients choose these texts. resize() would keep their memory.
+    // Truncate the strings that clients control. resize() would not free the excess memory.
     for (std::string* text : {&entry.object, &entry.user}) {
       if (text->size() > kMaxTextBytes) *text = text->substr(0, kMaxTextBytes);
     }
@@ -111,9 +111,9 @@ class AclLog {
     if (entries_.size() > kMaxEntries) entries_.pop_back();
   }
   void clear() { entries_.clear(); }
-  // The latest one first.
+  // Returns the entries, newest first.
   [[nodiscard]] const std::deque<Entry>& entries() const { return entries_; }
-  // How many entries were added with this reason. clear() does not change it.
+  // Returns how many entries were added with this reason. clear() does not reset the count.
   [[nodiscard]] std::uint64_t count(std::string_view reason) const {
     const auto found = counts_.find(reason);
     return found == counts_.end() ? 0 : found->second;
@@ -122,7 +122,8 @@ class AclLog {
 
  private:
   static constexpr std::uint64_t kSameForMs = 60'000;
-  static constexpr std::size_t kCompared = 10;  // only the latest ones, so that add() is quick
+  // add() looks for a duplicate only among this many recent entries, so that it stays fast.
+  static constexpr std::size_t kCompared = 10;
   static constexpr std::size_t kMaxTextBytes = 1024;
 
   std::deque<Entry> entries_;
@@ -132,25 +133,25 @@ class AclLog {
 
 class AccessControl {
  public:
-  // Can be changed at any time.
-  std::string password;  // of the default user on this node; empty: none
+  // These fields may be changed at any time.
+  std::string password;  // the default user's password on this node; empty: none
   bool protected_mode = true;
   Users users;
   AclLog acl_log;
 
-  // This node is new, and will probably know the users of its cluster soon. Requests that newcomers
-  // may not send wait for that. The server sets this.
+  // Whether this node is new, and expects to learn the cluster's users soon. Until then, requests
+  // that new clients are not permitted to send are delayed. The server sets this.
   bool awaits_users = false;
 
-  // Whether new clients have to log in.
+  // Returns whether new clients have to log in.
   [[nodiscard]] bool needs_password() const {
     const acl::User& user = users.default_account().user;
     return !password.empty() || !user.has_no_password || !user.is_on;
   }
-  // Returns null if the user does not exist, is off, or has another password. If a user has no
-  // password, any is accepted, as in Redis, so that clients that always send one can connect. The
-  // password is also hashed if the user does not exist. Otherwise the time would tell which names
-  // exist.
+  // Checks the password `given`, and returns the user's account. Returns null if the user does not
+  // exist, is disabled, or has another password. If a user has no password, any is accepted, as in
+  // Redis, so that clients that always send one can connect. The password is hashed even for an
+  // unknown user, so that the timing does not reveal which names exist.
   [[nodiscard]] const Account* log_in(std::string_view user, std::string_view given) const {
     static const acl::User kNobody;
     const Account* account = users.find(user);
@@ -162,14 +163,14 @@ class AccessControl {
     }
     return is_right ? account : nullptr;
   }
-  // Whether protected mode refuses this client.
+  // Returns whether protected mode refuses this client.
   [[nodiscard]] bool refuses(std::string_view address, std::string_view local_address) const {
     return protected_mode && !needs_password() && !comes_from_here(address, local_address);
   }
 
   // ---- CLIENT PAUSE
   enum class Pause : std::uint8_t { kNone, kWrites, kAll };
-  // Of two pauses that overlap, the stricter one and the later end apply, as in Redis.
+  // Pauses clients. If a pause is active, the stricter mode and the later end apply, as in Redis.
   void pause(Pause what, std::uint64_t until_ms, std::uint64_t now_ms) {
     if (is_paused() && paused_until_ms_ > now_ms) {
       what = std::max(what, pause_);
@@ -186,8 +187,8 @@ class AccessControl {
   }
 
   // ---- Elections
-  // This node can't reach a leader, but an election should end soon. Requests that it would forward
-  // wait. The server sets this.
+  // Whether this node can't reach a leader, but expects an election to end soon. Until then,
+  // requests that it would forward are delayed. The server sets this.
   bool awaits_leader = false;
 
  private:

@@ -47,7 +47,7 @@ inline std::string public_arguments(std::string_view name, Args args) {
 
 }  // namespace audit_detail
 
-// Logs the request if it is one of these commands. `args` is empty if a script has called it.
+// Logs the request if its command is an audited one. `args` is empty for a call from a script.
 inline void audit(const ServerControl& server, const Session& session, std::uint32_t database,
                   const Command& command, Args args) {
   constexpr auto kNames = std::to_array<std::string_view>(

@@ -36,7 +36,7 @@
 
 namespace seshat {
 
-// Why a request ends without what it has waited for.
+// The reason why a blocked request ends without an element.
 enum class WaitEnd : std::uint8_t {
   kTimeout,
   kUnblocked,   // CLIENT UNBLOCK ERROR
@@ -46,12 +46,13 @@ enum class WaitEnd : std::uint8_t {
 
 class BlockedRequest {
  public:
-  // Runs the request again. found_nothing() or remove() follows, perhaps before this returns.
+  // Runs the request again. The request then calls found_nothing() or remove() of BlockedClients,
+  // possibly before wake() returns.
   virtual void wake() = 0;
-  // Answers the request. remove() follows before this returns.
+  // Answers the request without an element. Calls BlockedClients::remove() before it returns.
   virtual void give_up(WaitEnd why) = 0;
   [[nodiscard]] virtual std::uint64_t client_id() const = 0;
-  // Whether only another node can serve it now.
+  // Returns whether only another node can serve the request now.
   [[nodiscard]] virtual bool must_leave() const = 0;
 
  protected:
@@ -60,14 +61,14 @@ class BlockedRequest {
 
 struct AwaitedKeys {
   GroupId group;
-  std::uint32_t database = 0;  // that the client has selected
+  std::uint32_t database = 0;  // the database that the client has selected
   std::vector<std::string> keys;
-  std::optional<std::uint64_t> until_ms = {};  // nullopt: forever
-  bool takes = true;                           // it removes what it gets; false: a read
-  // Requests with different texts do not compete: they wait for different types, or in different
-  // consumer groups.
+  std::optional<std::uint64_t> until_ms = {};  // deadline; nullopt: wait forever
+  bool takes = true;                           // true if it removes elements; false for a read
+  // Requests compete for elements only if this label is equal. It differs if they wait for
+  // different types, or in different consumer groups.
   std::string shares_with = {};
-  std::optional<std::string> destination = {};  // of BLMOVE: the key that gets the element
+  std::optional<std::string> destination = {};  // for BLMOVE: the key that gets the element
 };
 
 class BlockedClients {
@@ -75,27 +76,29 @@ class BlockedClients {
   using Id = std::uint64_t;
 
   // ---- Requests
-  // The first attempt of the request begins. The request must live until remove().
+  // Registers a request as its first attempt begins. The request must live until remove().
   [[nodiscard]] Id add(BlockedRequest& request, AwaitedKeys awaited);
-  // The attempt has ended, and the request waits. `may_have_missed`: it may not have seen all that
-  // was reported since it began, because it was forwarded, or was a read. The request may end here.
+  // Blocks a request whose attempt found no element, or ends it if an end is pending. Set
+  // `may_have_missed` if the attempt was forwarded or was a read, and so may not have seen elements
+  // that arrived while it ran.
   void found_nothing(Id id, bool may_have_missed);
-  // Nothing was done, for a reason that will pass. The request tries again at this time.
+  // Schedules another attempt for time `ms`, after a temporary failure that had no effect.
   void retry_at(Id id, std::uint64_t ms);
-  // Its keys have moved.
+  // Records that the request's keys have moved to `group`.
   void set_group(Id id, GroupId group) {
     waiting_.at(id).awaited.group = group;
     redirects_.try_emplace(group);
   }
-  // The request is answered.
+  // Unregisters a request that was answered with `reply`. See found_nothing() for
+  // `may_have_missed`.
   void remove(Id id, std::string_view reply, bool may_have_missed);
-  // Ends the wait for this reason. An attempt under way is not interrupted, and may still succeed.
+  // Ends the wait of a request. An attempt in flight is not interrupted, and may still succeed.
   void end(Id id, WaitEnd why);
 
   // ---- Events
-  // A command that may add elements to this key was proposed. So the next request for the key is
-  // proposed directly after it, and both are committed together. If that request moves the element
-  // to another key, the next request for that key follows, and so on.
+  // Wakes the next request for `key` early, when a command that may add elements was just proposed.
+  // Both are then committed together. If the woken request moves the element to another key, the
+  // next request for that key follows, and so on.
   void expect(std::uint32_t database, std::string_view key) {
     if (waiting_.empty()) return;
     wake_one({database, std::string(key)});
@@ -103,18 +106,19 @@ class BlockedClients {
   }
   // Ends the request of this client, if it has one. Returns whether it was waiting.
   bool unblock(std::uint64_t client_id, WaitEnd why);
-  // Ends all requests, now and later.
+  // Ends all waiting requests, and any that would start to wait later.
   void stop();
-  // Call it in each iteration of the event loop. Returns whether requests were tried, which makes
-  // more work for the store.
+  // Wakes the requests whose keys gained elements, and handles timeouts and redirects. Call it in
+  // each iteration of the event loop. Returns whether requests were retried, which gives the store
+  // more work.
   bool serve(ReplicatedStore& store, std::uint64_t now_ms);
 
   // ---- State
-  // When to call serve() at the latest; nullopt: no request has a timeout.
+  // Returns the time by which serve() must be called, or nullopt if no timeout or retry is pending.
   [[nodiscard]] std::optional<std::uint64_t> due_ms() const {
     return due_.empty() ? std::nullopt : std::optional(due_.begin()->first);
   }
-  // Requests that wait or try again.
+  // Returns the number of blocked requests, including those with an attempt in flight.
   [[nodiscard]] std::size_t count() const { return waiting_.size(); }
 
  private:
@@ -123,15 +127,15 @@ class BlockedClients {
     BlockedRequest* request;
     AwaitedKeys awaited;
     bool is_trying = true;
-    // The key for which it tries, or will try again; nullopt: for any. No other request was woken
-    // for it.
+    // The key whose new element the current or next attempt should get; nullopt: any key. No other
+    // request was woken for that element.
     std::optional<Key> wanted = {};
-    bool is_dirty = false;            // one of its keys was reported while it tried
-    std::optional<WaitEnd> end = {};  // why it ends if it finds nothing
-    std::uint64_t due_ms = 0;         // in due_; 0: it is not there
+    bool is_dirty = false;            // an awaited key changed during the attempt
+    std::optional<WaitEnd> end = {};  // reason to end if the attempt finds nothing
+    std::uint64_t due_ms = 0;         // time of the request's entry in due_; 0: none
   };
-  // Requests that wait for one key and do not try now. By whether they take elements, and what they
-  // share.
+  // The requests that wait for one key and have no attempt in flight, grouped by their `takes` and
+  // `shares_with`.
   using Idle = std::map<std::pair<bool, std::string>, std::set<Id>>;
 
   void set_due(Id id, Waiting& waiting, std::uint64_t ms) {
@@ -141,7 +145,7 @@ class BlockedClients {
   }
   void set_trying(Id id, Waiting& waiting, bool is_trying);
   void start(Id id, const std::optional<Key>& wanted);
-  // Tries again for the same key.
+  // Starts another attempt of the request, for the key of its previous attempt.
   void start_again(Id id) {
     const auto found = waiting_.find(id);
     if (found != waiting_.end()) start(id, std::optional(found->second.wanted));
@@ -149,7 +153,8 @@ class BlockedClients {
   void wake(const Key& key, std::uint64_t elements);
   void wake_one(const Key& key);
   void wake_all(GroupId group);
-  // This ends, because a request that is trying is not woken again.
+  // Wakes the requests that wait for the destinations of BLMOVEs that were just proposed. The loop
+  // ends, because a request with an attempt in flight is not woken again.
   void follow_moves() {
     while (!destinations_.empty()) {
       for (const Key& key : std::exchange(destinations_, {})) wake_one(key);
@@ -158,17 +163,17 @@ class BlockedClients {
   void redirect(GroupId group);
   void expire(std::uint64_t now_ms);
 
-  std::map<Id, Waiting> waiting_;  // the longest waiting one first
+  std::map<Id, Waiting> waiting_;  // all requests, oldest first
   std::map<Key, Idle> idle_;
   std::set<Id> trying_;
   std::set<std::pair<std::uint64_t, Id>> due_;
-  // Whether each group redirected clients at the last call of serve(): those that can't be
-  // redirected (client.on_follower = "auto"), and the others.
+  // Whether each group redirected clients at the last serve(). Index 0 is for clients that can't
+  // follow redirects (client.on_follower = "auto"), index 1 for the others.
   std::map<GroupId, std::array<bool, 2>> redirects_;
-  // Left for serve(), because requests may end while this object calls them
+  // Work that is deferred to serve(), because requests may end while this object calls them.
   std::vector<Id> again_;
   std::vector<Key> left_over_;
-  std::vector<Key> destinations_;  // of attempts that were just proposed; see follow_moves()
+  std::vector<Key> destinations_;  // destination keys of BLMOVEs; see follow_moves()
   Id last_id_ = 0;
   bool has_tried_ = false;
   bool is_stopping_ = false;
@@ -180,8 +185,8 @@ class BlockedClients {
 
 namespace blocked_clients_detail {
 
-// Whether a reply has an element of this key. Replies with several parts name the key first: BLPOP.
-// Others belong to commands that wait for a single key: BLMOVE.
+// Returns whether a reply holds an element of `key`. An array or map reply (BLPOP) names its key
+// first. A bulk reply (BLMOVE) comes from a command that waits for a single key.
 inline bool is_from(std::string_view reply, std::string_view key) {
   const bool names_key = reply.starts_with('*') || reply.starts_with('%');
   while (reply.starts_with('*') || reply.starts_with('%')) {
@@ -206,7 +211,7 @@ inline BlockedClients::Id BlockedClients::add(BlockedRequest& request, AwaitedKe
   return id;
 }
 
-// Keys that a request names twice do no harm.
+// Moves a request between idle_ and trying_. The request may name a key twice.
 inline void BlockedClients::set_trying(Id id, Waiting& waiting, bool is_trying) {
   if (waiting.is_trying == is_trying) return;
   waiting.is_trying = is_trying;
@@ -311,7 +316,7 @@ inline void BlockedClients::wake(const Key& key, std::uint64_t elements) {
   for (const Id id : chosen) start(id, key);
 }
 
-// One of each consumer group.
+// Wakes the oldest idle request that takes elements from `key`, one for each `shares_with` label.
 inline void BlockedClients::wake_one(const Key& key) {
   const auto found = idle_.find(key);
   if (found == idle_.end()) return;

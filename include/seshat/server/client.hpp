@@ -44,9 +44,10 @@ class CountedBytes {
   std::size_t size_bytes_ = 0;
 };
 
-// Shared with the events of its socket, which may arrive after the client was removed from Clients.
+// The state of one client. Socket events share its ownership, because they may arrive after the
+// client was removed from Clients.
 struct Client final : ClientSocket {
-  // The most input that may wait in memory while its requests are delayed.
+  // The limit for buffered input while the client's requests are delayed.
   static constexpr std::size_t kMaxInputBytes = 4 << 20;
 
   Client(asio::ip::tcp::socket accepted, IoThread* owner, ConnectionHost& host,
@@ -59,12 +60,12 @@ struct Client final : ClientSocket {
   [[nodiscard]] std::uint64_t id() const { return connection.session().id; }
   [[nodiscard]] bool is_sending() const { return writing || !connection.output().empty(); }
 
-  // Whether it has logged in or need not do so. With TLS, it must also have sent something.
+  // Returns whether the client has logged in or need not. With TLS, it must also have sent data.
   [[nodiscard]] bool is_admitted() const {
     return !in_first_read && !is_refused && connection.session().authenticated;
   }
 
-  // Updates `memory`.
+  // Recomputes `memory` from the sizes of the client's buffers.
   void count_memory() {
     if (!reading) input_bytes = input.size();
     if (!writing && !in_first_read) sending_bytes = sending.capacity();
@@ -77,14 +78,14 @@ struct Client final : ClientSocket {
     input.resize(0);
     std::string().swap(sending);
   }
-  // Frees what only makes the next reply of an idle client faster.
+  // Frees the buffers that are kept only to make the next reply faster.
   void free_spare_memory() {
     if (!writing && !in_first_read) std::string().swap(sending);
     connection.give_back_memory();
     count_memory();
   }
-  // Returns whether what waits is above the hard limit, or has been above the soft limit for too
-  // long.
+  // Returns whether the unsent output is above the hard limit, or has been above the soft limit for
+  // too long.
   [[nodiscard]] bool check_output(const OutputLimit& limit, std::uint64_t now_ms) {
     const std::uint64_t waiting_bytes =
         connection.output_bytes() + sending_bytes + (shared ? shared->size() : 0);
@@ -94,29 +95,29 @@ struct Client final : ClientSocket {
     return (limit.hard_bytes != 0 && waiting_bytes > limit.hard_bytes) ||
            (is_over_soft && now_ms - over_soft_since_ms > limit.soft_secs * 1000);
   }
-  // Further requests must wait until replies have been sent. Small requests may cause large
-  // replies. A client that reads them slowly must not be disconnected for that, so its next
-  // requests wait until the write under way has ended. The node still reads from the client,
-  // because it may send all of its requests before it reads a reply. With TLS, such a read on an
-  // I/O thread may reallocate the input, so that requests can't wait in it.
+  // Returns whether further requests must wait until the write in flight has ended. Small requests
+  // may cause large replies, and a client that reads them slowly must not be disconnected for that.
+  // The node keeps reading, because the client may send all its requests before it reads a reply.
+  // Always false with TLS on an I/O thread: there, a read may reallocate the input buffer, so
+  // requests can't wait in it.
   [[nodiscard]] bool has_too_much_output() const {
     constexpr std::size_t kMaxOutputBytes = 4 << 20;
     const bool may_reallocate = tls && thread != nullptr;
     return writing && !may_reallocate && connection.output_bytes() >= kMaxOutputBytes &&
            unconsumed().size() < kMaxInputBytes;
   }
-  // The client waits for keys. A read must be under way, so that the node notices when it leaves.
-  // Its next requests wait in the input. With TLS on an I/O thread, the client is not read from
-  // while a request waits there (see above), so the node notices only after the wait that it has
-  // left.
+  // Returns whether to keep reading from a blocked client (BLPOP), to notice if it disconnects. Its
+  // next requests wait in the input buffer. With TLS on an I/O thread, a read may reallocate that
+  // buffer, so reading stops once a request waits there; a disconnect is then noticed only after
+  // the client is unblocked.
   [[nodiscard]] bool may_leave() const {
     const bool may_reallocate = tls && thread != nullptr;
     return connection.is_blocked() && unconsumed().size() < (may_reallocate ? 1 : kMaxInputBytes);
   }
 
-  // Does not read while the client has too many requests under way, so that TCP slows it down. After
-  // the last request that is executed (QUIT, or an error of the protocol), what the client sends is
-  // discarded: it may send everything before it reads a reply.
+  // Prepares the input buffer for a read, and returns whether to start one. Returns false while the
+  // client has too many requests in flight, so that TCP slows it down. After QUIT or a protocol
+  // error, input is read and discarded: the client may send everything before it reads a reply.
   [[nodiscard]] bool begin_read(bool saves_memory) {
     if (reading || closed || has_ended) return false;
     const bool discards = is_lingering || connection.closing();
@@ -137,8 +138,8 @@ struct Client final : ClientSocket {
     }
     // TLS holds a second, encrypted copy until it is sent.
     sending_bytes = sending.capacity() * (tls ? 2 : 1);
-    // A client that pools connections must see the end together with the last reply. Otherwise it may
-    // send another request on this connection.
+    // A client that pools connections must get the EOF together with the last reply. Otherwise it
+    // may send another request on this connection.
     finishes = connection.closing() && connection.idle() && connection.output().empty();
     stats.bytes_written += shared ? shared->size() : sending.size();
     ++stats.writes;
@@ -148,7 +149,8 @@ struct Client final : ClientSocket {
     asio::error_code ignored;
     return !unconsumed().empty() || socket.available(ignored) != 0;
   }
-  // A client that waits for a reply or for messages is not idle. One that does not read its replies is.
+  // Returns how long the client has been idle. Waiting for a reply or for Pub/Sub messages does not
+  // count as idle, but failing to read replies does.
   [[nodiscard]] std::uint64_t idle_ms(std::uint64_t now_ms) {
     if (connection.is_awaited() || connection.session().subscriber.has_any()) return 0;
     const std::uint64_t total = total_sent_bytes.load(std::memory_order_relaxed);
@@ -164,32 +166,33 @@ struct Client final : ClientSocket {
   }
 
   Connection connection;
-  CountedBytes memory;  // without text that is shared with other clients
-  // The buffer sizes before the current read or write, which owns the buffer.
+  CountedBytes memory;  // memory usage, without messages that are shared with other clients
+  // Cached sizes of `input` and `sending`, which must not be accessed during a read or write.
   std::size_t input_bytes = 0;
   std::size_t sending_bytes = 0;
 
   bool reading = false;
   bool writing = false;
-  bool in_first_read = false;     // with TLS, this includes the handshake, which uses `sending`
-  bool is_queued = false;         // to be served at the end of this iteration
-  bool is_delayed = false;        // see has_too_much_output()
-  bool is_refused = false;        // gets an error in place of its first reply
-  bool awaits_admission = false;  // it is in Clients::unauthenticated_
-  bool has_ended = false;         // sends nothing more, but may still read
-  bool is_lingering = false;      // see Clients::linger()
+  // With TLS, that read includes the handshake, which uses `sending`.
+  bool in_first_read = false;
+  bool is_queued = false;         // the client is served at the end of this loop iteration
+  bool is_delayed = false;        // its requests wait; see has_too_much_output()
+  bool is_refused = false;        // the client gets an error in place of its first reply
+  bool awaits_admission = false;  // the client is in Clients::unauthenticated_
+  bool has_ended = false;         // the client sends nothing more, but may still read
+  bool is_lingering = false;      // all replies are sent; see Clients::linger()
   bool closed = false;
-  std::uint64_t lingers_until_ms = 0;    // 0: the connection is not to be closed
+  std::uint64_t lingers_until_ms = 0;    // deadline for closing the connection; 0: none
   std::uint64_t last_io_ms = 0;          // when the client last sent bytes or read replies
   std::uint64_t seen_sent_bytes = 0;     // total_sent_bytes at the last check for idle clients
-  std::uint64_t over_soft_since_ms = 0;  // 0: replies are below the soft limit
+  std::uint64_t over_soft_since_ms = 0;  // when the output exceeded the soft limit; 0: it is below
 };
 using ClientPtr = std::shared_ptr<Client>;
 
 [[nodiscard]] inline kv::Limits client_limits(const Config& config, const RoutingTable& routing) {
   kv::Limits limits;
   limits.max_key_size_bytes = config.limits.max_key_size_bytes;
-  // SIGHUP may have changed one, and CONFIG SET the other.
+  // The two limits may conflict: SIGHUP may have changed one, and CONFIG SET the other.
   limits.max_value_size_bytes =
       std::min(config.limits.max_value_size_bytes, config.limits.max_request_size_bytes);
   limits.max_request_size_bytes = config.limits.max_request_size_bytes;

@@ -46,8 +46,8 @@ namespace seshat {
 struct ClientListener {
   explicit ClientListener(asio::io_context& io) : acceptor(io), spare_(io) {}
 
-  // Reserves the address. Clients can connect after open(). `key`: the name of the setting that has
-  // the address, for the error text.
+  // Binds to the address. Clients can connect only after open(). `key` names the setting that holds
+  // the address, for error messages.
   [[nodiscard]] Result<void> bind(const std::string& host, std::uint64_t port,
                                   const std::string& key);
   [[nodiscard]] Result<void> open() {
@@ -64,7 +64,7 @@ struct ClientListener {
     acceptor.accept(socket, error);
     return socket;
   }
-  // The client disconnected before it was accepted. Wait for the next one.
+  // Returns whether accept() failed only because no client is waiting any more.
   [[nodiscard]] static bool is_gone(const asio::error_code& error) {
     return error == asio::error::would_block || error == asio::error::connection_aborted;
   }
@@ -114,31 +114,32 @@ struct ClientSocket : WatchedSocket {
     return {input.data() + input_begin, input_end - input_begin};
   }
 
-  IoThread* thread;  // uses the socket; null: the event loop does
+  IoThread* thread;  // the thread that serves the socket; null: the event loop
   InputBuffer input;
   std::size_t input_begin = 0;
   std::size_t input_end = 0;
   std::string sending;
-  // Sent instead of `sending` if it is set. Without TLS only, which encrypts in place.
+  // A message shared with other clients, which is sent instead of `sending` if set. Never set with
+  // TLS, which encrypts in place.
   std::shared_ptr<const std::string> shared;
-  std::size_t sent = 0;  // how many bytes of `sending` or `shared`
-  // Since the client connected. Any thread may read this.
+  std::size_t sent = 0;  // bytes of `sending` or `shared` that were sent so far
+  // Bytes sent since the client connected. Any thread may read this.
   std::atomic<std::uint64_t> total_sent_bytes{0};
   std::unique_ptr<tls::Session> tls;  // null: no TLS
-  bool finishes = false;              // set before write(): finish() is called right after it
+  bool finishes = false;              // set it before write() to have finish() called afterwards
 
-  // For ClientSockets only
-  bool is_readable = false;     // a read may find more
-  bool stays_readable = false;  // a short read does not mean that nothing is left
-  bool reads = false;           // a read is under way
-  bool writes = false;          // a write is under way
+  // Only ClientSockets uses the fields below.
+  bool is_readable = false;     // the socket may have unread bytes
+  bool stays_readable = false;  // the socket may have more bytes even after a short read
+  bool reads = false;           // a read is in flight
+  bool writes = false;          // a write is in flight
   bool has_finished = false;    // finish() was called
-  bool in_handshake = false;    // the write under way belongs to the handshake of a read
+  bool in_handshake = false;    // the write in flight is part of the TLS handshake
 };
 
-// Makes room in the input for a read. What is left of the input is the beginning of a request.
+// Makes room in the input buffer for a read. Keeps unconsumed bytes, such as a partial request.
 void make_room(ClientSocket& client);
-// Shrinks the input to the size that it has for a new client. Nothing in it may be unconsumed.
+// Shrinks the input buffer to its initial size. All input must have been consumed.
 void shrink_input(ClientSocket& client);
 
 // A completed read, write or close.
@@ -152,35 +153,35 @@ struct SocketEvent {
 
 class ClientSockets {
  public:
-  // `io`: the event loop's. It is woken when take() has something to do.
+  // `io` is the context of the event loop, which is woken when take() has work.
   explicit ClientSockets(asio::io_context& io) : watch_(io) {}
 
-  // Sockets must be accepted in this context, and must not block.
+  // Returns the context in which sockets must be accepted. They must be non-blocking.
   [[nodiscard]] asio::io_context& context() { return watch_.context(); }
 
-  // Call make_room() first. A kRead event follows when bytes have arrived at input_end, or when the
-  // read has failed. If the client broke TLS, the error is invalid_argument and tls->problem()
-  // explains it.
+  // Starts a read; call make_room() first. A kRead event follows when bytes have arrived at
+  // input_end, or when the read has failed. After a TLS protocol error, the error is
+  // invalid_argument, and tls->problem() explains it.
   void read(ClientSocket& client);
   // Sends `sending` or `shared`. Returns true if the write has ended, with everything sent or with
   // `error`. Otherwise a kWritten event follows when everything was sent.
   [[nodiscard]] bool write(ClientSocket& client, asio::error_code& error);
   // Shuts down the sending side of the connection. The client can still send.
   void finish(ClientSocket& client);
-  // A read or write that is under way ends with an error.
+  // Closes the socket. A read or write in flight ends with an error.
   void close(ClientSocket& client);
 
   // Performs the reads and writes that are possible now, and appends the completed ones to
   // `events`.
   void take(std::vector<SocketEvent>& events);
-  // Whether take() has work for which the loop may not be woken.
+  // Returns whether take() has work that might not wake the event loop.
   [[nodiscard]] bool is_ready() const { return !ready_.empty() || !ended_.empty(); }
   [[nodiscard]] const SocketWatch& watch() const { return watch_; }
-  // Adds an event of the caller's to those of the next take().
+  // Queues an event for the next take() to return.
   void add_event(SocketEvent event) { ended_.push_back(std::move(event)); }
 
  private:
-  // per take(), for sockets that the system does not report
+  // The maximum number of sockets in ready_ that one take() reads from.
   static constexpr std::size_t kMaxReads = 256;
 
   void continue_read(ClientSocket& client);
@@ -196,7 +197,7 @@ class ClientSockets {
   void end_write(ClientSocket& client, const asio::error_code& error);
 
   SocketWatch watch_;
-  std::vector<std::shared_ptr<ClientSocket>> ready_;  // may be read from without waiting
+  std::vector<std::shared_ptr<ClientSocket>> ready_;  // sockets that can be read without waiting
   std::vector<std::shared_ptr<ClientSocket>> taken_;  // swapped with ready_, to reuse its memory
   std::vector<SocketEvent> ended_;
 };
@@ -207,7 +208,7 @@ class ClientSockets {
 
 namespace client_sockets_detail {
 
-// Many clients send little and are idle for long. A client that fills its buffer gets a larger one.
+// Input buffers start small, because many clients send little. A buffer grows once it is filled.
 inline constexpr std::size_t kFirstReadSizeBytes = 1024;
 inline constexpr std::size_t kUsualReadSizeBytes = 16 * 1024;
 // Buffers larger than this are freed when they are empty.
@@ -228,7 +229,8 @@ inline void make_room(ClientSocket& client) {
     client.input.resize(detail::kUsualReadSizeBytes);
   }
   if (client.input_end < client.input.size()) return;
-  // Full: move the rest to the front. If that rest fills most of the buffer, double the buffer.
+  // The buffer is full: move the unconsumed bytes to the front, and grow it to at least twice their
+  // size.
   client.input.move_to_front(client.input_begin, client.input_end);
   client.input_end -= client.input_begin;
   client.input_begin = 0;
@@ -248,7 +250,7 @@ inline std::shared_ptr<ClientSocket> pointer_to(ClientSocket& client) {
 
 // Sends TLS's close_notify or alert, if the socket takes it at once.
 inline void end_tls(ClientSocket& client) {
-  if (client.sent < client.sending.size()) return;  // it would be inside an encrypted record
+  if (client.sent < client.sending.size()) return;  // a TLS record is only partly sent
   client.tls->close();
   if (client.tls->output().empty()) return;
   asio::error_code ignored;
@@ -256,7 +258,7 @@ inline void end_tls(ClientSocket& client) {
   client.tls->output().clear();
 }
 
-// Sends as much as the socket takes at once. Returns whether that was all.
+// Sends as much as the socket takes without blocking. Returns whether everything is sent.
 inline bool send_some(ClientSocket& client, asio::error_code& error) {
   const std::string& bytes = client.shared ? *client.shared : client.sending;
   const std::size_t size = client.socket.write_some(
@@ -332,7 +334,7 @@ inline void ClientSockets::take(std::vector<SocketEvent>& events) {
   ended_.clear();
 }
 
-// Makes one read for each take(), so that a client that always has more leaves time for others.
+// Reads from the socket once. One read per take() keeps a busy client from starving the others.
 inline void ClientSockets::continue_read(ClientSocket& client) {
   if (!client.reads || client.in_handshake) return;
   if (client.tls && client.tls->has_ended()) return end_read(client, asio::error::eof);
@@ -341,14 +343,13 @@ inline void ClientSockets::continue_read(ClientSocket& client) {
   const std::size_t size =
       client.socket.read_some(asio::buffer(client.input.data() + client.input_end, room), error);
   const bool was_empty = error == asio::error::would_block;
-  // A read that does not fill the buffer usually has everything, and the system reports what comes
-  // later.
+  // A short read has usually drained the socket, and the kernel reports any bytes that come later.
   client.is_readable = !was_empty && (size == room || client.stays_readable);
   if (was_empty) return await(client, Awaited::kBytes);
   error ? end_read(client, error) : handle_bytes(client, size);
 }
 
-// The bytes are at input_end. Decrypted bytes replace encrypted ones.
+// Handles `size` bytes that were just read at input_end. With TLS, decrypts them in place.
 inline void ClientSockets::handle_bytes(ClientSocket& client, std::size_t size) {
   if (!client.tls) return end_read(client, {}, size);
   using Status = tls::Session::Status;
@@ -360,7 +361,7 @@ inline void ClientSockets::handle_bytes(ClientSocket& client, std::size_t size) 
   if (opened > 0) return end_read(client, {}, opened);
   if (status == Status::kClosed) return end_read(client, asio::error::eof);
   if (status == Status::kFailed) return end_read(client, asio::error::invalid_argument);
-  // Also if these bytes ended the handshake: in TLS 1.2 the server sends its last message.
+  // Even if these bytes completed the handshake, a TLS 1.2 server must still send its last message.
   was_established ? read(client) : continue_handshake(client);
 }
 
@@ -419,13 +420,13 @@ inline Result<void> ClientListener::bind(const std::string& host, std::uint64_t 
   return result(error);
 }
 
-// Both ends of a connection.
+// The addresses of both ends of a connection.
 struct Addresses {
   std::string peer;
   std::string local;
 };
 
-// nullopt: the client has disconnected, and the system has forgotten its address.
+// Returns the addresses of a connection, or nullopt if the client has already disconnected.
 [[nodiscard]] inline std::optional<Addresses> addresses_of(const asio::ip::tcp::socket& socket) {
   const auto text = [](const asio::ip::tcp::endpoint& endpoint) {
     asio::ip::address address = endpoint.address();
@@ -435,7 +436,7 @@ struct Addresses {
     }
     return join_address(address.to_string(), endpoint.port());
   };
-  asio::error_code error;  // every call sets it, also on success
+  asio::error_code error;  // each call overwrites it, even on success
   const asio::ip::tcp::endpoint peer = socket.remote_endpoint(error);
   if (error) return std::nullopt;
   const asio::ip::tcp::endpoint local = socket.local_endpoint(error);

@@ -70,25 +70,25 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     EventLoop& loop;
     ReplicatedStore& store;
     ServerControl& control;
-    const Credentials& credentials;  // for new connections
+    const Credentials& credentials;  // TLS settings for new connections
     const Logger& logger;
   };
 
-  // Takes the sizes that requests may have from `config`.
   Clients(Environment environment, const Config& config);
   ~Clients() override;
   Clients(const Clients&) = delete;
   Clients& operator=(const Clients&) = delete;
 
-  // Takes the limits that can change while the node runs from `config`.
+  // Applies the limits in `config` that can change while the node runs.
   void use(const Config& config);
-  // Clients from before the first map may have been told of other databases and slots.
+  // Adopts a new shard map. If it is the first and has several shards, disconnects all clients,
+  // because they may have been given wrong databases and slots.
   void use_map(const Config& config, bool is_first) {
     limits_ = client_limits(config, store().routing());
     if (!is_first || store().routing().has_one_owner()) return end_moved_subscriptions();
     for (const ClientPtr& client : open_clients()) close(client);
   }
-  // Call it when a shard has another leader.
+  // Ends the shard subscriptions that must move to another node. Call it after a leader change.
   void end_moved_subscriptions() {
     for (const ClientPtr& client : open_clients()) client->connection.end_moved_subscriptions();
   }
@@ -98,7 +98,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   // ---- Iterations of the event loop
   // Accepts the next client, if one is waiting.
   void accept(ClientListener& listener, bool by_tls, asio::error_code& error);
-  // Requests of the program that embeds the server.
+  // Executes requests of the program that embeds the server.
   void execute(std::string requests, InProcessClients::Answer answer) {
     in_process_.execute(std::move(requests), resp_limits_, std::move(answer));
   }
@@ -106,7 +106,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   void serve_sockets() { threads_.serve_sockets(); }
   // Executes the remaining requests and sends replies.
   void serve();
-  // Call it after serve(), and after everything that may cause further replies.
+  // Retries blocked requests and sends invalidations. Call it after all that may cause replies.
   void end_iteration();
   // Closes the connections of clients that were sent everything, but have not disconnected.
   void tick() {
@@ -114,10 +114,9 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
       close(ClientPtr(lingering_.front()));
     }
   }
-  // Tries requests again that wait for the end of a pause, for room in the Raft log, or for
-  // messages of other nodes.
+  // Retries requests that wait for a pause to end, for room in the Raft log, or for other nodes.
   void resume_paused();
-  // See MessageBacklog::Send.
+  // Sends a Pub/Sub message to the clients in `ids`. Returns how many of them get it.
   std::size_t send_message(const PublishedMessage& message, const std::string* pattern,
                            const Subscriptions::ClientIds& ids);
 
@@ -132,32 +131,31 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     return blocked_.unblock(client_id, with_error ? WaitEnd::kUnblocked : WaitEnd::kTimeout);
   }
   void pause_changed();
-  // The section "clients" of INFO.
+  // Appends the "clients" section of INFO.
   void append_info(std::string& out) const {
     append_clients_info(clients_, max_clients_, blocked_.count(), environment_.control, out);
   }
   [[nodiscard]] std::size_t max_clients() const { return max_clients_; }
   [[nodiscard]] std::size_t count() const { return clients_.size(); }
-  // Those that wait for keys.
   [[nodiscard]] std::size_t blocked_count() const { return blocked_.count(); }
   [[nodiscard]] bool has_io_threads() const { return threads_.count() > 0; }
 
-  // Any thread.
+  // Returns the memory usage of all clients. Any thread may call it.
   [[nodiscard]] std::uint64_t memory_bytes() const {
     return memory_bytes_.load(std::memory_order_relaxed);
   }
 
   // ---- Stopping
-  // Requests are still read and answered. Those that would wait are refused.
+  // Starts the shutdown. Requests are still served, but those that would wait are refused.
   void begin_shutdown() {
     is_stopping_ = true;
     idle_timer_.stop();
     blocked_.stop();
     resume_paused();
   }
-  // Call it with each tick, once the node has nothing left to do. If a connection ended while a
-  // request was on its way, the client could not know the outcome. So a connection ends together
-  // with its next reply, or when the client has been silent for kSilenceMs.
+  // Ends each connection with its next reply, or once the client has been silent for kSilenceMs.
+  // Closing at once could leave a client unsure of a request's outcome. During shutdown, call it on
+  // each tick once the node has no work left.
   void end_connections() {
     ends_connections_ = true;
     for (const ClientPtr& client : open_clients()) {
@@ -167,7 +165,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
       enqueue(client);
     }
   }
-  // Whether every request is answered, and every client has had the time to read its replies.
+  // Returns whether all requests are answered, and all clients had time to read their replies.
   [[nodiscard]] bool have_left() const {
     const auto awaits_exit = [](const auto& entry) {
       const Client& client = *entry.second;
@@ -178,7 +176,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     return std::ranges::all_of(clients_, awaits_exit) &&
            std::ranges::all_of(lingering_, has_left) && in_process_.idle();
   }
-  // Afterwards the event loop uses all sockets, including those of I/O threads.
+  // Stops the I/O threads. The event loop takes over their sockets.
   void stop_io_threads() {
     threads_.stop();
     for (const auto& [id, client] : clients_) client->thread = nullptr;
@@ -203,14 +201,14 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
  private:
   using Tcp = asio::ip::tcp;
 
-  static constexpr std::uint64_t kHandshakeTimeoutMs = 10'000;  // from accept() on
+  static constexpr std::uint64_t kHandshakeTimeoutMs = 10'000;  // measured from accept()
   // Refused clients use resources during their TLS handshake, so their number is limited.
   static constexpr std::size_t kMaxHandshakesOfRefused = 64;
   static constexpr std::uint64_t kLingerTimeoutMs = 10'000;
   static constexpr std::uint64_t kSilenceMs = 200;  // see end_connections()
   static constexpr std::string_view kTooManyText = "ERR max number of clients reached";
   static constexpr std::size_t kMaxReplyBytes = 256U << 20;
-  static constexpr std::uint64_t kMaxWaitForUsersMs = 3000;  // after the first election
+  static constexpr std::uint64_t kMaxWaitForUsersMs = 3000;  // measured from the first election
 
   // Accepting
   void add(Tcp::socket socket, IoThread* thread, bool by_tls);
@@ -218,8 +216,8 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   void forget_unauthenticated(Client& client) {
     if (std::exchange(client.awaits_admission, false)) unauthenticated_.remove(client.id());
   }
-  // The first read includes the handshake. A client that is refused has the same time to send a
-  // request and read the error.
+  // Starts a TLS session and its timeout; the first read performs the handshake. A refused client
+  // must also send a request and read the error within this timeout.
   void start_handshake(const ClientPtr& client) {
     client->tls = std::make_unique<tls::Session>(*environment_.credentials.clients);
     client->in_first_read = true;
@@ -240,7 +238,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
       threads_.read(client);
   }
   void handle_read(const ClientPtr& client, const asio::error_code& error, std::size_t size);
-  // For writes that had to wait for the client or were made by an I/O thread.
+  // Completes a write that had to wait for the client, or was made by an I/O thread.
   void handle_written(const ClientPtr& client, const asio::error_code& error) {
     client->writing = false;
     client->shared.reset();
@@ -271,15 +269,15 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     const bool is_gone = found == clients_.end() || found->second->connection.closing();
     return is_gone ? nullptr : &found->second->connection;
   }
-  // Counts the text once in memory_bytes(), however many clients it waits for.
+  // Wraps `text` for sending to many clients, so that it counts only once in memory_bytes().
   [[nodiscard]] SharedText shared(std::string text) override;
 
-  // Ending
+  // Closing connections
   [[nodiscard]] bool is_silent(const Client& client) const {
     return now_ms() >= client.last_io_ms + kSilenceMs;
   }
   void linger(const ClientPtr& client);
-  // Reading or writing has failed, perhaps because the client broke TLS.
+  // Closes a connection after a failed read or write, and logs the TLS error, if any.
   void close_broken(const ClientPtr& client) {
     const std::string problem = client->tls ? client->tls->problem() : std::string();
     if (!client->closed && !problem.empty())
@@ -317,7 +315,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
 
   std::uint64_t users_awaited_until_ms_ = 0;  // see AccessControl::awaits_users; 0: not set yet
 
-  // Changed by use()
+  // Limits that use() updates
   std::size_t max_clients_ = 0;
   std::uint64_t max_memory_bytes_ = 0;  // 0: no limit
   std::size_t max_reply_bytes_ = 0;
@@ -329,10 +327,10 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   HashMap<std::uint64_t, ClientPtr> clients_;  // by the id of the session
   std::uint64_t next_id_ = 1;
   UnauthenticatedConnections unauthenticated_;  // clients that are not admitted yet
-  std::vector<ClientPtr> queue_;                // to be served at the end of this iteration
+  std::vector<ClientPtr> queue_;                // clients to serve at the end of this iteration
   std::vector<ClientPtr> serving_;              // swapped with queue_, to reuse its memory
-  std::deque<ClientPtr> lingering_;             // not in clients_ any more; by lingers_until_ms
-  std::deque<std::pair<std::uint64_t, std::uint64_t>> handshakes_;  // when due, and the client's id
+  std::deque<ClientPtr> lingering_;             // closing clients, oldest first; not in clients_
+  std::deque<std::pair<std::uint64_t, std::uint64_t>> handshakes_;  // (deadline in ms, client id)
 
   InProcessClients in_process_{*this};
   RemoteReads remote_reads_{*this};
@@ -346,7 +344,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   LoopTimer blocked_timer_;
   bool is_stopping_ = false;
   bool ends_connections_ = false;
-  bool has_soft_excess_ = false;  // a client may be above its soft limit
+  bool has_soft_excess_ = false;  // some client's output may be above its soft limit
 };
 
 // =================================================================================================
@@ -370,7 +368,7 @@ inline Clients::Clients(Environment environment, const Config& config)
   threads_.start(config.node.threads - 1);
 }
 
-// The node is gone already, so no request may be executed any more.
+// Closes all sockets. The node is already destroyed, so no request may be executed any more.
 inline Clients::~Clients() {
   threads_.abandon();
   asio::error_code ignored;
@@ -386,7 +384,7 @@ inline void Clients::use(const Config& config) {
   max_memory_bytes_ = max_client_memory_bytes(config);
   output_limits_ = output_limits(config);
   idle_timeout_ms_ = config.client.timeout * 1000;
-  // A string that grows takes up to twice its size.
+  // A reply may use only half of a limit, because a growing string takes up to twice its size.
   max_reply_bytes_ = kMaxReplyBytes;
   for (const std::uint64_t limit : {max_memory_bytes_, output_limits_.normal.hard_bytes}) {
     if (limit != 0) max_reply_bytes_ = std::min<std::size_t>(max_reply_bytes_, limit / 2);
@@ -428,8 +426,8 @@ inline void Clients::renew_permissions() {
 
 // ---- Accepting ----------------------------------------------------------------------------------
 
-// The process may lack files although there is room for clients: its limit was lowered, or a program
-// that embeds the node has opened many.
+// File descriptors can run out below the client limit: the limit of the process may have been
+// lowered, or a program that embeds the node may have opened many files.
 inline void Clients::accept(ClientListener& listener, bool by_tls, asio::error_code& error) {
   IoThread* thread = threads_.thread_for_next(clients_.size());
   Tcp::socket socket = listener.accept(threads_.context(thread), error);
@@ -463,7 +461,7 @@ inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
     ++control().stats.connections_rejected;
     close(ClientPtr(clients_.at(*id)));
   }
-  // Between iterations, only requests of clients that have disconnected can exceed the memory.
+  // Here, memory is above its limit only if requests of disconnected clients still hold it.
   const bool too_many = clients_.size() >= max_clients_ || !has_memory();
   const bool refused = too_many || is_denied;
   if (refused) ++environment_.control.stats.connections_rejected;
@@ -471,8 +469,7 @@ inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
     return refuse(std::move(socket), thread, std::move(session),
                   too_many ? kTooManyText : kDeniedText);
   }
-  // An error can be sent by TLS only after the handshake. Redis too just closes the connection if
-  // there are too many clients.
+  // With TLS, sending an error needs a handshake. If overloaded, just disconnect, as Redis does.
   if (too_many || (refused && handshakes_.size() >= kMaxHandshakesOfRefused)) return;
   connection_commands::begin_as_default(session, access_);
   session.by_tls = by_tls;
@@ -490,7 +487,7 @@ inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
   read_next(client);
 }
 
-// Sends the reason before the client has sent a request, as Redis does.
+// Sends the error `why` and ends the connection without waiting for a request, as Redis does.
 inline void Clients::refuse(Tcp::socket socket, IoThread* thread, Session session,
                             std::string_view why) {
   const std::string text = "-" + std::string(why) + "\r\n";
@@ -554,7 +551,7 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
 
 // ---- Replying -----------------------------------------------------------------------------------
 
-// Returns whether requests were tried again. The node may then have more work in this iteration.
+// Serves blocked requests and sets their timer. Returns whether any request was retried.
 inline bool Clients::serve_blocked() {
   const bool has_tried = blocked_.serve(environment_.store, now_ms());
   if (const auto due_ms = blocked_.due_ms(); due_ms != blocked_due_ms_) {
@@ -582,8 +579,7 @@ inline void Clients::serve() {
   threads_.hand_over();
 }
 
-// A client that can continue at once does so in the next iteration, after the sockets of all
-// others.
+// A client that can continue at once does so in the next iteration, after all other sockets.
 inline void Clients::end_iteration() {
   const bool has_tried = serve_blocked();
   invalidations_.serve(environment_.store);
@@ -661,7 +657,7 @@ inline SharedText Clients::shared(std::string text) {
   });
 }
 
-// MONITOR. A client that does not read its lines is disconnected, because they have no other bound.
+// Sends new lines to MONITOR clients. Disconnects any that fall behind, to bound their memory.
 inline void Clients::send_monitored() {
   constexpr std::size_t kMaxWaitingBytes = 8 << 20;
   const std::string lines = environment_.control.monitor.take_lines();
@@ -683,9 +679,8 @@ inline void Clients::send_monitored() {
 
 // ---- Ending -------------------------------------------------------------------------------------
 
-// Every reply is sent, and the client will read the end of the stream after them. What it still
-// sends is read and discarded: if a connection is closed with unread bytes, the system resets it,
-// and the client may lose its last replies.
+// Half-closes a connection whose replies are all sent, then reads and discards further input.
+// Closing with unread bytes would reset the connection, and the client could lose its last replies.
 inline void Clients::linger(const ClientPtr& client) {
   forget_unauthenticated(*client);
   clients_.erase(client->id());
@@ -697,7 +692,7 @@ inline void Clients::linger(const ClientPtr& client) {
   read_next(client);
 }
 
-// The connection stays until all of its requests are answered, because their answers refer to it.
+// Closes the socket. The client stays in clients_ while unanswered requests still refer to it.
 inline void Clients::close(const ClientPtr& client) {
   if (client->closed) return;
   client->closed = true;
@@ -723,8 +718,8 @@ inline void Clients::check_memory(const ClientPtr& client) {
   if (!has_memory()) evict();
 }
 
-// Disconnects the clients that hold most memory, as Redis does, until a sixteenth of the limit is
-// free. So this is needed less often.
+// Disconnects the clients that use the most memory, as Redis does. Continues until a sixteenth of
+// the limit is free, so that eviction is needed less often.
 inline void Clients::evict() {
   std::vector<ClientPtr> clients = open_clients();
   for (const ClientPtr& client : clients) client->free_spare_memory();
@@ -740,7 +735,7 @@ inline void Clients::evict() {
   }
 }
 
-// A node without these limits is not woken for them.
+// Checks the idle timeout and the soft output limits once a second, as long as either applies.
 inline void Clients::schedule_idle_check() {
   idle_timer_.stop();
   if ((idle_timeout_ms_ == 0 && !has_soft_excess_) || is_stopping_) return;
@@ -778,8 +773,8 @@ inline void Clients::pause_changed() {
   });
 }
 
-// A request that still has to wait is paused again. The first client may use up what all have waited
-// for, so the one that has waited longest comes first.
+// Resumes the longest-waiting client first, because it may use up the resource that all wait for. A
+// request that still has to wait is paused again.
 inline void Clients::resume_paused() {
   in_process_.pause_changed();
   std::vector<ClientPtr> paused;

@@ -53,14 +53,14 @@ CommandTable all_commands() {
   return server_detail::index().all();
 }
 
-// The command or subcommand that a request names, whether it may run or not; nullptr: none exists.
+// Returns the command or subcommand that a request names, even if it may not run; null if unknown.
 [[nodiscard]] inline const Command* named_command(Args args) {
   return server_detail::index().find(args);
 }
 
-// The command or subcommand that a request names, if it may run: it exists, it has the right number
-// of arguments of allowed sizes, and the client is authenticated. nullptr: an error was written to
-// `reply`, or the HELP of a command with subcommands.
+// Validates a request, and returns its command or subcommand. The command must exist, its arguments
+// must have an allowed number and size, and the client must be authenticated. Returns null after
+// writing an error, or the answer to a HELP subcommand, to `reply`.
 [[nodiscard]] inline const Command* check_request(Args args, const kv::Limits& limits,
                                                   const Session& session, resp::Writer& reply) {
   const auto refuse = [&](std::string_view text) -> const Command* {

@@ -6,10 +6,10 @@
 //             resp.hpp  commands.hpp, and may it run now? reply_queue.hpp
 //                                 executor.hpp: routes the request to the group that has its keys
 //
-// A request that may not run yet (server/requests/admission.hpp) stays in the input and is parsed again
-// later.
+// A request that may not run yet (server/requests/admission.hpp) stays in the input and is
+// parsed again later.
 //
-// Bounds:  the requests under way and the size of their possible replies. The server does not read
+// Bounds:  the requests in flight and the size of their possible replies. The server does not read
 //          from a client that exceeds a bound. Output that a client does not read has no bound
 //          here: the server looks at memory_bytes().
 // Threads: the event loop. This never touches a socket: server/clients.hpp moves the bytes.
@@ -67,8 +67,8 @@ class Connection {
     std::uint64_t now_us = server_.now_us();
     const std::uint64_t turn_ends_us = now_us + kTurnUs;
     while (may_consume()) {
-      // After a full block, other clients are served, and the server checks how much memory this
-      // one takes.
+      // Yield after a full block of output or at the end of the time slice, so that the server can
+      // serve other clients and check this client's memory use.
       if (replies_.end_full_block() || now_us > turn_ends_us) break;
       parser_.set_trusted(session_.authenticated);
       const resp::Status status = parser_.parse(input.substr(used));
@@ -78,33 +78,36 @@ class Connection {
       needs_input_ = status == resp::Status::kIncomplete;
       if (status != resp::Status::kComplete) break;
     }
-    // If the reply of the waiting request has reserved all the room, the loop has ended before it
-    // could set this.
+    // A blocked request may have reserved all the room in the reply queue. The loop above then ends
+    // before it can set needs_input_.
     if (is_blocked() && used == input.size()) needs_input_ = true;
     return used;
   }
   [[nodiscard]] bool may_consume() const {
     return !closing() && !must_wait() && replies_.has_room();
   }
-  // Whether every complete request was consumed. If not, and if may_consume(), consume() can
-  // continue without further bytes.
+  // Returns whether every complete request was consumed. Otherwise consume() can continue without
+  // new input, as soon as may_consume() is true.
   [[nodiscard]] bool needs_input() const { return needs_input_ && !executor_.is_syncing(); }
-  // Whether the client waits for keys. Only a read from its socket shows that it has left.
+  // Returns whether a blocking command such as BLPOP is pending. The server can notice that such a
+  // client has disconnected only by reading from its socket.
   [[nodiscard]] bool is_blocked() const { return requests_.is_blocked(); }
 
   // ---- Output
-  // The next replies to send; empty: there are none.
+  // Returns the next replies to send, or an empty string if there are none.
   [[nodiscard]] const std::string& output() const { return replies_.output(); }
   // Moves output() to `into`, whose memory is reused.
   void take_output(std::string& into) { replies_.take_output(into); }
-  // Returns output() if it is a long message, which then need not be copied; otherwise null.
+  // Removes and returns output() without copying it, if it is a long Pub/Sub message. Returns null
+  // otherwise.
   [[nodiscard]] SharedText take_shared_output() { return replies_.take_shared_output(); }
 
   // ---- Memory
   [[nodiscard]] std::size_t output_bytes() const { return replies_.output_bytes(); }
-  // The part of output_bytes() that is shared with other clients.
+  // Returns the part of output_bytes() that is shared with other clients.
   [[nodiscard]] std::size_t shared_bytes() const { return replies_.shared_bytes(); }
-  // Output, requests under way, queued commands and subscriptions, without shared text.
+  // Returns the memory used by output, requests in flight, queued commands and subscriptions. Text
+  // that is shared with other clients is not counted.
   [[nodiscard]] std::size_t memory_bytes() const {
     return replies_.memory_bytes() + session_.transaction.memory_bytes() +
            session_.subscriber.memory_bytes() + session_.tracking.memory_bytes;
@@ -113,7 +116,8 @@ class Connection {
 
   // ---- State
   [[nodiscard]] const Session& session() const { return session_; }
-  // Tells the client to subscribe to these shard channels on their new master, as Redis does.
+  // Unsubscribes the client from shard channels that now belong to another node. As in Redis, the
+  // "sunsubscribe" message tells the client to subscribe again on the new master.
   void end_moved_subscriptions() {
     constexpr SubscriptionKind kKind = SubscriptionKind::kShardChannel;
     for (const std::string& channel : session_.subscriber.names(kKind)) {
@@ -128,30 +132,33 @@ class Connection {
       requests_.host.wants_attention(session_.id);
     }
   }
-  // Whether every request is answered.
+  // Returns whether every request has been answered.
   [[nodiscard]] bool idle() const { return replies_.empty(); }
-  // How many requests could not be answered at once, and how many of these are answered now.
+  // Returns how many requests have entered the reply queue because they could not be answered at
+  // once.
   [[nodiscard]] std::uint64_t begun() const { return replies_.added(); }
+  // Returns how many requests have left the reply queue with their reply.
   [[nodiscard]] std::uint64_t answered() const { return replies_.answered(); }
-  // Whether the next reply belongs to a request that waits for keys. All before it are answered.
+  // Returns whether the oldest unanswered request is blocked on keys, as BLPOP can be.
   [[nodiscard]] bool waits_for_keys() const { return requests_.waits_for_keys(); }
-  // The client sent QUIT or violated the protocol. No further requests are consumed. When the
-  // connection is idle() and all output is sent, close the socket.
+  // Returns whether the connection accepts no more requests, for example after QUIT or a protocol
+  // error. The caller closes the socket once the connection is idle() and all output is sent.
   [[nodiscard]] bool closing() const { return closing_ || session_.close_after_reply; }
-  // Whether requests wait for the end of a pause, for room in the Raft log, or for a leader.
+  // Returns whether requests wait for the end of a pause, for room in the Raft log, or for a
+  // leader.
   [[nodiscard]] bool is_paused() const { return admission_.is_paused(); }
-  // Whether the client waits for a reply of this node.
+  // Returns whether the client is waiting for a reply from this node.
   [[nodiscard]] bool is_awaited() const {
     return is_paused() || (!replies_.empty() && !replies_.front().is_complete);
   }
 
   // ---- Calls of the server
-  // Call it when the pause has changed, the Raft log has room, or there is a leader: what has
-  // waited is tried again.
+  // Lets paused requests be tried again. Call it when CLIENT PAUSE has changed, the Raft log has
+  // room again, or a leader was elected.
   void pause_changed() { admission_.end_pause(); }
-  // Call it when users have changed, or whether they need a password.
-  // A connection is closed, after the replies that are under way, if its user was deleted or may no
-  // longer receive something that it has asked for earlier.
+  // Updates the session after ACL users or the password requirement have changed. Closes the
+  // connection after its pending replies if its user was deleted, or has lost the permission for
+  // something that it receives, such as a subscription.
   void renew_permissions() {
     if (!access_.needs_password()) session_.authenticated = true;
     if (!connection_commands::renew_permissions(session_, access_)) {
@@ -160,20 +167,22 @@ class Connection {
     }
     if (session_.permissions != nullptr && !may_keep_listening()) session_.close_after_reply = true;
   }
-  // Call it after Users::end_waiting().
+  // Rechecks the login once the node has loaded the ACL users. Call it after Users::end_waiting().
   void users_known() { connection_commands::users_known(session_, access_); }
-  // The client has shut down its sending side, or is gone.
+  // Records that the client has shut down its sending side or has disconnected.
   void input_ended() { requests_.input_ended(); }
-  // Sends lines of MONITOR after the replies so far.
+  // Sends MONITOR output, after all pending replies.
   void send_monitored(std::string_view lines) {
     requests_.reply_at_once([&](std::string& out) { out += lines; });
   }
-  // Sends a message of a channel. Those that a client sends to itself follow the reply of PUBLISH.
+  // Sends a Pub/Sub or invalidation message. If the client's own command caused the message, it is
+  // sent after that command's reply.
   void send_message(SharedText message) {
     if (is_executing_) return own_messages_.push_back(std::move(message));
     replies_.add_message(std::move(message));
   }
-  // The client that gets the messages about changed keys for this one is gone.
+  // Records that the target of CLIENT TRACKING REDIRECT has disconnected, and notifies a RESP3
+  // client.
   void lose_redirect() {
     session_.tracking.is_redirect_broken = true;
     if (session_.protocol != resp::Protocol::kResp3) return;
@@ -189,10 +198,10 @@ class Connection {
     requests_.reply_error(error);
     closing_ = true;
   }
-  // No further requests are consumed; see closing(). A client that has sent SHUTDOWN stays, because
-  // the end of its connection tells it that the node has stopped.
+  // Stops consuming requests; see closing(). A client that has sent SHUTDOWN stays connected,
+  // because the end of its connection tells it that the node has stopped.
   void end_for_shutdown() { closing_ = closing_ || !session_.awaits_exit; }
-  // The socket is closed. Further replies are discarded.
+  // Cleans up after the socket was closed. Further replies are discarded.
   void disconnected() {
     closing_ = true;
     server_.subscriptions.remove_all(session_.id, session_.subscriber);
@@ -208,7 +217,8 @@ class Connection {
   [[nodiscard]] bool must_wait() const {
     return executor_.is_syncing() ? !replies_.empty() : admission_.must_wait();
   }
-  // Whether the user could repeat the commands whose effect lasts.
+  // Returns whether the user is still permitted to receive what this connection streams: MONITOR,
+  // CLIENT TRACKING, SYNC and subscriptions.
   [[nodiscard]] bool may_keep_listening() const {
     if (session_.is_monitor && !may_run({"monitor"})) return false;
     if (session_.tracking.is_on() && !may_run({"client", "tracking", "on"})) return false;
@@ -227,7 +237,7 @@ class Connection {
     const Args args(words.begin(), words.size());
     return session_.permissions->check(*named_command(args), args).is_allowed();
   }
-  // Returns false if the request has to wait.
+  // Executes or refuses one request. Returns false if the request has to wait.
   [[nodiscard]] bool take(Args args, std::uint64_t& now_us) {
     // A browser that was tricked into talking to this port sends HTTP, and its next lines may be
     // commands. As Redis does, the connection is closed.
@@ -240,7 +250,8 @@ class Connection {
     session_.skips_reply = std::exchange(session_.skips_next_reply, false);
     session_.last_active_ms = server_.now_ms();
     ++server_.stats.commands_processed;
-    // A muted reply is removed from the output again. In the queue it is marked instead.
+    // If CLIENT REPLY suppresses the reply and it goes directly to the output, it is cut off below.
+    // A reply in the queue is marked as muted instead.
     const bool is_direct = replies_.empty();
     const std::size_t output_size = replies_.direct_output().size();
     is_executing_ = true;
@@ -261,7 +272,8 @@ class Connection {
                                   session_.transaction.active());
     return true;
   }
-  // Commands that are answered at once are counted here, others when their reply is complete.
+  // Executes a command and records its statistics and trace. If the reply is not complete yet,
+  // starts a CommandTimer that records them later.
   void run(const Command& command, Args args, std::uint64_t& now_us) {
     if (session_.queues(command)) return executor_.execute(command, args);
     const std::uint64_t began_us = now_us;
@@ -275,7 +287,8 @@ class Connection {
       begun->timer.emplace(command, args, began_us);
       ++server_.stats.in_flight;
       begun->timer->traced = std::exchange(session_.traced, {});
-      // It may have used its time on the event loop before it went to another thread.
+      // Read the clock again: a read or script may have run for a while on the event loop before it
+      // moved to another thread.
       if (command.is_read() || command.has(kScripting)) now_us = server_.now_us();
       return;
     }
@@ -294,18 +307,19 @@ class Connection {
                         .is_read = command.is_read()},
                        server_.wall_us());
   }
-  // A transaction has one trace, that of EXEC.
+  // Starts tracing the request. Skips MULTI, because a transaction is traced as its EXEC.
   void begin_trace(const Command& command) {
     if (command.name == "multi") return;
     session_.traced = server_.traces.begin(std::exchange(session_.next_trace, 0));
   }
-  // Messages that this client has published to itself.
+  // Sends the messages that the client's own command has caused, after that command's reply.
   void send_own_messages() {
     if (!replies_.empty()) replies_.precedes_messages(replies_.back());
     for (SharedText& message : own_messages_) replies_.add_message(std::move(message));
     own_messages_.clear();
   }
-  // The parser knows no settings.
+  // Returns the parser's error text. Adds the responsible setting to "request too large", because
+  // the parser does not know about settings.
   [[nodiscard]] std::string explained(std::string_view parser_error) const {
     std::string text(parser_error);
     if (text != "ERR request too large") return text;
@@ -323,7 +337,7 @@ class Connection {
   Requests requests_;
   Admission admission_{requests_};
   Executor executor_;
-  std::vector<SharedText> own_messages_;  // see send_message()
+  std::vector<SharedText> own_messages_;  // messages held until the current command returns
   bool needs_input_ = true;
   bool is_executing_ = false;
   bool closing_ = false;

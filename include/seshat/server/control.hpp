@@ -46,52 +46,52 @@ namespace seshat {
 struct Session {
   std::uint64_t id = 0;
   std::string address;        // host:port of the client
-  std::string local_address;  // host:port it connected to
-  std::string name;           // CLIENT SETNAME
-  std::string lib_name;       // CLIENT SETINFO
+  std::string local_address;  // host:port that the client connected to
+  std::string name;           // set by CLIENT SETNAME
+  std::string lib_name;       // set by CLIENT SETINFO
   std::string lib_version;
   resp::Protocol protocol = resp::Protocol::kResp2;
-  std::uint32_t database = 0;            // SELECT
-  std::uint32_t databases = kDatabases;  // how many it may select (client.databases)
-  bool read_only = false;                // READONLY
-  bool follows_moved = false;            // CLUSTER SLOTS, SHARDS or NODES: it knows several nodes
-  bool is_forwarded = false;             // SESHAT.FORWARD
-  std::uint64_t written_groups = 0;      // a bit for each group, for WAIT
+  std::uint32_t database = 0;            // set by SELECT
+  std::uint32_t databases = kDatabases;  // number of selectable databases (client.databases)
+  bool read_only = false;                // set by READONLY
+  bool follows_moved = false;            // cluster client: has sent CLUSTER SLOTS, SHARDS or NODES
+  bool is_forwarded = false;             // set by SESHAT.FORWARD: forward instead of MOVED
+  std::uint64_t written_groups = 0;      // bit mask of the groups written to, for WAIT
   bool ends_when_unknown = false;        // client.on_unknown_outcome = "disconnect"
-  TransactionQueue transaction;          // MULTI and WATCH
-  bool close_after_reply = false;        // QUIT
-  bool awaits_exit = false;              // SHUTDOWN
-  std::uint64_t connected_at_ms = 0;     // by ServerControl::now_ms()
+  TransactionQueue transaction;          // state of MULTI and WATCH
+  bool close_after_reply = false;        // set by QUIT, for example
+  bool awaits_exit = false;              // the client has sent SHUTDOWN
+  std::uint64_t connected_at_ms = 0;     // on the clock of ServerControl::now_ms()
   std::uint64_t last_active_ms = 0;
-  std::uint64_t told_masters_ms = 0;       // when it last asked for the slots
+  std::uint64_t told_masters_ms = 0;       // time of the last CLUSTER SLOTS, SHARDS or NODES
   std::string_view last_command = "NULL";  // a name from the table of commands
   std::string user{acl::kDefaultUser};
   std::uint64_t user_id = 0;                       // Account::id
-  std::shared_ptr<const Permissions> permissions;  // of the user; null: it may do everything
+  std::shared_ptr<const Permissions> permissions;  // null if the user may do everything
   bool authenticated = true;                       // the password was right, or none is needed
-  bool gave_password = false;                      // the password was right
-  bool is_monitor = false;                         // MONITOR
-  bool is_blocked = false;                         // BLPOP and others wait for keys
+  bool gave_password = false;                      // the client has sent a correct password
+  bool is_monitor = false;                         // set by MONITOR
+  bool is_blocked = false;                         // the client waits in BLPOP or the like
   bool no_evict = false;                           // CLIENT NO-EVICT, which has no effect
-  bool no_touch = false;                           // CLIENT NO-TOUCH
-  bool replies_off = false;                        // CLIENT REPLY OFF
+  bool no_touch = false;                           // set by CLIENT NO-TOUCH
+  bool replies_off = false;                        // set by CLIENT REPLY OFF
   bool skips_reply = false;                        // CLIENT REPLY SKIP came before this request
   bool skips_next_reply = false;                   // this request is CLIENT REPLY SKIP
   std::uint64_t next_trace = 0;  // SESHAT.TRACE NEXT: the id of the next request's trace
-  Traced traced;                 // the request that is being executed
-  bool by_tls = false;           // so that redirections name ports for TLS
-  bool wants_only_dump = false;  // REPLCONF rdb-only 1
-  Subscriber subscriber;         // SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE
-  bool may_subscribe = true;     // false: nobody would read the messages
-  ClientTracking tracking;       // CLIENT TRACKING
+  Traced traced;                 // trace of the request that is being executed
+  bool by_tls = false;           // the client uses TLS, so redirections name TLS ports
+  bool wants_only_dump = false;  // set by REPLCONF rdb-only 1
+  Subscriber subscriber;         // the client's Pub/Sub subscriptions
+  bool may_subscribe = true;     // false for in-process clients, which can't receive messages
+  ClientTracking tracking;       // state of CLIENT TRACKING
 
-  // After MULTI, most commands are queued instead of executed.
+  // Returns whether `command` is queued instead of executed, as most commands are after MULTI.
   [[nodiscard]] bool queues(const Command& command) const {
     return transaction.active() && !command.has(kRunsInMulti);
   }
   [[nodiscard]] bool is_muted() const { return replies_off || skips_reply; }
-  // In RESP2, a client could not tell messages from replies. So it may only send commands about its
-  // subscriptions, PING, QUIT and RESET.
+  // Returns whether the client is in RESP2 subscribed mode. Such a client can't tell messages from
+  // replies, so it may send only subscription commands, PING, QUIT and RESET.
   [[nodiscard]] bool only_listens() const {
     return subscriber.has_any() && protocol == resp::Protocol::kResp2;
   }
@@ -107,19 +107,19 @@ class ServerControl {
   RequestTraces traces;
   Monitor monitor;
   Subscriptions subscriptions;
-  TrackedKeys tracked_keys;             // that clients cache
-  MasterChanges master_changes;         // for clients of Redis Sentinel
-  const Logger* clients_log = nullptr;  // for note_limit() and audit()
-  // The names of the one master, for SENTINEL MASTERS; separated by commas.
+  TrackedKeys tracked_keys;             // keys that clients cache (CLIENT TRACKING)
+  MasterChanges master_changes;         // leader changes, for clients of Redis Sentinel
+  const Logger* clients_log = nullptr;  // used by note_limit() and audit()
+  // The comma-separated names under which SENTINEL MASTERS lists the leader.
   std::string master_names = "mymaster";
-  // See client.mode.
+  // Whether the node presents itself as a standalone Redis server by default; see client.mode.
   bool hides_cluster = false;
-  // Whether a client is told that this is a standalone server. Tools that find a cluster use only
-  // database 0.
+  // Returns whether the node presents itself to this client as a standalone server. This matters
+  // because tools that detect a cluster use only database 0.
   [[nodiscard]] bool seems_standalone(const Session& session) const {
     return hides_cluster && !session.follows_moved;
   }
-  // This node stops after the requests under way have been answered.
+  // Whether shutdown has begun. The node stops once the requests in flight are answered.
   bool is_shutting_down = false;
 
   // ---- The cluster
@@ -129,8 +129,8 @@ class ServerControl {
     return shared_default<RoutingTable>();
   }
   [[nodiscard]] virtual ShardUsage usage_of(GroupId /*shard*/) const { return {}; }
-  // How many other voters are known to have every committed entry on disk; nullopt: this node does
-  // not lead.
+  // Returns how many other voters are known to have every committed entry on disk, or nullopt if
+  // this node does not lead the group.
   [[nodiscard]] virtual std::optional<std::size_t> caught_up_replicas(GroupId group) const = 0;
 
   // ---- This node
@@ -138,18 +138,18 @@ class ServerControl {
   virtual void append_info(std::string_view section, std::string& out) const = 0;
   [[nodiscard]] virtual std::uint64_t now_ms() const = 0;
   [[nodiscard]] virtual std::uint64_t now_us() const = 0;   // monotonic, to measure durations
-  [[nodiscard]] virtual std::uint64_t wall_us() const = 0;  // since 1970
-  // The names and values that CONFIG GET shows.
+  [[nodiscard]] virtual std::uint64_t wall_us() const = 0;  // Unix time
+  // Returns the names and values that CONFIG GET shows.
   [[nodiscard]] virtual std::vector<std::pair<std::string, std::string>> settings() const = 0;
-  // CONFIG SET: changes all of these settings, or none and returns the error text.
+  // Applies CONFIG SET atomically. On failure, changes nothing and returns the error text.
   [[nodiscard]] virtual std::optional<std::string> change_settings(
       std::span<const std::string_view> names_and_values) = 0;
-  // ACL LOAD: reads client.acl_file again. Returns an error text if nothing was changed.
+  // Reloads client.acl_file, for ACL LOAD. On failure, changes nothing and returns the error text.
   [[nodiscard]] virtual std::optional<std::string> load_users() {
     return "ERR This node has no client.acl_file. Other users need no file: the cluster stores "
            "them";
   }
-  // Takes the settings that never change. `logger` must outlive all requests.
+  // Applies the settings that are fixed at startup. `logger` must outlive all requests.
   void set_up(const Config::Client& settings, const Logger& logger) {
     clients_log = &logger;
     master_names = settings.master_names;
@@ -173,7 +173,8 @@ class ServerControl {
                                                           {"setting", setting}});
     }
   }
-  // The same for a client that is disconnected. `limit`: its name for CONFIG SET.
+  // Counts and logs a client that is disconnected for using too much memory. `limit` is the CONFIG
+  // SET name of the exceeded limit.
   void note_eviction(const Session& session, std::uint64_t size_bytes, std::string_view limit) {
     if (const auto count = stats.limit_refusals.find(limit); count != stats.limit_refusals.end())
       ++count->second;
@@ -188,49 +189,51 @@ class ServerControl {
     stats.reset();
     access.acl_log.reset_counts();
   }
-  // Begins a BGSAVE. None may be running, see save_status().
+  // Starts a BGSAVE. The caller must check with save_status() that no save is running.
   virtual void begin_save() = 0;
   [[nodiscard]] virtual const SaveStatus& save_status() const = 0;
-  // SESHAT.SQL. `done` gets the reply in RESP3, on the event loop, perhaps before this returns.
+  // Executes SESHAT.SQL. Calls `done` with the RESP3 reply on the event loop, possibly before
+  // returning.
   virtual void administer_sql(Args /*words*/, const std::function<void(std::string)>& done) {
     done("-ERR this node has no SQL: start it with sql.enabled = true\r\n");
   }
-  // See is_shutting_down.
+  // Begins a graceful shutdown; see is_shutting_down.
   virtual void shut_down() = 0;
 
   // ---- Clients
   virtual void for_each_session(const std::function<void(const Session&)>& visit) const = 0;
-  // Closes the connections whose session `matches`; that of `self` only after its reply. Returns
-  // how many.
+  // Closes the connections for which `matches` is true, and returns their number. The caller's own
+  // connection, `self`, is closed only after its reply.
   virtual std::size_t kill_sessions(const std::function<bool(const Session&)>& matches,
                                     Session& self) = 0;
-  // Ends the wait of a client for keys, as if its timeout had passed, or with an error. False: it
-  // does not wait.
+  // Unblocks a client that waits for keys, either as if it had timed out or with an error. Returns
+  // false if the client is not blocked.
   virtual bool unblock(std::uint64_t /*client_id*/, bool /*with_error*/) { return false; }
-  // Call this after a pause has begun, changed or ended: requests that wait are tried again.
+  // Retries paused requests. Call it after a CLIENT PAUSE has begun, changed or ended.
   virtual void pause_changed() = 0;
 
   // ---- Publish/subscribe
   // Sends a message to the subscribers of all nodes. Returns how many clients of this node get it.
   virtual std::size_t publish(const PublishedMessage& message) = 0;
-  // A script of a client has published in this entry. Later messages follow those.
+  // Records that a client's script has published messages in this log entry, so that messages
+  // published later are delivered after them.
   virtual void published_in(GroupId /*group*/, Index /*entry*/) {}
-  // False: earlier messages still wait (server/message_backlog.hpp). Requests that wait for this
-  // are tried again later.
+  // Returns false while earlier messages are still in the backlog (server/message_backlog.hpp). The
+  // server retries the delayed requests when the backlog is empty.
   [[nodiscard]] virtual bool may_publish() const { return true; }
-  // Whether the other nodes send their messages to this one. If not, they are asked to, and
-  // requests that wait are tried again when they do.
+  // Returns whether the other nodes send their Pub/Sub messages to this node. If not, asks them to,
+  // and retries the waiting requests once they do.
   [[nodiscard]] virtual bool hear_other_nodes() = 0;
-  // Sends an RPC to pubsub_commands::answer() on the other nodes. `done` gets the answers that
-  // come within a second, perhaps before this returns.
   using Answers = std::vector<std::string>;
+  // Sends an RPC to pubsub_commands::answer() on the other nodes. Calls `done` with the answers
+  // that arrive within a second, possibly before returning.
   virtual void ask_other_nodes(const std::string& /*rpc*/,
                                const std::function<void(const Answers&)>& done) {
     done({});
   }
 };
 
-// All commands, sorted by name (server/commands.hpp).
+// Returns all commands, sorted by name. Defined in server/commands.hpp.
 template <class = void>
 [[nodiscard]] CommandTable all_commands();
 
@@ -239,22 +242,23 @@ inline constexpr std::uint32_t kAnytime = kNoScript | kLoading | kStale;
 inline constexpr std::uint32_t kAbout = kLoading | kStale | kAboutConnection;
 inline constexpr std::uint32_t kOperator = kAdmin | kLoading | kStale;
 
-// An argument, as errors show it.
+// Returns `argument` in quotes and truncated, for use in an error text.
 [[nodiscard]] inline std::string shown(std::string_view argument) {
   return "'" + std::string(argument.substr(0, 128)) + "'";
 }
 
-// One request of a local command.
+// One call of a local command: a command that this node answers by itself, without Raft.
 struct LocalCall {
   const Command& command;
   Args args;
   Session& session;
   ServerControl& server;
-  std::string& out;  // the reply is appended
+  std::string& out;  // buffer to which the reply is appended
 
-  // In the protocol of the session, which HELLO changes before it replies.
+  // Returns a writer for the reply. It uses the session's current protocol, which HELLO changes
+  // before it replies.
   [[nodiscard]] resp::Writer reply() const { return resp::Writer(out, session.protocol); }
-  // For a subcommand with too many arguments.
+  // Replies with the error for a subcommand that has too many arguments.
   void refuse_arguments() const {
     reply().error("ERR unknown subcommand or wrong number of arguments for " + shown(args[1]) +
                   ". Try " + to_upper(args[0]) + " HELP.");

@@ -37,7 +37,7 @@ namespace seshat {
 // ready.
 inline constexpr int kMaxHandlersPerIteration = 256;
 
-// After io.run_one(): runs the other handlers that are ready.
+// Runs the handlers that are ready, without blocking. Call it after io.run_one().
 inline void run_ready(asio::io_context& io) {
   for (int i = 1; i < kMaxHandlersPerIteration && io.poll_one() != 0; ++i) {
   }
@@ -51,32 +51,34 @@ class EventLoop {
   class Owner {
    public:
     [[nodiscard]] virtual std::uint64_t clock_ms() const = 0;
-    // Another thread has called wake() or run_or_wake().
+    // Handles the work that another thread has announced with wake() or run_or_wake().
     virtual void take_work() = 0;
-    // On the loop's thread only: handles what has happened on sockets.
+    // Handles pending socket events. Only the loop's thread calls it.
     virtual void serve_sockets() = 0;
-    // Ends an iteration: sends what it has caused.
+    // Sends the output of an iteration, at its end.
     virtual void flush() = 0;
     virtual void iteration_ended(std::uint64_t duration_us) = 0;
     virtual void tick() = 0;
     [[nodiscard]] virtual std::uint64_t tick_interval_ms() const = 0;
-    // run() returns when this is true after an iteration.
+    // Returns whether run() should return. It is checked after each iteration of the loop's thread.
     [[nodiscard]] virtual bool is_done() const = 0;
-    // Whether this node is stopping. Iterations on other threads may then make is_done() true.
+    // Returns whether the node is stopping. Iterations on other threads may then make is_done()
+    // true.
     [[nodiscard]] virtual bool is_stopping() const = 0;
 
    protected:
     ~Owner() = default;
   };
 
-  // A longer tick interval than `busy_tick_interval_ms` means that the owner is idle.
+  // Creates the loop. The owner counts as idle while its tick interval is longer than
+  // `busy_tick_interval_ms`.
   EventLoop(Owner& owner, std::uint64_t busy_tick_interval_ms)
       : owner_(owner), busy_tick_interval_ms_(busy_tick_interval_ms) {}
   EventLoop(const EventLoop&) = delete;
   EventLoop& operator=(const EventLoop&) = delete;
 
-  // Returns when the owner is done. Afterwards no thread runs iterations, so the caller may use all
-  // state.
+  // Runs the loop until the owner is done. Afterwards no thread runs iterations, so the caller may
+  // use all state.
   void run() {
     enter();
     is_running_ = true;
@@ -84,7 +86,7 @@ class EventLoop {
     while (!owner_.is_done()) {
       leave();
       io_.run_one();
-      if (watch_ == nullptr || !watch_->has_results()) run_ready(io_);  // it takes a system call
+      if (watch_ == nullptr || !watch_->has_results()) run_ready(io_);  // polling costs a syscall
       enter();
       owner_.serve_sockets();
       flush();
@@ -94,12 +96,13 @@ class EventLoop {
   }
 
   // ---- Any thread
-  // The loop's thread will call take_work().
+  // Makes the loop's thread call take_work().
   void wake() {
     post([this] { owner_.take_work(); });
   }
-  // The same, on the calling thread if no iteration is under way. The caller must hold no lock.
-  // Only one iteration: otherwise the disk or a peer would wait for this thread.
+  // Calls take_work() in an iteration on the calling thread, or leaves that to the thread that is
+  // already in an iteration. Runs at most one iteration, so that the caller can return to its disk
+  // or network work. The caller must hold no lock.
   void run_or_wake() {
     const bool has_more = lock_.try_run([this] {
       if (!is_running_) return wake();
@@ -112,12 +115,12 @@ class EventLoop {
     });
     if (has_more) wake();
   }
-  // The loop's thread will run `work`.
+  // Schedules `work` on the loop's thread.
   template <class Work>
   void post(Work work) {
     asio::post(io_, bind(std::move(work)));
   }
-  // The loop's thread will run another iteration.
+  // Makes the loop's thread run another iteration.
   void run_again() {
     asio::post(io_, [] {});
   }
@@ -133,17 +136,18 @@ class EventLoop {
     };
   }
   [[nodiscard]] asio::io_context& context() { return io_; }
-  // The watch of the sockets that serve_sockets() handles. It must live until run() returns.
+  // Registers the poller of the sockets that serve_sockets() handles. `watch` must live until run()
+  // returns.
   void set_watch(const SocketWatch& watch) { watch_ = &watch; }
-  // The owner's clock at the beginning of this iteration.
+  // Returns the owner's clock as of the beginning of this iteration.
   [[nodiscard]] std::uint64_t now_ms() const { return now_ms_; }
-  // 0 if that time has passed.
+  // Returns the time left until `due_ms`, or 0 if it has passed.
   [[nodiscard]] std::chrono::milliseconds time_until(std::uint64_t due_ms) const {
     return std::chrono::milliseconds(due_ms - std::min(due_ms, now_ms_));
   }
 
  private:
-  // An iteration of the loop's thread, which is_inside_ then.
+  // Takes the lock and begins an iteration on the loop's thread, unless it is in one already.
   void enter() {
     if (is_inside_) return;
     lock_.lock();
@@ -155,21 +159,21 @@ class EventLoop {
     is_inside_ = false;
     if (lock_.unlock()) run_or_wake();
   }
-  // An iteration of any thread, under the lock.
+  // Records the start time of an iteration. Any thread that holds the lock may call it.
   void begin() {
     began_at_ = Clock::now();
     now_ms_ = owner_.clock_ms();
   }
   void flush() {
-    // An idle node is woken by heartbeats more often than by its timer. Ticking then saves the
-    // wake-up by the timer.
+    // Heartbeats wake an idle node more often than its timer does. Tick now, while awake, to save a
+    // separate wake-up by the timer.
     if (is_idle() && began_at_ - ticked_at_ >= std::chrono::milliseconds(tick_interval_ms_) / 4) {
       tick();
     }
     owner_.flush();
     if (!is_idle() || owner_.tick_interval_ms() >= tick_interval_ms_) return;
-    // No longer idle: the timer has to be set to an earlier time, by the thread that may wait for
-    // it.
+    // The owner is no longer idle, so the tick timer must fire earlier. Only the loop's thread may
+    // reset the timer, because it may be waiting for it.
     if (is_inside_) return schedule_tick();
     tick_interval_ms_ = owner_.tick_interval_ms();
     post([this] { schedule_tick(); });
@@ -204,16 +208,16 @@ class EventLoop {
   std::uint64_t now_ms_ = 0;
   Clock::time_point began_at_;
   asio::steady_timer tick_timer_{io_};
-  std::uint64_t tick_interval_ms_ = 0;  // of the current timer
+  std::uint64_t tick_interval_ms_ = 0;  // interval with which tick_timer_ was set
   Clock::time_point ticked_at_ = Clock::now();
 };
 
-// Calls a function once, within an iteration.
+// A one-shot timer whose callback runs within an iteration of the event loop.
 class LoopTimer {
  public:
   explicit LoopTimer(EventLoop& loop) : loop_(loop), timer_(loop.context()) {}
 
-  // Replaces an earlier start.
+  // Schedules `callback` for the time `at`, replacing any pending callback.
   template <class Callback>
   void start_at(EventLoop::Clock::time_point at, Callback callback) {
     timer_.expires_at(at);
@@ -222,7 +226,8 @@ class LoopTimer {
           if (!error) loop_.bind(std::move(callback))();
         });
   }
-  // Clients choose some delays (BLPOP, CLIENT PAUSE). The clock can't represent all of these times.
+  // Schedules `callback` after `delay`. The delay is capped, because clients choose some delays
+  // (BLPOP, CLIENT PAUSE) and could overflow the clock.
   template <class Callback>
   void start(std::chrono::milliseconds delay, Callback callback) {
     constexpr std::chrono::milliseconds kLongest = std::chrono::hours(24 * 365 * 100);

@@ -16,7 +16,7 @@
 
 namespace seshat {
 
-// The names by which other machines may call this node in a request to the HTTP endpoint.
+// Returns the host names by which HTTP requests may address this node.
 [[nodiscard]] inline std::vector<std::string> own_host_names(const Config& config) {
   std::vector<std::string> names = {"localhost", host_name()};
   for (const std::string* addr :
@@ -29,12 +29,12 @@ namespace seshat {
 
 struct HttpPort {
   std::unique_ptr<HttpEndpoint> endpoint;  // null: the node serves no HTTP
-  std::string addr;                        // where browsers find it
+  std::string addr;                        // address at which browsers reach the endpoint
 };
 
-// Opens admin.http_addr. `options` has the certificate and the callbacks. Another node or Prometheus
-// may use the default port, which is no reason to stop. The node then takes the next free port,
-// unless the user has asked for this one.
+// Opens the HTTP endpoint at admin.http_addr. `options` supplies the certificate and the callbacks.
+// It is not an error if the default port is taken, for example by another node or Prometheus. The
+// node then uses the next free port, unless the user has explicitly configured the default port.
 [[nodiscard]] inline Result<HttpPort> open_http_port(const Config& config,
                                                      asio::io_context& context,
                                                      HttpEndpoint::Options options,
@@ -60,7 +60,8 @@ struct HttpPort {
   if (opened || config.admin.http_addr != Config().admin.http_addr) return opened;
   for (int i = 1; i < kPortsToTry && config.admin.may_move(); ++i) {
     const auto port = static_cast<std::uint16_t>(address->port + i);
-    // Its other ports are reserved, but do not listen yet, so the system would allow them.
+    // Skip this node's other ports. They are bound but not listening yet, so the OS would let the
+    // endpoint bind them, too.
     const std::string suffix = ":" + std::to_string(port);
     if (config.node.client_addr.ends_with(suffix) || config.node.internal_addr.ends_with(suffix) ||
         config.client.tls_port == port)

@@ -31,7 +31,8 @@ class InProcessClients final : private ConnectionHost {
 
   explicit InProcessClients(ConnectionHost& server) : server_(server) {}
 
-  // `requests`: complete ones, in RESP. The answer comes with a later call of serve().
+  // Queues `requests`, which must be complete RESP requests. A later serve() calls `answer` with
+  // the replies.
   void execute(std::string&& requests, const resp::Limits& limits, Answer&& answer) {
     Session session;
     session.id = next_id_++;
@@ -44,14 +45,14 @@ class InProcessClients final : private ConnectionHost {
                          std::move(answer));
     ready_.push_back(id);
   }
-  // Call it at the end of each iteration of the event loop. Continues requests that were waiting,
-  // and calls `answer` for complete ones.
+  // Executes waiting requests, and calls the `answer` callback of each finished execute(). Call it
+  // at the end of each iteration of the event loop.
   void serve() {
     while (!ready_.empty()) {
       for (const std::uint64_t id : std::exchange(ready_, {})) serve(id);
     }
   }
-  // Delayed requests may run now.
+  // Makes the next serve() retry paused requests.
   void pause_changed() {
     for (auto& [id, client] : clients_) {
       if (!client.connection.is_paused()) continue;
@@ -104,9 +105,9 @@ class InProcessClients final : private ConnectionHost {
 
   ConnectionHost& server_;
   std::map<std::uint64_t, Client> clients_;  // by id, which is the order of the calls
-  // Above the ids of all other clients, so that CLIENT UNBLOCK finds the right one.
+  // Ids start above those of all socket clients, so that CLIENT UNBLOCK can't confuse the two.
   std::uint64_t next_id_ = std::uint64_t{1} << 62;
-  std::vector<std::uint64_t> ready_;  // for serve(); an id may appear twice
+  std::vector<std::uint64_t> ready_;  // clients that serve() must visit; may have duplicates
 };
 
 }  // namespace seshat

@@ -35,11 +35,11 @@ class Invalidations {
  public:
   class Host {
    public:
-    // Null: the client is gone.
+    // Returns the client's connection, or null if the client has disconnected.
     [[nodiscard]] virtual Connection* connection_of(std::uint64_t client) = 0;
-    // The connection has something to send.
+    // Tells the server that the client's connection has output to send.
     virtual void wants_attention(std::uint64_t client) = 0;
-    // Text that several clients are sent.
+    // Wraps `text` so that several clients can send it without copies.
     [[nodiscard]] virtual SharedText shared(std::string text) = 0;
 
    protected:
@@ -48,8 +48,8 @@ class Invalidations {
 
   Invalidations(TrackedKeys& tracked, Host& host) : tracked_(tracked), host_(host) {}
 
-  // Tells clients about the entries that were applied since the last call. Call it after the
-  // waiters of these entries were called.
+  // Sends invalidations for the entries that were applied since the last call. Call it after the
+  // requests that waited for these entries have been completed.
   void serve(ReplicatedStore& store) {
     const std::vector<GroupId>& shards = store.routing().shards();
     if (!held_.empty()) send_held();
@@ -76,7 +76,8 @@ class Invalidations {
   }
 
  private:
-  // One message in each form; null until a client needs it.
+  // One invalidation message in both encodings: RESP3 push and RESP2 channel message. Each is null
+  // until a client needs it.
   using Texts = std::array<SharedText, 2>;
 
   void tell_changes(GroupId shard, const ChangedKeys& changed) {
@@ -98,7 +99,8 @@ class Invalidations {
       if (client != nullptr) send(*client, nullptr, texts);
     }
   }
-  // A client may have changed its mode since it read the keys.
+  // Sends an invalidation of the keys in `stale` to the clients `ids`. Skips clients that have
+  // turned tracking off, or switched BCAST, since they read the keys.
   void tell(GroupId group, const StaleKeys& stale, const TrackedKeys::ClientIds& ids) {
     using Mode = ClientTracking::Mode;
     Texts texts;
@@ -118,7 +120,7 @@ class Invalidations {
       if (!others.keys.empty()) send(*client, &others, own_texts);
     }
   }
-  // For NOLOOP: the keys that the client has not changed itself.
+  // Returns the keys in `stale` that the client has not changed itself, for NOLOOP.
   [[nodiscard]] StaleKeys changed_by_others(GroupId group, const StaleKeys& stale,
                                             std::uint64_t client) const {
     StaleKeys others = stale;
@@ -126,8 +128,8 @@ class Invalidations {
                   [&](const auto& key) { return tracked_.has_written(group, key.second, client); });
     return others;
   }
-  // `stale`: null means all keys.
-  // With RESP2, only a client that listens to a channel can receive messages.
+  // Sends an invalidation to `client` or to its REDIRECT target. A null `stale` invalidates all
+  // keys. With RESP2, only a target that has subscribed to a channel can receive the message.
   void send(Connection& client, const StaleKeys* stale, Texts& texts) {
     const std::uint64_t redirect = client.session().tracking.redirect;
     Connection* const to = redirect == 0 ? &client : host_.connection_of(redirect);
@@ -143,7 +145,8 @@ class Invalidations {
       const auto form = is_push ? InvalidationForm::kPush : InvalidationForm::kChannel;
       text = host_.shared(encode_invalidation(stale, form));
     }
-    // A client may wait for keys forever, so the message does not wait for that.
+    // Hold a redirected message until the client's pending requests are answered. Do not wait for a
+    // blocked request, which may never end.
     const bool is_early = redirect != 0 && !client.idle() && !client.waits_for_keys();
     if (is_early) return held_.push_back({client.session().id, client.begun(), redirect, text});
     to->send_message(text);
@@ -175,8 +178,8 @@ class Invalidations {
   }
 
   struct Held {
-    std::uint64_t client;  // that caches the keys
-    std::uint64_t after;   // how many of its requests must be answered first
+    std::uint64_t client;  // id of the client that caches the keys
+    std::uint64_t after;   // number of the client's requests that must be answered first
     std::uint64_t to;
     SharedText text;
   };

@@ -12,7 +12,7 @@
 //
 // Guarantees: Each read(), write() and close() of an IoThread causes exactly one event. A thread
 // performs the tasks of one client in order.
-// Bounds:     A client has at most one read, one write and one close under way, which bounds the
+// Bounds:     A client has at most one read, one write and one close in flight, which bounds the
 //             queues.
 // Threads:    an IoThread's functions belong to the event loop; its sockets to its own thread.
 #ifndef SESHAT_SERVER_IO_THREADS_HPP
@@ -43,23 +43,23 @@ class IoThread {
  public:
   using ClientPtr = std::shared_ptr<ClientSocket>;
 
-  // Starts the thread. `name`: at most 15 characters. Several threads may share `events`.
+  // Starts the thread. `name` has at most 15 characters. Several threads may share `events`.
   IoThread(std::string name, Mailbox<SocketEvent>& events);
   ~IoThread() { stop(); }
   IoThread(const IoThread&) = delete;
   IoThread& operator=(const IoThread&) = delete;
 
-  // Sockets of this thread must be accepted in this context.
+  // Returns the context in which this thread's sockets must be accepted.
   [[nodiscard]] asio::io_context& context() { return sockets_.context(); }
   // Counts a client of this thread, until close().
   void add_client() { ++clients_; }
   [[nodiscard]] std::size_t clients() const { return clients_; }
 
-  // As in ClientSockets, but each starts with hand_over().
+  // These queue the ClientSockets operation of the same name. It starts at the next hand_over().
   void read(ClientPtr client) { add(Task::What::kRead, std::move(client)); }
   void write(ClientPtr client) { add(Task::What::kWrite, std::move(client)); }
   void finish(ClientPtr client) { add(Task::What::kFinish, std::move(client)); }
-  // The last call for a client.
+  // Queues the closing of the socket. No other call for this client may follow.
   void close(ClientPtr client) {
     --clients_;
     add(Task::What::kClose, std::move(client));
@@ -88,15 +88,15 @@ class IoThread {
 
   asio::io_context io_{1};
 
-  // The event loop's
+  // Used only by the event loop
   std::vector<Task> added_;
   std::size_t clients_ = 0;
 
-  // Shared
+  // Shared between both threads
   Mailbox<Task> tasks_;
   Mailbox<SocketEvent>& events_;
 
-  // This thread's
+  // Used only by the I/O thread
   ClientSockets sockets_{io_};
   std::vector<Task> taken_;
   std::vector<SocketEvent> ended_;
@@ -105,7 +105,7 @@ class IoThread {
   std::thread thread_;
 };
 
-// The sockets of all clients.
+// Performs the socket I/O of all clients, on I/O threads or on the event loop.
 class IoThreads {
  public:
   using ClientPtr = std::shared_ptr<ClientSocket>;
@@ -113,7 +113,7 @@ class IoThreads {
   // `handle` is called for each SocketEvent, within an iteration of the event loop.
   IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> handle);
 
-  // `count`: in addition to the event loop's thread.
+  // Starts `count` I/O threads, in addition to the event loop's thread.
   void start(std::size_t count) {
     for (std::size_t number = 1; number <= count; ++number) {
       threads_.push_back(
@@ -121,14 +121,16 @@ class IoThreads {
     }
   }
   [[nodiscard]] std::size_t count() const { return threads_.size(); }
-  // The thread for the next client, when there are `clients`. null: the event loop.
+  // Picks the I/O thread for a new client, given the current number of `clients`. Returns null if
+  // the event loop should handle the socket itself.
   [[nodiscard]] IoThread* thread_for_next(std::size_t clients) const;
-  // Where to accept a socket for that thread.
+  // Returns the context in which to accept a socket for `thread` (null: the event loop).
   [[nodiscard]] asio::io_context& context(IoThread* thread) {
     return thread != nullptr ? thread->context() : sockets_.context();
   }
 
-  // See ClientSockets. An I/O thread starts with the next hand_over().
+  // These run the ClientSockets operation of the same name. If the client has an I/O thread, the
+  // operation starts at the next hand_over().
   void read(const ClientPtr& client) {
     client->thread != nullptr ? client->thread->read(client) : sockets_.read(*client);
   }
@@ -140,7 +142,8 @@ class IoThreads {
   void finish(const ClientPtr& client) {
     client->thread != nullptr ? client->thread->finish(client) : sockets_.finish(*client);
   }
-  // Returns true if the socket is closed already. Otherwise kClosed follows.
+  // Closes the client's socket. Returns true if it was closed at once; otherwise a kClosed event
+  // follows.
   [[nodiscard]] bool close(const ClientPtr& client);
 
   // Handles what has happened on the sockets of the event loop.
@@ -149,7 +152,7 @@ class IoThreads {
     for (SocketEvent& event : socket_events_) handle_(event);
     socket_events_.clear();
   }
-  // Ends an iteration of the event loop.
+  // Passes the queued tasks to the I/O threads. Call it at the end of each event loop iteration.
   void hand_over();
   // Ends the threads and handles their events. Afterwards the event loop uses all sockets.
   void stop();
@@ -159,7 +162,8 @@ class IoThreads {
   }
 
  private:
-  // Events above the limit for this iteration are handled in the next one; see hand_over().
+  // Handles events from the I/O threads, up to the limit for one iteration. hand_over() schedules
+  // the remaining events for the next iteration.
   void handle_thread_events() {
     for (; events_allowed_ > 0; --events_allowed_) {
       if (next_event_ == thread_events_.size()) {
@@ -174,13 +178,13 @@ class IoThreads {
   EventLoop& loop_;
   std::function<void(SocketEvent&)> handle_;
   std::vector<std::unique_ptr<IoThread>> threads_;
-  ClientSockets sockets_{loop_.context()};  // of clients without an I/O thread
+  ClientSockets sockets_{loop_.context()};  // sockets of clients without an I/O thread
   std::vector<SocketEvent> socket_events_;
 
   Mailbox<SocketEvent> mailbox_;
-  std::vector<SocketEvent> thread_events_;         // taken from the mailbox
-  std::size_t next_event_ = 0;                     // the first of them that is not handled yet
-  int events_allowed_ = kMaxHandlersPerIteration;  // in this iteration
+  std::vector<SocketEvent> thread_events_;         // events taken from mailbox_
+  std::size_t next_event_ = 0;                     // first unhandled index in thread_events_
+  int events_allowed_ = kMaxHandlersPerIteration;  // remaining budget of this iteration
 };
 
 // =================================================================================================
@@ -239,9 +243,9 @@ inline IoThreads::IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> h
   loop_.set_watch(sockets_.watch());
 }
 
-// With one further thread, the event loop keeps half of the sockets. Otherwise each of the two
-// would wait for the other most of the time. With more threads, the event loop is busy enough with
-// executing requests.
+// Picks the thread with the fewest clients. With a single I/O thread, the event loop keeps half of
+// the sockets, or the two would mostly wait for each other. With more threads it keeps none,
+// because executing requests keeps it busy.
 inline IoThread* IoThreads::thread_for_next(std::size_t clients) const {
   const auto fewest =
       std::min_element(threads_.begin(), threads_.end(),

@@ -53,7 +53,7 @@ namespace seshat {
   metrics.node = node.view().metrics();
   metrics.commands.reserve(stats.commands().size());
   for (const auto& [name, command] : stats.commands()) {
-    if (command.took.count() == 0) continue;  // all were refused
+    if (command.took.count() == 0) continue;  // every call of this command was refused
     metrics.commands.push_back({name, command.took, command.failed});
   }
   metrics.refused_requests = stats.refused();
@@ -92,7 +92,7 @@ class LiveEvents final : private EventSink {
   LiveEvents(const LiveEvents&) = delete;
   LiveEvents& operator=(const LiveEvents&) = delete;
 
-  // Somebody reads the events from now on, or nobody does.
+  // Starts or stops producing events. `listens` says whether any HTTP client reads them.
   void listen(bool listens, std::uint64_t now_ms) {
     if (listens == writer_.has_value()) return;
     if (!listens) {
@@ -123,18 +123,19 @@ class LiveEvents final : private EventSink {
     tell_members(topology);
     if (writer_) write_overview(topology, passed_ms);
   }
-  // The process ends.
+  // Writes the event that announces the end of the process.
   void stop() {
     if (writer_) write(EventKind::kStop, line(EventKind::kStop).finish());
   }
 
  private:
-  // Ticks are up to a second apart, and not exact.
+  // The minimum time between two overviews. It is below a second, because ticks are imprecise and
+  // up to a second apart.
   static constexpr std::uint64_t kIntervalMs = 900;
   static constexpr std::uint64_t kSliceUs = 250'000;
-  static constexpr unsigned kMaxOfKind = 20;  // in a slice
+  static constexpr unsigned kMaxOfKind = 20;  // maximum events of each kind within kSliceUs
 
-  // The requests that have succeeded since the start.
+  // Counts of successful requests, and request latencies, since the node started.
   struct Totals {
     std::uint64_t reads = 0;
     std::uint64_t writes = 0;
@@ -174,19 +175,21 @@ class LiveEvents final : private EventSink {
         return false;
     }
   }
-  // Only known codes, because the rest of an error, and all of a script's, may contain data.
+  // Returns the error's code if it is a known one, and "ERR" otherwise. Any other text may contain
+  // user data; in an error from a script, even the code may.
   [[nodiscard]] static std::string_view code_of(std::string_view error) {
     for (const std::string_view code : {"MOVED", "CLUSTERDOWN", "NOQUORUM", "LOADING"}) {
       if (error.starts_with(code)) return code;
     }
     return "ERR";
   }
+  // Excludes a read by one of Seshat's own tools from the next statistics event.
   void note_tool(const ServerStats::Answered& request) {
     if (request.is_write || find_command(kv::commands(), request.command) == nullptr) return;
-    if (request.error.empty()) ++totals_.reads;  // the next figures then leave it out
+    if (request.error.empty()) ++totals_.reads;  // raise the baseline that is subtracted later
     totals_.took.add(request.took_us);
   }
-  // Both events are written when the answer is known.
+  // Writes the kRequest and kReply events of an answered request. The first is backdated.
   void write_request(const ServerStats::Answered& request) {
     if (request.client_name.starts_with(kToolPrefix)) return note_tool(request);
     if (!wants(EventKind::kRequest)) return;
@@ -220,7 +223,8 @@ class LiveEvents final : private EventSink {
     members_ = members;
     environment_.endpoint.set_members(std::move(members));
   }
-  // `passed_ms`: since the last one; 0: this is the first.
+  // Writes the periodic overview: members, Raft states and statistics. `passed_ms` is the time
+  // since the previous overview, or 0 for the first.
   void write_overview(const Topology& topology, std::uint64_t passed_ms) {
     write_left_out();
     environment_.endpoint.events().begin_overview();
@@ -301,7 +305,7 @@ class LiveEvents final : private EventSink {
     Totals totals;
     for (const auto& [name, stats] : environment_.stats.commands()) {
       const Command* command = find_command(kv::commands(), name);
-      if (command == nullptr) continue;  // not about keys
+      if (command == nullptr) continue;  // count only commands on keys
       const bool is_write = (command->flags & kWrite) != 0;
       (is_write ? totals.writes : totals.reads) += stats.took.count() - stats.failed;
       totals.took.add(stats.took);
@@ -310,14 +314,14 @@ class LiveEvents final : private EventSink {
   }
 
   const Environment environment_;
-  std::optional<EventWriter> writer_;  // while somebody listens
+  std::optional<EventWriter> writer_;  // set while an HTTP client reads the events
   std::uint64_t ticked_ms_ = 0;        // when tick() last did something
-  std::vector<std::string> members_;   // as the endpoint knows them
-  Totals totals_;                      // when figures were last written
+  std::vector<std::string> members_;   // HTTP addresses last passed to the endpoint
+  Totals totals_;                      // totals at the time of the last statistics event
   std::uint64_t next_request_ = 1;
 
   std::uint64_t slice_ = 0;                          // the current quarter of a second, since 1970
-  std::array<unsigned, kEventNames.size()> seen_{};  // in it, of each kind
+  std::array<unsigned, kEventNames.size()> seen_{};  // events of each kind in the current slice
   std::uint64_t left_out_ = 0;
 };
 

@@ -8,8 +8,8 @@
 //
 // Every message is compared with every pattern. With many or slow patterns, or many messages at
 // once, that can take minutes. So each iteration does about 10 ms of this work, and the remaining
-// messages wait in their order. PUBLISH waits while is_busy(), which slows publishers down. Messages
-// of transactions, scripts and other nodes, and keyspace notifications can't be slowed down.
+// messages wait in their order. PUBLISH waits while is_busy(), which slows publishers down.
+// Messages of transactions, scripts and other nodes, and keyspace notifications can't be slowed.
 //
 // Bounds:  kMaxBytes wait. Further messages are lost.
 // Threads: one at a time (the event loop).
@@ -33,25 +33,26 @@ class MessageBacklog {
   static constexpr std::uint64_t kStepsPerTurn = 4'000'000;
   static constexpr std::size_t kMaxBytes = 32 << 20;
 
-  // Returns how many clients get the message. It must not change subscriptions.
+  // A callback that sends a message to the given clients and returns how many get it. It must not
+  // change subscriptions.
   using Send = std::function<std::size_t(const PublishedMessage&, const std::string* pattern,
                                          const Subscriptions::ClientIds&)>;
 
   MessageBacklog(const Subscriptions& subscriptions, Send send)
       : subscriptions_(subscriptions), send_(std::move(send)) {}
 
-  // Whether new messages have to wait for next_turn().
+  // Returns whether new messages have to wait for next_turn().
   [[nodiscard]] bool is_busy() const { return steps_ >= kStepsPerTurn || !waiting_.empty(); }
 
-  // Returns how many clients get the message now. If it has to wait, these are the subscribers of
-  // its channel, without patterns.
+  // Sends the message to its subscribers, or queues it while is_busy(). Returns the number of
+  // receivers. For a queued message, pattern subscribers are not counted.
   std::size_t deliver(const PublishedMessage& message) {
     Subscriptions::Search search;
     const std::size_t receivers = is_busy() ? direct_subscribers(message) : send(message, search);
     if (!search.has_ended) keep(message, std::move(search));
     return receivers;
   }
-  // The result of deliver(), for a message that is not delivered yet.
+  // Returns the number of receivers that deliver() would report, without sending the message.
   [[nodiscard]] std::size_t count(const PublishedMessage& message) {
     if (is_busy()) return direct_subscribers(message);
     Subscriptions::Search search;
@@ -61,7 +62,7 @@ class MessageBacklog {
     return receivers;
   }
 
-  // Call it once in each iteration.
+  // Resets the work budget and delivers queued messages. Call it once per event loop iteration.
   void next_turn() {
     steps_ = 0;
     while (!waiting_.empty() && steps_ < kStepsPerTurn) {
@@ -74,7 +75,7 @@ class MessageBacklog {
       waiting_.pop_front();
     }
   }
-  // How many messages were lost since the last call.
+  // Returns how many messages were dropped since the last call.
   [[nodiscard]] std::uint64_t take_lost() { return std::exchange(lost_, 0); }
 
  private:
@@ -92,7 +93,8 @@ class MessageBacklog {
   [[nodiscard]] std::size_t direct_subscribers(const PublishedMessage& message) const {
     return subscriptions_.subscribers(message.kind(), message.channel);
   }
-  // A message gets a whole turn, so that PUBLISH nearly always counts all of its receivers.
+  // Sends the message to matching subscribers and returns their number. Each message may use the
+  // budget of a full iteration, so that PUBLISH nearly always counts all of its receivers.
   [[nodiscard]] std::size_t send(const PublishedMessage& message, Subscriptions::Search& search) {
     std::size_t receivers = 0;
     const auto visit = [&](const std::string* pattern, const Subscriptions::ClientIds& ids) {
@@ -115,7 +117,7 @@ class MessageBacklog {
   const Send send_;
   std::deque<Waiting> waiting_;
   std::size_t size_bytes_ = 0;
-  std::uint64_t steps_ = 0;  // of this iteration
+  std::uint64_t steps_ = 0;  // matching steps spent in this iteration
   std::uint64_t lost_ = 0;
 };
 

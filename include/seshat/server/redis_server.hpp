@@ -81,7 +81,7 @@ class RedisServer final : public Server,
                           private ServerControl,
                           private LocalSubscribers {
  public:
-  // As open_server().
+  // Creates a server; see open_server().
   [[nodiscard]] static Result<std::unique_ptr<RedisServer>> start(const Config& config,
                                                                   const Credentials& credentials,
                                                                   const Logger& logger,
@@ -101,8 +101,8 @@ class RedisServer final : public Server,
 
  private:
   static constexpr std::uint64_t kShutdownTimeoutMs = 5000;
-  static constexpr std::uint64_t kLastRepliesMs = 500;  // of these, for the last replies
-  static constexpr std::uint64_t kQuietWaitMs = 1000;   // a shorter wait is not worth a line
+  static constexpr std::uint64_t kLastRepliesMs = 500;  // part of the timeout kept for replies
+  static constexpr std::uint64_t kQuietWaitMs = 1000;   // shorter startup waits are not logged
 
   RedisServer(const Config& config, const Credentials& credentials, const Logger& logger,
               ReloadSettings reload);
@@ -125,8 +125,8 @@ class RedisServer final : public Server,
   }
   void begin_shutdown();
   void tick_shutdown();
-  // The node delays proposals until more have arrived. Usually another iteration sends them before
-  // the timer fires. The timer then stays set for the next batch.
+  // Makes sure that an iteration runs by `until`, when the node's batch of proposals is due.
+  // Usually an earlier iteration sends the batch. The timer then stays set for the next batch.
   void await_batch(std::chrono::steady_clock::time_point until) {
     if (batch_timer_is_set_ && batch_timer_.expiry() <= until) return;
     batch_timer_is_set_ = true;
@@ -141,7 +141,7 @@ class RedisServer final : public Server,
     if (awaited && !access.awaits_leader) clients_->resume_paused();
   }
   void announce_leaders();
-  // These clients send nothing, so they would never find out that they need another node.
+  // Disconnects blocked and subscribed clients, which would never notice that the node is cut off.
   void disconnect_listeners() {
     Session nobody;
     const std::uint64_t count = kill_sessions(
@@ -156,7 +156,7 @@ class RedisServer final : public Server,
   void take_work() override {
     node_->drain();
     note_election();
-    if (node_->publishing().has_messages()) loop_.run_again();  // for serve_sockets()
+    if (node_->publishing().has_messages()) loop_.run_again();  // serve_sockets() delivers them
   }
   void serve_sockets() override {
     clients_->serve_sockets();
@@ -264,7 +264,7 @@ class RedisServer final : public Server,
 
   // ---- Settings
   void use_settings();
-  // The file is short, so the event loop can read it.
+  // Loads the users of client.acl_file. The file is short, so the event loop can read it.
   [[nodiscard]] Result<void> read_own_users() {
     if (config_.client.acl_file.empty()) return {};
     const Result<OwnUsers> users = read_acl_file(config_.client.acl_file, all_commands());
@@ -275,7 +275,7 @@ class RedisServer final : public Server,
   }
   void allow_clients(std::size_t wanted);
   void reload();
-  // Returns the number of changes.
+  // Switches to new certificates and secrets. Returns the number of changes.
   std::size_t use_credentials(Credentials now) {
     if (http_ && now.http != credentials_.http) http_->set_tls(now.http);
     const std::size_t changes = renew_credentials(logger_, credentials_, std::move(now));
@@ -284,13 +284,13 @@ class RedisServer final : public Server,
     return changes;
   }
 
-  const Config& config_;  // at the start
-  Config last_read_;      // as last read from its file
-  Config live_;           // in effect, including changes by CONFIG SET and SIGHUP
+  const Config& config_;  // configuration at startup
+  Config last_read_;      // configuration as last read from the file
+  Config live_;           // configuration in effect, including changes by CONFIG SET and SIGHUP
   IgnoredSettings ignored_;
   Logger logger_;
   const ReloadSettings reload_;
-  Credentials credentials_;  // for new connections
+  Credentials credentials_;  // certificates and secrets for new connections
 
   EventLoop loop_{*this, kTickIntervalMs};
   asio::signal_set signals_{loop_.context()};
@@ -307,22 +307,22 @@ class RedisServer final : public Server,
                           }};
   std::optional<SqlKeys> sql_keys_;
   std::unique_ptr<SqlServer> sql_;         // null without sql.enabled
-  std::unique_ptr<HttpEndpoint> http_;     // null: there is none
-  std::string http_addr_;                  // where browsers find it; empty: there is none
-  std::optional<LiveEvents> live_events_;  // set when the node has started, if there is http_
+  std::unique_ptr<HttpEndpoint> http_;     // null if the node serves no HTTP
+  std::string http_addr_;                  // address of http_ for browsers; empty without http_
+  std::optional<LiveEvents> live_events_;  // set when the node has started, unless http_ is null
 
-  std::optional<CpuShortage> cpu_shortage_;  // measures the event loop's thread, which creates it
+  std::optional<CpuShortage> cpu_shortage_;  // created on the loop's thread, which it measures
   std::uint64_t started_ms_ = 0;
-  const std::string run_id_ = random_id();  // shows clients that the node was started again
+  const std::string run_id_ = random_id();  // lets clients detect a restart
   bool accepts_clients_ = false;
   bool was_ready_ = false;
-  std::optional<std::uint64_t> layout_;  // that the clients use
-  std::string logged_wait_;              // what the node waits for until then
+  std::optional<std::uint64_t> layout_;  // epoch of the shard map that clients_ uses
+  std::string logged_wait_;              // last logged reason why the node is not ready
   std::uint64_t logged_wait_ms_ = 0;
   std::uint64_t shutdown_deadline_ms_ = 0;
   bool awaits_sql_handover_ = false;
   RateLimit disconnections_{1};
-  std::optional<CertificateWatch> certificates_;  // while the loop runs
+  std::optional<CertificateWatch> certificates_;  // set while the loop runs
 };
 
 // =================================================================================================
@@ -367,17 +367,17 @@ inline RedisServer::RedisServer(const Config& config, const Credentials& credent
   }
 #ifdef SIGHUP
   asio::error_code ignored;
-  if (reload_) signals_.add(SIGHUP, ignored);  // a signal before run() is kept until then
+  if (reload_) signals_.add(SIGHUP, ignored);  // a SIGHUP before run() stays pending
 #endif
 }
 
-// SQL refers to the node, and the node to the requests of clients.
+// Destroys members in dependency order: sql_ refers to node_, and node_ to requests in clients_.
 inline RedisServer::~RedisServer() {
   sql_.reset();
   node_.reset();
 }
 
-// Reserves the addresses. Clients can't connect before open().
+// Binds the client ports. Clients can't connect before open().
 inline Result<void> RedisServer::bind() {
   if (config_.node.client_addr.empty()) return {};
   const std::optional<HostPort> address = split_address(config_.node.client_addr);
@@ -390,8 +390,8 @@ inline Result<void> RedisServer::bind() {
   return tls_listener_.bind(address->host, config_.client.tls_port, "client.tls_port");
 }
 
-// Called before the data directory is opened, which may take long: an orchestrator must see that
-// this process is alive.
+// Opens the HTTP endpoint. This happens before the data directory is opened, which may take long,
+// so that an orchestrator can see that the process is alive.
 inline Result<void> RedisServer::open_http() {
   HttpEndpoint::Options options;
   options.tls = credentials_.http;
@@ -454,7 +454,7 @@ inline Result<void> RedisServer::run() {
     asio::error_code ignored;
     for (const int signal : {SIGINT, SIGTERM}) signals_.add(signal, ignored);
     await_signals();
-    systemd::notify_ready();  // without a majority, too: it may need this node
+    systemd::notify_ready();  // don't wait for a quorum, which may need this node
   }
   cpu_shortage_.emplace();
   certificates_.emplace(config_, logger_, [this](Credentials renewed) {
@@ -501,7 +501,8 @@ inline void RedisServer::flush() {
   if (const auto until = node_->batch_deadline()) await_batch(*until);
 }
 
-// To clients of Redis Sentinel. The address of a new member may not be known before a later tick.
+// Announces new leaders to Sentinel clients. If a leader's address is unknown, a later tick
+// retries.
 inline void RedisServer::announce_leaders() {
   for (const GroupId shard : routing().shards()) {
     const NodeId leader = node_->view().leader(shard);
@@ -549,8 +550,8 @@ inline void RedisServer::tick_sql() {
 
 // ---- Accepting clients --------------------------------------------------------------------------
 
-// The only member of a cluster can serve clients a few milliseconds after its start, so it accepts
-// them only then.
+// Starts or resumes accepting clients. A single-node cluster first waits until it has elected
+// itself, which takes a few milliseconds.
 inline void RedisServer::accept_clients() {
   const bool has_waited = now_ms() - started_ms_ > config_.raft.election_timeout_max_ms;
   if (!accepts_clients_ && !has_waited && node_->view().is_starting_alone()) return;
@@ -565,7 +566,8 @@ inline void RedisServer::accept_clients() {
   }
 }
 
-// Clients can connect earlier: they get an error that says why, and tools can ask for the status.
+// Logs that the node is ready, or what it still waits for. Clients can connect before it is ready:
+// they get an error that says why, and tools can ask for the status.
 inline void RedisServer::report_readiness() {
   const std::string wait = node_->view().waits_for();
   const bool is_first_report = logged_wait_.empty();
@@ -603,7 +605,7 @@ inline void RedisServer::await_client(ClientListener& listener) {
 
 // ---- Stopping -----------------------------------------------------------------------------------
 
-// Requests that execute() got earlier are executed first.
+// Begins the shutdown, after running the requests that were already passed to execute().
 inline void RedisServer::stop() {
   loop_.post([this] {
     flush();
@@ -613,7 +615,7 @@ inline void RedisServer::stop() {
 
 inline void RedisServer::begin_shutdown() {
   if (is_shutting_down) return;
-  awaits_sql_handover_ = sql_ && !sql_->prepare_stop();  // keys are served until then
+  awaits_sql_handover_ = sql_ && !sql_->prepare_stop();  // keep serving until SQL can stop
   if (awaits_sql_handover_) return;
   logger_.info("stopping");
   if (reload_) systemd::notify_stopping();
@@ -622,7 +624,7 @@ inline void RedisServer::begin_shutdown() {
   shutdown_deadline_ms_ = clock_ms() + kShutdownTimeoutMs;
   asio::error_code ignored;
   for (ClientListener* listener : {&plain_listener_, &tls_listener_}) {
-    // Clients in the kernel's queue are connected, and may have sent a request.
+    // Accept the clients in the listen backlog: they are connected and may have sent a request.
     asio::error_code error;
     for (int i = 0; i < SOMAXCONN && listener->is_accepting && !error; ++i) {
       clients_->accept(*listener, listener == &tls_listener_, error);
@@ -633,7 +635,8 @@ inline void RedisServer::begin_shutdown() {
   node_->begin_shutdown();
 }
 
-// If the disk or other nodes do not answer in time, clients still get a reply.
+// Closes client connections once the node may stop. Near the deadline, also refuses requests that
+// still wait for the disk or other nodes, so that their clients get a reply.
 inline void RedisServer::tick_shutdown() {
   const bool is_late = now_ms() + kLastRepliesMs >= shutdown_deadline_ms_;
   if (is_late) node_->refuse_waiting();
@@ -657,7 +660,7 @@ inline std::shared_ptr<const ServerMetrics> RedisServer::metrics() const {
 
 // ---- Settings -----------------------------------------------------------------------------------
 
-// Puts live_ into effect.
+// Applies the settings in live_ to all components.
 inline void RedisServer::use_settings() {
   access.password = live_.client.requirepass;
   access.protected_mode = live_.client.protected_mode;
@@ -673,7 +676,7 @@ inline void RedisServer::use_settings() {
   if (http_) http_->set_password(live_.client.requirepass);
 }
 
-// Each client needs a file descriptor.
+// Sets the connection limit to `wanted`, or lower if there are too few file descriptors.
 inline void RedisServer::allow_clients(std::size_t wanted) {
   const std::size_t allowed = clients_ ? clients_->max_clients() : 0;
   const std::size_t possible = wanted > allowed ? reserve_files(config_, wanted) : wanted;
@@ -743,7 +746,7 @@ inline void RedisServer::append_info(std::string_view section, std::string& out)
   if (section == "server") {
     const ClientListener& listener =
         plain_listener_.acceptor.is_open() ? plain_listener_ : tls_listener_;
-    asio::error_code closed;  // while the node stops
+    asio::error_code closed;  // ignored; the listener is closed during shutdown
     return info_commands::append_server(run_id_, listener.acceptor.local_endpoint(closed).port(),
                                         clients_->has_io_threads(), (now_ms() - started_ms_) / 1000,
                                         out);

@@ -27,7 +27,8 @@ inline void log_changes(const Logger& logger, const Config& live, const ReadAgai
   }
 }
 
-// Returns the number of changes. TLS can't be switched on or off while the node runs.
+// Updates `used` with reloaded certificates and secrets, and logs the changes. Returns their
+// number. TLS can't be switched on or off while the node runs.
 inline std::size_t renew_credentials(const Logger& logger, Credentials& used, Credentials now) {
   std::size_t changes = 0;
   const auto note = [&](bool has_changed, std::string_view what) {
@@ -65,14 +66,15 @@ inline std::size_t renew_credentials(const Logger& logger, Credentials& used, Cr
 // Notices when the files of certificates, keys and authorities change.
 class CertificateWatch {
  public:
-  // `on_renewed` gets the new credentials, without secrets, on the thread of this object.
+  // Starts watching if TLS is configured. The watcher's own thread calls `on_renewed` with the new
+  // credentials, which do not include the peer secrets.
   CertificateWatch(const Config& config, Logger logger, std::function<void(Credentials)> on_renewed)
       : config_(config), logger_(std::move(logger)), on_renewed_(std::move(on_renewed)) {
     if (config.has_peer_tls() || config.has_redis_or_http_tls() || config.has_sql_tls())
       thread_.start("certificates", std::chrono::seconds(2), [this] { check(); });
   }
 
-  // Takes the paths that SIGHUP has read.
+  // Switches to the file paths in `config`, after a reload by SIGHUP.
   void use(const Config& config) {
     const std::lock_guard lock(mutex_);
     config_ = config;
@@ -89,8 +91,9 @@ class CertificateWatch {
     }
     return fnv1a(text.str());
   }
-  // The files change one after the other, so they must be the same twice. Invalid ones are tried
-  // again, because a new certificate may not be valid yet.
+  // Loads the certificates if their files have changed. The files are replaced one by one, so two
+  // checks in a row must see the same contents first. Invalid files are retried, because a new
+  // certificate may not be valid yet.
   void check() {
     Settings settings;
     {
@@ -113,10 +116,11 @@ class CertificateWatch {
   Config config_;
   const Logger logger_;
   const std::function<void(Credentials)> on_renewed_;
-  std::uint64_t used_hash_ = 0;  // the files may have changed while the node started
+  // Hash of the files in use. It starts at 0, because the files may have changed during startup.
+  std::uint64_t used_hash_ = 0;
   std::uint64_t seen_hash_ = 0;
   std::uint64_t refused_hash_ = 0;
-  PeriodicThread thread_;  // last, so that it ends first
+  PeriodicThread thread_;  // declared last, so that it is stopped first
 };
 
 }  // namespace seshat

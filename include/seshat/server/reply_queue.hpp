@@ -6,7 +6,7 @@
 //
 // A reply is sent when it and all replies before it are complete.
 //
-// Messages of PUBLISH do not wait for replies: add_message() puts them behind everything that can
+// Messages of PUBLISH do not wait for replies: add_message() puts them after everything that can
 // be sent already. Only the replies of SUBSCRIBE and UNSUBSCRIBE stay in order with them. Text that
 // waits for a slow client is shared with the other subscribers; only short texts are copied.
 //
@@ -32,21 +32,24 @@ struct QueuedReply {
   [[nodiscard]] resp::Writer writer() { return resp::Writer(reply, protocol); }
 
   std::string reply;
+  // The protocol at the time of the request. HELLO may change the session's protocol before the
+  // reply is written.
   resp::Protocol
-      protocol;  // of the request: HELLO may change the session before the reply is written
+      protocol;
   bool is_complete = false;
-  bool is_muted = false;             // not to be sent: CLIENT REPLY
-  bool ends_output = false;          // neither this one nor later ones are sent
-  std::size_t reserved_bytes = 0;    // of the queue's bound
-  std::size_t memory_bytes = 0;      // that it takes now
-  std::vector<SharedText> messages;  // to be sent after it
+  bool is_muted = false;             // CLIENT REPLY suppresses this reply
+  bool ends_output = false;          // neither this reply nor any later one is sent
+  std::size_t reserved_bytes = 0;    // bytes counted against kMaxReservedBytes
+  std::size_t memory_bytes = 0;      // memory that the request and its reply use now
+  std::vector<SharedText> messages;  // Pub/Sub messages to send after this reply
 };
 
-// `Reply`: a class derived from QueuedReply, with the data of the request.
+// Keeps replies in request order. `Reply` derives from QueuedReply and holds the request's state.
 template <class Reply>
 class ReplyQueue {
  public:
-  // While has_room(), one more request may be added. Room is reserved for its reply.
+  // Limits on the number of queued replies and on the bytes reserved for them. While has_room(),
+  // one more request may be added.
   static constexpr std::size_t kMaxReplies = 4096;
   static constexpr std::size_t kMaxReservedBytes = 4 << 20;
   // Output is sent in blocks of about this size.
@@ -66,11 +69,12 @@ class ReplyQueue {
     return size() < kMaxReplies && reserved_bytes_ < kMaxReservedBytes;
   }
 
-  // How many replies were added, and how many of these were moved to the output.
+  // Returns how many replies were ever added.
   [[nodiscard]] std::uint64_t added() const { return added_; }
+  // Returns how many replies were ever moved to the output.
   [[nodiscard]] std::uint64_t answered() const { return answered_; }
 
-  template <class Type>  // derived from Reply
+  template <class Type>  // Type derives from Reply
   Type& add(std::unique_ptr<Type> added, std::size_t reserved_bytes) {
     Type& reply = *added;
     replies_.push_back(std::move(added));
@@ -79,7 +83,8 @@ class ReplyQueue {
     ++added_;
     return reply;
   }
-  // May destroy the reply.
+  // Marks `reply` as complete, and moves the complete replies at the front of the queue to the
+  // output. This may destroy `reply`.
   void complete(Reply& reply) {
     reply.is_complete = true;
     if (reply.is_muted) reply.reply.clear();
@@ -92,26 +97,27 @@ class ReplyQueue {
   }
 
   // ---- Messages
-  // Sends the message as soon as possible, but not before a reply that precedes_messages().
+  // Sends a Pub/Sub message as soon as possible, but after any reply passed to precedes_messages().
   void add_message(SharedText message) {
     if (discards_) return;
     if (last_notice_ == nullptr) return append_message(std::move(message));
     shared_bytes_ += message->size();
     last_notice_->messages.push_back(std::move(message));
   }
-  // Messages that are added from now on follow this reply, which must be the last in the queue.
+  // Makes all messages added from now on wait for `reply`, which must be the last in the queue.
   void precedes_messages(Reply& reply) { last_notice_ = &reply; }
 
   // ---- Output
-  // If the queue is empty, a reply may be appended here without add().
+  // Returns the output buffer. While the queue is empty, a reply may be appended to it without
+  // add().
   [[nodiscard]] std::string& direct_output() { return output_; }
-  // Begins a new block if the current one is full. Returns whether it was.
+  // Begins a new output block if the current one is full. Returns true if it began one.
   bool end_full_block() {
     if (output_.size() < kBlockSizeBytes) return false;
     end_block();
     return true;
   }
-  // The next block to send; empty: there is none.
+  // Returns the next block to send, or an empty string if there is none.
   [[nodiscard]] const std::string& output() const {
     return blocks_.empty() ? output_ : blocks_.front().bytes();
   }
@@ -135,7 +141,8 @@ class ReplyQueue {
     into += output_;
     output_.clear();
   }
-  // Returns output() if it is a long message, which then need not be copied. null: it is not.
+  // Removes and returns output() without copying it, if it is a long Pub/Sub message. Returns null
+  // otherwise.
   [[nodiscard]] SharedText take_shared_output() {
     const bool is_long = !blocks_.empty() && blocks_.front().shared &&
                          blocks_.front().shared->size() > kCopiedSizeBytes;
@@ -148,7 +155,7 @@ class ReplyQueue {
   void free_spare_memory() {
     if (output_.empty()) std::string().swap(output_);
   }
-  // The client is gone: discards all output, now and later.
+  // Discards all current and future output. Call it when the client has disconnected.
   void discard() {
     discards_ = true;
     blocks_.clear();
@@ -158,13 +165,13 @@ class ReplyQueue {
     move_to_output();
   }
 
-  // What waits to be sent, including messages.
+  // Returns the size of the output that waits to be sent, including Pub/Sub messages.
   [[nodiscard]] std::size_t output_bytes() const {
     return blocks_bytes_ + shared_bytes_ + output_.capacity();
   }
-  // The part of it whose memory is shared with other clients.
+  // Returns the part of output_bytes() that is shared with other clients.
   [[nodiscard]] std::size_t shared_bytes() const { return shared_bytes_; }
-  // Without shared text.
+  // Returns the memory used by the queue and its output, except text shared with other clients.
   [[nodiscard]] std::size_t memory_bytes() const {
     return output_bytes() - shared_bytes_ + memory_bytes_ + size() * sizeof(Reply) +
            blocks_.size() * sizeof(Block);
@@ -173,7 +180,7 @@ class ReplyQueue {
  private:
   struct Block {
     std::string text;   // empty if `shared` is set
-    SharedText shared;  // a message
+    SharedText shared;  // a Pub/Sub message, shared with other subscribers
 
     [[nodiscard]] const std::string& bytes() const { return shared ? *shared : text; }
   };
@@ -198,7 +205,8 @@ class ReplyQueue {
       }
     }
   }
-  // A client that reads fast enough gets one block with its replies and short messages.
+  // Appends a message to the output. While little output is waiting, a short message is copied into
+  // the current block. Otherwise the message becomes a shared block of its own.
   void append_message(SharedText message) {
     if (blocks_.empty() && output_.size() + message->size() <= kCopiedSizeBytes) {
       output_ += *message;
@@ -219,11 +227,11 @@ class ReplyQueue {
   std::uint64_t answered_ = 0;
   std::size_t reserved_bytes_ = 0;
   std::size_t memory_bytes_ = 0;
-  std::deque<Block> blocks_;  // to be sent before output_
+  std::deque<Block> blocks_;  // finished blocks, which are sent before output_
   std::size_t blocks_bytes_ = 0;
   std::size_t shared_bytes_ = 0;
   std::string output_;
-  Reply* last_notice_ = nullptr;  // messages wait until it is sent
+  Reply* last_notice_ = nullptr;  // the reply that new messages must wait for, if any
   bool discards_ = false;
 };
 

@@ -34,12 +34,12 @@ namespace seshat {
 
 struct RequestTrace {
   std::uint64_t id = 0;
-  std::uint64_t at_us = 0;  // since 1970
-  std::string command;      // without arguments: they may be secret
+  std::uint64_t at_us = 0;  // start of the request, in Unix time
+  std::string command;      // command name only, because arguments may be secret
   bool has_failed = false;
-  GroupId group = {};  // of a write, as is the next one
+  GroupId group = {};  // for a write, `group` and `index` identify its log entry
   Index index = {};
-  std::vector<TraceStep> steps = {};  // parents come first
+  std::vector<TraceStep> steps = {};  // each step comes before its substeps
 };
 
 class RequestTraces {
@@ -47,33 +47,36 @@ class RequestTraces {
   static constexpr std::size_t kMaxRecent = 128;
   static constexpr std::size_t kMaxPending = 256;
   static constexpr std::uint64_t kMaxPerSecond = 100;
-  // How long to wait for peers that have not answered when the request is complete. Each check
-  // reads all recorded events, so the pauses between checks double.
+  // How long a trace waits for the responses of slow peers after its request is complete.
   static constexpr std::uint64_t kPatienceUs = 10'000;
   static constexpr std::uint64_t kPatienceIfAskedUs = 1'000'000;
+  // The initial delay between checks of a pending trace. The delay doubles, because each check
+  // reads all recorded events.
   static constexpr std::uint64_t kFirstPauseUs = 500;
 
   // Called with each complete trace.
   std::function<void(const RequestTrace&)> on_complete;
 
-  // Must be called before any other function; `recorder` must outlive this object.
+  // Sets the recorder, which must outlive this object. Call it before any other function.
   void start(RaftRecorder& recorder) { recorder_ = &recorder; }
-  // 0 turns either off.
+  // Traces one in `one_in` requests, and those slower than `slower_than_ms`. A value of 0 turns
+  // that rule off.
   void set(std::uint64_t one_in, std::uint64_t slower_than_ms) {
     const bool records_all = slower_than_us_ != 0;
     one_in_ = one_in;
     slower_than_us_ = slower_than_ms * 1000;
-    // Events before a slow request is known to be slow are needed, so they are always recorded.
+    // A request is known to be slow only at its end, so recording must be on all the time.
     if (!records_all && slower_than_us_ != 0) recorder_->begin();
     if (records_all && slower_than_us_ == 0) recorder_->end();
   }
 
   [[nodiscard]] bool is_on() const { return one_in_ != 0 || slower_than_us_ != 0; }
-  // The id of a trace that a client asks for.
+  // Returns a new trace id.
   [[nodiscard]] std::uint64_t new_id() { return recorder_->new_id(); }
 
-  // For each request while is_on(), and for requests whose client asked for a trace. `asked_id`:
-  // the id of that trace, or 0. If the request is traced, end() must follow.
+  // Decides whether to trace a request, and starts recording if so; end() must then follow. Call it
+  // for each request while is_on(), and whenever a client has asked for a trace. `asked_id` is the
+  // id from SESHAT.TRACE NEXT, or 0.
   [[nodiscard]] Traced begin(std::uint64_t asked_id) {
     const bool is_sample = one_in_ != 0 && ++requests_ % one_in_ == 0;
     if (asked_id == 0 && !is_sample) {
@@ -85,7 +88,7 @@ class RequestTraces {
     if (asked_id != 0) return {asked_id, kAnyTime, true};
     return {new_id(), kAnyTime};
   }
-  // A step of the request begins.
+  // Records that a step of the traced request begins.
   void note(const Traced& traced, RequestEvent::Kind kind) {
     recorder_->on_request({.kind = kind, .request = traced.id});
   }
@@ -142,14 +145,15 @@ class RequestTraces {
     std::uint64_t next_check_us = 0;
   };
 
-  // Traced::min_us of samples, and of requests whose client asked.
+  // The value of Traced::min_us for traces that are kept however fast the request was: samples, and
+  // traces that a client asked for.
   static constexpr std::uint32_t kAnyTime = 1;
 
   RaftRecorder* recorder_ = nullptr;
   std::uint64_t one_in_ = 0;
   std::uint64_t slower_than_us_ = 0;
   std::uint64_t requests_ = 0;
-  RateLimit limit_{kMaxPerSecond};  // of samples and slow requests
+  RateLimit limit_{kMaxPerSecond};  // limits traces of samples and slow requests
   std::deque<Pending> pending_;
   std::deque<RequestTrace> recent_;
 };

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/requests.hpp - the requests of one connection that are under way.
+// seshat/server/requests.hpp - the requests of one connection that are in flight.
 //
 //   executor.hpp ──> add() ──> a Request in the ReplyQueue ──> finish() ──> its reply is sent
 //                    │
@@ -19,7 +19,7 @@
 //              │   │     for a leader, for keys that are locked    │
 //              │   │     or moving, or for an earlier request      │
 //              ├──>┴── kBlocked: BLPOP has found no element ───────┤ its timeout
-//              └─────> kReplaced: a move has split its keys ───────┘ the MultiShardRequest has ended
+//              └─────> kReplaced: a move has split its keys ───────┘ its MultiShardRequest ends
 //
 // Requests in kQueued wait in one queue for each connection, in their order. No new request begins
 // until they are answered. When nothing else is in flight, the first one restarts alone. When it is
@@ -71,20 +71,21 @@ class ConnectionHost {
   [[nodiscard]] virtual ReplicatedStore& store() = 0;
   [[nodiscard]] virtual ServerControl& control() = 0;
   [[nodiscard]] virtual const kv::Limits& limits() const = 0;
-  // The connection has replies to send or can take further requests. The server handles it at the
-  // end of this iteration of the event loop.
+  // Tells the server that the connection has replies to send or can take more requests. The server
+  // handles the connection at the end of this iteration of the event loop.
   virtual void wants_attention(std::uint64_t connection_id) = 0;
-  // False: clients use too much memory, so reads should wait for the next iteration.
+  // Returns false if clients use too much memory. Reads should then wait for the next iteration.
   [[nodiscard]] virtual bool has_memory() const { return true; }
-  // The longest reply that a client may be sent.
+  // Returns the maximum size of a reply.
   [[nodiscard]] virtual std::size_t max_reply_bytes() const { return 256U << 20; }
-  // Entries about users were applied: gives clients the permissions that they have now.
+  // Updates the permissions of all clients, after log entries have changed ACL users.
   virtual void renew_users() {}
-  // Null: requests do not wait for keys here.
+  // Returns the registry of blocked clients, or null if commands never block on this host.
   [[nodiscard]] virtual BlockedClients* blocked_clients() { return nullptr; }
 };
 
-// Counts a completed command. `arguments()` returns the arguments for the slow log.
+// Records a completed command in the statistics, slow log and latency monitor. `arguments()`
+// returns the arguments for the slow log.
 template <class Arguments>
 void count_command(ServerControl& server, const Session& session, const Command& command,
                    std::uint64_t took_us, std::string_view reply, Arguments arguments) {
@@ -112,20 +113,20 @@ void count_command(ServerControl& server, const Session& session, const Command&
   }
 }
 
-// Measures a command whose reply comes later.
+// Measures the duration of a command that is not answered at once.
 class CommandTimer {
  public:
   CommandTimer(const Command& command, Args args, std::uint64_t began_us)
       : command_(&command), began_us_(began_us), arguments_(args) {}
 
-  // The time so far does not count: the request has waited for a key.
+  // Restarts the measurement, so that time spent blocked on a key does not count.
   void restart(std::uint64_t now_us) { began_us_ = now_us; }
   void stop(ServerControl& server, const Session& session, std::string_view reply) const {
     --server.stats.in_flight;
     count_command(server, session, *command_, server.now_us() - began_us_, reply,
                   [this] { return arguments_.logged(); });
   }
-  // Makes a trace of the request. `request`: without the command and its times.
+  // Ends the request's trace. Fills in the command name and the times of `request` first.
   void trace(ServerControl& server, AnsweredRequest request) const {
     request.command = command_->name;
     request.began_us = began_us_;
@@ -133,7 +134,7 @@ class CommandTimer {
     server.traces.end(traced, request, server.wall_us());
   }
 
-  Traced traced;  // whether to call trace() after stop()
+  Traced traced;  // if set, the owner must call trace() after stop()
 
  private:
   const Command* command_;
@@ -144,14 +145,16 @@ class CommandTimer {
 class Request;
 class Requests;
 
-// For a script whose client caches what it reads: TrackedKeys::reports() when it was sent.
+// The value of TrackedKeys::reports() when a script was sent, to detect key changes since then. It
+// is nullopt unless the client tracks its reads (CLIENT TRACKING).
 using ScriptTracking = std::optional<std::uint64_t>;
 
-// Takes the reply of a request that is a part of another one (server/requests/multi_shard.hpp).
+// Receives the reply of a sub-request of a multi-shard request (server/requests/multi_shard.hpp).
 class RequestPart {
  public:
   [[nodiscard]] virtual Request& whole() const = 0;
-  // False: where it would be queued, the part is refused, and the whole request waits.
+  // Returns whether the sub-request may wait in the connection's queue. If not, it is refused
+  // instead, and its parent request waits.
   [[nodiscard]] virtual bool may_be_queued() const { return false; }
   virtual void done(std::string reply, std::optional<Refusal> refusal) = 0;
 
@@ -161,9 +164,9 @@ class RequestPart {
 
 // Why a request is in the queue of its connection.
 enum class WaitReason : std::uint8_t {
-  kLeader,  // no leader has accepted it
+  kLeader,  // no leader has accepted the request
   kGuard,   // a key is locked, or has moved (kv/shards/guard.hpp)
-  kTurn,    // it would overtake an earlier request
+  kTurn,    // the request would overtake an earlier one
 };
 
 // A request whose reply can't be sent yet, because it or an earlier reply is not complete.
@@ -188,49 +191,52 @@ class Request : public Waiter, public QueuedReply {
   [[nodiscard]] bool is_forwarded() const override { return route.is_forwarded; }
   [[nodiscard]] Traced traced() const override;
 
-  // Returns whether it was restarted while nothing else of its connection was in flight.
+  // Returns whether the request was restarted while its connection had nothing else in flight.
   [[nodiscard]] bool runs_alone() const { return runs_alone_; }
-  // Returns the time since it was first queued.
+  // Returns the time since the request was first queued.
   [[nodiscard]] std::uint64_t waited_ms() const;
-  // The number of the request that the client has sent.
+  // Returns the request's position among those of its connection. A sub-request has the position of
+  // its parent.
   [[nodiscard]] std::uint64_t turn() const {
     return part != nullptr ? part->whole().turn() : number_;
   }
-  // The reply is about to be complete. What the request has kept is not needed any more.
+  // Releases what the request holds. Requests::finish() calls it before it completes the reply.
   virtual void ending() {}
 
   // ---- For requests that may wait for keys, see WaitingRequest
   [[nodiscard]] virtual bool may_wait() const { return false; }
-  // Whether an attempt has found nothing.
+  // Returns whether the request has blocked at least once, because it found no data.
   [[nodiscard]] virtual bool has_waited() const { return false; }
-  // It has found nothing. It may be deleted when this returns.
+  // Blocks the request after an attempt has found no data. This may delete the request.
   virtual void begin_waiting() {}
-  // It was refused, and nothing was done. Returns whether it keeps waiting.
+  // Handles an attempt that was refused without effect. Returns whether the request stays blocked.
   virtual bool keep_waiting(Refusal /*refusal*/) { return false; }
   virtual void stop_waiting() {}
 
   Requests& requests;
   const Command* command;
   Route route;
-  RequestPart* part = nullptr;        // null: the client gets the reply
-  std::optional<Refusal> refused;     // if that is what the reply says
-  WriteMark mark;                     // of a log entry
+  RequestPart* part = nullptr;        // receiver of a sub-request's reply; otherwise null
+  std::optional<Refusal> refused;     // the reason, if the request was refused
+  WriteMark mark;                     // identifies the request's log entry, if any
   std::optional<CommandTimer> timer;  // runs until the reply is complete
-  std::vector<std::string> args;      // of a read, or if it may wait for keys
+  std::vector<std::string> args;      // arguments, kept for reads and blocking commands
   ScriptTracking script_tracking;
 
-  // Replies with an error, because nothing was done, or the outcome is unknown.
+  // Finishes the request with an error that says that nothing was done, or that the outcome is
+  // unknown.
   void refuse(Refusal refusal);
 
  protected:
-  // Begins again, with the present map.
+  // Runs the request again, with the current shard map.
   virtual void restart() {}
-  // For restart(). Returns false if the request has ended with an error.
+  // Updates `route` during restart(). If routing fails, finishes the request with an error and
+  // returns false.
   [[nodiscard]] bool reroute(const Router& router);
   virtual void rerouted() {}
   // Queues the request, or refuses it if it can't wait any longer.
   void wait_for(WaitReason reason);
-  // Each state is entered from kRunning, and left to it.
+  // Changes the state. Every transition must lead either from or to kRunning.
   void set_state(State next) {
     raft::require((state_ == State::kRunning) != (next == State::kRunning),
                   "a request is in two states");
@@ -243,23 +249,23 @@ class Request : public Waiter, public QueuedReply {
 
   struct Wait {
     WaitReason reason;
-    std::uint64_t since_ms;     // its first time in the queue
-    std::uint64_t deadline_ms;  // a later attempt is its last one
+    std::uint64_t since_ms;     // when the request was first queued
+    std::uint64_t deadline_ms;  // after this time, the request is not queued again
   };
 
   State state_ = State::kRunning;
   bool runs_alone_ = false;
   bool delays_later_ = false;        // see Requests::delay_later()
-  std::optional<Wait> wait_;         // the present or last one
-  std::uint64_t number_ = 0;         // counts the requests of its connection
-  std::size_t reserved_values_ = 0;  // stored values that the reply may contain
+  std::optional<Wait> wait_;         // the current or most recent wait in the queue
+  std::uint64_t number_ = 0;         // position among the requests of the connection
+  std::size_t reserved_values_ = 0;  // number of stored values that the reply may contain
 };
 
-// How much room each stored value in a reply gets before its size is known. If values may be large,
-// room for the largest one would leave a pipeline with one read at a time. So the room follows the
-// replies that this client has got: it grows at once, and shrinks by half with each smaller reply,
-// but not below a 32nd of the largest value. So all values under way have at most 32 times
-// ReplyQueue::kMaxReservedBytes, which is half of the usual limit for the replies of a client.
+// Estimates how many bytes to reserve for each stored value in a reply, before its size is known.
+// Always reserving the maximum value size could limit a pipeline to one read at a time. So the
+// estimate follows the client's recent replies: it grows at once, and halves with each smaller
+// reply, down to 1/32 of the maximum. The values in flight thus take at most 32 times
+// ReplyQueue::kMaxReservedBytes, which is half of the usual limit for a client's replies.
 class ValueRoom {
  public:
   explicit ValueRoom(std::size_t largest_bytes)
@@ -278,9 +284,9 @@ class ValueRoom {
   std::size_t room_bytes_;
 };
 
-// How many writes a connection may have in the log. The writes of other clients wait for all of them.
-// For writes that may be slow, such as scripts, the number begins at 1 and grows while they turn out
-// to be quick. After a slow write of any kind, there is one write at a time until one is quick.
+// Limits how many writes a connection may have in flight, because the writes of other clients wait
+// for them. For writes that may be slow, such as scripts, the limit starts at 1 and grows with each
+// quick one. After any slow write, writes run one at a time until one is quick.
 class SlowWrites {
  public:
   [[nodiscard]] static bool may_be_slow(const Command& command) {
@@ -306,10 +312,10 @@ class SlowWrites {
   }
 
  private:
-  // With fewer, one connection could not keep a node busy with short scripts.
+  // The highest limit. With a lower one, a connection could not saturate a node with short scripts.
   static constexpr std::size_t kMost = 32;
-  std::size_t all_ = 0;        // writes under way
-  std::size_t under_way_ = 0;  // those of them that may be slow
+  std::size_t all_ = 0;        // all writes in flight
+  std::size_t under_way_ = 0;  // writes in flight that may be slow
   std::size_t most_ = 1;
   bool last_was_slow_ = false;
 };
@@ -328,38 +334,42 @@ class Requests {
   Requests& operator=(const Requests&) = delete;
 
   // ---- Beginning and ending
-  // `values`: the reply may contain so many stored values. Room for them is reserved, too.
+  // Creates a request and appends it to the reply queue. Reserves `reserved_bytes` for its reply,
+  // plus room for as many stored values as `values` says.
   template <class Type = Request, class... Arguments>
   Type& add(const Command* command, std::size_t reserved_bytes, std::size_t values = 0,
             Arguments&&... arguments);
-  // `request` may be deleted when this returns.
+  // Completes the request's reply and records its statistics. This may delete `request`.
   void finish(Request& request);
-  // `write(std::string&)` appends a complete reply. After earlier replies, it waits for them.
+  // Calls `write(std::string&)` to produce a complete reply, which is sent after all earlier
+  // replies.
   template <class Write>
   void reply_at_once(Write write, bool is_notice = false);
   void reply_error(std::string_view text) {
     reply_at_once([&](std::string& out) { resp::Writer(out, session.protocol).error(text); });
   }
-  // For a request that would wait. Applications expect a closed connection instead of an error.
+  // Refuses a request that would have to wait while the node is stopping. If the session is
+  // configured for it, closes the connection instead of sending an error, as applications expect.
   void refuse_while_stopping(resp::Writer reply) {
     if (!session.ends_when_unknown) {
       return reply.error("CLUSTERDOWN this node is stopping; nothing was done");
     }
     session.close_after_reply = true;
   }
-  // The next request that is added gives its reply to `part`.
+  // Makes the next added request a sub-request, whose reply goes to `part`.
   void begin_part(RequestPart& part) { next_part_ = &part; }
   [[nodiscard]] std::size_t value_room_bytes() const { return value_room_.bytes(); }
 
   // ---- Routing
-  // See server/requests/routing.hpp. nullopt: an error was sent.
+  // Finds the group that must execute the command (server/requests/routing.hpp). On failure,
+  // replies with an error and returns nullopt.
   [[nodiscard]] std::optional<Route> route(const Command& command, Args args) {
     return route(Router(routing, session).add(command, args));
   }
   [[nodiscard]] std::optional<Route> route(const TransactionQueue& transaction) {
     return route(Router(routing, session).add(transaction));
   }
-  // Whether a follower forwards the requests of this client, instead of redirecting it.
+  // Returns whether a follower forwards this client's requests, instead of redirecting the client.
   [[nodiscard]] bool forwards() const {
     return session.is_forwarded || host.store().forwards(session.follows_moved);
   }
@@ -381,27 +391,30 @@ class Requests {
     last_writes_[group] = mark;
     session.written_groups |= std::uint64_t{1} << group.value;
   }
-  // The entry may never be committed, so later reads must not wait for it.
+  // Forgets a write whose entry may never be committed, so that later reads do not wait for it.
   void forget_write(GroupId group, WriteMark mark) {
     if (last_write(group) == mark) last_writes_.erase(group);
   }
 
   // ---- The queue
 
-  // Queues a request that has done nothing. Returns false if it can't wait any longer.
+  // Queues a request that has had no effect, for a retry. Returns false if it can't wait any
+  // longer.
   [[nodiscard]] bool enqueue(Request& request, WaitReason reason);
-  // Call it when a request is no longer in flight.
+  // Schedules a retry of the queued requests. Call it when a request is no longer in flight.
   void serve_queue_soon() {
     if (!queue_.empty()) schedule_queue(std::nullopt);
   }
   [[nodiscard]] bool has_queued_before(const Request& request) const {
     return !queue_.empty() && queue_.begin()->first < request.turn();
   }
-  // No later request begins until this one is answered.
+  // Keeps later requests from starting until `request` is answered.
   void delay_later(Request& request) {
     if (!std::exchange(request.delays_later_, true)) ++delaying_;
   }
-  // Whether the next request must wait for all earlier ones. With a new map, it could overtake them.
+  // Returns whether the next request must wait for all earlier ones. That is so after
+  // delay_later(), and after a change of the shard map, when a new route could let it overtake
+  // them.
   [[nodiscard]] bool must_drain() {
     if (replies.empty()) layout_ = routing.layout();
     return delaying_ != 0 || layout_ != routing.layout();
@@ -410,57 +423,59 @@ class Requests {
   [[nodiscard]] bool is_first(const Request& request) const {
     return request.runs_alone() || request.turn() == replies.front().number_;
   }
-  // The last entry of this connection that a group has refused.
+  // For each group, the index of this connection's last entry that the group's Guard has refused.
   std::map<GroupId, Index> refused_at;
-  // Lets a MultiShardRequest take the place of a request that one shard could execute before.
+  // Replaces a request with a MultiShardRequest, after a move has spread its keys over shards.
   std::function<void(Request&, Args)> run_in_parts;
 
   // ---- Waiting for keys
-  // Whether a request waits for keys, or may begin to. Later ones must come after it.
+  // Returns whether a request is blocked on keys, or may yet block. Later requests must wait for
+  // it.
   [[nodiscard]] bool is_blocked() const { return blocked != nullptr; }
-  // Whether a request waits for keys, and all requests before it are answered.
+  // Returns whether a request is blocked on keys, and all requests before it are answered.
   [[nodiscard]] bool waits_for_keys() const {
     return session.is_blocked && blocked == &replies.front();
   }
 
   // ---- Clients that cache values (server/tracking.hpp)
-  // Keys are remembered before they are read, so that no change is missed.
+  // Tracks the keys that the command reads. Call it before the read, so that no change is missed.
   void remember_keys(const Command& command, Args args);
-  // Call the first before a command runs, and the second with its CalledCommands::report().
+  // Begins to track the reads of a script. Call it before the command runs.
   [[nodiscard]] ScriptTracking track_script(const Command& command) const {
     const bool is_script = command.has(kScripting) && command.keys.count_at != 0;
     if (!is_script || !session.tracking.remembers_reads()) return std::nullopt;
     return host.control().tracked_keys.reports();
   }
+  // Tracks the keys that a script has read. `report` is its CalledCommands::report().
   void remember_script_keys(ScriptTracking tracking, std::string_view report) {
     if (tracking)
       host.control().tracked_keys.remember_read(session.id, CalledCommands::keys_in(report),
                                                 *tracking);
   }
-  // The values in the reply may have changed already. The client must be told so after the reply,
-  // or it would cache an old value.
+  // Makes later invalidation messages wait for the reply of `request`. The reply may contain old
+  // values, which the client would keep cached if their invalidation arrived first.
   void keep_before_messages(Request& request) {
     if (session.tracking.is_on()) replies.precedes_messages(request);
   }
 
   // ---- The client has stopped sending, or is gone
-  // It must not get elements of lists any more.
+  // Ends any blocking command, so that it pops no element for a client that may be gone.
   void input_ended() {
     has_input_ended = true;
     if (blocked != nullptr) blocked->stop_waiting();
   }
-  // Requests under way are finished without replies.
+  // Drops the queued requests. Requests in flight finish without replies.
   void disconnected() {
     is_disconnected = true;
     while (!queue_.empty()) finish(dequeue(queue_.begin()));
     input_ended();
   }
 
-  // A step begins. It is recorded if the request is traced.
+  // Records that a step of the request begins, if the request is traced.
   void note(const Request& request, RequestEvent::Kind kind) {
     if (const Traced traced = request.traced()) host.control().traces.note(traced, kind);
   }
-  // For scripts; see Operation.
+  // Returns the client's ACL permissions as text, which scripts carry in their Operation.
   [[nodiscard]] std::string_view permissions() const {
     return session.permissions ? std::string_view(session.permissions->text()) : remote_permissions;
   }
@@ -469,22 +484,23 @@ class Requests {
   Session& session;
   Replies& replies;
   const RoutingTable& routing;
-  // Connection delays some requests while these are not 0.
+  // Counts of requests in flight. Admission delays some new requests while a count is not 0.
   std::size_t reads_under_way = 0;
   std::size_t watches_under_way = 0;  // included in reads_under_way
-  // Transactions that change the session for later requests, as SELECT does, and changes of users.
+  // The number of requests in flight that affect later ones: transactions that change the session
+  // (with SELECT, for example), and changes of ACL users.
   std::size_t selects_under_way = 0;
   SlowWrites slow_writes;
-  std::string_view remote_permissions;  // of a client of another node
-  Request* blocked = nullptr;           // waits for keys, or may begin to
+  std::string_view remote_permissions;  // for a remote read: the client's ACL permissions
+  Request* blocked = nullptr;           // the request that is blocked on keys or may yet block
   bool has_input_ended = false;
   bool is_disconnected = false;
 
  private:
-  using Queue = std::map<std::uint64_t, Request*>;  // by turn()
+  using Queue = std::map<std::uint64_t, Request*>;  // keyed by Request::turn()
 
-  // How long a request waits for a leader, in addition to elections. Each attempt counts as
-  // kAttemptMs, however long it takes.
+  // How long a request waits for a leader, not counting the time of elections. Each attempt counts
+  // as kAttemptMs, however long it takes.
   static constexpr std::uint64_t kLeaderWaitMs = 2'400;
   static constexpr std::uint64_t kAttemptMs = 12;
 
@@ -494,7 +510,8 @@ class Requests {
     request.set_state(Request::State::kRunning);
     return request;
   }
-  // Calls serve_queue() when this group has changed, or else soon.
+  // Schedules serve_queue(): for the next change of `group`, or as soon as possible without a
+  // group.
   void schedule_queue(std::optional<GroupId> group);
   void serve_queue();
   [[nodiscard]] bool has_in_flight();
@@ -508,15 +525,16 @@ class Requests {
 
   RequestPart* next_part_ = nullptr;
   std::map<GroupId, WriteMark> last_writes_;
-  std::map<GroupId, std::uint64_t> last_executed_;  // by turn(); see refuse_overtaken()
+  // For each group, the highest turn() of an executed request; see refuse_overtaken().
+  std::map<GroupId, std::uint64_t> last_executed_;
   ValueRoom value_room_;
   Queue queue_;
   std::size_t delaying_ = 0;
-  std::uint64_t layout_ = 0;  // of the requests under way
+  std::uint64_t layout_ = 0;  // epoch of the shard map that routed the requests in flight
   std::uint64_t restarted_ms_ = 0;
-  bool has_new_in_queue_ = false;  // so the next one restarts alone
+  bool has_new_in_queue_ = false;  // if set, serve_queue() restarts only the first request
   bool is_queue_scheduled_ = false;
-  std::shared_ptr<Requests*> self_;  // for calls that may come after the connection has ended
+  std::shared_ptr<Requests*> self_;  // lets callbacks detect that this object was destroyed
 };
 
 // =================================================================================================
@@ -528,7 +546,8 @@ inline Request::Request(Requests& of_connection, const Command* its_command)
 
 inline bool Request::wants_reply() const { return !requests.is_disconnected; }
 inline bool Request::follows_moved() const { return requests.session.follows_moved; }
-// The timer starts when Executor::execute() has returned.
+// Returns the request's trace. The session holds it until Executor::execute() has returned and the
+// timer takes it over.
 inline Traced Request::traced() const { return timer ? timer->traced : requests.session.traced; }
 
 inline void Request::refuse(Refusal refusal) {
@@ -541,7 +560,7 @@ inline void Request::refuse(Refusal refusal) {
       refusal == Refusal::kNotLeader && host.control().is_shutting_down && requests.forwards(route);
   const bool ends_connection =
       (leaves_outcome_open(refusal) || must_move) && session.ends_when_unknown;
-  // As if the connection had broken before the reply. Earlier replies are still sent.
+  // Act as if the connection had broken before this reply. Earlier replies are still sent.
   if (ends_connection) ends_output = session.close_after_reply = true;
   Requests& all = requests;
   all.finish(*this);
@@ -584,7 +603,7 @@ inline void Requests::finish(Request& request) {
     value_room_.learn(request.reply.size(), request.reserved_values_);
   }
   if (RequestPart* const part = request.part) {
-    // The whole request is before it in the queue, so it is not deleted here.
+    // The parent precedes this sub-request in the reply queue, so complete() deletes neither.
     part->whole().ends_output = part->whole().ends_output || request.ends_output;
     std::string reply = std::exchange(request.reply, {});
     const std::optional<Refusal> refusal = request.refused;
@@ -600,7 +619,7 @@ void Requests::reply_at_once(Write write, bool is_notice) {
   if (replies.empty()) return write(replies.direct_output());
   Request& request = add(nullptr, 0);
   write(request.reply);
-  // CLIENT REPLY may just have changed this.
+  // Check for muting again, because `write` may have executed CLIENT REPLY.
   request.is_muted = session.is_muted() && !is_notice;
   if (is_notice) replies.precedes_messages(request);
   finish(request);
@@ -654,8 +673,8 @@ inline bool Request::reroute(const Router& router) {
   return true;
 }
 
-// A node that is stopping forwards nothing.
 inline bool Requests::enqueue(Request& request, WaitReason reason) {
+  // A stopping node forwards no requests, so it does not queue them for a retry either.
   if (host.control().is_shutting_down || is_disconnected ||
       (request.part != nullptr && !request.part->may_be_queued()))
     return false;
@@ -704,7 +723,8 @@ inline void Requests::serve_queue() {
   } while (!is_alone && !has_new_in_queue_ && !queue_.empty());
 }
 
-// A request that has blocked may never end, so it does not count.
+// Returns whether a request for a group or for keys is running. A request that has blocked does not
+// count, because it may never end.
 inline bool Requests::has_in_flight() {
   bool has = false;
   replies.for_each([&](const Request& other) {
@@ -716,8 +736,9 @@ inline bool Requests::has_in_flight() {
   return has;
 }
 
-// An old leader refuses the writes of a pipeline one by one, and a new one may have executed a
-// later request. A guard can't cause this, because it refuses the later ones, too.
+// Refuses queued writes that a later request has overtaken, because a retry would reorder them.
+// This happens when an old leader refuses one write of a pipeline and a new leader executes a later
+// request. A shard's Guard can't cause it, because a Guard refuses the later requests, too.
 inline void Requests::refuse_overtaken() {
   if (blocked != nullptr && blocked->has_waited()) note_executed(*blocked);
   auto executed = std::exchange(last_executed_, {});

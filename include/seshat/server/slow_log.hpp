@@ -32,19 +32,21 @@
 
 namespace seshat {
 
-// The arguments that the log keeps: at most 32, at most 128 bytes of each, and without secrets.
+// Returns the arguments as the slow log shows them: at most 32, at most 128 bytes of each, and
+// without secrets.
 [[nodiscard]] std::vector<std::string> logged_arguments(std::span<const std::string_view> args);
 
-// What the log needs of a request whose reply comes later. Few requests are slow, so this only
-// copies bytes, and needs no allocation for a short request.
+// The arguments of a request in flight, saved in case it turns out to be slow. Few requests are
+// slow, so this only copies bytes, and needs no allocation for a short request.
 class KeptArguments {
  public:
   explicit KeptArguments(std::span<const std::string_view> args);
-  // As logged_arguments().
+  // Returns the saved arguments in the format of logged_arguments().
   [[nodiscard]] std::vector<std::string> logged() const;
 
  private:
-  // For each argument its size, then its beginning. They are in `few_` if they fit.
+  // The size and the first bytes of each argument. They are in `few_` if they fit, or else in
+  // `many_`.
   std::array<char, 256> few_;
   std::string many_;
   std::size_t count_;
@@ -54,11 +56,11 @@ class SlowLog {
  public:
   struct Entry {
     std::int64_t id = 0;
-    std::uint64_t at_secs = 0;  // since 1970
+    std::uint64_t at_secs = 0;  // Unix time
     std::uint64_t took_us = 0;
     std::vector<std::string> arguments;
-    std::string address;  // of the client; `name` is its name
-    std::string name;
+    std::string address;  // the client's address
+    std::string name;  // the client's name
   };
 
   std::int64_t slower_than_us = 10'000;  // 0: every command; negative: none
@@ -89,11 +91,11 @@ class SlowLog {
 class LatencyMonitor {
  public:
   struct Sample {
-    std::uint64_t at_secs = 0;  // since 1970
+    std::uint64_t at_secs = 0;  // Unix time
     std::uint64_t took_ms = 0;
   };
   struct Event {
-    std::deque<Sample> samples;  // oldest first; the longest of each second
+    std::deque<Sample> samples;  // the highest latency of each second, oldest first
     std::uint64_t max_ms = 0;
   };
   static constexpr std::size_t kMaxSamples = 160;
@@ -103,7 +105,7 @@ class LatencyMonitor {
   [[nodiscard]] bool wants(std::uint64_t took_us) const {
     return threshold_ms > 0 && took_us / 1000 >= threshold_ms;
   }
-  // `event`: one of a few fixed names.
+  // Records a latency sample. `event` must be one of a few fixed names.
   void add(std::string_view event, std::uint64_t at_secs, std::uint64_t took_us) {
     const std::uint64_t took_ms = took_us / 1000;
     Event& of = events_[std::string(event)];
@@ -115,7 +117,7 @@ class LatencyMonitor {
     of.samples.push_back({at_secs, took_ms});
     if (of.samples.size() > kMaxSamples) of.samples.pop_front();
   }
-  // Returns whether there were samples.
+  // Deletes the samples of `event`. Returns whether there were any.
   bool forget(std::string_view event) { return events_.erase(std::string(event)) != 0; }
   [[nodiscard]] const std::map<std::string, Event, std::less<>>& events() const { return events_; }
 
@@ -135,7 +137,8 @@ inline void append_origin(std::string& out, std::uint64_t wall_us, std::string_v
 
 }  // namespace monitor_detail
 
-// A line is that of Redis: +1700000000.123456 [0 127.0.0.1:50000] "set" "key" "value"
+// Collects the output of MONITOR, in the format of Redis:
+//   +1700000000.123456 [0 127.0.0.1:50000] "set" "key" "value"
 //
 // Bounds: kMaxLinesBytes for each iteration of the event loop. Further requests are only counted.
 // Cost:   one comparison for each request while nobody watches.
@@ -143,7 +146,7 @@ class Monitor {
  public:
   static constexpr std::size_t kMaxLinesBytes = 1 << 20;
 
-  // The ids of the sessions that have sent MONITOR. Clients removes sessions that have ended.
+  // The ids of the sessions that have sent MONITOR. The class Clients removes ended sessions.
   std::vector<std::uint64_t> watchers;
 
   [[nodiscard]] bool is_on() const { return !watchers.empty(); }
@@ -161,15 +164,16 @@ class Monitor {
     }
     lines_ += "\r\n";
   }
-  // A call of a script. Each argument is quoted, and has a space before it.
+  // Adds a line for a command that a script has called. In `arguments`, each argument is already
+  // quoted and preceded by a space.
   void show_call(std::uint64_t wall_us, std::uint32_t database, std::string_view arguments) {
     if (lines_.size() >= kMaxLinesBytes) return (void)++left_out_;
     monitor_detail::append_origin(lines_, wall_us, "lua", database);
     lines_.append(arguments).append("\r\n");
   }
 
-  // Returns the lines since the last call, as complete replies.
-  // Clients parse each line, so the number of missing requests has the form of a request.
+  // Returns the lines since the last call, as complete replies. The count of dropped lines is
+  // formatted like a request, because clients parse each line.
   [[nodiscard]] std::string take_lines() {
     if (left_out_ > 0) {
       monitor_detail::append_origin(lines_, last_us_, "127.0.0.1:0");
@@ -199,7 +203,8 @@ inline bool is_named(std::span<const std::string_view> args, std::size_t index,
   return index < args.size() && equals_ignoring_case(args[index], name);
 }
 
-// The arguments of AUTH, HELLO ... AUTH user password, ACL SETUSER, and CONFIG SET requirepass.
+// Returns whether args[index] is a credential in AUTH, HELLO ... AUTH, ACL SETUSER or CONFIG SET
+// requirepass.
 inline bool is_secret(std::span<const std::string_view> args, std::size_t index) {
   if (index == 0) return false;
   if (is_named(args, 0, "auth")) return true;
@@ -212,12 +217,12 @@ inline bool is_secret(std::span<const std::string_view> args, std::size_t index)
          is_named(args, index - 1, "client.requirepass");
 }
 
-// `args`: at least the beginnings of the first kMaxArguments of `count` arguments. `size_of(i)`
-// returns the whole size of one.
+// Truncates and redacts the arguments of a request that has `count` of them. `args` holds at least
+// the first kMaxArguments, possibly truncated. `size_of(i)` returns the full size of argument i.
 template <class SizeOf>
 std::vector<std::string> logged(std::span<const std::string_view> args, std::size_t count,
                                 SizeOf size_of) {
-  // The last place is needed to say how many arguments are missing.
+  // If there are too many arguments, the last element says how many were omitted.
   const std::size_t shown = count > kMaxArguments ? kMaxArguments - 1 : count;
   std::vector<std::string> texts;
   for (std::size_t i = 0; i < shown; ++i) {

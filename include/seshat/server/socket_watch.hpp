@@ -42,32 +42,33 @@ struct WatchedSocket : std::enable_shared_from_this<WatchedSocket> {
   virtual ~WatchedSocket() = default;
 
   asio::ip::tcp::socket socket;
-  bool is_watched = false;  // for the watch only
+  bool is_watched = false;  // registered with epoll; only EpollWatch uses this
 };
 
 enum class Awaited : std::uint8_t { kBytes, kRoom };
 
 struct Readiness {
-  bool has_bytes = false;  // also at the end of the stream, or after an error
-  bool has_room = false;   // for sending
-  // A read that does not fill its buffer may still leave something: the end of the stream, an
-  // error, or bytes after urgent data. epoll does not report that again.
+  bool has_bytes = false;  // readable; also set at the end of the stream or after an error
+  bool has_room = false;   // writable
+  // Whether to read again even after a short read. The end of the stream, an error, or bytes after
+  // urgent data may remain, and epoll does not report them again.
   bool may_have_more = false;
 };
 
-// Uses asio.
+// The portable SocketWatch, based on asio's async_wait().
 class AsioWatch {
  public:
   // `loop` is woken when a socket is ready.
   explicit AsioWatch(asio::io_context& loop) : loop_(loop) {}
-  // Sockets must be created in this context.
+  // Returns the context in which watched sockets must be created.
   [[nodiscard]] asio::io_context& context() { return loop_; }
 
-  // Call this after an incomplete read or write.
+  // Makes take() report the socket when it is ready. Call this after an incomplete read or write.
   [[nodiscard]] asio::error_code await(WatchedSocket& socket, Awaited what);
-  // Call this before a socket is closed.
+  // Stops watching a socket. Call this before the socket is closed.
   void forget(WatchedSocket& /*socket*/) {}
-  // Whether take() has results, and further handlers of the loop would add none.
+  // Returns whether take() has results to which running more handlers of the loop would add
+  // nothing.
   [[nodiscard]] bool has_results() const { return false; }
   // Calls tell(WatchedSocket&, Readiness) for each socket that is ready. `tell` must not destroy
   // any of them.
@@ -87,13 +88,13 @@ class AsioWatch {
 
 #if defined(__linux__)
 
-// Uses epoll. Each socket is registered once.
+// The SocketWatch for Linux. It registers each socket once with edge-triggered epoll.
 class EpollWatch {
  public:
   explicit EpollWatch(asio::io_context& loop);
   [[nodiscard]] asio::io_context& context() { return still_; }
 
-  // Returns an error if the system can watch no more sockets.
+  // Registers the socket on first use. Returns an error if the system can watch no more sockets.
   [[nodiscard]] asio::error_code await(WatchedSocket& socket, Awaited what);
   void forget(WatchedSocket& socket);
   [[nodiscard]] bool has_results() const { return is_dirty_; }
@@ -107,7 +108,7 @@ class EpollWatch {
                       [this](const asio::error_code&) { is_dirty_ = true; });
   }
 
-  // This context is never run. If it were, each socket would wake its loop as well.
+  // The context of the sockets. It is never run, or each socket would wake it as well.
   asio::io_context still_{1};
   asio::posix::stream_descriptor epoll_;
   bool is_dirty_ = false;
@@ -168,13 +169,14 @@ inline asio::error_code EpollWatch::await(WatchedSocket& socket, Awaited) {
   return {errno, asio::error::get_system_category()};
 }
 
-// Closing is not enough: epoll keeps reporting a socket while a new child process has a copy of it.
+// Removes the socket from epoll. Closing is not enough: epoll keeps reporting a socket while a new
+// child process has a copy of it.
 inline void EpollWatch::forget(WatchedSocket& socket) {
   if (!std::exchange(socket.is_watched, false)) return;
   ::epoll_ctl(epoll_.native_handle(), EPOLL_CTL_DEL, socket.socket.native_handle(), nullptr);
 }
 
-// Events that do not fit are reported by the next call, as are later ones.
+// Reports up to 256 ready sockets. The next call reports the rest.
 template <class Tell>
 void EpollWatch::take(const Tell& tell) {
   if (!std::exchange(is_dirty_, false)) return;

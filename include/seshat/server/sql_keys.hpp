@@ -41,7 +41,7 @@ class SqlKeys final : public sql::Keys {
         store_(store),
         databases_(static_cast<std::uint32_t>(config.client.databases)),
         limits_(limits) {
-    // Every node must be able to take what SQL has committed.
+    // Use the limit common to all nodes: each must accept the commands that SQL has committed.
     limits_.max_request_size_bytes = config.common_request_bytes();
   }
 
@@ -156,8 +156,9 @@ class SqlKeys final : public sql::Keys {
   }
 
  private:
-  // The outbox has a queue for each shard of the founding. So the commands for a key stay in one
-  // queue, and in their order, wherever the key moves.
+  // Returns the table that maps keys to outbox queues. There is one queue for each shard that the
+  // cluster was created with. So the commands for a key stay in one queue, and in order, wherever
+  // the key moves.
   [[nodiscard]] static RoutingTable queues_of(const RoutingTable& routing) {
     return RoutingTable(founding_map(founding_shards(routing.map())));
   }
@@ -206,7 +207,8 @@ class SqlKeys final : public sql::Keys {
     return command;
   }
 
-  // An earlier primary has accepted the row, so this node will soon learn that the version has risen.
+  // Returns whether the row's command needs a newer cluster version than this node knows. This is
+  // temporary: an earlier primary accepted the row, so the version has already risen.
   [[nodiscard]] bool is_too_new(const Row& row) const {
     const std::vector<std::string_view> args(row.command.words.begin(), row.command.words.end());
     const Command* command = kv::find(args);
@@ -232,7 +234,8 @@ class SqlKeys final : public sql::Keys {
 
   Server& server_;
   ReplicatedStore& store_;
-  mutable std::mutex mutex_;  // held while tick() changes the next ones, or other threads read them
+  // Guards routing_, queues_ and limits_, which tick() changes and other threads read.
+  mutable std::mutex mutex_;
   RoutingTable routing_ = store_.routing();
   RoutingTable queues_ = queues_of(routing_);
   const std::uint32_t databases_;

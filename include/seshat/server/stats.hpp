@@ -31,7 +31,7 @@
 
 namespace seshat::process_info {
 
-// A size for people, as Redis writes it: 1.47M.
+// Formats a size as Redis does, for example "1.47M".
 [[nodiscard]] inline std::string human_size(std::uint64_t size_bytes) {
   constexpr std::string_view kUnits = "BKMGTP";
   if (size_bytes < 1024) return std::to_string(size_bytes) + "B";
@@ -46,21 +46,21 @@ namespace seshat::process_info {
   return text.data();
 }
 
-// A number of hundredths with its decimal point: 1.50.
+// Formats `number` / 100 with two decimal places: 150 becomes "1.50".
 [[nodiscard]] inline std::string hundredths(std::uint64_t number) {
   const std::string fraction = std::to_string(number % 100);
   return std::to_string(number / 100) + (fraction.size() == 1 ? ".0" : ".") + fraction;
 }
 
-// Units of 1,024 bytes, with two decimal places: 1.50.
+// Formats a size in KiB with two decimal places: 1536 becomes "1.50".
 [[nodiscard]] inline std::string kilobytes(std::uint64_t size_bytes) {
   return hundredths(size_bytes / 1024 * 100 + size_bytes % 1024 * 100 / 1024);
 }
 
-// What others know about the memory of this process.
+// The memory figures that the caller supplies to append_memory().
 struct MemoryUse {
   std::uint64_t peak_bytes = 0;     // the highest usage that was seen
-  std::uint64_t startup_bytes = 0;  // used when the node became ready, except for data
+  std::uint64_t startup_bytes = 0;  // usage when the node became ready, without data_bytes
   std::uint64_t data_bytes = 0;     // caches, write buffers and Raft logs
   std::uint64_t clients_bytes = 0;
   std::uint64_t limit_bytes = 0;
@@ -129,11 +129,11 @@ inline void append_cpu(std::string& out) {
 #endif
 }
 
-// How often something happens in a second, over the last one or two seconds, or since the last
-// sample if samples are rare.
+// Measures events per second, over the last one or two seconds, or since the last sample if samples
+// are rare.
 class Rate {
  public:
-  // `count`: the total so far. This may be called at any rate.
+  // Records `count`, the total number of events so far. It may be called at any rate.
   void sample(std::uint64_t now_ms, std::uint64_t count) {
     if (!samples_.empty() && now_ms - samples_.back().at_ms < kSampleMs) return;
     samples_.push_back({now_ms, count});
@@ -161,13 +161,13 @@ namespace seshat {
 class ServerStats {
  public:
   struct CommandStats {
-    Histogram took;              // of all calls
-    std::uint64_t failed = 0;    // how many of the calls
-    std::uint64_t rejected = 0;  // refused before they ran; not in `took`
+    Histogram took;              // latencies of the calls
+    std::uint64_t failed = 0;    // calls that returned an error
+    std::uint64_t rejected = 0;  // calls refused before they ran; not in `took`
     std::uint64_t nested = 0;    // calls in transactions and scripts; not in `took`
   };
   struct Answered {
-    std::string_view client;  // its address
+    std::string_view client;  // the client's address
     std::string_view client_name;
     std::string_view command;
     bool is_write = false;
@@ -175,30 +175,31 @@ class ServerStats {
     std::string_view error;  // empty: none
   };
 
-  // Since the start, or since CONFIG RESETSTAT
+  // Counters since the start of the node, or since CONFIG RESETSTAT.
   std::uint64_t commands_processed = 0;
   std::uint64_t connections_received = 0;
   std::uint64_t connections_rejected = 0;
   std::uint64_t tls_handshakes_failed = 0;
-  std::uint64_t clients_over_output_limit = 0;  // and were disconnected for it
-  std::uint64_t clients_evicted = 0;            // because all clients together took too much memory
-  std::uint64_t messages_delivered = 0;         // PUBLISH: counted for each client
+  std::uint64_t clients_over_output_limit = 0;  // clients disconnected for their output size
+  std::uint64_t clients_evicted = 0;            // clients disconnected by maxmemory-clients
+  std::uint64_t messages_delivered = 0;         // Pub/Sub messages, counted once per receiver
   std::uint64_t bytes_read = 0;
   std::uint64_t bytes_written = 0;
   std::uint64_t longest_iteration_us = 0;
-  std::uint64_t reads = 0;           // from the sockets of clients
-  std::uint64_t writes = 0;          // to them
-  std::uint64_t threaded_reads = 0;  // by I/O threads; also in `reads`
+  std::uint64_t reads = 0;           // reads from client sockets
+  std::uint64_t writes = 0;          // writes to client sockets
+  std::uint64_t threaded_reads = 0;  // reads by I/O threads; included in `reads`
   std::uint64_t threaded_writes = 0;
   std::uint64_t keyspace_hits = 0;  // keys that reads have found
   std::uint64_t keyspace_misses = 0;
-  // Requests that fail, or would fail, with a sharded database 0; and with any second shard.
+  // Requests that fail, or would fail, if database 0 is sharded.
   std::uint64_t cross_slot_commands = 0;
+  // Requests that fail, or would fail, in any cluster with more than one shard.
   std::uint64_t cross_database_commands = 0;
   process_info::Rate command_rate;
-  process_info::Rate input_rate;  // in bytes
+  process_info::Rate input_rate;  // bytes per second
   process_info::Rate output_rate;
-  // Refused requests, by the setting that their error names.
+  // The number of requests refused by each limit, keyed by the name of its setting.
   std::map<std::string_view, std::uint64_t> limit_refusals = {{"limits.max_key_size_bytes", 0},
                                                               {"limits.max_memory_per_write_mb", 0},
                                                               {"limits.max_request_size_bytes", 0},
@@ -208,7 +209,7 @@ class ServerStats {
                                                               {"maxmemory-clients", 0},
                                                               {"client-output-buffer-limit", 0}};
 
-  // Since the start
+  // Values that CONFIG RESETSTAT keeps.
   std::uint64_t in_flight = 0;                  // requests whose reply comes later
   std::uint64_t used_memory_startup_bytes = 0;  // see process_info::MemoryUse
   std::uint64_t used_memory_peak_bytes = 0;
@@ -216,10 +217,10 @@ class ServerStats {
 
   SlowLog slow_log;
   LatencyMonitor latency;
-  // Called for each request that was answered. Empty: nobody wants to know.
+  // An optional callback that is called for each answered request.
   std::function<void(const Answered&)> on_answered;
 
-  // Takes samples of rates and memory. Call this with each tick; it asks the system once a second.
+  // Samples the rates and, once a second, the memory usage. Call this on each tick.
   void sample(std::uint64_t now_ms) {
     command_rate.sample(now_ms, commands_processed);
     input_rate.sample(now_ms, bytes_read);
@@ -228,7 +229,7 @@ class ServerStats {
     memory_sampled_ms = now_ms;
     used_memory_peak_bytes = std::max(used_memory_peak_bytes, process_memory().used_bytes);
   }
-  // For CONFIG RESETSTAT.
+  // Resets the counters, for CONFIG RESETSTAT.
   void reset() {
     ServerStats next;
     next.in_flight = in_flight;
@@ -242,7 +243,8 @@ class ServerStats {
   }
 
   // ---- Requests
-  // `command`: a name from the table of commands, which is never freed.
+  // Counts one call of a command. `command` must point into the command table, which is never
+  // freed.
   void count(std::string_view command, std::uint64_t took_us, bool failed) {
     if (last_stats_ == nullptr || last_command_.data() != command.data()) {
       last_command_ = command;
@@ -260,15 +262,15 @@ class ServerStats {
     for (const auto& [name, command] : commands_) all.add(command.took);
     return all;
   }
-  // Their time belongs to EXEC or to the script.
+  // Counts calls inside a transaction or script. Their time is attributed to EXEC or to the script.
   void count_nested(std::string_view command, std::uint64_t calls, std::uint64_t failed) {
     CommandStats& stats = commands_[command];
     stats.nested += calls;
     stats.failed += failed;
   }
 
-  // Counts a request that was refused before its command ran. `command`: see count(); empty: there
-  // is no such command.
+  // Counts a request that was refused before its command ran. `command` must point into the command
+  // table, or be empty for an unknown command.
   void count_refused(std::string_view command) {
     ++refused_;
     if (!command.empty()) ++commands_[command].rejected;
@@ -289,7 +291,7 @@ class ServerStats {
   [[nodiscard]] std::uint64_t errors() const { return error_count_; }
 
   // ---- Sections of INFO
-  // One line for each command:
+  // Appends one line for each command:
   // "cmdstat_get:calls=2,usec=11,usec_per_call=5.50,rejected_calls=0,failed_calls=0".
   void append_command_stats(std::string& out) const {
     for (const auto& [name, stats] : commands_) {
@@ -302,13 +304,14 @@ class ServerStats {
              ",failed_calls=" + std::to_string(stats.failed) + "\r\n";
     }
   }
-  // One line for each word: "errorstat_ERR:count=2".
+  // Appends one line for each error prefix: "errorstat_ERR:count=2".
   void append_error_stats(std::string& out) const {
     for (const auto& [word, count] : errors_) {
       out += "errorstat_" + word + ":count=" + std::to_string(count) + "\r\n";
     }
   }
-  // One line for each command: "latency_percentiles_usec_get:p50=8.000,p99=16.000,p99.9=64.000".
+  // Appends one line for each command:
+  // "latency_percentiles_usec_get:p50=8.000,p99=16.000,p99.9=64.000".
   void append_latency_stats(std::string& out) const {
     for (const auto& [name, stats] : commands_) {
       if (stats.took.count() == 0) continue;
@@ -325,7 +328,7 @@ class ServerStats {
   static constexpr std::size_t kMaxErrorKinds = 128;
 
   std::map<std::string_view, CommandStats> commands_;
-  std::string_view last_command_;  // usually the next request has the same
+  std::string_view last_command_;  // with last_stats_, caches the last lookup in commands_
   CommandStats* last_stats_ = nullptr;
   std::map<std::string, std::uint64_t, std::less<>> errors_;
   std::uint64_t error_count_ = 0;

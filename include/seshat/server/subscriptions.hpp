@@ -41,7 +41,7 @@ namespace seshat {
 enum class SubscriptionKind : std::uint8_t {
   kChannel,       // SUBSCRIBE
   kPattern,       // PSUBSCRIBE
-  kShardChannel,  // SSUBSCRIBE: a name space of its own
+  kShardChannel,  // SSUBSCRIBE; a separate namespace from kChannel
 };
 
 // Text that is sent to several clients without a copy for each.
@@ -50,17 +50,17 @@ using SharedText = std::shared_ptr<const std::string>;
 struct PublishedMessage {
   std::string_view channel;
   std::string_view text;
-  bool is_sharded = false;          // SPUBLISH
-  std::optional<bool> by_tls = {};  // set: only for clients with TLS, or without
-  std::uint32_t database = 0;       // that its client has selected
+  bool is_sharded = false;          // sent with SPUBLISH
+  std::optional<bool> by_tls = {};  // if set, only TLS (true) or plain (false) clients get it
+  std::uint32_t database = 0;       // database that the publisher has selected
 
   [[nodiscard]] SubscriptionKind kind() const {
     return is_sharded ? SubscriptionKind::kShardChannel : SubscriptionKind::kChannel;
   }
 };
 
-// The message as a subscriber receives it: an array in RESP2, a push in RESP3. `pattern`: the one
-// that matched; null: the client has subscribed to the channel itself.
+// Encodes a message for a subscriber: an array in RESP2, a push in RESP3. `pattern` is the pattern
+// that matched, or null if the client has subscribed to the channel itself.
 [[nodiscard]] inline std::string encode_message(const PublishedMessage& message,
                                                 const std::string* pattern,
                                                 resp::Protocol protocol) {
@@ -81,14 +81,15 @@ struct PublishedMessage {
   return out;
 }
 
-// What one client has subscribed to. Its session owns this object.
+// The subscriptions of one client. Its session owns this object.
 class Subscriber {
  public:
   [[nodiscard]] bool has_any() const { return !names_.empty(); }
   [[nodiscard]] std::size_t count(SubscriptionKind kind) const {
     return counts_[static_cast<std::size_t>(kind)];
   }
-  // In alphabetical order. The names are copies, so they can be removed one after the other.
+  // Returns the subscribed names in alphabetical order. They are copies, so the caller can
+  // unsubscribe while iterating.
   [[nodiscard]] std::vector<std::string> names(SubscriptionKind kind) const {
     std::vector<std::string> names;
     names.reserve(count(kind));
@@ -97,12 +98,14 @@ class Subscriber {
     }
     return names;
   }
-  // An estimate, including what Subscriptions stores for this client.
+  // Returns the estimated memory of this client's subscriptions, including their entries in
+  // Subscriptions.
   [[nodiscard]] std::size_t memory_bytes() const { return memory_bytes_; }
 
  private:
   friend class Subscriptions;
-  std::set<std::pair<SubscriptionKind, std::string_view>> names_;  // the keys of Subscriptions
+  // The subscribed names. The views point into the map keys of Subscriptions.
+  std::set<std::pair<SubscriptionKind, std::string_view>> names_;
   std::array<std::size_t, 3> counts_{};
   std::size_t memory_bytes_ = 0;
 };
@@ -111,7 +114,7 @@ class Subscriptions {
  public:
   using ClientIds = std::vector<std::uint64_t>;
 
-  // Returns false if the client already had this subscription.
+  // Subscribes a client to `name`. Returns false if it was already subscribed.
   bool add(std::uint64_t client, Subscriber& subscriber, SubscriptionKind kind,
            std::string_view name) {
     if (subscriber.names_.contains({kind, name})) return false;
@@ -124,7 +127,7 @@ class Subscriptions {
     subscriber.memory_bytes_ += name.size() + kOverheadBytes;
     return true;
   }
-  // Returns false if the client did not have it.
+  // Unsubscribes a client from `name`. Returns false if it was not subscribed.
   bool remove(std::uint64_t client, Subscriber& subscriber, SubscriptionKind kind,
               std::string_view name) {
     if (subscriber.names_.erase({kind, name}) == 0) return false;
@@ -133,18 +136,18 @@ class Subscriptions {
     forget(client, kind, name);
     return true;
   }
-  // Call it before the client is destroyed.
+  // Removes all subscriptions of a client. Call it before the client is destroyed.
   void remove_all(std::uint64_t client, Subscriber& subscriber) {
     for (const auto& [kind, name] : subscriber.names_) forget(client, kind, name);
     subscriber = Subscriber();
   }
 
-  // How far match() has come with a message.
+  // The progress of match() for one message, so that matching can pause and resume.
   struct Search {
-    std::optional<std::string> next_pattern;  // nullopt: it has not begun
+    std::optional<std::string> next_pattern;  // nullopt: matching has not begun
     bool has_ended = false;
   };
-  // What it costs to give a message to a client, in the steps of GlobMatcher.
+  // The cost of delivering a message to one client, in GlobMatcher steps.
   static constexpr std::uint64_t kStepsToSend = 100;
 
   // Calls visit(pattern, clients) for the subscribers of the channel, with a null pattern, and for
@@ -171,7 +174,7 @@ class Subscriptions {
     if (!search.has_ended) search.next_pattern = next->first;
     return steps;
   }
-  // The same without a pause.
+  // Visits all subscribers of the message, without a step limit.
   template <class Visit>
   void match(const PublishedMessage& message, Visit visit) const {
     Search search;
@@ -181,14 +184,15 @@ class Subscriptions {
   [[nodiscard]] bool empty() const {
     return std::ranges::all_of(names_, [](const Names& names) { return names.empty(); });
   }
-  // How many different names have subscribers.
+  // Returns how many different names have subscribers.
   [[nodiscard]] std::size_t count(SubscriptionKind kind) const { return names_of(kind).size(); }
-  // How many clients have subscribed to this name.
+  // Returns how many clients have subscribed to `name`.
   [[nodiscard]] std::size_t subscribers(SubscriptionKind kind, std::string_view name) const {
     const auto found = names_of(kind).find(name);
     return found == names_of(kind).end() ? 0 : found->second.size();
   }
-  // The names that match the pattern; nullopt: all names. They are valid until the next change.
+  // Returns the subscribed names that match `pattern`, or all of them if it is nullopt. The views
+  // are valid until the next change.
   [[nodiscard]] std::vector<std::string_view> names(SubscriptionKind kind,
                                                     std::optional<std::string_view> pattern,
                                                     GlobMatcher& glob) const {
@@ -200,13 +204,15 @@ class Subscriptions {
   }
 
  private:
-  // A tree, because clients choose the names: they could make all names collide in a hash table.
+  // The subscribers of each name. It is a tree, because clients could choose names that collide in
+  // a hash table.
   using Names = std::map<std::string, ClientIds, std::less<>>;
 
-  // An estimate for one subscription, in addition to its name.
+  // The estimated memory of one subscription, in addition to its name.
   static constexpr std::size_t kOverheadBytes = 200;
 
-  // Returns the steps that it took. A message is copied for each pattern that matches.
+  // Visits the subscribers of one pattern if it matches the channel. Returns the cost in steps,
+  // which includes copying the message for a match.
   template <class Visit>
   static std::uint64_t try_pattern(const PublishedMessage& message, const Names::value_type& entry,
                                    Visit& visit) {
@@ -223,7 +229,7 @@ class Subscriptions {
   [[nodiscard]] const Names& names_of(SubscriptionKind kind) const {
     return names_[static_cast<std::size_t>(kind)];
   }
-  // `name` may be a view of the key that is erased.
+  // Removes `client` from the subscribers of `name`, which may be a view of the erased map key.
   void forget(std::uint64_t client, SubscriptionKind kind, std::string_view name) {
     Names& names = names_[static_cast<std::size_t>(kind)];
     const auto found = names.find(name);
@@ -234,7 +240,7 @@ class Subscriptions {
     if (clients.empty()) names.erase(found);
   }
 
-  std::array<Names, 3> names_;  // by kind
+  std::array<Names, 3> names_;  // indexed by SubscriptionKind
 };
 
 inline constexpr std::string_view kMasterChannel = "+switch-master";
@@ -249,25 +255,27 @@ class MasterChanges {
   static constexpr std::size_t kMaxNames = 256;
   static constexpr std::size_t kMaxNameSizeBytes = 256;
 
-  // Names above these bounds are ignored.
+  // Adds a master name to announce. Ignores it if it exceeds kMaxNames or kMaxNameSizeBytes.
   void add_name(std::string_view name) {
     if (names_.size() < kMaxNames && name.size() <= kMaxNameSizeBytes) names_.emplace(name);
   }
-  // "db3" names the shard of database 3. Any other name stands for the first shard.
+  // Returns the shard for a Sentinel master name. "db3" means the shard of database 3. A name of
+  // any other form means the first shard.
   [[nodiscard]] static GroupId shard_named(const RoutingTable& routing, std::string_view name) {
     const auto database =
         name.starts_with("db") ? parse_number<std::uint32_t>(name.substr(2)) : std::nullopt;
     return routing.shard_of(database.value_or(0), 0);
   }
-  // The node that was last passed to new_leader().
+  // Returns the node that was last passed to new_leader() for `shard`.
   [[nodiscard]] NodeId leader(GroupId shard) const { return leaders_[shard.value].id; }
 
-  // The messages about a change, with the ports for clients with TLS or without.
+  // The +switch-master messages for one change of leader, with plain ports and with TLS ports.
   struct Texts {
     std::vector<std::string> plain;
     std::vector<std::string> tls;
   };
-  // There are none for the first leader.
+  // Records the new leader of `shard` and returns the messages to publish. There are none for the
+  // shard's first leader.
   [[nodiscard]] Texts new_leader(const RoutingTable& routing, GroupId shard,
                                  const ClusterNode& node) {
     const ClusterNode before = std::exchange(leaders_[shard.value], node);
@@ -286,7 +294,7 @@ class MasterChanges {
 
  private:
   std::set<std::string, std::less<>> names_;
-  std::array<ClusterNode, kMaxGroups> leaders_;  // by group
+  std::array<ClusterNode, kMaxGroups> leaders_;  // indexed by group id
 };
 
 }  // namespace seshat

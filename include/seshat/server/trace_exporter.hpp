@@ -38,8 +38,8 @@
 
 namespace seshat {
 
-// An ExportTraceServiceRequest. `origin` makes the ids of traces different from those of other
-// nodes, and of earlier starts of this node.
+// Encodes traces as an OTLP ExportTraceServiceRequest in JSON. `origin` makes the trace ids differ
+// from those of other nodes, and of earlier runs of this node.
 [[nodiscard]] std::string otlp_json(std::span<const RequestTrace> traces, std::uint64_t origin);
 
 class TraceExporter {
@@ -56,7 +56,7 @@ class TraceExporter {
 
  private:
   static constexpr std::chrono::seconds kTimeout{2};
-  // Between two requests to the collector. Traces that are added in this time are sent together.
+  // The pause between two requests to the collector. Traces added during it are sent together.
   static constexpr std::chrono::seconds kPause{1};
   static constexpr std::chrono::seconds kPauseAfterFailure{10};
 
@@ -73,7 +73,7 @@ class TraceExporter {
   };
 
   static void run(State& state);
-  // Returns a text that says why the collector did not accept `json`, or an empty one.
+  // Sends `json` to the collector. Returns an error text, or an empty string on success.
   [[nodiscard]] static std::string post(const HostPort& collector, const std::string& json);
 
   std::shared_ptr<State> state_;
@@ -94,10 +94,10 @@ inline void append_attribute(std::string& out, std::string_view key, std::string
   out += "}}";
 }
 
-// Span ids need to be unique within a trace only.
+// Returns the span id of a step. Span ids need to be unique only within a trace.
 inline std::string span_id(std::size_t step) { return hex_16(std::uint64_t{step} + 1); }
 
-// The step that contains step `number`. Parents come first.
+// Returns the index of the parent of step `number`. A parent precedes its children in `steps`.
 inline std::size_t parent_of(const std::vector<TraceStep>& steps, std::size_t number) {
   std::size_t parent = number;
   while (steps[parent].depth >= steps[number].depth) --parent;
@@ -115,7 +115,7 @@ inline void append_span(std::string& out, const RequestTrace& trace, std::size_t
   if (!is_root) out += ",\"parentSpanId\":\"" + span_id(parent_of(trace.steps, number)) + "\"";
   out += ",\"name\":";
   append_quoted(out, step.name);
-  out += is_root ? ",\"kind\":2" : ",\"kind\":1";  // SERVER, INTERNAL
+  out += is_root ? ",\"kind\":2" : ",\"kind\":1";  // span kinds SERVER and INTERNAL
   out += ",\"startTimeUnixNano\":\"" + std::to_string(begin_us * 1000) + "\"";
   out += ",\"endTimeUnixNano\":\"" + std::to_string((begin_us + step.took_us) * 1000) + "\"";
   if (is_root) {
@@ -135,7 +135,7 @@ inline void append_span(std::string& out, const RequestTrace& trace, std::size_t
 }  // namespace trace_detail
 
 inline std::string otlp_json(std::span<const RequestTrace> traces, std::uint64_t origin) {
-  std::map<NodeId, std::string> spans;  // a node is a resource
+  std::map<NodeId, std::string> spans;  // each node is one OTLP resource
   for (const RequestTrace& trace : traces) {
     for (std::size_t i = 0; i < trace.steps.size(); ++i) {
       trace_detail::append_span(spans[trace.steps[i].node], trace, i, origin);
@@ -182,7 +182,7 @@ inline void TraceExporter::add(RequestTrace trace) {
   state_->changed.notify_all();
 }
 
-// The exporter's thread.
+// Sends the queued traces in batches until the exporter closes. Runs on the exporter's thread.
 inline void TraceExporter::run(State& state) {
   name_this_thread("seshat-traces");
   std::unique_lock lock(state.mutex);

@@ -39,50 +39,50 @@
 
 namespace seshat {
 
-// What one client has asked for. Its session owns this object.
+// The CLIENT TRACKING options of one client. Its session owns this object.
 struct ClientTracking {
   static constexpr std::size_t kMaxPrefixes = 1024;
 
   enum class Mode : std::uint8_t {
     kOff,
-    kReads,      // keys that it reads
-    kOptIn,      // only if CLIENT CACHING YES came before
-    kOptOut,     // unless CLIENT CACHING NO came before
-    kBroadcast,  // all keys with its prefixes, whether it reads them or not
+    kReads,      // tracks the keys that the client reads
+    kOptIn,      // tracks a read only after CLIENT CACHING YES
+    kOptOut,     // tracks a read except after CLIENT CACHING NO
+    kBroadcast,  // tracks all keys with the client's prefixes, read or not
   };
 
   [[nodiscard]] bool is_on() const { return mode != Mode::kOff; }
-  // Whether the client may cache what its next request reads.
+  // Returns whether the client may cache what its next request reads.
   [[nodiscard]] bool may_cache() const {
     return is_on() && (mode != Mode::kOptIn || follows_caching) &&
            (mode != Mode::kOptOut || !follows_caching);
   }
-  // Whether the keys of that request must be remembered for it.
+  // Returns whether the server must remember the keys that the client's next request reads.
   [[nodiscard]] bool remembers_reads() const { return mode != Mode::kBroadcast && may_cache(); }
-  // CLIENT CACHING is meant for the next command, or for all of a transaction. `name`: of the
-  // command that has ended.
+  // Ends the effect of CLIENT CACHING, which covers the next command or a whole transaction. `name`
+  // is the command that has just finished.
   void end_command(std::string_view name, bool in_transaction) {
     follows_caching = follows_caching && (in_transaction || name.starts_with("client|"));
   }
 
   Mode mode = Mode::kOff;
-  bool skips_own = false;           // NOLOOP
+  bool skips_own = false;           // NOLOOP: no invalidations for the client's own writes
   bool follows_caching = false;     // the last request was CLIENT CACHING
-  std::uint64_t redirect = 0;       // the client that gets the messages; 0: this one
-  bool is_redirect_broken = false;  // that client is gone
+  std::uint64_t redirect = 0;       // id of the client that gets the invalidations; 0: no redirect
+  bool is_redirect_broken = false;  // the client `redirect` has disconnected
   std::set<std::string, std::less<>> prefixes;
-  std::size_t memory_bytes = 0;  // of the prefixes; an estimate
+  std::size_t memory_bytes = 0;  // estimated memory of `prefixes`
 };
 
-// As CLIENT GETREDIR and CLIENT INFO show it. -1: the client tracks no keys.
+// Returns the redirect id for CLIENT GETREDIR and CLIENT INFO, or -1 if tracking is off.
 [[nodiscard]] inline std::int64_t redirect_of(const ClientTracking& tracking) {
   return tracking.is_on() ? static_cast<std::int64_t>(tracking.redirect) : -1;
 }
 
-// Keys that clients must forget, with the entries that have changed them (ChangedKeys::Keys).
+// Keys to invalidate, each with the index of the log entry that changed it.
 struct StaleKeys {
   std::vector<std::pair<std::string_view, Index>> keys;
-  bool by_prefix = false;  // they have a prefix of these clients; false: the clients have read them
+  bool by_prefix = false;  // true: the keys match a BCAST prefix; false: the clients read them
 };
 
 class TrackedKeys {
@@ -92,23 +92,24 @@ class TrackedKeys {
   explicit TrackedKeys(std::size_t max_bytes = kMaxBytes) : max_bytes_(max_bytes) {}
 
   // ---- Clients
-  // The client has changed its mode or prefixes: `before` is what it had asked for.
+  // Updates the tables after a client has changed its tracking options from `before` to `now`.
   void changed(std::uint64_t client, const ClientTracking& before, const ClientTracking& now);
-  // Call it also before the client is destroyed.
+  // Turns tracking off for a client. It must also be called before the client is destroyed.
   void stop(std::uint64_t client, ClientTracking& tracking) {
     changed(client, std::exchange(tracking, {}), {});
   }
-  // Those that track keys.
+  // Returns the ids of the clients that have tracking on.
   [[nodiscard]] const std::set<std::uint64_t>& clients() const { return clients_; }
 
-  // CLIENT TRACKING waits until all changes are reported. Try it again in the next iteration.
+  // Whether a CLIENT TRACKING request is waiting for the store to report all key changes. The
+  // request is retried in the next iteration of the event loop.
   bool awaits_reports = false;
 
   // ---- Keys
   void remember(std::uint64_t client, std::string_view key);
-  // Calls visit(StaleKeys, ClientIds) for each changed key that was remembered, and then forgets
-  // the key; also for each prefix of changed keys. `visit` must not change this object. Not for
-  // ChangedKeys::has_all(): then all clients that track keys must forget everything.
+  // Invalidates changed keys. Calls visit(StaleKeys, ClientIds) for each remembered key, which is
+  // then forgotten, and for each matching prefix. `visit` must not change this object. If
+  // ChangedKeys::has_all(), use forget_all() instead: all tracking clients must flush their caches.
   template <class Visit>
   void forget(const ChangedKeys& changed, Visit visit);
   void forget_all() {
@@ -116,15 +117,16 @@ class TrackedKeys {
     keys_.clear();
     size_bytes_ = item_count_ = 0;
   }
-  // Does the same for some keys, changed or not, until the rest needs at most max_bytes.
+  // Evicts keys until the rest needs at most max_bytes. Calls visit(StaleKeys, ClientIds) for each.
   template <class Visit>
   void make_room(Visit visit);
 
   // ---- Scripts, whose keys are known only after they were read
-  // Counts the reports of changes.
+  // Returns how many reports of changed keys have been processed. It serves as a logical clock.
   [[nodiscard]] std::uint64_t reports() const { return reports_; }
-  // `keys`: nullopt if they are unknown. `reports_before`: reports() when the script was sent. A key
-  // that may have changed since then is not remembered, but becomes uncacheable.
+  // Remembers the keys that a script has read; `keys` is nullopt if they are unknown.
+  // `reports_before` is the value of reports() when the script was sent. A key that may have
+  // changed since then is added to `uncacheable` instead.
   void remember_read(std::uint64_t client, const std::optional<std::vector<std::string>>& keys,
                      std::uint64_t reports_before) {
     if (!keys) {
@@ -139,12 +141,12 @@ class TrackedKeys {
       }
     }
   }
-  // Replies about these keys must not be cached. So the clients are told to forget the keys
-  // directly after these replies. nullopt: all keys.
+  // Pairs of client id and key (nullopt: all keys) whose replies must not be cached. The client
+  // gets an invalidation directly after the reply.
   std::vector<std::pair<std::uint64_t, std::optional<std::string>>> uncacheable;
 
   // ---- NOLOOP
-  // The client has written this entry.
+  // Records that `client` wrote the log entry at `index`.
   void note_write(GroupId group, Index index, std::uint64_t client) {
     writers_[{group, index}] = client;
   }
@@ -152,22 +154,23 @@ class TrackedKeys {
     const auto writer = writers_.find({group, index});
     return writer != writers_.end() && writer->second == client;
   }
-  // The changes of all these entries were reported.
+  // Clears the records of note_write(). Call it once the changes of those entries were reported.
   void forget_writers() { writers_.clear(); }
 
-  // For INFO: remembered keys, the clients of each, and prefixes.
+  // These return the numbers of tracked keys, of (key, client) pairs and of prefixes, for INFO.
   [[nodiscard]] std::size_t key_count() const { return keys_.size(); }
   [[nodiscard]] std::size_t item_count() const { return item_count_; }
   [[nodiscard]] std::size_t prefix_count() const { return prefixes_.size(); }
 
  private:
-  // A tree, because clients choose the names.
+  // The clients of each key or prefix. It is a tree, because clients could choose names that
+  // collide in a hash table.
   using Names = std::map<std::string, ClientIds, std::less<>>;
 
   static constexpr std::size_t kMaxBytes = 32 << 20;
-  static constexpr std::size_t kOverheadBytes = 120;  // of each key; an estimate
+  static constexpr std::size_t kOverheadBytes = 120;  // estimated memory overhead per key
 
-  // Returns the last report with this key, or with another one of the same hash.
+  // Returns the number of the last report that changed `key`, or another key with the same hash.
   [[nodiscard]] std::uint64_t& changed_at(std::string_view key) {
     constexpr std::size_t kHashes = 16'384;
     changed_at_.resize(kHashes);
@@ -200,20 +203,20 @@ class TrackedKeys {
   Names keys_;  // the clients of each key are sorted
   std::size_t size_bytes_ = 0;
   std::size_t item_count_ = 0;
-  std::string next_to_drop_;  // by make_room()
+  std::string next_to_drop_;  // the key at which make_room() continues
   Names prefixes_;
-  std::map<std::size_t, std::size_t> prefix_sizes_;  // how many prefixes have this size
+  std::map<std::size_t, std::size_t> prefix_sizes_;  // number of prefixes of each length
   std::map<std::pair<GroupId, Index>, std::uint64_t> writers_;
   std::uint64_t reports_ = 0;
   std::uint64_t all_changed_at_ = 0;
   std::vector<std::uint64_t> changed_at_;
 };
 
-// Which form a client understands. kChannel: in RESP2, a message of the channel
+// How a client receives invalidations: as a RESP3 push, or as a RESP2 message on the channel
 // __redis__:invalidate.
 enum class InvalidationForm : std::uint8_t { kPush, kChannel };
 inline constexpr std::string_view kInvalidationChannel = "__redis__:invalidate";
-// A message that tells a client to forget keys; nullptr: all of them.
+// Encodes an invalidation message for `keys`, or for all keys if `keys` is null.
 [[nodiscard]] inline std::string encode_invalidation(const StaleKeys* keys, InvalidationForm form) {
   std::string out;
   const bool is_push = form == InvalidationForm::kPush;
@@ -235,7 +238,8 @@ inline constexpr std::string_view kInvalidationChannel = "__redis__:invalidate";
   return out;
 }
 
-// Adds prefixes to those of a client. Returns an empty text, or an error and then adds nothing.
+// Adds BCAST prefixes to a client's options. Returns an empty string on success. On failure, adds
+// nothing and returns the error.
 [[nodiscard]] std::string add_prefixes(std::span<const std::string_view> prefixes,
                                        ClientTracking& tracking);
 
@@ -297,8 +301,8 @@ void TrackedKeys::forget(const ChangedKeys& changed, Visit visit) {
   if (!prefixes_.empty()) visit_prefixes(changed, visit);
 }
 
-// Searches the changed keys for each prefix, or the prefixes for each beginning of a key, whichever
-// takes fewer searches.
+// Calls `visit` for each prefix that matches changed keys. Looks up either each prefix among the
+// keys, or each key among the prefixes, whichever takes fewer lookups.
 template <class Visit>
 void TrackedKeys::visit_prefixes(const ChangedKeys& changed, Visit& visit) const {
   if (prefixes_.size() <= changed.keys().size() * prefix_sizes_.size()) {
@@ -326,7 +330,7 @@ void TrackedKeys::visit_prefixes(const ChangedKeys& changed, Visit& visit) const
   }
 }
 
-// Takes keys in alphabetical order, so that every key is kept for about as long.
+// Evicts keys round-robin in alphabetical order, so that all keys are kept about equally long.
 template <class Visit>
 void TrackedKeys::make_room(Visit visit) {
   while (size_bytes_ > max_bytes_) {
@@ -341,8 +345,8 @@ void TrackedKeys::make_room(Visit visit) {
 
 namespace tracking_detail {
 
-// Returns a prefix in `known` that overlaps `prefix`: one of the two begins with the other. Null:
-// there is none. Those in `known` do not overlap each other; only the empty one overlaps all.
+// Returns a prefix in `known` that overlaps `prefix` (one begins with the other), or null. The
+// prefixes in `known` do not overlap each other, except that the empty prefix overlaps all.
 inline const std::string* overlapping(std::string_view prefix,
                                       const std::set<std::string, std::less<>>& known) {
   if (known.empty()) return nullptr;
@@ -362,11 +366,11 @@ inline std::string overlap_text(std::string_view prefix, std::string_view kind,
 
 }  // namespace tracking_detail
 
-// Without prefixes, the client asks for all keys: the empty prefix. As in Redis, it is not compared
-// with the others.
+// An empty list adds the empty prefix, which matches all keys. As in Redis, this prefix is not
+// checked for overlaps.
 inline std::string add_prefixes(std::span<const std::string_view> prefixes,
                                 ClientTracking& tracking) {
-  constexpr std::size_t kOverheadBytes = 200;  // here and in TrackedKeys
+  constexpr std::size_t kOverheadBytes = 200;  // per prefix, including its entry in TrackedKeys
   std::set<std::string, std::less<>>& known = tracking.prefixes;
   if (known.size() + prefixes.size() > ClientTracking::kMaxPrefixes) {
     return "ERR too many prefixes: a client may have at most " +

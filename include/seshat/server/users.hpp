@@ -42,19 +42,19 @@ namespace seshat {
 struct Account {
   acl::User user;
   std::shared_ptr<const Permissions> permissions;  // null: the user may do everything
-  // Another one if a user was deleted and created again, so that old clients do not become the new
-  // user. The default user has 0.
+  // The id of the account; 0 for the default user. A user that is deleted and created again gets a
+  // new id, so that old clients do not become the new user.
   std::uint64_t id = 0;
 };
 using Accounts = std::map<std::string, Account, std::less<>>;
-using OwnUsers = std::map<std::string, acl::User, std::less<>>;  // of client.acl_file
+using OwnUsers = std::map<std::string, acl::User, std::less<>>;  // users of client.acl_file
 
 class Users {
  public:
   // At first, there is only the user "default", who needs no password and may do everything.
   Users() { use_default(); }
 
-  // `commands`: all of this node.
+  // Applies changes to the users of the cluster. `commands` is this node's full command table.
   void apply(ChangedUsers changed, CommandTable commands) {
     std::erase_if(accounts_, [&](const auto& account) {
       return changed.deleted.contains(account.first) ||
@@ -71,8 +71,8 @@ class Users {
     for (const auto& [name, user] : users) set(own_, name, user, commands);
   }
 
-  // This node is new. Until end_waiting(), the users of the cluster do not exist for clients, and
-  // the default user is a newcomer.
+  // Restricts access while a new node waits for the users of its cluster. Until end_waiting(),
+  // find() hides those users, and the default user may only query the node's state.
   void begin_waiting(CommandTable commands) {
     constexpr std::string_view kRules =
         "+acl|whoami +client|getname +client|id +client|info +client|reply +client|setinfo "
@@ -86,7 +86,7 @@ class Users {
   void end_waiting() { newcomer_.reset(); }
   [[nodiscard]] bool is_waiting() const { return newcomer_.has_value(); }
 
-  // Null: there is no such user. The default user always exists.
+  // Returns the account of a user, or null if there is none. The default user always exists.
   [[nodiscard]] const Account* find(std::string_view name) const {
     const auto own = own_.find(name);
     if (own != own_.end()) return &own->second;
@@ -95,9 +95,9 @@ class Users {
     return found == accounts_.end() ? nullptr : &found->second;
   }
   [[nodiscard]] const Account& default_account() const { return *find(acl::kDefaultUser); }
-  // Whether the user is one of client.acl_file.
+  // Returns whether the user is defined in client.acl_file.
   [[nodiscard]] bool is_own(std::string_view name) const { return own_.contains(name); }
-  // Sorted.
+  // Returns the names of all users, sorted.
   [[nodiscard]] std::vector<std::string> names() const {
     std::vector<std::string> names;
     for (const auto& [name, account] : accounts_) {
@@ -134,8 +134,8 @@ class Users {
     accounts_.emplace(acl::kDefaultUser, Account{acl::default_user(), nullptr});
   }
 
-  Accounts accounts_;  // of the cluster
-  Accounts own_;       // of client.acl_file
+  Accounts accounts_;  // users of the cluster
+  Accounts own_;       // users of client.acl_file
   std::optional<Account> newcomer_;
   std::uint64_t last_id_ = 0;
 };
@@ -144,7 +144,7 @@ class Users {
 
 namespace users_detail {
 
-// Returns the name and the user of one line.
+// Parses one line of an ACL file into a name and a user.
 inline Result<std::pair<std::string, acl::User>> read_line(std::string_view line,
                                                            CommandTable commands) {
   const std::vector<std::string_view> words = split(line, " ");
@@ -185,7 +185,7 @@ inline Result<std::pair<std::string, acl::User>> read_line(std::string_view line
   return users;
 }
 
-// An error does not name the file.
+// Reads and parses an ACL file. Errors do not include the path.
 [[nodiscard]] inline Result<OwnUsers> read_users(const std::string& path, CommandTable commands) {
   errno = 0;
   std::ifstream stream(path, std::ios::binary);

@@ -34,12 +34,13 @@ namespace seshat::acl_commands {
 
 // ---- SETUSER, DELUSER ---------------------------------------------------------------------------
 
-// SETUSER and DELUSER. Executor runs them, because they need a log entry.
+// A placeholder for ACL SETUSER and DELUSER. Executor runs them, because they need a log entry.
 inline void change_users(const LocalCall& call) {
   call.reply().error("ERR users can't be changed here");
 }
 
-// Fills the arguments of the operation, or returns an error text. They contain hashes of passwords.
+// Translates ACL SETUSER or DELUSER into the `arguments` of a log entry, with passwords replaced by
+// their hashes. Returns an error message, or "" on success.
 //
 // The rules are tried on the user as this node knows it, so that a wrong one gets the error of
 // Redis. They are checked again when the entry is applied, because other changes may come first.
@@ -89,7 +90,7 @@ inline void reply_bulks(std::span<const std::string> texts, resp::Writer& reply)
   for (const std::string& text : texts) reply.bulk(text);
 }
 
-// Three keys and values.
+// Writes the fields "commands", "keys" and "channels" of a selector.
 inline void reply_selector(const acl::Selector& selector, resp::Writer& reply) {
   std::vector<std::string> keys;
   std::vector<std::string> channels;
@@ -157,7 +158,7 @@ inline void load(const LocalCall& call) {
   call.reply().simple_string("OK");
 }
 
-// Every change is on the disks of a majority before its reply.
+// Answers ACL SAVE, which has nothing to do: every change of a user is already durable.
 inline void save(const LocalCall& call) { call.reply().simple_string("OK"); }
 
 // ---- GENPASS ------------------------------------------------------------------------------------
@@ -272,7 +273,7 @@ inline void dry_run(const LocalCall& call) {
 
 // ---- What users may not do ----------------------------------------------------------------------
 
-// The reason that ACL LOG shows.
+// Returns the reason that ACL LOG shows for a denial.
 inline std::string_view reason_of(Denial denial) {
   if (denial == Denial::kCommand) return "command";
   return denial == Denial::kKey ? "key" : "channel";
@@ -287,9 +288,8 @@ inline void log_denial(ServerControl& server, const Session& session, const Verd
                                   context);
 }
 
-// Adds an entry to ACL LOG if the script has ended because its user may not do something. Only the
-// replicas that run a script know what it has called, so the entry names the command that has
-// started it.
+// Adds an entry to ACL LOG if a script failed for lack of permission. The entry names the command
+// that started the script, because only the replicas that ran it know which call was denied.
 inline void log_script_denial(ServerControl& server, const Session& session, const Command& command,
                               std::string_view error) {
   const Denial denial = script_commands::denial_in(error);
@@ -298,7 +298,7 @@ inline void log_script_denial(ServerControl& server, const Session& session, con
                                   "lua");
 }
 
-// The error for a request that its user may not run, with the name of the command.
+// Returns the NOPERM error message for a denied request. `command` is the command's name.
 inline std::string no_permission_text(const Session& session, const Verdict& verdict,
                                       std::string_view command) {
   if (verdict.denial == Denial::kCommand)

@@ -82,7 +82,7 @@ inline void members(const LocalCall& call) {
     reply.field("incarnation", hex_16(member.info.incarnation));
     reply.field("joined-at-ms", member.info.joined_at_ms);
     reply.field("max-record-version", member.info.max_record_version);
-    reply.field("max-operation-version", member.info.capabilities);  // its name in 1.0
+    reply.field("max-operation-version", member.info.capabilities);  // the name used in 1.0
     detail::truth(reply, "connected", member.connected);
     detail::truth(reply, "self", member.is_self);
     reply.field("zone", member.info.zone);
@@ -98,15 +98,17 @@ inline void members(const LocalCall& call) {
 struct StatusRow {
   const MemberStatus* member = nullptr;
   GroupId group;
-  std::optional<GroupStatus> status = {};  // nullopt: no report has arrived
-  std::optional<std::uint64_t> lag = {};   // entries behind the leader's commit
-  std::string_view role = "unknown";       // while the node is not connected
+  std::optional<GroupStatus> status = {};  // nullopt if the member has not reported this group
+  // How far the applied index is behind the leader's commit index.
+  std::optional<std::uint64_t> lag = {};
+  std::string_view role = "unknown";       // stays "unknown" while the node is disconnected
   std::string_view state = "unknown";
 };
 
 namespace detail {
 
-// The leader's commit index. Without a leader, the highest one that was reported.
+// Returns the commit index of the group's leader. Without a leader, returns the highest commit
+// index that any member has reported.
 inline Index commit_of(const ClusterStatus& cluster, GroupId group) {
   Index commit;
   Index of_leader;
@@ -125,7 +127,8 @@ inline Index commit_of(const ClusterStatus& cluster, GroupId group) {
   return term_of_leader == Term{} ? commit : of_leader;
 }
 
-// The last report of a disconnected node says nothing about its role now.
+// Returns the role that STATUS shows. The role of a disconnected node is "unknown", because its
+// last report may be out of date.
 inline std::string_view role_of(const MemberStatus& member, const GroupStatus& status) {
   if (!member.connected) return "unknown";
   const bool learns = member.info.state == MemberState::kJoining;
@@ -187,7 +190,7 @@ inline void write_row(const StatusRow& row, const RoutingTable& routing, resp::W
 
 }  // namespace detail
 
-// All replicas of all members, sorted by node and then by group.
+// Returns one row for each replica of each member, sorted by node and then by group.
 inline std::vector<StatusRow> status_rows(const ClusterStatus& cluster) {
   std::map<GroupId, Index> commits;
   for (const MemberStatus& member : cluster.members) {
@@ -208,8 +211,8 @@ inline std::vector<StatusRow> status_rows(const ClusterStatus& cluster) {
   return rows;
 }
 
-// Replies with an array of maps, one for each group of each member. Unknown values are null. Names
-// may be added, but never removed.
+// Replies with an array of maps, one for each group of each member. Unknown values are null. Later
+// releases may add fields, but must never remove one.
 inline void status(const LocalCall& call) {
   const ClusterStatus cluster = call.server.cluster_status();
   const std::vector<StatusRow> rows = status_rows(cluster);
@@ -220,8 +223,8 @@ inline void status(const LocalCall& call) {
 
 // ---- SHARDS, FORWARD ----------------------------------------------------------------------------
 
-// Replies with an array of maps, one for each shard. Keys, bytes and writes are those of the
-// replica on this node, or else of the leader; null: there is neither.
+// Replies with an array of maps, one for each shard. The counts of keys, bytes and writes come from
+// this node's replica, or else from the leader. They are null if there is neither.
 inline void shards(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const auto known = [](NodeId node) {
@@ -260,7 +263,7 @@ inline void shards(const LocalCall& call) {
     detail::number_if(reply, "keys", figure(usage.keys));
     detail::number_if(reply, "bytes", figure(usage.size_bytes));
     detail::number_if(reply, "writes-per-sec", figure(usage.writes_per_sec));
-    reply.bulk("slots");  // the first and the last of each range
+    reply.bulk("slots");  // the first and the last slot of each range
     reply.array(2 * shard.slots.size());
     for (const auto [first, last] : shard.slots) {
       reply.integer(first);
@@ -269,7 +272,7 @@ inline void shards(const LocalCall& call) {
   }
 }
 
-// Replies with a map; see MoveStatus.
+// Replies with the progress of the last SESHAT.RESHARD or SESHAT.MOVE; see MoveStatus.
 inline void moves(const LocalCall& call) {
   const MoveStatus status = call.server.topology().moves;
   resp::Writer reply = call.reply();
@@ -381,10 +384,10 @@ inline std::optional<std::string> snapshot(Args, AdminRequest& request) {
 
 // ---- BACKUP -------------------------------------------------------------------------------------
 
-// BACKUP BEGIN replies with a map of what the backup contains. BACKUP READ replies with the next
-// records as one string (docs/backup.md), which is empty after the last one. BACKUP END, or the end
-// of the connection, ends it earlier. After BACKUP USERS, the records include the ACL users. BACKUP
-// DONE tells the cluster that the client has stored a complete backup.
+// The subcommands of SESHAT.BACKUP. BEGIN replies with a map that describes the backup. READ
+// replies with the next records as one string (docs/backup.md), or with an empty string at the end.
+// END, or closing the connection, ends the backup early. After USERS, the records include the ACL
+// users. DONE tells the cluster that the client has stored a complete backup.
 enum class BackupStep : std::uint8_t { kBegin, kUsers, kRead, kDone, kEnd };
 
 inline std::optional<BackupStep> backup_step(Args args) {
@@ -396,7 +399,7 @@ inline std::optional<BackupStep> backup_step(Args args) {
   return std::nullopt;
 }
 
-// Replies to a wrong step; Executor runs the others.
+// Replies with a syntax error to an unknown subcommand. Executor runs the valid subcommands.
 inline void backup(const LocalCall& call) {
   call.reply().error("ERR syntax error at " + shown(call.args[1]) +
                      ": SESHAT.BACKUP BEGIN | USERS | READ | DONE | END");
@@ -427,7 +430,7 @@ inline void reply_backup(const backup::Info& info, resp::Writer& reply, bool has
 
 // ---- Permissions, answers of the cluster --------------------------------------------------------
 
-// Why this client may not use the command; nullopt: it may.
+// Returns an error text if this client may not use the command, or nullopt if it may.
 inline std::optional<std::string> denial(const Command& command, const Session& session) {
   const bool changes = command.kind == CommandKind::kAdmin || command.kind == CommandKind::kSql;
   if (!changes || session.gave_password) return std::nullopt;
@@ -437,8 +440,8 @@ inline std::optional<std::string> denial(const Command& command, const Session& 
          "any node and send it from there, to an address of that machine";
 }
 
-// Replies to the client. INPROGRESS means that the change may still happen; after any other error,
-// nothing was changed.
+// Writes the cluster's response to an admin request as a RESP reply. INPROGRESS means that the
+// change may still happen; after any other error, nothing was changed.
 inline void reply_call(const CallReply& reply, resp::Writer& writer) {
   switch (reply.status) {
     case CallStatus::kAccepted:

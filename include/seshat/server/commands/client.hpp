@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/commands/client.hpp - CLIENT: the clients of this node, and the own connection.
+// seshat/server/commands/client.hpp - CLIENT: this node's clients, and the caller's connection.
 //
 // Replies and errors are those of Redis 7.4.
 //
@@ -27,10 +27,11 @@ namespace seshat::client_commands {
 
 namespace detail {
 
-// kNode: another node, which uses another port. So no client has this type.
+// The TYPE filter of CLIENT LIST and CLIENT KILL. kNode ("master", "replica") never matches a
+// client, because other nodes connect to a different port.
 enum class ClientType : std::uint8_t { kNormal, kPubSub, kNode };
 
-// nullopt: Redis has no such type either.
+// Parses the name of a client type. Returns nullopt if Redis has no such type.
 inline std::optional<ClientType> client_type(std::string_view name) {
   constexpr std::array<std::pair<std::string_view, ClientType>, 5> kTypes = {{
       {"normal", ClientType::kNormal},
@@ -108,7 +109,7 @@ struct KillFilter {
   }
 };
 
-// Parses an option and its value. Returns an error text, or an empty one.
+// Parses an option and its value into `filter`. Returns an error text, or "" on success.
 inline std::string parse_kill_option(std::string_view option, std::string_view value,
                                      const Users& users, KillFilter& filter) {
   const auto is = [&](std::string_view name) { return equals_ignoring_case(option, name); };
@@ -157,7 +158,7 @@ inline std::size_t kill_matching(const LocalCall& call, const KillFilter& filter
 inline void kill(const LocalCall& call) {
   const Args options = call.args.subspan(2);
   detail::KillFilter filter;
-  if (options.size() == 1) {  // the old form may kill the own connection
+  if (options.size() == 1) {  // the old form, ip:port, may kill the caller's own connection
     filter.address = options[0];
     filter.skip_me = false;
     if (detail::kill_matching(call, filter) == 0) return call.reply().error("ERR No such client");
@@ -174,7 +175,8 @@ inline void kill(const LocalCall& call) {
 
 // ---- REPLY, NO-EVICT ----------------------------------------------------------------------------
 
-// ON has a reply. OFF and SKIP have none, and Connection drops the replies after them.
+// CLIENT REPLY ON | OFF | SKIP. Only ON gets a reply. OFF and SKIP set flags that make Connection
+// drop later replies.
 inline void reply(const LocalCall& call) {
   Session& session = call.session;
   if (equals_ignoring_case(call.args[2], "on")) {
@@ -190,7 +192,7 @@ inline void reply(const LocalCall& call) {
   }
 }
 
-// Seshat sends the same to all clients, whatever they are capable of.
+// Accepts and ignores CLIENT CAPA: replies do not depend on a client's capabilities.
 inline void capa(const LocalCall& call) { call.reply().simple_string("OK"); }
 
 template <bool Session::* kFlag>
@@ -215,7 +217,7 @@ inline void pause(const LocalCall& call) {
     return call.reply().error("ERR CLIENT PAUSE mode must be WRITE or ALL");
   }
   const auto length_ms = resp::parse_integer(call.args[2]);
-  // Longer than any node runs, so that sums of times do not overflow.
+  // This limit keeps the end time from overflowing. It is longer than any node runs.
   constexpr std::int64_t kMaxMs = std::int64_t{1} << 52;
   if (!length_ms || *length_ms > kMaxMs) {
     return call.reply().error("ERR timeout is not an integer or out of range");
@@ -273,7 +275,8 @@ inline void set_name(const LocalCall& call) {
   call.reply().simple_string("OK");
 }
 
-// Added in Redis 7.2. Client libraries send it when they connect.
+// CLIENT SETINFO (since Redis 7.2): records the name or version of the client library. Libraries
+// send it when they connect.
 inline void set_info(const LocalCall& call) {
   const std::string_view attribute = call.args[2];
   const bool is_name = equals_ignoring_case(attribute, "lib-name");
@@ -309,7 +312,7 @@ struct TrackingOptions {
   }
 };
 
-// Returns an error text, or an empty one.
+// Parses the client id after REDIRECT. Returns an error text, or "" on success.
 inline std::string parse_redirect(const LocalCall& call, std::string_view text,
                                   TrackingOptions& options) {
   if (options.redirect != 0) return "ERR A client can only redirect to a single other client";
@@ -349,7 +352,8 @@ inline std::string parse_tracking(const LocalCall& call, TrackingOptions& option
   return {};
 }
 
-// Why the options contradict each other or the client's current mode; empty: they do not.
+// Returns an error text if the options contradict each other or the client's current mode, and ""
+// otherwise.
 inline std::string_view conflict(const TrackingOptions& options, const ClientTracking& now) {
   using Mode = ClientTracking::Mode;
   if (!options.prefixes.empty() && !options.has_broadcast) {

@@ -24,7 +24,7 @@
 
 namespace seshat::connection_commands {
 
-// Clients choose what they send by this version.
+// The Redis version that Seshat reports. Clients use it to decide which commands they can send.
 inline constexpr std::string_view kRedisVersion = "7.4.7";
 // The error for logging in as a user whom this node does not know yet.
 inline constexpr std::string_view kUsersUnknownText =
@@ -49,7 +49,7 @@ inline std::string client_flags(const Session& session) {
 
 }  // namespace detail
 
-// One line of CLIENT LIST. Fields of Redis that have no meaning here are 0.
+// Returns the session's line in CLIENT LIST. Redis fields that have no meaning here are 0.
 inline std::string client_line(const Session& session, std::uint64_t now_ms) {
   const auto seconds = [&](std::uint64_t since_ms) {
     return std::to_string((now_ms - std::min(since_ms, now_ms)) / 1000);
@@ -72,15 +72,15 @@ inline std::string client_line(const Session& session, std::uint64_t now_ms) {
          " lib-name=" + session.lib_name + " lib-ver=" + session.lib_version + "\n";
 }
 
-// Adds an entry to ACL LOG. `reason` and `context`: see AclLog::Entry. Without a context, it is the
-// one that the connection is in.
+// Adds an entry to ACL LOG. See AclLog::Entry for `reason` and `context`. An empty `context`
+// defaults to "multi" inside a transaction and to "toplevel" outside.
 inline void log_denial(ServerControl& server, const Session& session, std::string_view reason,
                        std::string_view object, std::string_view user,
                        std::string_view context = {}) {
   const std::uint64_t now_ms = server.now_ms();
   if (context.empty()) context = session.transaction.active() ? "multi" : "toplevel";
   std::string client = client_line(session, now_ms);
-  client.pop_back();  // the end of the line
+  client.pop_back();  // remove the newline
   server.access.acl_log.add(
       {reason, context, std::string(object), std::string(user), std::move(client), now_ms});
 }
@@ -103,9 +103,9 @@ inline bool renew_permissions(Session& session, const AccessControl& access) {
   return true;
 }
 
-// Call this when the node has learned the users of its cluster. The client becomes the default
-// user. It has to log in again unless that user needs no password, or the client has already given
-// client.requirepass. Users of client.acl_file stay logged in.
+// Rechecks a client's login once the node has loaded the cluster's ACL users. The client becomes
+// the default user. It has to log in again unless that user needs no password, or the client has
+// already given client.requirepass. Users from client.acl_file stay logged in.
 inline void users_known(Session& session, const AccessControl& access) {
   if (access.users.is_own(session.user)) return;
   const bool knows_password = session.gave_password && !access.password.empty() &&
@@ -119,7 +119,7 @@ inline void users_known(Session& session, const AccessControl& access) {
 
 namespace detail {
 
-// Logs the client in: its password was right, or it needs none.
+// Logs the client in as `user`. The caller has already checked the password, if one is needed.
 inline void use_account(Session& session, const AccessControl& access, std::string_view user,
                         const Account& account) {
   const bool needs_password =
@@ -132,7 +132,8 @@ inline void use_account(Session& session, const AccessControl& access, std::stri
   session.permissions = account.permissions;
 }
 
-// Logging in has failed. Returns the error for the client.
+// Returns the error for a failed login. Also records the failure in ACL LOG, unless the node has
+// not loaded the users yet.
 inline std::string_view refuse_login(const LocalCall& call, std::string_view user) {
   if (call.server.access.users.is_waiting()) return kUsersUnknownText;
   log_denial(call.server, call.session, "auth", call.args[0], user);
@@ -157,11 +158,12 @@ inline void auth(const LocalCall& call) {
   call.reply().simple_string("OK");
 }
 
-// Names stay in memory as long as the connection. Redis has no limit for them.
+// The size limit for client and library names, which stay in memory as long as the connection.
+// Redis has no such limit.
 inline constexpr std::size_t kMaxNameSizeBytes = 1024;
 
-// Returns an error text that begins with `what`, or an empty one. As in Redis, names are printable
-// and have no spaces.
+// Validates a client or library name. Returns an error text that calls the name `what`, or "" if
+// the name is valid. As in Redis, names must be printable and have no spaces.
 inline std::string name_error(std::string_view what, std::string_view name) {
   const auto fits = [](char c) { return c >= '!' && c <= '~'; };
   if (!std::all_of(name.begin(), name.end(), fits)) {
@@ -178,10 +180,10 @@ struct HelloOptions {
   resp::Protocol protocol = resp::Protocol::kResp2;
   std::optional<std::string_view> name;
   std::string_view user;
-  const Account* account = nullptr;  // the password of `user` was right
+  const Account* account = nullptr;  // set if AUTH gave the right password for `user`
 };
 
-// Fills `options`, or returns an error text.
+// Parses the arguments of HELLO into `options`. Returns an error text, or "" on success.
 inline std::string parse_hello(const LocalCall& call, HelloOptions& options) {
   const Args args = call.args;
   if (args.size() < 2) return {};
@@ -241,7 +243,7 @@ inline void hello(const LocalCall& call) {
 
 // ---- SELECT, PING, RESET and others -------------------------------------------------------------
 
-// The database that `SELECT text` would choose; nullopt: it would fail.
+// Returns the database that `SELECT text` would choose, or nullopt if the command would fail.
 inline std::optional<std::uint32_t> selectable(const Session& session, std::string_view text) {
   const auto database = arguments::parse_database(text);
   if (!database || *database < 0 || *database >= session.databases) return std::nullopt;
@@ -260,7 +262,7 @@ inline void select(const LocalCall& call) {
 
 inline void ping(const LocalCall& call) {
   if (call.args.size() > 2) return call.reply().error(wrong_arity_text(call.command.name));
-  if (call.session.only_listens()) {  // the reply must look like a message
+  if (call.session.only_listens()) {  // the reply must look like a Pub/Sub message
     resp::Writer reply = call.reply();
     reply.array(2);
     reply.bulk("pong");
@@ -303,7 +305,7 @@ inline void read_write(const LocalCall& call) {
   call.reply().simple_string("OK");
 }
 
-// Slots do not move between nodes yet, so ASK is never sent.
+// Accepts and ignores ASKING, because Seshat never sends an ASK redirection.
 inline void asking(const LocalCall& call) { call.reply().simple_string("OK"); }
 
 // ---- MULTI --------------------------------------------------------------------------------------
@@ -316,7 +318,8 @@ inline void multi(const LocalCall& call) {
   call.reply().simple_string("OK");
 }
 
-// Transactions with keys are run by server/requests/transaction.hpp.
+// Handles an EXEC that has nothing to run: there was no MULTI, or the transaction is empty or
+// aborted. server/requests/transaction.hpp runs transactions with keys.
 inline void exec(const LocalCall& call) {
   const TransactionQueue& transaction = call.session.transaction;
   if (!transaction.active()) return call.reply().error("ERR EXEC without MULTI");

@@ -24,7 +24,8 @@ namespace seshat::command_docs {
 
 namespace detail {
 
-// Every key belongs to the one key specification that COMMAND shows.
+// Writes the "arguments" array of COMMAND DOCS. key_spec_index is always 0, because COMMAND shows
+// only one key specification.
 inline void document_arguments(const std::vector<Argument>& arguments, resp::Writer& reply) {
   reply.array(arguments.size());
   for (const Argument& argument : arguments) {
@@ -56,7 +57,7 @@ inline void document_arguments(const std::vector<Argument>& arguments, resp::Wri
 
 }  // namespace detail
 
-// One key and its value of the map that COMMAND DOCS answers.
+// Writes one entry of the COMMAND DOCS map: the command's name and its documentation.
 inline void document(const Command& command, resp::Writer& reply) {
   const std::vector<Argument> arguments = parse_syntax(command.arguments);
   reply.bulk(command.name);
@@ -76,7 +77,7 @@ inline void document(const Command& command, resp::Writer& reply) {
   }
 }
 
-// The reply of HELP, which every command with subcommands has.
+// Writes the reply to HELP, which every command with subcommands supports.
 inline void help(const Command& container, resp::Writer& reply) {
   reply.array(3 + 2 * container.subcommands.size());
   reply.simple_string(to_upper(container.name) +
@@ -92,7 +93,7 @@ inline void help(const Command& container, resp::Writer& reply) {
 
 namespace detail {
 
-// As Redis shows it: at most `most` bytes, up to the first 0.
+// Truncates `text` as Redis does in errors: after `most` bytes, or at the first NUL.
 inline std::string shown(std::string_view text, std::size_t most) {
   text = text.substr(0, most);
   return std::string(text.substr(0, text.find('\0')));
@@ -100,7 +101,8 @@ inline std::string shown(std::string_view text, std::size_t most) {
 
 }  // namespace detail
 
-// Redis 7.4, processCommand(): the first arguments, cut at 128 bytes in all.
+// Returns the "unknown command" error. Like processCommand() of Redis 7.4, it quotes the first 128
+// bytes of the arguments.
 inline std::string unknown_command_text(Args args) {
   std::string beginning;
   for (std::size_t i = 1; i < args.size() && beginning.size() < 128; ++i) {
@@ -117,7 +119,7 @@ inline std::string unknown_subcommand_text(Args args) {
 
 // ---- COMMAND and its subcommands ----------------------------------------------------------------
 
-// For the functions of kv/command_info.hpp.
+// Adapts a function from kv/command_info.hpp to the signature of a local command.
 template <auto kAnswer>
 void answer_with(const LocalCall& call) {
   resp::Writer reply = call.reply();

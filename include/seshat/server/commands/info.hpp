@@ -36,8 +36,8 @@ inline constexpr std::array<std::string_view, 13> kInfoSections = {
 
 namespace detail {
 
-// Without a section, or with "default", INFO shows all sections except long ones. "all" and
-// "everything" include these.
+// Returns whether the arguments of INFO select `section`. No argument, or "default", selects all
+// but the two long sections. "all" and "everything" select every section.
 inline bool section_is_wanted(Args wanted, std::string_view section) {
   const bool by_default = section != "commandstats" && section != "latencystats";
   if (wanted.empty()) return by_default;
@@ -48,7 +48,7 @@ inline bool section_is_wanted(Args wanted, std::string_view section) {
   });
 }
 
-// The lines that say what kind of server this is.
+// Appends the INFO lines that identify the server: its versions, and standalone or cluster mode.
 inline void append_identity(const LocalCall& call, std::string_view section, std::string& out) {
   const bool is_standalone = call.server.seems_standalone(call.session);
   if (section == "server") {
@@ -168,7 +168,8 @@ inline void cluster_info(const LocalCall& call) {
 
 inline void cluster_key_slot(const LocalCall& call) { call.reply().integer(slot_of(call.args[2])); }
 
-// Of the fields that Redis shows, only the direction and the node are known here.
+// CLUSTER LINKS: lists the connected nodes. Of Redis's fields, only "direction" and "node" are
+// included.
 inline void cluster_links(const LocalCall& call) {
   const Topology topology = call.server.topology();
   std::vector<NodeId> connected;
@@ -184,7 +185,9 @@ inline void cluster_links(const LocalCall& call) {
   }
 }
 
-// Clients see either one master with its replicas, or masters without replicas.
+// CLUSTER MYSHARDID. If database 0 is sharded, clients see every node as a master without replicas,
+// so each node has its own id. Otherwise they see one master with replicas, and all nodes share one
+// id.
 inline void cluster_my_shard_id(const LocalCall& call) {
   const NodeId master =
       call.server.routing().is_sharded(0) ? call.server.topology().self : NodeId{};
@@ -206,7 +209,7 @@ inline const ClusterShard* shard_of(const Topology& topology, NodeId node) {
   return nullptr;
 }
 
-// Of all shards that the node leads; empty: it leads none.
+// Returns the slot ranges of all shards that `node` leads, or "" if it leads none.
 inline std::string slots_text(const Topology& topology, NodeId node) {
   std::string text;
   for (const ClusterShard& shard : topology.shards) {
@@ -219,8 +222,8 @@ inline std::string slots_text(const Topology& topology, NodeId node) {
   return text;
 }
 
-// A line of CLUSTER NODES: id, ip:port@peer port, flags, its master, ping, pong, epoch, link,
-// slots.
+// Returns the node's line in CLUSTER NODES: id, ip:port@peer port, flags, master, ping, pong,
+// epoch, link state, slots.
 inline std::string node_line(const Topology& topology, const ClusterNode& node,
                              const Session& session) {
   const ClusterShard* shard = shard_of(topology, node.id);
@@ -250,7 +253,7 @@ inline void slots_node(const ClusterNode& node, const Session& session, resp::Wr
   reply.map(0);  // no other addresses
 }
 
-// The leader comes first, then the followers that are connected. Nodes without a known client
+// Returns the shard's leader, followed by its connected followers. Nodes without a known client
 // address are left out, because clients can't use them.
 inline std::vector<const ClusterNode*> reachable(const Topology& topology,
                                                  const ClusterShard& shard) {
@@ -317,8 +320,9 @@ inline void cluster_slots(const LocalCall& call) {
   reply.array(ranges.size());
   for (const auto& [range, shard] : ranges) {
     auto nodes = detail::reachable(topology, *shard);
-    // A master also takes the reads for replicas. phpredis would wait forever for one.
-    // Newer libraries, which name themselves, need none, and node-redis would lose the master.
+    // List the master as its own replica, because phpredis would wait forever for a replica to read
+    // from. Skip this for newer libraries, which send CLIENT SETINFO: they need no replica, and
+    // node-redis would lose track of the master.
     if (shard->is_placed && call.session.lib_name.empty()) nodes.push_back(nodes.front());
     reply.array(2 + nodes.size());
     reply.integer(range.first);

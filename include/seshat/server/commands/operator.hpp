@@ -69,7 +69,7 @@ inline void config_rewrite(const LocalCall& call) {
 
 // ---- SLOWLOG ------------------------------------------------------------------------------------
 
-// SLOWLOG GET [count]: the newest entries, 10 by default; -1: all.
+// SLOWLOG GET [count]: replies with the newest `count` entries; 10 by default, all for -1.
 inline void slow_log_get(const LocalCall& call) {
   std::int64_t count = 10;
   if (call.args.size() > 3) return call.refuse_arguments();
@@ -109,8 +109,8 @@ inline void slow_log_reset(const LocalCall& call) {
 
 // ---- LATENCY ------------------------------------------------------------------------------------
 
-// For each event: its name, the time and duration of its last sample, and its maximum duration in
-// ms.
+// LATENCY LATEST: replies with each event's name, the time and duration of its last sample, and its
+// maximum duration. Durations are in milliseconds.
 inline void latency_latest(const LocalCall& call) {
   const auto& events = call.server.stats.latency.events();
   resp::Writer reply = call.reply();
@@ -137,8 +137,8 @@ inline void latency_history(const LocalCall& call) {
   }
 }
 
-// LATENCY HISTOGRAM [command ...]: for each command that was called, how many calls took less than
-// 1, 2, 4, ... µs. As in Redis, a limit is left out if the one before has the same number.
+// LATENCY HISTOGRAM [command ...]: replies, for each command that was called, how many calls took
+// less than 1, 2, 4, ... µs. As in Redis, buckets that add no calls are left out.
 inline void latency_histogram(const LocalCall& call) {
   const Args asked = call.args.subspan(2);
   const auto is_asked = [&](std::string_view name) {
@@ -154,7 +154,8 @@ inline void latency_histogram(const LocalCall& call) {
   resp::Writer reply = call.reply();
   reply.map(shown.size());
   for (const auto& [name, took] : shown) {
-    std::vector<std::pair<std::uint64_t, std::uint64_t>> limits;  // in µs, and how many were below
+    // For each bucket: its upper bound in µs, and the cumulative count.
+    std::vector<std::pair<std::uint64_t, std::uint64_t>> limits;
     for (std::size_t exponent = 0; exponent < Histogram::kBuckets; ++exponent) {
       const std::uint64_t below = took->count_below(exponent);
       if (below > (limits.empty() ? 0 : limits.back().second)) {
@@ -225,8 +226,10 @@ inline void time(const LocalCall& call) {
   reply.bulk(std::to_string(now_us % 1'000'000));
 }
 
-// The lowest number of the shards that the client has written to. Of a shard that
-// another node leads, this node knows only that a majority has the entries.
+// Returns how many followers have all committed entries. With several shards, returns the minimum
+// over those that the client has written to (over all, if it has not written). For a shard that
+// another node leads, assumes a bare majority. Returns nullopt if there is only one shard and this
+// node does not lead it.
 inline std::optional<std::size_t> caught_up_replicas(const LocalCall& call) {
   std::optional<std::size_t> lowest;
   const std::uint64_t written =
@@ -262,7 +265,8 @@ inline void wait(const LocalCall& call) {
   call.reply().integer(*replicas);
 }
 
-// WAITAOF numlocal numreplicas timeout. As WAIT; the first number stands for the leader's disk.
+// WAITAOF numlocal numreplicas timeout. Works like WAIT. The first number in the reply is always 1
+// and stands for the leader's disk.
 inline void wait_aof(const LocalCall& call) {
   resp::Writer reply = call.reply();
   const auto local = arguments::integer(reply, call.args[1]);
@@ -283,7 +287,7 @@ inline void wait_aof(const LocalCall& call) {
 inline void module_list(const LocalCall& call) { call.reply().array(0); }
 
 // SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE], or SHUTDOWN ABORT. Acknowledged writes are on disk
-// already and requests under way are finished, so the options change nothing. As in Redis, there is
+// already and requests in flight are finished, so the options change nothing. As in Redis, there is
 // no reply: the connection ends with the node.
 inline void shutdown(const LocalCall& call) {
   bool save = false;
@@ -332,8 +336,8 @@ inline void last_save(const LocalCall& call) {
   call.reply().integer(call.server.save_status().last_saved_at_secs);
 }
 
-// redis-cli --rdb FILE sends REPLCONF capa eof, REPLCONF rdb-only 1 and SYNC: it reads until a
-// mark, and wants only the file (server/requests/backup.hpp).
+// Accepts the REPLCONF options that `redis-cli --rdb FILE` sends before SYNC: "capa eof" (it reads
+// up to an end marker) and "rdb-only 1" (it wants only the file). See server/requests/backup.hpp.
 inline void replconf(const LocalCall& call) {
   const Args options = call.args.subspan(1);
   for (std::size_t i = 0; i + 1 < options.size(); i += 2) {
@@ -346,8 +350,8 @@ inline void replconf(const LocalCall& call) {
   call.reply().simple_string("OK");
 }
 
-// Refuses. Executor runs SYNC if the client has sent REPLCONF rdb-only 1. Seshat does not send
-// later writes, as Redis does to a replica: that would ask for a full copy again and again.
+// Refuses SYNC from a Redis replica. Seshat does not stream later writes, so the replica would
+// request a full copy again and again. After REPLCONF rdb-only 1, Executor handles SYNC instead.
 inline void sync(const LocalCall& call) {
   call.reply().error(
       "ERR a node of Seshat can't have replicas that are Redis servers; for a copy of its keys, "

@@ -34,12 +34,13 @@
 
 namespace seshat::pubsub_commands {
 
-// Names with their subscribers.
+// The number of subscribers of each channel or pattern.
 using SubscriberCounts = std::map<std::string, std::uint64_t, std::less<>>;
 
 namespace detail {
 
-// The number in a confirmation: channels and patterns count together.
+// Returns the subscription count for a reply to SUBSCRIBE or UNSUBSCRIBE. Channels and patterns are
+// counted together, shard channels separately.
 inline std::int64_t subscription_count(const Subscriber& subscriber, SubscriptionKind kind) {
   const std::size_t count = kind == SubscriptionKind::kShardChannel
                                 ? subscriber.count(SubscriptionKind::kShardChannel)
@@ -48,7 +49,8 @@ inline std::int64_t subscription_count(const Subscriber& subscriber, Subscriptio
   return static_cast<std::int64_t>(count);
 }
 
-// `name`: nullopt if a client without subscriptions leaves all of them.
+// Writes the confirmation for subscribing to or unsubscribing from `name`. `name` is nullopt if the
+// client unsubscribes from everything but has no subscriptions.
 inline void confirm(const LocalCall& call, SubscriptionKind kind,
                     std::optional<std::string_view> name) {
   resp::Writer reply = call.reply();
@@ -58,7 +60,7 @@ inline void confirm(const LocalCall& call, SubscriptionKind kind,
   reply.integer(subscription_count(call.session.subscriber, kind));
 }
 
-// As in Redis Cluster, the names of one request must have the same slot.
+// Returns whether all names hash to the same slot, as Redis Cluster requires within a request.
 inline bool have_one_slot(Args names) {
   for (const std::string_view name : names) {
     if (slot_of(name) != slot_of(names[0])) return false;
@@ -66,7 +68,7 @@ inline bool have_one_slot(Args names) {
   return true;
 }
 
-// Why nobody may subscribe to this name; empty: it is allowed.
+// Returns an error text if the channel or pattern is too long or too slow to match, else "".
 inline std::string_view name_error(SubscriptionKind kind, std::string_view name) {
   if (name.size() > kMaxChannelBytes) return kChannelTooLarge;
   const bool is_slow = kind == SubscriptionKind::kPattern && !is_quick_pattern(name);
@@ -114,7 +116,8 @@ inline void publish(const LocalCall& call, bool is_sharded) {
   call.reply().integer(receivers);
 }
 
-// What a subcommand of PUBSUB asks for: the names that match a pattern, or those in the request.
+// Describes a subcommand of PUBSUB. It either selects names by a pattern (`by_pattern`), or takes
+// them from its arguments.
 struct Asked {
   std::string_view subcommand;
   SubscriptionKind kind;
@@ -136,7 +139,8 @@ inline const Asked* find_asked(Args args) {
   return found == kAsked.end() ? nullptr : &*found;
 }
 
-// Adds what answer() wrote. The text is checked, because the other node may have another version.
+// Adds the counts that answer() produced on another node to `counts`. Ignores malformed text,
+// because that node may run a different version.
 inline void add_answer(std::string_view text, SubscriberCounts& counts) {
   resp::ReplyParser parser;
   if (parser.parse(text) != resp::Status::kComplete) return;
@@ -175,13 +179,14 @@ inline void spublish(const LocalCall& call) { detail::publish(call, true); }
 
 // ---- PUBSUB -------------------------------------------------------------------------------------
 
-// Whether other nodes have a part of the answer. `args`: the words of a request.
+// Returns whether `args` is a valid PUBSUB request whose reply can include other nodes' counts.
 inline bool counts_subscribers(Args args) {
   const detail::Asked* asked = detail::find_asked(args);
   return asked != nullptr && !(asked->by_pattern && args.size() > 3);
 }
 
-// nullopt: the pattern takes too long.
+// Counts this node's subscribers for the names that the PUBSUB request `args` selects. Returns
+// nullopt if matching the pattern takes too long.
 inline std::optional<SubscriberCounts> count(const Subscriptions& subscriptions, Args args) {
   SubscriberCounts counts;
   const detail::Asked* asked = detail::find_asked(args);
@@ -191,7 +196,7 @@ inline std::optional<SubscriberCounts> count(const Subscriptions& subscriptions,
   };
   if (asked->by_pattern) {
     const auto pattern = args.size() > 2 ? std::optional(args[2]) : std::nullopt;
-    constexpr std::uint64_t kStepsPerName = 128;  // it takes as long to list one
+    constexpr std::uint64_t kStepsPerName = 128;  // about the cost of listing one name
     GlobMatcher glob(GlobMatcher::kFewSteps + kStepsPerName * subscriptions.count(asked->kind));
     const std::vector<std::string_view> names = subscriptions.names(asked->kind, pattern, glob);
     if (glob.is_exhausted()) return std::nullopt;
@@ -202,7 +207,7 @@ inline std::optional<SubscriberCounts> count(const Subscriptions& subscriptions,
   return counts;
 }
 
-// Writes the reply of PUBSUB. `answers`: of the other nodes.
+// Writes the reply to PUBSUB, adding up this node's counts and the other nodes' `answers`.
 inline void reply_counts(Args args, std::optional<SubscriberCounts> own,
                          std::span<const std::string> answers, resp::Writer reply) {
   if (!own) return reply.error(kPatternTooSlow);
@@ -224,14 +229,15 @@ inline void reply_counts(Args args, std::optional<SubscriberCounts> own,
   }
 }
 
-// All subcommands of PUBSUB, for the clients of this node.
+// Handles any subcommand of PUBSUB, counting only the clients of this node.
 inline void pubsub(const LocalCall& call) {
   const detail::Asked& asked = *detail::find_asked(call.args);
   if (asked.by_pattern && call.args.size() > 3) return call.refuse_arguments();
   reply_counts(call.args, count(call.server.subscriptions, call.args), {}, call.reply());
 }
 
-// Another node asks with the words of its request, as append_command() writes them.
+// Returns this node's subscriber counts for another node's PUBSUB request. `rpc` is that request,
+// encoded by append_command().
 inline std::string answer(const Subscriptions& subscriptions, std::string_view rpc) {
   resp::ReplyParser parser;
   if (parser.parse(rpc) != resp::Status::kComplete) return {};

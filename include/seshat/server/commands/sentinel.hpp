@@ -41,7 +41,7 @@ namespace detail {
 
 using Fields = std::vector<std::pair<std::string_view, std::string>>;
 
-// The shard that a name of a master stands for.
+// Returns the shard that the Sentinel master name `name` refers to.
 inline const ClusterShard& shard_named(const LocalCall& call, const Topology& topology,
                                        std::string_view name) {
   static const ClusterShard kNone;
@@ -50,7 +50,8 @@ inline const ClusterShard& shard_named(const LocalCall& call, const Topology& to
   return found == topology.shards.end() ? kNone : *found;
 }
 
-// The leader; during an election, the last one. nullptr: no leader or no address is known.
+// Returns the shard's leader or, during an election, its previous leader. Returns nullptr if the
+// leader or its address is unknown.
 inline const ClusterNode* last_leader(const Topology& topology, const ClusterShard& shard) {
   const ClusterNode* node = topology.find(shard.leader);
   return node == nullptr || node->host.empty() ? nullptr : node;
@@ -64,7 +65,7 @@ inline bool is_up(const Topology& topology, const ClusterNode& node) {
   return node.connected || node.id == topology.self;
 }
 
-// The members whose address is known, except one.
+// Returns all members whose client address is known, other than `except`.
 inline std::vector<const ClusterNode*> others(const Topology& topology, NodeId except) {
   std::vector<const ClusterNode*> nodes;
   for (const ClusterNode& node : topology.nodes) {
@@ -80,7 +81,7 @@ inline void reply_fields(const Fields& fields, resp::Writer& reply) {
   }
 }
 
-// The fields that masters, replicas and Sentinels have in common.
+// Returns the reply fields that masters, replicas and Sentinels have in common.
 inline Fields describe(const LocalCall& call, const ClusterNode* node, std::string name,
                        std::string flags) {
   const std::string port =
@@ -220,7 +221,7 @@ inline void replicas(const LocalCall& call) {
   }
 }
 
-// The other nodes. Clients add them to their list of Sentinels.
+// SENTINEL SENTINELS: lists the other nodes. Clients add them to their list of Sentinels.
 inline void sentinels(const LocalCall& call) {
   call.server.master_changes.add_name(call.args[2]);
   const Topology topology = call.server.topology();

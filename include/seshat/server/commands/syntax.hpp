@@ -38,21 +38,22 @@ namespace seshat::command_docs {
 
 struct Argument {
   std::string name;
-  std::string_view type;  // as Redis calls it
+  std::string_view type;  // Redis's name for the type, such as "key" or "integer"
   std::string_view token = {};
   std::string_view since = {};
   bool is_optional = false;
   bool is_multiple = false;
   bool repeats_token = false;
-  std::vector<Argument> arguments = {};  // of the types "oneof" and "block"
+  std::vector<Argument> arguments = {};  // nested arguments, if `type` is "oneof" or "block"
 };
 
-// Brackets must match, which a test checks for every command.
+// Parses a command's syntax string into a tree of arguments. Brackets must match, which a test
+// checks for every command.
 [[nodiscard]] std::vector<Argument> parse_syntax(std::string_view syntax);
-// What a client writes after the name of the command.
+// Returns the usage text for `arguments`, such as "key value [NX | XX]".
 [[nodiscard]] std::string usage_of(const std::vector<Argument>& arguments);
 
-// The names of arguments that are not strings.
+// For each type other than "string", the names of the arguments that have this type.
 inline constexpr std::array<std::pair<std::string_view, std::string_view>, 4> kArgumentTypes = {{
     {"key", "key source destination newkey"},
     {"integer",
@@ -81,7 +82,7 @@ class SyntaxParser {
  public:
   explicit SyntaxParser(std::string_view syntax) : rest_(syntax) { advance(); }
 
-  // Up to a closing bracket, a "|" or the end.
+  // Parses arguments up to a closing bracket, a "|" or the end.
   std::vector<Argument> sequence() {
     std::vector<Argument> arguments;
     while (!word_.empty() && !is("|") && !is(")") && !is("]")) arguments.push_back(argument());
@@ -110,7 +111,7 @@ class SyntaxParser {
       advance();
       read = argument();
       read.is_optional = read.is_optional || is_optional;
-      advance();  // the closing bracket
+      advance();  // skip the closing bracket
     } else {
       read = named();
     }
@@ -122,7 +123,7 @@ class SyntaxParser {
     return read;
   }
 
-  // An argument without brackets.
+  // Parses an argument that is not in brackets.
   Argument named() {
     Argument read;
     if (begins_within('A', 'Z')) {
@@ -159,7 +160,8 @@ class SyntaxParser {
     }
   }
 
-  // Returns a word without the colon of a group, and without its version, which it stores.
+  // Consumes the next word and returns it without a trailing ":" or "@version". Stores the version
+  // in the argument's `since`.
   std::string_view take(Argument& read) {
     const std::string_view word = word_.substr(0, word_.size() - (word_.ends_with(':') ? 1 : 0));
     advance();
@@ -170,7 +172,7 @@ class SyntaxParser {
   }
 
   std::string_view rest_;
-  std::string_view word_;  // the next one; empty at the end
+  std::string_view word_;  // the next word to parse; empty at the end
 };
 
 inline std::string usage_of(const Argument& argument);

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/admission.hpp - decides whether a request may run, and whether it may run now.
 //
-//   args ──> admit() ──> kRun      its command is right, and its user may run it
+//   args ──> admit() ──> kRun      the command is valid, and the user may run it
 //                    ├─> kRefuse   reply() is the error, or the HELP of a command
 //                    └─> kWait     until must_wait() is false
 //
@@ -66,11 +66,11 @@ class Admission {
     if (waits_for_ != WaitsFor::kNothing) return Answer::kWait;
     return command_ != nullptr ? Answer::kRun : Answer::kRefuse;
   }
-  // After admit(): the command to run; null: it was refused.
+  // Returns the command that admit() accepted, or null if it refused the request.
   [[nodiscard]] const Command* command() const { return command_; }
   [[nodiscard]] const std::string& reply() const { return reply_; }
 
-  // Whether the last request that was told to wait must still do so.
+  // Returns whether the last request for which admit() returned kWait must still wait.
   [[nodiscard]] bool must_wait() const {
     switch (waits_for_) {
       case WaitsFor::kNothing:
@@ -94,7 +94,8 @@ class Admission {
  private:
   enum class WaitsFor : std::uint8_t { kNothing, kReads, kReplies, kSlowWrites, kPause };
 
-  // The pause might outlast this node. The client has to use another one.
+  // Refuses a paused request during shutdown, because the pause might outlast this node. The client
+  // has to use another node.
   [[nodiscard]] Answer refuse_while_stopping() {
     waits_for_ = WaitsFor::kNothing;
     command_ = nullptr;
@@ -107,7 +108,7 @@ class Admission {
     if (depends_on_reply) return WaitsFor::kReplies;
     const bool may_write = command.is_write() || command.kind == CommandKind::kExec;
     if (requests_.reads_under_way > 0) {
-      // What is read after WATCH must not be older than what WATCH has seen.
+      // A read after WATCH must not return older data than WATCH has seen.
       const bool follows_watch = command.is_read() && requests_.watches_under_way > 0;
       if (may_write || command.has(kForgetsWatches) || follows_watch) return WaitsFor::kReads;
     }
@@ -125,7 +126,7 @@ class Admission {
         (command.has(kHearsChanges) && !hear_changes());
     return is_delayed ? WaitsFor::kPause : WaitsFor::kNothing;
   }
-  // For CLIENT PAUSE WRITE.
+  // Returns whether CLIENT PAUSE WRITE treats the command as a write.
   [[nodiscard]] bool writes(const Command& command) const {
     if (command.kind != CommandKind::kExec) return command.is_write();
     return std::ranges::any_of(session_.transaction.commands(), [](const auto& queued) {
@@ -138,10 +139,10 @@ class Admission {
     return std::ranges::any_of(session_.transaction.commands(),
                                [](const auto& queued) { return queued.command->has(kSubscribes); });
   }
-  // When the messages of a request are sent
+  // The moments at which a request publishes its Pub/Sub messages.
   struct Messages {
-    bool with_entry = false;  // by a script
-    bool with_reply = false;  // by a transaction
+    bool with_entry = false;  // when its log entry is applied: PUBLISH in a script
+    bool with_reply = false;  // when its reply is built: PUBLISH in a transaction
     bool at_once = false;
   };
   [[nodiscard]] Messages messages_of(const Command& command) const {
@@ -159,7 +160,8 @@ class Admission {
     }
     return {has_script, publishes, publishes && !has_entry};
   }
-  // In a pipeline, a request waits if its messages could overtake those of an earlier one.
+  // Keeps the Pub/Sub messages of a pipeline in order. Returns kReplies if the messages of
+  // `command` could overtake those of an earlier request.
   [[nodiscard]] WaitsFor order_messages(const Command& command) {
     if (requests_.replies.empty()) unsent_ = {};
     const Messages next = messages_of(command);
@@ -170,7 +172,8 @@ class Admission {
     unsent_.with_reply = unsent_.with_reply || next.with_reply;
     return WaitsFor::kNothing;
   }
-  // Whether a group of the request has a full log, or elects a leader. Other groups do not matter.
+  // Returns whether the request must wait because one of its Raft groups has a full log or is
+  // electing a leader.
   [[nodiscard]] bool awaits_group(const Command& command, Args args, bool may_write) const {
     const auto awaits = [&](const Route& to) {
       return (may_write && store_.pause_if_full(to.group)) ||
@@ -192,16 +195,17 @@ class Admission {
       return awaits({.group = group, .is_forwarded = to.is_forwarded});
     });
   }
-  // Whether the request must wait during an election. A client that can be redirected repeats its
-  // requests itself. Clients of Redis Sentinel want to know the new leader, not the last one.
+  // Returns whether the request must wait for the end of an election. A client that can be
+  // redirected does not wait, because it retries by itself. SENTINEL commands wait, so that they
+  // report the new leader.
   [[nodiscard]] bool needs_leader(const Command& command, const Route& to) const {
     if (command.group == "sentinel") return true;
     const bool touches_keys = command.is_write() || command.kind == CommandKind::kExec ||
                               (command.is_read() && !session_.read_only);
     return touches_keys && !session_.queues(command) && requests_.forwards(to);
   }
-  // Whether the store reports all changes from now on. False: it does so after the entries that it
-  // is applying now.
+  // Asks every shard to report changed keys, for CLIENT TRACKING. Returns false if a shard will
+  // start reporting only after the entries that it is applying now.
   [[nodiscard]] bool hear_changes() const {
     bool hears_all = true;
     for (const GroupId shard : requests_.routing.shards()) {
@@ -210,14 +214,14 @@ class Admission {
     if (!hears_all) server_.tracked_keys.awaits_reports = true;
     return hears_all;
   }
-  // Whether the request waits until this node knows the users of its cluster. Before that, only
-  // users of client.acl_file can log in.
+  // Returns whether the request must wait until this node has loaded the users of its cluster.
+  // Before that, only users of client.acl_file can log in.
   [[nodiscard]] bool awaits_users(const Command& command, Args args) const {
     if (!access_.awaits_users || access_.users.is_own(session_.user)) return false;
     const bool logs_in = command.name == "auth" || (command.name == "hello" && args.size() > 2);
     return logs_in || !session_.permissions->check(command, args).is_allowed();
   }
-  // False: the error is in reply_.
+  // Returns whether the user may run the command. If not, writes the error to reply_.
   [[nodiscard]] bool check_permission(const Command& command, Args args) {
     const Verdict verdict = session_.permissions->check(command, args);
     if (verdict.is_allowed()) return true;
@@ -230,7 +234,8 @@ class Admission {
     acl_commands::log_denial(server_, session_, verdict, command, args);
     return false;
   }
-  // If there is no leader, the error says that instead.
+  // Returns the error for a request that arrives before this node has loaded the cluster's users.
+  // If there is no leader, the error reports that instead.
   [[nodiscard]] std::string why_users_unknown() const {
     std::string text = store_.refusal_text(kFirstDataGroup, 0, Refusal::kNoQuorum, session_.by_tls);
     return text.starts_with("MOVED ") ? std::string(connection_commands::kUsersUnknownText) : text;
@@ -242,9 +247,9 @@ class Admission {
   AccessControl& access_;
   ReplicatedStore& store_;
   const Command* command_ = nullptr;
-  std::string reply_;  // kept for its memory
+  std::string reply_;  // error or help text; a member, so that its buffer is reused
   WaitsFor waits_for_ = WaitsFor::kNothing;
-  Messages unsent_;  // of the requests that may still be under way
+  Messages unsent_;  // messages that requests in flight may still publish
 };
 
 }  // namespace seshat

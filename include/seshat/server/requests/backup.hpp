@@ -40,7 +40,7 @@ class SyncFile {
   SyncFile(const SyncFile&) = delete;
   SyncFile& operator=(const SyncFile&) = delete;
 
-  // Returns the next bytes to send. No records: the end of the file.
+  // Converts `records` and returns the next bytes to send. Empty `records` end the file.
   [[nodiscard]] Result<std::string> add(std::string_view records) {
     const bool is_end = records.empty();
     for (backup::Record record; !records.empty();) {
@@ -57,22 +57,22 @@ class SyncFile {
   }
 
  private:
-  // Random: otherwise, a client could store the mark in a value, and the file of another client
-  // would seem to end there.
+  // The end-of-file marker. It is random, or a client could store it in a value and make another
+  // client's file seem to end there.
   const std::string mark_ = random_id();
-  std::string bytes_;  // not returned yet
+  std::string bytes_;  // output that add() has not returned yet
   backup::RdbWriter writer_;
 };
 
 class BackupReplies {
  public:
-  // Called when the reply is complete, perhaps before the function that it was passed to returns.
-  // Until then, the reply must exist.
+  // A callback that runs when the reply is complete, possibly synchronously. The reply must stay
+  // alive until then.
   using Done = std::function<void()>;
 
   explicit BackupReplies(ReplicatedStore& store) : store_(store) {}
 
-  // SESHAT.BACKUP
+  // Executes one subcommand of SESHAT.BACKUP.
   void run(admin_commands::BackupStep step, QueuedReply& reply, const Done& done) {
     switch (step) {
       case admin_commands::BackupStep::kBegin:
@@ -101,15 +101,16 @@ class BackupReplies {
     }
   }
 
-  // SYNC. If is_syncing() when the reply is complete, it is empty, and send_more() must follow
-  // until the file has ended.
+  // Starts a backup for SYNC. On success, `reply` stays empty, and the caller must call send_more()
+  // for as long as is_syncing() returns true.
   void sync(QueuedReply& reply, const Done& done) {
     begin(
         reply, [this](const backup::Info& info) { file_ = std::make_unique<SyncFile>(info); },
         done);
   }
   [[nodiscard]] bool is_syncing() const { return file_ != nullptr; }
-  // After an error, the file ends without its mark, so that the client notices.
+  // Puts the next bytes of the RDB file into `reply`. After an error, the file ends without its
+  // end-of-file marker, so that the client notices.
   void send_more(QueuedReply& reply, const Done& done) {
     store_.backups().read(id_, [this, &reply, done](const Result<std::string>& records) {
       Result<std::string> bytes = records ? file_->add(*records) : records.error();
@@ -122,7 +123,7 @@ class BackupReplies {
     });
   }
 
-  // The connection has ended.
+  // Ends the backup because the connection has closed.
   void close() {
     is_closed_ = true;
     end();
@@ -135,7 +136,7 @@ class BackupReplies {
     end();
     store_.backups().begin([this, &reply, begun, done](const Result<BackupStart>& start) {
       if (start) {
-        end();  // of another request that was answered in the meantime
+        end();  // another request may have begun a backup in the meantime
         id_ = start->id;
         taken_at_ms_ = start->info.taken_at_ms;
         begun(start->info);
@@ -165,8 +166,8 @@ class BackupReplies {
   }
 
   ReplicatedStore& store_;
-  std::uint64_t id_ = 0;            // of the backup; 0: there is none
-  std::unique_ptr<SyncFile> file_;  // null: SYNC sends none
+  std::uint64_t id_ = 0;            // id of the current backup; 0: there is none
+  std::unique_ptr<SyncFile> file_;  // null unless SYNC is sending a file
   std::uint64_t taken_at_ms_ = 0;
   bool is_closed_ = false;
 };

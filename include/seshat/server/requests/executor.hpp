@@ -41,7 +41,8 @@
 
 namespace seshat {
 
-// ACL SETUSER and DELUSER. Later requests wait, because they may log in as this user.
+// An ACL SETUSER or ACL DELUSER request. Later requests of the connection wait for it, because they
+// may log in as the changed user.
 class UsersRequest final : public LoggedRequest {
  public:
   UsersRequest(Requests& of_connection, const Command* its_command)
@@ -59,8 +60,8 @@ class UsersRequest final : public LoggedRequest {
   }
 
  private:
-  // If another node has proposed the change, this node may not have applied it yet. The reply waits
-  // for that, so that the client can use the change at once.
+  // Writes the reply. If the change was forwarded to the leader, delays the reply until this node
+  // has applied it too, so that the client can use the change at once.
   void answer(const Outcome& outcome) override {
     resp::Writer to = writer();
     kv::reply_outcome(outcome, command, to);
@@ -73,7 +74,7 @@ class UsersRequest final : public LoggedRequest {
     requests.finish(*this);
   }
 
-  bool is_applied_ = false;  // on the leader
+  bool is_applied_ = false;  // the leader has applied the change
 };
 
 class Executor {
@@ -142,7 +143,7 @@ class Executor {
   // After MULTI, an error makes EXEC refuse the whole transaction.
   void refuse(Args args, std::string_view reply) {
     TransactionQueue& transaction = requests_.session.transaction;
-    if (reply.starts_with('-')) {  // not for HELP
+    if (reply.starts_with('-')) {  // an error, not the text of HELP
       transaction.break_off();
       ServerStats& stats = requests_.host.control().stats;
       stats.count_error(reply.substr(1));
@@ -159,8 +160,8 @@ class Executor {
     reply.remove_suffix(2);
     requests_.reply_error("EXECABORT Transaction discarded because of: " + std::string(reply));
   }
-  // Whether SYNC is sending a file. Then call continue_sync() whenever all replies are complete and
-  // the client has read enough. After the end of the file, the connection is closed.
+  // Returns whether SYNC is sending a file. While it is, call continue_sync() whenever all replies
+  // are complete and the client has read enough. The connection is closed after the file.
   [[nodiscard]] bool is_syncing() const { return backups_.is_syncing(); }
   void continue_sync() {
     Request& request = requests_.add(nullptr, requests_.host.limits().max_value_size_bytes);
@@ -169,14 +170,15 @@ class Executor {
       requests_.finish(request);
     });
   }
-  // The client is gone: requests under way are finished without replies.
+  // Handles the client's disconnect. Requests in flight finish without replies.
   void disconnected() {
     backups_.close();
     requests_.disconnected();
   }
 
  private:
-  // For MONITOR. As in Redis, queued commands are shown with EXEC, and those of administrators never.
+  // Shows the request to MONITOR clients. As in Redis, queued commands are shown at EXEC, and admin
+  // commands are never shown.
   void show(const Command& command, Args args) {
     ServerControl& server = requests_.host.control();
     const Session& session = requests_.session;
@@ -264,7 +266,8 @@ class Executor {
     requests_.add<MultiShardRequest>(&command, TransactionQueue::size_of(args), 0, run_part)
         .begin(args, replaced);
   }
-  // This client sees the cluster as one server, so the counts of all nodes are added up.
+  // Answers a PUBSUB query with the totals of all nodes, for a client that sees the cluster as one
+  // server.
   void count_subscribers(const Command& command, Args args) {
     Request& request = requests_.add(&command, TransactionQueue::size_of(args));
     request.args.assign(args.begin(), args.end());
@@ -278,7 +281,8 @@ class Executor {
       request.requests.finish(request);
     });
   }
-  // The answer may come before administer() returns, or long after the client has disconnected.
+  // Executes a command that administers the cluster. The answer may arrive before administer()
+  // returns, or long after the client has disconnected.
   void run_admin(const Command& command, Args args) {
     if (const auto denied = admin_commands::denial(command, requests_.session)) {
       return requests_.reply_error(*denied);

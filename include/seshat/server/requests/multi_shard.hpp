@@ -41,7 +41,7 @@ namespace seshat {
 
 class MultiShardRequest final : public Request, private RequestPart {
  public:
-  // Begins a part, which must add one request to the queue of replies.
+  // A callback that starts one shard's part. It must add one request to the reply queue.
   using RunPart = std::function<void(const Command& command, Args args, const Route& route)>;
 
   MultiShardRequest(Requests& of_connection, const Command* its_command, RunPart run_part)
@@ -50,7 +50,8 @@ class MultiShardRequest final : public Request, private RequestPart {
     if (is_watch()) ++requests.watches_under_way;
   }
 
-  // `replaced` gets the reply, unless it is null. The request may be deleted when this returns.
+  // Starts the request. If `replaced` is not null, the reply is delivered to that request. This
+  // object may be deleted before the call returns.
   void begin(Args words, Request* replaced);
 
   // ---- Request
@@ -88,7 +89,7 @@ class MultiShardRequest final : public Request, private RequestPart {
     GroupId group;
     std::string reply;
     std::optional<Refusal> refusal;
-    KeySet keys;  // of its shard, for a write
+    KeySet keys;  // for a write: the slots and databases that the shard owned
   };
 
   [[nodiscard]] const RoutingTable& routing() const { return requests.routing; }
@@ -108,8 +109,9 @@ class MultiShardRequest final : public Request, private RequestPart {
   void run_parts();
   // ---- Dividing
 
-  // A client of Redis Cluster reads from every master, so each answers only for its own shards.
-  // Writes go to all shards, because one could be missed while its leader changes.
+  // Returns whether the request covers only the shards that this node leads. This applies to
+  // database-wide reads by Redis Cluster clients, which query every master. Writes go to all
+  // shards, because the client could miss a shard whose leader is changing.
   [[nodiscard]] bool is_for_own_shards() const {
     return command->reach == Reach::kDatabase && command->is_read() && !requests.forwards();
   }
@@ -136,13 +138,13 @@ class MultiShardRequest final : public Request, private RequestPart {
   Request* replaced_ = nullptr;
   std::deque<Part> parts_;
   std::optional<SplitCommand> split_;
-  std::map<GroupId, std::string> first_round_;  // its replies
+  std::map<GroupId, std::string> first_round_;  // each shard's reply to the first of the two reads
 
   bool fits_log_ = true;
   std::map<GroupId, KeySet> written_;  // the shards that have executed a write, with their keys
   std::size_t unfinished_ = 0;
-  std::size_t reply_bytes_ = 0;    // of all parts
-  KeyUnit scan_end_ = kSlotCount;  // after the range of slots that SCAN reads
+  std::size_t reply_bytes_ = 0;    // total size of the replies of all parts
+  KeyUnit scan_end_ = kSlotCount;  // first slot after the range that SCAN is reading
 };
 
 // =================================================================================================
@@ -195,7 +197,7 @@ inline void MultiShardRequest::run_parts() {
     const SplitCommand::Words& own = split_->parts().at(each.group);
     std::vector<std::string_view> words(own.begin(), own.end());
     const Slot slot = key_scope::is_divisible(*command) ? slot_of(words[1]) : 0;
-    if (!first_round_.empty()) words[0] = "";  // only the version
+    if (!first_round_.empty()) words[0] = "";  // the second round reads only the version
     if (is_versioned()) words.insert(words.begin(), versioned_read::kCommand.name);
     requests.begin_part(each);
     run_part_(is_versioned() ? versioned_read::kCommand : *command, words,
@@ -206,7 +208,8 @@ inline void MultiShardRequest::run_parts() {
 
 // ---- Dividing -----------------------------------------------------------------------------------
 
-// No shard executes a write twice, unless it has gained keys.
+// Returns the groups that still have to execute the request. A shard does not execute a write
+// twice, unless it has gained keys since.
 inline std::vector<GroupId> MultiShardRequest::groups_left() const {
   std::vector<GroupId> groups = groups_for_copies();
   std::erase_if(groups, [this](GroupId group) {
@@ -218,8 +221,9 @@ inline std::vector<GroupId> MultiShardRequest::groups_left() const {
   return groups;
 }
 
-// A scan over all masters takes a while, and may return a key twice. So it includes the shards that
-// this node has handed over lately: the client may have passed their new leader, or not know it.
+// Returns the groups that each get a copy of the request. For SCAN, they include shards that this
+// node led until recently: the client may have scanned their new leader already, or not know it.
+// This is safe, because SCAN may return a key twice.
 inline std::vector<GroupId> MultiShardRequest::groups_for_copies() const {
   if (command->group == "scripting") return routing().data_groups();
   std::vector<GroupId> shards = routing().shards();
@@ -235,8 +239,9 @@ inline std::vector<GroupId> MultiShardRequest::groups_for_copies() const {
   return shards;
 }
 
-// A range of slots that was begun is scanned to its end, even if another node leads it by now. The
-// shard itself refuses a wrong cursor.
+// Returns the shard in which SCAN continues, if any, and sets scan_end_. Once begun, a slot range
+// is scanned to its end, even if another node leads it by now. The shard itself refuses an invalid
+// cursor.
 inline std::vector<GroupId> MultiShardRequest::choose_shard_to_scan() {
   const std::optional<std::uint64_t> number = parse_number<std::uint64_t>(args[1]);
   const std::uint64_t at =
@@ -262,7 +267,9 @@ inline std::optional<Slot> MultiShardRequest::next_slot_to_scan(KeyUnit from) co
   return std::nullopt;
 }
 
-// The shard may have continued in its next range, but other shards have the slots in between.
+// Trims the SCAN reply if it has reached the end of the current slot range, and points its cursor
+// at the next slot to scan. The shard may have continued into its own next range, skipping the
+// slots of other shards.
 inline void MultiShardRequest::end_scan_of_range() {
   resp::ReplyParser parser(resp::Limits::none());
   raft::require(parser.parse(reply) == resp::Status::kComplete,
@@ -297,7 +304,8 @@ inline void MultiShardRequest::end_one() {
   if (reply_bytes_ > requests.host.max_reply_bytes())
     writer().error("ERR reply too large: ask for fewer keys");
   if (!reply.empty() || requests.is_disconnected) return requests.finish(*this);
-  // Most refusals promise that nothing was done, so one that leaves the outcome open counts most.
+  // Pick the most severe refusal. An unknown outcome ranks highest, because the other refusals
+  // promise that nothing was executed.
   const auto weight = [](const Part& each) {
     if (!each.refusal) return 0;
     if (each.refusal == Refusal::kRetry) return 1;
@@ -320,7 +328,9 @@ inline void MultiShardRequest::end_after_refusal(const Part& worst) {
   refuse(written_.empty() ? *worst.refusal : Refusal::kUnknown);
 }
 
-// Each reply is an array: the version, and in the first round the reply of the command.
+// Handles the replies of one round of a versioned read: starts the second round, or merges the
+// values if no version has changed, or falls back to locking the keys. Each reply is an array of
+// the version and, in the first round, the command's reply.
 inline void MultiShardRequest::compare_versions() {
   const auto take_version = [](std::string_view& array) {
     SplitCommand::take_number(array);
@@ -345,7 +355,8 @@ inline void MultiShardRequest::compare_versions() {
   (void)requests.host.store().propose(without->group, {OperationType::kKeepRemovals, 0, {}}, *this);
 }
 
-// FUNCTION DELETE may have been done by an earlier attempt, or by another master of Redis Cluster.
+// Merges the replies of all shards and finishes the request. "Not found" from FUNCTION DELETE
+// becomes OK if an earlier attempt, or another master, may have deleted the library.
 inline void MultiShardRequest::merge(SplitCommand::Replies replies) {
   resp::Writer to = writer();
   split_->merge(std::move(replies), to);

@@ -45,26 +45,28 @@ namespace seshat {
 
 // A read that a node without a replica sends to the leader.
 struct RemoteRead {
-  std::string command;  // its full name
+  std::string command;  // full name of the command
   std::vector<std::string> args;
   bool is_resp3 = false;
   std::uint32_t database = 0;
   Slot slot = 0;
   KeyScope scope;
-  std::string permissions;  // for scripts
+  std::string permissions;  // the user's ACL rules; set only for scripts
   bool may_wait = false;
   bool has_waited = false;
   std::uint64_t layout = 0;
   bool tracks_keys = false;
 };
-// An empty reply: a read that may wait has found nothing, and has `args` from now on.
+// The leader's answer to a RemoteRead. If `reply` is empty, a blocking read has found nothing, and
+// must use `args` for its next attempt.
 struct RemoteReply {
   std::string reply;
   std::vector<std::string> args;
-  std::string called = {};  // with RemoteRead::tracks_keys
+  std::string called = {};  // report of CalledCommands, if RemoteRead::tracks_keys was set
 };
 
-// Counts and shows what CalledCommands has reported. `writer`: the client, if its script may write.
+// Passes the commands that a script has called to the statistics, MONITOR and the audit log.
+// `report` comes from CalledCommands. `writer` is the client's session if the script may write.
 inline void note_called(ServerControl& server, std::string_view report,
                         const Session* writer = nullptr) {
   const auto count = [&](const CalledCommands::Count& called) {
@@ -82,8 +84,9 @@ inline void note_called(ServerControl& server, std::string_view report,
   });
 }
 
-// For keys that are always locked by one transaction or another: the read takes its turn among
-// them. Request::done() must call take_logged_read().
+// Proposes a read as a transaction, so that it queues for the locks of its keys. Otherwise, a read
+// of keys that are constantly locked would starve. The request's done() must call
+// take_logged_read().
 inline void read_through_log(Request& request) {
   ConnectionHost& host = request.requests.host;
   std::vector<std::string> numbers;
@@ -101,7 +104,7 @@ inline void read_through_log(Request& request) {
 }
 
 inline void take_logged_read(Request& request, const Outcome& outcome) {
-  // What is too large for a log entry can still be read while no key is locked.
+  // A read that is too large for a log entry is retried: it can succeed while no key is locked.
   if (outcome.kind != Outcome::Kind::kReply || !kv::is_outcome(outcome, true, 1))
     return request.failed(Refusal::kRetry);
   resp::Writer to = request.writer();
@@ -115,16 +118,17 @@ class Reads {
   explicit Reads(Requests& requests) : requests_(requests) {}
 
   void run(const Command& command, Args args, const Route& to);
-  // Returns kFound if `reply` is complete. A large read would delay heartbeats, so it counts as
-  // kNotInMemory. `next_args` and `has_waited` as in ReadCall, `is_fresh` as in ReadTimes.
-  // `report` gets that of CalledCommands, with the keys that a script has read.
+  // Executes a read from memory, and returns kFound if `reply` is complete. Returns kNotInMemory
+  // also for a large read, which would delay heartbeats. See ReadCall for `next_args` and
+  // `has_waited`, and ReadTimes for `is_fresh`. For a script, `report` receives the report of
+  // CalledCommands, including the keys that were read.
   [[nodiscard]] Lookup look_up_cached(const Command& command, const Route& route, Args args,
                                       resp::Writer& reply,
                                       std::vector<std::string>* next_args = nullptr,
                                       bool has_waited = false, bool is_fresh = false,
                                       Index last_lock = Guard::kAllLocks,
                                       std::string* report = nullptr);
-  // The same for a request that is answered at once.
+  // Calls look_up_cached() and writes the reply directly to the connection's output.
   [[nodiscard]] Lookup answer_at_once(const Command& command, const Route& route, Args args) {
     resp::Writer reply(requests_.replies.direct_output(), requests_.session.protocol);
     const ScriptTracking tracking = requests_.track_script(command);
@@ -135,11 +139,11 @@ class Reads {
     if (lookup == Lookup::kFound) requests_.remember_script_keys(tracking, report);
     return lookup;
   }
-  // Whether these keys are certainly absent, so that a log entry would change nothing. False: they
-  // may exist.
+  // Returns true if all `keys` are certainly absent, and false if any of them may exist.
   [[nodiscard]] bool are_absent(const Route& route, const std::vector<std::string>& keys);
   [[nodiscard]] const DatabaseNumbers& databases(GroupId group);
-  // For OBJECT IDLETIME, of the group that databases() was called for; null: not recorded.
+  // Returns the access times of keys (OBJECT IDLETIME) in the group last passed to databases(), or
+  // null if they are not recorded.
   [[nodiscard]] KeyUses* key_uses() const { return key_uses_; }
 
   [[nodiscard]] bool check_watch(std::size_t keys);
@@ -147,7 +151,7 @@ class Reads {
  private:
   Requests& requests_;
   ReadScratch scratch_;
-  // Of the group that was read last, so that not every read asks the store
+  // Cached pointers for the group that was read last, which save calls to the store.
   GroupId databases_of_;
   const DatabaseNumbers* databases_ = nullptr;
   KeyUses* key_uses_ = nullptr;
@@ -160,24 +164,26 @@ class ReadRequest : public Request {
   ReadRequest(Requests& of_connection, const Command* its_command, Reads& reads)
       : Request(of_connection, its_command), reads_(reads) {}
 
-  // A follower that reads its own copy asks the leader how far it must be.
+  // Calls readable() once the local replica is current enough; a follower asks the leader for its
+  // read index. Without a local replica, sends the read to the leader.
   void wait_until_readable() {
     if (replica_number() == 0) return read_remotely();
     const bool reads_here =
         requests.session.read_only || (command != nullptr && command->has(kOnFollowers));
     requests.host.store().read(route.group, requests.last_write(route.group), reads_here, *this);
   }
-  // On another thread, so that the event loop does not wait for the disk. If a brief read
-  // fails, a live one is tried, and then a frozen one.
+  // Executes the read on another thread, so that the event loop does not wait for the disk. Tries
+  // DiskRead::kBrief first, then kLive, then kFrozen.
   void read_from_disk() {
     read_from_disk(command->has(kScripting) ? DiskRead::kLive : DiskRead::kBrief);
   }
   void read_from_disk(DiskRead view);
-  // A key has expired by the leader's clock, but not yet in the replicated state. A log entry
-  // advances the time of that state; then the read is repeated.
+  // Proposes a log entry that advances the replicated time, and then repeats the read. This is
+  // needed when a key has expired by the leader's clock, but not yet in the replicated state.
   void wait_for_time(OperationType type = OperationType::kTime);
 
-  // For a read that may wait. Changes of keys are reported completely only after another log entry.
+  // Asks the store to report keys that gain elements, for a blocking read. If reports were off,
+  // they are complete only after another log entry.
   void ask_for_reports() {
     lacks_reports_ =
         !requests.host.store().reports().report_gained_keys(route.group) || lacks_reports_;
@@ -191,13 +197,14 @@ class ReadRequest : public Request {
   void ending() override;
 
  protected:
-  std::string called_;  // with script_tracking: the report of CalledCommands
+  std::string called_;  // report of CalledCommands; set only with script_tracking
 
  private:
-  // While a read waits for one key to expire, others may expire. This limits how often it waits.
+  // The maximum number of calls of wait_for_time(). A limit is needed because more keys may expire
+  // during each wait.
   static constexpr int kMaxWaitsForTime = 16;
 
-  // What done() will get.
+  // The operation whose outcome done() receives next.
   enum class Answer : std::uint8_t { kOfTime, kOfRemoteRead, kOfLoggedRead, kOfTarget };
 
   [[nodiscard]] bool is_watch() const { return command->kind == CommandKind::kWatch; }
@@ -205,16 +212,20 @@ class ReadRequest : public Request {
   [[nodiscard]] std::uint64_t replica_number() const {
     return requests.host.store().replica_number(route.group);
   }
-  // False: the request waits, or has ended.
+  // Returns true if the shard's Guard lets the read run now. Otherwise, the request continues
+  // asynchronously or has ended.
   [[nodiscard]] bool pass_guard();
   void wait_for_guard();
   [[nodiscard]] bool read_closed_keys(const Footprint& used);
   [[nodiscard]] bool confirm_disk_read();
   void read_remotely();
   void take_reply(std::string_view answer);
-  // The first read does not wait for that entry, because it decides what $ stands for.
+  // Blocks a read that has found nothing. If key changes are not reported yet, first commits a log
+  // entry and reads again. The first read must not wait for this entry, because it resolves XREAD's
+  // $.
   void found_nothing() { lacks_reports_ ? wait_for_time() : begin_waiting(); }
-  // The reply is complete, but it may be empty.
+  // Finishes the request with its reply, unless a blocking read has found nothing or WATCH must be
+  // repeated.
   void reply_found() {
     if (is_watch() && begin_keeping_removals()) return;
     if (may_wait() && is_null(reply)) {
@@ -241,17 +252,18 @@ class ReadRequest : public Request {
   }
 
   Reads& reads_;
-  std::vector<std::string> next_args_;  // see ReadCall
-  std::uint64_t replica_ = 0;           // that is being read from disk
+  std::vector<std::string> next_args_;  // arguments for the next attempt of a blocking read
+  std::uint64_t replica_ = 0;           // replica_number() when the disk read began
   Answer awaited_ = Answer::kOfTime;
   int waits_for_time_ = 0;
-  std::uint64_t undecided_move_ = 0;  // its target did not serve its keys when this read began
+  // Number of a move whose target shard did not serve the keys yet when this read began.
+  std::uint64_t undecided_move_ = 0;
 
-  std::shared_ptr<const Guard> guard_;  // that has let it pass
-  Index last_lock_ = Guard::kAllLocks;  // that it has to wait for
+  std::shared_ptr<const Guard> guard_;  // the guard that pass_guard() checked last
+  Index last_lock_ = Guard::kAllLocks;  // the read ignores locks taken after this log index
   int waits_for_guard_ = 0;
   std::uint64_t guarded_until_ms_ = 0;
-  bool is_fresh_ = false;  // see ReadTimes
+  bool is_fresh_ = false;  // a time entry was applied after the request arrived
   bool lacks_reports_ = false;
 };
 
@@ -261,10 +273,11 @@ class ReadRequest : public Request {
 
 namespace read_detail {
 
-// What a request may read and reply on the event loop: a few milliseconds. Larger ones are done on
-// the pool.
+// The maximum bytes that a request may read and reply on the event loop, which takes a few
+// milliseconds. Larger reads run on the thread pool.
 inline constexpr std::size_t kMaxBytesAtOnce = 1 << 20;
-// This takes a second or two, in which other reads may have to wait.
+// The work budget of a read on the thread pool, unless Limits::max_steps_per_read allows more. It
+// lasts a second or two, in which other reads may have to wait.
 inline constexpr std::uint64_t kMaxBytesOnPool = 2ULL << 30;
 
 // Frees a large buffer, so that a connection does not keep it forever after reading one large
@@ -278,15 +291,16 @@ inline int first_key_of(const Command& command) {
   return command.keys.first > 0 ? command.keys.first : kNoKey;
 }
 
-// A transaction that locks a key after a read has begun can count as later than that read. This does
-// not hold for several keys of one moment: another of them may show a write that has followed the
-// transaction.
+// Returns whether the read needs an atomic view of several keys. Other reads can ignore a
+// transaction that locks a key after they began, and count as earlier. An atomic read can't,
+// because another of its keys may show a write that followed the transaction.
 inline bool needs_one_moment(const Command& command, const Footprint& used) {
   return !used.is_one_key() && !used.has_all && command.kind != CommandKind::kWatch &&
          command.waits == nullptr && &command != &versioned_read::kCommand;
 }
 
-// Whether a read that `guard` has let pass must be repeated.
+// Returns whether a read must be repeated because keys were moved or locked after `guard` admitted
+// it.
 inline bool is_outdated(const SharedGuard& shared, const Guard& guard, const Command& command,
                         Args args, const Route& route) {
   if (shared.has_moved_since(guard)) return true;
@@ -296,7 +310,8 @@ inline bool is_outdated(const SharedGuard& shared, const Guard& guard, const Com
 
 }  // namespace read_detail
 
-// How many stored values the reply may contain. Room for them is reserved before the request runs.
+// Returns how many stored values the reply may contain. Memory for them is reserved before the
+// request runs.
 [[nodiscard]] inline std::size_t values_in_reply(const Command& command, Args args) {
   const auto is_get = [](std::string_view arg) { return equals_ignoring_case(arg, "get"); };
   const bool has_get = command.has(kReturnsValueWithGet) && args.size() > 3 &&
@@ -348,7 +363,7 @@ inline void Reads::run(const Command& command, Args args, const Route& to) {
   is_readable ? request.readable() : request.wait_until_readable();
 }
 
-// Returns false after an error.
+// Returns whether the client may watch `keys` more keys. If not, replies with an error.
 inline bool Reads::check_watch(std::size_t keys) {
   TransactionQueue& transaction = requests_.session.transaction;
   if (transaction.active()) {
@@ -378,7 +393,7 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
       guard.check(footprint_of(command, args, route.database, route.scope), route.layout,
                   last_lock) != Guard::Verdict::kFree)
     return Lookup::kGuarded;
-  // The commands of a script note which keys it really uses.
+  // Update the access times of the keys. In a script, each called command does this itself.
   if (!command.has(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
     note_uses(key_uses_, command, args, number);
   const std::size_t begin = reply.size();
@@ -408,7 +423,7 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
     lookup = Lookup::kGuarded;
   } else if (scratch_.is_exceeded || (lookup == Lookup::kFound && !numbers.is_unchanged(version))) {
     reply.cut_back(begin);
-    lookup = Lookup::kNotInMemory;  // read_from_disk() can wait for the end of the change
+    lookup = Lookup::kNotInMemory;  // read_from_disk() can wait for FLUSHDB or SWAPDB
   }
   if (lookup == Lookup::kFound) {
     host.control().stats.keyspace_hits += scratch_.hits;
@@ -499,8 +514,8 @@ inline void ReadRequest::readable() {
   reply_found();
 }
 
-// A leader that hands over refuses writes, but still serves reads. They must not overtake such a
-// write.
+// The read also waits for earlier queued requests of its connection. During a leadership transfer,
+// the leader refuses writes but serves reads, which must not overtake the refused writes.
 inline bool ReadRequest::pass_guard() {
   guard_ = requests.host.store().guard(route.group).current();
   if (requests.has_queued_before(*this)) {
@@ -523,9 +538,12 @@ inline bool ReadRequest::pass_guard() {
   return false;
 }
 
-// XREAD must find out at once what $ stands for, or it would miss entries. Keys that are closed for
-// a move are the same in both shards, until the target serves them. The target accepts a repeated
-// step of the move only before that. Returns false if the read has to wait.
+// Lets the first attempt of a blocking read use keys that are closed for a move to another shard.
+// Returns false if the read has to wait instead.
+//
+// XREAD must resolve $ at once, or it would miss entries. Closed keys are identical in both shards
+// until the target shard serves them. To check that it does not yet, this repeats a step of the
+// move, which the target accepts only until then.
 inline bool ReadRequest::read_closed_keys(const Footprint& used) {
   const Ownership& own = *guard_->ownership;
   const auto is_moving = [&](Footprint::Key key) { return own.keys.has(key.unit); };
@@ -546,7 +564,8 @@ inline bool ReadRequest::read_closed_keys(const Footprint& used) {
   return true;
 }
 
-// Not for long, because reads of other nodes wait for each other (cluster/forwarding.hpp).
+// Retries the read when the guard has changed, or sends it through the log. The wait is short,
+// because remote reads queue behind each other (cluster/forwarding.hpp).
 inline void ReadRequest::wait_for_guard() {
   constexpr std::uint64_t kMaxWaitMs = 100;
   const std::uint64_t now_ms = requests.host.control().now_ms();
@@ -592,11 +611,13 @@ inline Budget ReadRequest::budget_for(DiskRead view) const {
   return {std::min(reply_bytes, brief_bytes), brief_bytes, true};
 }
 
-// A large collection that always changes during the read is read again from a snapshot.
+// Executes the read on a thread of the store. A large collection that keeps changing during the
+// read is read again from a snapshot.
 //
-// If FLUSHDB or SWAPDB came in between, or a snapshot was installed, the request begins again. Its
-// map was chosen after `version`, so no change is missed. Scans find their rows by themselves. It also
-// begins again if the replica was moved away, because it may have read the empty one.
+// The read restarts if FLUSHDB, SWAPDB or a snapshot installation intervened. `version` is taken
+// before `map` is chosen, so no such change is missed. Scans need no restart, because they locate
+// their rows themselves. The read also restarts if the replica has left this node, because it may
+// have seen an empty map.
 inline void ReadRequest::read_from_disk(DiskRead view) {
   if (replica_number() == 0) return read_remotely();
   if (guard_ == nullptr && !pass_guard()) return;
@@ -664,7 +685,7 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
   store.read_from_disk(route.group, is_scan ? DiskRead::kScan : view, std::move(work));
 }
 
-// False: it begins again.
+// Returns whether the result of a disk read is still valid. If not, restarts the read.
 inline bool ReadRequest::confirm_disk_read() {
   const SharedGuard& shared = requests.host.store().guard(route.group);
   const bool is_outdated =
@@ -735,9 +756,8 @@ inline void ReadRequest::ending() {
 
 // ---- WATCH --------------------------------------------------------------------------------------
 
-// Replicas remember which keys were removed only after an absent key was watched for the first
-// time. This proposes that they start, and WATCH is then repeated. Returns false if they already
-// do.
+// Proposes that the replicas start to record removed keys, and then repeats WATCH. This happens the
+// first time that an absent key is watched. Returns false if nothing was proposed.
 inline bool ReadRequest::begin_keeping_removals() {
   if (!reply.starts_with('*') || waits_for_time_ >= kMaxWaitsForTime) return false;
   const auto is_unsure = [](const WatchedKey& watched) {

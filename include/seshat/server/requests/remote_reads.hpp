@@ -52,14 +52,14 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
     if (client.read.tracks_keys) request.script_tracking = 0;
     request.readable();
   }
-  // Call it in each iteration of the event loop.
+  // Frees the state of answered reads. Call it in each iteration of the event loop.
   void forget_answered() {
     for (const std::uint64_t id : answered_) clients_.erase(id);
     answered_.clear();
   }
 
  private:
-  // Stands for the client during one read.
+  // A local stand-in for the remote client, for the duration of one read.
   struct Client {
     Client(ConnectionHost& host, std::uint64_t id, RemoteRead its_read, Waiter& its_waiter)
         : read(std::move(its_read)), waiter(its_waiter), requests(host, session, replies) {

@@ -3,8 +3,8 @@
 //
 //                         one shard   many shards: database 0        other databases
 //   keys of one slot      group 1     the shard of the slot          the shard of the database
-//   keys of many slots    group 1     CROSSSLOT, or in parts         the same
-//   no keys               group 1     group 1, or in parts           the same
+//   keys of many slots    group 1     CROSSSLOT, or in parts         the shard of the database
+//   no keys               group 1     group 1, or in parts           the shard of the database
 //
 // node/coordinator.hpp executes writes of keys in parts, and server/requests/multi_shard.hpp all others.
 //
@@ -36,12 +36,12 @@ namespace seshat {
 
 struct Route {
   GroupId group;
-  Slot slot = 0;               // of the first key
-  std::uint32_t database = 0;  // that was selected when the request came
+  Slot slot = 0;               // slot of the first key
+  std::uint32_t database = 0;  // database that was selected when the request arrived
   KeyScope scope = {};
-  bool is_forwarded = false;  // whatever client.on_follower says
-  std::uint64_t layout = 0;   // of the map
-  std::uint64_t groups = 0;   // a bit for each, if the keys are in several shards
+  bool is_forwarded = false;  // forward to the leader, regardless of client.on_follower
+  std::uint64_t layout = 0;   // RoutingTable::layout() when the route was chosen
+  std::uint64_t groups = 0;   // bitmask of the shards, if the keys are in several
 
   template <class Test>
   [[nodiscard]] bool any_group(Test test) const {
@@ -53,7 +53,7 @@ struct Route {
   }
 };
 
-// Collects what a request uses.
+// Collects the slots and databases that a request uses, and computes its Route.
 class Router {
  public:
   Router(const RoutingTable& routing, const Session& session)
@@ -61,7 +61,7 @@ class Router {
   Router(const RoutingTable& routing, const Session& session, std::uint32_t database)
       : routing_(routing), session_(session), database_(database) {}
 
-  // Whether every shard gets a copy of the request. It needs no Router then.
+  // Returns whether every shard gets a copy of the request, in which case no Router is needed.
   [[nodiscard]] static bool is_for_all_shards(const RoutingTable& routing, const Command& command,
                                               std::uint32_t database) {
     if (!SplitCommand::is_copied(command) || routing.has_one_owner()) return false;
@@ -69,8 +69,8 @@ class Router {
            (command.reach == Reach::kCode && command.is_write());
   }
 
-  // For such a request: its route if it is one transaction. SCRIPT LOAD is frequent and can be
-  // repeated, so it locks nothing.
+  // Returns the route that runs a write for all shards as one transaction, or nullopt if each shard
+  // runs the command separately. SCRIPT LOAD is frequent and idempotent, so it takes no locks.
   [[nodiscard]] static std::optional<Route> atomic_route(const ReplicatedStore& store,
                                                          const Command& command) {
     if (!command.is_write() || command.reach == Reach::kCode || command.has(kAdmin) ||
@@ -82,14 +82,14 @@ class Router {
     return to;
   }
 
-  // A request of one command.
+  // Adds the keys of a single command.
   Router& add(const Command& command, Args args) {
     add_keys(command, args, true);
     if (command.reach != Reach::kKeys && !SplitCommand::is_copied(command))
       add_reach(command, args);
     return *this;
   }
-  // EXEC: the watched keys and all queued commands.
+  // Adds the watched keys and all queued commands of a transaction.
   Router& add(const TransactionQueue& transaction) {
     for (const WatchedKey& watched : transaction.watched()) add_watched(watched.key, watched.token);
     std::uint32_t database = session_.database;
@@ -109,10 +109,11 @@ class Router {
     return *this;
   }
 
-  // Whether the request fails with a sharded database 0, or with any second shard.
+  // Returns whether the request would fail if database 0 were sharded.
   [[nodiscard]] bool crosses_slots() const { return !if_sharded_.empty(); }
+  // Returns whether the request would fail in any cluster with more than one shard.
   [[nodiscard]] bool crosses_databases() const { return !if_many_shards_.empty(); }
-  // Why the request can't be executed; empty: route() says where.
+  // Returns why the request can't be executed, or an empty string if route() is valid.
   [[nodiscard]] std::string_view error() const {
     if (!routing_.is_known())
       return "CLUSTERDOWN no leader is known, because this node is joining the cluster";
@@ -129,7 +130,8 @@ class Router {
              session_.is_forwarded,
              routing_.layout()};
     if (to.scope.kind == Kind::kAll) return to;
-    // Nodes learn of a move at different times. They would redirect a client to each other.
+    // Requests for a moving slot are forwarded. Nodes learn of a move at different times, so they
+    // would redirect the client to each other.
     const std::optional<Move>& move = routing_.map().move;
     if (database_ != 0 || !slot_ || other_groups_ != 0 || (move && move->keys.has(slot)))
       to.is_forwarded = true;
@@ -153,7 +155,8 @@ class Router {
     add_keys(command, args, false);
     add_reach(command, args);
   }
-  // In a transaction, a shard could not tell whether MSETNX succeeds in the others.
+  // Adds the slots of the command's keys. MSETNX may cross slots only outside MULTI, because in a
+  // transaction a shard can't tell whether it succeeds in the other shards.
   void add_keys(const Command& command, Args args, bool is_alone) {
     std::optional<Slot> first;
     for_each_key(command, args, [&](std::string_view key) {
@@ -180,7 +183,7 @@ class Router {
     if (!slot_) slot_ = slot;
     if (slot != *slot_) other_groups_ |= std::uint64_t{1} << routing_.shard_of(0, slot).value;
   }
-  // The command itself refuses a wrong number.
+  // Adds the slot whose number is `text`. Ignores an invalid number, which the command refuses.
   void add_slot_named(std::string_view text) {
     const std::int64_t slot = resp::parse_integer(text).value_or(-1);
     if (slot >= 0 && slot < kSlotCount) add_slot(static_cast<Slot>(slot));
@@ -191,14 +194,15 @@ class Router {
   std::uint32_t database_;
   std::optional<Slot> slot_;
   bool has_database_ = false;
-  std::uint64_t other_groups_ = 0;  // a bit for the shard of each other slot
-  // Errors
+  std::uint64_t other_groups_ = 0;  // bitmask of the shards of all slots other than slot_
+  // The request's error if database 0 is sharded, and if there are several shards; empty: none.
   std::string_view if_sharded_;
   std::string_view if_many_shards_;
 };
 
-// As in Redis Cluster, a shard channel belongs to the master of its slot. A client that follows that
-// master would otherwise be subscribed twice.
+// Returns whether a subscriber of this shard channel must be redirected. As in Redis Cluster, the
+// channel belongs to the master of its slot. A client that follows the master would otherwise be
+// subscribed twice.
 [[nodiscard]] inline bool is_channel_elsewhere(const ReplicatedStore& store, const Session& session,
                                                std::string_view channel) {
   return store.routing().is_sharded(session.database) && !session.is_forwarded &&

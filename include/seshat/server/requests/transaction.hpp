@@ -35,7 +35,7 @@
 
 namespace seshat {
 
-// EXEC
+// An EXEC request with its queued commands.
 class TransactionRequest final : public LoggedRequest {
  public:
   using Commands = std::vector<TransactionQueue::Queued>;
@@ -44,14 +44,15 @@ class TransactionRequest final : public LoggedRequest {
       : LoggedRequest(of_connection, exec),
         commands_(std::move(commands)),
         changes_session_(std::ranges::any_of(commands_, [](const auto& queued) {
-          // kNoAuth: AUTH and HELLO
+          // kNoAuth matches AUTH and HELLO.
           return (queued.command->flags & (kSelects | kNoAuth | kNotice)) != 0;
         })) {
     if (changes_session_) ++requests.selects_under_way;
   }
 
   [[nodiscard]] const Commands& commands() const { return commands_; }
-  // A token means nothing to another shard. So a watched key that has moved counts as changed.
+  // Records the shard of each watched key. A watch token is valid only in its own shard, so a key
+  // that has moved counts as changed.
   void note_watched(const std::vector<WatchedKey>& watched) {
     for (const auto& [key, token, group] : watched)
       watched_.emplace_back(unit_of(token.database, slot_of(key)), group);
@@ -87,8 +88,7 @@ class TransactionRequest final : public LoggedRequest {
         commands_, [](const auto& queued) { return queued.command->is_about_keys(); });
     return kv::is_outcome(outcome, true, static_cast<std::size_t>(count));
   }
-  // The client has disconnected or gets an error. The messages of the transaction are sent all the
-  // same.
+  // Publishes the transaction's messages, although the client has disconnected or gets an error.
   void lost_replies() override {
     for (const auto& [queued, words] : commands_) {
       if (!queued->has(kPublishes)) continue;
@@ -97,11 +97,12 @@ class TransactionRequest final : public LoggedRequest {
       queued->local({*queued, arguments, requests.session, requests.host.control(), unused_reply});
     }
   }
-  // `replies` are those of the commands that access keys. Local commands run now.
+  // Builds the reply of EXEC. `replies` holds the replies of the commands that access keys. Local
+  // commands, such as PING, run now.
   void reply_all(std::string_view replies) {
-    // The limit of the entry does not include local replies, such as that of COMMAND.
+    // Local replies, such as that of COMMAND, need their own limit: the log entry's excludes them.
     constexpr std::size_t kMaxLocalBytes = 8 << 20;
-    // Commands such as CONFIG GET can take a millisecond, and reply little.
+    // Extra cost of a command such as CONFIG GET, which can take a millisecond for a short reply.
     constexpr std::size_t kBytesOfSlowCommand = 32 << 10;
     constexpr std::size_t kArrayHeaderBytes = 32;
     reply.reserve(replies.size() + kArrayHeaderBytes);
@@ -127,7 +128,7 @@ class TransactionRequest final : public LoggedRequest {
   void run_local(const Command& queued, const TransactionQueue::Words& words) {
     Session& session = requests.session;
     const std::vector<std::string_view> arguments(words.begin(), words.end());
-    // A subscription lasts, so the user must still have the permission now.
+    // Check the permission again, because a subscription outlives the transaction.
     if (queued.has(kSubscribes) && session.permissions) {
       const Verdict verdict = session.permissions->check(queued, arguments);
       if (!verdict.is_allowed()) {
@@ -136,12 +137,13 @@ class TransactionRequest final : public LoggedRequest {
     }
     if (queued.has(kNotice)) requests.replies.precedes_messages(*this);
     queued.local({queued, arguments, session, requests.host.control(), reply});
-    if (queued.name == "hello") protocol = session.protocol;  // also for the replies that follow
+    if (queued.name == "hello") protocol = session.protocol;  // applies to the later replies, too
   }
 
   Commands commands_;
   std::vector<std::pair<KeyUnit, GroupId>> watched_;
-  // Later requests may get another database, user or protocol, or find the client subscribed.
+  // Whether the transaction may change the database, user, protocol or subscriptions of the
+  // session.
   const bool changes_session_;
 };
 
@@ -150,7 +152,7 @@ class Transactions {
  public:
   Transactions(Requests& requests, Reads& reads) : requests_(requests), reads_(reads) {}
 
-  // After MULTI: queues the command instead of executing it.
+  // Queues a command that follows MULTI, or refuses it and marks the transaction as failed.
   void queue(const Command& command, Args args) {
     TransactionQueue& transaction = requests_.session.transaction;
     const std::size_t max_bytes = requests_.host.limits().max_request_size_bytes;
@@ -176,7 +178,7 @@ class Transactions {
     transaction.queue(command, args);
     requests_.reply_at_once([&](std::string& out) { out += "+QUEUED\r\n"; });
   }
-  // EXEC of a transaction that has something to do.
+  // Executes EXEC for a transaction whose has_work() is true.
   void run(const Command& exec) {
     Session& session = requests_.session;
     TransactionQueue transaction = std::exchange(session.transaction, {});
@@ -208,7 +210,7 @@ class Transactions {
     requests_.keep_before_messages(request);
     request.propose(std::move(operation));
   }
-  // Most scripts that only read need no log entry.
+  // Executes a script. Most scripts that only read are answered without a log entry.
   void run_script(const Command& command, Args args, const Route& to) {
     const bool may_read = command.read != nullptr && requests_.replies.empty();
     if (may_read && requests_.host.store().readable(to.group, requests_.last_write(to.group),
@@ -228,7 +230,8 @@ class Transactions {
   }
 
  private:
-  // The permissions may have changed since the commands were queued.
+  // Returns an error if the user may not run a queued command, or else an empty string. The
+  // permissions may have changed since the commands were queued.
   [[nodiscard]] std::string denial_in(const TransactionQueue& transaction) const {
     const Session& session = requests_.session;
     if (!session.permissions) return {};
@@ -242,7 +245,8 @@ class Transactions {
     }
     return {};
   }
-  // Its arguments point into `transaction` and `numbers`.
+  // Builds the log operation for a transaction. Its arguments point into `transaction` and
+  // `numbers`.
   [[nodiscard]] Operation operation_of(const TransactionQueue& transaction, const Route& to,
                                        std::vector<std::string>& numbers) const {
     const kv::Limits& limits = requests_.host.limits();
@@ -273,7 +277,8 @@ class Transactions {
     operation.arguments = write_transaction(transaction.watched(), commands, numbers);
     return operation;
   }
-  // Not more than the queue of replies has room for.
+  // Returns how many stored values the replies may contain. Stops counting when they would fill the
+  // reply queue.
   [[nodiscard]] std::size_t values_in_replies(const TransactionQueue& transaction) const {
     const std::size_t enough =
         Requests::Replies::kMaxReservedBytes / requests_.value_room_bytes() + 1;

@@ -14,7 +14,7 @@
 
 namespace seshat {
 
-// How long a request may wait for keys; 0: forever, nullopt: it does not wait.
+// Returns the timeout of a blocking command (0: forever), or nullopt if it does not block.
 [[nodiscard]] inline std::optional<std::uint64_t> wait_ms_of(const Requests& requests,
                                                              const Command& command, Args args) {
   if (requests.host.blocked_clients() == nullptr || command.waits == nullptr) return std::nullopt;
@@ -27,7 +27,7 @@ namespace seshat {
 //                     ^                └─> begin_waiting()
 //                     └── wake() <── server/blocked_clients.hpp: one of its keys has changed
 //
-// `Type`: ReadRequest or WriteRequest.
+// `Type` is ReadRequest or WriteRequest.
 template <class Type>
 class WaitingRequest final : public Type, private BlockedRequest {
  public:
@@ -37,7 +37,7 @@ class WaitingRequest final : public Type, private BlockedRequest {
   using Type::route;
   using Type::Type;
 
-  // Call it before the first attempt.
+  // Registers the request with BlockedClients. Call it before the first attempt.
   void begin(std::uint64_t wait_ms) {
     const std::vector<std::string_view> words(args.begin(), args.end());
     AwaitedKeys awaited{route.group, route.database, awaited_keys(*command, words)};
@@ -125,7 +125,7 @@ class WaitingRequest final : public Type, private BlockedRequest {
   }
 
   [[nodiscard]] BlockedClients& clients() const { return *requests.host.blocked_clients(); }
-  // Whether changes of its keys may have been reported before it looked for them.
+  // Returns whether the last attempt may have missed a key change that was already reported.
   [[nodiscard]] bool may_have_missed() const {
     return this->is_read() || this->mark.forwarded_id != 0;
   }
@@ -135,8 +135,9 @@ class WaitingRequest final : public Type, private BlockedRequest {
   bool has_waited_ = false;
 };
 
-// For a read that may wait (XREAD). Messages do not wait for its reply, because it may never come.
-// So the client may already have been told about a change that the reply does not show.
+// Invalidates the keys of a blocking read (XREAD) right after its reply, so that the client does
+// not cache it. Invalidations do not wait for a blocked reply, which may never come. So the client
+// may already have received one for a change that the reply does not show.
 template <class Type>
 void WaitingRequest<Type>::keep_from_caches() {
   if (!requests.session.tracking.is_on()) return;

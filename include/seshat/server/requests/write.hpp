@@ -32,7 +32,7 @@
 
 namespace seshat {
 
-// A request with a log entry.
+// A request that is executed through a Raft log entry.
 class LoggedRequest : public Request {
  public:
   LoggedRequest(Requests& of_connection, const Command* its_command)
@@ -40,7 +40,8 @@ class LoggedRequest : public Request {
     requests.slow_writes.begin(may_be_slow_);
   }
 
-  // The request may be deleted when this returns.
+  // Proposes `operation` to the shards of the route. This object may be deleted before the call
+  // returns.
   void propose(Operation operation) {
     Requests& all = requests;
     const GroupId group = route.group;
@@ -128,15 +129,15 @@ class LoggedRequest : public Request {
 
   // Writes the reply and finishes the request.
   virtual void answer(const Outcome& outcome) = 0;
-  // Whether the operation can have this outcome. Another node may have sent a wrong one.
+  // Returns whether the operation can have this outcome. Another node may have sent a wrong one.
   [[nodiscard]] virtual bool may_be(const Outcome& outcome) const {
     return kv::is_outcome(outcome, false, 1);
   }
-  // It was executed, but the client does not get the replies of its commands.
+  // Called if the operation was executed, but the client will not get the replies of its commands.
   virtual void lost_replies() {}
 
  private:
-  // The node may forward this write to a node that no longer leads. It is then repeated.
+  // Saves the operation for a retry, in case it is forwarded to a node that no longer leads.
   void keep_to_repeat(const Operation& operation) {
     constexpr std::size_t kMaxBytes = 1 << 20;
     if (!requests.forwards(route)) return;
@@ -149,7 +150,8 @@ class LoggedRequest : public Request {
   }
 
   // ---- Many shards
-  // Makes sure that the write does not overtake one that is refused. False: it must wait.
+  // Sets the fields of `operation` that keep it from overtaking an earlier, refused write of the
+  // connection. Returns false if the write must wait for earlier requests.
   [[nodiscard]] bool take_turn(Operation& operation) {
     if (operation.type == OperationType::kUsers) return true;
     const bool is_first = part != nullptr || requests.is_first(*this);
@@ -184,7 +186,7 @@ class LoggedRequest : public Request {
       return false;
     });
   }
-  // Of a request of one command.
+  // Returns the command name and arguments of an operation that holds a single command.
   [[nodiscard]] std::vector<std::string_view> words_of(const Operation& operation) const {
     const Args all = has_scripts(operation.type)
                          ? read_transaction(operation.arguments)->commands.at(0).args
@@ -195,14 +197,14 @@ class LoggedRequest : public Request {
   }
 
   const bool may_be_slow_;
-  std::string to_repeat_;  // the operation
+  std::string to_repeat_;  // the encoded operation, kept for a retry
 };
 
-// A request of one command.
+// A write that consists of a single command.
 class WriteRequest : public LoggedRequest {
  public:
   using LoggedRequest::LoggedRequest;
-  // A request that waits for keys has found none so far, so its operation is made again.
+  // Retries the write. A blocking write rebuilds its operation from `args`.
   void restart() override {
     if (!may_wait()) return LoggedRequest::restart();
     const std::vector<std::string_view> words(args.begin(), args.end());
@@ -221,7 +223,8 @@ class WriteRequest : public LoggedRequest {
       writer().error(kv::too_large_text(kv::TooLarge::kValue, requests.host.limits()));
     } else if (route.groups != 0 && command->merge == Merge::kOneSucceeded &&
                !requests.forwards() && SplitCommand::says_not_found(outcome.reply)) {
-      // A client of Redis Cluster has sent it to another master before.
+      // A Redis Cluster client sends FUNCTION DELETE to every master; an earlier one has executed
+      // it.
       writer().simple_string("OK");
     } else {
       resp::Writer to = writer();
@@ -238,7 +241,7 @@ class WriteRequest : public LoggedRequest {
 class Writes {
  public:
   Writes(Requests& requests, Reads& reads) : requests_(requests), reads_(reads) {}
-  // Scripts are run by server/requests/transaction.hpp.
+  // Executes a write command. Scripts are run by server/requests/transaction.hpp instead.
   void run(const Command& command, Args args, const Route& to) {
     Operation operation = kv::operation_of(command, args, requests_.host.limits(), to.database);
     const std::size_t args_bytes = TransactionQueue::size_of(args);
@@ -260,19 +263,19 @@ class Writes {
   }
 
  private:
-  // Whether a log entry would change nothing. Changed keys must be reported since before the
-  // lookup, so that no later element is missed.
+  // Returns whether all keys of a blocking write are absent, so that it can block without a log
+  // entry. Key changes must be reported from before the lookup, so that no later element is missed.
   [[nodiscard]] bool check_absent(const WriteRequest& request) {
     ReplicatedStore& store = requests_.host.store();
     const GroupId group = request.route.group;
-    const bool is_reported = store.reports().report_gained_keys(group);  // asks for them, too
+    const bool is_reported = store.reports().report_gained_keys(group);  // also turns reports on
     const std::vector<std::string_view> words(request.args.begin(), request.args.end());
     return request.command->shares_with == nullptr &&  // XREADGROUP may fail
            is_reported && store.readable(group, requests_.last_write(group), false) &&
            reads_.are_absent(request.route, awaited_keys(*request.command, words));
   }
-  // The command may add elements to its keys. Clients don't wait for strings: they would only get
-  // WRONGTYPE.
+  // Wakes clients that are blocked on keys to which the command may add elements. String commands
+  // are skipped, because the woken clients would only get WRONGTYPE.
   void wake_clients(const Command& command, Args args) {
     BlockedClients* clients = requests_.host.blocked_clients();
     if (clients == nullptr || clients->count() == 0 || !command.has(kDenyOom)) return;
